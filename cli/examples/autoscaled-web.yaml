@@ -1,4 +1,4 @@
-# A web service of two to ten pods, as many as its load needs. To see it grow:
+# A web service that an HPA scales between two and ten pods. To watch it scale up:
 #
 #   kubectl run load --image=busybox:1.36 -- sh -c 'while true; do wget -q -O /dev/null http://web; done'
 #   kubectl get hpa web --watch
@@ -27,7 +27,7 @@ kind: Deployment
 metadata:
   name: web
 spec:
-  # No `replicas`: that number is the autoscaler's, and the next `kubectl apply` would set it back.
+  # `replicas` is omitted because the HPA manages it, and the next `kubectl apply` would reset it.
   selector:
     matchLabels:
       app: web
@@ -36,7 +36,7 @@ spec:
       labels:
         app: web
     spec:
-      terminationGracePeriodSeconds: 5 # this server does not hear SIGTERM
+      terminationGracePeriodSeconds: 5 # this server ignores SIGTERM
       automountServiceAccountToken: false
       containers:
         - name: web
@@ -52,7 +52,7 @@ spec:
             periodSeconds: 2
           resources:
             requests:
-              cpu: 25m # what the autoscaler's percents are of
+              cpu: 25m # the HPA's target is a percentage of this request
               memory: 16Mi
             limits:
               memory: 64Mi
@@ -79,7 +79,7 @@ spec:
     apiVersion: apps/v1
     kind: Deployment
     name: web
-  minReplicas: 2 # one may go with its node
+  minReplicas: 2 # survives the loss of one node
   maxReplicas: 10
   metrics:
     - type: Resource

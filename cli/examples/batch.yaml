@@ -1,4 +1,4 @@
-# A job in two thousand parts. Each pod finds the number of its part, 0 to 1999, in JOB_COMPLETION_INDEX.
+# An indexed Job with 2,000 completions. Each pod reads its index, 0 to 1999, from JOB_COMPLETION_INDEX.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -6,10 +6,10 @@ metadata:
 spec:
   completionMode: Indexed
   completions: 2000
-  parallelism: 100 # at a time; those for which no node has room wait
-  backoffLimitPerIndex: 2 # a part that fails is tried again by itself
-  maxFailedIndexes: 10 # with more the job ends: the fault is hardly theirs
-  ttlSecondsAfterFinished: 86400 # then the job goes, with its pods and their logs
+  parallelism: 100 # pods that fit on no node stay Pending
+  backoffLimitPerIndex: 2 # each failed index is retried separately
+  maxFailedIndexes: 10 # more failures suggest a common cause, so the Job fails
+  ttlSecondsAfterFinished: 86400 # then the Job is deleted, with its pods and their logs
   template:
     spec:
       restartPolicy: Never

@@ -1,7 +1,7 @@
-# Three replicas of a small HTTP server that answers with its pod's name, and a Service before them.
+# Three replicas of a small HTTP server that responds with its pod's name, and a Service in front of them.
 #
-# `kactor up --demo` applies this file. Its image needs no registry: `up --demo` makes it from the kactor program
-# itself and keeps it among the node's images, so afterwards `kubectl apply -f cli/examples/hello.yaml` works too.
+# `kactor up --demo` applies this file. The image needs no registry: `up --demo` builds it from the kactor binary
+# and imports it into the node. After that, `kubectl apply -f cli/examples/hello.yaml` works too.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -22,7 +22,7 @@ spec:
       containers:
         - name: hello
           image: localhost/kactor/hello:1
-          imagePullPolicy: Never # made on this machine, in no registry
+          imagePullPolicy: Never # built locally; not in any registry
           args: ["--port", "8080"]
           env:
             - name: POD_NAME

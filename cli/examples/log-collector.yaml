@@ -1,11 +1,11 @@
-# Reads what all pods of all nodes log, each line once, and prints it with its node and file. Where it says `sed`, send the
-# lines to where you keep them.
+# Collects the logs of all pods on all nodes and prints each line once, with its node and file. Replace `sed`
+# to send the lines to your log storage.
 apiVersion: v1
 kind: Namespace
 metadata:
   name: logging
   labels:
-    pod-security.kubernetes.io/enforce: privileged # `baseline` allows no folders of the host
+    pod-security.kubernetes.io/enforce: privileged # `baseline` forbids hostPath volumes
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -21,10 +21,10 @@ spec:
       labels:
         app: log-collector
     spec:
-      terminationGracePeriodSeconds: 1 # a shell that is a container's first process does not hear SIGTERM
+      terminationGracePeriodSeconds: 1 # a shell running as PID 1 ignores SIGTERM
       automountServiceAccountToken: false
       tolerations:
-        - operator: Exists # on every node, whatever it is kept for
+        - operator: Exists # run on every node, regardless of taints
       containers:
         - name: log-collector
           image: busybox:1.36
@@ -35,12 +35,12 @@ spec:
             - |
               while true; do
                 for log in */*/*.log; do
-                  # Its own lines would come back for ever.
+                  # Skip the logs of this collector, which would loop forever.
                   case "$log" in logging_*) continue ;; esac
                   place="/places/${log//\//:}"
                   from=$(cat "$place" 2>/dev/null || echo 0)
                   size=$(stat -c %s "$log" 2>/dev/null || echo 0)
-                  [ "$size" -ge "$from" ] || from=0 # a long log is begun anew
+                  [ "$size" -ge "$from" ] || from=0 # the log was rotated
                   [ "$size" -gt "$from" ] || continue
                   tail -c "+$((from + 1))" "$log" | head -c "$((size - from))" | sed "s|^|$NODE_NAME $log |"
                   echo "$size" >"$place"
@@ -59,7 +59,7 @@ spec:
             limits:
               memory: 64Mi
           securityContext:
-            runAsUser: 0 # the logs are root's
+            runAsUser: 0 # the log files are owned by root
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
             capabilities:
@@ -73,7 +73,7 @@ spec:
       volumes:
         - name: logs
           hostPath:
-            path: /var/lib/kactor/logs/pods # below `up --data-dir`; /var/log/pods on other Kubernetes
+            path: /var/log/pods # with `up --data-dir`, also pass `--host-log-dir /var/log`
             type: DirectoryOrCreate
-        - name: places # how far each log was read: a container that is started again goes on there
+        - name: places # read offset of each log, so that a restarted container resumes there
           emptyDir: {}

@@ -1,4 +1,4 @@
-# Saves the database of postgresql.yaml every night and keeps two weeks. To try it at once:
+# Backs up the database from postgresql.yaml every night and keeps two weeks of backups. To run it now:
 #
 #   kubectl create job tonight --from=cronjob/nightly
 apiVersion: v1
@@ -18,29 +18,29 @@ metadata:
 spec:
   schedule: "0 3 * * *"
   timeZone: Etc/UTC
-  startingDeadlineSeconds: 10800 # a cluster that was down at three makes up for it until six
+  startingDeadlineSeconds: 10800 # a run missed at 03:00 can still start until 06:00
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
       backoffLimit: 2
       template:
         spec:
-          restartPolicy: Never # the logs of failed tries stay
+          restartPolicy: Never # keeps the logs of failed attempts
           securityContext:
             runAsNonRoot: true
-            runAsUser: 999 # the image's postgres
+            runAsUser: 999 # the image's postgres user
             runAsGroup: 999
             fsGroup: 999
           containers:
             - name: dump
-              image: postgres:16 # not older than the server
+              image: postgres:16 # must not be older than the server
               command:
                 - sh
                 - -ec
                 - |
                   dump=/backups/$(date +%Y-%m-%d).dump
                   pg_dump --format=custom --file="$dump"
-                  pg_restore --list "$dump" # fails if it can't be read
+                  pg_restore --list "$dump" # fails if the dump is unreadable
                   find /backups -name '*.dump' -mtime +14 -exec rm {} +
               env:
                 - name: PGHOST

@@ -1,14 +1,14 @@
-# PostgreSQL with its data on a volume that outlives its pod. Its password is yours to make, before or after:
+# PostgreSQL with its data on a persistent volume. Create the password Secret before or after applying this file:
 #
 #   kubectl create secret generic postgresql --from-literal=password=...
 #
-# Clients in the same namespace connect to postgresql:5432 as the user postgres. nightly.yaml saves it every night.
+# Clients in the same namespace connect to postgresql:5432 as the user postgres. nightly.yaml adds nightly backups.
 apiVersion: v1
 kind: Service
 metadata:
   name: postgresql
 spec:
-  clusterIP: None # the name leads to the pod itself: there is one, and nothing to balance
+  clusterIP: None # headless: DNS resolves to the single pod, so no load balancing is needed
   selector:
     app: postgresql
   ports:
@@ -21,7 +21,7 @@ metadata:
   name: postgresql
 spec:
   serviceName: postgresql
-  replicas: 1 # a second one would be another, empty database
+  replicas: 1 # a second replica would be a separate, empty database
   selector:
     matchLabels:
       app: postgresql
@@ -30,28 +30,29 @@ spec:
       labels:
         app: postgresql
     spec:
-      terminationGracePeriodSeconds: 120 # for the checkpoint with which it ends
+      terminationGracePeriodSeconds: 120 # allows time for the shutdown checkpoint
       securityContext:
         runAsNonRoot: true
-        runAsUser: 999 # the image's postgres
+        runAsUser: 999 # the image's postgres user
         runAsGroup: 999
         fsGroup: 999
-        fsGroupChangePolicy: OnRootMismatch # not all files of a large database at each start
+        fsGroupChangePolicy: OnRootMismatch # avoids changing the ownership of every file on each start
       containers:
         - name: postgresql
           image: postgres:16
           env:
-            - name: POSTGRES_PASSWORD # counts when the database is made; later ALTER USER changes it
+            - name: POSTGRES_PASSWORD # used only at initialization; change it later with ALTER USER
               valueFrom:
                 secretKeyRef:
                   name: postgresql
                   key: password
-            - name: PGDATA # a folder in the volume, which need not be empty and has other rights
+            - name: PGDATA # a subdirectory: the volume's root may be non-empty and has different permissions
               value: /var/lib/postgresql/data/pgdata
           ports:
             - name: postgresql
               containerPort: 5432
-          # By TCP, which it takes only when it is set up. There is no liveness probe: it would end a long recovery.
+          # Probe over TCP, which PostgreSQL accepts only after initialization. There is no liveness probe, because it
+          # would interrupt a long recovery.
           readinessProbe:
             exec:
               command: ["pg_isready", "--host=127.0.0.1", "--username=postgres"]

@@ -1,31 +1,42 @@
-//! The allocator, and that memory which a burst of work has left free goes back to the kernel.
+//! The global allocator, and a task that returns free memory to the kernel after bursts of work.
 //!
-//! mimalloc gives memory back as a thread goes on allocating, which one that has fallen idle does not. It switches huge pages off
-//! for the process, since each would count with 2 MiB in every shim; containers get them back (`shim/execute.rs`).
+//! mimalloc releases memory only while a thread keeps allocating, so an idle thread never does. mimalloc also disables
+//! transparent huge pages for the process, because each huge page would add 2 MiB to every shim; they are enabled again
+//! for containers (`shim/execute.rs`).
 
 use std::time::Duration;
 
-use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::env::{Env, Executor};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const TRIM_EVERY: Duration = Duration::from_secs(30);
+const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Runs until it is dropped; it blocks.
-pub async fn keep_trimmed(env: Env) {
-    let lanes = [Lane::Control, Lane::Api, Lane::Raft, Lane::Journal, Lane::Links, Lane::Node];
+/// Runs until it is dropped. Must run on an executor that may block.
+pub async fn trim_periodically(env: Env) {
+    let executors = [
+        Executor::Control,
+        Executor::Api,
+        Executor::Raft,
+        Executor::Journal,
+        Executor::Links,
+        Executor::Node,
+    ];
     loop {
-        env.sleep(TRIM_EVERY).await;
-        for lane in lanes.into_iter().chain((0..env.gateway_lanes).map(Lane::Gateway)) {
-            // Each has a heap of its own.
-            env.on(lane, async { mimalloc::collect(false) }).await;
+        env.sleep(TRIM_INTERVAL).await;
+        let http_executors = (0..env.http_executors)
+            .map(Executor::Gateway)
+            .chain(kactor_gateway::bulk_executors(&env));
+        for executor in executors.into_iter().chain(http_executors) {
+            // Each thread has its own heap.
+            env.run_on(executor, async { mimalloc::collect(false) }).await;
         }
         trim();
     }
 }
 
-/// The slow part, so no lane's that has work: what no thread's heap holds goes to the kernel.
+/// Returns memory that no thread's heap holds to the kernel. This is slow, so it must not run on a busy executor.
 fn trim() {
     mimalloc::collect(true);
 }
@@ -38,13 +49,13 @@ mod tests {
 
     fn is_resident(address: usize) -> bool {
         let (page, mut state) = (address / PAGE * PAGE, 0_u8);
-        // SAFETY: the kernel reads nothing there, and writes one byte for the one page.
-        let failed = unsafe { libc::mincore(page as *mut libc::c_void, 1, &raw mut state) };
-        failed == 0 && state & 1 == 1
+        // SAFETY: mincore does not read the page, and writes one byte for the one page.
+        let result = unsafe { libc::mincore(page as *mut libc::c_void, 1, &raw mut state) };
+        result == 0 && state & 1 == 1
     }
 
     #[test]
-    fn what_was_freed_between_objects_that_live_on_is_given_back() {
+    fn trim_releases_memory_freed_between_live_objects() {
         let mut blocks: Vec<Vec<u8>> = (0..1000).map(|_| vec![1; 16 * PAGE]).collect();
         let mut freed = Vec::with_capacity(blocks.len());
         for (_, block) in blocks.iter_mut().enumerate().filter(|it| it.0 % 500 != 499) {

@@ -1,38 +1,33 @@
-//! Kubeconfig files: merging our context into the user's, and taking it away again.
+//! Merges this cluster's context into the user's kubeconfig files, and removes it again.
 //!
-//! Merging replaces the entries that lead to this very cluster and keeps everything else, unknown fields included; an
-//! entry of the same name that leads elsewhere keeps its name, and ours gets another. The current context changes only
-//! where there was none. Files are written beside and renamed, mode 0600: they hold a private key. One that can't be
-//! read is left as it is. Comments are lost, as with `kubectl config`.
+//! Merging replaces the entries that point to this cluster and preserves everything else, including unknown fields. If
+//! an entry with the same name points to another cluster, this cluster's entry gets a different name. The current
+//! context is set only if there was none. Files are replaced atomically with mode 0600, because they contain a private
+//! key. A file that cannot be parsed is left unchanged. Comments are lost, as with `kubectl config`.
 
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use kactor_cluster::host::HostRole;
+use kactor_host::data_dir::{DataDir, stored_file};
+use kactor_host::format::error_chain;
 use serde_json::{Map, Value, json};
-
-use crate::args::KubeconfigArgs;
-use crate::data_dir::DataDir;
-use crate::kept::Kept;
-use crate::stored_file;
 
 mod renewal;
 
 pub use renewal::renew;
 
-const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
-/// Names that are tried for our entries, until one is free.
-const NAMES_MAX: usize = 100;
+const ENTRY_LISTS: [&str; 3] = ["clusters", "users", "contexts"];
+/// Maximum number of names to try for our entries.
+const NAME_ATTEMPTS_MAX: usize = 100;
 
-/// Where the context went.
+/// Where the context was merged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Merged {
+pub struct MergeOutcome {
     pub file: PathBuf,
     pub context: String,
-    /// Whether kubectl takes it without being told.
+    /// Whether it is kubectl's current context.
     pub is_current: bool,
 }
 
@@ -41,7 +36,7 @@ pub fn default_files() -> anyhow::Result<Vec<PathBuf>> {
     if let Some(list) = std::env::var_os("KUBECONFIG").filter(|it| !it.is_empty()) {
         let files: Vec<PathBuf> =
             std::env::split_paths(&list).filter(|it| !it.as_os_str().is_empty()).collect();
-        anyhow::ensure!(!files.is_empty(), "KUBECONFIG names no file");
+        anyhow::ensure!(!files.is_empty(), "KUBECONFIG contains no file names");
         return Ok(files);
     }
     let home = std::env::var_os("HOME").filter(|it| !it.is_empty());
@@ -49,118 +44,103 @@ pub fn default_files() -> anyhow::Result<Vec<PathBuf>> {
     Ok(vec![PathBuf::from(home).join(".kube/config")])
 }
 
-pub fn run(args: &KubeconfigArgs) -> anyhow::Result<ExitCode> {
-    let dir = DataDir::find(args.data_dir.as_deref())?;
-    let path = dir.kubeconfig();
-    if Kept::read(&dir)?.is_some_and(|it| it.role == HostRole::Worker) {
-        bail!(
-            "{} is a worker's and has no administrator's kubeconfig; `kactor kubeconfig` on a control host prints it, and it may name any host of the cluster",
-            dir.root().display()
-        );
-    }
-    let text = std::fs::read_to_string(&path)
-        .with_context(|| format!("reading {}; `kactor up` writes it", path.display()))?;
-    match &args.merge {
-        None => print!("{text}"),
-        Some(file) => {
-            let ours = parse(&path, &text)?;
-            let merged = add(&dir, std::slice::from_ref(file), &ours)?;
-            println!("merged context {} into {}", merged.context, merged.file.display());
-        }
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-fn parse(file: &Path, text: &str) -> anyhow::Result<Value> {
+pub fn parse(file: &Path, text: &str) -> anyhow::Result<Value> {
     let is_config = |it: &Value| {
-        it.is_object() && LISTS.iter().all(|list| it[*list].is_null() || it[*list].is_array())
+        it.is_object() && ENTRY_LISTS.iter().all(|list| it[*list].is_null() || it[*list].is_array())
     };
     match serde_saphyr::from_str::<Value>(text) {
         Ok(it) if is_config(&it) => Ok(it),
-        Ok(_) => bail!("{} is no kubeconfig; it was left as it is", file.display()),
+        Ok(_) => bail!("{} is not a kubeconfig; it was left unchanged", file.display()),
         Err(error) => {
-            let first = error.to_string();
-            let first = first.lines().next().unwrap_or_default().to_owned();
-            bail!("{} is no YAML ({first}); it was left as it is", file.display())
+            let first_line = error.to_string();
+            let first_line = first_line.lines().next().unwrap_or_default().to_owned();
+            bail!("{} is not valid YAML ({first_line}); it was left unchanged", file.display())
         }
     }
 }
 
-/// Whether a context can be merged into this file: asked before anything is started.
+/// Checks that a context can be merged into this file. Called before anything is started.
 pub fn check(file: &Path) -> anyhow::Result<()> {
     read(file).map(drop)
 }
 
-/// A file's content; `None` if there is none.
+/// Parses a kubeconfig. Returns `None` if the file is missing or empty.
 fn read(file: &Path) -> anyhow::Result<Option<Value>> {
     match std::fs::read_to_string(file) {
         Ok(text) if text.trim().is_empty() => Ok(None),
         Ok(text) => parse(file, &text).map(Some),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("reading {}", file.display())),
+        Err(error) => Err(error).with_context(|| format!("failed to read {}", file.display())),
     }
 }
 
-/// Merges our document into one of the files, as kubectl would choose: the one that has our entries already, else the
-/// first that exists, else the last. The data directory remembers which, for `down --purge`.
-pub fn add(dir: &DataDir, files: &[PathBuf], ours: &Value) -> anyhow::Result<Merged> {
-    let documents: Vec<Option<Value>> =
+/// Merges the admin kubeconfig into one of the files, chosen as kubectl would: the one that already has its entries,
+/// otherwise the first that exists, otherwise the last. The file is recorded in the data directory for `down --purge`.
+pub fn add_context(
+    dir: &DataDir,
+    files: &[PathBuf],
+    admin_config: &Value,
+) -> anyhow::Result<MergeOutcome> {
+    let kubeconfigs: Vec<Option<Value>> =
         files.iter().map(|it| read(it)).collect::<Result<_, _>>()?;
-    let present = || documents.iter().flatten();
-    let ours = with_free_name(&documents, ours)?;
-    let context = ours["current-context"].as_str().unwrap_or_default().to_owned();
-    let has_ours =
-        |it: &Option<Value>| it.as_ref().is_some_and(|it| cluster(it, &context).is_some());
-    let target = documents
+    let existing_kubeconfigs = || kubeconfigs.iter().flatten();
+    let admin_config = with_free_name(&kubeconfigs, admin_config)?;
+    let context = admin_config["current-context"].as_str().unwrap_or_default().to_owned();
+    let has_our_cluster =
+        |it: &Option<Value>| it.as_ref().is_some_and(|it| find_cluster(it, &context).is_some());
+    let target = kubeconfigs
         .iter()
-        .position(has_ours)
+        .position(has_our_cluster)
         .or_else(|| files.iter().position(|it| it.exists()))
         .unwrap_or(files.len() - 1);
-    let current = present().find_map(current_context).map(str::to_owned);
-    let theirs = documents[target].clone();
-    let mut merged = merge(theirs.unwrap_or(Value::Null), &ours);
+    let current = existing_kubeconfigs().find_map(current_context).map(str::to_owned);
+    let existing = kubeconfigs[target].clone();
+    let mut merged = merge(existing.unwrap_or(Value::Null), &admin_config);
     if current.is_none() {
         merged["current-context"] = context.clone().into();
     }
-    // Remembered first: a purge forgives an entry that is not there, and never finds one that is not written down.
-    remember(dir, &files[target])?;
+    // Record the file first: a purge tolerates a missing entry, but cannot find an unrecorded one.
+    record_merged_file(dir, &files[target])?;
     write(&files[target], &merged)?;
     let is_current = current.is_none_or(|it| it == context);
-    Ok(Merged { file: files[target].clone(), context, is_current })
+    Ok(MergeOutcome { file: files[target].clone(), context, is_current })
 }
 
-fn current_context(document: &Value) -> Option<&str> {
-    document["current-context"].as_str().filter(|it| !it.is_empty())
+fn current_context(kubeconfig: &Value) -> Option<&str> {
+    kubeconfig["current-context"].as_str().filter(|it| !it.is_empty())
 }
 
-fn cluster<'a>(document: &'a Value, name: &str) -> Option<&'a Value> {
-    let all = document["clusters"].as_array().into_iter().flatten();
-    all.filter(|it| it["name"] == name).map(|it| &it["cluster"]).next()
+fn find_cluster<'a>(kubeconfig: &'a Value, name: &str) -> Option<&'a Value> {
+    let entries = kubeconfig["clusters"].as_array().into_iter().flatten();
+    entries.filter(|it| it["name"] == name).map(|it| &it["cluster"]).next()
 }
 
-/// Our entries under a name that no other cluster has: `kactor`, else `kactor-2` …
-fn with_free_name(documents: &[Option<Value>], ours: &Value) -> anyhow::Result<Value> {
-    let wanted = ours["current-context"].as_str().context("our kubeconfig has no context")?;
-    let mine = &ours["clusters"][0]["cluster"];
+/// Renames our entries to a name that no other cluster uses: `kactor`, then `kactor-2` and so on.
+fn with_free_name(kubeconfigs: &[Option<Value>], admin_config: &Value) -> anyhow::Result<Value> {
+    let preferred_name = admin_config["current-context"]
+        .as_str()
+        .context("the admin kubeconfig has no current context")?;
+    let our_cluster = &admin_config["clusters"][0]["cluster"];
     let is_free = |name: &str| {
-        documents.iter().flatten().all(|document| match cluster(document, name) {
-            Some(theirs) => ["server", "certificate-authority-data"]
+        kubeconfigs.iter().flatten().all(|kubeconfig| match find_cluster(kubeconfig, name) {
+            Some(existing) => ["server", "certificate-authority-data"]
                 .iter()
-                .any(|it| theirs[*it] == mine[*it] && !mine[*it].is_null()),
-            // A user or context of that name without a cluster is somebody's too.
+                .any(|it| existing[*it] == our_cluster[*it] && !our_cluster[*it].is_null()),
+            // A user or context with that name is also taken, even without a cluster.
             None => ["users", "contexts"].iter().all(|list| {
-                let all = document[*list].as_array().into_iter().flatten();
-                all.into_iter().all(|it| it["name"] != name)
+                let entries = kubeconfig[*list].as_array().into_iter().flatten();
+                entries.into_iter().all(|it| it["name"] != name)
             }),
         })
     };
-    let names = (2..NAMES_MAX).map(|n| format!("{wanted}-{n}"));
-    let name = std::iter::once(wanted.to_owned()).chain(names).find(|it| is_free(it));
+    let names = (2..NAME_ATTEMPTS_MAX).map(|n| format!("{preferred_name}-{n}"));
+    let name = std::iter::once(preferred_name.to_owned()).chain(names).find(|it| is_free(it));
     let name = name.with_context(|| {
-        format!("{wanted} and {NAMES_MAX} names like it are taken by other clusters; pass --kubeconfig FILE")
+        format!("the name {preferred_name} and {NAME_ATTEMPTS_MAX} numbered variants are used by other clusters; pass \
+             --kubeconfig FILE")
     })?;
-    let mut out = ours.clone();
-    for list in LISTS {
+    let mut out = admin_config.clone();
+    for list in ENTRY_LISTS {
         out[list][0]["name"] = name.clone().into();
     }
     out["contexts"][0]["context"]["cluster"] = name.clone().into();
@@ -169,17 +149,21 @@ fn with_free_name(documents: &[Option<Value>], ours: &Value) -> anyhow::Result<V
     Ok(out)
 }
 
-/// Our entries replace those of the same name; the rest stays. A context keeps what else it says: its namespace.
-fn merge(theirs: Value, ours: &Value) -> Value {
-    let mut out =
-        if theirs.is_object() { theirs } else { json!({ "apiVersion": "v1", "kind": "Config" }) };
-    for list in LISTS {
+/// Replaces the entries that have the same names as those of `admin_config`, and preserves the rest. A context keeps
+/// its other fields, such as its namespace.
+fn merge(existing: Value, admin_config: &Value) -> Value {
+    let mut out = if existing.is_object() {
+        existing
+    } else {
+        json!({ "apiVersion": "v1", "kind": "Config" })
+    };
+    for list in ENTRY_LISTS {
         let mut entries = out[list].as_array().cloned().unwrap_or_default();
-        for entry in ours[list].as_array().into_iter().flatten() {
+        for entry in admin_config[list].as_array().into_iter().flatten() {
             match entries.iter_mut().find(|it| it["name"] == entry["name"]) {
                 Some(old) if list == "contexts" && old["context"].is_object() => {
-                    for part in ["cluster", "user"] {
-                        old["context"][part] = entry["context"][part].clone();
+                    for field in ["cluster", "user"] {
+                        old["context"][field] = entry["context"][field].clone();
                     }
                 }
                 Some(old) => *old = entry.clone(),
@@ -191,101 +175,110 @@ fn merge(theirs: Value, ours: &Value) -> Value {
     out
 }
 
-fn remember(dir: &DataDir, file: &Path) -> anyhow::Result<()> {
-    let mut files = remembered(dir)?;
-    let file = std::path::absolute(file).with_context(|| format!("the path {}", file.display()))?;
+fn record_merged_file(dir: &DataDir, file: &Path) -> anyhow::Result<()> {
+    let mut files = merged_files(dir)?;
+    let file =
+        std::path::absolute(file).with_context(|| format!("invalid path {}", file.display()))?;
     if !files.contains(&file) {
         files.push(file);
-        replace(&dir.kubeconfigs(), &serde_json::to_vec(&files)?)?;
+        replace_file(&dir.merged_kubeconfigs_file(), &serde_json::to_vec(&files)?)?;
     }
     Ok(())
 }
 
-/// The files that we merged into. A list of paths is format 1; a later one is left to the kactor that wrote it.
-fn remembered(dir: &DataDir) -> anyhow::Result<Vec<PathBuf>> {
-    let note = dir.kubeconfigs();
-    let text = match std::fs::read(&note) {
+/// Returns the files that the context was merged into. Format 1 is a list of paths; a newer format is an error.
+fn merged_files(dir: &DataDir) -> anyhow::Result<Vec<PathBuf>> {
+    let list_file = dir.merged_kubeconfigs_file();
+    let text = match std::fs::read(&list_file) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error).with_context(|| format!("reading {}", note.display())),
+        Err(error) => {
+            return Err(error).with_context(|| format!("failed to read {}", list_file.display()));
+        }
     };
-    stored_file::refuse_newer(&note, &text)?;
-    // A damaged list only costs what it named: an entry that stays in somebody's kubeconfig.
+    stored_file::reject_newer_format(&list_file, &text)?;
+    // Tolerate a corrupt list: at worst, a stale entry remains in a kubeconfig.
     Ok(serde_json::from_slice(&text).unwrap_or_default())
 }
 
-/// Takes our context out of every file that it was merged into; answers what was done, a sentence each.
+/// Removes our context from every file that it was merged into, and returns one message per file.
 ///
-/// A file that can't be changed is told of and stops nothing: a purge goes on to the last.
-pub fn forget(dir: &DataDir) -> Vec<String> {
+/// A file that cannot be changed is reported, but does not stop the purge.
+pub fn remove_contexts(dir: &DataDir) -> Vec<String> {
     let text = std::fs::read_to_string(dir.kubeconfig()).unwrap_or_default();
-    let ours: Value = serde_saphyr::from_str(&text).unwrap_or_default();
-    let ca = &ours["clusters"][0]["cluster"]["certificate-authority-data"];
+    let admin_config: Value = serde_saphyr::from_str(&text).unwrap_or_default();
+    let ca = &admin_config["clusters"][0]["cluster"]["certificate-authority-data"];
     if !ca.is_string() {
         return Vec::new();
     }
-    let files = match remembered(dir) {
+    let files = match merged_files(dir) {
         Ok(files) => files,
         Err(error) => {
-            let why = crate::print::chain(&error);
-            return vec![format!("kactor's context stays in your kubeconfigs: {why}")];
+            let cause = error_chain(&error);
+            return vec![format!(
+                "failed to remove kactor's context from your kubeconfigs: {cause}"
+            )];
         }
     };
-    let mut done = Vec::new();
+    let mut messages = Vec::new();
     for file in files {
-        let changed = read(&file).and_then(|document| {
-            let Some(left) = document.and_then(|it| without(it, ca)) else {
+        let result = read(&file).and_then(|kubeconfig| {
+            let Some(remaining) = kubeconfig.and_then(|it| without_cluster(it, ca)) else {
                 return Ok(None);
             };
-            if holds_nothing(&left) {
+            if is_empty_config(&remaining) {
                 std::fs::remove_file(&file)
-                    .with_context(|| format!("removing {}", file.display()))?;
-                return Ok(Some(format!("removed {}, which held nothing else", file.display())));
+                    .with_context(|| format!("failed to remove {}", file.display()))?;
+                return Ok(Some(format!(
+                    "removed {}, which contained only kactor's context",
+                    file.display()
+                )));
             }
-            write(&file, &left)?;
+            write(&file, &remaining)?;
             Ok(Some(format!("removed kactor's context from {}", file.display())))
         });
-        match changed {
-            Ok(told) => done.extend(told),
-            Err(error) => done.push(format!(
-                "kactor's context stays in {}: {}",
+        match result {
+            Ok(message) => messages.extend(message),
+            Err(error) => messages.push(format!(
+                "failed to remove kactor's context from {}: {}",
                 file.display(),
-                crate::print::chain(&error)
+                error_chain(&error)
             )),
         }
     }
-    done
+    messages
 }
 
-/// The document without the entries of the cluster with this CA; `None` if it has none.
-fn without(mut document: Value, ca: &Value) -> Option<Value> {
-    let names = |list: &Value, of: &dyn Fn(&Value) -> bool, name: &dyn Fn(&Value) -> Value| {
-        let all = list.as_array().into_iter().flatten();
-        all.filter(|it| of(it)).map(name).collect::<Vec<Value>>()
+/// Removes the entries of the cluster with this CA. Returns `None` if there are none.
+fn without_cluster(mut kubeconfig: Value, ca: &Value) -> Option<Value> {
+    let names = |list: &Value, matches: &dyn Fn(&Value) -> bool, name: &dyn Fn(&Value) -> Value| {
+        let entries = list.as_array().into_iter().flatten();
+        entries.filter(|it| matches(it)).map(name).collect::<Vec<Value>>()
     };
     let is_ours = |it: &Value| it["cluster"]["certificate-authority-data"] == *ca;
-    let clusters = names(&document["clusters"], &is_ours, &|it| it["name"].clone());
+    let clusters = names(&kubeconfig["clusters"], &is_ours, &|it| it["name"].clone());
     if clusters.is_empty() {
         return None;
     }
-    let leads_here = |it: &Value| clusters.contains(&it["context"]["cluster"]);
-    let contexts = names(&document["contexts"], &leads_here, &|it| it["name"].clone());
+    let uses_our_cluster = |it: &Value| clusters.contains(&it["context"]["cluster"]);
+    let contexts = names(&kubeconfig["contexts"], &uses_our_cluster, &|it| it["name"].clone());
     let user_of = |it: &Value| it["context"]["user"].clone();
-    let used = names(&document["contexts"], &|it| !leads_here(it), &user_of);
-    let mut users = names(&document["contexts"], &leads_here, &user_of);
-    users.retain(|it| !used.contains(it));
-    for (list, gone) in LISTS.iter().zip([&clusters, &users, &contexts]) {
-        if let Some(entries) = document[*list].as_array_mut() {
-            entries.retain(|it| !gone.contains(&it["name"]));
+    let users_of_other_contexts =
+        names(&kubeconfig["contexts"], &|it| !uses_our_cluster(it), &user_of);
+    let mut users = names(&kubeconfig["contexts"], &uses_our_cluster, &user_of);
+    users.retain(|it| !users_of_other_contexts.contains(it));
+    for (list, removed_names) in ENTRY_LISTS.iter().zip([&clusters, &users, &contexts]) {
+        if let Some(entries) = kubeconfig[*list].as_array_mut() {
+            entries.retain(|it| !removed_names.contains(&it["name"]));
         }
     }
-    if contexts.contains(&document["current-context"]) {
-        document["current-context"] = "".into();
+    if contexts.contains(&kubeconfig["current-context"]) {
+        kubeconfig["current-context"] = "".into();
     }
-    Some(document)
+    Some(kubeconfig)
 }
 
-fn holds_nothing(document: &Value) -> bool {
+fn is_empty_config(kubeconfig: &Value) -> bool {
     let is_empty = |it: &Value| match it {
         Value::Null => true,
         Value::Array(list) => list.is_empty(),
@@ -293,38 +286,40 @@ fn holds_nothing(document: &Value) -> bool {
         Value::String(text) => text.is_empty(),
         _ => false,
     };
-    let none = Map::new();
-    let fields = document.as_object().unwrap_or(&none);
+    let empty = Map::new();
+    let fields = kubeconfig.as_object().unwrap_or(&empty);
     fields.iter().all(|(name, it)| ["apiVersion", "kind"].contains(&name.as_str()) || is_empty(it))
 }
 
-/// Writes a kubeconfig whole or not at all. Links are followed, and the file stays its owner's.
-pub fn write(file: &Path, document: &Value) -> anyhow::Result<()> {
-    replace(file, kactor_gateway::kubeconfig::yaml(document).as_bytes())
+/// Writes a kubeconfig atomically. Follows symlinks and preserves the file's owner.
+pub fn write(file: &Path, kubeconfig: &Value) -> anyhow::Result<()> {
+    replace_file(file, kactor_gateway::kubeconfig::to_yaml(kubeconfig).as_bytes())
 }
 
-fn replace(file: &Path, content: &[u8]) -> anyhow::Result<()> {
+fn replace_file(file: &Path, content: &[u8]) -> anyhow::Result<()> {
     let file = &std::fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
-    if let Some(folder) = file.parent().filter(|it| !it.as_os_str().is_empty()) {
-        std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+    if let Some(dir) = file.parent().filter(|it| !it.as_os_str().is_empty()) {
+        std::fs::create_dir_all(dir)
+            .with_context(|| format!("failed to create {}", dir.display()))?;
     }
-    let mut beside = file.clone().into_os_string();
-    beside.push(format!(".kactor-{}", std::process::id()));
-    let written = (|| {
+    let mut temp_path = file.clone().into_os_string();
+    temp_path.push(format!(".kactor-{}", std::process::id()));
+    let result = (|| {
         let mut options = std::fs::OpenOptions::new();
-        let mut it = options.write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
+        let mut temp_file =
+            options.write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
         if let Ok(old) = std::fs::metadata(file) {
-            // Root that works for somebody must not lock them out of their own file.
-            let _ = std::os::unix::fs::fchown(&it, Some(old.uid()), Some(old.gid()));
+            // When running as root, do not lock the user out of their own file.
+            let _ = std::os::unix::fs::fchown(&temp_file, Some(old.uid()), Some(old.gid()));
         }
-        it.write_all(content)?;
-        it.sync_all()?;
-        std::fs::rename(&beside, file)
+        temp_file.write_all(content)?;
+        temp_file.sync_all()?;
+        std::fs::rename(&temp_path, file)
     })();
-    if written.is_err() {
-        let _ = std::fs::remove_file(&beside); // The error that follows says what matters.
+    if result.is_err() {
+        let _ = std::fs::remove_file(&temp_path); // Best effort; the write error is returned below.
     }
-    written.with_context(|| format!("writing {}", file.display()))
+    result.with_context(|| format!("failed to write {}", file.display()))
 }
 
 #[cfg(test)]
@@ -333,7 +328,7 @@ mod tests {
 
     use super::*;
 
-    fn ours() -> Value {
+    fn admin_kubeconfig() -> Value {
         json!({
             "clusters": [{ "name": "kactor", "cluster":
                 { "server": "https://127.0.0.1:6443", "certificate-authority-data": "Q0E=" } }],
@@ -343,17 +338,17 @@ mod tests {
         })
     }
 
-    struct Place {
+    struct Fixture {
         temp: tempfile::TempDir,
         dir: DataDir,
     }
 
-    impl Place {
+    impl Fixture {
         fn new() -> Self {
             let temp = tempfile::tempdir().unwrap();
             let dir = DataDir::find(Some(&temp.path().join("data"))).unwrap();
             std::fs::create_dir(dir.root()).unwrap();
-            write(&dir.kubeconfig(), &ours()).unwrap();
+            write(&dir.kubeconfig(), &admin_kubeconfig()).unwrap();
             Self { temp, dir }
         }
 
@@ -365,148 +360,154 @@ mod tests {
             file
         }
 
-        fn add(&self, files: &[&PathBuf]) -> Merged {
+        fn add(&self, files: &[&PathBuf]) -> MergeOutcome {
             let files: Vec<PathBuf> = files.iter().map(|it| (*it).clone()).collect();
-            add(&self.dir, &files, &ours()).unwrap()
+            add_context(&self.dir, &files, &admin_kubeconfig()).unwrap()
         }
     }
 
-    const THEIRS: &str = "apiVersion: v1\nkind: Config\nclusters:\n- name: prod\n  cluster: {server: 'https://prod', tls-server-name: 'yes'}\n\
+    const USER_KUBECONFIG: &str = "apiVersion: v1\nkind: Config\nclusters:\n- name: prod\n  cluster: {server: 'https://prod', tls-server-name: 'yes'}\n\
         users:\n- name: me\n  user: {exec: {command: aws, args: ['1', 'on'], env: null}}\n\
         contexts:\n- name: prod\n  context: {cluster: prod, user: me, namespace: web}\n\
         current-context: prod\npreferences: {colors: true}\nextensions: [{name: x, extension: {a: '007'}}]\n";
 
     #[test]
-    fn what_others_wrote_stays_and_comes_back_when_ours_is_taken_away() {
-        let place = Place::new();
-        let file = place.file("config", THEIRS);
-        let merged = place.add(&[&file]);
+    fn merge_and_remove_preserve_other_entries() {
+        let fixture = Fixture::new();
+        let file = fixture.file("config", USER_KUBECONFIG);
+        let merged = fixture.add(&[&file]);
         assert_eq!(
             merged,
-            Merged { file: file.clone(), context: "kactor".to_owned(), is_current: false }
+            MergeOutcome { file: file.clone(), context: "kactor".to_owned(), is_current: false }
         );
-        let now = read(&file).unwrap().unwrap();
-        let before: Value = serde_saphyr::from_str(THEIRS).unwrap();
-        assert_eq!(now["clusters"][0], before["clusters"][0]);
-        assert_eq!(now["users"][0], before["users"][0]);
-        assert_eq!(now["extensions"], before["extensions"]);
-        assert_eq!(now["current-context"], "prod");
-        assert_eq!(now["clusters"][1]["cluster"], ours()["clusters"][0]["cluster"]);
-        // A namespace that the user chose for our context stays when kactor starts again.
-        let mut chosen = now;
-        chosen["contexts"][1]["context"]["namespace"] = "mine".into();
-        write(&file, &chosen).unwrap();
-        place.add(&[&file]);
-        assert_eq!(read(&file).unwrap().unwrap(), chosen);
-        assert_eq!(forget(&place.dir).len(), 1);
+        let updated = read(&file).unwrap().unwrap();
+        let before: Value = serde_saphyr::from_str(USER_KUBECONFIG).unwrap();
+        assert_eq!(updated["clusters"][0], before["clusters"][0]);
+        assert_eq!(updated["users"][0], before["users"][0]);
+        assert_eq!(updated["extensions"], before["extensions"]);
+        assert_eq!(updated["current-context"], "prod");
+        assert_eq!(updated["clusters"][1]["cluster"], admin_kubeconfig()["clusters"][0]["cluster"]);
+        // A namespace that the user set for our context survives a restart of kactor.
+        let mut edited = updated;
+        edited["contexts"][1]["context"]["namespace"] = "mine".into();
+        write(&file, &edited).unwrap();
+        fixture.add(&[&file]);
+        assert_eq!(read(&file).unwrap().unwrap(), edited);
+        assert_eq!(remove_contexts(&fixture.dir).len(), 1);
         assert_eq!(read(&file).unwrap().unwrap(), before);
     }
 
     #[test]
-    fn a_new_file_is_ours_alone_and_goes_with_us() {
-        let place = Place::new();
-        let file = place.file("home/.kube/config", "");
-        let merged = place.add(&[&file]);
+    fn new_file_is_private_and_removed_on_purge() {
+        let fixture = Fixture::new();
+        let file = fixture.file("home/.kube/config", "");
+        let merged = fixture.add(&[&file]);
         assert!(merged.is_current);
         let mode = std::fs::metadata(&file).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert_eq!(place.add(&[&file]), merged, "a second start finds its own");
-        forget(&place.dir);
+        assert_eq!(fixture.add(&[&file]), merged, "a second start reuses the entries");
+        remove_contexts(&fixture.dir);
         assert!(!file.exists());
-        assert!(forget(&place.dir).is_empty(), "nothing is left to do");
+        assert!(remove_contexts(&fixture.dir).is_empty(), "nothing is left to do");
     }
 
     #[test]
-    fn of_several_files_the_one_with_our_entries_is_taken_then_the_first_that_exists_then_the_last()
-    {
-        let place = Place::new();
-        let (none, some) = (place.file("none", ""), place.file("some", THEIRS));
-        assert_eq!(place.add(&[&none, &some]).file, some);
-        let first = place.file("first", "kind: Config\n");
-        let again = place.add(&[&first, &some]);
-        assert_eq!(again.file, some, "an older entry would shadow a second one");
-        assert!(!again.is_current, "another file of the list has a current context");
-        let fresh = Place::new();
-        assert_eq!(fresh.add(&[&none, &fresh.file("last", "")]).file, fresh.file("last", ""));
+    fn chooses_file_like_kubectl() {
+        let fixture = Fixture::new();
+        let (missing, existing) = (fixture.file("none", ""), fixture.file("some", USER_KUBECONFIG));
+        assert_eq!(fixture.add(&[&missing, &existing]).file, existing);
+        let first = fixture.file("first", "kind: Config\n");
+        let second_merge = fixture.add(&[&first, &existing]);
+        assert_eq!(second_merge.file, existing, "an older entry would shadow a second one");
+        assert!(!second_merge.is_current, "another file of the list has a current context");
+        let fresh = Fixture::new();
+        assert_eq!(fresh.add(&[&missing, &fresh.file("last", "")]).file, fresh.file("last", ""));
     }
 
     #[test]
-    fn a_name_that_leads_to_another_cluster_is_not_taken_away() {
-        let place = Place::new();
-        let text = THEIRS
+    fn does_not_take_name_of_other_cluster() {
+        let fixture = Fixture::new();
+        let text = USER_KUBECONFIG
             .replace("name: prod", "name: kactor")
             .replace("cluster: prod", "cluster: kactor");
-        let file = place.file("config", &text);
-        let merged = place.add(&[&file]);
+        let file = fixture.file("config", &text);
+        let merged = fixture.add(&[&file]);
         assert_eq!(merged.context, "kactor-2");
-        let now = read(&file).unwrap().unwrap();
-        assert_eq!(now["clusters"][0]["cluster"]["server"], "https://prod");
+        let updated = read(&file).unwrap().unwrap();
+        assert_eq!(updated["clusters"][0]["cluster"]["server"], "https://prod");
         assert_eq!(
-            now["contexts"][1]["context"],
+            updated["contexts"][1]["context"],
             json!({"cluster": "kactor-2", "user": "kactor-2"})
         );
-        assert_eq!(place.add(&[&file]).context, "kactor-2", "found again, not numbered on");
+        assert_eq!(fixture.add(&[&file]).context, "kactor-2", "the existing name is reused");
     }
 
     #[test]
-    fn a_file_that_is_no_kubeconfig_is_left_as_it_is() {
-        let place = Place::new();
+    fn invalid_file_is_left_unchanged() {
+        let fixture = Fixture::new();
         for text in ["- not\n- a config\n", "a: [1\n", "just words\n", "clusters: 7\n", "\u{1}\n"] {
-            let file = place.file("config", text);
-            let error = add(&place.dir, std::slice::from_ref(&file), &ours()).unwrap_err();
-            assert!(error.to_string().contains("left as it is"), "{text:?}: {error}");
+            let file = fixture.file("config", text);
+            let error = add_context(&fixture.dir, std::slice::from_ref(&file), &admin_kubeconfig())
+                .unwrap_err();
+            assert!(error.to_string().contains("left unchanged"), "{text:?}: {error}");
             assert_eq!(std::fs::read_to_string(&file).unwrap(), text);
         }
-        assert!(place.dir.kubeconfig().exists());
-        let left: Vec<_> = std::fs::read_dir(place.temp.path()).unwrap().collect();
-        assert_eq!(left.len(), 2, "no half-written file lies about: {left:?}");
+        assert!(fixture.dir.kubeconfig().exists());
+        let remaining: Vec<_> = std::fs::read_dir(fixture.temp.path()).unwrap().collect();
+        assert_eq!(remaining.len(), 2, "no temporary file must remain: {remaining:?}");
     }
 
     #[test]
-    fn a_link_stays_a_link_to_the_file_that_changes() {
-        let place = Place::new();
-        let real = place.file("real", THEIRS);
-        let link = place.file("link", "");
+    fn symlink_is_preserved_and_target_is_updated() {
+        let fixture = Fixture::new();
+        let real = fixture.file("real", USER_KUBECONFIG);
+        let link = fixture.file("link", "");
         std::os::unix::fs::symlink(&real, &link).unwrap();
-        place.add(&[&link]);
+        fixture.add(&[&link]);
         assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
         assert!(std::fs::read_to_string(&real).unwrap().contains("kactor"));
     }
 
     #[test]
-    fn a_user_that_another_context_needs_stays() {
-        let document = json!({
-            "clusters": ours()["clusters"], "users": [{ "name": "me" }],
+    fn keeps_user_needed_by_other_context() {
+        let kubeconfig = json!({
+            "clusters": admin_kubeconfig()["clusters"], "users": [{ "name": "me" }],
             "contexts": [
                 { "name": "a", "context": { "cluster": "kactor", "user": "me" } },
                 { "name": "b", "context": { "cluster": "prod", "user": "me" } },
             ],
             "current-context": "a",
         });
-        let left = without(document, &"Q0E=".into()).unwrap();
-        assert_eq!(left["users"], json!([{ "name": "me" }]));
-        assert_eq!(left["contexts"].as_array().unwrap().len(), 1);
-        assert_eq!(left["current-context"], "");
+        let remaining = without_cluster(kubeconfig, &"Q0E=".into()).unwrap();
+        assert_eq!(remaining["users"], json!([{ "name": "me" }]));
+        assert_eq!(remaining["contexts"].as_array().unwrap().len(), 1);
+        assert_eq!(remaining["current-context"], "");
     }
 
     #[test]
-    fn the_list_of_files_is_read_as_the_first_kactor_wrote_it_and_a_later_one_is_left_alone() {
-        let place = Place::new();
-        let (note, released) =
-            (place.dir.kubeconfigs(), include_str!("formats/kubeconfigs.1.json"));
-        std::fs::write(&note, released).unwrap();
+    fn reads_first_list_format_and_rejects_newer_one() {
+        let fixture = Fixture::new();
+        let (list_file, released) =
+            (fixture.dir.merged_kubeconfigs_file(), include_str!("formats/kubeconfigs.1.json"));
+        std::fs::write(&list_file, released).unwrap();
         let first = PathBuf::from("/var/lib/kactor-released/c3.kubeconfig");
-        assert_eq!(remembered(&place.dir).unwrap(), std::slice::from_ref(&first));
-        let more = place.file("more", THEIRS);
-        remember(&place.dir, &more).unwrap();
-        let written: Vec<PathBuf> = serde_json::from_slice(&std::fs::read(&note).unwrap()).unwrap();
-        assert_eq!(written, [first, more.clone()]);
-        let later = r#"{"format":2,"kactor":"0.9.0","files":[]}"#;
-        std::fs::write(&note, later).unwrap();
-        let refused = add(&place.dir, std::slice::from_ref(&more), &ours()).unwrap_err();
-        assert!(refused.to_string().contains("take kactor 0.9.0"), "{refused}");
-        assert!(forget(&place.dir)[0].contains("take kactor 0.9.0"));
-        assert_eq!(std::fs::read_to_string(&note).unwrap(), later);
-        assert_eq!(std::fs::read_to_string(&more).unwrap(), THEIRS, "nor is a file changed");
+        assert_eq!(merged_files(&fixture.dir).unwrap(), std::slice::from_ref(&first));
+        let second = fixture.file("more", USER_KUBECONFIG);
+        record_merged_file(&fixture.dir, &second).unwrap();
+        let written: Vec<PathBuf> =
+            serde_json::from_slice(&std::fs::read(&list_file).unwrap()).unwrap();
+        assert_eq!(written, [first, second.clone()]);
+        let newer_format = r#"{"format":2,"kactor":"0.9.0","files":[]}"#;
+        std::fs::write(&list_file, newer_format).unwrap();
+        let error = add_context(&fixture.dir, std::slice::from_ref(&second), &admin_kubeconfig())
+            .unwrap_err();
+        assert!(error.to_string().contains("use kactor 0.9.0"), "{error}");
+        assert!(remove_contexts(&fixture.dir)[0].contains("use kactor 0.9.0"));
+        assert_eq!(std::fs::read_to_string(&list_file).unwrap(), newer_format);
+        assert_eq!(
+            std::fs::read_to_string(&second).unwrap(),
+            USER_KUBECONFIG,
+            "the kubeconfig must be unchanged too"
+        );
     }
 }

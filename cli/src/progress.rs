@@ -1,18 +1,19 @@
-//! One line on the terminal that says what is waited for and how long already; gone when the waiting ends.
+//! A progress line that shows what a command is waiting for and the elapsed time. It is erased when the wait ends.
 //!
-//! Only people at a terminal see it: scripts and logs get the answer alone.
+//! It appears only on a terminal, so scripts and logs get just the result.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
+use kactor_host::terminal::escape;
 use kactor_runtime::env::Env;
 
-const SHOW_EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A line on stderr that is written over.
+/// A line on stderr that is overwritten in place.
 pub struct Progress {
     env: Env,
-    begun: Duration,
+    started_at: Duration,
     is_terminal: bool,
     shown: bool,
     shown_at: Duration,
@@ -20,40 +21,40 @@ pub struct Progress {
 
 impl Progress {
     pub fn new(env: &Env) -> Self {
-        // A dumb one, such as a serial console or an editor's, would keep every line.
+        // A dumb terminal, such as a serial console or an editor's, cannot overwrite lines.
         let is_dumb = std::env::var_os("TERM").is_some_and(|it| it == "dumb");
         let is_terminal = std::io::stderr().is_terminal() && !is_dumb;
-        let begun = env.monotonic();
-        Self { env: env.clone(), begun, is_terminal, shown: false, shown_at: begun }
+        let started_at = env.monotonic();
+        Self { env: env.clone(), started_at, is_terminal, shown: false, shown_at: started_at }
     }
 
-    /// Shows what is waited for now; nothing in the first second, which most waits don't outlast.
-    pub fn show(&mut self, what: &str) {
-        let waited = self.env.monotonic() - self.begun;
-        if self.is_terminal && waited >= SHOW_EVERY {
+    /// Updates the line. Shows nothing during the first second, because most waits are shorter.
+    pub fn show(&mut self, message: &str) {
+        let waited = self.env.monotonic() - self.started_at;
+        if self.is_terminal && waited >= REFRESH_INTERVAL {
             self.shown = true;
-            let line: String = what.chars().take(120).collect();
+            let line: String = escape(message).chars().take(120).collect();
             let _ = write!(std::io::stderr(), "\r\x1b[K{line} ({} s)", waited.as_secs());
         }
     }
 
-    /// The same for who calls it thousands of times a second.
-    pub fn show_now_and_then(&mut self, what: &str) {
+    /// Like `show`, but throttled, for callers that update thousands of times per second.
+    pub fn show_throttled(&mut self, message: &str) {
         let now = self.env.monotonic();
-        if now - self.shown_at >= SHOW_EVERY {
+        if now - self.shown_at >= REFRESH_INTERVAL {
             self.shown_at = now;
-            self.show(what);
+            self.show(message);
         }
     }
 
-    /// Waits for something that can't tell how far it is.
-    pub async fn during<T>(mut self, what: &str, work: impl Future<Output = T>) -> T {
+    /// Shows `message` while awaiting work that does not report progress.
+    pub async fn during<T>(mut self, message: &str, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
                 biased;
-                done = &mut work => return done,
-                () = self.env.sleep(SHOW_EVERY) => self.show(what),
+                output = &mut work => return output,
+                () = self.env.sleep(REFRESH_INTERVAL) => self.show(message),
             }
         }
     }

@@ -1,11 +1,11 @@
-//! Server-side apply of `[live, configuration]`.
+//! Fuzzes server-side apply with `[live, configuration]`.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
-    if let Ok((one, other)) = serde_json::from_slice(data) {
-        kactor_schema::fuzz::apply_to(&one, &other);
+    if let Ok((live, configuration)) = serde_json::from_slice(data) {
+        kactor_schema::fuzz::apply_to(&live, &configuration);
     }
 });

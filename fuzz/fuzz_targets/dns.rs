@@ -1,4 +1,4 @@
-//! Questions to the cluster's nameserver.
+//! Fuzzes queries to cluster DNS.
 
 #![no_main]
 

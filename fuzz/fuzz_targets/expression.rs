@@ -1,4 +1,4 @@
-//! CEL.
+//! Fuzzes CEL expressions.
 
 #![no_main]
 

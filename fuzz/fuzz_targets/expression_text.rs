@@ -1,4 +1,4 @@
-//! Texts that functions of CEL read.
+//! Fuzzes the strings that CEL functions parse.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Field selectors.
+//! Fuzzes field selectors.
 
 #![no_main]
 

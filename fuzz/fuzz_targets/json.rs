@@ -1,4 +1,4 @@
-//! Bodies in JSON.
+//! Fuzzes JSON request bodies.
 
 #![no_main]
 

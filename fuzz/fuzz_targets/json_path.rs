@@ -1,4 +1,4 @@
-//! Paths of columns, as `[path, object]`.
+//! Fuzzes the JSONPaths of printer columns with `[path, object]`.
 
 #![no_main]
 

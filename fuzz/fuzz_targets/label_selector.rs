@@ -1,4 +1,4 @@
-//! Label selectors.
+//! Fuzzes label selectors.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Logs of containers.
+//! Fuzzes container log parsing.
 
 #![no_main]
 

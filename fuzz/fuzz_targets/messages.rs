@@ -1,7 +1,7 @@
-//! Messages between hosts, and their frames.
+//! Fuzzes the messages and frames between hosts.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| kactor_protocol::fuzz::any_bytes(data));
+fuzz_target!(|data: &[u8]| kactor_protocol::fuzz::fuzz_decoders(data));

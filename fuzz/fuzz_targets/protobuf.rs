@@ -1,7 +1,7 @@
-//! Bodies in Kubernetes' protobuf.
+//! Fuzzes request bodies in Kubernetes' protobuf encoding.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| kactor_gateway::fuzz::protobuf(data));
+fuzz_target!(|data: &[u8]| kactor_gateway::fuzz::check_protobuf(data));

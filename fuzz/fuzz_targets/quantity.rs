@@ -1,4 +1,4 @@
-//! Quantities.
+//! Fuzzes resource quantities.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Queries of URLs, and percent encoding.
+//! Fuzzes URL queries and percent-decoding.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! The host's resolv.conf.
+//! Fuzzes the parser of the host's resolv.conf.
 
 #![no_main]
 

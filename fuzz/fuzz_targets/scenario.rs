@@ -1,4 +1,4 @@
-//! Scenarios of `kactor sim`.
+//! Fuzzes `kactor sim` scenarios.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Schedules of CronJobs.
+//! Fuzzes CronJob schedules.
 
 #![no_main]
 

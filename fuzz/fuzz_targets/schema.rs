@@ -1,4 +1,4 @@
-//! Schemas of definitions, as `[schema, object, old object]`.
+//! Fuzzes CRD schemas with `[schema, object, old object]`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! SPDY of exec and port-forward.
+//! Fuzzes the SPDY framing of exec and port-forward.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Thresholds of `--eviction-hard` and its like.
+//! Fuzzes eviction thresholds, such as `--eviction-hard`.
 
 #![no_main]
 

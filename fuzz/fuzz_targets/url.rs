@@ -1,7 +1,7 @@
-//! Paths and queries of requests.
+//! Fuzzes request paths and queries.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|text: &str| kactor_gateway::fuzz::url(text));
+fuzz_target!(|text: &str| kactor_gateway::fuzz::check_url(text));

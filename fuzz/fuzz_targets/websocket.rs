@@ -1,4 +1,4 @@
-//! WebSockets of exec and port-forward.
+//! Fuzzes the WebSocket framing of exec and port-forward.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bodies and files in YAML.
+//! Fuzzes YAML request bodies and files.
 
 #![no_main]
 

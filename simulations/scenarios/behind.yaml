@@ -1,4 +1,4 @@
-# A control host is off until entries of the log don't help it any more, and ends again as it takes the whole state: it always comes back.
+# A control host falls so far behind that it needs a snapshot, and crashes while receiving it. It always recovers.
 name: behind
 hosts: 3+1
 objects:

@@ -1,4 +1,4 @@
-# Chance has its way for five minutes: hosts crash, the network parts, disks fill, clocks jump, containers die. Then all is as it was asked for.
+# Five minutes of random crashes, partitions, full disks, clock jumps and container kills. Then the cluster converges.
 name: chaos
 hosts: 3+3
 objects:

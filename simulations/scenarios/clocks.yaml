@@ -1,4 +1,4 @@
-# Wall clocks jump, forwards and back, on control hosts and workers: nobody is declared lost, nothing goes back in time.
+# Wall clocks jump forward and backward on all kinds of hosts. No node is marked unreachable; time never goes backward.
 name: clocks
 hosts: 3+2
 objects:

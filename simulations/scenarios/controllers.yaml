@@ -1,8 +1,8 @@
-# Every controller gets work while leaders are killed and cut off and a worker crashes: each does what it owes.
+# Every controller finishes its work while leaders are killed and partitioned and a worker crashes.
 name: controllers
 hosts: 3+3
 objects:
-  # Namespaces: one with a quota, one as it comes, one to be deleted.
+  # Namespaces: one with a quota, one with defaults, one to be deleted.
   - {apiVersion: v1, kind: Namespace, metadata: {name: shop}}
   - {apiVersion: v1, kind: Namespace, metadata: {name: lab}}
   - {apiVersion: v1, kind: Namespace, metadata: {name: fair}}
@@ -89,12 +89,12 @@ objects:
           template:
             spec: {restartPolicy: Never, containers: [{name: tick, image: "once:1"}]}
 
-  # Services: one of pods that is reached from outside, one of a server that is no pod.
+  # Services: an externally reachable one for pods, and one for a server outside the cluster.
   - {apiVersion: v1, kind: Service, metadata: {name: web}, spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 80}]}}
   - {apiVersion: v1, kind: Service, metadata: {name: mail}, spec: {ports: [{port: 25}]}}
   - {apiVersion: v1, kind: Endpoints, metadata: {name: mail}, subsets: [{addresses: [{ip: 192.0.2.7}], ports: [{port: 25}]}]}
 
-  # Nodes: one that is never heard of and is under repair, and pods that can't stay where they are.
+  # Nodes: one that sends no heartbeats and is tainted for repair, and pods that must be evicted.
   - {apiVersion: v1, kind: Node, metadata: {name: spare}, spec: {taints: [{key: example.com/repair, effect: NoExecute}]}}
   - apiVersion: v1
     kind: Pod
@@ -102,7 +102,7 @@ objects:
     spec: {nodeName: spare, terminationGracePeriodSeconds: 0, containers: [{name: web, image: "web:1"}]}
   - {apiVersion: v1, kind: Pod, metadata: {name: stray}, spec: {nodeName: nowhere, containers: [{name: web, image: "web:1"}]}}
 
-  # Storage: a driver's volume, an ephemeral one in a folder, and a class, a claim and a volume to be deleted.
+  # Storage: a CSI volume, an ephemeral volume in a local directory, and a class, a PVC and a PV to be deleted.
   - apiVersion: storage.k8s.io/v1
     kind: VolumeAttributesClass
     metadata: {name: unused}
@@ -120,7 +120,7 @@ objects:
     kind: Pod
     metadata: {name: reader}
     spec:
-      nodeName: spare # No driver runs here: on a worker it would wait for its volume for ever.
+      nodeName: spare # There is no CSI driver, so on a real worker the pod would wait for its volume forever.
       tolerations: [{operator: Exists}]
       containers: [{name: reader, image: "reader:1"}]
       volumes: [{name: files, persistentVolumeClaim: {claimName: files}}]
@@ -169,7 +169,7 @@ objects:
       resourceClaims: [{name: gpu, resourceClaimTemplateName: gpu}]
       containers: [{name: trainer, image: "trainer:1"}]
 
-  # The API's own kinds.
+  # Kinds that configure the API server.
   - apiVersion: apiextensions.k8s.io/v1
     kind: CustomResourceDefinition
     metadata: {name: carts.example.com}
@@ -191,6 +191,7 @@ objects:
     kind: FlowSchema
     metadata: {name: robots}
     spec: {priorityLevelConfiguration: {name: missing}}
+  - {apiVersion: networking.k8s.io/v1, kind: ServiceCIDR, metadata: {name: more}, spec: {cidrs: [10.200.0.0/24]}}
   - apiVersion: rbac.authorization.k8s.io/v1
     kind: ClusterRole
     metadata: {name: clerk}

@@ -1,4 +1,4 @@
-# Two workers are drained, one after the other, while the leader is killed: the disruption budget holds, and the pods move.
+# Two workers are drained in turn while the leader is killed. The pods move, and the PodDisruptionBudget holds.
 name: drained
 hosts: 3+3
 objects:

@@ -1,4 +1,4 @@
-# Control hosts end in the middle of a write to their disk, or have no room for it: each comes back, and all that was acknowledged is there.
+# Control hosts crash during a disk write or run out of space. All recover, and no acknowledged write is lost.
 name: ends
 hosts: 3+0
 objects:

@@ -1,4 +1,4 @@
-# A member that crashed while it applied had saved how far it was before what it applied (etcd issue 13766): hosts must agree after any crash.
+# etcd issue 13766: the applied index was saved before the data. Replicas must agree after any crash.
 name: etcd-13766
 hosts: 3+1
 objects:

@@ -1,4 +1,4 @@
-# A single member answered before its disk had the write (etcd issue 14370): what was acknowledged survives the loss of power.
+# etcd issue 14370: a single member responded before its fsync. Acknowledged writes must survive a power loss.
 name: etcd-14370
 hosts: 1+1
 objects:

@@ -1,4 +1,4 @@
-# A crash while the past was cleared away made a member apply entries twice (etcd issue 14685): revisions stay the same everywhere.
+# etcd issue 14685: a crash during defragmentation applied entries twice. Revisions must match on all replicas.
 name: etcd-14685
 hosts: 3+1
 objects:

@@ -1,4 +1,4 @@
-# Watchers were told of progress before the events up to it, and of events older than they had asked for (etcd issues 15220, 15271).
+# etcd issues 15220, 15271: watchers got progress notifications too early, and events older than requested.
 name: etcd-15220
 hosts: 3+2
 objects:

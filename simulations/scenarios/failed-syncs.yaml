@@ -1,5 +1,5 @@
-# A sync of each control host fails, the leader's first: nothing may be assumed of what was written before, so the process ends and
-# begins again. Then a disk comes back as it was long ago: that host's replica may not take part any more, and another takes its place.
+# An fsync fails on each control host, and then a disk is rolled back. The hosts restart; the stale replica is replaced.
+# After a failed fsync (the leader's comes first), earlier writes cannot be trusted, so the process exits.
 name: failed-syncs
 hosts: 3+2
 objects:

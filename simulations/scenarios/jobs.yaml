@@ -1,4 +1,4 @@
-# Workers crash under a Job and a DaemonSet: each index of the Job counts once, and no node has two pods of the DaemonSet.
+# Workers crash while a Job and a DaemonSet run. Each Job index counts once, and no node has two DaemonSet pods.
 name: jobs
 hosts: 1+3
 objects:

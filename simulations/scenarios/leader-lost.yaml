@@ -1,4 +1,4 @@
-# The leader is killed again and again while somebody scales: no acknowledged write is lost, and all hosts agree.
+# The leader is killed repeatedly while a Deployment is scaled. No acknowledged write is lost, and replicas agree.
 name: leader-lost
 hosts: 3+2
 objects:

@@ -1,4 +1,4 @@
-# A worker loses its power for good: its pods are made anew elsewhere after the toleration time (five minutes).
+# A worker loses power permanently. Its pods are recreated elsewhere after their toleration (five minutes).
 name: lost-node
 hosts: 1+3
 objects:

@@ -1,4 +1,5 @@
-# A Deployment, a namespace and a node are deleted and a Job outlives its time while leaders fall: all that was theirs goes, and nothing else. A CronJob runs each minute once, and never two Jobs at a time.
+# Owners are deleted while leaders fail. Only their dependents are collected, and a CronJob runs once a minute.
+# The owners are a Deployment, a namespace, a node, and a Job whose TTL expires. The CronJob's Jobs never overlap.
 name: owners
 hosts: 3+3
 objects:

@@ -1,4 +1,4 @@
-# The leader is cut off with one worker, then one way only: the others go on, and all come together again.
+# The leader and one worker are partitioned, then in one direction only. The majority continues, and all hosts rejoin.
 name: partition
 hosts: 3+3
 objects:

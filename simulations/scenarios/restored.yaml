@@ -1,4 +1,4 @@
-# What was saved is restored on one host, and once more on another: the others come back by themselves, nobody keeps a wrong cache.
+# A backup is restored on one host and then on another. The others rejoin automatically, and no cache stays stale.
 name: restored
 hosts: 3+2
 objects:

@@ -1,4 +1,4 @@
-# A new version is rolled out while its users go on: at no time are there fewer pods than the strategy allows.
+# A Deployment is rolled out. The number of available pods never drops below what the strategy allows.
 name: rolling-update
 hosts: 3+3
 objects:

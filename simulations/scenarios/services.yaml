@@ -1,4 +1,5 @@
-# A Service, its autoscaler and a quota, while somebody scales out of bounds, the leader is killed and workers come and go: the slices name the ready pods, the size returns within its bounds, and the quota is never exceeded.
+# EndpointSlices, HPA limits and a ResourceQuota hold while the leader is killed and workers fail.
+# The Deployment is scaled outside the HPA's range and must return to it.
 name: services
 hosts: 3+3
 objects:

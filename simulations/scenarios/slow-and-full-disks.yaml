@@ -1,4 +1,4 @@
-# Disks of control hosts are slow, then full: writes wait or are refused, nothing that was acknowledged is lost.
+# Control host disks become slow, then full. Writes wait or are rejected, and no acknowledged write is lost.
 name: slow-and-full-disks
 hosts: 3+2
 objects:

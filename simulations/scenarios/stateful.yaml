@@ -1,4 +1,4 @@
-# A StatefulSet is replaced pod by pod while a worker is cut off and the leader crashes: no ordinal runs twice, and at most one pod is missing.
+# A StatefulSet is updated during a partition and a leader crash. No ordinal runs twice; at most one pod is missing.
 name: stateful
 hosts: 3+3
 objects:

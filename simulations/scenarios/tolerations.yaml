@@ -1,4 +1,4 @@
-# A worker is cut off for three minutes: pods that tolerate that for 90 seconds are made anew elsewhere after them, the others stay.
+# A worker is partitioned for three minutes. Pods with a 90-second toleration are recreated elsewhere; the others stay.
 name: tolerations
 hosts: 1+3
 objects:

@@ -1,4 +1,4 @@
-# Claims are bound while the leader is killed and a worker crashes; one is deleted while a pod uses it, and goes when the pod does.
+# PVCs are bound while the leader is killed and a worker crashes. A deleted PVC remains until its pod is gone.
 name: volumes
 hosts: 3+3
 objects:

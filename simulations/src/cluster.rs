@@ -1,9 +1,9 @@
-//! A whole cluster in one world: the production actors on simulated hosts, joined by a `Net`.
+//! A complete simulated cluster: the production actors on simulated hosts, connected by a `SimNetwork`.
 //!
-//! Control hosts run what `kactor up` runs (replica, API, gateway, control plane), workers their agent with a model container
-//! runtime. Hosts join as real ones do, by a token and their records; what stands outside of `Env` there, QUIC and TLS, is
-//! the `Net` and a stream of memory here. `Consensus` says whether openraft orders the writes, or a model of a log: all else is
-//! the same.
+//! Control hosts run the same components as `kactor up` (Raft replica, API server, control plane), and workers run the
+//! node agent with a simulated container runtime. Hosts join with a token and a host record, as real ones do. QUIC and
+//! TLS, which are outside `Env`, are replaced by the `SimNetwork` and in-memory streams. `Consensus` selects openraft
+//! or a simplified model of the replicated log; everything else is identical.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use kactor_api::Pretended;
-use kactor_cluster::admit::Applicant;
+use kactor_api::MockEgress;
 use kactor_cluster::host::{FIRST_REPLICA, HostRecord, KeyHash};
+use kactor_cluster::join_policy::JoiningHost;
 use kactor_cluster::records::RecordError;
 use kactor_cluster::token::{Token, TokenRole, USES_MAX};
 use kactor_protocol::HostId;
@@ -22,275 +22,291 @@ use kactor_protocol::time::Deadline;
 use kactor_runtime::watch;
 use kactor_state::ClusterState;
 
-use crate::driver::Behaviours;
-use crate::model_log::{ModelCluster, ModelTimes};
-use crate::network::{Net, Path};
-use crate::observe::Observer;
-use crate::oracle::Witness;
-use crate::world::{SimHost, World};
+use crate::container_runtime::BehaviorRules;
+use crate::model_log::{ModelLog, ModelTimings};
+use crate::network::{NetworkConditions, SimNetwork};
+use crate::observer::HostObserver;
+use crate::oracle::OracleRunner;
+use crate::world::{SimHost, SimWorld};
 
-mod applied;
 mod client;
 mod control;
-mod inside;
-mod seams;
-mod victims;
+mod fault_target;
+mod hooks;
+mod inspection;
+mod state_db;
 mod worker;
 
-pub use client::{Answer, Client, ClientError};
+pub use client::{SimApiClient, SimApiResponse, SimClientError};
 pub(crate) use control::ROOT_CA;
-pub use control::{ControlHost, Joined};
-pub use seams::{Seams, Untouched};
-pub use worker::WorkerHost;
+pub use control::{JoinMode, SimControlHost};
+pub use hooks::{NoHooks, SimHooks};
+pub use worker::SimWorkerHost;
 
-/// Longest wait for a cluster to come to what it must come to, in the world's time.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Maximum simulated time to wait for a condition.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Long enough for a thousand hosts.
 const TOKEN_TTL: Duration = Duration::from_secs(3600);
-/// How often a condition is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Poll interval for conditions.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Who orders the writes.
+/// The log implementation that orders writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Consensus {
-    /// openraft over the faulty disks, as in production.
+    /// openraft on the faulty disks, as in production.
     #[default]
     Raft,
-    /// A model of a replicated log (`model_log.rs`): about four times as fast, for long runs of what is above the log.
+    /// A model of a replicated log (`model_log.rs`). About four times faster, for long runs of the layers above the
+    /// log.
     Model,
 }
 
-/// What a cluster is made of.
+/// The configuration of a simulated cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Spec {
+pub struct SimClusterSpec {
     pub n_control: usize,
     pub n_workers: usize,
     pub consensus: Consensus,
-    /// How frames travel while nothing is wrong.
-    pub path: Path,
-    /// What the containers' programs do.
-    pub programs: Behaviours,
+    /// The network conditions when no fault is active.
+    pub network_conditions: NetworkConditions,
+    /// How containers behave.
+    pub container_behavior: BehaviorRules,
 }
 
-impl Spec {
-    /// So many control hosts and workers on a local network.
+impl SimClusterSpec {
+    /// A cluster with the given numbers of control hosts and workers on a LAN.
     pub fn new(n_control: usize, n_workers: usize) -> Self {
-        let (consensus, programs) = (Consensus::default(), Behaviours::default());
-        Self { n_control, n_workers, consensus, path: Path::LAN, programs }
+        let (consensus, containers) = (Consensus::default(), BehaviorRules::default());
+        Self {
+            n_control,
+            n_workers,
+            consensus,
+            network_conditions: NetworkConditions::LAN,
+            container_behavior: containers,
+        }
     }
 }
 
-/// What looks at a cluster, and what stands between it and its world.
+/// The oracles, hooks and mock services attached to a cluster.
 #[derive(Clone)]
-pub struct Around {
-    pub witness: Witness,
-    pub seams: Rc<dyn Seams>,
-    /// Programs that the API can ask, such as admission webhooks.
-    pub outside: Pretended,
+pub struct SimInstruments {
+    pub oracles: OracleRunner,
+    pub hooks: Rc<dyn SimHooks>,
+    /// Mock external services that the API server can call, such as admission webhooks.
+    pub egress: MockEgress,
 }
 
-impl Default for Around {
+impl Default for SimInstruments {
     fn default() -> Self {
-        let outside = Pretended::default();
-        Self { witness: Witness::default(), seams: Rc::new(Untouched), outside }
+        let egress = MockEgress::default();
+        Self { oracles: OracleRunner::default(), hooks: Rc::new(NoHooks), egress }
     }
 }
 
-/// A wait that was in vain.
+/// A condition did not become true in time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("after {waited:?} of the world's time still not: {what}")]
-pub struct InVain {
-    pub what: String,
+#[error("timed out after {waited:?} of simulated time waiting until {description}")]
+pub struct WaitTimeout {
+    pub description: String,
     pub waited: Duration,
 }
 
-/// Hosts by name; each outlives its crashes.
+/// A simulated cluster. Its hosts are indexed by name and persist across crashes.
 pub struct SimCluster {
-    pub world: Rc<World>,
-    pub net: Net,
-    spec: Spec,
-    /// Outlives all crashes: the machines' own time.
-    ground: Rc<SimHost>,
-    /// Where a model orders the writes.
-    model: Option<ModelCluster>,
-    control: RefCell<BTreeMap<String, Rc<ControlHost>>>,
-    workers: RefCell<BTreeMap<String, Rc<WorkerHost>>>,
-    /// Who is attached to the network.
-    live: watch::Sender<Arc<BTreeSet<HostId>>>,
-    around: Around,
-    /// Numbers the calls of all clients of the store.
+    pub world: Rc<SimWorld>,
+    pub net: SimNetwork,
+    spec: SimClusterSpec,
+    /// A host outside the cluster that never crashes and whose clock never drifts. It runs the simulator's own tasks.
+    simulator_host: Rc<SimHost>,
+    /// Set when the model log is used.
+    model_log: Option<ModelLog>,
+    control_hosts: RefCell<BTreeMap<String, Rc<SimControlHost>>>,
+    workers: RefCell<BTreeMap<String, Rc<SimWorkerHost>>>,
+    /// The hosts that are attached to the network.
+    live_hosts: watch::Sender<Arc<BTreeSet<HostId>>>,
+    instruments: SimInstruments,
+    /// Generates the IDs of the requests of all store clients.
     n_calls: Arc<AtomicU64>,
-    /// What somebody saved last.
-    saved: RefCell<Option<ClusterState>>,
-    /// Which cluster counts: that of the last restore.
-    newest: Rc<RefCell<String>>,
+    /// The last saved snapshot.
+    saved_snapshot: RefCell<Option<ClusterState>>,
+    /// The ID of the current cluster, which changes with each restore.
+    current_cluster_id: Rc<RefCell<String>>,
 }
 
 impl SimCluster {
-    /// Starts the hosts one after the other and returns when all control hosts vote and all nodes are Ready.
+    /// Starts the hosts in order and waits until all control hosts are voters and all nodes are Ready.
     ///
     /// # Errors
-    /// The sentence that names what did not come about.
-    pub async fn start(world: Rc<World>, spec: &Spec) -> Result<Rc<Self>, InVain> {
-        Self::start_in(world, spec, Around::default()).await
+    /// Fails with the condition that timed out.
+    pub async fn start(
+        world: Rc<SimWorld>,
+        spec: &SimClusterSpec,
+    ) -> Result<Rc<Self>, WaitTimeout> {
+        Self::start_with(world, spec, SimInstruments::default()).await
     }
 
-    /// As `start`; the witness sees all that becomes of the cluster.
+    /// Like `start`, with oracles and hooks attached.
     ///
     /// # Errors
-    /// The sentence that names what did not come about.
-    pub async fn start_in(
-        world: Rc<World>,
-        spec: &Spec,
-        around: Around,
-    ) -> Result<Rc<Self>, InVain> {
-        let ground = world.host("network");
-        let net = Net::new(ground.env().clone());
-        net.set_path(spec.path);
+    /// Fails with the condition that timed out.
+    pub async fn start_with(
+        world: Rc<SimWorld>,
+        spec: &SimClusterSpec,
+        instruments: SimInstruments,
+    ) -> Result<Rc<Self>, WaitTimeout> {
+        let simulator_host = world.host("network");
+        let net = SimNetwork::new(simulator_host.env().clone());
+        net.set_conditions(spec.network_conditions);
         if world.trace().is_detailed() {
             net.trace_frames(Some(world.trace().clone()));
         }
         let model = match spec.consensus {
             Consensus::Raft => None,
-            Consensus::Model => Some(model(&world, &ground, &net)),
+            Consensus::Model => Some(new_model_log(&world, &simulator_host, &net)),
         };
         let cluster = Rc::new(Self {
             world,
             net,
             spec: spec.clone(),
-            ground,
-            model,
-            control: RefCell::default(),
+            simulator_host,
+            model_log: model,
+            control_hosts: RefCell::default(),
             workers: RefCell::default(),
-            live: watch::Sender::default(),
-            around,
+            live_hosts: watch::Sender::default(),
+            instruments,
             n_calls: Arc::default(),
-            saved: RefCell::default(),
-            newest: Rc::new(RefCell::new(control::CLUSTER.to_owned())),
+            saved_snapshot: RefCell::default(),
+            current_cluster_id: Rc::new(RefCell::new(control::CLUSTER_ID.to_owned())),
         });
         for nth in 1..=spec.n_control.max(1) {
             let name = format!("c{nth}");
-            let joined = match nth {
-                1 => Joined::First,
+            let join_mode = match nth {
+                1 => JoinMode::Bootstrap,
                 _ => {
-                    let token = cluster.token(TokenRole::Control, 1).await?;
-                    Joined::As(cluster.admit(&name, &token).await?)
+                    let token = cluster.create_token(TokenRole::Control, 1).await?;
+                    JoinMode::Joined(cluster.join_host(&name, &token).await?)
                 }
             };
-            let host = Rc::new(ControlHost::new(&cluster, &name, joined));
-            cluster.control.borrow_mut().insert(name.clone(), host.clone());
+            let host = Rc::new(SimControlHost::new(&cluster, &name, join_mode));
+            cluster.control_hosts.borrow_mut().insert(name.clone(), host.clone());
             host.start().await;
-            cluster.until("the host serves", || host.serves()).await?;
+            cluster.wait_until("the host is ready", || host.is_ready()).await?;
         }
         let n_voters = spec.n_control.max(1);
-        cluster.until("all control hosts vote", || cluster.n_voters() == n_voters).await?;
+        cluster
+            .wait_until("all control hosts are voters", || cluster.n_voters() == n_voters)
+            .await?;
         cluster.add_workers(spec.n_workers).await?;
         Ok(cluster)
     }
 
-    async fn add_workers(self: &Rc<Self>, n_workers: usize) -> Result<(), InVain> {
+    async fn add_workers(self: &Rc<Self>, n_workers: usize) -> Result<(), WaitTimeout> {
         let names: Vec<String> = (1..=n_workers).map(|nth| format!("w{nth}")).collect();
         for names in names.chunks(USES_MAX as usize) {
-            let token = self.token(TokenRole::Worker, names.len() as u32).await?;
+            let token = self.create_token(TokenRole::Worker, names.len() as u32).await?;
             for name in names {
-                self.admit(name, &token).await?;
-                let host = Rc::new(WorkerHost::new(self, name));
+                self.join_host(name, &token).await?;
+                let host = Rc::new(SimWorkerHost::new(self, name));
                 self.workers.borrow_mut().insert(name.clone(), host.clone());
                 host.start();
             }
         }
-        // Each is looked at until it is Ready, and all once more at the end: with a thousand of them a look takes its time.
+        // Wait for each node separately and check them all once at the end, since checking a thousand nodes per poll is
+        // slow.
         for name in &names {
-            self.until(&format!("node {name} is Ready"), || self.node_is_ready(name)).await?;
+            self.wait_until(&format!("node {name} is Ready"), || self.node_is_ready(name)).await?;
         }
         let ready = || names.iter().all(|it| self.node_is_ready(it));
-        self.until("all nodes are Ready", ready).await
+        self.wait_until("all nodes are Ready", ready).await
     }
 
-    /// A token that lets in so many hosts.
-    async fn token(&self, role: TokenRole, n_hosts: u32) -> Result<Token, InVain> {
+    /// Creates a join token for `n_hosts` hosts.
+    async fn create_token(&self, role: TokenRole, n_hosts: u32) -> Result<Token, WaitTimeout> {
         let ca = KeyHash::of(b"the cluster's authority");
-        let made = async |leader: &ControlHost, deadline| {
+        let create = async |leader: &SimControlHost, deadline| {
             leader.records().create_token(ca, (role, TOKEN_TTL, n_hosts), deadline).await
         };
-        self.by_leader("a token is made", made).await
+        self.on_leader("a token is created", create).await
     }
 
-    /// Lets a host in, as the door does.
-    async fn admit(&self, name: &str, token: &Token) -> Result<HostRecord, InVain> {
-        let asks = Applicant {
-            host: HostId::new(name).expect("hosts of a simulation have short names"),
+    /// Accepts a host into the cluster, as the join handler does.
+    async fn join_host(&self, name: &str, token: &Token) -> Result<HostRecord, WaitTimeout> {
+        let applicant = JoiningHost {
+            host: HostId::new(name).expect("simulated host names are valid"),
             key_hash: KeyHash::of(name.as_bytes()),
             secret_hash: token.secret_hash(),
             address: control::address_of(name),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            level: kactor_state::FEATURE_LEVEL_MAX,
-            no_worker: None,
+            feature_level: kactor_state::FEATURE_LEVEL_MAX,
+            worker_unsupported: None,
         };
-        let let_in = async |leader: &ControlHost, deadline| {
-            leader.records().join(&asks, &token.id, &leader.voters(), deadline).await
+        let join = async |leader: &SimControlHost, deadline| {
+            leader.records().join(&applicant, &token.id, &leader.voters(), deadline).await
         };
-        self.by_leader(&format!("{name} is let in"), let_in).await
+        self.on_leader(&format!("{name} has joined"), join).await
     }
 
-    /// Has the leader do it, whoever that is by then, until it is done.
-    async fn by_leader<T>(
+    /// Runs `operation` on the current leader, retrying until it succeeds.
+    async fn on_leader<T>(
         &self,
-        what: &str,
-        mut done: impl AsyncFnMut(&ControlHost, Deadline) -> Result<T, RecordError>,
-    ) -> Result<T, InVain> {
-        let mut last = "there is no leader".to_owned();
-        let end = self.world.now() + PATIENCE;
-        while self.world.now() < end {
+        description: &str,
+        mut operation: impl AsyncFnMut(&SimControlHost, Deadline) -> Result<T, RecordError>,
+    ) -> Result<T, WaitTimeout> {
+        let mut last_error = "there is no leader".to_owned();
+        let give_up_at = self.world.now() + WAIT_TIMEOUT;
+        while self.world.now() < give_up_at {
             if let Some(leader) = self.leader() {
-                match done(&leader, leader.deadline(Duration::from_secs(10))).await {
-                    Ok(done) => return Ok(done),
-                    Err(error) => last = error.to_string(),
+                match operation(&leader, leader.deadline(Duration::from_secs(10))).await {
+                    Ok(output) => return Ok(output),
+                    Err(error) => last_error = error.to_string(),
                 }
             }
-            self.world.sleep(LOOK_EVERY).await;
+            self.world.sleep(POLL_INTERVAL).await;
         }
-        Err(InVain { what: format!("{what}: {last}"), waited: PATIENCE })
+        Err(WaitTimeout {
+            description: format!("{description}: {last_error}"),
+            waited: WAIT_TIMEOUT,
+        })
     }
 
-    pub fn control_hosts(&self) -> Vec<Rc<ControlHost>> {
-        self.control.borrow().values().cloned().collect()
+    pub fn control_hosts(&self) -> Vec<Rc<SimControlHost>> {
+        self.control_hosts.borrow().values().cloned().collect()
     }
 
-    pub fn worker_hosts(&self) -> Vec<Rc<WorkerHost>> {
+    pub fn worker_hosts(&self) -> Vec<Rc<SimWorkerHost>> {
         self.workers.borrow().values().cloned().collect()
     }
 
-    pub fn control_host(&self, name: &str) -> Option<Rc<ControlHost>> {
-        self.control.borrow().get(name).cloned()
+    pub fn control_host(&self, name: &str) -> Option<Rc<SimControlHost>> {
+        self.control_hosts.borrow().get(name).cloned()
     }
 
-    pub fn worker_host(&self, name: &str) -> Option<Rc<WorkerHost>> {
+    pub fn worker_host(&self, name: &str) -> Option<Rc<SimWorkerHost>> {
         self.workers.borrow().get(name).cloned()
     }
 
-    /// All hosts of the cluster.
+    /// The names of all hosts.
     pub fn host_names(&self) -> Vec<String> {
-        let (control, workers) = (self.control.borrow(), self.workers.borrow());
+        let (control, workers) = (self.control_hosts.borrow(), self.workers.borrow());
         control.keys().chain(workers.keys()).cloned().collect()
     }
 
-    /// The control host whose leader actors may act, if one's may.
-    pub fn leader(&self) -> Option<Rc<ControlHost>> {
-        self.control_hosts().into_iter().find(|it| it.leads())
+    /// Returns the control host that is the leader and holds its lease, if any.
+    pub fn leader(&self) -> Option<Rc<SimControlHost>> {
+        self.control_hosts().into_iter().find(|it| it.is_leader())
     }
 
-    /// Looks after processes that ended by themselves; called now and then while time goes on.
-    pub async fn tend(&self) {
+    /// Restarts processes that have exited, as a service manager would. Call it periodically.
+    pub async fn supervise(&self) {
         for host in self.control_hosts() {
-            host.tend().await;
+            host.supervise().await;
         }
     }
 
-    /// The control host that knows most: it leads, or is up and has applied most.
-    pub fn best(&self) -> Option<Rc<ControlHost>> {
+    /// Returns the most up-to-date control host: the leader, or else the running host with the highest revision.
+    pub fn most_up_to_date(&self) -> Option<Rc<SimControlHost>> {
         let up = self.control_hosts().into_iter().filter(|it| it.is_up());
-        up.max_by_key(|it| (it.leads(), it.store().map(|it| it.revision())))
+        up.max_by_key(|it| (it.is_leader(), it.store().map(|it| it.revision())))
     }
 
     fn n_voters(&self) -> usize {
@@ -304,60 +320,64 @@ impl SimCluster {
             .is_some_and(|it| it.iter().any(|it| it["type"] == "Ready" && it["status"] == "True"))
     }
 
-    /// The names of the control hosts, as workers begin with them.
+    /// The names of the control hosts, which a starting worker connects to.
     fn control_names(&self) -> Vec<HostId> {
-        self.control.borrow().values().map(|it| it.id().clone()).collect()
+        self.control_hosts.borrow().values().map(|it| it.id().clone()).collect()
     }
 
-    /// Waits until it holds.
+    /// Waits until `condition` is true.
     ///
     /// # Errors
-    /// After five minutes of the world's time.
-    pub async fn until(&self, what: &str, holds: impl FnMut() -> bool) -> Result<(), InVain> {
-        self.within(PATIENCE, what, holds).await
+    /// Fails after five minutes of simulated time.
+    pub async fn wait_until(
+        &self,
+        description: &str,
+        condition: impl FnMut() -> bool,
+    ) -> Result<(), WaitTimeout> {
+        self.wait_within(WAIT_TIMEOUT, description, condition).await
     }
 
-    /// Waits so long until it holds.
-    pub async fn within(
+    /// Waits up to `timeout` until `condition` is true.
+    pub async fn wait_within(
         &self,
-        time: Duration,
-        what: &str,
-        mut holds: impl FnMut() -> bool,
-    ) -> Result<(), InVain> {
-        let end = self.world.now() + time;
-        while !holds() {
-            if self.world.now() >= end {
-                return Err(InVain { what: what.to_owned(), waited: time });
+        timeout: Duration,
+        description: &str,
+        mut condition: impl FnMut() -> bool,
+    ) -> Result<(), WaitTimeout> {
+        let deadline = self.world.now() + timeout;
+        while !condition() {
+            if self.world.now() >= deadline {
+                return Err(WaitTimeout { description: description.to_owned(), waited: timeout });
             }
-            self.world.sleep(LOOK_EVERY).await;
+            self.world.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 }
 
-/// The model log, with its first voter.
-fn model(world: &World, ground: &SimHost, net: &Net) -> ModelCluster {
-    let first = HostId::new("c1").expect("it is a short name");
-    let reaches = {
+/// Creates the model log with its first voter.
+fn new_model_log(world: &SimWorld, simulator_host: &SimHost, net: &SimNetwork) -> ModelLog {
+    let first = HostId::new("c1").expect("the host name is valid");
+    let can_reach = {
         let net = net.clone();
-        Arc::new(move |from: &HostId, to: &HostId| net.reaches(from, to))
+        Arc::new(move |from: &HostId, to: &HostId| net.can_reach(from, to))
     };
     let voters = BTreeMap::from([(FIRST_REPLICA, first)]);
-    let (chance, times) = (world.chance("model log"), ModelTimes::default());
-    ModelCluster::new(ground.env(), chance, times, (voters, reaches))
+    let (rng, timings) = (world.rng("model log"), ModelTimings::default());
+    ModelLog::new(simulator_host.env(), rng, timings, (voters, can_reach))
 }
 
-/// What all hosts of a cluster share of its network.
+/// The network state shared by all hosts.
 #[derive(Clone)]
-struct Network {
-    net: Net,
-    live: watch::Sender<Arc<BTreeSet<HostId>>>,
+struct SharedNetwork {
+    net: SimNetwork,
+    live_hosts: watch::Sender<Arc<BTreeSet<HostId>>>,
 }
 
-impl Network {
-    /// The host is on the network from now on, or off it.
+impl SharedNetwork {
+    /// Marks the host as attached to or detached from the network.
     fn set_live(&self, host: &HostId, is_live: bool) {
-        self.live.send_modify(|live| {
+        self.live_hosts.send_modify(|live| {
             let live = Arc::make_mut(live);
             if is_live {
                 live.insert(host.clone())
@@ -367,7 +387,7 @@ impl Network {
         });
     }
 
-    /// Nobody is told: the others find out by its silence.
+    /// Detaches the host without notifying its peers, which detect that by timeout.
     fn leave(&self, host: &HostId) {
         self.net.detach(host);
         self.set_live(host, false);
@@ -375,17 +395,18 @@ impl Network {
 }
 
 impl SimCluster {
-    /// A host's eyes. They see the world's time: hosts' own clocks may drift, and events of several are compared.
-    fn observer(&self, host: &SimHost) -> Observer {
-        let (witness, calls) = (self.around.witness.clone(), self.n_calls.clone());
-        Observer::new(witness, host.name(), self.ground.env().clone(), calls)
+    /// Creates a host's observer. It uses global simulation time, because host clocks drift and events from different
+    /// hosts are compared.
+    fn observer(&self, host: &SimHost) -> HostObserver {
+        let (oracles, calls) = (self.instruments.oracles.clone(), self.n_calls.clone());
+        HostObserver::new(oracles, host.name(), self.simulator_host.env().clone(), calls)
     }
 
-    pub(crate) fn seams(&self) -> &dyn Seams {
-        &*self.around.seams
+    pub(crate) fn hooks(&self) -> &dyn SimHooks {
+        &*self.instruments.hooks
     }
 
-    fn network(&self) -> Network {
-        Network { net: self.net.clone(), live: self.live.clone() }
+    fn network(&self) -> SharedNetwork {
+        SharedNetwork { net: self.net.clone(), live_hosts: self.live_hosts.clone() }
     }
 }

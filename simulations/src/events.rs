@@ -1,7 +1,8 @@
-//! What oracles see of a run: one event after the other, each with its virtual time and its host.
+//! The events that oracles observe, each with its virtual time and host.
 //!
-//! Events say what happened at the seams (what was applied, told, watched, started), never what an actor thinks of
-//! itself. They are made by the simulated cluster and by wrappers around the seams; the code under test knows of none.
+//! Events describe what happened at component boundaries (entries applied, responses returned, watch items delivered,
+//! containers started), never an actor's internal state. They are emitted by the simulated cluster and its wrappers;
+//! the code under test is unaware of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,20 +10,22 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kactor_protocol::ids::{Reign, Revision};
-use kactor_protocol::store::{Committed, Key, Propose, ProposeError};
-use kactor_state::{Applied, Change, ClusterState, Command, Outcome, RangeSum, Stored};
+use kactor_protocol::ids::{LeaderEpoch, Revision};
+use kactor_protocol::store::{CommitResult, Key, Propose, ProposeError};
+use kactor_state::{
+    ApplyResult, Change, ClusterState, Command, CommandOutcome, RangeChecksum, StoredObject,
+};
 use kactor_store::{WatchClosed, WatchItem};
 use serde_json::Value;
 
-use crate::oracles::duties::Objects;
+use crate::object_index::ObjectIndex;
 
-/// Finalizers that begin so belong to simulated clients, which say when they take one off.
-pub const HELD: &str = "held.kactor.dev/";
+/// The prefix of finalizers owned by simulated clients, which emit an event before removing one.
+pub const CLIENT_FINALIZER_PREFIX: &str = "held.kactor.dev/";
 
-/// One event.
+/// An event with its time and host.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct ObservedEvent {
     pub at: Duration,
     pub host: Arc<str>,
     pub event: SimEvent,
@@ -30,83 +33,83 @@ pub struct Seen {
 
 #[derive(Debug, Clone)]
 pub enum SimEvent {
-    /// A control host applied an entry of the log to its state. All entries of a host's life, in order.
-    Applied(Arc<AppliedEntry>),
-    /// A control host's state was put there as a whole: read from its disk at a start, or from a snapshot.
-    Installed(Arc<InstalledState>),
-    /// From now on the host's leader actors act, with this reign.
-    Leads {
+    /// A control host applied a log entry. Emitted for every entry, in order.
+    EntryApplied(Arc<AppliedEntry>),
+    /// A control host installed a full state, from its disk at startup or from a snapshot.
+    StateInstalled(Arc<InstalledState>),
+    /// The host's leader-only actors became active in this leader epoch.
+    BecameLeader {
         term: u64,
-        reign: Reign,
+        leader_epoch: LeaderEpoch,
     },
-    /// The host's leader actors act no more.
-    Deposed,
-    /// A client began a call on this host's store. Calls are numbered through the run.
-    Called {
+    /// The host's leader-only actors stopped.
+    LostLeadership,
+    /// A client started a call to this host's store. Call IDs are unique within a run.
+    CallStarted {
         client: u64,
         call: u64,
         op: ClientOp,
     },
-    /// What the client was told, after which it may rely on it.
-    Returned {
+    /// A call returned. From now on the client may rely on the result.
+    CallReturned {
         call: u64,
-        told: Told,
+        result: ClientResult,
     },
-    /// A watcher began, or began again, behind revision `after`.
-    Watching {
+    /// A watcher started or resumed after revision `after`.
+    WatchStarted {
         watcher: u64,
         prefix: Arc<str>,
         after: Revision,
     },
-    Watched {
+    WatchItemReceived {
         watcher: u64,
         item: WatchItem,
     },
     WatchEnded {
         watcher: u64,
-        why: WatchClosed,
+        reason: WatchClosed,
     },
-    /// A container runs from now on, as the node's container runtime has it.
+    /// The node's container runtime started a container.
     ContainerStarted {
         node: Arc<str>,
         pod: PodId,
         container: Arc<str>,
         attempt: u32,
     },
-    ContainerEnded {
+    ContainerExited {
         node: Arc<str>,
         pod: PodId,
         container: Arc<str>,
         attempt: u32,
     },
-    /// A pod's sandbox has this address from now on.
-    SandboxAddress {
+    /// A pod's sandbox was assigned this IP address.
+    PodIpAssigned {
         node: Arc<str>,
         pod: PodId,
         address: Arc<str>,
     },
-    SandboxGone {
+    SandboxRemoved {
         node: Arc<str>,
         pod: PodId,
     },
-    /// A simulated client is about to take one of its own finalizers (`HELD`) off an object.
-    Releases {
+    /// A simulated client is about to remove one of its own finalizers (`CLIENT_FINALIZER_PREFIX`).
+    RemovingFinalizer {
         key: Key,
         finalizer: Arc<str>,
     },
-    /// Somebody asks for the eviction of a pod.
-    Evicts(Key),
-    /// Somebody made a cluster of a saved state, which is this one: what came after the save is given up knowingly. Hosts of the
-    /// former cluster are seen again once they have joined the new one.
+    /// A client requested the eviction of a pod.
+    EvictionRequested(Key),
+    /// A new cluster was restored from this saved state, intentionally discarding everything after the save. Hosts of
+    /// the former cluster are observed again once they join the new one.
     Restored(Arc<ClusterState>),
     HostStarted,
-    /// The power of the host went: nothing of it runs any more, no container either.
+    /// The host lost power, which stopped everything on it, including containers.
     HostCrashed,
-    FaultBegan(Arc<str>),
+    FaultStarted(Arc<str>),
     FaultEnded(Arc<str>),
 }
 
-/// One life of a pod.
+/// Identifies a pod by UID, so a recreated pod with the same name has a different ID.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PodId {
     pub uid: Arc<str>,
@@ -114,38 +117,38 @@ pub struct PodId {
     pub name: Arc<str>,
 }
 
-/// An entry of the log and what it did.
+/// A log entry and its effects.
 #[derive(Debug)]
 pub struct AppliedEntry {
     pub index: u64,
-    /// `None`: it held no command (a membership, a leader's blank).
+    /// `None` for an entry without a command (a membership change or a leader's blank entry).
     pub command: Option<Command>,
-    pub outcome: Option<Outcome>,
-    /// In order of their revisions.
-    pub changes: Vec<SeenChange>,
-    /// Over all live objects, after it.
-    pub sum: RangeSum,
+    pub outcome: Option<CommandOutcome>,
+    /// In revision order.
+    pub changes: Vec<ObservedChange>,
+    /// The checksum of all live objects after the entry.
+    pub checksum: RangeChecksum,
 }
 
-/// A state that took the place of another.
+/// A summary of an installed state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InstalledState {
     pub index: u64,
     pub revision: Revision,
-    pub reign: Reign,
-    pub epoch: u64,
-    pub sum: RangeSum,
+    pub leader_epoch: LeaderEpoch,
+    pub restore_epoch: u64,
+    pub checksum: RangeChecksum,
 }
 
-/// A change, with its objects read at most once for all oracles.
+/// A change whose objects are parsed lazily, once for all oracles.
 #[derive(Debug)]
-pub struct SeenChange {
+pub struct ObservedChange {
     pub change: Arc<Change>,
     before: OnceLock<Value>,
     after: OnceLock<Value>,
 }
 
-/// What a client asked of a store.
+/// A client's request to the store.
 #[derive(Debug, Clone)]
 pub enum ClientOp {
     Propose(Arc<Propose>),
@@ -153,50 +156,50 @@ pub enum ClientOp {
     Get(Key),
 }
 
-/// What a client was told.
+/// The result of a client's request.
 #[derive(Debug, Clone)]
-pub enum Told {
-    Committed(Committed),
-    /// Nothing was changed, says the store.
-    Refused(ProposeError),
-    /// It may have been committed, or may still be.
+pub enum ClientResult {
+    Committed(CommitResult),
+    /// The store reports that nothing changed.
+    Rejected(ProposeError),
+    /// The outcome is unknown: it may have been committed, or still may be.
     Unknown,
-    Found(Option<Stored>),
-    /// A read that could not be made.
-    NotRead,
+    Found(Option<StoredObject>),
+    /// The read failed.
+    ReadFailed,
 }
 
-/// The cluster as it is at the end, when faults have ended and it had its time to converge.
+/// The cluster's final state, after all faults have ended and it has had time to converge.
 #[derive(Debug, Clone, Default)]
-pub struct Picture {
+pub struct FinalState {
     pub at: Duration,
     /// Control hosts, by name.
-    pub hosts: BTreeMap<Arc<str>, HostPicture>,
-    /// The objects, as the leader has them.
-    pub objects: Vec<Stored>,
-    /// Nodes whose hosts run and are cut off from nobody.
+    pub hosts: BTreeMap<Arc<str>, FinalHostState>,
+    /// All objects in the leader's store.
+    pub objects: Vec<StoredObject>,
+    /// The nodes whose hosts are running and not partitioned from any other.
     pub nodes_up: BTreeSet<Arc<str>>,
-    /// The bodies of Secrets, which are encrypted in `objects`.
-    pub opened: BTreeMap<Key, Bytes>,
-    pub(crate) read: OnceLock<Objects>,
+    /// The decrypted bodies of Secrets, which are encrypted in `objects`.
+    pub decrypted: BTreeMap<Key, Bytes>,
+    pub(crate) parsed: OnceLock<ObjectIndex>,
 }
 
-/// A control host at the end.
+/// A control host's final state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostPicture {
+pub struct FinalHostState {
     pub is_up: bool,
-    pub index: u64,
+    pub applied_index: u64,
     pub revision: Revision,
-    pub sums: BTreeMap<String, RangeSum>,
+    pub checksums: BTreeMap<String, RangeChecksum>,
 }
 
-impl Seen {
+impl ObservedEvent {
     pub fn new(at: Duration, host: impl Into<Arc<str>>, event: SimEvent) -> Self {
         Self { at, host: host.into(), event }
     }
 }
 
-impl SeenChange {
+impl ObservedChange {
     pub fn new(change: Arc<Change>) -> Self {
         Self { change, before: OnceLock::new(), after: OnceLock::new() }
     }
@@ -209,33 +212,33 @@ impl SeenChange {
         self.change.revision
     }
 
-    /// The object before the change; `Null` when there was none, or its body is no JSON (a Secret).
+    /// The object before the change, or `Null` if there was none or its body is not JSON (a Secret).
     pub fn before(&self) -> &Value {
         self.before.get_or_init(|| body_of(self.change.previous.as_ref()))
     }
 
-    /// The object after it; `Null` when it was removed.
+    /// The object after the change, or `Null` if it was deleted.
     pub fn after(&self) -> &Value {
         self.after.get_or_init(|| body_of(self.change.current.as_ref()))
     }
 
-    /// Whether the change is of an object of this resource, such as `("", "pods")`.
-    pub fn is_of(&self, group: &str, resource: &str) -> bool {
+    /// Returns whether the change belongs to this resource, such as `("", "pods")`.
+    pub fn is_resource(&self, group: &str, resource: &str) -> bool {
         self.key().resource() == resource && self.key().group() == group
     }
 }
 
-fn body_of(object: Option<&Stored>) -> Value {
+fn body_of(object: Option<&StoredObject>) -> Value {
     object.and_then(|it| serde_json::from_slice(&it.value.body).ok()).unwrap_or_default()
 }
 
 impl AppliedEntry {
-    /// What `command` did, and `state` after it.
-    pub fn new(command: &Command, applied: &Applied, state: &ClusterState) -> Self {
+    /// Records the effects of `command`. `state` is the state after it.
+    pub fn new(command: &Command, result: &ApplyResult, state: &ClusterState) -> Self {
         Self {
             command: Some(command.clone()),
-            outcome: Some(applied.outcome.clone()),
-            changes: applied.changes.iter().cloned().map(SeenChange::new).collect(),
+            outcome: Some(result.outcome.clone()),
+            changes: result.changes.iter().cloned().map(ObservedChange::new).collect(),
             ..Self::blank(state)
         }
     }
@@ -246,66 +249,78 @@ impl AppliedEntry {
             command: None,
             outcome: None,
             changes: Vec::new(),
-            sum: state.checksum(),
+            checksum: state.checksum(),
         }
     }
 }
 
 impl InstalledState {
-    pub fn of(state: &ClusterState) -> Self {
+    pub fn new(state: &ClusterState) -> Self {
         Self {
             index: state.applied_index(),
             revision: state.revision(),
-            reign: state.reign(),
-            epoch: state.epoch(),
-            sum: state.checksum(),
+            leader_epoch: state.leader_epoch(),
+            restore_epoch: state.restore_epoch(),
+            checksum: state.checksum(),
         }
     }
 }
 
-/// One line, for traces and reports; of objects only their keys.
+/// Formats the event as one line for traces and reports, showing only the keys of objects. `timeline/kind.rs`
+/// classifies trace lines by their first words, so change both together.
 impl fmt::Display for SimEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Applied(entry) => entry.fmt(f),
-            Self::Installed(state) => {
+            Self::EntryApplied(entry) => entry.fmt(f),
+            Self::StateInstalled(state) => {
                 let InstalledState { index, revision, .. } = &**state;
-                write!(f, "has a state of entry {index}, revision {revision}")
+                write!(f, "installed the state at entry {index}, revision {revision}")
             }
-            Self::Leads { term, reign } => write!(f, "leads with reign {reign} in term {term}"),
-            Self::Deposed => f.write_str("leads no more"),
-            Self::Called { client, call, op } => write!(f, "client {client} call {call}: {op}"),
-            Self::Returned { call, told } => write!(f, "call {call} was told: {told}"),
-            Self::Watching { watcher, prefix, after } => {
-                write!(f, "watcher {watcher} watches {prefix:?} behind {after}")
+            Self::BecameLeader { term, leader_epoch } => {
+                write!(f, "became leader in term {term}, leader epoch {leader_epoch}")
             }
-            Self::Watched { watcher, item: WatchItem::Change(change) } => {
+            Self::LostLeadership => f.write_str("lost leadership"),
+            Self::CallStarted { client, call, op } => {
+                write!(f, "client {client} call {call}: {op}")
+            }
+            Self::CallReturned { call, result } => write!(f, "call {call} returned: {result}"),
+            Self::WatchStarted { watcher, prefix, after } => {
+                write!(f, "watcher {watcher} watches {prefix:?} after {after}")
+            }
+            Self::WatchItemReceived { watcher, item: WatchItem::Change(change) } => {
                 let Change { revision, key, .. } = &**change;
-                write!(f, "watcher {watcher} was told {key} at {revision}")
+                write!(f, "watcher {watcher} received {key} at {revision}")
             }
-            Self::Watched { watcher, item: WatchItem::Progress(revision) } => {
-                write!(f, "watcher {watcher} was told that nothing is left up to {revision}")
+            Self::WatchItemReceived { watcher, item: WatchItem::Progress(revision) } => {
+                write!(f, "watcher {watcher} received progress up to {revision}")
             }
-            Self::WatchEnded { watcher, why } => write!(f, "watcher {watcher} ended: {why}"),
+            Self::WatchEnded { watcher, reason } => write!(f, "watcher {watcher} closed: {reason}"),
             Self::ContainerStarted { node, pod, container, attempt } => {
                 write!(f, "{node} started {container} of {pod}, attempt {attempt}")
             }
-            Self::ContainerEnded { node, pod, container, attempt } => {
-                write!(f, "{node} saw {container} of {pod} end, attempt {attempt}")
+            Self::ContainerExited { node, pod, container, attempt } => {
+                write!(f, "{container} of {pod} exited on {node}, attempt {attempt}")
             }
-            Self::SandboxAddress { node, pod, address } => {
-                write!(f, "{node} gave {pod} the address {address}")
+            Self::PodIpAssigned { node, pod, address } => {
+                write!(f, "{node} assigned the address {address} to {pod}")
             }
-            Self::SandboxGone { node, pod } => write!(f, "{node} removed the sandbox of {pod}"),
-            Self::Releases { key, finalizer } => write!(f, "takes {finalizer} off {key}"),
-            Self::Evicts(pod) => write!(f, "asks for the eviction of {pod}"),
+            Self::SandboxRemoved { node, pod } => write!(f, "{node} removed the sandbox of {pod}"),
+            Self::RemovingFinalizer { key, finalizer } => {
+                write!(f, "removes the finalizer {finalizer} from {key}")
+            }
+            Self::EvictionRequested(pod) => write!(f, "requests the eviction of {pod}"),
             Self::Restored(state) => {
-                write!(f, "is restored: epoch {}, revision {}", state.epoch(), state.revision())
+                write!(
+                    f,
+                    "is restored: restore epoch {}, revision {}",
+                    state.restore_epoch(),
+                    state.revision()
+                )
             }
             Self::HostStarted => f.write_str("starts"),
             Self::HostCrashed => f.write_str("crashes"),
-            Self::FaultBegan(what) => write!(f, "fault: {what}"),
-            Self::FaultEnded(what) => write!(f, "fault over: {what}"),
+            Self::FaultStarted(description) => write!(f, "fault: {description}"),
+            Self::FaultEnded(description) => write!(f, "fault ended: {description}"),
         }
     }
 }
@@ -315,32 +330,34 @@ impl fmt::Display for AppliedEntry {
         write!(f, "applied entry {}", self.index)?;
         match &self.command {
             None => f.write_str(" (blank)")?,
-            Some(Command::Transact { propose, .. }) => {
-                if let Some(reign) = propose.reign {
-                    write!(f, " of reign {reign}")?;
+            Some(Command::Transact { proposal, .. }) => {
+                if let Some(leader_epoch) = proposal.leader_epoch {
+                    write!(f, " of leader epoch {leader_epoch}")?;
                 }
-                if let Some(Outcome::Refused(error)) = &self.outcome {
-                    return write!(f, ", refused: {error}");
+                if let Some(CommandOutcome::Rejected(error)) = &self.outcome {
+                    return write!(f, ", rejected: {error}");
                 }
             }
-            Some(Command::BeginReign { leader, .. }) => write!(f, ": replica {leader} reigns")?,
+            Some(Command::BeginLeaderEpoch { leader, .. }) => {
+                write!(f, ": replica {leader} starts a leader epoch")?
+            }
             Some(Command::Compact { revision, .. }) => write!(f, ": compact to {revision}")?,
             Some(Command::SetFeatureLevel { level, .. }) => write!(f, ": feature level {level}")?,
-            Some(Command::BeginEpoch { .. }) => f.write_str(": a new epoch")?,
+            Some(Command::BeginRestoreEpoch { .. }) => f.write_str(": new restore epoch")?,
         }
         self.changes.iter().try_for_each(|it| write!(f, "; {it}"))
     }
 }
 
-impl fmt::Display for SeenChange {
+impl fmt::Display for ObservedChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Change { revision, key, previous, current } = &*self.change;
-        let what = match (previous, current) {
+        let verb = match (previous, current) {
             (None, _) => "created",
             (Some(_), Some(_)) => "changed",
             (Some(_), None) => "removed",
         };
-        write!(f, "{key} {what} at {revision}")
+        write!(f, "{key} {verb} at {revision}")
     }
 }
 
@@ -348,23 +365,23 @@ impl fmt::Display for ClientOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Get(key) => write!(f, "get {key}"),
-            Self::Propose(propose) => {
+            Self::Propose(proposal) => {
                 f.write_str("write")?;
-                propose.writes.iter().try_for_each(|it| write!(f, " {}", it.key()))
+                proposal.writes.iter().try_for_each(|it| write!(f, " {}", it.key()))
             }
         }
     }
 }
 
-impl fmt::Display for Told {
+impl fmt::Display for ClientResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Committed(it) => write!(f, "committed, revision {}", it.revision),
-            Self::Refused(error) => write!(f, "refused, {error}"),
-            Self::Unknown => f.write_str("its fate is unknown"),
+            Self::Rejected(error) => write!(f, "rejected, {error}"),
+            Self::Unknown => f.write_str("outcome unknown"),
             Self::Found(Some(it)) => write!(f, "found at revision {}", it.modified),
-            Self::Found(None) => f.write_str("not there"),
-            Self::NotRead => f.write_str("it could not be read"),
+            Self::Found(None) => f.write_str("not found"),
+            Self::ReadFailed => f.write_str("read failed"),
         }
     }
 }

@@ -1,129 +1,131 @@
-//! The faults of a run: a list of what goes wrong and when, written by hand or drawn from a seed, and what inflicts it.
+//! Fault plans: what goes wrong in a run and when, written by hand or generated from a seed, and their injection.
 //!
-//! A plan is data, and each fault is a sentence (`sentence.rs`): what chance drew can be printed, put into a scenario and run
-//! again. A plan is drawn from a chance of its own, so a run with some of its faults taken out differs by nothing else:
-//! that is how a failure is made small.
+//! A plan is data, and each fault has a text form (`syntax.rs`), so a generated plan can be printed, put into a
+//! scenario and replayed. Plans use their own random stream, so removing some faults changes nothing else about a run.
+//! That is what makes shrinking possible.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::chance::Chance;
-use crate::span::Span;
+use crate::duration_range::DurationRange;
+use crate::rng::SimRng;
 
-mod draw;
-mod inflict;
-mod sentence;
+mod generate;
+mod inject;
+mod syntax;
 
-pub use draw::{Profile, Targets, UnknownProfile};
-pub use inflict::{Victims, inflict};
-pub(crate) use sentence::Timing;
+pub use generate::{FaultProfile, FaultTargets, UnknownProfile};
+pub use inject::{FaultInjectable, inject_faults};
+pub(crate) use syntax::TimedWords;
 
-/// As many changes as a control host makes to its disk while it starts and takes a whole state, and some more.
-const WRITES_MAX: u64 = 64;
+/// Slightly more than the number of disk changes that a control host makes while starting and installing a snapshot.
+const CRASH_POINTS_MAX: u64 = 64;
 
-/// All faults of a run, by the time at which they begin.
+/// All faults of a run, ordered by start time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FaultPlan {
-    pub events: Vec<TimedFault>,
+    pub faults: Vec<TimedFault>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimedFault {
-    /// Since the plan began.
+    /// The start time, relative to the start of the plan.
     pub at: Duration,
-    /// How long it holds; a host that crashed is off for so long. `None`: it stays.
-    pub lasts: Option<Duration>,
+    /// How long the fault lasts, such as a crashed host's downtime. `None` means permanently.
+    pub duration: Option<Duration>,
     pub fault: Fault,
 }
 
-/// Whom a fault hits.
+/// The host that a fault affects.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Who {
+pub enum HostSelector {
     Host(String),
-    /// Whoever leads when it begins.
+    /// The leader at the time that the fault starts.
     Leader,
 }
 
-/// What can go wrong. Hosts are known by name; whoever is not there is spared.
+/// A fault. Hosts are identified by name, and unknown hosts are ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// Something of one host.
-    Of(Who, HostFault),
-    /// Hosts of different groups don't reach each other; who is in no group reaches all.
+    /// A fault of a single host.
+    OnHost(HostSelector, HostFault),
+    /// Hosts in different groups cannot reach each other. Hosts in no group can reach all.
     Partition(Vec<Vec<String>>),
-    /// Nothing comes from the first to the second.
-    CutOneWay(Who, Who),
-    /// Their link ends and is dialed again: what was under way is lost, its fate unknown.
-    BreakLink(Who, Who),
-    /// All frames between hosts take so much longer.
+    /// Drops all traffic from the first host to the second.
+    PartitionOneWay(HostSelector, HostSelector),
+    /// Resets the connection between two hosts, which then reconnect. In-flight messages have an unknown outcome.
+    ResetConnection(HostSelector, HostSelector),
+    /// Adds this latency to all frames.
     SlowNetwork(Duration),
-    /// Tens of milliseconds between hosts, and packets are lost, doubled and overtaken (`Path::LOSSY`).
-    BadNetwork,
-    /// The next pulls of images fail, so many on each worker.
+    /// Tens of milliseconds of latency, with packet loss, duplication and reordering (`NetworkConditions::LOSSY`).
+    LossyNetwork,
+    /// This many upcoming image pulls fail on each worker.
     FailPulls(u32),
-    /// No fault yet: somebody saves the cluster's state.
+    /// Saves the cluster's state for a later restore. Not a fault by itself.
     SaveSnapshot,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostFault {
-    /// SIGKILL of kactor. The disk's cache and a worker's containers survive it.
+    /// SIGKILL of kactor. The page cache and a worker's containers survive.
     Kill,
-    /// The power goes: what was not synced may be lost, and containers are.
+    /// Power loss: containers stop, and unsynced data may be lost.
     Crash,
-    /// SIGKILL at a change that a control host makes to its disk, the `nth` from now on: that one does not happen. It starts again by
-    /// itself. Without a number the run's seed says which. Recorded seeds keep their meaning: plans are not drawn with it.
+    /// Sends SIGKILL just before a control host's `nth` disk change from now. The host restarts automatically. Without
+    /// a number, the run's seed chooses one. Never generated randomly, so that recorded seeds still reproduce the same
+    /// runs.
     KillAtWrite(Option<u64>),
-    /// The same, and the power goes.
+    /// Like `KillAtWrite`, but with power loss.
     CrashAtWrite(Option<u64>),
-    /// It reaches nobody, and nobody reaches it.
+    /// Partitions the host from all others.
     Isolate,
-    /// Everything to and from it takes up to so much longer.
-    Slow(Duration),
-    SlowDisk(Span),
-    /// So many bytes more, and the disk is full.
+    /// Adds up to this much latency to all traffic to and from the host.
+    AddLatency(Duration),
+    SlowDisk(DurationRange),
+    /// Leaves only this many bytes of free disk space.
     FullDisk(u64),
-    /// The next syncs fail, and the kernel forgets what was not synced: the process ends.
+    /// This many upcoming syncs fail and the kernel marks the data clean, so the process exits.
     FailSyncs(u32),
-    /// The next writes land with a flipped bit. Of a damaged journal somebody has to decide, so plans are not drawn with it.
-    FlipWrites(u32),
-    /// The power goes, and the disk comes back as it was when the host joined: a backup, or another machine's. Who began the
-    /// cluster was alone then, and could not know better; it only loses its power. Two of three at once forget what they promised,
-    /// so plans are not drawn with it.
+    /// This many upcoming writes get a flipped bit. Never generated randomly, since a corrupt journal needs manual
+    /// repair.
+    CorruptWrites(u32),
+    /// Power loss, after which the disk is as it was when the host joined, like a restored backup. The cluster's first
+    /// host had no peers at that time, so nothing could detect its rollback; that host only loses power. Never
+    /// generated randomly, since rolling back two of three hosts loses acknowledged writes.
     RollBackDisk,
-    /// Somebody ends kactor on this control host, restores there what was saved last, and starts it again. What came after the
-    /// save is lost, so plans are not drawn with it.
+    /// Stops kactor on this control host, restores the last saved snapshot there, and restarts it. Never generated
+    /// randomly, since writes after the save are lost.
     RestoreSnapshot,
-    /// The wall clock jumps by so many milliseconds, and back when the fault is over.
+    /// The wall clock jumps by this many milliseconds, and back when the fault ends.
     JumpClock(i64),
-    /// Both clocks run so many millionths too fast, or too slow.
+    /// Both clocks drift by this many parts per million.
     DriftClock(i32),
-    /// A running container dies, the `nth` in order: by a signal, or for its memory.
+    /// Kills the `nth` running container, by signal or by OOM.
     KillContainer {
         nth: u64,
         out_of_memory: bool,
     },
     FailPulls(u32),
-    /// All its containers fail their probes.
+    /// All containers on the host fail their probes.
     FailProbes,
 }
 
 impl Fault {
-    /// The hosts that it names.
+    /// Returns the hosts that the fault names.
     pub fn hosts(&self) -> Vec<&str> {
-        fn name(who: &Who) -> Option<&str> {
-            match who {
-                Who::Host(name) => Some(name),
-                Who::Leader => None,
+        fn name(host: &HostSelector) -> Option<&str> {
+            match host {
+                HostSelector::Host(name) => Some(name),
+                HostSelector::Leader => None,
             }
         }
         match self {
-            Self::Of(who, _) => name(who).into_iter().collect(),
-            Self::CutOneWay(one, other) | Self::BreakLink(one, other) => {
+            Self::OnHost(host, _) => name(host).into_iter().collect(),
+            Self::PartitionOneWay(one, other) | Self::ResetConnection(one, other) => {
                 name(one).into_iter().chain(name(other)).collect()
             }
             Self::Partition(groups) => groups.iter().flatten().map(String::as_str).collect(),
-            Self::SlowNetwork(_) | Self::BadNetwork | Self::FailPulls(_) | Self::SaveSnapshot => {
+            Self::SlowNetwork(_) | Self::LossyNetwork | Self::FailPulls(_) | Self::SaveSnapshot => {
                 Vec::new()
             }
         }
@@ -131,49 +133,49 @@ impl Fault {
 }
 
 impl HostFault {
-    /// Whether it hits what only control hosts have.
-    pub(crate) fn is_of_a_store(&self) -> bool {
+    /// Returns whether the fault applies only to control hosts.
+    pub(crate) fn needs_control_host(&self) -> bool {
         matches!(self, Self::KillAtWrite(_) | Self::CrashAtWrite(_))
     }
 }
 
 impl TimedFault {
-    /// With what it left to chance decided.
-    pub(crate) fn decided(mut self, chance: &Chance) -> Self {
-        if let Fault::Of(_, HostFault::KillAtWrite(nth) | HostFault::CrashAtWrite(nth)) =
+    /// Fills in unspecified parameters randomly.
+    pub(crate) fn resolve(mut self, rng: &SimRng) -> Self {
+        if let Fault::OnHost(_, HostFault::KillAtWrite(nth) | HostFault::CrashAtWrite(nth)) =
             &mut self.fault
         {
-            nth.get_or_insert_with(|| 1 + chance.below(WRITES_MAX));
+            nth.get_or_insert_with(|| 1 + rng.below(CRASH_POINTS_MAX));
         }
         self
     }
 
-    /// When it is over; one that stays only begins.
+    /// Returns the fault's end time, or its start time if it is permanent.
     pub fn ends_at(&self) -> Duration {
-        self.at + self.lasts.unwrap_or_default()
+        self.at + self.duration.unwrap_or_default()
     }
 }
 
 impl FaultPlan {
-    pub fn new(mut events: Vec<TimedFault>) -> Self {
-        events.sort_by_key(|it| it.at);
-        Self { events }
+    pub fn new(mut faults: Vec<TimedFault>) -> Self {
+        faults.sort_by_key(|it| it.at);
+        Self { faults }
     }
 
-    pub fn restores(&self) -> bool {
-        let restores =
-            |it: &TimedFault| matches!(it.fault, Fault::Of(_, HostFault::RestoreSnapshot));
-        self.events.iter().any(restores)
+    pub fn restores_snapshot(&self) -> bool {
+        let restores_snapshot =
+            |it: &TimedFault| matches!(it.fault, Fault::OnHost(_, HostFault::RestoreSnapshot));
+        self.faults.iter().any(restores_snapshot)
     }
 
-    /// When the last fault is over.
+    /// Returns the end time of the last fault.
     pub fn ends_at(&self) -> Duration {
-        self.events.iter().map(TimedFault::ends_at).max().unwrap_or_default()
+        self.faults.iter().map(TimedFault::ends_at).max().unwrap_or_default()
     }
 
-    /// The same plan without a run of its faults.
+    /// Returns the plan without the faults in `range`.
     pub fn without(&self, range: Range<usize>) -> Self {
-        let kept = self.events.iter().enumerate().filter(|(it, _)| !range.contains(it));
-        Self { events: kept.map(|(_, it)| it.clone()).collect() }
+        let retained = self.faults.iter().enumerate().filter(|(it, _)| !range.contains(it));
+        Self { faults: retained.map(|(_, it)| it.clone()).collect() }
     }
 }

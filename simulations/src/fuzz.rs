@@ -1,10 +1,11 @@
-//! What holds for any scenario: property tests draw some, cargo-fuzz searches for others (`fuzz/`).
+//! Properties that hold for any scenario text. Property tests sample inputs, and cargo-fuzz searches for more
+//! (`fuzz/`).
 
 use std::path::Path;
 
 use crate::scenario::Scenario;
 
-/// A scenario is refused, or can be written down.
+/// Checks that a scenario is either rejected or can be serialized.
 pub fn scenario(text: &str) {
     if let Ok(scenario) = Scenario::parse("any.yaml", text, &no_files) {
         scenario.to_yaml();
@@ -12,7 +13,7 @@ pub fn scenario(text: &str) {
 }
 
 fn no_files(path: &Path) -> Result<String, String> {
-    Err(format!("{} is not there", path.display()))
+    Err(format!("{} does not exist", path.display()))
 }
 
 #[cfg(test)]
@@ -55,25 +56,25 @@ mod tests {
         "4000000000000000h",
     ];
 
-    fn sentence() -> impl Strategy<Value = String> {
+    fn fault_text() -> impl Strategy<Value = String> {
         proptest::collection::vec(proptest::sample::select(WORDS), 0..9).prop_map(|it| it.join(" "))
     }
 
     proptest! {
         #[test]
-        fn any_scenario_is_refused_or_written_down(faults in proptest::collection::vec(sentence(), 0..3)) {
+        fn any_scenario_is_rejected_or_serializable(faults in proptest::collection::vec(fault_text(), 0..3)) {
             super::scenario(&serde_json::json!({"faults": faults}).to_string());
         }
 
         #[test]
-        fn a_fault_that_reads_reads_as_it_prints(text in sentence()) {
+        fn parsed_fault_round_trips(text in fault_text()) {
             if let Ok(fault) = text.parse::<TimedFault>() {
                 prop_assert_eq!(fault.to_string().parse(), Ok(fault));
             }
         }
 
         #[test]
-        fn any_text_is_a_scenario_or_refused(text in "\\PC{0,80}") {
+        fn arbitrary_text_never_panics(text in "\\PC{0,80}") {
             super::scenario(&text);
         }
     }

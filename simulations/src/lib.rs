@@ -1,43 +1,34 @@
-//! The deterministic world: seeded clock, disk and network behind Env.
+//! Deterministic simulation of whole clusters: scenarios, faults, oracles (invariant checkers) and timelines.
 //!
-//! One seed decides everything. The code under test is the production code: it gets another `Env` and cannot tell.
+//! The production code runs in the seeded simulation of `kactor-sim-world`, which this crate re-exports.
 
-pub mod chance;
-mod clock;
 pub mod cluster;
-pub mod disk;
-pub mod driver;
+pub mod container_runtime;
 pub mod events;
 pub mod faults;
 pub mod first_run;
 pub mod fuzz;
-pub mod linear;
+pub mod linearizability;
 pub mod model_log;
-pub mod network;
-pub mod observe;
+mod object_index;
+pub mod observer;
 pub mod oracle;
 pub mod oracles;
 pub mod scenario;
-pub mod span;
-mod standstill;
 pub mod timeline;
-pub mod trace;
 mod workload;
-pub mod world;
 
-pub use chance::Chance;
-pub use cluster::{Around, Consensus, Seams, SimCluster, Spec};
-pub use disk::FaultyDisk;
-pub use driver::{Behaviours, SimRuntime};
-pub use events::{Picture, Seen, SimEvent};
-pub use faults::{Fault, FaultPlan, HostFault, Profile, Targets, TimedFault, Victims, Who};
-pub use network::{LinkTimes, Net, Path};
-pub use observe::Observer;
-pub use oracle::{Broken, Oracle, Witness};
-pub use span::{BadSpan, Span, parse_time};
-pub use trace::Trace;
-pub use world::{SimHost, World};
-
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct ReadmeExamples;
+pub use cluster::{Consensus, SimCluster, SimClusterSpec, SimHooks, SimInstruments};
+pub use container_runtime::{BehaviorRules, SimContainerRuntime};
+pub use events::{FinalState, ObservedEvent, SimEvent};
+pub use faults::{
+    Fault, FaultInjectable, FaultPlan, FaultProfile, FaultTargets, HostFault, HostSelector,
+    TimedFault,
+};
+pub use kactor_sim_world::{
+    ConnectionTimeouts, DurationRange, DurationRangeError, FaultyDisk, NetworkConditions, SimHost,
+    SimNetwork, SimRng, SimWorld, Trace, disk, duration_range, network, parse_duration, rng, trace,
+    world,
+};
+pub use observer::HostObserver;
+pub use oracle::{Oracle, OracleRunner, Violation};

@@ -1,155 +1,160 @@
-//! A replicated log without consensus: one order of commands, shared by the replicas of a world, with the faults of a real one.
+//! A model of a replicated log without a consensus protocol: one command order shared by all replicas, with the failure
+//! modes of a real log.
 //!
-//! For long runs of what is above the log. The model fixes who leads, commits by a quorum of those that reach each other,
-//! and lets followers apply later; what a leader had taken when it was lost is committed or not by chance. It keeps nothing
-//! on a disk: what a replica applied, it has again after a crash. Same words as `raft/replica`'s log: `NotLeader`,
-//! `NoQuorum`, and `Timeout` for what may have been committed.
+//! Used for long runs of the layers above the log. The model chooses the leader, commits when a quorum is mutually
+//! reachable, and lets followers apply later. When a leader fails, its uncommitted entries are randomly committed or
+//! dropped. Nothing is stored on disk: a replica keeps its state machine in memory across crashes. The model returns
+//! the same errors as `raft/replica`: `NotLeader`, `NoQuorum`, and `Timeout` for an unknown outcome.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_protocol::HostId;
-use kactor_protocol::ids::{Reign, ReplicaId};
-use kactor_runtime::env::{Env, Lane};
-use kactor_state::{ClusterState, Command, FEATURE_LEVEL_MAX, Outcome};
-use kactor_store::{LeadershipState, Table, TableObserver};
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId};
+use kactor_runtime::env::{Env, Executor};
+use kactor_state::{ClusterState, Command, CommandOutcome, FEATURE_LEVEL_MAX};
+use kactor_store::{ApplyObserver, LeadershipState, SharedState};
 use tokio::sync::{Notify, oneshot};
 
-use crate::chance::Chance;
-use crate::span::Span;
+use crate::duration_range::DurationRange;
+use crate::rng::SimRng;
 
-mod members;
+mod membership;
 mod replica;
 
 pub use replica::ModelReplica;
 
-/// How often one looks who reaches whom.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Committed entries that are kept for who lags; behind them a snapshot is installed.
+/// How often connectivity is checked.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of committed entries retained. Replicas further behind get a snapshot.
 const ENTRIES_MAX: usize = 4096;
-/// A replica that is so many entries behind may be given a snapshot all the same,
-const BEHIND_MIN: u64 = 64;
-/// if the state has at most so many objects for each of them: nobody sends a large state for a few entries.
+/// A replica at least this many entries behind may randomly get a snapshot anyway.
+const SNAPSHOT_LAG_MIN: u64 = 64;
+/// A random snapshot is sent only if there are at most this many objects per missing entry, since a real log never
+/// sends a large snapshot for a few entries.
 const OBJECTS_PER_ENTRY: u64 = 16;
 
-/// How long things take.
+/// The model's latencies and timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ModelTimes {
-    /// From one host to another.
-    pub hop: Span,
-    /// Until an entry is on the disks of a quorum, the way there not counted.
-    pub sync: Span,
-    /// Until a follower has applied what it knows to be committed.
-    pub apply: Span,
-    /// Without a quorum for so long, a leader's actors stop.
-    pub lease: Duration,
-    /// After the loss of a leader, until another is elected.
-    pub election: Span,
+pub struct ModelTimings {
+    /// One-way latency between hosts.
+    pub network_latency: DurationRange,
+    /// Time for a quorum to sync an entry, excluding network latency.
+    pub sync_time: DurationRange,
+    /// Time for a follower to apply a committed entry.
+    pub apply_delay: DurationRange,
+    /// A leader's actors stop after this long without a quorum.
+    pub lease_duration: Duration,
+    /// Time from the loss of a leader until the next election.
+    pub election_delay: DurationRange,
 }
 
-impl Default for ModelTimes {
+impl Default for ModelTimings {
     fn default() -> Self {
-        let ms =
-            |least, most| Span::between(Duration::from_millis(least), Duration::from_millis(most));
+        let ms = |min, max| {
+            DurationRange::between(Duration::from_millis(min), Duration::from_millis(max))
+        };
         Self {
-            hop: ms(0, 1),
-            sync: ms(1, 3),
-            apply: ms(0, 10),
-            lease: Duration::from_millis(500),
-            election: ms(750, 1500),
+            network_latency: ms(0, 1),
+            sync_time: ms(1, 3),
+            apply_delay: ms(0, 10),
+            lease_duration: Duration::from_millis(500),
+            election_delay: ms(750, 1500),
         }
     }
 }
 
-/// Whether what the first host sends reaches the second now.
-pub type Reaches = Arc<dyn Fn(&HostId, &HostId) -> bool + Send + Sync>;
+/// Returns whether messages from the first host currently reach the second.
+pub type ReachabilityFn = Arc<dyn Fn(&HostId, &HostId) -> bool + Send + Sync>;
 
-/// A clone is the same log.
+/// The model log. Clones share the same state.
 #[derive(Clone)]
-pub struct ModelCluster {
+pub struct ModelLog {
     env: Env,
-    model: Arc<Mutex<Model>>,
-    woken: Arc<Notify>,
+    model: Arc<Mutex<ModelState>>,
+    wakeup: Arc<Notify>,
 }
 
-struct Model {
-    chance: Chance,
-    times: ModelTimes,
-    reaches: Reaches,
-    /// What all entries led to that are not kept any more.
+struct ModelState {
+    rng: SimRng,
+    timings: ModelTimings,
+    is_reachable: ReachabilityFn,
+    /// The state after all entries that are no longer retained.
     base: ClusterState,
-    /// Committed, from the base's next on. `None`: a change of members.
+    /// The committed entries after `base`. `None` is a membership change.
     entries: VecDeque<Option<Command>>,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingEntry>,
     term: u64,
-    leader: Option<Leader>,
-    /// From when on somebody may be elected.
+    leader: Option<ModelLeader>,
+    /// The earliest time of the next election.
     election_at: Option<Duration>,
-    replicas: BTreeMap<ReplicaId, Replica>,
+    replicas: BTreeMap<ReplicaId, ReplicaState>,
     voters: BTreeSet<ReplicaId>,
-    next_look: Duration,
-    n_lives: u64,
+    next_tick: Duration,
+    n_boots: u64,
 }
 
-struct Leader {
+struct ModelLeader {
     id: ReplicaId,
-    /// Of its process: one that was started again leads no more.
-    life: u64,
-    reign: Option<Reign>,
-    /// Since when it reaches no quorum.
-    alone_since: Option<Duration>,
+    /// Identifies the leader's process. A restarted process is no longer the leader.
+    boot_id: u64,
+    leader_epoch: Option<LeaderEpoch>,
+    /// When the leader lost contact with a quorum.
+    no_quorum_since: Option<Duration>,
 }
 
-/// Taken by the leader, not committed yet.
-struct Pending {
-    what: What,
+/// An entry that the leader has appended but not committed.
+struct PendingEntry {
+    payload: ModelPayload,
     commit_at: Duration,
-    /// Somebody else has it: it may be committed without this leader.
-    is_shared: bool,
-    answer: Option<oneshot::Sender<Outcome>>,
+    /// Another voter has the entry, so it may be committed without this leader.
+    is_replicated: bool,
+    reply: Option<oneshot::Sender<CommandOutcome>>,
 }
 
-enum What {
+enum ModelPayload {
     Command(Command),
-    Voters(BTreeSet<ReplicaId>),
-    Learner(ReplicaId, HostId),
+    SetVoters(BTreeSet<ReplicaId>),
+    AddLearner(ReplicaId, HostId),
     Remove(ReplicaId),
 }
 
-struct Replica {
+struct ReplicaState {
     host: HostId,
-    /// Present while its process runs.
-    up: Option<Up>,
-    /// What its process left on its disk.
-    kept: ClusterState,
-    applied: u64,
+    /// Set while the replica's process is running.
+    running: Option<RunningReplica>,
+    /// The state that the replica's last process left behind.
+    saved_state: ClusterState,
+    applied_index: u64,
 }
 
-struct Up {
+struct RunningReplica {
     env: Env,
-    table: Arc<Table>,
-    life: u64,
-    /// What it will have applied, and when.
-    due: VecDeque<(Duration, u64)>,
-    /// The leader as it knows it, and when it heard of it last.
+    shared_state: Arc<SharedState>,
+    boot_id: u64,
+    /// Scheduled applies, as (time, index).
+    scheduled_applies: VecDeque<(Duration, u64)>,
+    /// The leader known to this replica, and the time of the last contact with it.
     leader: Option<ReplicaId>,
-    heard_at: Duration,
+    leader_contact_at: Duration,
 }
 
-impl ModelCluster {
-    /// `ground` outlives the hosts' crashes. `voters` are known from the beginning; whoever of them runs, votes.
+impl ModelLog {
+    /// `simulator_env` survives host crashes. `voters` is the initial membership; a voter takes part whenever it is
+    /// running.
     pub fn new(
-        ground: &Env,
-        chance: Chance,
-        times: ModelTimes,
-        (voters, reaches): (BTreeMap<ReplicaId, HostId>, Reaches),
+        simulator_env: &Env,
+        rng: SimRng,
+        timings: ModelTimings,
+        (voters, is_reachable): (BTreeMap<ReplicaId, HostId>, ReachabilityFn),
     ) -> Self {
-        let replicas = voters.iter().map(|(id, host)| (*id, Replica::new(host.clone()))).collect();
-        let model = Model {
-            chance,
-            times,
-            reaches,
+        let replicas =
+            voters.iter().map(|(id, host)| (*id, ReplicaState::new(host.clone()))).collect();
+        let model = ModelState {
+            rng,
+            timings,
+            is_reachable,
             base: ClusterState::new(),
             entries: VecDeque::new(),
             pending: VecDeque::new(),
@@ -158,48 +163,49 @@ impl ModelCluster {
             election_at: None,
             replicas,
             voters: voters.into_keys().collect(),
-            next_look: Duration::ZERO,
-            n_lives: 0,
+            next_tick: Duration::ZERO,
+            n_boots: 0,
         };
         let model = Arc::new(Mutex::new(model));
-        let cluster = Self { env: ground.clone(), model, woken: Arc::default() };
-        ground.spawn(Lane::Raft, cluster.clone().run());
-        cluster
+        let log = Self { env: simulator_env.clone(), model, wakeup: Arc::default() };
+        simulator_env.spawn(Executor::Raft, log.clone().run());
+        log
     }
 
-    /// A replica's process starts, on what it had applied before. One that is no member yet learns from now on.
+    /// Starts a replica's process from its previously saved state. An unknown replica becomes a learner.
     pub fn start(
         &self,
         (id, host): (ReplicaId, &HostId),
         env: &Env,
-        observer: Option<Arc<dyn TableObserver>>,
+        observer: Option<Arc<dyn ApplyObserver>>,
     ) -> ModelReplica {
         let now = self.env.monotonic();
-        let mut model = self.locked();
-        model.n_lives += 1;
-        let life = model.n_lives;
+        let mut model = self.lock();
+        model.n_boots += 1;
+        let boot_id = model.n_boots;
         model.stop(id);
-        let replica = model.replicas.entry(id).or_insert_with(|| Replica::new(host.clone()));
-        let table = Table::observed(std::mem::take(&mut replica.kept), observer);
-        let up = Up {
+        let replica = model.replicas.entry(id).or_insert_with(|| ReplicaState::new(host.clone()));
+        let shared_state =
+            SharedState::with_observer(std::mem::take(&mut replica.saved_state), observer);
+        let running = RunningReplica {
             env: env.clone(),
-            table: table.clone(),
-            life,
-            due: VecDeque::new(),
+            shared_state: shared_state.clone(),
+            boot_id,
+            scheduled_applies: VecDeque::new(),
             leader: None,
-            heard_at: now,
+            leader_contact_at: now,
         };
-        replica.up = Some(up);
+        replica.running = Some(running);
         drop(model);
-        ModelReplica::new(self.clone(), (id, life), env.clone(), table)
+        ModelReplica::new(self.clone(), (id, boot_id), env.clone(), shared_state)
     }
 
-    /// The replica's process is gone.
+    /// Stops a replica's process.
     pub fn stop(&self, id: ReplicaId) {
-        self.locked().stop(id);
+        self.lock().stop(id);
     }
 
-    fn locked(&self) -> MutexGuard<'_, Model> {
+    fn lock(&self) -> MutexGuard<'_, ModelState> {
         self.model.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -207,134 +213,144 @@ impl ModelCluster {
         loop {
             let now = self.env.monotonic();
             let next = {
-                let mut model = self.locked();
+                let mut model = self.lock();
                 model.step(now);
-                model.next_at()
+                model.next_wakeup()
             };
             tokio::select! {
                 biased;
-                () = self.woken.notified() => {}
+                () = self.wakeup.notified() => {}
                 () = self.env.clock.sleep_until(next) => {}
             }
         }
     }
 }
 
-impl Replica {
+impl ReplicaState {
     fn new(host: HostId) -> Self {
-        Self { host, up: None, kept: ClusterState::new(), applied: 0 }
+        Self { host, running: None, saved_state: ClusterState::new(), applied_index: 0 }
     }
 }
 
-impl Model {
+impl ModelState {
     fn last_index(&self) -> u64 {
         self.base.applied_index() + self.entries.len() as u64
     }
 
     fn stop(&mut self, id: ReplicaId) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
-        if let Some(up) = replica.up.take() {
-            replica.kept = up.table.read().clone();
+        if let Some(running) = replica.running.take() {
+            replica.saved_state = running.shared_state.read().clone();
         }
     }
 
-    /// Who leads, while that process lives.
-    fn leading(&self) -> Option<ReplicaId> {
+    /// Returns the leader, if its process is still running.
+    fn live_leader(&self) -> Option<ReplicaId> {
         let leader = self.leader.as_ref()?;
-        let up = self.replicas.get(&leader.id)?.up.as_ref()?;
-        (up.life == leader.life).then_some(leader.id)
+        let running = self.replicas.get(&leader.id)?.running.as_ref()?;
+        (running.boot_id == leader.boot_id).then_some(leader.id)
     }
 
-    /// Who leads and can commit.
-    fn committing(&self) -> Option<ReplicaId> {
-        self.leading().filter(|it| self.has_quorum(*it))
+    /// Returns the leader, if it has a quorum.
+    fn leader_with_quorum(&self) -> Option<ReplicaId> {
+        self.live_leader().filter(|it| self.has_quorum(*it))
     }
 
-    fn next_at(&self) -> Duration {
+    fn next_wakeup(&self) -> Duration {
         let commits = self.pending.front().map(|it| it.commit_at);
-        let ups = self.replicas.values().filter_map(|it| it.up.as_ref());
-        let applies = ups.filter_map(|it| it.due.front()).map(|it| it.0);
-        // What can't be committed now is looked at again with the next look.
-        let commits = commits.filter(|_| self.committing().is_some());
-        applies.chain(commits).chain([self.next_look]).min().unwrap_or(self.next_look)
+        let running_replicas = self.replicas.values().filter_map(|it| it.running.as_ref());
+        let applies = running_replicas.filter_map(|it| it.scheduled_applies.front()).map(|it| it.0);
+        // An entry that cannot be committed now is checked again at the next tick.
+        let commits = commits.filter(|_| self.leader_with_quorum().is_some());
+        applies.chain(commits).chain([self.next_tick]).min().unwrap_or(self.next_tick)
     }
 
     fn step(&mut self, now: Duration) {
-        if now >= self.next_look {
-            self.next_look = now + LOOK_EVERY;
-            self.look(now);
+        if now >= self.next_tick {
+            self.next_tick = now + TICK_INTERVAL;
+            self.tick(now);
         }
         self.commit_due(now);
         self.apply_due(now);
     }
 
-    // --- who reaches whom
+    // Connectivity.
 
     fn is_up(&self, id: ReplicaId) -> bool {
-        self.replicas.get(&id).is_some_and(|it| it.up.is_some())
+        self.replicas.get(&id).is_some_and(|it| it.running.is_some())
     }
 
-    fn passes(&self, from: ReplicaId, to: ReplicaId) -> bool {
-        let host = |id| self.replicas.get(&id).map(|it: &Replica| &it.host);
-        from == to || host(from).zip(host(to)).is_some_and(|(from, to)| (self.reaches)(from, to))
+    fn can_reach(&self, from: ReplicaId, to: ReplicaId) -> bool {
+        let host = |id| self.replicas.get(&id).map(|it: &ReplicaState| &it.host);
+        from == to
+            || host(from).zip(host(to)).is_some_and(|(from, to)| (self.is_reachable)(from, to))
     }
 
-    fn meets(&self, one: ReplicaId, other: ReplicaId) -> bool {
-        self.is_up(one) && self.is_up(other) && self.passes(one, other) && self.passes(other, one)
+    fn are_connected(&self, one: ReplicaId, other: ReplicaId) -> bool {
+        self.is_up(one)
+            && self.is_up(other)
+            && self.can_reach(one, other)
+            && self.can_reach(other, one)
     }
 
     fn has_quorum(&self, id: ReplicaId) -> bool {
-        let n_met = self.voters.iter().filter(|it| self.meets(id, **it)).count();
-        n_met * 2 > self.voters.len()
+        let n_connected = self.voters.iter().filter(|it| self.are_connected(id, **it)).count();
+        n_connected * 2 > self.voters.len()
     }
 
-    // --- who leads
+    // Leadership.
 
-    fn look(&mut self, now: Duration) {
-        self.look_at_leader(now);
+    fn tick(&mut self, now: Duration) {
+        self.check_leader(now);
         if self.leader.is_none() && self.election_at.is_none_or(|at| now >= at) {
             self.elect(now);
         }
-        let leader = self.leading();
+        let leader = self.live_leader();
         let ids: Vec<ReplicaId> = self.replicas.keys().copied().collect();
         for id in ids {
-            let hears = leader.is_some_and(|it| self.meets(it, id));
-            let last = self.last_index();
-            let patience = self.times.election.most;
-            let arrives = now + self.times.hop.draw(&self.chance);
-            let Some(up) = self.replicas.get_mut(&id).and_then(|it| it.up.as_mut()) else {
+            let is_connected = leader.is_some_and(|it| self.are_connected(it, id));
+            let last_index = self.last_index();
+            let election_timeout = self.timings.election_delay.max;
+            let arrives_at = now + self.timings.network_latency.sample(&self.rng);
+            let Some(running) = self.replicas.get_mut(&id).and_then(|it| it.running.as_mut())
+            else {
                 continue;
             };
-            if hears {
-                (up.leader, up.heard_at) = (leader, now);
-                let known = up.due.back().map(|it| it.1);
-                let known = known.unwrap_or_else(|| up.table.read().applied_index());
-                if known < last {
-                    up.due.push_back((arrives, last));
+            if is_connected {
+                (running.leader, running.leader_contact_at) = (leader, now);
+                let scheduled_index = running.scheduled_applies.back().map(|it| it.1);
+                let scheduled_index =
+                    scheduled_index.unwrap_or_else(|| running.shared_state.read().applied_index());
+                if scheduled_index < last_index {
+                    running.scheduled_applies.push_back((arrives_at, last_index));
                 }
-            } else if now.saturating_sub(up.heard_at) > patience {
-                up.leader = None;
+            } else if now.saturating_sub(running.leader_contact_at) > election_timeout {
+                running.leader = None;
             }
             if leader != Some(id) {
-                up.table.set_leadership(LeadershipState { leader: up.leader, ours: None });
+                running
+                    .shared_state
+                    .set_leadership(LeadershipState { leader: running.leader, local_epoch: None });
             }
         }
-        self.publish();
+        self.publish_leadership();
     }
 
-    /// A leader without a quorum stops acting, and is replaced once the others have waited long enough.
-    fn look_at_leader(&mut self, now: Duration) {
-        let has_quorum = self.committing().is_some();
-        let Some(alone_since) = self.leader.as_ref().map(|it| it.alone_since) else { return };
-        let delay = self.times.election.draw(&self.chance);
+    /// A leader without a quorum stops acting, and is replaced after the election timeout.
+    fn check_leader(&mut self, now: Duration) {
+        let has_quorum = self.leader_with_quorum().is_some();
+        let Some(no_quorum_since) = self.leader.as_ref().map(|it| it.no_quorum_since) else {
+            return;
+        };
+        let delay = self.timings.election_delay.sample(&self.rng);
         let Some(leader) = &mut self.leader else { return };
-        match (has_quorum, alone_since) {
+        match (has_quorum, no_quorum_since) {
             (true, _) => {
-                leader.alone_since = None;
+                leader.no_quorum_since = None;
                 self.election_at = None;
             }
             (false, None) => {
-                leader.alone_since = Some(now);
+                leader.no_quorum_since = Some(now);
                 self.election_at = Some(now + delay);
             }
             (false, Some(_)) if self.election_at.is_some_and(|at| now >= at) => self.elect(now),
@@ -343,84 +359,107 @@ impl Model {
     }
 
     fn elect(&mut self, now: Duration) {
-        let able = |id: &&ReplicaId| self.is_up(**id) && self.has_quorum(**id);
-        let candidates: Vec<ReplicaId> = self.voters.iter().filter(able).copied().collect();
+        let is_electable = |id: &&ReplicaId| self.is_up(**id) && self.has_quorum(**id);
+        let candidates: Vec<ReplicaId> = self.voters.iter().filter(is_electable).copied().collect();
         if candidates.is_empty() {
             return;
         }
-        let nth = self.chance.below(candidates.len() as u64);
+        let nth = self.rng.below(candidates.len() as u64);
         let winner = candidates[usize::try_from(nth).unwrap_or(0)];
-        // Of what the last leader had taken, others have a beginning, or nothing.
-        let n_shared = self.pending.iter().take_while(|it| it.is_shared).count() as u64;
-        let n_kept = usize::try_from(self.chance.below(n_shared + 1)).unwrap_or(0);
-        self.pending.truncate(n_kept);
+        // The new leader has a random prefix of the old leader's replicated entries.
+        let n_replicated = self.pending.iter().take_while(|it| it.is_replicated).count() as u64;
+        let n_surviving = usize::try_from(self.rng.below(n_replicated + 1)).unwrap_or(0);
+        self.pending.truncate(n_surviving);
         for it in &mut self.pending {
-            it.answer = None; // Who asked the last leader hears nothing from this one.
+            it.reply = None; // The old leader's clients get no response.
             it.commit_at = now;
         }
-        self.lead(winner, now);
+        self.become_leader(winner, now);
     }
 
-    fn lead(&mut self, id: ReplicaId, now: Duration) {
+    fn become_leader(&mut self, id: ReplicaId, now: Duration) {
         self.term += 1;
         self.election_at = None;
         self.replay(id, self.last_index());
-        let Some(up) = self.replicas.get_mut(&id).and_then(|it| it.up.as_mut()) else { return };
-        self.leader = Some(Leader { id, life: up.life, reign: None, alone_since: None });
-        up.due.clear();
-        (up.leader, up.heard_at) = (Some(id), now);
-        let (wall, level) = (up.env.wall(), up.table.read().feature_level());
-        if level == 0 {
-            let level = Command::SetFeatureLevel { now: wall, level: FEATURE_LEVEL_MAX };
-            self.take(What::Command(level), now, None);
-        }
-        self.take(What::Command(Command::BeginReign { now: wall, leader: id }), now, None);
-    }
-
-    /// What the leader's own table says of its leadership.
-    fn publish(&self) {
-        let Some(leader) = self.leader.as_ref().filter(|_| self.leading().is_some()) else {
+        let Some(running) = self.replicas.get_mut(&id).and_then(|it| it.running.as_mut()) else {
             return;
         };
-        let Some(up) = self.replicas.get(&leader.id).and_then(|it| it.up.as_ref()) else { return };
-        let alone = leader.alone_since.map(|it| self.next_look.saturating_sub(it));
-        let ours = leader.reign.filter(|_| alone.is_none_or(|it| it < self.times.lease));
-        up.table.set_leadership(LeadershipState { leader: Some(leader.id), ours });
+        self.leader = Some(ModelLeader {
+            id,
+            boot_id: running.boot_id,
+            leader_epoch: None,
+            no_quorum_since: None,
+        });
+        running.scheduled_applies.clear();
+        (running.leader, running.leader_contact_at) = (Some(id), now);
+        let (wall, level) = (running.env.wall(), running.shared_state.read().feature_level());
+        if level == 0 {
+            let set_level = Command::SetFeatureLevel { now: wall, level: FEATURE_LEVEL_MAX };
+            self.append(ModelPayload::Command(set_level), now, None);
+        }
+        self.append(
+            ModelPayload::Command(Command::BeginLeaderEpoch { now: wall, leader: id }),
+            now,
+            None,
+        );
     }
 
-    // --- entries
+    /// Publishes the leadership state to the leader's `SharedState`.
+    fn publish_leadership(&self) {
+        let Some(leader) = self.leader.as_ref().filter(|_| self.live_leader().is_some()) else {
+            return;
+        };
+        let Some(running) = self.replicas.get(&leader.id).and_then(|it| it.running.as_ref()) else {
+            return;
+        };
+        let no_quorum_for = leader.no_quorum_since.map(|it| self.next_tick.saturating_sub(it));
+        let own_epoch = leader
+            .leader_epoch
+            .filter(|_| no_quorum_for.is_none_or(|it| it < self.timings.lease_duration));
+        running
+            .shared_state
+            .set_leadership(LeadershipState { leader: Some(leader.id), local_epoch: own_epoch });
+    }
 
-    /// The leader appends.
-    fn take(&mut self, what: What, now: Duration, answer: Option<oneshot::Sender<Outcome>>) {
+    // Entries.
+
+    /// Appends an entry on the leader.
+    fn append(
+        &mut self,
+        payload: ModelPayload,
+        now: Duration,
+        reply: Option<oneshot::Sender<CommandOutcome>>,
+    ) {
         let Some(id) = self.leader.as_ref().map(|it| it.id) else { return };
-        let hops = self.times.hop.draw(&self.chance) + self.times.hop.draw(&self.chance);
-        let done = now + self.times.sync.draw(&self.chance) + hops;
-        let commit_at = self.pending.back().map_or(done, |it| it.commit_at.max(done));
-        let is_shared = self.voters.iter().any(|it| *it != id && self.meets(id, *it));
-        self.pending.push_back(Pending { what, commit_at, is_shared, answer });
+        let round_trip = self.timings.network_latency.sample(&self.rng)
+            + self.timings.network_latency.sample(&self.rng);
+        let synced_at = now + self.timings.sync_time.sample(&self.rng) + round_trip;
+        let commit_at = self.pending.back().map_or(synced_at, |it| it.commit_at.max(synced_at));
+        let is_replicated = self.voters.iter().any(|it| *it != id && self.are_connected(id, *it));
+        self.pending.push_back(PendingEntry { payload, commit_at, is_replicated, reply });
     }
 
     fn commit_due(&mut self, now: Duration) {
         while self.pending.front().is_some_and(|it| it.commit_at <= now)
-            && let Some(id) = self.committing()
+            && let Some(id) = self.leader_with_quorum()
             && let Some(pending) = self.pending.pop_front()
         {
             self.commit(id, pending, now);
         }
     }
 
-    fn commit(&mut self, leader: ReplicaId, pending: Pending, now: Duration) {
-        let command = match pending.what {
-            What::Command(command) => Some(command),
-            What::Voters(voters) => {
+    fn commit(&mut self, leader: ReplicaId, pending: PendingEntry, now: Duration) {
+        let command = match pending.payload {
+            ModelPayload::Command(command) => Some(command),
+            ModelPayload::SetVoters(voters) => {
                 self.voters = voters;
                 None
             }
-            What::Learner(id, host) => {
-                self.replicas.entry(id).or_insert_with(|| Replica::new(host));
+            ModelPayload::AddLearner(id, host) => {
+                self.replicas.entry(id).or_insert_with(|| ReplicaState::new(host));
                 None
             }
-            What::Remove(id) => {
+            ModelPayload::Remove(id) => {
                 self.replicas.remove(&id);
                 None
             }
@@ -428,105 +467,112 @@ impl Model {
         self.entries.push_back(command);
         let index = self.last_index();
         let outcome = self.apply_next(leader, index);
-        if let Some(Outcome::ReignBegan(reign)) = outcome
+        if let Some(CommandOutcome::LeaderEpochStarted(leader_epoch)) = outcome
             && let Some(it) = &mut self.leader
         {
-            it.reign = Some(reign);
-            self.publish();
+            it.leader_epoch = Some(leader_epoch);
+            self.publish_leadership();
         }
-        // A change of members has no outcome of its own; any says that it is done.
-        if let Some(answer) = pending.answer {
-            let _ = answer.send(outcome.unwrap_or(Outcome::FeatureLevel(0)));
+        // A membership change has no outcome, so send a placeholder to signal completion.
+        if let Some(reply) = pending.reply {
+            let _ = reply.send(outcome.unwrap_or(CommandOutcome::FeatureLevel(0)));
         }
-        self.spread(leader, index, now);
-        self.forget_old(leader);
+        self.replicate(leader, index, now);
+        self.compact_entries(leader);
     }
 
-    /// The others apply it too, each in its time.
-    fn spread(&mut self, leader: ReplicaId, index: u64, now: Duration) {
+    /// Schedules the followers to apply the entry, each after its own delay.
+    fn replicate(&mut self, leader: ReplicaId, index: u64, now: Duration) {
         let ids: Vec<ReplicaId> =
             self.replicas.keys().copied().filter(|it| *it != leader).collect();
         for id in ids {
-            if !self.meets(leader, id) {
+            if !self.are_connected(leader, id) {
                 continue;
             }
-            let time = self.times.hop.draw(&self.chance) + self.times.apply.draw(&self.chance);
-            let Some(up) = self.replicas.get_mut(&id).and_then(|it| it.up.as_mut()) else {
+            let delay = self.timings.network_latency.sample(&self.rng)
+                + self.timings.apply_delay.sample(&self.rng);
+            let Some(running) = self.replicas.get_mut(&id).and_then(|it| it.running.as_mut())
+            else {
                 continue;
             };
-            let at = up.due.back().map_or(now + time, |it| it.0.max(now + time));
-            up.due.push_back((at, index));
+            let at =
+                running.scheduled_applies.back().map_or(now + delay, |it| it.0.max(now + delay));
+            running.scheduled_applies.push_back((at, index));
         }
     }
 
     fn apply_due(&mut self, now: Duration) {
         let ids: Vec<ReplicaId> = self.replicas.keys().copied().collect();
         for id in ids {
-            let mut goal = None;
-            let Some(up) = self.replicas.get_mut(&id).and_then(|it| it.up.as_mut()) else {
+            let mut target = None;
+            let Some(running) = self.replicas.get_mut(&id).and_then(|it| it.running.as_mut())
+            else {
                 continue;
             };
-            while up.due.front().is_some_and(|it| it.0 <= now) {
-                goal = up.due.pop_front().map(|it| it.1);
+            while running.scheduled_applies.front().is_some_and(|it| it.0 <= now) {
+                target = running.scheduled_applies.pop_front().map(|it| it.1);
             }
-            if let Some(goal) = goal {
-                self.replay(id, goal.min(self.last_index()));
+            if let Some(target) = target {
+                self.replay(id, target.min(self.last_index()));
             }
         }
     }
 
-    /// Brings a running replica up to `goal`: by a snapshot where the log's entries don't reach back, or by chance.
-    fn replay(&mut self, id: ReplicaId, goal: u64) {
-        let Some(up) = self.replicas.get(&id).and_then(|it| it.up.as_ref()) else { return };
-        let table = up.table.clone();
+    /// Advances a running replica to `target`. Uses a snapshot if the entries are gone, or at random.
+    fn replay(&mut self, id: ReplicaId, target: u64) {
+        let Some(running) = self.replicas.get(&id).and_then(|it| it.running.as_ref()) else {
+            return;
+        };
+        let shared_state = running.shared_state.clone();
         let (applied, n_objects) = {
-            let state = table.read();
+            let state = shared_state.read();
             (state.applied_index(), state.n_objects())
         };
-        let is_far = BEHIND_MIN.max(n_objects / OBJECTS_PER_ENTRY);
-        let lags = goal.saturating_sub(applied) >= is_far && self.chance.happens(20);
+        let snapshot_threshold = SNAPSHOT_LAG_MIN.max(n_objects / OBJECTS_PER_ENTRY);
+        let use_snapshot =
+            target.saturating_sub(applied) >= snapshot_threshold && self.rng.percent_chance(20);
         if applied < self.base.applied_index() {
-            table.install(self.base.clone());
-        } else if lags && let Some(state) = self.state_of_leader(goal) {
-            table.install(state);
+            shared_state.install(self.base.clone());
+        } else if use_snapshot && let Some(state) = self.leader_state(target) {
+            shared_state.install(state);
         }
-        let from = table.read().applied_index();
-        for index in from + 1..=goal {
+        let from = shared_state.read().applied_index();
+        for index in from + 1..=target {
             self.apply_next(id, index);
         }
         if let Some(replica) = self.replicas.get_mut(&id) {
-            replica.applied = replica.applied.max(goal);
+            replica.applied_index = replica.applied_index.max(target);
         }
     }
 
-    /// The leader's state, if it is not beyond `goal`.
-    fn state_of_leader(&self, goal: u64) -> Option<ClusterState> {
+    /// Returns the leader's state, if it is not past `target`.
+    fn leader_state(&self, target: u64) -> Option<ClusterState> {
         let leader = self.leader.as_ref()?.id;
-        let state = self.replicas.get(&leader)?.up.as_ref()?.table.read();
-        (state.applied_index() <= goal).then(|| state.clone())
+        let state = self.replicas.get(&leader)?.running.as_ref()?.shared_state.read();
+        (state.applied_index() <= target).then(|| state.clone())
     }
 
-    fn apply_next(&mut self, id: ReplicaId, index: u64) -> Option<Outcome> {
+    fn apply_next(&mut self, id: ReplicaId, index: u64) -> Option<CommandOutcome> {
         let nth = usize::try_from(index - self.base.applied_index() - 1).ok()?;
         let command = self.entries.get(nth)?.clone();
         let replica = self.replicas.get_mut(&id)?;
-        replica.applied = replica.applied.max(index);
-        let table = &replica.up.as_ref()?.table;
+        replica.applied_index = replica.applied_index.max(index);
+        let shared_state = &replica.running.as_ref()?.shared_state;
         match command {
-            Some(command) => Some(table.apply(index, command).outcome),
+            Some(command) => Some(shared_state.apply(index, command).outcome),
             None => {
-                table.skip(index);
+                shared_state.skip(index);
                 None
             }
         }
     }
 
-    fn forget_old(&mut self, leader: ReplicaId) {
+    fn compact_entries(&mut self, leader: ReplicaId) {
         if self.entries.len() <= ENTRIES_MAX {
             return;
         }
-        if let Some(up) = self.replicas.get(&leader).and_then(|it| it.up.as_ref()) {
-            self.base = up.table.read().clone();
+        if let Some(running) = self.replicas.get(&leader).and_then(|it| it.running.as_ref()) {
+            self.base = running.shared_state.read().clone();
             self.entries.clear();
         }
     }

@@ -1,212 +1,218 @@
-//! Who judges a run: oracles, each with one promise, and the witness that shows them every event.
+//! The `Oracle` trait, whose implementations each check one invariant, and the runner that passes all events to them.
 //!
-//! An oracle is pure: no clock, no chance, no waiting. It folds events and says when two of them contradict each other.
-//! Where runs are long it forgets what can't matter any more.
+//! An oracle is pure: it has no clock or randomness and never waits. It processes the events in order and reports a
+//! violation when they contradict its invariant. In long runs it discards state that can no longer matter.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::events::{Picture, Seen, SimEvent};
+use crate::events::{FinalState, ObservedEvent, SimEvent};
 use crate::trace::Trace;
 
-/// Broken promises that are kept; more are counted.
-const KEPT_MAX: usize = 64;
+/// Maximum number of violations stored. Further ones are only counted.
+const VIOLATIONS_MAX: usize = 64;
 
-/// Guards one promise.
+/// Checks one invariant.
 pub trait Oracle: Send {
     fn name(&self) -> &'static str;
 
-    /// The promise in words, printed when it breaks.
-    fn promise(&self) -> &'static str;
+    /// A description of the invariant, printed when it is violated.
+    fn invariant(&self) -> &'static str;
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken>;
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation>;
 
-    /// Whether it goes on behind a restore. What relates an object to its own past does not: the past is another one then.
-    fn outlives_restores(&self) -> bool {
+    /// Whether the oracle stays active after a restore. Oracles that compare an object with its own history do not,
+    /// since a restore rewrites that history.
+    fn survives_restore(&self) -> bool {
         true
     }
 
-    /// Whether something that it is owed may still come. Asked again and again before the end, which waits for it while it can.
-    fn awaits(&mut self, _: &Picture) -> bool {
+    /// Whether the oracle is still waiting for something to happen. The runner polls this before the end of a run, and
+    /// extends the run, up to a limit, while it returns true.
+    fn is_pending(&mut self, _: &FinalState) -> bool {
         false
     }
 
-    /// Once, when faults have ended and the cluster had its time to converge.
-    fn end(&mut self, _: &Picture) -> Result<(), Broken> {
+    /// Called once, after all faults have ended and the cluster has had time to converge.
+    fn check_final(&mut self, _: &FinalState) -> Result<(), Violation> {
         Ok(())
     }
 }
 
-/// A promise that was broken, as an operator is told.
+/// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     pub oracle: &'static str,
-    pub promise: &'static str,
-    /// What contradicts the promise, in a sentence.
-    pub what: String,
-    /// The events that contradict each other, oldest first.
+    pub invariant: &'static str,
+    /// A one-sentence description of the violation.
+    pub message: String,
+    /// The conflicting events, oldest first.
     pub evidence: Vec<Evidence>,
-    /// How many events the witness had seen.
-    pub position: u64,
+    /// The number of events seen before the violation.
+    pub event_number: u64,
 }
 
-/// Where and when something was seen.
+/// An event that is part of a violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
     pub at: Duration,
     pub host: Arc<str>,
-    pub what: String,
+    pub message: String,
 }
 
-/// Where and when, kept by oracles for later evidence.
+/// The time and host of an event, stored by oracles as possible evidence.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mark {
+pub struct EventRef {
     pub at: Duration,
     pub host: Arc<str>,
 }
 
-impl Broken {
-    pub fn of(oracle: &dyn Oracle, what: impl Into<String>) -> Self {
-        let (promise, oracle) = (oracle.promise(), oracle.name());
-        Self { oracle, promise, what: what.into(), evidence: Vec::new(), position: 0 }
+impl Violation {
+    pub fn new(oracle: &dyn Oracle, message: impl Into<String>) -> Self {
+        let (invariant, oracle) = (oracle.invariant(), oracle.name());
+        Self { oracle, invariant, message: message.into(), evidence: Vec::new(), event_number: 0 }
     }
 
-    /// Adds what was seen earlier.
+    /// Adds an earlier event as evidence.
     #[must_use]
-    pub fn after(mut self, mark: &Mark, what: impl Into<String>) -> Self {
-        self.evidence.push(Evidence { at: mark.at, host: mark.host.clone(), what: what.into() });
+    pub fn with_earlier(mut self, event_ref: &EventRef, message: impl Into<String>) -> Self {
+        self.evidence.push(Evidence {
+            at: event_ref.at,
+            host: event_ref.host.clone(),
+            message: message.into(),
+        });
         self
     }
 
-    /// Adds the event that is seen now.
+    /// Adds the current event as evidence.
     #[must_use]
-    pub fn by(self, seen: &Seen) -> Self {
-        let what = seen.event.to_string();
-        self.after(&Mark::of(seen), what)
+    pub fn with_event(self, observed: &ObservedEvent) -> Self {
+        let message = observed.event.to_string();
+        self.with_earlier(&EventRef::of(observed), message)
     }
 }
 
-impl Mark {
-    pub fn of(seen: &Seen) -> Self {
-        Self { at: seen.at, host: seen.host.clone() }
+impl EventRef {
+    pub fn of(observed: &ObservedEvent) -> Self {
+        Self { at: observed.at, host: observed.host.clone() }
     }
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "broken promise ({}): {}", self.oracle, self.promise)?;
-        writeln!(f, "  {}", self.what)?;
+        writeln!(f, "invariant violated ({}): {}", self.oracle, self.invariant)?;
+        writeln!(f, "  {}", self.message)?;
         for it in &self.evidence {
             let (seconds, micros) = (it.at.as_secs(), it.at.subsec_micros());
-            writeln!(f, "  {seconds:>6}.{micros:06} {}: {}", it.host, it.what)?;
+            writeln!(f, "  {seconds:>6}.{micros:06} {}: {}", it.host, it.message)?;
         }
-        write!(f, "  seen with event {}", self.position)
+        write!(f, "  detected at event {}", self.event_number)
     }
 }
 
-impl std::error::Error for Broken {}
+impl std::error::Error for Violation {}
 
-/// Shows every event to every oracle. A clone is the same witness.
+/// Passes every event to every oracle. Clones share the same state.
 #[derive(Clone, Default)]
-pub struct Witness(Arc<Mutex<Inner>>);
+pub struct OracleRunner(Arc<Mutex<RunnerState>>);
 
 #[derive(Default)]
-struct Inner {
-    oracles: Vec<Judge>,
-    broken: Vec<Broken>,
+struct RunnerState {
+    oracles: Vec<OracleSlot>,
+    violations: Vec<Violation>,
     n_events: u64,
-    n_broken: u64,
-    /// Where every event is written down.
+    n_violations: u64,
+    /// The trace that all events are written to.
     trace: Option<Trace>,
 }
 
-struct Judge {
+struct OracleSlot {
     oracle: Box<dyn Oracle>,
-    holds: bool,
-    /// One that found its promise broken is asked no more, and some are not behind a restore: what they know is no longer true.
-    is_asked: bool,
+    invariant_holds: bool,
+    /// Cleared after a violation, and after a restore for oracles that do not survive one.
+    is_active: bool,
 }
 
-impl Witness {
+impl OracleRunner {
     pub fn new(oracles: Vec<Box<dyn Oracle>>) -> Self {
-        let judge = |oracle| Judge { oracle, holds: true, is_asked: true };
-        let oracles = oracles.into_iter().map(judge).collect();
-        Self(Arc::new(Mutex::new(Inner { oracles, ..Inner::default() })))
+        let slot = |oracle| OracleSlot { oracle, invariant_holds: true, is_active: true };
+        let oracles = oracles.into_iter().map(slot).collect();
+        Self(Arc::new(Mutex::new(RunnerState { oracles, ..RunnerState::default() })))
     }
 
-    /// Writes every event into this trace, too.
-    pub fn write_to(&self, trace: Trace) {
-        self.locked().trace = Some(trace);
+    /// Also writes every event to `trace`.
+    pub fn set_trace(&self, trace: Trace) {
+        self.lock().trace = Some(trace);
     }
 
-    pub fn note(&self, seen: &Seen) {
-        let mut inner = self.locked();
+    pub fn record(&self, observed: &ObservedEvent) {
+        let mut inner = self.lock();
         inner.n_events += 1;
         if let Some(trace) = &inner.trace {
-            trace.write(seen.at, format_args!("{} {}", seen.host, seen.event));
+            trace.write(observed.at, format_args!("{} {}", observed.host, observed.event));
         }
-        inner.ask((seen.at, &seen.host), |oracle| oracle.see(seen));
-        if matches!(seen.event, SimEvent::Restored(_)) {
-            for it in inner.oracles.iter_mut().filter(|it| !it.oracle.outlives_restores()) {
-                it.is_asked = false;
+        inner.run_checks((observed.at, &observed.host), |oracle| oracle.on_event(observed));
+        if matches!(observed.event, SimEvent::Restored(_)) {
+            for it in inner.oracles.iter_mut().filter(|it| !it.oracle.survives_restore()) {
+                it.is_active = false;
             }
         }
     }
 
-    /// Whether any oracle still waits for something. Each is asked: it keeps since when.
-    pub fn awaits(&self, picture: &Picture) -> bool {
-        let mut inner = self.locked();
-        let asked = inner.oracles.iter_mut().filter(|it| it.is_asked);
-        asked.fold(false, |any, it| any | it.oracle.awaits(picture))
+    /// Returns whether any oracle is still pending. All are polled, since each tracks how long it has waited.
+    pub fn is_pending(&self, final_state: &FinalState) -> bool {
+        let mut inner = self.lock();
+        let active = inner.oracles.iter_mut().filter(|it| it.is_active);
+        active.fold(false, |any, it| any | it.oracle.is_pending(final_state))
     }
 
-    /// Asks all oracles once more, with the cluster as it is at the end.
-    pub fn end(&self, picture: &Picture) {
-        self.locked().ask((picture.at, "world"), |oracle| oracle.end(picture));
+    /// Runs all oracles' checks of the final state.
+    pub fn check_final(&self, final_state: &FinalState) {
+        self.lock().run_checks((final_state.at, "world"), |oracle| oracle.check_final(final_state));
     }
 
-    /// The promise that broke first.
-    pub fn first_broken(&self) -> Option<Broken> {
-        self.locked().broken.first().cloned()
+    /// Returns the first violation.
+    pub fn first_violation(&self) -> Option<Violation> {
+        self.lock().violations.first().cloned()
     }
 
-    /// Broken promises in the order in which they broke.
-    pub fn broken(&self) -> Vec<Broken> {
-        self.locked().broken.clone()
+    /// Returns the violations in the order in which they occurred.
+    pub fn violations(&self) -> Vec<Violation> {
+        self.lock().violations.clone()
     }
 
     pub fn n_events(&self) -> u64 {
-        self.locked().n_events
+        self.lock().n_events
     }
 
-    /// Every oracle by its name, and whether its promise held so far.
-    pub fn verdicts(&self) -> BTreeMap<&'static str, bool> {
-        self.locked().oracles.iter().map(|it| (it.oracle.name(), it.holds)).collect()
+    /// Returns, for each oracle name, whether its invariant has held so far.
+    pub fn results(&self) -> BTreeMap<&'static str, bool> {
+        self.lock().oracles.iter().map(|it| (it.oracle.name(), it.invariant_holds)).collect()
     }
 
-    fn locked(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, RunnerState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Inner {
-    fn ask(
+impl RunnerState {
+    fn run_checks(
         &mut self,
-        (at, place): (Duration, &str),
-        mut of: impl FnMut(&mut dyn Oracle) -> Result<(), Broken>,
+        (at, source): (Duration, &str),
+        mut check: impl FnMut(&mut dyn Oracle) -> Result<(), Violation>,
     ) {
-        for judge in self.oracles.iter_mut().filter(|it| it.is_asked) {
-            let Err(broken) = of(judge.oracle.as_mut()) else { continue };
-            (judge.holds, judge.is_asked) = (false, false);
-            self.n_broken += 1;
+        for slot in self.oracles.iter_mut().filter(|it| it.is_active) {
+            let Err(violation) = check(slot.oracle.as_mut()) else { continue };
+            (slot.invariant_holds, slot.is_active) = (false, false);
+            self.n_violations += 1;
             if let Some(trace) = &self.trace {
-                let Broken { oracle, what, .. } = &broken;
-                trace.write(at, format_args!("{place} broken promise ({oracle}): {what}"));
+                let Violation { oracle, message, .. } = &violation;
+                trace.write(at, format_args!("{source} invariant violated ({oracle}): {message}"));
             }
-            if self.broken.len() < KEPT_MAX {
-                self.broken.push(Broken { position: self.n_events, ..broken });
+            if self.violations.len() < VIOLATIONS_MAX {
+                self.violations.push(Violation { event_number: self.n_events, ..violation });
             }
         }
     }
@@ -223,36 +229,40 @@ mod tests {
             "no-crash"
         }
 
-        fn promise(&self) -> &'static str {
+        fn invariant(&self) -> &'static str {
             "No host crashes."
         }
 
-        fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-            match seen.event {
-                SimEvent::HostCrashed => Err(Broken::of(self, "one did").by(seen)),
+        fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+            match observed.event {
+                SimEvent::HostCrashed => {
+                    Err(Violation::new(self, "a host crashed").with_event(observed))
+                }
                 _ => Ok(()),
             }
         }
     }
 
     #[test]
-    fn a_broken_promise_is_told_once_with_its_place_and_its_evidence() {
-        let witness = Witness::new(vec![Box::new(NoCrash)]);
+    fn reports_violation_once_with_evidence() {
+        let runner = OracleRunner::new(vec![Box::new(NoCrash)]);
         let trace = Trace::default();
-        witness.write_to(trace.clone());
-        let note = |at, event| witness.note(&Seen::new(Duration::from_millis(at), "h1", event));
-        note(1, SimEvent::HostStarted);
-        assert!(witness.first_broken().is_none());
-        note(1500, SimEvent::HostCrashed);
-        note(1600, SimEvent::HostCrashed);
-        let broken = witness.broken();
-        assert_eq!(broken.len(), 1, "an oracle that found its promise broken is asked no more");
-        let told = "broken promise (no-crash): No host crashes.\n  one did\n       1.500000 h1: crashes\n  seen with event 2";
-        assert_eq!(broken[0].to_string(), told);
-        assert_eq!(witness.verdicts(), BTreeMap::from([("no-crash", false)]));
-        assert_eq!(witness.n_events(), 3);
+        runner.set_trace(trace.clone());
+        let record =
+            |at, event| runner.record(&ObservedEvent::new(Duration::from_millis(at), "h1", event));
+        record(1, SimEvent::HostStarted);
+        assert!(runner.first_violation().is_none());
+        record(1500, SimEvent::HostCrashed);
+        record(1600, SimEvent::HostCrashed);
+        let violations = runner.violations();
+        assert_eq!(violations.len(), 1, "an oracle is disabled after its first violation");
+        let expected = "invariant violated (no-crash): No host crashes.\n  a host crashed\n       1.500000 h1: \
+             crashes\n  detected at event 2";
+        assert_eq!(violations[0].to_string(), expected);
+        assert_eq!(runner.results(), BTreeMap::from([("no-crash", false)]));
+        assert_eq!(runner.n_events(), 3);
         let lines = trace.lines();
-        assert_eq!(lines[2], "      1500.000 h1 broken promise (no-crash): one did");
+        assert_eq!(lines[2], "      1500.000 h1 invariant violated (no-crash): a host crashed");
         assert_eq!(lines.len(), 4, "{lines:?}");
     }
 }

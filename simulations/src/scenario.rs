@@ -1,7 +1,8 @@
-//! Scenarios: a cluster, the user's own manifests, what goes wrong when, and what must hold.
+//! Scenarios: a cluster, the user's manifests, a schedule of faults, and expectations.
 //!
-//! A scenario is a YAML file. Its faults and expectations are sentences (`sentence.rs`), so that a person who runs Kubernetes can
-//! write and read them without a manual. The seed decides all that the file leaves open.
+//! A scenario is a YAML file. Its faults and expectations are plain sentences (`syntax.rs`), so that a Kubernetes
+//! administrator can read and write them without a manual. The seed determines everything that the file does not
+//! specify. In the file, `programs` sets the behavior of containers, and `lasts` is the minimum duration.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,37 +10,40 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::chance::Chance;
-use crate::driver::Behaviours;
-use crate::faults::{Fault, FaultPlan, HostFault, Profile, Targets, TimedFault, Who};
-use crate::span::{Shown, parse_time};
+use crate::container_runtime::BehaviorRules;
+use crate::duration_range::{DisplayDuration, parse_duration};
+use crate::faults::{
+    Fault, FaultPlan, FaultProfile, FaultTargets, HostFault, HostSelector, TimedFault,
+};
+use crate::rng::SimRng;
 
+mod cluster_state;
 mod kubectl;
 mod manifests;
-mod never_fewer;
-mod picture;
+mod min_ready;
 mod run;
-mod sentence;
 mod shrink;
+mod syntax;
 
-pub use run::{Failure, Report, Setup, run, run_traced};
-use sentence::Step;
-pub use sentence::{Change, Expectation, Target, TimedChange};
-pub use shrink::{Shrunk, shrink};
+pub use run::{RunConfig, RunFailure, RunReport, run, run_traced};
+pub use shrink::{ShrinkResult, shrink};
+use syntax::ScenarioStep;
+pub use syntax::{Expectation, ObjectTarget, TimedAction, UserAction};
 
-/// Control hosts and workers of a scenario that names no hosts.
-const HOSTS: (usize, usize) = (1, 2);
-/// Most hosts of either kind.
+/// The default numbers of control hosts and workers.
+const DEFAULT_HOSTS: (usize, usize) = (1, 2);
+/// Maximum number of hosts of each kind.
 const HOSTS_MAX: usize = 1000;
-/// How long chance has its way where a scenario does not say how long it lasts.
-const CHAOS: Duration = Duration::from_secs(300);
-/// Longest time for which chance adds faults: a week has some 140,000 of them.
-const CHAOS_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// What the first manifests need before anything goes wrong by chance.
-const CALM: Duration = Duration::from_secs(10);
+/// How long random faults are injected if the scenario has no duration.
+const DEFAULT_CHAOS_DURATION: Duration = Duration::from_secs(300);
+/// Maximum duration with random faults. A week has about 140,000 of them.
+const CHAOS_DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Time for the initial manifests to settle before random faults start.
+const CHAOS_START: Duration = Duration::from_secs(10);
 
-/// Scenarios that come with kactor: name and text.
-pub const READY: &[(&str, &str)] = &[
+/// The built-in scenarios, as (name, text). The names are command-line arguments and cannot change: `behind` tests a
+/// lagging replica, and `ends` tests crash points.
+pub const BUILT_IN: &[(&str, &str)] = &[
     ("rolling-update", include_str!("../scenarios/rolling-update.yaml")),
     ("lost-node", include_str!("../scenarios/lost-node.yaml")),
     ("drained", include_str!("../scenarios/drained.yaml")),
@@ -65,187 +69,196 @@ pub const READY: &[(&str, &str)] = &[
     ("etcd-15220", include_str!("../scenarios/etcd-15220.yaml")),
 ];
 
-/// One scenario, read and checked.
+/// A parsed and validated scenario.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Scenario {
     pub name: String,
     pub n_control: usize,
     pub n_workers: usize,
-    /// Applied in order once the cluster is up.
+    /// The objects to apply, in order, once the cluster is up.
     pub objects: Vec<Value>,
-    /// What goes wrong, from then on.
+    /// The faults, with times relative to when the objects were applied.
     pub faults: FaultPlan,
-    /// Faults that chance adds.
-    pub chaos: Profile,
-    /// What somebody does meanwhile.
-    pub changes: Vec<TimedChange>,
-    /// What the containers' programs do.
-    pub programs: Behaviours,
-    pub expect: Vec<Expectation>,
-    /// How long it goes on at least, after the manifests were applied.
-    pub lasts: Duration,
+    /// The profile of additional random faults.
+    pub chaos: FaultProfile,
+    /// User actions during the run.
+    pub actions: Vec<TimedAction>,
+    /// How containers behave.
+    pub container_behavior: BehaviorRules,
+    pub expectations: Vec<Expectation>,
+    /// The minimum duration after the manifests are applied.
+    pub duration: Duration,
 }
 
-/// Why a scenario can't be run.
+/// An invalid scenario.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{file}: {what}")]
+#[error("{file}: {message}")]
 pub struct ScenarioError {
     pub file: String,
-    pub what: String,
+    pub message: String,
 }
 
-/// How scenarios reach the files that they name.
+/// Reads a file that a scenario refers to.
 pub type ReadFile<'a> = &'a dyn Fn(&Path) -> Result<String, String>;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Text {
+struct ScenarioFile {
     name: Option<String>,
-    /// `3+2`: control hosts and workers; `3`: control hosts, and two workers.
+    /// `3+2` means three control hosts and two workers. `3` alone also has two workers.
     hosts: Option<Value>,
     #[serde(default)]
     manifests: Vec<PathBuf>,
     #[serde(default)]
     objects: Vec<Value>,
     #[serde(default)]
-    programs: Behaviours,
+    #[serde(rename = "programs")]
+    containers: BehaviorRules,
     #[serde(default)]
     faults: Vec<String>,
-    /// `all`, or a kind of fault: chance adds them.
+    /// A fault profile, such as `all`, for additional random faults.
     chaos: Option<String>,
     #[serde(default)]
     expect: Vec<String>,
-    lasts: Option<String>,
+    #[serde(rename = "lasts")]
+    duration: Option<String>,
 }
 
 impl Scenario {
-    /// One that comes with kactor.
+    /// Loads a built-in scenario.
     ///
     /// # Errors
-    /// When there is none of that name: the sentence names those that there are.
-    pub fn ready(name: &str) -> Result<Self, ScenarioError> {
-        let found = READY.iter().find(|(it, _)| *it == name);
-        let (name, text) = found.ok_or_else(|| ScenarioError {
+    /// Fails if there is none with that name. The error lists the valid names.
+    pub fn built_in(name: &str) -> Result<Self, ScenarioError> {
+        let entry = BUILT_IN.iter().find(|(it, _)| *it == name);
+        let (name, text) = entry.ok_or_else(|| ScenarioError {
             file: name.to_owned(),
-            what: format!("there is no such scenario; there are {}", names()),
+            message: format!("no such scenario; the built-in ones are {}", built_in_names()),
         })?;
-        Self::parse(name, text, &|path| Err(format!("{} is no file here", path.display())))
+        Self::parse(name, text, &|path| {
+            Err(format!("built-in scenarios cannot read {}", path.display()))
+        })
     }
 
-    /// Reads a scenario. Files that it names are looked for beside it.
+    /// Parses a scenario. `read` loads the files that it refers to.
     ///
     /// # Errors
-    /// Names the file and the sentence or field that is wrong.
+    /// The error names the file and the invalid sentence or field.
     pub fn parse(file: &str, text: &str, read: ReadFile<'_>) -> Result<Self, ScenarioError> {
-        let wrong = |what: String| ScenarioError { file: file.to_owned(), what };
-        let parsed: Text = serde_saphyr::from_str(text).map_err(|it| wrong(it.to_string()))?;
+        let error = |message: String| ScenarioError { file: file.to_owned(), message };
+        let parsed: ScenarioFile =
+            serde_saphyr::from_str(text).map_err(|it| error(it.to_string()))?;
         let (n_control, n_workers) = match &parsed.hosts {
-            None => HOSTS,
-            Some(Value::Number(it)) => parse_hosts(&it.to_string()).map_err(wrong)?,
-            Some(Value::String(it)) => parse_hosts(it).map_err(wrong)?,
-            Some(_) => return Err(wrong("hosts: say it as \"3+2\"".to_owned())),
+            None => DEFAULT_HOSTS,
+            Some(Value::Number(it)) => parse_hosts(&it.to_string()).map_err(error)?,
+            Some(Value::String(it)) => parse_hosts(it).map_err(error)?,
+            Some(_) => return Err(error("hosts: expected a value like \"3+2\"".to_owned())),
         };
         let mut objects = Vec::new();
         for path in &parsed.manifests {
-            let text = read(path).map_err(|it| wrong(format!("manifests: {it}")))?;
-            let read = manifests::documents(&text);
-            objects.extend(read.map_err(|it| wrong(format!("{}: {it}", path.display())))?);
+            let text = read(path).map_err(|it| error(format!("manifests: {it}")))?;
+            let documents = manifests::parse_documents(&text);
+            objects.extend(documents.map_err(|it| error(format!("{}: {it}", path.display())))?);
         }
         objects.extend(parsed.objects);
         for object in &objects {
-            manifests::check(object).map_err(wrong)?;
+            manifests::validate(object).map_err(error)?;
         }
-        let (mut faults, mut changes) = (Vec::new(), Vec::new());
+        let (mut faults, mut actions) = (Vec::new(), Vec::new());
         for text in &parsed.faults {
-            let step = Step::parse(text, read);
-            match step.map_err(|why| wrong(format!("faults: \"{text}\": {why}")))? {
-                Step::Fault(fault) => faults.push(fault),
-                Step::Change(change) => changes.push(change),
+            let step = ScenarioStep::parse(text, read);
+            match step.map_err(|reason| error(format!("faults: \"{text}\": {reason}")))? {
+                ScenarioStep::Fault(fault) => faults.push(fault),
+                ScenarioStep::Action(action) => actions.push(action),
             }
         }
-        changes.sort_by_key(|it| it.at);
-        let expect =
-            |it: &String| Expectation::parse(it).map_err(|why| format!("expect: \"{it}\": {why}"));
-        let expect: Result<Vec<_>, String> = parsed.expect.iter().map(expect).collect();
-        let lasts = parsed.lasts.as_deref().map(parse_time).transpose();
-        let chaos = parsed.chaos.as_deref().map_or(Ok(Profile::Calm), str::parse);
+        actions.sort_by_key(|it| it.at);
+        let parse_expectation = |it: &String| {
+            Expectation::parse(it).map_err(|reason| format!("expect: \"{it}\": {reason}"))
+        };
+        let expect: Result<Vec<_>, String> = parsed.expect.iter().map(parse_expectation).collect();
+        let duration = parsed.duration.as_deref().map(parse_duration).transpose();
+        let chaos = parsed.chaos.as_deref().map_or(Ok(FaultProfile::NoFaults), str::parse);
         let scenario = Self {
             name: parsed.name.unwrap_or_else(|| file.to_owned()),
             n_control,
             n_workers,
             objects,
             faults: FaultPlan::new(faults),
-            chaos: chaos.map_err(|it| wrong(format!("chaos: {it}")))?,
-            changes,
-            programs: parsed.programs,
-            expect: expect.map_err(wrong)?,
-            lasts: lasts.map_err(|it| wrong(format!("lasts: {it}")))?.unwrap_or_default(),
+            chaos: chaos.map_err(|it| error(format!("chaos: {it}")))?,
+            actions,
+            container_behavior: parsed.containers,
+            expectations: expect.map_err(error)?,
+            duration: duration.map_err(|it| error(format!("lasts: {it}")))?.unwrap_or_default(),
         };
-        scenario.check_hosts().map_err(wrong)?;
-        scenario.check_chaos().map_err(wrong)?;
+        scenario.check_hosts().map_err(error)?;
+        scenario.check_chaos().map_err(error)?;
         Ok(scenario)
     }
 
-    /// Other hosts than the file says.
+    /// Overrides the numbers of hosts.
     ///
     /// # Errors
-    /// When a fault names a host that is then not there.
+    /// Fails if a fault names a host that no longer exists.
     pub fn with_hosts(mut self, hosts: &str) -> Result<Self, ScenarioError> {
-        let wrong = |what: String| ScenarioError { file: self.name.clone(), what };
-        let (n_control, n_workers) = parse_hosts(hosts).map_err(wrong)?;
+        let error = |message: String| ScenarioError { file: self.name.clone(), message };
+        let (n_control, n_workers) = parse_hosts(hosts).map_err(error)?;
         (self.n_control, self.n_workers) = (n_control, n_workers);
         let checked = self.check_hosts();
-        checked.map_err(|what| ScenarioError { file: self.name.clone(), what })?;
+        checked.map_err(|message| ScenarioError { file: self.name.clone(), message })?;
         Ok(self)
     }
 
-    /// Other faults of chance, or another time, than the file says.
+    /// Overrides the fault profile or the duration.
     ///
     /// # Errors
-    /// When chance would add faults without end.
+    /// Fails if the duration is too long for random faults.
     pub fn with_chaos(
         mut self,
-        chaos: Option<Profile>,
-        lasts: Option<Duration>,
+        chaos: Option<FaultProfile>,
+        duration: Option<Duration>,
     ) -> Result<Self, ScenarioError> {
         self.chaos = chaos.unwrap_or(self.chaos);
-        self.lasts = lasts.unwrap_or(self.lasts);
+        self.duration = duration.unwrap_or(self.duration);
         let checked = self.check_chaos();
-        checked.map_err(|what| ScenarioError { file: self.name.clone(), what })?;
+        checked.map_err(|message| ScenarioError { file: self.name.clone(), message })?;
         Ok(self)
     }
 
     fn check_chaos(&self) -> Result<(), String> {
-        if self.chaos == Profile::Calm || self.lasts <= CHAOS_MAX {
+        if self.chaos == FaultProfile::NoFaults || self.duration <= CHAOS_DURATION_MAX {
             return Ok(());
         }
-        let (given, most) = (Shown(self.lasts), Shown(CHAOS_MAX));
-        Err(format!("lasts: {given} is too long: with chaos it is at most {most}"))
+        let (given, max) = (DisplayDuration(self.duration), DisplayDuration(CHAOS_DURATION_MAX));
+        Err(format!("lasts: {given} is too long; the maximum with chaos is {max}"))
     }
 
-    /// The names of its hosts.
-    fn hosts(&self) -> Targets {
-        let names = |of: char, n: usize| (1..=n).map(|nth| format!("{of}{nth}")).collect();
-        Targets { control: names('c', self.n_control), workers: names('w', self.n_workers) }
+    /// Returns the names of the scenario's hosts.
+    fn hosts(&self) -> FaultTargets {
+        let names = |prefix: char, n: usize| (1..=n).map(|nth| format!("{prefix}{nth}")).collect();
+        FaultTargets {
+            control_hosts: names('c', self.n_control),
+            workers: names('w', self.n_workers),
+        }
     }
 
     fn check_hosts(&self) -> Result<(), String> {
-        let Targets { control, workers } = self.hosts();
+        let FaultTargets { control_hosts: control, workers } = self.hosts();
         let names: Vec<String> = control.into_iter().chain(workers).collect();
-        let mut named = self.faults.events.iter().flat_map(|it| it.fault.hosts());
+        let mut named = self.faults.faults.iter().flat_map(|it| it.fault.hosts());
         match named.find(|host| !names.iter().any(|it| it == host)) {
-            Some(host) => Err(format!("there is no host {host}; there are {}", names.join(", "))),
+            Some(host) => Err(format!("unknown host {host}; the hosts are {}", names.join(", "))),
             None => self.check_drains().and_then(|()| self.check_restores()),
         }
     }
 
     fn check_drains(&self) -> Result<(), String> {
         let workers = self.hosts().workers;
-        for it in &self.changes {
-            if let Change::Drain(host) = &it.change
+        for it in &self.actions {
+            if let UserAction::Drain(host) = &it.action
                 && !workers.contains(host)
             {
-                return Err(format!("\"{it}\": there is no worker {host}"));
+                return Err(format!("\"{it}\": unknown worker {host}"));
             }
         }
         Ok(())
@@ -254,22 +267,24 @@ impl Scenario {
     fn check_restores(&self) -> Result<(), String> {
         let workers = self.hosts().workers;
         let mut is_saved = false;
-        for TimedFault { fault, .. } in &self.faults.events {
+        for TimedFault { fault, .. } in &self.faults.faults {
             match fault {
                 Fault::SaveSnapshot => is_saved = true,
-                Fault::Of(_, HostFault::RestoreSnapshot) if !is_saved => {
+                Fault::OnHost(_, HostFault::RestoreSnapshot) if !is_saved => {
                     return Err(format!(
-                        "\"{fault}\": nothing was saved by then (\"save snapshot\")"
+                        "\"{fault}\": no snapshot was saved before this (\"save snapshot\")"
                     ));
                 }
-                Fault::Of(Who::Host(host), HostFault::RestoreSnapshot)
+                Fault::OnHost(HostSelector::Host(host), HostFault::RestoreSnapshot)
                     if workers.contains(host) =>
                 {
-                    return Err(format!("\"{fault}\": a worker holds no cluster"));
+                    return Err(format!("\"{fault}\": cannot restore a snapshot on a worker"));
                 }
-                Fault::Of(Who::Host(host), it) if it.is_of_a_store() && workers.contains(host) => {
+                Fault::OnHost(HostSelector::Host(host), it)
+                    if it.needs_control_host() && workers.contains(host) =>
+                {
                     return Err(format!(
-                        "\"{fault}\": only a control host keeps a store that it writes"
+                        "\"{fault}\": this fault applies only to control hosts, because workers have no store"
                     ));
                 }
                 _ => {}
@@ -278,55 +293,60 @@ impl Scenario {
         Ok(())
     }
 
-    /// The same scenario with everything that chance would add for this seed written down.
-    pub fn drawn(&self, seed: u64) -> Self {
-        let until = if self.lasts.is_zero() { CHAOS } else { self.lasts };
-        let drawn = FaultPlan::draw(seed, self.chaos, &self.hosts(), (CALM, until));
-        let writes = Chance::new(seed, "writes at which hosts end");
-        let written = self.faults.events.iter().cloned().map(|it| it.decided(&writes));
-        let faults = written.chain(drawn.events);
-        Self { faults: FaultPlan::new(faults.collect()), chaos: Profile::Calm, ..self.clone() }
+    /// Returns the scenario with all random faults for this seed made explicit.
+    pub fn with_generated_faults(&self, seed: u64) -> Self {
+        let until = if self.duration.is_zero() { DEFAULT_CHAOS_DURATION } else { self.duration };
+        let generated = FaultPlan::generate(seed, self.chaos, &self.hosts(), (CHAOS_START, until));
+        let crash_point_rng = SimRng::new(seed, "writes at which hosts end");
+        let scripted = self.faults.faults.iter().cloned().map(|it| it.resolve(&crash_point_rng));
+        let faults = scripted.chain(generated.faults);
+        Self {
+            faults: FaultPlan::new(faults.collect()),
+            chaos: FaultProfile::NoFaults,
+            ..self.clone()
+        }
     }
 
-    /// The text of a file that holds this very scenario, its manifests included.
+    /// Serializes the scenario, including its manifests, as YAML.
     pub fn to_yaml(&self) -> String {
-        let faults = self.faults.events.iter().map(|it| (it.at, it.to_string()));
-        let changes = self.changes.iter().map(|it| (it.at, it.to_string()));
-        let mut lines: Vec<(Duration, String)> = faults.chain(changes).collect();
+        let faults = self.faults.faults.iter().map(|it| (it.at, it.to_string()));
+        let actions = self.actions.iter().map(|it| (it.at, it.to_string()));
+        let mut lines: Vec<(Duration, String)> = faults.chain(actions).collect();
         lines.sort_by_key(|it| it.0);
         let mut text = json!({
             "name": self.name,
             "hosts": format!("{}+{}", self.n_control, self.n_workers),
             "objects": self.objects,
             "faults": lines.into_iter().map(|it| it.1).collect::<Vec<_>>(),
-            "expect": self.expect.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "expect": self.expectations.iter().map(ToString::to_string).collect::<Vec<_>>(),
         });
-        if self.programs != Behaviours::default() {
-            text["programs"] = json!(self.programs);
+        if self.container_behavior != BehaviorRules::default() {
+            text["programs"] = json!(self.container_behavior);
         }
-        if self.chaos != Profile::Calm {
+        if self.chaos != FaultProfile::NoFaults {
             text["chaos"] = json!(self.chaos.as_str());
         }
-        if !self.lasts.is_zero() {
-            text["lasts"] = json!(Shown(self.lasts).to_string());
+        if !self.duration.is_zero() {
+            text["lasts"] = json!(DisplayDuration(self.duration).to_string());
         }
-        serde_saphyr::to_string(&text).expect("a tree of texts and numbers can be written")
+        serde_saphyr::to_string(&text).expect("a JSON value can be serialized as YAML")
     }
 }
 
-/// The names of the scenarios that come with kactor.
-pub fn names() -> String {
-    READY.iter().map(|it| it.0).collect::<Vec<_>>().join(", ")
+/// Returns the names of the built-in scenarios, separated by commas.
+pub fn built_in_names() -> String {
+    BUILT_IN.iter().map(|it| it.0).collect::<Vec<_>>().join(", ")
 }
 
-/// `3+2`, or `3`.
+/// Parses `3+2` or `3`.
 fn parse_hosts(text: &str) -> Result<(usize, usize), String> {
     let (control, workers) = text.split_once('+').unwrap_or((text, "2"));
     let number = |it: &str| it.trim().parse::<usize>().ok().filter(|it| *it <= HOSTS_MAX);
     match (number(control), number(workers)) {
         (Some(control @ 1..), Some(workers)) => Ok((control, workers)),
         _ => Err(format!(
-            "hosts {text:?}: say it as CONTROL+WORKERS, such as 3+2: at least one control host, at most {HOSTS_MAX} of each"
+            "invalid hosts {text:?}: expected CONTROL+WORKERS, such as 3+2, with at least one control \
+                 host and at most {HOSTS_MAX} of each"
         )),
     }
 }

@@ -1,11 +1,12 @@
-//! A run as a person looks at it, made of its trace: who took part, what happened, what lasted from when until when.
+//! A timeline of a run, built from its trace: the hosts, the events, and the periods of faults and leadership.
 //!
-//! Pure: text in, text out. `timeline/text.rs` draws it for a terminal, `timeline/page.rs` as a page for a browser.
+//! The module is pure: it converts text to text. `timeline/text.rs` renders a timeline for a terminal, and
+//! `timeline/page.rs` as a web page.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::trace::{Line, Reading, What};
+use crate::trace::{ParsedTrace, TraceEntry, TraceLine};
 
 mod bars;
 mod kind;
@@ -13,145 +14,148 @@ mod page;
 mod plot;
 mod text;
 
-pub use bars::{Bar, Lasts};
-pub use kind::Kind;
-pub use page::{PAGE_EVENTS_MAX, TooMany, page};
-pub use text::{Look, text};
+pub use bars::{Bar, BarKind};
+pub use kind::EventKind;
+pub use page::{PAGE_EVENTS_MAX, TooManyEventsError, render_page};
+pub use text::{TextOptions, render_text};
 
-/// A trace in order, with what its lines mean.
+/// A sorted trace with classified lines.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Timeline {
-    /// In the order of their times.
-    pub events: Vec<Event>,
-    /// Control hosts before workers, `c2` before `c10`.
+    /// In time order.
+    pub events: Vec<TimelineEvent>,
+    /// Control hosts before workers, in natural order (`c2` before `c10`).
     pub hosts: Vec<String>,
     pub bars: Vec<Bar>,
     pub end: Duration,
-    /// Lines that the run had and did not keep.
-    pub n_left_off: u64,
+    /// The number of lines that the run omitted from the trace.
+    pub n_omitted: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Event {
-    pub kind: Kind,
-    pub line: Line,
+pub struct TimelineEvent {
+    pub kind: EventKind,
+    pub line: TraceLine,
 }
 
-/// Which part of a run is wanted.
+/// Selects part of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Filter {
+pub struct TimelineFilter {
     pub from: Duration,
-    /// `None`: to the end.
+    /// `None` means until the end.
     pub until: Option<Duration>,
     pub host: Option<String>,
-    /// A part of an actor's name.
+    /// A substring of an actor's name.
     pub actor: Option<String>,
-    /// Empty: what a person wants to see first, which is all but disks and tasks.
-    pub only: Vec<Kind>,
+    /// The event kinds to show. If empty, all except disks and tasks.
+    pub kinds: Vec<EventKind>,
 }
 
 impl Timeline {
-    pub fn of(reading: Reading) -> Self {
-        let mut events: Vec<Event> = reading
+    pub fn new(parsed: ParsedTrace) -> Self {
+        let mut events: Vec<TimelineEvent> = parsed
             .lines
             .into_iter()
-            .map(|line| Event { kind: Kind::of(&line.what), line })
+            .map(|line| TimelineEvent { kind: EventKind::classify(&line.entry), line })
             .collect();
-        // A host whose clock drifts stamps its events by that clock.
+        // A host with a drifting clock timestamps its events with that clock.
         events.sort_by_key(|it| it.line.at);
-        let hosts = hosts(&events);
+        let hosts = collect_hosts(&events);
         let end = events.last().map(|it| it.line.at).unwrap_or_default();
-        let bars = bars::bars(&events, &hosts);
-        Self { events, hosts, bars, end, n_left_off: reading.n_left_off }
+        let bars = bars::build_bars(&events, &hosts);
+        Self { events, hosts, bars, end, n_omitted: parsed.n_omitted }
     }
 
-    /// The events that are wanted, in order.
-    pub fn wanted<'a>(&'a self, filter: &'a Filter) -> impl Iterator<Item = &'a Event> {
-        self.events.iter().filter(|it| filter.takes(it))
+    /// Returns the events that match the filter, in order.
+    pub fn filtered<'a>(
+        &'a self,
+        filter: &'a TimelineFilter,
+    ) -> impl Iterator<Item = &'a TimelineEvent> {
+        self.events.iter().filter(|it| filter.matches(it))
     }
 
-    /// Where each host stands among the hosts.
-    fn index(&self) -> BTreeMap<&str, usize> {
+    /// Maps each host name to its index.
+    fn host_indexes(&self) -> BTreeMap<&str, usize> {
         self.hosts.iter().enumerate().map(|(nth, it)| (it.as_str(), nth)).collect()
     }
 }
 
-/// All that send, receive, start or lead.
-fn hosts(events: &[Event]) -> Vec<String> {
+/// Returns all hosts that send or receive a message, start, or become the leader.
+fn collect_hosts(events: &[TimelineEvent]) -> Vec<String> {
     let mut names = BTreeSet::new();
-    for Event { kind, line } in events {
-        match &line.what {
-            What::Message(message) => {
-                for end in [&message.from, &message.to] {
-                    if !names.contains(&end.host) {
-                        names.insert(end.host.clone());
+    for TimelineEvent { kind, line } in events {
+        match &line.entry {
+            TraceEntry::Message(message) => {
+                for endpoint in [&message.from, &message.to] {
+                    if !names.contains(&endpoint.host) {
+                        names.insert(endpoint.host.clone());
                     }
                 }
             }
-            What::Event { place, .. } => {
-                if kind.is_of_a_host() && !names.contains(place) {
-                    names.insert(place.clone());
+            TraceEntry::Event { source, .. } => {
+                if kind.is_host_event() && !names.contains(source) {
+                    names.insert(source.clone());
                 }
             }
         }
     }
     let mut hosts = Vec::from_iter(names);
-    hosts.sort_by_cached_key(|it| natural(it));
+    hosts.sort_by_cached_key(|it| natural_sort_key(it));
     hosts
 }
 
-/// Numbers at the end of names count as numbers.
-fn natural(name: &str) -> (String, u64) {
+/// A sort key that compares trailing digits numerically.
+fn natural_sort_key(name: &str) -> (String, u64) {
     let stem = name.trim_end_matches(|it: char| it.is_ascii_digit());
     (stem.to_owned(), name[stem.len()..].parse().unwrap_or(0))
 }
 
-/// The hosts that a text names, as indices.
-fn named(text: &str, hosts: &[String]) -> Vec<usize> {
-    let is_part = |it: char| it.is_alphanumeric() || matches!(it, '-' | '.');
-    let words: BTreeSet<&str> = text.split(|it| !is_part(it)).collect();
+/// Returns the indexes of the hosts mentioned in `text`.
+fn mentioned_hosts(text: &str, hosts: &[String]) -> Vec<usize> {
+    let is_name_char = |it: char| it.is_alphanumeric() || matches!(it, '-' | '.');
+    let words: BTreeSet<&str> = text.split(|it| !is_name_char(it)).collect();
     (0..hosts.len()).filter(|nth| words.contains(hosts[*nth].as_str())).collect()
 }
 
-impl Filter {
-    pub fn takes(&self, event: &Event) -> bool {
-        let Line { at, what } = &event.line;
-        let begins = match what {
-            What::Message(message) => message.sent,
-            What::Event { .. } => *at,
+impl TimelineFilter {
+    pub fn matches(&self, event: &TimelineEvent) -> bool {
+        let TraceLine { at, entry } = &event.line;
+        let starts_at = match entry {
+            TraceEntry::Message(message) => message.sent_at,
+            TraceEntry::Event { .. } => *at,
         };
-        let is_wanted = match self.only.is_empty() {
-            true => !matches!(event.kind, Kind::Disks | Kind::Tasks),
-            false => self.only.contains(&event.kind),
+        let is_selected = match self.kinds.is_empty() {
+            true => !matches!(event.kind, EventKind::Disks | EventKind::Tasks),
+            false => self.kinds.contains(&event.kind),
         };
-        is_wanted
+        is_selected
             && *at >= self.from
-            && self.until.is_none_or(|until| begins <= until)
-            && self.host.as_ref().is_none_or(|host| concerns(what, host))
-            && self.actor.as_ref().is_none_or(|actor| is_of_actor(what, actor))
+            && self.until.is_none_or(|until| starts_at <= until)
+            && self.host.as_ref().is_none_or(|host| involves_host(entry, host))
+            && self.actor.as_ref().is_none_or(|actor| involves_actor(entry, actor))
     }
 
-    /// The whole run, as it is shown to who names nothing.
+    /// Returns whether this is the default filter, which selects the entire run.
     pub fn is_all(&self) -> bool {
         *self == Self::default()
     }
 }
 
-fn concerns(what: &What, host: &String) -> bool {
-    match what {
-        What::Message(message) => message.from.host == *host || message.to.host == *host,
-        What::Event { place, text } => {
-            place == host || !named(text, std::slice::from_ref(host)).is_empty()
+fn involves_host(entry: &TraceEntry, host: &String) -> bool {
+    match entry {
+        TraceEntry::Message(message) => message.from.host == *host || message.to.host == *host,
+        TraceEntry::Event { source, text } => {
+            source == host || !mentioned_hosts(text, std::slice::from_ref(host)).is_empty()
         }
     }
 }
 
-fn is_of_actor(what: &What, part: &str) -> bool {
-    match what {
-        What::Message(message) => [&message.from, &message.to]
+fn involves_actor(entry: &TraceEntry, substring: &str) -> bool {
+    match entry {
+        TraceEntry::Message(message) => [&message.from, &message.to]
             .iter()
-            .any(|it| it.actor.as_ref().is_some_and(|it| it.contains(part))),
-        What::Event { .. } => false,
+            .any(|it| it.actor.as_ref().is_some_and(|it| it.contains(substring))),
+        TraceEntry::Event { .. } => false,
     }
 }
 

@@ -1,6 +1,7 @@
-//! One seed, one trace, byte for byte: in one process, across processes, wherever and as whoever they run.
+//! Tests that one seed produces a byte-identical trace, within a process and across processes, directories and
+//! environments.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 use std::path::Path;
 use std::process::Command;
@@ -8,16 +9,16 @@ use std::process::Command;
 use kactor_simulations::first_run;
 
 #[test]
-fn two_runs_of_a_seed_give_the_same_trace_byte_for_byte() {
+fn same_seed_produces_identical_trace() {
     for seed in 1..=5 {
         let (first, second) = (first_run::run(seed).to_string(), first_run::run(seed).to_string());
         assert_eq!(first, second, "seed {seed}");
-        assert!(first.lines().count() > 500, "a run in which little happens shows little");
+        assert!(first.lines().count() > 500, "the run is too short to be meaningful");
     }
 }
 
 #[test]
-fn the_run_has_failures_restarts_and_a_crash_in_it() {
+fn run_includes_failures_restarts_and_a_crash() {
     let trace = first_run::run(1).to_string();
     for event in ["n1 crashes", "restarts 1", "logged: Ok(Ok(", "synced /data/log", "starts"] {
         assert!(trace.contains(event), "{event}");
@@ -29,7 +30,7 @@ fn seeds_differ() {
     assert_ne!(first_run::run(1).hash(), first_run::run(2).hash());
 }
 
-fn print(seed: u64, dir: &Path, env: &[(&str, &str)]) -> String {
+fn run_binary(seed: u64, dir: &Path, env: &[(&str, &str)]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_first_run"));
     command.arg(seed.to_string()).current_dir(dir).env_clear().envs(env.iter().copied());
     let output = command.output().unwrap();
@@ -38,12 +39,12 @@ fn print(seed: u64, dir: &Path, env: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn the_trace_is_the_same_in_another_process_folder_and_environment() {
-    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let first = print(7, here.path(), &[]);
-    let second = print(
+fn trace_is_independent_of_process_directory_and_environment() {
+    let (first_dir, second_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let first = run_binary(7, first_dir.path(), &[]);
+    let second = run_binary(
         7,
-        there.path(),
+        second_dir.path(),
         &[
             ("TZ", "Asia/Tokyo"),
             ("LANG", "de_DE.UTF-8"),

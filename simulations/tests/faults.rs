@@ -1,6 +1,6 @@
-//! Inflicting a plan: each fault begins and ends at its time, and what overlaps ends by itself.
+//! Tests fault injection: each fault starts and ends on time, and overlapping faults end independently.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,43 +8,44 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kactor_protocol::message::Role;
+use kactor_protocol::message::PeerRole;
 use kactor_protocol::{HostId, Incarnation};
-use kactor_runtime::{ActorSystem, Delivery};
-use kactor_simulations::faults::inflict;
+use kactor_runtime::{ActorSystem, LocalDelivery};
+use kactor_simulations::faults::inject_faults;
 use kactor_simulations::{
-    FaultPlan, Net, Path, Profile, SimEvent, SimHost, SimRuntime, Targets, Victims, World,
+    FaultInjectable, FaultPlan, FaultProfile, FaultTargets, NetworkConditions, SimContainerRuntime,
+    SimEvent, SimHost, SimNetwork, SimWorld,
 };
 
-struct Dummies {
-    world: Rc<World>,
-    net: Net,
+struct FakeCluster {
+    world: Rc<SimWorld>,
+    net: SimNetwork,
     hosts: BTreeMap<String, Rc<SimHost>>,
     log: RefCell<Vec<String>>,
 }
 
-impl Dummies {
-    fn log(&self, what: impl std::fmt::Display) {
+impl FakeCluster {
+    fn log(&self, message: impl std::fmt::Display) {
         let at = self.world.now().as_secs();
-        self.log.borrow_mut().push(format!("{at} {what}"));
+        self.log.borrow_mut().push(format!("{at} {message}"));
     }
 
-    fn is_linked(&self, one: &str, other: &str) -> bool {
-        self.net.is_linked(&HostId::new(one).unwrap(), &HostId::new(other).unwrap())
+    fn is_connected(&self, one: &str, other: &str) -> bool {
+        self.net.is_connected(&HostId::new(one).unwrap(), &HostId::new(other).unwrap())
     }
 }
 
 #[async_trait(?Send)]
-impl Victims for Dummies {
-    fn net(&self) -> &Net {
+impl FaultInjectable for FakeCluster {
+    fn net(&self) -> &SimNetwork {
         &self.net
     }
 
-    fn path(&self) -> Path {
-        Path::LAN
+    fn baseline_network_conditions(&self) -> NetworkConditions {
+        NetworkConditions::LAN
     }
 
-    fn names(&self) -> Vec<String> {
+    fn host_names(&self) -> Vec<String> {
         self.hosts.keys().cloned().collect()
     }
 
@@ -56,7 +57,7 @@ impl Victims for Dummies {
         self.hosts.get(name).cloned()
     }
 
-    fn runtime(&self, _: &str) -> Option<SimRuntime> {
+    fn runtime(&self, _: &str) -> Option<SimContainerRuntime> {
         None
     }
 
@@ -65,7 +66,7 @@ impl Victims for Dummies {
     }
 
     async fn lose_power(&self, host: &str) {
-        self.log(format_args!("off {host}"));
+        self.log(format_args!("lose power {host}"));
     }
 
     fn save_snapshot(&self) {
@@ -81,41 +82,48 @@ impl Victims for Dummies {
     }
 
     async fn restart(&self, host: &str) {
-        self.log(format_args!("on {host}"));
+        self.log(format_args!("restart {host}"));
     }
 
-    fn told(&self, event: SimEvent) {
+    fn record_event(&self, event: SimEvent) {
         self.log(event);
     }
 }
 
-fn run<T>(plan: FaultPlan, look: impl AsyncFn(Rc<Dummies>) -> T) -> (Rc<Dummies>, T) {
-    World::run(1, |world| async move {
-        let net = Net::new(world.host("network").env().clone());
+fn run<T>(plan: FaultPlan, observe: impl AsyncFn(Rc<FakeCluster>) -> T) -> (Rc<FakeCluster>, T) {
+    SimWorld::run(1, |world| async move {
+        let net = SimNetwork::new(world.host("network").env().clone());
         let mut hosts = BTreeMap::new();
         let mut systems = Vec::new();
         for name in ["a", "b", "c"] {
             let (host, id) = (world.host(name), HostId::new(name).unwrap());
-            let (env, port) = (host.env().clone(), net.transport(&id));
-            let life = Incarnation(1);
-            let system = ActorSystem::with_transport(env, id, life, Delivery::Moved, port);
-            net.attach(&system, &[Role::Control]);
+            let (env, transport) = (host.env().clone(), net.transport(&id));
+            let incarnation = Incarnation(1);
+            let system = ActorSystem::with_transport(
+                env,
+                id,
+                incarnation,
+                LocalDelivery::ByValue,
+                transport,
+            );
+            net.attach(&system, &[PeerRole::Control]);
             systems.push(system);
             hosts.insert(name.to_owned(), host);
         }
-        let dummies = Rc::new(Dummies { world, net, hosts, log: RefCell::default() });
-        let looked = look(dummies.clone());
-        let ((), looked) = futures::join!(inflict(&plan, &dummies.world, &*dummies), looked);
-        (dummies, looked)
+        let cluster = Rc::new(FakeCluster { world, net, hosts, log: RefCell::default() });
+        let observed = observe(cluster.clone());
+        let ((), observed) =
+            futures::join!(inject_faults(&plan, &cluster.world, &*cluster), observed);
+        (cluster, observed)
     })
 }
 
-fn plan(sentences: &[&str]) -> FaultPlan {
-    FaultPlan::new(sentences.iter().map(|it| it.parse().unwrap()).collect())
+fn plan(faults: &[&str]) -> FaultPlan {
+    FaultPlan::new(faults.iter().map(|it| it.parse().unwrap()).collect())
 }
 
 #[test]
-fn a_host_that_two_faults_keep_down_starts_when_both_are_over() {
+fn host_held_down_by_two_faults_restarts_after_both() {
     let plan = plan(&[
         "at 10s kill a for 10s",
         "at 15s crash a for 20s",
@@ -123,36 +131,44 @@ fn a_host_that_two_faults_keep_down_starts_when_both_are_over() {
         "at 41s kill a for 2s",
     ]);
     assert_eq!(plan.ends_at(), Duration::from_secs(45));
-    let (dummies, ()) = run(plan, async |_| ());
-    let log = dummies.log.borrow();
-    let done: Vec<_> = log.iter().filter(|it| !it.contains("fault")).collect();
-    assert_eq!(done, ["10 kill a", "15 off a", "35 on a", "40 kill a", "45 on a"]);
+    let (cluster, ()) = run(plan, async |_| ());
+    let log = cluster.log.borrow();
+    let actions: Vec<_> = log.iter().filter(|it| !it.contains("fault")).collect();
+    assert_eq!(
+        actions,
+        ["10 kill a", "15 lose power a", "35 restart a", "40 kill a", "45 restart a"]
+    );
     assert_eq!(log[0], "10 fault: kill a");
-    assert_eq!(log.iter().filter(|it| it.contains("fault over")).count(), 4);
+    assert_eq!(log.iter().filter(|it| it.contains("fault ended")).count(), 4);
 }
 
 #[test]
-fn who_leads_is_looked_up_when_a_fault_begins_and_one_without_an_end_stays() {
-    let (dummies, ()) = run(plan(&["at 10s crash leader", "at 20s kill c for 1s"]), async |_| ());
-    let log = dummies.log.borrow();
-    let told = ["10 fault: crash leader (b)", "10 off b", "20 fault: kill c", "20 kill c"];
-    assert_eq!(log[..4], told);
-    assert_eq!(log[4..], ["21 on c", "21 fault over: kill c"]);
+fn leader_is_resolved_at_start_and_permanent_fault_never_ends() {
+    let (cluster, ()) = run(plan(&["at 10s crash leader", "at 20s kill c for 1s"]), async |_| ());
+    let log = cluster.log.borrow();
+    let expected =
+        ["10 fault: crash leader (b)", "10 lose power b", "20 fault: kill c", "20 kill c"];
+    assert_eq!(log[..4], expected);
+    assert_eq!(log[4..], ["21 restart c", "21 fault ended: kill c"]);
 }
 
 #[test]
-fn cuts_that_overlap_end_each_by_itself() {
+fn overlapping_partitions_end_independently() {
     let plan = plan(&[
         "at 10s partition a|b,c for 20s",
         "at 20s cut a -> b for 30s",
         "at 60s isolate c for 20s",
     ]);
-    let looks = [9, 18, 29, 40, 60, 70, 90];
-    let (_, seen) = run(plan, async |it: Rc<Dummies>| {
+    let sample_times = [9, 18, 29, 40, 60, 70, 90];
+    let (_, seen) = run(plan, async |it: Rc<FakeCluster>| {
         let mut seen = Vec::new();
-        for at in looks {
+        for at in sample_times {
             it.world.sleep(Duration::from_secs(at) - it.world.now()).await;
-            seen.push((it.is_linked("a", "b"), it.is_linked("a", "c"), it.is_linked("b", "c")));
+            seen.push((
+                it.is_connected("a", "b"),
+                it.is_connected("a", "c"),
+                it.is_connected("b", "c"),
+            ));
         }
         seen
     });
@@ -169,14 +185,14 @@ fn cuts_that_overlap_end_each_by_itself() {
 }
 
 #[test]
-fn clocks_and_disks_are_themselves_again_afterwards() {
+fn clocks_and_disks_recover_after_faults() {
     let plan = plan(&[
         "at 10s jump clock of a by 5s for 10s",
         "at 10s fill disk of a but 7 bytes for 10s",
         "at 30s drift clock of a by 100000 ppm for 10s",
     ]);
     use kactor_runtime::env::Disk;
-    let (_, seen) = run(plan, async |it: Rc<Dummies>| {
+    let (_, seen) = run(plan, async |it: Rc<FakeCluster>| {
         let mut seen = Vec::new();
         for at in [5, 15, 25, 50] {
             it.world.sleep(Duration::from_secs(at) - it.world.now()).await;
@@ -190,26 +206,29 @@ fn clocks_and_disks_are_themselves_again_afterwards() {
 }
 
 #[test]
-fn a_drawn_plan_leaves_a_world_that_is_whole() {
+fn generated_plan_leaves_everything_healed() {
     let names = |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect();
-    let targets = Targets { control: names(&["a", "b"]), workers: names(&["c"]) };
+    let targets = FaultTargets { control_hosts: names(&["a", "b"]), workers: names(&["c"]) };
     for seed in 0..20 {
-        let during = (Duration::from_secs(5), Duration::from_secs(120));
-        let plan = FaultPlan::draw(seed, Profile::All, &targets, during);
+        let period = (Duration::from_secs(5), Duration::from_secs(120));
+        let plan = FaultPlan::generate(seed, FaultProfile::All, &targets, period);
         let end = plan.ends_at();
-        let (dummies, whole) = run(plan, async |it: Rc<Dummies>| {
+        let (cluster, is_healed) = run(plan, async |it: Rc<FakeCluster>| {
             it.world.sleep(end + Duration::from_secs(20)).await;
             let hosts = [("a", "b"), ("a", "c"), ("b", "c")];
-            hosts.iter().all(|(one, other)| it.is_linked(one, other) && it.is_linked(other, one))
+            hosts
+                .iter()
+                .all(|(one, other)| it.is_connected(one, other) && it.is_connected(other, one))
         });
-        assert!(whole, "seed {seed}");
-        let log = dummies.log.borrow();
-        let count = |what: &str| log.iter().filter(|it| it.contains(what)).count();
-        assert_eq!(count(" fault: "), count("fault over"), "seed {seed}");
+        assert!(is_healed, "seed {seed}");
+        let log = cluster.log.borrow();
+        let count = |text: &str| log.iter().filter(|it| it.contains(text)).count();
+        assert_eq!(count(" fault: "), count("fault ended"), "seed {seed}");
         for host in ["a", "b", "c"] {
-            let of = |it: &&String| !it.contains(" fault") && it.ends_with(&format!(" {host}"));
-            let last = log.iter().rfind(of);
-            assert!(last.is_none_or(|it| it.contains(" on ")), "seed {seed}: {last:?}");
+            let is_action_on_host =
+                |it: &&String| !it.contains(" fault") && it.ends_with(&format!(" {host}"));
+            let last = log.iter().rfind(is_action_on_host);
+            assert!(last.is_none_or(|it| it.contains(" restart ")), "seed {seed}: {last:?}");
         }
     }
 }

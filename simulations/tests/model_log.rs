@@ -1,6 +1,6 @@
-//! The model log under faults: what it promises, it keeps, as the real one does.
+//! Tests that the model log gives the same guarantees under faults as the real one.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_protocol::HostId;
-use kactor_protocol::ids::{Reign, ReplicaId, Uid};
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Uid};
 use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, Value, Write};
 use kactor_protocol::time::Deadline;
-use kactor_simulations::model_log::{ModelCluster, ModelReplica, ModelTimes};
-use kactor_simulations::{Chance, World};
-use kactor_store::{Members, Store};
+use kactor_simulations::model_log::{ModelLog, ModelReplica, ModelTimings};
+use kactor_simulations::{SimRng, SimWorld};
+use kactor_store::{MembershipControl, Store};
 
-type Cut = Arc<Mutex<BTreeSet<(HostId, HostId)>>>;
+type Partitions = Arc<Mutex<BTreeSet<(HostId, HostId)>>>;
 
-struct Logs {
-    world: Rc<World>,
-    cluster: ModelCluster,
-    cut: Cut,
+struct ModelFixture {
+    world: Rc<SimWorld>,
+    log: ModelLog,
+    partitions: Partitions,
     running: RefCell<BTreeMap<u64, ModelReplica>>,
 }
 
@@ -31,26 +31,26 @@ fn host(id: u64) -> HostId {
     HostId::new(format!("h{id}")).unwrap()
 }
 
-fn run<T, F>(seed: u64, scenario: impl FnOnce(Rc<Logs>) -> F) -> T
+fn run<T, F>(seed: u64, scenario: impl FnOnce(Rc<ModelFixture>) -> F) -> T
 where
     F: Future<Output = T>,
 {
-    World::run(seed, |world| async move {
-        let ground = world.host("ground");
-        let cut = Cut::default();
-        let reaches = {
-            let cut = cut.clone();
+    SimWorld::run(seed, |world| async move {
+        let simulator_host = world.host("simulator");
+        let partitions = Partitions::default();
+        let is_reachable = {
+            let partitions = partitions.clone();
             Arc::new(move |from: &HostId, to: &HostId| {
-                !cut.lock().unwrap().contains(&(from.clone(), to.clone()))
+                !partitions.lock().unwrap().contains(&(from.clone(), to.clone()))
             })
         };
         let voters = (1..=3).map(|id| (ReplicaId(id), host(id))).collect();
-        let (chance, times) = (world.chance("log"), ModelTimes::default());
-        let cluster = ModelCluster::new(ground.env(), chance, times, (voters, reaches));
-        let logs = Logs { world, cluster, cut, running: RefCell::default() };
-        let logs = Rc::new(logs);
-        (1..=3).for_each(|id| logs.start(id));
-        scenario(logs).await
+        let (rng, timings) = (world.rng("log"), ModelTimings::default());
+        let cluster = ModelLog::new(simulator_host.env(), rng, timings, (voters, is_reachable));
+        let fixture = ModelFixture { world, log: cluster, partitions, running: RefCell::default() };
+        let fixture = Rc::new(fixture);
+        (1..=3).for_each(|id| fixture.start(id));
+        scenario(fixture).await
     })
 }
 
@@ -61,31 +61,31 @@ fn key(name: &str) -> Key {
 fn put(name: &str, precondition: Precondition, body: &str) -> Propose {
     let body = Bytes::copy_from_slice(body.as_bytes());
     let value = Value { storage_version: 1, flags: 0, uid: Uid::from("u"), body };
-    Propose::one(Write::Put { key: key(name), precondition, value, expires_at: None })
+    Propose::single_write(Write::Put { key: key(name), precondition, value, expires_at: None })
 }
 
-impl Logs {
+impl ModelFixture {
     fn start(&self, id: u64) {
         let name = host(id).to_string();
         let env = self.world.host(&name).env().clone();
-        let replica = self.cluster.start((ReplicaId(id), &host(id)), &env, None);
+        let replica = self.log.start((ReplicaId(id), &host(id)), &env, None);
         self.running.borrow_mut().insert(id, replica);
     }
 
     fn stop(&self, id: u64) {
-        self.cluster.stop(ReplicaId(id));
+        self.log.stop(ReplicaId(id));
         self.running.borrow_mut().remove(&id);
     }
 
     fn isolate(&self, id: u64) {
-        let mut cut = self.cut.lock().unwrap();
+        let mut partitions = self.partitions.lock().unwrap();
         for other in (1..=3).filter(|it| *it != id) {
-            cut.extend([(host(id), host(other)), (host(other), host(id))]);
+            partitions.extend([(host(id), host(other)), (host(other), host(id))]);
         }
     }
 
     fn heal(&self) {
-        self.cut.lock().unwrap().clear();
+        self.partitions.lock().unwrap().clear();
     }
 
     fn replica(&self, id: u64) -> ModelReplica {
@@ -101,163 +101,189 @@ impl Logs {
     }
 
     async fn write(&self, id: u64, name: &str, body: &str) -> Result<(), ProposeError> {
-        let propose = put(name, Precondition::None, body);
-        self.store(id).propose(propose, self.deadline(5)).await.map(drop)
+        let proposal = put(name, Precondition::None, body);
+        self.store(id).propose(proposal, self.deadline(5)).await.map(drop)
     }
 
-    fn ours(&self) -> Vec<(u64, Reign)> {
+    fn leaders(&self) -> Vec<(u64, LeaderEpoch)> {
         let running = self.running.borrow();
-        let ours = running
-            .iter()
-            .filter_map(|(id, it)| Some((*id, it.table().leadership().current().ours?)));
-        ours.collect()
+        let leaders = running.iter().filter_map(|(id, it)| {
+            Some((*id, it.shared_state().leadership().current().local_epoch?))
+        });
+        leaders.collect()
     }
 
     async fn leader(&self) -> u64 {
-        self.until("one leads", || !self.ours().is_empty()).await;
-        self.ours()[0].0
+        self.wait_until("a leader is elected", || !self.leaders().is_empty()).await;
+        self.leaders()[0].0
     }
 
-    async fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
-        let begun = self.world.now();
-        while !holds() {
-            assert!(self.world.now() - begun < Duration::from_secs(60), "waited in vain: {what}");
+    async fn wait_until(&self, description: &str, mut condition: impl FnMut() -> bool) {
+        let start = self.world.now();
+        while !condition() {
+            assert!(
+                self.world.now() - start < Duration::from_secs(60),
+                "timed out waiting until {description}"
+            );
             self.world.sleep(Duration::from_millis(10)).await;
         }
     }
 
     fn body(&self, id: u64, name: &str) -> Option<String> {
-        let found = self.store(id).get(&key(name))?;
-        Some(String::from_utf8(found.value.body.to_vec()).unwrap())
+        let object = self.store(id).get(&key(name))?;
+        Some(String::from_utf8(object.value.body.to_vec()).unwrap())
     }
 }
 
 #[test]
-fn writes_through_any_replica_are_read_by_all_that_ask_for_the_index() {
+fn read_index_sees_writes_through_any_replica() {
     for seed in 0..10 {
-        run(seed, |logs| async move {
-            let leader = logs.leader().await;
+        run(seed, |fixture| async move {
+            let leader = fixture.leader().await;
             let mut n_stale = 0;
             for nth in 0..20 {
                 let body = nth.to_string();
                 let writer = nth % 3 + 1;
-                logs.write(writer, "a", &body).await.unwrap();
-                assert_eq!(logs.body(writer, "a"), Some(body.clone()), "it reads its own write");
+                fixture.write(writer, "a", &body).await.unwrap();
+                assert_eq!(
+                    fixture.body(writer, "a"),
+                    Some(body.clone()),
+                    "the writer reads its own write"
+                );
                 for id in 1..=3 {
-                    n_stale += u32::from(logs.body(id, "a") != Some(body.clone()));
-                    logs.store(id).read_index(logs.deadline(5)).await.unwrap();
-                    assert_eq!(logs.body(id, "a"), Some(body.clone()), "seed {seed}");
+                    n_stale += u32::from(fixture.body(id, "a") != Some(body.clone()));
+                    fixture.store(id).read_index(fixture.deadline(5)).await.unwrap();
+                    assert_eq!(fixture.body(id, "a"), Some(body.clone()), "seed {seed}");
                 }
             }
-            assert!(n_stale > 0, "followers lag, led by {leader}");
+            assert!(n_stale > 0, "no follower ever lagged behind the leader {leader}");
         });
     }
 }
 
 #[test]
-fn a_leader_that_is_cut_off_stops_and_another_reigns_later() {
+fn partitioned_leader_stops_and_is_replaced() {
     for seed in 0..10 {
-        run(seed, |logs| async move {
-            let first = logs.leader().await;
-            let reign = logs.ours()[0].1;
-            logs.isolate(first);
-            let begun = logs.world.now();
-            logs.until("it stops acting", || !logs.ours().iter().any(|it| it.0 == first)).await;
-            let took = logs.world.now() - begun;
-            assert!(took <= Duration::from_millis(750), "seed {seed}: {took:?}");
-            let refused = logs.write(first, "a", "lost").await.unwrap_err();
-            let no_answer = [ProposeError::Timeout, ProposeError::NoQuorum];
-            assert!(no_answer.contains(&refused), "seed {seed}: {refused:?}");
-            let second = logs.leader().await;
-            assert!(second != first && logs.ours()[0].1 > reign);
-            logs.write(second, "a", "kept").await.unwrap();
-            assert!(logs.store(first).read_index(logs.deadline(2)).await.is_err());
-            assert_eq!(logs.body(first, "a"), None, "its reads are old");
-            logs.heal();
-            logs.until("it catches up", || logs.body(first, "a").as_deref() == Some("kept")).await;
-            assert_eq!(logs.store(first).leadership().current().leader, Some(ReplicaId(second)));
+        run(seed, |fixture| async move {
+            let first = fixture.leader().await;
+            let epoch = fixture.leaders()[0].1;
+            fixture.isolate(first);
+            let start = fixture.world.now();
+            fixture
+                .wait_until("the old leader loses its lease", || {
+                    !fixture.leaders().iter().any(|it| it.0 == first)
+                })
+                .await;
+            let elapsed = fixture.world.now() - start;
+            assert!(elapsed <= Duration::from_millis(750), "seed {seed}: {elapsed:?}");
+            let error = fixture.write(first, "a", "lost").await.unwrap_err();
+            let expected = [ProposeError::Timeout, ProposeError::NoQuorum];
+            assert!(expected.contains(&error), "seed {seed}: {error:?}");
+            let second = fixture.leader().await;
+            assert!(second != first && fixture.leaders()[0].1 > epoch);
+            fixture.write(second, "a", "kept").await.unwrap();
+            assert!(fixture.store(first).read_index(fixture.deadline(2)).await.is_err());
+            assert_eq!(fixture.body(first, "a"), None, "the old leader's state is stale");
+            fixture.heal();
+            fixture
+                .wait_until("the old leader catches up", || {
+                    fixture.body(first, "a").as_deref() == Some("kept")
+                })
+                .await;
+            assert_eq!(fixture.store(first).leadership().current().leader, Some(ReplicaId(second)));
         });
     }
 }
 
 #[test]
-fn without_a_quorum_nothing_is_written_and_what_was_is_there_afterwards() {
-    run(3, |logs| async move {
-        logs.leader().await;
-        logs.write(1, "a", "x").await.unwrap();
-        (2..=3).for_each(|id| logs.stop(id));
-        assert!(logs.write(1, "a", "y").await.is_err());
-        assert!(logs.store(1).read_index(logs.deadline(2)).await.is_err());
-        (2..=3).for_each(|id| logs.start(id));
-        logs.leader().await;
+fn writes_fail_without_quorum_and_data_survives() {
+    run(3, |fixture| async move {
+        fixture.leader().await;
+        fixture.write(1, "a", "x").await.unwrap();
+        (2..=3).for_each(|id| fixture.stop(id));
+        assert!(fixture.write(1, "a", "y").await.is_err());
+        assert!(fixture.store(1).read_index(fixture.deadline(2)).await.is_err());
+        (2..=3).for_each(|id| fixture.start(id));
+        fixture.leader().await;
         for id in 1..=3 {
-            logs.store(id).read_index(logs.deadline(5)).await.unwrap();
-            assert!(logs.body(id, "a").is_some(), "replica {id}");
+            fixture.store(id).read_index(fixture.deadline(5)).await.unwrap();
+            assert!(fixture.body(id, "a").is_some(), "replica {id}");
         }
     });
 }
 
 #[test]
-fn a_replica_that_was_off_for_long_is_given_a_snapshot() {
-    run(4, |logs| async move {
-        logs.leader().await;
-        logs.stop(3);
-        logs.leader().await;
+fn long_stopped_replica_gets_snapshot() {
+    run(4, |fixture| async move {
+        fixture.leader().await;
+        fixture.stop(3);
+        fixture.leader().await;
         for nth in 0..4500 {
-            logs.write(logs.leader().await, &format!("k{}", nth % 50), "x").await.unwrap();
+            fixture.write(fixture.leader().await, &format!("k{}", nth % 50), "x").await.unwrap();
         }
-        logs.start(3);
-        let last = logs.store(logs.leader().await).status().committed_index;
-        logs.until("it caught up", || logs.store(3).status().applied_index >= last).await;
-        let sum = |id| logs.store(id).table().read().checksum();
-        assert_eq!(sum(3), sum(logs.leader().await));
+        fixture.start(3);
+        let last = fixture.store(fixture.leader().await).status().committed_index;
+        fixture
+            .wait_until("replica 3 catches up", || fixture.store(3).status().applied_index >= last)
+            .await;
+        let checksum = |id| fixture.store(id).shared_state().read().checksum();
+        assert_eq!(checksum(3), checksum(fixture.leader().await));
     });
 }
 
 #[test]
-fn members_come_go_and_hand_over() {
-    run(5, |logs| async move {
-        let leader = logs.leader().await;
-        let members = logs.replica(leader);
+fn adds_members_and_transfers_leadership() {
+    run(5, |fixture| async move {
+        let leader = fixture.leader().await;
+        let members = fixture.replica(leader);
         members.add_learner(ReplicaId(4), &host(4)).await.unwrap();
-        logs.start(4);
+        fixture.start(4);
         members.set_voters((1..=4).map(ReplicaId).collect()).await.unwrap();
         assert!(members.state().is_voter(ReplicaId(4)));
-        assert!(members.remove_learner(ReplicaId(4)).await.is_err(), "it votes");
-        assert!(members.set_voters([ReplicaId(9)].into()).await.is_err(), "it is no member");
+        assert!(members.remove_learner(ReplicaId(4)).await.is_err(), "a voter cannot be removed");
+        assert!(
+            members.set_voters([ReplicaId(9)].into()).await.is_err(),
+            "replica 9 is not a member"
+        );
         members.transfer_leader(ReplicaId(4)).await.unwrap();
-        logs.until("the new one leads", || logs.ours().iter().any(|it| it.0 == 4)).await;
-        logs.until("it alone", || logs.ours().len() == 1).await;
-        assert!(members.set_voters([ReplicaId(1)].into()).await.is_err(), "it leads no more");
-        logs.write(leader, "a", "x").await.unwrap();
+        fixture
+            .wait_until("replica 4 is the leader", || fixture.leaders().iter().any(|it| it.0 == 4))
+            .await;
+        fixture.wait_until("there is only one leader", || fixture.leaders().len() == 1).await;
+        assert!(
+            members.set_voters([ReplicaId(1)].into()).await.is_err(),
+            "the old leader cannot change members"
+        );
+        fixture.write(leader, "a", "x").await.unwrap();
     });
 }
 
-/// Random crashes, cuts and writes at revisions: no acknowledged one is lost, none takes effect twice, replicas agree.
-fn history(seed: u64) -> (u32, u32, String) {
-    run(seed, |logs| async move {
-        let chance = Chance::new(seed, "history");
-        logs.leader().await;
-        logs.write(1, "n", "0").await.unwrap();
-        let (mut acknowledged, mut unknown, mut reigns) = (0_u32, 0_u32, BTreeMap::new());
+/// Runs random crashes, partitions and conditional writes. Asserts that no acknowledged write is lost or applied twice,
+/// and that the replicas agree.
+fn run_random_history(seed: u64) -> (u32, u32, String) {
+    run(seed, |fixture| async move {
+        let rng = SimRng::new(seed, "history");
+        fixture.leader().await;
+        fixture.write(1, "n", "0").await.unwrap();
+        let (mut acknowledged, mut unknown, mut epochs) = (0_u32, 0_u32, BTreeMap::new());
         for _ in 0..120 {
-            let id = 1 + chance.below(3);
-            match chance.below(10) {
-                0 if logs.running.borrow().len() == 3 => logs.stop(id),
-                1 => logs.isolate(id),
+            let id = 1 + rng.below(3);
+            match rng.below(10) {
+                0 if fixture.running.borrow().len() == 3 => fixture.stop(id),
+                1 => fixture.isolate(id),
                 2 | 3 => {
-                    logs.heal();
+                    fixture.heal();
                     let down: Vec<u64> =
-                        (1..=3).filter(|it| !logs.running.borrow().contains_key(it)).collect();
-                    down.into_iter().for_each(|it| logs.start(it));
+                        (1..=3).filter(|it| !fixture.running.borrow().contains_key(it)).collect();
+                    down.into_iter().for_each(|it| fixture.start(it));
                 }
-                _ if logs.running.borrow().contains_key(&id) => {
-                    let store = logs.store(id);
+                _ if fixture.running.borrow().contains_key(&id) => {
+                    let store = fixture.store(id);
                     let Some(read) = store.get(&key("n")) else { continue };
                     let n: u64 = std::str::from_utf8(&read.value.body).unwrap().parse().unwrap();
-                    let at = Precondition::Revision(read.modified);
-                    let write = put("n", at, &(n + 1).to_string());
-                    match store.propose(write, logs.deadline(3)).await {
+                    let precondition = Precondition::Revision(read.modified);
+                    let write = put("n", precondition, &(n + 1).to_string());
+                    match store.propose(write, fixture.deadline(3)).await {
                         Ok(_) => acknowledged += 1,
                         Err(it) if it.outcome_is_unknown() => unknown += 1,
                         Err(_) => {}
@@ -265,39 +291,45 @@ fn history(seed: u64) -> (u32, u32, String) {
                 }
                 _ => {}
             }
-            for (id, reign) in logs.ours() {
-                assert_eq!(*reigns.entry(reign).or_insert(id), id, "seed {seed}: one per reign");
+            for (id, epoch) in fixture.leaders() {
+                assert_eq!(
+                    *epochs.entry(epoch).or_insert(id),
+                    id,
+                    "seed {seed}: one leader per epoch"
+                );
             }
-            logs.world.sleep(Duration::from_millis(chance.below(800))).await;
+            fixture.world.sleep(Duration::from_millis(rng.below(800))).await;
         }
-        logs.heal();
-        let down: Vec<u64> = (1..=3).filter(|it| !logs.running.borrow().contains_key(it)).collect();
-        down.into_iter().for_each(|it| logs.start(it));
-        logs.leader().await;
+        fixture.heal();
+        let down: Vec<u64> =
+            (1..=3).filter(|it| !fixture.running.borrow().contains_key(it)).collect();
+        down.into_iter().for_each(|it| fixture.start(it));
+        fixture.leader().await;
         for id in 1..=3 {
-            logs.store(id).read_index(logs.deadline(20)).await.unwrap();
+            fixture.store(id).read_index(fixture.deadline(20)).await.unwrap();
         }
-        let n: u32 = logs.body(1, "n").unwrap().parse().unwrap();
+        let n: u32 = fixture.body(1, "n").unwrap().parse().unwrap();
         assert!((acknowledged..=acknowledged + unknown).contains(&n), "seed {seed}: {n}");
-        let sums: Vec<_> = (1..=3).map(|id| logs.store(id).table().read().checksum()).collect();
-        assert!(sums.windows(2).all(|it| it[0] == it[1]), "seed {seed}: the states differ");
-        (acknowledged, unknown, format!("{n} {sums:?} {:?}", logs.world.now()))
+        let checksums: Vec<_> =
+            (1..=3).map(|id| fixture.store(id).shared_state().read().checksum()).collect();
+        assert!(checksums.windows(2).all(|it| it[0] == it[1]), "seed {seed}: the states differ");
+        (acknowledged, unknown, format!("{n} {checksums:?} {:?}", fixture.world.now()))
     })
 }
 
 #[test]
-fn no_acknowledged_write_is_lost_and_none_takes_effect_twice_whatever_fails() {
+fn acknowledged_writes_apply_exactly_once_under_faults() {
     let (mut acknowledged, mut unknown) = (0, 0);
     for seed in 0..40 {
-        let (told, doubtful, _) = history(seed);
-        acknowledged += told;
-        unknown += doubtful;
+        let (n_acked, n_unknown, _) = run_random_history(seed);
+        acknowledged += n_acked;
+        unknown += n_unknown;
     }
     assert!(acknowledged > 400 && unknown > 10, "{acknowledged} {unknown}");
 }
 
 #[test]
-fn one_seed_gives_one_history() {
-    assert_eq!(history(7), history(7));
-    assert_ne!(history(7).2, history(8).2);
+fn same_seed_produces_same_history() {
+    assert_eq!(run_random_history(7), run_random_history(7));
+    assert_ne!(run_random_history(7).2, run_random_history(8).2);
 }

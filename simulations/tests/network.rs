@@ -1,7 +1,7 @@
-//! The network of a world: what reaches an actor of another host, when, in which order, and what its sender hears.
+//! Tests of the simulated network: what is delivered, when, in what order, and what the sender observes.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
+mod connections;
 mod faults;
-mod kit;
-mod links;
+mod harness;

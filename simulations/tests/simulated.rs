@@ -3,16 +3,16 @@
 mod actors;
 mod determinism;
 mod faults;
+mod full_cluster;
 mod hardware;
+mod injected_bugs;
 mod model_log;
 mod network;
-mod runtime;
-mod sabotages;
 mod scenarios;
-mod whole_cluster;
+mod simulated_containers;
 mod worker;
 mod world;
 
-/// As the binary has it: simulations are most of what CI computes.
+/// The same allocator as the `kactor` binary. Simulations take most of the CPU time in CI.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,9 +1,9 @@
-//! A worker and its sessions: it runs pods through any control host, and loses nothing when one is lost.
+//! Tests of a worker and its sessions: it runs pods through any control host, and loses nothing when one fails.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
-mod kit;
+mod container_lifecycle;
+mod failing_host_actor;
+mod harness;
 mod sessions;
-mod starts;
 mod streams;
-mod unwell_actor;

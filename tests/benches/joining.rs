@@ -1,66 +1,66 @@
-//! What a state costs who joins: a host that joins a store of some 100 MB beside one that joins an almost empty one:
-//! `cargo bench -p kactor-tests --bench joining`. Prints two lines and asserts nothing.
+//! Measures how long a host takes to join a store of about 100 MB, compared with an almost empty one: `cargo bench -p
+//! kactor-tests --bench joining`. Prints two lines and asserts nothing.
 
 #![expect(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a bench stands outside the cluster and stops at the first surprise"
+    reason = "benchmarks run outside the cluster and fail by panicking"
 )]
 
 use std::time::{Duration, Instant};
 
-use kactor_tests::harness::rest::{Access, Call, Connection};
-use kactor_tests::harness::{Cluster, Runtime};
+use kactor_tests::harness::rest::{ClientAccess, RestConnection, RestRequest};
+use kactor_tests::harness::{NodeRuntime, TestCluster};
 use serde_json::{Value, json};
 
 const OBJECTS: usize = 1000;
 const OBJECT_BYTES: usize = 100_000;
 
 fn main() {
-    let first = Cluster::start(Runtime::None);
-    let (empty, _second) = joined(&first, "host-b");
+    let first = TestCluster::start(NodeRuntime::None);
+    let (empty_join_time, _second) = time_join(&first, "host-b");
     fill(&first);
-    let (full, _third) = joined(&first, "host-c");
+    let (full_join_time, _third) = time_join(&first, "host-c");
     let bytes = (OBJECTS * OBJECT_BYTES) as f64;
-    let more = full.saturating_sub(empty).as_secs_f64();
-    println!("a host joins an empty store, until it has all: {:.2} s", empty.as_secs_f64());
+    let extra_seconds = full_join_time.saturating_sub(empty_join_time).as_secs_f64();
+    println!("join an empty store: {:.2} s", empty_join_time.as_secs_f64());
     println!(
-        "and one of {:.0} MB: {:.2} s; {:.0} MB/s",
+        "join a store of {:.0} MB: {:.2} s; {:.0} MB/s",
         bytes / 1e6,
-        full.as_secs_f64(),
-        bytes / 1e6 / more
+        full_join_time.as_secs_f64(),
+        bytes / 1e6 / extra_seconds
     );
 }
 
-fn fill(cluster: &Cluster) {
-    let threads = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    threads.block_on(async {
-        let mut connection = Connection::open(&Access::admin(cluster)).await.unwrap();
+fn fill(cluster: &TestCluster) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let mut connection = RestConnection::open(&ClientAccess::admin(cluster)).await.unwrap();
         for nth in 0..OBJECTS {
             let text = "v".repeat(OBJECT_BYTES);
             let body = json!({"metadata": {"name": format!("large-{nth}")}, "data": {"x": text}});
-            let call = Call::post("/api/v1/namespaces/default/configmaps", &body);
-            connection.send(&call).await.unwrap().object();
+            let request = RestRequest::post("/api/v1/namespaces/default/configmaps", &body);
+            connection.send(&request).await.unwrap().object();
         }
     });
 }
 
-fn status(host: &Cluster) -> Value {
+fn status(host: &TestCluster) -> Value {
     serde_json::from_str(&host.kactor(&["status", "-o", "json"]).stdout).unwrap_or_default()
 }
 
-/// From the start of its process until it has the state that the first host had then.
-fn joined(first: &Cluster, name: &str) -> (Duration, Cluster) {
+/// Joins a host and returns the time from its start until it has caught up with the first host.
+fn time_join(first: &TestCluster, name: &str) -> (Duration, TestCluster) {
     let token: Value =
         serde_json::from_str(&first.kactor(&["token", "create", "-o", "json"]).stdout).unwrap();
-    let line = token["line"].as_str().unwrap().strip_prefix("kactor up ").unwrap().to_owned();
-    let revision = |it: &Cluster| status(it)["store"]["revision"].as_u64().unwrap_or(0);
-    let wanted = revision(first);
-    let mut host = Cluster::prepared(Runtime::None).named(name);
-    let begun = Instant::now();
-    host.spawn_with(&line.split(' ').collect::<Vec<_>>());
-    while revision(&host) < wanted {
+    let join_args = token["line"].as_str().unwrap().strip_prefix("kactor up ").unwrap().to_owned();
+    let revision = |it: &TestCluster| status(it)["store"]["revision"].as_u64().unwrap_or(0);
+    let target_revision = revision(first);
+    let mut host = TestCluster::new_stopped(NodeRuntime::None).with_node_name(name);
+    let start = Instant::now();
+    host.spawn_with(&join_args.split(' ').collect::<Vec<_>>());
+    while revision(&host) < target_revision {
         std::thread::sleep(Duration::from_millis(20));
     }
-    (begun.elapsed(), host)
+    (start.elapsed(), host)
 }

@@ -1,74 +1,75 @@
-//! Kubernetes' own scheduler workloads on the whole control plane: `cargo bench -p kactor-tests --bench scheduler_perf -- PATTERN`.
+//! Runs Kubernetes' scheduler_perf workloads against the whole control plane: `cargo bench -p kactor-tests --bench
+//! scheduler_perf -- PATTERN`.
 //!
-//! Pods per second from the first stored Pod to the last durable binding, beside what Kubernetes' CI demands of its
-//! scheduler. Pods come through the API while others are bound, as they do there. Asserts nothing: a timing says more about
-//! the machine than about a change. Where `KUBERNETES` names the folder of Kubernetes' programs, each workload runs on those, too.
-//! Run it on a real disk (`--dir`), and on two cores with `taskset -c 0,1`.
+//! Reports Pods per second from the first stored Pod to the last durable binding, next to the threshold of Kubernetes'
+//! CI. As there, Pods are created through the API while others are being bound. It asserts nothing, because timings
+//! depend more on the machine than on a change. If `KUBERNETES` names a directory with the Kubernetes binaries, each
+//! workload also runs on those. Use a real disk (`--dir`) and two cores (`taskset -c 0,1`).
 
-#![expect(clippy::unwrap_used, reason = "a bench stops at the first surprise")]
+#![expect(clippy::unwrap_used, reason = "benchmarks fail by panicking")]
 
-#[path = "scheduler_perf/bound.rs"]
-mod bound;
+#[path = "scheduler_perf/bindings.rs"]
+mod bindings;
 #[path = "scheduler_perf/clients.rs"]
 mod clients;
 #[path = "scheduler_perf/config.rs"]
 mod config;
-#[path = "scheduler_perf/plane.rs"]
-mod plane;
+#[path = "scheduler_perf/control_plane.rs"]
+mod control_plane;
+#[path = "scheduler_perf/resource_usage.rs"]
+mod resource_usage;
 #[path = "scheduler_perf/run.rs"]
 mod run;
-#[path = "scheduler_perf/spent.rs"]
-mod spent;
-#[path = "scheduler_perf/subject.rs"]
-mod subject;
+#[path = "scheduler_perf/target.rs"]
+mod target;
 #[path = "scheduler_perf/template.rs"]
 mod template;
 
 use std::path::{Path, PathBuf};
 
-use kactor_runtime::env::Machine;
+use kactor_runtime::env::HostRuntime;
 use kactor_tests::harness::kubernetes;
 
 use crate::config::Workload;
-use crate::run::{Measured, Since};
-use crate::subject::{Subject, Whose};
+use crate::run::{Measurement, TimingStart};
+use crate::target::{BenchTarget, Implementation};
 
-/// As the binary has it.
+/// The same allocator as the kactor binary.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "scheduler_perf [PATTERN] [--stored] [--shrink N] [--dir FOLDER] [--list]
+const USAGE: &str = "scheduler_perf [PATTERN] [--stored] [--shrink N] [--dir DIR] [--list]
   PATTERN     workloads whose name contains it; without a / only those with a threshold (SchedulingBasic)
-  --stored    kactor's clock begins when all Pods are stored, and it sees none before
-  --shrink N  divides the numbers of nodes and Pods by N
-  --dir       where the data directories are made (the folder for temporary files)
-  --list      names the workloads and runs none";
+  --stored    start timing once all Pods are stored; kactor's scheduler is paused until then
+  --shrink N  divide the numbers of nodes and Pods by N
+  --dir       where to create the data directories (default: the temporary directory)
+  --list      list the workloads without running them";
 
 struct Args {
     pattern: String,
-    since: Since,
+    timing_start: TimingStart,
     shrink: u64,
     dir: PathBuf,
-    only_lists: bool,
+    list_only: bool,
 }
 
 impl Args {
     fn parse() -> Option<Self> {
         let mut parsed = Self {
             pattern: "SchedulingBasic".to_owned(),
-            since: Since::FirstCreate,
+            timing_start: TimingStart::FirstCreate,
             shrink: 1,
             dir: std::env::temp_dir(),
-            only_lists: false,
+            list_only: false,
         };
         let mut args = std::env::args().skip(1);
         while let Some(arg) = args.next() {
             match arg.as_str() {
-                "--bench" => {} // cargo says it to every bench
-                "--stored" => parsed.since = Since::AllStored,
+                "--bench" => {} // Cargo passes this to every benchmark.
+                "--stored" => parsed.timing_start = TimingStart::AllStored,
                 "--shrink" => parsed.shrink = args.next()?.parse().ok().filter(|it| *it > 0)?,
                 "--dir" => parsed.dir = args.next()?.into(),
-                "--list" => parsed.only_lists = true,
+                "--list" => parsed.list_only = true,
                 it if it.starts_with('-') => return None,
                 _ => parsed.pattern = arg,
             }
@@ -76,7 +77,7 @@ impl Args {
         Some(parsed)
     }
 
-    fn wants(&self, workload: &Workload) -> bool {
+    fn selects(&self, workload: &Workload) -> bool {
         let is_measured = workload.threshold.is_some() || self.pattern.contains('/');
         is_measured && workload.name.contains(&self.pattern)
     }
@@ -88,64 +89,75 @@ fn main() {
         return;
     };
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/scheduler_perf/workloads");
-    let workloads = config::read(&root, args.shrink).unwrap();
+    let workloads = config::read_workloads(&root, args.shrink).unwrap();
     let mut rows = Vec::new();
     for workload in &workloads {
-        if args.only_lists {
+        if args.list_only {
             println!("{}", workload.name);
-        } else if args.wants(workload) {
-            let own = measure(workload, Whose::Own, &args);
-            let peer = kubernetes::folder().map(|_| measure(workload, Whose::Peer, &args));
-            rows.push(Row { workload, own, peer: peer.flatten() });
+        } else if args.selects(workload) {
+            let kactor = measure(workload, Implementation::Kactor, &args);
+            let upstream = kubernetes::binary_dir()
+                .map(|_| measure(workload, Implementation::Upstream, &args));
+            rows.push(ResultRow { workload, kactor, upstream: upstream.flatten() });
         }
     }
-    if !args.only_lists {
+    if !args.list_only {
         print(&rows);
     }
 }
 
-struct Row<'a> {
+struct ResultRow<'a> {
     workload: &'a Workload,
-    own: Option<Measured>,
-    peer: Option<Measured>,
+    kactor: Option<Measurement>,
+    upstream: Option<Measurement>,
 }
 
-/// Tells where the time went, or why there is no figure, as soon as it is known.
-fn measure(workload: &Workload, whose: Whose, args: &Args) -> Option<Measured> {
-    println!("{} on {whose}", workload.name);
+/// Runs one workload and immediately prints its time breakdown, or why it has no result.
+fn measure(
+    workload: &Workload,
+    implementation: Implementation,
+    args: &Args,
+) -> Option<Measurement> {
+    println!("{} on {implementation}", workload.name);
     let unsupported = workload.unsupported();
     if !unsupported.is_empty() {
-        println!("    not run, it needs {}", unsupported.join(", "));
+        println!("    skipped; unsupported: {}", unsupported.join(", "));
         return None;
     }
-    let machine = Machine::start();
-    let ran = machine.block_on(async {
-        run::run(Subject::start(machine.env(), whose, &args.dir).await?, workload, args.since).await
+    let runtime = HostRuntime::start();
+    let result = runtime.block_on(async {
+        run::run(
+            BenchTarget::start(runtime.env(), implementation, &args.dir).await?,
+            workload,
+            args.timing_start,
+        )
+        .await
     });
-    machine.stop();
-    let measured = ran.unwrap().inspect_err(|error| println!("    {error:#}")).ok()?;
-    measured.spent.iter().for_each(|line| println!("    {line}"));
+    runtime.stop();
+    let measured = result.unwrap().inspect_err(|error| println!("    {error:#}")).ok()?;
+    measured.breakdown.iter().for_each(|line| println!("    {line}"));
     Some(measured)
 }
 
-fn print(rows: &[Row<'_>]) {
+fn print(rows: &[ResultRow<'_>]) {
     let width = rows.iter().map(|it| it.workload.name.len()).max().unwrap_or(0).max(8);
     println!(
         "\n{:<width$}  {:>6}  {:>6}  {:>8}  {:>9}  {:>6}  {:>14}",
-        "workload", "nodes", "pods", "pods/s", "threshold", "times", "kube-scheduler"
+        "workload", "nodes", "pods", "pods/s", "threshold", "ratio", "kube-scheduler"
     );
-    for Row { workload, own, peer } in rows {
+    for ResultRow { workload, kactor, upstream } in rows {
         let name = &workload.name;
-        let Some(Measured { n_nodes, n_pods, per_second, .. }) = own else {
-            println!("{name:<width$}  no figure, see above");
+        let Some(Measurement { n_nodes, n_pods, per_second, .. }) = kactor else {
+            println!("{name:<width$}  no result, see above");
             continue;
         };
         let threshold = workload.threshold.map_or("-".to_owned(), |it| format!("{it:.0}"));
-        let times =
+        let ratio =
             workload.threshold.map_or("-".to_owned(), |it| format!("{:.1}", per_second / it));
-        let peer = peer.as_ref().map_or("-".to_owned(), |it| format!("{:.0}", it.per_second));
+        let upstream =
+            upstream.as_ref().map_or("-".to_owned(), |it| format!("{:.0}", it.per_second));
         println!(
-            "{name:<width$}  {n_nodes:>6}  {n_pods:>6}  {per_second:>8.0}  {threshold:>9}  {times:>6}  {peer:>14}"
+            "{name:<width$}  {n_nodes:>6}  {n_pods:>6}  {per_second:>8.0}  {threshold:>9}  {ratio:>6}  {upstream:>14}"
         );
     }
 }

@@ -1,13 +1,14 @@
-//! Three control hosts beside a three-member etcd on this machine and disk: `cargo bench -p kactor-tests --bench three_hosts`.
+//! Compares three control hosts with a three-member etcd on the same machine and disk: `cargo bench -p kactor-tests
+//! --bench three_hosts`.
 //!
-//! Prints one table and asserts nothing. All members of both share two cores and one disk, so the figures say how much
-//! work a write is, not what three machines would do. Clients speak to one member that follows: what is measured goes
-//! through another one.
+//! Prints one table and asserts nothing. All members share two cores and one disk, so the results show the cost of a
+//! write, not the throughput of three machines. Clients connect to a follower, so every request is forwarded to the
+//! leader.
 
 #![expect(
     clippy::unwrap_used,
     clippy::disallowed_methods,
-    reason = "a bench stands outside the cluster and stops at the first surprise"
+    reason = "benchmarks run outside the cluster and fail by panicking"
 )]
 
 #[path = "side_by_side/load.rs"]
@@ -20,100 +21,105 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_tests::harness::etcd::{self, Etcd, VALUE_BYTES};
-use kactor_tests::harness::rest::{Access, Call, Connection};
-use kactor_tests::harness::{Cluster, Runtime};
+use kactor_tests::harness::rest::{ClientAccess, RestConnection, RestRequest};
+use kactor_tests::harness::{NodeRuntime, TestCluster};
 use serde_json::{Value, json};
 
-use crate::load::{Rate, measure};
-use crate::table::{Row, print};
+use crate::load::{LoadResult, measure};
+use crate::table::{ResultRow, print};
 
-const CONFIGS: &str = "/api/v1/namespaces/default/configmaps";
-/// How long each load runs; `KACTOR_BENCH_SECONDS` changes it.
-const SECONDS: u64 = 5;
-/// Leaders that are killed, of each side; `KACTOR_BENCH_KILLS` changes it.
-const KILLS: usize = 20;
-/// Between two tries of a write while nobody leads.
-const TRY_EVERY: Duration = Duration::from_millis(5);
+const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
+/// The duration of each load test; `KACTOR_BENCH_SECONDS` overrides it.
+const LOAD_SECONDS_DEFAULT: u64 = 5;
+/// How many times each system's leader is killed; `KACTOR_BENCH_KILLS` overrides it.
+const LEADER_KILLS_DEFAULT: usize = 20;
+/// The delay between write attempts while there is no leader.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 fn main() {
-    let threads =
+    let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let mut rows = Vec::new();
-    threads.unwrap().block_on(async {
-        of_etcd(&mut rows).await;
-        of_kactor(&mut rows).await;
+    runtime.unwrap().block_on(async {
+        measure_etcd(&mut rows).await;
+        measure_kactor(&mut rows).await;
     });
     print(&rows);
 }
 
-fn named(variable: &str, otherwise: u64) -> u64 {
-    std::env::var(variable).ok().and_then(|it| it.parse().ok()).unwrap_or(otherwise)
+fn env_or(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).ok().and_then(|it| it.parse().ok()).unwrap_or(default)
 }
 
-fn length() -> Duration {
-    Duration::from_secs(named("KACTOR_BENCH_SECONDS", SECONDS))
+fn load_duration() -> Duration {
+    Duration::from_secs(env_or("KACTOR_BENCH_SECONDS", LOAD_SECONDS_DEFAULT))
 }
 
 fn kills() -> usize {
-    named("KACTOR_BENCH_KILLS", KILLS as u64) as usize
+    env_or("KACTOR_BENCH_KILLS", LEADER_KILLS_DEFAULT as u64) as usize
 }
 
-fn row(rows: &mut Vec<Row>, what: &str, rate: &Rate) {
-    rows.push(Row::of(what, rate.to_string(), ""));
+fn push_row(rows: &mut Vec<ResultRow>, name: &str, rate: &LoadResult) {
+    rows.push(ResultRow::new(name, rate.to_string(), ""));
 }
 
-async fn of_etcd(rows: &mut Vec<Row>) {
+async fn measure_etcd(rows: &mut Vec<ResultRow>) {
     let Some(mut members) = Etcd::cluster(3).await else {
-        println!("no etcd on PATH (Debian: etcd-server); it is left out");
+        println!("no etcd on PATH (Debian: etcd-server); skipping it");
         return;
     };
     let leader = leader_of(&members).await;
-    let access = Access::clear(&members[(leader + 1) % 3].address);
+    let access = ClientAccess::plaintext(&members[(leader + 1) % 3].address);
     for clients in [1, 64, 1000] {
-        let rate = measure(&access, clients, length(), etcd::put).await;
-        row(rows, &format!("etcd 3.4, three members: puts, {clients} clients"), &rate);
+        let rate = measure(&access, clients, load_duration(), etcd::put_request).await;
+        push_row(rows, &format!("etcd 3.4, three members: puts, {clients} clients"), &rate);
     }
     for clients in [1, 64] {
-        let rate = measure(&access, clients, length(), |_, _| get()).await;
-        row(rows, &format!("etcd 3.4: linearizable gets by a follower, {clients} clients"), &rate);
+        let rate = measure(&access, clients, load_duration(), |_, _| get_request()).await;
+        push_row(
+            rows,
+            &format!("etcd 3.4: linearizable gets from a follower, {clients} clients"),
+            &rate,
+        );
     }
-    let mut took = Vec::new();
+    let mut failover_times = Vec::new();
     for round in 0..kills() {
         let leader = leader_of(&members).await;
         members[leader].kill();
-        let begun = Instant::now();
-        let other = Access::clear(&members[(leader + 1) % 3].address);
-        until_written(&other, |nth| etcd::put(1_000_000 + round, nth)).await;
-        took.push(begun.elapsed());
+        let start = Instant::now();
+        let other = ClientAccess::plaintext(&members[(leader + 1) % 3].address);
+        write_until_acknowledged(&other, |nth| etcd::put_request(1_000_000 + round, nth)).await;
+        failover_times.push(start.elapsed());
         members[leader].spawn().unwrap();
-        members[leader].wait().await;
+        members[leader].wait_ready().await;
     }
-    rows.push(Row::of(
-        "etcd 3.4: leader killed to the next write",
-        spread(took),
-        "1 to 2 s (design)",
+    rows.push(ResultRow::new(
+        "etcd 3.4: time from leader kill to the next write",
+        format_percentiles(failover_times),
+        "1 to 2 s (reference)",
     ));
 }
 
-/// One linearizable read of a key that is there.
-fn get() -> Call {
-    Call::post("/v3/kv/range", &json!({"key": STANDARD.encode("/bench/0/0")}))
+/// Builds a linearizable read of an existing key.
+fn get_request() -> RestRequest {
+    RestRequest::post("/v3/kv/range", &json!({"key": STANDARD.encode("/bench/0/0")}))
 }
 
-/// Whether a member leads, as it says.
-async fn leads(member: &Etcd) -> bool {
-    let Ok(mut connection) = Connection::open(&Access::clear(&member.address)).await else {
+/// Whether the member reports itself as the leader.
+async fn is_leader(member: &Etcd) -> bool {
+    let Ok(mut connection) = RestConnection::open(&ClientAccess::plaintext(&member.address)).await
+    else {
         return false;
     };
-    let asked = connection.send(&Call::post("/v3/maintenance/status", &json!({}))).await;
-    let Ok(status) = asked.map(|it| it.json()) else { return false };
+    let response = connection.send(&RestRequest::post("/v3/maintenance/status", &json!({}))).await;
+    let Ok(status) = response.map(|it| it.json()) else { return false };
     status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
 }
 
 async fn leader_of(members: &[Etcd]) -> usize {
     loop {
         for (nth, member) in members.iter().enumerate() {
-            if leads(member).await {
+            if is_leader(member).await {
                 return nth;
             }
         }
@@ -121,100 +127,130 @@ async fn leader_of(members: &[Etcd]) -> usize {
     }
 }
 
-async fn of_kactor(rows: &mut Vec<Row>) {
-    let mut hosts = three();
+async fn measure_kactor(rows: &mut Vec<ResultRow>) {
+    let mut hosts = start_three_hosts();
     let leader = leader(&hosts);
-    let access = Access::admin(&hosts[(leader + 1) % 3]);
+    let access = ClientAccess::admin(&hosts[(leader + 1) % 3]);
     for clients in [1, 64, 1000] {
-        // Names of one load must not meet those of the next.
-        let rate = measure(&access, clients, length(), move |client, step| {
-            config(client, step + clients as u64 * 1_000_000)
+        // Each load test needs its own object names.
+        let rate = measure(&access, clients, load_duration(), move |client, step| {
+            create_configmap(client, step + clients as u64 * 1_000_000)
         });
         let rate = rate.await;
-        row(rows, &format!("kactor, three hosts: ConfigMap creates, {clients} clients"), &rate);
+        push_row(
+            rows,
+            &format!("kactor, three hosts: ConfigMap creates, {clients} clients"),
+            &rate,
+        );
     }
-    Connection::open(&access).await.unwrap().send(&config(0, 0)).await.unwrap().object();
-    let one = format!("{CONFIGS}/b0-0");
+    RestConnection::open(&access)
+        .await
+        .unwrap()
+        .send(&create_configmap(0, 0))
+        .await
+        .unwrap()
+        .object();
+    let configmap_path = format!("{CONFIGMAPS}/b0-0");
     for clients in [1, 64] {
-        let path = one.clone();
-        let rate = measure(&access, clients, length(), move |_, _| Call::get(&path)).await;
-        row(rows, &format!("kactor: consistent gets by a follower, {clients} clients"), &rate);
+        let path = configmap_path.clone();
+        let rate =
+            measure(&access, clients, load_duration(), move |_, _| RestRequest::get(&path)).await;
+        push_row(
+            rows,
+            &format!("kactor: consistent gets from a follower, {clients} clients"),
+            &rate,
+        );
     }
-    let mut took = Vec::new();
+    let mut failover_times = Vec::new();
     for round in 0..kills() {
-        let at = self::leader(&hosts);
-        hosts[at].kill();
-        let begun = Instant::now();
-        let other = Access::admin(&hosts[(at + 1) % 3]);
-        until_written(&other, |nth| config(1_000_000 + round, nth)).await;
-        took.push(begun.elapsed());
-        hosts[at].spawn();
-        hosts[at].wait_ready();
+        let leader_index = self::leader(&hosts);
+        hosts[leader_index].kill();
+        let start = Instant::now();
+        let other = ClientAccess::admin(&hosts[(leader_index + 1) % 3]);
+        write_until_acknowledged(&other, |nth| create_configmap(1_000_000 + round, nth)).await;
+        failover_times.push(start.elapsed());
+        hosts[leader_index].spawn();
+        hosts[leader_index].wait_ready();
     }
-    rows.push(Row::of("kactor: leader killed to the next write", spread(took), "goal: under 1 s"));
+    rows.push(ResultRow::new(
+        "kactor: time from leader kill to the next write",
+        format_percentiles(failover_times),
+        "goal: under 1 s",
+    ));
 }
 
-fn config(client: usize, step: u64) -> Call {
+fn create_configmap(client: usize, step: u64) -> RestRequest {
     let name = format!("b{client}-{step}");
-    Call::post(
-        CONFIGS,
+    RestRequest::post(
+        CONFIGMAPS,
         &json!({"metadata": {"name": name}, "data": {"x": "v".repeat(VALUE_BYTES)}}),
     )
 }
 
-/// Tries new names until one is acknowledged, each try on a connection of its own and no longer than a second.
-async fn until_written(access: &Access, call: impl Fn(u64) -> Call) {
+/// Retries with new names until a write is acknowledged. Each attempt has its own connection and a one-second timeout.
+async fn write_until_acknowledged(
+    access: &ClientAccess,
+    build_request: impl Fn(u64) -> RestRequest,
+) {
     for nth in 0.. {
-        let one = async {
-            let mut connection = Connection::open(access).await.ok()?;
-            connection.send(&call(nth)).await.ok().filter(|it| it.is_ok())
+        let attempt = async {
+            let mut connection = RestConnection::open(access).await.ok()?;
+            connection.send(&build_request(nth)).await.ok().filter(|it| it.is_ok())
         };
-        let answer = tokio::time::timeout(Duration::from_secs(1), one).await;
-        if matches!(answer, Ok(Some(_))) {
+        let result = tokio::time::timeout(Duration::from_secs(1), attempt).await;
+        if matches!(result, Ok(Some(_))) {
             return;
         }
-        tokio::time::sleep(TRY_EVERY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-fn spread(mut took: Vec<Duration>) -> String {
-    took.sort();
-    let at = |share: f64| took[((took.len() - 1) as f64 * share).round() as usize].as_millis();
-    format!("median {} ms, 90 % {} ms, worst of {} {} ms", at(0.5), at(0.9), took.len(), at(1.0))
+fn format_percentiles(mut durations: Vec<Duration>) -> String {
+    durations.sort();
+    let percentile =
+        |share: f64| durations[((durations.len() - 1) as f64 * share).round() as usize].as_millis();
+    format!(
+        "median {} ms, 90 % {} ms, worst of {} {} ms",
+        percentile(0.5),
+        percentile(0.9),
+        durations.len(),
+        percentile(1.0)
+    )
 }
 
-fn status(host: &Cluster) -> Value {
+fn status(host: &TestCluster) -> Value {
     serde_json::from_str(&host.kactor(&["status", "-o", "json"]).stdout).unwrap_or_default()
 }
 
-/// Which of them leads, once one does.
-fn leader(hosts: &[Cluster]) -> usize {
+/// Waits for a leader and returns its index.
+fn leader(hosts: &[TestCluster]) -> usize {
     loop {
-        let told = hosts.iter().map(status).find_map(|it| it["leader"].as_str().map(str::to_owned));
-        let at = told.and_then(|name| hosts.iter().position(|it| it.node() == name));
-        match at {
-            Some(at) => return at,
+        let reported =
+            hosts.iter().map(status).find_map(|it| it["leader"].as_str().map(str::to_owned));
+        let index = reported.and_then(|name| hosts.iter().position(|it| it.node() == name));
+        match index {
+            Some(index) => return index,
             None => std::thread::sleep(Duration::from_millis(50)),
         }
     }
 }
 
-fn three() -> Vec<Cluster> {
-    let first = Cluster::start(Runtime::None);
+fn start_three_hosts() -> Vec<TestCluster> {
+    let first = TestCluster::start(NodeRuntime::None);
     let token: Value =
         serde_json::from_str(&first.kactor(&["token", "create", "-o", "json"]).stdout).unwrap();
     let line = token["line"].as_str().unwrap().strip_prefix("kactor up ").unwrap().to_owned();
-    let words: Vec<&str> = line.split(' ').collect();
+    let join_args: Vec<&str> = line.split(' ').collect();
     let mut hosts = vec![first];
     for name in ["host-b", "host-c"] {
-        let mut host = Cluster::prepared(Runtime::None).named(name);
-        host.spawn_with(&words);
+        let mut host = TestCluster::new_stopped(NodeRuntime::None).with_node_name(name);
+        host.spawn_with(&join_args);
         host.wait_ready();
         hosts.push(host);
     }
     let voters = || {
-        let seen = status(&hosts[0]);
-        let hosts = seen["hosts"].as_array().cloned().unwrap_or_default();
+        let first_status = status(&hosts[0]);
+        let hosts = first_status["hosts"].as_array().cloned().unwrap_or_default();
         hosts.iter().filter(|it| it["role"] == "voter").count()
     };
     while voters() < 3 {

@@ -1,7 +1,7 @@
-"""The official Python client against a hollow kactor: what scripts and operators written with it do.
+"""Runs typical script and operator workflows with the official Python client against a hollow kactor.
 
-Usage: client.py KUBECONFIG SCENARIO, where SCENARIO is the name of a function of SCENARIOS. Exit code 0 when
-everything held; a failed assertion ends with a traceback. Waiting is on conditions and bounded by PATIENCE.
+Usage: client.py KUBECONFIG SCENARIO, where SCENARIO is the name of a function in SCENARIOS. Exits with 0 on success,
+or with a traceback on a failed assertion. Every wait polls a condition for at most TIMEOUT_SECONDS.
 """
 
 import base64
@@ -18,31 +18,31 @@ from kubernetes.leaderelection import electionconfig, leaderelection
 from kubernetes.leaderelection.resourcelock.leaselock import LeaseLock
 from kubernetes.stream import stream
 
-PATIENCE_SECONDS = 100
+TIMEOUT_SECONDS = 100
 NAMESPACE = "python"
 
 
-def wait_until(what, look):
-    """Looks until `look` answers something true; answers it."""
-    end = time.monotonic() + PATIENCE_SECONDS
+def wait_until(description, check):
+    """Polls until `check` returns a truthy value, and returns that value."""
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while True:
-        seen = look()
+        seen = check()
         if seen:
             return seen
-        assert time.monotonic() < end, f"{what}: not within {PATIENCE_SECONDS} s"
+        assert time.monotonic() < deadline, f"{description}: timed out after {TIMEOUT_SECONDS} s"
         time.sleep(0.05)
 
 
-def refused(code, reason, act):
-    """Expects an ApiException of this code whose body is a Status with this reason; answers the Status."""
+def expect_error(code, reason, call):
+    """Expects an ApiException with this code whose body is a Status with this reason. Returns the Status."""
     try:
-        act()
+        call()
     except ApiException as error:
         status = json.loads(error.body)
         assert (error.status, status["code"], status["reason"]) == (code, code, reason), error
         assert status["kind"] == "Status" and status["status"] == "Failure" and status["message"], status
         return status
-    raise AssertionError(f"let through, where {code} {reason} is the answer")
+    raise AssertionError(f"request succeeded; expected {code} {reason}")
 
 
 def config_map(name, labels=None, **data):
@@ -68,25 +68,25 @@ def deployment(replicas):
     return client.V1Deployment(metadata=client.V1ObjectMeta(name="web"), spec=spec)
 
 
-def namespaces_come_with_an_account_and_go_with_what_they_hold():
+def deleting_namespace_deletes_its_contents():
     core = client.CoreV1Api()
     names = [it.metadata.name for it in core.list_namespace().items]
     assert {"default", "kube-system", NAMESPACE} <= set(names), names
     core.create_namespaced_config_map(NAMESPACE, config_map("kept", x="1"))
     core.delete_namespace(NAMESPACE)
     gone = lambda: NAMESPACE not in [it.metadata.name for it in core.list_namespace().items]
-    wait_until("the namespace goes", gone)
-    refused(404, "NotFound", lambda: core.read_namespaced_config_map("kept", NAMESPACE))
+    wait_until("the namespace is deleted", gone)
+    expect_error(404, "NotFound", lambda: core.read_namespaced_config_map("kept", NAMESPACE))
 
 
-def config_maps_and_secrets_are_created_read_replaced_and_deleted():
+def config_map_and_secret_crud():
     core = client.CoreV1Api()
-    made = core.create_namespaced_config_map(NAMESPACE, config_map("c", x="1"))
-    assert made.metadata.uid and made.metadata.creation_timestamp.tzinfo is not None
-    made.data["y"] = "2"
-    replaced = core.replace_namespaced_config_map("c", NAMESPACE, made)
+    created = core.create_namespaced_config_map(NAMESPACE, config_map("c", x="1"))
+    assert created.metadata.uid and created.metadata.creation_timestamp.tzinfo is not None
+    created.data["y"] = "2"
+    replaced = core.replace_namespaced_config_map("c", NAMESPACE, created)
     assert replaced.data == {"x": "1", "y": "2"}
-    assert replaced.metadata.resource_version != made.metadata.resource_version
+    assert replaced.metadata.resource_version != created.metadata.resource_version
     again = core.read_namespaced_config_map("c", NAMESPACE)
     assert again == replaced
     secret = client.V1Secret(metadata=client.V1ObjectMeta(name="s"), string_data={"password": "p"})
@@ -94,17 +94,17 @@ def config_maps_and_secrets_are_created_read_replaced_and_deleted():
     assert base64.b64decode(stored.data["password"]) == b"p" and stored.string_data is None
     assert stored.type == "Opaque"
     core.delete_namespaced_secret("s", NAMESPACE)
-    refused(404, "NotFound", lambda: core.read_namespaced_secret("s", NAMESPACE))
+    expect_error(404, "NotFound", lambda: core.read_namespaced_secret("s", NAMESPACE))
     core.delete_collection_namespaced_config_map(NAMESPACE, field_selector="metadata.name=c")
-    left = [it.metadata.name for it in core.list_namespaced_config_map(NAMESPACE).items]
-    assert "c" not in left, left
+    remaining = [it.metadata.name for it in core.list_namespaced_config_map(NAMESPACE).items]
+    assert "c" not in remaining, remaining
 
 
-def lists_come_in_pages_of_one_moment():
+def paginated_list_is_a_consistent_snapshot():
     core = client.CoreV1Api()
     for index in range(7):
         core.create_namespaced_config_map(NAMESPACE, config_map(f"c{index}", {"page": "yes"}))
-    names, token, revisions, left = [], None, set(), []
+    names, token, revisions, remaining = [], None, set(), []
     while True:
         page = core.list_namespaced_config_map(
             NAMESPACE, limit=3, _continue=token, label_selector="page=yes"
@@ -112,103 +112,106 @@ def lists_come_in_pages_of_one_moment():
         assert len(page.items) <= 3
         names += [it.metadata.name for it in page.items]
         revisions.add(page.metadata.resource_version)
-        left.append(page.metadata.remaining_item_count)
+        remaining.append(page.metadata.remaining_item_count)
         if not names[3:]:
-            # Later than the first page, so not in any page.
+            # Created after the first page, so it must not appear in any page.
             core.create_namespaced_config_map(NAMESPACE, config_map("c9", {"page": "yes"}))
         token = page.metadata._continue
         if not token:
             break
     assert names == [f"c{index}" for index in range(7)], names
     assert len(revisions) == 1, revisions
-    assert left == [None, None, None], "with a selector no count is promised"
-    refused(400, "BadRequest", lambda: core.list_namespaced_config_map(NAMESPACE, limit=1, _continue="no"))
+    assert remaining == [None, None, None], "remainingItemCount must be unset with a selector"
+    expect_error(400, "BadRequest", lambda: core.list_namespaced_config_map(NAMESPACE, limit=1, _continue="no"))
 
 
-def a_watch_follows_from_a_revision_and_goes_on_after_a_break():
+def watch_resumes_from_resource_version():
     core = client.CoreV1Api()
     since = core.list_namespaced_config_map(NAMESPACE).metadata.resource_version
     core.create_namespaced_config_map(NAMESPACE, config_map("a", {"w": "yes"}, x="1"))
     core.patch_namespaced_config_map("a", NAMESPACE, {"data": {"x": "2"}})
     core.delete_namespaced_config_map("a", NAMESPACE)
-    follow = watch.Watch()
+    watcher = watch.Watch()
     seen = []
-    for event in follow.stream(
+    for event in watcher.stream(
         core.list_namespaced_config_map, NAMESPACE, resource_version=since, label_selector="w=yes"
     ):
         seen.append((event["type"], event["object"].data["x"]))
         if event["type"] == "DELETED":
-            follow.stop()
+            watcher.stop()
     assert seen == [("ADDED", "1"), ("MODIFIED", "2"), ("DELETED", "2")], seen
-    # The server ends a watch at its timeout; the next one starts where that one stood, with no gap and no repetition.
+    # The server closes a watch at its timeout; the next watch resumes without gaps or duplicates.
     short = watch.Watch()
-    nothing = list(
+    events = list(
         short.stream(core.list_namespaced_config_map, NAMESPACE, label_selector="w=yes",
-                     resource_version=follow.resource_version, timeout_seconds=1)
+                     resource_version=watcher.resource_version, timeout_seconds=1)
     )
-    assert nothing == [], nothing
+    assert events == [], events
     core.create_namespaced_config_map(NAMESPACE, config_map("b", {"w": "yes"}, x="1"))
     for event in short.stream(
         core.list_namespaced_config_map, NAMESPACE, label_selector="w=yes",
-        resource_version=follow.resource_version,
+        resource_version=watcher.resource_version,
     ):
         assert (event["type"], event["object"].metadata.name) == ("ADDED", "b"), event
         short.stop()
 
 
-def patched(kind, body, **options):
-    """Sends a patch with its media type, as the generated methods choose it by the body's form only."""
+def patch_deployment(media_type, body, **options):
+    """Sends a patch with an explicit media type; the generated methods only infer it from the body's shape."""
     api = client.ApiClient()
-    api.set_default_header("Content-Type", kind)
+    api.set_default_header("Content-Type", media_type)
     return client.AppsV1Api(api).patch_namespaced_deployment("web", NAMESPACE, body, **options)
 
 
-def each_type_of_patch_does_what_it_is_for():
+def supports_every_patch_type():
     apps = client.AppsV1Api()
     apps.create_namespaced_deployment(NAMESPACE, deployment(0))
     spec = lambda it: it.spec.template.spec
     strategic = {"spec": {"template": {"spec": {"containers": [{"name": "side", "image": "side:1"}]}}}}
     images = lambda it: {c.name: c.image for c in spec(it).containers}
-    merged = patched("application/strategic-merge-patch+json", strategic)
+    merged = patch_deployment("application/strategic-merge-patch+json", strategic)
     assert images(merged) == {"app": "demo:1", "side": "side:1"}, images(merged)
     merge = {"spec": {"template": {"spec": {"containers": [{"name": "app", "image": "demo:2"}]}}}}
-    merged = patched("application/merge-patch+json", merge)
+    merged = patch_deployment("application/merge-patch+json", merge)
     assert images(merged) == {"app": "demo:2"}, images(merged)
     steps = [
         {"op": "test", "path": "/spec/replicas", "value": 0},
         {"op": "add", "path": "/metadata/labels", "value": {"a/b": "1"}},
         {"op": "replace", "path": "/spec/template/spec/containers/0/image", "value": "demo:3"},
     ]
-    merged = patched("application/json-patch+json", steps)
+    merged = patch_deployment("application/json-patch+json", steps)
     assert images(merged) == {"app": "demo:3"} and merged.metadata.labels == {"a/b": "1"}
     steps[0]["value"] = 5
-    refused(422, "Invalid", lambda: patched("application/json-patch+json", steps))
+    expect_error(422, "Invalid", lambda: patch_deployment("application/json-patch+json", steps))
     applied = {
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
         "spec": {"template": {"spec": {"containers": [{"name": "app", "image": "demo:4"}]}}},
     }
-    apply = lambda **options: patched("application/apply-patch+yaml", applied, field_manager="python", **options)
-    status = refused(409, "Conflict", apply)
+    apply = lambda **options: patch_deployment(
+        "application/apply-patch+yaml", applied, field_manager="python", **options
+    )
+    status = expect_error(409, "Conflict", apply)
     causes = status["details"]["causes"]
     assert {it["reason"] for it in causes} == {"FieldManagerConflict"}, causes
     assert causes[0]["field"] == '.spec.template.spec.containers[name="app"].image', causes
     assert images(apply(force=True)) == {"app": "demo:4"}
-    managers = {it.manager: it.operation for it in apps.read_namespaced_deployment("web", NAMESPACE).metadata.managed_fields}
+    managed_fields = apps.read_namespaced_deployment("web", NAMESPACE).metadata.managed_fields
+    managers = {it.manager: it.operation for it in managed_fields}
     assert managers["python"] == "Apply", managers
-    dry = patched("application/merge-patch+json", {"spec": {"replicas": 9}}, dry_run="All")
+    dry = patch_deployment("application/merge-patch+json", {"spec": {"replicas": 9}}, dry_run="All")
     assert dry.spec.replicas == 9
     assert apps.read_namespaced_deployment("web", NAMESPACE).spec.replicas == 0
 
 
-def a_deployment_rolls_out_scales_and_goes():
+def deployment_rolls_out_scales_and_is_deleted():
     apps, core = client.AppsV1Api(), client.CoreV1Api()
     apps.create_namespaced_deployment(NAMESPACE, deployment(2))
     available = lambda: apps.read_namespaced_deployment_status("web", NAMESPACE).status.available_replicas
-    wait_until("two are available", lambda: available() == 2)
+    wait_until("two replicas are available", lambda: available() == 2)
     scale = apps.read_namespaced_deployment_scale("web", NAMESPACE)
     assert (scale.spec.replicas, scale.status.selector) == (2, "app=web"), scale
     apps.patch_namespaced_deployment_scale("web", NAMESPACE, {"spec": {"replicas": 3}})
-    wait_until("three are available", lambda: available() == 3)
+    wait_until("three replicas are available", lambda: available() == 3)
     pods = core.list_pod_for_all_namespaces(label_selector="app=web", field_selector="status.phase=Running")
     assert len(pods.items) == 3, pods
     victim = pods.items[0].metadata.name
@@ -216,57 +219,55 @@ def a_deployment_rolls_out_scales_and_goes():
         victim, NAMESPACE, client.V1Eviction(metadata=client.V1ObjectMeta(name=victim, namespace=NAMESPACE))
     )
     names = lambda: {it.metadata.name for it in core.list_namespaced_pod(NAMESPACE, label_selector="app=web").items}
-    wait_until("another takes its place", lambda: victim not in names() and len(names()) == 3)
+    wait_until("the evicted pod is replaced", lambda: victim not in names() and len(names()) == 3)
     apps.delete_namespaced_deployment("web", NAMESPACE, propagation_policy="Foreground")
-    wait_until("the pods go", lambda: not names())
+    wait_until("the pods are deleted", lambda: not names())
 
 
-def ready(core, name):
-    def look():
+def wait_ready(core, name):
+    def check():
         conditions = core.read_namespaced_pod(name, NAMESPACE).status.conditions or []
         return any(it.type == "Ready" and it.status == "True" for it in conditions)
 
-    wait_until(f"{name} is ready", look)
+    wait_until(f"{name} is ready", check)
 
 
-def a_pod_has_logs_and_takes_commands():
+def pod_logs_and_exec():
     core = client.CoreV1Api()
     core.create_namespaced_pod(NAMESPACE, pod("p"))
-    ready(core, "p")
-    assert core.read_namespaced_pod_log("p", NAMESPACE) == "app pretends to run demo:1\n"
-    follow = watch.Watch()
-    for line in follow.stream(core.read_namespaced_pod_log, "p", NAMESPACE):
-        assert line == "app pretends to run demo:1", line
-        follow.stop()
-    # A hollow container runs no command; the refusal comes before the WebSocket and says why.
+    wait_ready(core, "p")
+    assert core.read_namespaced_pod_log("p", NAMESPACE) == "app is a simulation of demo:1\n"
+    watcher = watch.Watch()
+    for line in watcher.stream(core.read_namespaced_pod_log, "p", NAMESPACE):
+        assert line == "app is a simulation of demo:1", line
+        watcher.stop()
+    # A hollow container runs no command; the session's error channel reports why.
     options = dict(command=["echo", "hello"], stdout=True, stderr=True, stdin=False, tty=False)
-    for act in [core.connect_get_namespaced_pod_exec, core.connect_post_namespaced_pod_exec]:
-        try:
-            said = stream(act, "p", NAMESPACE, **options)
-        except ApiException as error:
-            assert "its containers only pretend to run" in error.reason, error
-        else:
-            raise AssertionError(f"a hollow container said {said!r}")
+    for call in [core.connect_get_namespaced_pod_exec, core.connect_post_namespaced_pod_exec]:
+        run = stream(call, "p", NAMESPACE, _preload_content=False, **options)
+        run.run_forever(timeout=TIMEOUT_SECONDS)
+        status = json.loads(run.read_channel(3))
+        assert "its containers are simulated" in status["message"], status
     options["container"] = "none"
     try:
         stream(core.connect_get_namespaced_pod_exec, "p", NAMESPACE, **options)
     except ApiException as error:
         assert "400 Bad Request" in error.reason and "container none is not valid" in error.reason, error
     else:
-        raise AssertionError("a container that is not there took a command")
+        raise AssertionError("exec succeeded in a nonexistent container")
     core.delete_namespaced_pod("p", NAMESPACE)
-    wait_until("the pod goes", lambda: not core.list_namespaced_pod(NAMESPACE).items)
+    wait_until("the pod is deleted", lambda: not core.list_namespaced_pod(NAMESPACE).items)
 
 
-def the_dynamic_client_finds_kinds_by_discovery():
-    found = dynamic.DynamicClient(client.ApiClient())
-    services = found.resources.get(api_version="v1", kind="Service")
+def dynamic_client_discovers_kinds():
+    discovery = dynamic.DynamicClient(client.ApiClient())
+    services = discovery.resources.get(api_version="v1", kind="Service")
     body = {
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
         "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]},
     }
-    made = services.create(body=body, namespace=NAMESPACE)
-    assert made.spec.clusterIP, made
+    created = services.create(body=body, namespace=NAMESPACE)
+    assert created.spec.clusterIP, created
     assert services.get(name="web", namespace=NAMESPACE).spec.ports[0].targetPort == 8080
     body["metadata"]["labels"] = {"applied": "yes"}
     applied = services.server_side_apply(
@@ -276,111 +277,111 @@ def the_dynamic_client_finds_kinds_by_discovery():
     assert len(services.get(namespace=NAMESPACE, label_selector="applied=yes").items) == 1
     services.delete(name="web", namespace=NAMESPACE)
     for group in ["apps/v1", "rbac.authorization.k8s.io/v1", "coordination.k8s.io/v1", "discovery.k8s.io/v1"]:
-        assert [it for it in found.resources.search(api_version=group)], group
+        assert [it for it in discovery.resources.search(api_version=group)], group
     try:
-        found.resources.get(api_version="nothing.example.com/v1", kind="Thing")
+        discovery.resources.get(api_version="nothing.example.com/v1", kind="Thing")
     except dynamic.exceptions.ResourceNotFoundError:
         return
-    raise AssertionError("a kind was found that is not served")
+    raise AssertionError("discovery returned a kind that is not served")
 
 
 class Candidate:
-    """Runs for a lease in a thread of its own and notes when it leads and when it stops."""
+    """Competes for a lease in its own thread and records when it gains and loses leadership."""
 
     def __init__(self, name):
-        self.leads, self.stopped = threading.Event(), threading.Event()
+        self.leading, self.stopped = threading.Event(), threading.Event()
         self.release = threading.Event()
         self.lock = LeaseLock("leader", NAMESPACE, name)
         self.thread = threading.Thread(target=self.run, daemon=True)
 
-    def lead(self):
-        self.leads.set()
+    def on_started_leading(self):
+        self.leading.set()
 
     def run(self):
         settings = electionconfig.Config(
             self.lock, lease_duration=4, renew_deadline=3, retry_period=1,
-            onstarted_leading=self.lead, onstopped_leading=self.stopped.set,
+            onstarted_leading=self.on_started_leading, onstopped_leading=self.stopped.set,
         )
         leaderelection.LeaderElection(settings).run()
 
 
-def one_leader_at_a_time_holds_a_lease():
+def leader_election_has_one_leader_at_a_time():
     leases = client.CoordinationV1Api()
     first, second = Candidate("first"), Candidate("second")
     first.thread.start()
-    assert first.leads.wait(PATIENCE_SECONDS), "nobody leads"
+    assert first.leading.wait(TIMEOUT_SECONDS), "no leader was elected"
     second.thread.start()
     holder = lambda: leases.read_namespaced_lease("leader", NAMESPACE).spec
     renewed = holder().renew_time
     wait_until("the lease is renewed", lambda: holder().renew_time > renewed)
-    assert holder().holder_identity == "first" and not second.leads.is_set()
-    # The first can no longer write: it gives up by itself, and the second takes over.
+    assert holder().holder_identity == "first" and not second.leading.is_set()
+    # The first candidate can no longer renew, so it steps down and the second takes over.
     first.lock.update = lambda *_: False
-    assert first.stopped.wait(PATIENCE_SECONDS), "it goes on leading without renewing"
-    assert second.leads.wait(PATIENCE_SECONDS), "nobody takes over"
+    assert first.stopped.wait(TIMEOUT_SECONDS), "the leader did not step down after failing to renew"
+    assert second.leading.wait(TIMEOUT_SECONDS), "the second candidate did not take over"
     assert holder().holder_identity == "second"
 
 
-def refusals_are_exceptions_with_code_reason_and_status():
+def errors_carry_code_reason_and_status():
     core = client.CoreV1Api()
-    status = refused(404, "NotFound", lambda: core.read_namespaced_pod("none", NAMESPACE))
+    status = expect_error(404, "NotFound", lambda: core.read_namespaced_pod("none", NAMESPACE))
     assert status["details"] == {"name": "none", "kind": "pods"}, status
     assert status["message"] == 'pods "none" not found', status
     core.create_namespaced_config_map(NAMESPACE, config_map("c"))
-    status = refused(409, "AlreadyExists", lambda: core.create_namespaced_config_map(NAMESPACE, config_map("c")))
+    status = expect_error(409, "AlreadyExists", lambda: core.create_namespaced_config_map(NAMESPACE, config_map("c")))
     assert status["message"] == 'configmaps "c" already exists', status
     first = core.read_namespaced_config_map("c", NAMESPACE)
     second = copy.deepcopy(first)
     second.data = {"x": "1"}
     core.replace_namespaced_config_map("c", NAMESPACE, second)
     first.data = {"x": "2"}
-    refused(409, "Conflict", lambda: core.replace_namespaced_config_map("c", NAMESPACE, first))
+    expect_error(409, "Conflict", lambda: core.replace_namespaced_config_map("c", NAMESPACE, first))
     bad = pod("Bad_Name")
-    status = refused(422, "Invalid", lambda: core.create_namespaced_pod(NAMESPACE, bad))
+    status = expect_error(422, "Invalid", lambda: core.create_namespaced_pod(NAMESPACE, bad))
     assert status["details"]["causes"][0]["field"] == "metadata.name", status
     configs = dynamic.DynamicClient(client.ApiClient()).resources.get(api_version="v1", kind="ConfigMap")
-    strange = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c2"}, "strange": 1}
+    unknown = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c2"}, "unknown": 1}
     strict = [("fieldValidation", "Strict")]
-    status = refused(400, "BadRequest", lambda: configs.create(strange, NAMESPACE, query_params=strict))
-    assert 'unknown field "strange"' in status["message"], status
-    nobody = client.Configuration.get_default_copy()
-    nobody.cert_file = nobody.key_file = None
-    nobody.api_key = {"authorization": "Bearer nonsense"}
-    refused(401, "Unauthorized", lambda: client.CoreV1Api(client.ApiClient(nobody)).list_namespace())
+    status = expect_error(400, "BadRequest", lambda: configs.create(unknown, NAMESPACE, query_params=strict))
+    assert 'unknown field "unknown"' in status["message"], status
+    credentials = client.Configuration.get_default_copy()
+    credentials.cert_file = credentials.key_file = None
+    credentials.api_key = {"authorization": "Bearer nonsense"}
+    expect_error(401, "Unauthorized", lambda: client.CoreV1Api(client.ApiClient(credentials)).list_namespace())
     token = core.create_namespaced_service_account_token(
         "default", NAMESPACE, client.AuthenticationV1TokenRequest(spec=client.V1TokenRequestSpec(audiences=[]))
     )
-    nobody.api_key = {"authorization": f"Bearer {token.status.token}"}
-    status = refused(403, "Forbidden", lambda: client.CoreV1Api(client.ApiClient(nobody)).list_node())
-    who = f'User "system:serviceaccount:{NAMESPACE}:default" cannot list resource "nodes"'
-    assert who in status["message"], status
+    credentials.api_key = {"authorization": f"Bearer {token.status.token}"}
+    status = expect_error(403, "Forbidden", lambda: client.CoreV1Api(client.ApiClient(credentials)).list_node())
+    expected = f'User "system:serviceaccount:{NAMESPACE}:default" cannot list resource "nodes"'
+    assert expected in status["message"], status
 
 
 SCENARIOS = [
-    namespaces_come_with_an_account_and_go_with_what_they_hold,
-    config_maps_and_secrets_are_created_read_replaced_and_deleted,
-    lists_come_in_pages_of_one_moment,
-    a_watch_follows_from_a_revision_and_goes_on_after_a_break,
-    each_type_of_patch_does_what_it_is_for,
-    a_deployment_rolls_out_scales_and_goes,
-    a_pod_has_logs_and_takes_commands,
-    the_dynamic_client_finds_kinds_by_discovery,
-    one_leader_at_a_time_holds_a_lease,
-    refusals_are_exceptions_with_code_reason_and_status,
+    deleting_namespace_deletes_its_contents,
+    config_map_and_secret_crud,
+    paginated_list_is_a_consistent_snapshot,
+    watch_resumes_from_resource_version,
+    supports_every_patch_type,
+    deployment_rolls_out_scales_and_is_deleted,
+    pod_logs_and_exec,
+    dynamic_client_discovers_kinds,
+    leader_election_has_one_leader_at_a_time,
+    errors_carry_code_reason_and_status,
 ]
 
 
 def main():
-    kubeconfig, wanted = sys.argv[1:]
-    scenario = {it.__name__: it for it in SCENARIOS}[wanted]
+    kubeconfig, name = sys.argv[1:]
+    scenario = {it.__name__: it for it in SCENARIOS}[name]
     config.load_kube_config(config_file=kubeconfig)
     core = client.CoreV1Api()
     core.create_namespace(client.V1Namespace(metadata=client.V1ObjectMeta(name=NAMESPACE)))
     account = lambda: [it.metadata.name for it in core.list_namespaced_service_account(NAMESPACE).items]
-    wait_until("the default service account comes", lambda: "default" in account())
+    wait_until("the default service account exists", lambda: "default" in account())
     scenario()
-    print(f"{wanted}: held", flush=True)
-    # A leader's thread runs on; Python's own way out can trip over what it prints meanwhile.
+    print(f"{name}: passed", flush=True)
+    # A leader election thread may still be running, and its output can break normal interpreter shutdown.
     os._exit(0)
 
 

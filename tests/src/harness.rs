@@ -1,32 +1,33 @@
-//! What tests of the real binary stand on: boot a kactor, drive real clients against it, wait on conditions.
+//! The harness for tests of the real binary: starts kactor, runs real clients against it and waits for conditions.
 //!
-//! It lives outside the cluster, so it takes time, threads and processes from the operating system and not from
-//! `Env`. Everything is bounded by [`patience::PATIENCE`]; a condition that does not come panics with what was seen.
+//! It runs outside the cluster, so it uses the operating system's clock, threads and processes instead of `Env`. Every
+//! wait is limited by [`wait::WAIT_TIMEOUT`]; a timeout panics with the last observed state.
 
 pub mod binary;
 pub mod busybox;
 pub mod cluster;
 pub mod etcd;
 pub mod exposition;
+pub mod health;
 pub mod hosts;
+pub mod intercept;
 pub mod kubectl;
 pub mod kubernetes;
+pub mod leftovers;
 pub mod network;
-pub mod patience;
 pub mod port;
 pub mod postgresql;
 pub mod process;
 pub mod rest;
 pub mod skip;
-pub mod steps;
 pub mod terminal;
-pub mod traces;
+pub mod wait;
 pub mod webhook;
 
-pub use cluster::{Cluster, Runtime};
-pub use hosts::Hosts;
+pub use cluster::{NodeRuntime, TestCluster};
+pub use hosts::TestHosts;
 pub use kubectl::Kubectl;
-pub use patience::wait_until;
-pub use rest::{Access, Call, Connection};
+pub use rest::{ClientAccess, RestConnection, RestRequest};
 pub use skip::skip;
-pub use webhook::Webhook;
+pub use wait::wait_until;
+pub use webhook::TestWebhook;

@@ -1,6 +1,6 @@
-//! Black-box tests of the built binary, architecture tests and benches.
+//! Black-box tests of the built binary, architecture tests and benchmarks.
 //!
-//! `tidy` reads the sources and `cargo metadata`; everything else starts the real binary through `harness`.
+//! `tidy` checks the sources and `cargo metadata`; everything else runs the real binary through `harness`.
 
 pub mod harness;
 pub mod tidy;

@@ -1,6 +1,6 @@
-//! Reading the workspace for the architecture tests: crates, arrows, sources.
+//! Reads the workspace for the architecture tests: crates, dependencies and sources.
 //!
-//! The architecture is a list of things that are absent; `tests/tests/tidy.rs` fails when one appears.
+//! The architecture rules forbid certain dependencies and APIs; `tests/tests/tidy.rs` fails when one of them appears.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,23 +8,27 @@ use std::process::Command;
 
 use serde_json::Value;
 
+pub mod imports;
+
 /// A crate of this workspace.
-pub struct Member {
+pub struct WorkspaceMember {
     pub name: String,
     /// Relative to the workspace's root, `/`-separated.
-    pub folder: String,
-    /// Names of crates used in builds (not dev-dependencies).
-    pub uses: Vec<String>,
+    pub dir: String,
+    /// The names of its normal dependencies (not dev-dependencies).
+    pub dependencies: Vec<String>,
+    /// The names of its dependencies of every kind.
+    pub all_dependencies: Vec<String>,
 }
 
 /// A tracked Rust source file.
-pub struct Source {
+pub struct SourceFile {
     /// Relative to the workspace's root.
     pub path: String,
     pub text: String,
 }
 
-impl Source {
+impl SourceFile {
     /// The lines outside `#[cfg(test)] mod … { … }` blocks at a file's end, numbered from 1.
     pub fn production_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         let is_test_file = self.path.contains("/tests/")
@@ -39,22 +43,22 @@ impl Source {
     }
 }
 
-/// The workspace's root folder.
+/// Returns the workspace's root directory.
 pub fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.parent().expect("tests/ lies in the root").to_path_buf()
+    let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest_dir.parent().expect("tests/ is in the workspace root").to_path_buf()
 }
 
-/// `cargo metadata` of the locked workspace.
+/// Returns `cargo metadata` for the locked workspace.
 ///
 /// # Panics
-/// When cargo cannot be run: without it nothing can be said of the architecture.
+/// If cargo cannot be run.
 pub fn metadata() -> Value {
     let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let output = Command::new(cargo)
         .args(["metadata", "--format-version", "1", "--locked", "--offline"])
-        // What is built elsewhere only need not have been downloaded here.
+        // Dependencies for other platforms may not have been downloaded.
         .args(["--filter-platform", &platform])
         .current_dir(root())
         .output()
@@ -67,53 +71,57 @@ pub fn metadata() -> Value {
     serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON")
 }
 
-/// The workspace's crates with the crates that each uses.
-pub fn members(metadata: &Value) -> Vec<Member> {
+/// Returns the workspace's crates with their dependencies.
+pub fn members(metadata: &Value) -> Vec<WorkspaceMember> {
     let root = root();
     let ids: Vec<&str> = strings(&metadata["workspace_members"]);
-    let mut found: Vec<Member> = array(&metadata["packages"])
+    let mut members: Vec<WorkspaceMember> = array(&metadata["packages"])
         .iter()
         .filter(|it| ids.contains(&it["id"].as_str().unwrap_or_default()))
         .map(|it| member(it, &root))
         .collect();
-    found.sort_by(|a, b| a.folder.cmp(&b.folder));
-    found
+    members.sort_by(|a, b| a.dir.cmp(&b.dir));
+    members
 }
 
-fn member(package: &Value, root: &Path) -> Member {
+fn member(package: &Value, root: &Path) -> WorkspaceMember {
     let manifest = Path::new(package["manifest_path"].as_str().unwrap_or_default());
-    let folder = manifest.parent().and_then(|it| it.strip_prefix(root).ok());
-    Member {
+    let dir = manifest.parent().and_then(|it| it.strip_prefix(root).ok());
+    WorkspaceMember {
         name: package["name"].as_str().unwrap_or_default().to_owned(),
-        folder: folder.map(|it| it.display().to_string()).unwrap_or_default(),
-        uses: array(&package["dependencies"])
+        dir: dir.map(|it| it.display().to_string()).unwrap_or_default(),
+        dependencies: array(&package["dependencies"])
             .iter()
             .filter(|it| it["kind"].is_null())
+            .filter_map(|it| it["name"].as_str().map(str::to_owned))
+            .collect(),
+        all_dependencies: array(&package["dependencies"])
+            .iter()
             .filter_map(|it| it["name"].as_str().map(str::to_owned))
             .collect(),
     }
 }
 
-/// Licence expressions by package name and version.
-pub fn licences(metadata: &Value) -> BTreeMap<String, String> {
+/// Returns the license expression of each package, keyed by name and version.
+pub fn licenses(metadata: &Value) -> BTreeMap<String, String> {
     array(&metadata["packages"])
         .iter()
         .map(|it| {
             let name = it["name"].as_str().unwrap_or_default();
             let version = it["version"].as_str().unwrap_or_default();
-            let licence = it["license"].as_str().unwrap_or("none");
-            (format!("{name} {version}"), licence.to_owned())
+            let license = it["license"].as_str().unwrap_or("none");
+            (format!("{name} {version}"), license.to_owned())
         })
         .collect()
 }
 
 /// Every Rust file that git tracks or would track.
-pub fn sources() -> Vec<Source> {
+pub fn sources() -> Vec<SourceFile> {
     files(&["*.rs"])
 }
 
 /// Every file that git tracks or would track and that matches one of the patterns.
-pub fn files(patterns: &[&str]) -> Vec<Source> {
+pub fn files(patterns: &[&str]) -> Vec<SourceFile> {
     let output = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard", "--"])
         .args(patterns)
@@ -121,16 +129,16 @@ pub fn files(patterns: &[&str]) -> Vec<Source> {
         .output()
         .expect("git ls-files starts");
     let listing = String::from_utf8_lossy(&output.stdout).into_owned();
-    let mut found: Vec<Source> = listing
+    let mut files: Vec<SourceFile> = listing
         .lines()
         .filter_map(|path| {
             let text = std::fs::read_to_string(root().join(path)).ok()?;
-            Some(Source { path: path.to_owned(), text })
+            Some(SourceFile { path: path.to_owned(), text })
         })
         .collect();
-    found.sort_by(|a, b| a.path.cmp(&b.path));
-    assert!(!found.is_empty(), "git lists no file for {patterns:?}");
-    found
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    assert!(!files.is_empty(), "git lists no file for {patterns:?}");
+    files
 }
 
 fn array(value: &Value) -> &[Value] {

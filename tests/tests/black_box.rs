@@ -1,6 +1,9 @@
-//! All black-box tests, and those of the tree, in one binary: one file or folder a subject.
+//! All black-box and architecture tests in one binary, with one file or directory per subject.
 
+mod abusive_clients;
+mod api_rules;
 mod bad_input;
+mod clients;
 mod cluster;
 mod command_line;
 mod containers;
@@ -14,14 +17,22 @@ mod durability;
 mod examples;
 mod full_disk;
 mod helm;
+mod host_network;
 mod ingress;
-mod insight;
+mod inspection;
 mod kube_rs;
 mod kubectl;
 mod kubelet;
+mod markdown;
+mod node_agent;
+mod patches;
 mod python;
-mod rude_clients;
+mod repair;
+mod runtime_parity;
 mod sim;
 mod snapshot;
+mod structure;
+mod tenants;
 mod tidy;
+mod tutorial;
 mod worker_hosts;

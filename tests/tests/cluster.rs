@@ -1,5 +1,5 @@
-//! Clusters of several hosts, in network namespaces of this machine: what a loss, a cut or a slow host may cost, and
-//! what it may not. Needs root. `KACTOR_CLUSTER_FULL=1` runs each scenario at full length.
+//! Multi-host clusters in network namespaces, under crashes, partitions and slow hosts. Needs root.
+//! `KACTOR_CLUSTER_FULL=1` runs each scenario at full length.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -9,7 +9,7 @@ mod hosts;
 mod joining;
 mod recovery;
 mod scenarios;
-mod slow_wires;
+mod slow_network;
 mod two_hosts;
 mod upgrades;
 mod workers;

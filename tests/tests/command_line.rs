@@ -1,4 +1,4 @@
-//! The command line as a new user meets it: what cannot be is refused in a sentence, and nobody's files are harmed.
+//! The command line from a new user's view: invalid input gets a one-line error, and no user files are damaged.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -9,21 +9,21 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use kactor_tests::harness::process::{self, Answer, Background};
-use kactor_tests::harness::{Cluster, Runtime, binary, skip};
+use kactor_tests::harness::process::{self, BackgroundProcess, ProcessOutput};
+use kactor_tests::harness::{NodeRuntime, TestCluster, binary, skip};
 use nix::sys::signal::Signal;
 
-/// A user without rights: `nobody`.
+/// The UID of the unprivileged user `nobody`.
 const NOBODY: u32 = 65534;
 
-/// Refused with one sentence on stderr that holds these words, and an exit code that says so.
+/// Asserts a non-zero exit code and a one-line error on stderr that contains all of `expected`.
 #[track_caller]
-fn refused(answer: &Answer, words: &[&str]) {
-    assert!(answer.code > 0, "{answer:?}");
-    assert_eq!(answer.stderr.lines().count(), 1, "one sentence: {answer:?}");
-    assert!(!answer.stderr.contains("panicked"), "{answer:?}");
-    for it in words {
-        assert!(answer.stderr.contains(it), "{it:?} not in {answer:?}");
+fn assert_fails(result: &ProcessOutput, expected: &[&str]) {
+    assert!(result.code > 0, "{result:?}");
+    assert_eq!(result.stderr.lines().count(), 1, "expected one line: {result:?}");
+    assert!(!result.stderr.contains("panicked"), "{result:?}");
+    for it in expected {
+        assert!(result.stderr.contains(it), "{it:?} not in {result:?}");
     }
 }
 
@@ -32,132 +32,138 @@ fn is_root() -> bool {
 }
 
 #[test]
-fn networks_that_cannot_be_are_refused_before_anything_is_made() {
-    let cluster = Cluster::prepared(Runtime::None);
-    for (flags, words) in [
+fn rejects_invalid_cidrs_before_creating_anything() {
+    let cluster = TestCluster::new_stopped(NodeRuntime::None);
+    for (flags, expected) in [
         (["--pod-cidr", "10.1.0.0/33"], ["--pod-cidr", "10.1.0.0/33"]),
-        (["--pod-cidr", "10.1.2.3/16"], ["--pod-cidr", "no bits behind"]),
+        (["--pod-cidr", "10.1.2.3/16"], ["--pod-cidr", "no host bits set"]),
         (["--pod-cidr", "10.96.0.0/12"], ["--service-cidr", "overlap"]),
         (["--service-cidr", "10.244.9.0/24"], ["--pod-cidr", "overlap"]),
         (["--service-cidr", "fd00::/108"], ["--service-cidr", "fd00::/108"]),
     ] {
-        refused(&process::run(cluster.up().args(flags), ""), &words);
+        assert_fails(&process::run(cluster.up_command().args(flags), ""), &expected);
         assert!(!cluster.data_dir().exists(), "{flags:?}");
     }
 }
 
 #[test]
-fn a_machine_that_cannot_run_containers_is_told_why_and_what_works() {
+fn reports_missing_cgroups_and_suggests_alternatives() {
     if !is_root() {
         return skip("containers need root");
     }
-    let cluster = Cluster::prepared(Runtime::Embedded);
-    // The same machine, with nothing where the cgroups are.
+    let cluster = TestCluster::new_stopped(NodeRuntime::Embedded);
+    // Hide the cgroup mount in a private mount namespace.
     let without_cgroups = |command: &Command| {
-        let hidden = "mount -t tmpfs none /sys/fs/cgroup && exec \"$0\" \"$@\"";
-        let mut out = Command::new("unshare");
-        out.args(["--mount", "sh", "-c", hidden]).arg(command.get_program());
-        out.args(command.get_args()).env("HOME", cluster.folder().join("home"));
-        process::run(&mut out, "")
+        let hide_cgroups = "mount -t tmpfs none /sys/fs/cgroup && exec \"$0\" \"$@\"";
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--mount", "sh", "-c", hide_cgroups]).arg(command.get_program());
+        unshare.args(command.get_args()).env("HOME", cluster.dir().join("home"));
+        process::run(&mut unshare, "")
     };
-    let answer = without_cgroups(&cluster.up());
-    refused(&answer, &["cgroups", "cpu, memory, pids", "mount cgroup2", "hollow"]);
+    let result = without_cgroups(&cluster.up_command());
+    assert_fails(&result, &["cgroups", "cpu, memory, pids", "mount cgroup2", "hollow"]);
     assert!(!cluster.data_dir().exists());
-    // The doctor finds the same, and says so to scripts too.
+    // `doctor` reports the same problem, also as JSON.
     let mut doctor = cluster.command(&["doctor", "-o", "json"]);
-    let answer = without_cgroups(doctor.arg("--data-dir").arg(cluster.data_dir()));
-    assert_eq!(answer.code, 1, "{answer:?}");
-    let findings: Vec<serde_json::Value> = serde_json::from_str(&answer.stdout).unwrap();
+    let result = without_cgroups(doctor.arg("--data-dir").arg(cluster.data_dir()));
+    assert_eq!(result.code, 1, "{result:?}");
+    let findings: Vec<serde_json::Value> = serde_json::from_str(&result.stdout).unwrap();
     let failed: Vec<_> = findings.iter().filter(|it| it["verdict"] == "fail").collect();
     assert_eq!(failed.len(), 1, "{findings:?}");
     assert_eq!(failed[0]["check"], "cgroups");
     for it in ["kernel", "disk sync", "API port 6443", "clock"] {
-        assert!(findings.iter().any(|found| found["check"] == it), "{it} is not checked");
+        assert!(findings.iter().any(|finding| finding["check"] == it), "{it} is not checked");
     }
 }
 
 #[test]
-fn an_address_that_cannot_be_listened_on_is_refused_before_anything_is_made() {
-    let cluster = Cluster::prepared(Runtime::None);
-    let taken = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
-    let taken = taken.local_addr().map(|it| (it.to_string(), taken)).unwrap();
-    for (listen, words) in [
-        (taken.0.as_str(), ["in use by another program", "--listen"]),
-        ("192.0.2.1:7443", ["192.0.2.1 is no address of this host", "--listen"]),
+fn rejects_unusable_listen_address_before_creating_anything() {
+    let cluster = TestCluster::new_stopped(NodeRuntime::None);
+    let occupied = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    let occupied = occupied.local_addr().map(|it| (it.to_string(), occupied)).unwrap();
+    for (listen, expected) in [
+        (occupied.0.as_str(), ["in use by another program", "--listen"]),
+        ("192.0.2.1:7443", ["192.0.2.1 is not an address of this host", "--listen"]),
     ] {
         let mut command = cluster.command(&["up", "--runtime", "none", "--listen", listen]);
-        refused(&process::run(command.arg("--data-dir").arg(cluster.data_dir()), ""), &words);
+        assert_fails(
+            &process::run(command.arg("--data-dir").arg(cluster.data_dir()), ""),
+            &expected,
+        );
         assert!(!cluster.data_dir().exists(), "{listen}");
     }
 }
 
 #[test]
-fn a_network_that_the_host_is_in_is_refused_with_the_link_that_has_it() {
+fn rejects_cidr_that_overlaps_a_host_link() {
     if !is_root() {
         return skip("containers need root");
     }
-    let cluster = Cluster::prepared(Runtime::Embedded);
+    let cluster = TestCluster::new_stopped(NodeRuntime::Embedded);
     let mut command = cluster.command(&["up", "--pod-cidr", "127.0.0.0/16", "--listen"]);
     command.arg(format!("127.0.0.1:{}", cluster.port())).arg("--data-dir").arg(cluster.data_dir());
-    refused(&process::run(&mut command, ""), &["--pod-cidr", "127.0.0.0/8", "lo"]);
+    assert_fails(&process::run(&mut command, ""), &["--pod-cidr", "127.0.0.0/8", "lo"]);
     assert!(!cluster.data_dir().exists());
 }
 
 #[test]
-fn a_folder_that_is_not_kactors_is_neither_taken_nor_purged() {
-    let cluster = Cluster::prepared(Runtime::None);
-    let theirs = cluster.data_dir().join("network/file");
-    std::fs::create_dir_all(theirs.parent().unwrap()).unwrap();
-    std::fs::write(&theirs, "theirs").unwrap();
-    refused(&process::run(&mut cluster.up(), ""), &["not made by kactor", "--data-dir"]);
-    refused(&cluster.kactor(&["down", "--purge"]), &["no data directory of kactor"]);
-    assert_eq!(std::fs::read_to_string(&theirs).unwrap(), "theirs");
+fn does_not_use_or_purge_foreign_directory() {
+    let cluster = TestCluster::new_stopped(NodeRuntime::None);
+    let user_file = cluster.data_dir().join("network/file");
+    std::fs::create_dir_all(user_file.parent().unwrap()).unwrap();
+    std::fs::write(&user_file, "user data").unwrap();
+    assert_fails(
+        &process::run(&mut cluster.up_command(), ""),
+        &["not created by kactor", "--data-dir"],
+    );
+    assert_fails(&cluster.kactor(&["down", "--purge"]), &["not a kactor data directory"]);
+    assert_eq!(std::fs::read_to_string(&user_file).unwrap(), "user data");
 }
 
-/// `kactor ARGS` as nobody, with a home of its own below the cluster's folder.
-fn as_nobody(cluster: &Cluster, args: &[&str]) -> Command {
-    let folder = cluster.folder();
-    std::fs::set_permissions(folder, PermissionsExt::from_mode(0o755)).unwrap();
-    chown(folder, Some(NOBODY), Some(NOBODY)).unwrap();
-    chown(folder.join("home"), Some(NOBODY), Some(NOBODY)).unwrap();
-    // The build's folder may be closed to others.
-    let program = folder.join("kactor");
-    if !program.exists() {
-        std::fs::hard_link(binary::kactor(), &program)
-            .or_else(|_| std::fs::copy(binary::kactor(), &program).map(drop))
+/// Builds `kactor ARGS` to run as `nobody`, with a home under the cluster's directory.
+fn as_nobody(cluster: &TestCluster, args: &[&str]) -> Command {
+    let dir = cluster.dir();
+    std::fs::set_permissions(dir, PermissionsExt::from_mode(0o755)).unwrap();
+    chown(dir, Some(NOBODY), Some(NOBODY)).unwrap();
+    chown(dir.join("home"), Some(NOBODY), Some(NOBODY)).unwrap();
+    // The build directory may not be readable by other users.
+    let executable = dir.join("kactor");
+    if !executable.exists() {
+        std::fs::hard_link(binary::kactor(), &executable)
+            .or_else(|_| std::fs::copy(binary::kactor(), &executable).map(drop))
             .unwrap();
     }
-    let mut command = Command::new(program);
-    command.args(args).env("HOME", folder.join("home")).env_remove("KUBECONFIG");
+    let mut command = Command::new(executable);
+    command.args(args).env("HOME", dir.join("home")).env_remove("KUBECONFIG");
     command.current_dir("/").uid(NOBODY).gid(NOBODY);
     command
 }
 
 #[test]
-fn without_root_containers_are_refused_and_pods_that_pretend_are_not() {
+fn non_root_user_can_run_hollow_pods_but_not_containers() {
     if !is_root() {
-        return skip("becoming nobody needs root");
+        return skip("switching to the user `nobody` needs root");
     }
-    let cluster = Cluster::prepared(Runtime::Hollow);
+    let cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
     let listen = format!("127.0.0.1:{}", cluster.port());
-    let answer = process::run(&mut as_nobody(&cluster, &["up", "--listen", &listen]), "");
-    refused(&answer, &["root", "hollow", "none"]);
-    assert!(!cluster.folder().join("home/.local").exists());
+    let result = process::run(&mut as_nobody(&cluster, &["up", "--listen", &listen]), "");
+    assert_fails(&result, &["root", "hollow", "none"]);
+    assert!(!cluster.dir().join("home/.local").exists());
 
     let mut up = as_nobody(&cluster, &["up", "--runtime", "hollow", "--listen", &listen]);
-    let mut running = Background::start(&mut up);
-    running.until("is Ready");
-    let ours = cluster.folder().join("home/.kube/config");
-    assert_eq!(ours.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let mut running = BackgroundProcess::start(&mut up);
+    running.wait_for("is Ready");
+    let kubeconfig = cluster.dir().join("home/.kube/config");
+    assert_eq!(kubeconfig.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     let status = process::run(&mut as_nobody(&cluster, &["status"]), "");
     assert!(status.is_ok(), "{status:?}");
     let purged = process::run(&mut as_nobody(&cluster, &["down", "--purge"]), "");
     assert!(purged.is_ok(), "{purged:?}");
-    assert!(!ours.exists() && !cluster.folder().join("home/.local/share/kactor").exists());
+    assert!(!kubeconfig.exists() && !cluster.dir().join("home/.local/share/kactor").exists());
 }
 
-/// `up` that merges, as no `--kubeconfig` is given.
-fn merging(cluster: &Cluster, kubeconfig: &str) -> Command {
+/// Builds `up` without `--kubeconfig`, so that it merges into the user's kubeconfig.
+fn up_merging(cluster: &TestCluster, kubeconfig: &str) -> Command {
     let listen = format!("127.0.0.1:{}", cluster.port());
     let mut command = cluster.command(&["up", "--runtime", "none", "--listen", &listen]);
     command.arg("--data-dir").arg(cluster.data_dir()).env("KUBECONFIG", kubeconfig);
@@ -165,24 +171,24 @@ fn merging(cluster: &Cluster, kubeconfig: &str) -> Command {
 }
 
 #[test]
-fn the_users_kubeconfig_keeps_what_it_has_and_a_purge_gives_it_back() {
-    let cluster = Cluster::prepared(Runtime::None);
-    let (none, file) = (cluster.folder().join("none"), cluster.folder().join("config"));
-    let theirs = "apiVersion: v1\nclusters:\n- cluster:\n    server: https://prod\n    x-unknown: \"on\"\n  name: prod\n\
+fn merges_into_user_kubeconfig_and_purge_restores_it() {
+    let cluster = TestCluster::new_stopped(NodeRuntime::None);
+    let (missing_file, file) = (cluster.dir().join("none"), cluster.dir().join("config"));
+    let original = "apiVersion: v1\nclusters:\n- cluster:\n    server: https://prod\n    x-unknown: \"on\"\n  name: prod\n\
         contexts:\n- context:\n    cluster: prod\n    user: me\n  name: prod\ncurrent-context: prod\nkind: Config\nusers:\n- name: me\n  user:\n    token: \"0123\"\n";
-    std::fs::write(&file, theirs).unwrap();
-    let list = format!("{}:{}", none.display(), file.display());
-    let mut running = Background::start(&mut merging(&cluster, &list));
-    let told = running.until("kubeconfig");
+    std::fs::write(&file, original).unwrap();
+    let list = format!("{}:{}", missing_file.display(), file.display());
+    let mut running = BackgroundProcess::start(&mut up_merging(&cluster, &list));
+    let line = running.wait_for("kubeconfig");
     let context = format!("kactor-{}", cluster.port());
-    assert!(told.contains(file.to_str().unwrap()) && told.contains(&context), "{told}");
-    assert!(told.contains("not current"), "{told}");
-    let now = read(&file);
-    assert!(now.contains("x-unknown: \"on\"") && now.contains("token: \"0123\""), "{now}");
-    assert!(now.contains("current-context: prod") && now.contains(&context), "{now}");
-    assert!(!none.exists());
+    assert!(line.contains(file.to_str().unwrap()) && line.contains(&context), "{line}");
+    assert!(line.contains("not current"), "{line}");
+    let merged = read(&file);
+    assert!(merged.contains("x-unknown: \"on\"") && merged.contains("token: \"0123\""), "{merged}");
+    assert!(merged.contains("current-context: prod") && merged.contains(&context), "{merged}");
+    assert!(!missing_file.exists());
     assert!(cluster.kactor(&["down", "--purge"]).is_ok());
-    assert_eq!(read(&file), theirs);
+    assert_eq!(read(&file), original);
 }
 
 fn read(file: &Path) -> String {
@@ -190,18 +196,18 @@ fn read(file: &Path) -> String {
 }
 
 #[test]
-fn a_kubeconfig_that_cannot_be_read_is_left_as_it_is_and_the_cluster_serves_all_the_same() {
-    let cluster = Cluster::prepared(Runtime::None);
-    let file = cluster.folder().join("config");
+fn leaves_unreadable_kubeconfig_untouched_and_still_serves() {
+    let cluster = TestCluster::new_stopped(NodeRuntime::None);
+    let file = cluster.dir().join("config");
     std::fs::write(&file, "clusters: [\n").unwrap();
-    let refusal = process::run(
+    let result = process::run(
         cluster.command(&["up", "--runtime", "none"]).arg("--kubeconfig").arg(&file),
         "",
     );
-    refused(&refusal, &[file.to_str().unwrap(), "left as it is"]);
+    assert_fails(&result, &[file.to_str().unwrap(), "left unchanged"]);
 
-    let mut running = Background::start(&mut merging(&cluster, file.to_str().unwrap()));
-    running.until("left as it is");
+    let mut running = BackgroundProcess::start(&mut up_merging(&cluster, file.to_str().unwrap()));
+    running.wait_for("left unchanged");
     assert!(cluster.kactor(&["status", "--wait"]).is_ok());
     assert_eq!(read(&file), "clusters: [\n");
     assert!(cluster.kactor(&["kubeconfig"]).stdout.contains("client-key-data"));
@@ -209,42 +215,42 @@ fn a_kubeconfig_that_cannot_be_read_is_left_as_it_is_and_the_cluster_serves_all_
 }
 
 #[test]
-fn stopping_twice_and_purging_twice_is_no_error() {
-    let mut cluster = Cluster::start(Runtime::None);
+fn down_and_purge_are_idempotent() {
+    let mut cluster = TestCluster::start(NodeRuntime::None);
     let stopped = cluster.kactor(&["down"]);
     assert!(stopped.is_ok() && stopped.stdout.contains("stopped"), "{stopped:?}");
-    assert!(cluster.wait_end().success());
+    assert!(cluster.wait_exit().success());
     let again = cluster.kactor(&["down"]);
-    assert!(again.is_ok() && again.stdout.contains("no kactor runs"), "{again:?}");
-    for words in ["removed", "nothing to remove"] {
+    assert!(again.is_ok() && again.stdout.contains("kactor is not running"), "{again:?}");
+    for expected in ["removed", "nothing to remove"] {
         let purged = cluster.kactor(&["down", "--purge"]);
-        assert!(purged.is_ok() && purged.stdout.contains(words), "{purged:?}");
+        assert!(purged.is_ok() && purged.stdout.contains(expected), "{purged:?}");
     }
     assert!(!cluster.data_dir().exists());
 }
 
 #[test]
-fn what_is_no_image_is_refused_by_name() {
+fn image_commands_name_invalid_input() {
     if !is_root() {
         return skip("containers need root");
     }
-    let mut cluster = Cluster::start(Runtime::Embedded);
-    let garbage = cluster.folder().join("garbage.tar");
+    let mut cluster = TestCluster::start(NodeRuntime::Embedded);
+    let garbage = cluster.dir().join("garbage.tar");
     std::fs::write(&garbage, vec![7; 4096]).unwrap();
-    let named = garbage.to_str().unwrap();
-    refused(&cluster.kactor(&["image", "import", named]), &[named]);
+    let path = garbage.to_str().unwrap();
+    assert_fails(&cluster.kactor(&["image", "import", path]), &[path]);
     std::fs::write(&garbage, "").unwrap();
-    refused(&cluster.kactor(&["image", "import", named]), &[named, "no image"]);
-    refused(&cluster.kactor(&["image", "import", "/not/there"]), &["/not/there"]);
-    refused(&cluster.kactor(&["image", "rm", "never:seen"]), &["never:seen"]);
+    assert_fails(&cluster.kactor(&["image", "import", path]), &[path, "not an image"]);
+    assert_fails(&cluster.kactor(&["image", "import", "/not/there"]), &["/not/there"]);
+    assert_fails(&cluster.kactor(&["image", "rm", "never:seen"]), &["never:seen"]);
     let images = cluster.kactor(&["image", "list", "-o", "json"]);
     assert_eq!(images.stdout.trim(), "[]");
-    cluster.end(Signal::SIGTERM);
+    cluster.stop_with(Signal::SIGTERM);
 }
 
 #[test]
-fn answers_for_programs_are_json() {
-    let cluster = Cluster::start(Runtime::Hollow);
+fn commands_support_json_output() {
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
     for args in [
         vec!["status"],
         vec!["doctor"],
@@ -257,9 +263,9 @@ fn answers_for_programs_are_json() {
         vec!["image", "list"],
     ] {
         let args: Vec<&str> = args.into_iter().chain(["-o", "json"]).collect();
-        let answer = cluster.kactor(&args);
-        let parsed: Result<serde_json::Value, _> = serde_json::from_str(&answer.stdout);
-        assert!(parsed.is_ok(), "{args:?}: {answer:?}");
+        let result = cluster.kactor(&args);
+        let parsed: Result<serde_json::Value, _> = serde_json::from_str(&result.stdout);
+        assert!(parsed.is_ok(), "{args:?}: {result:?}");
     }
     let version = process::run(&mut cluster.command(&["version", "-o", "json"]), "");
     let version: serde_json::Value = serde_json::from_str(&version.stdout).unwrap();
@@ -267,23 +273,23 @@ fn answers_for_programs_are_json() {
 }
 
 #[test]
-fn an_answer_whose_reader_goes_away_ends_quietly() {
-    let cluster = Cluster::prepared(Runtime::None);
+fn exits_quietly_on_broken_pipe() {
+    let cluster = TestCluster::new_stopped(NodeRuntime::None);
     let piped = "\"$0\" completion zsh | true; \"$0\" help up | head -n 1";
     let mut shell = Command::new("sh");
-    let answer =
+    let result =
         process::run(shell.args(["-c", piped]).arg(cluster.command(&[]).get_program()), "");
-    assert!(answer.is_ok() && answer.stderr.is_empty(), "{answer:?}");
+    assert!(result.is_ok() && result.stderr.is_empty(), "{result:?}");
 }
 
 #[test]
-fn shells_get_completions_that_know_the_commands() {
-    let cluster = Cluster::prepared(Runtime::None);
+fn generates_shell_completions() {
+    let cluster = TestCluster::new_stopped(NodeRuntime::None);
     for shell in ["bash", "zsh", "fish"] {
-        let answer = process::run(&mut cluster.command(&["completion", shell]), "");
-        assert!(answer.is_ok() && answer.stdout.contains("pod-cidr"), "{shell}");
-        assert!(answer.stdout.contains("doctor"), "{shell}");
-        assert!(!answer.stdout.contains("demo-server"), "{shell}: hidden commands stay hidden");
+        let result = process::run(&mut cluster.command(&["completion", shell]), "");
+        assert!(result.is_ok() && result.stdout.contains("pod-cidr"), "{shell}");
+        assert!(result.stdout.contains("doctor"), "{shell}");
+        assert!(!result.stdout.contains("demo-server"), "{shell}: hidden commands stay hidden");
     }
     let script = process::run(&mut cluster.command(&["completion", "bash"]), "").stdout;
     let checked = process::run(Command::new("bash").args(["-n"]), &script);

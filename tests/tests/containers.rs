@@ -1,51 +1,54 @@
-//! Real containers behind `kactor up --runtime embedded`: what runs, serves, is reached, and outlives kactor.
+//! Real containers with `kactor up --runtime embedded`: running, networking and surviving kactor restarts.
 //!
-//! Needs root and Debian's busybox-static. Each test boots a cluster of its own, on networks of its own.
+//! Needs root and Debian's busybox-static. Each test starts its own cluster with its own CIDRs.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
+mod cpu_manager;
 mod devices;
 mod disks;
-mod faults;
 mod fields;
 mod isolation;
 mod lifecycle;
-mod outlive;
 mod policies;
-mod processors;
+mod regressions;
+mod restarts;
 mod services;
-mod sets;
 mod shutdown;
 mod streams;
 mod volumes;
+mod workloads;
 
 use kactor_tests::harness::kubectl::Kubectl;
 use kactor_tests::harness::skip::skip;
-use kactor_tests::harness::{Cluster, Runtime, busybox};
+use kactor_tests::harness::{NodeRuntime, TestCluster, busybox};
 
-/// A cluster with the image imported; `None`, with the reason said, where there can be none.
-fn cluster() -> Option<Cluster> {
-    cluster_with(&[], |_| ())
+/// Starts a cluster and imports the image. If that is not possible here, reports a skip and returns `None`.
+pub(crate) fn container_cluster() -> Option<TestCluster> {
+    container_cluster_with(&[], |_| ())
 }
 
-/// The same with more flags of `up`, and with what `prepare` does before its start.
-fn cluster_with(flags: &[&str], prepare: impl FnOnce(&mut Cluster)) -> Option<Cluster> {
+/// Like `container_cluster`, with extra flags for `up`. `prepare` runs before the start.
+pub(crate) fn container_cluster_with(
+    flags: &[&str],
+    prepare: impl FnOnce(&mut TestCluster),
+) -> Option<TestCluster> {
     if !nix::unistd::geteuid().is_root() || !busybox::is_available() {
         skip("containers need root and the package busybox-static");
         return None;
     }
-    let mut cluster = Cluster::prepared(Runtime::Embedded);
+    let mut cluster = TestCluster::new_stopped(NodeRuntime::Embedded);
     prepare(&mut cluster);
     cluster.spawn_with(flags);
     cluster.wait_ready();
-    let tarball = busybox::tarball(cluster.folder());
+    let tarball = busybox::tarball(cluster.dir());
     let imported = cluster.kactor(&["image", "import", tarball.to_str().unwrap()]);
-    assert!(imported.is_ok(), "{}", imported.both());
+    assert!(imported.is_ok(), "{}", imported.combined());
     Some(cluster)
 }
 
-/// A pod of one container `main` that runs `script`, with more fields of the container and of the pod's spec.
-fn pod(name: &str, script: &str, container: &str, spec: &str) -> String {
+/// Returns a pod manifest with one container, `main`, that runs `script`, plus extra container and pod spec fields.
+pub(crate) fn pod_manifest(name: &str, script: &str, container: &str, spec: &str) -> String {
     let script = serde_json::Value::from(script);
     let comma = |it: &str| if it.is_empty() { String::new() } else { format!(", {it}") };
     format!(
@@ -57,20 +60,27 @@ fn pod(name: &str, script: &str, container: &str, spec: &str) -> String {
     )
 }
 
-/// A pod that waits to be used.
-fn tool(kubectl: &Kubectl, name: &str) {
-    kubectl.give(&pod(name, "exec sleep 100000", "", ""));
-    ready(kubectl, name);
+/// Starts an idle pod for running commands in.
+pub(crate) fn start_idle_pod(kubectl: &Kubectl, name: &str) {
+    kubectl.apply(&pod_manifest(name, "exec sleep 100000", "", ""));
+    wait_pod_ready(kubectl, name);
 }
 
-/// Waits for a pod; what kactor knows of it is shown when it does not come.
+/// Waits until the pod is Ready.
 #[track_caller]
-fn ready(kubectl: &Kubectl, pod: &str) {
-    reaches(kubectl, pod, ".status.conditions[?(@.type==\"Ready\")].status", |it| it == "True");
+pub(crate) fn wait_pod_ready(kubectl: &Kubectl, pod: &str) {
+    wait_pod_field(kubectl, pod, ".status.conditions[?(@.type==\"Ready\")].status", |it| {
+        it == "True"
+    });
 }
 
-/// Waits until a field of a pod is as wanted.
+/// Waits until a field of the pod satisfies `condition`.
 #[track_caller]
-fn reaches(kubectl: &Kubectl, pod: &str, path: &str, holds: impl Fn(&str) -> bool) -> String {
-    kubectl.until(&["get", "pod", pod, "-o", &format!("jsonpath={{{path}}}")], holds)
+pub(crate) fn wait_pod_field(
+    kubectl: &Kubectl,
+    pod: &str,
+    path: &str,
+    condition: impl Fn(&str) -> bool,
+) -> String {
+    kubectl.wait_for(&["get", "pod", pod, "-o", &format!("jsonpath={{{path}}}")], condition)
 }

@@ -1,64 +1,66 @@
-//! Three control hosts on one machine, by the real binary: joined by the printed line, and none of them needed.
+//! Three control hosts on one machine, using the real binary: they join with the printed command, and any one of them
+//! can fail.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
-mod copies;
-mod ends;
+mod crash_points;
+mod duplicates;
 mod identity;
 mod recovery;
-mod rejected;
+mod rejected_entries;
 
-use kactor_tests::harness::cluster::Cluster;
-use kactor_tests::harness::{Access, Call, Connection, Runtime, wait_until};
+use kactor_tests::harness::cluster::TestCluster;
+use kactor_tests::harness::health::check_healthy;
+use kactor_tests::harness::{ClientAccess, NodeRuntime, RestConnection, RestRequest, wait_until};
 use serde_json::{Value, json};
 
-fn status(host: &Cluster) -> Result<Value, String> {
-    let answer = host.kactor(&["status", "-o", "json"]);
-    serde_json::from_str(&answer.stdout).map_err(|_| answer.both())
+fn status(host: &TestCluster) -> Result<Value, String> {
+    let result = host.kactor(&["status", "-o", "json"]);
+    serde_json::from_str(&result.stdout).map_err(|_| result.combined())
 }
 
-/// The words of `kactor token create` behind `kactor up`.
-fn token(host: &Cluster, flags: &[&str]) -> Vec<String> {
-    let answer = host.kactor(&[&["token", "create", "-o", "json"], flags].concat());
-    assert!(answer.is_ok(), "{}", answer.both());
-    let token: Value = serde_json::from_str(&answer.stdout).unwrap();
+/// Returns the `kactor up` arguments that `kactor token create` prints.
+fn create_join_args(host: &TestCluster, flags: &[&str]) -> Vec<String> {
+    let result = host.kactor(&[&["token", "create", "-o", "json"], flags].concat());
+    assert!(result.is_ok(), "{}", result.combined());
+    let token: Value = serde_json::from_str(&result.stdout).unwrap();
     let line = token["line"].as_str().unwrap();
     line.strip_prefix("kactor up ").unwrap().split(' ').map(str::to_owned).collect()
 }
 
-fn join(name: &str, words: &[String]) -> Cluster {
-    let mut host = Cluster::prepared(Runtime::None).named(name);
-    host.spawn_with(&words.iter().map(String::as_str).collect::<Vec<_>>());
+fn join(name: &str, join_args: &[String]) -> TestCluster {
+    let mut host = TestCluster::new_stopped(NodeRuntime::None).with_node_name(name);
+    host.spawn_with(&join_args.iter().map(String::as_str).collect::<Vec<_>>());
     host
 }
 
-/// Hosts by role, as a host sees them.
-fn roles(host: &Cluster, role: &str) -> Result<Vec<String>, String> {
+/// Returns the names of the hosts with this role, according to `host`.
+fn hosts_with_role(host: &TestCluster, role: &str) -> Result<Vec<String>, String> {
     let status = status(host)?;
     let hosts = status["hosts"].as_array().ok_or_else(|| status.to_string())?;
-    let of_role = hosts.iter().filter(|it| it["role"] == role);
-    Ok(of_role.map(|it| it["name"].as_str().unwrap().to_owned()).collect())
+    let with_role = hosts.iter().filter(|it| it["role"] == role);
+    Ok(with_role.map(|it| it["name"].as_str().unwrap().to_owned()).collect())
 }
 
 #[track_caller]
-fn wait_for_voters(host: &Cluster, n: usize) {
-    wait_until(&format!("{n} voters"), || match roles(host, "voter") {
+fn wait_for_voters(host: &TestCluster, n: usize) {
+    wait_until(&format!("{n} voters"), || match hosts_with_role(host, "voter") {
         Ok(voters) if voters.len() == n => Ok(()),
         other => Err(format!("{other:?} {:?}", status(host))),
     });
 }
 
-fn three() -> [Cluster; 3] {
-    let a = Cluster::start(Runtime::None);
-    let words = token(&a, &[]);
-    let mut b = join("host-b", &words);
+fn start_three_hosts() -> [TestCluster; 3] {
+    let a = TestCluster::start(NodeRuntime::None);
+    let join_args = create_join_args(&a, &[]);
+    let mut b = join("host-b", &join_args);
     b.wait_ready();
-    assert_eq!(
-        roles(&a, "learner").unwrap(),
-        ["host-b"],
-        "the second learns until a third has caught up"
-    );
-    let mut c = join("host-c", &words);
+    // The second host stays a learner until a third has caught up.
+    wait_until("host-b is a learner", || match hosts_with_role(&a, "learner")? {
+        learners if learners == ["host-b"] => Ok(()),
+        learners => Err(format!("{learners:?}")),
+    });
+    let mut c = join("host-c", &join_args);
     c.wait_ready();
     for host in [&a, &b, &c] {
         wait_for_voters(host, 3);
@@ -66,27 +68,29 @@ fn three() -> [Cluster; 3] {
     [a, b, c]
 }
 
-fn config_map(name: &str) -> Call {
+fn config_map(name: &str) -> RestRequest {
     let body = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name } });
-    Call::post("/api/v1/namespaces/default/configmaps", &body)
+    RestRequest::post("/api/v1/namespaces/default/configmaps", &body)
 }
 
-/// Sends it until it is taken. A name that exists after an unknown outcome was written by the try before.
-async fn write(host: &Cluster, name: &str) -> Result<(), String> {
-    let told = |it: anyhow::Error| format!("{it:#}");
-    let mut connection = Connection::open(&Access::admin(host)).await.map_err(told)?;
-    let reply = connection.send(&config_map(name)).await.map_err(told)?;
+/// Creates a ConfigMap. A 409 counts as success: an earlier attempt with an unknown outcome created it.
+async fn write(host: &TestCluster, name: &str) -> Result<(), String> {
+    let describe = |it: anyhow::Error| format!("{it:#}");
+    let mut connection =
+        RestConnection::open(&ClientAccess::admin(host)).await.map_err(describe)?;
+    let reply = connection.send(&config_map(name)).await.map_err(describe)?;
     match reply.code {
         201 | 409 => Ok(()),
         _ => Err(reply.text()),
     }
 }
 
-async fn read(host: &Cluster, name: &str) -> Result<(), String> {
-    let told = |it: anyhow::Error| format!("{it:#}");
-    let mut connection = Connection::open(&Access::admin(host)).await.map_err(told)?;
+async fn read(host: &TestCluster, name: &str) -> Result<(), String> {
+    let describe = |it: anyhow::Error| format!("{it:#}");
+    let mut connection =
+        RestConnection::open(&ClientAccess::admin(host)).await.map_err(describe)?;
     let path = format!("/api/v1/namespaces/default/configmaps/{name}");
-    let reply = connection.send(&Call::get(&path)).await.map_err(told)?;
+    let reply = connection.send(&RestRequest::get(&path)).await.map_err(describe)?;
     if reply.code == 200 { Ok(()) } else { Err(reply.text()) }
 }
 
@@ -94,127 +98,176 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
+/// Creates a ConfigMap, retrying through elections, which a loaded machine can cause at any time.
+#[track_caller]
+fn write_eventually(host: &TestCluster, name: &str) {
+    wait_until("the host accepts a write", || block_on(write(host, name)));
+}
+
+/// Whether a ConfigMap exists, according to the first read that gets a definite response.
+#[track_caller]
+fn is_stored(host: &TestCluster, name: &str) -> bool {
+    wait_until("the host responds to a read", || match block_on(read(host, name)) {
+        Ok(()) => Ok(true),
+        Err(error) if error.contains("not found") => Ok(false),
+        Err(error) => Err(error),
+    })
+}
+
+/// Waits until `host` knows a leader, and returns the leader's name.
+#[track_caller]
+fn wait_for_leader(host: &TestCluster) -> String {
+    wait_until("the host knows a leader", || {
+        let status = status(host)?;
+        status["leader"].as_str().map(str::to_owned).ok_or_else(|| status.to_string())
+    })
+}
+
 #[test]
-fn three_hosts_lose_their_leader_and_no_acknowledged_write() {
-    let mut hosts = three();
+fn leader_loss_loses_no_acknowledged_write() {
+    let mut hosts = start_three_hosts();
     let mut written = Vec::new();
     for round in 0..2 {
         for (nth, host) in hosts.iter().enumerate() {
             let name = format!("before-{round}-{nth}");
-            block_on(write(host, &name)).unwrap();
+            write_eventually(host, &name);
             written.push(name);
         }
-        let leader = status(&hosts[0]).unwrap()["leader"].as_str().unwrap().to_owned();
-        let at = hosts.iter().position(|it| it.node() == leader).unwrap();
-        hosts[at].kill();
-        let left: Vec<&Cluster> = hosts.iter().filter(|it| it.node() != leader).collect();
-        for (nth, host) in left.iter().enumerate() {
+        let leader = wait_for_leader(&hosts[0]);
+        let leader_index = hosts.iter().position(|it| it.node() == leader).unwrap();
+        hosts[leader_index].kill();
+        let survivors: Vec<&TestCluster> = hosts.iter().filter(|it| it.node() != leader).collect();
+        for (nth, host) in survivors.iter().enumerate() {
             let name = format!("after-{round}-{nth}");
-            wait_until("a write without the leader", || block_on(write(host, &name)));
+            wait_until("a write succeeds without the old leader", || block_on(write(host, &name)));
             written.push(name);
         }
-        let other = wait_until("another leads", || match status(left[0])?["leader"].as_str() {
-            Some(it) if it != leader => Ok(it.to_owned()),
-            other => Err(format!("{other:?}")),
+        let new_leader = wait_until("another host is the leader", || {
+            match status(survivors[0])?["leader"].as_str() {
+                Some(it) if it != leader => Ok(it.to_owned()),
+                other => Err(format!("{other:?}")),
+            }
         });
-        assert_ne!(other, leader);
-        for host in &left {
-            wait_until("each host says who is missing, a follower too", || {
-                match status(host)?["wrong"].as_str() {
-                    Some(it) if it.contains(&format!("{leader} does not answer")) => Ok(()),
+        assert_ne!(new_leader, leader);
+        for host in &survivors {
+            wait_until(
+                "every host, including followers, reports the missing one",
+                || match status(host)?["wrong"].as_str() {
+                    Some(it) if it.contains(&format!("{leader} is not responding")) => Ok(()),
                     other => Err(format!("{other:?}")),
-                }
-            });
+                },
+            );
         }
         for name in &written {
-            for host in &left {
+            for host in &survivors {
                 wait_until("an acknowledged write is read", || block_on(read(host, name)));
             }
         }
-        // Without a flag of how it joined.
-        hosts[at].spawn();
-        hosts[at].wait_ready();
+        // Restart without the join flags.
+        hosts[leader_index].spawn();
+        hosts[leader_index].wait_ready();
         for name in &written {
-            block_on(read(&hosts[at], name)).unwrap();
+            assert!(is_stored(&hosts[leader_index], name));
         }
-        wait_until("it is well again", || match status(&hosts[at])? {
-            it if it["wrong"].is_null() => Ok(()),
-            other => Err(other["wrong"].to_string()),
+        wait_until("the restarted host is healthy", || {
+            check_healthy(&status(&hosts[leader_index])?)
         });
     }
 }
 
 #[test]
-fn a_host_is_let_in_only_by_a_good_token_of_this_very_cluster() {
-    let a = Cluster::start(Runtime::None);
-    let refused = |name: &str, words: &[String]| {
-        let host = Cluster::prepared(Runtime::None).named(name);
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let answer = kactor_tests::harness::process::run(host.up().args(words), "");
-        assert!(!answer.is_ok(), "{}", answer.both());
-        answer.stderr
+fn join_requires_valid_token_of_this_cluster() {
+    let a = TestCluster::start(NodeRuntime::None);
+    let failed_join = |name: &str, join_args: &[String]| {
+        let host = TestCluster::new_stopped(NodeRuntime::None).with_node_name(name);
+        let join_args: Vec<&str> = join_args.iter().map(String::as_str).collect();
+        let result = kactor_tests::harness::process::run(host.up_command().args(join_args), "");
+        assert!(!result.is_ok(), "{}", result.combined());
+        result.stderr
     };
-    let once = token(&a, &["--uses", "1"]);
-    let mut b = join("host-b", &once);
+    let single_use_token = create_join_args(&a, &["--uses", "1"]);
+    let mut b = join("host-b", &single_use_token);
     b.wait_ready();
-    let used = refused("host-c", &once);
-    assert!(used.contains("let in host-b") && used.contains("kactor token create"), "{used}");
+    let used_up_error = failed_join("host-c", &single_use_token);
+    assert!(
+        used_up_error.contains("already used by host-b")
+            && used_up_error.contains("kactor token create"),
+        "{used_up_error}"
+    );
 
-    let good = token(&a, &[]);
-    let taken = refused("host-b", &good);
-    assert!(taken.contains("host-b belongs to a host with another key"), "{taken}");
-    let id = good[3].split('.').next().unwrap().to_owned();
+    let valid_token = create_join_args(&a, &[]);
+    let name_taken_error = failed_join("host-b", &valid_token);
+    assert!(
+        name_taken_error.contains("host-b belongs to a host with a different key"),
+        "{name_taken_error}"
+    );
+    let id = valid_token[3].split('.').next().unwrap().to_owned();
     assert!(a.kactor(&["token", "revoke", &id]).is_ok());
-    let revoked = refused("host-c", &good);
-    assert!(revoked.contains("revoked"), "{revoked}");
+    let revoked_error = failed_join("host-c", &valid_token);
+    assert!(revoked_error.contains("revoked"), "{revoked_error}");
 
-    let short = token(&a, &["--ttl", "1s"]);
+    let short_lived_token = create_join_args(&a, &["--ttl", "1s"]);
     wait_until("the token expires", || {
         let list = a.kactor(&["token", "list"]).stdout;
         if list.contains("expired") { Ok(()) } else { Err(list) }
     });
-    let expired = refused("host-c", &short);
-    assert!(expired.contains("expired"), "{expired}");
+    let expired_error = failed_join("host-c", &short_lived_token);
+    assert!(expired_error.contains("expired"), "{expired_error}");
 
-    let other = Cluster::start(Runtime::None);
-    let mut foreign = token(&other, &[]);
-    foreign[1] = good[1].clone();
-    let wrong = refused("host-c", &foreign);
-    assert!(wrong.contains("another cluster than the token"), "{wrong}");
-    let mut guess = token(&a, &[]);
-    guess[3].replace_range(9..13, "0000");
-    let unknown = refused("host-c", &guess);
-    assert!(unknown.contains("not known to this cluster"), "{unknown}");
-    assert_eq!(status(&a).unwrap()["hosts"].as_array().unwrap().len(), 2, "nobody else came in");
+    let other = TestCluster::start(NodeRuntime::None);
+    let mut foreign_token = create_join_args(&other, &[]);
+    foreign_token[1] = valid_token[1].clone();
+    let foreign_error = failed_join("host-c", &foreign_token);
+    assert!(foreign_error.contains("a different cluster than the token"), "{foreign_error}");
+    let mut guessed_token = create_join_args(&a, &[]);
+    guessed_token[3].replace_range(9..13, "0000");
+    let unknown_error = failed_join("host-c", &guessed_token);
+    assert!(unknown_error.contains("not known to this cluster"), "{unknown_error}");
+    assert_eq!(status(&a).unwrap()["hosts"].as_array().unwrap().len(), 2, "no other host joined");
 }
 
 #[test]
-fn hosts_leave_one_after_the_other_the_leader_too_and_the_last_one_stays() {
-    let hosts = three();
-    let leader = status(&hosts[0]).unwrap()["leader"].as_str().unwrap().to_owned();
-    let (first, rest): (Vec<&Cluster>, Vec<&Cluster>) =
+fn hosts_leave_one_by_one_until_the_last() {
+    let hosts = start_three_hosts();
+    let leader = wait_for_leader(&hosts[0]);
+    let (first, rest): (Vec<&TestCluster>, Vec<&TestCluster>) =
         hosts.iter().partition(|it| it.node() == leader);
-    block_on(write(first[0], "kept")).unwrap();
-    let asked = first[0].kactor(&["leave"]);
-    assert!(!asked.is_ok() && asked.both().contains("--yes"), "{}", asked.both());
-    let left = first[0].kactor(&["leave", "--yes"]);
-    assert!(left.is_ok(), "{}", left.both());
-    // Two would be an even count: one votes, the other learns.
+    write_eventually(first[0], "before-leave");
+    let unconfirmed = first[0].kactor(&["leave"]);
+    assert!(
+        !unconfirmed.is_ok() && unconfirmed.combined().contains("--yes"),
+        "{}",
+        unconfirmed.combined()
+    );
+    let result = first[0].kactor(&["leave", "--yes"]);
+    assert!(result.is_ok(), "{}", result.combined());
+    // Two voters would be an even number, so one votes and the other is a learner.
     for host in &rest {
         wait_for_voters(host, 1);
-        assert_eq!(status(host).unwrap()["hosts"].as_array().unwrap().len(), 2);
+        wait_until("two hosts remain", || match status(host)? {
+            it if it["hosts"].as_array().map(Vec::len) == Some(2) => Ok(()),
+            it => Err(it.to_string()),
+        });
     }
-    let again = kactor_tests::harness::process::run(&mut first[0].up(), "");
-    assert!(!again.is_ok() && again.stderr.contains("left its cluster"), "{}", again.both());
-    // The leader of two, so that it needs an heir.
-    let leader = status(rest[0]).unwrap()["leader"].as_str().unwrap().to_owned();
-    let (second, last): (Vec<&Cluster>, Vec<&Cluster>) =
+    let restart = kactor_tests::harness::process::run(&mut first[0].up_command(), "");
+    assert!(
+        !restart.is_ok() && restart.stderr.contains("left its cluster"),
+        "{}",
+        restart.combined()
+    );
+    // Remove the leader, so that it must transfer leadership.
+    let leader = wait_for_leader(rest[0]);
+    let (second, last): (Vec<&TestCluster>, Vec<&TestCluster>) =
         rest.iter().partition(|it| it.node() == leader);
-    let left = second[0].kactor(&["leave", "--yes"]);
-    assert!(left.is_ok(), "{}", left.both());
+    let result = second[0].kactor(&["leave", "--yes"]);
+    assert!(result.is_ok(), "{}", result.combined());
     wait_for_voters(last[0], 1);
     wait_until("the last host writes alone", || block_on(write(last[0], "alone")));
-    block_on(read(last[0], "kept")).unwrap();
-    let only = last[0].kactor(&["leave", "--yes"]);
-    assert!(!only.is_ok() && only.stderr.contains("only control host"), "{}", only.both());
+    assert!(is_stored(last[0], "before-leave"));
+    let last_leave = last[0].kactor(&["leave", "--yes"]);
+    assert!(
+        !last_leave.is_ok() && last_leave.stderr.contains("only control host"),
+        "{}",
+        last_leave.combined()
+    );
 }

@@ -1,8 +1,8 @@
-//! SIGKILL in the middle of concurrent writes, again and again: nothing that was acknowledged is lost, revisions
-//! never go back, and a watch that resumes misses nothing.
+//! Repeated SIGKILLs during concurrent writes: no acknowledged write is lost, revisions never decrease, and a resumed
+//! watch misses nothing.
 //!
-//! Writers keep a ledger of what they were told. A write whose answer never came may or may not have happened:
-//! it is the only freedom that the check leaves.
+//! Writers record their acknowledgments in a ledger. A write that got no response may or may not have happened; that is
+//! the only uncertainty that the check allows.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -10,32 +10,32 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use kactor_tests::harness::rest::{Call, Connection};
-use kactor_tests::harness::{Access, Cluster, Runtime, skip, wait_until};
+use kactor_tests::harness::rest::{RestConnection, RestRequest};
+use kactor_tests::harness::{ClientAccess, NodeRuntime, TestCluster, skip, wait_until};
 use serde_json::{Value, json};
 
-const CONFIGS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 const WRITERS: usize = 8;
-/// Objects of one writer; it goes round them with create, update and delete.
+/// Each writer cycles through this many objects with create, update and delete.
 const NAMES_PER_WRITER: u64 = 6;
 
-/// Kills in a row: all where CI demands them.
+/// The number of consecutive kills; the full count in CI.
 fn kills() -> u64 {
-    if skip::demanded() { 50 } else { 5 }
+    if skip::is_strict() { 50 } else { 5 }
 }
 
-/// What a writer knows of one object: the value at the last acknowledgement, and one that was never answered.
+/// The state of one object: its last acknowledged value, and a write that got no response.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Known {
+struct ExpectedState {
     acknowledged: Option<u64>,
-    /// `Some(None)`: a delete without an answer.
-    unanswered: Option<Option<u64>>,
+    /// `Some(None)` is a delete that got no response.
+    in_flight: Option<Option<u64>>,
 }
 
 #[derive(Default)]
 struct Ledger {
-    objects: Mutex<BTreeMap<String, Known>>,
-    /// Revision of each acknowledged create and update, with what was written.
+    objects: Mutex<BTreeMap<String, ExpectedState>>,
+    /// The name and value of each acknowledged create and update, by revision.
     acknowledged: Mutex<BTreeMap<u64, (String, u64)>>,
     count: AtomicU64,
 }
@@ -53,91 +53,95 @@ fn value_of(object: &Value) -> u64 {
 }
 
 impl Ledger {
-    fn highest(&self) -> u64 {
+    fn highest_revision(&self) -> u64 {
         self.acknowledged.lock().unwrap().keys().next_back().copied().unwrap_or(0)
     }
 
-    fn known(&self, name: &str) -> Known {
+    fn expected(&self, name: &str) -> ExpectedState {
         self.objects.lock().unwrap().get(name).cloned().unwrap_or_default()
     }
 
-    fn note(&self, name: &str, known: Known) {
-        self.objects.lock().unwrap().insert(name.to_owned(), known);
+    fn record(&self, name: &str, state: ExpectedState) {
+        self.objects.lock().unwrap().insert(name.to_owned(), state);
     }
 
-    /// Writes until the connection breaks.
-    async fn write_on(&self, access: &Access, writer: usize, round: u64) {
-        let Ok(mut connection) = Connection::open(access).await else {
+    /// Writes until the connection fails.
+    async fn write_until_failure(&self, access: &ClientAccess, writer: usize, round: u64) {
+        let Ok(mut connection) = RestConnection::open(access).await else {
             return;
         };
         for step in 1_u64.. {
             let name = format!("w{writer}-{}", step % NAMES_PER_WRITER);
             let value = round * 1_000_000 + step;
-            let before = self.known(&name).acknowledged;
-            let path = format!("{CONFIGS}/{name}");
+            let before = self.expected(&name).acknowledged;
+            let path = format!("{CONFIGMAPS}/{name}");
             let body = json!({"metadata": {"name": name}, "data": {"value": value.to_string()}});
-            let (call, wanted) = match before {
-                None => (Call::post(CONFIGS, &body), Some(value)),
-                Some(_) if step % 5 == 0 => (Call::delete(&path), None),
-                Some(_) => (Call::put(&path, &body), Some(value)),
+            let (request, new_value) = match before {
+                None => (RestRequest::post(CONFIGMAPS, &body), Some(value)),
+                Some(_) if step % 5 == 0 => (RestRequest::delete(&path), None),
+                Some(_) => (RestRequest::put(&path, &body), Some(value)),
             };
-            self.note(&name, Known { acknowledged: before, unanswered: Some(wanted) });
-            let Ok(reply) = connection.send(&call).await else {
-                return; // Its outcome is unknown.
+            self.record(&name, ExpectedState { acknowledged: before, in_flight: Some(new_value) });
+            let Ok(reply) = connection.send(&request).await else {
+                return; // The outcome of this write is unknown.
             };
             let object = reply.object();
-            self.note(&name, Known { acknowledged: wanted, unanswered: None });
-            if wanted.is_some() {
-                let said = (name, value);
-                let twice = self.acknowledged.lock().unwrap().insert(revision(&object), said);
-                assert_eq!(twice, None, "two writes were given one revision");
+            self.record(&name, ExpectedState { acknowledged: new_value, in_flight: None });
+            if new_value.is_some() {
+                let write = (name, value);
+                let previous = self.acknowledged.lock().unwrap().insert(revision(&object), write);
+                assert_eq!(previous, None, "two writes were given one revision");
             }
             self.count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Compares with what is there after a restart, and takes the outcome of unanswered writes from it.
-    fn settle(&self, there: &BTreeMap<String, u64>) {
+    /// Checks the stored state after a restart, and resolves the outcome of in-flight writes from it.
+    fn verify(&self, stored: &BTreeMap<String, u64>) {
         let mut objects = self.objects.lock().unwrap();
-        for (name, known) in objects.iter_mut() {
-            let found = there.get(name).copied();
-            let may_be = [Some(known.acknowledged), known.unanswered];
+        for (name, state) in objects.iter_mut() {
+            let actual = stored.get(name).copied();
+            let allowed = [Some(state.acknowledged), state.in_flight];
             assert!(
-                may_be.contains(&Some(found)),
-                "{name}: found {found:?}, acknowledged {:?}, unanswered {:?}",
-                known.acknowledged,
-                known.unanswered
+                allowed.contains(&Some(actual)),
+                "{name}: found {actual:?}, acknowledged {:?}, in flight {:?}",
+                state.acknowledged,
+                state.in_flight
             );
-            *known = Known { acknowledged: found, unanswered: None };
+            *state = ExpectedState { acknowledged: actual, in_flight: None };
         }
-        for name in there.keys() {
+        for name in stored.keys() {
             assert!(objects.contains_key(name), "{name} was never written");
         }
     }
 }
 
-async fn listed(access: &Access) -> (u64, BTreeMap<String, u64>) {
-    let mut connection = Connection::open(access).await.unwrap();
-    let list = connection.send(&Call::get(CONFIGS)).await.unwrap().object();
+async fn list(access: &ClientAccess) -> (u64, BTreeMap<String, u64>) {
+    let mut connection = RestConnection::open(access).await.unwrap();
+    let list = connection.send(&RestRequest::get(CONFIGMAPS)).await.unwrap().object();
     let items = list["items"].as_array().unwrap().iter();
-    let ours = items.filter(|it| name_of(it).starts_with('w'));
-    (revision(&list), ours.map(|it| (name_of(it).to_owned(), value_of(it))).collect())
+    let written = items.filter(|it| name_of(it).starts_with('w'));
+    (revision(&list), written.map(|it| (name_of(it).to_owned(), value_of(it))).collect())
 }
 
-/// What a watch was told, over all its resumptions.
+/// The events that a watch received, across all its resumptions.
 #[derive(Default)]
-struct Seen {
-    last: u64,
+struct WatchedState {
+    last_revision: u64,
     writes: BTreeMap<u64, (String, u64)>,
     state: BTreeMap<String, u64>,
 }
 
-impl Seen {
-    fn take(&mut self, event: &Value) {
+impl WatchedState {
+    fn apply(&mut self, event: &Value) {
         let object = &event["object"];
-        let at = revision(object);
-        assert!(at > self.last, "the watch went from {} to {at}", self.last);
-        self.last = at;
+        let event_revision = revision(object);
+        assert!(
+            event_revision > self.last_revision,
+            "the watch went from {} to {event_revision}",
+            self.last_revision
+        );
+        self.last_revision = event_revision;
         if !name_of(object).starts_with('w') {
             return;
         }
@@ -150,99 +154,123 @@ impl Seen {
                     None,
                     "{name} was added twice"
                 );
-                self.writes.insert(at, (name, value()));
+                self.writes.insert(event_revision, (name, value()));
             }
             "MODIFIED" => {
                 assert!(
                     self.state.insert(name.clone(), value()).is_some(),
                     "{name} was never added"
                 );
-                self.writes.insert(at, (name, value()));
+                self.writes.insert(event_revision, (name, value()));
             }
             other => panic!("{other}: {event}"),
         }
     }
 }
 
-/// Follows from where the watch was cut until it is cut again.
-async fn follow(access: Access, seen: Arc<Mutex<Seen>>) {
-    let last = seen.lock().unwrap().last;
-    let Ok(connection) = Connection::open(&access).await else {
+/// Resumes the watch from its last revision and follows it until it is disconnected.
+async fn follow(access: ClientAccess, watched: Arc<Mutex<WatchedState>>) {
+    let last = watched.lock().unwrap().last_revision;
+    let Ok(connection) = RestConnection::open(&access).await else {
         return;
     };
-    let path = format!("{CONFIGS}?watch=true&resourceVersion={last}&timeoutSeconds=3600");
+    let path = format!("{CONFIGMAPS}?watch=true&resourceVersion={last}&timeoutSeconds=3600");
     let Ok(mut watch) = connection.watch(&path).await else {
         return;
     };
     while let Some(event) = watch.next().await {
-        seen.lock().unwrap().take(&event);
+        watched.lock().unwrap().apply(&event);
     }
 }
 
-/// One round: writers and a watch at work, then SIGKILL in their midst, then a restart.
-async fn crash(cluster: &mut Cluster, ledger: &Arc<Ledger>, seen: &Arc<Mutex<Seen>>, round: u64) {
-    let access = Access::admin(cluster);
-    let watch = start(follow(access.clone(), seen.clone()));
+/// Runs one round: starts writers and a watch, sends SIGKILL while they run, and restarts kactor.
+async fn run_crash_round(
+    cluster: &mut TestCluster,
+    ledger: &Arc<Ledger>,
+    watched: &Arc<Mutex<WatchedState>>,
+    round: u64,
+) {
+    let access = ClientAccess::admin(cluster);
+    let watch = spawn_task(follow(access.clone(), watched.clone()));
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
             let (ledger, access) = (ledger.clone(), access.clone());
-            start(async move { ledger.write_on(&access, writer, round).await })
+            spawn_task(async move { ledger.write_until_failure(&access, writer, round).await })
         })
         .collect();
-    // Anywhere between the first writes and a few hundred; another place each round.
-    let goal = ledger.count.load(Ordering::Relaxed) + 10 + (round * 37) % 150;
+    // Kill after a different number of writes each round.
+    let target_count = ledger.count.load(Ordering::Relaxed) + 10 + (round * 37) % 150;
     wait_until("writes are acknowledged", || match ledger.count.load(Ordering::Relaxed) {
-        count if count >= goal => Ok(()),
+        count if count >= target_count => Ok(()),
         _ if writers.iter().all(tokio::task::JoinHandle::is_finished) => Ok(()),
-        count => Err(format!("{count} of {goal}")),
+        count => Err(format!("{count} of {target_count}")),
     });
     cluster.kill();
     for it in writers {
         it.await.unwrap();
     }
     watch.await.unwrap();
-    assert!(ledger.count.load(Ordering::Relaxed) >= goal, "writers gave up before the kill");
+    assert!(
+        ledger.count.load(Ordering::Relaxed) >= target_count,
+        "writers gave up before the kill"
+    );
     cluster.restart();
 }
 
-fn start<T: Send + 'static>(
+fn spawn_task<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
-    #[expect(clippy::disallowed_methods, reason = "the test stands outside the cluster")]
+    #[expect(clippy::disallowed_methods, reason = "the test runs outside the cluster")]
     tokio::spawn(work)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_acknowledged_write_is_lost_and_no_watch_has_a_gap_over_many_crashes() {
-    let mut cluster = Cluster::start(Runtime::Hollow);
+async fn crashes_lose_no_acknowledged_write_or_watch_event() {
+    let mut cluster = TestCluster::start(NodeRuntime::Hollow);
     let ledger = Arc::new(Ledger::default());
-    let (first, _) = listed(&Access::admin(&cluster)).await;
-    let seen = Arc::new(Mutex::new(Seen { last: first, ..Seen::default() }));
-    let mut highest = first;
+    let (first_revision, _) = list(&ClientAccess::admin(&cluster)).await;
+    let watched = Arc::new(Mutex::new(WatchedState {
+        last_revision: first_revision,
+        ..WatchedState::default()
+    }));
+    let mut highest_revision = first_revision;
     for round in 1..=kills() {
-        crash(&mut cluster, &ledger, &seen, round).await;
-        let (at, there) = listed(&Access::admin(&cluster)).await;
-        let acknowledged = ledger.highest();
-        assert!(at >= acknowledged.max(highest), "round {round}: back from {acknowledged} to {at}");
-        highest = at;
-        ledger.settle(&there);
-        println!("round {round}: {} writes, revision {at}", ledger.count.load(Ordering::Relaxed));
+        run_crash_round(&mut cluster, &ledger, &watched, round).await;
+        let (revision_seen, stored) = list(&ClientAccess::admin(&cluster)).await;
+        let acknowledged = ledger.highest_revision();
+        assert!(
+            revision_seen >= acknowledged.max(highest_revision),
+            "round {round}: the revision went back from {acknowledged} to {revision_seen}"
+        );
+        highest_revision = revision_seen;
+        ledger.verify(&stored);
+        println!(
+            "round {round}: {} writes, revision {revision_seen}",
+            ledger.count.load(Ordering::Relaxed)
+        );
     }
-    let (end, there) = listed(&Access::admin(&cluster)).await;
-    // A last write, after which the watch has nothing more to tell.
-    let mut connection = Connection::open(&Access::admin(&cluster)).await.unwrap();
+    let (final_revision, stored) = list(&ClientAccess::admin(&cluster)).await;
+    // A final write marks the end of the watch.
+    let mut connection = RestConnection::open(&ClientAccess::admin(&cluster)).await.unwrap();
     let last = json!({"metadata": {"name": "z-last"}});
-    let last = revision(&connection.send(&Call::post(CONFIGS, &last)).await.unwrap().object());
-    assert!(last > end, "the next revision {last} comes after {end}");
-    let watch = start(follow(Access::admin(&cluster), seen.clone()));
-    wait_until("the watch to come to the end", || match seen.lock().unwrap().last {
-        at if at >= last => Ok(()),
-        at => Err(format!("at {at} of {last}")),
+    let last =
+        revision(&connection.send(&RestRequest::post(CONFIGMAPS, &last)).await.unwrap().object());
+    assert!(last > final_revision, "the next revision {last} comes after {final_revision}");
+    let watch = spawn_task(follow(ClientAccess::admin(&cluster), watched.clone()));
+    wait_until("the watch reaches the final write", || {
+        match watched.lock().unwrap().last_revision {
+            watched_revision if watched_revision >= last => Ok(()),
+            watched_revision => Err(format!("at {watched_revision} of {last}")),
+        }
     });
     watch.abort();
-    let seen = seen.lock().unwrap();
-    assert_eq!(seen.state, there, "the watch's events add up to what is there");
-    for (at, write) in ledger.acknowledged.lock().unwrap().iter() {
-        assert_eq!(seen.writes.get(at), Some(write), "the watch missed revision {at}");
+    let watched = watched.lock().unwrap();
+    assert_eq!(watched.state, stored, "the watch events reproduce the stored state");
+    for (revision_seen, write) in ledger.acknowledged.lock().unwrap().iter() {
+        assert_eq!(
+            watched.writes.get(revision_seen),
+            Some(write),
+            "the watch missed revision {revision_seen}"
+        );
     }
 }

@@ -1,181 +1,199 @@
-//! The files of `cli/examples`, applied as their readers apply them, and what each is for.
+//! Applies the manifests in `cli/examples` as a user would, and checks that each does what it is for.
 //!
-//! Images are made on the spot under the names that the files have. The namespace holds pods to `baseline`.
+//! The images are built locally under the names that the manifests use. The namespace enforces the `baseline` Pod
+//! Security level.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kactor_tests::harness::kubectl::{newest, programs};
-use kactor_tests::harness::process::Answer;
+use kactor_tests::harness::kubectl::{kubectl_binaries, newest_kubectl};
+use kactor_tests::harness::process::ProcessOutput;
 use kactor_tests::harness::{
-    Cluster, Hosts, Kubectl, Runtime, busybox, postgresql, skip, wait_until,
+    Kubectl, NodeRuntime, TestCluster, TestHosts, busybox, postgresql, skip, wait_until,
 };
 use kactor_tests::tidy::root;
 
 const BUSYBOX: &str = "busybox:1.36";
 const POSTGRES: &str = "postgres:16";
 
-/// The file's path.
+/// Returns the path of an example manifest.
 fn example(name: &str) -> String {
     root().join("cli/examples").join(name).to_str().unwrap().to_owned()
 }
 
 #[track_caller]
-fn import(kactor: impl Fn(&[&str]) -> Answer, tarball: &Path) {
+fn import(kactor: impl Fn(&[&str]) -> ProcessOutput, tarball: &Path) {
     let imported = kactor(&["image", "import", tarball.to_str().unwrap()]);
-    assert!(imported.is_ok(), "{}", imported.both());
+    assert!(imported.is_ok(), "{}", imported.combined());
 }
 
-/// The newest kubectl, in a namespace that holds pods to `baseline`.
-fn strict(cluster: &Cluster) -> Option<Kubectl> {
-    let kubectl = newest(cluster)?;
+/// Returns the newest kubectl, in a namespace that enforces `baseline`.
+fn baseline_kubectl(cluster: &TestCluster) -> Option<Kubectl> {
+    let kubectl = newest_kubectl(cluster)?;
     let level = "pod-security.kubernetes.io/enforce=baseline";
     kubectl.ok(&["label", "namespace", &kubectl.namespace, level]);
     Some(kubectl)
 }
 
-/// A cluster that runs containers; `None`, with the reason said, where there can be none.
-fn cluster() -> Option<(Cluster, Kubectl)> {
+/// Starts a cluster with real containers. If that is not possible here, reports a skip and returns `None`.
+fn cluster() -> Option<(TestCluster, Kubectl)> {
     if !nix::unistd::geteuid().is_root() || !busybox::is_available() {
         skip("containers need root and the package busybox-static");
         return None;
     }
-    let cluster = Cluster::start(Runtime::Embedded);
-    let kubectl = strict(&cluster)?;
+    let cluster = TestCluster::start(NodeRuntime::Embedded);
+    let kubectl = baseline_kubectl(&cluster)?;
     Some((cluster, kubectl))
 }
 
-/// Asks the database, as soon as it answers.
+/// Waits until the database returns the expected rows.
 #[track_caller]
-fn rows(kubectl: &Kubectl, expected: &str) {
-    let ask = "select string_agg(name, ' ' order by name) from fruit";
-    let psql = ["psql", "--username=postgres", "--tuples-only", "--no-align", "--command", ask];
+fn wait_rows(kubectl: &Kubectl, expected: &str) {
+    let query = "select string_agg(name, ' ' order by name) from fruit";
+    let psql = ["psql", "--username=postgres", "--tuples-only", "--no-align", "--command", query];
     let args = [&["exec", "postgresql-0", "--"][..], &psql].concat();
-    kubectl.until(&args, |it| it.trim() == expected);
+    kubectl.wait_for(&args, |it| it.trim() == expected);
 }
 
 #[track_caller]
-fn change(kubectl: &Kubectl, sql: &str) {
+fn execute(kubectl: &Kubectl, sql: &str) {
     kubectl.ok(&["exec", "postgresql-0", "--", "psql", "--username=postgres", "--command", sql]);
 }
 
 #[test]
-fn rows_outlive_a_rolling_update_and_the_kill_of_their_server_and_are_saved_by_night() {
+fn postgresql_data_survives_update_and_kill_and_is_backed_up() {
     if !postgresql::is_available() {
-        return skip("there is no server of the package postgresql, or no busybox-static");
+        return skip("this needs the packages postgresql and busybox-static");
     }
     let Some((cluster, kubectl)) = cluster() else { return };
-    import(|it| cluster.kactor(it), &postgresql::tarball_of(cluster.folder(), POSTGRES));
+    import(|it| cluster.kactor(it), &postgresql::tarball_named(cluster.dir(), POSTGRES));
     let password = "--from-literal=password=swordfish";
     kubectl.ok(&["create", "secret", "generic", "postgresql", password]);
     kubectl.ok(&["apply", "-f", &example("postgresql.yaml"), "-f", &example("nightly.yaml")]);
-    let rolled = || kubectl.ok(&["rollout", "status", "statefulset/postgresql", "--timeout=100s"]);
-    rolled();
-    change(&kubectl, "create table fruit (name text)");
-    change(&kubectl, "insert into fruit values ('pear')");
+    let wait_rollout =
+        || kubectl.ok(&["rollout", "status", "statefulset/postgresql", "--timeout=100s"]);
+    wait_rollout();
+    execute(&kubectl, "create table fruit (name text)");
+    execute(&kubectl, "insert into fruit values ('pear')");
 
     let uid = || kubectl.field("pod/postgresql-0", ".metadata.uid");
-    let first = uid();
+    let old_uid = uid();
     kubectl.ok(&["rollout", "restart", "statefulset/postgresql"]);
-    rolled();
-    assert_ne!(uid(), first, "the update made another pod");
-    rows(&kubectl, "pear");
-    change(&kubectl, "insert into fruit values ('plum')");
+    wait_rollout();
+    assert_ne!(uid(), old_uid, "the update replaced the pod");
+    wait_rows(&kubectl, "pear");
+    execute(&kubectl, "insert into fruit values ('plum')");
     kubectl.ok(&["delete", "pod", "postgresql-0", "--now"]);
-    rows(&kubectl, "pear plum");
+    wait_rows(&kubectl, "pear plum");
 
-    rolled();
+    wait_rollout();
     kubectl.ok(&["create", "job", "tonight", "--from=cronjob/nightly"]);
     kubectl.ok(&["wait", "--for=condition=Complete", "job/tonight", "--timeout=100s"]);
-    let saved = kubectl.ok(&["logs", "job/tonight"]);
-    assert!(saved.contains("TABLE DATA public fruit"), "{saved}");
+    let backup_log = kubectl.ok(&["logs", "job/tonight"]);
+    assert!(backup_log.contains("TABLE DATA public fruit"), "{backup_log}");
 }
 
 #[test]
-fn rows_outlive_the_loss_of_their_node_and_no_second_server_begins_meanwhile() {
-    let (Some(program), true) = (programs().pop(), postgresql::is_available()) else {
+fn postgresql_survives_node_loss_without_a_second_server() {
+    let (Some(binary), true) = (kubectl_binaries().pop(), postgresql::is_available()) else {
         return skip("this needs kubectl and the packages postgresql and busybox-static");
     };
-    let Some(mut hosts) = Hosts::new(2) else { return };
-    hosts.host(0).run_on("none");
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    hosts.host(0).set_runtime("none");
     hosts.host(0).start();
-    hosts.host(1).run_on("embedded");
+    hosts.host(1).set_runtime("embedded");
     hosts.join(1, "worker");
     let worker = &hosts.all()[1];
-    import(|it| worker.kactor(it), &postgresql::tarball_of(worker.folder(), POSTGRES));
-    let kubectl = Kubectl::of_host(program, &hosts.all()[0], "default");
+    import(|it| worker.kactor(it), &postgresql::tarball_named(worker.dir(), POSTGRES));
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
     kubectl.ok(&["create", "secret", "generic", "postgresql", "--from-literal=password=swordfish"]);
     kubectl.ok(&["apply", "-f", &example("postgresql.yaml")]);
     kubectl.ok(&["rollout", "status", "statefulset/postgresql", "--timeout=100s"]);
-    change(&kubectl, "create table fruit (name text); insert into fruit values ('pear')");
+    execute(&kubectl, "create table fruit (name text); insert into fruit values ('pear')");
 
-    // The node is silent and its server runs on: the pod that is to go stays, and the set makes no other.
-    let first = kubectl.field("pod/postgresql-0", ".metadata.uid");
+    // The node is unreachable but its server keeps running: the terminating pod stays, and the StatefulSet creates no
+    // replacement.
+    let old_uid = kubectl.field("pod/postgresql-0", ".metadata.uid");
     let uids = ["get", "pods", "-o", "jsonpath={.items[*].metadata.uid}"];
     hosts.host(1).kill();
     kubectl.ok(&["delete", "pod", "postgresql-0", "--wait=false"]);
-    // A pass of the set's controller that came after the deletion says so by its generation.
+    // `observedGeneration` proves that the controller has reconciled since the deletion.
     kubectl.ok(&[
         "patch",
         "statefulset/postgresql",
         "-p",
         r#"{"spec":{"revisionHistoryLimit":5}}"#,
     ]);
-    let seen = ["get", "statefulset/postgresql", "-o", "jsonpath={.status.observedGeneration}"];
-    kubectl.until(&seen, |it| it == "2");
-    assert_eq!(kubectl.ok(&uids), first);
+    let observed_generation =
+        ["get", "statefulset/postgresql", "-o", "jsonpath={.status.observedGeneration}"];
+    kubectl.wait_for(&observed_generation, |it| it == "2");
+    assert_eq!(kubectl.ok(&uids), old_uid);
     hosts.host(1).start();
-    kubectl.until(&uids, |it| !it.is_empty() && !it.contains(&first));
-    rows(&kubectl, "pear");
-    let said = kubectl.until(&["logs", "postgresql-0"], |it| it.contains("ready to accept"));
-    assert!(said.contains("database system was shut down at"), "the first had ended: {said}");
+    kubectl.wait_for(&uids, |it| !it.is_empty() && !it.contains(&old_uid));
+    wait_rows(&kubectl, "pear");
+    let logs = kubectl.wait_for(&["logs", "postgresql-0"], |it| it.contains("ready to accept"));
+    assert!(
+        logs.contains("database system was shut down at"),
+        "the first server had shut down: {logs}"
+    );
 
-    // The node loses its power: nothing of it runs on, and its disk stays.
-    change(&kubectl, "insert into fruit values ('plum')");
+    // Simulate a power loss: all processes die, and the disk survives.
+    execute(&kubectl, "insert into fruit values ('plum')");
     hosts.host(1).kill();
-    let off = hosts.all()[1].kactor(&["down", "--purge", "--keep-data"]);
-    assert!(off.is_ok(), "{}", off.both());
+    let purged = hosts.all()[1].kactor(&["down", "--purge", "--keep-data"]);
+    assert!(purged.is_ok(), "{}", purged.combined());
     hosts.host(1).start();
-    rows(&kubectl, "pear plum");
+    wait_rows(&kubectl, "pear plum");
 }
 
 #[test]
-fn a_web_service_has_more_pods_under_load() {
+fn web_service_scales_up_under_load() {
     let Some((cluster, kubectl)) = cluster() else { return };
-    import(|it| cluster.kactor(it), &busybox::tarball_of(cluster.folder(), BUSYBOX));
+    import(|it| cluster.kactor(it), &busybox::tarball_named(cluster.dir(), BUSYBOX));
     kubectl.ok(&["apply", "-f", &example("autoscaled-web.yaml")]);
     let ready = ["get", "deployment", "web", "-o", "jsonpath={.status.readyReplicas}"];
-    kubectl.until(&ready, |it| it == "2");
+    kubectl.wait_for(&ready, |it| it == "2");
     let image = format!("--image={BUSYBOX}");
     let load = "while true; do wget -q -O /dev/null http://web; done";
     kubectl.ok(&["run", "load", &image, "--", "sh", "-c", load]);
-    kubectl.until(&ready, |it| it.parse::<u32>().is_ok_and(|it| it > 2));
-    let told = kubectl.ok(&["describe", "hpa", "web"]);
-    assert!(
-        told.contains("cpu resource utilization (percentage of request) above target"),
-        "{told}"
-    );
+    kubectl.wait_for(&ready, |it| it.parse::<u32>().is_ok_and(|it| it > 2));
+    kubectl.wait_for(&["describe", "hpa", "web"], |it| {
+        it.contains("cpu resource utilization (percentage of request) above target")
+    });
 }
 
 #[test]
-fn a_job_of_two_thousand_parts_completes_where_pods_pretend() {
-    let mut cluster = Cluster::prepared(Runtime::Hollow);
+fn job_with_2000_completions_finishes_on_hollow_nodes() {
+    let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
     cluster.spawn_with(&["--hollow-nodes", "10"]);
     cluster.wait_ready();
-    let Some(kubectl) = strict(&cluster) else { return };
-    let ends =
+    let Some(kubectl) = baseline_kubectl(&cluster) else { return };
+    let completes =
         r#"{"spec":{"template":{"metadata":{"annotations":{"kactor.io/completes":"true"}}}}}"#;
     let file = example("batch.yaml");
-    let job =
-        kubectl.ok(&["patch", "--local", "--type=merge", "-f", &file, "-p", ends, "-o", "yaml"]);
-    kubectl.give(&job);
-    // However busy the machine is: patience begins anew while the job gets on.
-    for n_parts in (200..=2000).step_by(200) {
-        wait_until("more parts succeed", || {
-            let told = kubectl.field("job/batch", ".status.succeeded");
-            if told.parse().is_ok_and(|it: u32| it >= n_parts) { Ok(()) } else { Err(told) }
+    let job = kubectl.ok(&[
+        "patch",
+        "--local",
+        "--type=merge",
+        "-f",
+        &file,
+        "-p",
+        completes,
+        "-o",
+        "yaml",
+    ]);
+    kubectl.apply(&job);
+    // Wait in steps, so that the timeout restarts as long as the Job makes progress on a busy machine.
+    for n_completions in (200..=2000).step_by(200) {
+        wait_until("more pods succeed", || {
+            let output = kubectl.field("job/batch", ".status.succeeded");
+            if output.parse().is_ok_and(|it: u32| it >= n_completions) {
+                Ok(())
+            } else {
+                Err(output)
+            }
         });
     }
     kubectl.ok(&["wait", "--for=condition=Complete", "job/batch", "--timeout=100s"]);
@@ -183,8 +201,8 @@ fn a_job_of_two_thousand_parts_completes_where_pods_pretend() {
     assert_eq!(kubectl.field("job/batch", ".status.succeeded"), "2000");
 }
 
-/// A pod on that node that says a line.
-fn talker(node: &str) -> String {
+/// Returns a pod on `node` that logs one line.
+fn logging_pod(node: &str) -> String {
     format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: on-{node}}}\nspec: {{nodeName: {node}, \
          terminationGracePeriodSeconds: 1, containers: [{{name: main, image: '{BUSYBOX}', \
@@ -192,40 +210,41 @@ fn talker(node: &str) -> String {
     )
 }
 
-/// The collector as it is where all hosts share one disk: each has its data directory in a folder of its name.
-fn collector(hosts: &Hosts) -> String {
-    let all = hosts.all()[0].folder().parent().unwrap();
+/// Adapts the log collector to hosts that share one disk, each with its data in a directory named after it.
+fn collector(hosts: &TestHosts) -> String {
+    let hosts_dir = hosts.all()[0].dir().parent().unwrap();
     let mut text = std::fs::read_to_string(example("log-collector.yaml")).unwrap();
-    let part = "subPathExpr: $(NODE_NAME)/disk/data/logs/pods";
-    for (written, here) in [
-        ("path: /var/lib/kactor/logs/pods", format!("path: {}", all.display())),
-        ("mountPath: /logs\n", format!("mountPath: /logs\n              {part}\n")),
+    let sub_path = "subPathExpr: $(NODE_NAME)/disk/data/logs/pods";
+    for (original, replacement) in [
+        ("path: /var/log/pods", format!("path: {}", hosts_dir.display())),
+        ("mountPath: /logs\n", format!("mountPath: /logs\n              {sub_path}\n")),
     ] {
-        assert!(text.contains(written), "{written} is not in the example");
-        text = text.replace(written, &here);
+        assert!(text.contains(original), "{original} is not in the example");
+        text = text.replace(original, &replacement);
     }
     text
 }
 
 #[test]
-fn each_nodes_collector_reads_what_its_pods_say() {
-    let (Some(program), true) = (programs().pop(), busybox::is_available()) else {
+fn log_collector_reads_its_own_nodes_logs() {
+    let (Some(binary), true) = (kubectl_binaries().pop(), busybox::is_available()) else {
         return skip("this needs kubectl and the package busybox-static");
     };
-    let Some(mut hosts) = Hosts::new(3) else { return };
-    hosts.host(0).run_on("none");
+    let Some(mut hosts) = TestHosts::new(3) else { return };
+    hosts.host(0).set_runtime("none");
     hosts.host(0).start();
     for index in [1, 2] {
-        hosts.host(index).run_on("embedded");
+        hosts.host(index).set_runtime("embedded");
         hosts.join(index, "worker");
         let host = &hosts.all()[index];
-        import(|it| host.kactor(it), &busybox::tarball_of(host.folder(), BUSYBOX));
+        import(|it| host.kactor(it), &busybox::tarball_named(host.dir(), BUSYBOX));
     }
-    let kubectl = Kubectl::of_host(program, &hosts.all()[0], "default");
-    kubectl.until(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
-    kubectl.give(&format!("{}{}", talker("host-2"), talker("host-3")));
-    kubectl.give(&collector(&hosts));
-    let logging = kubectl.within("logging");
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
+    kubectl
+        .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
+    kubectl.apply(&format!("{}{}", logging_pod("host-2"), logging_pod("host-3")));
+    kubectl.apply(&collector(&hosts));
+    let logging = kubectl.with_namespace("logging");
     logging.ok(&["rollout", "status", "daemonset/log-collector", "--timeout=100s"]);
     let pods = "jsonpath={range .items[*]}{.spec.nodeName} {.metadata.name}{\"\\n\"}{end}";
     let pods = logging.ok(&["get", "pods", "-o", pods]);
@@ -233,7 +252,11 @@ fn each_nodes_collector_reads_what_its_pods_say() {
     assert_eq!(pods.iter().map(|it| it.0).collect::<Vec<_>>(), ["host-2", "host-3"]);
     for (node, pod) in pods {
         let line = format!("hello from {node}\n");
-        let read = logging.until(&["logs", pod], |it| it.contains(&line));
-        assert_eq!(read.matches("hello from").count(), 1, "once, and of this node alone: {read}");
+        let collected = logging.wait_for(&["logs", pod], |it| it.contains(&line));
+        assert_eq!(
+            collected.matches("hello from").count(),
+            1,
+            "exactly once, and only from this node: {collected}"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! A typed Rust client, kube, against a real kactor: what operators written with it do all day.
+//! The typed Rust client kube against a real kactor, doing what operators typically do.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
-use kactor_tests::harness::patience::PATIENCE;
-use kactor_tests::harness::{Cluster, Runtime};
+use kactor_tests::harness::wait::WAIT_TIMEOUT;
+use kactor_tests::harness::{NodeRuntime, TestCluster};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::runtime::controller::Action;
@@ -20,7 +20,7 @@ use kube::{Api, Client, Config, Resource, ResourceExt};
 use serde_json::json;
 use tokio::time::timeout;
 
-async fn client(cluster: &Cluster) -> Client {
+async fn client(cluster: &TestCluster) -> Client {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let kubeconfig = Kubeconfig::read_from(cluster.kubeconfig()).unwrap();
     let options = KubeConfigOptions::default();
@@ -28,7 +28,7 @@ async fn client(cluster: &Cluster) -> Client {
     Client::try_from(config).unwrap()
 }
 
-fn config(name: &str, value: &str) -> ConfigMap {
+fn config_map(name: &str, value: &str) -> ConfigMap {
     let mut it = ConfigMap::default();
     it.metadata.name = Some(name.to_owned());
     it.data = Some(BTreeMap::from([("x".to_owned(), value.to_owned())]));
@@ -37,12 +37,12 @@ fn config(name: &str, value: &str) -> ConfigMap {
 
 #[tokio::test]
 async fn config_maps_are_created_listed_in_pages_patched_replaced_and_deleted() {
-    let cluster = Cluster::start(Runtime::None);
+    let cluster = TestCluster::start(NodeRuntime::None);
     let api: Api<ConfigMap> = Api::default_namespaced(client(&cluster).await);
     for index in 0..5 {
-        api.create(&PostParams::default(), &config(&format!("c{index}"), "1")).await.unwrap();
+        api.create(&PostParams::default(), &config_map(&format!("c{index}"), "1")).await.unwrap();
     }
-    let exists = api.create(&PostParams::default(), &config("c0", "1")).await.unwrap_err();
+    let exists = api.create(&PostParams::default(), &config_map("c0", "1")).await.unwrap_err();
     assert!(matches!(exists, kube::Error::Api(ref it) if it.code == 409), "{exists}");
     let mut page = ListParams::default().limit(2);
     let mut names = Vec::new();
@@ -72,17 +72,19 @@ async fn config_maps_are_created_listed_in_pages_patched_replaced_and_deleted() 
 }
 
 #[tokio::test]
-async fn a_watcher_starts_with_what_is_there_and_follows_every_change() {
-    let cluster = Cluster::start(Runtime::None);
+async fn watcher_lists_existing_objects_and_follows_changes() {
+    let cluster = TestCluster::start(NodeRuntime::None);
     let api: Api<ConfigMap> = Api::default_namespaced(client(&cluster).await);
-    let mut wanted = config("first", "1");
-    wanted.metadata.labels = Some(BTreeMap::from([("watched".to_owned(), "yes".to_owned())]));
-    api.create(&PostParams::default(), &wanted).await.unwrap();
+    let mut watched = config_map("first", "1");
+    watched.metadata.labels = Some(BTreeMap::from([("watched".to_owned(), "yes".to_owned())]));
+    api.create(&PostParams::default(), &watched).await.unwrap();
     for config in [watcher::Config::default(), watcher::Config::default().streaming_lists()] {
-        let labelled = config.labels("watched=yes");
-        let mut changes = watcher(api.clone(), labelled).touched_objects().boxed();
+        let labeled = config.labels("watched=yes");
+        let mut changes = watcher(api.clone(), labeled).touched_objects().boxed();
         let mut next = async || {
-            let change = timeout(PATIENCE, changes.try_next()).await.expect("a change comes");
+            let change = timeout(WAIT_TIMEOUT, changes.try_next())
+                .await
+                .expect("timed out waiting for a change");
             let object = change.unwrap().unwrap();
             (object.metadata.name.unwrap(), object.data.unwrap()["x"].clone())
         };
@@ -90,25 +92,25 @@ async fn a_watcher_starts_with_what_is_there_and_follows_every_change() {
         let patch = Patch::Merge(json!({"data": {"x": "2"}}));
         api.patch("first", &PatchParams::default(), &patch).await.unwrap();
         assert_eq!(next().await, ("first".to_owned(), "2".to_owned()));
-        api.create(&PostParams::default(), &config_with(&wanted, "second")).await.unwrap();
+        api.create(&PostParams::default(), &copy_with_name(&watched, "second")).await.unwrap();
         assert_eq!(next().await, ("second".to_owned(), "1".to_owned()));
         api.delete("second", &DeleteParams::default()).await.unwrap();
         assert_eq!(next().await.0, "second");
-        let back = Patch::Merge(json!({"data": {"x": "1"}}));
-        api.patch("first", &PatchParams::default(), &back).await.unwrap();
+        let revert = Patch::Merge(json!({"data": {"x": "1"}}));
+        api.patch("first", &PatchParams::default(), &revert).await.unwrap();
         assert_eq!(next().await, ("first".to_owned(), "1".to_owned()));
     }
 }
 
-fn config_with(like: &ConfigMap, name: &str) -> ConfigMap {
-    let mut it = like.clone();
+fn copy_with_name(original: &ConfigMap, name: &str) -> ConfigMap {
+    let mut it = original.clone();
     it.metadata.name = Some(name.to_owned());
     it
 }
 
 #[tokio::test]
-async fn a_deployment_becomes_available_scales_through_its_subresource_and_goes() {
-    let cluster = Cluster::start(Runtime::Hollow);
+async fn deployment_becomes_available_scales_and_is_deleted() {
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
     let client = client(&cluster).await;
     let api: Api<Deployment> = Api::default_namespaced(client.clone());
     let pods: Api<Pod> = Api::default_namespaced(client);
@@ -125,29 +127,29 @@ async fn a_deployment_becomes_available_scales_through_its_subresource_and_goes(
     }))
     .unwrap();
     api.create(&PostParams::default(), &web).await.unwrap();
-    available(&api, 2).await;
+    wait_available(&api, 2).await;
     let scale = Patch::Merge(json!({"spec": {"replicas": 3}}));
     let scaled = api.patch_scale("web", &PatchParams::default(), &scale).await.unwrap();
     assert_eq!(scaled.spec.unwrap().replicas, Some(3));
-    available(&api, 3).await;
+    wait_available(&api, 3).await;
     let listed = pods.list(&ListParams::default().labels("app=web")).await.unwrap();
     assert_eq!(listed.items.len(), 3);
     api.delete("web", &DeleteParams::foreground()).await.unwrap();
-    let gone = await_condition(api.clone(), "web", |it: Option<&Deployment>| it.is_none());
-    timeout(PATIENCE, gone).await.expect("a foreground deletion ends").unwrap();
+    let deleted = await_condition(api.clone(), "web", |it: Option<&Deployment>| it.is_none());
+    timeout(WAIT_TIMEOUT, deleted).await.expect("the foreground deletion completes").unwrap();
 }
 
-async fn available(api: &Api<Deployment>, count: i32) {
+async fn wait_available(api: &Api<Deployment>, count: i32) {
     let condition = await_condition(api.clone(), "web", move |it: Option<&Deployment>| {
         it.and_then(|it| it.status.as_ref()?.available_replicas) == Some(count)
     });
-    timeout(PATIENCE, condition)
+    timeout(WAIT_TIMEOUT, condition)
         .await
-        .unwrap_or_else(|_| panic!("{count} are not available"))
+        .unwrap_or_else(|_| panic!("timed out waiting for {count} available replicas"))
         .unwrap();
 }
 
-/// Gives a ConfigMap the Service that it names, by server-side apply.
+/// Creates the Service that a ConfigMap names, with server-side apply.
 async fn reconcile(owner: Arc<ConfigMap>, services: Arc<Api<Service>>) -> kube::Result<Action> {
     let name = &owner.data.as_ref().unwrap()["x"];
     let service = json!({
@@ -160,37 +162,40 @@ async fn reconcile(owner: Arc<ConfigMap>, services: Arc<Api<Service>>) -> kube::
 }
 
 #[tokio::test]
-async fn a_controller_makes_what_it_owns_again_which_goes_with_its_owner() {
+async fn controller_recreates_owned_object_and_gc_removes_it() {
     const NAME: &str = "1st"; // A Service's name may begin with a digit.
-    let cluster = Cluster::start(Runtime::None);
+    let cluster = TestCluster::start(NodeRuntime::None);
     let client = client(&cluster).await;
-    let configs: Api<ConfigMap> = Api::default_namespaced(client.clone());
+    let config_maps: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let services: Api<Service> = Api::default_namespaced(client);
-    let controller =
-        Controller::new(configs.clone(), watcher::Config::default().fields("metadata.name=owner"))
-            .owns(services.clone(), watcher::Config::default())
-            .run(
-                reconcile,
-                |_, _, _| Action::requeue(Duration::from_secs(1)),
-                Arc::new(services.clone()),
-            );
-    let other_than = async |uid: Option<String>| {
+    let controller = Controller::new(
+        config_maps.clone(),
+        watcher::Config::default().fields("metadata.name=owner"),
+    )
+    .owns(services.clone(), watcher::Config::default())
+    .run(
+        reconcile,
+        |_, _, _| Action::requeue(Duration::from_secs(1)),
+        Arc::new(services.clone()),
+    );
+    let wait_for_new_service = async |uid: Option<String>| {
         let is_other = move |it: Option<&Service>| it.is_some_and(|it| it.uid() != uid);
-        let made = timeout(PATIENCE, await_condition(services.clone(), NAME, is_other)).await;
-        made.expect("it is made").unwrap().unwrap().uid()
+        let created =
+            timeout(WAIT_TIMEOUT, await_condition(services.clone(), NAME, is_other)).await;
+        created.expect("the Service is created").unwrap().unwrap().uid()
     };
     let user = async {
-        configs.create(&PostParams::default(), &config("owner", NAME)).await.unwrap();
-        let first = other_than(None).await;
+        config_maps.create(&PostParams::default(), &config_map("owner", NAME)).await.unwrap();
+        let first = wait_for_new_service(None).await;
         services.delete(NAME, &DeleteParams::default()).await.unwrap();
-        other_than(first).await;
+        wait_for_new_service(first).await;
     };
     tokio::select! {
         biased;
         () = user => {}
-        () = controller.for_each(async |_| {}) => panic!("the controller ended"),
+        () = controller.for_each(async |_| {}) => panic!("the controller stopped unexpectedly"),
     }
-    configs.delete("owner", &DeleteParams::default()).await.unwrap();
-    let gone = await_condition(services.clone(), NAME, |it: Option<&Service>| it.is_none());
-    timeout(PATIENCE, gone).await.expect("it is collected").unwrap();
+    config_maps.delete("owner", &DeleteParams::default()).await.unwrap();
+    let deleted = await_condition(services.clone(), NAME, |it: Option<&Service>| it.is_none());
+    timeout(WAIT_TIMEOUT, deleted).await.expect("the Service is garbage collected").unwrap();
 }

@@ -1,19 +1,20 @@
-//! The oldest and the newest stock kubectl against a real kactor with a hollow node: what a user types, and sees.
+//! The oldest and newest kubectl against a real kactor with a hollow node: the commands that users type and their
+//! output.
 //!
-//! Each test boots a cluster of its own and gives each kubectl a namespace in it.
+//! Each test starts its own cluster and gives each kubectl its own namespace.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 mod access;
-mod access_webhooks;
-mod custom_kinds;
+mod auth_webhooks;
+mod batch_and_quota;
+mod custom_resources;
 mod discovery;
 mod dual_stack;
 mod everyday;
 mod lifecycle;
 mod objects;
 mod reading;
-mod sets;
-mod tasks;
 mod webhooks;
+mod workload_controllers;
 mod workloads;

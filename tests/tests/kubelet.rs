@@ -1,9 +1,9 @@
-//! The kubelet's API as Prometheus, metrics-server and clients of a kubelet use it: on the node's own port and through
-//! the API server's `nodes/proxy`.
+//! The kubelet API as used by Prometheus, metrics-server and other clients: on the node's own port and through the API
+//! server's `nodes/proxy`.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-mod asking;
-mod pretended;
+mod client;
+mod hollow;
 mod real;
 mod socket;

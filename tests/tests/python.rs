@@ -1,36 +1,36 @@
-//! The official Python client, in the venv that `.ci/run` makes, against a hollow kactor. The scenarios are in
-//! `tests/python/client.py`; each runs in a cluster of its own.
+//! The official Python client, from the venv that `tests/run` creates, against a hollow kactor. The scenarios are in
+//! `tests/python/client.py`; each runs in its own cluster.
 
 use std::path::PathBuf;
 use std::process::Command;
 
-use kactor_tests::harness::{Cluster, Runtime, process, skip};
+use kactor_tests::harness::{NodeRuntime, TestCluster, process, skip};
 use kactor_tests::tidy::root;
 
-/// `KACTOR_PYTHON`, else the venv of `.ci/run`; none without the client in it.
+/// Returns `KACTOR_PYTHON` or the venv of `tests/run`, or `None` if the client is not installed there.
 fn python() -> Option<PathBuf> {
-    let named = std::env::var_os("KACTOR_PYTHON").map(PathBuf::from);
-    let program = named.unwrap_or_else(|| root().join("target/python/bin/python"));
-    let mut look = Command::new(&program);
-    let found =
-        program.is_file() && look.args(["-c", "import kubernetes"]).status().ok()?.success();
-    found.then_some(program)
+    let configured = std::env::var_os("KACTOR_PYTHON").map(PathBuf::from);
+    let interpreter = configured.unwrap_or_else(|| root().join("target/python/bin/python"));
+    let mut probe = Command::new(&interpreter);
+    let has_client =
+        interpreter.is_file() && probe.args(["-c", "import kubernetes"]).status().ok()?.success();
+    has_client.then_some(interpreter)
 }
 
 #[track_caller]
 fn scenario(name: &str) {
     let Some(python) = python() else {
         return skip::skip(
-            "no Python with the kubernetes client: `.ci/run --venv` makes target/python, or name one in KACTOR_PYTHON",
+            "no Python with the kubernetes client: run tests/run, which installs it, or set KACTOR_PYTHON",
         );
     };
-    let cluster = Cluster::start(Runtime::Hollow);
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
     let mut command = Command::new(python);
     command.arg(root().join("tests/python/client.py")).arg(cluster.kubeconfig()).arg(name);
-    command.env("HOME", cluster.folder().join("home"));
-    let answer = process::run(&mut command, "");
-    assert!(answer.is_ok(), "{}", answer.both());
-    assert!(answer.stdout.contains(&format!("{name}: held")), "{}", answer.both());
+    command.env("HOME", cluster.dir().join("home"));
+    let result = process::run(&mut command, "");
+    assert!(result.is_ok(), "{}", result.combined());
+    assert!(result.stdout.contains(&format!("{name}: passed")), "{}", result.combined());
 }
 
 macro_rules! scenarios {
@@ -40,13 +40,13 @@ macro_rules! scenarios {
             scenario(stringify!($name));
         })+
 
-        /// A scenario that nobody runs would prove nothing.
+        /// Checks that no scenario of the script is left out.
         #[test]
         fn every_scenario_of_the_script_is_run() {
             let script = std::fs::read_to_string(root().join("tests/python/client.py"));
-            let script = script.expect("the script is there");
-            let (_, list) = script.split_once("SCENARIOS = [").expect("the script has a list");
-            let (list, _) = list.split_once(']').expect("the list ends");
+            let script = script.expect("the script exists");
+            let (_, list) = script.split_once("SCENARIOS = [").expect("the script defines SCENARIOS");
+            let (list, _) = list.split_once(']').expect("SCENARIOS has a closing bracket");
             let listed: Vec<&str> = list.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
             assert_eq!(listed, [$(stringify!($name)),+]);
         }
@@ -54,14 +54,14 @@ macro_rules! scenarios {
 }
 
 scenarios![
-    namespaces_come_with_an_account_and_go_with_what_they_hold,
-    config_maps_and_secrets_are_created_read_replaced_and_deleted,
-    lists_come_in_pages_of_one_moment,
-    a_watch_follows_from_a_revision_and_goes_on_after_a_break,
-    each_type_of_patch_does_what_it_is_for,
-    a_deployment_rolls_out_scales_and_goes,
-    a_pod_has_logs_and_takes_commands,
-    the_dynamic_client_finds_kinds_by_discovery,
-    one_leader_at_a_time_holds_a_lease,
-    refusals_are_exceptions_with_code_reason_and_status,
+    deleting_namespace_deletes_its_contents,
+    config_map_and_secret_crud,
+    paginated_list_is_a_consistent_snapshot,
+    watch_resumes_from_resource_version,
+    supports_every_patch_type,
+    deployment_rolls_out_scales_and_is_deleted,
+    pod_logs_and_exec,
+    dynamic_client_discovers_kinds,
+    leader_election_has_one_leader_at_a_time,
+    errors_carry_code_reason_and_status,
 ];

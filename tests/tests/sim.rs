@@ -1,4 +1,4 @@
-//! `kactor sim` as a user meets it: ready scenarios, one of their own, and what is said of one that is wrong or fails.
+//! `kactor sim` from a user's view: built-in scenarios, custom scenarios, and the output for invalid or failing ones.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -27,34 +27,34 @@ metadata: {name: web}
 spec: {selector: {app: web}, ports: [{port: 80}]}
 ";
 
-fn sim(folder: &Path, words: &[&str]) -> Output {
-    Command::new(binary::kactor()).arg("sim").args(words).current_dir(folder).output().unwrap()
+fn sim(dir: &Path, args: &[&str]) -> Output {
+    Command::new(binary::kactor()).arg("sim").args(args).current_dir(dir).output().unwrap()
 }
 
 fn text(output: &Output) -> String {
-    let all = [output.stdout.as_slice(), output.stderr.as_slice()].concat();
-    String::from_utf8(all).unwrap()
+    let bytes = [output.stdout.as_slice(), output.stderr.as_slice()].concat();
+    String::from_utf8(bytes).unwrap()
 }
 
-/// A scenario of the user's own, beside a manifest that it names.
+/// Writes a custom scenario and the manifest that it references.
 fn scenario(expect: &str) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("web.yaml"), WEB).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("web.yaml"), WEB).unwrap();
     let scenario = format!(
         "hosts: 3+2\nmanifests: [web.yaml]\nfaults:\n  - at 20s crash leader for 10s\nexpect:\n  - {expect}\n"
     );
-    std::fs::write(folder.path().join("scenario.yaml"), scenario).unwrap();
-    folder
+    std::fs::write(dir.path().join("scenario.yaml"), scenario).unwrap();
+    dir
 }
 
 #[test]
-fn a_users_own_manifests_are_run_under_their_faults_and_the_same_seed_gives_the_same_trace() {
-    let folder = scenario("deployment/web is Available within 1m");
+fn runs_custom_scenario_deterministically() {
+    let dir = scenario("deployment/web is Available within 1m");
     let run = |file: &str| {
-        let output = sim(folder.path(), &["run", "scenario.yaml", "--seed", "3", "--trace", file]);
+        let output = sim(dir.path(), &["run", "scenario.yaml", "--seed", "3", "--trace", file]);
         assert!(output.status.success(), "{}", text(&output));
         assert!(text(&output).contains("1 passed, 0 failed"), "{}", text(&output));
-        std::fs::read(folder.path().join(file)).unwrap()
+        std::fs::read(dir.path().join(file)).unwrap()
     };
     let (first, second) = (run("a.txt"), run("b.txt"));
     assert!(first == second, "the traces differ");
@@ -62,131 +62,141 @@ fn a_users_own_manifests_are_run_under_their_faults_and_the_same_seed_gives_the_
 }
 
 #[test]
-fn what_was_expected_in_vain_is_told_with_the_command_that_runs_it_again() {
-    let folder = scenario("deployment/other is Available within 30s");
-    let output = sim(folder.path(), &["run", "scenario.yaml", "--seed", "4"]);
+fn failed_expectation_prints_command_to_reproduce() {
+    let dir = scenario("deployment/other is Available within 30s");
+    let output = sim(dir.path(), &["run", "scenario.yaml", "--seed", "4"]);
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
-    for told in [
+    for expected in [
         "FAILED",
-        "expected \"deployment/other is Available within 30s\", but after 30s: it is not there",
-        "again: kactor sim run scenario.yaml --seed 4",
+        "expected \"deployment/other is Available within 30s\", but after 30s: it does not exist",
+        "replay: kactor sim run scenario.yaml --seed 4",
         "0 passed, 1 failed",
     ] {
-        assert!(text(&output).contains(told), "{told}: {}", text(&output));
+        assert!(text(&output).contains(expected), "{expected}: {}", text(&output));
     }
 }
 
 #[test]
-fn several_seeds_are_run_and_counted() {
-    let folder = scenario("deployment/web is Available within 1m");
-    let output = sim(folder.path(), &["run", "scenario.yaml", "--seeds", "1..3", "--hosts", "1+1"]);
+fn runs_and_counts_several_seeds() {
+    let dir = scenario("deployment/web is Available within 1m");
+    let output = sim(dir.path(), &["run", "scenario.yaml", "--seeds", "1..3", "--hosts", "1+1"]);
     assert!(output.status.success(), "{}", text(&output));
     assert!(text(&output).ends_with("3 passed, 0 failed\n"), "{}", text(&output));
 }
 
 #[test]
-fn a_run_tells_programs_what_came_of_it_as_json() {
-    let folder = scenario("deployment/other is Available within 30s");
-    let words = ["run", "scenario.yaml", "--seeds", "4..5", "--hosts", "1+1", "-o", "json"];
-    let output = sim(folder.path(), &words);
+fn reports_results_as_json() {
+    let dir = scenario("deployment/other is Available within 30s");
+    let args = ["run", "scenario.yaml", "--seeds", "4..5", "--hosts", "1+1", "-o", "json"];
+    let output = sim(dir.path(), &args);
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
     let lines = String::from_utf8(output.stdout).unwrap();
     let mut runs: Vec<serde_json::Value> =
         lines.lines().map(|it| serde_json::from_str(it).unwrap()).collect();
     runs.sort_by_key(|it| it["seed"].as_u64());
     assert_eq!(runs.len(), 2);
-    assert_eq!(runs[0]["again"], "kactor sim run scenario.yaml --hosts 1+1 --seed 4");
+    let replay_command = &runs[0]["again"];
+    assert_eq!(replay_command, "kactor sim run scenario.yaml --hosts 1+1 --seed 4");
     let failure = runs[0]["failures"][0].as_str().unwrap();
-    assert!(failure.contains("but after 30s: it is not there"), "{failure}");
-    assert!(runs[0]["figures"]["simulatedSeconds"].as_f64().unwrap() > 30.0);
-    assert_ne!(runs[0]["figures"]["traceHash"], runs[1]["figures"]["traceHash"]);
+    assert!(failure.contains("but after 30s: it does not exist"), "{failure}");
+    let [metrics, other_metrics] = [&runs[0]["figures"], &runs[1]["figures"]];
+    assert!(metrics["simulatedSeconds"].as_f64().unwrap() > 30.0);
+    assert_ne!(metrics["traceHash"], other_metrics["traceHash"]);
 }
 
 #[test]
-fn a_trace_is_shown_in_the_terminal_and_as_a_page_that_needs_nothing_else() {
-    let folder = scenario("deployment/web is Available within 1m");
+fn shows_trace_in_terminal_and_as_standalone_html() {
+    let dir = scenario("deployment/web is Available within 1m");
     let run = ["run", "scenario.yaml", "--seed", "3", "--trace", "trace.txt"];
-    assert!(sim(folder.path(), &run).status.success());
-    let shown = sim(folder.path(), &["show", "trace.txt"]);
+    assert!(sim(dir.path(), &run).status.success());
+    let shown = sim(dir.path(), &["show", "trace.txt"]);
     assert!(shown.status.success(), "{}", text(&shown));
-    for told in ["c1 ", "leads with reign", "crash leader", "closer: "] {
-        assert!(text(&shown).contains(told), "{told}: {}", text(&shown));
+    for expected in ["c1 ", "became leader", "crash leader", "zoom in: "] {
+        assert!(text(&shown).contains(expected), "{expected}: {}", text(&shown));
     }
     let lines = text(&shown).lines().count();
-    assert!(lines < 120, "{lines} lines are no summary");
-    let page = sim(folder.path(), &["show", "trace.txt", "--html", "trace.html"]);
+    assert!(lines < 120, "{lines} lines are too many for a summary");
+    let page = sim(dir.path(), &["show", "trace.txt", "--html", "trace.html"]);
     assert!(page.status.success(), "{}", text(&page));
-    let page = std::fs::read_to_string(folder.path().join("trace.html")).unwrap();
-    assert!(page.contains("leads with reign") && !page.contains("src="));
-    for (words, told) in [
-        (&["show", "none"][..], "reading the trace none"),
-        (&["show", "web.yaml"], "is no trace of `kactor sim run --trace`: line 2: "),
+    let page = std::fs::read_to_string(dir.path().join("trace.html")).unwrap();
+    assert!(page.contains("became leader") && !page.contains("src="));
+    for (args, expected) in [
+        (&["show", "none"][..], "failed to read the trace none"),
+        (&["show", "web.yaml"], "is not a trace from `kactor sim run --trace`: line 2: "),
         (&["show", "trace.txt", "--host", "c9"], "the trace has no host \"c9\"; it has c1, c2, c3"),
-        (&["show", "trace.txt", "--only", "cats"], "it has broken, faults, "),
-        (&["show", "trace.txt", "--from", "5"], "is no time"),
+        (&["show", "trace.txt", "--only", "cats"], "expected one of violations, faults, "),
+        (&["show", "trace.txt", "--from", "5"], "invalid duration"),
         (&["show", "trace.txt", "--from", "20s", "--until", "10s"], "--until is before --from"),
     ] {
-        let output = sim(folder.path(), words);
-        assert!(!output.status.success(), "{words:?}");
-        assert!(text(&output).contains(told), "{words:?}: {}", text(&output));
+        let output = sim(dir.path(), args);
+        assert!(!output.status.success(), "{args:?}");
+        assert!(text(&output).contains(expected), "{args:?}: {}", text(&output));
     }
 }
 
 #[test]
-fn a_soak_goes_on_until_it_is_stopped_and_then_tells_what_came_of_it() {
-    let folder = scenario("deployment/other is Available within 5s");
+fn soak_runs_until_interrupted_and_prints_summary() {
+    let dir = scenario("deployment/other is Available within 5s");
     let mut soak = Command::new(binary::kactor())
         .args(["sim", "soak", "scenario.yaml", "--hosts", "1+0", "--from", "7", "--jobs", "2"])
-        .current_dir(folder.path())
+        .current_dir(dir.path())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(soak.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let failed: Vec<String> = lines.by_ref().filter(|it| it.contains("again: ")).take(3).collect();
-    assert!(
-        failed.iter().any(|it| it.ends_with("scenario.yaml --hosts 1+0 --seed 7")),
-        "{failed:?}"
-    );
+    // The two jobs finish in any order, so later seeds can be reported before the first one.
+    let is_first_seed = |line: &String| line.ends_with("scenario.yaml --hosts 1+0 --seed 7");
+    let mut failed = Vec::new();
+    for line in lines.by_ref().filter(|it| it.contains("replay: ")).take(100) {
+        failed.push(line);
+        if failed.len() >= 3 && failed.iter().any(is_first_seed) {
+            break;
+        }
+    }
+    assert!(failed.iter().any(is_first_seed), "{failed:?}");
     kill(Pid::from_raw(soak.id().try_into().unwrap()), Signal::SIGINT).unwrap();
-    let rest = Vec::from_iter(lines).join("\n");
-    assert_eq!(soak.wait().unwrap().code(), Some(1), "{rest}");
-    for told in
+    let summary = Vec::from_iter(lines).join("\n");
+    assert_eq!(soak.wait().unwrap().code(), Some(1), "{summary}");
+    for expected in
         ["\nsimulated ", " events and ", "\nfailed     kactor sim run scenario.yaml", "0 passed, "]
     {
-        assert!(rest.contains(told), "{told}: {rest}");
+        assert!(summary.contains(expected), "{expected}: {summary}");
     }
 }
 
 #[test]
-fn a_scenario_in_utf_16_is_read_as_windows_saves_it() {
-    let folder = scenario("deployment/web is Available within 1m");
+fn reads_utf16_scenario_with_crlf() {
+    let dir = scenario("deployment/web is Available within 1m");
     for name in ["scenario.yaml", "web.yaml"] {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         let text = std::fs::read_to_string(&path).unwrap().replace('\n', "\r\n");
         let units = text.encode_utf16().flat_map(u16::to_le_bytes);
         std::fs::write(&path, [0xFF, 0xFE].into_iter().chain(units).collect::<Vec<u8>>()).unwrap();
     }
-    let output = sim(folder.path(), &["run", "scenario.yaml", "--seed", "3", "--hosts", "1+1"]);
+    let output = sim(dir.path(), &["run", "scenario.yaml", "--seed", "3", "--hosts", "1+1"]);
     assert!(text(&output).contains("1 passed, 0 failed"), "{}", text(&output));
 }
 
 #[test]
-fn wrong_words_are_answered_with_the_right_ones() {
-    let folder = scenario("deployment/web is fine");
-    std::fs::write(folder.path().join("empty.yaml"), "# nothing yet\n---\n").unwrap();
-    for (words, told) in [
+fn invalid_arguments_get_helpful_errors() {
+    let dir = scenario("deployment/web is fine");
+    std::fs::write(dir.path().join("empty.yaml"), "# nothing yet\n---\n").unwrap();
+    for (args, expected) in [
         (&["run"][..], "nothing to run"),
-        (&["run", "--scenario", "nothing"], "there is no such scenario; there are rolling-update"),
-        (&["run", "none.yaml"], "reading the scenario none.yaml"),
+        (
+            &["run", "--scenario", "nothing"],
+            "no such scenario; the built-in ones are rolling-update",
+        ),
+        (&["run", "none.yaml"], "failed to read the scenario none.yaml"),
         (&["run", "empty.yaml"], "the scenario empty.yaml is empty"),
         (&["run", "scenario.yaml"], "an expectation is one of"),
-        (&["run", "--scenario", "clocks", "--seeds", "9..1"], "is no range of seeds"),
+        (&["run", "--scenario", "clocks", "--seeds", "9..1"], "invalid seed range"),
         (&["run", "--scenario", "clocks", "--seeds", "0..18446744073709551615"], "are too many"),
-        (&["run", "--scenario", "all", "--trace", "a"], "--trace is for one run"),
-        (&["run", "--scenario", "clocks", "--hosts", "1+1"], "there is no host c2"),
+        (&["run", "--scenario", "all", "--trace", "a"], "--trace requires a single run"),
+        (&["run", "--scenario", "clocks", "--hosts", "1+1"], "unknown host c2"),
     ] {
-        let output = sim(folder.path(), words);
-        assert!(!output.status.success(), "{words:?}");
-        assert!(text(&output).contains(told), "{words:?}: {}", text(&output));
+        let output = sim(dir.path(), args);
+        assert!(!output.status.success(), "{args:?}");
+        assert!(text(&output).contains(expected), "{args:?}: {}", text(&output));
     }
 }

@@ -1,5 +1,5 @@
-//! `kactor snapshot`: what was acknowledged before a save is in it, a restore is the same cluster in a new epoch, and a
-//! file or a directory that is not fit is refused before anything is touched.
+//! `kactor snapshot`: a snapshot contains every write acknowledged before it, a restore yields the same cluster in a
+//! new restore epoch, and an unsuitable file or directory is rejected before anything is modified.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -8,71 +8,78 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use kactor_tests::harness::process::{self, Answer};
-use kactor_tests::harness::rest::{Call, Connection};
-use kactor_tests::harness::{Access, Cluster, Runtime, wait_until};
+use kactor_tests::harness::process::{self, ProcessOutput};
+use kactor_tests::harness::rest::{RestConnection, RestRequest};
+use kactor_tests::harness::{ClientAccess, NodeRuntime, TestCluster, wait_until};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-const CONFIGS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 const WRITERS: usize = 4;
-const HIDDEN: &str = "tulip-mania-1637";
+const SECRET_VALUE: &str = "tulip-mania-1637";
 
-type Ledger = Arc<Mutex<BTreeMap<String, u64>>>;
+type AcknowledgedWrites = Arc<Mutex<BTreeMap<String, u64>>>;
 
-async fn send(access: &Access, call: &Call) -> Value {
-    let mut connection = Connection::open(access).await.unwrap();
-    connection.send(call).await.unwrap().object()
+async fn send(access: &ClientAccess, request: &RestRequest) -> Value {
+    let mut connection = RestConnection::open(access).await.unwrap();
+    connection.send(request).await.unwrap().object()
 }
 
 fn revision(object: &Value) -> u64 {
     object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
 }
 
-/// Creates objects one after the other, and keeps what was acknowledged, until the connection breaks.
-async fn write_on(access: Access, writer: usize, ledger: Ledger) {
-    let Ok(mut connection) = Connection::open(&access).await else { return };
+/// Creates objects sequentially and records the acknowledged ones, until the connection fails.
+async fn write_until_failure(access: ClientAccess, writer: usize, ledger: AcknowledgedWrites) {
+    let Ok(mut connection) = RestConnection::open(&access).await else { return };
     for step in 1_u64.. {
         let name = format!("w{writer}-{step}");
         let body = json!({"metadata": {"name": name}, "data": {"value": step.to_string()}});
-        let Ok(reply) = connection.send(&Call::post(CONFIGS, &body)).await else { return };
+        let Ok(reply) = connection.send(&RestRequest::post(CONFIGMAPS, &body)).await else {
+            return;
+        };
         if !reply.is_ok() {
-            return; // The host stops.
+            return; // The host is stopping.
         }
-        let at = revision(&reply.object());
-        ledger.lock().unwrap().insert(name, at);
+        let write_revision = revision(&reply.object());
+        ledger.lock().unwrap().insert(name, write_revision);
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the test stands outside the cluster")]
-fn start_writers(access: &Access, ledger: &Ledger) -> Vec<tokio::task::JoinHandle<()>> {
-    (0..WRITERS).map(|it| tokio::spawn(write_on(access.clone(), it, ledger.clone()))).collect()
+#[expect(clippy::disallowed_methods, reason = "the test runs outside the cluster")]
+fn start_writers(
+    access: &ClientAccess,
+    ledger: &AcknowledgedWrites,
+) -> Vec<tokio::task::JoinHandle<()>> {
+    (0..WRITERS)
+        .map(|it| tokio::spawn(write_until_failure(access.clone(), it, ledger.clone())))
+        .collect()
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// `kactor ARGS` without a data directory of its own.
+/// Runs `kactor ARGS` without adding `--data-dir`.
 #[track_caller]
-fn run(cluster: &Cluster, args: &[&str]) -> Answer {
+fn run(cluster: &TestCluster, args: &[&str]) -> ProcessOutput {
     process::run(&mut cluster.command(args), "")
 }
 
 #[track_caller]
-fn save(cluster: &Cluster, file: &Path) -> Value {
-    let answer = cluster.kactor(&["snapshot", "save", text(file), "-o", "json"]);
-    assert!(answer.is_ok(), "{}", answer.both());
-    serde_json::from_str(&answer.stdout).unwrap()
+fn save(cluster: &TestCluster, file: &Path) -> Value {
+    let result = cluster.kactor(&["snapshot", "save", path_str(file), "-o", "json"]);
+    assert!(result.is_ok(), "{}", result.combined());
+    serde_json::from_str(&result.stdout).unwrap()
 }
 
 #[track_caller]
-fn refused(answer: &Answer, words: &[&str]) {
-    assert!(!answer.is_ok(), "it was let through: {}", answer.both());
-    for it in words {
-        assert!(answer.stderr.contains(it), "{it:?} is not in {:?}", answer.stderr);
+fn assert_fails(result: &ProcessOutput, expected: &[&str]) {
+    assert!(!result.is_ok(), "unexpectedly succeeded: {}", result.combined());
+    for it in expected {
+        assert!(result.stderr.contains(it), "{it:?} is not in {:?}", result.stderr);
     }
-    assert_eq!(answer.stderr.lines().count(), 1, "one sentence: {}", answer.stderr);
+    assert_eq!(result.stderr.lines().count(), 1, "expected one line: {}", result.stderr);
 }
 
 fn deployment() -> Value {
@@ -89,221 +96,240 @@ fn deployment() -> Value {
     })
 }
 
-async fn wait_ready_replicas(access: &Access, wanted: u64) {
+async fn wait_ready_replicas(access: &ClientAccess, expected: u64) {
     let path = "/apis/apps/v1/namespaces/default/deployments/web";
-    let mut connection = Connection::open(access).await.unwrap();
+    let mut connection = RestConnection::open(access).await.unwrap();
     wait_until("the Deployment's pods are ready", || {
-        let call = Call::get(path);
-        let asked = connection.send(&call);
+        let get_deployment = RestRequest::get(path);
+        let request = connection.send(&get_deployment);
         let object =
-            tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(asked));
+            tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(request));
         match object.unwrap().object()["status"]["readyReplicas"].as_u64() {
-            Some(ready) if ready == wanted => Ok(()),
-            seen => Err(format!("{seen:?}")),
+            Some(ready) if ready == expected => Ok(()),
+            other => Err(format!("{other:?}")),
         }
     });
 }
 
-/// What a client holds from before the save: an identity, a token, a revision.
-struct Before {
+/// What a client holds from before the save: a kubeconfig, a token and a revision.
+struct ClientState {
     kubeconfig: PathBuf,
     token: String,
     revision: u64,
 }
 
-async fn prepare(cluster: &Cluster) -> Before {
-    let access = Access::admin(cluster);
-    let secret = json!({"metadata": {"name": "s"}, "stringData": {"word": HIDDEN}});
-    send(&access, &Call::post("/api/v1/namespaces/default/secrets", &secret)).await;
+async fn prepare(cluster: &TestCluster) -> ClientState {
+    let access = ClientAccess::admin(cluster);
+    let secret = json!({"metadata": {"name": "s"}, "stringData": {"word": SECRET_VALUE}});
+    send(&access, &RestRequest::post("/api/v1/namespaces/default/secrets", &secret)).await;
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
-    send(&access, &Call::post(deployments, &deployment())).await;
+    send(&access, &RestRequest::post(deployments, &deployment())).await;
     wait_ready_replicas(&access, 2).await;
     let token = "/api/v1/namespaces/default/serviceaccounts/default/token";
-    let token = send(&access, &Call::post(token, &json!({"spec": {}}))).await;
-    let kubeconfig = cluster.folder().join("old.kubeconfig");
+    let token = send(&access, &RestRequest::post(token, &json!({"spec": {}}))).await;
+    let kubeconfig = cluster.dir().join("old.kubeconfig");
     std::fs::copy(cluster.kubeconfig(), &kubeconfig).unwrap();
-    let revision = revision(&send(&access, &Call::get(CONFIGS)).await);
-    Before { kubeconfig, token: token["status"]["token"].as_str().unwrap().into(), revision }
+    let revision = revision(&send(&access, &RestRequest::get(CONFIGMAPS)).await);
+    ClientState { kubeconfig, token: token["status"]["token"].as_str().unwrap().into(), revision }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_was_saved_under_writes_is_restored_whole_in_a_new_epoch() {
-    let mut cluster = Cluster::start(Runtime::Hollow);
+async fn snapshot_taken_under_writes_restores_in_a_new_epoch() {
+    let mut cluster = TestCluster::start(NodeRuntime::Hollow);
     let before = prepare(&cluster).await;
-    let ledger = Ledger::default();
-    let writers = start_writers(&Access::admin(&cluster), &ledger);
+    let ledger = AcknowledgedWrites::default();
+    let writers = start_writers(&ClientAccess::admin(&cluster), &ledger);
     wait_until("writes are acknowledged", || match ledger.lock().unwrap().len() {
         0..20 => Err("too few".to_owned()),
         _ => Ok(()),
     });
     let acknowledged = ledger.lock().unwrap().clone();
-    let file = cluster.folder().join("a.snapshot");
+    let file = cluster.dir().join("a.snapshot");
     let saved = save(&cluster, &file);
     assert_eq!(saved["current"], true);
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    assert!(!cluster.folder().join("a.snapshot.tmp").exists());
-    cluster.end(Signal::SIGTERM);
+    assert!(!cluster.dir().join("a.snapshot.tmp").exists());
+    cluster.stop_with(Signal::SIGTERM);
     for it in writers {
         it.await.unwrap();
     }
-    let last = ledger.lock().unwrap().values().copied().max().unwrap();
+    let last_acknowledged = ledger.lock().unwrap().values().copied().max().unwrap();
 
-    std::fs::rename(cluster.data_dir(), cluster.folder().join("lost")).unwrap();
-    let answer = cluster.kactor(&["snapshot", "restore", text(&file), "--yes"]);
-    assert!(answer.is_ok(), "{}", answer.both());
-    assert!(answer.stdout.contains("start it with: kactor up --data-dir"), "{}", answer.stdout);
+    std::fs::rename(cluster.data_dir(), cluster.dir().join("lost")).unwrap();
+    let result = cluster.kactor(&["snapshot", "restore", path_str(&file), "--yes"]);
+    assert!(result.is_ok(), "{}", result.combined());
+    assert!(result.stdout.contains("start it with: kactor up --data-dir"), "{}", result.stdout);
     cluster.restart();
 
-    // The old kubeconfig and the old token, on the same address.
-    let access = Access::of(&before.kubeconfig).unwrap();
-    let list = send(&access, &Call::get(CONFIGS)).await;
-    let there: BTreeMap<&str, u64> = list["items"]
+    // The kubeconfig and the token from before the restore still work, at the same address.
+    let access = ClientAccess::from_kubeconfig(&before.kubeconfig).unwrap();
+    let list = send(&access, &RestRequest::get(CONFIGMAPS)).await;
+    let stored: BTreeMap<&str, u64> = list["items"]
         .as_array()
         .unwrap()
         .iter()
         .map(|it| (it["metadata"]["name"].as_str().unwrap(), revision(it)))
         .collect();
-    for (name, at) in &acknowledged {
-        assert_eq!(there.get(name.as_str()), Some(at), "{name} was acknowledged before the save");
+    for (name, write_revision) in &acknowledged {
+        assert_eq!(
+            stored.get(name.as_str()),
+            Some(write_revision),
+            "{name} was acknowledged before the save"
+        );
     }
-    let at_save = saved["revision"].as_u64().unwrap();
-    for (name, at) in ledger.lock().unwrap().iter() {
-        assert_eq!(there.contains_key(name.as_str()), *at <= at_save, "{name} of revision {at}");
+    let snapshot_revision = saved["revision"].as_u64().unwrap();
+    for (name, write_revision) in ledger.lock().unwrap().iter() {
+        assert_eq!(
+            stored.contains_key(name.as_str()),
+            *write_revision <= snapshot_revision,
+            "{name} of revision {write_revision}"
+        );
     }
-    let now = revision(&list);
-    assert!(now >= at_save + 1_000_000_000 && now > last, "{now} after {at_save} and {last}");
-    let token = Access::with_token(&before.kubeconfig, &before.token).unwrap();
+    let current_revision = revision(&list);
+    assert!(
+        current_revision >= snapshot_revision + 1_000_000_000
+            && current_revision > last_acknowledged,
+        "{current_revision} after {snapshot_revision} and {last_acknowledged}"
+    );
+    let token = ClientAccess::with_token(&before.kubeconfig, &before.token).unwrap();
     let review = json!({"spec": {"resourceAttributes": {"verb": "get", "resource": "pods"}}});
     let reviews = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    send(&token, &Call::post(reviews, &review)).await;
-    let secret = send(&access, &Call::get("/api/v1/namespaces/default/secrets/s")).await;
+    send(&token, &RestRequest::post(reviews, &review)).await;
+    let secret = send(&access, &RestRequest::get("/api/v1/namespaces/default/secrets/s")).await;
     use base64::Engine;
-    let word = base64::engine::general_purpose::STANDARD.encode(HIDDEN);
-    assert_eq!(secret["data"]["word"], word);
-    assert_gone(&access, before.revision).await;
+    let encoded_value = base64::engine::general_purpose::STANDARD.encode(SECRET_VALUE);
+    assert_eq!(secret["data"]["word"], encoded_value);
+    assert_watch_is_gone(&access, before.revision).await;
 
-    let scale = Call::new(
+    let scale = RestRequest::new(
         http::Method::PATCH,
         "/apis/apps/v1/namespaces/default/deployments/web",
         json!({"spec": {"replicas": 3}}).to_string().into(),
     );
-    send(&access, &scale.of_type("application/merge-patch+json")).await;
+    send(&access, &scale.with_content_type("application/merge-patch+json")).await;
     wait_ready_replicas(&access, 3).await;
 }
 
-/// A watch from before the save is told to list anew.
-async fn assert_gone(access: &Access, from: u64) {
-    let path = format!("{CONFIGS}?watch=true&resourceVersion={from}&timeoutSeconds=60");
-    let code = match Connection::open(access).await.unwrap().watch(&path).await {
+/// Asserts that a watch from before the save gets 410 Gone.
+async fn assert_watch_is_gone(access: &ClientAccess, from: u64) {
+    let path = format!("{CONFIGMAPS}?watch=true&resourceVersion={from}&timeoutSeconds=60");
+    let code = match RestConnection::open(access).await.unwrap().watch(&path).await {
         Ok(mut watch) => {
-            let event = watch.next().await.expect("an event");
+            let event = watch.next().await.expect("the watch sends an event");
             assert_eq!(event["type"], "ERROR", "{event}");
             event["object"]["code"].as_u64().unwrap()
         }
         Err(error) => {
-            let words = error.to_string();
-            words.split_whitespace().next().unwrap().parse().expect("the code comes first")
+            let message = error.to_string();
+            message
+                .split_whitespace()
+                .next()
+                .unwrap()
+                .parse()
+                .expect("the error starts with the status code")
         }
     };
     assert_eq!(code, 410);
 }
 
 #[test]
-fn a_file_that_is_not_whole_is_refused_and_nothing_is_touched() {
-    let mut cluster = Cluster::start(Runtime::None);
-    let file = cluster.folder().join("a.snapshot");
+fn rejects_corrupt_snapshot_without_modifying_anything() {
+    let mut cluster = TestCluster::start(NodeRuntime::None);
+    let file = cluster.dir().join("a.snapshot");
     save(&cluster, &file);
-    cluster.end(Signal::SIGTERM);
+    cluster.stop_with(Signal::SIGTERM);
     let bytes = std::fs::read(&file).unwrap();
     let mut flipped = bytes.clone();
     flipped[bytes.len() * 3 / 4] ^= 1;
     let mut newer = bytes.clone();
     newer[8] = 200;
-    let cut = &bytes[..bytes.len() - 5];
-    for (content, words) in [
-        (&flipped[..], "damaged"),
-        (cut, "not copied whole"),
-        (&newer, "use the newer kactor"),
-        (b"kind: List", "this is no kactor snapshot"),
+    let truncated = &bytes[..bytes.len() - 5];
+    for (content, expected) in [
+        (&flipped[..], "corrupt"),
+        (truncated, "truncated"),
+        (&newer, "use a newer kactor"),
+        (b"kind: List", "not a kactor snapshot"),
     ] {
-        let bad = cluster.folder().join("bad.snapshot");
+        let bad = cluster.dir().join("bad.snapshot");
         std::fs::write(&bad, content).unwrap();
-        let target = cluster.folder().join("target");
-        let into = ["--data-dir", text(&target), "--yes"];
-        let restore = [&["snapshot", "restore", text(&bad)], &into[..]].concat();
-        refused(&run(&cluster, &restore), &[words, "bad.snapshot"]);
-        assert!(!target.exists(), "{words}: something was made");
-        refused(&run(&cluster, &["snapshot", "inspect", text(&bad)]), &[words]);
+        let target = cluster.dir().join("target");
+        let target_args = ["--data-dir", path_str(&target), "--yes"];
+        let restore = [&["snapshot", "restore", path_str(&bad)], &target_args[..]].concat();
+        assert_fails(&run(&cluster, &restore), &[expected, "bad.snapshot"]);
+        assert!(!target.exists(), "{expected}: the target directory was created");
+        assert_fails(&run(&cluster, &["snapshot", "inspect", path_str(&bad)]), &[expected]);
     }
-    let none = cluster.folder().join("none.snapshot");
-    let answer = cluster.kactor(&["snapshot", "restore", text(&none), "--yes"]);
-    refused(&answer, &["none.snapshot"]);
+    let missing_file = cluster.dir().join("none.snapshot");
+    let result = cluster.kactor(&["snapshot", "restore", path_str(&missing_file), "--yes"]);
+    assert_fails(&result, &["none.snapshot"]);
 }
 
 #[test]
-fn what_is_there_is_neither_overwritten_nor_deleted() {
-    let mut cluster = Cluster::start(Runtime::None);
-    let file = cluster.folder().join("a.snapshot");
+fn never_overwrites_or_deletes_existing_data() {
+    let mut cluster = TestCluster::start(NodeRuntime::None);
+    let file = cluster.dir().join("a.snapshot");
     save(&cluster, &file);
-    refused(&cluster.kactor(&["snapshot", "save", text(&file)]), &["exists", "--force"]);
-    let again = cluster.kactor(&["snapshot", "save", text(&file), "--force"]);
-    assert!(again.is_ok(), "{}", again.both());
-    let nowhere = cluster.folder().join("no/such/folder");
-    refused(&cluster.kactor(&["snapshot", "save", text(&nowhere)]), &["no/such/folder"]);
-    let restore = ["snapshot", "restore", text(&file), "--yes"];
-    refused(&cluster.kactor(&restore), &["stop it first", "kactor down"]);
+    assert_fails(&cluster.kactor(&["snapshot", "save", path_str(&file)]), &["exists", "--force"]);
+    let overwritten = cluster.kactor(&["snapshot", "save", path_str(&file), "--force"]);
+    assert!(overwritten.is_ok(), "{}", overwritten.combined());
+    let missing_dir = cluster.dir().join("no/such/dir");
+    assert_fails(&cluster.kactor(&["snapshot", "save", path_str(&missing_dir)]), &["no/such/dir"]);
+    let restore = ["snapshot", "restore", path_str(&file), "--yes"];
+    assert_fails(&cluster.kactor(&restore), &["stop it first", "kactor down"]);
 
-    cluster.end(Signal::SIGTERM);
-    refused(&cluster.kactor(&restore), &["holds a cluster already", "--force"]);
-    let forced = ["snapshot", "restore", text(&file), "--force"];
-    refused(&cluster.kactor(&forced), &["no terminal", "--yes"]);
-    let old = std::fs::read(cluster.data_dir().join("store/identity")).unwrap();
-    let done = cluster.kactor(&[&forced[..], &["--yes"]].concat());
-    assert!(done.is_ok(), "{}", done.both());
-    let aside = std::fs::read_dir(cluster.data_dir())
+    cluster.stop_with(Signal::SIGTERM);
+    assert_fails(&cluster.kactor(&restore), &["already contains a cluster", "--force"]);
+    let forced = ["snapshot", "restore", path_str(&file), "--force"];
+    assert_fails(&cluster.kactor(&forced), &["not a terminal", "--yes"]);
+    let old_identity = std::fs::read(cluster.data_dir().join("store/identity")).unwrap();
+    let restored = cluster.kactor(&[&forced[..], &["--yes"]].concat());
+    assert!(restored.is_ok(), "{}", restored.combined());
+    let backup = std::fs::read_dir(cluster.data_dir())
         .unwrap()
         .map(|it| it.unwrap().path())
-        .find(|it| text(it).contains("before-restore-"))
+        .find(|it| path_str(it).contains("before-restore-"))
         .expect("the former cluster was moved aside");
-    assert_eq!(std::fs::read(aside.join("store/identity")).unwrap(), old);
-    assert!(aside.join("pki/ca.key").exists() && aside.join("admin.kubeconfig").exists());
-    assert_ne!(std::fs::read(cluster.data_dir().join("store/identity")).unwrap(), old);
+    assert_eq!(std::fs::read(backup.join("store/identity")).unwrap(), old_identity);
+    assert!(backup.join("pki/ca.key").exists() && backup.join("admin.kubeconfig").exists());
+    assert_ne!(std::fs::read(cluster.data_dir().join("store/identity")).unwrap(), old_identity);
     cluster.restart();
 }
 
 #[test]
-fn a_stopped_cluster_is_saved_too_and_goes_on_afterwards() {
-    let mut cluster = Cluster::start(Runtime::None);
-    let online = save(&cluster, &cluster.folder().join("online.snapshot"));
-    cluster.end(Signal::SIGTERM);
-    let file = cluster.folder().join("offline.snapshot");
+fn saves_stopped_cluster_which_then_restarts() {
+    let mut cluster = TestCluster::start(NodeRuntime::None);
+    let online = save(&cluster, &cluster.dir().join("online.snapshot"));
+    cluster.stop_with(Signal::SIGTERM);
+    let file = cluster.dir().join("offline.snapshot");
     let offline = save(&cluster, &file);
     assert_eq!(offline["cluster"], online["cluster"]);
     assert!(offline["revision"].as_u64() >= online["revision"].as_u64());
     assert!(offline["objects"].as_u64() >= online["objects"].as_u64());
-    let inspected = run(&cluster, &["snapshot", "inspect", text(&file), "-o", "json"]);
+    let inspected = run(&cluster, &["snapshot", "inspect", path_str(&file), "-o", "json"]);
     let inspected: Value = serde_json::from_str(&inspected.stdout).unwrap();
     assert_eq!(inspected["sha256"], offline["sha256"]);
     let kinds = inspected["kinds"].as_array().unwrap();
     assert!(kinds.iter().any(|it| it["kind"] == "namespaces"), "{kinds:?}");
     cluster.restart();
-    let empty = cluster.folder().join("empty");
-    let answer =
-        run(&cluster, &["snapshot", "save", text(&file), "--force", "--data-dir", text(&empty)]);
-    refused(&answer, &["holds no cluster"]);
+    let empty = cluster.dir().join("empty");
+    let result = run(
+        &cluster,
+        &["snapshot", "save", path_str(&file), "--force", "--data-dir", path_str(&empty)],
+    );
+    assert_fails(&result, &["contains no cluster"]);
     assert!(file.exists() && !empty.exists());
 }
 
 #[test]
-fn a_restore_that_was_cut_short_keeps_up_from_starting_and_can_be_repeated() {
-    let mut cluster = Cluster::start(Runtime::None);
-    let file = cluster.folder().join("a.snapshot");
+fn interrupted_restore_blocks_up_and_can_be_repeated() {
+    let mut cluster = TestCluster::start(NodeRuntime::None);
+    let file = cluster.dir().join("a.snapshot");
     save(&cluster, &file);
-    cluster.end(Signal::SIGTERM);
+    cluster.stop_with(Signal::SIGTERM);
     std::fs::create_dir(cluster.data_dir().join("restore.new")).unwrap();
-    let up = process::run(&mut cluster.up(), "");
-    refused(&up, &["cut short", "snapshot restore"]);
-    let again = cluster.kactor(&["snapshot", "restore", text(&file), "--force", "--yes"]);
-    assert!(again.is_ok(), "{}", again.both());
+    let up = process::run(&mut cluster.up_command(), "");
+    assert_fails(&up, &["was interrupted", "snapshot restore"]);
+    let restored = cluster.kactor(&["snapshot", "restore", path_str(&file), "--force", "--yes"]);
+    assert!(restored.is_ok(), "{}", restored.combined());
     cluster.restart();
 }

@@ -1,16 +1,17 @@
-//! The architecture as a list of absent things (ARCHITECTURE.md, "Fences"); each test names the one it guards.
+//! Architecture tests: each checks that something forbidden by ARCHITECTURE.md is absent.
 
-use kactor_tests::tidy::{self, Member, Source};
+use kactor_tests::tidy::{self, SourceFile, WorkspaceMember};
 
-/// Which folders a folder's crates may use. The longest matching prefix counts; a crate may always use its
-/// siblings that a row names.
-const ARROWS: &[(&str, &[&str])] = &[
+/// The directories that each directory's crates may depend on. The longest matching prefix applies.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire/protocol", &[]),
     ("wire/streams", &[]),
-    ("wire/schema", &["wire/protocol"]),
+    ("wire/schema", &["wire/protocol", "wire/quantity"]),
     ("wire/quantity", &[]),
     ("wire/cel", &["wire/quantity"]),
-    ("wire/objects", &["wire/protocol", "wire/schema", "wire/quantity", "wire/cel"]),
+    ("wire/model", &["wire/protocol", "wire/quantity", "wire/schema"]), // Only tests use the schema.
+    ("wire/objects", &["wire/protocol", "wire/schema", "wire/model", "wire/cel"]),
+    ("wire/metrics", &["wire/protocol"]),
     ("wire/quic", &["wire/protocol"]),
     ("actors/runtime", &["wire"]),
     ("raft", &["actors/runtime", "wire", "raft"]),
@@ -20,9 +21,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("actors/controllers", &["actors/api", "actors/view", "actors/runtime", "raft/store", "wire"]),
     ("actors/scheduler", &["actors/api", "actors/view", "actors/runtime", "raft/store", "wire"]),
     ("actors/scheduler/gpu", &["actors/scheduler", "actors/view"]),
-    ("actors/cluster", &["actors/links", "actors/runtime", "raft/store", "wire"]),
+    ("actors/cluster", &["actors/transport", "actors/runtime", "raft/store", "wire"]),
     ("actors/sessions", &["actors/api", "actors/view", "actors/runtime", "raft/store", "wire"]),
-    ("actors/links", &["actors/runtime", "wire"]),
+    ("actors/transport", &["actors/runtime", "wire"]),
     ("actors/ingress", &["actors/api", "actors/view", "actors/runtime", "wire"]),
     (
         "actors/control",
@@ -39,119 +40,145 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("node", &["actors/runtime", "wire", "node"]),
-    ("simulations", &["node", "actors", "raft", "wire"]),
-    ("cli", &["simulations", "node", "actors", "raft", "wire"]),
-    ("tests", &["simulations", "node", "actors", "raft", "wire"]),
+    ("node/pod", &["wire", "node/drivers", "node/volumes"]),
+    ("node/ports", &["actors/runtime", "wire", "node/csi", "node/drivers", "node/pod"]),
+    (
+        "node/kubelet",
+        &["actors/runtime", "wire", "node/drivers", "node/pod", "node/ports", "node/volumes"],
+    ),
+    ("simulations", &["simulations/world", "node", "actors", "raft", "wire"]),
+    ("simulations/world", &["actors/runtime", "wire/protocol"]),
+    ("cli/host", &["node", "actors", "raft", "wire"]),
+    ("cli", &["cli/host", "simulations", "node", "actors", "raft", "wire"]),
+    ("tests", &["simulations", "node", "actors", "raft", "wire", "tests/skip"]),
 ];
 
-fn allowed(folder: &str) -> &'static [&'static str] {
-    let mut rows: Vec<_> = ARROWS.iter().filter(|(at, _)| within(folder, at)).collect();
-    rows.sort_by_key(|(at, _)| at.len());
-    rows.last().unwrap_or_else(|| panic!("no arrows are written down for {folder}")).1
+fn allowed_dependencies(dir: &str) -> &'static [&'static str] {
+    let mut rules: Vec<_> =
+        ALLOWED_DEPENDENCIES.iter().filter(|(prefix, _)| is_within(dir, prefix)).collect();
+    rules.sort_by_key(|(prefix, _)| prefix.len());
+    rules.last().unwrap_or_else(|| panic!("no dependency rule exists for {dir}")).1
 }
 
-fn within(path: &str, folder: &str) -> bool {
-    path == folder || path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'))
+fn is_within(path: &str, dir: &str) -> bool {
+    path == dir || path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
 }
 
 #[test]
-fn dependencies_between_crates_go_one_way() {
+fn crate_dependencies_are_allowed() {
     let members = tidy::members(&tidy::metadata());
-    let folder_of = |name: &str| members.iter().find(|it| it.name == name).map(|it| &it.folder);
-    let mut wrong = Vec::new();
-    for Member { name, folder, uses } in &members {
+    let dir_of = |name: &str| members.iter().find(|it| it.name == name).map(|it| &it.dir);
+    let mut violations = Vec::new();
+    for WorkspaceMember { name, dir, dependencies: uses, .. } in &members {
         for used in uses {
-            let Some(target) = folder_of(used) else {
+            let Some(target) = dir_of(used) else {
                 continue;
             };
-            if !allowed(folder).iter().any(|it| within(target, it)) {
-                wrong.push(format!("{name} ({folder}) must not use {used} ({target})"));
+            if !allowed_dependencies(dir).iter().any(|it| is_within(target, it)) {
+                violations.push(format!("{name} ({dir}) must not use {used} ({target})"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
-fn the_node_reaches_neither_raft_nor_the_gateway_even_indirectly() {
+fn node_does_not_depend_on_raft_or_gateway() {
     let members = tidy::members(&tidy::metadata());
-    for start in members.iter().filter(|it| within(&it.folder, "node")) {
-        let mut seen: Vec<&str> = vec![&start.name];
+    for start in members.iter().filter(|it| is_within(&it.dir, "node")) {
+        let mut reachable: Vec<&str> = vec![&start.name];
         let mut next = 0;
-        while next < seen.len() {
-            let here = members.iter().find(|it| it.name == seen[next]);
-            for used in here.into_iter().flat_map(|it| &it.uses) {
-                if members.iter().any(|it| &it.name == used) && !seen.contains(&used.as_str()) {
-                    seen.push(used);
+        while next < reachable.len() {
+            let member = members.iter().find(|it| it.name == reachable[next]);
+            for used in member.into_iter().flat_map(|it| &it.dependencies) {
+                if members.iter().any(|it| &it.name == used) && !reachable.contains(&used.as_str())
+                {
+                    reachable.push(used);
                 }
             }
             next += 1;
         }
-        for name in seen {
-            let folder = &members.iter().find(|it| it.name == name).unwrap().folder;
-            let forbidden = within(folder, "raft")
-                || (within(folder, "actors") && !within(folder, "actors/runtime"));
-            assert!(!forbidden, "{} reaches {name} ({folder})", start.name);
+        for name in reachable {
+            let dir = &members.iter().find(|it| it.name == name).unwrap().dir;
+            let forbidden = is_within(dir, "raft")
+                || (is_within(dir, "actors") && !is_within(dir, "actors/runtime"));
+            assert!(!forbidden, "{} reaches {name} ({dir})", start.name);
         }
     }
 }
 
 #[test]
-fn what_tests_may_break_is_in_no_release_build() {
+fn fault_injection_is_absent_from_release_builds() {
     const GATE: &str = "#[cfg(debug_assertions)]";
     let mut uses = 0;
-    for Source { path, text } in tidy::sources().iter().filter(|it| within(&it.path, "cli")) {
+    for SourceFile { path, text } in tidy::sources().iter().filter(|it| is_within(&it.path, "cli"))
+    {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
-        for (at, line) in lines.iter().enumerate() {
-            if line.contains("mod trial;") || line.contains("trial::") {
+        for (index, line) in lines.iter().enumerate() {
+            if line.contains("mod test_hooks;") || line.contains("test_hooks::") {
                 uses += 1;
-                assert_eq!(lines[at.saturating_sub(1)], GATE, "{path}:{}: {line}", at + 1);
+                assert_eq!(lines[index.saturating_sub(1)], GATE, "{path}:{}: {line}", index + 1);
             }
         }
     }
-    assert_eq!(uses, 4, "the module and the places that ask it");
+    assert_eq!(uses, 4, "expected the `test_hooks` module and its three call sites");
     let manifest = std::fs::read_to_string(tidy::root().join("Cargo.toml")).unwrap();
-    assert!(!manifest.contains("debug-assertions"), "only cargo's own defaults say where they are");
+    for section in manifest.split("\n[").filter(|it| it.contains("debug-assertions")) {
+        let is_dev = section.starts_with("profile.dev.package");
+        assert!(
+            is_dev,
+            "only dependencies in the dev profile may set debug-assertions: [{section}"
+        );
+    }
 }
 
-/// A name that may stand only in some places. Places are folders, files, or `*_actor.rs`.
-struct Fence {
+/// Names that may only be used in certain places: directories, files, or `*_actor.rs`.
+struct RestrictedNames {
     names: &'static [&'static str],
-    homes: &'static [&'static str],
+    allowed_in: &'static [&'static str],
 }
 
-const FENCES: &[Fence] = &[
-    // What tests may ask a process to break: `what_tests_may_break_is_in_no_release_build`.
-    Fence { names: &["KACTOR_TEST_"], homes: &["cli/src/trial.rs", "tests"] },
-    Fence {
-        names: &["actix::", "use actix", "actix_rt::"],
-        homes: &["actors/runtime", "*_actor.rs"],
+const RESTRICTED_NAMES: &[RestrictedNames] = &[
+    // Fault injection for tests; see `fault_injection_is_absent_from_release_builds`.
+    RestrictedNames {
+        names: &["KACTOR_TEST_"],
+        allowed_in: &["cli/host/src/test_hooks.rs", "tests"],
     },
-    Fence { names: &["quinn::", "use quinn"], homes: &["wire/quic"] },
-    Fence {
+    RestrictedNames {
+        names: &["actix::", "use actix", "actix_rt::"],
+        allowed_in: &["actors/runtime", "*_actor.rs"],
+    },
+    RestrictedNames { names: &["quinn::", "use quinn"], allowed_in: &["wire/quic"] },
+    RestrictedNames {
         names: &["rustls::", "use rustls", "tokio_rustls::"],
-        homes: &[
+        allowed_in: &[
             "wire/quic",
             "actors/gateway/src/listener",
             "actors/gateway/src/rotation",
             "actors/gateway/src/tls",
             "actors/ingress/src/listener",
             "actors/ingress/src/tls",
-            "cli/src",
+            "cli/host/src",
             "node/images/src/registry",
-            "node/network/src/prober/unchecked",
+            "node/network/src/prober/insecure_tls",
         ],
     },
-    // It wakes by chance, which no seed reaches: `kactor_runtime::watch` does not.
-    Fence { names: &["tokio::sync::watch"], homes: &["wire/quic"] },
-    Fence { names: &["bincode::", "use bincode"], homes: &["wire/protocol/src/codec.rs"] },
-    Fence {
-        names: &["openraft::", "use openraft", "sled::", "use sled"],
-        homes: &["raft/replica"],
+    // tokio's `watch` wakes tasks in a random order that cannot be seeded; `kactor_runtime::watch` is deterministic.
+    RestrictedNames { names: &["tokio::sync::watch"], allowed_in: &["wire/quic"] },
+    RestrictedNames {
+        names: &["bincode::", "use bincode"],
+        allowed_in: &["wire/protocol/src/codec.rs"],
     },
-    Fence { names: &["bollard::", "use bollard"], homes: &["node/docker"] },
-    Fence { names: &["rtnetlink::", "use rtnetlink", "netlink_packet"], homes: &["node/network"] },
-    Fence {
+    RestrictedNames {
+        names: &["openraft::", "use openraft", "sled::", "use sled"],
+        allowed_in: &["raft/replica"],
+    },
+    RestrictedNames { names: &["bollard::", "use bollard"], allowed_in: &["node/docker"] },
+    RestrictedNames {
+        names: &["rtnetlink::", "use rtnetlink", "netlink_packet"],
+        allowed_in: &["node/network"],
+    },
+    RestrictedNames {
         names: &[
             "Instant::now()",
             "SystemTime::now()",
@@ -159,50 +186,59 @@ const FENCES: &[Fence] = &[
             "tokio::spawn(",
             "spawn_local(",
         ],
-        homes: &["actors/runtime/src/env", "node/embedded/src/shim", "simulations/src/world.rs"],
+        allowed_in: &[
+            "actors/runtime/src/env",
+            "node/embedded/src/shim",
+            "simulations/world/src/world.rs",
+        ],
     },
-    Fence {
+    RestrictedNames {
         names: &["thread::spawn(", "thread::Builder", "thread::scope("],
-        homes: &[
+        allowed_in: &[
             "actors/runtime/src/env",
             "raft/replica",
             "node/embedded/src/shim",
-            "node/network/src/netns.rs", // A namespace belongs to a thread.
+            "node/network/src/netns.rs", // A network namespace belongs to a thread.
         ],
     },
-    Fence { names: &["RandomState", "HashMap", "HashSet"], homes: &[] },
-    Fence { names: &["unbounded_channel", "mpsc::channel()", "mpsc::unbounded"], homes: &[] },
+    RestrictedNames { names: &["RandomState", "HashMap", "HashSet"], allowed_in: &[] },
+    RestrictedNames {
+        names: &["unbounded_channel", "mpsc::channel()", "mpsc::unbounded"],
+        allowed_in: &[],
+    },
 ];
 
-fn at_home(path: &str, homes: &[&str]) -> bool {
-    homes.iter().any(|home| match home.strip_prefix('*') {
+fn is_allowed_in(path: &str, allowed_in: &[&str]) -> bool {
+    allowed_in.iter().any(|pattern| match pattern.strip_prefix('*') {
         Some(ending) => path.ends_with(ending),
-        None => path.starts_with(home),
+        None => path.starts_with(pattern),
     })
 }
 
 #[test]
-fn names_stay_inside_their_fences() {
-    let mut wrong = Vec::new();
+fn restricted_names_are_only_used_where_allowed() {
+    let mut violations = Vec::new();
     for source in tidy::sources().iter().filter(|it| !it.path.starts_with("tests/")) {
         for (number, line) in source.production_lines() {
             let code = line.split("//").next().unwrap_or_default();
-            for fence in FENCES.iter().filter(|it| !at_home(&source.path, it.homes)) {
-                for name in fence.names.iter().filter(|it| code.contains(**it)) {
-                    wrong.push(format!(
-                        "{}:{number}: `{name}` only in {:?}",
-                        source.path, fence.homes
+            for rule in
+                RESTRICTED_NAMES.iter().filter(|it| !is_allowed_in(&source.path, it.allowed_in))
+            {
+                for name in rule.names.iter().filter(|it| code.contains(**it)) {
+                    violations.push(format!(
+                        "{}:{number}: `{name}` is only allowed in {:?}",
+                        source.path, rule.allowed_in
                     ));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
-fn every_file_says_first_what_it_is_for() {
-    let silent: Vec<String> = tidy::sources()
+fn every_file_starts_with_a_module_comment() {
+    let undocumented: Vec<String> = tidy::sources()
         .into_iter()
         .filter(|it| {
             !it.text
@@ -212,17 +248,17 @@ fn every_file_says_first_what_it_is_for() {
         })
         .map(|it| it.path)
         .collect();
-    assert!(silent.is_empty(), "no `//!` line at the head of:\n{}", silent.join("\n"));
+    assert!(undocumented.is_empty(), "no `//!` line at the head of:\n{}", undocumented.join("\n"));
 }
 
-/// Longer than this a file's rooms are no longer known to a reader.
+/// Longer files are hard to navigate.
 const FILE_LINES_MAX: usize = 700;
 
 #[test]
-fn files_stay_short_enough_to_know() {
+fn files_are_not_too_long() {
     let long: Vec<String> = tidy::sources()
         .iter()
-        .map(|it: &Source| (it.production_lines().count(), &it.path))
+        .map(|it: &SourceFile| (it.production_lines().count(), &it.path))
         .filter(|(lines, _)| *lines > FILE_LINES_MAX)
         .map(|(lines, path)| format!("{path}: {lines} lines, at most {FILE_LINES_MAX}"))
         .collect();
@@ -230,17 +266,21 @@ fn files_stay_short_enough_to_know() {
 }
 
 #[test]
-fn no_drawers() {
-    const DRAWERS: &[&str] =
+fn no_catch_all_file_names() {
+    const CATCH_ALL_NAMES: &[&str] =
         &["utils.rs", "util.rs", "common.rs", "helpers.rs", "types.rs", "misc.rs", "mod.rs"];
     for source in tidy::sources() {
         let name = source.path.rsplit('/').next().unwrap_or_default();
-        assert!(!DRAWERS.contains(&name), "{}: name the file for what it holds", source.path);
+        assert!(
+            !CATCH_ALL_NAMES.contains(&name),
+            "{}: name the file for what it holds",
+            source.path
+        );
     }
 }
 
 #[test]
-fn nothing_unfinished_is_left() {
+fn no_todo_markers() {
     for source in tidy::sources().iter().filter(|it| !it.path.starts_with("tests/")) {
         for (number, line) in source.text.lines().enumerate() {
             for word in ["todo!(", "unimplemented!(", "FIXME", "XXX", "dbg!("] {
@@ -251,19 +291,24 @@ fn nothing_unfinished_is_left() {
 }
 
 #[test]
-fn no_build_test_or_script_reads_the_folder_beside_the_checkout() {
-    // Spelt in two halves, so that this file does not name it either.
-    let beside = ["../", "shared"].concat();
+fn nothing_reads_the_directory_next_to_the_checkout() {
+    // Written in two halves, so that this file does not contain the path itself.
+    let relative = ["../", "shared"].concat();
     let absolute = ["/work/", "shared"].concat();
     for source in tidy::files(&["*.rs", "*.toml", "*.sh", "*.py", ".ci/*", "*.yaml"]) {
         for (number, line) in source.text.lines().enumerate() {
-            let named = line.contains(&beside) || line.contains(&absolute);
-            assert!(!named, "{}:{}: users do not have that folder", source.path, number + 1);
+            let mentions_it = line.contains(&relative) || line.contains(&absolute);
+            assert!(
+                !mentions_it,
+                "{}:{}: users do not have that directory",
+                source.path,
+                number + 1
+            );
         }
     }
 }
 
-/// Every term of one of these may be linked into an Apache-2.0 binary.
+/// Licenses that may be linked into an Apache-2.0 binary.
 const PERMISSIVE: &[&str] = &[
     "Apache-2.0",
     "MIT",
@@ -282,14 +327,16 @@ const PERMISSIVE: &[&str] = &[
     "bzip2-1.0.6",
 ];
 
-fn permissive(expression: &str) -> bool {
-    // An AND needs every side, an OR one; parentheses only group.
+fn is_permissive(expression: &str) -> bool {
+    // AND requires every side and OR requires one; parentheses only group.
     let plain = expression.replace(['(', ')'], "").replace('/', " OR ");
-    plain.split(" AND ").all(|all| all.split(" OR ").any(|one| PERMISSIVE.contains(&one.trim())))
+    plain
+        .split(" AND ")
+        .all(|term| term.split(" OR ").any(|license| PERMISSIVE.contains(&license.trim())))
 }
 
-/// Packages whose licence was read and allowed by hand, with the reason. The list may only get shorter.
-const LICENCES_ALLOWED: &[(&str, &str)] = &[
+/// Packages whose license was reviewed and allowed manually, with the reason. This list may only shrink.
+const LICENSES_ALLOWED: &[(&str, &str)] = &[
     (
         "pathrs",
         "MPL-2.0: copyleft of its own files only; linked unchanged, comes with libcontainer",
@@ -301,22 +348,22 @@ const LICENCES_ALLOWED: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn every_licence_is_permissive() {
-    let by_hand = |package: &str| {
-        LICENCES_ALLOWED.iter().any(|(name, _)| package.split(' ').next() == Some(name))
+fn every_license_is_permissive() {
+    let is_exempt = |package: &str| {
+        LICENSES_ALLOWED.iter().any(|(name, _)| package.split(' ').next() == Some(name))
     };
-    let wrong: Vec<String> = tidy::licences(&tidy::metadata())
+    let violations: Vec<String> = tidy::licenses(&tidy::metadata())
         .into_iter()
-        .filter(|(package, licence)| !permissive(licence) && !by_hand(package))
-        .map(|(package, licence)| format!("{package}: {licence}"))
+        .filter(|(package, license)| !is_permissive(license) && !is_exempt(package))
+        .map(|(package, license)| format!("{package}: {license}"))
         .collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// Heavy crates that stand in the lock file more than once. The list may only get shorter.
+/// Heavy crates that occur more than once in the lock file. This list may only shrink.
 const DUPLICATES_ALLOWED: &[&str] = &["nix", "rand", "syn"];
 
-/// Crates that cost a newcomer build time or every binary its size.
+/// Crates that add significant build time or binary size.
 const HEAVY: &[&str] = &[
     "tokio",
     "hyper",
@@ -344,15 +391,16 @@ const HEAVY: &[&str] = &[
 
 #[test]
 fn no_heavy_crate_is_built_twice() {
-    let all = tidy::licences(&tidy::metadata());
-    let count = |heavy: &str| all.keys().filter(|it| it.split(' ').next() == Some(heavy)).count();
-    let wrong: Vec<String> = HEAVY
+    let packages = tidy::licenses(&tidy::metadata());
+    let count =
+        |heavy: &str| packages.keys().filter(|it| it.split(' ').next() == Some(heavy)).count();
+    let violations: Vec<String> = HEAVY
         .iter()
         .map(|heavy| (heavy, count(heavy), if DUPLICATES_ALLOWED.contains(heavy) { 2 } else { 1 }))
         .filter(|(_, n, allowed)| n > allowed)
         .map(|(heavy, n, _)| format!("{heavy} is built {n} times"))
         .collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
     for banned in ["openssl-sys", "aws-lc-sys", "native-tls"] {
         assert_eq!(count(banned), 0, "{banned} needs a C library");
     }

@@ -1,69 +1,70 @@
-//! Workers on one machine, by the real binary: hosts without a store, which run pods and pass clients on to the API.
+//! Workers on one machine, using the real binary: hosts without a store that run pods and proxy clients to the API.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 use std::collections::BTreeSet;
 
-use kactor_tests::harness::cluster::Cluster;
+use kactor_tests::harness::cluster::TestCluster;
+use kactor_tests::harness::health::check_healthy;
 use kactor_tests::harness::kubectl::{self, Kubectl};
-use kactor_tests::harness::{Runtime, wait_until};
+use kactor_tests::harness::{NodeRuntime, wait_until};
 use serde_json::Value;
 
-/// The words of `kactor token create` behind `kactor up`.
-fn token(host: &Cluster, role: &str) -> Vec<String> {
-    let answer = host.kactor(&["token", "create", "-o", "json", "--role", role]);
-    assert!(answer.is_ok(), "{}", answer.both());
-    let token: Value = serde_json::from_str(&answer.stdout).unwrap();
+/// Returns the `kactor up` arguments that `kactor token create` prints.
+fn create_join_args(host: &TestCluster, role: &str) -> Vec<String> {
+    let result = host.kactor(&["token", "create", "-o", "json", "--role", role]);
+    assert!(result.is_ok(), "{}", result.combined());
+    let token: Value = serde_json::from_str(&result.stdout).unwrap();
     let line = token["line"].as_str().unwrap();
     line.strip_prefix("kactor up ").unwrap().split(' ').map(str::to_owned).collect()
 }
 
-fn join(runtime: Runtime, name: &str, words: &[String]) -> Cluster {
-    let mut host = Cluster::prepared(runtime).named(name);
-    host.spawn_with(&words.iter().map(String::as_str).collect::<Vec<_>>());
+fn join(runtime: NodeRuntime, name: &str, join_args: &[String]) -> TestCluster {
+    let mut host = TestCluster::new_stopped(runtime).with_node_name(name);
+    host.spawn_with(&join_args.iter().map(String::as_str).collect::<Vec<_>>());
     host
 }
 
-fn status(host: &Cluster) -> Value {
-    let answer = host.kactor(&["status", "-o", "json"]);
-    serde_json::from_str(&answer.stdout).unwrap_or_else(|_| panic!("{}", answer.both()))
+fn status(host: &TestCluster) -> Value {
+    let result = host.kactor(&["status", "-o", "json"]);
+    serde_json::from_str(&result.stdout).unwrap_or_else(|_| panic!("{}", result.combined()))
 }
 
-/// A control host without a node, and two workers whose pods pretend.
-fn three() -> [Cluster; 3] {
-    let a = Cluster::start(Runtime::None);
-    let words = token(&a, "worker");
-    let mut workers = ["host-b", "host-c"].map(|it| join(Runtime::Hollow, it, &words));
-    workers.iter_mut().for_each(Cluster::wait_ready);
+/// Starts a control host without a node, and two hollow workers.
+fn start_three_hosts() -> [TestCluster; 3] {
+    let a = TestCluster::start(NodeRuntime::None);
+    let join_args = create_join_args(&a, "worker");
+    let mut workers = ["host-b", "host-c"].map(|it| join(NodeRuntime::Hollow, it, &join_args));
+    workers.iter_mut().for_each(TestCluster::wait_ready);
     let [b, c] = workers;
     [a, b, c]
 }
 
 const READY: &str = r#"jsonpath={.items[*].status.conditions[?(@.type=="Ready")].status}"#;
 
-fn until_both_are_ready(kubectl: &Kubectl) {
-    kubectl.until(&["get", "nodes", "-o", READY], |it| it == "True True");
+fn wait_both_ready(kubectl: &Kubectl) {
+    kubectl.wait_for(&["get", "nodes", "-o", READY], |it| it == "True True");
 }
 
-/// Names, nodes and uids of all running pods.
+/// Returns the name, node and UID of every running pod.
 fn pods(kubectl: &Kubectl) -> Vec<(String, String, String)> {
     let list = kubectl.json(&["get", "pods"]);
-    let word = |it: &Value| it.as_str().unwrap_or_default().to_owned();
+    let text = |it: &Value| it.as_str().unwrap_or_default().to_owned();
     let running = list["items"].as_array().unwrap().iter();
     let running = running.filter(|it| it["status"]["phase"] == "Running");
     let row = |it: &Value| {
         let meta = &it["metadata"];
-        (word(&meta["name"]), word(&it["spec"]["nodeName"]), word(&meta["uid"]))
+        (text(&meta["name"]), text(&it["spec"]["nodeName"]), text(&meta["uid"]))
     };
     running.map(row).collect()
 }
 
 fn deploy(kubectl: &Kubectl, replicas: usize) -> Vec<(String, String, String)> {
     kubectl.ok(&["create", "deployment", "web", "--image", "demo:1"]);
-    scaled(kubectl, replicas)
+    scale(kubectl, replicas)
 }
 
-fn scaled(kubectl: &Kubectl, replicas: usize) -> Vec<(String, String, String)> {
+fn scale(kubectl: &Kubectl, replicas: usize) -> Vec<(String, String, String)> {
     kubectl.ok(&["scale", "deployment/web", "--replicas", &replicas.to_string()]);
     wait_until("all pods run", || match pods(kubectl) {
         it if it.len() == replicas => Ok(it),
@@ -72,41 +73,47 @@ fn scaled(kubectl: &Kubectl, replicas: usize) -> Vec<(String, String, String)> {
 }
 
 #[test]
-fn pods_spread_over_workers_and_outlive_the_kill_of_one() {
-    let [a, mut b, c] = three();
-    let Some(kubectl) = kubectl::newest(&a) else { return };
-    until_both_are_ready(&kubectl);
-    let roles: Vec<Value> = status(&a)["hosts"].as_array().unwrap().clone();
-    let of = |name: &str| roles.iter().find(|it| it["name"] == name).unwrap()["role"].clone();
-    assert_eq!([of("host-a"), of("host-b"), of("host-c")], ["voter", "worker", "worker"]);
+fn pods_spread_over_workers_and_survive_a_worker_kill() {
+    let [a, mut b, c] = start_three_hosts();
+    let Some(kubectl) = kubectl::newest_kubectl(&a) else { return };
+    wait_both_ready(&kubectl);
+    let host_records: Vec<Value> = status(&a)["hosts"].as_array().unwrap().clone();
+    let role_of =
+        |name: &str| host_records.iter().find(|it| it["name"] == name).unwrap()["role"].clone();
+    assert_eq!(
+        [role_of("host-a"), role_of("host-b"), role_of("host-c")],
+        ["voter", "worker", "worker"]
+    );
 
     let before = deploy(&kubectl, 6);
     let nodes: BTreeSet<&str> = before.iter().map(|it| it.1.as_str()).collect();
     assert_eq!(nodes, BTreeSet::from(["host-b", "host-c"]));
     for (name, node, _) in &before {
-        let logs = kubectl.ok(&["logs", name]);
-        assert_eq!(logs.trim(), "demo pretends to run demo:1", "{name} on {node}");
+        wait_until("logs are read", || match kubectl.run(&["logs", name]) {
+            it if it.stdout.trim() == "demo is a simulation of demo:1" => Ok(()),
+            other => Err(format!("{name} on {node}: {}", other.combined())),
+        });
     }
 
     b.kill();
-    // Whatever is asked of the others works meanwhile.
+    // The other worker keeps serving in the meantime.
     for (name, ..) in before.iter().filter(|it| it.1 == "host-c") {
         kubectl.ok(&["logs", name]);
     }
-    // Without a word of how it joined.
+    // Restart without the join flags.
     b.spawn();
     b.wait_ready();
-    until_both_are_ready(&kubectl);
-    let after: BTreeSet<_> = scaled(&kubectl, 8).into_iter().collect();
+    wait_both_ready(&kubectl);
+    let after: BTreeSet<_> = scale(&kubectl, 8).into_iter().collect();
     assert!(before.iter().all(|it| after.contains(it)), "{before:?} {after:?}");
     for (name, node, _) in &after {
         wait_until("logs are read", || match kubectl.run(&["logs", name]) {
             it if it.is_ok() => Ok(()),
-            other => Err(format!("{name} on {node}: {}", other.both())),
+            other => Err(format!("{name} on {node}: {}", other.combined())),
         });
     }
     kubectl.ok(&["delete", "deployment", "web"]);
-    wait_until("the pods go", || match pods(&kubectl) {
+    wait_until("the pods are deleted", || match pods(&kubectl) {
         it if it.is_empty() => Ok(()),
         other => Err(format!("{other:?}")),
     });
@@ -114,104 +121,139 @@ fn pods_spread_over_workers_and_outlive_the_kill_of_one() {
 }
 
 #[test]
-fn a_kubeconfig_that_names_a_worker_works_and_a_control_host_may_start_again() {
-    let [mut a, b, _c] = three();
-    let Some(program) = kubectl::programs().pop() else { return };
+fn worker_proxies_api_and_survives_control_host_restart() {
+    let [mut a, b, _c] = start_three_hosts();
+    let Some(binary) = kubectl::kubectl_binaries().pop() else { return };
     let text = std::fs::read_to_string(a.kubeconfig()).unwrap();
-    let own = format!("127.0.0.1:{}", a.port());
-    assert!(text.contains(&own), "{text}");
-    let file = b.folder().join("by-worker.kubeconfig");
-    std::fs::write(&file, text.replace(&own, &format!("127.0.0.1:{}", b.port()))).unwrap();
-    let kubectl = Kubectl::new(program, &b, &file, "default");
-    until_both_are_ready(&kubectl);
+    let control_address = format!("127.0.0.1:{}", a.port());
+    assert!(text.contains(&control_address), "{text}");
+    let file = b.dir().join("by-worker.kubeconfig");
+    std::fs::write(&file, text.replace(&control_address, &format!("127.0.0.1:{}", b.port())))
+        .unwrap();
+    let kubectl = Kubectl::new(binary, &b, &file, "default");
+    wait_both_ready(&kubectl);
     kubectl.ok(&["create", "configmap", "by-worker"]);
     let before = deploy(&kubectl, 2);
     a.kill();
-    let cut = wait_until("the worker says what is wrong", || match status(&b) {
+    let disconnected = wait_until("the worker reports the lost session", || match status(&b) {
         it if it["session"].is_null() => Ok(it),
         other => Err(other.to_string()),
     });
-    assert!(cut["wrong"].as_str().unwrap().contains("no control host serves this node"), "{cut}");
+    assert!(
+        disconnected["wrong"]
+            .as_str()
+            .unwrap()
+            .contains("this node has no session with a control host"),
+        "{disconnected}"
+    );
     a.spawn();
     a.wait_ready();
-    wait_until("the relay finds it again", || match kubectl.run(&["get", "cm", "by-worker"]) {
-        it if it.is_ok() => Ok(()),
-        other => Err(other.both()),
+    wait_until("the worker's API proxy reconnects", || {
+        match kubectl.run(&["get", "cm", "by-worker"]) {
+            it if it.is_ok() => Ok(()),
+            other => Err(other.combined()),
+        }
     });
     wait_until("the worker has its session again", || match status(&b) {
-        it if it["session"] == "host-a" && it["wrong"].is_null() => Ok(()),
+        it if it["session"] == "host-a" && check_healthy(&it).is_ok() => Ok(()),
         other => Err(other.to_string()),
     });
-    until_both_are_ready(&kubectl);
-    let after: BTreeSet<_> = scaled(&kubectl, 3).into_iter().collect();
-    assert!(before.iter().all(|it| after.contains(it)), "no pod was begun anew: {after:?}");
+    wait_both_ready(&kubectl);
+    let after: BTreeSet<_> = scale(&kubectl, 3).into_iter().collect();
+    assert!(before.iter().all(|it| after.contains(it)), "no pod was recreated: {after:?}");
 }
 
 #[test]
-fn a_worker_answers_for_itself_and_names_who_answers_for_the_cluster() {
-    let [a, mut b, c] = three();
-    let shown = b.kactor(&["status"]);
-    assert!(shown.is_ok() && shown.stdout.contains("session  with host-a"), "{}", shown.both());
+fn worker_serves_local_commands_and_redirects_cluster_commands() {
+    let [a, mut b, c] = start_three_hosts();
+    let status_output = b.kactor(&["status"]);
+    assert!(
+        status_output.is_ok() && status_output.stdout.contains("session  with host-a"),
+        "{}",
+        status_output.combined()
+    );
     let actors = b.kactor(&["actors"]);
-    assert!(actors.is_ok() && actors.stdout.contains("uplink"), "{}", actors.both());
+    let session_client_actor = "uplink";
+    assert!(
+        actors.is_ok() && actors.stdout.contains(session_client_actor),
+        "{}",
+        actors.combined()
+    );
     let links = b.kactor(&["links"]);
-    assert!(links.is_ok() && links.stdout.contains("host-a"), "{}", links.both());
+    assert!(links.is_ok() && links.stdout.contains("host-a"), "{}", links.combined());
     for args in [&["token", "create"][..], &["leave", "--yes"], &["kubeconfig"], &["raft"]] {
-        let refused = b.kactor(args);
-        assert!(!refused.is_ok(), "{args:?}: {}", refused.both());
+        let rejected = b.kactor(args);
+        assert!(!rejected.is_ok(), "{args:?}: {}", rejected.combined());
     }
-    let refused = b.kactor(&["token", "create"]);
-    assert!(refused.stderr.contains("ask on a control host (host-a)"), "{}", refused.both());
-    let other = b.kactor(&["actors", "--host", "host-c"]);
-    assert!(!other.is_ok() && other.stderr.contains("look into itself alone"), "{}", other.both());
-    let through = a.kactor(&["inspect", "uplink@host-b"]);
-    assert!(through.is_ok() && through.stdout.contains("host-a"), "{}", through.both());
+    let rejected = b.kactor(&["token", "create"]);
+    assert!(
+        rejected.stderr.contains("run it on a control host (host-a)"),
+        "{}",
+        rejected.combined()
+    );
+    let other_host = b.kactor(&["actors", "--host", "host-c"]);
+    assert!(
+        !other_host.is_ok() && other_host.stderr.contains("can inspect only itself"),
+        "{}",
+        other_host.combined()
+    );
+    let via_control_host = a.kactor(&["inspect", "uplink@host-b"]);
+    assert!(
+        via_control_host.is_ok() && via_control_host.stdout.contains("host-a"),
+        "{}",
+        via_control_host.combined()
+    );
 
     let down = b.kactor(&["down", "--purge"]);
-    assert!(down.is_ok() && !b.data_dir().exists(), "{}", down.both());
-    assert!(b.wait_end().success());
-    let left = a.kactor(&["leave", "--host", "host-c", "--yes"]);
-    assert!(left.is_ok(), "{}", left.both());
-    if let Some(kubectl) = kubectl::newest(&a) {
+    assert!(down.is_ok() && !b.data_dir().exists(), "{}", down.combined());
+    assert!(b.wait_exit().success());
+    let leave = a.kactor(&["leave", "--host", "host-c", "--yes"]);
+    assert!(leave.is_ok(), "{}", leave.combined());
+    if let Some(kubectl) = kubectl::newest_kubectl(&a) {
         let nodes = kubectl.ok(&["get", "nodes", "-o", "name"]);
         assert_eq!(
             nodes.trim(),
             "node/host-b",
-            "the one that left is deleted, the one that was purged is not"
+            "the Node of the removed host is deleted, but not that of the purged host"
         );
     }
-    let out = wait_until("the worker hears that it is out", || match status(&c) {
+    let problem = wait_until("the worker learns that it was removed", || match status(&c) {
         it if it["serves"] == false => Ok(it["wrong"].to_string()),
         other => Err(other.to_string()),
     });
-    let told = ["does not know this host", "is in no record of the cluster"];
-    assert!(told.iter().any(|it| out.contains(it)), "{out}");
+    let expected = ["is no longer a member of the cluster", "is not a member of the cluster"];
+    assert!(expected.iter().any(|it| problem.contains(it)), "{problem}");
 }
 
 #[test]
-fn an_any_token_makes_workers_of_those_who_come_after_three_control_hosts() {
-    let a = Cluster::start(Runtime::None);
-    let words = token(&a, "any");
-    let mut rest = ["host-b", "host-c"].map(|it| join(Runtime::None, it, &words));
-    rest.iter_mut().for_each(Cluster::wait_ready);
-    let mut idle = join(Runtime::None, "host-d", &words);
-    assert!(!idle.wait_end().success());
-    assert!(idle.errors().contains("--runtime none has no node"), "{}", idle.errors());
-    let mut d = join(Runtime::Hollow, "host-e", &words);
-    d.wait_ready();
-    assert_eq!(status(&d)["role"], "worker");
-    let session = status(&d)["session"].as_str().unwrap().to_owned();
-    // It takes the next control host when the one of its session is gone.
+fn any_token_adds_workers_after_three_control_hosts() {
+    let a = TestCluster::start(NodeRuntime::None);
+    let join_args = create_join_args(&a, "any");
+    let mut other_control_hosts =
+        ["host-b", "host-c"].map(|it| join(NodeRuntime::None, it, &join_args));
+    other_control_hosts.iter_mut().for_each(TestCluster::wait_ready);
+    let mut without_node = join(NodeRuntime::None, "host-d", &join_args);
+    assert!(!without_node.wait_exit().success());
+    assert!(
+        without_node.stderr().contains("a worker needs a node, and --runtime none has none"),
+        "{}",
+        without_node.stderr()
+    );
+    let mut worker = join(NodeRuntime::Hollow, "host-e", &join_args);
+    worker.wait_ready();
+    assert_eq!(status(&worker)["role"], "worker");
+    let session = status(&worker)["session"].as_str().unwrap().to_owned();
+    // The worker switches to another control host when its session's host dies.
     let mut control = vec![a];
-    control.extend(rest);
-    let at = control.iter().position(|it| it.node() == session).unwrap();
-    wait_until("three vote", || {
+    control.extend(other_control_hosts);
+    let session_index = control.iter().position(|it| it.node() == session).unwrap();
+    wait_until("there are three voters", || {
         let hosts = status(&control[0])["hosts"].clone();
         let n = hosts.as_array().unwrap().iter().filter(|it| it["role"] == "voter").count();
         if n == 3 { Ok(()) } else { Err(hosts.to_string()) }
     });
-    control[at].kill();
-    wait_until("another session", || match status(&d) {
+    control[session_index].kill();
+    wait_until("the worker has a session with another host", || match status(&worker) {
         it if it["session"].is_string() && it["session"] != session && it["serves"] == true => {
             Ok(())
         }

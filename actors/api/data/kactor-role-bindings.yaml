@@ -1,4 +1,4 @@
-# Who has the roles of kactor-roles.yaml.
+# The bindings for the roles in kactor-roles.yaml.
 apiVersion: v1
 items:
 - apiVersion: rbac.authorization.k8s.io/v1

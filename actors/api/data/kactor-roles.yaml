@@ -1,4 +1,4 @@
-# Roles of kactor's own controllers, and the one that comes with metrics-server, in the shape of the files beside it.
+# The roles of kactor's own controllers and the role that metrics-server ships, in the format of Kubernetes' defaults.
 apiVersion: v1
 items:
 - apiVersion: rbac.authorization.k8s.io/v1

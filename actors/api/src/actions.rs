@@ -1,76 +1,96 @@
-//! Subresources that act on their parent, and virtual kinds: binding, eviction, tokens, scale, reviews.
+//! Action subresources and virtual kinds: binding, eviction, token, scale and reviews.
 //!
-//! What a body acts on is what its URL names (`identity.rs`): rights were asked about that.
+//! The body must refer to the object in the URL (`identity.rs`), because that is the object that was authorized.
 
+use kactor_objects::kinds::review;
 use kactor_objects::registry::{Kind, Subresource};
 use kactor_objects::status::Status;
-use kactor_objects::{meta, scale, tree, writes};
+use kactor_objects::{json, meta, scale, writes};
 use kactor_protocol::ids::Revision;
 use serde_json::{Value, json};
 
 use crate::admission;
 use crate::api::Api;
-use crate::fields::{self, BodyKind};
-use crate::freshness::invalid_field;
+use crate::fields::{self, BodyKind, FieldManagerContext};
 use crate::identity;
-use crate::request::{Object, Request, Resource, Response};
+use crate::invalid_field::invalid_field;
+use crate::request::{ApiResponseBody, Request, Resource, Response};
 use crate::reviews;
 
+mod admit;
 mod binding;
 mod eviction;
 
 impl Api {
-    /// A posted object that is answered and never stored.
-    pub(crate) async fn answer_virtual(
+    /// Handles a create of a kind that is never stored, such as TokenReview or SubjectAccessReview.
+    pub(crate) async fn create_virtual(
         &self,
         request: &Request,
         kind: &Kind,
     ) -> Result<Response, Status> {
-        let (mut posted, warnings) = fields::decode(request, BodyKind::of(kind))?;
-        identity::check_namespace(&request.resource, &posted)?;
+        let (mut request_object, warnings) = fields::decode(request, BodyKind::of_kind(kind))?;
+        identity::check_namespace(&request.resource, &request_object)?;
         if let Some(namespace) = request.resource.namespace.as_deref() {
-            tree::fill(&mut posted, "metadata.namespace", namespace);
+            json::default_if_empty(&mut request_object, "metadata.namespace", namespace);
         }
-        writes::refuse(kind, &posted, &(kind.strategy.validate)(&posted))?;
+        let errors =
+            [(kind.strategy.validate)(&request_object), review::validate_metadata(&request_object)];
+        writes::reject_if_invalid(kind, &request_object, &errors.concat())?;
         if kind.kind == "Binding" {
-            let mut bound = request.clone();
-            bound.resource =
-                Resource::new("", "v1", "pods").named(meta::name(&posted)).subresource("binding");
-            bound.resource.namespace.clone_from(&request.resource.namespace);
-            let pods = self.kind_of(&bound.resource, request.deadline).await?;
-            if let Some(sub) = pods.subresource("binding") {
-                self.admit_action(&bound, &pods, sub, &mut posted).await?;
+            let mut binding_request = request.clone();
+            binding_request.resource = Resource::new("", "v1", "pods")
+                .named(meta::name(&request_object))
+                .subresource("binding");
+            binding_request.resource.namespace.clone_from(&request.resource.namespace);
+            let pods = self.resolve_kind(&binding_request.resource, request.deadline).await?;
+            if let Some(subresource) = pods.subresource("binding") {
+                self.admit_action(&binding_request, &pods, subresource, &mut request_object)
+                    .await?;
             }
-            return self.bind_pod(&bound, &pods, &posted).await;
+            return self.bind_pod(&binding_request, &pods, &request_object).await;
         }
-        let answer = reviews::review(self, request, kind, &posted)
+        let field_manager = FieldManagerContext {
+            kind,
+            manager: request.caller.field_manager_name(),
+            subresource: None,
+            now: self.env().wall(),
+            conflicts: request.options.conflicts,
+        };
+        fields::update_managed_fields(None, &mut request_object, &field_manager)?;
+        let result = reviews::review(self, request, kind, &request_object)
             .await
             .unwrap_or_else(|| Err(Status::method_not_allowed(kind, request.operation.verb())))?;
-        Ok(Response { warnings, ..Response::new(201, Object::from_tree(&answer)) })
+        Ok(Response { warnings, ..Response::new(201, ApiResponseBody::from_json(&result)) })
     }
 
-    /// `binding`, `eviction`, `token`.
-    pub(crate) async fn act(
+    /// Handles the `binding`, `eviction` and `token` subresources.
+    pub(crate) async fn run_action(
         &self,
         request: &Request,
         kind: &Kind,
-        sub: &'static Subresource,
+        subresource: &'static Subresource,
     ) -> Result<Response, Status> {
-        let (mut posted, warnings) = fields::decode(request, BodyKind::of_subresource(sub))?;
-        let told = self.admit_action(request, kind, sub, &mut posted).await?;
-        let mut response = match sub.kind {
-            "Binding" => self.bind_pod(request, kind, &posted).await?,
-            "Eviction" => self.evict(request, kind, &posted).await?,
+        let converted =
+            if subresource.kind == "Eviction" { eviction::convert_to_v1(request) } else { None };
+        let request = converted.as_ref().unwrap_or(request);
+        let (mut request_object, warnings) =
+            fields::decode(request, BodyKind::of_subresource(subresource))?;
+        let output = self.admit_action(request, kind, subresource, &mut request_object).await?;
+        let mut response = match subresource.kind {
+            "Binding" => self.bind_pod(request, kind, &request_object).await?,
+            "Eviction" => self.evict(request, kind, &request_object).await?,
             "TokenRequest" => {
-                check_account(&request.resource, &posted)?;
-                admission::check_token_request(self, request, &posted).await?;
-                let answer = self.issue_token(request, kind, &posted)?;
-                Response { warnings, ..Response::new(201, Object::from_tree(&answer)) }
+                check_token_request_metadata(&request.resource, &request_object)?;
+                admission::check_token_request(self.admission_deps(), request, &request_object)
+                    .await?;
+                let result =
+                    self.service_account_tokens().issue_token(request, kind, &request_object)?;
+                Response { warnings, ..Response::new(201, ApiResponseBody::from_json(&result)) }
             }
             _ => return Err(Status::method_not_allowed(kind, request.operation.verb())),
         };
-        response.warnings.extend(told.warnings);
-        response.annotations.extend(told.annotations);
+        response.warnings.extend(output.warnings);
+        response.annotations.extend(output.annotations);
         Ok(response)
     }
 
@@ -79,25 +99,31 @@ impl Api {
         request: &Request,
         kind: &Kind,
     ) -> Result<Response, Status> {
-        let named = crate::freshness::Named::parse(request.options.resource_version.as_deref())?;
-        self.freshen(named, request.deadline).await?;
-        let current = self.current(request, kind)?;
-        let stored = self.converted(kind, &current).await?;
-        let tree = self.tree(kind, &stored, stored.modified)?;
-        let shown = scale::of(kind, &tree);
-        let object = Object::from(self.formed(&scale::KIND, &shown, request.options.form));
+        let version = crate::resource_version::RequestedVersion::parse(
+            request.options.resource_version.as_deref(),
+        )?;
+        self.wait_for_version(version, request.deadline).await?;
+        let current = self.stored_object(request, kind)?;
+        let stored = self.converter().convert_object(kind, &current).await?;
+        let decoded = self.codec().decode_object(kind, &stored, stored.modified)?;
+        let scale_object = scale::from_object(kind, &decoded);
+        let object = ApiResponseBody::from(self.codec().encode_as(
+            &scale::KIND,
+            &scale_object,
+            request.options.format,
+        ));
         Ok(Response { revision: Some(stored.modified), ..Response::new(200, object) })
     }
 }
 
-/// A request for a token may say whose it is, and then says what the URL says.
-fn check_account(url: &Resource, posted: &Value) -> Result<(), Status> {
-    for (field, wanted) in [("name", &url.name), ("namespace", &url.namespace)] {
+/// Checks that the name and namespace of a TokenRequest, if set, match the URL.
+fn check_token_request_metadata(url: &Resource, request_object: &Value) -> Result<(), Status> {
+    for (field, url_value) in [("name", &url.name), ("namespace", &url.namespace)] {
         let path = format!("metadata.{field}");
-        let given = tree::text(posted, &path);
-        if !given.is_empty() && Some(given) != wanted.as_deref() {
+        let body_value = json::text(request_object, &path);
+        if !body_value.is_empty() && Some(body_value) != url_value.as_deref() {
             let problem = format!(
-                "Invalid value: {given:?}: must match the service account {field} if specified"
+                "Invalid value: {body_value:?}: must match the service account {field} if specified"
             );
             return Err(invalid_field("TokenRequest.authentication.k8s.io", &path, &problem));
         }
@@ -105,24 +131,27 @@ fn check_account(url: &Resource, posted: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Sets a condition of a pod. The time of its last change stays as long as its status does.
-fn put_condition(pod: &mut Value, mut condition: Value, now: &str) {
-    let mut all = tree::list(pod, "status.conditions").to_vec();
-    let place = all.iter().position(|it| tree::at(it, "type") == tree::at(&condition, "type"));
-    let before = place.map(|at| &all[at]);
-    let same = before.filter(|it| tree::at(it, "status") == tree::at(&condition, "status"));
-    let since = same.map_or("", |it| tree::text(it, "lastTransitionTime"));
-    condition["lastTransitionTime"] = json!(if since.is_empty() { now } else { since });
-    match place {
-        Some(at) => all[at] = condition,
-        None => all.push(condition),
+/// Sets a pod condition. `lastTransitionTime` changes only if the status changes.
+fn set_pod_condition(pod: &mut Value, mut condition: Value, now: &str) {
+    let mut conditions = json::list(pod, "status.conditions").to_vec();
+    let index =
+        conditions.iter().position(|it| json::get(it, "type") == json::get(&condition, "type"));
+    let old_condition = index.map(|index| &conditions[index]);
+    let unchanged =
+        old_condition.filter(|it| json::get(it, "status") == json::get(&condition, "status"));
+    let last_transition_time = unchanged.map_or("", |it| json::text(it, "lastTransitionTime"));
+    condition["lastTransitionTime"] =
+        json!(if last_transition_time.is_empty() { now } else { last_transition_time });
+    match index {
+        Some(index) => conditions[index] = condition,
+        None => conditions.push(condition),
     }
-    tree::put(pod, "status.conditions", all);
+    json::set(pod, "status.conditions", conditions);
 }
 
-/// 201 with a `Status` of success: what bindings and evictions answer.
-fn acted(revision: Option<Revision>) -> Response {
+/// The response to a binding or an eviction: 201 with a success `Status`.
+fn action_response(revision: Option<Revision>) -> Response {
     let mut status = Status::success().to_json();
     status["code"] = json!(201);
-    Response { revision, ..Response::new(201, Object::from_tree(&status)) }
+    Response { revision, ..Response::new(201, ApiResponseBody::from_json(&status)) }
 }

@@ -1,87 +1,74 @@
-//! Built-in admission: what the API adds to an object, demands of its surroundings, or forbids to its author.
+//! Built-in admission plugins.
 //!
-//! Runs between preparation and checks, on the local state, and may add guards and writes to the transaction: the
-//! namespace must still be the one that was looked at, a Service takes its address with it. Pure changes of an object are
-//! kactor-objects' `admission`; what needs the store or the caller is here: a file below `admission/` and a row in
-//! `PLUGINS`.
+//! Admission runs against the local state, between preparation and validation. It may add preconditions and writes to
+//! the transaction: for example, the namespace must be unchanged, and a Service's IP is allocated together with the
+//! Service. Pure mutations are in the `admission` module of kactor-objects. A plugin that needs the store or the caller
+//! has a file under `admission/` and an entry in `PLUGINS`.
 
-use std::sync::OnceLock;
-
-use kactor_objects::registry::{Kind, Subresource};
-use kactor_objects::status::{Cause, GroupResource, Status};
-use kactor_objects::{meta, tree};
+use kactor_objects::registry::Kind;
+use kactor_objects::status::{GroupResource, Status, StatusCause};
+use kactor_objects::{json, meta};
 use kactor_protocol::store::{Guard, Key, Write};
-use kactor_store::Stored;
+use kactor_store::StoredObject;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use crate::allocate::{self, allocation_key};
-use crate::api::Api;
-use crate::authorize::rights::Rights;
-use crate::request::Request;
-use crate::told::Told;
+use crate::admission_output::AdmissionOutput;
+use crate::allocate;
+use crate::internal_keys::allocation_key;
 
-mod amounts;
 mod certificate_approval;
 mod certificate_signing;
 mod certificate_subject_restriction;
-mod claim_resize;
-mod claim_status;
 mod classes;
 mod default_ingress_class;
 mod default_storage_class;
 mod default_toleration_seconds;
+pub(crate) mod deps;
 mod device_admin_access;
 mod limit_ranger;
+mod mountable_secrets;
 mod node_restriction;
 mod node_taint;
+pub(crate) mod plugin;
 mod pod_resize;
 mod pod_security;
-mod pods;
 mod policy_params;
 mod priority;
+mod pvc_resize;
+mod resource_claim_status;
+mod resource_list;
 mod resource_quota;
 mod runtime_class;
+mod service_account;
 mod storage_in_use_protection;
 mod tls_secret;
 mod token_audience;
 mod token_secret;
 mod topology;
+mod undeletable;
 
-pub(crate) use node_restriction::check_token_request;
-pub(crate) use topology::label_by_node;
+use deps::AdmissionDeps;
+pub(crate) use node_restriction::{check_binding, check_token_request};
+use plugin::{AdmissionContext, AdmissionPlugin};
 
-/// One rule of the house. Most look at one kind and let all others pass.
-pub(crate) trait Plugin: Sync {
-    /// Changes an object before it is checked.
-    fn mutate(&self, _: &Admission<'_>, _new: &mut Value) -> Result<(), Status> {
-        Ok(())
-    }
+pub(crate) use topology::copy_topology_labels;
 
-    /// Looks at an object that is complete and valid; `None` is a deletion.
-    fn validate(
-        &self,
-        _: &Admission<'_>,
-        _new: Option<&Value>,
-        _: &mut Told,
-    ) -> Result<(), Status> {
-        Ok(())
-    }
-}
-
-/// In upstream's order.
-static PLUGINS: &[&dyn Plugin] = &[
+/// The plugins, in the same order as in kube-apiserver.
+static PLUGINS: &[&dyn AdmissionPlugin] = &[
+    &undeletable::Undeletable,
     &limit_ranger::LimitRanger,
-    &pods::PodSurroundings,
+    &service_account::ServiceAccountAdmission,
+    &mountable_secrets::MountableSecrets,
     &node_restriction::NodeRestriction,
     &node_taint::TaintNodesByCondition,
     &pod_security::PodSecurity,
-    &priority::Priority,
+    &priority::PriorityAdmission,
     &default_toleration_seconds::DefaultTolerationSeconds,
     &default_storage_class::DefaultStorageClass,
     &storage_in_use_protection::StorageObjectInUseProtection,
-    &claim_resize::PersistentVolumeClaimResize,
+    &pvc_resize::PersistentVolumeClaimResize,
     &runtime_class::RuntimeClass,
     &certificate_approval::CertificateApproval,
     &certificate_signing::CertificateSigning,
@@ -93,26 +80,20 @@ static PLUGINS: &[&dyn Plugin] = &[
     &token_secret::TokenSecret,
     &policy_params::PolicyParams,
     &device_admin_access::DeviceAdminAccess,
-    &claim_status::ClaimStatus,
+    &resource_claim_status::ResourceClaimStatus,
     &resource_quota::ResourceQuota,
 ];
 
-/// One write, as admission sees it.
-pub(crate) struct Admission<'a> {
-    pub api: &'a Api,
-    pub request: &'a Request,
-    pub kind: &'a Kind,
-    pub sub: Option<&'static Subresource>,
-    /// `None`: a create.
-    pub old: Option<&'a Value>,
-    /// In names of what is added: the same however often the write is decided.
-    pub letters: &'a OnceLock<String>,
-    /// Only `validate` may ask for rights: it alone is done anew when a webhook has answered.
-    pub rights: &'a Rights,
-}
+impl AdmissionContext<'_> {
+    /// Waits briefly for objects that a new object needs and that a controller is about to create.
+    pub async fn wait_for_dependencies(&self, object: &Value) {
+        if self.is_kind("", "Pod") {
+            service_account::wait_for_default_service_account(self.deps, self.request, object)
+                .await;
+        }
+    }
 
-impl Admission<'_> {
-    /// Changes the object, and refuses it where there is no place for it.
+    /// Runs the mutating plugins. Rejects a create if the namespace is missing or terminating.
     pub fn mutate(&self, object: &mut Value) -> Result<(), Status> {
         if self.old.is_none() {
             self.check_namespace(object)?;
@@ -120,17 +101,17 @@ impl Admission<'_> {
         PLUGINS.iter().try_for_each(|it| it.mutate(self, object))
     }
 
-    /// Refuses what its author may not do, or what has no place there. `object` is complete and valid.
-    pub fn validate(&self, object: &Value, told: &mut Told) -> Result<(), Status> {
-        PLUGINS.iter().try_for_each(|it| it.validate(self, Some(object), told))
+    /// Runs the validating plugins. `object` has already passed schema validation.
+    pub fn validate(&self, object: &Value, output: &mut AdmissionOutput) -> Result<(), Status> {
+        PLUGINS.iter().try_for_each(|it| it.validate(self, Some(object), output))
     }
 
-    /// Refuses a deletion that its author may not do.
-    pub fn delete(&self) -> Result<(), Status> {
-        PLUGINS.iter().try_for_each(|it| it.validate(self, None, &mut Told::default()))
+    /// Runs the validating plugins for a deletion.
+    pub fn validate_delete(&self) -> Result<(), Status> {
+        PLUGINS.iter().try_for_each(|it| it.validate(self, None, &mut AdmissionOutput::default()))
     }
 
-    /// What a create relied on.
+    /// Returns the preconditions on other objects that a create depends on, such as an unchanged namespace.
     pub fn guards(&self, object: &Value) -> Result<Vec<Guard>, Status> {
         let mut guards = self.request.options.guards.clone();
         if self.kind.is_namespaced() {
@@ -141,39 +122,31 @@ impl Admission<'_> {
         Ok(guards)
     }
 
-    /// Completes what is given out by the API, and the writes beside the object's own.
+    /// Allocates IPs and ports, charges quotas, and returns the additional writes for the transaction.
     pub fn allocate(&self, object: &mut Value) -> Result<Vec<Write>, Status> {
-        let mut writes = self.allocate_places(object)?;
-        writes.extend(resource_quota::account(self, Some(object))?);
+        let mut writes = self.allocate_resources(object)?;
+        writes.extend(resource_quota::update_usage(self, Some(object))?);
         Ok(writes)
     }
 
-    /// What a removed object gives back to the quotas of its namespace.
-    pub fn give_back(&self) -> Result<Vec<Write>, Status> {
-        resource_quota::account(self, None)
+    /// Returns the writes that release a deleted object's quota usage.
+    pub fn release_quota(&self) -> Result<Vec<Write>, Status> {
+        resource_quota::update_usage(self, None)
     }
 
-    fn allocate_places(&self, object: &mut Value) -> Result<Vec<Write>, Status> {
-        if self.is("", "Service") && self.sub.is_none() {
-            return allocate::service(self.api, self.kind, self.old, object);
+    fn allocate_resources(&self, object: &mut Value) -> Result<Vec<Write>, Status> {
+        if self.is_kind("", "Service") && self.subresource.is_none() {
+            return allocate::allocate_service(&self.deps.allocator, self.kind, self.old, object);
         }
-        if self.is("", "Pod") {
-            let changes = self.old.is_some_and(holds_node) != holds_node(object);
-            return Ok(if changes { touch(object) } else { Vec::new() });
+        if self.is_kind("", "Pod") {
+            let occupancy_changed = self.old.is_some_and(occupies_node) != occupies_node(object);
+            return Ok(if occupancy_changed { touch_allocation_key(object) } else { Vec::new() });
         }
         Ok(Vec::new())
     }
 
-    pub fn is(&self, group: &str, kind: &str) -> bool {
-        self.kind.group == group && self.kind.kind == kind
-    }
-
-    pub fn forbid(&self, name: &str, why: &str) -> Status {
-        Status::forbidden(self.kind, name, why)
-    }
-
-    /// The namespace exists and is not being removed.
-    fn check_namespace(&self, object: &Value) -> Result<Option<Stored>, Status> {
+    /// Checks that the namespace exists and is not terminating.
+    fn check_namespace(&self, object: &Value) -> Result<Option<StoredObject>, Status> {
         if !self.kind.is_namespaced() {
             return Ok(None);
         }
@@ -181,15 +154,16 @@ impl Admission<'_> {
         let not_found =
             || Status::not_found(GroupResource { group: "", resource: "namespaces" }, name);
         let key = Key::new("", "namespaces", "", name).map_err(|_| not_found())?;
-        let stored = self.api.store().get(&key).ok_or_else(not_found)?;
-        let namespace: Seen = serde_json::from_slice(&stored.value.body).unwrap_or_default();
+        let stored = self.deps.store.get(&key).ok_or_else(not_found)?;
+        let namespace: PartialNamespace =
+            serde_json::from_slice(&stored.value.body).unwrap_or_default();
         if namespace.metadata.deletion_timestamp.is_some()
             || namespace.status.and_then(|it| it.phase).as_deref() == Some("Terminating")
         {
-            let why = format!(
+            let message = format!(
                 "unable to create new content in namespace {name} because it is being terminated"
             );
-            return Err(self.forbid(meta::name(object), &why).with_causes(vec![Cause {
+            return Err(self.forbid(meta::name(object), &message).with_causes(vec![StatusCause {
                 reason: "NamespaceTerminating".to_owned(),
                 message: format!("namespace {name} is being terminated"),
                 field: "metadata.namespace".to_owned(),
@@ -199,42 +173,42 @@ impl Admission<'_> {
     }
 }
 
-/// What is looked at of a namespace with every object that is made in it: its whole tree would be built for nothing.
+/// The namespace fields that every create checks. Parsing only these is cheaper than parsing the whole object.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Seen {
-    metadata: SeenMetadata,
-    status: Option<SeenStatus>,
+struct PartialNamespace {
+    metadata: PartialMetadata,
+    status: Option<PartialStatus>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct SeenMetadata {
+struct PartialMetadata {
     deletion_timestamp: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
-struct SeenStatus {
+struct PartialStatus {
     phase: Option<String>,
 }
 
-/// The writes that give back what a removed object held.
-pub(crate) fn release(api: &Api, kind: &Kind, old: &Value) -> Vec<Write> {
+/// Returns the writes that release a deleted object's allocations.
+pub(crate) fn release_allocations(deps: &AdmissionDeps, kind: &Kind, old: &Value) -> Vec<Write> {
     match (kind.group, kind.kind) {
-        ("", "Service") => allocate::release_service(api, old),
-        ("", "Pod") if holds_node(old) => touch(old),
+        ("", "Service") => allocate::release_service(&deps.allocator, old),
+        ("", "Pod") if occupies_node(old) => touch_allocation_key(old),
         _ => Vec::new(),
     }
 }
 
-/// On a node and not yet ended: it counts against what the node may give.
-fn holds_node(pod: &Value) -> bool {
-    !tree::text(pod, "spec.nodeName").is_empty()
-        && !matches!(tree::text(pod, "status.phase"), "Succeeded" | "Failed")
+/// Whether the pod is assigned to a node and not terminated, and so counts against the node's allocatable resources.
+fn occupies_node(pod: &Value) -> bool {
+    !json::text(pod, "spec.nodeName").is_empty()
+        && !matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
 }
 
-fn touch(pod: &Value) -> Vec<Write> {
-    allocation_key(tree::text(pod, "spec.nodeName"))
+fn touch_allocation_key(pod: &Value) -> Vec<Write> {
+    allocation_key(json::text(pod, "spec.nodeName"))
         .map(|key| Write::Touch { key })
         .into_iter()
         .collect()

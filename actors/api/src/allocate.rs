@@ -1,70 +1,80 @@
-//! Service addresses and node ports: each is a key of its own, taken and given back with the Service.
+//! Allocates Service cluster IPs and node ports. Each is a store key that is created and deleted with its Service.
 //!
-//! Two Services can't have one address because both would create the same key, and a transaction holds the Service
-//! and its keys. There is no allocator to repair, and no bitmap to disagree with the objects. What is free is tried
-//! at random on the local state; a lost race is decided again. `/kactor.internal/clusterips//10.96.0.10` and
-//! `/kactor.internal/nodeports//30080` hold `{"service":"namespace/name"}` under the Service's uid.
+//! One transaction writes the Service and its keys, and two Services with the same IP would create the same key, so
+//! duplicates are impossible. Unlike kube-apiserver, there is no allocation bitmap that can disagree with the objects
+//! and need repair. Free values are picked at random from the local state, and a conflict is retried.
+//! `/kactor.internal/clusterips//10.96.0.10` and `/kactor.internal/nodeports//30080` hold
+//! `{"service":"namespace/name"}` with the Service's UID.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
-use kactor_objects::kinds::service::{is_checked, wants_cluster_ip, wants_node_ports};
+use kactor_objects::kinds::service::{
+    needs_cluster_ip, needs_health_check_node_port, needs_node_ports,
+};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
-use kactor_objects::{FieldError, Path, meta, tree};
+use kactor_objects::{FieldError, FieldPath, json, meta};
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, Value as StoreValue, Write};
+use kactor_runtime::env::Env;
 use serde_json::{Value, json};
 
-use self::families::{ADDRESSES, FAMILIES};
-use crate::api::Api;
-use crate::delete::remove_owned;
-use crate::service_range::{FamilyRange, family_of};
+use self::families::{CLUSTER_IPS, IP_FAMILIES};
+use self::ranges::ServiceRanges;
+use crate::internal_keys::INTERNAL_GROUP;
+use crate::service_range::{ServiceRange, family_of};
+use crate::store_reader::StoreReader;
 
 mod families;
 pub(crate) mod ip_address;
+mod ranges;
 
-/// The group of keys that the API keeps for itself; no kind has it.
-pub const INTERNAL_GROUP: &str = "kactor.internal";
-/// Random tries before every address is tried in order.
-const TRIES: u32 = 32;
+/// Number of random attempts before scanning the range in order.
+const RANDOM_ATTEMPTS: u32 = 32;
 
-/// The key that every binding to the node and every end of a pod on it touches; the scheduler guards on its revision.
-pub fn allocation_key(node: &str) -> Option<Key> {
-    Key::new(INTERNAL_GROUP, "allocations", "", node).ok()
+/// The ranges that Services allocate from, and the store that records the allocated IPs and ports.
+pub(crate) struct ServiceAllocator {
+    pub store: StoreReader,
+    pub env: Env,
+    pub service_range: ServiceRange,
+    pub node_ports: RangeInclusive<u16>,
 }
 
-/// Fills in what the Service needs and gives the writes that take it, and give back what `old` no longer needs.
-pub(crate) fn service(
-    api: &Api,
+/// Assigns the Service's IPs and node ports. Returns the writes that allocate them and release those that `old` no
+/// longer needs.
+pub(crate) fn allocate_service(
+    allocator: &ServiceAllocator,
     kind: &Kind,
     old: Option<&Value>,
     new: &mut Value,
 ) -> Result<Vec<Write>, Status> {
-    let mut errors = families::settle(api.config().service_range, old, new);
-    let held = old.map(|it| held_before(api, it)).unwrap_or_default();
-    let named = tree::list(new, "spec.ports").iter();
+    let mut errors = families::resolve(allocator.service_range, old, new);
+    let owned = old.map(|it| owned_keys(allocator, it)).unwrap_or_default();
+    let ports = json::list(new, "spec.ports").iter();
     let mut taken: BTreeSet<Key> =
-        named.filter_map(|it| port_key(tree::integer(it, "nodePort")?)).collect();
-    if wants_cluster_ip(new) && errors.is_empty() {
-        assign_addresses(api, kind, new, &held, &mut errors)?;
+        ports.filter_map(|it| port_key(json::integer(it, "nodePort")?)).collect();
+    if needs_cluster_ip(new) && errors.is_empty() {
+        assign_addresses(allocator, kind, new, &owned, &mut errors)?;
     }
-    // A port that is asked for by number is not given to a field that takes any.
-    let asks_for_health_port = is_checked(new) && health_key(new).is_some();
-    if asks_for_health_port {
-        assign_health_port(api, new, &held, &taken)?;
-        taken.extend(health_key(new));
+    // Reserve an explicitly requested health check port first, so that it is not assigned to another field.
+    let has_explicit_health_port =
+        needs_health_check_node_port(new) && health_check_port_key(new).is_some();
+    if has_explicit_health_port {
+        assign_health_check_port(allocator, new, &owned, &taken)?;
+        taken.extend(health_check_port_key(new));
     }
-    if wants_node_ports(new) {
-        assign_ports(api, kind, new, &held, &mut taken, &mut errors)?;
+    if needs_node_ports(new) {
+        assign_node_ports(allocator, kind, new, &owned, &mut taken, &mut errors)?;
     }
-    if is_checked(new) && !asks_for_health_port {
-        assign_health_port(api, new, &held, &taken)?;
+    if needs_health_check_node_port(new) && !has_explicit_health_port {
+        assign_health_check_port(allocator, new, &owned, &taken)?;
     }
     if !errors.is_empty() {
         return Err(Status::invalid(kind, meta::name(new), &errors));
     }
-    let wanted = held_by(new);
+    let needed = spec_keys(new);
     let uid = Uid::from(meta::uid(new));
     let owner = json!({"service": meta::full_name(new)}).to_string();
     let put = |key: &Key| Write::Put {
@@ -78,51 +88,52 @@ pub(crate) fn service(
         },
         expires_at: None,
     };
-    let mut writes: Vec<Write> = wanted.difference(&held).map(put).collect();
-    writes.extend(held.difference(&wanted).map(|key| remove_owned(key.clone(), uid.as_str())));
-    let had = old.map(addresses).unwrap_or_default();
-    writes.extend(ip_address::follow(api, new, &had, &addresses(new))?);
+    let mut writes: Vec<Write> = needed.difference(&owned).map(put).collect();
+    writes.extend(owned.difference(&needed).map(|key| remove_owned(key.clone(), uid.as_str())));
+    let old_addresses = old.map(addresses).unwrap_or_default();
+    writes.extend(ip_address::sync(allocator, new, &old_addresses, &addresses(new))?);
     Ok(writes)
 }
 
-/// Gives back everything that a deleted Service held.
-pub(crate) fn release_service(api: &Api, old: &Value) -> Vec<Write> {
-    let held = held_before(api, old).into_iter().map(|key| remove_owned(key, meta::uid(old)));
-    held.chain(ip_address::release(api, old, addresses(old).iter())).collect()
+/// Releases all allocations of a deleted Service.
+pub(crate) fn release_service(allocator: &ServiceAllocator, old: &Value) -> Vec<Write> {
+    let owned = owned_keys(allocator, old).into_iter().map(|key| remove_owned(key, meta::uid(old)));
+    owned.chain(ip_address::release(allocator, old, addresses(old).iter())).collect()
 }
 
-/// The keys that a stored Service holds. Earlier releases stored a health check's port without taking it.
-fn held_before(api: &Api, old: &Value) -> BTreeSet<Key> {
-    let mut keys = held_by(old);
-    if let Some(key) = health_key(old) {
-        let ours = api.store().get(&key).is_some_and(|it| it.value.uid.as_str() == meta::uid(old));
-        if !ours {
+/// Returns the keys that a stored Service owns. Earlier releases stored a health check port without allocating it.
+fn owned_keys(allocator: &ServiceAllocator, old: &Value) -> BTreeSet<Key> {
+    let mut keys = spec_keys(old);
+    if let Some(key) = health_check_port_key(old) {
+        let is_owned =
+            allocator.store.get(&key).is_some_and(|it| it.value.uid.as_str() == meta::uid(old));
+        if !is_owned {
             keys.remove(&key);
         }
     }
     keys
 }
 
-/// The keys of what the Service names.
-fn held_by(service: &Value) -> BTreeSet<Key> {
+/// Returns the keys for the IPs and ports in the Service's spec.
+fn spec_keys(service: &Value) -> BTreeSet<Key> {
     let mut keys: BTreeSet<Key> = addresses(service).into_iter().filter_map(address_key).collect();
-    for port in tree::list(service, "spec.ports") {
-        let port = tree::integer(port, "nodePort").filter(|it| *it > 0);
+    for port in json::list(service, "spec.ports") {
+        let port = json::integer(port, "nodePort").filter(|it| *it > 0);
         keys.extend(port.and_then(port_key));
     }
-    keys.extend(health_key(service));
+    keys.extend(health_check_port_key(service));
     keys
 }
 
-/// The cluster's addresses that the Service has.
+/// Returns the Service's cluster IPs.
 pub(crate) fn addresses(service: &Value) -> BTreeSet<IpAddr> {
-    let all = tree::list(service, "spec.clusterIPs").iter().filter_map(Value::as_str);
-    let first = tree::text(service, "spec.clusterIP");
-    all.chain([first]).filter_map(|it| it.parse().ok()).collect()
+    let cluster_ips = json::list(service, "spec.clusterIPs").iter().filter_map(Value::as_str);
+    let primary_ip = json::text(service, "spec.clusterIP");
+    cluster_ips.chain([primary_ip]).filter_map(|it| it.parse().ok()).collect()
 }
 
-fn health_key(service: &Value) -> Option<Key> {
-    tree::integer(service, "spec.healthCheckNodePort").filter(|it| *it > 0).and_then(port_key)
+fn health_check_port_key(service: &Value) -> Option<Key> {
+    json::integer(service, "spec.healthCheckNodePort").filter(|it| *it > 0).and_then(port_key)
 }
 
 fn address_key(address: IpAddr) -> Option<Key> {
@@ -133,161 +144,168 @@ fn port_key(port: i64) -> Option<Key> {
     Key::new(INTERNAL_GROUP, "nodeports", "", &port.to_string()).ok()
 }
 
-/// One address for each of the Service's families: the one that it names, or any.
+/// Assigns one IP for each of the Service's families: the requested one, or any free one.
 fn assign_addresses(
-    api: &Api,
+    allocator: &ServiceAllocator,
     kind: &Kind,
     new: &mut Value,
-    held: &BTreeSet<Key>,
+    owned: &BTreeSet<Key>,
     errors: &mut Vec<FieldError>,
 ) -> Result<(), Status> {
-    let ranges = api.config().service_range;
-    let range_of = |family: &str| ranges.families().find(|it| it.family() == family);
-    let free = |address: IpAddr| {
+    let ranges = ServiceRanges::load(allocator);
+    let is_available = |address: IpAddr| {
         address_key(address).is_some_and(|key| {
-            let is_free =
-                || api.store().get(&key).is_none() && ip_address::find(api, address).is_none();
-            held.contains(&key) || is_free()
+            let is_free = || {
+                allocator.store.get(&key).is_none()
+                    && ip_address::find(allocator, address).is_none()
+            };
+            owned.contains(&key) || is_free()
         })
     };
-    let n_families = ranges.families().count();
-    let named = tree::list(new, ADDRESSES).iter().filter_map(Value::as_str).take(n_families);
-    let mut given: Vec<String> = named.map(str::to_owned).collect();
-    for wanted in &given {
-        let address = wanted.parse::<IpAddr>().ok();
-        let why = match address.filter(|it| ranges.contains(*it)) {
-            Some(it) if free(it) => continue,
+    let n_families = allocator.service_range.families().count();
+    let requested = json::list(new, CLUSTER_IPS).iter().filter_map(Value::as_str).take(n_families);
+    let mut assigned: Vec<String> = requested.map(str::to_owned).collect();
+    for requested_ip in &assigned {
+        let address = requested_ip.parse::<IpAddr>().ok();
+        // A Service keeps its address while the ServiceCIDR is being deleted.
+        let is_owned = |it: IpAddr| address_key(it).is_some_and(|key| owned.contains(&key));
+        let cause = match address.filter(|it| ranges.contains(*it) || is_owned(*it)) {
+            Some(it) if is_available(it) => continue,
             Some(_) => "provided IP is already allocated".to_owned(),
             None => {
-                let range = address.and_then(|it| range_of(family_of(it)));
-                let range = range.map_or(ranges.to_string(), |it| it.to_string());
+                let range = ranges.describe(address.map(family_of));
                 format!(
                     "the provided IP is not in the valid range. The range of valid IPs is {range}"
                 )
             }
         };
-        let detail = format!("failed to allocate IP {wanted}: {why}");
-        errors.push(FieldError::invalid(Path::new(ADDRESSES), given.clone(), detail));
+        let detail = format!("failed to allocate IP {requested_ip}: {cause}");
+        errors.push(FieldError::invalid(FieldPath::new(CLUSTER_IPS), assigned.clone(), detail));
     }
-    let open = tree::list(new, FAMILIES).iter().take(n_families).skip(given.len());
-    for range in open.filter_map(|it| range_of(it.as_str()?)) {
-        let address = candidates(api, range).find(|it| free(*it)).ok_or_else(|| {
+    let remaining = json::list(new, IP_FAMILIES).iter().take(n_families).skip(assigned.len());
+    for family in remaining.filter_map(Value::as_str).filter(|it| ranges.has_family(it)) {
+        let address = ranges.candidates(&allocator.env, family).find(|it| is_available(*it)).ok_or_else(|| {
             Status::internal(&format!(
-                "failed to allocate a serviceIP for {}: range {range} is full",
-                kind.kind
+                "failed to allocate a serviceIP for {}: range {} is full; delete Services, or add a ServiceCIDR",
+                kind.kind,
+                ranges.describe(Some(family)),
             ))
         })?;
-        given.push(address.to_string());
+        assigned.push(address.to_string());
     }
-    if let Some(first) = given.first() {
-        tree::put(new, "spec.clusterIP", first.as_str());
-        tree::put(new, ADDRESSES, given);
+    if let Some(first) = assigned.first() {
+        json::set(new, "spec.clusterIP", first.as_str());
+        json::set(new, CLUSTER_IPS, assigned);
     }
     Ok(())
 }
 
-/// Addresses that people choose lie in the lower band, which is drawn from only when the rest is taken.
-fn candidates(api: &Api, range: FamilyRange) -> impl Iterator<Item = IpAddr> + '_ {
-    let (band, size) = (u64::from(range.static_band()), range.size());
-    let random = (0..TRIES).map(move |_| band + api.env().random_u64() % (size - band));
-    random.chain(band..size).chain(1..band).map(move |it| range.nth(it))
-}
-
-/// The port on which every node says whether it has endpoints of the Service.
-fn assign_health_port(
-    api: &Api,
+/// Assigns the health check node port, on which every node reports whether it has local endpoints for the Service.
+fn assign_health_check_port(
+    allocator: &ServiceAllocator,
     new: &mut Value,
-    held: &BTreeSet<Key>,
+    owned: &BTreeSet<Key>,
     taken: &BTreeSet<Key>,
 ) -> Result<(), Status> {
-    let range = api.config().node_ports.clone();
+    let range = allocator.node_ports.clone();
     let (first, last) = (i64::from(*range.start()), i64::from(*range.end()));
-    let free = |port: i64| {
+    let is_available = |port: i64| {
         port_key(port).is_some_and(|key| {
-            !taken.contains(&key) && (held.contains(&key) || api.store().get(&key).is_none())
+            !taken.contains(&key) && (owned.contains(&key) || allocator.store.get(&key).is_none())
         })
     };
-    let wanted = tree::integer(new, "spec.healthCheckNodePort").unwrap_or(0);
-    if wanted > 0 {
-        let why = match (first..=last).contains(&wanted) {
-            true if free(wanted) => return Ok(()),
+    let requested = json::integer(new, "spec.healthCheckNodePort").unwrap_or(0);
+    if requested > 0 {
+        let cause = match (first..=last).contains(&requested) {
+            true if is_available(requested) => return Ok(()),
             true => "provided port is already allocated".to_owned(),
             false => format!(
                 "provided port is not in the valid range. The range of valid ports is {first}-{last}"
             ),
         };
         return Err(Status::internal(&format!(
-            "failed to allocate requested HealthCheck NodePort {wanted}: {why}"
+            "failed to allocate requested HealthCheck NodePort {requested}: {cause}"
         )));
     }
-    let span = (last - first + 1).unsigned_abs();
-    let random = (0..TRIES).map(|_| first + (api.env().random_u64() % span) as i64);
-    let found = random.chain(first..=last).find(|it| free(*it)).ok_or_else(|| {
+    let range_size = (last - first + 1).unsigned_abs();
+    let random =
+        (0..RANDOM_ATTEMPTS).map(|_| first + (allocator.env.random_u64() % range_size) as i64);
+    let free_port = random.chain(first..=last).find(|it| is_available(*it)).ok_or_else(|| {
         Status::internal("failed to allocate a HealthCheck NodePort 0: range is full")
     })?;
-    tree::put(new, "spec.healthCheckNodePort", found);
+    json::set(new, "spec.healthCheckNodePort", free_port);
     Ok(())
 }
 
-fn assign_ports(
-    api: &Api,
+fn assign_node_ports(
+    allocator: &ServiceAllocator,
     kind: &Kind,
     new: &mut Value,
-    held: &BTreeSet<Key>,
+    owned: &BTreeSet<Key>,
     taken: &mut BTreeSet<Key>,
     errors: &mut Vec<FieldError>,
 ) -> Result<(), Status> {
-    let is_new = held.is_empty();
-    let range = api.config().node_ports.clone();
+    let is_new = owned.is_empty();
+    let range = allocator.node_ports.clone();
     let (first, last) = (i64::from(*range.start()), i64::from(*range.end()));
-    let free = |port: i64| {
-        port_key(port).is_some_and(|key| held.contains(&key) || api.store().get(&key).is_none())
+    let is_available = |port: i64| {
+        port_key(port)
+            .is_some_and(|key| owned.contains(&key) || allocator.store.get(&key).is_none())
     };
     let name = meta::name(new).to_owned();
-    // Of a new Service, protocols with one port have one node port, as upstream.
-    let mut given: BTreeMap<i64, i64> = BTreeMap::new();
-    for port in tree::list(new, "spec.ports").iter().rev().filter(|_| is_new) {
-        let node_port = tree::integer(port, "nodePort").filter(|it| *it > 0);
-        given.extend(tree::integer(port, "port").zip(node_port));
+    // As in Kubernetes, ports of a new Service that differ only in protocol share a node port.
+    let mut assigned: BTreeMap<i64, i64> = BTreeMap::new();
+    for port in json::list(new, "spec.ports").iter().rev().filter(|_| is_new) {
+        let node_port = json::integer(port, "nodePort").filter(|it| *it > 0);
+        assigned.extend(json::integer(port, "port").zip(node_port));
     }
-    for (index, port) in tree::each_mut(new, "spec.ports").enumerate() {
-        let number = tree::integer(port, "port").unwrap_or(0);
-        let path = Path::new("spec.ports").index(index).child("nodePort");
-        match tree::integer(port, "nodePort").filter(|it| *it > 0) {
-            Some(wanted) if !(first..=last).contains(&wanted) => {
+    for (index, port) in json::each_mut(new, "spec.ports").enumerate() {
+        let number = json::integer(port, "port").unwrap_or(0);
+        let path = FieldPath::new("spec.ports").index(index).child("nodePort");
+        match json::integer(port, "nodePort").filter(|it| *it > 0) {
+            Some(requested) if !(first..=last).contains(&requested) => {
                 let detail = format!(
                     "provided port is not in the valid range. The range of valid ports is {first}-{last}"
                 );
-                errors.push(FieldError::invalid(path, wanted, detail));
+                errors.push(FieldError::invalid(path, requested, detail));
             }
-            Some(wanted) if !free(wanted) => {
+            Some(requested) if !is_available(requested) => {
                 errors.push(FieldError::invalid(
                     path,
-                    wanted,
+                    requested,
                     "provided port is already allocated",
                 ));
             }
             Some(_) => {}
-            None if given.contains_key(&number) => tree::put(port, "nodePort", given[&number]),
+            None if assigned.contains_key(&number) => {
+                json::set(port, "nodePort", assigned[&number])
+            }
             None => {
-                let span = last - first + 1;
-                let random = (0..TRIES)
-                    .map(|_| first + (api.env().random_u64() % span.unsigned_abs()) as i64);
-                let unused =
-                    |it: &i64| free(*it) && port_key(*it).is_some_and(|key| !taken.contains(&key));
-                let found = random.chain(first..=last).find(unused).ok_or_else(|| {
+                let range_size = last - first + 1;
+                let random = (0..RANDOM_ATTEMPTS).map(|_| {
+                    first + (allocator.env.random_u64() % range_size.unsigned_abs()) as i64
+                });
+                let unused = |it: &i64| {
+                    is_available(*it) && port_key(*it).is_some_and(|key| !taken.contains(&key))
+                };
+                let free_port = random.chain(first..=last).find(unused).ok_or_else(|| {
                     Status::internal(&format!(
                         "failed to allocate a nodePort for {} {name}: range is full",
                         kind.kind
                     ))
                 })?;
-                taken.extend(port_key(found));
-                tree::put(port, "nodePort", found);
+                taken.extend(port_key(free_port));
+                json::set(port, "nodePort", free_port);
                 if is_new {
-                    given.insert(number, found);
+                    assigned.insert(number, free_port);
                 }
             }
         }
     }
     Ok(())
+}
+
+/// Removes an allocation record that belongs to `uid`.
+fn remove_owned(key: Key, uid: &str) -> Write {
+    Write::Delete { key, precondition: Precondition::Uid(Uid::from(uid)) }
 }

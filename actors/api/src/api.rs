@@ -1,60 +1,73 @@
-//! `Api`: the handle that everybody asks, what it is configured with, and the way from a request to its verb.
-//!
-//! Cloning it is free. Order of a request: authorization, kind, verb, write or read, note and audit; a refusal at any
-//! step is a `Status` and is noted, so that `kactor why` can say who was refused what.
+//! The `Api` handle and its configuration. `Api::with_options` assembles the parts, none of which depends on `Api`.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use kactor_objects::registry::Registry;
-use kactor_objects::status::{Reason, Status};
-use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
-use kactor_store::{Store, Stored};
+use kactor_store::{Store, StoredObject};
 
-use crate::audit::{Answer, AuditRecord, AuditSink, Stage};
-use crate::authentication::{Authentication, TokenWebhook};
-use crate::authorities::Authorities;
-use crate::authorize::Authorizers;
-use crate::authorize::attributes::Decision;
-use crate::authorize::chain::Authorization;
-use crate::components::Acting;
+use crate::activity::ActivitySink;
+use crate::admission::deps::AdmissionDeps;
+use crate::allocate::ServiceAllocator;
+use crate::audit::{AuditSink, Auditor};
+use crate::authentication::{AuthenticationConfig, Authenticator, TokenWebhook};
+use crate::authorize::authorizer::RequestAuthorizer;
+use crate::authorize::chain::AuthorizerChain;
+use crate::client_cas::ClientCas;
+use crate::component_status::source::ComponentHealth;
+use crate::conversion::Converter;
+use crate::egress::{Egress, EgressContext};
 use crate::encrypt::{Cipher, CipherError, EncryptionKey};
-use crate::flow_control::FlowMirror;
-use crate::kinds::Kinds;
-use crate::measured::{self, Meter};
-use crate::notes::{Note, NoteSink, Outcome};
-use crate::outside::Outside;
-use crate::perform::attributes_of;
-use crate::representation::Encodings;
-use crate::request::{Request, Resource, Response, WatchRequest};
-use crate::selection::{PODS_PREFIX, node_of};
+use crate::flow_control::{FlowControlCache, FlowControlConfig};
+use crate::kinds::KindCache;
+use crate::quota_locks::QuotaLocks;
+use crate::representation::ObjectCodec;
+use crate::resource_metrics::source::MetricsSource;
+use crate::selection::{PODS_PREFIX, pod_node_name};
+use crate::service_account::ServiceAccountTokens;
 use crate::service_range::ServiceRange;
+use crate::store_reader::StoreReader;
 use crate::token::{TokenError, TokenKeys};
-use crate::turns::Turns;
-use crate::webhooks::Webhooks;
+use crate::webhooks::AdmissionConfigCache;
 
-/// Everything the API must be told; nothing is read from files or the environment.
+/// The required configuration. The API reads nothing from files or the environment.
 #[derive(Clone)]
 pub struct ApiConfig {
     pub service_range: ServiceRange,
     pub node_ports: RangeInclusive<u16>,
-    /// The first encrypts, all decrypt.
+    /// The first key encrypts; all keys decrypt.
     pub encryption_keys: Vec<EncryptionKey>,
     /// PKCS #8 documents of P-256 keys; the first signs, all verify.
     pub token_keys: Vec<Vec<u8>>,
-    /// `iss` of tokens.
+    /// The `iss` claim of issued tokens.
     pub issuer: String,
-    /// Audiences that this API answers to; the first is what a token gets when it asks for none.
+    /// The audiences that the API accepts. The first is the default for new tokens.
     pub audiences: Vec<String>,
-    /// Where the API itself listens: the endpoint of the Service `kubernetes`.
+    /// The address that the API listens on, which is the endpoint of the `kubernetes` Service.
     pub endpoint: Endpoint,
-    pub notes: Arc<dyn NoteSink>,
+    pub activity: Arc<dyn ActivitySink>,
     pub audit: Arc<dyn AuditSink>,
-    /// The way to programs that are not part of the API, such as admission webhooks.
-    pub outside: Arc<dyn Outside>,
+    /// The client for calls to external servers, such as admission webhooks.
+    pub egress: Arc<dyn Egress>,
+}
+
+/// The optional configuration.
+#[derive(Default)]
+pub struct ApiOptions {
+    /// Writes that would grow the stored objects beyond this size are rejected.
+    pub store_bytes_max: Option<u64>,
+    /// The trusted OIDC issuers and the anonymous paths.
+    pub authentication: Option<AuthenticationConfig>,
+    /// Reviews the tokens that no other authenticator accepts.
+    pub token_webhook: Option<TokenWebhook>,
+    /// Replaces the default Node and RBAC authorizers.
+    pub authorization: Option<AuthorizerChain>,
+    /// The CAs that the bootstrap publishes for extension API servers.
+    pub client_cas: Option<ClientCas>,
+    /// The source of scheduler and controller health for ComponentStatuses.
+    pub component_health: Option<Arc<dyn ComponentHealth>>,
 }
 
 /// An address and port.
@@ -64,7 +77,7 @@ pub struct Endpoint {
     pub port: u16,
 }
 
-/// Why there can be no API with this configuration.
+/// An invalid API configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     #[error(transparent)]
@@ -73,259 +86,195 @@ pub enum ApiError {
     Tokens(#[from] TokenError),
 }
 
-/// The Kubernetes API over a store.
+/// The Kubernetes API over a store. It is cheap to clone.
 #[derive(Clone)]
 pub struct Api {
-    shared: Arc<Shared>,
+    inner: Arc<ApiInner>,
 }
 
-struct Shared {
+struct ApiInner {
     store: Store,
     env: Env,
     config: ApiConfig,
-    cipher: Cipher,
-    tokens: TokenKeys,
-    authorizers: Authorizers,
-    kinds: Kinds,
-    flows: FlowMirror,
-    webhooks: Webhooks,
-    turns: Turns,
-    meter: OnceLock<Arc<dyn Meter>>,
-    acting: OnceLock<Arc<dyn Acting>>,
-    authorities: OnceLock<Authorities>,
-    authentication: OnceLock<Authentication>,
-    token_webhook: OnceLock<TokenWebhook>,
-    authorization: OnceLock<Authorization>,
-    encodings: Encodings,
-    /// Stored objects as conversion webhooks gave them.
-    conversions: Encodings,
+    store_bytes_max: Option<u64>,
+    client_cas: Option<ClientCas>,
+    client: EgressContext,
+    kinds: Arc<KindCache>,
+    codec: Arc<ObjectCodec>,
+    converter: Arc<Converter>,
+    tokens: Arc<ServiceAccountTokens>,
+    authenticator: Authenticator,
+    authorizer: Arc<RequestAuthorizer>,
+    admission_deps: AdmissionDeps,
+    admission_config: AdmissionConfigCache,
+    auditor: Auditor,
+    flow_control: FlowControlCache,
+    quota_locks: QuotaLocks,
+    component_health: Option<Arc<dyn ComponentHealth>>,
+    /// Set after construction by the HTTP layer (kactor-gateway), which is built on top of the API.
+    metrics_source: OnceLock<Arc<dyn MetricsSource>>,
 }
 
 impl Api {
+    /// Creates an API with the default options.
     pub fn new(store: Store, env: Env, config: ApiConfig) -> Result<Self, ApiError> {
-        let cipher = Cipher::new(&config.encryption_keys)?;
-        let tokens = TokenKeys::new(&config.token_keys)?;
-        store.set_label(PODS_PREFIX, Arc::new(node_of));
-        let shared = Shared {
+        Self::with_options(store, env, config, ApiOptions::default())
+    }
+
+    pub fn with_options(
+        store: Store,
+        env: Env,
+        config: ApiConfig,
+        options: ApiOptions,
+    ) -> Result<Self, ApiError> {
+        let reader = StoreReader::new(store.clone());
+        let client = EgressContext { env: env.clone(), egress: config.egress.clone() };
+        let kinds = Arc::new(KindCache::new(reader.clone()));
+        let codec = Arc::new(ObjectCodec::new(env.clone(), Cipher::new(&config.encryption_keys)?));
+        let converter = Arc::new(Converter::new(client.clone()));
+        let tokens = Arc::new(ServiceAccountTokens {
+            store: reader.clone(),
+            env: env.clone(),
+            codec: codec.clone(),
+            keys: TokenKeys::new(&config.token_keys)?,
+            issuer: config.issuer.clone(),
+            audiences: config.audiences.clone(),
+        });
+        let authenticator = Authenticator {
+            store: reader.clone(),
+            codec: codec.clone(),
+            client: client.clone(),
+            service_accounts: tokens.clone(),
+            config: options.authentication,
+            webhook: options.token_webhook,
+        };
+        let authorizer =
+            Arc::new(RequestAuthorizer::new(reader.clone(), client.clone(), options.authorization));
+        let admission_deps = AdmissionDeps {
+            store: reader.clone(),
+            env: env.clone(),
+            kinds: kinds.clone(),
+            codec: codec.clone(),
+            converter: converter.clone(),
+            authorizer: authorizer.clone(),
+            tokens: tokens.clone(),
+            client: client.clone(),
+            allocator: ServiceAllocator {
+                store: reader.clone(),
+                env: env.clone(),
+                service_range: config.service_range,
+                node_ports: config.node_ports.clone(),
+            },
+        };
+        store.set_index_fn(PODS_PREFIX, Arc::new(pod_node_name));
+        let inner = ApiInner {
+            auditor: Auditor::new(env.clone(), config.audit.clone()),
+            admission_config: AdmissionConfigCache::new(reader.clone()),
+            flow_control: FlowControlCache::new(reader),
+            quota_locks: QuotaLocks::new(),
+            store_bytes_max: options.store_bytes_max,
+            client_cas: options.client_cas,
+            metrics_source: OnceLock::new(),
+            component_health: options.component_health,
             store,
             env,
             config,
-            cipher,
+            client,
+            kinds,
+            codec,
+            converter,
             tokens,
-            authorizers: Authorizers::new(),
-            kinds: Kinds::new(),
-            flows: FlowMirror::new(),
-            webhooks: Webhooks::new(),
-            turns: Turns::new(),
-            meter: OnceLock::new(),
-            acting: OnceLock::new(),
-            authorities: OnceLock::new(),
-            authentication: OnceLock::new(),
-            token_webhook: OnceLock::new(),
-            authorization: OnceLock::new(),
-            encodings: Encodings::default(),
-            conversions: Encodings::default(),
+            authenticator,
+            authorizer,
+            admission_deps,
         };
-        Ok(Self { shared: Arc::new(shared) })
-    }
-
-    /// Answers one request. A refusal is a `Status`; it has stored nothing, unless it says that the outcome is unknown.
-    pub async fn handle(&self, mut request: Request) -> Result<Response, Status> {
-        // A note is of when the work began: what others did because of it comes after.
-        let began = self.env().wall();
-        let verb = request.operation.verb();
-        self.audit_received(began, &mut request.caller, verb, &request.resource);
-        let attributes = attributes_of(&request);
-        let decision = self.decide(&attributes, request.deadline).await;
-        let outcome = match decision.permits(&attributes) {
-            Ok(()) => self.perform(&request).await,
-            Err(refusal) => Err(refusal),
-        };
-        self.tell(began, &request, Some(&decision), &outcome);
-        outcome
+        Ok(Self { inner: Arc::new(inner) })
     }
 
     pub fn store(&self) -> &Store {
-        &self.shared.store
+        &self.inner.store
     }
 
     pub fn env(&self) -> &Env {
-        &self.shared.env
+        &self.inner.env
     }
 
     pub fn config(&self) -> &ApiConfig {
-        &self.shared.config
-    }
-
-    /// A stored object's bytes, decrypted, for the host's view; `None` without the key that it is encrypted with.
-    pub fn open_stored(&self, stored: &Stored) -> Option<Bytes> {
-        self.cipher().open(&stored.key, stored.value.flags, &stored.value.body).ok()
-    }
-
-    pub(crate) fn cipher(&self) -> &Cipher {
-        &self.shared.cipher
+        &self.inner.config
     }
 
     pub fn tokens(&self) -> &TokenKeys {
-        &self.shared.tokens
+        &self.inner.tokens.keys
     }
 
-    pub(crate) fn authorizers(&self) -> &Authorizers {
-        &self.shared.authorizers
+    /// Returns a stored object's decrypted bytes for the controllers' cache, or `None` if the encryption key is
+    /// missing.
+    pub fn decrypt_stored(&self, stored: &StoredObject) -> Option<Bytes> {
+        self.codec().plaintext(stored).ok()
     }
 
-    /// The kinds that are served now, custom ones too: a request takes them once.
-    pub fn kinds(&self) -> Arc<Registry> {
-        self.shared.kinds.now(self.store())
+    /// Returns the current API Priority and Fairness configuration.
+    pub fn flow_control(&self) -> Arc<FlowControlConfig> {
+        self.inner.flow_control.current()
     }
 
-    pub(crate) fn mirrored_kinds(&self) -> &Kinds {
-        &self.shared.kinds
+    pub(crate) fn component_health(&self) -> Option<&Arc<dyn ComponentHealth>> {
+        self.inner.component_health.as_ref()
     }
 
-    pub(crate) fn flows(&self) -> &FlowMirror {
-        &self.shared.flows
+    pub(crate) fn store_bytes_max(&self) -> Option<u64> {
+        self.inner.store_bytes_max
     }
 
-    /// Other API servers are told these, from the next bootstrap on. The first call counts.
-    pub fn vouch_by(&self, authorities: Authorities) {
-        let _ = self.shared.authorities.set(authorities);
+    pub(crate) fn client_cas(&self) -> Option<&ClientCas> {
+        self.inner.client_cas.as_ref()
     }
 
-    pub(crate) fn authorities(&self) -> Option<&Authorities> {
-        self.shared.authorities.get()
+    pub(crate) fn metrics_source(&self) -> &OnceLock<Arc<dyn MetricsSource>> {
+        &self.inner.metrics_source
     }
 
-    /// Other issuers whose tokens are believed, once they are told.
-    pub(crate) fn authentication(&self) -> &OnceLock<Authentication> {
-        &self.shared.authentication
+    pub(crate) fn client(&self) -> &EgressContext {
+        &self.inner.client
     }
 
-    pub(crate) fn token_webhook(&self) -> &OnceLock<TokenWebhook> {
-        &self.shared.token_webhook
+    pub(crate) fn kind_cache(&self) -> &KindCache {
+        &self.inner.kinds
     }
 
-    /// From now on these authorizers decide, in place of Node and RBAC. The first call counts.
-    pub fn authorize_by(&self, authorization: Authorization) {
-        let _ = self.shared.authorization.set(authorization);
+    pub(crate) fn codec(&self) -> &ObjectCodec {
+        &self.inner.codec
     }
 
-    pub(crate) fn authorization(&self) -> Option<&Authorization> {
-        self.shared.authorization.get()
+    pub(crate) fn converter(&self) -> &Converter {
+        &self.inner.converter
     }
 
-    pub(crate) fn webhooks(&self) -> &Webhooks {
-        &self.shared.webhooks
+    pub(crate) fn service_account_tokens(&self) -> &ServiceAccountTokens {
+        &self.inner.tokens
     }
 
-    pub(crate) fn turns(&self) -> &Turns {
-        &self.shared.turns
+    pub(crate) fn authenticator(&self) -> &Authenticator {
+        &self.inner.authenticator
     }
 
-    /// From now on metrics.k8s.io is served, as this has measured. The first call counts.
-    pub fn measure_by(&self, meter: Arc<dyn Meter>) {
-        if self.shared.meter.set(meter).is_ok() {
-            self.shared.kinds.add(measured::rows());
-        }
-    }
-    pub(crate) fn meter(&self) -> Option<&Arc<dyn Meter>> {
-        self.shared.meter.get()
+    pub(crate) fn authorizer(&self) -> &RequestAuthorizer {
+        &self.inner.authorizer
     }
 
-    /// ComponentStatuses tell what this knows of scheduler and controllers. The first call counts.
-    pub fn check_by(&self, acting: Arc<dyn Acting>) {
-        let _ = self.shared.acting.set(acting);
+    pub(crate) fn admission_deps(&self) -> &AdmissionDeps {
+        &self.inner.admission_deps
     }
 
-    pub(crate) fn acting(&self) -> Option<&Arc<dyn Acting>> {
-        self.shared.acting.get()
+    pub(crate) fn admission_config(&self) -> &AdmissionConfigCache {
+        &self.inner.admission_config
     }
 
-    pub(crate) fn encodings(&self) -> &Encodings {
-        &self.shared.encodings
+    pub(crate) fn auditor(&self) -> &Auditor {
+        &self.inner.auditor
     }
 
-    pub(crate) fn conversions(&self) -> &Encodings {
-        &self.shared.conversions
-    }
-
-    /// Notes what came of the request. Reads that succeed are audited but not noted.
-    pub(crate) fn tell(
-        &self,
-        began: Timestamp,
-        request: &Request,
-        decision: Option<&Decision>,
-        outcome: &Result<Response, Status>,
-    ) {
-        let verb = request.operation.verb();
-        let what = match outcome {
-            Ok(response) if request.operation.is_write() => Some(response.outcome()),
-            Ok(_) => None,
-            Err(status) => Some(refused(status)),
-        };
-        let resource = named(&request.resource, outcome);
-        if let Some(what) = what {
-            let note = Note::new(began, &request.caller, verb, &resource, what);
-            self.config().notes.note(note);
-        }
-        let annotations = outcome.as_ref().ok().map(|it| &it.annotations);
-        if let Some(why) =
-            annotations.and_then(|it| it.get("pod-security.kubernetes.io/audit-violations"))
-        {
-            let user = &request.caller.user.name;
-            let Resource { resource, namespace, name, .. } = &*resource;
-            let (namespace, name) = (namespace.as_deref(), name.as_deref());
-            tracing::info!(user, verb, resource, namespace, name, "{why}");
-        }
-        if !self.config().audit.is_on() {
-            return;
-        }
-        let answer = match outcome {
-            Ok(response) => Answer::Object(response.code, &response.object),
-            Err(status) => Answer::Refused(status),
-        };
-        self.audit_answered(AuditRecord {
-            stage: Stage::ResponseComplete,
-            decision,
-            body: request.body.as_ref(),
-            answer,
-            annotations,
-            ..AuditRecord::received(began, &request.caller, verb, Some(&*resource))
-        });
-    }
-
-    /// Notes a watch that was refused.
-    pub(crate) fn note_watch(&self, request: &WatchRequest, status: &Status) {
-        let (caller, resource) = (&request.caller, &request.resource);
-        let note = Note::new(self.env().wall(), caller, "watch", resource, refused(status));
-        self.config().notes.note(note);
-    }
-}
-
-/// The resource under the name that its create's answer or refusal tells; the path had none.
-fn named<'a>(
-    resource: &'a Resource,
-    outcome: &Result<Response, Status>,
-) -> std::borrow::Cow<'a, Resource> {
-    use std::borrow::Cow;
-    let told = match outcome {
-        Ok(response) => response.name.as_deref(),
-        // Other refusals speak of other objects, such as a namespace that is not there.
-        Err(status) if matches!(status.reason, Reason::AlreadyExists | Reason::Invalid) => {
-            status.details.as_ref().map(|it| it.name.as_str())
-        }
-        Err(_) => None,
-    };
-    match (&resource.name, told.filter(|it| !it.is_empty())) {
-        (None, Some(name)) => Cow::Owned(resource.clone().named(name)),
-        _ => Cow::Borrowed(resource),
-    }
-}
-
-fn refused(status: &Status) -> Outcome {
-    Outcome::Refused {
-        code: status.code,
-        reason: status.reason.as_str().to_owned(),
-        message: status.message.clone(),
+    pub(crate) fn quota_locks(&self) -> &QuotaLocks {
+        &self.inner.quota_locks
     }
 }

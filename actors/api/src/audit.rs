@@ -1,40 +1,41 @@
-//! What an audit log is told: the stages of each request, and as much of its objects as a policy asks for.
+//! Audit records: the stages of each request, with as much of its objects as the policy requires.
 //!
-//! The API tells of what it answers itself, since only it has the objects; the gateway tells of all other HTTP requests, and
-//! of those that never came so far. [`Origin`] says which of them has spoken. A sink takes borrowed records and decides at
-//! once, so that a request which no rule wants costs a few comparisons.
+//! The API records the requests that it handles, since only it has the objects. The HTTP layer (kactor-gateway) records
+//! all other HTTP requests, including those rejected earlier. [`HttpOrigin`] tracks whether the API has recorded a
+//! request. A sink receives borrowed records and evaluates the policy immediately, so a request that matches no rule
+//! costs a few comparisons.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 
 use kactor_objects::status::Status;
 use kactor_protocol::time::Timestamp;
+use kactor_runtime::env::Env;
 
-use crate::api::Api;
-use crate::authorize::attributes::Decision;
-use crate::notes::Discard;
-use crate::request::{Body, Caller, Object, Resource};
+use crate::activity::NullSink;
+use crate::authorize::decision::AuthorizationDecision;
+use crate::request::{ApiResponseBody, Body, Caller, Resource};
 
 mod event;
+pub(crate) mod origin;
 mod policy;
 mod webhook;
 
-pub use policy::Policy;
-pub use webhook::{AuditWebhook, Batching};
+pub use origin::HttpOrigin;
+pub use policy::AuditPolicy;
+pub use webhook::{AuditBatchConfig, AuditWebhook};
 
-/// Where a request is on its way, by Kubernetes' words.
+/// An audit stage, as in Kubernetes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum AuditStage {
     RequestReceived,
-    /// Of what goes on after its answer has begun: watches, logs, commands.
+    /// Only for long-running requests: watch, logs, exec.
     ResponseStarted,
     ResponseComplete,
     Panic,
 }
 
-impl Stage {
+impl AuditStage {
     pub const ALL: [Self; 4] =
         [Self::RequestReceived, Self::ResponseStarted, Self::ResponseComplete, Self::Panic];
 
@@ -48,158 +49,135 @@ impl Stage {
     }
 }
 
-/// What an HTTP request says of itself beside its question.
-#[derive(Debug)]
-pub struct Origin {
-    pub began: Timestamp,
-    /// Path and query.
-    pub uri: String,
-    /// Whom proxies name, then the connection's address.
-    pub sources: Vec<IpAddr>,
-    is_told: AtomicBool,
-    decision: OnceLock<Decision>,
-}
-
-impl Origin {
-    pub fn new(began: Timestamp, uri: &str, sources: Vec<IpAddr>) -> Self {
-        let (is_told, decision) = (AtomicBool::new(false), OnceLock::new());
-        Self { began, uri: uri.to_owned(), sources, is_told, decision }
-    }
-
-    /// What a chain of authorizers said of the request: a webhook is not asked again for the log.
-    pub fn decision(&self) -> Option<&Decision> {
-        self.decision.get()
-    }
-
-    /// The first counts: later questions are about more than the request.
-    pub(crate) fn note(&self, decision: Decision) {
-        let _ = self.decision.set(decision);
-    }
-
-    /// Whether the API has told what came of the request.
-    pub fn is_told(&self) -> bool {
-        self.is_told.load(Ordering::Relaxed)
-    }
-}
-
 /// One stage of one request.
 #[derive(Clone, Copy)]
 pub struct AuditRecord<'a> {
-    pub stage: Stage,
-    /// The same in all stages.
+    pub stage: AuditStage,
+    /// The request's audit ID, which is the same in all stages.
     pub audit_id: &'a str,
-    pub began: Timestamp,
-    pub at: Timestamp,
+    pub started_at: Timestamp,
+    pub stage_time: Timestamp,
     pub caller: &'a Caller,
     pub verb: &'a str,
-    /// `None`: a path beside the API's resources.
+    /// `None` for a non-resource URL.
     pub resource: Option<&'a Resource>,
-    pub decision: Option<&'a Decision>,
+    pub decision: Option<&'a AuthorizationDecision>,
     pub body: Option<&'a Body>,
-    pub answer: Answer<'a>,
-    /// What admission noted: `pod-security.kubernetes.io/audit-violations`.
+    pub response: AuditResponse<'a>,
+    /// Audit annotations from admission, such as `pod-security.kubernetes.io/audit-violations`.
     pub annotations: Option<&'a BTreeMap<String, String>>,
 }
 
-/// What came of a request, as far as that is known.
+/// The response to a request, if known.
 #[derive(Clone, Copy)]
-pub enum Answer<'a> {
+pub enum AuditResponse<'a> {
     Unknown,
     Code(u16),
-    Object(u16, &'a Object),
-    Refused(&'a Status),
+    Object(u16, &'a ApiResponseBody),
+    Error(&'a Status),
 }
 
 impl<'a> AuditRecord<'a> {
-    /// A request that has just come.
+    /// Returns the record for the `RequestReceived` stage.
     pub fn received(
-        began: Timestamp,
+        started_at: Timestamp,
         caller: &'a Caller,
         verb: &'a str,
         resource: Option<&'a Resource>,
     ) -> Self {
         Self {
-            stage: Stage::RequestReceived,
+            stage: AuditStage::RequestReceived,
             audit_id: &caller.audit_id,
-            began,
-            at: began,
+            started_at,
+            stage_time: started_at,
             caller,
             verb,
             resource,
             decision: None,
             body: None,
-            answer: Answer::Unknown,
+            response: AuditResponse::Unknown,
             annotations: None,
         }
     }
 }
 
-/// Takes audit records. Must not block, and bounds what it keeps.
+/// Receives audit records. Must not block, and must bound its buffer.
 pub trait AuditSink: Send + Sync {
     fn record(&self, record: &AuditRecord<'_>);
 
-    /// Whether anybody listens.
-    fn is_on(&self) -> bool {
+    /// Whether auditing is enabled.
+    fn is_enabled(&self) -> bool {
         true
     }
 }
 
-impl AuditSink for Discard {
+impl AuditSink for NullSink {
     fn record(&self, _: &AuditRecord<'_>) {}
 
-    fn is_on(&self) -> bool {
+    fn is_enabled(&self) -> bool {
         false
     }
 }
 
-/// A watch that goes on.
-pub(crate) struct Watched {
-    pub began: Timestamp,
+/// The audit context of a running watch.
+pub(crate) struct WatchAudit {
+    pub started_at: Timestamp,
     pub caller: Caller,
     pub resource: Resource,
-    pub decision: Decision,
+    pub decision: AuthorizationDecision,
 }
 
-impl Api {
-    /// Tells of a request from inside the process, which gets an id for it. The gateway has told of all others.
-    pub(crate) fn audit_received(
+/// Completes the records of the requests that the API handles, and passes them to the sink.
+pub(crate) struct Auditor {
+    env: Env,
+    sink: Arc<dyn AuditSink>,
+}
+
+impl Auditor {
+    pub fn new(env: Env, sink: Arc<dyn AuditSink>) -> Self {
+        Self { env, sink }
+    }
+
+    /// Records the `RequestReceived` stage of an in-process request and assigns it an audit ID. For HTTP requests, the
+    /// HTTP layer has already done so.
+    pub fn record_received(
         &self,
-        began: Timestamp,
+        started_at: Timestamp,
         caller: &mut Caller,
         verb: &str,
         resource: &Resource,
     ) {
-        let audit = &self.config().audit;
-        if !audit.is_on() || caller.origin.is_some() {
+        let sink = &self.sink;
+        if !sink.is_enabled() || caller.origin.is_some() {
             return;
         }
         if caller.audit_id.is_empty() {
-            caller.audit_id = self.env().random_uuid();
+            caller.audit_id = self.env.random_uuid();
         }
-        audit.record(&AuditRecord::received(began, caller, verb, Some(resource)));
+        sink.record(&AuditRecord::received(started_at, caller, verb, Some(resource)));
     }
 
-    /// Tells what came of a request, so that nobody else does.
-    pub(crate) fn audit_answered(&self, record: AuditRecord<'_>) {
+    /// Records the response, and marks the request so that the HTTP layer does not record it again.
+    pub fn record_response(&self, record: AuditRecord<'_>) {
         if let Some(origin) = &record.caller.origin {
-            origin.is_told.store(true, Ordering::Relaxed);
+            origin.mark_recorded();
         }
-        let made = match record.audit_id {
-            "" => self.env().random_uuid(),
+        let generated = match record.audit_id {
+            "" => self.env.random_uuid(),
             _ => String::new(),
         };
-        let audit_id = if made.is_empty() { record.audit_id } else { made.as_str() };
-        let at = self.env().wall();
-        self.config().audit.record(&AuditRecord { audit_id, at, ..record });
+        let audit_id = if generated.is_empty() { record.audit_id } else { generated.as_str() };
+        let stage_time = self.env.wall();
+        self.sink.record(&AuditRecord { audit_id, stage_time, ..record });
     }
 
-    pub(crate) fn audit_watch(&self, watched: &Watched, stage: Stage, answer: Answer<'_>) {
-        let Watched { began, caller, resource, decision } = watched;
-        self.audit_answered(AuditRecord {
+    pub fn record_watch(&self, audit: &WatchAudit, stage: AuditStage, response: AuditResponse<'_>) {
+        let WatchAudit { started_at, caller, resource, decision } = audit;
+        self.record_response(AuditRecord {
             stage,
             decision: Some(decision),
-            answer,
-            ..AuditRecord::received(*began, caller, "watch", Some(resource))
+            response,
+            ..AuditRecord::received(*started_at, caller, "watch", Some(resource))
         });
     }
 }

@@ -1,7 +1,8 @@
-//! From the bytes of a request to a tree: JSON or YAML, within limits, with every refusal as a `Status`.
+//! Parses a JSON or YAML request body into a JSON value, within limits. Every error is a `Status`.
 //!
-//! Limits come before work: size first, then nesting while parsing (kactor-schema `decode`). Duplicate fields are found
-//! while parsing, because a tree can't hold them; strict validation refuses them, Warn tells of them.
+//! The size is checked first, and nesting depth during parsing (`decode` in kactor-schema). Duplicate fields are
+//! detected during parsing, because the parsed value cannot represent them. Strict field validation rejects them, and
+//! `Warn` reports them.
 
 use kactor_objects::status::Status;
 use kactor_schema::{FieldProblem, decode};
@@ -10,21 +11,28 @@ use serde_json::Value;
 use crate::request::Body;
 use crate::yaml;
 
-/// Largest request body, as etcd's and Kubernetes' own limit on a write.
+/// Maximum size of a request body, as in Kubernetes.
 pub const BODY_BYTES_MAX: usize = 3 << 20;
-/// What a 415 names.
-const ACCEPTED: &[&str] = &["application/json", "application/yaml"];
+/// The media types listed in a 415 response.
+const ACCEPTED_MEDIA_TYPES: &[&str] = &["application/json", "application/yaml"];
 
-/// A parsed body, and the fields that stood in it twice (the last one counts).
+/// A parsed body and its duplicate fields. The last occurrence wins.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Parsed {
-    pub tree: Value,
+pub struct ParsedBody {
+    pub value: Value,
     pub duplicates: Vec<FieldProblem>,
 }
 
-pub fn parse(body: &Body) -> Result<Parsed, Status> {
+pub fn parse(body: &Body) -> Result<ParsedBody, Status> {
+    parse_as(body, "JSON")
+}
+
+/// `expected` is the type that the error message names if the body is not valid JSON.
+pub fn parse_as(body: &Body, expected: &str) -> Result<ParsedBody, Status> {
     let (content_type, bytes) = match body {
-        Body::Tree(tree) => return Ok(Parsed { tree: tree.clone(), duplicates: Vec::new() }),
+        Body::Json(value) => {
+            return Ok(ParsedBody { value: value.clone(), duplicates: Vec::new() });
+        }
         Body::Encoded { content_type, bytes } => (content_type, bytes),
     };
     if bytes.len() > BODY_BYTES_MAX {
@@ -32,18 +40,18 @@ pub fn parse(body: &Body) -> Result<Parsed, Status> {
     }
     let media = media_type(content_type);
     match media {
-        _ if is_json(media) => parse_json(bytes),
+        _ if is_json(media) => parse_json(bytes, expected),
         "text/yaml" | "application/x-yaml" => parse_yaml(bytes),
         _ if media.starts_with("application/") && media.ends_with("yaml") => parse_yaml(bytes),
-        _ => Err(Status::unsupported_media_type(ACCEPTED)),
+        _ => Err(Status::unsupported_media_type(ACCEPTED_MEDIA_TYPES)),
     }
 }
 
-/// The text of a body that is JSON.
-pub fn json(body: &Body) -> Option<&[u8]> {
+/// Returns the bytes of a JSON-encoded body.
+pub fn json_bytes(body: &Body) -> Option<&[u8]> {
     match body {
         Body::Encoded { content_type, bytes } if is_json(media_type(content_type)) => Some(bytes),
-        Body::Encoded { .. } | Body::Tree(_) => None,
+        Body::Encoded { .. } | Body::Json(_) => None,
     }
 }
 
@@ -56,27 +64,28 @@ fn is_json(media: &str) -> bool {
         || (media.starts_with("application/") && media.ends_with("json"))
 }
 
-fn parse_json(bytes: &[u8]) -> Result<Parsed, Status> {
+fn parse_json(bytes: &[u8], expected: &str) -> Result<ParsedBody, Status> {
     let decoded = decode(bytes).map_err(|error| {
         Status::bad_request(format!(
-            "the object provided is unrecognized (must be of type JSON): {error}"
+            "the object provided is unrecognized (must be of type {expected}): {error}"
         ))
     })?;
-    Ok(Parsed { tree: decoded.value, duplicates: decoded.duplicates })
+    Ok(ParsedBody { value: decoded.value, duplicates: decoded.duplicates })
 }
 
-fn parse_yaml(bytes: &[u8]) -> Result<Parsed, Status> {
-    let wrong =
-        |why: String| Status::bad_request(format!("error converting YAML to JSON: yaml: {why}"));
-    let text = std::str::from_utf8(bytes).map_err(|error| wrong(error.to_string()))?;
-    // Through JSON once more: its limit on depth holds, and keys that come twice are found like everywhere.
-    let printed = yaml::to_json(text).map_err(|error| wrong(error.to_string()))?;
-    if printed.len() > BODY_BYTES_MAX {
+fn parse_yaml(bytes: &[u8]) -> Result<ParsedBody, Status> {
+    let invalid = |cause: String| {
+        Status::bad_request(format!("error converting YAML to JSON: yaml: {cause}"))
+    };
+    let text = std::str::from_utf8(bytes).map_err(|error| invalid(error.to_string()))?;
+    // Convert to JSON and parse that, so that the same depth limit and duplicate detection apply.
+    let json_bytes = yaml::to_json(text).map_err(|error| invalid(error.to_string()))?;
+    if json_bytes.len() > BODY_BYTES_MAX {
         return Err(Status::request_too_large(BODY_BYTES_MAX));
     }
-    let mut parsed = parse_json(&printed)?;
+    let mut parsed = parse_json(&json_bytes, "YAML")?;
     if !parsed.duplicates.is_empty() {
-        parsed.duplicates = yaml::repeats(text);
+        parsed.duplicates = yaml::find_duplicate_keys(text);
     }
     Ok(parsed)
 }
@@ -88,25 +97,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duplicate_fields_are_reported_with_their_path_and_the_last_counts() {
-        let parsed = parse(&Body::json(&br#"{"a":1,"b":[{"c":1,"c":2}],"a":3}"#[..])).unwrap();
-        assert_eq!(parsed.tree, json!({"a": 3, "b": [{"c": 2}]}));
-        let shown: Vec<String> = parsed.duplicates.iter().map(ToString::to_string).collect();
-        assert_eq!(shown, [r#"duplicate field "b[0].c""#, r#"duplicate field "a""#]);
+    fn reports_duplicate_fields_and_keeps_last() {
+        let parsed =
+            parse(&Body::encoded_json(&br#"{"a":1,"b":[{"c":1,"c":2}],"a":3}"#[..])).unwrap();
+        assert_eq!(parsed.value, json!({"a": 3, "b": [{"c": 2}]}));
+        let messages: Vec<String> = parsed.duplicates.iter().map(ToString::to_string).collect();
+        assert_eq!(messages, [r#"duplicate field "b[0].c""#, r#"duplicate field "a""#]);
     }
 
     #[test]
-    fn malformed_deep_and_oversized_bodies_are_refused() {
+    fn rejects_malformed_deep_and_oversized_bodies() {
         let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
         let yaml = |bytes: &'static str| Body::Encoded {
             content_type: "application/yaml".into(),
             bytes: bytes.into(),
         };
         for (body, code) in [
-            (Body::json(&b"{"[..]), 400),
-            (Body::json(&b"{} {}"[..]), 400),
-            (Body::json(deep.into_bytes()), 400),
-            (Body::json(vec![b' '; BODY_BYTES_MAX + 1]), 413),
+            (Body::encoded_json(&b"{"[..]), 400),
+            (Body::encoded_json(&b"{} {}"[..]), 400),
+            (Body::encoded_json(deep.into_bytes()), 400),
+            (Body::encoded_json(vec![b' '; BODY_BYTES_MAX + 1]), 413),
             (
                 Body::Encoded {
                     content_type: "application/vnd.kubernetes.protobuf".into(),
@@ -127,27 +137,40 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_body_is_taken_and_one_byte_more_is_told_the_limit() {
-        let padded = |len: usize| Body::json([b"{}", &vec![b' '; len - 2][..]].concat());
-        assert_eq!(parse(&padded(BODY_BYTES_MAX)).unwrap().tree, json!({}));
-        let refused = parse(&padded(BODY_BYTES_MAX + 1)).unwrap_err();
-        assert_eq!(refused.message, "Request entity too large: limit is 3145728");
+    fn limits_yaml_alias_expansion() {
+        let anchor_line =
+            |index: usize| format!("a{0}: &a{0} [[[[[[[[*a{index}]]]]]]]]\n", index + 1);
+        let deep = format!("a0: &a0 1\n{}", (0..200).map(anchor_line).collect::<String>());
+        let large = format!("a: &a {}\nb: [{}]\n", "x".repeat(1 << 20), "*a,".repeat(500));
+        for text in [deep, large] {
+            let body =
+                Body::Encoded { content_type: "application/yaml".into(), bytes: text.into() };
+            assert_eq!(parse(&body).unwrap_err().code, 400);
+        }
     }
 
     #[test]
-    fn yaml_and_json_give_the_same_tree_and_the_same_problems() {
+    fn enforces_exact_size_limit() {
+        let padded = |len: usize| Body::encoded_json([b"{}", &vec![b' '; len - 2][..]].concat());
+        assert_eq!(parse(&padded(BODY_BYTES_MAX)).unwrap().value, json!({}));
+        let error = parse(&padded(BODY_BYTES_MAX + 1)).unwrap_err();
+        assert_eq!(error.message, "Request entity too large: limit is 3145728");
+    }
+
+    #[test]
+    fn yaml_and_json_parse_alike() {
         let yaml = Body::Encoded {
             content_type: "application/yaml; charset=utf-8".into(),
             bytes: "a: 1\nb:\n- c: x\n  d: true\n".into(),
         };
-        assert_eq!(parse(&yaml).unwrap().tree, json!({"a": 1, "b": [{"c": "x", "d": true}]}));
-        let twice = Body::Encoded {
+        assert_eq!(parse(&yaml).unwrap().value, json!({"a": 1, "b": [{"c": "x", "d": true}]}));
+        let with_duplicate = Body::Encoded {
             content_type: "application/apply-patch+yaml".into(),
             bytes: "mode: 0640\nb:\n- c: 1\n  c: yes\n".into(),
         };
-        let parsed = parse(&twice).unwrap();
-        assert_eq!(parsed.tree, json!({"mode": 416, "b": [{"c": true}]}));
-        let shown = parsed.duplicates[0].to_string();
-        assert_eq!(shown, r#"line 4: key "c" already set in map"#);
+        let parsed = parse(&with_duplicate).unwrap();
+        assert_eq!(parsed.value, json!({"mode": 416, "b": [{"c": true}]}));
+        let message = parsed.duplicates[0].to_string();
+        assert_eq!(message, r#"line 4: key "c" already set in map"#);
     }
 }

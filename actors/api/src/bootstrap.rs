@@ -1,29 +1,32 @@
-//! What must exist before anybody asks: namespaces, the system's priority classes, an APIService for all that is served, how
-//! requests share the server, the default roles and bindings, how other API servers know us, the Service `kubernetes`.
+//! Creates the objects that every cluster needs: namespaces, system PriorityClasses, local APIServices, the default API
+//! Priority and Fairness configuration, default roles and bindings, `extension-apiserver-authentication`, and the
+//! `kubernetes` Service.
 //!
-//! Runs at every start, as the API's own user through the same pipeline, and is idempotent: what exists is kept, what a
-//! newer release adds to a role or binding is added, unless its `rbac.authorization.kubernetes.io/autoupdate` is
-//! "false". The roles are Kubernetes' own files (data/NOTICE). Aggregated roles get their rules written out, as
-//! Kubernetes' controller does, so that a person who reads `admin` sees what it grants.
+//! Bootstrap runs at every start, as the API's own user and through the normal pipeline. It is idempotent: existing
+//! objects are kept, and what a newer release adds to a role or binding is merged in unless
+//! `rbac.authorization.kubernetes.io/autoupdate` is "false". The roles are Kubernetes' own files (data/NOTICE).
+//! Aggregated roles are stored with their rules filled in, as Kubernetes' controller does, so that `admin` shows what
+//! it grants.
 
 use futures::future::try_join_all;
+use kactor_model::well_known::SERVICE_NAME_LABEL;
 use kactor_objects::kinds::api_service;
 use kactor_objects::kinds::priority_class::SYSTEM_CLASSES;
-use kactor_objects::status::{Reason, Status};
-use kactor_objects::{meta, tree};
+use kactor_objects::status::{Status, StatusReason};
+use kactor_objects::{json, meta};
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use serde_json::{Value, json};
 
 use crate::api::{Api, Endpoint};
-use crate::authorities::Authorities;
-use crate::authorize::policy::Policy;
+use crate::authorize::policy::RbacPolicy;
+use crate::client_cas::ClientCas;
 use crate::flow_control::defaults as flow_control;
 use crate::request::{Body, Caller, Operation, Options, Request, Resource, Response, User};
 
-mod default_class;
 mod ingress_class;
 mod service_addresses;
+mod storage_class;
 
 /// The default roles and bindings of Kubernetes 1.36, and those of controllers that only kactor has.
 const ROLES: &[&str] = &[
@@ -31,29 +34,30 @@ const ROLES: &[&str] = &[
     include_str!("../data/controller-roles.yaml"),
     include_str!("../data/namespace-roles.yaml"),
     include_str!("../data/kactor-roles.yaml"),
-    include_str!("../data/folder-provisioner-role.yaml"),
+    include_str!("../data/local-provisioner-role.yaml"),
 ];
 const BINDINGS: &[&str] = &[
     include_str!("../data/cluster-role-bindings.yaml"),
     include_str!("../data/controller-role-bindings.yaml"),
     include_str!("../data/namespace-role-bindings.yaml"),
     include_str!("../data/kactor-role-bindings.yaml"),
-    include_str!("../data/folder-provisioner-role-binding.yaml"),
+    include_str!("../data/local-provisioner-role-binding.yaml"),
 ];
 pub const NAMESPACES: &[&str] = &["default", "kube-system", "kube-public", "kube-node-lease"];
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
-/// Objects that are written at the same time: one sync of the log serves them all.
-const AT_ONCE: usize = 32;
+/// Number of objects written concurrently, so that they share one fsync of the Raft log.
+const CONCURRENT_WRITES_MAX: usize = 32;
 
 impl Api {
-    /// As `bootstrap_at`, of a cluster whose one control host this is.
+    /// Calls `bootstrap_with_endpoints` for a cluster in which this is the only control host.
     pub async fn bootstrap(&self, deadline: Deadline) -> Result<(), Status> {
-        self.bootstrap_at(&[self.config().endpoint], deadline).await
+        self.bootstrap_with_endpoints(&[self.config().endpoint], deadline).await
     }
 
-    /// Makes what is missing and repairs what is old; the API is served at `endpoints`. Call it when this host leads, before
-    /// `/readyz` is 200. The Service `kubernetes` comes last: where it is, everything is.
-    pub async fn bootstrap_at(
+    /// Creates missing objects and updates outdated ones. The API is served at `endpoints`. Call it when this host is
+    /// the leader, before `/readyz` returns 200. The `kubernetes` Service is created last, so its presence means that
+    /// bootstrap is complete.
+    pub async fn bootstrap_with_endpoints(
         &self,
         endpoints: &[Endpoint],
         deadline: Deadline,
@@ -61,56 +65,73 @@ impl Api {
         let namespaces = NAMESPACES.iter().map(
             |name| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}),
         );
-        let first = namespaces.chain(SYSTEM_CLASSES.iter().map(priority_class));
-        let versions = self.own_versions();
-        let served = versions.iter().map(|(group, version)| api_service::local(group, version));
-        let shared = flow_control::objects();
-        self.ensure_all(first.chain(served).chain(shared).collect(), deadline).await?;
-        let mut roles = objects_in(ROLES)?;
-        write_out_aggregates(&mut roles);
-        roles.extend(self.authorities().map(Authorities::config_map));
-        self.ensure_all(roles, deadline).await?;
-        self.ensure_all(objects_in(BINDINGS)?, deadline).await?;
-        self.offer_storage(deadline).await?;
-        self.show_addresses(deadline).await?;
-        self.publish(endpoints, deadline).await
+        let base_objects = namespaces.chain(SYSTEM_CLASSES.iter().map(priority_class));
+        let versions = self.built_in_versions();
+        let api_services =
+            versions.iter().map(|(group, version)| api_service::local_api_service(group, version));
+        let flow_objects = flow_control::default_objects();
+        self.ensure_objects(
+            base_objects.chain(api_services).chain(flow_objects).collect(),
+            deadline,
+        )
+        .await?;
+        let mut roles = parse_object_lists(ROLES)?;
+        fill_aggregated_rules(&mut roles);
+        roles.extend(self.client_cas().map(ClientCas::config_map));
+        self.ensure_objects(roles, deadline).await?;
+        self.ensure_objects(parse_object_lists(BINDINGS)?, deadline).await?;
+        self.create_default_storage_class(deadline).await?;
+        self.repair_ip_addresses(deadline).await?;
+        self.publish_endpoints(endpoints, deadline).await
     }
 
-    /// Lets the Service `kubernetes` lead to these, and nowhere else. All have the port of this host's API.
-    pub async fn publish(&self, endpoints: &[Endpoint], deadline: Deadline) -> Result<(), Status> {
-        self.ensure_all(self.own_service(endpoints), deadline).await
+    /// Sets the endpoints of the `kubernetes` Service. All use this host's API port.
+    pub async fn publish_endpoints(
+        &self,
+        endpoints: &[Endpoint],
+        deadline: Deadline,
+    ) -> Result<(), Status> {
+        self.ensure_objects(self.kubernetes_service(endpoints), deadline).await
     }
 
-    async fn ensure_all(&self, objects: Vec<Value>, deadline: Deadline) -> Result<(), Status> {
-        for some in objects.chunks(AT_ONCE) {
-            try_join_all(some.iter().map(|it| self.ensure(it, deadline))).await?;
+    async fn ensure_objects(&self, objects: Vec<Value>, deadline: Deadline) -> Result<(), Status> {
+        for chunk in objects.chunks(CONCURRENT_WRITES_MAX) {
+            try_join_all(chunk.iter().map(|it| self.ensure_object(it, deadline))).await?;
         }
         Ok(())
     }
 
-    async fn ensure(&self, wanted: &Value, deadline: Deadline) -> Result<(), Status> {
-        let resource = resource_of(wanted)?;
-        let named = resource.clone().named(meta::name(wanted));
-        let present = match self.own(Operation::Get, &named, None, deadline).await {
-            Ok(it) => it.object.to_tree(),
-            Err(status) if status.reason == Reason::NotFound => {
-                return match self
-                    .own(Operation::Create, &resource, Some(wanted.clone()), deadline)
-                    .await
-                {
-                    Err(status) if status.reason == Reason::AlreadyExists => Ok(()),
-                    outcome => outcome.map(drop),
-                };
-            }
-            Err(status) => return Err(status),
-        };
-        let Some(repaired) = repair(&present, wanted) else {
+    async fn ensure_object(&self, desired: &Value, deadline: Deadline) -> Result<(), Status> {
+        let resource = resource_of(desired)?;
+        let named = resource.clone().named(meta::name(desired));
+        let existing =
+            match self.request_as_api_server(Operation::Get, &named, None, deadline).await {
+                Ok(it) => it.object.to_json(),
+                Err(status) if status.reason == StatusReason::NotFound => {
+                    return match self
+                        .request_as_api_server(
+                            Operation::Create,
+                            &resource,
+                            Some(desired.clone()),
+                            deadline,
+                        )
+                        .await
+                    {
+                        Err(status) if status.reason == StatusReason::AlreadyExists => Ok(()),
+                        outcome => outcome.map(drop),
+                    };
+                }
+                Err(status) => return Err(status),
+            };
+        let Some(repaired) = repair(&existing, desired) else {
             return Ok(());
         };
-        self.own(Operation::Update, &named, Some(repaired), deadline).await.map(drop)
+        self.request_as_api_server(Operation::Update, &named, Some(repaired), deadline)
+            .await
+            .map(drop)
     }
 
-    async fn own(
+    async fn request_as_api_server(
         &self,
         operation: Operation,
         resource: &Resource,
@@ -118,19 +139,19 @@ impl Api {
         deadline: Deadline,
     ) -> Result<Response, Status> {
         self.handle(Request {
-            caller: Caller::internal(User::api(), "kactor-api", TraceId::NONE),
+            caller: Caller::internal(User::api_server(), "kactor-api", TraceId::NONE),
             resource: resource.clone(),
             operation,
             options: Options::default(),
-            body: body.map(Body::Tree),
+            body: body.map(Body::Json),
             deadline,
         })
         .await
     }
 
-    /// The Service `kubernetes` and where it leads.
-    fn own_service(&self, endpoints: &[Endpoint]) -> Vec<Value> {
-        let own = self.config().endpoint;
+    /// Returns the `kubernetes` Service with its EndpointSlice and Endpoints.
+    fn kubernetes_service(&self, endpoints: &[Endpoint]) -> Vec<Value> {
+        let local_endpoint = self.config().endpoint;
         let labels = json!({"component": "apiserver", "provider": "kubernetes"});
         let service = json!({
                 "apiVersion": "v1", "kind": "Service",
@@ -138,15 +159,15 @@ impl Api {
                 "spec": {
                     "type": "ClusterIP",
                     "clusterIP": self.config().service_range.first().to_string(),
-                    "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": own.port}],
+                    "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": local_endpoint.port}],
                 },
         });
-        // A loopback address is no endpoint (validation refuses it): such a host has no pods that could reach it. A slice
-        // has one port and one family.
+        // Validation rejects loopback endpoints, and a host on loopback has no pods that could reach it anyway.
+        // Endpoints with another port or IP family are skipped too, because an EndpointSlice has only one of each.
         let is_published = |it: &&Endpoint| {
             !it.address.is_loopback()
-                && it.port == own.port
-                && it.address.is_ipv4() == own.address.is_ipv4()
+                && it.port == local_endpoint.port
+                && it.address.is_ipv4() == local_endpoint.address.is_ipv4()
         };
         let mut addresses: Vec<String> =
             endpoints.iter().filter(is_published).map(|it| it.address.to_string()).collect();
@@ -155,7 +176,7 @@ impl Api {
         if addresses.is_empty() {
             return vec![service];
         }
-        let address_type = if own.address.is_ipv4() { "IPv4" } else { "IPv6" };
+        let address_type = if local_endpoint.address.is_ipv4() { "IPv4" } else { "IPv6" };
         let ready = |it: &String| json!({"addresses": [it], "conditions": {"ready": true}});
         let ip = |it: &String| json!({ "ip": it });
         vec![
@@ -163,10 +184,10 @@ impl Api {
             json!({
                 "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
                 "metadata": {"name": "kubernetes", "namespace": "default",
-                             "labels": {"kubernetes.io/service-name": "kubernetes"}},
+                             "labels": {SERVICE_NAME_LABEL: "kubernetes"}},
                 "addressType": address_type,
                 "endpoints": addresses.iter().map(ready).collect::<Vec<_>>(),
-                "ports": [{"name": "https", "port": own.port, "protocol": "TCP"}],
+                "ports": [{"name": "https", "port": local_endpoint.port, "protocol": "TCP"}],
             }),
             json!({
                 "apiVersion": "v1", "kind": "Endpoints",
@@ -174,7 +195,7 @@ impl Api {
                              "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"}},
                 "subsets": [{
                     "addresses": addresses.iter().map(ip).collect::<Vec<_>>(),
-                    "ports": [{"name": "https", "port": own.port, "protocol": "TCP"}],
+                    "ports": [{"name": "https", "port": local_endpoint.port, "protocol": "TCP"}],
                 }],
             }),
         ]
@@ -190,108 +211,113 @@ fn priority_class((name, value, description): &(&str, i64, &str)) -> Value {
 
 fn resource_of(object: &Value) -> Result<Resource, Status> {
     let (api_version, kind) = (meta::api_version(object), meta::kind(object));
-    let row = kactor_objects::registry()
+    let registry_entry = kactor_objects::registry()
         .by_api_version(api_version, kind)
         .ok_or_else(|| Status::internal(&format!("{api_version} {kind} is not registered")))?;
-    let mut resource = Resource::new(row.group, row.version, row.resource);
-    if row.is_namespaced() {
+    let mut resource =
+        Resource::new(registry_entry.group, registry_entry.version, registry_entry.resource);
+    if registry_entry.is_namespaced() {
         resource.namespace = Some(meta::namespace(object).to_owned());
     }
     Ok(resource)
 }
 
-/// The present object with what it lacks; `None` when it lacks nothing.
-fn repair(present: &Value, wanted: &Value) -> Option<Value> {
-    let mut out = present.clone();
-    match meta::kind(wanted) {
+/// Returns the existing object with the missing parts added, or `None` if it is up to date.
+fn repair(existing: &Value, desired: &Value) -> Option<Value> {
+    let mut repaired = existing.clone();
+    match meta::kind(desired) {
         "ClusterRole" | "Role" | "ClusterRoleBinding" | "RoleBinding" => {
-            if meta::annotation(present, AUTOUPDATE) == Some("false") {
+            if meta::annotation(existing, AUTOUPDATE) == Some("false") {
                 return None;
             }
             for path in ["metadata.labels", "metadata.annotations"] {
-                for (key, value) in tree::entries(wanted, path) {
-                    tree::object(tree::place(&mut out, path)).insert(key.to_owned(), value.clone());
+                for (key, value) in json::entries(desired, path) {
+                    json::ensure_object(json::entry_mut(&mut repaired, path))
+                        .insert(key.to_owned(), value.clone());
                 }
             }
             for path in ["rules", "subjects"] {
-                add_missing(&mut out, wanted, path);
+                add_missing(&mut repaired, desired, path);
             }
-            if let Some(rule) = wanted.get("aggregationRule") {
-                out["aggregationRule"] = rule.clone();
+            if let Some(rule) = desired.get("aggregationRule") {
+                repaired["aggregationRule"] = rule.clone();
             }
         }
         "EndpointSlice" => {
             for path in ["endpoints", "ports"] {
-                tree::copy(&mut out, wanted, path);
+                json::copy(&mut repaired, desired, path);
             }
-            // Defaults of the stored object are no difference.
-            let same = |path: &str| {
-                let (have, want) = (tree::list(present, path), tree::list(wanted, path));
-                have.len() == want.len()
-                    && have.iter().zip(want).all(|(have, want)| contains(have, want))
+            // The stored object also has defaulted fields, so compare only the desired fields.
+            let is_up_to_date = |path: &str| {
+                let (actual, expected) = (json::list(existing, path), json::list(desired, path));
+                actual.len() == expected.len()
+                    && actual
+                        .iter()
+                        .zip(expected)
+                        .all(|(actual, expected)| is_superset(actual, expected))
             };
-            if same("endpoints") && same("ports") {
+            if is_up_to_date("endpoints") && is_up_to_date("ports") {
                 return None;
             }
         }
-        "Endpoints" => tree::copy(&mut out, wanted, "subsets"),
-        "FlowSchema" | "PriorityLevelConfiguration" => flow_control::repair(&mut out, wanted),
-        "ConfigMap" => tree::copy(&mut out, wanted, "data"),
+        "Endpoints" => json::copy(&mut repaired, desired, "subsets"),
+        "FlowSchema" | "PriorityLevelConfiguration" => flow_control::repair(&mut repaired, desired),
+        "ConfigMap" => json::copy(&mut repaired, desired, "data"),
         "Service" => {
-            let port = tree::list(wanted, "spec.ports").first()?.get("targetPort")?.clone();
-            tree::each_mut(&mut out, "spec.ports")
+            let port = json::list(desired, "spec.ports").first()?.get("targetPort")?.clone();
+            json::each_mut(&mut repaired, "spec.ports")
                 .take(1)
                 .for_each(|it| it["targetPort"] = port.clone());
         }
         _ => return None,
     }
-    (out != *present).then_some(out)
+    (repaired != *existing).then_some(repaired)
 }
 
-/// Whether `have` says all that `want` says.
-fn contains(have: &Value, want: &Value) -> bool {
-    match (have, want) {
-        (Value::Object(have), Value::Object(want)) => {
-            want.iter().all(|(key, value)| have.get(key).is_some_and(|it| contains(it, value)))
-        }
-        _ => have == want,
+/// Whether `actual` is a superset of `expected`.
+fn is_superset(actual: &Value, expected: &Value) -> bool {
+    match (actual, expected) {
+        (Value::Object(actual), Value::Object(expected)) => expected
+            .iter()
+            .all(|(key, value)| actual.get(key).is_some_and(|it| is_superset(it, value))),
+        _ => actual == expected,
     }
 }
 
-fn add_missing(out: &mut Value, wanted: &Value, path: &str) {
-    let present = tree::list(out, path).to_vec();
-    let missing: Vec<Value> = tree::list(wanted, path)
+fn add_missing(object: &mut Value, desired: &Value, path: &str) {
+    let existing = json::list(object, path).to_vec();
+    let missing: Vec<Value> = json::list(desired, path)
         .iter()
-        .filter(|it| !present.iter().any(|have| contains(have, it)))
+        .filter(|it| !existing.iter().any(|actual| is_superset(actual, it)))
         .cloned()
         .collect();
     if !missing.is_empty() {
-        tree::put(out, path, [present, missing].concat());
+        json::set(object, path, [existing, missing].concat());
     }
 }
 
-fn objects_in(files: &[&str]) -> Result<Vec<Value>, Status> {
+fn parse_object_lists(files: &[&str]) -> Result<Vec<Value>, Status> {
     let mut objects = Vec::new();
     for text in files {
-        let list: Value = crate::yaml::document(text).map_err(|error| {
-            Status::internal(&format!("a default role cannot be read: {error}"))
+        let list: Value = crate::yaml::parse_document(text).map_err(|error| {
+            Status::internal(&format!("failed to parse a default role: {error}"))
         })?;
-        objects.extend(tree::list(&list, "items").iter().cloned());
+        objects.extend(json::list(&list, "items").iter().cloned());
     }
-    objects.iter_mut().for_each(tree::prune_nulls);
+    objects.iter_mut().for_each(json::prune_nulls);
     Ok(objects)
 }
 
-/// Puts the rules that an aggregated role selects into it.
-fn write_out_aggregates(roles: &mut [Value]) {
-    let mut policy = Policy::default();
+/// Fills in the rules of aggregated roles.
+fn fill_aggregated_rules(roles: &mut [Value]) {
+    let mut policy = RbacPolicy::default();
     for role in roles.iter().filter(|it| meta::kind(it) == "ClusterRole") {
         policy.set("clusterroles", "", meta::name(role), Some(role));
     }
     for role in roles.iter_mut().filter(|it| it.get("aggregationRule").is_some()) {
         let name = crate::authorize::policy::RoleRef::ClusterRole(meta::name(role).to_owned());
         let rules = policy.rules_of(&name).unwrap_or_default();
-        role["rules"] = json!(rules);
+        role["rules"] = rules.iter().map(|it| json!(**it)).collect();
     }
 }
 
@@ -300,25 +326,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_default_role_and_binding_is_read() {
-        let roles = objects_in(ROLES).unwrap();
-        let bindings = objects_in(BINDINGS).unwrap();
+    fn parses_all_default_roles_and_bindings() {
+        let roles = parse_object_lists(ROLES).unwrap();
+        let bindings = parse_object_lists(BINDINGS).unwrap();
         assert!(roles.len() > 70 && bindings.len() > 50, "{} {}", roles.len(), bindings.len());
         let mut roles = roles;
-        write_out_aggregates(&mut roles);
+        fill_aggregated_rules(&mut roles);
         let admin = roles.iter().find(|it| meta::name(it) == "admin").unwrap();
-        assert!(tree::list(admin, "rules").len() > 10);
+        assert!(json::list(admin, "rules").len() > 10);
     }
 
     #[test]
-    fn a_repaired_role_keeps_what_people_added() {
+    fn repair_keeps_user_added_rules() {
         let rule = |verb: &str| json!({"verbs": [verb], "apiGroups": [""], "resources": ["pods"]});
-        let wanted = json!({"kind": "ClusterRole", "metadata": {"name": "x"}, "rules": [rule("get"), rule("list")]});
-        let mut present = json!({"kind": "ClusterRole", "metadata": {"name": "x"}, "rules": [rule("get"), rule("delete")]});
-        let repaired = repair(&present, &wanted).unwrap();
+        let desired = json!({"kind": "ClusterRole", "metadata": {"name": "x"}, "rules": [rule("get"), rule("list")]});
+        let mut existing = json!({"kind": "ClusterRole", "metadata": {"name": "x"}, "rules": [rule("get"), rule("delete")]});
+        let repaired = repair(&existing, &desired).unwrap();
         assert_eq!(repaired["rules"], json!([rule("get"), rule("delete"), rule("list")]));
-        assert_eq!(repair(&repaired, &wanted), None, "nothing is left to do");
-        present["metadata"]["annotations"] = json!({AUTOUPDATE: "false"});
-        assert_eq!(repair(&present, &wanted), None);
+        assert_eq!(repair(&repaired, &desired), None, "repair is idempotent");
+        existing["metadata"]["annotations"] = json!({AUTOUPDATE: "false"});
+        assert_eq!(repair(&existing, &desired), None);
     }
 }

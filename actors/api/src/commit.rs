@@ -1,46 +1,51 @@
-//! From a decision to a commit: decide on the local state, propose, and decide again when somebody was faster.
+//! The optimistic commit loop: plan a write against the local state, propose it to Raft, and plan again after a
+//! conflict.
 //!
-//! A write ([`Decide`]) is a function from the present state to a `Plan` or a refusal. Two things make it be decided
-//! anew, a bounded number of times: a precondition or guard that failed in the log, and a refusal while this host was
-//! behind the leader. A plan that pinned the client's own resourceVersion is judged again like any other: the fresh
-//! decision refuses it with the right 409. Invariant: whatever is answered as written is committed.
+//! A [`Transaction`] is a function from the current state to a `WritePlan` (preconditions and store writes) or an
+//! error. It is retried a bounded number of times in two cases: a precondition failed when the Raft entry was applied,
+//! or the transaction returned an error while this host was behind the leader. A write with the client's own
+//! resourceVersion is retried like any other, and the retry returns the correct 409. A write is acknowledged only after
+//! it is committed.
 
 use std::time::Duration;
 
 use kactor_objects::registry::Kind;
-use kactor_objects::status::{Reason, Status};
+use kactor_objects::status::{Status, StatusReason};
 use kactor_protocol::ids::Revision;
-use kactor_protocol::store::{Changed, Guard, Propose, ProposeError, Retry, Write};
+use kactor_protocol::store::{Guard, Propose, ProposeError, Retry, Write, WriteEffect};
 use kactor_protocol::time::Deadline;
 use kactor_store::ReadError;
 
 use crate::api::Api;
 use crate::request::{DryRun, Request};
 
-/// How often a write is decided before the client is told to come back.
-const ATTEMPTS_MAX: u32 = 12;
-/// The first pause before the same proposal is tried again; doubled each time.
-const PAUSE: Duration = Duration::from_millis(20);
+mod store_limit;
 
-/// What a write will do to the store.
+/// Maximum number of attempts before the client gets a conflict.
+const ATTEMPTS_MAX: u32 = 12;
+/// The initial retry backoff, which doubles with each attempt.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
+
+/// The store operations of one API write: preconditions on keys that it only reads, and the writes.
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub(crate) struct WritePlan {
+    /// Preconditions on keys that the write reads but does not change, like the compares of an etcd transaction.
     pub guards: Vec<Guard>,
-    /// Empty: nothing changes.
+    /// Empty if nothing changes.
     pub writes: Vec<Write>,
 }
 
-/// What became of a plan.
+/// The result of committing a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum CommitOutcome {
     /// Revisions of the writes, in order.
-    Committed { revisions: Vec<Revision>, changed: Changed },
+    Committed { revisions: Vec<Revision>, changed: WriteEffect },
     /// `dryRun`, or nothing to write.
     NotWritten,
 }
 
-impl Fate {
-    /// The revision of the first write: the object's own.
+impl CommitOutcome {
+    /// Returns the revision of the first write, which is the object itself.
     pub fn first_revision(&self) -> Option<Revision> {
         match self {
             Self::Committed { revisions, .. } => revisions.first().copied(),
@@ -49,34 +54,35 @@ impl Fate {
     }
 }
 
-/// A write as a function of the present state. It waits for nobody but webhooks, and asks none of them twice.
-pub(crate) trait Decide: Sync {
-    /// What is answered when the plan is committed.
-    type Done: Send;
+/// A write as a function of the current state. It awaits only webhooks, and never repeats a webhook call.
+pub(crate) trait Transaction: Sync {
+    /// The result to return once the plan is committed.
+    type Output: Send;
 
-    fn decide(&self) -> impl Future<Output = Result<(Plan, Self::Done), Status>> + Send;
+    fn plan(&self) -> impl Future<Output = Result<(WritePlan, Self::Output), Status>> + Send;
 }
 
 impl Api {
-    /// Decides until the plan is committed or refused on confirmed state.
-    pub(crate) async fn commit<D: Decide>(
+    /// Retries the transaction until it commits, or fails against state that is confirmed to be current.
+    pub(crate) async fn commit<D: Transaction>(
         &self,
         request: &Request,
         kind: &Kind,
-        write: &D,
-    ) -> Result<(D::Done, Fate), Status> {
-        let mut pause = PAUSE;
-        let mut turn = None;
-        // Once this host has caught up, a refusal is final: others may be writing all the time.
+        transaction: &D,
+    ) -> Result<(D::Output, CommitOutcome), Status> {
+        let mut backoff = INITIAL_BACKOFF;
+        let mut lock_guard = None;
+        // Once this host has caught up, an error is final. Otherwise constant writes by others could cause endless
+        // retries.
         let mut has_caught_up = false;
         for _ in 0..ATTEMPTS_MAX {
-            let seen = self.store().revision();
-            let (mut plan, decided) = match write.decide().await {
+            let planned_at = self.store().revision();
+            let (mut plan, output) = match transaction.plan().await {
                 Ok(it) => it,
                 Err(status) => {
                     if !has_caught_up
                         && depends_on_state(&status)
-                        && self.is_behind(seen, request.deadline).await?
+                        && self.is_behind(planned_at, request.deadline).await?
                     {
                         has_caught_up = true;
                         continue;
@@ -84,29 +90,32 @@ impl Api {
                     return Err(status);
                 }
             };
-            self.convert_to_stored(kind, &mut plan).await?;
+            self.converter().convert_to_stored(kind, &mut plan.writes).await?;
             if request.options.dry_run == DryRun::All || plan.writes.is_empty() {
-                return Ok((decided, Fate::NotWritten));
+                return Ok((output, CommitOutcome::NotWritten));
             }
-            if turn.is_none()
-                && let Some(gate) = self.turns().gate(&plan)
+            self.check_store_limit(request, &plan)?;
+            if lock_guard.is_none()
+                && let Some(lock) = self.quota_locks().lock_for(&plan.writes)
             {
-                turn = gate.try_lock();
-                if turn.is_none() {
-                    turn = Some(gate.lock().await);
+                lock_guard = lock.try_lock();
+                if lock_guard.is_none() {
+                    lock_guard = Some(lock.lock().await);
                     if request.deadline.is_past(self.env().monotonic()) {
-                        return Err(refused(kind, &ProposeError::Overloaded));
+                        return Err(propose_error_status(kind, &ProposeError::Overloaded));
                     }
-                    continue; // Others have written since it was decided.
+                    continue; // Plan again, because other writes committed while this one waited for the lock.
                 }
             }
             let error = match self.propose(request, plan).await {
-                Ok(fate) => return Ok((decided, fate)),
+                Ok(outcome) => return Ok((output, outcome)),
                 Err(error) => error,
             };
             match error.retry() {
-                Retry::Replan if error.outcome_is_unknown() => return Err(unknown_outcome(&error)),
-                Retry::Replan => {
+                Retry::AfterReread if error.outcome_is_unknown() => {
+                    return Err(unknown_outcome_status(&error));
+                }
+                Retry::AfterReread => {
                     self.catch_up(request.deadline).await?;
                     has_caught_up = true;
                 }
@@ -117,74 +126,75 @@ impl Api {
                         ProposeError::NotLeader { .. } | ProposeError::Overloaded
                     ) =>
                 {
-                    let wait = pause.max(Duration::from_millis(ms.min(200)));
-                    pause *= 2;
+                    let wait = backoff.max(Duration::from_millis(ms.min(200)));
+                    backoff *= 2;
                     if request.deadline.remaining(self.env().monotonic()) <= wait {
-                        return Err(refused(kind, &error));
+                        return Err(propose_error_status(kind, &error));
                     }
                     self.env().sleep(wait).await;
                 }
-                Retry::After { .. } | Retry::Never => return Err(refused(kind, &error)),
+                Retry::After { .. } | Retry::Never => {
+                    return Err(propose_error_status(kind, &error));
+                }
             }
         }
-        let why =
-            "the object was changed by others faster than this request could follow; try again";
-        Err(Status::conflict(kind, request.resource.name.as_deref().unwrap_or_default(), why))
+        let message = "too many concurrent modifications of the object; try again";
+        Err(Status::conflict(kind, request.resource.name.as_deref().unwrap_or_default(), message))
     }
 
     pub(crate) async fn propose(
         &self,
         request: &Request,
-        plan: Plan,
-    ) -> Result<Fate, ProposeError> {
+        plan: WritePlan,
+    ) -> Result<CommitOutcome, ProposeError> {
         let proposal = Propose {
-            reign: request.caller.reign,
+            leader_epoch: request.caller.leader_epoch,
             guards: plan.guards,
             writes: plan.writes,
             trace: request.caller.trace,
         };
         let committed = self.store().propose(proposal, request.deadline).await?;
-        let any = committed.outcomes.iter().any(|it| it.changed == Changed::Yes);
+        let has_changes = committed.outcomes.iter().any(|it| it.effect == WriteEffect::Changed);
         let revisions = committed.outcomes.iter().map(|it| it.revision).collect();
-        let changed = if any { Changed::Yes } else { Changed::Unchanged };
-        Ok(Fate::Committed { revisions, changed })
+        let changed = if has_changes { WriteEffect::Changed } else { WriteEffect::Unchanged };
+        Ok(CommitOutcome::Committed { revisions, changed })
     }
 
-    /// Waits for the leader's revision; true when `seen` was older.
-    async fn is_behind(&self, seen: Revision, deadline: Deadline) -> Result<bool, Status> {
-        let current = self.store().read_index(deadline).await.map_err(read_refused)?;
-        Ok(current > seen)
+    /// Catches up with the leader, and returns whether `planned_at` is older than the leader's revision.
+    async fn is_behind(&self, planned_at: Revision, deadline: Deadline) -> Result<bool, Status> {
+        let current = self.store().read_index(deadline).await.map_err(read_error_status)?;
+        Ok(current > planned_at)
     }
 
-    /// After a lost race: waits until what won it is here.
+    /// After a conflict, waits until the conflicting write is applied locally.
     pub(crate) async fn catch_up(&self, deadline: Deadline) -> Result<(), Status> {
-        self.store().read_index(deadline).await.map(drop).map_err(read_refused)
+        self.store().read_index(deadline).await.map(drop).map_err(read_error_status)
     }
 }
 
-/// Whether newer state might have led to another answer.
+/// Whether newer state could have produced a different result.
 fn depends_on_state(status: &Status) -> bool {
     matches!(
         status.reason,
-        Reason::NotFound
-            | Reason::AlreadyExists
-            | Reason::Conflict
-            | Reason::Forbidden
-            | Reason::Invalid
+        StatusReason::NotFound
+            | StatusReason::AlreadyExists
+            | StatusReason::Conflict
+            | StatusReason::Forbidden
+            | StatusReason::Invalid
     )
 }
 
-fn unknown_outcome(error: &ProposeError) -> Status {
+fn unknown_outcome_status(error: &ProposeError) -> Status {
     Status::timeout(&format!("{error}; read the object to see whether it was written"), 1)
 }
 
-/// What the log refused for good, as clients are told it.
-pub(crate) fn refused(kind: &Kind, error: &ProposeError) -> Status {
+/// Converts a final proposal error to a `Status`.
+pub(crate) fn propose_error_status(kind: &Kind, error: &ProposeError) -> Status {
     match error {
         ProposeError::TooLarge { .. } => {
             Status::request_too_large(kactor_protocol::store::OBJECT_BYTES_MAX)
         }
-        ProposeError::Deposed { .. } => Status::conflict(kind, "", &error.to_string()),
+        ProposeError::StaleEpoch { .. } => Status::conflict(kind, "", &error.to_string()),
         ProposeError::Overloaded => Status::too_many_requests(error.to_string(), 1),
         ProposeError::Full => Status::service_unavailable(error.to_string()).retry_after(5),
         ProposeError::NotLeader { .. } | ProposeError::NoQuorum => {
@@ -195,7 +205,7 @@ pub(crate) fn refused(kind: &Kind, error: &ProposeError) -> Status {
     }
 }
 
-/// Why a read could not be confirmed.
-pub(crate) fn read_refused(error: ReadError) -> Status {
+/// Converts a failed read-index request to a `Status`.
+pub(crate) fn read_error_status(error: ReadError) -> Status {
     Status::service_unavailable(format!("the read could not be confirmed: {error}")).retry_after(1)
 }

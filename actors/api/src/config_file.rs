@@ -1,144 +1,145 @@
-//! Configuration files in the shape of Kubernetes objects, read strictly: what a file says counts or is refused with its place.
+//! Strict parsing of configuration files in the format of Kubernetes objects. Unknown or invalid fields are reported
+//! with their paths.
 
-use kactor_objects::field_error::{FieldError, Path};
+use kactor_objects::field_error::{FieldError, FieldPath};
 use serde_json::{Map, Value};
 
 use crate::yaml;
 
-/// Why a file is no configuration, as a person would be told: each fault with its place.
+/// An invalid configuration file. The message lists every error with its field path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(String);
 
-/// What is wrong, gathered while a file is read.
+/// The errors collected while parsing a file.
 #[derive(Debug, Default)]
-pub(crate) struct Faults(Vec<FieldError>);
+pub(crate) struct ConfigErrors(Vec<FieldError>);
 
-impl Faults {
-    pub fn add(&mut self, fault: FieldError) {
-        self.0.push(fault);
+impl ConfigErrors {
+    pub fn add(&mut self, error: FieldError) {
+        self.0.push(error);
     }
 
-    /// What was read, if nothing is wrong with it.
-    pub fn end<T>(self, read: T) -> Result<T, ConfigError> {
+    /// Returns the parsed value if there were no errors.
+    pub fn finish<T>(self, parsed: T) -> Result<T, ConfigError> {
         if self.0.is_empty() {
-            return Ok(read);
+            return Ok(parsed);
         }
-        let faults: Vec<String> = self.0.iter().map(ToString::to_string).collect();
-        Err(ConfigError(faults.join("; ")))
+        let messages: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        Err(ConfigError(messages.join("; ")))
     }
 }
 
-/// The file's object, which must be of this kind.
+/// Parses the file's single object and checks its `apiVersion` and `kind`.
 pub fn parse(text: &str, api_version: &str, kind: &str) -> Result<Value, ConfigError> {
-    let document = one_document(text, &format!("a {kind} of {api_version}"))?;
+    let document = parse_single_document(text, &format!("a {kind} of {api_version}"))?;
     if document["apiVersion"] != api_version || document["kind"] != kind {
         return Err(ConfigError(format!(
-            "it is apiVersion {}, kind {}; wanted are {api_version:?} and {kind:?}",
+            "found apiVersion {}, kind {}; expected {api_version:?} and {kind:?}",
             document["apiVersion"], document["kind"]
         )));
     }
     Ok(document)
 }
 
-/// All that the file holds, which must be `what`.
-pub(crate) fn one_document(text: &str, what: &str) -> Result<Value, ConfigError> {
-    let documents = yaml::documents(text).map_err(|it| ConfigError(it.to_string()))?;
+/// Parses a file with exactly one YAML document. `description` describes the document in the error message.
+pub(crate) fn parse_single_document(text: &str, description: &str) -> Result<Value, ConfigError> {
+    let documents = yaml::parse_documents(text).map_err(|it| ConfigError(it.to_string()))?;
     let mut documents = documents.into_iter().filter(|it| !it.is_null());
     match (documents.next(), documents.next()) {
         (Some(document), None) => Ok(document),
-        _ => Err(ConfigError(format!("it must hold one document, {what}"))),
+        _ => Err(ConfigError(format!("the file must contain exactly one document, {description}"))),
     }
 }
 
-/// A value of the file, and where it stands.
-pub(crate) struct Node<'a> {
+/// A value in the file with its field path.
+pub(crate) struct ConfigNode<'a> {
     pub value: &'a Value,
-    pub path: Path,
+    pub path: FieldPath,
 }
 
-impl<'a> Node<'a> {
+impl<'a> ConfigNode<'a> {
     pub fn root(value: &'a Value) -> Self {
-        Self { value, path: Path::ROOT }
+        Self { value, path: FieldPath::ROOT }
     }
 
-    pub fn child(&self, name: &str) -> Node<'a> {
+    pub fn child(&self, name: &str) -> ConfigNode<'a> {
         let value: &'a Value = self.value;
-        Node { value: &value[name], path: self.path.child(name) }
+        ConfigNode { value: &value[name], path: self.path.child(name) }
     }
 
-    /// The object that this must be, with no fields but these.
-    pub fn check(&self, fields: &[&str], faults: &mut Faults) {
-        let none = Map::new();
+    /// Checks that this is an object with no fields other than these.
+    pub fn check_fields(&self, fields: &[&str], errors: &mut ConfigErrors) {
+        let empty = Map::new();
         let object = match self.value {
             Value::Object(object) => object,
-            Value::Null => &none,
+            Value::Null => &empty,
             other => {
-                let fault = "must be an object";
-                faults.add(FieldError::type_invalid(self.path.clone(), other.clone(), fault));
-                &none
+                let detail = "must be an object";
+                errors.add(FieldError::type_invalid(self.path.clone(), other.clone(), detail));
+                &empty
             }
         };
         for key in object.keys().filter(|it| !fields.contains(&it.as_str())) {
-            faults.add(FieldError::forbidden(self.path.child(key), "there is no such field"));
+            errors.add(FieldError::forbidden(self.path.child(key), "unknown field"));
         }
     }
 
-    /// The text of a field; empty where there is none.
-    pub fn text(&self, name: &str, faults: &mut Faults) -> String {
+    /// Returns a string field, or an empty string if it is absent.
+    pub fn string(&self, name: &str, errors: &mut ConfigErrors) -> String {
         let field = self.child(name);
         match field.value {
             Value::Null => String::new(),
-            Value::String(text) => text.clone(),
+            Value::String(string) => string.clone(),
             other => {
-                let fault = "must be a string";
-                faults.add(FieldError::type_invalid(field.path, other.clone(), fault));
+                let detail = "must be a string";
+                errors.add(FieldError::type_invalid(field.path, other.clone(), detail));
                 String::new()
             }
         }
     }
 
-    pub fn flag(&self, name: &str, faults: &mut Faults) -> Option<bool> {
+    pub fn boolean(&self, name: &str, errors: &mut ConfigErrors) -> Option<bool> {
         let field = self.child(name);
         match field.value {
             Value::Null => None,
-            Value::Bool(flag) => Some(*flag),
+            Value::Bool(boolean) => Some(*boolean),
             other => {
-                let fault = "must be true or false";
-                faults.add(FieldError::type_invalid(field.path, other.clone(), fault));
+                let detail = "must be true or false";
+                errors.add(FieldError::type_invalid(field.path, other.clone(), detail));
                 None
             }
         }
     }
 
-    /// The items of a field that is a list.
-    pub fn items(&self, name: &str, faults: &mut Faults) -> Vec<Node<'a>> {
+    /// Returns the items of a list field.
+    pub fn items(&self, name: &str, errors: &mut ConfigErrors) -> Vec<ConfigNode<'a>> {
         let field = self.child(name);
-        let item = |(at, value)| Node { value, path: field.path.index(at) };
+        let item = |(index, value)| ConfigNode { value, path: field.path.index(index) };
         match field.value {
             Value::Null => Vec::new(),
             Value::Array(items) => items.iter().enumerate().map(item).collect(),
             other => {
-                let fault = "must be a list";
-                faults.add(FieldError::type_invalid(field.path, other.clone(), fault));
+                let detail = "must be a list";
+                errors.add(FieldError::type_invalid(field.path, other.clone(), detail));
                 Vec::new()
             }
         }
     }
 
-    /// A list of texts.
-    pub fn texts(&self, name: &str, faults: &mut Faults) -> Vec<String> {
-        let mut texts = Vec::new();
-        for item in self.items(name, faults) {
+    /// Returns a list of strings.
+    pub fn strings(&self, name: &str, errors: &mut ConfigErrors) -> Vec<String> {
+        let mut strings = Vec::new();
+        for item in self.items(name, errors) {
             match item.value {
-                Value::String(text) => texts.push(text.clone()),
+                Value::String(text) => strings.push(text.clone()),
                 other => {
-                    let fault = "must be a string";
-                    faults.add(FieldError::type_invalid(item.path, other.clone(), fault));
+                    let detail = "must be a string";
+                    errors.add(FieldError::type_invalid(item.path, other.clone(), detail));
                 }
             }
         }
-        texts
+        strings
     }
 }
 
@@ -147,8 +148,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_one_document_of_its_kind() {
-        for (text, words) in [
+    fn requires_one_document_of_expected_kind() {
+        for (text, expected) in [
             ("apiVersion: a/v1\nkind: K\n", ""),
             ("# only this\n---\napiVersion: a/v1\nkind: K\n", ""),
             ("", "one document"),
@@ -156,26 +157,27 @@ mod tests {
             ("apiVersion: a/v1beta1\nkind: K\n", r#"apiVersion "a/v1beta1", kind "K""#),
             ("kind: [", " "),
         ] {
-            let said = parse(text, "a/v1", "K").map_or_else(|it| it.to_string(), |_| String::new());
-            assert_eq!(said.is_empty(), words.is_empty(), "{text}: {said}");
-            assert!(said.contains(words), "{text}: {said}");
+            let actual =
+                parse(text, "a/v1", "K").map_or_else(|it| it.to_string(), |_| String::new());
+            assert_eq!(actual.is_empty(), expected.is_empty(), "{text}: {actual}");
+            assert!(actual.contains(expected), "{text}: {actual}");
         }
     }
 
     #[test]
-    fn each_fault_is_told_with_its_place() {
-        let tree = serde_json::json!({"a": 1, "b": ["x", 2], "c": "yes", "d": {}, "e": null});
-        let (node, mut faults) = (Node::root(&tree), Faults::default());
-        node.check(&["a", "b", "c", "d"], &mut faults);
-        assert_eq!(node.text("a", &mut faults), "");
-        assert_eq!(node.texts("b", &mut faults), ["x"]);
-        assert_eq!(node.flag("c", &mut faults), None);
-        assert!(node.items("d", &mut faults).is_empty());
+    fn reports_each_error_with_field_path() {
+        let json = serde_json::json!({"a": 1, "b": ["x", 2], "c": "yes", "d": {}, "e": null});
+        let (node, mut errors) = (ConfigNode::root(&json), ConfigErrors::default());
+        node.check_fields(&["a", "b", "c", "d"], &mut errors);
+        assert_eq!(node.string("a", &mut errors), "");
+        assert_eq!(node.strings("b", &mut errors), ["x"]);
+        assert_eq!(node.boolean("c", &mut errors), None);
+        assert!(node.items("d", &mut errors).is_empty());
         assert_eq!(
-            faults.end(()).unwrap_err().to_string(),
-            "e: Forbidden: there is no such field; a: Invalid value: 1: must be a string; \
-             b[1]: Invalid value: 2: must be a string; c: Invalid value: \"yes\": must be true or false; \
-             d: Invalid value: {}: must be a list"
+            errors.finish(()).unwrap_err().to_string(),
+            "e: Forbidden: unknown field; a: Invalid value: 1: must be a string; b[1]: Invalid value: 2: \
+                 must be a string; c: Invalid value: \"yes\": must be true or false; d: Invalid value: {}: \
+                 must be a list"
         );
     }
 }

@@ -1,64 +1,83 @@
-//! Conversion webhooks: bring objects of custom kinds from the version that they are stored in to the one that is asked for,
-//! and back.
+//! CRD conversion webhooks: convert custom resources between their stored version and the requested version.
 //!
-//! What reads an object has its stored bytes converted first; everything behind that is as for objects that were stored in
-//! the asked version. Kinds without such a webhook pass at once. A conversion is kept by key, revision and version for as
-//! long as the definition stays as it is. Rules follow apiextensions-apiserver, pkg/apiserver/conversion.
+//! A read converts the stored bytes first; the rest of the pipeline then treats the object as if it were stored in the
+//! requested version. Kinds without a webhook skip this step. Results are cached by key, revision and version until the
+//! CRD changes. The rules follow apiextensions-apiserver, pkg/apiserver/conversion.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
-use kactor_objects::custom::Custom;
+use kactor_objects::custom::CustomResourceInfo;
+use kactor_objects::json;
 use kactor_objects::registry::Kind;
-use kactor_objects::status::{Reason, Status};
-use kactor_objects::tree;
+use kactor_objects::status::{Status, StatusReason};
 use kactor_protocol::store::{OBJECT_BYTES_MAX, Write};
 use kactor_protocol::time::Deadline;
-use kactor_store::{Change, Stored};
+use kactor_store::{Change, StoredObject};
 use serde_json::{Value, json};
 
-use crate::api::Api;
-use crate::commit::Plan;
-use crate::outside::Target;
-use crate::representation::{Slot, print, stored_version};
-use crate::request::Form;
+use crate::egress::{CallError, EgressContext, EgressTarget};
+use crate::representation::{EncodingCache, EncodingKey, stored_version, to_json_bytes};
+use crate::request::ResponseFormat;
 
-mod answer;
+mod response;
 
-/// A webhook that has not answered by then has failed.
+/// The timeout of a webhook call.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Objects of one call, and their bytes: the answer must be short enough to be read.
+/// Limits on the objects and bytes in one call, which keep the response within its size limit.
 const OBJECTS_MAX: usize = 100;
 const BYTES_MAX: usize = 2 << 20;
-/// Versions of ConversionReview that are spoken here.
-const SPOKEN: &[&str] = &["v1", "v1beta1"];
+/// The supported ConversionReview versions.
+const REVIEW_VERSIONS: &[&str] = &["v1", "v1beta1"];
 
-/// `spec.conversion.webhook` of the kind's definition, where it names one.
-pub(crate) fn webhook_of(kind: &Kind) -> Option<&Value> {
-    kind.custom.as_deref().and_then(Custom::converter)
+/// Returns `spec.conversion.webhook` of the kind's CRD, if any.
+pub(crate) fn conversion_webhook(kind: &Kind) -> Option<&Value> {
+    kind.custom.as_deref().and_then(CustomResourceInfo::conversion_webhook)
 }
 
-impl Api {
-    /// The stored object with its body in the asked version.
-    pub(crate) async fn converted<'s>(
+/// Calls conversion webhooks and caches their results.
+pub(crate) struct Converter {
+    client: EgressContext,
+    cache: EncodingCache,
+}
+
+/// A failed call to a conversion webhook. The messages are upstream's.
+#[derive(Debug, thiserror::Error)]
+enum ConversionError {
+    #[error("no supported conversion review versions")]
+    NoReviewVersion,
+    #[error("the webhook's clientConfig has no url or service")]
+    NoTarget,
+    #[error("Post \"{url}?timeout={}s\": {source}", TIMEOUT.as_secs())]
+    Call { url: String, source: CallError },
+    #[error("{0}")]
+    InvalidResponse(String),
+}
+
+impl Converter {
+    pub fn new(client: EgressContext) -> Self {
+        Self { client, cache: EncodingCache::default() }
+    }
+
+    /// Returns the stored object with its body converted to the requested version.
+    pub async fn convert_object<'s>(
         &self,
         kind: &Kind,
-        stored: &'s Stored,
-    ) -> Result<Cow<'s, Stored>, Status> {
-        if webhook_of(kind).is_none() {
+        stored: &'s StoredObject,
+    ) -> Result<Cow<'s, StoredObject>, Status> {
+        if conversion_webhook(kind).is_none() {
             return Ok(Cow::Borrowed(stored));
         }
         let mut items = [stored.clone()];
         self.convert(kind, &mut items).await?;
-        let [converted] = items;
-        Ok(Cow::Owned(converted))
+        let [result] = items;
+        Ok(Cow::Owned(result))
     }
 
-    /// Both sides of a change in the asked version.
-    pub(crate) async fn converted_change(
+    /// Converts both sides of a change to the requested version.
+    pub async fn convert_change(
         &self,
         kind: &Kind,
         change: &Change,
@@ -70,59 +89,60 @@ impl Api {
         Ok(Arc::new(change))
     }
 
-    /// Brings the bodies of stored objects into the asked version: many in one call, and each revision once.
-    pub(crate) async fn convert(&self, kind: &Kind, items: &mut [Stored]) -> Result<(), Status> {
-        let Some(webhook) = webhook_of(kind) else { return Ok(()) };
-        let wanted = kind.api_version();
-        let mut due: Vec<(Slot, &mut Bytes)> = Vec::new();
+    /// Converts stored objects to the requested version, in batches and with caching.
+    pub async fn convert(&self, kind: &Kind, items: &mut [StoredObject]) -> Result<(), Status> {
+        let Some(webhook) = conversion_webhook(kind) else { return Ok(()) };
+        let desired_version = kind.api_version();
+        let mut pending: Vec<(EncodingKey, &mut Bytes)> = Vec::new();
         for it in items {
             let body = &mut it.value.body;
-            if stored_version(body).is_some_and(|version| version == wanted) {
+            if stored_version(body).is_some_and(|version| version == desired_version) {
                 continue;
             }
-            let slot = Slot::of(kind, &it.key, it.modified, Form::Object);
-            match self.conversions().get(&slot) {
-                Some(known) => *body = known,
-                None => due.push((slot, body)),
+            let cache_key = EncodingKey::new(kind, &it.key, it.modified, ResponseFormat::Object);
+            match self.cache.get(&cache_key) {
+                Some(cached) => *body = cached,
+                None => pending.push((cache_key, body)),
             }
         }
-        let mut from = 0;
-        while from < due.len() {
-            let to = from + piece_len(due[from..].iter().map(|(_, body)| body.len()));
-            let mut objects = Vec::with_capacity(to - from);
-            for (_, body) in &due[from..to] {
+        let mut start = 0;
+        while start < pending.len() {
+            let end = start + batch_len(pending[start..].iter().map(|(_, body)| body.len()));
+            let mut objects = Vec::with_capacity(end - start);
+            for (_, body) in &pending[start..end] {
                 let mut object = parse(body)?;
                 if let Some(custom) = &kind.custom {
-                    custom.default_as_stored(&mut object);
+                    custom.apply_stored_version_defaults(&mut object);
                 }
                 objects.push(object);
             }
-            let converted = self.ask_converter(webhook, &wanted, &objects).await?;
-            for ((slot, body), object) in due[from..to].iter_mut().zip(converted) {
-                **body = Bytes::from(print(&object));
-                self.conversions().put(slot.clone(), (**body).clone());
+            let converted = self.convert_batch(webhook, &desired_version, &objects).await?;
+            for ((cache_key, body), object) in pending[start..end].iter_mut().zip(converted) {
+                **body = Bytes::from(to_json_bytes(&object));
+                self.cache.put(cache_key.clone(), (**body).clone());
             }
-            from = to;
+            start = end;
         }
         Ok(())
     }
 
-    /// Brings what a plan puts under the kind's keys into the version that is stored.
-    pub(crate) async fn convert_to_stored(
-        &self,
-        kind: &Kind,
-        plan: &mut Plan,
-    ) -> Result<(), Status> {
-        let (Some(webhook), Some(row)) = (webhook_of(kind), kind.stored()) else { return Ok(()) };
-        for write in &mut plan.writes {
+    /// Converts the kind's objects in a transaction to the storage version.
+    pub async fn convert_to_stored(&self, kind: &Kind, writes: &mut [Write]) -> Result<(), Status> {
+        let (Some(webhook), Some(storage)) = (conversion_webhook(kind), kind.storage_info()) else {
+            return Ok(());
+        };
+        for write in writes {
             let Write::Put { key, value, .. } = write else { continue };
-            let is_of_kind = (key.group(), key.resource()) == (row.group, row.resource);
-            if !is_of_kind || kind.api_version() == row.api_version {
+            let is_of_kind = (key.group(), key.resource()) == (storage.group, storage.resource);
+            if !is_of_kind || kind.api_version() == storage.api_version {
                 continue;
             }
             let object = parse(&value.body)?;
-            let converted = self.convert_tree(webhook, row.api_version, object).await?;
-            value.body = Bytes::from(print(&converted));
+            let mut converted = self.convert_json(webhook, storage.api_version, object).await?;
+            if let Some(custom) = &kind.custom {
+                custom.prune_as(storage.api_version, &mut converted);
+            }
+            value.body = Bytes::from(to_json_bytes(&converted));
             if value.body.len() > OBJECT_BYTES_MAX {
                 return Err(Status::request_too_large(OBJECT_BYTES_MAX));
             }
@@ -130,79 +150,80 @@ impl Api {
         Ok(())
     }
 
-    /// One object in the version `wanted`.
-    pub(crate) async fn convert_tree(
+    /// Converts one object to `desired_version`.
+    pub async fn convert_json(
         &self,
         webhook: &Value,
-        wanted: &str,
+        desired_version: &str,
         object: Value,
     ) -> Result<Value, Status> {
-        let mut converted = self.ask_converter(webhook, wanted, &[object]).await?;
-        Ok(converted.pop().expect("an answer of another length is refused"))
+        let mut converted = self.convert_batch(webhook, desired_version, &[object]).await?;
+        Ok(converted.pop().expect("the response length was validated"))
     }
 
-    /// One call. Gives as many objects as it was asked about.
-    async fn ask_converter(
+    /// Makes one webhook call and validates the response. Returns as many objects as it was given.
+    async fn convert_batch(
         &self,
         webhook: &Value,
-        wanted: &str,
+        desired_version: &str,
         objects: &[Value],
     ) -> Result<Vec<Value>, Status> {
-        let said = self.call_converter(webhook, wanted, objects).await;
-        let judged = match said {
-            Ok(converted) => answer::judge(converted, objects, wanted),
-            Err(why) => Err(format!("failed: {why}")),
+        let response = self.call_conversion_webhook(webhook, desired_version, objects).await;
+        let validated = match response {
+            Ok(converted) => response::validate(converted, objects, desired_version),
+            Err(cause) => Err(format!("failed: {cause}")),
         };
-        judged.map_err(|why| {
-            let of = objects.first().map(answer::kind_of).unwrap_or_default();
-            Status::new(Reason::InternalError, format!("conversion webhook for {of} {why}"))
+        validated.map_err(|cause| {
+            let kind = objects.first().map(response::group_version_kind).unwrap_or_default();
+            Status::new(
+                StatusReason::InternalError,
+                format!("conversion webhook for {kind} {cause}"),
+            )
         })
     }
 
-    async fn call_converter(
+    async fn call_conversion_webhook(
         &self,
         webhook: &Value,
-        wanted: &str,
+        desired_version: &str,
         objects: &[Value],
-    ) -> Result<Vec<Value>, String> {
-        let listed = tree::list(webhook, "conversionReviewVersions");
-        let version = listed.iter().filter_map(Value::as_str).find(|it| SPOKEN.contains(it));
-        let version = version.ok_or("no supported conversion review versions")?;
-        let target = Target::parse(tree::at(webhook, "clientConfig"));
-        let target = target.ok_or("the webhook names nobody")?;
-        let env = self.env();
+    ) -> Result<Vec<Value>, ConversionError> {
+        let review_versions = json::list(webhook, "conversionReviewVersions");
+        let version = review_versions
+            .iter()
+            .filter_map(Value::as_str)
+            .find(|it| REVIEW_VERSIONS.contains(it));
+        let version = version.ok_or(ConversionError::NoReviewVersion)?;
+        let target = EgressTarget::parse(json::get(webhook, "clientConfig"));
+        let target = target.ok_or(ConversionError::NoTarget)?;
+        let env = &self.client.env;
         let uid = env.random_uuid();
         let review = json!({
             "kind": "ConversionReview",
             "apiVersion": format!("apiextensions.k8s.io/{version}"),
-            "request": {"uid": uid, "desiredAPIVersion": wanted, "objects": objects},
+            "request": {"uid": uid, "desiredAPIVersion": desired_version, "objects": objects},
         });
-        let post = format!("Post \"{}?timeout={}s\"", target.url(), TIMEOUT.as_secs());
-        let deadline = Deadline::after(env.monotonic(), TIMEOUT);
-        let late = env.clock.sleep_until(deadline.at());
-        let body = Bytes::from(print(&review));
-        let said = match select(self.config().outside.call(target, body, deadline), late).await {
-            Either::Left((said, _)) => said.map_err(|it| it.to_string()),
-            Either::Right(_) => Err("context deadline exceeded".to_owned()),
-        };
-        let said = said.map_err(|why| format!("{post}: {why}"))?;
-        answer::read(&said, version, &uid)
+        let (url, deadline) = (target.url(), Deadline::after(env.monotonic(), TIMEOUT));
+        let response =
+            self.client.call(target, Bytes::from(to_json_bytes(&review)), deadline).await;
+        let response = response.map_err(|source| ConversionError::Call { url, source })?;
+        response::parse(&response, version, &uid).map_err(ConversionError::InvalidResponse)
     }
 }
 
-/// How many objects of these lengths go into one call: at least one.
-fn piece_len(lens: impl Iterator<Item = usize>) -> usize {
+/// Returns how many of the objects with these sizes fit into one webhook call. The result is at least one.
+fn batch_len(object_sizes: impl Iterator<Item = usize>) -> usize {
     let mut sum = 0_usize;
     let fits = |len: &usize| {
         sum += len;
         sum <= BYTES_MAX
     };
-    lens.take(OBJECTS_MAX).take_while(fits).count().max(1)
+    object_sizes.take(OBJECTS_MAX).take_while(fits).count().max(1)
 }
 
 fn parse(body: &[u8]) -> Result<Value, Status> {
     serde_json::from_slice(body)
-        .map_err(|error| Status::internal(&format!("what is stored is no object: {error}")))
+        .map_err(|error| Status::internal(&format!("failed to decode the stored object: {error}")))
 }
 
 #[cfg(test)]
@@ -210,11 +231,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_bounded_by_objects_and_by_bytes() {
+    fn batch_is_limited_by_count_and_bytes() {
         for (n, len, expected) in
             [(1, 10, 1), (250, 10, OBJECTS_MAX), (5, BYTES_MAX / 2, 2), (2, BYTES_MAX + 1, 1)]
         {
-            assert_eq!(piece_len(std::iter::repeat_n(len, n)), expected, "{n} of {len}");
+            assert_eq!(batch_len(std::iter::repeat_n(len, n)), expected, "{n} of {len}");
         }
     }
 }

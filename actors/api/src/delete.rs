@@ -1,344 +1,355 @@
-//! Deletion: at once, after a grace period, or when the last finalizer goes.
+//! Deletion: immediate, after a grace period, or when the last finalizer is removed.
 //!
-//! A delete decides like any write. What still has finalizers (its own, those that the propagation policy adds, a
-//! namespace's `spec.finalizers`) or a grace period is marked with `deletionTimestamp`; the rest is removed, and what
-//! it had allocated goes in the same transaction. Reference: Kubernetes registry/rest/delete.go and
-//! registry/generic/registry/store.go. Invariant: an object with finalizers is never removed.
+//! A delete is planned like any other write. An object with a grace period or finalizers (its own, those added by the
+//! propagation policy, or a namespace's `spec.finalizers`) gets a `deletionTimestamp`. Any other object is removed, and
+//! its allocations are released in the same transaction. An object with finalizers is never removed. Reference:
+//! Kubernetes registry/rest/delete.go and registry/generic/registry/store.go.
 
-use kactor_objects::kinds::priority_class::SYSTEM_CLASSES;
+use bytes::Bytes;
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
-use kactor_protocol::ids::Uid;
+use kactor_objects::{json, meta};
 use kactor_protocol::store::{Key, Precondition, Write};
-use kactor_store::Stored;
+use kactor_store::StoredObject;
 use serde_json::{Value, json};
 
 use crate::admission;
+use crate::admission_output::AdmissionOutput;
 use crate::api::Api;
 use crate::body;
-use crate::commit::{Decide, Fate, Plan};
-use crate::freshness::invalid_options;
+use crate::commit::{CommitOutcome, Transaction, WritePlan};
+use crate::invalid_field::invalid_options;
+use crate::kind_rules::KindRules;
 use crate::request::{
-    DryRun, Form, Object, Options, Preconditions, Propagation, Request, Response,
+    ApiResponseBody, DryRun, Options, Preconditions, Propagation, Request, Response, ResponseFormat,
 };
 use crate::selection::Selection;
-use crate::told::Told;
-use crate::webhooks::{Occasion, Operation};
-use crate::write::Writing;
+use crate::webhooks::{AdmissionAttributes, AdmissionOperation};
+use crate::write::WriteContext;
 
 mod propagation;
 
-/// These namespaces hold the cluster together.
-const IMMORTAL_NAMESPACES: &[&str] = &["default", "kube-system", "kube-public"];
-/// Kinds, with their groups, whose deletion answers the object; others answer a `Status`. Typed clients read nothing else.
-const ANSWERS_OBJECT: &[(&str, &str)] = &[
-    ("", "PersistentVolume"),
-    ("", "PersistentVolumeClaim"),
-    ("", "Pod"),
-    ("", "PodTemplate"),
-    ("", "ResourceQuota"),
-    ("", "Service"),
-    ("", "ServiceAccount"),
-    ("resource.k8s.io", "DeviceClass"),
-    ("resource.k8s.io", "ResourceClaim"),
-    ("resource.k8s.io", "ResourceClaimTemplate"),
-    ("resource.k8s.io", "ResourceSlice"),
-    ("storage.k8s.io", "CSIDriver"),
-    ("storage.k8s.io", "CSINode"),
-    ("storage.k8s.io", "StorageClass"),
-    ("storage.k8s.io", "VolumeAttachment"),
-    ("storage.k8s.io", "VolumeAttributesClass"),
-];
-
-/// One deletion, and what goes with it.
-pub(crate) struct Deletion<'a> {
+/// The parameters of one deletion.
+pub(crate) struct DeleteParams<'a> {
     pub key: &'a Key,
     pub options: &'a Options,
-    /// What is said on an object that stays for a while.
-    pub mark: &'a (dyn Fn(&mut Value) + Sync),
-    /// What else is relied on and written, or why it may not be deleted now.
-    pub beside: &'a (dyn Fn(&Stored) -> Result<Plan, Status> + Sync),
-    pub hearing: Hearing,
+    /// Modifies an object that is marked for deletion and not removed yet.
+    pub on_mark_deleted: &'a (dyn Fn(&mut Value) + Sync),
+    /// Returns preconditions and writes to add to the delete's transaction, or an error if the object may not be
+    /// deleted now.
+    pub extend_transaction: &'a (dyn Fn(&StoredObject) -> Result<WritePlan, Status> + Sync),
+    pub admission: DeleteAdmission,
 }
 
-/// Whether webhooks are asked about a deletion.
+/// Whether admission webhooks run for a deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hearing {
-    Due,
-    /// They were asked about what it follows from.
-    Past,
+pub(crate) enum DeleteAdmission {
+    Run,
+    /// The webhooks have already run for the request that causes the deletion, such as an eviction.
+    Skip,
 }
 
-impl<'a> Deletion<'a> {
-    fn plain(key: &'a Key, options: &'a Options) -> Self {
+impl<'a> DeleteParams<'a> {
+    fn new(key: &'a Key, options: &'a Options) -> Self {
         Self {
             key,
             options,
-            mark: &|_| {},
-            beside: &|_| Ok(Plan::default()),
-            hearing: Hearing::Due,
+            on_mark_deleted: &|_| {},
+            extend_transaction: &|_| Ok(WritePlan::default()),
+            admission: DeleteAdmission::Run,
         }
     }
 }
 
-/// What a delete came to.
-pub(crate) struct Deleted {
+/// The result of a deletion.
+pub(crate) struct DeleteResult {
     object: Value,
-    /// Whether the object is gone, or only marked.
-    gone: bool,
-    /// What webhooks say beside it.
-    told: Told,
+    /// Whether the object was removed, as opposed to marked for deletion.
+    is_removed: bool,
+    /// Warnings and audit annotations from admission.
+    output: AdmissionOutput,
 }
 
-/// A deletion that is decided.
-struct Delete<'a> {
-    writing: Writing<'a>,
-    deletion: &'a Deletion<'a>,
+/// The transaction that deletes one object.
+struct DeleteTransaction<'a> {
+    context: WriteContext<'a>,
+    deletion: &'a DeleteParams<'a>,
 }
 
-impl Decide for Delete<'_> {
-    type Done = Deleted;
+impl Transaction for DeleteTransaction<'_> {
+    type Output = DeleteResult;
 
-    async fn decide(&self) -> Result<(Plan, Deleted), Status> {
-        let (writing, deletion) = (&self.writing, self.deletion);
-        let (kind, key) = (writing.kind, deletion.key);
+    async fn plan(&self) -> Result<(WritePlan, DeleteResult), Status> {
+        let (context, deletion) = (&self.context, self.deletion);
+        let (kind, key) = (context.kind, deletion.key);
         let current =
-            writing.api.store().get(key).ok_or_else(|| Status::not_found(kind, key.name()))?;
-        let shown = writing.api.converted(kind, &current).await?;
-        let old = permitted(writing, &shown, deletion)?;
-        let mut told = match deletion.hearing {
-            Hearing::Due => {
-                let occasion = writing.occasion(Operation::Delete);
-                let occasion = Occasion { options: deletion.options, ..occasion };
-                occasion.admit(&mut None, Some(&old)).await?
+            context.api.store().get(key).ok_or_else(|| Status::not_found(kind, key.name()))?;
+        let converted = context.api.converter().convert_object(kind, &current).await?;
+        let old = check_deletable(context, &converted, deletion)?;
+        let mut output = match deletion.admission {
+            DeleteAdmission::Run => {
+                let attributes = context.admission_attributes(AdmissionOperation::Delete);
+                let attributes = AdmissionAttributes { options: deletion.options, ..attributes };
+                attributes.admit(context.api.admission_config(), &mut None, Some(&old)).await?
             }
-            Hearing::Past => Told::default(),
+            DeleteAdmission::Skip => AdmissionOutput::default(),
         };
-        told.warn(propagation::warning(kind, deletion.options.propagation));
-        let (mut plan, deleted) = decide(writing, &current, old, deletion)?;
-        let more = (deletion.beside)(&current)?;
-        plan.guards.extend(more.guards);
+        output.warn(propagation::warning(kind, deletion.options.propagation));
+        let (mut plan, deleted) = plan_delete(context, &current, old, deletion)?;
+        let extra = (deletion.extend_transaction)(&current)?;
+        plan.guards.extend(extra.guards);
         if !plan.writes.is_empty() {
-            plan.writes.extend(more.writes);
+            plan.writes.extend(extra.writes);
         }
-        Ok((plan, Deleted { told, ..deleted }))
+        Ok((plan, DeleteResult { output, ..deleted }))
     }
 }
 
 impl Api {
     pub(crate) async fn delete(&self, request: &Request, kind: &Kind) -> Result<Response, Status> {
         let options = delete_options(request)?;
-        let key = self.key_of(request, kind)?;
-        let deletion = Deletion::plain(&key, &options);
+        let key = self.object_key(request, kind)?;
+        let deletion = DeleteParams::new(&key, &options);
         let commit = self.commit_delete(request, kind, &deletion).await?;
-        Ok(self.answer_delete(kind, commit, request.options.form))
+        Ok(self.delete_response(kind, commit, request.options.format))
     }
 
-    /// Deletes one object; also what an eviction does.
+    /// Deletes one object. Evictions use this too.
     pub(crate) async fn commit_delete(
         &self,
         request: &Request,
         kind: &Kind,
-        deletion: &Deletion<'_>,
-    ) -> Result<(Deleted, Fate), Status> {
-        let mut effective = request.clone();
-        effective.options.dry_run = deletion.options.dry_run;
-        let delete = Delete { writing: Writing::new(self, &effective, kind, None), deletion };
-        self.commit(&effective, kind, &delete).await
+        deletion: &DeleteParams<'_>,
+    ) -> Result<(DeleteResult, CommitOutcome), Status> {
+        let mut effective_request = request.clone();
+        effective_request.options.dry_run = deletion.options.dry_run;
+        let delete = DeleteTransaction {
+            context: WriteContext::new(self, &effective_request, kind, None),
+            deletion,
+        };
+        self.commit(&effective_request, kind, &delete).await
     }
 
-    fn answer_delete(&self, kind: &Kind, (deleted, fate): (Deleted, Fate), form: Form) -> Response {
-        let revision = fate.first_revision();
-        let Deleted { mut object, gone, told } = deleted;
-        let Told { warnings, annotations } = told;
-        let answers_object = ANSWERS_OBJECT.contains(&(kind.group, kind.kind));
-        if gone && !answers_object {
+    fn delete_response(
+        &self,
+        kind: &Kind,
+        (deleted, outcome): (DeleteResult, CommitOutcome),
+        format: ResponseFormat,
+    ) -> Response {
+        let revision = outcome.first_revision();
+        let DeleteResult { mut object, is_removed, output } = deleted;
+        let AdmissionOutput { warnings, annotations } = output;
+        let returns_object = KindRules::of(kind).returns_deleted_object;
+        if is_removed && !returns_object {
             let status = Status::deleted(kind, meta::name(&object), meta::uid(&object));
-            let object = Object::from_tree(&status.to_json());
+            let object = ApiResponseBody::from_json(&status.to_json());
             return Response { revision, warnings, annotations, ..Response::new(200, object) };
         }
-        if let (Some(at), false) = (revision, gone) {
-            meta::put_resource_version(&mut object, at);
+        if let (Some(new_revision), false) = (revision, is_removed) {
+            meta::set_resource_version(&mut object, new_revision);
         }
-        let object = Object::from(self.formed(kind, &object, form));
+        let object = ApiResponseBody::from(self.codec().encode_as(kind, &object, format));
         Response { revision, warnings, annotations, ..Response::new(200, object) }
     }
 
-    /// Deletes what a list with the same options would answer, each object by itself; the answer lists what was deleted.
+    /// Deletes the objects that a list with the same options would return, one by one. The response lists the deleted
+    /// objects.
     pub(crate) async fn delete_collection(
         &self,
         request: &Request,
         kind: &Kind,
     ) -> Result<Response, Status> {
         let options = delete_options(request)?;
-        let asked = &request.options;
-        let (labels, fields) = (asked.label_selector.as_deref(), asked.field_selector.as_deref());
-        let selection = Selection::of(kind, &request.resource, labels, fields)?;
+        let query = &request.options;
+        let (labels, fields) = (query.label_selector.as_deref(), query.field_selector.as_deref());
+        let selection = Selection::new(kind, &request.resource, labels, fields)?;
         let (_, mut after) = self.list_position(request, &selection).await?;
-        let mut n_left = match asked.limit {
+        let mut n_remaining = match query.limit {
             0 => usize::MAX,
             limit => usize::try_from(limit).unwrap_or(usize::MAX),
         };
         let mut items = Vec::new();
         loop {
-            let (found, last) = self.selected(kind, &selection, after.as_ref()).await?;
-            for stored in found.into_iter().take(n_left) {
-                n_left -= 1;
-                // What was made since under the same name was not selected.
-                let beside = |it: &Stored| match it.value.uid == stored.value.uid {
-                    true => Ok(Plan::default()),
+            let (page, last_key) = self.selected_page(kind, &selection, after.as_ref()).await?;
+            for stored in page.into_iter().take(n_remaining) {
+                n_remaining -= 1;
+                // Skip an object that was recreated under the same name, since it was not selected.
+                let check_uid = |it: &StoredObject| match it.value.uid == stored.value.uid {
+                    true => Ok(WritePlan::default()),
                     false => Err(Status::not_found(kind, stored.key.name())),
                 };
-                let plain = Deletion::plain(&stored.key, &options);
-                let deletion = Deletion { beside: &beside, ..plain };
+                let defaults = DeleteParams::new(&stored.key, &options);
+                let deletion = DeleteParams { extend_transaction: &check_uid, ..defaults };
                 match self.commit_delete(request, kind, &deletion).await {
-                    Ok((deleted, _)) => items.push(deleted.object),
-                    Err(status) if status.code == 404 => {} // Somebody else was faster.
+                    Ok(_) => items.push(self.listed_item(kind, &stored).await?),
+                    Err(status) if status.code == 404 => {} // It was deleted concurrently.
                     Err(status) => return Err(status),
                 }
             }
-            if last.is_none() || n_left == 0 {
+            if last_key.is_none() || n_remaining == 0 {
                 break;
             }
-            after = last;
+            after = last_key;
         }
-        let list = json!({
-            "kind": kind.list_kind(),
-            "apiVersion": kind.api_version(),
-            "metadata": {"resourceVersion": self.store().revision().to_string()},
-            "items": items,
-        });
-        Ok(Response::new(200, Object::from_tree(&list)))
+        let list_prefix = format!(
+            r#"{{"kind":{},"apiVersion":{},"metadata":{{"resourceVersion":"{}"}},"items":["#,
+            json!(kind.list_kind()),
+            json!(kind.api_version()),
+            self.store().revision(),
+        );
+        let mut chunks = vec![Bytes::from(list_prefix)];
+        for (index, item) in items.into_iter().enumerate() {
+            chunks.extend((index > 0).then(|| Bytes::from_static(b",")));
+            chunks.push(item);
+        }
+        chunks.push(Bytes::from_static(b"]}"));
+        Ok(Response::new(200, ApiResponseBody::from_chunks(chunks)))
+    }
+
+    /// Returns the object as it was listed before its deletion. It is kept as JSON bytes, because a parsed value is
+    /// many times larger.
+    async fn listed_item(&self, kind: &Kind, stored: &StoredObject) -> Result<Bytes, Status> {
+        let converted = self.converter().convert_object(kind, stored).await?;
+        let mut object = self.codec().decode_object(kind, &converted, converted.modified)?;
+        if kind.custom.is_none() {
+            json::remove(&mut object, "apiVersion");
+            json::remove(&mut object, "kind");
+        }
+        Ok(object.to_string().into())
     }
 }
 
-/// The object, unless it must stay whatever webhooks say.
-fn permitted(
-    writing: &Writing<'_>,
-    current: &Stored,
-    deletion: &Deletion<'_>,
+/// Runs the checks that webhooks cannot override, and returns the object.
+fn check_deletable(
+    context: &WriteContext<'_>,
+    current: &StoredObject,
+    deletion: &DeleteParams<'_>,
 ) -> Result<Value, Status> {
-    let kind = writing.kind;
-    let old = writing.api.tree(kind, current, current.modified)?;
+    let kind = context.kind;
+    let old = context.api.codec().decode_object(kind, current, current.modified)?;
     check_preconditions(kind, current, &deletion.options.preconditions)?;
-    if kind.kind == "Namespace"
-        && kind.group.is_empty()
-        && IMMORTAL_NAMESPACES.contains(&meta::name(&old))
-    {
-        return Err(Status::forbidden(kind, meta::name(&old), "this namespace may not be deleted"));
-    }
-    if kind.kind == "PriorityClass"
-        && kind.group == "scheduling.k8s.io"
-        && SYSTEM_CLASSES.iter().any(|(name, _, _)| *name == meta::name(&old))
-    {
-        let why = "this is a system priority class and cannot be deleted";
-        return Err(Status::forbidden(kind, meta::name(&old), why));
-    }
-    writing.admission(Some(&old)).delete()?;
+    context.admission(Some(&old)).validate_delete()?;
     Ok(old)
 }
 
-/// The decision on one object.
-fn decide(
-    writing: &Writing<'_>,
-    current: &Stored,
+/// Plans the deletion of one object.
+fn plan_delete(
+    context: &WriteContext<'_>,
+    current: &StoredObject,
     old: Value,
-    deletion: &Deletion<'_>,
-) -> Result<(Plan, Deleted), Status> {
-    let (kind, options) = (writing.kind, deletion.options);
-    let deleted = |object, gone| Deleted { object, gone, told: Told::default() };
+    deletion: &DeleteParams<'_>,
+) -> Result<(WritePlan, DeleteResult), Status> {
+    let (kind, options) = (context.kind, deletion.options);
+    let deleted = |object, is_removed| DeleteResult {
+        object,
+        is_removed,
+        output: AdmissionOutput::default(),
+    };
     let mut new = old.clone();
-    propagation::put(&mut new, propagation::of(kind, &old, options.propagation));
+    let is_marked = (KindRules::of(kind).begin_deletion)(kind, &mut new, context.api.env().wall());
+    if !is_marked {
+        propagation::set_finalizers(
+            &mut new,
+            propagation::effective_policy(kind, &old, options.propagation),
+        );
+    }
     let grace = grace_seconds(kind, &old, options.grace_period_seconds);
-    let waits = grace > 0 || !is_free(kind, &new);
-    if waits {
-        // What is said is said of the generation that was there: the mark is the next one.
-        (deletion.mark)(&mut new);
-        mark(writing, &mut new, &old, grace);
-        // Nothing to add to a deletion that is under way.
+    let is_deferred = grace > 0 || !is_finalized(kind, &new);
+    if is_deferred {
+        if !is_marked {
+            // Call `on_mark_deleted` first, because the conditions that it sets refer to the current generation, and
+            // `mark_for_deletion` increments that.
+            (deletion.on_mark_deleted)(&mut new);
+            mark_for_deletion(context, &mut new, &old, grace);
+        }
+        // The deletion is already in progress, and nothing has changed.
         if new == old {
-            return Ok((Plan::default(), deleted(old, false)));
+            return Ok((WritePlan::default(), deleted(old, false)));
         }
         let precondition =
             Precondition::UidAndRevision(current.value.uid.clone(), current.modified);
-        let put = writing.put(&current.key, &mut new.clone(), precondition)?;
-        return Ok((Plan { guards: Vec::new(), writes: vec![put] }, deleted(new, false)));
+        let put = context.put(&current.key, &mut new.clone(), precondition)?;
+        return Ok((WritePlan { guards: Vec::new(), writes: vec![put] }, deleted(new, false)));
     }
     let precondition = Precondition::UidAndRevision(current.value.uid.clone(), current.modified);
     let mut writes = vec![Write::Delete { key: current.key.clone(), precondition }];
-    writes.extend(admission::release(writing.api, kind, &old));
-    writes.extend(writing.admission(Some(&old)).give_back()?);
-    Ok((Plan { guards: Vec::new(), writes }, deleted(old, true)))
+    writes.extend(admission::release_allocations(context.api.admission_deps(), kind, &old));
+    writes.extend(context.admission(Some(&old)).release_quota()?);
+    // Kubernetes sets a pod's `deletionTimestamp` before it removes the pod, even without a grace period, and returns
+    // the marked pod.
+    let mut returned = old.clone();
+    if kind.strategy.grace_period_seconds.is_some() {
+        mark_for_deletion(context, &mut returned, &old, 0);
+    }
+    Ok((WritePlan { guards: Vec::new(), writes }, deleted(returned, true)))
 }
 
-/// Marks the object, or shortens the grace of one that is marked already.
-fn mark(writing: &Writing<'_>, new: &mut Value, old: &Value, grace: i64) {
-    let now = writing.api.env().wall();
+/// Marks the object for deletion, or shortens its grace period if it is already marked.
+fn mark_for_deletion(context: &WriteContext<'_>, new: &mut Value, old: &Value, grace: i64) {
+    let now = context.api.env().wall();
     match meta::deletion_grace_period_seconds(old) {
-        Some(running) if meta::is_terminating(old) && running <= grace => {}
+        Some(current_grace) if meta::is_terminating(old) && current_grace <= grace => {}
         _ => {
             if meta::is_terminating(old) {
-                // The new end counts from when the deletion was asked for, as the old one did.
-                let asked = meta::deletion_timestamp(old).unwrap_or(now);
-                let running =
+                // Like the old deadline, the new one counts from the original deletion request.
+                let old_deadline = meta::deletion_timestamp(old).unwrap_or(now);
+                let current_grace =
                     meta::deletion_grace_period_seconds(old).unwrap_or(0).max(0).unsigned_abs();
-                let begun = asked.minus(std::time::Duration::from_secs(running));
-                meta::mark_deleted(new, begun, grace);
+                let requested_at =
+                    old_deadline.minus(std::time::Duration::from_secs(current_grace));
+                meta::mark_deleted(new, requested_at, grace);
             } else {
                 meta::mark_deleted(new, now, grace);
                 if meta::generation(new) > 0 {
-                    meta::put_generation(new, meta::generation(new) + 1);
+                    meta::set_generation(new, meta::generation(new) + 1);
                 }
             }
         }
     }
-    if writing.kind.kind == "Namespace" && writing.kind.group.is_empty() {
-        tree::put(new, "status.phase", "Terminating");
-    }
+    (KindRules::of(context.kind).mark_terminating)(new);
 }
 
-/// The grace that counts: the kind's own rule, and never longer than what already runs.
-fn grace_seconds(kind: &Kind, object: &Value, asked: Option<i64>) -> i64 {
+/// Returns the effective grace period: the kind's own rule, capped by the grace period of a deletion that is already in
+/// progress.
+fn grace_seconds(kind: &Kind, object: &Value, requested: Option<i64>) -> i64 {
     let Some(rule) = kind.strategy.grace_period_seconds else {
         return 0;
     };
-    let grace = rule(object, asked);
+    let grace = rule(object, requested);
     match meta::deletion_grace_period_seconds(object) {
-        Some(running) if meta::is_terminating(object) => grace.min(running),
+        Some(current_grace) if meta::is_terminating(object) => grace.min(current_grace),
         _ => grace,
     }
 }
 
-/// Nothing holds the object any more.
-fn is_free(kind: &Kind, object: &Value) -> bool {
-    let is_namespace = kind.kind == "Namespace" && kind.group.is_empty();
-    let is_emptied = !is_namespace || tree::list(object, "spec.finalizers").is_empty();
-    is_emptied && meta::finalizers(object).is_empty()
+/// Whether no finalizer blocks the object's removal.
+fn is_finalized(kind: &Kind, object: &Value) -> bool {
+    !(KindRules::of(kind).has_own_finalizers)(object) && meta::finalizers(object).is_empty()
 }
 
-/// Marked, without grace left and free: an update that leads here is the deletion.
-pub(crate) fn is_finished(kind: &Kind, object: &Value) -> bool {
+/// Whether the object is terminating, with no grace period and no finalizers. An update that produces this state
+/// deletes it.
+pub(crate) fn is_ready_for_removal(kind: &Kind, object: &Value) -> bool {
     meta::is_terminating(object)
         && meta::deletion_grace_period_seconds(object).unwrap_or(0) == 0
-        && is_free(kind, object)
+        && is_finalized(kind, object)
 }
 
 fn check_preconditions(
     kind: &Kind,
-    current: &Stored,
-    wanted: &Preconditions,
+    current: &StoredObject,
+    preconditions: &Preconditions,
 ) -> Result<(), Status> {
     let name = current.key.name();
-    if let Some(uid) = &wanted.uid
+    if let Some(uid) = &preconditions.uid
         && *uid != current.value.uid.as_str()
     {
         return Err(Status::uid_precondition(kind, name, uid, current.value.uid.as_str()));
     }
-    if let Some(revision) = &wanted.resource_version
+    if let Some(revision) = &preconditions.resource_version
         && *revision != current.modified.to_string()
     {
-        return Err(Status::revision_precondition(
+        return Err(Status::resource_version_precondition(
             kind,
             name,
             revision,
@@ -348,12 +359,12 @@ fn check_preconditions(
     Ok(())
 }
 
-/// The query's options, overlaid by a body of `DeleteOptions`.
+/// Returns the query's options, overridden by a `DeleteOptions` body.
 pub(crate) fn delete_options(request: &Request) -> Result<Options, Status> {
     let mut options = request.options.clone();
-    if let Some(given) = &request.body {
-        let parsed = body::parse(given)?;
-        overlay(&mut options, &parsed.tree)?;
+    if let Some(request_body) = &request.body {
+        let parsed = body::parse(request_body)?;
+        merge_delete_options(&mut options, &parsed.value)?;
     }
     if options.grace_period_seconds.is_some_and(|it| it < 0) {
         options.grace_period_seconds = Some(1);
@@ -361,7 +372,7 @@ pub(crate) fn delete_options(request: &Request) -> Result<Options, Status> {
     Ok(options)
 }
 
-pub(crate) fn overlay(options: &mut Options, body: &Value) -> Result<(), Status> {
+pub(crate) fn merge_delete_options(options: &mut Options, body: &Value) -> Result<(), Status> {
     if body.is_null() {
         return Ok(());
     }
@@ -372,17 +383,17 @@ pub(crate) fn overlay(options: &mut Options, body: &Value) -> Result<(), Status>
         )));
     }
     check_option_types(body)?;
-    if let Some(grace) = tree::integer(body, "gracePeriodSeconds") {
+    if let Some(grace) = json::integer(body, "gracePeriodSeconds") {
         options.grace_period_seconds = Some(grace);
     }
-    let text = |path: &str| Some(tree::text(body, path).to_owned()).filter(|it| !it.is_empty());
+    let text = |path: &str| Some(json::text(body, path).to_owned()).filter(|it| !it.is_empty());
     if let Some(uid) = text("preconditions.uid") {
         options.preconditions.uid = Some(uid);
     }
     if let Some(revision) = text("preconditions.resourceVersion") {
         options.preconditions.resource_version = Some(revision);
     }
-    for it in tree::list(body, "dryRun") {
+    for it in json::list(body, "dryRun") {
         if it != "All" {
             return Err(invalid_options(
                 "DeleteOptions",
@@ -392,49 +403,50 @@ pub(crate) fn overlay(options: &mut Options, body: &Value) -> Result<(), Status>
         }
         options.dry_run = DryRun::All;
     }
-    if let Some(propagation) = propagation(body)? {
+    if let Some(propagation) = parse_propagation(body)? {
         options.propagation = Some(propagation);
     }
     Ok(())
 }
 
-type Fits = fn(&Value) -> bool;
+type TypeCheck = fn(&Value) -> bool;
 
-/// A value of another type must not pass for one that is absent: `dryRun: "All"` would delete.
+/// Rejects values of the wrong type instead of ignoring them. Otherwise `dryRun: "All"` would delete the object.
 fn check_option_types(body: &Value) -> Result<(), Status> {
-    let texts: Fits = |it| it.as_array().is_some_and(|all| all.iter().all(Value::is_string));
-    let checks: [(&str, &str, Fits); 7] = [
+    let is_string_list: TypeCheck =
+        |it| it.as_array().is_some_and(|items| items.iter().all(Value::is_string));
+    let checks: [(&str, &str, TypeCheck); 7] = [
         ("gracePeriodSeconds", "an integer", Value::is_i64),
         ("preconditions", "an object", Value::is_object),
         ("preconditions.uid", "a string", Value::is_string),
         ("preconditions.resourceVersion", "a string", Value::is_string),
-        ("dryRun", "a list of strings", texts),
+        ("dryRun", "a list of strings", is_string_list),
         ("orphanDependents", "a boolean", Value::is_boolean),
         ("propagationPolicy", "a string", Value::is_string),
     ];
-    for (path, wanted, fits) in checks {
-        let given = tree::at(body, path);
-        if !given.is_null() && !fits(given) {
+    for (path, expected_type, has_type) in checks {
+        let value = json::get(body, path);
+        if !value.is_null() && !has_type(value) {
             return Err(Status::bad_request(format!(
-                "DeleteOptions in version \"v1\" cannot be handled as a DeleteOptions: {path} must be {wanted}"
+                "DeleteOptions in version \"v1\" cannot be handled as a DeleteOptions: {path} must be {expected_type}"
             )));
         }
     }
     Ok(())
 }
 
-fn propagation(body: &Value) -> Result<Option<Propagation>, Status> {
-    let orphan = tree::at(body, "orphanDependents").as_bool();
-    match tree::text(body, "propagationPolicy") {
+fn parse_propagation(body: &Value) -> Result<Option<Propagation>, Status> {
+    let orphan = json::get(body, "orphanDependents").as_bool();
+    match json::text(body, "propagationPolicy") {
         "" => Ok(orphan.map(|it| match it {
             true => Propagation::Orphan,
             false => Propagation::Background,
         })),
-        given if orphan.is_some() => Err(invalid_options(
+        policy if orphan.is_some() => Err(invalid_options(
             "DeleteOptions",
             "propagationPolicy",
             &format!(
-                "Invalid value: {given:?}: orphanDependents and deletionPropagation cannot be both set"
+                "Invalid value: {policy:?}: orphanDependents and deletionPropagation cannot be both set"
             ),
         )),
         "Orphan" => Ok(Some(Propagation::Orphan)),
@@ -448,9 +460,4 @@ fn propagation(body: &Value) -> Result<Option<Propagation>, Status> {
             ),
         )),
     }
-}
-
-/// Removes an allocation record that belongs to `uid`.
-pub(crate) fn remove_owned(key: Key, uid: &str) -> Write {
-    Write::Delete { key, precondition: Precondition::Uid(Uid::from(uid)) }
 }

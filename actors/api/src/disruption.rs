@@ -1,180 +1,202 @@
-//! Disruption budgets: whether an eviction leaves as many healthy pods as somebody asked for.
+//! PodDisruptionBudgets: checks whether an eviction leaves enough healthy pods.
 //!
-//! The budget is counted here, on the state that the eviction is decided on: its `status` is written a moment later by the
-//! disruption controller, and a stale one must not let an eviction through. Each eviction takes its disruption from the
-//! status in its own transaction, at the budget's revision, so that no two use the same one and `kubectl get pdb` agrees
-//! at once. References: Kubernetes pkg/registry/core/pod/storage/eviction.go and pkg/controller/disruption. How many pods
-//! are expected comes from the `Scale` of what controls them; a pod without such a controller counts once.
+//! The budget is computed here from the state that the eviction is planned against, because the disruption controller
+//! updates `status` with a delay and a stale status must not allow an eviction. Each eviction decrements the status in
+//! its own transaction, with a precondition on the budget's revision, so no two evictions consume the same disruption
+//! and `kubectl get pdb` is immediately correct. The expected pod count comes from the `Scale` of the pods'
+//! controllers; a pod without such a controller counts as one. References: Kubernetes
+//! pkg/registry/core/pod/storage/eviction.go and pkg/controller/disruption.
 
 use std::collections::BTreeMap;
 
 use kactor_objects::labels::Selector;
 use kactor_objects::references::controller_of;
 use kactor_objects::registry::registry;
-use kactor_objects::status::{Cause, Reason, Status};
-use kactor_objects::{meta, scale, tree};
+use kactor_objects::status::{Status, StatusCause, StatusReason};
+use kactor_objects::{json, meta, scale};
 use kactor_protocol::store::{Guard, Key, Precondition, Write};
-use kactor_store::Stored;
+use kactor_store::StoredObject;
 use serde_json::Value;
 
 use crate::api::Api;
-use crate::commit::Plan;
+use crate::commit::WritePlan;
 use crate::request::Request;
-use crate::write::Writing;
+use crate::write::WriteContext;
 
-/// Pods and budgets of one namespace that are looked at.
-const LOOKED_AT_MAX: usize = 100_000;
+/// Maximum number of pods or budgets scanned in one namespace.
+const OBJECTS_SCANNED_MAX: usize = 100_000;
 
-/// What an eviction of the pod adds to its transaction, or why it must wait (429).
-pub(crate) fn permit(api: &Api, request: &Request, pod: &Stored) -> Result<Plan, Status> {
-    let tree = parse(pod);
-    let phase = tree::text(&tree, "status.phase");
-    if matches!(phase, "Succeeded" | "Failed" | "Pending") || meta::is_terminating(&tree) {
-        return Ok(Plan::default()); // It serves nobody, or has been disrupted already.
+/// Returns the preconditions and writes that evicting the pod adds to its transaction, or 429 if the
+/// PodDisruptionBudget forbids it.
+pub(crate) fn check_disruption_budget(
+    api: &Api,
+    request: &Request,
+    pod: &StoredObject,
+) -> Result<WritePlan, Status> {
+    let pod_json = parse(pod);
+    let phase = json::text(&pod_json, "status.phase");
+    if matches!(phase, "Succeeded" | "Failed" | "Pending") || meta::is_terminating(&pod_json) {
+        return Ok(WritePlan::default()); // The pod is not serving, or is already being disrupted.
     }
-    let budgets: Vec<(Stored, Value)> = in_namespace(api, "policy", "poddisruptionbudgets", pod)
-        .into_iter()
-        .filter(|(_, budget)| covers(budget, &tree))
-        .collect();
+    let budgets: Vec<(StoredObject, Value)> =
+        list_in_pod_namespace(api, "policy", "poddisruptionbudgets", pod)
+            .into_iter()
+            .filter(|(_, budget)| covers(budget, &pod_json))
+            .collect();
     let [(stored, budget)] = budgets.as_slice() else {
         if budgets.is_empty() {
-            return Ok(Plan::default());
+            return Ok(WritePlan::default());
         }
         return Err(Status::new(
-            Reason::InternalError,
+            StatusReason::InternalError,
             "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
         ));
     };
-    let count = Count::of(api, pod, budget);
-    let unhealthy_may_go = !is_healthy(&tree)
-        && (tree::text(budget, "spec.unhealthyPodEvictionPolicy") == "AlwaysAllow"
+    let count = HealthyPodCount::compute(api, pod, budget);
+    let may_evict_unhealthy = !is_healthy(&pod_json)
+        && (json::text(budget, "spec.unhealthyPodEvictionPolicy") == "AlwaysAllow"
             || (count.healthy >= count.desired && count.desired > 0));
-    if unhealthy_may_go {
-        return Ok(Plan::default());
+    if may_evict_unhealthy {
+        return Ok(WritePlan::default());
     }
     if count.healthy <= count.desired {
-        return Err(refusal(meta::name(budget), &count));
+        return Err(budget_violation(meta::name(budget), &count));
     }
-    take(api, request, stored, budget)
+    consume_disruption(api, request, stored, budget)
 }
 
-/// One disruption less in the budget's status. Where none is counted yet, the budget is only touched: that too makes
-/// others decide again.
-fn take(api: &Api, request: &Request, stored: &Stored, budget: &Value) -> Result<Plan, Status> {
+/// Decrements `disruptionsAllowed`. If the status does not allow any disruptions yet, only bumps the budget's revision,
+/// which also makes concurrent evictions retry.
+fn consume_disruption(
+    api: &Api,
+    request: &Request,
+    stored: &StoredObject,
+    budget: &Value,
+) -> Result<WritePlan, Status> {
     const ALLOWED: &str = "status.disruptionsAllowed";
     let key = stored.key.clone();
     let kind = registry().by_resource("policy", "v1", "poddisruptionbudgets");
-    let allowed = tree::integer(budget, ALLOWED).filter(|it| *it > 0);
+    let allowed = json::integer(budget, ALLOWED).filter(|it| *it > 0);
     let (Some(kind), Some(allowed)) = (kind, allowed) else {
         let guard = Guard::Revision { key: key.clone(), revision: stored.modified };
-        return Ok(Plan { guards: vec![guard], writes: vec![Write::Touch { key }] });
+        return Ok(WritePlan { guards: vec![guard], writes: vec![Write::Touch { key }] });
     };
-    let mut taken = budget.clone();
-    tree::put(&mut taken, ALLOWED, allowed - 1);
+    let mut updated = budget.clone();
+    json::set(&mut updated, ALLOWED, allowed - 1);
     let precondition = Precondition::UidAndRevision(stored.value.uid.clone(), stored.modified);
-    let put = Writing::new(api, request, kind, None).put(&key, &mut taken, precondition)?;
-    Ok(Plan { guards: Vec::new(), writes: vec![put] })
+    let put = WriteContext::new(api, request, kind, None).put(&key, &mut updated, precondition)?;
+    Ok(WritePlan { guards: Vec::new(), writes: vec![put] })
 }
 
-/// How many pods there must be, and are.
-struct Count {
+/// The current and the desired number of healthy pods.
+struct HealthyPodCount {
     healthy: i64,
     desired: i64,
 }
 
-impl Count {
-    fn of(api: &Api, pod: &Stored, budget: &Value) -> Self {
-        let pods = in_namespace(api, "", "pods", pod);
-        let mine = pods.iter().map(|(_, it)| it).filter(|it| covers(budget, it));
-        let (mut healthy, mut alone) = (0, 0);
-        let mut sizes: BTreeMap<Key, i64> = BTreeMap::new();
+impl HealthyPodCount {
+    fn compute(api: &Api, pod: &StoredObject, budget: &Value) -> Self {
+        let pods = list_in_pod_namespace(api, "", "pods", pod);
+        let covered = pods.iter().map(|(_, it)| it).filter(|it| covers(budget, it));
+        let (mut healthy, mut unowned) = (0, 0);
+        let mut replicas_by_owner: BTreeMap<Key, i64> = BTreeMap::new();
         let mut owners: BTreeMap<String, Option<(Key, i64)>> = BTreeMap::new();
-        for it in mine {
+        for it in covered {
             healthy += i64::from(is_healthy(it) && !meta::is_terminating(it));
             let owner = controller_of(it).map_or("", |it| it.uid).to_owned();
-            let look = || size_of_owner(api, pod.key.namespace(), it);
-            match owners.entry(owner).or_insert_with(look) {
-                Some((owner, size)) => drop(sizes.insert(owner.clone(), *size)),
-                None => alone += 1,
+            let lookup = || owner_replicas(api, pod.key.namespace(), it);
+            match owners.entry(owner).or_insert_with(lookup) {
+                Some((owner, replicas)) => drop(replicas_by_owner.insert(owner.clone(), *replicas)),
+                None => unowned += 1,
             }
         }
-        let expected = alone + sizes.values().sum::<i64>();
+        let expected = unowned + replicas_by_owner.values().sum::<i64>();
         let desired = match (
-            tree::at(budget, "spec.minAvailable"),
-            tree::at(budget, "spec.maxUnavailable"),
+            json::get(budget, "spec.minAvailable"),
+            json::get(budget, "spec.maxUnavailable"),
         ) {
             (Value::Null, Value::Null) => expected,
-            (Value::Null, most_missing) => expected - scaled(most_missing, expected),
-            (least, _) => scaled(least, expected),
+            (Value::Null, max_unavailable) => {
+                expected - resolve_int_or_percent(max_unavailable, expected)
+            }
+            (min_available, _) => resolve_int_or_percent(min_available, expected),
         };
         Self { healthy, desired: desired.max(0) }
     }
 }
 
-/// What keeps the pod, with the size that it should have. During a rollout the ReplicaSets of a Deployment together are more.
-fn size_of_owner(api: &Api, namespace: &str, pod: &Value) -> Option<(Key, i64)> {
+/// Returns the pod's controller and its desired replicas. A Deployment is used instead of its ReplicaSets, whose total
+/// is higher during a rollout.
+fn owner_replicas(api: &Api, namespace: &str, pod: &Value) -> Option<(Key, i64)> {
     let kinds = api.kinds();
-    let owner = |of: &Value| {
-        let owner = controller_of(of)?;
+    let owner = |object: &Value| {
+        let owner = controller_of(object)?;
         let kind = kinds.by_api_version(owner.api_version, owner.kind)?;
-        let row = kind.stored()?;
-        let key = Key::new(row.group, row.resource, namespace, owner.name).ok()?;
+        let storage = kind.storage_info()?;
+        let key = Key::new(storage.group, storage.resource, namespace, owner.name).ok()?;
         let stored = api.store().get(&key)?;
-        let tree = api.tree(kind, &stored, stored.modified).ok()?;
-        (meta::uid(&tree) == owner.uid).then_some((key, kind, tree))
+        let decoded = api.codec().decode_object(kind, &stored, stored.modified).ok()?;
+        (meta::uid(&decoded) == owner.uid).then_some((key, kind, decoded))
     };
-    let keeper = owner(pod)?;
-    let above = owner(&keeper.2).filter(|it| it.1.kind == "Deployment");
-    let (key, kind, tree) = above.unwrap_or(keeper);
+    let controller = owner(pod)?;
+    let deployment = owner(&controller.2).filter(|it| it.1.kind == "Deployment");
+    let (key, kind, workload) = deployment.unwrap_or(controller);
     kind.subresource("scale")?;
-    let size = tree::integer(&scale::of(kind, &tree), "spec.replicas").unwrap_or(0);
-    Some((key, size))
+    let replicas =
+        json::integer(&scale::from_object(kind, &workload), "spec.replicas").unwrap_or(0);
+    Some((key, replicas))
 }
 
-/// A number, or a percentage of `of` rounded up.
-fn scaled(value: &Value, of: i64) -> i64 {
+/// Returns a number as is, or a percentage of `total` rounded up.
+fn resolve_int_or_percent(value: &Value, total: i64) -> i64 {
     let percent =
         value.as_str().and_then(|it| it.strip_suffix('%')).and_then(|it| it.parse::<i64>().ok());
     match percent {
-        Some(percent) => (percent * of + 99) / 100,
-        None => value.as_i64().unwrap_or(of),
+        Some(percent) => (percent * total + 99) / 100,
+        None => value.as_i64().unwrap_or(total),
     }
 }
 
-fn in_namespace(api: &Api, group: &str, resource: &str, pod: &Stored) -> Vec<(Stored, Value)> {
+fn list_in_pod_namespace(
+    api: &Api,
+    group: &str,
+    resource: &str,
+    pod: &StoredObject,
+) -> Vec<(StoredObject, Value)> {
     let prefix = Key::namespace_prefix(group, resource, pod.key.namespace());
-    let page = api.store().range(&prefix, None, LOOKED_AT_MAX, None);
+    let page = api.store().range(&prefix, None, OBJECTS_SCANNED_MAX, None);
     let items = page.map(|it| it.items).unwrap_or_default();
     items.into_iter().map(|it| (it.clone(), parse(&it))).collect()
 }
 
-fn parse(stored: &Stored) -> Value {
+fn parse(stored: &StoredObject) -> Value {
     serde_json::from_slice(&stored.value.body).unwrap_or_default()
 }
 
 /// A budget without a selector covers nothing; an empty selector covers all.
 fn covers(budget: &Value, pod: &Value) -> bool {
-    let selector = tree::at(budget, "spec.selector");
+    let selector = json::get(budget, "spec.selector");
     !selector.is_null()
         && Selector::from_object(selector).is_ok_and(|it| it.matches(meta::labels(pod)))
 }
 
 fn is_healthy(pod: &Value) -> bool {
-    let conditions = tree::list(pod, "status.conditions");
+    let conditions = json::list(pod, "status.conditions");
     conditions
         .iter()
-        .any(|it| tree::text(it, "type") == "Ready" && tree::text(it, "status") == "True")
+        .any(|it| json::text(it, "type") == "Ready" && json::text(it, "status") == "True")
 }
 
-/// Without a time to come back at: clients would wait for it in silence, and drains tell what they wait for.
-fn refusal(budget: &str, count: &Count) -> Status {
+/// The error has no Retry-After: clients would retry silently, whereas a drain should report what it is waiting for.
+fn budget_violation(budget: &str, count: &HealthyPodCount) -> Status {
     let message = format!(
         "The disruption budget {budget} needs {} healthy pods and has {} currently",
         count.desired, count.healthy
     );
-    let cause = Cause { reason: "DisruptionBudget".to_owned(), message, field: String::new() };
-    let why = "Cannot evict pod as it would violate the pod's disruption budget.";
-    Status::new(Reason::TooManyRequests, why).with_causes(vec![cause])
+    let cause =
+        StatusCause { reason: "DisruptionBudget".to_owned(), message, field: String::new() };
+    let summary = "Cannot evict pod as it would violate the pod's disruption budget.";
+    Status::new(StatusReason::TooManyRequests, summary).with_causes(vec![cause])
 }
 
 #[cfg(test)]
@@ -185,14 +207,14 @@ mod tests {
 
     #[test]
     fn percentages_are_rounded_up() {
-        for (value, of, expected) in [
+        for (value, total, expected) in [
             (json!(2), 5, 2),
             (json!("50%"), 5, 3),
             (json!("0%"), 5, 0),
             (json!("100%"), 5, 5),
             (json!("1%"), 5, 1),
         ] {
-            assert_eq!(scaled(&value, of), expected, "{value} of {of}");
+            assert_eq!(resolve_int_or_percent(&value, total), expected, "{value} of {total}");
         }
     }
 }

@@ -1,107 +1,114 @@
-//! Encryption at rest: which kinds are stored as ciphertext, and with which key.
+//! Encryption at rest.
 //!
-//! AES-256-GCM through ring. The store's key is the associated data, so that one Secret's ciphertext can't be put in
-//! another's place; the nonce is random from `Env` and stands before the ciphertext. A value's flags name its
-//! key: the low byte is the key's id, 0 means plain. Rotation: the first key writes, all read; rewriting every
-//! object (any write does) moves it to the first key. Invariant: plain bytes of an encrypted kind never reach `propose`.
+//! Values are encrypted with AES-256-GCM from ring. The store key is the associated data, so one Secret's ciphertext
+//! cannot be substituted for another's. The random nonce comes from `Env` and precedes the ciphertext. The low byte of
+//! a value's flags is the encryption key's ID; 0 means plaintext. For rotation, the first key encrypts and all keys
+//! decrypt, so any write re-encrypts an object with the first key. Plaintext of an encrypted kind never reaches
+//! `propose`.
 
 use bytes::Bytes;
 use kactor_protocol::store::{Key, OBJECT_BYTES_MAX};
 use kactor_runtime::env::Env;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
-/// The byte of `Value::flags` that names the key.
+/// The byte of `Value::flags` that holds the key ID.
 const KEY_ID_MASK: u32 = 0xff;
-/// A 256-bit key and the id that the stored values name it by.
+/// A 256-bit key and the ID by which stored values refer to it.
 #[derive(Clone)]
 pub struct EncryptionKey {
-    /// 1 to 255; never given to another key.
+    /// 1 to 255. An ID is never reused for another key.
     pub id: u8,
     pub secret: [u8; 32],
 }
 
-/// Which keys there are. The first encrypts.
+/// The configured encryption keys. The first one encrypts.
 pub struct Cipher {
     keys: Vec<(u8, LessSafeKey)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CipherError {
-    #[error("encryption keys need ids from 1 to 255, each once; {id} is wrong")]
+    #[error("invalid encryption key ID {id}: IDs must be unique and between 1 and 255")]
     BadId { id: u8 },
-    #[error("no encryption key was given; Secrets are never stored in the clear")]
+    #[error(
+        "no encryption key is configured; one is required because Secrets are always stored encrypted"
+    )]
     NoKey,
     #[error(
-        "{key} is encrypted with key {id}, which this host does not have; restore it into the key file"
+        "{key} is encrypted with key {id}, which this host does not have; restore it to the key file"
     )]
     UnknownKey { key: Key, id: u8 },
     #[error(
-        "{key} cannot be decrypted with key {id}: it is damaged or was moved from another name"
+        "{key} cannot be decrypted with key {id}: the value is corrupt or was copied from another object"
     )]
-    Damaged { key: Key, id: u8 },
-    #[error("{key} has {len_bytes} bytes; at most {OBJECT_BYTES_MAX} are stored")]
+    Corrupt { key: Key, id: u8 },
+    #[error("{key} is too large: {len_bytes} bytes, limit is {OBJECT_BYTES_MAX}")]
     TooLarge { key: Key, len_bytes: usize },
 }
 
 impl Cipher {
     pub fn new(keys: &[EncryptionKey]) -> Result<Self, CipherError> {
-        let mut taken: Vec<(u8, LessSafeKey)> = Vec::new();
+        let mut loaded: Vec<(u8, LessSafeKey)> = Vec::new();
         for EncryptionKey { id, secret } in keys {
-            if *id == 0 || taken.iter().any(|(other, _)| other == id) {
+            if *id == 0 || loaded.iter().any(|(other, _)| other == id) {
                 return Err(CipherError::BadId { id: *id });
             }
-            let key =
-                UnboundKey::new(&AES_256_GCM, secret).expect("32 bytes are the length of this key");
-            taken.push((*id, LessSafeKey::new(key)));
+            let key = UnboundKey::new(&AES_256_GCM, secret).expect("an AES-256 key is 32 bytes");
+            loaded.push((*id, LessSafeKey::new(key)));
         }
-        if taken.is_empty() {
+        if loaded.is_empty() {
             return Err(CipherError::NoKey);
         }
-        Ok(Self { keys: taken })
+        Ok(Self { keys: loaded })
     }
 
-    /// The bytes to store and their flags.
-    pub fn seal(&self, env: &Env, key: &Key, plain: &[u8]) -> Result<(Bytes, u32), CipherError> {
-        let (id, cipher) = self.keys.first().expect("new() refused an empty list");
+    /// Encrypts a value. Returns the bytes to store and their flags.
+    pub fn encrypt(
+        &self,
+        env: &Env,
+        key: &Key,
+        plaintext: &[u8],
+    ) -> Result<(Bytes, u32), CipherError> {
+        let (id, cipher) = self.keys.first().expect("new() rejects an empty key list");
         let mut nonce = [0; NONCE_LEN];
         env.entropy.fill(&mut nonce);
-        let mut out = Vec::with_capacity(NONCE_LEN + plain.len() + AES_256_GCM.tag_len());
-        out.extend_from_slice(plain);
+        let mut out = Vec::with_capacity(NONCE_LEN + plaintext.len() + AES_256_GCM.tag_len());
+        out.extend_from_slice(plaintext);
         let tag = cipher
             .seal_in_place_separate_tag(
                 Nonce::assume_unique_for_key(nonce),
                 Aad::from(key.as_str()),
                 &mut out,
             )
-            .map_err(|_| CipherError::TooLarge { key: key.clone(), len_bytes: plain.len() })?;
+            .map_err(|_| CipherError::TooLarge { key: key.clone(), len_bytes: plaintext.len() })?;
         out.extend_from_slice(tag.as_ref());
         out.splice(0..0, nonce);
         Ok((Bytes::from(out), u32::from(*id)))
     }
 
-    /// The plain bytes; values with no key id in their flags are plain already.
-    pub fn open(&self, key: &Key, flags: u32, body: &Bytes) -> Result<Bytes, CipherError> {
+    /// Decrypts a value. A value without a key ID in its flags is returned as is.
+    pub fn decrypt(&self, key: &Key, flags: u32, body: &Bytes) -> Result<Bytes, CipherError> {
         let id = (flags & KEY_ID_MASK) as u8;
         if id == 0 {
             return Ok(body.clone());
         }
         let unknown = || CipherError::UnknownKey { key: key.clone(), id };
-        let damaged = || CipherError::Damaged { key: key.clone(), id };
+        let corrupt = || CipherError::Corrupt { key: key.clone(), id };
         let (_, cipher) = self.keys.iter().find(|(it, _)| *it == id).ok_or_else(unknown)?;
-        let (nonce, sealed) = body.split_at_checked(NONCE_LEN).ok_or_else(damaged)?;
-        let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| damaged())?;
-        let mut plain = sealed.to_vec();
+        let (nonce, ciphertext) = body.split_at_checked(NONCE_LEN).ok_or_else(corrupt)?;
+        let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| corrupt())?;
+        let mut plaintext = ciphertext.to_vec();
         let len = cipher
-            .open_in_place(nonce, Aad::from(key.as_str()), &mut plain)
-            .map_err(|_| damaged())?
+            .open_in_place(nonce, Aad::from(key.as_str()), &mut plaintext)
+            .map_err(|_| corrupt())?
             .len();
-        plain.truncate(len);
-        Ok(Bytes::from(plain))
+        plaintext.truncate(len);
+        Ok(Bytes::from(plaintext))
     }
 }
 
 impl EncryptionKey {
-    /// A new key from the host's randomness.
+    /// Generates a random key.
     pub fn generate(env: &Env, id: u8) -> Self {
         let mut secret = [0; 32];
         env.entropy.fill(&mut secret);
@@ -125,36 +132,37 @@ mod tests {
     }
 
     #[test]
-    fn a_rotated_key_still_opens_and_the_first_one_seals() {
-        let env = Env::machine();
+    fn old_key_decrypts_and_first_key_encrypts() {
+        let env = Env::host();
         let (old, new) = (EncryptionKey::generate(&env, 1), EncryptionKey::generate(&env, 2));
         let before = Cipher::new(std::slice::from_ref(&old)).unwrap();
-        let (body, flags) = before.seal(&env, &key("a"), b"plain").unwrap();
+        let (body, flags) = before.encrypt(&env, &key("a"), b"plain").unwrap();
         let after = Cipher::new(&[new.clone(), old]).unwrap();
-        assert_eq!(after.open(&key("a"), flags, &body).unwrap(), "plain");
-        assert_eq!(after.seal(&env, &key("a"), b"plain").unwrap().1, 2);
-        let lost = Cipher::new(&[new]).unwrap().open(&key("a"), flags, &body).unwrap_err();
-        assert_eq!(lost, CipherError::UnknownKey { key: key("a"), id: 1 });
+        assert_eq!(after.decrypt(&key("a"), flags, &body).unwrap(), "plain");
+        assert_eq!(after.encrypt(&env, &key("a"), b"plain").unwrap().1, 2);
+        let error = Cipher::new(&[new]).unwrap().decrypt(&key("a"), flags, &body).unwrap_err();
+        assert_eq!(error, CipherError::UnknownKey { key: key("a"), id: 1 });
     }
 
     #[test]
-    fn ciphertext_that_was_changed_or_moved_is_refused() {
-        let env = Env::machine();
+    fn rejects_modified_or_moved_ciphertext() {
+        let env = Env::host();
         let cipher = Cipher::new(&[EncryptionKey::generate(&env, 1)]).unwrap();
-        let (body, flags) = cipher.seal(&env, &key("a"), b"plain").unwrap();
-        let damaged = |name: &str, body: &Bytes| cipher.open(&key(name), flags, body).is_err();
-        assert!(damaged("b", &body), "another object's place");
-        for at in 0..body.len() {
+        let (body, flags) = cipher.encrypt(&env, &key("a"), b"plain").unwrap();
+        let is_rejected =
+            |name: &str, body: &Bytes| cipher.decrypt(&key(name), flags, body).is_err();
+        assert!(is_rejected("b", &body), "moved to another object");
+        for index in 0..body.len() {
             let mut changed = body.to_vec();
-            changed[at] ^= 1;
-            assert!(damaged("a", &changed.into()), "byte {at}");
+            changed[index] ^= 1;
+            assert!(is_rejected("a", &changed.into()), "byte {index}");
         }
-        assert!(damaged("a", &Bytes::from_static(b"short")));
+        assert!(is_rejected("a", &Bytes::from_static(b"short")));
     }
 
     #[test]
-    fn keys_need_ids_of_their_own() {
-        let env = Env::machine();
+    fn key_ids_must_be_unique_and_nonzero() {
+        let env = Env::host();
         let key = |id| EncryptionKey::generate(&env, id);
         assert_eq!(Cipher::new(&[]).err(), Some(CipherError::NoKey));
         assert_eq!(Cipher::new(&[key(0)]).err(), Some(CipherError::BadId { id: 0 }));

@@ -1,48 +1,58 @@
-//! All use of kactor-schema: decoding against a kind's schema, patches, and managedFields.
+//! The interface to kactor-schema: decoding against a kind's schema, patches and managedFields.
 //!
-//! Decoding is strict or lenient by `fieldValidation`: unknown and duplicate fields are refused, warned of or dropped;
-//! wrong JSON types are always 400, but for custom kinds, whose definition says later what is invalid. Patches are applied to
-//! the object as the client's version shows it, then decoded like any body. Every write keeps `managedFields`, from the
-//! first object on.
+//! Depending on `fieldValidation`, unknown and duplicate fields are rejected, reported as warnings or dropped. A wrong
+//! JSON type is always a 400, except in custom resources, which are validated later against their CRD. A patch is
+//! applied to the object in the client's version, and the result is decoded like any body. Every write, including the
+//! create, updates `managedFields`.
 
-use kactor_objects::custom::Custom;
+use kactor_objects::custom::CustomResourceInfo;
+use kactor_objects::field_error::quote;
 use kactor_objects::registry::{Kind, Subresource};
-use kactor_objects::status::{Cause, Reason, Status};
-use kactor_objects::{meta, tree};
+use kactor_objects::status::{Status, StatusCause, StatusReason};
+use kactor_objects::{json, meta};
 use kactor_protocol::time::Timestamp;
-use kactor_schema::managed::{self, ApplyError, FieldSet, OnConflict, Writer};
+use kactor_schema::managed::{self, ApplyError, FieldSet, FieldWriter, OnConflict};
 use kactor_schema::patch::{self, PatchError};
 use kactor_schema::{
-    FieldProblem, Schema, TypeError, check_fields, check_types, problems_in_order, strict_message,
-    yaml_message,
+    FieldProblem, Schema, TypeError, check_converted_types, check_fields, check_types,
+    problems_in_order, strict_message, yaml_message,
 };
 use serde_json::{Value, json};
 
 use crate::body;
-use crate::freshness::{invalid_field, invalid_options};
-use crate::request::{Conflicts, FieldValidation, PatchType, Request};
+use crate::invalid_field::{invalid_field, invalid_options};
+use crate::request::{ApplyConflicts, FieldValidation, Operation, PatchType, Request};
 
-/// Most warnings of one answer.
+/// Maximum number of warnings in one response.
 const WARNINGS_MAX: usize = 32;
 
-/// What a body must be an object of.
+/// Only a deletion sets these fields; values from clients are ignored.
+const DELETION_TIMESTAMP: &str = "metadata.deletionTimestamp";
+const DELETION_GRACE_PERIOD: &str = "metadata.deletionGracePeriodSeconds";
+
+/// The expected group, version and kind of a body.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BodyKind<'a> {
     pub group: &'static str,
     pub version: &'static str,
     pub kind: &'static str,
-    custom: Option<&'a Custom>,
+    custom: Option<&'a CustomResourceInfo>,
 }
 
 impl<'a> BodyKind<'a> {
-    pub fn of(kind: &'a Kind) -> Self {
+    pub fn of_kind(kind: &'a Kind) -> Self {
         let Kind { group, version, kind: name, .. } = *kind;
         Self { group, version, kind: name, custom: kind.custom.as_deref() }
     }
 
-    /// Of a subresource that takes a kind of its own: Scale, Binding, Eviction, TokenRequest.
-    pub fn of_subresource(sub: &Subresource) -> Self {
-        Self { group: sub.group, version: sub.version, kind: sub.kind, custom: None }
+    /// For a subresource with its own kind: Scale, Binding, Eviction, TokenRequest.
+    pub fn of_subresource(subresource: &Subresource) -> Self {
+        Self {
+            group: subresource.group,
+            version: subresource.version,
+            kind: subresource.kind,
+            custom: None,
+        }
     }
 
     fn schema(&self) -> Option<&'static Schema> {
@@ -50,27 +60,55 @@ impl<'a> BodyKind<'a> {
     }
 }
 
-/// Parses the body and makes it an object of the kind; the texts are warnings.
-pub(crate) fn decode(request: &Request, of: BodyKind<'_>) -> Result<(Value, Vec<String>), Status> {
-    let given = request.body.as_ref().ok_or_else(|| Status::bad_request("a body is required"))?;
-    let parsed = body::parse(given)?;
-    let mut object = parsed.tree;
-    let unknown = conform(of, &mut object)?;
+/// Parses the body as an object of the kind. Returns it with any warnings.
+pub(crate) fn decode(
+    request: &Request,
+    body_kind: BodyKind<'_>,
+) -> Result<(Value, Vec<String>), Status> {
+    let request_body =
+        request.body.as_ref().ok_or_else(|| Status::bad_request("a body is required"))?;
+    check_manager_characters(request)?;
+    let parsed = body::parse_as(request_body, body_kind.kind)?;
+    // Go decodes null into an empty object.
+    let mut object = if parsed.value.is_null() { json!({}) } else { parsed.value };
+    let unknown = check_and_prune(body_kind, &mut object)?;
     let mut problems = [parsed.duplicates, unknown].concat();
     if !problems.is_empty()
-        && of.custom.is_none()
-        && let (Some(schema), Some(text)) = (of.schema(), body::json(given))
+        && body_kind.custom.is_none()
+        && let (Some(schema), Some(text)) = (body_kind.schema(), body::json_bytes(request_body))
     {
         problems = problems_in_order(schema, text);
     }
-    let warnings = judge(request, of, &problems)?;
+    let warnings = apply_field_validation(request, body_kind, &problems)?;
     Ok((object, warnings))
 }
 
-/// Refuses unknown fields and those that came twice, or tells of them.
-fn judge(
+/// Rejects unprintable characters in the field manager's name, which every reader of the object sees.
+fn check_manager_characters(request: &Request) -> Result<(), Status> {
+    let name = request.caller.field_manager.as_deref().unwrap_or_default();
+    let is_unprintable = |it: char| it.is_control() || (it.is_whitespace() && it != ' ');
+    let Some((position, character)) = name.char_indices().find(|(_, it)| is_unprintable(*it))
+    else {
+        return Ok(());
+    };
+    let options = match request.operation {
+        Operation::Create => "CreateOptions",
+        Operation::Update => "UpdateOptions",
+        _ => "PatchOptions",
+    };
+    let cause =
+        format!("invalid character U+{:04X} (at position {position})", u32::from(character));
+    Err(invalid_options(
+        options,
+        "fieldManager",
+        &format!("Invalid value: {}: {cause}", quote(name)),
+    ))
+}
+
+/// Applies `fieldValidation` to unknown and duplicate fields: returns an error, warnings or nothing.
+fn apply_field_validation(
     request: &Request,
-    of: BodyKind<'_>,
+    body_kind: BodyKind<'_>,
     problems: &[FieldProblem],
 ) -> Result<Vec<String>, Status> {
     match request.options.field_validation {
@@ -79,20 +117,22 @@ fn judge(
         FieldValidation::Warn => {
             Ok(problems.iter().take(WARNINGS_MAX).map(ToString::to_string).collect())
         }
-        FieldValidation::Strict => Err(unusable(of, &strict_message(problems))),
+        FieldValidation::Strict => Err(decode_error(body_kind, &strict_message(problems))),
     }
 }
 
-/// Checks an applied configuration. Its author owns its fields, so all must be declared, whatever `fieldValidation` says.
+/// Checks the body of a server-side apply. Each of its fields gets an owner in managedFields, so unknown fields are
+/// rejected regardless of `fieldValidation`.
 fn check_applied(
     request: &Request,
-    of: BodyKind<'_>,
-    object: &mut Value,
+    body_kind: BodyKind<'_>,
+    object: &Value,
     duplicates: &[FieldProblem],
 ) -> Result<Vec<String>, Status> {
-    let undeclared = conform(of, object)?;
+    // Check a copy, because pruning drops nulls, and a null in an applied configuration also gets an owner.
+    let undeclared = check_and_prune(body_kind, &mut object.clone())?;
     if !undeclared.is_empty() {
-        return Err(undeclared_in(of, object, &undeclared));
+        return Err(undeclared_fields_error(body_kind, object, &undeclared));
     }
     match request.options.field_validation {
         _ if duplicates.is_empty() => Ok(Vec::new()),
@@ -107,43 +147,50 @@ fn check_applied(
     }
 }
 
-/// 500 without a reason, as upstream: there it is no refusal of the decoder's.
-fn undeclared_in(of: BodyKind<'_>, object: &Value, undeclared: &[FieldProblem]) -> Status {
-    let told = |it: &FieldProblem| format!(".{}: field not declared in schema", it.path);
-    let why = match undeclared {
-        [one] => told(one),
-        several => {
-            let lines: String = several.iter().map(|it| format!("\n  {}", told(it))).collect();
+/// Returns a 500 without a reason, as kube-apiserver does, because it does not treat this as a decoding error.
+fn undeclared_fields_error(
+    target: BodyKind<'_>,
+    object: &Value,
+    undeclared: &[FieldProblem],
+) -> Status {
+    let describe = |it: &FieldProblem| format!(".{}: field not declared in schema", it.path);
+    let cause = match undeclared {
+        [problem] => describe(problem),
+        problems => {
+            let lines: String = problems.iter().map(|it| format!("\n  {}", describe(it))).collect();
             format!("errors:{lines}")
         }
     };
-    let BodyKind { group, version, kind, .. } = of;
+    let BodyKind { group, version, kind, .. } = target;
     let (namespace, name) = (meta::namespace(object), meta::name(object));
-    let of = format!("{namespace}/{name}; {group}/{version}, Kind={kind}");
-    let message = format!("failed to create typed patch object ({of}): {why}");
-    let mut status = Status::new(Reason::Unknown, message);
+    let target = format!("{namespace}/{name}; {group}/{version}, Kind={kind}");
+    let message = format!("failed to create typed patch object ({target}): {cause}");
+    let mut status = Status::new(StatusReason::Unknown, message);
     status.code = 500;
     status
 }
 
-fn unusable(BodyKind { version, kind, .. }: BodyKind<'_>, why: &str) -> Status {
+fn decode_error(BodyKind { version, kind, .. }: BodyKind<'_>, cause: &str) -> Status {
     Status::bad_request(format!(
-        "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
+        "{kind} in version {version:?} cannot be handled as a {kind}: {cause}"
     ))
 }
 
-/// Makes the tree an object of the kind or refuses it; fields that the kind lacks are dropped and told.
-pub(crate) fn conform(of: BodyKind<'_>, object: &mut Value) -> Result<Vec<FieldProblem>, Status> {
-    let BodyKind { group, version, kind, custom } = of;
+/// Checks the object against the kind's schema. Drops unknown fields and returns them.
+pub(crate) fn check_and_prune(
+    body_kind: BodyKind<'_>,
+    object: &mut Value,
+) -> Result<Vec<FieldProblem>, Status> {
+    let BodyKind { group, version, kind, custom } = body_kind;
     let api_version =
         if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
     if !object.is_object() {
         return Err(Status::bad_request(format!(
-            "the object provided is unrecognized (must be of type {kind}): it is no JSON object"
+            "the object provided is unrecognized (must be of type {kind}): it is not a JSON object"
         )));
     }
-    tree::fill(object, "apiVersion", api_version.as_str());
-    tree::fill(object, "kind", kind);
+    json::default_if_empty(object, "apiVersion", api_version.as_str());
+    json::default_if_empty(object, "kind", kind);
     if meta::kind(object) != kind || meta::api_version(object) != api_version {
         return Err(Status::bad_request(format!(
             "{} in version {:?} cannot be handled as a {kind} in version {api_version:?}",
@@ -151,23 +198,23 @@ pub(crate) fn conform(of: BodyKind<'_>, object: &mut Value) -> Result<Vec<FieldP
             meta::api_version(object),
         )));
     }
-    match (custom, of.schema()) {
+    match (custom, body_kind.schema()) {
         (Some(custom), _) => {
             let problems = check_metadata(object);
-            let mut problems = problems.map_err(|it| unusable(of, &it.to_string()))?;
+            let mut problems = problems.map_err(|it| decode_error(body_kind, &it.to_string()))?;
             problems.extend(custom.prune(object));
             Ok(problems)
         }
         (None, Some(schema)) => {
-            check_types(schema, object).map_err(|it| unusable(of, &it.to_string()))?;
+            check_types(schema, object).map_err(|it| decode_error(body_kind, &it.to_string()))?;
             Ok(check_fields(schema, object))
         }
         (None, None) => Err(Status::internal(&format!("{api_version} {kind} has no schema"))),
     }
 }
 
-/// 415 for custom kinds and their subresources: a strategic merge needs a built-in type.
-pub(crate) fn no_strategic_merge() -> Status {
+/// The 415 for custom resources and their subresources. A strategic merge patch requires a built-in type.
+pub(crate) fn strategic_merge_unsupported() -> Status {
     Status::unsupported_media_type(&[
         "application/json-patch+json",
         "application/merge-patch+json",
@@ -175,46 +222,47 @@ pub(crate) fn no_strategic_merge() -> Status {
     ])
 }
 
-/// The one part of a custom object that Kubernetes has a type for.
+/// Checks the metadata, the only part of a custom resource that has a built-in type.
 fn check_metadata(object: &mut Value) -> Result<Vec<FieldProblem>, TypeError> {
     let Some(schema) = Schema::of("", "v1", "ConfigMap") else { return Ok(Vec::new()) };
     let Some(metadata) = object.get_mut("metadata").filter(|it| !it.is_null()) else {
         return Ok(Vec::new());
     };
-    let mut alone = json!({ "metadata": metadata.take() });
-    check_types(schema, &alone)?;
-    let problems = check_fields(schema, &mut alone);
-    *metadata = alone["metadata"].take();
+    let mut wrapper = json!({ "metadata": metadata.take() });
+    check_types(schema, &wrapper)?;
+    let problems = check_fields(schema, &mut wrapper);
+    *metadata = wrapper["metadata"].take();
     Ok(problems)
 }
 
-/// A patch, parsed once; applied to whatever stands.
+/// A patch that is parsed once and applied to the current object on each attempt.
 #[derive(Debug)]
-pub(crate) struct Patch {
-    pub tree: Value,
+pub(crate) struct ParsedPatch {
+    pub value: Value,
     pub warnings: Vec<String>,
     patch_type: PatchType,
-    /// Fields that stood in the patch twice; judged with what the patched object is told.
-    duplicates: Vec<FieldProblem>,
+    /// Duplicate fields in the patch, and unknown fields of a JSON patch. They are reported together with those of the
+    /// patched object.
+    problems: Vec<FieldProblem>,
 }
 
-/// Parses the patch. An apply is an object of the kind and is checked as one.
+/// Parses the patch. An apply patch is checked as an object of the kind.
 pub(crate) fn decode_patch(
     request: &Request,
     patch_type: PatchType,
-    of: BodyKind<'_>,
-) -> Result<Patch, Status> {
-    if request.options.conflicts == Conflicts::Force && patch_type != PatchType::Apply {
+    body_kind: BodyKind<'_>,
+) -> Result<ParsedPatch, Status> {
+    if request.options.conflicts == ApplyConflicts::Force && patch_type != PatchType::Apply {
         return Err(invalid_options(
             "PatchOptions",
             "force",
             "Forbidden: may not be specified for non-apply patch",
         ));
     }
-    let given = request.body.as_ref().ok_or_else(|| Status::bad_request("a body is required"))?;
-    let parsed = body::parse(given)?;
-    let mut tree = parsed.tree;
-    let duplicates = parsed.duplicates;
+    let request_body =
+        request.body.as_ref().ok_or_else(|| Status::bad_request("a body is required"))?;
+    check_manager_characters(request)?;
+    let body::ParsedBody { mut value, duplicates: mut problems } = body::parse(request_body)?;
     let warnings = match patch_type {
         PatchType::Apply => {
             if request.caller.field_manager.as_deref().unwrap_or_default().is_empty() {
@@ -224,98 +272,147 @@ pub(crate) fn decode_patch(
                     "Required value: is required for apply patch",
                 ));
             }
-            if !tree::list(&tree, "metadata.managedFields").is_empty() {
+            if !json::list(&value, "metadata.managedFields").is_empty() {
                 return Err(Status::bad_request("metadata.managedFields must be nil"));
             }
-            if meta::api_version(&tree).is_empty() || meta::kind(&tree).is_empty() {
+            if meta::api_version(&value).is_empty() || meta::kind(&value).is_empty() {
                 return Err(Status::bad_request(
                     "apiVersion and kind must be set in an apply patch",
                 ));
             }
-            check_applied(request, of, &mut tree, &duplicates)?
+            check_applied(request, body_kind, &value, &problems)?
         }
-        _ => Vec::new(),
+        PatchType::Json => {
+            problems.extend(patch::json_patch_unknown_fields(&value));
+            Vec::new()
+        }
+        PatchType::Strategic => {
+            convert_whole_floats(&mut value);
+            Vec::new()
+        }
+        PatchType::Merge => Vec::new(),
     };
-    Ok(Patch { tree, warnings, patch_type, duplicates })
+    Ok(ParsedPatch { value, warnings, patch_type, problems })
 }
 
-impl Patch {
-    /// The patched object, decoded like a body; for an apply the applied configuration itself.
+/// Converts whole floats to integers, because a strategic merge patch accepts `1.0` for an integer field.
+fn convert_whole_floats(value: &mut Value) {
+    const EXACT_MAX: f64 = (1_u64 << 53) as f64;
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(convert_whole_floats),
+        Value::Object(fields) => fields.values_mut().for_each(convert_whole_floats),
+        _ => {
+            let double = value.as_f64().filter(|_| value.is_f64());
+            if let Some(integral) = double.filter(|it| it.fract() == 0.0 && it.abs() <= EXACT_MAX) {
+                *value = Value::from(integral as i64);
+            }
+        }
+    }
+}
+
+impl ParsedPatch {
+    /// Returns the patched object, decoded like a body. For an apply patch, returns the applied configuration itself.
     pub fn apply_to(
         &self,
         base: &Value,
         request: &Request,
-        of: BodyKind<'_>,
+        body_kind: BodyKind<'_>,
     ) -> Result<(Value, Vec<String>), Status> {
         let patched = match self.patch_type {
-            PatchType::Apply => return Ok((self.tree.clone(), Vec::new())),
-            PatchType::Json => patch::json_patch(base, &self.tree),
-            PatchType::Merge => patch::merge_patch(base, &self.tree),
+            PatchType::Apply => return Ok((self.value.clone(), Vec::new())),
+            PatchType::Json => patch::json_patch(base, &self.value),
+            PatchType::Merge => patch::merge_patch(base, &self.value),
             PatchType::Strategic => {
-                let schema = of.schema().ok_or_else(no_strategic_merge)?;
-                patch::strategic_merge(schema, base, &self.tree)
+                let schema = body_kind.schema().ok_or_else(strategic_merge_unsupported)?;
+                patch::strategic_merge(schema, base, &self.value)
             }
         };
-        let mut patched = patched.map_err(patch_refused)?;
-        let unknown = conform(of, &mut patched).map_err(|why| unfit(&why))?;
-        let problems = [self.duplicates.clone(), unknown].concat();
-        let warnings = judge(request, of, &problems).map_err(|why| unfit(&why))?;
+        let mut patched = patched.map_err(patch_error_status)?;
+        if self.patch_type == PatchType::Strategic {
+            // kube-apiserver applies a strategic merge patch to the typed object, so the patch cannot change
+            // `apiVersion` or `kind`.
+            json::copy(&mut patched, base, "apiVersion");
+            json::copy(&mut patched, base, "kind");
+        }
+        let unknown = check_and_prune(body_kind, &mut patched).map_err(|cause| {
+            let schema = body_kind.schema().filter(|_| self.patch_type == PatchType::Strategic);
+            let type_error = schema.and_then(|it| check_converted_types(it, &patched).err());
+            invalid_patch_result(
+                &type_error.map_or(cause.message, |it| format!("{}: {it}", it.path)),
+            )
+        })?;
+        let problems = [self.problems.clone(), unknown].concat();
+        let mut warnings = apply_field_validation(request, body_kind, &problems)
+            .map_err(|cause| invalid_patch_result(&cause.message))?;
+        if self.patch_type == PatchType::Json {
+            let patch_warnings = warnings.iter_mut().take(self.problems.len());
+            patch_warnings.for_each(|it| it.insert_str(0, "json patch "));
+        }
         Ok((patched, warnings))
     }
 }
 
-/// The patch could be applied, but what came out is no object of the kind: 422, as upstream, but without the object,
-/// which may be a Secret, and refusals are shown by `why`.
-fn unfit(why: &Status) -> Status {
-    invalid_field("", "patch", &format!("Invalid value: {}", why.message))
+/// Returns the 422 for a patch whose result is not a valid object of the kind. Unlike kube-apiserver's, the message
+/// omits the object, which may be a Secret, because `kactor why` shows rejections.
+fn invalid_patch_result(cause: &str) -> Status {
+    invalid_field("", "patch", &format!("Invalid value: {cause}"))
 }
 
-fn patch_refused(error: PatchError) -> Status {
+fn patch_error_status(error: PatchError) -> Status {
+    let cause = error.to_string();
     match error {
-        PatchError::Malformed(why) => Status::bad_request(why),
-        PatchError::Inapplicable(why) => Status::new(
-            Reason::Invalid,
-            format!("the server rejected our request due to an error in our request: {why}"),
+        PatchError::Malformed(_) => Status::bad_request(cause),
+        PatchError::Inapplicable(_) | PatchError::TestFailed(_) => Status::new(
+            StatusReason::Invalid,
+            format!("the server rejected our request due to an error in our request: {cause}"),
         ),
-        PatchError::TooLarge(why) => {
-            Status::new(Reason::RequestEntityTooLarge, format!("Request entity too large: {why}"))
-        }
+        PatchError::TooLarge(_) => Status::new(
+            StatusReason::RequestEntityTooLarge,
+            format!("Request entity too large: {cause}"),
+        ),
     }
 }
 
-/// How an author's fields come to be owned.
+/// How a write acquires field ownership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Author {
-    /// Everything that the write changed.
+pub(crate) enum ManagedFieldsOperation {
+    /// The field manager owns every field that the write changed.
     Update,
-    /// Everything that the applied configuration names.
+    /// The field manager owns every field in the applied configuration.
     Apply,
 }
 
-/// Who writes which kind, through what, and when.
-pub(crate) struct Authorship<'a> {
+/// The field manager, kind, subresource and time of a write.
+pub(crate) struct FieldManagerContext<'a> {
     pub kind: &'a Kind,
     pub manager: String,
     pub subresource: Option<&'a str>,
     pub now: Timestamp,
-    pub conflicts: Conflicts,
+    pub conflicts: ApplyConflicts,
 }
 
-impl Authorship<'_> {
-    /// Runs `write` with the schema and the writer that kactor-schema takes.
-    fn with<T>(&self, write: impl FnOnce(&Schema, &Writer<'_>) -> T) -> Result<T, Status> {
+impl FieldManagerContext<'_> {
+    /// Calls `write` with the schema and the writer for kactor-schema.
+    fn with_writer<T>(
+        &self,
+        write: impl FnOnce(&Schema, &FieldWriter<'_>) -> T,
+    ) -> Result<T, Status> {
         let kind = self.kind;
         let schema = kind.schema().ok_or_else(|| {
             Status::internal(&format!("{} {} has no schema", kind.api_version(), kind.kind))
         })?;
         let ignored = match self.subresource {
-            // Of a custom object nothing else is written with its status.
+            // A write to a custom resource's status cannot change its metadata or spec, so it does not take ownership
+            // of them.
             Some("status") if kind.custom.is_some() => FieldSet::of(&["metadata", "spec"]),
             Some("status") => FieldSet::of(&["spec"]),
-            None if kind.subresource("status").is_some() => FieldSet::of(&["status"]),
-            _ => FieldSet::default(),
+            None if kind.subresource("status").is_some() => {
+                FieldSet::of(&[DELETION_TIMESTAMP, DELETION_GRACE_PERIOD, "status"])
+            }
+            None => FieldSet::of(&[DELETION_TIMESTAMP, DELETION_GRACE_PERIOD]),
+            Some(_) => FieldSet::default(),
         };
-        let writer = Writer {
+        let writer = FieldWriter {
             manager: &self.manager,
             api_version: &kind.api_version(),
             subresource: self.subresource.unwrap_or_default(),
@@ -326,58 +423,62 @@ impl Authorship<'_> {
     }
 }
 
-/// Whether a write would change nothing: all is equal but the revision and the times in managedFields.
+/// Whether a write is a no-op: everything is equal except the resourceVersion and the times in managedFields.
 pub(crate) fn is_unchanged(new: &Value, old: &Value) -> bool {
-    let (new_metadata, old_metadata) = (tree::at(new, "metadata"), tree::at(old, "metadata"));
-    let entries = |metadata| tree::list(metadata, "managedFields");
+    let (new_metadata, old_metadata) = (json::get(new, "metadata"), json::get(old, "metadata"));
+    let entries = |metadata| json::list(metadata, "managedFields");
     let (new_entries, old_entries) = (entries(new_metadata), entries(old_metadata));
-    is_equal_but(new, old, &["metadata"])
-        && is_equal_but(new_metadata, old_metadata, &["resourceVersion", "managedFields"])
+    is_equal_except(new, old, &["metadata"])
+        && is_equal_except(new_metadata, old_metadata, &["resourceVersion", "managedFields"])
         && new_entries.len() == old_entries.len()
-        && new_entries.iter().zip(old_entries).all(|(new, old)| is_equal_but(new, old, &["time"]))
+        && new_entries
+            .iter()
+            .zip(old_entries)
+            .all(|(new, old)| is_equal_except(new, old, &["time"]))
 }
 
-fn is_equal_but(a: &Value, b: &Value, left_out: &[&str]) -> bool {
+fn is_equal_except(a: &Value, b: &Value, ignored: &[&str]) -> bool {
     let (Some(a), Some(b)) = (a.as_object(), b.as_object()) else { return a == b };
-    let counts = |(name, _): &(&String, &Value)| !left_out.contains(&name.as_str());
-    a.iter().filter(counts).eq(b.iter().filter(counts))
+    let is_compared = |(name, _): &(&String, &Value)| !ignored.contains(&name.as_str());
+    a.iter().filter(is_compared).eq(b.iter().filter(is_compared))
 }
 
-/// Notes in `new` who owns what the write changed.
-pub(crate) fn track(
+/// Updates the managedFields of `new` for the fields that the write changed.
+pub(crate) fn update_managed_fields(
     old: Option<&Value>,
     new: &mut Value,
-    by: &Authorship<'_>,
+    writer_context: &FieldManagerContext<'_>,
 ) -> Result<(), Status> {
-    by.with(|schema, writer| managed::update_fields(schema, old, new, writer))
+    writer_context.with_writer(|schema, writer| managed::update_fields(schema, old, new, writer))
 }
 
-/// The object after a server-side apply.
+/// Returns the object after a server-side apply.
 pub(crate) fn apply(
     old: Option<&Value>,
     applied: &Value,
-    by: &Authorship<'_>,
+    writer_context: &FieldManagerContext<'_>,
 ) -> Result<Value, Status> {
-    let on_conflict = match by.conflicts {
-        Conflicts::Refuse => OnConflict::Refuse,
-        Conflicts::Force => OnConflict::Force,
+    let on_conflict = match writer_context.conflicts {
+        ApplyConflicts::Reject => OnConflict::Reject,
+        ApplyConflicts::Force => OnConflict::Force,
     };
-    by.with(|schema, writer| managed::apply(schema, old, applied, writer, on_conflict))?
+    writer_context
+        .with_writer(|schema, writer| managed::apply(schema, old, applied, writer, on_conflict))?
         .map(|it| it.object)
-        .map_err(apply_refused)
+        .map_err(apply_error_status)
 }
 
-fn apply_refused(error: ApplyError) -> Status {
+fn apply_error_status(error: ApplyError) -> Status {
     let message = error.to_string();
     match error {
         ApplyError::Conflicts(conflicts) => {
-            let causes = conflicts.into_iter().map(|it| Cause {
+            let causes = conflicts.into_iter().map(|it| StatusCause {
                 reason: "FieldManagerConflict".to_owned(),
                 message: it.message(),
                 field: it.field,
             });
             Status::apply_conflict(message, causes.collect())
         }
-        ApplyError::Invalid(why) => Status::bad_request(why),
+        ApplyError::Invalid(cause) => Status::bad_request(cause),
     }
 }

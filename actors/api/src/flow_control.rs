@@ -1,141 +1,150 @@
-//! Priority and fairness: which priority level a request is of, as FlowSchemas and PriorityLevelConfigurations say it now.
+//! API Priority and Fairness: classifies requests by the current FlowSchemas and PriorityLevelConfigurations.
 //!
-//! Followed as policy is (`authorize.rs`); a request takes one snapshot. Seats are given out by who serves requests. Kubernetes
-//! insists on two schemas with their levels, `exempt` for those who must repair a cluster and `catch-all` for whom no other
-//! schema means: they hold here as Kubernetes has them, whatever is stored.
+//! The configuration is cached like the RBAC policy (`authorize.rs`), and a request takes one snapshot. The HTTP layer
+//! (kactor-gateway) assigns the seats (units of concurrency). The mandatory `exempt` and `catch-all` schemas and levels
+//! always have their upstream definitions, whatever is stored.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kactor_store::{Follower, Step, Store};
+use kactor_store::{MirrorEvent, MirrorWatch};
 use serde_json::Value;
 
-use crate::api::Api;
+use crate::store_reader::StoreReader;
 
 pub(crate) mod defaults;
 mod level;
+
 mod schema;
 
-pub use level::{LevelLimit, PriorityLevel, Queuing};
-pub use schema::{About, Asking, FlowSchema};
+pub use level::{LevelLimit, PriorityLevel, QueuingConfig};
+pub use schema::{DigestTarget, FlowSchema, RequestDigest};
 
 const PREFIX: &str = "/flowcontrol.apiserver.k8s.io/";
 
-/// The schema that a request falls under, and its level.
+/// A FlowSchema with its priority level.
 #[derive(Debug, Clone)]
-pub struct Flow {
+pub struct FlowClassification {
     pub schema: Arc<FlowSchema>,
     pub level: Arc<PriorityLevel>,
 }
 
-/// All schemas and levels at one time.
+/// A snapshot of all FlowSchemas and priority levels.
 #[derive(Debug)]
-pub struct FlowControl {
-    /// Later snapshots have greater ones; the first has 1.
+pub struct FlowControlConfig {
+    /// Starts at 1 and increases with each snapshot.
     pub generation: u64,
     pub levels: Vec<Arc<PriorityLevel>>,
-    /// In the order in which they are asked.
-    flows: Vec<Flow>,
+    /// In matching order.
+    classifications: Vec<FlowClassification>,
 }
 
-impl FlowControl {
-    /// The first schema that means the request.
-    pub fn classify(&self, asking: &Asking<'_>) -> &Flow {
-        let found = self.flows.iter().find(|it| it.schema.means(asking));
-        found.or(self.flows.last()).expect("the schemas that Kubernetes insists on are there")
+impl FlowControlConfig {
+    /// Returns the first FlowSchema that matches the request.
+    pub fn classify(&self, request: &RequestDigest<'_>) -> &FlowClassification {
+        let matching = self.classifications.iter().find(|it| it.schema.matches(request));
+        matching
+            .or(self.classifications.last())
+            .expect("the mandatory FlowSchemas are always present")
     }
 }
 
-/// What is stored.
+/// The stored FlowSchemas and priority levels.
 #[derive(Debug, Clone, Default)]
-struct Said {
+struct StoredFlowConfig {
     schemas: BTreeMap<String, Arc<FlowSchema>>,
     levels: BTreeMap<String, Arc<PriorityLevel>>,
 }
 
-impl Said {
+impl StoredFlowConfig {
     fn put(&mut self, resource: &str, uid: &str, object: &Value) {
-        if resource == defaults::SCHEMAS {
-            let schema = FlowSchema::read(uid, object);
+        if resource == defaults::FLOW_SCHEMAS {
+            let schema = FlowSchema::parse(uid, object);
             self.schemas.insert(schema.name.clone(), Arc::new(schema));
         } else {
-            let level = PriorityLevel::read(uid, object);
+            let level = PriorityLevel::from_object(uid, object);
             self.levels.insert(level.name.clone(), Arc::new(level));
         }
     }
 
     fn remove(&mut self, resource: &str, name: &str) {
-        if resource == defaults::SCHEMAS {
+        if resource == defaults::FLOW_SCHEMAS {
             self.schemas.remove(name);
         } else {
             self.levels.remove(name);
         }
     }
 
-    /// A schema whose level is missing means nobody.
-    fn snapshot(&self, generation: u64) -> FlowControl {
-        let mut all = self.clone();
-        for (resource, name, object) in defaults::mandatory() {
+    /// Builds a snapshot. A FlowSchema whose priority level is missing is skipped.
+    fn snapshot(&self, generation: u64) -> FlowControlConfig {
+        let mut config = self.clone();
+        for (resource, name, object) in defaults::mandatory_objects() {
             let uid = match resource {
-                defaults::SCHEMAS => self.schemas.get(name).map(|it| it.uid.as_str()),
+                defaults::FLOW_SCHEMAS => self.schemas.get(name).map(|it| it.uid.as_str()),
                 _ => self.levels.get(name).map(|it| it.uid.as_str()),
             };
-            all.put(resource, uid.unwrap_or_default(), &object);
+            config.put(resource, uid.unwrap_or_default(), &object);
         }
         let flow = |schema: &Arc<FlowSchema>| {
-            let level = all.levels.get(&schema.level)?.clone();
-            Some(Flow { schema: schema.clone(), level })
+            let level = config.levels.get(&schema.level)?.clone();
+            Some(FlowClassification { schema: schema.clone(), level })
         };
-        let mut flows: Vec<Flow> = all.schemas.values().filter_map(flow).collect();
-        // They come by name, which stays the order among equals.
+        let mut flows: Vec<FlowClassification> = config.schemas.values().filter_map(flow).collect();
+        // The sort is stable, so equal precedences stay in name order.
         flows.sort_by_key(|it| it.schema.precedence);
-        FlowControl { generation, levels: all.levels.values().cloned().collect(), flows }
+        FlowControlConfig {
+            generation,
+            levels: config.levels.values().cloned().collect(),
+            classifications: flows,
+        }
     }
 }
 
-/// The mirror of all schemas and levels.
-pub(crate) struct FlowMirror(Mutex<Mirror>);
+/// A cache of all FlowSchemas and priority levels.
+pub(crate) struct FlowControlCache {
+    store: StoreReader,
+    state: Mutex<CacheState>,
+}
 
-struct Mirror {
-    follower: Follower,
-    said: Said,
+struct CacheState {
+    mirror: MirrorWatch,
+    config: StoredFlowConfig,
     generation: u64,
-    /// `None`: something has changed since the last one.
-    snapshot: Option<Arc<FlowControl>>,
+    /// `None` after a change, until the snapshot is rebuilt.
+    snapshot: Option<Arc<FlowControlConfig>>,
 }
 
-impl FlowMirror {
-    pub fn new() -> Self {
-        let follower = Follower::new(PREFIX);
-        Self(Mutex::new(Mirror { follower, said: Said::default(), generation: 0, snapshot: None }))
+impl FlowControlCache {
+    pub fn new(store: StoreReader) -> Self {
+        let mirror = MirrorWatch::new(PREFIX);
+        let state = Mutex::new(CacheState {
+            mirror,
+            config: StoredFlowConfig::default(),
+            generation: 0,
+            snapshot: None,
+        });
+        Self { store, state }
     }
 
-    fn now(&self, store: &Store) -> Arc<FlowControl> {
-        let mut guard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Mirror { follower, said, generation, snapshot } = &mut *guard;
-        follower.drain(store, |step| {
+    pub fn current(&self) -> Arc<FlowControlConfig> {
+        let mut guard = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let CacheState { mirror, config, generation, snapshot } = &mut *guard;
+        self.store.drain(mirror, |event| {
             *snapshot = None;
-            match step {
-                Step::Reset => *said = Said::default(),
-                Step::Put(it) => {
+            match event {
+                MirrorEvent::Reset => *config = StoredFlowConfig::default(),
+                MirrorEvent::Put(it) => {
                     let object: Value = serde_json::from_slice(&it.value.body).unwrap_or_default();
-                    said.put(it.key.resource(), it.value.uid.as_str(), &object);
+                    config.put(it.key.resource(), it.value.uid.as_str(), &object);
                 }
-                Step::Gone(key) => said.remove(key.resource(), key.name()),
+                MirrorEvent::Delete(key) => config.remove(key.resource(), key.name()),
             }
         });
-        let take = || {
+        let build = || {
             *generation += 1;
-            Arc::new(said.snapshot(*generation))
+            Arc::new(config.snapshot(*generation))
         };
-        snapshot.get_or_insert_with(take).clone()
-    }
-}
-
-impl Api {
-    /// How requests share this server, as the store has it now.
-    pub fn flow_control(&self) -> Arc<FlowControl> {
-        self.flows().now(self.store())
+        snapshot.get_or_insert_with(build).clone()
     }
 }
 

@@ -1,10 +1,10 @@
-//! What holds for any YAML: property tests draw some, cargo-fuzz searches for others (`fuzz/`).
+//! Invariants for arbitrary YAML input, shared by property tests and cargo-fuzz (`fuzz/`).
 
-use crate::yaml::{document, documents, repeats, to_json};
+use crate::yaml::{find_duplicate_keys, parse_document, parse_documents, to_json};
 
-/// A text is refused, or can be written as JSON.
+/// Checks that parsing does not panic, and that a text parses if and only if it converts to JSON.
 pub fn yaml(text: &str) {
-    assert_eq!(document(text).is_ok(), to_json(text).is_ok(), "{text:?}");
-    let _ = documents(text);
-    repeats(text);
+    assert_eq!(parse_document(text).is_ok(), to_json(text).is_ok(), "{text:?}");
+    let _ = parse_documents(text);
+    find_duplicate_keys(text);
 }

@@ -1,12 +1,12 @@
-//! Lengths of time in queries, flags and configuration files.
+//! Parses Go-style durations in queries, flags and configuration files.
 
 use std::time::Duration;
 
-/// `30s`, `1m0s`, `1.5s`, and a plain number of seconds.
-pub fn go_duration(text: &str) -> Option<Duration> {
+/// Parses `30s`, `1m0s`, `1.5s`, or a plain number of seconds.
+pub fn parse_go_duration(text: &str) -> Option<Duration> {
     match text.parse::<u32>() {
         Ok(seconds) => Some(Duration::from_secs(u64::from(seconds))),
-        Err(_) => kactor_quantity::duration::read(text),
+        Err(_) => kactor_quantity::duration::parse(text),
     }
 }
 
@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_clients_of_go_write_them() {
+    fn parses_go_durations() {
         for (text, expected) in [
             ("30s", Some(30_000)),
             ("1m0s", Some(60_000)),
@@ -28,7 +28,7 @@ mod tests {
             ("1d", None),
             ("s", None),
         ] {
-            assert_eq!(go_duration(text), expected.map(Duration::from_millis), "{text}");
+            assert_eq!(parse_go_duration(text), expected.map(Duration::from_millis), "{text}");
         }
     }
 }

@@ -1,67 +1,68 @@
-//! An answered list, taken apart again: for who writes it in another encoding than JSON.
+//! Splits a list response back into items, for encoding it in a format other than JSON.
 //!
-//! `read.rs` closes a chunk only between two items, so each item is read by itself, and a chunk goes when its last was read.
+//! `read.rs` ends chunks only between items, so each item is parsed separately and a chunk is freed after its last
+//! item.
 
 use std::vec::IntoIter;
 
 use bytes::Bytes;
 use serde_json::{Deserializer, Value};
 
-use crate::request::Object;
+use crate::request::ApiResponseBody;
 
-/// Why what the API answers can always be read.
-const OURS: &str = "the API answers JSON that it printed or checked itself";
+/// The `expect` message for parsing a response, which cannot fail.
+const VALID_JSON: &str = "API responses are JSON that the API serialized or validated itself";
 
-/// The items of a list as trees, each read when it is asked for.
-pub struct Items {
-    /// Of a list that is one piece.
-    read: IntoIter<Value>,
-    open: Bytes,
+/// An iterator that lazily parses the items of a list.
+pub struct ListItems {
+    /// The already parsed items of a single-chunk list.
+    parsed: IntoIter<Value>,
+    current_chunk: Bytes,
     chunks: IntoIter<Bytes>,
 }
 
-impl Object {
-    /// A list's own fields, and its items.
-    pub fn into_list(self) -> (Value, Items) {
+impl ApiResponseBody {
+    /// Returns the list's own fields and its items.
+    pub fn into_list(self) -> (Value, ListItems) {
         let mut chunks = self.into_chunks().into_iter();
         let first = chunks.next().unwrap_or_default();
-        // The first of several ends where the items begin.
+        // The first of several chunks ends where the items start.
         let text = match chunks.len() {
             0 => first,
             _ => Bytes::from([&first[..], b"]}"].concat()),
         };
-        let mut list: Value = serde_json::from_slice(&text).expect(OURS);
-        let read = match list.get_mut("items").map(Value::take) {
+        let mut list: Value = serde_json::from_slice(&text).expect(VALID_JSON);
+        let parsed = match list.get_mut("items").map(Value::take) {
             Some(Value::Array(items)) => items,
             _ => Vec::new(),
         };
-        (list, Items { read: read.into_iter(), open: Bytes::new(), chunks })
+        (list, ListItems { parsed: parsed.into_iter(), current_chunk: Bytes::new(), chunks })
     }
 }
 
-impl Iterator for Items {
+impl Iterator for ListItems {
     type Item = Value;
 
     fn next(&mut self) -> Option<Value> {
-        if let Some(item) = self.read.next() {
+        if let Some(item) = self.parsed.next() {
             return Some(item);
         }
         loop {
-            let begins = usize::from(self.open.starts_with(b","));
-            if self.open.get(begins) == Some(&b'{') {
-                let (item, len) = first(&self.open[begins..]);
-                self.open = self.open.slice(begins + len..);
+            let start = usize::from(self.current_chunk.starts_with(b","));
+            if self.current_chunk.get(start) == Some(&b'{') {
+                let (item, len) = parse_first(&self.current_chunk[start..]);
+                self.current_chunk = self.current_chunk.slice(start + len..);
                 return Some(item);
             }
-            self.open = self.chunks.next()?; // What is left of the last one closes the list.
+            self.current_chunk = self.chunks.next()?; // What remains of the current chunk is empty or the closing `]}` of the list.
         }
     }
 }
 
-/// The object that the text begins with, and where it ends.
-fn first(text: &[u8]) -> (Value, usize) {
+/// Returns the first object in the text and its length in bytes.
+fn parse_first(text: &[u8]) -> (Value, usize) {
     let mut values = Deserializer::from_slice(text).into_iter::<Value>();
-    let item = values.next().expect("the text begins with an object").expect(OURS);
+    let item = values.next().expect("the text starts with an object").expect(VALID_JSON);
     (item, values.byte_offset())
 }
 
@@ -72,20 +73,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_comes_apart_however_many_pieces_it_has() {
-        let pieces = |texts: &[&'static str]| {
-            Object::from_chunks(texts.iter().map(|it| Bytes::from_static(it.as_bytes())).collect())
+    fn splits_list_regardless_of_chunking() {
+        let chunked = |texts: &[&'static str]| {
+            ApiResponseBody::from_chunks(
+                texts.iter().map(|it| Bytes::from_static(it.as_bytes())).collect(),
+            )
         };
-        let head = r#"{"kind":"XList","items":["#;
+        let prefix = r#"{"kind":"XList","items":["#;
         for (object, expected) in [
-            (pieces(&[head, "]}"]), json!([])),
-            (pieces(&[head, r#"{"a":"},{"}]}"#]), json!([{"a": "},{"}])),
+            (chunked(&[prefix, "]}"]), json!([])),
+            (chunked(&[prefix, r#"{"a":"},{"}]}"#]), json!([{"a": "},{"}])),
             (
-                pieces(&[head, r#"{"a":1},{"a":2}"#, r#",{"a":3}"#, "]}"]),
+                chunked(&[prefix, r#"{"a":1},{"a":2}"#, r#",{"a":3}"#, "]}"]),
                 json!([{"a": 1}, {"a": 2}, {"a": 3}]),
             ),
             (
-                pieces(&[r#"{"items":[{"a":1},{"a":2}],"kind":"XList"}"#]),
+                chunked(&[r#"{"items":[{"a":1},{"a":2}],"kind":"XList"}"#]),
                 json!([{"a": 1}, {"a": 2}]),
             ),
         ] {

@@ -1,96 +1,109 @@
-//! The one write pipeline, and reads and watches beside it: every request to the cluster's state goes through [`Api`].
+//! The API server core: the write pipeline, reads and watches. Every request for cluster state goes through [`Api`].
 //!
-//! parse → convert → default → prune or strict check → mutate → validate → propose, for every kind alike: a kind is a
-//! row of kactor-objects' registry. Who asks makes no difference (design section 6): HTTP, controllers,
-//! the scheduler and nodes send the same [`Request`]. Deciding is synchronous, over the local state; doing is
-//! `Store::propose`, and a lost race is decided again on newer state (`commit.rs`).
+//! All kinds share one pipeline: parse → convert → default → prune or strict check → mutate → validate → propose. A
+//! kind is an entry in the registry of kactor-objects. HTTP clients, controllers, the scheduler and nodes all send the
+//! same [`Request`]. A write is planned synchronously against the local state and committed with `Store::propose`.
+//! After a conflict it is planned again against newer state (`commit.rs`).
 
+mod access;
 mod actions;
+pub mod activity;
 mod admission;
-pub mod allocate;
+mod admission_output;
+mod admit;
+mod aggregation;
+mod allocate;
 pub mod api;
+mod api_services;
 pub mod audit;
 mod authentication;
-mod authorities;
 pub mod authorize;
+mod batch;
 mod body;
 mod bootstrap;
+mod client_cas;
 mod commit;
-mod components;
+mod component_status;
 mod config_file;
 mod continue_token;
 mod conversion;
-mod delegates;
 mod delete;
+mod discovery;
+mod dispatch;
 mod disruption;
+pub mod egress;
 mod encrypt;
-mod excerpt;
+mod field_mask;
 mod fields;
 mod flow_control;
-mod freshness;
 pub mod fuzz;
+mod generated_name;
 mod go_duration;
 mod identity;
+mod internal_keys;
+mod invalid_field;
 mod items;
+mod kind_rules;
 mod kinds;
-mod measured;
-pub mod notes;
-pub mod outside;
-mod pass_on;
-mod perform;
+mod outcome;
+mod preflight;
+mod quota_locks;
 mod read;
-pub mod remote;
 mod representation;
 pub mod request;
+mod resource_metrics;
+mod resource_version;
 mod reviews;
 mod selection;
 mod service_account;
 mod service_range;
-mod settle;
 mod splice;
-mod together;
+mod store_reader;
 mod token;
-mod told;
-mod turns;
+mod user_info;
 pub mod watch;
+pub mod webhook_client;
 mod webhooks;
 mod write;
 pub mod yaml;
 
-pub use allocate::{INTERNAL_GROUP, allocation_key};
-pub use api::{Api, ApiConfig, ApiError, Endpoint};
+pub use activity::{ActivityRecord, ActivitySink, NullSink, RequestOutcome};
+pub use aggregation::DiscoveryFetchError;
+pub use api::{Api, ApiConfig, ApiError, ApiOptions, Endpoint};
+pub use api_services::{AggregatedApi, ApiServices};
 pub use audit::{AuditRecord, AuditSink};
-pub use authentication::{Authentication, TokenWebhook};
-pub use authorities::{Authorities, FRONT_PROXY};
-pub use authorize::attributes::{Attributes, Decision, Target};
-pub use authorize::chain::Authorization;
+pub use authentication::{AuthenticationConfig, TokenWebhook};
+pub use authorize::attributes::{Attributes, RequestTarget};
+pub use authorize::chain::AuthorizerChain;
+pub use authorize::decision::AuthorizationDecision;
 pub use bootstrap::NAMESPACES;
-pub use components::Acting;
+pub use client_cas::{ClientCas, FRONT_PROXY_COMMON_NAME};
+pub use component_status::source::ComponentHealth;
 pub use config_file::ConfigError;
 pub use config_file::parse as config_document;
-pub use delegates::{Delegate, Delegates};
+pub use egress::{Egress, EgressError, MockEgress};
 pub use encrypt::EncryptionKey;
-pub use excerpt::without_managed_fields;
+pub use field_mask::parse_without_managed_fields;
 pub use flow_control::{
-    About, Asking, Flow, FlowControl, FlowSchema, LevelLimit, PriorityLevel, Queuing,
+    DigestTarget, FlowClassification, FlowControlConfig, FlowSchema, LevelLimit, PriorityLevel,
+    QueuingConfig, RequestDigest,
 };
-pub use go_duration::go_duration;
-pub use items::Items;
-pub use kactor_objects::status::{Reason, Status};
-pub use measured::{Meter, NodeUsage, Place, Usage};
-pub use notes::{Discard, Note, NoteSink, Outcome};
-pub use outside::{Outside, Pretended, Unanswered};
-pub use remote::Remote;
-pub use remote::reviewer::ReviewVersion;
+pub use go_duration::parse_go_duration;
+pub use internal_keys::{INTERNAL_GROUP, allocation_key};
+pub use items::ListItems;
+pub use kactor_objects::status::{Status, StatusReason};
 pub use request::{
-    Body, Bookmarks, Caller, Conflicts, DryRun, FieldValidation, Form, IncludeObject,
-    InitialEvents, Object, Operation, Options, PatchType, Preconditions, Propagation, Request,
-    Resource, Response, User, VersionMatch, WatchRequest,
+    ApiResponseBody, ApplyConflicts, Body, Bookmarks, Caller, DryRun, FieldValidation,
+    IncludeObject, InitialEvents, Operation, Options, PatchType, Preconditions, Propagation,
+    Request, Resource, Response, ResponseFormat, User, VersionMatch, WatchRequest,
 };
+pub use resource_metrics::source::{ContainerKey, MetricsSource, NodeUsage, UsageSample};
 pub use service_account::VerifiedToken;
 pub use service_range::{ServiceRange, ServiceRangeError};
 pub use token::{TokenError, TokenKeys};
 pub use watch::{EventType, ObjectWatch, WatchEvent};
+pub use webhook_client::WebhookEndpoint;
+pub use webhook_client::reviewer::ReviewVersion;
 
 #[cfg(test)]
 mod tests;

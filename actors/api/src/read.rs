@@ -1,121 +1,141 @@
 //! Get and list.
 //!
-//! A list is of one revision, whole or in pages: its `continue` token names the revision, and pages after the first read
-//! the store's retained past. Bodies are copied into the answer byte by byte, never parsed, unless a selector or
-//! another form needs to look inside. The answer is a list of chunks, so that ten thousand pods are never one buffer.
+//! All pages of a list are read at one revision: the `continue` token holds it, and later pages read the store's
+//! retained history. Stored bodies are copied into the response without parsing, unless a selector or the response
+//! format requires it. The response is a sequence of chunks, so a list of ten thousand pods is never one buffer.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kactor_objects::json;
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
-use kactor_objects::table::{self, Columns};
-use kactor_objects::tree;
+use kactor_objects::table::{self, ColumnDefinitions};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use kactor_store::Stored;
+use kactor_store::StoredObject;
 use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::continue_token::ContinueToken;
-use crate::freshness::{self, Named, ReadAt};
-use crate::representation::{include_of, print, stored_row};
-use crate::request::{Form, Object, Request, Response};
+use crate::representation::{storage_of, to_json_bytes, to_table_include};
+use crate::request::{ApiResponseBody, Request, Response, ResponseFormat};
+use crate::resource_version::{self, ReadAt, RequestedVersion};
 use crate::selection::Selection;
 use crate::splice;
 
-/// Objects taken from the store at a time.
+/// Number of objects read from the store at a time.
 const PAGE_LEN: usize = 500;
-/// A chunk of the answer is closed when it is this long.
+/// A response chunk is closed once it reaches this size.
 const CHUNK_BYTES: usize = 64 << 10;
 
 impl Api {
     pub(crate) async fn get(&self, request: &Request, kind: &Kind) -> Result<Response, Status> {
-        let named = Named::parse(request.options.resource_version.as_deref())?;
-        self.freshen(named, request.deadline).await?;
-        let current = self.current(request, kind)?;
-        let stored = self.converted(kind, &current).await?;
-        let object = match request.options.form {
-            Form::Object => Object::from(self.encoded(kind, &stored, stored.modified)?),
-            form => {
-                Object::from(self.formed(kind, &self.tree(kind, &stored, stored.modified)?, form))
+        let version = RequestedVersion::parse(request.options.resource_version.as_deref())?;
+        self.wait_for_version(version, request.deadline).await?;
+        let current = self.stored_object(request, kind)?;
+        let stored = self.converter().convert_object(kind, &current).await?;
+        let object = match request.options.format {
+            ResponseFormat::Object => {
+                ApiResponseBody::from(self.codec().encode(kind, &stored, stored.modified)?)
             }
+            format => ApiResponseBody::from(self.codec().encode_as(
+                kind,
+                &self.codec().decode_object(kind, &stored, stored.modified)?,
+                format,
+            )),
         };
         Ok(Response { revision: Some(stored.modified), ..Response::new(200, object) })
     }
 
-    /// The object that the request names, as it stands here.
-    pub(crate) fn current(&self, request: &Request, kind: &Kind) -> Result<Stored, Status> {
+    /// Returns the local copy of the requested object.
+    pub(crate) fn stored_object(
+        &self,
+        request: &Request,
+        kind: &Kind,
+    ) -> Result<StoredObject, Status> {
         let name = request.resource.name.as_deref().unwrap_or_default();
         let not_found = || Status::not_found(kind, name);
-        let key = self.key_of(request, kind)?;
+        let key = self.object_key(request, kind)?;
         self.store().get(&key).ok_or_else(not_found)
     }
 
-    pub(crate) fn key_of(&self, request: &Request, kind: &Kind) -> Result<Key, Status> {
-        let row = stored_row(kind)?;
+    pub(crate) fn object_key(&self, request: &Request, kind: &Kind) -> Result<Key, Status> {
+        let storage = storage_of(kind)?;
         let name = request.resource.name.as_deref().unwrap_or_default();
         let namespace = request.resource.namespace.as_deref().unwrap_or_default();
-        Key::new(row.group, row.resource, namespace, name)
+        Key::new(storage.group, storage.resource, namespace, name)
             .map_err(|_| Status::not_found(kind, name))
     }
 
     pub(crate) async fn list(&self, request: &Request, kind: &Kind) -> Result<Response, Status> {
         let options = &request.options;
-        let selection = Selection::of(
+        let selection = Selection::new(
             kind,
             &request.resource,
             options.label_selector.as_deref(),
             options.field_selector.as_deref(),
         )?;
-        let (at, after) = self.list_position(request, &selection).await?;
+        let (revision, after) = self.list_position(request, &selection).await?;
         let limit = usize::try_from(options.limit).unwrap_or(usize::MAX);
-        let mut list = ListWriter::new(self, kind, options.form);
-        let expired = || self.list_expired(options.continue_token.as_deref());
-        let tail = self.collect(&selection, at, after, limit, expired, &mut list).await?;
-        let mut metadata = json!({"resourceVersion": at.to_string()});
-        if let Some(Tail { last, remaining }) = tail {
+        let mut list = ListWriter::new(self, kind, options.format);
+        let expired_error = || self.list_expired(options.continue_token.as_deref());
+        let page_end = self
+            .collect_items(&selection, revision, after, limit, expired_error, &mut list)
+            .await?;
+        let mut metadata = json!({"resourceVersion": revision.to_string()});
+        if let Some(PageEnd { last_key: last, remaining }) = page_end {
             let start = last.as_str().strip_prefix(&selection.prefix).unwrap_or(last.as_str());
-            metadata["continue"] = json!(ContinueToken::new(at, start).encode());
-            if !selection.has_terms() {
+            metadata["continue"] = json!(ContinueToken::new(revision, start).encode());
+            if !selection.has_selector() {
                 metadata["remainingItemCount"] = json!(remaining);
             }
         }
-        Ok(Response { revision: Some(at), ..Response::new(200, list.finish(metadata)) })
+        Ok(Response { revision: Some(revision), ..Response::new(200, list.finish(metadata)) })
     }
 
-    /// At which revision to read, and behind which key.
+    /// Returns the revision to read at and the key to start after.
     pub(crate) async fn list_position(
         &self,
         request: &Request,
         selection: &Selection,
     ) -> Result<(Revision, Option<Key>), Status> {
         let options = &request.options;
-        let named = Named::parse(options.resource_version.as_deref())?;
+        // kube-apiserver rejects this in its storage layer, not in option validation, so the error differs.
+        let version =
+            RequestedVersion::parse(options.resource_version.as_deref()).map_err(|invalid| {
+                let cause = invalid.message.split_once("is invalid: ").map_or("", |it| it.1);
+                Status::bad_request(format!("invalid resource version: {cause}"))
+            })?;
         if let Some(text) = options.continue_token.as_deref().filter(|it| !it.is_empty()) {
-            if matches!(named, Named::At(_)) {
+            if matches!(version, RequestedVersion::At(_)) {
                 return Err(Status::bad_request(
                     "specifying resource version is not allowed when using continue",
                 ));
             }
             let token = ContinueToken::decode(text)
                 .map_err(|error| Status::bad_request(error.to_string()))?;
-            let bad = |_| Status::bad_request("continue key is not valid: it holds no position");
-            let after = Key::parse(&format!("{}{}", selection.prefix, token.after)).map_err(bad)?;
-            let at = match token.revision {
-                0 => self.store().revision(), // The inconsistent rest of an expired list.
+            let invalid_token = |_| {
+                Status::bad_request("continue key is not valid: the token has no valid start key")
+            };
+            let after = Key::parse(&format!("{}{}", selection.prefix, token.after))
+                .map_err(invalid_token)?;
+            let read_revision = match token.revision {
+                0 => self.store().revision(), // The client continues an expired list without a consistent snapshot.
                 revision => Revision(revision),
             };
-            self.freshen(Named::At(at), request.deadline).await?;
-            return Ok((at, Some(after)));
+            self.wait_for_version(RequestedVersion::At(read_revision), request.deadline).await?;
+            return Ok((read_revision, Some(after)));
         }
-        let read_at = freshness::of_list(named, options.version_match, options.limit)?;
-        self.freshen(named, request.deadline).await?;
+        let read_at =
+            resource_version::list_read_at(version, options.version_match, options.limit)?;
+        self.wait_for_version(version, request.deadline).await?;
         Ok(match read_at {
             ReadAt::Now => (self.store().revision(), None),
             ReadAt::Exactly(revision) => (revision, None),
         })
     }
 
-    /// The answer when the revision of a list is compacted: with a token that goes on without one snapshot.
+    /// Returns the error for a compacted revision. For a paginated list, it has a token that continues without a
+    /// consistent snapshot.
     fn list_expired(&self, token: Option<&str>) -> Status {
         match token.and_then(|it| ContinueToken::decode(it).ok()) {
             Some(token) => {
@@ -126,165 +146,172 @@ impl Api {
         }
     }
 
-    /// Writes what is selected into `list`; `Some` when `limit` ended it early.
-    async fn collect(
+    /// Writes the selected objects into `list`. Returns `Some` if `limit` was reached before the end.
+    async fn collect_items(
         &self,
         selection: &Selection,
-        at: Revision,
+        revision: Revision,
         mut after: Option<Key>,
         limit: usize,
-        expired: impl Fn() -> Status,
+        expired_error: impl Fn() -> Status,
         list: &mut ListWriter<'_>,
-    ) -> Result<Option<Tail>, Status> {
+    ) -> Result<Option<PageEnd>, Status> {
         if let Some(key) = &selection.key {
-            let found = self.store().get_at(key, at).map_err(|_| expired())?;
-            if let Some(stored) = found {
-                let shown = self.converted(list.kind, &stored).await?;
-                list.add(&shown, selection)?;
+            let object = self.store().get_at(key, revision).map_err(|_| expired_error())?;
+            if let Some(stored) = object {
+                let converted = self.converter().convert_object(list.kind, &stored).await?;
+                list.add(&converted, selection)?;
             }
             return Ok(None);
         }
         let limit = if limit == 0 { usize::MAX } else { limit };
-        let mut n_taken = 0;
+        let mut n_selected = 0;
         loop {
-            let wanted = PAGE_LEN.min(limit - n_taken);
+            let page_len = PAGE_LEN.min(limit - n_selected);
             let mut page = self
                 .store()
-                .range(&selection.prefix, after.as_ref(), wanted, Some(at))
-                .map_err(|_| expired())?;
-            self.convert(list.kind, &mut page.items).await?;
+                .range(&selection.prefix, after.as_ref(), page_len, Some(revision))
+                .map_err(|_| expired_error())?;
+            self.converter().convert(list.kind, &mut page.items).await?;
             for stored in &page.items {
-                n_taken += usize::from(list.add(stored, selection)?);
+                n_selected += usize::from(list.add(stored, selection)?);
             }
             after = page.items.last().map(|it| it.key.clone());
             let Some(last) = after.clone().filter(|_| page.remaining > 0) else {
                 return Ok(None);
             };
-            if n_taken == limit {
-                return Ok(Some(Tail { last, remaining: page.remaining }));
+            if n_selected == limit {
+                return Ok(Some(PageEnd { last_key: last, remaining: page.remaining }));
             }
         }
     }
 
-    /// Some of a selection as the store holds it now, and behind which key the rest begins.
-    pub(crate) async fn selected(
+    /// Returns one page of the selected objects in the current state, and the key to continue after.
+    pub(crate) async fn selected_page(
         &self,
         kind: &Kind,
         selection: &Selection,
         after: Option<&Key>,
-    ) -> Result<(Vec<Stored>, Option<Key>), Status> {
+    ) -> Result<(Vec<StoredObject>, Option<Key>), Status> {
         let Ok(mut page) = self.store().range(&selection.prefix, after, PAGE_LEN, None) else {
             return Ok((Vec::new(), None));
         };
         let last = page.items.last().map(|it| it.key.clone()).filter(|_| page.remaining > 0);
-        self.convert(kind, &mut page.items).await?;
-        let fits = |stored: &Stored| {
-            selection.has_key(&stored.key)
-                && self.tree(kind, stored, stored.modified).is_ok_and(|it| selection.matches(&it))
+        self.converter().convert(kind, &mut page.items).await?;
+        let is_selected = |stored: &StoredObject| {
+            selection.matches_key(&stored.key)
+                && self
+                    .codec()
+                    .decode_object(kind, stored, stored.modified)
+                    .is_ok_and(|it| selection.matches(&it))
         };
-        Ok((page.items.into_iter().filter(fits).collect(), last))
+        Ok((page.items.into_iter().filter(is_selected).collect(), last))
     }
 }
 
-/// Where a page ended.
-struct Tail {
-    last: Key,
+/// The end of a page.
+struct PageEnd {
+    last_key: Key,
     remaining: u64,
 }
 
-/// Builds the list in its form.
+/// Builds a list response in the requested format.
 struct ListWriter<'a> {
     api: &'a Api,
     kind: &'a Kind,
-    form: Form,
+    format: ResponseFormat,
     chunks: Vec<Bytes>,
-    open: BytesMut,
+    buffer: BytesMut,
     n_items: usize,
-    rows: Vec<Value>,
 }
 
 impl<'a> ListWriter<'a> {
-    fn new(api: &'a Api, kind: &'a Kind, form: Form) -> Self {
-        Self {
-            api,
-            kind,
-            form,
-            chunks: Vec::new(),
-            open: BytesMut::new(),
-            n_items: 0,
-            rows: Vec::new(),
-        }
+    fn new(api: &'a Api, kind: &'a Kind, format: ResponseFormat) -> Self {
+        Self { api, kind, format, chunks: Vec::new(), buffer: BytesMut::new(), n_items: 0 }
     }
 
-    /// Whether the object is selected, and so was added.
-    fn add(&mut self, stored: &Stored, selection: &Selection) -> Result<bool, Status> {
-        let at = stored.modified;
-        if let Some(body) = self.api.as_stored(self.kind, stored)? {
-            let is_selected = match selection.is_everything() {
+    /// Adds the object if it is selected, and returns whether it was.
+    fn add(&mut self, stored: &StoredObject, selection: &Selection) -> Result<bool, Status> {
+        let revision = stored.modified;
+        if let Some(body) = self.api.codec().verbatim_body(self.kind, stored)? {
+            let is_selected = match selection.selects_everything() {
                 true => Some(true),
-                false => selection.glance(stored),
+                false => selection.match_by_node(stored),
             };
-            if is_selected == Some(false) || selection.refuses_labels_of(&body) {
+            if is_selected == Some(false) || selection.excludes_by_labels(&body) {
                 return Ok(false);
             }
-            if self.form == Form::Object && is_selected == Some(true) {
-                self.push(|open| splice::append_item(open, &body, at));
+            if self.format == ResponseFormat::Object && is_selected == Some(true) {
+                self.push(|buffer| splice::append_item(buffer, &body, revision));
                 return Ok(true);
             }
         }
-        let mut tree = self.api.tree(self.kind, stored, at)?;
-        if !selection.matches(&tree) {
+        let mut object = self.api.codec().decode_object(self.kind, stored, revision)?;
+        if !selection.matches(&object) {
             return Ok(false);
         }
-        match self.form {
-            Form::Object => {
-                // Custom objects say what they are in lists too.
+        match self.format {
+            ResponseFormat::Object => {
+                // Custom resources keep `apiVersion` and `kind` in lists.
                 if self.kind.custom.is_none() {
-                    tree::remove(&mut tree, "apiVersion");
-                    tree::remove(&mut tree, "kind");
+                    json::remove(&mut object, "apiVersion");
+                    json::remove(&mut object, "kind");
                 }
-                self.push(|open| open.put_slice(&print(&tree)));
+                self.push(|buffer| buffer.put_slice(&to_json_bytes(&object)));
             }
-            Form::Metadata => {
-                let item = print(&table::partial(&tree, "meta.k8s.io/v1"));
-                self.push(|open| open.put_slice(&item));
+            ResponseFormat::Metadata => {
+                let item =
+                    to_json_bytes(&table::partial_object_metadata(&object, "meta.k8s.io/v1"));
+                self.push(|buffer| buffer.put_slice(&item));
             }
-            Form::Table(include) => {
+            ResponseFormat::Table(include) => {
                 let now = self.api.env().wall();
-                self.rows.push(table::row(self.kind, &tree, include_of(include), now));
+                let row =
+                    to_json_bytes(&table::row(self.kind, &object, to_table_include(include), now));
+                self.push(|buffer| buffer.put_slice(&row));
             }
         }
         Ok(true)
     }
 
-    fn push(&mut self, put: impl FnOnce(&mut BytesMut)) {
+    fn push(&mut self, write_item: impl FnOnce(&mut BytesMut)) {
         if self.n_items > 0 {
-            self.open.put_u8(b',');
+            self.buffer.put_u8(b',');
         }
         self.n_items += 1;
-        put(&mut self.open);
-        if self.open.len() >= CHUNK_BYTES {
-            self.chunks.push(self.open.split().freeze());
+        write_item(&mut self.buffer);
+        if self.buffer.len() >= CHUNK_BYTES {
+            self.chunks.push(self.buffer.split().freeze());
         }
     }
 
-    fn finish(mut self, metadata: Value) -> Object {
-        if let Form::Table(_) = self.form {
-            let table = table::table(self.kind, metadata, self.rows, Columns::Given);
-            return Object::from_tree(&table);
-        }
-        let (api_version, kind) = match self.form {
-            Form::Metadata => ("meta.k8s.io/v1".to_owned(), "PartialObjectMetadataList".to_owned()),
-            _ => (self.kind.api_version(), self.kind.list_kind()),
+    fn finish(mut self, metadata: Value) -> ApiResponseBody {
+        self.chunks.insert(0, Bytes::from(self.list_prefix(metadata)));
+        self.buffer.put_slice(b"]}");
+        self.chunks.push(self.buffer.freeze());
+        ApiResponseBody::from_chunks(self.chunks)
+    }
+
+    /// Returns the JSON that precedes the first item or row.
+    fn list_prefix(&self, metadata: Value) -> String {
+        let (api_version, kind) = match self.format {
+            ResponseFormat::Object => (self.kind.api_version(), self.kind.list_kind()),
+            ResponseFormat::Metadata => {
+                ("meta.k8s.io/v1".to_owned(), "PartialObjectMetadataList".to_owned())
+            }
+            ResponseFormat::Table(_) => {
+                let mut table =
+                    table::table(self.kind, metadata, Vec::new(), ColumnDefinitions::Included);
+                json::remove(&mut table, "rows");
+                let mut text = table.to_string();
+                text.pop(); // Remove the closing brace, so that `rows` can be appended.
+                return text + ",\"rows\":[";
+            }
         };
-        let head = format!(
+        format!(
             "{{\"kind\":{},\"apiVersion\":{},\"metadata\":{metadata},\"items\":[",
             json!(kind),
             json!(api_version)
-        );
-        self.open.put_slice(b"]}");
-        self.chunks.insert(0, Bytes::from(head));
-        self.chunks.push(self.open.freeze());
-        Object::from_chunks(self.chunks)
+        )
     }
 }

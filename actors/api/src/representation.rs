@@ -1,153 +1,192 @@
-//! The forms in which objects leave the API: as they are, as Table rows, as metadata alone; and a cache of encodings.
+//! Encodes stored objects for responses, as objects, Table rows or metadata, and caches the encodings.
 //!
-//! A stored body whose version is the asked one is never parsed: the revision is spliced in. Custom objects are parsed: what
-//! their definition says now holds for those that were stored before. What watchers share is encoded once per (key,
-//! revision, form), in a cache bounded by bytes. Tables are not cached: their ages depend on the time of asking. Secrets are
-//! decrypted here and nowhere else, and never cached.
+//! A stored body in the requested version is never parsed; the resourceVersion is inserted into its bytes
+//! (`splice.rs`). Custom resources are always parsed, because the current CRD also applies to objects that were stored
+//! earlier. Encodings that watchers share are cached per key, revision and format, up to a size limit. Tables are not
+//! cached, because their ages depend on the current time. Secrets are decrypted here and never cached.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use kactor_objects::custom::Custom;
-use kactor_objects::registry::{Kind, Stored as KindStored};
+use kactor_objects::custom::CustomResourceInfo;
+use kactor_objects::registry::{Kind, StorageInfo as StorageDescriptor};
 use kactor_objects::status::Status;
-use kactor_objects::table::{self, Columns};
-use kactor_objects::{meta, tree};
+use kactor_objects::table::{self, ColumnDefinitions};
+use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
-use kactor_store::Stored;
+use kactor_runtime::env::Env;
+use kactor_store::StoredObject;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::api::Api;
-use crate::request::{Form, IncludeObject};
+use crate::encrypt::Cipher;
+use crate::request::{IncludeObject, ResponseFormat};
 use crate::splice;
 
 /// Kinds whose bodies are stored encrypted, by stored group and resource.
-const ENCRYPTED: &[(&str, &str)] = &[("", "secrets")];
+const ENCRYPTED_RESOURCES: &[(&str, &str)] = &[("", "secrets")];
 
-pub(crate) fn is_encrypted(stored: &KindStored) -> bool {
-    ENCRYPTED.contains(&(stored.group, stored.resource))
+pub(crate) fn is_encrypted(stored: &StorageDescriptor) -> bool {
+    ENCRYPTED_RESOURCES.contains(&(stored.group, stored.resource))
 }
 
-/// The form of `meta.k8s.io` objects that the gateway names in its answers.
-const META: &str = "meta.k8s.io/v1";
+/// The API version of `meta.k8s.io` objects in responses.
+const META_API_VERSION: &str = "meta.k8s.io/v1";
 
-impl Api {
-    /// The object's canonical JSON in the asked version, with its revision.
-    pub(crate) fn encoded(
+/// Decrypts and decodes stored objects, and encodes them for responses.
+pub(crate) struct ObjectCodec {
+    env: Env,
+    cipher: Cipher,
+    encodings: EncodingCache,
+}
+
+impl ObjectCodec {
+    pub fn new(env: Env, cipher: Cipher) -> Self {
+        Self { env, cipher, encodings: EncodingCache::default() }
+    }
+
+    pub fn cipher(&self) -> &Cipher {
+        &self.cipher
+    }
+
+    /// Returns the object's canonical JSON in the requested version, with its revision.
+    pub fn encode(
         &self,
         kind: &Kind,
-        stored: &Stored,
-        at: Revision,
+        stored: &StoredObject,
+        revision: Revision,
     ) -> Result<Bytes, Status> {
-        Ok(match self.as_stored(kind, stored)? {
-            Some(body) => splice::with_revision(&body, at),
-            None => Bytes::from(print(&self.tree(kind, stored, at)?)),
+        Ok(match self.verbatim_body(kind, stored)? {
+            Some(body) => splice::with_revision(&body, revision),
+            None => Bytes::from(to_json_bytes(&self.decode_object(kind, stored, revision)?)),
         })
     }
 
-    /// The stored bytes, decrypted, where they lack only the revision to be answered.
-    pub(crate) fn as_stored(&self, kind: &Kind, stored: &Stored) -> Result<Option<Bytes>, Status> {
-        let row = stored_row(kind)?;
-        let is_answered =
-            kind.custom.is_none() && row.api_version == kind.api_version() && row.kind == kind.kind;
-        is_answered.then(|| self.plain(stored)).transpose()
+    /// Returns the decrypted stored bytes if they need no change other than adding the revision.
+    pub fn verbatim_body(
+        &self,
+        kind: &Kind,
+        stored: &StoredObject,
+    ) -> Result<Option<Bytes>, Status> {
+        let storage = storage_of(kind)?;
+        let is_verbatim = kind.custom.is_none()
+            && storage.api_version == kind.api_version()
+            && storage.kind == kind.kind;
+        is_verbatim.then(|| self.plaintext(stored)).transpose()
     }
 
-    /// The object as a tree in the asked version, with its revision.
-    pub(crate) fn tree(&self, kind: &Kind, stored: &Stored, at: Revision) -> Result<Value, Status> {
-        let row = stored_row(kind)?;
-        let plain = self.plain(stored)?;
-        let tree: Value = serde_json::from_slice(&plain).map_err(|error| {
-            Status::internal(&format!("{} holds no object: {error}", stored.key))
+    /// Decodes the object into a JSON value in the requested version, with its resourceVersion.
+    pub fn decode_object(
+        &self,
+        kind: &Kind,
+        stored: &StoredObject,
+        revision: Revision,
+    ) -> Result<Value, Status> {
+        let storage = storage_of(kind)?;
+        let plaintext = self.plaintext(stored)?;
+        let object: Value = serde_json::from_slice(&plaintext).map_err(|error| {
+            Status::internal(&format!("failed to decode stored object {}: {error}", stored.key))
         })?;
-        let mut tree = (row.from_storage)(tree);
+        let mut object = (storage.from_storage)(object);
         if let Some(custom) = &kind.custom {
-            // A body may be of any version that was ever stored. All have the same fields, or `conversion.rs` has brought it.
-            custom.default_as_stored(&mut tree);
-            tree::put(&mut tree, "apiVersion", kind.api_version());
-            custom.prune(&mut tree);
+            // The body may be in any former storage version. Either all versions have the same fields, or
+            // `conversion.rs` has converted it.
+            let stored_version = meta::api_version(&object).to_owned();
+            custom.prune_as(&stored_version, &mut object);
+            custom.apply_stored_version_defaults(&mut object);
+            json::set(&mut object, "apiVersion", kind.api_version());
+            custom.prune(&mut object);
         }
-        meta::put_resource_version(&mut tree, at);
-        Ok(tree)
+        meta::set_resource_version(&mut object, revision);
+        Ok(object)
     }
 
-    /// The object as a tree that all who look at this revision share.
-    pub(crate) fn shared_tree(&self, kind: &Kind, stored: &Stored) -> Result<Arc<Value>, Status> {
-        let slot = Slot::of(kind, &stored.key, stored.modified, Form::Object);
-        if let Some(tree) = self.encodings().tree(&slot) {
-            return Ok(tree);
+    /// Returns the decoded object from a cache that all readers of this revision share.
+    pub fn decode_cached(&self, kind: &Kind, stored: &StoredObject) -> Result<Arc<Value>, Status> {
+        let cache_key =
+            EncodingKey::new(kind, &stored.key, stored.modified, ResponseFormat::Object);
+        if let Some(object) = self.encodings.get_decoded(&cache_key) {
+            return Ok(object);
         }
-        let tree = Arc::new(self.tree(kind, stored, stored.modified)?);
-        if !is_encrypted(stored_row(kind)?) {
-            self.encodings().put_tree(slot, tree.clone());
+        let object = Arc::new(self.decode_object(kind, stored, stored.modified)?);
+        if !is_encrypted(storage_of(kind)?) {
+            self.encodings.put_decoded(cache_key, object.clone());
         }
-        Ok(tree)
+        Ok(object)
     }
 
-    /// Whether a write of the same object would store the same bytes. A custom object that was stored in an earlier version
-    /// would not: writing it again is how people move all to the version that is stored now.
-    pub(crate) fn is_stored_as_now(&self, kind: &Kind, stored: &Stored) -> bool {
-        let (Some(row), Some(_)) = (kind.stored(), &kind.custom) else { return true };
-        stored_version(&stored.value.body).is_some_and(|it| it == row.api_version)
+    /// Whether the object is stored in the current storage version. Otherwise even a no-op write must be stored, since
+    /// that is how users migrate custom resources.
+    pub fn is_in_storage_version(&self, kind: &Kind, stored: &StoredObject) -> bool {
+        let (Some(storage), Some(_)) = (kind.storage_info(), &kind.custom) else { return true };
+        stored_version(&stored.value.body).is_some_and(|it| it == storage.api_version)
     }
 
-    /// The stored bytes, decrypted.
-    pub(crate) fn plain(&self, stored: &Stored) -> Result<Bytes, Status> {
-        self.cipher()
-            .open(&stored.key, stored.value.flags, &stored.value.body)
+    /// Returns the decrypted stored bytes.
+    pub fn plaintext(&self, stored: &StoredObject) -> Result<Bytes, Status> {
+        self.cipher
+            .decrypt(&stored.key, stored.value.flags, &stored.value.body)
             .map_err(|error| Status::internal(&error.to_string()))
     }
 
-    /// One object in a form; shared by all who ask for it at this revision.
-    pub(crate) fn shared_encoding(
+    /// Encodes an object in a response format, using a cache that all readers of this revision share.
+    pub fn encode_cached(
         &self,
         kind: &Kind,
-        stored: &Stored,
-        at: Revision,
-        form: Form,
+        stored: &StoredObject,
+        revision: Revision,
+        format: ResponseFormat,
     ) -> Result<Bytes, Status> {
-        let secret = is_encrypted(stored_row(kind)?);
-        let slot = Slot::of(kind, &stored.key, at, form);
-        let cached = (!secret).then(|| self.encodings().get(&slot)).flatten();
+        let is_secret = is_encrypted(storage_of(kind)?);
+        let cache_key = EncodingKey::new(kind, &stored.key, revision, format);
+        let cached = (!is_secret).then(|| self.encodings.get(&cache_key)).flatten();
         if let Some(bytes) = cached {
             return Ok(bytes);
         }
-        let bytes = match form {
-            Form::Object => self.encoded(kind, stored, at)?,
-            Form::Metadata => {
-                Bytes::from(print(&table::partial(&self.tree(kind, stored, at)?, META)))
+        let bytes = match format {
+            ResponseFormat::Object => self.encode(kind, stored, revision)?,
+            ResponseFormat::Metadata => {
+                Bytes::from(to_json_bytes(&table::partial_object_metadata(
+                    &self.decode_object(kind, stored, revision)?,
+                    META_API_VERSION,
+                )))
             }
-            Form::Table(include) => {
-                let tree = self.tree(kind, stored, at)?;
-                let now = self.env().wall();
-                return Ok(Bytes::from(print(&table_of(
+            ResponseFormat::Table(include) => {
+                let object = self.decode_object(kind, stored, revision)?;
+                let now = self.env.wall();
+                return Ok(Bytes::from(to_json_bytes(&single_row_table(
                     kind,
-                    &tree,
+                    &object,
                     include,
                     now,
-                    Columns::Given,
+                    ColumnDefinitions::Included,
                 ))));
             }
         };
-        if !secret {
-            self.encodings().put(slot, bytes.clone());
+        if !is_secret {
+            self.encodings.put(cache_key, bytes.clone());
         }
         Ok(bytes)
     }
 
-    /// A tree that is answered, in a form.
-    pub(crate) fn formed(&self, kind: &Kind, tree: &Value, form: Form) -> Bytes {
-        let bytes = match form {
-            Form::Object => print(tree),
-            Form::Metadata => print(&table::partial(tree, META)),
-            Form::Table(include) => {
-                print(&table_of(kind, tree, include, self.env().wall(), Columns::Given))
+    /// Encodes a decoded object in the requested format.
+    pub fn encode_as(&self, kind: &Kind, object: &Value, format: ResponseFormat) -> Bytes {
+        let bytes = match format {
+            ResponseFormat::Object => to_json_bytes(object),
+            ResponseFormat::Metadata => {
+                to_json_bytes(&table::partial_object_metadata(object, META_API_VERSION))
             }
+            ResponseFormat::Table(include) => to_json_bytes(&single_row_table(
+                kind,
+                object,
+                include,
+                self.env.wall(),
+                ColumnDefinitions::Included,
+            )),
         };
         Bytes::from(bytes)
     }
@@ -157,26 +196,26 @@ impl Api {
 pub(crate) fn stored_version(body: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct Head {
+    struct TypeMeta {
         api_version: String,
     }
-    serde_json::from_slice(body).ok().map(|it: Head| it.api_version)
+    serde_json::from_slice(body).ok().map(|it: TypeMeta| it.api_version)
 }
 
 /// A Table of one object.
-pub(crate) fn table_of(
+pub(crate) fn single_row_table(
     kind: &Kind,
     object: &Value,
     include: IncludeObject,
     now: Timestamp,
-    columns: Columns,
+    columns: ColumnDefinitions,
 ) -> Value {
-    let rows = vec![table::row(kind, object, include_of(include), now)];
-    let metadata = json!({"resourceVersion": tree::text(object, "metadata.resourceVersion")});
+    let rows = vec![table::row(kind, object, to_table_include(include), now)];
+    let metadata = json!({"resourceVersion": json::text(object, "metadata.resourceVersion")});
     table::table(kind, metadata, rows, columns)
 }
 
-pub(crate) fn include_of(include: IncludeObject) -> table::IncludeObject {
+pub(crate) fn to_table_include(include: IncludeObject) -> table::IncludeObject {
     match include {
         IncludeObject::None => table::IncludeObject::None,
         IncludeObject::Metadata => table::IncludeObject::Metadata,
@@ -184,125 +223,125 @@ pub(crate) fn include_of(include: IncludeObject) -> table::IncludeObject {
     }
 }
 
-pub(crate) fn print(tree: &Value) -> Vec<u8> {
-    let mut out =
-        serde_json::to_vec(tree).expect("a tree has string keys only, so it always prints");
-    // Most of what is printed is kept, by the store: without the room that growing left behind it.
+pub(crate) fn to_json_bytes(value: &Value) -> Vec<u8> {
+    let mut out = serde_json::to_vec(value).expect("serializing a JSON value cannot fail");
+    // The store keeps most of these buffers, so release the spare capacity.
     out.shrink_to_fit();
     out
 }
 
-/// The row's storage; virtual kinds are never read.
-pub(crate) fn stored_row(kind: &Kind) -> Result<&KindStored, Status> {
-    kind.stored().ok_or_else(|| Status::method_not_allowed(kind, "get"))
+/// Returns the kind's storage descriptor, or 405 for a virtual kind.
+pub(crate) fn storage_of(kind: &Kind) -> Result<&StorageDescriptor, Status> {
+    kind.storage_info().ok_or_else(|| Status::method_not_allowed(kind, "get"))
 }
 
-/// What an encoding is kept under.
+/// The cache key of an encoding.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Slot {
+pub(crate) struct EncodingKey {
     key: Key,
     revision: Revision,
     group: &'static str,
     version: &'static str,
-    form: Form,
-    custom: ReadBy,
+    format: ResponseFormat,
+    custom: CrdIdentity,
 }
 
-impl Slot {
-    pub fn of(kind: &Kind, key: &Key, revision: Revision, form: Form) -> Self {
+impl EncodingKey {
+    pub fn new(kind: &Kind, key: &Key, revision: Revision, format: ResponseFormat) -> Self {
         let Kind { group, version, .. } = *kind;
-        let custom = ReadBy(kind.custom.clone());
-        Self { key: key.clone(), revision, group, version, form, custom }
+        let custom = CrdIdentity(kind.custom.clone());
+        Self { key: key.clone(), revision, group, version, format, custom }
     }
 }
 
-/// What a custom object was read by. One that was made of a changed definition reads the same bytes anew; holding it here
-/// keeps its address from becoming another's.
+/// Identifies the CRD that a custom resource was decoded with, so that a changed CRD misses the cache. Holding the
+/// `Arc` prevents reuse of its address.
 #[derive(Debug, Clone)]
-struct ReadBy(Option<Arc<Custom>>);
+struct CrdIdentity(Option<Arc<CustomResourceInfo>>);
 
-impl ReadBy {
-    fn address(&self) -> Option<*const Custom> {
+impl CrdIdentity {
+    fn address(&self) -> Option<*const CustomResourceInfo> {
         self.0.as_ref().map(Arc::as_ptr)
     }
 }
 
-impl PartialEq for ReadBy {
+impl PartialEq for CrdIdentity {
     fn eq(&self, other: &Self) -> bool {
         self.address() == other.address()
     }
 }
 
-impl Eq for ReadBy {}
+impl Eq for CrdIdentity {}
 
-impl PartialOrd for ReadBy {
+impl PartialOrd for CrdIdentity {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for ReadBy {
+impl Ord for CrdIdentity {
     fn cmp(&self, other: &Self) -> Ordering {
         self.address().cmp(&other.address())
     }
 }
 
-/// Most bytes of encodings that are kept.
+/// Maximum total size of cached encodings.
 const CACHE_BYTES_MAX: usize = 32 << 20;
-/// Most decoded objects that are kept.
-const TREES_MAX: usize = 512;
+/// Maximum number of cached decoded objects.
+const DECODED_OBJECTS_MAX: usize = 512;
 
-/// Encodings and decoded trees of recent revisions; the oldest go first.
+/// A FIFO cache of encodings and decoded objects.
 #[derive(Default)]
-pub(crate) struct Encodings {
-    inner: Mutex<Cache>,
+pub(crate) struct EncodingCache {
+    inner: Mutex<CacheEntries>,
 }
 
 #[derive(Default)]
-struct Cache {
-    bytes: BTreeMap<Slot, Bytes>,
-    order: VecDeque<Slot>,
+struct CacheEntries {
+    bytes: BTreeMap<EncodingKey, Bytes>,
+    order: VecDeque<EncodingKey>,
     size: usize,
-    trees: BTreeMap<Slot, Arc<Value>>,
-    tree_order: VecDeque<Slot>,
+    decoded: BTreeMap<EncodingKey, Arc<Value>>,
+    decoded_order: VecDeque<EncodingKey>,
 }
 
-impl Encodings {
-    fn tree(&self, slot: &Slot) -> Option<Arc<Value>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).trees.get(slot).cloned()
+impl EncodingCache {
+    fn get_decoded(&self, cache_key: &EncodingKey) -> Option<Arc<Value>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner).decoded.get(cache_key).cloned()
     }
 
-    fn put_tree(&self, slot: Slot, tree: Arc<Value>) {
+    fn put_decoded(&self, cache_key: EncodingKey, object: Arc<Value>) {
         let mut cache = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        if cache.trees.insert(slot.clone(), tree).is_none() {
-            cache.tree_order.push_back(slot);
+        if cache.decoded.insert(cache_key.clone(), object).is_none() {
+            cache.decoded_order.push_back(cache_key);
         }
-        while cache.tree_order.len() > TREES_MAX {
-            let oldest = cache.tree_order.pop_front().expect("the length was just asked");
-            cache.trees.remove(&oldest);
+        while cache.decoded_order.len() > DECODED_OBJECTS_MAX {
+            let oldest = cache.decoded_order.pop_front().expect("the queue is not empty");
+            cache.decoded.remove(&oldest);
         }
     }
 
-    pub fn get(&self, slot: &Slot) -> Option<Bytes> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).bytes.get(slot).cloned()
+    pub fn get(&self, cache_key: &EncodingKey) -> Option<Bytes> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner).bytes.get(cache_key).cloned()
     }
 
-    pub fn put(&self, slot: Slot, bytes: Bytes) {
+    pub fn put(&self, cache_key: EncodingKey, bytes: Bytes) {
         let mut cache = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         let len = bytes.len();
         if len > CACHE_BYTES_MAX / 8 {
             return;
         }
         cache.size += len;
-        match cache.bytes.insert(slot.clone(), bytes) {
-            // Conversion webhooks may answer the same question twice, and not alike.
-            Some(before) => cache.size -= before.len(),
-            None => cache.order.push_back(slot),
+        match cache.bytes.insert(cache_key.clone(), bytes) {
+            // The key was already cached. The size may differ, because a conversion webhook may return different
+            // results for the same input.
+            Some(replaced) => cache.size -= replaced.len(),
+            None => cache.order.push_back(cache_key),
         }
         while cache.size > CACHE_BYTES_MAX {
-            let oldest = cache.order.pop_front().expect("what is counted is in the order");
-            let gone = cache.bytes.remove(&oldest).expect("what is in the order is kept");
-            cache.size -= gone.len();
+            let oldest = cache.order.pop_front().expect("every counted entry is queued");
+            let evicted = cache.bytes.remove(&oldest).expect("every queued key has an entry");
+            cache.size -= evicted.len();
         }
     }
 }
@@ -312,12 +351,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_takes_the_place_of_an_encoding_is_counted_in_its_place() {
-        let encodings = Encodings::default();
+    fn replacing_entry_updates_size() {
+        let encodings = EncodingCache::default();
         let key = Key::new("example.com", "widgets", "a", "b").unwrap();
-        let slot = Slot::of(&Kind::PLAIN, &key, Revision(7), Form::Object);
+        let cache_key = EncodingKey::new(&Kind::DEFAULT, &key, Revision(7), ResponseFormat::Object);
         for text in ["long", "s", "longer"] {
-            encodings.put(slot.clone(), Bytes::from_static(text.as_bytes()));
+            encodings.put(cache_key.clone(), Bytes::from_static(text.as_bytes()));
             let cache = encodings.inner.lock().unwrap();
             assert_eq!((cache.size, cache.order.len()), (text.len(), 1));
         }

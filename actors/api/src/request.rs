@@ -1,33 +1,33 @@
-//! What the API is asked and what it answers: the same values for HTTP, controllers, the scheduler and nodes.
+//! API requests and responses, shared by HTTP clients, controllers, the scheduler and nodes.
 //!
-//! A request says who asks, what for, and until when; nothing in it comes from a header or a URL any more, so the
-//! gateway, a controller and a node session differ only in how they fill it. Bodies may come as bytes (parsed here,
-//! so that a parse error is a `Status`) or as a tree (a caller inside the process has no reason to print JSON).
+//! A request has a caller, a target and a deadline, and is independent of HTTP headers and URLs. A body is either
+//! bytes, which the API parses so that a parse error is a `Status`, or a JSON value, which saves in-process callers
+//! from serializing it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_objects::kinds::service_account::user_name;
-use kactor_protocol::ids::{Reign, Revision, TraceId};
+use kactor_protocol::ids::{LeaderEpoch, Revision, TraceId};
 use kactor_protocol::store::Guard;
 use kactor_protocol::time::Deadline;
 use kactor_schema::managed::manager_of_user_agent;
 use serde_json::Value;
 
-use crate::audit::Origin;
+use crate::audit::origin::HttpOrigin;
 
-/// The group that may do everything, whatever the policy says.
+/// The group that bypasses authorization.
 pub const GROUP_MASTERS: &str = "system:masters";
 pub const GROUP_AUTHENTICATED: &str = "system:authenticated";
 pub const GROUP_UNAUTHENTICATED: &str = "system:unauthenticated";
 pub const GROUP_NODES: &str = "system:nodes";
 pub const GROUP_SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
 pub const USER_ANONYMOUS: &str = "system:anonymous";
-/// The API talking to itself.
-pub const USER_API: &str = "system:apiserver";
+/// The API server's own user.
+pub const USER_API_SERVER: &str = "system:apiserver";
 
-/// Who asks, as authentication found it.
+/// An authenticated user.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct User {
     pub name: String,
@@ -37,35 +37,34 @@ pub struct User {
 }
 
 impl User {
-    /// A user of `groups` and of `system:authenticated`.
+    /// A user in `groups` and `system:authenticated`.
     pub fn authenticated(name: impl Into<String>, groups: &[&str]) -> Self {
         let mut groups: Vec<String> = groups.iter().map(|it| (*it).to_owned()).collect();
         groups.push(GROUP_AUTHENTICATED.to_owned());
         Self { name: name.into(), groups, ..Self::default() }
     }
 
-    /// The API itself: `system:apiserver`, of `system:masters`.
-    pub fn api() -> Self {
-        Self::authenticated(USER_API, &[GROUP_MASTERS])
+    /// The API server itself: `system:apiserver`, in `system:masters`.
+    pub fn api_server() -> Self {
+        Self::authenticated(USER_API_SERVER, &[GROUP_MASTERS])
     }
 
     /// A service account, with the groups that its tokens carry.
     pub fn service_account(namespace: &str, name: &str) -> Self {
-        let of_namespace = format!("{GROUP_SERVICE_ACCOUNTS}:{namespace}");
-        Self::authenticated(user_name(namespace, name), &[GROUP_SERVICE_ACCOUNTS, &of_namespace])
+        let namespace_group = format!("{GROUP_SERVICE_ACCOUNTS}:{namespace}");
+        Self::authenticated(user_name(namespace, name), &[GROUP_SERVICE_ACCOUNTS, &namespace_group])
     }
 
-    /// A controller, under its own account in `kube-system`.
+    /// A controller's service account in `kube-system`.
     pub fn controller(name: &str) -> Self {
         Self::service_account("kube-system", name)
     }
 
-    /// The agent of a node: `system:node:NAME`.
+    /// A node agent: `system:node:NAME`.
     pub fn node(name: &str) -> Self {
         Self::authenticated(format!("system:node:{name}"), &[GROUP_NODES])
     }
 
-    /// Nobody in particular.
     pub fn anonymous() -> Self {
         Self {
             name: USER_ANONYMOUS.to_owned(),
@@ -74,53 +73,53 @@ impl User {
         }
     }
 
-    pub fn is_in(&self, group: &str) -> bool {
+    pub fn is_in_group(&self, group: &str) -> bool {
         self.groups.iter().any(|it| it == group)
     }
 
-    /// The node whose agent this is.
+    /// Returns the node's name if this user is a node agent.
     pub fn node_name(&self) -> Option<&str> {
-        if !self.is_in(GROUP_NODES) {
+        if !self.is_in_group(GROUP_NODES) {
             return None;
         }
         self.name.strip_prefix("system:node:").filter(|it| !it.is_empty())
     }
 }
 
-/// Who asks, through what, and because of what.
+/// The user and the context of a request.
 #[derive(Debug, Clone)]
 pub struct Caller {
     pub user: User,
-    /// Who really asks, when `user` is impersonated ([`crate::Api::impersonate`] allowed it).
+    /// The authenticated user, if `user` is impersonated (see [`crate::Api::impersonate`]).
     pub impersonator: Option<User>,
-    /// The `fieldManager` option. Else the part of `user_agent` before the first `/`.
+    /// The `fieldManager` option. The default is the part of `user_agent` before the first `/`.
     pub field_manager: Option<String>,
     pub user_agent: String,
     pub audit_id: String,
-    /// Of an HTTP request, where there is an audit log.
-    pub origin: Option<Arc<Origin>>,
+    /// Set for HTTP requests if auditing is enabled.
+    pub origin: Option<Arc<HttpOrigin>>,
     pub trace: TraceId,
-    /// Set by leader actors only: apply refuses the write when another reign has begun.
-    pub reign: Option<Reign>,
+    /// Set only by actors that run on the leader. The write is rejected if a new leader epoch has started.
+    pub leader_epoch: Option<LeaderEpoch>,
 }
 
 impl Caller {
-    /// A caller inside the process; `agent` becomes its field manager.
-    pub fn internal(user: User, agent: &str, trace: TraceId) -> Self {
+    /// An in-process caller. `user_agent` becomes its field manager.
+    pub fn internal(user: User, user_agent: &str, trace: TraceId) -> Self {
         Self {
             user,
             impersonator: None,
             field_manager: None,
-            user_agent: agent.to_owned(),
+            user_agent: user_agent.to_owned(),
             audit_id: String::new(),
             origin: None,
             trace,
-            reign: None,
+            leader_epoch: None,
         }
     }
 
-    /// The name under which `managedFields` keeps what this caller writes.
-    pub fn manager(&self) -> String {
+    /// Returns the field manager name for `managedFields`.
+    pub fn field_manager_name(&self) -> String {
         if let Some(name) = self.field_manager.as_ref().filter(|it| !it.is_empty()) {
             return name.clone();
         }
@@ -129,7 +128,7 @@ impl Caller {
     }
 }
 
-/// What is asked for: a collection, an object, or a subresource of one.
+/// The target of a request: a collection, an object or a subresource.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Resource {
     /// Empty for the core group.
@@ -171,7 +170,7 @@ impl Resource {
     }
 }
 
-/// The three patches of Kubernetes, and apply.
+/// The three Kubernetes patch types, and server-side apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PatchType {
     /// `application/json-patch+json`
@@ -184,7 +183,7 @@ pub enum PatchType {
     Apply,
 }
 
-/// What is done. A watch is [`WatchRequest`].
+/// The verb of a request. Watches use [`WatchRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     Get,
@@ -197,7 +196,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// The verb that policy and audit know it by.
+    /// Returns the verb for authorization and audit.
     pub fn verb(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -223,7 +222,7 @@ pub enum DryRun {
     All,
 }
 
-/// What happens to fields that the schema does not know.
+/// The `fieldValidation` option: how unknown and duplicate fields are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FieldValidation {
     Ignore,
@@ -232,14 +231,14 @@ pub enum FieldValidation {
     Strict,
 }
 
-/// How `resourceVersion` of a read is meant.
+/// The `resourceVersionMatch` option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersionMatch {
     Exact,
     NotOlderThan,
 }
 
-/// What becomes of the dependents of a deleted object.
+/// The `propagationPolicy` of a deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Propagation {
     Orphan,
@@ -249,22 +248,22 @@ pub enum Propagation {
 
 /// Whether a server-side apply takes fields from other managers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Conflicts {
+pub enum ApplyConflicts {
     #[default]
-    Refuse,
+    Reject,
     Force,
 }
 
-/// What must hold of the object before it is deleted.
+/// The preconditions of a deletion.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Preconditions {
     pub uid: Option<String>,
     pub resource_version: Option<String>,
 }
 
-/// In which form objects are answered.
+/// The format of the objects in a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub enum Form {
+pub enum ResponseFormat {
     /// The object itself.
     #[default]
     Object,
@@ -274,7 +273,7 @@ pub enum Form {
     Metadata,
 }
 
-/// `includeObject`: what a Table's rows carry beside their cells.
+/// `includeObject`: what a Table's rows contain besides their cells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum IncludeObject {
     None,
@@ -283,40 +282,41 @@ pub enum IncludeObject {
     Object,
 }
 
-/// The query of a request, and the fields of `DeleteOptions`. A body of `DeleteOptions` wins over these.
+/// The query parameters and `DeleteOptions` fields of a request. A `DeleteOptions` body overrides them.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     pub dry_run: DryRun,
     pub field_validation: FieldValidation,
-    pub conflicts: Conflicts,
+    pub conflicts: ApplyConflicts,
     pub label_selector: Option<String>,
     pub field_selector: Option<String>,
-    /// `metricLabelSelector`, of the groups of metrics that others serve.
+    /// `metricLabelSelector`, for aggregated metrics APIs.
     pub metric_selector: Option<String>,
     pub limit: u64,
     pub continue_token: Option<String>,
-    /// `None` is absent; `Some("0")` any; else a revision.
+    /// `None` if absent, `Some("0")` for any version, and otherwise a revision.
     pub resource_version: Option<String>,
     pub version_match: Option<VersionMatch>,
     pub grace_period_seconds: Option<i64>,
     pub propagation: Option<Propagation>,
     pub preconditions: Preconditions,
-    pub form: Form,
-    /// From inside the process only: keys that the caller's decision relied on (a node's allocation key).
+    pub format: ResponseFormat,
+    /// For in-process callers only: preconditions on other keys that the caller's decision depends on, such as a node's
+    /// allocation key. The write fails with a conflict if one does not hold.
     pub guards: Vec<Guard>,
 }
 
-/// What came with the request.
+/// A request body.
 #[derive(Debug, Clone)]
 pub enum Body {
     /// Parsed by the API: JSON or YAML by `content_type`.
     Encoded { content_type: String, bytes: Bytes },
-    /// From inside the process.
-    Tree(Value),
+    /// Already parsed, from an in-process caller.
+    Json(Value),
 }
 
 impl Body {
-    pub fn json(bytes: impl Into<Bytes>) -> Self {
+    pub fn encoded_json(bytes: impl Into<Bytes>) -> Self {
         Self::Encoded { content_type: "application/json".to_owned(), bytes: bytes.into() }
     }
 }
@@ -332,29 +332,29 @@ pub struct Request {
     pub deadline: Deadline,
 }
 
-/// A request to be told of changes.
+/// A watch request.
 #[derive(Debug, Clone)]
 pub struct WatchRequest {
     pub caller: Caller,
-    /// `name` set: a watch of that object alone.
+    /// If `name` is set, only that object is watched.
     pub resource: Resource,
     pub label_selector: Option<String>,
     pub field_selector: Option<String>,
     pub resource_version: Option<String>,
     pub version_match: Option<VersionMatch>,
-    pub initial: InitialEvents,
+    pub initial_events: InitialEvents,
     pub bookmarks: Bookmarks,
-    /// The watch ends after this many seconds; `None` takes a random one of 30 to 60 minutes.
+    /// The watch ends after this many seconds. The default is a random time between 30 and 60 minutes.
     pub timeout_seconds: Option<u64>,
-    pub form: Form,
-    /// Until when the watch must have begun.
+    pub format: ResponseFormat,
+    /// The deadline for starting the watch.
     pub deadline: Deadline,
 }
 
 /// `sendInitialEvents`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum InitialEvents {
-    /// As `resourceVersion` says: "" and "0" begin with the present objects.
+    /// Determined by `resourceVersion`: "" and "0" start with the current objects.
     #[default]
     Unset,
     Send,
@@ -369,25 +369,25 @@ pub enum Bookmarks {
     Allow,
 }
 
-/// What is answered when nothing went wrong; what went wrong is a `Status`.
+/// A successful response. Errors are a `Status`.
 #[derive(Debug, Clone)]
 pub struct Response {
     /// 200, 201 (created) or 202.
     pub code: u16,
-    pub object: Object,
+    pub object: ApiResponseBody,
     /// Each becomes a `Warning: 299 - "..."` header.
     pub warnings: Vec<String>,
-    /// What admission notes for the audit log.
+    /// Audit annotations from admission.
     pub annotations: BTreeMap<String, String>,
-    /// The revision of the object (of the list), where there is one.
+    /// The revision of the object or list, if any.
     pub revision: Option<Revision>,
-    /// Of a created object: its path did not say it.
+    /// The name of a created object, which the request path does not contain.
     pub name: Option<String>,
 }
 
 impl Response {
-    /// With nothing said beside it, of no revision.
-    pub fn new(code: u16, object: Object) -> Self {
+    /// A response without warnings, annotations or a revision.
+    pub fn new(code: u16, object: ApiResponseBody) -> Self {
         Self {
             code,
             object,
@@ -399,20 +399,19 @@ impl Response {
     }
 }
 
-/// JSON in pieces that are to be sent one after the other: a list is never copied into one buffer.
+/// A JSON response body in chunks, so that a list is never copied into one buffer.
 #[derive(Debug, Clone, Default)]
-pub struct Object {
+pub struct ApiResponseBody {
     chunks: Vec<Bytes>,
 }
 
-impl Object {
+impl ApiResponseBody {
     pub fn from_chunks(chunks: Vec<Bytes>) -> Self {
         Self { chunks }
     }
 
-    pub fn from_tree(tree: &Value) -> Self {
-        let bytes =
-            serde_json::to_vec(tree).expect("a tree has string keys only, so it always prints");
+    pub fn from_json(value: &Value) -> Self {
+        let bytes = serde_json::to_vec(value).expect("serializing a JSON value cannot fail");
         Self { chunks: vec![Bytes::from(bytes)] }
     }
 
@@ -428,21 +427,21 @@ impl Object {
         self.chunks.iter().map(Bytes::len).sum()
     }
 
-    /// All of it in one buffer; free when it is one piece already.
+    /// Returns the body as one buffer. This does not copy if there is a single chunk.
     pub fn to_bytes(&self) -> Bytes {
         match self.chunks.as_slice() {
-            [one] => one.clone(),
-            many => Bytes::from(many.concat()),
+            [chunk] => chunk.clone(),
+            chunks => Bytes::from(chunks.concat()),
         }
     }
 
-    pub fn to_tree(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         serde_json::from_slice(&self.to_bytes())
-            .expect("the API answers JSON that it printed or checked itself")
+            .expect("API responses are JSON that the API serialized or validated itself")
     }
 }
 
-impl From<Bytes> for Object {
+impl From<Bytes> for ApiResponseBody {
     fn from(bytes: Bytes) -> Self {
         Self { chunks: vec![bytes] }
     }

@@ -1,238 +1,322 @@
-//! Service accounts' tokens: issuing them (`serviceaccounts/NAME/token`) and knowing whose they are.
+//! Issues (`serviceaccounts/NAME/token`) and verifies service account tokens.
 //!
-//! A token is good as long as its account lives under the same uid, and the pod or Secret that it is bound to, if
-//! any. All of that is asked of the local store at every use: a deleted pod's token ends with the pod. Reference:
-//! Kubernetes pkg/serviceaccount and pkg/registry/core/serviceaccount/storage/token.go.
+//! A token is valid while its ServiceAccount, and any pod or Secret that it is bound to, exist with the same UID. This
+//! is checked against the local store on every use, so deleting a pod invalidates its token. Reference: Kubernetes
+//! pkg/serviceaccount and pkg/registry/core/serviceaccount/storage/token.go.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_objects::json::{get, integer, list, text};
 use kactor_objects::kinds::service_account::user_name;
+use kactor_objects::meta;
 use kactor_objects::registry::Kind;
-use kactor_objects::status::Status;
-use kactor_objects::tree::{at, integer, list, text};
+use kactor_objects::status::{GroupResource, Status};
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
+use kactor_runtime::env::Env;
 use serde_json::{Value, json};
 
-use crate::api::Api;
-use crate::freshness::invalid_field;
+use crate::field_mask::FieldMask::{self, All, Only};
+use crate::invalid_field::invalid_field;
+use crate::representation::ObjectCodec;
 use crate::request::{Request, User};
-use crate::token::{Bound, Claims, Reference, TokenError};
+use crate::store_reader::StoreReader;
+use crate::token::{BoundObjectRef, KubernetesClaims, TokenClaims, TokenError, TokenKeys};
 
-/// What a token lives for when it asks for nothing, for less than this, or for more than the second.
+/// The default, minimum and maximum lifetime of a token.
 const TOKEN_SECONDS_DEFAULT: i64 = 3600;
 const TOKEN_SECONDS_MIN: i64 = 600;
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
+/// The lifetime that a pod's default token volume requests. Such a token is valid for a year instead, because many
+/// applications read it only once. The node still renews it within the hour.
+const DEFAULT_VOLUME_SECONDS: i64 = 3607;
+const EXTENDED_SECONDS: u64 = 365 * 24 * 3600;
+/// How long a token outlives the `deletionTimestamp` of an object that it is bound to.
+const DELETION_LEEWAY: Duration = Duration::from_secs(60);
+const DELETION_TIMESTAMP_FIELD: FieldMask =
+    Only(&[("metadata", Only(&[("deletionTimestamp", All)]))]);
 
-/// Whose token it is, and for which of the wanted audiences it was issued.
+/// A token's user, and those of the requested audiences that the token is valid for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedToken {
     pub user: User,
     pub audiences: Vec<String>,
 }
 
-impl Api {
-    /// Signature, times, audience (one of `wanted`), and that everything the token is bound to still lives.
+/// Issues and verifies service account tokens.
+pub(crate) struct ServiceAccountTokens {
+    pub store: StoreReader,
+    pub env: Env,
+    pub codec: Arc<ObjectCodec>,
+    pub keys: TokenKeys,
+    /// The `iss` claim.
+    pub issuer: String,
+    /// The API's own audiences.
+    pub audiences: Vec<String>,
+}
+
+impl ServiceAccountTokens {
+    /// Verifies the signature, the validity period, the audience (one of `requested_audiences`), and that all bound
+    /// objects still exist.
     pub fn verify_token(
         &self,
         token: &str,
-        wanted: &[String],
+        requested_audiences: &[String],
     ) -> Result<VerifiedToken, TokenError> {
-        let claims = self.tokens().verify(token, &self.config().issuer, self.env().wall())?;
+        let claims = self.keys.verify(token, &self.issuer, self.env.wall())?;
+        let accepted: BTreeSet<&String> = requested_audiences.iter().collect();
         let audiences: Vec<String> =
-            claims.aud.iter().filter(|it| wanted.contains(it)).cloned().collect();
+            claims.aud.iter().filter(|it| accepted.contains(it)).cloned().collect();
         if audiences.is_empty() {
-            return Err(TokenError::Audience { found: claims.aud, wanted: wanted.to_vec() });
+            return Err(TokenError::Audience {
+                actual: claims.aud,
+                expected: requested_audiences.to_vec(),
+            });
         }
-        let bound = &claims.kubernetes;
-        self.must_live(
+        let kubernetes_claims = &claims.kubernetes;
+        self.require_bound_object(
             "service account",
             "serviceaccounts",
-            &bound.namespace,
-            &bound.serviceaccount,
+            &kubernetes_claims.namespace,
+            &kubernetes_claims.serviceaccount,
         )?;
-        if let Some(pod) = &bound.pod {
-            self.must_live("pod", "pods", &bound.namespace, pod)?;
+        if let Some(pod) = &kubernetes_claims.pod {
+            self.require_bound_object("pod", "pods", &kubernetes_claims.namespace, pod)?;
         }
-        if let Some(secret) = &bound.secret {
-            self.must_live("secret", "secrets", &bound.namespace, secret)?;
+        if let Some(secret) = &kubernetes_claims.secret {
+            self.require_bound_object("secret", "secrets", &kubernetes_claims.namespace, secret)?;
         }
-        // A pod's token ends with the pod; its node is only told.
-        if let (Some(node), None) = (&bound.node, &bound.pod) {
-            self.must_live("node", "nodes", "", node)?;
+        // In a pod-bound token, the node is only informational.
+        if let (Some(node), None) = (&kubernetes_claims.node, &kubernetes_claims.pod) {
+            self.require_bound_object("node", "nodes", "", node)?;
         }
-        let mut user = User::service_account(&bound.namespace, &bound.serviceaccount.name);
-        user.uid.clone_from(&bound.serviceaccount.uid);
+        let mut user = User::service_account(
+            &kubernetes_claims.namespace,
+            &kubernetes_claims.serviceaccount.name,
+        );
+        user.uid.clone_from(&kubernetes_claims.serviceaccount.uid);
         let mut extra = |key: &str, value: &str| {
             user.extra
                 .insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
         };
         extra("credential-id", &format!("JTI={}", claims.jti));
-        if let Some(pod) = &bound.pod {
+        if let Some(pod) = &kubernetes_claims.pod {
             extra("pod-name", &pod.name);
             extra("pod-uid", &pod.uid);
         }
-        if let Some(node) = &bound.node {
+        if let Some(node) = &kubernetes_claims.node {
             extra("node-name", &node.name);
-            extra("node-uid", &node.uid);
+            if !node.uid.is_empty() {
+                extra("node-uid", &node.uid);
+            }
         }
         Ok(VerifiedToken { user, audiences })
     }
 
-    fn must_live(
+    fn require_bound_object(
         &self,
-        what: &'static str,
+        kind: &'static str,
         resource: &str,
         namespace: &str,
-        reference: &Reference,
+        reference: &BoundObjectRef,
     ) -> Result<(), TokenError> {
-        let gone = || TokenError::Gone { what, name: reference.name.clone() };
-        let key = Key::new("", resource, namespace, &reference.name).map_err(|_| gone())?;
-        match self.store().get(&key) {
-            Some(it) if it.value.uid.as_str() == reference.uid => Ok(()),
-            _ => Err(gone()),
+        let deleted_error =
+            || TokenError::BoundObjectDeleted { kind, name: reference.name.clone() };
+        let key =
+            Key::new("", resource, namespace, &reference.name).map_err(|_| deleted_error())?;
+        let stored = self.store.get(&key).filter(|it| it.value.uid.as_str() == reference.uid);
+        let body =
+            stored.and_then(|it| self.codec.plaintext(&it).ok()).ok_or_else(deleted_error)?;
+        // A finalizer or an unreachable node can keep the object forever, which must not keep the token valid.
+        match meta::deletion_timestamp(
+            &DELETION_TIMESTAMP_FIELD.read(&body).map_err(|_| deleted_error())?,
+        ) {
+            Some(deleted) if deleted.plus(DELETION_LEEWAY) < self.env.wall() => {
+                Err(deleted_error())
+            }
+            _ => Ok(()),
         }
     }
 
-    /// `TokenRequest` on a service account: the posted object with `status.token`.
-    pub(crate) fn issue_token(
+    /// Handles a `TokenRequest`. Returns the posted object with `status.token`.
+    pub fn issue_token(
         &self,
         request: &Request,
         kind: &Kind,
-        posted: &Value,
+        token_request: &Value,
     ) -> Result<Value, Status> {
         let namespace = request.resource.namespace.as_deref().unwrap_or_default();
         let name = request.resource.name.as_deref().unwrap_or_default();
         let not_found = || Status::not_found(kind, name);
         let key = Key::new("", "serviceaccounts", namespace, name).map_err(|_| not_found())?;
-        let account = self.store().get(&key).ok_or_else(not_found)?;
-        let wanted = integer(posted, "spec.expirationSeconds").unwrap_or(TOKEN_SECONDS_DEFAULT);
-        if wanted < TOKEN_SECONDS_MIN {
-            return Err(invalid_life(wanted, "may not specify a duration less than 10 minutes"));
+        let account = self.store.get(&key).ok_or_else(not_found)?;
+        let (uid, requested_uid) = (account.value.uid.as_str(), meta::uid(token_request));
+        if !requested_uid.is_empty() && requested_uid != uid {
+            let group_resource =
+                GroupResource { group: "authentication.k8s.io", resource: "TokenRequest" };
+            let message = format!(
+                "the UID in the token request ({requested_uid}) does not match the UID of the service account ({uid})"
+            );
+            return Err(Status::conflict(group_resource, name, &message));
         }
-        if wanted > TOKEN_SECONDS_MAX {
-            return Err(invalid_life(
-                wanted,
+        let lifetime_seconds =
+            integer(token_request, "spec.expirationSeconds").unwrap_or(TOKEN_SECONDS_DEFAULT);
+        if lifetime_seconds < TOKEN_SECONDS_MIN {
+            return Err(invalid_expiration(
+                lifetime_seconds,
+                "may not specify a duration less than 10 minutes",
+            ));
+        }
+        if lifetime_seconds > TOKEN_SECONDS_MAX {
+            return Err(invalid_expiration(
+                lifetime_seconds,
                 "may not specify a duration larger than 2^32 seconds",
             ));
         }
-        let mut audiences: Vec<String> = list(posted, "spec.audiences")
+        let mut audiences: Vec<String> = list(token_request, "spec.audiences")
             .iter()
             .filter_map(Value::as_str)
             .map(str::to_owned)
             .collect();
         if audiences.is_empty() {
-            audiences.clone_from(&self.config().audiences);
+            audiences.clone_from(&self.audiences);
         }
-        let mut bound = Bound {
+        let mut kubernetes_claims = KubernetesClaims {
             namespace: namespace.to_owned(),
-            serviceaccount: Reference { name: name.to_owned(), uid: account.value.uid.to_string() },
-            ..Bound::default()
+            serviceaccount: BoundObjectRef {
+                name: name.to_owned(),
+                uid: account.value.uid.to_string(),
+            },
+            ..KubernetesClaims::default()
         };
-        self.bind(&mut bound, at(posted, "spec.boundObjectRef"))?;
-        let now = self.env().wall();
-        let expires = Timestamp::from_seconds(now.seconds() + wanted.unsigned_abs());
-        let claims = Claims {
+        self.bind_token(&mut kubernetes_claims, get(token_request, "spec.boundObjectRef"))?;
+        let now = self.env.wall();
+        let expires = Timestamp::from_seconds(now.seconds() + lifetime_seconds.unsigned_abs());
+        let is_extended = kubernetes_claims.pod.is_some()
+            && lifetime_seconds == DEFAULT_VOLUME_SECONDS
+            && audiences.iter().all(|it| self.audiences.contains(it));
+        kubernetes_claims.warnafter = is_extended.then(|| expires.seconds());
+        let claims = TokenClaims {
             aud: audiences.clone(),
-            exp: Some(expires.seconds()),
+            exp: Some(if is_extended {
+                now.seconds() + EXTENDED_SECONDS
+            } else {
+                expires.seconds()
+            }),
             iat: now.seconds(),
-            iss: self.config().issuer.clone(),
-            jti: self.env().random_uuid(),
-            kubernetes: bound,
+            iss: self.issuer.clone(),
+            jti: self.env.random_uuid(),
+            kubernetes: kubernetes_claims,
             nbf: now.seconds(),
             sub: user_name(namespace, name),
         };
         let token =
-            self.tokens().sign(&claims).map_err(|error| Status::internal(&error.to_string()))?;
-        let mut answer = posted.clone();
-        answer["metadata"] =
-            json!({"name": name, "namespace": namespace, "creationTimestamp": now.rfc3339()});
-        answer["spec"]["audiences"] = json!(audiences);
-        answer["spec"]["expirationSeconds"] = json!(wanted);
-        answer["status"] = json!({"token": token, "expirationTimestamp": expires.rfc3339()});
-        Ok(answer)
+            self.keys.sign(&claims).map_err(|error| Status::internal(&error.to_string()))?;
+        let mut result = token_request.clone();
+        result["metadata"] = json!({
+            "name": name, "namespace": namespace, "uid": uid, "creationTimestamp": now.rfc3339(),
+        });
+        result["spec"]["audiences"] = json!(audiences);
+        result["spec"]["expirationSeconds"] = json!(lifetime_seconds);
+        result["status"] = json!({"token": token, "expirationTimestamp": expires.rfc3339()});
+        Ok(result)
     }
 
-    /// A token that ends only with what it is bound to.
-    pub(crate) fn issue_endless(&self, bound: Bound) -> Result<String, Status> {
-        let now = self.env().wall().seconds();
-        let claims = Claims {
-            aud: self.config().audiences.first().cloned().into_iter().collect(),
+    /// Issues a token that does not expire, and is valid while its bound objects exist.
+    pub fn issue_non_expiring_token(
+        &self,
+        kubernetes_claims: KubernetesClaims,
+    ) -> Result<String, Status> {
+        let now = self.env.wall().seconds();
+        let claims = TokenClaims {
+            aud: self.audiences.first().cloned().into_iter().collect(),
             exp: None,
             iat: now,
-            iss: self.config().issuer.clone(),
-            jti: self.env().random_uuid(),
-            sub: user_name(&bound.namespace, &bound.serviceaccount.name),
-            kubernetes: bound,
+            iss: self.issuer.clone(),
+            jti: self.env.random_uuid(),
+            sub: user_name(&kubernetes_claims.namespace, &kubernetes_claims.serviceaccount.name),
+            kubernetes: kubernetes_claims,
             nbf: now,
         };
-        self.tokens().sign(&claims).map_err(|error| Status::internal(&error.to_string()))
+        self.keys.sign(&claims).map_err(|error| Status::internal(&error.to_string()))
     }
 
-    /// Ties the token to a pod (and its node), a Secret or a node.
-    fn bind(&self, bound: &mut Bound, reference: &Value) -> Result<(), Status> {
+    /// Binds the token to a pod (and its node), a Secret or a node.
+    fn bind_token(
+        &self,
+        kubernetes_claims: &mut KubernetesClaims,
+        reference: &Value,
+    ) -> Result<(), Status> {
         if !reference.is_object() {
             return Ok(());
         }
         let (kind, name) = (text(reference, "kind"), text(reference, "name"));
-        let resource = match kind {
-            "Pod" => "pods",
-            "Secret" => "secrets",
-            "Node" => "nodes",
-            other => {
+        let group = text(reference, "apiVersion").split_once('/').map_or("", |it| it.0);
+        let resource = match (group, kind) {
+            ("", "Pod") => "pods",
+            ("", "Secret") => "secrets",
+            ("", "Node") => "nodes",
+            _ => {
                 return Err(Status::bad_request(format!(
-                    "cannot bind token for object of type {other}"
+                    "cannot bind token for object of type {kind}"
                 )));
             }
         };
-        let namespace = if kind == "Node" { "" } else { bound.namespace.as_str() };
-        let (found, uid) = self.referenced(resource, namespace, name)?;
-        let asked = text(reference, "uid");
-        if !asked.is_empty() && asked != uid {
+        let namespace = if kind == "Node" { "" } else { kubernetes_claims.namespace.as_str() };
+        let (object, uid) = self.get_bound_object(resource, namespace, name)?;
+        let requested_uid = text(reference, "uid");
+        if !requested_uid.is_empty() && requested_uid != uid {
             return Err(Status::conflict(
-                kactor_objects::status::GroupResource { group: "", resource },
+                GroupResource { group: "", resource },
                 name,
                 &format!(
-                    "the UID in the bound object reference ({asked}) does not match the UID in record ({uid}). The object might have been deleted and then recreated"
+                    "the UID in the bound object reference ({requested_uid}) does not match the UID in record ({uid}). The object might have been deleted and then recreated"
                 ),
             ));
         }
-        let reference = Reference { name: name.to_owned(), uid };
+        let reference = BoundObjectRef { name: name.to_owned(), uid };
         match kind {
             "Pod" => {
-                if text(&found, "spec.serviceAccountName") != bound.serviceaccount.name {
+                if text(&object, "spec.serviceAccountName") != kubernetes_claims.serviceaccount.name
+                {
                     return Err(Status::bad_request(format!(
                         "cannot bind token for serviceaccount {:?} to pod running with different serviceaccount name.",
-                        bound.serviceaccount.name
+                        kubernetes_claims.serviceaccount.name
                     )));
                 }
-                let node = text(&found, "spec.nodeName");
-                if let Ok((_, uid)) = self.referenced("nodes", "", node) {
-                    bound.node = Some(Reference { name: node.to_owned(), uid });
+                let node = text(&object, "spec.nodeName");
+                if !node.is_empty() {
+                    let uid =
+                        self.get_bound_object("nodes", "", node).map(|it| it.1).unwrap_or_default();
+                    kubernetes_claims.node = Some(BoundObjectRef { name: node.to_owned(), uid });
                 }
-                bound.pod = Some(reference);
+                kubernetes_claims.pod = Some(reference);
             }
-            "Secret" => bound.secret = Some(reference),
-            _ => bound.node = Some(reference),
+            "Secret" => kubernetes_claims.secret = Some(reference),
+            _ => kubernetes_claims.node = Some(reference),
         }
         Ok(())
     }
 
-    /// An object of the core group and its uid. Secrets' bodies stay closed: only the uid is needed.
-    fn referenced(
+    /// Returns a core object and its UID. Secrets are not decrypted, since only their UID is needed.
+    fn get_bound_object(
         &self,
         resource: &str,
         namespace: &str,
         name: &str,
     ) -> Result<(Value, String), Status> {
-        let of = kactor_objects::status::GroupResource { group: "", resource };
-        let not_found = || Status::not_found(of, name);
+        let group_resource = GroupResource { group: "", resource };
+        let not_found = || Status::not_found(group_resource, name);
         let key = Key::new("", resource, namespace, name).map_err(|_| not_found())?;
-        let stored = self.store().get(&key).ok_or_else(not_found)?;
-        let tree = serde_json::from_slice(&stored.value.body).unwrap_or_default();
-        Ok((tree, stored.value.uid.to_string()))
+        let stored = self.store.get(&key).ok_or_else(not_found)?;
+        let object = serde_json::from_slice(&stored.value.body).unwrap_or_default();
+        Ok((object, stored.value.uid.to_string()))
     }
 }
 
-fn invalid_life(seconds: i64, why: &str) -> Status {
-    let problem = format!("Invalid value: {seconds}: {why}");
+fn invalid_expiration(seconds: i64, message: &str) -> Status {
+    let problem = format!("Invalid value: {seconds}: {message}");
     invalid_field("TokenRequest.authentication.k8s.io", "spec.expirationSeconds", &problem)
 }

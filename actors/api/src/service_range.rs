@@ -1,39 +1,43 @@
-//! The addresses that Services may have, as `--service-cidr` names them: an IPv4 network, and perhaps an IPv6 one behind it.
+//! The Service IP range from `--service-cidr`: an IPv4 network, optionally followed by an IPv6 network.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-/// The networks of Services. What gives one address or a count speaks of IPv4, which every cluster has first.
+/// The Service networks. Methods that return one address or a count refer to IPv4, which is always the primary family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServiceRange {
     base: u32,
     prefix_len: u8,
-    ipv6: Option<FamilyRange>,
+    ipv6: Option<IpFamilyRange>,
 }
 
-/// The network of one family. Its first address is never given to a Service, nor the last one of IPv4.
+/// The network of one IP family. The network address and the IPv4 broadcast address are never allocated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FamilyRange {
+pub(crate) struct IpFamilyRange {
     base: IpAddr,
     prefix_len: u8,
 }
 
-/// Why a text is no range for Services.
+/// An invalid Service IP range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceRangeError {
-    #[error("{text:?} is no IPv4 network; write it as 10.96.0.0/16")]
+    #[error("invalid IPv4 CIDR {text:?}: expected a value such as 10.96.0.0/16")]
     Malformed { text: String },
-    #[error("/{prefix_len} is not between /12 and /28: too few Services, or more than are indexed")]
+    #[error(
+        "invalid prefix length /{prefix_len}: the IPv4 Service range must be between /12 and /28"
+    )]
     Size { prefix_len: u8 },
-    #[error("{text:?} is no IPv6 network; write it as fd00:10:96::/112")]
+    #[error("invalid IPv6 CIDR {text:?}: expected a value such as fd00:10:96::/112")]
     MalformedIpv6 { text: String },
-    #[error("/{prefix_len} is not between /64 and /124, as an IPv6 network of Services must be")]
+    #[error(
+        "invalid prefix length /{prefix_len}: the IPv6 Service range must be between /64 and /124"
+    )]
     SizeIpv6 { prefix_len: u8 },
 }
 
 impl ServiceRange {
-    /// How many addresses may be given out.
+    /// Returns the number of allocatable addresses.
     pub fn len(&self) -> u32 {
         (1 << (32 - u32::from(self.prefix_len))) - 2
     }
@@ -42,27 +46,27 @@ impl ServiceRange {
         self.len() == 0
     }
 
-    /// The `nth` address, from 0; it wraps around at the end.
+    /// Returns the `nth` address, counting from 0 and wrapping around at the end.
     pub fn nth(&self, nth: u32) -> Ipv4Addr {
         Ipv4Addr::from(self.base + 1 + nth % self.len())
     }
 
-    /// The API's own address.
+    /// Returns the IP of the `kubernetes` Service.
     pub fn first(&self) -> Ipv4Addr {
         self.nth(0)
     }
 
-    /// Where the cluster's nameserver answers: the tenth address, as everywhere.
+    /// Returns the cluster DNS IP, by convention the tenth address.
     pub fn dns(&self) -> Ipv4Addr {
         self.nth(9)
     }
 
-    /// How many of the first addresses are kept for Services that name theirs.
+    /// Returns how many of the first addresses are reserved for static cluster IPs.
     pub fn static_band(&self) -> u32 {
         self.ipv4().static_band()
     }
 
-    /// Whether a Service may have this address, of whichever family.
+    /// Whether the address, of either family, is allocatable.
     pub fn contains(&self, address: impl Into<IpAddr>) -> bool {
         let address = address.into();
         self.families().any(|it| it.contains(address))
@@ -72,27 +76,43 @@ impl ServiceRange {
         self.ipv6.is_some()
     }
 
-    /// IPv4 first.
-    pub(crate) fn families(&self) -> impl Iterator<Item = FamilyRange> + use<> {
+    /// Returns the range of each IP family, IPv4 first.
+    pub(crate) fn families(&self) -> impl Iterator<Item = IpFamilyRange> + use<> {
         [self.ipv4()].into_iter().chain(self.ipv6)
     }
 
-    fn ipv4(&self) -> FamilyRange {
-        FamilyRange { base: Ipv4Addr::from(self.base).into(), prefix_len: self.prefix_len }
+    fn ipv4(&self) -> IpFamilyRange {
+        IpFamilyRange { base: Ipv4Addr::from(self.base).into(), prefix_len: self.prefix_len }
     }
 }
 
-/// As `ipFamilies` names it.
+/// Returns the family's name in `ipFamilies`.
 pub(crate) fn family_of(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
-impl FamilyRange {
+impl IpFamilyRange {
+    /// Parses a ServiceCIDR network. Returns `None` if it has no allocatable address, or is larger than Kubernetes'
+    /// allocator supports.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (address, prefix_len) = parse_cidr::<IpAddr>(text)?;
+        let base = match (address, prefix_len) {
+            (IpAddr::V4(it), 1..=30) => {
+                Ipv4Addr::from(it.to_bits() & (u32::MAX << (32 - prefix_len))).into()
+            }
+            (IpAddr::V6(it), 64..=127) => {
+                Ipv6Addr::from(it.to_bits() & (u128::MAX << (128 - prefix_len))).into()
+            }
+            _ => return None,
+        };
+        Some(Self { base, prefix_len })
+    }
+
     pub fn family(&self) -> &'static str {
         family_of(self.base)
     }
 
-    /// How many addresses may be given out.
+    /// Returns the number of allocatable addresses.
     pub fn size(&self) -> u64 {
         match self.base {
             IpAddr::V4(_) => (1 << (32 - self.prefix_len)) - 2,
@@ -100,17 +120,18 @@ impl FamilyRange {
         }
     }
 
-    /// The `nth` address, from 0; it wraps around at the end.
+    /// Returns the `nth` address, counting from 0 and wrapping around at the end.
     pub fn nth(&self, nth: u64) -> IpAddr {
-        let step = 1 + nth % self.size();
+        let offset = 1 + nth % self.size();
         match self.base {
-            IpAddr::V4(it) => Ipv4Addr::from(it.to_bits() + step as u32).into(),
-            IpAddr::V6(it) => Ipv6Addr::from(it.to_bits() + u128::from(step)).into(),
+            IpAddr::V4(it) => Ipv4Addr::from(it.to_bits() + offset as u32).into(),
+            IpAddr::V6(it) => Ipv6Addr::from(it.to_bits() + u128::from(offset)).into(),
         }
     }
 
-    /// How many of the first addresses are kept for Services that name theirs, the API's own included (Kubernetes
-    /// KEP-3070: a sixteenth, at least 16 and at most 256; the smallest ranges keep the API's and the nameserver's).
+    /// Returns how many of the first addresses are reserved for static cluster IPs, including that of the `kubernetes`
+    /// Service. As in Kubernetes KEP-3070, this is a sixteenth of the range, at least 16 and at most 256. A range too
+    /// small for that reserves only the addresses up to the DNS IP.
     pub fn static_band(&self) -> u32 {
         let band = (self.size() / 16).clamp(16, 256);
         if band < self.size() { band as u32 } else { 10 }
@@ -125,30 +146,30 @@ impl FromStr for ServiceRange {
     type Err = ServiceRangeError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (text, second) = text.split_once(',').map_or((text, None), |it| (it.0, Some(it.1)));
-        let (address, prefix_len) = network::<Ipv4Addr>(text)
+        let (text, ipv6_text) = text.split_once(',').map_or((text, None), |it| (it.0, Some(it.1)));
+        let (address, prefix_len) = parse_cidr::<Ipv4Addr>(text)
             .ok_or_else(|| ServiceRangeError::Malformed { text: text.to_owned() })?;
         if !(12..=28).contains(&prefix_len) {
             return Err(ServiceRangeError::Size { prefix_len });
         }
         let mask = u32::MAX << (32 - u32::from(prefix_len));
-        let ipv6 = second.map(ipv6_range).transpose()?;
+        let ipv6 = ipv6_text.map(parse_ipv6_range).transpose()?;
         Ok(Self { base: u32::from(address) & mask, prefix_len, ipv6 })
     }
 }
 
-/// Kubernetes' allocator takes none that is larger than a /64.
-fn ipv6_range(text: &str) -> Result<FamilyRange, ServiceRangeError> {
-    let (address, prefix_len) = network::<Ipv6Addr>(text)
+/// Kubernetes' allocator does not support ranges larger than /64.
+fn parse_ipv6_range(text: &str) -> Result<IpFamilyRange, ServiceRangeError> {
+    let (address, prefix_len) = parse_cidr::<Ipv6Addr>(text)
         .ok_or_else(|| ServiceRangeError::MalformedIpv6 { text: text.to_owned() })?;
     if !(64..=124).contains(&prefix_len) {
         return Err(ServiceRangeError::SizeIpv6 { prefix_len });
     }
     let base = Ipv6Addr::from(address.to_bits() & (u128::MAX << (128 - prefix_len)));
-    Ok(FamilyRange { base: base.into(), prefix_len })
+    Ok(IpFamilyRange { base: base.into(), prefix_len })
 }
 
-fn network<A: FromStr>(text: &str) -> Option<(A, u8)> {
+fn parse_cidr<A: FromStr>(text: &str) -> Option<(A, u8)> {
     let (address, len) = text.split_once('/')?;
     address.parse().ok().zip(len.parse().ok())
 }
@@ -160,7 +181,7 @@ impl fmt::Display for ServiceRange {
     }
 }
 
-impl fmt::Display for FamilyRange {
+impl fmt::Display for IpFamilyRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.base, self.prefix_len)
     }
@@ -171,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nameservers_address_is_kept_for_it() {
+    fn reserves_dns_address() {
         for (text, band) in [("10.96.0.0/28", 10), ("10.96.0.0/24", 16), ("10.96.0.0/16", 256)] {
             let range: ServiceRange = text.parse().unwrap();
             assert_eq!(range.static_band(), band, "{text}");
@@ -181,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_the_range_are_never_given_out() {
+    fn never_allocates_network_or_broadcast_address() {
         let range: ServiceRange = "10.96.0.0/28".parse().unwrap();
         assert_eq!(range.first(), Ipv4Addr::new(10, 96, 0, 1));
         assert_eq!((range.len(), range.nth(13)), (14, Ipv4Addr::new(10, 96, 0, 14)));
@@ -205,14 +226,22 @@ mod tests {
             let text = format!("10.96.0.0/16,{network}");
             let range: ServiceRange = text.parse().unwrap();
             assert_eq!(range.to_string(), text);
-            let six = range.families().last().unwrap();
-            assert_eq!(six.nth(0).to_string(), first);
-            assert_eq!(six.nth(six.size() - 1).to_string(), last);
-            let has = |it: &str| range.contains(it.parse::<IpAddr>().unwrap());
-            assert!(has(last) && has("10.96.0.1") && !has("fd00::") && !has("fd00:0:0:1::"));
+            let ipv6 = range.families().last().unwrap();
+            assert_eq!(ipv6.nth(0).to_string(), first);
+            assert_eq!(ipv6.nth(ipv6.size() - 1).to_string(), last);
+            let contains = |it: &str| range.contains(it.parse::<IpAddr>().unwrap());
+            assert!(
+                contains(last)
+                    && contains("10.96.0.1")
+                    && !contains("fd00::")
+                    && !contains("fd00:0:0:1::")
+            );
         }
-        for second in ["", "fd00::/63", "fd00::/125", "10.97.0.0/16", "fd00::/112,fd01::/112"] {
-            assert!(format!("10.96.0.0/16,{second}").parse::<ServiceRange>().is_err(), "{second}");
+        for ipv6_text in ["", "fd00::/63", "fd00::/125", "10.97.0.0/16", "fd00::/112,fd01::/112"] {
+            assert!(
+                format!("10.96.0.0/16,{ipv6_text}").parse::<ServiceRange>().is_err(),
+                "{ipv6_text}"
+            );
         }
         assert!("fd00::/112,10.96.0.0/16".parse::<ServiceRange>().is_err());
     }

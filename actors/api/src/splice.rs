@@ -1,82 +1,85 @@
-//! Puts `resourceVersion` into a stored body, and takes out what a list says for its items, without parsing it.
+//! Inserts `resourceVersion` into a stored body, and strips `apiVersion` and `kind` from list items, without parsing.
 //!
-//! Stored bodies are canonical JSON (no white space, keys sorted) with a `metadata` object and without
-//! `metadata.resourceVersion`: a reader adds the revision at the front of `metadata`. The search for `metadata`
-//! skips nested values byte by byte; nearly all kinds have it right behind `apiVersion` and `kind`.
+//! Stored bodies are canonical JSON (no whitespace, sorted keys) with a `metadata` object and without
+//! `metadata.resourceVersion`. The revision is inserted at the start of `metadata`. The search for `metadata` skips
+//! nested values byte by byte; in nearly all kinds it directly follows `apiVersion` and `kind`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kactor_protocol::ids::Revision;
 
-/// The body with its revision inside.
+/// Returns the body with its revision inserted.
 pub fn with_revision(body: &Bytes, revision: Revision) -> Bytes {
     let mut out = BytesMut::with_capacity(body.len() + 48);
     append(&mut out, body, 0, revision);
     out.freeze()
 }
 
-/// Appends the body from a top-level member on, with its revision inside. Without `metadata` it is appended as it is.
-fn append(out: &mut BytesMut, body: &[u8], from: usize, revision: Revision) {
+/// Appends the body, starting at the top-level member at `start`, with its revision inserted. A body without `metadata`
+/// is appended unchanged.
+fn append(out: &mut BytesMut, body: &[u8], start: usize, revision: Revision) {
     const KEY: &[u8] = b"\"metadata\":{";
-    let Some(at) = member_start(body, from, KEY).map(|it| it + KEY.len()) else {
-        out.put_slice(&body[from..]);
+    let Some(offset) = member_start(body, start, KEY).map(|it| it + KEY.len()) else {
+        out.put_slice(&body[start..]);
         return;
     };
-    out.put_slice(&body[from..at]);
+    out.put_slice(&body[start..offset]);
     out.put_slice(format!("\"resourceVersion\":\"{revision}\"").as_bytes());
-    if body.get(at) != Some(&b'}') {
+    if body.get(offset) != Some(&b'}') {
         out.put_u8(b',');
     }
-    out.put_slice(&body[at..]);
+    out.put_slice(&body[offset..]);
 }
 
-/// Appends the body with its revision as an item of a list, whose own `kind` says what its items are: Kubernetes prints
-/// neither `apiVersion` nor `kind` there, and typed clients compare items with objects that they read alone. Each search
-/// goes on where the last one ended, so a long body is looked through once.
+/// Appends the body as a list item, with its revision and without `apiVersion` and `kind`. Kubernetes omits them there,
+/// and typed clients compare items with objects that they read individually. Each search continues where the last one
+/// ended, so the body is scanned once.
 pub fn append_item(out: &mut BytesMut, body: &[u8], revision: Revision) {
-    let mut from = 0;
+    let mut start = 0;
     for key in [&b"\"apiVersion\":\""[..], &b"\"kind\":\""[..]] {
-        let Some(at) = member_start(body, from, key) else { continue };
-        let end = string_end(body, at + key.len() - 1).map(|it| it + 1);
-        // Both stand before `metadata`, so a comma is behind them.
+        let Some(offset) = member_start(body, start, key) else { continue };
+        let end = string_end(body, offset + key.len() - 1).map(|it| it + 1);
+        // Both precede `metadata`, so a comma follows them.
         if let Some(end) = end.filter(|it| body.get(*it) == Some(&b',')) {
-            out.put_slice(&body[from..at]);
-            from = end + 1;
+            out.put_slice(&body[start..offset]);
+            start = end + 1;
         }
     }
-    append(out, body, from, revision);
+    append(out, body, start, revision);
 }
 
-/// The offset of the top-level member that begins with `key`: its name in quotes, the colon, and how its value begins.
-/// The search begins at `from`: the start of the body, or of a top-level member.
-fn member_start(body: &[u8], from: usize, key: &[u8]) -> Option<usize> {
-    let mut depth = u32::from(from > 0);
-    let mut at = from;
-    while at < body.len() {
-        match body[at] {
+/// Returns the offset of the top-level member that starts with `key`: the quoted name, the colon and the start of the
+/// value. `start` is the offset of the body or of a top-level member.
+fn member_start(body: &[u8], start: usize, key: &[u8]) -> Option<usize> {
+    let mut depth = u32::from(start > 0);
+    let mut offset = start;
+    while offset < body.len() {
+        match body[offset] {
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth = depth.checked_sub(1)?,
             b'"' => {
-                if depth == 1 && body[at..].starts_with(key) && matches!(body[at - 1], b'{' | b',')
+                if depth == 1
+                    && body[offset..].starts_with(key)
+                    && matches!(body[offset - 1], b'{' | b',')
                 {
-                    return Some(at);
+                    return Some(offset);
                 }
-                at = string_end(body, at)?;
+                offset = string_end(body, offset)?;
             }
             _ => {}
         }
-        at += 1;
+        offset += 1;
     }
     None
 }
 
-/// The offset of the quote that ends the string that begins at `start`.
-fn string_end(body: &[u8], start: usize) -> Option<usize> {
-    let mut at = start + 1;
-    while at < body.len() {
-        match body[at] {
-            b'"' => return Some(at),
-            b'\\' => at += 2,
-            _ => at += 1,
+/// Returns the offset of the closing quote of the string that starts at `opening_quote`.
+fn string_end(body: &[u8], opening_quote: usize) -> Option<usize> {
+    let mut offset = opening_quote + 1;
+    while offset < body.len() {
+        match body[offset] {
+            b'"' => return Some(offset),
+            b'\\' => offset += 2,
+            _ => offset += 1,
         }
     }
     None
@@ -89,27 +92,27 @@ mod tests {
 
     use super::*;
 
-    fn spliced(tree: &Value) -> Value {
-        let body = Bytes::from(serde_json::to_vec(tree).unwrap());
+    fn spliced(object: &Value) -> Value {
+        let body = Bytes::from(serde_json::to_vec(object).unwrap());
         serde_json::from_slice(&with_revision(&body, Revision(7))).unwrap()
     }
 
     #[test]
-    fn the_revision_lands_in_the_objects_own_metadata_and_nowhere_else() {
-        for tree in [
+    fn inserts_revision_only_in_top_level_metadata() {
+        for object in [
             json!({"apiVersion": "v1", "kind": "X", "metadata": {"name": "a"}}),
             json!({"data": {"metadata": {"name": "not me"}, "k": "\"metadata\":{"}, "metadata": {}}),
             json!({"data": {"k\\": "}]\\\""}, "kind": "metadata", "metadata": {"labels": {"a": "b"}}}),
         ] {
-            let mut expected = tree.clone();
+            let mut expected = object.clone();
             expected["metadata"]["resourceVersion"] = json!("7");
-            assert_eq!(spliced(&tree), expected);
+            assert_eq!(spliced(&object), expected);
         }
     }
 
     #[test]
-    fn an_item_of_a_list_does_not_say_what_it_is() {
-        for (tree, expected) in [
+    fn list_item_omits_api_version_and_kind() {
+        for (object, expected) in [
             (
                 json!({"apiVersion": "v1", "kind": "X", "metadata": {"name": "a"}}),
                 json!({"metadata": {"name": "a", "resourceVersion": "7"}}),
@@ -124,22 +127,22 @@ mod tests {
             ),
         ] {
             let mut out = BytesMut::new();
-            append_item(&mut out, &serde_json::to_vec(&tree).unwrap(), Revision(7));
+            append_item(&mut out, &serde_json::to_vec(&object).unwrap(), Revision(7));
             assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), expected);
         }
     }
 
     proptest! {
         #[test]
-        fn splicing_equals_setting_the_field_in_the_tree(before in ".*", key in ".*", value in ".*") {
-            let tree = json!({"a": {key: [value, {"metadata": {}}]}, "b": before, "metadata": {"uid": "u"}});
-            let mut expected = tree.clone();
+        fn splicing_equals_setting_the_field_after_parsing(before in ".*", key in ".*", value in ".*") {
+            let object = json!({"a": {key: [value, {"metadata": {}}]}, "b": before, "metadata": {"uid": "u"}});
+            let mut expected = object.clone();
             expected["metadata"]["resourceVersion"] = json!("7");
-            prop_assert_eq!(spliced(&tree), expected);
+            prop_assert_eq!(spliced(&object), expected);
         }
 
         #[test]
-        fn any_bytes_are_copied_without_a_panic(body in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn never_panics_on_arbitrary_bytes(body in proptest::collection::vec(any::<u8>(), 0..200)) {
             let body = Bytes::from(body);
             prop_assert!(with_revision(&body, Revision(1)).len() >= body.len());
             append_item(&mut BytesMut::new(), &body, Revision(1));

@@ -1,29 +1,34 @@
-//! The API as its callers see it, on a store in memory: one file per part of the contract.
+//! Tests of the API from the caller's side, on an in-memory store.
 
 mod access;
 mod admission;
+mod api_services;
 mod authorizers;
+mod batch;
 mod components;
 mod conversion;
-mod custom;
-mod delegates;
+mod custom_resources;
 mod dual_stack;
+mod fixture;
 mod flow_control;
+mod identity;
+mod impersonation;
+mod invalid_requests;
 mod lifecycle;
-mod measured;
 mod nodes;
 mod pod_security;
 mod policies;
 mod quotas;
 mod reads;
-mod refusals;
-mod rights;
+mod resource_metrics;
+mod reviews;
+mod service_accounts;
+mod service_cidrs;
 mod services;
 mod storage;
-mod together;
+mod store_limit;
 mod token_webhook;
 mod tokens;
 mod watches;
 mod webhooks;
-mod world;
 mod writes;

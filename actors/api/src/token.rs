@@ -1,8 +1,8 @@
-//! Service-account tokens: signed and verified in this one place (JWT, ES256, RFC 7515 and 7519).
+//! Signs and verifies service account tokens (JWT with ES256, RFC 7515 and 7519).
 //!
-//! The claims are those of Kubernetes' bound tokens (pkg/serviceaccount/claims.go), so that any library that reads
-//! them works. Verifying is two steps: the signature and the times here, purely; whether the account, pod or
-//! secret that the token is bound to still lives is asked of the store by the caller ([`crate::Api::verify_token`]).
+//! The claims are those of Kubernetes' bound tokens (pkg/serviceaccount/claims.go), so existing libraries can read
+//! them. This module checks the signature and the validity period. [`crate::Api::verify_token`] then checks in the
+//! store that the bound account, pod or Secret still exists.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -15,10 +15,10 @@ use ring::signature::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Longest token that is looked at.
+/// Maximum length of a token.
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 << 10;
 
-/// The keys of the issuer. The first signs, all verify.
+/// The issuer's keys. The first key signs, and all keys verify.
 pub struct TokenKeys {
     keys: Vec<TokenKey>,
 }
@@ -28,37 +28,40 @@ struct TokenKey {
     pair: EcdsaKeyPair,
 }
 
-/// What a token says.
+/// The claims of a service account token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claims {
+pub struct TokenClaims {
     pub aud: Vec<String>,
-    /// `None`: it ends with what it is bound to.
+    /// `None` for a token that is valid as long as its bound objects exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exp: Option<u64>,
     pub iat: u64,
     pub iss: String,
     pub jti: String,
     #[serde(rename = "kubernetes.io")]
-    pub kubernetes: Bound,
+    pub kubernetes: KubernetesClaims,
     pub nbf: u64,
     pub sub: String,
 }
 
-/// The account that the token speaks for, and the objects whose end is its end.
+/// The token's service account and bound objects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Bound {
+pub struct KubernetesClaims {
     pub namespace: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub node: Option<Reference>,
+    pub node: Option<BoundObjectRef>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pod: Option<Reference>,
+    pub pod: Option<BoundObjectRef>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub secret: Option<Reference>,
-    pub serviceaccount: Reference,
+    pub secret: Option<BoundObjectRef>,
+    pub serviceaccount: BoundObjectRef,
+    /// The expiry time that the client requested, if the token's lifetime was extended beyond it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warnafter: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Reference {
+pub struct BoundObjectRef {
     pub name: String,
     #[serde(default)]
     pub uid: String,
@@ -67,36 +70,37 @@ pub struct Reference {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     #[error(
-        "no signing key was given; kactor makes one per cluster and keeps it in its data directory"
+        "no token signing key is configured; kactor generates one per cluster and stores it in the data \
+             directory"
     )]
     NoKey,
-    #[error("a signing key is no P-256 key in PKCS #8: {reason}")]
+    #[error("invalid token signing key, expected a P-256 key in PKCS #8: {reason}")]
     BadKey { reason: String },
-    #[error("signing the token failed")]
+    #[error("failed to sign the token")]
     Signing,
-    #[error("it is not a token of this cluster")]
-    Foreign,
-    #[error("the token's signature is wrong")]
+    #[error("the token was not issued by this cluster")]
+    Unrecognized,
+    #[error("the token's signature is invalid")]
     BadSignature,
     #[error("service account token has expired")]
     Expired,
     #[error("token is not valid yet")]
     NotYetValid,
-    #[error("token audiences {found:?} are invalid for the target audiences {wanted:?}")]
-    Audience { found: Vec<String>, wanted: Vec<String> },
-    #[error("bootstrap token {id}: {why}")]
-    Bootstrap { id: String, why: &'static str },
-    #[error("a token of {issuer}: {why}")]
-    Other { issuer: String, why: String },
-    /// `before` is what else was found wrong, with its semicolon.
-    #[error("{before}the token webhook: {why}")]
-    Webhook { before: String, why: String },
-    #[error("{what} {name:?} that the token is bound to is gone")]
-    Gone { what: &'static str, name: String },
+    #[error("token audiences {actual:?} are invalid for the target audiences {expected:?}")]
+    Audience { actual: Vec<String>, expected: Vec<String> },
+    #[error("bootstrap token {id}: {cause}")]
+    Bootstrap { id: String, cause: &'static str },
+    #[error("invalid token from issuer {issuer}: {cause}")]
+    Oidc { issuer: String, cause: String },
+    /// `local_error` is the error of the other authenticators, if any, with a trailing semicolon.
+    #[error("{local_error}token webhook: {cause}")]
+    Webhook { local_error: String, cause: String },
+    #[error("the token is bound to {kind} {name:?}, which has been deleted")]
+    BoundObjectDeleted { kind: &'static str, name: String },
 }
 
 impl TokenKeys {
-    /// Keys as PKCS #8 documents, the newest first. [`TokenKeys::generate`] makes one.
+    /// Loads keys from PKCS #8 documents, newest first. See [`TokenKeys::generate`].
     pub fn new(pkcs8: &[Vec<u8>]) -> Result<Self, TokenError> {
         let parse = |it: &Vec<u8>| {
             let pair = EcdsaKeyPair::from_pkcs8(
@@ -112,40 +116,47 @@ impl TokenKeys {
         if keys.is_empty() { Err(TokenError::NoKey) } else { Ok(Self { keys }) }
     }
 
-    /// A new key as a PKCS #8 document.
+    /// Generates a key as a PKCS #8 document.
     pub fn generate() -> Result<Vec<u8>, TokenError> {
         EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new())
             .map(|it| it.as_ref().to_vec())
             .map_err(|_| TokenError::Signing)
     }
 
-    pub fn sign(&self, claims: &Claims) -> Result<String, TokenError> {
-        let key = self.keys.first().expect("new() refused an empty list");
+    pub fn sign(&self, claims: &TokenClaims) -> Result<String, TokenError> {
+        let key = self.keys.first().expect("new() rejects an empty key list");
         let header = json!({"alg": "ES256", "kid": key.id, "typ": "JWT"});
         let encode = |it: &[u8]| BASE64.encode(it);
         let claims = serde_json::to_vec(claims).map_err(|_| TokenError::Signing)?;
-        let signed = format!("{}.{}", encode(header.to_string().as_bytes()), encode(&claims));
+        let signing_input =
+            format!("{}.{}", encode(header.to_string().as_bytes()), encode(&claims));
         let signature = key
             .pair
-            .sign(&SystemRandom::new(), signed.as_bytes())
+            .sign(&SystemRandom::new(), signing_input.as_bytes())
             .map_err(|_| TokenError::Signing)?;
-        Ok(format!("{signed}.{}", encode(signature.as_ref())))
+        Ok(format!("{signing_input}.{}", encode(signature.as_ref())))
     }
 
-    /// Signature, issuer and times. `Foreign` means that another authenticator may know the token.
-    pub fn verify(&self, token: &str, issuer: &str, now: Timestamp) -> Result<Claims, TokenError> {
+    /// Verifies the signature, the issuer and the validity period. `Unrecognized` means that another authenticator may
+    /// accept the token.
+    pub fn verify(
+        &self,
+        token: &str,
+        issuer: &str,
+        now: Timestamp,
+    ) -> Result<TokenClaims, TokenError> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(TokenError::Foreign);
+            return Err(TokenError::Unrecognized);
         }
-        let (signed, signature) = token.rsplit_once('.').ok_or(TokenError::Foreign)?;
-        let (header, claims) = signed.split_once('.').ok_or(TokenError::Foreign)?;
-        let decode = |it: &str| BASE64.decode(it).map_err(|_| TokenError::Foreign);
+        let (signing_input, signature) = token.rsplit_once('.').ok_or(TokenError::Unrecognized)?;
+        let (header, claims) = signing_input.split_once('.').ok_or(TokenError::Unrecognized)?;
+        let decode = |it: &str| BASE64.decode(it).map_err(|_| TokenError::Unrecognized);
         let header: Value =
-            serde_json::from_slice(&decode(header)?).map_err(|_| TokenError::Foreign)?;
-        let claims: Claims =
-            serde_json::from_slice(&decode(claims)?).map_err(|_| TokenError::Foreign)?;
+            serde_json::from_slice(&decode(header)?).map_err(|_| TokenError::Unrecognized)?;
+        let claims: TokenClaims =
+            serde_json::from_slice(&decode(claims)?).map_err(|_| TokenError::Unrecognized)?;
         if header["alg"] != "ES256" || claims.iss != issuer {
-            return Err(TokenError::Foreign);
+            return Err(TokenError::Unrecognized);
         }
         let key = self
             .keys
@@ -153,7 +164,7 @@ impl TokenKeys {
             .find(|it| header["kid"] == it.id.as_str())
             .ok_or(TokenError::BadSignature)?;
         UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key.pair.public_key().as_ref())
-            .verify(signed.as_bytes(), &decode(signature)?)
+            .verify(signing_input.as_bytes(), &decode(signature)?)
             .map_err(|_| TokenError::BadSignature)?;
         let now = now.seconds();
         if claims.exp.is_some_and(|it| now >= it) {
@@ -166,9 +177,9 @@ impl TokenKeys {
     }
 
     /// The public keys as a JSON Web Key Set (`/openid/v1/jwks`).
-    pub fn key_set(&self) -> Value {
+    pub fn jwks(&self) -> Value {
         let key = |it: &TokenKey| {
-            let point = it.pair.public_key().as_ref(); // 0x04, x, y
+            let point = it.pair.public_key().as_ref(); // An uncompressed point: 0x04, x, y.
             json!({"alg": "ES256", "crv": "P-256", "kid": it.id, "kty": "EC", "use": "sig",
                    "x": BASE64.encode(&point[1..33]), "y": BASE64.encode(&point[33..65])})
         };
@@ -182,17 +193,17 @@ mod tests {
 
     const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
-    fn claims() -> Claims {
-        Claims {
+    fn claims() -> TokenClaims {
+        TokenClaims {
             aud: vec!["api".into()],
             exp: Some(2_000),
             iat: 1_000,
             iss: ISSUER.into(),
             jti: "j".into(),
-            kubernetes: Bound {
+            kubernetes: KubernetesClaims {
                 namespace: "a".into(),
-                serviceaccount: Reference { name: "robot".into(), uid: "u".into() },
-                ..Bound::default()
+                serviceaccount: BoundObjectRef { name: "robot".into(), uid: "u".into() },
+                ..KubernetesClaims::default()
             },
             nbf: 1_000,
             sub: "system:serviceaccount:a:robot".into(),
@@ -204,34 +215,34 @@ mod tests {
     }
 
     #[test]
-    fn a_token_verifies_with_its_own_key_in_its_time_only() {
+    fn verifies_key_issuer_and_validity_period() {
         let keys = keys();
         let token = keys.sign(&claims()).unwrap();
-        let at = |seconds| keys.verify(&token, ISSUER, Timestamp::from_seconds(seconds));
-        assert_eq!(at(1_500), Ok(claims()));
-        assert_eq!(at(2_000), Err(TokenError::Expired));
-        assert_eq!(at(999), Err(TokenError::NotYetValid));
+        let verify_at = |seconds| keys.verify(&token, ISSUER, Timestamp::from_seconds(seconds));
+        assert_eq!(verify_at(1_500), Ok(claims()));
+        assert_eq!(verify_at(2_000), Err(TokenError::Expired));
+        assert_eq!(verify_at(999), Err(TokenError::NotYetValid));
         assert_eq!(
             keys.verify(&token, "else", Timestamp::from_seconds(1_500)),
-            Err(TokenError::Foreign)
+            Err(TokenError::Unrecognized)
         );
         let other = self::keys();
-        let verdict = other.verify(&token, ISSUER, Timestamp::from_seconds(1_500));
-        assert_eq!(verdict, Err(TokenError::BadSignature));
+        let result = other.verify(&token, ISSUER, Timestamp::from_seconds(1_500));
+        assert_eq!(result, Err(TokenError::BadSignature));
     }
 
     #[test]
-    fn a_token_with_any_part_changed_is_refused() {
+    fn rejects_tampered_token() {
         let keys = keys();
         let token = keys.sign(&claims()).unwrap();
         let parts: Vec<&str> = token.split('.').collect();
         let mut claims = claims();
         claims.sub = "system:serviceaccount:kube-system:root".into();
         let forged = BASE64.encode(serde_json::to_vec(&claims).unwrap());
-        let none = BASE64.encode(r#"{"alg":"none"}"#);
+        let alg_none_header = BASE64.encode(r#"{"alg":"none"}"#);
         for text in [
             format!("{}.{forged}.{}", parts[0], parts[2]),
-            format!("{none}.{}.", parts[1]),
+            format!("{alg_none_header}.{}.", parts[1]),
             format!("{}.{}", parts[0], parts[1]),
             String::new(),
             "a.b.c".into(),
@@ -241,11 +252,11 @@ mod tests {
     }
 
     #[test]
-    fn a_rotated_key_still_verifies_while_it_is_listed() {
+    fn old_key_verifies_after_rotation() {
         let old = TokenKeys::generate().unwrap();
         let token = TokenKeys::new(std::slice::from_ref(&old)).unwrap().sign(&claims()).unwrap();
         let keys = TokenKeys::new(&[TokenKeys::generate().unwrap(), old]).unwrap();
         assert!(keys.verify(&token, ISSUER, Timestamp::from_seconds(1_500)).is_ok());
-        assert_eq!(keys.key_set()["keys"].as_array().unwrap().len(), 2);
+        assert_eq!(keys.jwks()["keys"].as_array().unwrap().len(), 2);
     }
 }

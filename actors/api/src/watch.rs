@@ -1,11 +1,12 @@
-//! Watches: what changed, as one watcher may see it.
+//! Watches of API objects.
 //!
-//! A watch is a pull: `next` waits for the store's feed, judges each change against the watcher's selector on both sides,
-//! and gives ADDED, MODIFIED or DELETED; DELETED carries the last state that the watcher knew, at the deletion's revision.
-//! Without a selector no body is parsed. A bookmark carries the revision up to which this watcher got everything.
-//! A watcher that is too slow is closed (the client resumes); 410 is an ERROR event. A watch of a custom kind that is served
-//! no more ends behind the last change of its objects. Invariant: no change that the selector matches is skipped between
-//! two events of one watch.
+//! A watch is pull-based. `next` waits for a store change, matches the old and the new object against the selector, and
+//! returns ADDED, MODIFIED or DELETED. A DELETED event has the last state that the watcher saw, with the deletion's
+//! revision. Without a selector, no body is parsed. A watch never skips a change that matches its selector.
+//!
+//! A bookmark has the revision up to which this watcher has received everything. A watcher that is too slow is closed,
+//! and the client resumes. 410 Gone is sent as an ERROR event. When a custom resource is no longer served, its watches
+//! end after the last change.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -15,160 +16,200 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{Either, select};
+use kactor_model::well_known::INITIAL_EVENTS_END_ANNOTATION;
 use kactor_objects::registry::Verb;
 use kactor_objects::status::Status;
-use kactor_objects::table::{self, Columns};
+use kactor_objects::table::ColumnDefinitions;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use kactor_store::{Change, Stored, Watch, WatchClosed, WatchItem};
+use kactor_store::{Change, StoredObject, Watch, WatchClosed, WatchItem};
 use serde_json::json;
+use tracing::Instrument;
 
 use crate::api::Api;
-use crate::audit::{Answer, Stage, Watched};
+use crate::audit::{AuditResponse, AuditStage, WatchAudit};
 use crate::authorize::attributes::Attributes;
-use crate::conversion::webhook_of;
-use crate::freshness::{Named, invalid_options};
-use crate::representation::{print, table_of};
-use crate::request::{Bookmarks, Form, InitialEvents, VersionMatch, WatchRequest};
+use crate::conversion::conversion_webhook;
+use crate::dispatch::request_span;
+use crate::invalid_field::invalid_options;
+use crate::representation::{single_row_table, to_json_bytes};
+use crate::request::{
+    Bookmarks, IncludeObject, InitialEvents, ResponseFormat, VersionMatch, WatchRequest,
+};
+use crate::resource_version::RequestedVersion;
 use crate::selection::Selection;
 
 mod event;
-mod served;
+mod watched_kind;
 
 pub use event::{EventType, WatchEvent};
-use served::Served;
+use watched_kind::WatchedKind;
 
-/// Between two bookmarks of one watch.
+/// The interval between bookmarks.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
-/// A watch without `timeoutSeconds` lives this long, and up to as much again.
+/// A watch without `timeoutSeconds` lasts a random time between this value and twice this value.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30 * 60);
-/// Objects of the initial state that are encoded at a time.
+/// Number of initial objects read from the store at a time.
 const INITIAL_PAGE_LEN: usize = 200;
-/// The annotation on the bookmark that ends the initial state.
-const INITIAL_END: &str = "k8s.io/initial-events-end";
+/// Size limit of a page that a conversion webhook converts. Converted objects are copies, so unlike stored objects they
+/// use additional memory.
+const CONVERTED_PAGE_BYTES: usize = 256 << 10;
 
-/// A running watch. Dropping it ends it.
+/// A running watch. Dropping it stops the watch.
 pub struct ObjectWatch {
     api: Api,
-    served: Served,
+    watched_kind: WatchedKind,
     selection: Selection,
-    form: Form,
+    format: ResponseFormat,
     bookmarks: Bookmarks,
-    feed: Watch,
-    initial: Option<Initial>,
-    /// A change that a webhook converts first.
+    changes: Watch,
+    initial: Option<InitialState>,
+    /// The rest of the current initial page. Objects are encoded on demand, so a slow watcher holds no copies.
+    unsent: VecDeque<StoredObject>,
+    /// A change that is waiting for webhook conversion.
     unconverted: Option<Arc<Change>>,
-    ready: VecDeque<WatchEvent>,
-    /// Everything up to here was given.
-    seen: Revision,
-    ends_at: Duration,
-    bookmark_at: Duration,
-    columns: Columns,
-    over: bool,
-    /// What the audit log is told at the end.
-    audited: Option<Box<Watched>>,
+    ready_events: VecDeque<WatchEvent>,
+    /// The revision up to which all changes have been processed.
+    processed_revision: Revision,
+    expires_at: Duration,
+    next_bookmark_at: Duration,
+    columns: ColumnDefinitions,
+    is_finished: bool,
+    /// The context for the final audit record.
+    audit: Option<Box<WatchAudit>>,
 }
 
 impl Drop for ObjectWatch {
     fn drop(&mut self) {
-        if let Some(watched) = self.audited.take() {
-            self.api.audit_watch(&watched, Stage::ResponseComplete, Answer::Code(200));
+        if let Some(audit) = self.audit.take() {
+            self.api.auditor().record_watch(
+                &audit,
+                AuditStage::ResponseComplete,
+                AuditResponse::Code(200),
+            );
         }
     }
 }
 
-/// What a watch waited for.
-enum Heard {
+/// The reason why a waiting watch woke up.
+enum WatchWakeup {
     Objects(Result<WatchItem, WatchClosed>),
-    Definitions(Result<WatchItem, WatchClosed>),
-    Time,
+    Crds(Result<WatchItem, WatchClosed>),
+    Timer,
 }
 
-/// The part of the present state that is still to be sent.
+/// The progress of sending the initial state.
 #[derive(Clone)]
-struct Initial {
-    at: Revision,
+struct InitialState {
+    revision: Revision,
     after: Option<Key>,
-    /// Whether a bookmark says that it is complete.
-    announced: bool,
+    /// Whether the last page has been loaded into `unsent`.
+    is_fully_loaded: bool,
+    /// Whether a bookmark marks the end of the initial state.
+    sends_bookmark: bool,
 }
 
 impl Api {
-    /// Begins a watch. Refusals come here; what ends it later is an event.
+    /// Starts a watch. Errors at the start are returned here; later errors are sent as events.
     pub async fn watch(&self, mut request: WatchRequest) -> Result<ObjectWatch, Status> {
-        let began = self.env().wall();
-        self.audit_received(began, &mut request.caller, "watch", &request.resource);
-        let question = Attributes::new(&request.caller.user, "watch", &request.resource)
-            .selecting(request.field_selector.as_deref())
-            .labelled(request.label_selector.as_deref());
-        let decision = self.decide(&question, request.deadline).await;
-        let mut outcome = match decision.permits(&question) {
-            Ok(()) => self.begin_watch(&request).await,
-            Err(refusal) => Err(refusal),
+        let started_at = self.env().wall();
+        self.auditor().record_received(started_at, &mut request.caller, "watch", &request.resource);
+        let attributes = Attributes::new(&request.caller.user, "watch", &request.resource)
+            .with_namespace_scope()
+            .with_selected_name(request.field_selector.as_deref())
+            .with_label_selector(request.label_selector.as_deref());
+        let span = request_span(&request.caller, "watch", &request.resource);
+        let decision = self
+            .authorize_with_webhooks(&attributes, request.deadline)
+            .instrument(span.clone())
+            .await;
+        let mut outcome = match decision.to_result(&attributes) {
+            Ok(()) => self.start_watch(&request).instrument(span).await,
+            Err(status) => Err(status),
         };
         if let Err(status) = &outcome {
-            self.note_watch(&request, status);
+            self.record_rejected_watch(&request, status);
         }
-        if self.config().audit.is_on() {
+        if self.config().audit.is_enabled() {
             let WatchRequest { caller, resource, .. } = request;
-            let watched = Watched { began, caller, resource, decision };
+            let audit = WatchAudit { started_at, caller, resource, decision };
             match &mut outcome {
                 Ok(watch) => {
-                    self.audit_watch(&watched, Stage::ResponseStarted, Answer::Code(200));
-                    watch.audited = Some(Box::new(watched));
+                    self.auditor().record_watch(
+                        &audit,
+                        AuditStage::ResponseStarted,
+                        AuditResponse::Code(200),
+                    );
+                    watch.audit = Some(Box::new(audit));
                 }
-                Err(it) => self.audit_watch(&watched, Stage::ResponseComplete, Answer::Refused(it)),
+                Err(it) => self.auditor().record_watch(
+                    &audit,
+                    AuditStage::ResponseComplete,
+                    AuditResponse::Error(it),
+                ),
             }
         }
         outcome
     }
 
-    async fn begin_watch(&self, request: &WatchRequest) -> Result<ObjectWatch, Status> {
-        let served = Served::find(self, &request.resource, request.deadline).await?;
-        let kind = &*served.kind;
+    async fn start_watch(&self, request: &WatchRequest) -> Result<ObjectWatch, Status> {
+        let watched_kind = WatchedKind::resolve(self, &request.resource, request.deadline).await?;
+        let kind = &*watched_kind.kind;
         if request.resource.subresource.is_some() || !kind.allows(Verb::Watch) {
             return Err(Status::method_not_allowed(kind, "watch"));
         }
+        // Reject a watch of a named, namespaced object without a namespace. It was authorized for that name only, but
+        // the name would not restrict what it returns.
+        let has_namespace = request.resource.namespace.as_deref().is_some_and(|it| !it.is_empty());
+        if request.resource.name.is_some() && kind.is_namespaced() && !has_namespace {
+            return Err(Status::path_not_found());
+        }
         let (labels, fields) =
             (request.label_selector.as_deref(), request.field_selector.as_deref());
-        let selection = Selection::of(kind, &request.resource, labels, fields)?;
+        let selection = Selection::new(kind, &request.resource, labels, fields)?;
         check_options(request)?;
-        let named = Named::parse(request.resource_version.as_deref())?;
-        self.freshen(named, request.deadline).await?;
-        let local = self.store().revision();
-        let (from, initial) = match (request.initial, named) {
-            (InitialEvents::Send, _) => (local, true),
-            (InitialEvents::Unset, Named::Latest | Named::Any) => (local, true),
-            (InitialEvents::Skip, Named::Latest | Named::Any) => (local, false),
-            (_, Named::At(revision)) => (revision, false),
+        let version = RequestedVersion::parse(request.resource_version.as_deref())?;
+        self.wait_for_version(version, request.deadline).await?;
+        let local_revision = self.store().revision();
+        let (start_revision, initial) = match (request.initial_events, version) {
+            (InitialEvents::Send, _) => (local_revision, true),
+            (InitialEvents::Unset, RequestedVersion::Latest | RequestedVersion::Any) => {
+                (local_revision, true)
+            }
+            (InitialEvents::Skip, RequestedVersion::Latest | RequestedVersion::Any) => {
+                (local_revision, false)
+            }
+            (_, RequestedVersion::At(revision)) => (revision, false),
         };
-        let feed = selection.feed(self.store(), from);
-        let Ok(feed) = feed else {
-            return self.expired_watch(request, served, selection, from);
+        let changes = selection.watch(self.store(), start_revision);
+        let Ok(changes) = changes else {
+            return self.expired_watch(request, watched_kind, selection, start_revision);
         };
-        let initial = initial.then_some(Initial {
-            at: from,
+        let initial = initial.then_some(InitialState {
+            revision: start_revision,
             after: None,
-            announced: request.initial == InitialEvents::Send
+            is_fully_loaded: false,
+            sends_bookmark: request.initial_events == InitialEvents::Send
                 && request.bookmarks == Bookmarks::Allow,
         });
-        Ok(self.object_watch(request, served, selection, feed, (from, initial)))
+        Ok(self.object_watch(request, watched_kind, selection, changes, (start_revision, initial)))
     }
 
-    /// A watch from a compacted revision: it says so in its only event.
+    /// Returns a watch whose only event is the error for a compacted revision.
     fn expired_watch(
         &self,
         request: &WatchRequest,
-        served: Served,
+        watched_kind: WatchedKind,
         selection: Selection,
-        from: Revision,
+        start_revision: Revision,
     ) -> Result<ObjectWatch, Status> {
-        let status = Status::revision_too_old(from.0, self.store().compacted().0);
-        let feed = self
+        let status = Status::resource_version_too_old(start_revision.0, self.store().compacted().0);
+        let changes = self
             .store()
             .watch(&selection.prefix, self.store().revision())
             .map_err(|_| status.clone())?;
-        let mut watch = self.object_watch(request, served, selection, feed, (from, None));
+        let mut watch =
+            self.object_watch(request, watched_kind, selection, changes, (start_revision, None));
         watch.fail(&status);
         Ok(watch)
     }
@@ -176,13 +217,13 @@ impl Api {
     fn object_watch(
         &self,
         request: &WatchRequest,
-        served: Served,
+        watched_kind: WatchedKind,
         selection: Selection,
-        feed: Watch,
-        (from, initial): (Revision, Option<Initial>),
+        changes: Watch,
+        (start_revision, initial): (Revision, Option<InitialState>),
     ) -> ObjectWatch {
         let now = self.env().monotonic();
-        let life = match request.timeout_seconds {
+        let lifetime = match request.timeout_seconds {
             Some(seconds) if seconds > 0 => Duration::from_secs(seconds.min(24 * 3600)),
             _ => {
                 TIMEOUT_MIN
@@ -193,130 +234,160 @@ impl Api {
         };
         ObjectWatch {
             api: self.clone(),
-            served,
+            watched_kind,
             selection,
-            form: request.form,
+            format: request.format,
             bookmarks: request.bookmarks,
-            feed,
+            changes,
             initial,
+            unsent: VecDeque::new(),
             unconverted: None,
-            ready: VecDeque::new(),
-            seen: from,
-            ends_at: now + life,
-            bookmark_at: now + BOOKMARK_INTERVAL.min(life / 2),
-            columns: Columns::Given,
-            over: false,
-            audited: None,
+            ready_events: VecDeque::new(),
+            processed_revision: start_revision,
+            expires_at: now + lifetime,
+            next_bookmark_at: now + BOOKMARK_INTERVAL.min(lifetime / 2),
+            columns: ColumnDefinitions::Included,
+            is_finished: false,
+            audit: None,
         }
     }
 }
 
 impl ObjectWatch {
-    /// The next event; `None` when the watch is over. Safe to drop while it waits.
+    /// Returns the next event, or `None` when the watch has ended. Cancel-safe.
     pub async fn next(&mut self) -> Option<WatchEvent> {
         loop {
-            if let Some(event) = self.ready.pop_front() {
+            if let Some(event) = self.ready_events.pop_front() {
                 return Some(event);
             }
-            if self.over {
+            if self.is_finished {
                 return None;
             }
+            if let Some(stored) = self.unsent.pop_front() {
+                if self.selects(&stored) {
+                    self.push(EventType::Added, &stored, stored.modified);
+                } else if self.unsent.is_empty()
+                    && self.initial.as_ref().is_some_and(|it| !it.is_fully_loaded)
+                {
+                    // Yield, so that a selector that rarely matches does not block the thread for an entire collection.
+                    tokio::task::yield_now().await;
+                }
+                continue;
+            }
             if self.initial.is_some() {
-                self.more_initial().await;
+                self.load_initial_page().await;
                 continue;
             }
             if let Some(change) = self.unconverted.clone() {
-                self.take_converted(&change).await;
+                self.convert_and_handle_change(&change).await;
                 continue;
             }
-            if self.served.is_gone {
-                match self.feed.next().now_or_never() {
-                    Some(item) => self.hear(item),
-                    None => self.over = true,
+            if self.watched_kind.is_removed {
+                match self.changes.next().now_or_never() {
+                    Some(item) => self.handle_item(item),
+                    None => self.is_finished = true,
                 }
                 continue;
             }
-            let timer = self.api.env().clock.sleep_until(self.ends_at.min(self.bookmark_at));
-            let heard = {
-                let feed = pin!(self.feed.next());
-                let definitions = pin!(self.served.changed());
-                match select(feed, select(definitions, timer)).await {
-                    Either::Left((item, _)) => Heard::Objects(item),
-                    Either::Right((Either::Left((item, _)), _)) => Heard::Definitions(item),
-                    Either::Right((Either::Right(_), _)) => Heard::Time,
+            let timer =
+                self.api.env().clock.sleep_until(self.expires_at.min(self.next_bookmark_at));
+            let wakeup = {
+                let changes = pin!(self.changes.next());
+                let crds = pin!(self.watched_kind.changed());
+                match select(changes, select(crds, timer)).await {
+                    Either::Left((item, _)) => WatchWakeup::Objects(item),
+                    Either::Right((Either::Left((item, _)), _)) => WatchWakeup::Crds(item),
+                    Either::Right((Either::Right(_), _)) => WatchWakeup::Timer,
                 }
             };
-            match heard {
-                Heard::Objects(item) => self.hear(item),
-                Heard::Definitions(item) => self.served.follow(&self.api, &item),
-                Heard::Time => self.tick(),
+            match wakeup {
+                WatchWakeup::Objects(item) => self.handle_item(item),
+                WatchWakeup::Crds(item) => self.watched_kind.update(&self.api, &item),
+                WatchWakeup::Timer => self.handle_timer(),
             }
         }
     }
 
-    fn hear(&mut self, item: Result<WatchItem, WatchClosed>) {
+    fn handle_item(&mut self, item: Result<WatchItem, WatchClosed>) {
         match item {
             Ok(WatchItem::Change(change))
-                if webhook_of(&self.served.kind).is_some()
-                    && self.selection.has_key(&change.key) =>
+                if conversion_webhook(&self.watched_kind.kind).is_some()
+                    && self.selection.matches_key(&change.key) =>
             {
                 self.unconverted = Some(change);
             }
-            Ok(WatchItem::Change(change)) => self.take(&change),
-            Ok(WatchItem::Progress(revision)) => self.seen = self.seen.max(revision),
+            Ok(WatchItem::Change(change)) => self.handle_change(&change),
+            Ok(WatchItem::Progress(revision)) => {
+                self.processed_revision = self.processed_revision.max(revision)
+            }
             Err(closed) => self.close(closed),
         }
     }
 
-    /// The revision up to which everything was given.
+    /// Returns the revision up to which all changes have been processed.
     pub fn revision(&self) -> Revision {
-        self.seen
+        self.processed_revision
     }
 
-    fn tick(&mut self) {
+    fn handle_timer(&mut self) {
         let now = self.api.env().monotonic();
-        self.over = now >= self.ends_at;
-        self.bookmark_at = now + BOOKMARK_INTERVAL;
+        self.is_finished = now >= self.expires_at;
+        self.next_bookmark_at = now + BOOKMARK_INTERVAL;
         if self.bookmarks == Bookmarks::Allow {
-            let event = self.bookmark(self.seen, false);
-            self.ready.push_back(event);
+            let event = self.bookmark(self.processed_revision, false);
+            self.ready_events.push_back(event);
         }
     }
 
     fn close(&mut self, closed: WatchClosed) {
         match closed {
             WatchClosed::Compacted | WatchClosed::Restored => {
-                let status = Status::revision_too_old(self.seen.0, self.api.store().compacted().0);
+                let status = Status::resource_version_too_old(
+                    self.processed_revision.0,
+                    self.api.store().compacted().0,
+                );
                 self.fail(&status);
             }
-            WatchClosed::Slow | WatchClosed::Stopped => self.over = true,
+            WatchClosed::Slow | WatchClosed::Stopped => self.is_finished = true,
         }
     }
 
     fn fail(&mut self, status: &Status) {
-        self.over = true;
-        self.ready.push_back(WatchEvent {
+        self.is_finished = true;
+        self.ready_events.push_back(WatchEvent {
             event_type: EventType::Error,
-            object: Bytes::from(print(&status.to_json())),
-            revision: self.seen,
+            object: Bytes::from(to_json_bytes(&status.to_json())),
+            revision: self.processed_revision,
         });
     }
 
-    /// One more page of the present state. Dropped while it waits for a webhook, it begins anew.
-    async fn more_initial(&mut self) {
+    /// Loads the next page of the initial state. If canceled during a webhook call, the page is loaded again.
+    async fn load_initial_page(&mut self) {
         let Some(initial) = self.initial.clone() else {
             return;
         };
+        if initial.is_fully_loaded {
+            self.initial = None;
+            if initial.sends_bookmark {
+                let event = self.bookmark(initial.revision, true);
+                self.ready_events.push_back(event);
+            }
+            return;
+        }
         let store = self.api.store().clone();
-        let (mut items, last): (Vec<Stored>, _) = match &self.selection.key {
-            Some(key) => match store.get_at(key, initial.at) {
+        let (mut items, mut last): (Vec<StoredObject>, _) = match &self.selection.key {
+            Some(key) => match store.get_at(key, initial.revision) {
                 Ok(found) => (found.into_iter().collect(), None),
                 Err(_) => return self.close(WatchClosed::Compacted),
             },
             None => {
                 let after = initial.after.as_ref();
-                match store.range(&self.selection.prefix, after, INITIAL_PAGE_LEN, Some(initial.at))
-                {
+                match store.range(
+                    &self.selection.prefix,
+                    after,
+                    INITIAL_PAGE_LEN,
+                    Some(initial.revision),
+                ) {
                     Ok(page) => {
                         let last = page
                             .items
@@ -329,109 +400,126 @@ impl ObjectWatch {
                 }
             }
         };
-        if let Err(status) = self.api.convert(&self.served.kind, &mut items).await {
+        if conversion_webhook(&self.watched_kind.kind).is_some() {
+            let mut n_bytes = 0;
+            let limit_index = items.iter().position(|it| {
+                n_bytes += it.value.body.len();
+                n_bytes >= CONVERTED_PAGE_BYTES
+            });
+            if let Some(index) = limit_index {
+                last = Some(items[index].key.clone());
+                items.truncate(index + 1);
+            }
+        }
+        if let Err(status) = self.api.converter().convert(&self.watched_kind.kind, &mut items).await
+        {
             return self.fail(&status);
         }
-        self.initial = None;
-        for stored in &items {
-            if self.selects(stored) {
-                self.push(EventType::Added, stored, stored.modified);
-            }
-        }
-        match last {
-            Some(_) => self.initial = Some(Initial { after: last, ..initial }),
-            None if initial.announced => {
-                let event = self.bookmark(initial.at, true);
-                self.ready.push_back(event);
-            }
-            None => {}
-        }
+        self.unsent = items.into();
+        self.initial =
+            Some(InitialState { is_fully_loaded: last.is_none(), after: last, ..initial });
     }
 
-    /// Stays to be done when it is dropped while it waits.
-    async fn take_converted(&mut self, change: &Change) {
-        let converted = self.api.converted_change(&self.served.kind, change).await;
+    /// Converts and handles a change. If canceled, the change stays pending.
+    async fn convert_and_handle_change(&mut self, change: &Change) {
+        let converted = self.api.converter().convert_change(&self.watched_kind.kind, change).await;
         self.unconverted = None;
         match converted {
-            Ok(change) => self.take(&change),
+            Ok(change) => self.handle_change(&change),
             Err(status) => self.fail(&status),
         }
     }
 
-    fn take(&mut self, change: &Arc<Change>) {
-        self.seen = self.seen.max(change.revision);
-        if !self.selection.has_key(&change.key) {
+    fn handle_change(&mut self, change: &Arc<Change>) {
+        self.processed_revision = self.processed_revision.max(change.revision);
+        if !self.selection.matches_key(&change.key) {
             return;
         }
         let before = change.previous.as_ref().filter(|it| self.selects(it));
         let after = change.current.as_ref().filter(|it| self.selects(it));
         match (before, after) {
-            (None, Some(now)) => self.push(EventType::Added, now, now.modified),
-            (Some(_), Some(now)) => self.push(EventType::Modified, now, now.modified),
+            (None, Some(current)) => self.push(EventType::Added, current, current.modified),
+            (Some(_), Some(current)) => self.push(EventType::Modified, current, current.modified),
             (Some(last), None) => self.push(EventType::Deleted, last, change.revision),
             (None, None) => {}
         }
     }
 
-    fn selects(&self, stored: &Stored) -> bool {
-        if self.selection.is_everything() {
+    fn selects(&self, stored: &StoredObject) -> bool {
+        if self.selection.selects_everything() {
             return true;
         }
-        if let Some(is_selected) = self.selection.glance(stored) {
+        if let Some(is_selected) = self.selection.match_by_node(stored) {
             return is_selected;
         }
-        let tree = self.api.shared_tree(&self.served.kind, stored);
-        tree.is_ok_and(|it| self.selection.matches(&it))
+        let object = self.api.codec().decode_cached(&self.watched_kind.kind, stored);
+        object.is_ok_and(|it| self.selection.matches(&it))
     }
 
-    fn push(&mut self, event_type: EventType, stored: &Stored, revision: Revision) {
-        let encoded = match self.form {
-            Form::Table(include) => {
-                self.api.tree(&self.served.kind, stored, revision).map(|tree| {
-                    let columns = std::mem::replace(&mut self.columns, Columns::Omitted);
-                    Bytes::from(print(&table_of(
-                        &self.served.kind,
-                        &tree,
+    fn push(&mut self, event_type: EventType, stored: &StoredObject, revision: Revision) {
+        let encoded = match self.format {
+            ResponseFormat::Table(include) => self
+                .api
+                .codec()
+                .decode_object(&self.watched_kind.kind, stored, revision)
+                .map(|object| {
+                    let columns = std::mem::replace(&mut self.columns, ColumnDefinitions::Omitted);
+                    Bytes::from(to_json_bytes(&single_row_table(
+                        &self.watched_kind.kind,
+                        &object,
                         include,
                         self.api.env().wall(),
                         columns,
                     )))
-                })
+                }),
+            format => {
+                self.api.codec().encode_cached(&self.watched_kind.kind, stored, revision, format)
             }
-            form => self.api.shared_encoding(&self.served.kind, stored, revision, form),
         };
         match encoded {
-            Ok(object) => self.ready.push_back(WatchEvent { event_type, object, revision }),
+            Ok(object) => self.ready_events.push_back(WatchEvent { event_type, object, revision }),
             Err(status) => self.fail(&status),
         }
     }
 
-    fn bookmark(&mut self, at: Revision, ends_initial: bool) -> WatchEvent {
-        let mut metadata = json!({"resourceVersion": at.to_string(), "creationTimestamp": null});
-        if ends_initial {
-            metadata["annotations"] = json!({INITIAL_END: "true"});
+    fn bookmark(&mut self, revision: Revision, ends_initial_events: bool) -> WatchEvent {
+        let mut metadata =
+            json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
+        if ends_initial_events {
+            metadata["annotations"] = json!({INITIAL_EVENTS_END_ANNOTATION: "true"});
         }
-        let (api_version, kind) = match self.form {
-            Form::Metadata => ("meta.k8s.io/v1".to_owned(), "PartialObjectMetadata"),
-            _ => (self.served.kind.api_version(), self.served.kind.kind),
+        let (api_version, kind) = match self.format {
+            ResponseFormat::Metadata => ("meta.k8s.io/v1".to_owned(), "PartialObjectMetadata"),
+            _ => (self.watched_kind.kind.api_version(), self.watched_kind.kind.kind),
         };
         let mut object = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata});
-        if let Form::Table(_) = self.form {
-            let row = json!({"cells": [], "object": object});
-            let metadata = json!({"resourceVersion": at.to_string()});
-            object = table::table(&self.served.kind, metadata, vec![row], self.columns);
+        if let ResponseFormat::Table(include) = self.format {
+            // In a Table watch, a bookmark is a normal row. Include the metadata even if the client asked for none, so
+            // that it can see the initial-events-end annotation (k8s.io/apiserver `asTable`).
+            let include = match include {
+                IncludeObject::None if ends_initial_events => IncludeObject::Metadata,
+                other => other,
+            };
+            let columns = std::mem::replace(&mut self.columns, ColumnDefinitions::Omitted);
+            object = single_row_table(
+                &self.watched_kind.kind,
+                &object,
+                include,
+                self.api.env().wall(),
+                columns,
+            );
         }
         WatchEvent {
             event_type: EventType::Bookmark,
-            object: Bytes::from(print(&object)),
-            revision: at,
+            object: Bytes::from(to_json_bytes(&object)),
+            revision,
         }
     }
 }
 
-/// The rules on `sendInitialEvents` and `resourceVersionMatch`.
+/// Validates `sendInitialEvents` and `resourceVersionMatch`.
 fn check_options(request: &WatchRequest) -> Result<(), Status> {
-    match (request.initial, request.version_match) {
+    match (request.initial_events, request.version_match) {
         (InitialEvents::Unset, Some(_)) => Err(invalid_options(
             "ListOptions",
             "resourceVersionMatch",

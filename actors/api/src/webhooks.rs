@@ -1,123 +1,125 @@
-//! Admission webhooks and policies: programs outside, and expressions here, that change or refuse what is written.
+//! Dynamic admission: admission webhooks and CEL admission policies.
 //!
-//! `hook.rs` says whom a webhook is asked about, `review.rs` what is said and answered, `consult.rs` asks one of them,
-//! `policies.rs` judges by expressions, and `chain.rs` asks all in Kubernetes' order. The configurations are followed as
-//! `kinds.rs` follows definitions: what is committed counts for the next request. A write that concerns none waits for
-//! nothing here.
+//! `webhook.rs` parses a webhook and its rules, `review.rs` encodes and decodes AdmissionReviews, `call.rs` calls one
+//! webhook, `policies.rs` evaluates policies, and `chain.rs` runs them all in Kubernetes' order. The configurations are
+//! cached like CRDs in `kinds.rs`, so a committed change applies to the next request. A write that matches no webhook
+//! never waits here.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kactor_objects::kinds::webhook_configuration::GROUP;
 use kactor_protocol::store::Key;
-use kactor_store::{Follower, Step, Store};
+use kactor_store::{MirrorEvent, MirrorWatch};
 use serde_json::Value;
 
-use crate::api::Api;
+use crate::store_reader::StoreReader;
 
-mod actions;
+mod call;
 mod chain;
-mod consult;
-mod hook;
-mod memory;
 mod policies;
+mod reinvocation;
+mod retry_state;
 mod review;
-mod rounds;
+mod webhook;
 
-pub(crate) use consult::{Occasion, Operation};
-pub(crate) use memory::Memory;
+pub(crate) use call::{AdmissionAttributes, AdmissionOperation};
+pub(crate) use retry_state::RetryState;
 
-use hook::{Hook, Phase};
-use policies::Policies;
+use policies::BoundPolicies;
+use webhook::{AdmissionPhase, AdmissionWebhook};
 
-/// Of both kinds of configurations; other kinds of the group hold no webhooks.
-const MUTATING: &str = "mutatingwebhookconfigurations";
-const VALIDATING: &str = "validatingwebhookconfigurations";
+/// The two resources that configure webhooks.
+const MUTATING_CONFIGURATIONS: &str = "mutatingwebhookconfigurations";
+const VALIDATING_CONFIGURATIONS: &str = "validatingwebhookconfigurations";
 
-/// All webhooks and policies, in the order of their configurations' names.
+/// A snapshot of all webhooks and policies, ordered by the names of their configurations.
 #[derive(Default)]
-pub(crate) struct Hooks {
-    mutating: Vec<Arc<Hook>>,
-    validating: Vec<Arc<Hook>>,
-    policies: Policies,
+pub(crate) struct AdmissionConfig {
+    mutating: Vec<Arc<AdmissionWebhook>>,
+    validating: Vec<Arc<AdmissionWebhook>>,
+    policies: BoundPolicies,
 }
 
-/// The mirror of all configurations.
-pub(crate) struct Webhooks {
-    inner: Mutex<Mirror>,
+/// A cache of all webhook configurations and policies.
+pub(crate) struct AdmissionConfigCache {
+    store: StoreReader,
+    inner: Mutex<CacheState>,
 }
 
-struct Mirror {
-    follower: Follower,
-    configurations: BTreeMap<Key, Vec<Arc<Hook>>>,
-    policies: policies::Mirror,
-    /// `None`: a configuration has changed since the last one.
-    snapshot: Option<Arc<Hooks>>,
+struct CacheState {
+    mirror: MirrorWatch,
+    configurations: BTreeMap<Key, Vec<Arc<AdmissionWebhook>>>,
+    policies: policies::PolicyCache,
+    /// `None` after a change, until the snapshot is rebuilt.
+    snapshot: Option<Arc<AdmissionConfig>>,
 }
 
-impl Webhooks {
-    pub fn new() -> Self {
-        let follower = Follower::new(&format!("/{GROUP}/"));
-        let (configurations, policies) = (BTreeMap::new(), policies::Mirror::default());
-        Self { inner: Mutex::new(Mirror { follower, configurations, policies, snapshot: None }) }
+impl AdmissionConfigCache {
+    pub fn new(store: StoreReader) -> Self {
+        let mirror = MirrorWatch::new(&format!("/{GROUP}/"));
+        let (configurations, policies) = (BTreeMap::new(), policies::PolicyCache::default());
+        Self {
+            store,
+            inner: Mutex::new(CacheState { mirror, configurations, policies, snapshot: None }),
+        }
     }
 
-    fn now(&self, store: &Store) -> Arc<Hooks> {
+    /// Returns the current webhooks and policies.
+    pub fn current(&self) -> Arc<AdmissionConfig> {
         let mut guard = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let Mirror { follower, configurations, policies, snapshot } = &mut *guard;
-        follower.drain(store, |step| {
+        let CacheState { mirror, configurations, policies, snapshot } = &mut *guard;
+        self.store.drain(mirror, |event| {
             *snapshot = None;
-            match step {
-                Step::Reset => {
+            match event {
+                MirrorEvent::Reset => {
                     configurations.clear();
-                    *policies = policies::Mirror::default();
+                    *policies = policies::PolicyCache::default();
                 }
-                Step::Put(it) => match phase_of(&it.key) {
+                MirrorEvent::Put(it) => match phase_of(&it.key) {
                     Some(phase) => {
                         let hooks = parse(&it.key, phase, &it.value.body);
                         configurations.insert(it.key.clone(), hooks);
                     }
                     None => policies.put(&it.key, &it.value.body),
                 },
-                Step::Gone(key) => {
+                MirrorEvent::Delete(key) => {
                     configurations.remove(key);
                     policies.remove(key);
                 }
             }
         });
-        snapshot.get_or_insert_with(|| Arc::new(Hooks::of(configurations, policies))).clone()
+        snapshot
+            .get_or_insert_with(|| Arc::new(AdmissionConfig::new(configurations, policies)))
+            .clone()
     }
 }
 
-impl Hooks {
-    fn is_empty(&self) -> bool {
+impl AdmissionConfig {
+    pub fn is_empty(&self) -> bool {
         self.mutating.is_empty() && self.validating.is_empty() && self.policies.is_empty()
     }
 
-    fn of(configurations: &BTreeMap<Key, Vec<Arc<Hook>>>, policies: &policies::Mirror) -> Self {
-        let all = configurations.values().flatten().cloned();
-        let (mutating, validating) = all.partition(|it| it.phase == Phase::Mutating);
+    fn new(
+        configurations: &BTreeMap<Key, Vec<Arc<AdmissionWebhook>>>,
+        policies: &policies::PolicyCache,
+    ) -> Self {
+        let webhooks = configurations.values().flatten().cloned();
+        let (mutating, validating) = webhooks.partition(|it| it.phase == AdmissionPhase::Mutating);
         Self { mutating, validating, policies: policies.bound() }
     }
 }
 
-fn phase_of(key: &Key) -> Option<Phase> {
+fn phase_of(key: &Key) -> Option<AdmissionPhase> {
     match key.resource() {
-        MUTATING => Some(Phase::Mutating),
-        VALIDATING => Some(Phase::Validating),
+        MUTATING_CONFIGURATIONS => Some(AdmissionPhase::Mutating),
+        VALIDATING_CONFIGURATIONS => Some(AdmissionPhase::Validating),
         _ => None,
     }
 }
 
-fn parse(key: &Key, phase: Phase, body: &[u8]) -> Vec<Arc<Hook>> {
+fn parse(key: &Key, phase: AdmissionPhase, body: &[u8]) -> Vec<Arc<AdmissionWebhook>> {
     let configuration: Value = serde_json::from_slice(body).unwrap_or_default();
-    let webhooks = kactor_objects::tree::list(&configuration, "webhooks").iter();
-    webhooks.map(|it| Arc::new(Hook::parse(key.name(), phase, it))).collect()
-}
-
-impl Api {
-    /// Who is asked now.
-    fn hooks(&self) -> Arc<Hooks> {
-        self.webhooks().now(self.store())
-    }
+    let webhooks = kactor_objects::json::list(&configuration, "webhooks").iter();
+    webhooks.map(|it| Arc::new(AdmissionWebhook::parse(key.name(), phase, it))).collect()
 }

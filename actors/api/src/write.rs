@@ -1,198 +1,226 @@
-//! What every write is made with: the object's row, admission, the bytes that are stored, and the answer.
+//! The context that all writes share: the kind, admission, encoding for storage, and the response.
 //!
-//! A create, update or patch is a decision on the present object, made anew when somebody was faster (`commit.rs`):
-//! `write/requests.rs` decodes what a client sent, `write/create.rs` and `write/update.rs` turn it into a plan for the store.
-//! Steps, in upstream's order: decode, strict check, preparation, admission and checks (`settle.rs`), managedFields, and the
-//! transaction. A write that would change nothing writes nothing and answers what stands.
+//! A create, update or patch is planned against the current object and retried after a conflict (`commit.rs`).
+//! `write/requests.rs` decodes the request, and `write/create.rs` and `write/update.rs` turn it into a `WritePlan`: the
+//! store writes and their preconditions. The steps are in upstream's order: decoding, strict check, defaults,
+//! managedFields, preparation, admission and validation (`admit.rs`), and the transaction. A no-op write stores nothing
+//! and returns the current object.
 
 use std::borrow::Cow;
 
-use kactor_objects::registry::{Access, Kind, Subresource};
+use kactor_objects::registry::{Kind, Subresource, SubresourceAccess};
 use kactor_objects::status::Status;
-use kactor_objects::{meta, scale, tree};
+use kactor_objects::{json, meta, scale, writes};
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, Precondition, Value as StoreValue, Write};
 use kactor_schema::decode::{DEPTH_MAX, depth};
 use serde_json::Value;
 
-use crate::admission::Admission;
+use crate::admission::plugin::AdmissionContext;
+use crate::admission_output::AdmissionOutput;
 use crate::api::Api;
-use crate::commit::Fate;
-use crate::conversion::webhook_of;
+use crate::commit::CommitOutcome;
+use crate::conversion::conversion_webhook;
 use crate::fields::{self, BodyKind};
-use crate::representation::{is_encrypted, print, stored_row};
+use crate::kind_rules::KindRules;
+use crate::representation::{is_encrypted, storage_of, to_json_bytes};
 use crate::request::{Operation, Request, Response};
-use crate::told::Told;
-use crate::webhooks::{self, Memory, Occasion};
+use crate::webhooks::{self, AdmissionAttributes, RetryState};
 
 mod create;
+pub(crate) mod owners;
 mod requests;
 mod update;
 
-/// How long events are kept.
-const EVENT_LIFE: std::time::Duration = std::time::Duration::from_secs(3600);
-
-/// An object that a decision came to, and what is answered when it is committed.
-pub(crate) struct Decided {
+/// The object that a write will store, and the response to send once the write is committed.
+pub(crate) struct PlannedObject {
     pub object: Value,
-    /// The revision to answer when nothing is written.
+    /// The revision to return if nothing is written.
     pub revision: Option<Revision>,
     pub code: u16,
-    /// What admission and the kind say beside it.
-    pub told: Told,
+    /// Warnings and audit annotations from admission and the kind's strategy.
+    pub output: AdmissionOutput,
 }
 
-/// What a write is made with; the same for every attempt.
-pub(crate) struct Writing<'a> {
+/// The context of a write, shared by all its attempts.
+pub(crate) struct WriteContext<'a> {
     pub api: &'a Api,
     pub request: &'a Request,
     pub kind: &'a Kind,
-    pub sub: Option<&'static Subresource>,
-    pub memory: Memory,
+    pub subresource: Option<&'static Subresource>,
+    pub retry_state: RetryState,
 }
 
-impl<'a> Writing<'a> {
+impl<'a> WriteContext<'a> {
     pub fn new(
         api: &'a Api,
         request: &'a Request,
         kind: &'a Kind,
-        sub: Option<&'static Subresource>,
+        subresource: Option<&'static Subresource>,
     ) -> Self {
-        Self { api, request, kind, sub, memory: Memory::new(api.env().wall()) }
+        Self { api, request, kind, subresource, retry_state: RetryState::new(api.env().wall()) }
     }
 
-    /// The kind of the body: of the object, or of a subresource that has its own (Scale).
+    /// Returns the kind of the body: the object's, or Scale for the scale subresource.
     pub fn body_kind(&self) -> BodyKind<'a> {
-        match self.scale() {
-            Some(sub) => BodyKind::of_subresource(sub),
-            None => BodyKind::of(self.kind),
+        match self.scale_subresource() {
+            Some(subresource) => BodyKind::of_subresource(subresource),
+            None => BodyKind::of_kind(self.kind),
         }
     }
 
-    pub fn scale(&self) -> Option<&'static Subresource> {
-        self.sub.filter(|it| matches!(it.access, Access::Scale))
+    pub fn scale_subresource(&self) -> Option<&'static Subresource> {
+        self.subresource.filter(|it| matches!(it.access, SubresourceAccess::Scale))
     }
 
-    /// The object as the body's kind shows it.
-    pub fn shown<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
-        match self.scale() {
-            Some(_) => Cow::Owned(scale::of(self.kind, object)),
+    /// Converts the object to the body's kind.
+    pub fn as_body_kind<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
+        match self.scale_subresource() {
+            Some(_) => Cow::Owned(scale::from_object(self.kind, object)),
             None => Cow::Borrowed(object),
         }
     }
 
-    /// The write that stores the object: in its stored version, and without the revision, which it loses here. What a webhook
-    /// converts keeps the version that it has until then (`conversion.rs`).
+    /// Returns the write that stores the object in its storage version. Removes the resourceVersion from `object`. An
+    /// object that needs a conversion webhook is converted later (`conversion.rs`).
     pub fn put(
         &self,
         key: &Key,
         object: &mut Value,
         precondition: Precondition,
     ) -> Result<Write, Status> {
-        let row = stored_row(self.kind)?;
+        let storage = storage_of(self.kind)?;
         meta::remove_resource_version(object);
-        let api_version = match webhook_of(self.kind) {
+        if let (Some(custom), None) = (&self.kind.custom, conversion_webhook(self.kind)) {
+            custom.prune_as(storage.api_version, object);
+        }
+        let api_version = match conversion_webhook(self.kind) {
             Some(_) => self.kind.api_version(),
-            None => row.api_version.to_owned(),
+            None => storage.api_version.to_owned(),
         };
         let mut stored = Cow::Borrowed(&*object);
-        let is_as_stored = row.api_version == self.kind.api_version()
-            && (meta::api_version(object), meta::kind(object)) == (row.api_version, row.kind);
+        let is_as_stored = storage.api_version == self.kind.api_version()
+            && (meta::api_version(object), meta::kind(object))
+                == (storage.api_version, storage.kind);
         if !is_as_stored {
-            let mut converted = (row.to_storage)(object.clone());
-            tree::put(&mut converted, "apiVersion", api_version);
-            tree::put(&mut converted, "kind", row.kind);
+            let mut converted = (storage.to_storage)(object.clone());
+            json::set(&mut converted, "apiVersion", api_version);
+            json::set(&mut converted, "kind", storage.kind);
             stored = Cow::Owned(converted);
         }
-        // Nobody could read it again, nor a list that it is in.
+        // Reject an object that is nested too deeply, because neither it nor a list that contains it could be parsed
+        // again.
         if depth(&stored) > DEPTH_MAX {
-            let why = format!("the object is nested deeper than {DEPTH_MAX} levels");
-            return Err(Status::bad_request(why));
+            let message = format!("the object is nested deeper than {DEPTH_MAX} levels");
+            return Err(Status::bad_request(message));
         }
-        self.put_printed(key, Uid::from(meta::uid(object)), print(&stored), precondition)
+        self.put_encoded(key, Uid::from(meta::uid(object)), to_json_bytes(&stored), precondition)
     }
 
-    /// The write that stores these bytes, encrypted when their kind is.
-    pub fn put_printed(
+    /// Returns the write that stores these bytes, encrypted if the kind requires it.
+    pub fn put_encoded(
         &self,
         key: &Key,
         uid: Uid,
-        plain: Vec<u8>,
+        plaintext: Vec<u8>,
         precondition: Precondition,
     ) -> Result<Write, Status> {
-        let row = stored_row(self.kind)?;
-        if plain.len() > kactor_protocol::store::OBJECT_BYTES_MAX {
+        let storage = storage_of(self.kind)?;
+        if plaintext.len() > kactor_protocol::store::OBJECT_BYTES_MAX {
             return Err(Status::request_too_large(kactor_protocol::store::OBJECT_BYTES_MAX));
         }
-        let (body, flags) = if is_encrypted(row) {
-            let sealed = self.api.cipher().seal(self.api.env(), key, &plain);
-            sealed.map_err(|error| Status::internal(&error.to_string()))?
+        let (body, flags) = if is_encrypted(storage) {
+            let encrypted = self.api.codec().cipher().encrypt(self.api.env(), key, &plaintext);
+            encrypted.map_err(|error| Status::internal(&error.to_string()))?
         } else {
-            (plain.into(), 0)
+            (plaintext.into(), 0)
         };
-        let value = StoreValue { storage_version: row.version, flags, uid, body };
-        let is_event = row.group.is_empty() && row.resource == "events";
-        let expires_at = is_event.then(|| self.api.env().wall().plus(EVENT_LIFE));
+        let value = StoreValue { storage_version: storage.version, flags, uid, body };
+        let expires_at = KindRules::of(self.kind).ttl.map(|it| self.api.env().wall().plus(it));
         Ok(Write::Put { key: key.clone(), precondition, value, expires_at })
     }
 
-    pub fn admission<'b>(&'b self, old: Option<&'b Value>) -> Admission<'b> {
-        Admission {
-            api: self.api,
+    pub fn admission<'b>(&'b self, old: Option<&'b Value>) -> AdmissionContext<'b> {
+        AdmissionContext {
+            deps: self.api.admission_deps(),
             request: self.request,
             kind: self.kind,
-            sub: self.sub,
+            subresource: self.subresource,
             old,
-            letters: &self.memory.letters,
-            rights: &self.memory.rights,
+            name_suffix: &self.retry_state.name_suffix,
+            permissions: &self.retry_state.permissions,
         }
     }
 
-    /// The write as webhooks know it.
-    pub fn occasion(&self, operation: webhooks::Operation) -> Occasion<'_> {
-        Occasion {
-            api: self.api,
+    /// Returns the write's attributes for dynamic admission.
+    pub fn admission_attributes(
+        &self,
+        operation: webhooks::AdmissionOperation,
+    ) -> AdmissionAttributes<'_> {
+        AdmissionAttributes {
+            deps: self.api.admission_deps(),
             request: self.request,
             options: &self.request.options,
             kind: self.kind,
-            sub: self.sub,
+            subresource: self.subresource,
             operation,
-            memory: &self.memory,
+            state: &self.retry_state,
         }
     }
 
-    fn author(&self) -> fields::Authorship<'_> {
-        fields::Authorship {
+    /// Records ownership of the fields that the client sent. Fields that admission and the strategy add later have no
+    /// owner, because they would otherwise be removed when the client switches to server-side apply.
+    fn record_field_ownership(
+        &self,
+        old: Option<&Value>,
+        new: &mut Value,
+    ) -> Result<AdmissionOutput, Status> {
+        let mut output = AdmissionOutput::default();
+        writes::normalize(self.kind, new);
+        if !matches!(self.request.operation, Operation::Patch(_)) {
+            owners::drop_duplicates(new, owners::DedupStage::Decoded, &mut output);
+        }
+        fields::update_managed_fields(old, new, &self.field_manager_context())?;
+        Ok(output)
+    }
+
+    fn field_manager_context(&self) -> fields::FieldManagerContext<'_> {
+        fields::FieldManagerContext {
             kind: self.kind,
-            manager: self.request.caller.manager(),
-            subresource: self.sub.map(|it| it.name),
-            now: self.api.env().wall(),
+            manager: self.request.caller.field_manager_name(),
+            subresource: self.subresource.map(|it| it.name),
+            // Use the same time in every attempt, so that cached webhook responses stay valid.
+            now: self.retry_state.started_at,
             conflicts: self.request.options.conflicts,
         }
     }
 
-    /// What the client gets: the object with the revision that the commit gave it.
-    pub fn answer(&self, (decided, fate): (Decided, Fate), warnings: Vec<String>) -> Response {
-        let Decided { mut object, revision, code, told } = decided;
-        let mut all = Told::from(warnings);
-        all.extend(told);
-        let revision = match fate {
-            Fate::Committed { revisions, .. } => revisions.first().copied(),
-            Fate::NotWritten => revision,
+    /// Builds the response: the object with its committed revision.
+    pub fn response(
+        &self,
+        (planned, outcome): (PlannedObject, CommitOutcome),
+        warnings: Vec<String>,
+    ) -> Response {
+        let PlannedObject { mut object, revision, code, output } = planned;
+        let mut merged = AdmissionOutput::from(warnings);
+        merged.extend(output);
+        let revision = match outcome {
+            CommitOutcome::Committed { revisions, .. } => revisions.first().copied(),
+            CommitOutcome::NotWritten => revision,
         };
         match revision {
-            Some(at) => meta::put_resource_version(&mut object, at),
+            Some(new_revision) => meta::set_resource_version(&mut object, new_revision),
             None => meta::remove_resource_version(&mut object),
         }
-        let shown = self.shown(&object);
-        let form = self.request.options.form;
-        let bytes = match self.scale() {
-            Some(_) => self.api.formed(&scale::KIND, &shown, form),
-            None => self.api.formed(self.kind, &shown, form),
+        let body = self.as_body_kind(&object);
+        let format = self.request.options.format;
+        let bytes = match self.scale_subresource() {
+            Some(_) => self.api.codec().encode_as(&scale::KIND, &body, format),
+            None => self.api.codec().encode_as(self.kind, &body, format),
         };
         let is_created = self.request.operation == Operation::Create;
         let name = is_created.then(|| meta::name(&object).to_owned());
-        let Told { warnings, annotations } = all;
+        let AdmissionOutput { warnings, annotations } = merged;
         Response { warnings, annotations, revision, name, ..Response::new(code, bytes.into()) }
     }
 }

@@ -1,8 +1,9 @@
-//! YAML as Kubernetes' own programs read it, for bodies and files alike: `0640` is octal, `yes` and `on` are true.
+//! Parses YAML as Kubernetes does, for request bodies and files: `0640` is octal, and `yes` and `on` are true.
 //!
-//! kubectl and kube-apiserver read YAML 1.1 (sigs.k8s.io/yaml over go-yaml 2) and turn it into JSON; a file must mean the
-//! same whoever reads it. serde-saphyr reads 1.2 and has switches for the old numbers; what else differs is here: keys that
-//! are no texts, whole numbers that are written as fractions, and keys that come twice, of which the last counts.
+//! kubectl and kube-apiserver parse YAML 1.1 (sigs.k8s.io/yaml over go-yaml 2) and convert it to JSON, and a file must
+//! mean the same to kactor. serde-saphyr parses YAML 1.2 and has options for the old number formats. This module
+//! handles the other differences: non-string keys, whole numbers written as floats, and duplicate keys, of which the
+//! last wins.
 
 use std::fmt;
 
@@ -11,33 +12,45 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Number, Value};
 use serde_saphyr::DuplicateKeyPolicy;
 
-mod repeats;
+mod duplicate_keys;
 
-pub(crate) use repeats::repeats;
+pub(crate) use duplicate_keys::find_duplicate_keys;
 
-/// The text is not YAML, or means nothing in JSON.
+/// The text is not valid YAML, or cannot be represented as JSON.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct YamlError(String);
 
-/// One document.
-pub fn document(text: &str) -> Result<Value, YamlError> {
+/// Parses a single document.
+pub fn parse_document(text: &str) -> Result<Value, YamlError> {
     parse(text).map(Value::from)
 }
 
-/// All documents of a text; empty ones are left out.
-pub fn documents(text: &str) -> Result<Vec<Value>, YamlError> {
-    let all: Vec<Node> = serde_saphyr::from_multiple_with_options(text, options())
+/// Parses all documents, skipping empty ones.
+pub fn parse_documents(text: &str) -> Result<Vec<Value>, YamlError> {
+    let nodes: Vec<YamlNode> = serde_saphyr::from_multiple_with_options(text, options())
         .map_err(|it| YamlError(it.to_string()))?;
-    Ok(all.into_iter().map(Value::from).collect())
+    Ok(nodes.into_iter().map(Value::from).collect())
 }
 
-/// One document as JSON, in which keys still come twice: whoever parses it can tell.
+/// Converts the first document to JSON, keeping duplicate keys so that the JSON parser can report them. Like
+/// kube-apiserver, it ignores further documents.
 pub(crate) fn to_json(text: &str) -> Result<Vec<u8>, YamlError> {
-    serde_json::to_vec(&parse(text)?).map_err(|it| YamlError(it.to_string()))
+    // An error gives the line but does not quote it: request bodies may be Secrets.
+    let mut without_snippets = options();
+    without_snippets.with_snippet = false;
+    let first_document = || {
+        let nodes: Vec<YamlNode> =
+            serde_saphyr::from_multiple_with_options(text, options()).ok()?;
+        nodes.into_iter().next()
+    };
+    let node: YamlNode = serde_saphyr::from_str_with_options(text, without_snippets)
+        .or_else(|error| first_document().ok_or(error))
+        .map_err(|it| YamlError(it.to_string()))?;
+    serde_json::to_vec(&node).map_err(|it| YamlError(it.to_string()))
 }
 
-fn parse(text: &str) -> Result<Node, YamlError> {
+fn parse(text: &str) -> Result<YamlNode, YamlError> {
     serde_saphyr::from_str_with_options(text, options()).map_err(|it| YamlError(it.to_string()))
 }
 
@@ -48,32 +61,32 @@ fn options() -> serde_saphyr::Options {
     }
 }
 
-/// A tree that remembers keys that come twice.
+/// A parsed YAML value that preserves duplicate keys.
 #[derive(Debug)]
-enum Node {
+enum YamlNode {
     Scalar(Value),
-    List(Vec<Node>),
-    Map(Vec<(String, Node)>),
+    List(Vec<YamlNode>),
+    Map(Vec<(String, YamlNode)>),
 }
 
-impl From<Node> for Value {
-    fn from(node: Node) -> Self {
+impl From<YamlNode> for Value {
+    fn from(node: YamlNode) -> Self {
         match node {
-            Node::Scalar(it) => it,
-            Node::List(items) => items.into_iter().map(Value::from).collect(),
-            Node::Map(fields) => {
+            YamlNode::Scalar(it) => it,
+            YamlNode::List(items) => items.into_iter().map(Value::from).collect(),
+            YamlNode::Map(fields) => {
                 Value::Object(fields.into_iter().map(|(key, it)| (key, it.into())).collect())
             }
         }
     }
 }
 
-impl Serialize for Node {
+impl Serialize for YamlNode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Node::Scalar(it) => it.serialize(serializer),
-            Node::List(items) => serializer.collect_seq(items),
-            Node::Map(fields) => {
+            YamlNode::Scalar(it) => it.serialize(serializer),
+            YamlNode::List(items) => serializer.collect_seq(items),
+            YamlNode::Map(fields) => {
                 let mut map = serializer.serialize_map(Some(fields.len()))?;
                 for (key, value) in fields {
                     map.serialize_entry(key, value)?;
@@ -84,75 +97,75 @@ impl Serialize for Node {
     }
 }
 
-impl<'de> Deserialize<'de> for Node {
+impl<'de> Deserialize<'de> for YamlNode {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Tree)
+        deserializer.deserialize_any(YamlNodeVisitor)
     }
 }
 
-struct Tree;
+struct YamlNodeVisitor;
 
-impl<'de> Visitor<'de> for Tree {
-    type Value = Node;
+impl<'de> Visitor<'de> for YamlNodeVisitor {
+    type Value = YamlNode;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("a value that JSON has too")
+        formatter.write_str("a value that can be represented as JSON")
     }
 
-    fn visit_unit<E>(self) -> Result<Node, E> {
-        Ok(Node::Scalar(Value::Null))
+    fn visit_unit<E>(self) -> Result<YamlNode, E> {
+        Ok(YamlNode::Scalar(Value::Null))
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<Node, E> {
-        Ok(Node::Scalar(value.into()))
+    fn visit_bool<E>(self, value: bool) -> Result<YamlNode, E> {
+        Ok(YamlNode::Scalar(value.into()))
     }
 
-    fn visit_i64<E>(self, value: i64) -> Result<Node, E> {
-        Ok(Node::Scalar(value.into()))
+    fn visit_i64<E>(self, value: i64) -> Result<YamlNode, E> {
+        Ok(YamlNode::Scalar(value.into()))
     }
 
-    fn visit_u64<E>(self, value: u64) -> Result<Node, E> {
-        Ok(Node::Scalar(value.into()))
+    fn visit_u64<E>(self, value: u64) -> Result<YamlNode, E> {
+        Ok(YamlNode::Scalar(value.into()))
     }
 
-    /// Go prints a whole number without its fraction: `2e0` and `2.0` are good for `replicas`.
-    fn visit_f64<E: Error>(self, value: f64) -> Result<Node, E> {
-        const WHOLE_MAX: f64 = (1_u64 << 53) as f64;
-        if value.fract() == 0.0 && value.abs() <= WHOLE_MAX {
-            return Ok(Node::Scalar((value as i64).into()));
+    /// Go prints a whole number without a fraction, so `2e0` and `2.0` are valid for `replicas`.
+    fn visit_f64<E: Error>(self, value: f64) -> Result<YamlNode, E> {
+        const EXACT_INTEGER_MAX: f64 = (1_u64 << 53) as f64;
+        if value.fract() == 0.0 && value.abs() <= EXACT_INTEGER_MAX {
+            return Ok(YamlNode::Scalar((value as i64).into()));
         }
         let number =
             Number::from_f64(value).ok_or_else(|| E::custom("the number is not finite"))?;
-        Ok(Node::Scalar(number.into()))
+        Ok(YamlNode::Scalar(number.into()))
     }
 
-    fn visit_str<E>(self, value: &str) -> Result<Node, E> {
-        Ok(Node::Scalar(value.into()))
+    fn visit_str<E>(self, value: &str) -> Result<YamlNode, E> {
+        Ok(YamlNode::Scalar(value.into()))
     }
 
-    fn visit_string<E>(self, value: String) -> Result<Node, E> {
-        Ok(Node::Scalar(value.into()))
+    fn visit_string<E>(self, value: String) -> Result<YamlNode, E> {
+        Ok(YamlNode::Scalar(value.into()))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Node, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<YamlNode, A::Error> {
         let mut items = Vec::new();
         while let Some(item) = access.next_element()? {
             items.push(item);
         }
-        Ok(Node::List(items))
+        Ok(YamlNode::List(items))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Node, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<YamlNode, A::Error> {
         let mut fields = Vec::new();
-        while let Some((key, value)) = access.next_entry::<Node, Node>()? {
+        while let Some((key, value)) = access.next_entry::<YamlNode, YamlNode>()? {
             let key = match key {
-                Node::Scalar(Value::String(it)) => it,
-                Node::Scalar(it @ (Value::Bool(_) | Value::Number(_))) => it.to_string(),
-                _ => return Err(A::Error::custom("a key must be a text, a number or a boolean")),
+                YamlNode::Scalar(Value::String(it)) => it,
+                YamlNode::Scalar(it @ (Value::Bool(_) | Value::Number(_))) => it.to_string(),
+                _ => return Err(A::Error::custom("a key must be a string, a number or a boolean")),
             };
             fields.push((key, value));
         }
-        Ok(Node::Map(fields))
+        Ok(YamlNode::Map(fields))
     }
 }
 
@@ -164,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scalars_are_what_go_programs_take_them_for() {
+    fn parses_scalars_like_go() {
         for (text, expected) in [
             ("0640", json!(416)),
             ("0o640", json!(416)),
@@ -196,39 +209,40 @@ mod tests {
             ("Off", json!(false)),
             ("nope", json!("nope")),
         ] {
-            let read = document(&format!("a: {text}\n")).unwrap();
-            assert_eq!(read, json!({"a": expected}), "{text:?}");
+            let parsed = parse_document(&format!("a: {text}\n")).unwrap();
+            assert_eq!(parsed, json!({"a": expected}), "{text:?}");
         }
     }
 
     #[test]
-    fn keys_become_texts_and_the_last_of_two_counts() {
-        let read = document("yes: 1\n0640: 2\n'no': 3\n1.5: 4\na: 5\na: 6\n").unwrap();
-        assert_eq!(read, json!({"true": 1, "416": 2, "no": 3, "1.5": 4, "a": 6}));
+    fn stringifies_keys_and_keeps_last_duplicate() {
+        let parsed = parse_document("yes: 1\n0640: 2\n'no': 3\n1.5: 4\na: 5\na: 6\n").unwrap();
+        assert_eq!(parsed, json!({"true": 1, "416": 2, "no": 3, "1.5": 4, "a": 6}));
         assert_eq!(to_json("a: 1\na: 2\n").unwrap(), br#"{"a":1,"a":2}"#);
-        assert!(document("{a: 1}: 2\n").is_err() && document("~: 2\n").is_err());
+        assert!(parse_document("{a: 1}: 2\n").is_err() && parse_document("~: 2\n").is_err());
     }
 
     #[test]
-    fn merges_and_several_documents_are_read() {
+    fn parses_merge_keys_and_multiple_documents() {
         let text = "a: &a {x: 1, z: 2}\nb: {<<: *a, z: 3}\n---\n# nothing\n---\nc: [on, 010]\n";
-        let read = documents(text).unwrap();
-        assert_eq!(read[0]["b"], json!({"x": 1, "z": 3}));
-        assert_eq!(read[1..], [json!({"c": [true, 8]})]);
+        let parsed = parse_documents(text).unwrap();
+        assert_eq!(parsed[0]["b"], json!({"x": 1, "z": 3}));
+        assert_eq!(parsed[1..], [json!({"c": [true, 8]})]);
+        assert_eq!(to_json("a: 1\n---\na: 2\n").unwrap(), br#"{"a":1}"#);
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// JSON is YAML, and means the same.
+        /// JSON is valid YAML with the same meaning.
         #[test]
-        fn json_reads_as_itself(texts in proptest::collection::vec("[ -~]{0,12}", 0..5), n: i64, b: bool) {
-            let tree = json!({"texts": texts, "n": n, "b": b, "deep": {"again": [texts, null]}});
-            prop_assert_eq!(document(&tree.to_string()).unwrap(), tree);
+        fn json_parses_to_same_value(texts in proptest::collection::vec("[ -~]{0,12}", 0..5), n: i64, b: bool) {
+            let value = json!({"texts": texts, "n": n, "b": b, "deep": {"again": [texts, null]}});
+            prop_assert_eq!(parse_document(&value.to_string()).unwrap(), value);
         }
 
         #[test]
-        fn any_text_is_yaml_or_refused(text in "(- |a: |b|&a |[*]a|<<: |[{},#'\"|>]|\\[|\\]|[0-9.e-]{1,4}|\n {0,3}|\\PC){0,20}") {
+        fn never_panics_on_arbitrary_text(text in "(- |a: |b|&a |[*]a|<<: |[{},#'\"|>]|\\[|\\]|[0-9.e-]{1,4}|\n {0,3}|\\PC){0,20}") {
             crate::fuzz::yaml(&text);
         }
     }

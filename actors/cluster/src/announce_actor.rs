@@ -1,116 +1,146 @@
-//! A worker among the cluster's hosts: it tells a control host what it is, again and again, and hands on which there are.
+//! Runs on a worker: periodically announces the worker (its address and version) to a control host, and passes the list
+//! of hosts in the response to a callback.
 //!
-//! The control host that answered last is asked first, so that one which is cut off, and knows old addresses, is not
-//! listened to in turns: it cannot answer, because an answer waits until its records are confirmed.
+//! The control host that responded last is tried first. A partitioned control host cannot supply stale addresses,
+//! because it only responds once its records are confirmed by a quorum.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::cluster::{AnnounceError, AnnounceHost, HostKind, HostsKnown, KnownPeer};
+use kactor_protocol::cluster::{AnnounceError, AnnounceHost, HostKind, KnownHosts, KnownPeer};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::prelude::*;
+use kactor_runtime::watch;
 use serde_json::{Value, json};
 
 use crate::host::{HostRole, KeyHash, KnownHost};
-use crate::hosts_actor::{HOSTS, HostFacts};
+use crate::hosts_actor::{HOSTS, HostInfo};
 
-/// Its name in the registry.
+/// The actor's name in the registry.
 pub const ANNOUNCE: &str = "announce";
-/// How often a worker looks at its own addresses, and asks who the control hosts are.
-const TELL_EVERY: Duration = Duration::from_secs(5);
-/// After all control hosts refused or were silent.
-const PAUSE: Duration = Duration::from_secs(1);
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// How often a worker checks its own address and refreshes the list of control hosts.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay after no control host confirmed the announcement.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What the actor needs of its host.
+/// The callbacks through which the actor accesses its host.
 #[derive(Clone)]
-pub struct OwnWorker {
-    /// Looked at again and again: addresses may change.
-    pub facts: Arc<dyn Fn() -> HostFacts + Send + Sync>,
-    /// The control hosts as they are known, those that are linked first.
-    pub candidates: Arc<dyn Fn() -> Vec<HostId> + Send + Sync>,
-    /// Told of the control hosts with every answer that names any.
-    pub seen: Arc<dyn Fn(Vec<KnownHost>) + Send + Sync>,
-    /// Told whether the cluster still knows this host.
-    pub belongs: Arc<dyn Fn(bool) + Send + Sync>,
-    /// Told why the cluster does not take this host as it is. It can't go on then.
-    pub refused: Arc<dyn Fn(String) + Send + Sync>,
+pub struct WorkerCallbacks {
+    /// Returns the host's current address and version. Called for each announcement, because addresses may change.
+    pub info: Arc<dyn Fn() -> HostInfo + Send + Sync>,
+    /// Returns the known control hosts, connected ones first.
+    pub control_hosts: Arc<dyn Fn() -> Vec<HostId> + Send + Sync>,
+    /// Called with the hosts of every non-empty response.
+    pub on_hosts: Arc<dyn Fn(Vec<KnownHost>) + Send + Sync>,
+    /// Called with whether this host is still a member of the cluster.
+    pub on_membership: Arc<dyn Fn(bool) + Send + Sync>,
+    /// Called with the reason if the cluster rejects this host, which then cannot continue.
+    pub on_rejected: Arc<dyn Fn(String) + Send + Sync>,
 }
 
 pub struct AnnounceActor {
     system: ActorSystem,
-    own: OwnWorker,
-    /// Who answered last.
-    first: Option<HostId>,
-    n_told: u64,
+    hooks: WorkerCallbacks,
+    /// The control host that responded last.
+    preferred: Option<HostId>,
+    n_announced: u64,
     last_failure: Option<String>,
+    /// Publishes why a control host did not confirm this worker, or `None`.
+    unconfirmed_reason: watch::Sender<Option<String>>,
 }
 
-/// How one round of asking ended.
-enum Round {
-    Answered(HostId, HostsKnown),
+/// The result of trying all control hosts once.
+enum AnnounceResult {
+    Confirmed(HostId, KnownHosts),
     Left(HostId),
-    Refused(String),
+    Rejected(String),
+    /// No control host confirmed, and one responded with this reason.
+    Unconfirmed(String),
     Failed(String),
 }
 
 impl AnnounceActor {
-    pub fn new(system: ActorSystem, own: OwnWorker) -> Self {
-        Self { system, own, first: None, n_told: 0, last_failure: None }
+    pub fn new(system: ActorSystem, hooks: WorkerCallbacks) -> Self {
+        let unconfirmed_reason = watch::Sender::new(None);
+        Self {
+            system,
+            hooks,
+            preferred: None,
+            n_announced: 0,
+            last_failure: None,
+            unconfirmed_reason,
+        }
     }
 
-    fn tell(&mut self, ctx: &mut Context<Self>) {
-        let mut candidates = (self.own.candidates)();
-        candidates.sort_by_key(|it| Some(it) != self.first.as_ref()); // Stable: the others keep their order.
-        let facts = (self.own.facts)();
-        let said = AnnounceHost {
+    /// Makes the actor publish, after each round, why the control hosts that responded did not confirm this worker.
+    pub fn with_unconfirmed_reason_sender(
+        self,
+        unconfirmed_reason: watch::Sender<Option<String>>,
+    ) -> Self {
+        Self { unconfirmed_reason, ..self }
+    }
+
+    fn announce(&mut self, ctx: &mut Context<Self>) {
+        let mut candidates = (self.hooks.control_hosts)();
+        candidates.sort_by_key(|it| Some(it) != self.preferred.as_ref()); // The sort is stable, so the others keep their order.
+        let info = (self.hooks.info)();
+        let announcement = AnnounceHost {
             host: self.system.host().clone(),
-            address: facts.address.to_string(),
-            version: facts.version,
-            level: facts.level,
-            started_at: facts.started_at,
+            address: info.address.to_string(),
+            version: info.version,
+            feature_level: info.feature_level,
+            started_at: info.started_at,
         };
         let system = self.system.clone();
-        let told = async move {
-            let round = round(&system, candidates, said).await;
-            let pause = if matches!(round, Round::Failed(_)) { PAUSE } else { TELL_EVERY };
-            (round, pause)
+        let announce_future = async move {
+            let result = try_control_hosts(&system, candidates, announcement).await;
+            let failed =
+                matches!(result, AnnounceResult::Failed(_) | AnnounceResult::Unconfirmed(_));
+            let delay = if failed { RETRY_DELAY } else { ANNOUNCE_INTERVAL };
+            (result, delay)
         };
-        ctx.spawn(told.into_actor(self).map(|(round, pause), actor, ctx| {
-            actor.take(round);
+        ctx.spawn(announce_future.into_actor(self).map(|(result, delay), actor, ctx| {
+            actor.handle_result(result);
             let env = actor.system.env().clone();
-            let slept = async move { env.sleep(pause).await };
-            ctx.spawn(slept.into_actor(actor).map(|(), actor, ctx| actor.tell(ctx)));
+            let delay_future = async move { env.sleep(delay).await };
+            ctx.spawn(delay_future.into_actor(actor).map(|(), actor, ctx| actor.announce(ctx)));
         }));
     }
 
-    fn take(&mut self, round: Round) {
-        match round {
-            Round::Answered(host, known) => {
-                self.n_told += 1;
-                (self.first, self.last_failure) = (Some(host), None);
-                (self.own.belongs)(true);
-                let hosts = hosts(&known);
-                // A control host that names none would cut this worker off.
+    fn handle_result(&mut self, result: AnnounceResult) {
+        self.unconfirmed_reason.send_replace(match &result {
+            AnnounceResult::Unconfirmed(reason) => Some(reason.clone()),
+            _ => None,
+        });
+        match result {
+            AnnounceResult::Confirmed(host, response) => {
+                self.n_announced += 1;
+                (self.preferred, self.last_failure) = (Some(host), None);
+                (self.hooks.on_membership)(true);
+                let hosts = parse_hosts(&response);
+                // An empty list would disconnect this worker, so ignore it.
                 if !hosts.is_empty() {
-                    (self.own.seen)(hosts);
+                    (self.hooks.on_hosts)(hosts);
                 }
             }
-            Round::Left(host) => {
+            AnnounceResult::Left(host) => {
                 self.last_failure = Some(format!("{host}: {}", AnnounceError::Left));
-                (self.own.belongs)(false);
+                (self.hooks.on_membership)(false);
             }
-            Round::Refused(why) => {
-                self.last_failure = Some(why.clone());
-                (self.own.refused)(why);
+            AnnounceResult::Rejected(reason) => {
+                self.last_failure = Some(reason.clone());
+                (self.hooks.on_rejected)(reason);
             }
-            Round::Failed(why) => self.last_failure = Some(why),
+            AnnounceResult::Unconfirmed(reason) | AnnounceResult::Failed(reason) => {
+                self.last_failure = Some(reason)
+            }
         }
     }
 }
 
-/// The hosts of an answer; one whose address can't be read is of a later kactor, and not dialled by this one.
-fn hosts(known: &HostsKnown) -> Vec<KnownHost> {
+/// Parses the hosts in a response. An address that cannot be parsed comes from a newer kactor and is skipped.
+fn parse_hosts(response: &KnownHosts) -> Vec<KnownHost> {
     let host = |it: &KnownPeer| {
         Some(KnownHost {
             host: it.host.clone(),
@@ -122,31 +152,38 @@ fn hosts(known: &HostsKnown) -> Vec<KnownHost> {
             },
         })
     };
-    known.peers.iter().filter_map(host).collect()
+    response.peers.iter().filter_map(host).collect()
 }
 
-async fn round(system: &ActorSystem, candidates: Vec<HostId>, said: AnnounceHost) -> Round {
-    let mut why = "no control host is known".to_owned();
+async fn try_control_hosts(
+    system: &ActorSystem,
+    candidates: Vec<HostId>,
+    announcement: AnnounceHost,
+) -> AnnounceResult {
+    let mut failure = "no control host is known".to_owned();
+    let mut unconfirmed = None;
     for host in candidates {
-        let name = ActorName::new(HOSTS).expect("a plain word");
+        let name = ActorName::new(HOSTS).expect("a valid actor name");
         let address = ActorAddress { host: host.clone(), name, incarnation: Incarnation(0) };
-        let asked = system.remote_asks::<AnnounceHost>(address);
-        match asked.ask(said.clone(), system.deadline(ANSWER_MAX)).await {
-            Ok(Ok(known)) => return Round::Answered(host, known),
-            Ok(Err(AnnounceError::Left)) => return Round::Left(host),
-            Ok(Err(AnnounceError::Refused { reason })) => return Round::Refused(reason),
-            Ok(Err(error)) => why = format!("{host}: {error}"),
-            Err(refusal) => why = format!("{host}: {refusal}"),
+        let remote = system.remote_request_sender::<AnnounceHost>(address);
+        match remote.ask(announcement.clone(), system.deadline(REQUEST_TIMEOUT)).await {
+            Ok(Ok(response)) => return AnnounceResult::Confirmed(host, response),
+            Ok(Err(AnnounceError::Left)) => return AnnounceResult::Left(host),
+            Ok(Err(AnnounceError::Rejected { reason })) => return AnnounceResult::Rejected(reason),
+            Ok(Err(AnnounceError::Unavailable { reason })) => {
+                unconfirmed.get_or_insert(format!("{host} reports: {reason}"));
+            }
+            Err(error) => failure = format!("{host}: {error}"),
         }
     }
-    Round::Failed(why)
+    unconfirmed.map_or(AnnounceResult::Failed(failure), AnnounceResult::Unconfirmed)
 }
 
 impl Actor for AnnounceActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.tell(ctx);
+        self.announce(ctx);
     }
 }
 
@@ -155,8 +192,9 @@ impl Inspect for AnnounceActor {
 
     fn state(&self) -> Value {
         json!({
-            "told": self.n_told,
-            "answered_by": self.first,
+            // The number of confirmed announcements.
+            "told": self.n_announced,
+            "answered_by": self.preferred,
             "last_failure": self.last_failure,
         })
     }
@@ -167,15 +205,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_taken_from_an_answer_as_far_as_they_can_be_read() {
+    fn skips_hosts_with_unparseable_addresses() {
         let peer = |name: &str, address: &str| KnownPeer {
             host: HostId::new(name).unwrap(),
             kind: HostKind::Control,
             address: address.to_owned(),
             key_hash: [7; 32],
         };
-        let peers = vec![peer("a", "192.0.2.1:6443"), peer("b", "of a later version")];
-        let hosts = hosts(&HostsKnown { peers });
+        let peers = vec![peer("a", "192.0.2.1:6443"), peer("b", "unparsable address")];
+        let hosts = parse_hosts(&KnownHosts { peers });
         assert_eq!(hosts.len(), 1);
         assert_eq!((hosts[0].host.as_str(), hosts[0].role), ("a", HostRole::Control));
         assert_eq!(hosts[0].key_hash, KeyHash([7; 32]));

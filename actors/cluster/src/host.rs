@@ -1,7 +1,7 @@
-//! What the cluster knows of a host: its record in the store.
+//! The record that the cluster stores for each host.
 //!
-//! A host is its name, and a name belongs to one key: whoever comes with another key is another host. Where it is
-//! reached may change at any time and is told by the host itself.
+//! A host is identified by its name, and a name is bound to one key: a different key means a different host. The
+//! address may change at any time and is reported by the host itself.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,49 +15,52 @@ use kactor_protocol::{HostId, Timestamp};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The group of what only kactor reads; no API serves it.
+/// Store group for kactor's internal records. The API does not serve it.
 pub const GROUP: &str = "kactor.internal";
-/// The first replica of a cluster; later ones are numbered by those that take them in.
+/// ID of a cluster's first replica. Later IDs are assigned when hosts join.
 pub const FIRST_REPLICA: ReplicaId = ReplicaId(1);
 
 /// All hosts by name.
 pub type Hosts = BTreeMap<HostId, HostRecord>;
 
-/// One host, as the store keeps it.
+/// A host as persisted in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HostRecord {
     pub key_hash: KeyHash,
     pub role: HostRole,
-    /// A control host's member of the log. A host that lost its disk gets another.
+    /// A control host's Raft replica ID. A host that lost its disk gets a new one.
     pub replica: Option<ReplicaId>,
-    /// The cluster whose log that member is of: a restore makes another.
+    /// ID of the cluster that the replica belongs to. A restore creates a new cluster ID.
     pub cluster: String,
-    /// Where others reach it: the API by TCP, its actors by UDP.
+    /// Advertised address: TCP for the API, UDP for actor messages.
     pub address: SocketAddr,
     pub version: String,
-    /// The highest feature level that its kactor knows.
-    pub level: u32,
+    /// The highest feature level that the host's kactor version supports.
+    #[serde(rename = "level")]
+    pub feature_level: u32,
     pub joined_at: Timestamp,
     pub started_at: Timestamp,
-    /// It was told to leave; its member of the log is taken out, then this record.
+    /// The host is being removed: first its replica, then this record.
     #[serde(default)]
     pub leaving: bool,
-    /// It was let in and has not told of itself yet: joining may have failed behind the door.
+    /// The host's join was accepted but it has not announced itself yet, so the join may have failed on its side.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub awaited: bool,
+    #[serde(rename = "awaited")]
+    pub is_pending: bool,
 }
 
-/// How long a host that was let in may take until it tells of itself for the first time. A control host learns the log first.
-const CONTROL_AWAITED: Duration = Duration::from_secs(600);
-const WORKER_AWAITED: Duration = Duration::from_secs(60);
+/// How long a host has after its join to announce itself for the first time. A control host must replicate the log
+/// first.
+const CONTROL_RESERVATION: Duration = Duration::from_secs(600);
+const WORKER_RESERVATION: Duration = Duration::from_secs(60);
 
 impl HostRecord {
     pub fn key(host: &HostId) -> Result<Key, KeyError> {
         Key::new(GROUP, "hosts", "", host.as_str())
     }
 
-    /// What all records of hosts begin with.
+    /// Key prefix of all host records.
     pub fn prefix() -> String {
         Key::resource_prefix(GROUP, "hosts")
     }
@@ -66,32 +69,35 @@ impl HostRecord {
         self.role == HostRole::Control
     }
 
-    /// Whether it is a control host of this cluster, and not only of the one before a restore or a recovery.
+    /// Whether this is a control host of `cluster`, as opposed to the cluster before a restore or recovery.
     pub fn is_control_of(&self, cluster: &str) -> bool {
         self.is_control() && self.cluster == cluster
     }
 
-    /// Until when its name, its address and its use of a token are kept for it; `None`: it came, and they are its own.
-    pub fn awaited_until(&self) -> Option<Timestamp> {
-        let patience = match self.role {
-            HostRole::Control => CONTROL_AWAITED,
-            HostRole::Worker => WORKER_AWAITED,
+    /// When the reservation of the host's name, address and token use expires. `None` once the host has announced
+    /// itself.
+    pub fn reserved_until(&self) -> Option<Timestamp> {
+        let reservation = match self.role {
+            HostRole::Control => CONTROL_RESERVATION,
+            HostRole::Worker => WORKER_RESERVATION,
         };
-        self.awaited.then(|| self.joined_at.plus(patience))
+        self.is_pending.then(|| self.joined_at.plus(reservation))
     }
 
-    /// Whether it never came: others may have what it was given, and it may still come while nobody wants that.
-    pub fn stayed_away(&self, now: Timestamp) -> bool {
-        self.awaited_until().is_some_and(|until| now >= until)
+    /// Whether the reservation expired without an announcement. Other hosts may then take the name and address; until
+    /// one does, the host can still complete its join.
+    pub fn is_reservation_expired(&self, now: Timestamp) -> bool {
+        self.reserved_until().is_some_and(|until| now >= until)
     }
 
-    /// A control host of the cluster before, which has not come back yet: it takes part in nothing, but may ask.
+    /// Whether this is a control host from before a restore or recovery that has not rejoined yet. It may only request
+    /// to rejoin.
     pub fn is_former(&self, cluster: &str) -> bool {
         self.is_control() && self.cluster != cluster
     }
 }
 
-/// What one host tells another of a third, and keeps for its next start.
+/// A peer entry that hosts exchange and persist for their next start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KnownHost {
@@ -101,22 +107,22 @@ pub struct KnownHost {
     pub role: HostRole,
 }
 
-/// All hosts that belong to this cluster, as they are told to others.
-pub fn known(hosts: &Hosts, cluster: &str) -> Vec<KnownHost> {
-    let known = |(host, it): (&HostId, &HostRecord)| KnownHost {
+/// Returns the peer entries of all hosts that belong to `cluster`.
+pub fn known_hosts(hosts: &Hosts, cluster: &str) -> Vec<KnownHost> {
+    let to_known_host = |(host, it): (&HostId, &HostRecord)| KnownHost {
         host: host.clone(),
         address: it.address,
         key_hash: it.key_hash,
         role: it.role,
     };
-    hosts.iter().filter(|(_, it)| !it.is_former(cluster)).map(known).collect()
+    hosts.iter().filter(|(_, it)| !it.is_former(cluster)).map(to_known_host).collect()
 }
 
-/// What a host was let in as.
+/// The role that a host joined with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HostRole {
-    /// It holds the store and every secret, and may vote.
+    /// Holds the store and all secrets, and may be a voter.
     Control,
     Worker,
 }
@@ -130,13 +136,13 @@ impl fmt::Display for HostRole {
     }
 }
 
-/// SHA-256 of a public key as certificates carry it (SubjectPublicKeyInfo, DER). Printed as hexadecimal digits.
+/// SHA-256 of a DER-encoded SubjectPublicKeyInfo. Displayed as hex.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyHash(pub [u8; 32]);
 
-/// A text that is no SHA-256.
+/// A string that is not a valid SHA-256.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no SHA-256: 64 hexadecimal digits are")]
+#[error("invalid SHA-256 {text:?}: expected 64 hex digits")]
 pub struct KeyHashError {
     pub text: String,
 }
@@ -169,8 +175,8 @@ impl FromStr for KeyHash {
             return Err(error());
         }
         let mut hash = [0; 32];
-        for (nth, byte) in hash.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * nth..2 * nth + 2], 16).map_err(|_| error())?;
+        for (index, byte) in hash.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).map_err(|_| error())?;
         }
         Ok(Self(hash))
     }
@@ -193,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_read_as_it_was_written_also_by_a_kactor_that_knows_more_fields() {
+    fn record_round_trips_and_ignores_unknown_fields() {
         let record = HostRecord {
             key_hash: KeyHash::of(b"key"),
             role: HostRole::Control,
@@ -201,27 +207,27 @@ mod tests {
             cluster: "c".to_owned(),
             address: "192.0.2.7:6443".parse().unwrap(),
             version: "0.1.0".to_owned(),
-            level: 1,
+            feature_level: 1,
             joined_at: Timestamp(5),
             started_at: Timestamp(6),
             leaving: false,
-            awaited: false,
+            is_pending: false,
         };
-        let mut tree = serde_json::to_value(&record).unwrap();
-        assert_eq!(tree["role"], "control");
-        assert_eq!(tree["keyHash"].as_str().unwrap().len(), 64);
-        tree["ofALaterVersion"] = 1.into();
-        tree.as_object_mut().unwrap().remove("leaving");
-        assert_eq!(serde_json::from_value::<HostRecord>(tree).unwrap(), record);
+        let mut value = serde_json::to_value(&record).unwrap();
+        assert_eq!(value["role"], "control");
+        assert_eq!(value["keyHash"].as_str().unwrap().len(), 64);
+        value["futureField"] = 1.into();
+        value.as_object_mut().unwrap().remove("leaving");
+        assert_eq!(serde_json::from_value::<HostRecord>(value).unwrap(), record);
     }
 
     #[test]
-    fn hashes_are_printed_and_read_and_nothing_else_is_one() {
+    fn key_hash_round_trips_and_rejects_invalid_input() {
         let hash = KeyHash::of(b"");
         assert!(hash.to_string().starts_with("e3b0c44298fc1c14"), "{hash}");
         assert_eq!(hash.to_string().parse(), Ok(hash));
-        for wrong in ["", "e3", &"g".repeat(64), &"é".repeat(32)] {
-            assert!(wrong.parse::<KeyHash>().is_err(), "{wrong}");
+        for invalid in ["", "e3", &"g".repeat(64), &"é".repeat(32)] {
+            assert!(invalid.parse::<KeyHash>().is_err(), "{invalid}");
         }
     }
 }

@@ -1,13 +1,13 @@
-//! This host among the others: it tells what it is when that changes, and hands on who the others are.
+//! Keeps this host's record up to date and notifies the host when any host record changes.
 //!
-//! A control host writes its own record; a worker tells a control host (`AnnounceHost`), which writes it. What is told is
-//! where the host is reached and what it runs, never its role or its key: those were decided at the door.
+//! A control host writes its own record; a worker sends `AnnounceHost` to a control host, which writes it. An
+//! announcement carries the address and version, never the role or key, which were fixed at join time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::cluster::{AnnounceError, AnnounceHost, HostKind, HostsKnown, KnownPeer};
+use kactor_protocol::cluster::{AnnounceError, AnnounceHost, HostKind, KnownHosts, KnownPeer};
 use kactor_protocol::ids::{ReplicaId, Revision};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{HostId, Timestamp};
@@ -17,86 +17,89 @@ use kactor_store::WatchItem;
 use serde_json::json;
 
 use crate::host::{HostRecord, HostRole, Hosts, KeyHash};
-use crate::records::{RecordError, Records};
+use crate::records::{ClusterRecords, RecordError};
 
-/// Its name in the registry.
+/// The actor's registry name.
 pub const HOSTS: &str = "hosts";
-/// How often a host looks at its own addresses.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// After a telling that failed.
-const PAUSE: Duration = Duration::from_secs(1);
-const TELL_MAX: Duration = Duration::from_secs(5);
-/// Announcements of workers that are worked on at a time.
+/// How often a host checks its own address.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Delay after a failed update.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of worker announcements handled concurrently.
 const IN_FLIGHT_MAX: usize = 256;
 
-/// What a host says of itself.
+/// The fields of a host record that the host reports itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostFacts {
+pub struct HostInfo {
     pub address: SocketAddr,
     pub version: String,
-    pub level: u32,
+    pub feature_level: u32,
     pub started_at: Timestamp,
 }
 
-impl HostFacts {
+impl HostInfo {
     pub(crate) fn write_to(&self, record: &mut HostRecord) {
         record.address = self.address;
         record.version = self.version.clone();
-        record.level = self.level;
+        record.feature_level = self.feature_level;
         record.started_at = self.started_at;
-        record.awaited = false;
+        record.is_pending = false;
     }
 }
 
-/// What the actor needs of its host.
+/// The local host's identity and callbacks.
 #[derive(Clone)]
-pub struct OwnHost {
+pub struct LocalHost {
     pub host: HostId,
     pub key_hash: KeyHash,
-    /// Only the first replica of a cluster makes its own record; all others were let in.
-    pub first: Option<ReplicaId>,
-    /// Looked at again and again: addresses may change.
-    pub facts: Arc<dyn Fn() -> HostFacts + Send + Sync>,
-    /// Told at the start and whenever a host's record changed.
-    pub seen: Arc<dyn Fn(&Hosts) + Send + Sync>,
+    /// Set on a cluster's first replica, the only one that creates its own record. All other records are created by a
+    /// join.
+    pub bootstrap_replica: Option<ReplicaId>,
+    /// Polled periodically, because the address may change.
+    pub info: Arc<dyn Fn() -> HostInfo + Send + Sync>,
+    /// Called on start and whenever a host record changes.
+    pub on_hosts: Arc<dyn Fn(&Hosts) + Send + Sync>,
 }
 
 pub struct HostsActor {
-    records: Records,
-    own: OwnHost,
+    records: ClusterRecords,
+    local: LocalHost,
+    /// This host's replica.
+    replica: ReplicaId,
     n_in_flight: usize,
-    n_seen: u64,
+    n_notifications: u64,
     last_failure: Option<String>,
 }
 
 impl HostsActor {
-    pub fn new(records: Records, own: OwnHost) -> Self {
-        Self { records, own, n_in_flight: 0, n_seen: 0, last_failure: None }
+    pub fn new(records: ClusterRecords, local: LocalHost, replica: ReplicaId) -> Self {
+        Self { records, local, replica, n_in_flight: 0, n_notifications: 0, last_failure: None }
     }
 
     fn env(&self) -> &Env {
         self.records.store().env()
     }
 
-    /// Writes the own record if it differs, and looks again later.
-    fn tell(&mut self, ctx: &mut Context<Self>) {
-        let (records, own) = (self.records.clone(), self.own.clone());
+    /// Writes this host's record if it differs, then schedules the next check.
+    fn update_own_record(&mut self, ctx: &mut Context<Self>) {
+        let (records, local) = (self.records.clone(), self.local.clone());
         let env = self.env().clone();
-        let told = async move {
-            let told = tell(&records, &own).await;
-            env.sleep(if told.is_ok() { LOOK_EVERY } else { PAUSE }).await;
-            told
+        let result = async move {
+            let result = write_own_record(&records, &local).await;
+            env.sleep(if result.is_ok() { POLL_INTERVAL } else { RETRY_DELAY }).await;
+            result
         };
-        ctx.spawn(told.into_actor(self).map(|told, actor, ctx| {
-            actor.last_failure = told.err().map(|it| it.to_string());
-            actor.tell(ctx);
+        ctx.spawn(result.into_actor(self).map(|result, actor, ctx| {
+            actor.last_failure = result.err().map(|it| it.to_string());
+            actor.update_own_record(ctx);
         }));
     }
 
-    /// Hands on what is known now, and again after the next change.
-    fn look(&mut self, ctx: &mut Context<Self>, after: Option<Revision>) {
+    /// Watches host records and calls `on_hosts` after each change. With `after` unset, also calls it immediately.
+    fn watch_hosts(&mut self, ctx: &mut Context<Self>, after: Option<Revision>) {
         if after.is_none() {
-            self.hand_on();
+            self.notify();
         }
         let after = after.unwrap_or_else(|| self.records.store().revision());
         let (store, env) = (self.records.store().clone(), self.env().clone());
@@ -107,85 +110,103 @@ impl HostsActor {
                     Ok(WatchItem::Change(change)) => return Some(change.revision),
                     Ok(WatchItem::Progress(_)) => {}
                     Err(_) => {
-                        env.sleep(PAUSE).await; // The store stops, or was restored: looked at anew.
+                        env.sleep(RETRY_DELAY).await; // The store is stopping or was restored; start over.
                         return None;
                     }
                 }
             }
         };
         ctx.spawn(changed.into_actor(self).map(|revision, actor, ctx| {
-            actor.hand_on();
-            actor.look(ctx, revision);
+            actor.notify();
+            actor.watch_hosts(ctx, revision);
         }));
     }
 
-    fn hand_on(&mut self) {
-        self.n_seen += 1;
-        (self.own.seen)(&self.records.hosts());
+    fn notify(&mut self) {
+        let hosts = self.records.hosts();
+        // A new replica replays the log. Before it reaches its own join, it sees records of an earlier host or replica
+        // with its name, from a time when the current leader may not have joined yet. Applying those would drop the
+        // connection to that leader.
+        let is_stale = |it: &HostRecord| it.replica != Some(self.replica);
+        if self.local.bootstrap_replica.is_none()
+            && hosts.get(&self.local.host).is_some_and(is_stale)
+        {
+            return;
+        }
+        self.n_notifications += 1;
+        (self.local.on_hosts)(&hosts);
     }
 }
 
-async fn tell(records: &Records, own: &OwnHost) -> Result<HostRecord, RecordError> {
-    let facts = (own.facts)();
+async fn write_own_record(
+    records: &ClusterRecords,
+    local: &LocalHost,
+) -> Result<HostRecord, RecordError> {
+    let info = (local.info)();
     let now = records.store().env().monotonic();
-    let deadline = Deadline::after(now, TELL_MAX);
+    let deadline = Deadline::after(now, UPDATE_TIMEOUT);
     let cluster = records.cluster().to_owned();
-    // One that left does not come back by itself: only a cluster without a control host, new or restored, begins so.
-    let begins = !records.hosts().values().any(|it| it.is_control_of(records.cluster()));
-    let new = own.first.filter(|_| begins).map(|replica| HostRecord {
-        key_hash: own.key_hash,
-        role: HostRole::Control,
-        replica: Some(replica),
-        cluster: cluster.clone(),
-        address: facts.address,
-        version: facts.version.clone(),
-        level: facts.level,
-        joined_at: records.store().env().wall(),
-        started_at: facts.started_at,
-        leaving: false,
-        awaited: false,
-    });
-    if records.host(&own.host).is_none() {
-        // It may not have come here yet.
+    // A host that left must not re-add itself. A record is only created if the cluster (new or restored) has no control
+    // host.
+    let is_bootstrap = !records.hosts().values().any(|it| it.is_control_of(records.cluster()));
+    let initial_record =
+        local.bootstrap_replica.filter(|_| is_bootstrap).map(|replica| HostRecord {
+            key_hash: local.key_hash,
+            role: HostRole::Control,
+            replica: Some(replica),
+            cluster: cluster.clone(),
+            address: info.address,
+            version: info.version.clone(),
+            feature_level: info.feature_level,
+            joined_at: records.store().env().wall(),
+            started_at: info.started_at,
+            leaving: false,
+            is_pending: false,
+        });
+    if records.host(&local.host).is_none() {
+        // The record may not have been replicated here yet.
         records.store().read_index(deadline).await?;
     }
-    let first = own.first;
+    let bootstrap_replica = local.bootstrap_replica;
     let change = move |record: &mut HostRecord| {
-        facts.write_to(record);
-        if first.is_some() {
-            // After a restore the log and its members begin anew with this host.
-            (record.replica, record.role) = (first, HostRole::Control);
+        info.write_to(record);
+        if bootstrap_replica.is_some() {
+            // After a restore, this host is the first member of the new log.
+            (record.replica, record.role) = (bootstrap_replica, HostRole::Control);
             record.cluster = cluster.clone();
-            record.key_hash = own.key_hash;
+            record.key_hash = local.key_hash;
         }
     };
-    records.update_host(&own.host, change, new, deadline).await
+    records.update_host(&local.host, change, initial_record, deadline).await
 }
 
-/// Writes what a worker says of itself, and answers whom it can reach.
-async fn announced(
-    records: &Records,
-    said: AnnounceHost,
+/// Stores a worker's announcement and returns the control hosts that it can connect to.
+async fn handle_announcement(
+    records: &ClusterRecords,
+    announcement: AnnounceHost,
     deadline: Deadline,
-) -> Result<HostsKnown, AnnounceError> {
-    let invalid = |reason: String| AnnounceError::Refused { reason };
-    let address =
-        said.address.parse().map_err(|_| invalid(format!("{} is no address", said.address)))?;
-    let facts = HostFacts {
+) -> Result<KnownHosts, AnnounceError> {
+    let invalid = |reason: String| AnnounceError::Rejected { reason };
+    let address = announcement
+        .address
+        .parse()
+        .map_err(|_| invalid(format!("invalid address {}", announcement.address)))?;
+    let info = HostInfo {
         address,
-        version: said.version,
-        level: said.level,
-        started_at: said.started_at,
+        version: announcement.version,
+        feature_level: announcement.feature_level,
+        started_at: announcement.started_at,
     };
-    // What is known here may be old: a host that has just joined would be told that it left, and another where hosts were.
+    // A stale read could tell a host that just joined that it was removed, or return outdated addresses.
     let unavailable = |it: String| AnnounceError::Unavailable { reason: it };
     records.store().read_index(deadline).await.map_err(|it| unavailable(it.to_string()))?;
-    let told = records.update_host(&said.host, |it| facts.write_to(it), None, deadline).await;
-    match told {
+    let result =
+        records.update_host(&announcement.host, |it| info.write_to(it), None, deadline).await;
+    match result {
         Ok(record) if record.leaving => return Err(AnnounceError::Left),
         Ok(_) => {}
         Err(RecordError::Invalid { .. }) => return Err(AnnounceError::Left),
-        Err(RecordError::Refused(why)) => return Err(invalid(why.to_string())),
+        Err(RecordError::Rejected(rejection)) => return Err(invalid(rejection.to_string())),
         Err(error) => return Err(unavailable(error.to_string())),
     }
     let hosts = records.hosts();
@@ -199,15 +220,15 @@ async fn announced(
         key_hash: it.key_hash.0,
     };
     let is_control = |it: &(&HostId, &HostRecord)| it.1.is_control_of(records.cluster());
-    Ok(HostsKnown { peers: hosts.iter().filter(is_control).map(peer).collect() })
+    Ok(KnownHosts { peers: hosts.iter().filter(is_control).map(peer).collect() })
 }
 
 impl Actor for HostsActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.look(ctx, None);
-        self.tell(ctx);
+        self.watch_hosts(ctx, None);
+        self.update_own_record(ctx);
     }
 }
 
@@ -215,26 +236,34 @@ impl Handler<Ask<AnnounceHost>> for HostsActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<AnnounceHost>, ctx: &mut Context<Self>) {
-        let Ask { body, trail, deadline, reply } = ask;
-        // A worker speaks for itself alone, whatever it says.
-        let speaks_for_itself = match &trail.from {
-            kactor_runtime::Origin::Peer { host, .. } => *host == body.host,
-            kactor_runtime::Origin::Local(_) => true,
+        let Ask { body, trace_context, deadline, reply } = ask;
+        // A worker may only announce itself, regardless of the name in the message.
+        let is_sender = match &trace_context.from {
+            kactor_runtime::MessageOrigin::Peer { host, .. } => *host == body.host,
+            kactor_runtime::MessageOrigin::Local(_) => true,
         };
-        if !speaks_for_itself {
-            let reason = format!("{} speaks for {}", trail.from, body.host);
-            return reply.reply(Err(AnnounceError::Refused { reason }));
+        if !is_sender {
+            let reason = format!("{} may not announce host {}", trace_context.from, body.host);
+            return reply.reply(Err(AnnounceError::Rejected { reason }));
         }
         if self.n_in_flight == IN_FLIGHT_MAX {
-            let reason = "too many hosts speak at once".to_owned();
+            let reason = "too many concurrent host announcements".to_owned();
             return reply.reply(Err(AnnounceError::Unavailable { reason }));
         }
         self.n_in_flight += 1;
-        let records = self.records.clone();
-        let told = trail.follow(async move { announced(&records, body, deadline).await });
-        ctx.spawn(told.into_actor(self).map(|answer, actor, _| {
+        let (records, local_host) = (self.records.clone(), self.local.host.clone());
+        let result = trace_context.propagate(async move {
+            let response = handle_announcement(&records, body, deadline).await;
+            // The worker shows this reason in its status, and keeps its list of control hosts until an administrator
+            // resolves the split brain.
+            match records.split_brain().advice(&local_host, records.store().env().monotonic()) {
+                Some(reason) => Err(AnnounceError::Unavailable { reason }),
+                None => response,
+            }
+        });
+        ctx.spawn(result.into_actor(self).map(|response, actor, _| {
             actor.n_in_flight -= 1;
-            reply.reply(answer);
+            reply.reply(response);
         }));
     }
 }
@@ -246,7 +275,7 @@ impl Inspect for HostsActor {
         let hosts = self.records.hosts();
         json!({
             "hosts": hosts.keys().map(HostId::as_str).collect::<Vec<_>>(),
-            "changes_seen": self.n_seen,
+            "changes_seen": self.n_notifications,
             "last_failure": self.last_failure,
         })
     }

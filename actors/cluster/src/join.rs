@@ -1,9 +1,9 @@
-//! What a new host and the door say to each other, as JSON over the API's port.
+//! The join protocol between a new host and the join handler: JSON over the API port.
 //!
-//! Requests have formats. 1 is that of kactor 0.1.0, which does not say so. 2 adds why a host can't be a worker, so that it is
-//! refused before its name is taken, and a request to certify its kubelet's server apart from itself. A host asks in the
-//! latest format that it knows, and in the one before when the door does not understand; the door answers in the format
-//! that it was asked in.
+//! Requests are versioned. Format 1 (kactor 0.1.0) has no `format` field. Format 2 adds the reason why a host cannot be
+//! a worker, so that it is rejected before its name is reserved, and a separate CSR for the kubelet serving
+//! certificate. A host sends the latest format that it supports and falls back to the previous one if the handler does
+//! not understand it. The handler responds in the format of the request.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,121 +14,123 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::{HostRole, KnownHost};
 
-/// The latest format of requests that is known here.
+/// The latest supported request format.
 pub const FORMAT_MAX: u32 = 2;
-/// How every door begins its refusal of a request that it can't read, since the first one.
-pub const NOT_UNDERSTOOD: &str = "the body is no request to join";
+/// Prefix of the error for an unparsable request; it means "invalid join request". Clients of every version match on
+/// it, so it must not change.
+pub const UNPARSABLE_REQUEST_PREFIX: &str = "the body is no request to join";
 
-/// A host asks to join.
+/// A host's request to join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct JoinRequest {
-    #[serde(default = "first", skip_serializing_if = "is_first")]
+    #[serde(default = "first_format", skip_serializing_if = "is_first_format")]
     pub format: u32,
-    /// `id.secret`
+    /// The token's credential, `id.secret`.
     pub token: String,
     pub node: HostId,
-    /// The request to certify its key (PKCS #10, PEM).
+    /// CSR for the host's key (PKCS #10, PEM).
     pub csr: String,
-    /// Where others will reach it.
+    /// The host's advertised address.
     pub listen: SocketAddr,
     pub version: String,
-    /// The highest feature level that it knows.
-    pub level: u32,
-    /// Why it can't be a worker, in its own words; since format 2.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub no_worker: Option<String>,
-    /// The request to certify the same key for its kubelet's server; since format 2.
+    /// The highest feature level that the host supports.
+    #[serde(rename = "level")]
+    pub feature_level: u32,
+    /// Why the host cannot be a worker. Since format 2.
+    #[serde(default, rename = "noWorker", skip_serializing_if = "Option::is_none")]
+    pub worker_unsupported_reason: Option<String>,
+    /// CSR for the kubelet serving certificate, for the same key. Since format 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubelet_csr: Option<String>,
 }
 
-/// What of a request can be read in every format.
+/// The fields that every request format has.
 #[derive(Deserialize)]
-struct Head {
-    #[serde(default = "first")]
+struct RequestHeader {
+    #[serde(default = "first_format")]
     format: u32,
     #[serde(default)]
     token: String,
 }
 
-fn first() -> u32 {
+fn first_format() -> u32 {
     1
 }
 
-fn is_first(format: &u32) -> bool {
-    *format == first()
+fn is_first_format(format: &u32) -> bool {
+    *format == first_format()
 }
 
 impl JoinRequest {
-    /// Reads a request, or says why a door of this kactor can't.
-    pub fn read(body: &[u8]) -> Result<Self, String> {
-        let strange = |it: serde_json::Error| format!("{NOT_UNDERSTOOD}: {it}");
-        let Head { format, .. } = serde_json::from_slice(body).map_err(strange)?;
+    /// Parses a request. The error starts with [`UNPARSABLE_REQUEST_PREFIX`].
+    pub fn parse(body: &[u8]) -> Result<Self, String> {
+        let parse_error = |it: serde_json::Error| format!("{UNPARSABLE_REQUEST_PREFIX}: {it}");
+        let RequestHeader { format, .. } = serde_json::from_slice(body).map_err(parse_error)?;
         if format > FORMAT_MAX {
-            let own = env!("CARGO_PKG_VERSION");
+            let version = env!("CARGO_PKG_VERSION");
             return Err(format!(
-                "{NOT_UNDERSTOOD} of a format that kactor {own} knows: it is of format {format}, and {FORMAT_MAX} is the latest here; \
-                 ask in that one, or a control host with a newer kactor"
+                "{UNPARSABLE_REQUEST_PREFIX} that kactor {version} supports: got format {format}, but the latest \
+                     supported is {FORMAT_MAX}; use that format or a control host with a newer kactor"
             ));
         }
-        serde_json::from_slice(body).map_err(strange)
+        serde_json::from_slice(body).map_err(parse_error)
     }
 
-    /// The token that a request of any format shows.
-    pub fn token_of(body: &[u8]) -> Option<String> {
-        serde_json::from_slice(body).ok().map(|it: Head| it.token)
+    /// Extracts the token from a request of any format.
+    pub fn parse_token(body: &[u8]) -> Option<String> {
+        serde_json::from_slice(body).ok().map(|it: RequestHeader| it.token)
     }
 
-    /// The same request as a kactor that knows no later format would make it.
-    pub fn in_format(&self, format: u32) -> Self {
+    /// Converts the request to an older format.
+    pub fn to_format(&self, format: u32) -> Self {
         let mut older = Self { format, ..self.clone() };
         if format < 2 {
-            (older.no_worker, older.kubelet_csr) = (None, None);
+            (older.worker_unsupported_reason, older.kubelet_csr) = (None, None);
         }
         older
     }
 }
 
-/// It may.
+/// The response to an accepted [`JoinRequest`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinReply {
-    #[serde(default = "first", skip_serializing_if = "is_first")]
+    #[serde(default = "first_format", skip_serializing_if = "is_first_format")]
     pub format: u32,
-    /// The id of the log that it belongs to now.
+    /// ID of the cluster that the host joined.
     pub cluster: String,
     pub role: HostRole,
     pub certificate: String,
     pub hosts: Vec<KnownHost>,
     pub pod_cidr: String,
     pub service_cidr: String,
-    /// Of a control host alone.
-    pub control: Option<ControlShare>,
-    /// Of a worker that asked for it; since format 2.
+    /// Only for a control host.
+    pub control: Option<ControlCredentials>,
+    /// Only for a worker that sent `kubelet_csr`. Since format 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub kubelet: Option<KubeletShare>,
+    pub kubelet: Option<KubeletCredentials>,
 }
 
-/// What only a control host is given.
+/// The part of a [`JoinReply`] that only control hosts receive.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ControlShare {
+pub struct ControlCredentials {
     pub replica: ReplicaId,
-    /// The cluster's keys: file names of `pki` and their bytes in base64.
+    /// The cluster's keys: base64 contents by file name in `pki`.
     pub keys: BTreeMap<String, String>,
 }
 
-/// What a worker's kubelet serves with, beside the host's own key.
+/// A worker's kubelet serving certificate, issued for the host's key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct KubeletShare {
+pub struct KubeletCredentials {
     pub certificate: String,
-    /// Whom its clients trust.
+    /// The CA that the kubelet's clients trust.
     pub ca: String,
 }
 
-/// The keys must not reach a log.
+/// Omits the keys so that they are never logged.
 impl std::fmt::Debug for JoinReply {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("JoinReply").field("role", &self.role).finish_non_exhaustive()

@@ -1,21 +1,22 @@
-//! Which hosts are in the cluster: their records, tokens for new ones, and who of them votes.
+//! Cluster membership: host records, join tokens and the choice of Raft voters.
 //!
-//! `admit` and `decide` are pure and tested by tables; `records` is their store; the actors are shells. What a host may
-//! read or send follows from its record alone, never from what it says of itself.
+//! `join_policy` and `membership_policy` are pure functions, `records` stores their data, and the actors do the IO. A
+//! host's permissions follow only from its record, never from what it claims.
 
-pub mod admit;
 pub mod announce_actor;
-pub mod began;
-pub mod decide;
 pub mod host;
 pub mod hosts_actor;
 pub mod join;
+pub mod join_policy;
 pub mod membership_actor;
+pub mod membership_policy;
+pub mod origin;
 pub mod records;
 pub mod rejoin;
 pub mod rejoin_actor;
+pub mod split_brain;
 pub mod token;
-pub mod unread;
+pub mod unreadable;
 
 #[cfg(test)]
 mod formats;

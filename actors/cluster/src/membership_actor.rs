@@ -1,166 +1,181 @@
-//! The shell of `decide`: on the leader alone, one step after another, under its reign.
+//! Applies the membership changes that `decide_membership_change` returns, one at a time, fenced by the leader epoch.
 //!
-//! It runs on every control host and is quiet where that does not lead. A step that fails is decided again from what is then;
-//! nothing of it is remembered but what `inspect` shows.
+//! The actor runs on every control host and is idle unless that host is the leader. After a failure the next change is
+//! computed from the current state; only the diagnostics for `inspect` are kept.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::ids::{Reign, ReplicaId};
+use kactor_protocol::ErrorChain;
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 use kactor_runtime::prelude::*;
-use kactor_store::{Command, Members};
+use kactor_store::{Command, MembershipControl};
 use serde_json::json;
 
-use crate::decide::{Change, Picture, decide};
-use crate::records::Records;
+use crate::membership_policy::{MembershipChange, MembershipInput, decide_membership_change};
+use crate::records::ClusterRecords;
 
-/// Its name in the registry.
+/// The actor's registry name.
 pub const MEMBERSHIP: &str = "membership";
-/// How often the members are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// After a step that failed.
-const PAUSE: Duration = Duration::from_secs(2);
-const STEP_MAX: Duration = Duration::from_secs(30);
+/// How often membership is reconciled.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Delay after a failed change.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What one look came to.
-enum Looked {
-    NotLeading,
-    Quiet,
-    Done(Change),
-    Failed(Change, String),
+/// The result of one reconcile.
+enum MembershipOutcome {
+    NotLeader,
+    NoChange,
+    Applied(MembershipChange),
+    Failed(MembershipChange, String),
 }
 
 pub struct MembershipActor {
-    records: Records,
-    members: Arc<dyn Members>,
-    own: ReplicaId,
-    /// The reign under which this replica leads, and since when (monotonic).
-    leads: Option<(Reign, Duration)>,
+    records: ClusterRecords,
+    members: Arc<dyn MembershipControl>,
+    own_replica: ReplicaId,
+    /// The leader epoch and its start (monotonic time), if this replica is the leader.
+    leadership: Option<(LeaderEpoch, Duration)>,
     n_steps: u64,
     last_step: Option<String>,
     last_failure: Option<String>,
 }
 
 impl MembershipActor {
-    pub fn new(records: Records, members: Arc<dyn Members>, own: ReplicaId) -> Self {
+    pub fn new(
+        records: ClusterRecords,
+        members: Arc<dyn MembershipControl>,
+        own_replica: ReplicaId,
+    ) -> Self {
         let (n_steps, last_step, last_failure) = (0, None, None);
-        Self { records, members, own, leads: None, n_steps, last_step, last_failure }
+        Self { records, members, own_replica, leadership: None, n_steps, last_step, last_failure }
     }
 
     fn env(&self) -> &Env {
         self.records.store().env()
     }
 
-    fn look_after(&self, ctx: &mut Context<Self>, pause: Duration) {
-        let pause = self.env().sleep(pause);
-        ctx.spawn(pause.into_actor(self).map(|(), actor, ctx| actor.look(ctx)));
+    fn reconcile_after(&self, ctx: &mut Context<Self>, delay: Duration) {
+        let delay = self.env().sleep(delay);
+        ctx.spawn(delay.into_actor(self).map(|(), actor, ctx| actor.reconcile(ctx)));
     }
 
-    fn look(&mut self, ctx: &mut Context<Self>) {
+    fn reconcile(&mut self, ctx: &mut Context<Self>) {
         let now = self.env().monotonic();
-        let ours = self.records.store().leadership().current().ours;
-        self.leads = match (ours, self.leads) {
-            (Some(reign), Some((before, since))) if reign == before => Some((reign, since)),
-            (Some(reign), _) => Some((reign, now)),
+        let current_epoch = self.records.store().leadership().current().local_epoch;
+        self.leadership = match (current_epoch, self.leadership) {
+            (Some(epoch), Some((previous_epoch, since))) if epoch == previous_epoch => {
+                Some((epoch, since))
+            }
+            (Some(epoch), _) => Some((epoch, now)),
             (None, _) => None,
         };
-        let leads = self.leads;
-        let (records, members, own) = (self.records.clone(), self.members.clone(), self.own);
-        let looked = async move {
-            let Some((reign, since)) = leads else { return Looked::NotLeading };
-            let led_for = now.saturating_sub(since);
-            let Some(change) = next(&records, &*members, own, led_for) else {
-                return Looked::Quiet;
+        let leadership = self.leadership;
+        let (records, members, own_replica) =
+            (self.records.clone(), self.members.clone(), self.own_replica);
+        let result = async move {
+            let Some((epoch, since)) = leadership else { return MembershipOutcome::NotLeader };
+            let leader_for = now.saturating_sub(since);
+            let Some(change) = next_change(&records, &*members, own_replica, leader_for) else {
+                return MembershipOutcome::NoChange;
             };
-            tracing::info!(%change, "the members of the log change");
-            match perform(&records, &*members, reign, &change).await {
-                Ok(()) => Looked::Done(change),
-                Err(why) => Looked::Failed(change, why),
+            tracing::info!(%change, "changing Raft membership");
+            match apply_change(&records, &*members, epoch, &change).await {
+                Ok(()) => MembershipOutcome::Applied(change),
+                Err(error) => MembershipOutcome::Failed(change, error),
             }
         };
-        ctx.spawn(looked.into_actor(self).map(|looked, actor, ctx| actor.looked(looked, ctx)));
+        ctx.spawn(
+            result.into_actor(self).map(|result, actor, ctx| actor.handle_outcome(result, ctx)),
+        );
     }
 
-    fn looked(&mut self, looked: Looked, ctx: &mut Context<Self>) {
-        let pause = match looked {
-            Looked::NotLeading | Looked::Quiet => LOOK_EVERY,
-            Looked::Done(change) => {
+    fn handle_outcome(&mut self, result: MembershipOutcome, ctx: &mut Context<Self>) {
+        let delay = match result {
+            MembershipOutcome::NotLeader | MembershipOutcome::NoChange => POLL_INTERVAL,
+            MembershipOutcome::Applied(change) => {
                 self.n_steps += 1;
                 self.last_step = Some(change.to_string());
                 Duration::ZERO
             }
-            Looked::Failed(change, why) => {
-                tracing::warn!(%change, why, "a change of the log's members failed; tried again");
-                self.last_failure = Some(format!("{change}: {why}"));
-                PAUSE
+            MembershipOutcome::Failed(change, error) => {
+                tracing::warn!(%change, error, "failed to change Raft membership; will retry");
+                self.last_failure = Some(format!("{change}: {error}"));
+                RETRY_DELAY
             }
         };
-        self.look_after(ctx, pause);
+        self.reconcile_after(ctx, delay);
     }
 }
 
-fn next(
-    records: &Records,
-    members: &dyn Members,
-    own: ReplicaId,
-    led_for: Duration,
-) -> Option<Change> {
-    let level = records.store().table().read().feature_level();
-    decide(Picture {
+fn next_change(
+    records: &ClusterRecords,
+    members: &dyn MembershipControl,
+    own_replica: ReplicaId,
+    leader_for: Duration,
+) -> Option<MembershipChange> {
+    let level = records.store().shared_state().read().feature_level();
+    decide_membership_change(MembershipInput {
         hosts: &records.hosts(),
-        unread: &records.unread(),
+        unreadable: &records.unreadable_hosts(),
         members: &members.state(),
-        own,
-        led_for,
-        level,
-        level_bar: records.level_bar(),
+        leader: own_replica,
+        leader_duration: leader_for,
+        feature_level: level,
+        min_host_level: records.min_host_level(),
         cluster: records.cluster(),
     })
 }
 
-async fn perform(
-    records: &Records,
-    members: &dyn Members,
-    reign: Reign,
-    change: &Change,
+async fn apply_change(
+    records: &ClusterRecords,
+    members: &dyn MembershipControl,
+    epoch: LeaderEpoch,
+    change: &MembershipChange,
 ) -> Result<(), String> {
     let store = records.store();
-    let deadline = Deadline::after(store.env().monotonic(), STEP_MAX);
+    let deadline = Deadline::after(store.env().monotonic(), CHANGE_TIMEOUT);
     let step = async {
         match change {
-            Change::AddLearner { id, host } => {
-                members.add_learner(*id, host).await.map_err(|it| it.to_string())
+            MembershipChange::AddLearner { id, host } => {
+                members.add_learner(*id, host).await.map_err(|it| ErrorChain(&it).to_string())
             }
-            Change::SetVoters { voters, .. } => {
-                members.set_voters(voters.clone()).await.map_err(|it| it.to_string())
+            MembershipChange::SetVoters { voters, .. } => {
+                members.set_voters(voters.clone()).await.map_err(|it| ErrorChain(&it).to_string())
             }
-            Change::RemoveLearner { id } => {
-                members.remove_learner(*id).await.map_err(|it| it.to_string())
+            MembershipChange::RemoveLearner { id } => {
+                members.remove_learner(*id).await.map_err(|it| ErrorChain(&it).to_string())
             }
-            Change::HandOver { to } => {
-                members.transfer_leader(*to).await.map_err(|it| it.to_string())
+            MembershipChange::TransferLeadership { to } => {
+                members.transfer_leader(*to).await.map_err(|it| ErrorChain(&it).to_string())
             }
-            Change::Forget { host } => {
-                records.forget(host, reign, deadline).await.map_err(|it| it.to_string())
+            MembershipChange::DeleteHost { host } => records
+                .delete_host(host, epoch, deadline)
+                .await
+                .map_err(|it| ErrorChain(&it).to_string()),
+            MembershipChange::SetMinHostLevel { level } => {
+                let set = records.set_min_host_level(*level, epoch, deadline);
+                set.await.map_err(|it| ErrorChain(&it).to_string())
             }
-            Change::SetLevelBar { level } => {
-                let set = records.set_level_bar(*level, reign, deadline);
-                set.await.map_err(|it| it.to_string())
-            }
-            Change::RaiseLevel { level } => {
+            MembershipChange::RaiseLevel { level } => {
                 let now = store.env().wall();
                 let command = Command::SetFeatureLevel { now, level: *level };
-                store.submit(command, deadline).await.map(drop).map_err(|it| it.to_string())
+                store
+                    .submit(command, deadline)
+                    .await
+                    .map(drop)
+                    .map_err(|it| ErrorChain(&it).to_string())
             }
         }
     };
     tokio::select! {
         biased;
-        done = step => done,
+        result = step => result,
         () = store.env().clock.sleep_until(deadline.at()) => {
-            Err(format!("it was not done within {} s", STEP_MAX.as_secs()))
+            Err(format!("timed out after {} s", CHANGE_TIMEOUT.as_secs()))
         }
     }
 }
@@ -169,7 +184,7 @@ impl Actor for MembershipActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.look(ctx);
+        self.reconcile(ctx);
     }
 }
 
@@ -178,10 +193,11 @@ impl Inspect for MembershipActor {
 
     fn state(&self) -> serde_json::Value {
         json!({
-            "leads": self.leads.is_some(),
+            "leads": self.leadership.is_some(),
             "steps": self.n_steps,
             "last_step": self.last_step,
-            "left_alone": self.records.unread().values().map(ToString::to_string).collect::<Vec<_>>(),
+            // Hosts that are skipped because their records cannot be read.
+            "left_alone": self.records.unreadable_hosts().values().map(ToString::to_string).collect::<Vec<_>>(),
             "last_failure": self.last_failure,
         })
     }

@@ -1,111 +1,124 @@
-//! Hosts and tokens in the store: reading them, and the few transactions that change them.
+//! Reads host and token records from the store and runs the transactions that change them.
 //!
-//! Every write names the revision that it was decided on, so two doors never give one replica id twice and a token for
-//! one host never lets in two. What was decided on old records is decided again on the new ones, a bounded number of times.
-//! A record of a later format than is known here is never written: every order about it is refused with the kactor that is
-//! needed.
+//! Every write is conditional on the revisions that it was based on, so two join handlers never assign the same replica
+//! ID and a single-use token never admits two hosts. Conflicts are retried a bounded number of times. A record in a
+//! newer format is never overwritten: operations on it fail with an error that names the required kactor version.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kactor_protocol::ids::{Reign, ReplicaId, Revision, TraceId, Uid};
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision, TraceId, Uid};
 use kactor_protocol::store::{
-    Committed, Guard, Key, KeyError, Precondition, Propose, ProposeError, Retry, Value, Write,
+    CommitResult, Guard, Key, KeyError, Precondition, Propose, ProposeError, Retry, Value, Write,
 };
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{HostId, Timestamp};
-use kactor_store::{Follower, ReadError, Step, Store, Stored};
+use kactor_store::{MirrorEvent, MirrorWatch, ReadError, Store, StoredObject};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::admit::{Admission, Applicant, Books, JoinRefused, admit};
-use crate::began::Began;
 use crate::host::{FIRST_REPLICA, GROUP, HostRecord, Hosts, KeyHash};
-use crate::hosts_actor::HostFacts;
+use crate::hosts_actor::HostInfo;
+use crate::join_policy::{JoinGrant, JoinRejection, JoinState, JoiningHost, decide_join};
+use crate::origin::ClusterOrigin;
+use crate::split_brain::SplitBrain;
 use crate::token::{TTL_MAX, Token, TokenRecord, TokenRole, USES_MAX};
-use crate::unread::Unread;
+use crate::unreadable::UnreadableError;
 
-/// Most hosts and tokens that are read at once.
-const ROWS_MAX: usize = 10_000;
-/// Tokens that are kept at a time.
+/// Maximum number of hosts or tokens in one range read.
+const RANGE_LIMIT: usize = 10_000;
+/// Maximum number of stored tokens.
 const TOKENS_MAX: usize = 1000;
-/// How often a decision is made anew because somebody else wrote in between.
-const TRIES_MAX: u32 = 16;
-/// The format of all records here; it stands in each one's `storage_version`.
+/// Maximum number of attempts when a write conflicts.
+const ATTEMPTS_MAX: u32 = 16;
+/// Format version of these records, stored in `storage_version`.
 const FORMAT: u16 = 1;
 
-/// Hosts whose records this kactor can't read, and why. Nothing is decided about them here.
-pub type UnreadHosts = BTreeMap<HostId, Unread>;
+/// Hosts whose records this version cannot read, with the reason. No decisions are made about them.
+pub type UnreadableHosts = BTreeMap<HostId, UnreadableError>;
 
-/// Why hosts or tokens did not change.
+/// An error from reading or changing host or token records.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     #[error(transparent)]
-    Refused(#[from] JoinRefused),
-    #[error("the cluster could not be read: {0}")]
+    Rejected(#[from] JoinRejection),
+    #[error("failed to read cluster state: {0}")]
     Read(#[from] ReadError),
-    #[error("the cluster did not take the change: {0}")]
+    #[error("failed to write cluster state: {0}")]
     Write(#[from] ProposeError),
-    #[error("a name can't be kept: {0}")]
+    #[error("invalid name: {0}")]
     Key(#[from] KeyError),
-    #[error("{what}")]
-    Invalid { what: String },
+    #[error("{message}")]
+    Invalid { message: String },
     #[error(transparent)]
-    Unread(#[from] Unread),
-    #[error("others change the same records all the time; try again")]
+    Unreadable(#[from] UnreadableError),
+    #[error("too many conflicting updates; try again")]
     Contended,
 }
 
-/// A record and the revision that it stands at.
+/// A record with its UID and revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Found<T> {
+struct VersionedRecord<T> {
     record: T,
     uid: Uid,
     revision: Revision,
 }
 
-/// The next replica's id.
+/// The next replica ID to assign.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NextReplica {
     pub next: u64,
 }
 
-/// The lowest feature level with which hosts are let in, once one was set.
+/// The minimum feature level that a host needs to join. Absent until first set. Its store key is named `level-bar`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LevelBar {
+pub(crate) struct MinHostLevel {
     pub level: u32,
 }
 
-/// The bar as it was read, and the guard that a write relied on it.
-struct BarSeen {
+/// The minimum feature level for joining, with the precondition that makes a write fail if that level has changed.
+struct MinLevelWithPrecondition {
     level: u32,
-    guard: Guard,
+    precondition: Guard,
 }
 
-/// The records of one cluster.
+/// Access to one cluster's host and token records.
 #[derive(Clone)]
-pub struct Records {
+pub struct ClusterRecords {
     store: Store,
-    /// The id of this cluster.
+    /// The cluster ID.
     cluster: String,
-    /// Read once, and then as it changes: many ask, and there may be thousands of hosts.
-    followed: Arc<Mutex<Followed>>,
+    /// Updated incrementally, because it has many readers and there may be thousands of hosts.
+    cache: Arc<Mutex<HostCache>>,
+    split_brain: SplitBrain,
 }
 
-/// The hosts' records as they were read last.
-struct Followed {
-    follower: Follower,
+/// Cached host records.
+struct HostCache {
+    mirror: MirrorWatch,
     hosts: Arc<Hosts>,
-    unread: Arc<UnreadHosts>,
+    unreadable: Arc<UnreadableHosts>,
 }
 
-impl Records {
+impl ClusterRecords {
     pub fn new(store: Store, cluster: String) -> Self {
-        let follower = Follower::new(&HostRecord::prefix());
-        let followed = Followed { follower, hosts: Arc::default(), unread: Arc::default() };
-        Self { store, cluster, followed: Arc::new(Mutex::new(followed)) }
+        let mirror = MirrorWatch::new(&HostRecord::prefix());
+        let cache = HostCache { mirror, hosts: Arc::default(), unreadable: Arc::default() };
+        let cache = Arc::new(Mutex::new(cache));
+        Self { store, cluster, cache, split_brain: SplitBrain::default() }
+    }
+
+    /// Connects the flag that makes the store reject writes during a split brain.
+    pub fn with_write_fence(self, fence: Arc<AtomicBool>) -> Self {
+        Self { split_brain: SplitBrain::new(fence), ..self }
+    }
+
+    /// Whether another cluster has the same keys and claims the same hosts.
+    pub fn split_brain(&self) -> &SplitBrain {
+        &self.split_brain
     }
 
     pub fn cluster(&self) -> &str {
@@ -116,123 +129,128 @@ impl Records {
         &self.store
     }
 
-    /// All hosts, as this replica knows them now. Of a record that can't be read whole here stands what can be, or what was read
-    /// before, so that links and lists go on; who decides asks `unread` too.
+    /// Returns all hosts as known to this replica. For an unreadable record this holds a best-effort parse or the last
+    /// readable version, so that peer connections and listings keep working. Callers that make decisions must also
+    /// check `unreadable_hosts`.
     pub fn hosts(&self) -> Arc<Hosts> {
-        self.follow().0
+        self.refresh_cache().0
     }
 
-    /// The hosts that nothing may be decided about here.
-    pub fn unread(&self) -> Arc<UnreadHosts> {
-        self.follow().1
+    /// Returns the hosts whose records this version cannot read.
+    pub fn unreadable_hosts(&self) -> Arc<UnreadableHosts> {
+        self.refresh_cache().1
     }
 
-    fn follow(&self) -> (Arc<Hosts>, Arc<UnreadHosts>) {
-        let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
-        let Followed { follower, hosts, unread } = &mut *followed;
-        follower.drain(&self.store, |step| match step {
-            Step::Reset => (*hosts, *unread) = Default::default(),
-            Step::Put(stored) => {
+    fn refresh_cache(&self) -> (Arc<Hosts>, Arc<UnreadableHosts>) {
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let HostCache { mirror, hosts, unreadable } = &mut *cache;
+        mirror.drain(&self.store, |event| match event {
+            MirrorEvent::Reset => (*hosts, *unreadable) = Default::default(),
+            MirrorEvent::Put(stored) => {
                 if let Ok(host) = HostId::new(stored.key.name()) {
-                    take_in(host, stored, Arc::make_mut(hosts), Arc::make_mut(unread));
+                    cache_host(host, stored, Arc::make_mut(hosts), Arc::make_mut(unreadable));
                 }
             }
-            Step::Gone(key) => {
+            MirrorEvent::Delete(key) => {
                 if let Ok(host) = HostId::new(key.name()) {
                     Arc::make_mut(hosts).remove(&host);
-                    Arc::make_mut(unread).remove(&host);
+                    Arc::make_mut(unreadable).remove(&host);
                 }
             }
         });
-        (hosts.clone(), unread.clone())
+        (hosts.clone(), unreadable.clone())
     }
 
-    /// The record that stands now; one that can't be read is none.
+    /// Returns the current record, or `None` if it is missing or unreadable.
     pub fn host(&self, host: &HostId) -> Option<HostRecord> {
         self.find_host(host).ok().flatten()
     }
 
-    /// The record that stands now, or which kactor can read it.
+    /// Returns the current record. If it is unreadable, the error names the required kactor version.
     pub fn find_host(&self, host: &HostId) -> Result<Option<HostRecord>, RecordError> {
         Ok(self.find::<HostRecord>(&HostRecord::key(host)?)?.map(|it| it.record))
     }
 
-    /// What a host must know to be let in.
-    pub fn level_bar(&self) -> u32 {
-        let bar = level_bar_key().ok().and_then(|it| self.find::<LevelBar>(&it).ok()?);
-        bar.map_or(0, |it| it.record.level)
+    /// Returns the minimum feature level that a host needs to join.
+    pub fn min_host_level(&self) -> u32 {
+        let min_level =
+            min_host_level_key().ok().and_then(|it| self.find::<MinHostLevel>(&it).ok()?);
+        min_level.map_or(0, |it| it.record.level)
     }
 
-    /// Sets the bar, as the leader of `reign`. Whoever writes a host's record relied on the bar that it read, so records of
-    /// hosts that know less are written before this or not at all.
-    pub async fn set_level_bar(
+    /// Sets the minimum feature level for joining, as the leader of `epoch`. Writes of host records are conditional on
+    /// the level that they read, so a host below the new level is either written before this or not at all.
+    pub async fn set_min_host_level(
         &self,
         level: u32,
-        reign: Reign,
+        epoch: LeaderEpoch,
         deadline: Deadline,
     ) -> Result<(), RecordError> {
-        let key = level_bar_key()?;
-        let found = self.find::<LevelBar>(&key)?;
-        let write = self.put(key, found.as_ref(), &LevelBar { level });
-        self.commit(Some(reign), Vec::new(), vec![write], deadline).await?;
+        let key = min_host_level_key()?;
+        let existing = self.find::<MinHostLevel>(&key)?;
+        let write = self.put(key, existing.as_ref(), &MinHostLevel { level });
+        self.commit(Some(epoch), Vec::new(), vec![write], deadline).await?;
         Ok(())
     }
 
-    fn bar_seen(&self) -> Result<BarSeen, RecordError> {
-        let key = level_bar_key()?;
-        let found = self.find::<LevelBar>(&key)?;
-        let level = found.as_ref().map_or(0, |it| it.record.level);
-        let level = level.max(self.store.table().read().feature_level());
-        let guard = match found {
+    fn min_level_with_precondition(&self) -> Result<MinLevelWithPrecondition, RecordError> {
+        let key = min_host_level_key()?;
+        let existing = self.find::<MinHostLevel>(&key)?;
+        let level = existing.as_ref().map_or(0, |it| it.record.level);
+        let level = level.max(self.store.shared_state().read().feature_level());
+        let level_precondition = match existing {
             Some(it) => Guard::Revision { key, revision: it.revision },
             None => Guard::Absent { key },
         };
-        Ok(BarSeen { level, guard })
+        Ok(MinLevelWithPrecondition { level, precondition: level_precondition })
     }
 
-    /// All tokens by their ids.
+    /// Returns all tokens with their IDs.
     pub fn tokens(&self) -> Vec<(String, TokenRecord)> {
-        let tokens = self.all::<TokenRecord>(&TokenRecord::prefix());
+        let tokens = self.list::<TokenRecord>(&TokenRecord::prefix());
         tokens.into_iter().map(|(key, record)| (key.name().to_owned(), record)).collect()
     }
 
-    /// The token with this id, as this replica knows it now.
+    /// Returns the token with this ID, as known to this replica.
     pub fn token(&self, id: &str) -> Option<TokenRecord> {
         Some(self.find::<TokenRecord>(&TokenRecord::key(id).ok()?).ok()??.record)
     }
 
-    fn all<T: DeserializeOwned>(&self, prefix: &str) -> Vec<(Key, T)> {
-        let Ok(page) = self.store.range(prefix, None, ROWS_MAX, None) else { return Vec::new() };
-        let read = |it: Stored| Some((it.key.clone(), read::<T>(&it).ok()?));
+    fn list<T: DeserializeOwned>(&self, prefix: &str) -> Vec<(Key, T)> {
+        let Ok(page) = self.store.range(prefix, None, RANGE_LIMIT, None) else { return Vec::new() };
+        let read = |it: StoredObject| Some((it.key.clone(), decode_record::<T>(&it).ok()?));
         page.items.into_iter().filter_map(read).collect()
     }
 
-    fn find<T: DeserializeOwned>(&self, key: &Key) -> Result<Option<Found<T>>, Unread> {
+    fn find<T: DeserializeOwned>(
+        &self,
+        key: &Key,
+    ) -> Result<Option<VersionedRecord<T>>, UnreadableError> {
         let Some(stored) = self.store.get(key) else { return Ok(None) };
-        let record = read(&stored)?;
-        Ok(Some(Found { record, uid: stored.value.uid, revision: stored.modified }))
+        let record = decode_record(&stored)?;
+        Ok(Some(VersionedRecord { record, uid: stored.value.uid, revision: stored.modified }))
     }
 
-    /// Makes a token and keeps the hash of its secret.
+    /// Creates a token and stores the hash of its secret.
     pub async fn create_token(
         &self,
         ca: KeyHash,
         (role, ttl, uses_max): (TokenRole, Duration, u32),
         deadline: Deadline,
     ) -> Result<Token, RecordError> {
-        let invalid = |what: String| Err(RecordError::Invalid { what });
+        let invalid = |message: String| Err(RecordError::Invalid { message });
         if ttl.is_zero() || ttl > TTL_MAX {
             return invalid(format!(
-                "a token lives for at least a second and at most {} hours",
+                "token TTL must be between 1 second and {} hours",
                 TTL_MAX.as_secs() / 3600
             ));
         }
         if !(1..=USES_MAX).contains(&uses_max) {
-            return invalid(format!("a token lets in 1 to {USES_MAX} hosts"));
+            return invalid(format!("token uses must be between 1 and {USES_MAX}"));
         }
         if self.tokens().len() >= TOKENS_MAX {
             return invalid(format!(
-                "there are {TOKENS_MAX} tokens; they go a day after they expired"
+                "the limit of {TOKENS_MAX} tokens is reached; tokens are deleted one day after they expire"
             ));
         }
         let env = self.store.env();
@@ -248,143 +266,151 @@ impl Records {
             revoked: false,
         };
         let write = self.put(TokenRecord::key(&token.id)?, None, &record);
-        let writes = vec![expiring(write, record.forgotten_at())];
+        let writes = vec![with_expiry(write, record.retained_until())];
         self.commit(None, Vec::new(), writes, deadline).await?;
         Ok(token)
     }
 
-    /// `false`: there is no such token.
+    /// Revokes a token. Returns `false` if it does not exist.
     pub async fn revoke_token(&self, id: &str, deadline: Deadline) -> Result<bool, RecordError> {
         let key = TokenRecord::key(id)?;
-        for _ in 0..TRIES_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             self.store.read_index(deadline).await?;
-            let Some(found) = self.find::<TokenRecord>(&key)? else { return Ok(false) };
-            let record = TokenRecord { revoked: true, ..found.record.clone() };
-            let write = self.put(key.clone(), Some(&found), &record);
-            let write = expiring(write, record.forgotten_at());
-            if self.tried(Vec::new(), vec![write], deadline).await?.is_some() {
+            let Some(existing) = self.find::<TokenRecord>(&key)? else { return Ok(false) };
+            let record = TokenRecord { revoked: true, ..existing.record.clone() };
+            let write = self.put(key.clone(), Some(&existing), &record);
+            let write = with_expiry(write, record.retained_until());
+            if self.try_commit(Vec::new(), vec![write], deadline).await?.is_some() {
                 return Ok(true);
             }
         }
         Err(RecordError::Contended)
     }
 
-    /// Lets a host in, by the rules of `admit`: its record, its replica id and the token's use are one transaction.
+    /// Adds a host if `decide_join` accepts it. Its record, replica ID and token use are written in one transaction.
     pub async fn join(
         &self,
-        asks: &Applicant,
+        joining_host: &JoiningHost,
         token_id: &str,
         voters: &BTreeSet<ReplicaId>,
         deadline: Deadline,
     ) -> Result<HostRecord, RecordError> {
         let token_key = TokenRecord::key(token_id)?;
-        let host_key = HostRecord::key(&asks.host)?;
+        let host_key = HostRecord::key(&joining_host.host)?;
         let next_key = next_replica_key()?;
-        for _ in 0..TRIES_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             self.store.read_index(deadline).await?;
             let token = self.find::<TokenRecord>(&token_key)?;
             let host = self.find::<HostRecord>(&host_key)?;
             let next = self.find::<NextReplica>(&next_key)?;
-            let bar = self.bar_seen()?;
-            let books = Books {
+            let min_level = self.min_level_with_precondition()?;
+            let state = JoinState {
                 token: token.as_ref().map(|it| &it.record),
                 hosts: &self.hosts(),
                 voters,
-                level: bar.level,
+                feature_level: min_level.level,
                 cluster: &self.cluster,
-                next_replica: next_of(next.as_ref()),
+                next_replica: next_replica_id(next.as_ref()),
             };
-            let Admission { record, token: used } = admit(asks, books, self.store.env().wall())?;
+            let JoinGrant { record, token: updated_token } =
+                decide_join(joining_host, state, self.store.env().wall())?;
             let mut writes = vec![
-                expiring(self.put(token_key.clone(), token.as_ref(), &used), used.forgotten_at()),
+                with_expiry(
+                    self.put(token_key.clone(), token.as_ref(), &updated_token),
+                    updated_token.retained_until(),
+                ),
                 self.put(host_key.clone(), host.as_ref(), &record),
             ];
-            // Always: two control hosts that join at once meet here.
-            let after = books.next_replica.0 + u64::from(record.replica.is_some());
-            writes.push(self.put(next_key.clone(), next.as_ref(), &NextReplica { next: after }));
-            if self.tried(vec![bar.guard], writes, deadline).await?.is_some() {
+            // Always written, so that concurrent joins of control hosts conflict on this key.
+            let next_id = state.next_replica.0 + u64::from(record.replica.is_some());
+            writes.push(self.put(next_key.clone(), next.as_ref(), &NextReplica { next: next_id }));
+            if self.try_commit(vec![min_level.precondition], writes, deadline).await?.is_some() {
                 return Ok(record);
             }
         }
         Err(RecordError::Contended)
     }
 
-    /// How this cluster began, if it did not begin empty.
-    pub fn began(&self) -> Result<Option<Began>, RecordError> {
-        Ok(self.find::<Began>(&Began::key()?)?.map(|it| it.record))
+    /// Returns the cluster's origin, or `None` if it started empty.
+    pub fn origin(&self) -> Result<Option<ClusterOrigin>, RecordError> {
+        Ok(self.find::<ClusterOrigin>(&ClusterOrigin::key()?)?.map(|it| it.record))
     }
 
-    /// Lets a control host of the cluster before in again, by its record: with a new replica, because what its disk holds
-    /// is of another log.
+    /// Readmits a control host of the previous cluster. It gets a new replica ID, because the data on its disk belongs
+    /// to a different log.
     pub async fn readmit(
         &self,
         host: &HostId,
-        facts: &HostFacts,
+        info: &HostInfo,
         deadline: Deadline,
     ) -> Result<ReplicaId, RecordError> {
         let host_key = HostRecord::key(host)?;
         let next_key = next_replica_key()?;
-        for _ in 0..TRIES_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             self.store.read_index(deadline).await?;
-            let Some(found) = self.find::<HostRecord>(&host_key)? else {
+            let Some(existing) = self.find::<HostRecord>(&host_key)? else {
                 return Err(RecordError::Invalid {
-                    what: format!("{host} is no host of this cluster"),
+                    message: format!("{host} is not a member of this cluster"),
                 });
             };
             let next = self.find::<NextReplica>(&next_key)?;
-            let replica = next_of(next.as_ref());
-            let bar = self.bar_seen()?;
-            if facts.level < bar.level {
-                let (cluster, ours, version) = (bar.level, facts.level, facts.version.clone());
-                return Err(JoinRefused::TooOld { cluster, ours, version }.into());
+            let replica = next_replica_id(next.as_ref());
+            let min_level = self.min_level_with_precondition()?;
+            if info.feature_level < min_level.level {
+                let (cluster, ours, version) =
+                    (min_level.level, info.feature_level, info.version.clone());
+                return Err(JoinRejection::TooOld { cluster, ours, version }.into());
             }
-            let mut record = found.record.clone();
-            facts.write_to(&mut record);
+            let mut record = existing.record.clone();
+            info.write_to(&mut record);
             (record.replica, record.cluster) = (Some(replica), self.cluster.clone());
-            let after = NextReplica { next: replica.0 + 1 };
+            let next_counter = NextReplica { next: replica.0 + 1 };
             let writes = vec![
-                self.put(host_key.clone(), Some(&found), &record),
-                self.put(next_key.clone(), next.as_ref(), &after),
+                self.put(host_key.clone(), Some(&existing), &record),
+                self.put(next_key.clone(), next.as_ref(), &next_counter),
             ];
-            if self.tried(vec![bar.guard], writes, deadline).await?.is_some() {
+            if self.try_commit(vec![min_level.precondition], writes, deadline).await?.is_some() {
                 return Ok(replica);
             }
         }
         Err(RecordError::Contended)
     }
 
-    /// Changes what a host says of itself, if it differs. A host without a record is refused, except the first one,
-    /// whose record `new` makes; and so is one that came back with a kactor that is too old.
+    /// Updates a host's record if `change` modifies it. A missing record is an error unless `initial_record` supplies
+    /// one (for the first host). A downgrade below the minimum host level is rejected.
     pub async fn update_host(
         &self,
         host: &HostId,
         change: impl Fn(&mut HostRecord),
-        new: Option<HostRecord>,
+        initial_record: Option<HostRecord>,
         deadline: Deadline,
     ) -> Result<HostRecord, RecordError> {
         let key = HostRecord::key(host)?;
-        for _ in 0..TRIES_MAX {
-            let found = self.find::<HostRecord>(&key)?;
-            let mut record = match (&found, &new) {
-                (Some(found), _) => found.record.clone(),
-                (None, Some(new)) => new.clone(),
+        for _ in 0..ATTEMPTS_MAX {
+            let existing = self.find::<HostRecord>(&key)?;
+            let mut record = match (&existing, &initial_record) {
+                (Some(existing), _) => existing.record.clone(),
+                (None, Some(initial_record)) => initial_record.clone(),
                 (None, None) => {
-                    let what = format!("{host} is no host of this cluster");
-                    return Err(RecordError::Invalid { what });
+                    let message = format!("{host} is not a member of this cluster");
+                    return Err(RecordError::Invalid { message });
                 }
             };
             change(&mut record);
-            if found.as_ref().is_some_and(|it| it.record == record) {
+            if existing.as_ref().is_some_and(|it| it.record == record) {
                 return Ok(record);
             }
-            let bar = self.bar_seen()?;
-            let falls = found.as_ref().is_none_or(|it| record.level < it.record.level);
-            if falls && record.level < bar.level {
-                let (cluster, ours, version) = (bar.level, record.level, record.version);
-                return Err(JoinRefused::TooOld { cluster, ours, version }.into());
+            let min_level = self.min_level_with_precondition()?;
+            let is_downgrade =
+                existing.as_ref().is_none_or(|it| record.feature_level < it.record.feature_level);
+            if is_downgrade && record.feature_level < min_level.level {
+                let (cluster, ours, version) =
+                    (min_level.level, record.feature_level, record.version);
+                return Err(JoinRejection::TooOld { cluster, ours, version }.into());
             }
-            let write = self.put(key.clone(), found.as_ref(), &record);
-            if self.tried(vec![bar.guard], vec![write], deadline).await?.is_some() {
+            let write = self.put(key.clone(), existing.as_ref(), &record);
+            if self.try_commit(vec![min_level.precondition], vec![write], deadline).await?.is_some()
+            {
                 return Ok(record);
             }
             self.store.read_index(deadline).await?;
@@ -392,100 +418,112 @@ impl Records {
         Err(RecordError::Contended)
     }
 
-    /// Marks a host as leaving; the leader takes it out, step by step. The last control host can't go.
+    /// Marks a host as leaving; the leader then removes it in steps. The last control host cannot leave.
     pub async fn leave(&self, host: &HostId, deadline: Deadline) -> Result<(), RecordError> {
         self.store.read_index(deadline).await?;
         let hosts = self.hosts();
         let is_control = |it: &HostRecord| it.is_control_of(&self.cluster) && !it.leaving;
         let others = hosts.iter().filter(|(name, it)| *name != host && is_control(it)).count();
         if hosts.get(host).is_some_and(is_control) && others == 0 {
-            let what = format!(
-                "{host} is the only control host: without it there is no cluster. `kactor down --purge` ends the cluster"
+            let message = format!(
+                "{host} is the only control host and cannot leave; run `kactor down --purge` to delete \
+                     the cluster"
             );
-            return Err(RecordError::Invalid { what });
+            return Err(RecordError::Invalid { message });
         }
         self.update_host(host, |it| it.leaving = true, None, deadline).await.map(drop)
     }
 
-    /// Removes the record of a host that left, as the leader of `reign`.
-    pub async fn forget(
+    /// Deletes the record of a host that left, as the leader of `epoch`.
+    pub async fn delete_host(
         &self,
         host: &HostId,
-        reign: Reign,
+        epoch: LeaderEpoch,
         deadline: Deadline,
     ) -> Result<(), RecordError> {
         let key = HostRecord::key(host)?;
-        let Some(found) = self.find::<HostRecord>(&key)? else { return Ok(()) };
-        let precondition = Precondition::UidAndRevision(found.uid, found.revision);
-        let gone = vec![Write::Delete { key, precondition }];
-        self.commit(Some(reign), Vec::new(), gone, deadline).await?;
+        let Some(existing) = self.find::<HostRecord>(&key)? else { return Ok(()) };
+        let precondition = Precondition::UidAndRevision(existing.uid, existing.revision);
+        let writes = vec![Write::Delete { key, precondition }];
+        self.commit(Some(epoch), Vec::new(), writes, deadline).await?;
         Ok(())
     }
 
-    fn put<T: Serialize>(&self, key: Key, found: Option<&Found<T>>, record: &T) -> Write {
-        let (uid, precondition) = match found {
+    fn put<T: Serialize>(
+        &self,
+        key: Key,
+        existing: Option<&VersionedRecord<T>>,
+        record: &T,
+    ) -> Write {
+        let (uid, precondition) = match existing {
             Some(it) => (it.uid.clone(), Precondition::UidAndRevision(it.uid.clone(), it.revision)),
             None => (self.store.env().random_uuid().into(), Precondition::Absent),
         };
-        let body = serde_json::to_vec(record).expect("a record of words and numbers is JSON");
+        let body = serde_json::to_vec(record).expect("records always serialize to JSON");
         let value = Value { storage_version: FORMAT, flags: 0, uid, body: Bytes::from(body) };
         Write::Put { key, precondition, value, expires_at: None }
     }
 
     async fn commit(
         &self,
-        reign: Option<Reign>,
-        guards: Vec<Guard>,
+        epoch: Option<LeaderEpoch>,
+        preconditions: Vec<Guard>,
         writes: Vec<Write>,
         deadline: Deadline,
-    ) -> Result<Committed, ProposeError> {
-        let propose = Propose { reign, guards, writes, trace: TraceId::NONE };
+    ) -> Result<CommitResult, ProposeError> {
+        let propose =
+            Propose { leader_epoch: epoch, guards: preconditions, writes, trace: TraceId::NONE };
         self.store.propose(propose, deadline).await
     }
 
-    /// `None`: somebody else wrote first, decide again.
-    async fn tried(
+    /// Returns `None` on a conflict; the caller should reread and retry.
+    async fn try_commit(
         &self,
-        guards: Vec<Guard>,
+        preconditions: Vec<Guard>,
         writes: Vec<Write>,
         deadline: Deadline,
-    ) -> Result<Option<Committed>, ProposeError> {
-        match self.commit(None, guards, writes, deadline).await {
+    ) -> Result<Option<CommitResult>, ProposeError> {
+        match self.commit(None, preconditions, writes, deadline).await {
             Ok(committed) => Ok(Some(committed)),
             Err(error) if error.outcome_is_unknown() => Err(error),
-            Err(error) if error.retry() == Retry::Replan => Ok(None),
+            Err(error) if error.retry() == Retry::AfterReread => Ok(None),
             Err(error) => Err(error),
         }
     }
 }
 
-/// A record, if it is of a format that is known here.
-fn read<T: DeserializeOwned>(stored: &Stored) -> Result<T, Unread> {
+/// Decodes a record if its format is supported.
+fn decode_record<T: DeserializeOwned>(stored: &StoredObject) -> Result<T, UnreadableError> {
     let (body, format) = (&stored.value.body, stored.value.storage_version);
-    let what = || format!("the record {}", stored.key);
+    let subject = || format!("record {}", stored.key);
     if format > FORMAT {
-        return Err(Unread::newer(what(), (format.into(), FORMAT.into()), body));
+        return Err(UnreadableError::newer_format(subject(), (format.into(), FORMAT.into()), body));
     }
-    serde_json::from_slice(body).map_err(|it| Unread::strange(what(), &it, body))
+    serde_json::from_slice(body).map_err(|it| UnreadableError::unparsable(subject(), &it, body))
 }
 
-fn take_in(host: HostId, stored: &Stored, hosts: &mut Hosts, unread: &mut UnreadHosts) {
-    match read(stored) {
+fn cache_host(
+    host: HostId,
+    stored: &StoredObject,
+    hosts: &mut Hosts,
+    unreadable: &mut UnreadableHosts,
+) {
+    match decode_record(stored) {
         Ok(record) => {
-            unread.remove(&host);
+            unreadable.remove(&host);
             hosts.insert(host, record);
         }
-        Err(why) => {
-            tracing::warn!(%host, %why, "nothing is decided about a host here");
+        Err(error) => {
+            tracing::warn!(%host, %error, "cannot read host record; leaving the host unchanged");
             if let Ok(record) = serde_json::from_slice(&stored.value.body) {
                 hosts.insert(host.clone(), record);
             }
-            unread.insert(host, why);
+            unreadable.insert(host, error);
         }
     }
 }
 
-fn level_bar_key() -> Result<Key, KeyError> {
+fn min_host_level_key() -> Result<Key, KeyError> {
     Key::new(GROUP, "counters", "", "level-bar")
 }
 
@@ -493,14 +531,14 @@ fn next_replica_key() -> Result<Key, KeyError> {
     Key::new(GROUP, "counters", "", "replica")
 }
 
-fn next_of(found: Option<&Found<NextReplica>>) -> ReplicaId {
-    ReplicaId(found.map_or(FIRST_REPLICA.0 + 1, |it| it.record.next))
+fn next_replica_id(existing: Option<&VersionedRecord<NextReplica>>) -> ReplicaId {
+    ReplicaId(existing.map_or(FIRST_REPLICA.0 + 1, |it| it.record.next))
 }
 
-fn expiring(write: Write, at: Timestamp) -> Write {
+fn with_expiry(write: Write, expires_at: Timestamp) -> Write {
     match write {
         Write::Put { key, precondition, value, .. } => {
-            Write::Put { key, precondition, value, expires_at: Some(at) }
+            Write::Put { key, precondition, value, expires_at: Some(expires_at) }
         }
         other => other,
     }

@@ -1,115 +1,142 @@
-//! Whether a control host is given another replica: one of a cluster as it was before a restore or a recovery, or one whose
-//! disk was rolled back. Pure.
+//! Decides whether a control host gets a new replica: either it belongs to the cluster from before a restore or
+//! recovery, or its disk was rolled back. This module does no IO.
 //!
-//! A later epoch is begun only by an operator's order on a stopped host, so a host that is merely cut off never hears of
-//! one, and of two clusters only the one of the strictly later epoch is followed. What is answered here the asker judges again:
-//! neither side gives up a store for what the other says alone.
+//! Only an administrator's command on a stopped host starts a new restore epoch, so a host that is merely partitioned
+//! never sees one. Between two clusters, a host only moves to the one with the strictly later restore epoch. The
+//! requester validates the response again, so it never discards its store just because the other side requests it.
 
 use kactor_protocol::HostId;
-use kactor_protocol::cluster::{NewPlace, Rejoin, RejoinError, Replace};
+use kactor_protocol::cluster::{Rejoin, RejoinAssignment, RejoinError, ReplaceReplica};
 
-use crate::began::How;
 use crate::host::{HostRecord, HostRole};
+use crate::origin::OriginKind;
 
-/// What the answering host knows, confirmed by its own quorum.
+/// The responding host's state, confirmed by its quorum.
 #[derive(Debug, Clone, Copy)]
-pub struct Here<'a> {
+pub struct ResponderState<'a> {
     pub cluster: &'a str,
-    pub epoch: u64,
-    /// How this cluster began; `None` if it began empty.
-    pub began: Option<How>,
-    pub level: u32,
-    /// Of the asker, by its name; its key was proved by the link.
+    pub restore_epoch: u64,
+    /// The cluster's origin; `None` if it started empty.
+    pub origin: Option<OriginKind>,
+    pub feature_level: u32,
+    /// The requester's record, looked up by name. The connection has authenticated the requester's key.
     pub record: Option<&'a HostRecord>,
 }
 
-/// Whether the asker shall look further: nothing is confirmed for this.
-pub fn is_later(asks: &Rejoin, cluster: &str, epoch: u64) -> bool {
-    asks.cluster != cluster && epoch >= asks.epoch
+/// Whether this is a different cluster with the same or a later restore epoch than the requester's. Needs no quorum
+/// read.
+pub fn is_later_cluster(request: &Rejoin, cluster: &str, epoch: u64) -> bool {
+    request.cluster != cluster && epoch >= request.epoch
 }
 
-/// Judges one asker. `from` is who the link proved it to be.
-pub fn judge(asks: &Rejoin, from: &HostId, here: Here<'_>) -> Result<(), RejoinError> {
-    speaks_for_itself(&asks.host, from)?;
-    if here.epoch == asks.epoch {
-        return Err(RejoinError::Twins { cluster: here.cluster.to_owned(), epoch: here.epoch });
+/// Validates a rejoin request. `from` is the authenticated sender.
+pub fn check_rejoin(
+    request: &Rejoin,
+    from: &HostId,
+    state: ResponderState<'_>,
+) -> Result<(), RejoinError> {
+    check_sender(&request.host, from)?;
+    if state.restore_epoch == request.epoch {
+        return Err(RejoinError::EpochConflict {
+            cluster: state.cluster.to_owned(),
+            epoch: state.restore_epoch,
+        });
     }
-    check_record(from, asks.level, here)?;
-    if here.began == Some(How::Recovered) && asks.has_quorum {
-        return Err(RejoinError::StillServes);
+    check_record(from, request.feature_level, state)?;
+    if state.origin == Some(OriginKind::Recovered) && request.has_quorum {
+        return Err(RejoinError::StillHasQuorum);
     }
     Ok(())
 }
 
-/// Judges one whose replica was given up, in this very cluster.
-pub fn judge_replacement(asks: &Replace, from: &HostId, here: Here<'_>) -> Result<(), RejoinError> {
-    if asks.cluster != here.cluster {
-        let reason = format!("{from} is of cluster {}, not of {}", asks.cluster, here.cluster);
-        return Err(RejoinError::Refused { reason });
+/// Validates a request to replace a retired replica within the same cluster.
+pub fn check_replacement(
+    request: &ReplaceReplica,
+    from: &HostId,
+    state: ResponderState<'_>,
+) -> Result<(), RejoinError> {
+    if request.cluster != state.cluster {
+        let reason =
+            format!("{from} belongs to cluster {}, not {}", request.cluster, state.cluster);
+        return Err(RejoinError::Rejected { reason });
     }
-    speaks_for_itself(&asks.host, from)?;
-    check_record(from, asks.level, here)
+    check_sender(&request.host, from)?;
+    check_record(from, request.feature_level, state)
 }
 
-fn speaks_for_itself(host: &HostId, from: &HostId) -> Result<(), RejoinError> {
+fn check_sender(host: &HostId, from: &HostId) -> Result<(), RejoinError> {
     if host == from {
         return Ok(());
     }
-    Err(RejoinError::Refused { reason: format!("{from} speaks for {host}") })
+    Err(RejoinError::Rejected { reason: format!("{from} may not send requests for {host}") })
 }
 
-/// Whoever gets another replica is a control host by its record, and knows the log's feature level.
-fn check_record(from: &HostId, level: u32, here: Here<'_>) -> Result<(), RejoinError> {
-    let Some(record) = here.record.filter(|it| !it.leaving) else {
+/// Checks that the requester is recorded as a control host and supports the cluster's feature level.
+fn check_record(from: &HostId, level: u32, state: ResponderState<'_>) -> Result<(), RejoinError> {
+    let Some(record) = state.record.filter(|it| !it.leaving) else {
         return Err(RejoinError::Unknown);
     };
     if record.role != HostRole::Control {
         let reason = format!("{from} is a {} of this cluster", record.role);
-        return Err(RejoinError::Refused { reason });
+        return Err(RejoinError::Rejected { reason });
     }
-    if level < here.level {
-        return Err(RejoinError::TooOld { cluster: here.level, ours: level });
+    if level < state.feature_level {
+        return Err(RejoinError::TooOld { cluster: state.feature_level, ours: level });
     }
     Ok(())
 }
 
-/// Who asks, as it judges an answer.
+/// The requesting host's state, used to validate a response.
 #[derive(Debug, Clone, Copy)]
-pub struct Asker<'a> {
+pub struct RequesterState<'a> {
     pub cluster: &'a str,
-    pub epoch: u64,
-    /// SHA-256 of the cluster's keys that it holds.
-    pub keys: &'a [u8; 32],
+    pub restore_epoch: u64,
+    /// SHA-256 of the host's copy of the cluster keys.
+    pub keys_hash: &'a [u8; 32],
 }
 
-/// Why an invitation is not followed.
-pub fn accept(place: &NewPlace, own: Asker<'_>) -> Result<(), String> {
-    if place.cluster == own.cluster || place.epoch <= own.epoch {
+/// Validates an assignment that moves this host to a later restore epoch.
+pub fn accept_rejoin(
+    assignment: &RejoinAssignment,
+    requester: RequesterState<'_>,
+) -> Result<(), String> {
+    if assignment.cluster == requester.cluster || assignment.epoch <= requester.restore_epoch {
         return Err(format!(
-            "it invites into epoch {} of cluster {}, and this host is in epoch {} of {}",
-            place.epoch, place.cluster, own.epoch, own.cluster
+            "the peer assigned a replica in epoch {} of cluster {}, but this host is already in epoch {} \
+                 of cluster {}",
+            assignment.epoch, assignment.cluster, requester.restore_epoch, requester.cluster
         ));
     }
-    check_place(place, own)
+    check_assignment(assignment, requester)
 }
 
-/// Why another replica in the same cluster is not taken.
-pub fn accept_replacement(place: &NewPlace, own: Asker<'_>) -> Result<(), String> {
-    if place.cluster != own.cluster || place.epoch < own.epoch {
-        return Err(format!("it offers a replica of another cluster ({})", place.cluster));
-    }
-    check_place(place, own)
-}
-
-fn check_place(place: &NewPlace, own: Asker<'_>) -> Result<(), String> {
-    if place.keys != *own.keys {
+/// Validates the assignment of a new replica in the same cluster.
+pub fn accept_replacement(
+    assignment: &RejoinAssignment,
+    requester: RequesterState<'_>,
+) -> Result<(), String> {
+    if assignment.cluster != requester.cluster || assignment.epoch < requester.restore_epoch {
         return Err(format!(
-            "cluster {} has other keys than this host: `kactor down --purge` here, then join with a token",
-            place.cluster
+            "failed to rejoin: the peer belongs to a different cluster, or has not seen the latest restore (cluster {})",
+            assignment.cluster
         ));
     }
-    if !place.peers.iter().any(|it| it.kind == kactor_protocol::cluster::HostKind::Control) {
-        return Err("it names no control host to learn from".to_owned());
+    check_assignment(assignment, requester)
+}
+
+fn check_assignment(
+    assignment: &RejoinAssignment,
+    requester: RequesterState<'_>,
+) -> Result<(), String> {
+    if assignment.keys_hash != *requester.keys_hash {
+        return Err(format!(
+            "cluster {} has different keys than this host; run `kactor down --purge` here and `kactor leave \
+                 --host NAME` with this host's name on a control host of that cluster, then join with a token",
+            assignment.cluster
+        ));
+    }
+    if !assignment.peers.iter().any(|it| it.kind == kactor_protocol::cluster::HostKind::Control) {
+        return Err("the response lists no control host to replicate from".to_owned());
     }
     Ok(())
 }

@@ -1,270 +1,365 @@
-//! The shell of `rejoin`, on every control host: asks the others whether there is a later epoch, or for another replica when
-//! this host's disk was rolled back, and lets in who asks.
+//! Runs the `rejoin` protocol on every control host. It polls the other control hosts for a later restore epoch,
+//! requests a new replica if this host's disk was rolled back, and serves the same requests from others.
 //!
-//! For an epoch it asks all the time and not only when something is wrong: hosts that were not restored have a quorum of their
-//! own.
+//! It polls continuously, not only after a failure, because hosts that were not restored keep a quorum of their own.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::cluster::{
-    HostKind, KnownPeer, NewPlace, Rejoin, RejoinError, RejoinReply, Replace,
+    HostKind, KnownPeer, Rejoin, RejoinAssignment, RejoinError, RejoinReply, ReplaceReplica,
 };
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation, Timestamp};
-use kactor_runtime::Origin;
+use kactor_runtime::MessageOrigin;
 use kactor_runtime::prelude::*;
 use serde_json::{Value, json};
 
-use crate::admit::JoinRefused;
 use crate::host::{HostRecord, Hosts};
-use crate::hosts_actor::HostFacts;
-use crate::records::{RecordError, Records};
-use crate::rejoin::{Asker, Here, accept, accept_replacement, is_later, judge, judge_replacement};
+use crate::hosts_actor::HostInfo;
+use crate::join_policy::JoinRejection;
+use crate::records::{ClusterRecords, RecordError};
+use crate::rejoin::{
+    RequesterState, ResponderState, accept_rejoin, accept_replacement, check_rejoin,
+    check_replacement, is_later_cluster,
+};
 
-/// Its name in the registry.
+/// The actor's registry name.
 pub const REJOIN: &str = "rejoin";
-/// How often the other control hosts are asked.
-const ASK_EVERY: Duration = Duration::from_secs(3);
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// How long one's own quorum may take to answer.
-const QUORUM_MAX: Duration = Duration::from_secs(1);
-/// Hosts that are let in at a time.
+/// How often the other control hosts are polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// How often to check for new connections between polls.
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for confirming this host's own quorum.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of requests handled concurrently.
 const IN_FLIGHT_MAX: usize = 16;
 
-type ToldToMove = dyn Fn(&HostId, NewPlace) + Send + Sync;
-type ToldWhy = dyn Fn(Option<&str>) + Send + Sync;
+type AssignmentCallback = dyn Fn(&HostId, RejoinAssignment) + Send + Sync;
+type RejoinFailureCallback = dyn Fn(Option<&str>) + Send + Sync;
 
-/// What the actor needs of its host.
+/// The local host's state and callbacks.
 #[derive(Clone)]
-pub struct OwnEpoch {
-    pub facts: Arc<dyn Fn() -> HostFacts + Send + Sync>,
-    /// The control hosts that are linked now, as links know them: the store of a host without a quorum may know none, for
-    /// what its journal holds is applied only when a leader says that it is committed.
-    pub linked: Arc<dyn Fn() -> Vec<HostId> + Send + Sync>,
-    /// The replica of this host, once it may take part no longer because its disk was rolled back.
-    pub lost: Arc<dyn Fn() -> Option<ReplicaId> + Send + Sync>,
+pub struct RejoinCallbacks {
+    pub info: Arc<dyn Fn() -> HostInfo + Send + Sync>,
+    /// Returns the control hosts that are currently connected. This comes from the transport, not the store: without a
+    /// quorum the store may list no hosts, because journal entries are only applied once a leader reports them
+    /// committed.
+    pub connected_hosts: Arc<dyn Fn() -> Vec<HostId> + Send + Sync>,
+    /// Returns this host's replica ID if the replica can no longer participate because its disk was rolled back.
+    pub retired_replica: Arc<dyn Fn() -> Option<ReplicaId> + Send + Sync>,
     /// SHA-256 of the cluster's keys.
-    pub keys: [u8; 32],
+    pub keys_hash: [u8; 32],
     pub pod_cidr: String,
     pub service_cidr: String,
-    /// Told where this host shall begin anew, and who said so. This host ends then.
-    pub moved: Arc<ToldToMove>,
-    /// Told after each round why this host is not let in where there is a later epoch, if so.
-    pub stranded: Arc<ToldWhy>,
+    /// Called with the responding host and the new assignment. This host then shuts down.
+    pub on_assigned: Arc<AssignmentCallback>,
+    /// Called after each poll with the reason, if any, why this host cannot join the restored or recovered cluster.
+    pub on_failure: Arc<RejoinFailureCallback>,
 }
 
 pub struct RejoinActor {
     system: ActorSystem,
-    records: Records,
-    own: OwnEpoch,
+    records: ClusterRecords,
+    hooks: RejoinCallbacks,
+    /// The control hosts that were connected at the last check.
+    connected_hosts: Vec<HostId>,
     n_in_flight: usize,
-    n_let_in: u64,
-    last_refusal: Option<String>,
-    /// Why this host is not let in where there is a later epoch.
+    n_readmitted: u64,
+    last_rejection: Option<String>,
+    /// Why this host cannot join the restored or recovered cluster.
     last_failure: Option<String>,
 }
 
-/// How one round of asking ended.
-enum Round {
-    Quiet,
-    Move(HostId, NewPlace),
+/// The result of polling the other control hosts.
+enum PollOutcome {
+    NoChange,
+    Assigned(HostId, RejoinAssignment),
     Failed(String),
 }
 
 impl RejoinActor {
-    pub fn new(system: ActorSystem, records: Records, own: OwnEpoch) -> Self {
-        let (last_refusal, last_failure) = (None, None);
-        Self { system, records, own, n_in_flight: 0, n_let_in: 0, last_refusal, last_failure }
+    pub fn new(system: ActorSystem, records: ClusterRecords, hooks: RejoinCallbacks) -> Self {
+        let (last_rejection, last_failure) = (None, None);
+        let (connected_hosts, n_in_flight, n_readmitted) = (Vec::new(), 0, 0);
+        Self {
+            system,
+            records,
+            hooks,
+            connected_hosts,
+            n_in_flight,
+            n_readmitted,
+            last_rejection,
+            last_failure,
+        }
     }
 
-    fn ask_others(&mut self, ctx: &mut Context<Self>) {
+    fn poll_peers(&mut self, ctx: &mut Context<Self>) {
         let (system, records) = (self.system.clone(), self.records.clone());
-        let own = self.own.clone();
-        let asked = async move {
-            system.env().sleep(ASK_EVERY).await;
-            round(&system, &records, &own).await
+        let (hooks, mut connected_hosts) = (self.hooks.clone(), self.connected_hosts.clone());
+        let future = async move {
+            let outcome =
+                match poll_new_connections(&system, &records, &hooks, &mut connected_hosts).await {
+                    Some(assigned) => assigned,
+                    None => poll_once(&system, &records, &hooks).await,
+                };
+            (outcome, connected_hosts)
         };
-        ctx.spawn(asked.into_actor(self).map(|round, actor, ctx| {
-            let failure = match round {
-                Round::Quiet => None,
-                Round::Failed(why) => Some(why),
-                Round::Move(host, place) => return (actor.own.moved)(&host, place),
+        ctx.spawn(future.into_actor(self).map(|(outcome, connected_hosts), actor, ctx| {
+            actor.connected_hosts = connected_hosts;
+            let failure = match outcome {
+                PollOutcome::NoChange => None,
+                PollOutcome::Failed(reason) => Some(reason),
+                PollOutcome::Assigned(host, assignment) => {
+                    return (actor.hooks.on_assigned)(&host, assignment);
+                }
             };
-            (actor.own.stranded)(failure.as_deref());
+            (actor.hooks.on_failure)(failure.as_deref());
             actor.last_failure = failure;
-            actor.ask_others(ctx);
+            actor.poll_peers(ctx);
         }));
     }
 }
 
-async fn round(system: &ActorSystem, records: &Records, own: &OwnEpoch) -> Round {
-    let others = (own.linked)();
-    if others.is_empty() {
-        return Round::Quiet;
+/// Waits until the next poll is due, and meanwhile queries each host as soon as it connects.
+///
+/// This host may be about to win an election. Claiming a quorum makes a recovered host respond with `StillHasQuorum`,
+/// so writes are fenced before the first one is acknowledged; the next poll reports the real quorum state. Returns
+/// `Some` only if this host was assigned a new replica.
+async fn poll_new_connections(
+    system: &ActorSystem,
+    records: &ClusterRecords,
+    hooks: &RejoinCallbacks,
+    connected_hosts: &mut Vec<HostId>,
+) -> Option<PollOutcome> {
+    let next_poll_at = system.env().monotonic() + POLL_INTERVAL;
+    while system.env().monotonic() < next_poll_at {
+        system.env().sleep(CONNECTION_CHECK_INTERVAL).await;
+        let previously_connected = std::mem::replace(connected_hosts, (hooks.connected_hosts)());
+        let newly_connected: Vec<HostId> = connected_hosts
+            .iter()
+            .filter(|it| !previously_connected.contains(it))
+            .cloned()
+            .collect();
+        if newly_connected.is_empty() {
+            continue;
+        }
+        if let assigned @ PollOutcome::Assigned(..) =
+            request_rejoin(system, records, hooks, &newly_connected, None).await
+        {
+            return Some(assigned);
+        }
     }
-    let replaced = match (own.lost)() {
-        Some(replica) => ask_for_another(system, records, own, (&others, replica)).await,
-        None => Round::Quiet,
+    None
+}
+
+async fn poll_once(
+    system: &ActorSystem,
+    records: &ClusterRecords,
+    hooks: &RejoinCallbacks,
+) -> PollOutcome {
+    let others = (hooks.connected_hosts)();
+    if others.is_empty() {
+        return PollOutcome::NoChange;
+    }
+    let replaced = match (hooks.retired_replica)() {
+        Some(replica) => request_replacement(system, records, hooks, (&others, replica)).await,
+        None => PollOutcome::NoChange,
     };
-    if let Round::Move(..) = replaced {
+    if let PollOutcome::Assigned(..) = replaced {
         return replaced;
     }
-    match ask_for_later(system, records, own, &others).await {
-        Round::Quiet => replaced,
-        round => round,
+    let has_quorum = records.split_brain().is_waiting_for_admin()
+        || records.store().read_index(system.deadline(QUORUM_TIMEOUT)).await.is_ok();
+    match request_rejoin(system, records, hooks, &others, Some(has_quorum)).await {
+        PollOutcome::NoChange => replaced,
+        outcome => outcome,
     }
 }
 
-/// Asks `rejoin` of another host.
-async fn ask<M: Letter>(system: &ActorSystem, host: &HostId, asks: M) -> Result<M::Reply, Refusal> {
-    let name = ActorName::new(REJOIN).expect("a plain word");
+/// Sends a request to another host's `rejoin` actor.
+async fn send_request<M: ActorMessage>(
+    system: &ActorSystem,
+    host: &HostId,
+    request: M,
+) -> Result<M::Reply, Rejection> {
+    let name = ActorName::new(REJOIN).expect("the actor name is valid");
     let address = ActorAddress { host: host.clone(), name, incarnation: Incarnation(0) };
-    system.remote_asks::<M>(address).ask(asks, system.deadline(ANSWER_MAX)).await
+    system.remote_request_sender::<M>(address).ask(request, system.deadline(REQUEST_TIMEOUT)).await
 }
 
-/// Asks for another replica in place of the one whose disk was rolled back.
-async fn ask_for_another(
+/// Requests a new replica to replace the one whose disk was rolled back.
+async fn request_replacement(
     system: &ActorSystem,
-    records: &Records,
-    own: &OwnEpoch,
+    records: &ClusterRecords,
+    hooks: &RejoinCallbacks,
     (others, replica): (&[HostId], ReplicaId),
-) -> Round {
-    let facts = (own.facts)();
-    let asks = Replace {
+) -> PollOutcome {
+    let info = (hooks.info)();
+    let request = ReplaceReplica {
         host: system.host().clone(),
         cluster: records.cluster().to_owned(),
         replica,
-        address: facts.address.to_string(),
-        version: facts.version,
-        level: facts.level,
-        started_at: facts.started_at,
+        address: info.address.to_string(),
+        version: info.version,
+        feature_level: info.feature_level,
+        started_at: info.started_at,
     };
-    let epoch = records.store().table().read().epoch();
-    let asker = Asker { cluster: records.cluster(), epoch, keys: &own.keys };
-    let mut failed = None;
+    let epoch = records.store().shared_state().read().restore_epoch();
+    let requester = RequesterState {
+        cluster: records.cluster(),
+        restore_epoch: epoch,
+        keys_hash: &hooks.keys_hash,
+    };
+    let mut failure = None;
     for host in others {
-        let why = match ask(system, host, asks.clone()).await {
-            Ok(Ok(place)) => match accept_replacement(&place, asker) {
-                Ok(()) => return Round::Move(host.clone(), place),
-                Err(why) => why,
+        let reason = match send_request(system, host, request.clone()).await {
+            Ok(Ok(assignment)) => match accept_replacement(&assignment, requester) {
+                Ok(()) => return PollOutcome::Assigned(host.clone(), assignment),
+                Err(reason) => reason,
             },
             Ok(Err(error)) => error.to_string(),
-            Err(refusal) => refusal.to_string(),
+            Err(error) => error.to_string(),
         };
-        failed = Some(format!("{host}: {why}"));
+        failure = Some(format!("{host}: {reason}"));
     }
-    failed.map_or(Round::Quiet, Round::Failed)
+    failure.map_or(PollOutcome::NoChange, PollOutcome::Failed)
 }
 
-async fn ask_for_later(
+/// Asks the other hosts whether they are in a later restore epoch. `has_quorum` is `None` if not known yet.
+async fn request_rejoin(
     system: &ActorSystem,
-    records: &Records,
-    own: &OwnEpoch,
+    records: &ClusterRecords,
+    hooks: &RejoinCallbacks,
     others: &[HostId],
-) -> Round {
-    let has_quorum = records.store().read_index(system.deadline(QUORUM_MAX)).await.is_ok();
-    let epoch = records.store().table().read().epoch();
-    let facts = (own.facts)();
-    let asks = Rejoin {
+    has_quorum: Option<bool>,
+) -> PollOutcome {
+    let epoch = records.store().shared_state().read().restore_epoch();
+    let info = (hooks.info)();
+    let request = Rejoin {
         host: system.host().clone(),
         cluster: records.cluster().to_owned(),
         epoch,
-        has_quorum,
-        address: facts.address.to_string(),
-        version: facts.version,
-        level: facts.level,
-        started_at: facts.started_at,
+        has_quorum: has_quorum.unwrap_or(true),
+        address: info.address.to_string(),
+        version: info.version,
+        feature_level: info.feature_level,
+        started_at: info.started_at,
     };
-    let mut failed = None;
+    let mut failure = None;
     for host in others {
-        match ask(system, host, asks.clone()).await {
-            Ok(Ok(RejoinReply::Begin(place))) => {
-                let asker = Asker { cluster: records.cluster(), epoch, keys: &own.keys };
-                match accept(&place, asker) {
-                    Ok(()) => return Round::Move(host.clone(), place),
-                    Err(why) => failed = Some(format!("{host}: {why}")),
+        // Unreachable hosts are handled elsewhere.
+        let Ok(response) = send_request(system, host, request.clone()).await else { continue };
+        let split_brain = records.split_brain();
+        split_brain.record_response(host, &response, records.cluster(), has_quorum == Some(true));
+        match response {
+            Ok(RejoinReply::Join(assignment)) => {
+                let requester = RequesterState {
+                    cluster: records.cluster(),
+                    restore_epoch: epoch,
+                    keys_hash: &hooks.keys_hash,
+                };
+                match accept_rejoin(&assignment, requester) {
+                    Ok(()) => return PollOutcome::Assigned(host.clone(), assignment),
+                    Err(reason) => failure = Some(format!("{host}: {reason}")),
                 }
             }
-            Ok(Err(error)) => failed = Some(format!("{host}: {error}")),
-            Ok(Ok(RejoinReply::Stay)) | Err(_) => {} // A host that does not answer is others' business.
+            Ok(RejoinReply::Stay) => {}
+            Err(RejoinError::StillHasQuorum | RejoinError::EpochConflict { .. }) => {
+                failure = split_brain.advice(system.host(), system.env().monotonic()).or(failure);
+            }
+            Err(error) => failure = Some(format!("{host}: {error}")),
         }
     }
-    failed.map_or(Round::Quiet, Round::Failed)
+    failure.map_or(PollOutcome::NoChange, PollOutcome::Failed)
 }
 
 fn unavailable(reason: impl ToString) -> RejoinError {
     RejoinError::Unavailable { reason: reason.to_string() }
 }
 
-async fn answer(
-    records: &Records,
-    own: &OwnEpoch,
-    (from, asks): (HostId, Rejoin),
+async fn handle_rejoin(
+    records: &ClusterRecords,
+    hooks: &RejoinCallbacks,
+    (from, request): (HostId, Rejoin),
     deadline: Deadline,
 ) -> Result<RejoinReply, RejoinError> {
-    if !is_later(&asks, records.cluster(), records.store().table().read().epoch()) {
+    if !is_later_cluster(
+        &request,
+        records.cluster(),
+        records.store().shared_state().read().restore_epoch(),
+    ) {
         return Ok(RejoinReply::Stay);
     }
-    // A host that is cut off from its own cluster tells nobody to follow it.
+    // A host without a quorum must not admit others into its cluster.
     records.store().read_index(deadline).await.map_err(unavailable)?;
     let record = records.find_host(&from).map_err(unavailable)?;
-    judge(&asks, &from, here(records, record.as_ref())?)?;
-    let facts = (asks.address, asks.version, asks.level, asks.started_at);
-    place(records, own, (&from, facts), deadline).await.map(RejoinReply::Begin)
+    check_rejoin(&request, &from, responder_state(records, record.as_ref())?)?;
+    let info = (request.address, request.version, request.feature_level, request.started_at);
+    assign_replica(records, hooks, (&from, info), deadline).await.map(RejoinReply::Join)
 }
 
-async fn replace(
-    records: &Records,
-    own: &OwnEpoch,
-    (from, asks): (HostId, Replace),
+async fn handle_replace(
+    records: &ClusterRecords,
+    hooks: &RejoinCallbacks,
+    (from, request): (HostId, ReplaceReplica),
     deadline: Deadline,
-) -> Result<NewPlace, RejoinError> {
+) -> Result<RejoinAssignment, RejoinError> {
     records.store().read_index(deadline).await.map_err(unavailable)?;
     let record = records.find_host(&from).map_err(unavailable)?;
-    judge_replacement(&asks, &from, here(records, record.as_ref())?)?;
-    let facts = (asks.address, asks.version, asks.level, asks.started_at);
-    place(records, own, (&from, facts), deadline).await
+    check_replacement(&request, &from, responder_state(records, record.as_ref())?)?;
+    let info = (request.address, request.version, request.feature_level, request.started_at);
+    assign_replica(records, hooks, (&from, info), deadline).await
 }
 
-fn here<'a>(records: &'a Records, record: Option<&'a HostRecord>) -> Result<Here<'a>, RejoinError> {
+fn responder_state<'a>(
+    records: &'a ClusterRecords,
+    record: Option<&'a HostRecord>,
+) -> Result<ResponderState<'a>, RejoinError> {
     let (epoch, level) = {
-        let state = records.store().table().read();
-        (state.epoch(), state.feature_level())
+        let state = records.store().shared_state().read();
+        (state.restore_epoch(), state.feature_level())
     };
-    let began = records.began().map_err(unavailable)?.map(|it| it.how);
-    Ok(Here { cluster: records.cluster(), epoch, began, level, record })
+    let origin = records.origin().map_err(unavailable)?.map(|it| it.kind);
+    Ok(ResponderState {
+        cluster: records.cluster(),
+        restore_epoch: epoch,
+        origin,
+        feature_level: level,
+        record,
+    })
 }
 
-/// Gives the host a new replica, and tells it where it belongs.
-async fn place(
-    records: &Records,
-    own: &OwnEpoch,
+/// Assigns the host a new replica and returns what it needs to rejoin.
+async fn assign_replica(
+    records: &ClusterRecords,
+    hooks: &RejoinCallbacks,
     (from, (address, version, level, started_at)): (&HostId, (String, String, u32, Timestamp)),
     deadline: Deadline,
-) -> Result<NewPlace, RejoinError> {
+) -> Result<RejoinAssignment, RejoinError> {
     let address = address
         .parse()
-        .map_err(|_| RejoinError::Refused { reason: format!("{address} is no address") })?;
-    let facts = HostFacts { address, version, level, started_at };
-    let let_in = records.readmit(from, &facts, deadline).await;
-    let replica = let_in.map_err(|error| match error {
+        .map_err(|_| RejoinError::Rejected { reason: format!("invalid address {address}") })?;
+    let info = HostInfo { address, version, feature_level: level, started_at };
+    let result = records.readmit(from, &info, deadline).await;
+    let replica = result.map_err(|error| match error {
         RecordError::Invalid { .. } => RejoinError::Unknown,
-        RecordError::Refused(JoinRefused::TooOld { cluster, ours, .. }) => {
+        RecordError::Rejected(JoinRejection::TooOld { cluster, ours, .. }) => {
             RejoinError::TooOld { cluster, ours }
         }
         error => unavailable(error),
     })?;
-    let epoch = records.store().table().read().epoch();
-    Ok(NewPlace {
+    let epoch = records.store().shared_state().read().restore_epoch();
+    Ok(RejoinAssignment {
         cluster: records.cluster().to_owned(),
         epoch,
         replica,
         peers: peers(&records.hosts(), records.cluster()),
-        pod_cidr: own.pod_cidr.clone(),
-        service_cidr: own.service_cidr.clone(),
-        keys: own.keys,
+        pod_cidr: hooks.pod_cidr.clone(),
+        service_cidr: hooks.service_cidr.clone(),
+        keys_hash: hooks.keys_hash,
     })
 }
 
@@ -282,51 +377,56 @@ impl Actor for RejoinActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.ask_others(ctx);
+        self.poll_peers(ctx);
     }
 }
 
 impl RejoinActor {
-    /// Works on a question beside the others. `place` finds what an answer gives.
-    fn work<M, T, F>(&mut self, ctx: &mut Context<Self>, ask: Ask<M>, place: Place<T>, answer: F)
-    where
-        M: Letter<Reply = Result<T, RejoinError>>,
-        F: AsyncFnOnce(Records, OwnEpoch, (HostId, M), Deadline) -> M::Reply + 'static,
+    /// Handles a request concurrently with others. `get_assignment` extracts the assignment from the response.
+    fn spawn_handler<M, T, F>(
+        &mut self,
+        ctx: &mut Context<Self>,
+        ask: Ask<M>,
+        get_assignment: AssignmentGetter<T>,
+        handler: F,
+    ) where
+        M: ActorMessage<Reply = Result<T, RejoinError>>,
+        F: AsyncFnOnce(ClusterRecords, RejoinCallbacks, (HostId, M), Deadline) -> M::Reply
+            + 'static,
         T: 'static,
     {
-        let Ask { body, trail, deadline, reply } = ask;
-        let from = match &trail.from {
-            Origin::Peer { host, .. } => host.clone(),
-            Origin::Local(_) => self.system.host().clone(),
+        let Ask { body, trace_context, deadline, reply } = ask;
+        let from = match &trace_context.from {
+            MessageOrigin::Peer { host, .. } => host.clone(),
+            MessageOrigin::Local(_) => self.system.host().clone(),
         };
         if self.n_in_flight == IN_FLIGHT_MAX {
-            return reply.reply(Err(unavailable("too many hosts come back at once")));
+            return reply.reply(Err(unavailable("too many concurrent rejoin requests")));
         }
         self.n_in_flight += 1;
-        let (records, own) = (self.records.clone(), self.own.clone());
-        let named = from.clone();
-        let asked = trail.follow(async move { answer(records, own, (from, body), deadline).await });
-        ctx.spawn(asked.into_actor(self).map(move |answer, actor, _| {
-            actor.n_in_flight -= 1;
-            match answer.as_ref().map(place) {
-                Ok(Some(NewPlace { replica, .. })) => {
-                    tracing::info!(host = %named, replica = replica.0, "a host comes back with a new replica");
-                    actor.n_let_in += 1;
+        let (records, hooks) = (self.records.clone(), self.hooks.clone());
+        let sender = from.clone();
+        let future = trace_context
+            .propagate(async move { handler(records, hooks, (from, body), deadline).await });
+        ctx.spawn(future.into_actor(self).map(move |response, actor, _| { actor.n_in_flight -= 1; match response.as_ref().map(get_assignment) {
+                Ok(Some(RejoinAssignment { replica, .. })) => {
+                    tracing::info!(host = %sender, replica = replica.0, "readmitted host with a new replica");
+                    actor.n_readmitted += 1;
                 }
                 Ok(None) => {}
-                Err(error) => actor.last_refusal = Some(format!("{named}: {error}")),
+                Err(error) => actor.last_rejection = Some(format!("{sender}: {error}")),
             }
-            reply.reply(answer);
+            reply.reply(response);
         }));
     }
 }
 
-/// The new place in an answer, if it gives one.
-type Place<T> = fn(&T) -> Option<&NewPlace>;
+/// Extracts the new assignment from a response, if it has one.
+type AssignmentGetter<T> = fn(&T) -> Option<&RejoinAssignment>;
 
-fn place_of(reply: &RejoinReply) -> Option<&NewPlace> {
+fn rejoin_assignment(reply: &RejoinReply) -> Option<&RejoinAssignment> {
     match reply {
-        RejoinReply::Begin(place) => Some(place),
+        RejoinReply::Join(assignment) => Some(assignment),
         RejoinReply::Stay => None,
     }
 }
@@ -335,21 +435,35 @@ impl Handler<Ask<Rejoin>> for RejoinActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<Rejoin>, ctx: &mut Context<Self>) {
-        self.work(ctx, ask, place_of, async |records, own, asks, deadline| {
-            answer(&records, &own, asks, deadline).await
-        });
+        self.spawn_handler(
+            ctx,
+            ask,
+            rejoin_assignment,
+            async |records, hooks, request, deadline| {
+                let from = request.0.clone();
+                let reply = handle_rejoin(&records, &hooks, request, deadline).await;
+                records.split_brain().record_request(
+                    &from,
+                    &reply,
+                    records.store().env().monotonic(),
+                );
+                reply
+            },
+        );
     }
 }
 
-impl Handler<Ask<Replace>> for RejoinActor {
+impl Handler<Ask<ReplaceReplica>> for RejoinActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<Replace>, ctx: &mut Context<Self>) {
-        self.work(
+    fn handle(&mut self, ask: Ask<ReplaceReplica>, ctx: &mut Context<Self>) {
+        self.spawn_handler(
             ctx,
             ask,
-            |place: &NewPlace| Some(place),
-            async |records, own, asks, deadline| replace(&records, &own, asks, deadline).await,
+            |assignment: &RejoinAssignment| Some(assignment),
+            async |records, hooks, request, deadline| {
+                handle_replace(&records, &hooks, request, deadline).await
+            },
         );
     }
 }
@@ -359,10 +473,12 @@ impl Inspect for RejoinActor {
 
     fn state(&self) -> Value {
         json!({
-            "epoch": self.records.store().table().read().epoch(),
-            "began": self.records.began().ok().flatten(),
-            "let_in": self.n_let_in,
-            "last_refusal": self.last_refusal,
+            "epoch": self.records.store().shared_state().read().restore_epoch(),
+            // How the current restore epoch started.
+            "began": self.records.origin().ok().flatten(),
+            // The number of hosts that were readmitted.
+            "let_in": self.n_readmitted,
+            "last_refusal": self.last_rejection,
             "last_failure": self.last_failure,
         })
     }

@@ -1,7 +1,7 @@
-//! Tokens that let a host in: `id.secret.ca`, each a short-lived record that knows the hash of the secret alone.
+//! Join tokens of the form `id.secret.ca`. Each has a short-lived record that stores only the hash of the secret.
 //!
-//! The last part is the SHA-256 of the cluster CA's public key: the new host checks whom it speaks with before it sends
-//! the secret. The role stands in the record, so nobody can change it in the line that is pasted.
+//! The last part is the SHA-256 of the cluster CA's public key, which the new host uses to authenticate the server
+//! before it sends the secret. The role is stored in the record, so it cannot be changed by editing the token.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,25 +16,25 @@ use crate::host::{GROUP, KeyHash};
 
 const ID_BYTES: usize = 4;
 const SECRET_BYTES: usize = 16;
-/// Longest time that a token may live.
+/// Maximum lifetime of a token.
 pub const TTL_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// How long an ended token is remembered, so that who comes late hears "expired" and not "unknown".
-pub const REMEMBERED: Duration = Duration::from_secs(24 * 60 * 60);
-/// Most hosts that one token lets in.
+/// How long an expired token is retained, so that a late join fails with "expired" instead of "unknown".
+pub const EXPIRED_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+/// Maximum number of hosts that one token can admit.
 pub const USES_MAX: u32 = 1000;
 
-/// What is printed, pasted, and shown to the door.
+/// A join token, as printed by `kactor token create`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     pub id: String,
     pub secret: String,
-    /// Of the cluster CA's public key.
+    /// Hash of the cluster CA's public key.
     pub ca: KeyHash,
 }
 
-/// Why a text is no token.
+/// A string that is not a valid join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("this is no token of `kactor token create`: {reason}")]
+#[error("invalid join token (expected the output of `kactor token create`): {reason}")]
 pub struct TokenError {
     pub reason: &'static str,
 }
@@ -49,13 +49,13 @@ impl Token {
         Self { id: hex(ID_BYTES), secret: hex(SECRET_BYTES), ca }
     }
 
-    /// What the record keeps of the secret.
+    /// The hash that is stored in the token's record.
     pub fn secret_hash(&self) -> KeyHash {
         KeyHash::of(self.secret.as_bytes())
     }
 
-    /// What the door is shown: without the CA's hash, which it knows.
-    pub fn shown(&self) -> String {
+    /// Returns `id.secret`, the part that is sent to the join handler.
+    pub fn credential(&self) -> String {
         format!("{}.{}", self.id, self.secret)
     }
 }
@@ -66,22 +66,23 @@ impl fmt::Display for Token {
     }
 }
 
-/// The secret must not reach a log.
+/// Omits the secret so that it is never logged.
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Token({})", self.id)
     }
 }
 
-/// `id` and `secret` of what a host shows to the door.
-pub fn parts_of(shown: &str) -> Result<(&str, &str), TokenError> {
-    let (id, secret) =
-        shown.split_once('.').ok_or(TokenError { reason: "it has no dot between its parts" })?;
+/// Splits a credential into `id` and `secret`.
+pub fn split_credential(credential: &str) -> Result<(&str, &str), TokenError> {
+    let (id, secret) = credential
+        .split_once('.')
+        .ok_or(TokenError { reason: "no dot between the ID and the secret" })?;
     let is_hex = |text: &str, n_bytes: usize| {
         text.len() == 2 * n_bytes && text.bytes().all(|it| it.is_ascii_hexdigit())
     };
     if !is_hex(id, ID_BYTES) || !is_hex(secret, SECRET_BYTES) {
-        return Err(TokenError { reason: "a part is cut off or was changed" });
+        return Err(TokenError { reason: "the ID or secret is truncated or malformed" });
     }
     Ok((id, secret))
 }
@@ -90,20 +91,21 @@ impl FromStr for Token {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let (shown, ca) = text
-            .rsplit_once('.')
-            .ok_or(TokenError { reason: "it has no dots between its parts" })?;
-        let ca = ca.parse().map_err(|_| TokenError { reason: "its end is cut off" })?;
-        let (id, secret) = parts_of(shown)?;
+        let (credential, ca) =
+            text.rsplit_once('.').ok_or(TokenError { reason: "no dots between its parts" })?;
+        let ca = ca
+            .parse()
+            .map_err(|_| TokenError { reason: "the CA hash is truncated or malformed" })?;
+        let (id, secret) = split_credential(credential)?;
         Ok(Self { id: id.to_owned(), secret: secret.to_owned(), ca })
     }
 }
 
-/// What a token lets in.
+/// The role that a token grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TokenRole {
-    /// A control host as long as there are fewer than three, then workers.
+    /// Control host while there are fewer than three, worker after that.
     Any,
     Control,
     Worker,
@@ -119,7 +121,7 @@ impl fmt::Display for TokenRole {
     }
 }
 
-/// A token, as the store keeps it.
+/// A token as persisted in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TokenRecord {
@@ -128,7 +130,7 @@ pub struct TokenRecord {
     pub created_at: Timestamp,
     pub expires_at: Timestamp,
     pub uses_max: u32,
-    /// Hosts that it let in, in order.
+    /// The hosts that joined with this token, in order.
     pub used_by: Vec<HostId>,
     #[serde(default)]
     pub revoked: bool,
@@ -143,13 +145,13 @@ impl TokenRecord {
         Key::resource_prefix(GROUP, "tokens")
     }
 
-    /// When the store forgets it.
-    pub fn forgotten_at(&self) -> Timestamp {
-        self.expires_at.plus(REMEMBERED)
+    /// When the store deletes the record.
+    pub fn retained_until(&self) -> Timestamp {
+        self.expires_at.plus(EXPIRED_RETENTION)
     }
 
-    /// Whether this secret lets somebody in now whom it did not let in before.
-    pub fn lets_in(&self, secret_hash: &KeyHash, now: Timestamp) -> bool {
+    /// Whether this secret can admit a new host now.
+    pub fn admits(&self, secret_hash: &KeyHash, now: Timestamp) -> bool {
         self.secret_hash == *secret_hash && self.state(now) == "valid"
     }
 
@@ -157,7 +159,7 @@ impl TokenRecord {
         self.used_by.len() >= self.uses_max as usize
     }
 
-    /// One word for lists.
+    /// The token's state, for listings.
     pub fn state(&self, now: Timestamp) -> &'static str {
         match (self.revoked, now >= self.expires_at, self.is_used_up()) {
             (true, ..) => "revoked",
@@ -173,26 +175,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_printed_and_read_back_and_a_damaged_one_says_what_is_wrong() {
-        let token = Token::generate(&Env::machine(), KeyHash::of(b"ca"));
+    fn token_round_trips_and_parse_errors_name_the_problem() {
+        let token = Token::generate(&Env::host(), KeyHash::of(b"ca"));
         let text = token.to_string();
         assert_eq!(text.parse(), Ok(token.clone()));
         assert!(!text[1..].contains('-') && text.len() == 8 + 1 + 32 + 1 + 64, "{text}");
         assert_eq!(format!("{token:?}"), format!("Token({})", token.id), "no secret in logs");
-        for (wrong, says) in [
+        for (invalid, expected) in [
             ("", "no dots"),
-            (&text[..text.len() - 1], "end is cut off"),
-            (&text[1..], "cut off or was changed"),
+            (&text[..text.len() - 1], "CA hash is truncated"),
+            (&text[1..], "ID or secret is truncated"),
             (&text.replacen('.', "", 1), "no dot"),
         ] {
-            let error = wrong.parse::<Token>().unwrap_err().to_string();
-            assert!(error.contains(says), "{wrong}: {error}");
+            let error = invalid.parse::<Token>().unwrap_err().to_string();
+            assert!(error.contains(expected), "{invalid}: {error}");
         }
-        assert_eq!(parts_of(&token.shown()), Ok((&*token.id, &*token.secret)));
+        assert_eq!(split_credential(&token.credential()), Ok((&*token.id, &*token.secret)));
     }
 
     #[test]
-    fn the_state_of_a_token_is_one_word() {
+    fn token_state_reflects_expiry_uses_and_revocation() {
         let record = TokenRecord {
             secret_hash: KeyHash::of(b""),
             role: TokenRole::Any,
@@ -209,10 +211,10 @@ mod tests {
         assert_eq!(record.state(Timestamp(100)), "expired");
         assert_eq!(used.state(Timestamp(1)), "used");
         assert_eq!(revoked.state(Timestamp(100)), "revoked");
-        let lets_in =
-            |it: &TokenRecord, secret: &[u8], at| it.lets_in(&KeyHash::of(secret), Timestamp(at));
-        assert!(lets_in(&record, b"", 99) && !lets_in(&used, b"", 99));
-        assert!(!lets_in(&record, b"guess", 99) && !lets_in(&record, b"", 100));
-        assert!(!lets_in(&revoked, b"", 99));
+        let admits =
+            |it: &TokenRecord, secret: &[u8], at| it.admits(&KeyHash::of(secret), Timestamp(at));
+        assert!(admits(&record, b"", 99) && !admits(&used, b"", 99));
+        assert!(!admits(&record, b"guess", 99) && !admits(&record, b"", 100));
+        assert!(!admits(&revoked, b"", 99));
     }
 }

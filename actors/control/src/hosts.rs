@@ -1,36 +1,40 @@
-//! Starting those who keep hosts and members of the log true.
+//! Starts the actors that maintain host records and Raft membership.
 
 use std::sync::Arc;
 
-use kactor_cluster::hosts_actor::{HOSTS, HostsActor, OwnHost};
+use kactor_cluster::hosts_actor::{HOSTS, HostsActor, LocalHost};
 use kactor_cluster::membership_actor::{MEMBERSHIP, MembershipActor};
-use kactor_cluster::records::Records;
+use kactor_cluster::records::ClusterRecords;
 use kactor_protocol::cluster::AnnounceHost;
 use kactor_protocol::ids::ReplicaId;
-use kactor_runtime::env::Lane;
-use kactor_runtime::{ActorSystem, Child, StartError};
-use kactor_store::Members;
+use kactor_runtime::env::Executor;
+use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec};
+use kactor_store::MembershipControl;
 
-/// What they are told.
+/// Arguments of [`start_hosts`].
 #[derive(Clone)]
-pub struct HostsSetup {
-    pub records: Records,
-    pub own_host: OwnHost,
-    pub members: Arc<dyn Members>,
+pub struct HostActorsConfig {
+    pub records: ClusterRecords,
+    pub local_host: LocalHost,
+    pub members: Arc<dyn MembershipControl>,
     /// This host's replica.
-    pub own: ReplicaId,
+    pub replica_id: ReplicaId,
 }
 
-/// The host tells what it is and hears who the others are; the leader's decides who votes.
-pub fn start_hosts(system: &ActorSystem, setup: HostsSetup) -> Result<(), StartError> {
-    let HostsSetup { records, own_host, members, own } = setup;
+/// Starts the hosts actor, which publishes this host's record and watches the others, and the membership actor, which
+/// chooses the voters while this host is the leader.
+pub fn start_hosts(system: &ActorSystem, setup: HostActorsConfig) -> Result<(), ActorStartError> {
+    let HostActorsConfig { records, local_host, members, replica_id } = setup;
     let actor = {
         let records = records.clone();
-        let row = Child::new(HOSTS, Lane::Control);
-        system.start(row, move || HostsActor::new(records.clone(), own_host.clone()))?
+        let child = ChildSpec::new(HOSTS, Executor::Control);
+        system.start(child, move || {
+            HostsActor::new(records.clone(), local_host.clone(), replica_id)
+        })?
     };
-    actor.open_to_asks::<AnnounceHost>();
-    let row = Child::new(MEMBERSHIP, Lane::Control);
-    system.start(row, move || MembershipActor::new(records.clone(), members.clone(), own))?;
+    actor.accept_remote_asks::<AnnounceHost>();
+    let child = ChildSpec::new(MEMBERSHIP, Executor::Control);
+    system
+        .start(child, move || MembershipActor::new(records.clone(), members.clone(), replica_id))?;
     Ok(())
 }

@@ -1,14 +1,14 @@
-//! The control plane of one host above its API: what starts, in which order, with what of each other.
+//! Wires up the control plane components that run on top of a host's API server, and starts them in order.
 //!
-//! The binary and the simulator put the same one together; what differs is what stands below (`Env`, the log, the
-//! transport) and what serves it. Nobody who acts on the cluster starts before [`bootstrap`] is done: controllers, scheduler
-//! and nodes would be refused by roles that are not written yet, and back off.
+//! The binary and the simulator share this code; they differ only in the layers below (`Env`, the log, the transport)
+//! and in how the API is served. Nothing that acts on the cluster starts before [`bootstrap`] completes, because
+//! controllers, the scheduler and nodes would be denied by missing RBAC roles and back off.
 
+mod control_plane;
+mod endpoints;
 mod hosts;
-pub mod outlook;
-mod plane;
-mod served;
+pub mod what_if;
 
-pub use hosts::{HostsSetup, start_hosts};
-pub use plane::{ControlPlane, Settings, start_arriving_streams};
-pub use served::{ServedAt, bootstrap, keep_published};
+pub use control_plane::{ControlPlane, ControlPlaneSettings, start_streams_actor};
+pub use endpoints::{ApiEndpoints, bootstrap, publish_endpoints};
+pub use hosts::{HostActorsConfig, start_hosts};

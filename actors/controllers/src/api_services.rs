@@ -1,95 +1,108 @@
-//! APIServices: one for each version that the API serves itself, and whether the servers behind all others answer.
+//! APIService controller: registers an APIService for each locally served version, and checks the availability of
+//! aggregated API servers.
 //!
-//! Follows kube-aggregator, pkg/controllers/autoregister and pkg/controllers/status. What definitions add has an APIService of
-//! its own while it is served, and is put right when somebody changes that; what is built in comes back when it is deleted. A
-//! server is asked for what it serves as soon as its Service has an endpoint, and again every now and then.
+//! Follows kube-aggregator's pkg/controllers/autoregister and pkg/controllers/status. A CRD's version has an APIService
+//! while it is served, and manual changes to it are reverted. APIServices of built-in versions are recreated if
+//! deleted. An aggregated server gets a discovery request as soon as its Service has an endpoint, and periodically
+//! after that.
 
 use std::time::Duration;
 
-use kactor_objects::kinds::api_service::{self, AVAILABLE, MANAGED};
+use kactor_objects::kinds::api_service::{self, AUTOMANAGED_LABEL, AVAILABLE};
 use kactor_protocol::store::Key;
-use kactor_view::api_services::ServerPlace;
-use kactor_view::{ApiService, Changed, ClusterView, Condition, EndpointSlice, Object, json};
-use serde_json::{Value, json as tree};
+use kactor_view::api_services::ServiceReference;
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ApiService, ClusterCache, Condition, EndpointSlice, Object, ObjectChange, json};
+use serde_json::{Value, json};
 
 use crate::conditions;
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::plan::Plan;
-use crate::question::Question;
+use crate::query::PlanQuery;
 
-/// How often a server that answers is asked again, and one that does not.
-const INTERVAL: Duration = Duration::from_secs(30);
-const INTERVAL_OF_SILENT: Duration = Duration::from_secs(5);
+/// Intervals between discovery checks of an available and of an unavailable server.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const UNAVAILABLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct ApiServiceController {
-    /// Groups and versions that the API serves without a definition.
-    pub own: Vec<(String, String)>,
+    /// The built-in (group, version) pairs.
+    pub built_in: Vec<(String, String)>,
 }
 
-/// What there is to say of a server: status, reason and message.
-type Verdict = (&'static str, &'static str, String);
+/// Status, reason and message of the `Available` condition.
+type AvailableCondition = (&'static str, &'static str, String);
 
 impl Controller for ApiServiceController {
     const NAME: &'static str = "apiservice-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[
+        watches::API_SERVICES,
+        watches::CRDS,
+        watches::SERVICES,
+        watches::ENDPOINT_SLICES,
+    ]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        match changed.object() {
-            // A status alone is what this controller wrote; a server whose faults vary would be asked without end.
-            Some(Object::ApiService(_)) if says_the_same(changed) => Vec::new(),
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        match change.object() {
+            // Ignore the controller's own status updates, or a server with varying errors would be checked in a tight
+            // loop.
+            Some(Object::ApiService(_)) if is_status_only_change(change) => Vec::new(),
             Some(Object::ApiService(it)) => vec![it.meta.key.clone()],
-            Some(Object::Definition(_)) => of_definition(changed),
-            Some(Object::Service(it)) => behind(it.meta.namespace(), it.meta.name(), view),
-            Some(Object::EndpointSlice(it)) => {
-                it.service().map_or_else(Vec::new, |name| behind(it.meta.namespace(), name, view))
+            Some(Object::Definition(_)) => keys_for_crd(change),
+            Some(Object::Service(it)) => {
+                keys_for_service(it.meta.namespace(), it.meta.name(), cache)
             }
+            Some(Object::EndpointSlice(it)) => it
+                .service()
+                .map_or_else(Vec::new, |name| keys_for_service(it.meta.namespace(), name, cache)),
             _ => Vec::new(),
         }
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let local = self.local(pass);
-        let Some(service) = pass.view.api_services().get(pass.key) else {
-            if let Some(local) = local {
-                plan.create(pass.key.clone(), local);
+        let desired = self.local_api_service(ctx);
+        let Some(service) = ctx.cache.api_services().get(ctx.key) else {
+            if let Some(desired) = desired {
+                plan.create(ctx.key.clone(), desired);
             }
             return plan;
         };
-        let is_of_definition = service.meta.labels.get(MANAGED).is_some_and(|it| it == "true");
-        match local {
+        let is_crd_managed =
+            service.meta.labels.get(AUTOMANAGED_LABEL).is_some_and(|it| it == "true");
+        match desired {
             _ if service.meta.is_terminating() => {}
-            None if is_of_definition => {
+            None if is_crd_managed => {
                 plan.delete(&service.meta);
             }
-            Some(local) if is_of_definition && local["spec"] != service.spec => {
-                let mut spec = local["spec"].clone();
+            Some(desired) if is_crd_managed && desired["spec"] != service.spec => {
+                let mut spec = desired["spec"].clone();
                 for field in ["service", "caBundle", "insecureSkipTLSVerify"] {
                     spec[field] = Value::Null;
                 }
-                plan.patch_exactly(&service.meta, tree!({"spec": spec}));
+                plan.patch_if_unchanged(&service.meta, json!({"spec": spec}));
             }
-            _ => judge(&mut plan, service, pass),
+            _ => check_availability(&mut plan, service, ctx),
         }
         plan
     }
 }
 
 impl ApiServiceController {
-    /// The APIService that the key should have as long as nobody else serves the version.
-    fn local(&self, pass: &Pass<'_>) -> Option<Value> {
-        let (version, group) = pass.key.name().split_once('.')?;
-        let is_own = self.own.iter().any(|it| it.0 == group && it.1 == version);
-        let is_defined = || {
-            let mut definitions = pass.view.definitions().iter();
-            definitions.any(|it| it.group == group && it.served.iter().any(|it| it == version))
+    /// The desired APIService for the key, if its version is served locally.
+    fn local_api_service(&self, ctx: &ReconcileContext<'_>) -> Option<Value> {
+        let (version, group) = ctx.key.name().split_once('.')?;
+        let is_built_in = self.built_in.iter().any(|it| it.0 == group && it.1 == version);
+        let is_custom = || {
+            let mut crds = ctx.cache.definitions().iter();
+            crds.any(|it| it.group == group && it.served.iter().any(|it| it == version))
         };
-        (is_own || is_defined()).then(|| api_service::local(group, version))
+        (is_built_in || is_custom()).then(|| api_service::local_api_service(group, version))
     }
 }
 
-fn says_the_same(changed: &Changed) -> bool {
-    match (&changed.before, &changed.after) {
+fn is_status_only_change(change: &ObjectChange) -> bool {
+    match (&change.before, &change.after) {
         (Some(Object::ApiService(before)), Some(Object::ApiService(after))) => {
             before.spec == after.spec && before.meta.labels == after.meta.labels
         }
@@ -97,11 +110,11 @@ fn says_the_same(changed: &Changed) -> bool {
     }
 }
 
-/// The APIServices of all versions that a definition serves or served.
-fn of_definition(changed: &Changed) -> Vec<Key> {
+/// The keys of the APIServices for all versions that a CRD serves or served.
+fn keys_for_crd(change: &ObjectChange) -> Vec<Key> {
     let mut keys = Vec::new();
-    for side in changed.sides() {
-        if let Object::Definition(it) = side {
+    for state in change.states() {
+        if let Object::Definition(it) = state {
             let names = it.served.iter().map(|version| api_service::name_of(&it.group, version));
             keys.extend(names.filter_map(|it| key_of(&it)));
         }
@@ -115,60 +128,63 @@ fn key_of(name: &str) -> Option<Key> {
     Key::new("apiregistration.k8s.io", "apiservices", "", name).ok()
 }
 
-fn behind(namespace: &str, service: &str, view: &ClusterView) -> Vec<Key> {
-    let concerned = view.api_services().iter().filter(|it| it.is_behind(namespace, service));
-    concerned.map(|it| it.meta.key.clone()).collect()
+fn keys_for_service(namespace: &str, service: &str, cache: &ClusterCache) -> Vec<Key> {
+    let api_services = cache.api_services().iter().filter(|it| it.is_backed_by(namespace, service));
+    api_services.map(|it| it.meta.key.clone()).collect()
 }
 
-/// Says whether the server is available; asks it first where nothing else is wrong.
-fn judge(plan: &mut Plan, service: &ApiService, pass: &Pass<'_>) {
+/// Updates the `Available` condition. Runs the discovery check only if the Service and its endpoints pass their checks.
+fn check_availability(plan: &mut Plan, service: &ApiService, ctx: &ReconcileContext<'_>) {
     let Some(server) = &service.server else {
-        let why = "Local APIServices are always available".to_owned();
-        return tell(plan, service, ("True", "Local", why), pass);
+        let message = "Local APIServices are always available".to_owned();
+        return set_available(plan, service, ("True", "Local", message), ctx);
     };
-    if let Some((reason, why)) = fault(server, pass.view) {
-        return tell(plan, service, ("False", reason, why), pass);
+    if let Some((reason, message)) = check_service(server, ctx.cache) {
+        return set_available(plan, service, ("False", reason, message), ctx);
     }
     let spec = &service.spec;
-    let question = Question::discovery(json::text(spec, "/group"), json::text(spec, "/version"));
-    match pass.facts.answers.get(&question) {
-        None => plan.ask(pass.key, [question]),
+    let query = PlanQuery::discovery(json::text(spec, "/group"), json::text(spec, "/version"));
+    match ctx.observations.query_results.get(&query) {
+        None => plan.query(ctx.key, [query]),
         Some(Ok(_)) => {
-            tell(plan, service, ("True", "Passed", "all checks passed".to_owned()), pass);
-            plan.again_at(pass.now.plus(INTERVAL));
+            set_available(plan, service, ("True", "Passed", "all checks passed".to_owned()), ctx);
+            plan.requeue_at(ctx.now.plus(CHECK_INTERVAL));
         }
-        Some(Err(refusal)) => {
-            let why = refusal.message.clone();
-            tell(plan, service, ("False", "FailedDiscoveryCheck", why), pass);
-            plan.again_at(pass.now.plus(INTERVAL_OF_SILENT));
+        Some(Err(failure)) => {
+            let message = failure.message.clone();
+            set_available(plan, service, ("False", "FailedDiscoveryCheck", message), ctx);
+            plan.requeue_at(ctx.now.plus(UNAVAILABLE_CHECK_INTERVAL));
         }
     }
 }
 
-/// What is wrong with the way to the server: a reason and a message.
-fn fault(server: &ServerPlace, view: &ClusterView) -> Option<(&'static str, String)> {
-    let ServerPlace { namespace, name, port } = server;
+/// Checks the server's Service and endpoints. Returns the reason and message of a problem.
+fn check_service(
+    server: &ServiceReference,
+    cache: &ClusterCache,
+) -> Option<(&'static str, String)> {
+    let ServiceReference { namespace, name, port } = server;
     let key = Key::new("", "services", namespace, name).ok();
-    let Some(service) = key.and_then(|it| view.services().get(&it)) else {
-        let why = format!("service/{name} in {namespace:?} is not present");
-        return Some(("ServiceNotFound", why));
+    let Some(service) = key.and_then(|it| cache.services().get(&it)) else {
+        let message = format!("service/{name} in {namespace:?} is not present");
+        return Some(("ServiceNotFound", message));
     };
     if service.kind != "ClusterIP" {
         return None;
     }
-    let Some(served) = service.ports.iter().find(|it| it.port == *port) else {
-        let why = format!("service/{name} in {namespace:?} is not listening on port {port}");
-        return Some(("ServicePortError", why));
+    let Some(service_port) = service.ports.iter().find(|it| it.port == *port) else {
+        let message = format!("service/{name} in {namespace:?} is not listening on port {port}");
+        return Some(("ServicePortError", message));
     };
-    let mut slices = view.endpoint_slices().using(namespace, name).peekable();
+    let mut slices = cache.endpoint_slices().referring_to(namespace, name).peekable();
     if slices.peek().is_none() {
-        let why = format!("cannot find endpointslices for service/{name} in {namespace:?}");
-        return Some(("EndpointsNotFound", why));
+        let message = format!("cannot find endpointslices for service/{name} in {namespace:?}");
+        return Some(("EndpointsNotFound", message));
     }
-    let port = &served.name;
+    let port = &service_port.name;
     (!slices.any(|it| is_ready(it, port))).then(|| {
-        let of = format!("endpointslices for service/{name} in {namespace:?}");
-        ("MissingEndpoints", format!("{of} have no addresses with port name {port:?}"))
+        let subject = format!("endpointslices for service/{name} in {namespace:?}");
+        ("MissingEndpoints", format!("{subject} have no addresses with port name {port:?}"))
     })
 }
 
@@ -178,22 +194,25 @@ fn is_ready(slice: &EndpointSlice, port: &str) -> bool {
         && ports.any(|it| json::text(it, "/name") == port && !it["port"].is_null())
 }
 
-/// Writes the condition when it says something else than before.
-fn tell(
+/// Writes the `Available` condition if it changed.
+fn set_available(
     plan: &mut Plan,
     service: &ApiService,
-    (status, reason, message): Verdict,
-    pass: &Pass<'_>,
+    (status, reason, message): AvailableCondition,
+    ctx: &ReconcileContext<'_>,
 ) {
-    let before = Condition::find(&service.conditions, AVAILABLE);
-    let is_said =
+    let current = Condition::find(&service.conditions, AVAILABLE);
+    let is_current =
         |it: &Condition| it.status == status && it.reason == reason && it.message == message;
-    if before.is_some_and(is_said) {
+    if current.is_some_and(is_current) {
         return;
     }
-    let mut all = service.conditions.clone();
-    conditions::set(&mut all, AVAILABLE, (status, reason, &message), pass.now);
-    plan.patch_status_exactly(&service.meta, tree!({"conditions": conditions::values(&all)}));
+    let mut new_conditions = service.conditions.clone();
+    conditions::set(&mut new_conditions, AVAILABLE, (status, reason, &message), ctx.now);
+    plan.patch_status_if_unchanged(
+        &service.meta,
+        json!({"conditions": conditions::values(&new_conditions)}),
+    );
 }
 
 #[cfg(test)]

@@ -1,15 +1,16 @@
-//! VolumeAttributesClass protection: a class that is deleted stays as long as a claim or a volume names it.
+//! VolumeAttributesClass protection controller: delays the deletion of a class while a PVC or PV references it.
 //!
-//! Follows kubernetes pkg/controller/volume/vacprotection.
+//! Follows Kubernetes' pkg/controller/volume/vacprotection.
 
+use kactor_model::well_known::VAC_PROTECTION_FINALIZER;
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Object, PersistentVolumeClaim};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Object, ObjectChange, PersistentVolumeClaim};
 
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::finalizers;
 use crate::plan::Plan;
 
-const FINALIZER: &str = "kubernetes.io/vac-protection";
 const GROUP: &str = "storage.k8s.io";
 const CLASSES: &str = "volumeattributesclasses";
 
@@ -17,30 +18,32 @@ pub struct AttributesClassProtection;
 
 impl Controller for AttributesClassProtection {
     const NAME: &'static str = "volumeattributesclass-protection-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches =
+        Watches::Only(&[watches::ATTRIBUTES_CLASSES, watches::PVCS, watches::PVS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, _: &ClusterView) -> Vec<Key> {
-        if changed.key.group() == GROUP && changed.key.resource() == CLASSES {
-            return vec![changed.key.clone()];
+    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+        if change.key.group() == GROUP && change.key.resource() == CLASSES {
+            return vec![change.key.clone()];
         }
-        // Only what was named before can have become free.
-        let named: Vec<&String> = match &changed.before {
-            Some(Object::PersistentVolumeClaim(claim)) => named_by(claim).collect(),
+        // Only a class that was referenced before the change can have become unused.
+        let class_names: Vec<&String> = match &change.before {
+            Some(Object::PersistentVolumeClaim(claim)) => referenced_classes(claim).collect(),
             Some(Object::PersistentVolume(volume)) => volume.attributes_class.iter().collect(),
             _ => Vec::new(),
         };
-        named.into_iter().filter_map(|it| Key::new(GROUP, CLASSES, "", it).ok()).collect()
+        class_names.into_iter().filter_map(|it| Key::new(GROUP, CLASSES, "", it).ok()).collect()
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(class) = pass.view.meta(pass.key) else {
+        let Some(class) = ctx.cache.meta(ctx.key) else {
             return plan;
         };
-        match (class.is_terminating(), class.has_finalizer(FINALIZER)) {
-            (false, false) => finalizers::add(&mut plan, class, FINALIZER),
-            (true, true) if !is_used(class.name(), pass.view) => {
-                finalizers::remove(&mut plan, class, FINALIZER);
+        match (class.is_terminating(), class.has_finalizer(VAC_PROTECTION_FINALIZER)) {
+            (false, false) => finalizers::add(&mut plan, class, VAC_PROTECTION_FINALIZER),
+            (true, true) if !is_used(class.name(), ctx.cache) => {
+                finalizers::remove(&mut plan, class, VAC_PROTECTION_FINALIZER);
             }
             _ => {}
         }
@@ -48,13 +51,16 @@ impl Controller for AttributesClassProtection {
     }
 }
 
-fn named_by(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &String> {
+fn referenced_classes(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &String> {
     claim.attributes_class.iter().chain(&claim.held_attributes_classes)
 }
 
-fn is_used(class: &str, view: &ClusterView) -> bool {
-    view.persistent_volumes().iter().any(|it| it.attributes_class.as_deref() == Some(class))
-        || view.persistent_volume_claims().iter().any(|it| named_by(it).any(|it| it == class))
+fn is_used(class: &str, cache: &ClusterCache) -> bool {
+    cache.persistent_volumes().iter().any(|it| it.attributes_class.as_deref() == Some(class))
+        || cache
+            .persistent_volume_claims()
+            .iter()
+            .any(|it| referenced_classes(it).any(|it| it == class))
 }
 
 #[cfg(test)]
@@ -64,43 +70,50 @@ mod tests {
     use super::*;
     use crate::testing::plan;
 
-    const USERS: [&str; 4] = [
+    const REFERRERS: [&str; 4] = [
         "pv/v .spec.volumeAttributesClassName=fast",
         "pvc/c .spec.volumeAttributesClassName=fast",
         "pvc/c .status.currentVolumeAttributesClassName=fast",
         "pvc/c .status.modifyVolumeStatus.targetVolumeAttributesClassName=fast",
     ];
 
-    fn planned(class: &str, user: &str) -> String {
-        let cluster = format!("vac/fast {class} <- subject\n{user}");
+    fn planned(class: &str, referrer: &str) -> String {
+        let cluster = format!("vac/fast {class} <- subject\n{referrer}");
         plan(&AttributesClassProtection, &cluster, 9).to_string().trim_end().to_owned()
     }
 
     #[test]
-    fn a_class_is_protected_until_nothing_names_it() {
+    fn protects_class_while_referenced() {
         let added =
             r#"patch vac/fast {"metadata":{"finalizers":["kubernetes.io/vac-protection"]}}"#;
         assert_eq!(planned("", ""), added);
-        let protected = format!("finalizer=x finalizer={FINALIZER}");
+        let protected = format!("finalizer=x finalizer={VAC_PROTECTION_FINALIZER}");
         assert_eq!(planned(&protected, ""), "");
         assert_eq!(planned("finalizer=x deleting=5", ""), "");
         let deleted = format!("{protected} deleting=5");
-        for user in USERS {
-            assert_eq!(planned(&deleted, user), "", "{user}");
-            let freed = planned(&deleted, &user.replace("fast", "slow"));
-            assert_eq!(freed, r#"patch vac/fast {"metadata":{"finalizers":["x"]}}"#, "{user}");
+        for referrer in REFERRERS {
+            assert_eq!(planned(&deleted, referrer), "", "{referrer}");
+            let unreferenced = planned(&deleted, &referrer.replace("fast", "slow"));
+            assert_eq!(
+                unreferenced, r#"patch vac/fast {"metadata":{"finalizers":["x"]}}"#,
+                "{referrer}"
+            );
         }
     }
 
     #[test]
-    fn a_class_is_looked_at_when_a_user_leaves_it() {
-        for user in USERS {
-            let mut world = fixture::parse(user);
-            let changed = world.line(&user.replace("fast", "slow"));
-            let gone = world.delete(&changed.key);
-            for (changed, class) in [(changed, "vac/fast"), (gone, "vac/slow")] {
-                let woken = AttributesClassProtection.wakes(&changed, world.view());
-                assert_eq!(woken, [key_of(class)], "{user}");
+    fn removing_reference_requeues_class() {
+        for referrer in REFERRERS {
+            let mut fixture = fixture::parse(referrer);
+            let change = fixture.apply_line(&referrer.replace("fast", "slow"));
+            let deletion = fixture.delete(&change.key);
+            for (change, class) in [(change, "vac/fast"), (deletion, "vac/slow")] {
+                let keys = crate::testing::affected_keys(
+                    &AttributesClassProtection,
+                    &change,
+                    fixture.cache(),
+                );
+                assert_eq!(keys, [key_of(class)], "{referrer}");
             }
         }
     }

@@ -1,80 +1,92 @@
-//! Cluster DNS as Kubernetes' own tools look for it: the Service `kube-dns`, and where its name is answered.
+//! Maintains the `kube-dns` Service and its endpoints, where Kubernetes tools expect cluster DNS.
 //!
-//! No Pod serves it: every node's agent answers on the Service's own address, which each host has on its bridge
-//! (`node/network`), and no packet to it is ever translated. So the one true endpoint is that address itself, the same
-//! on every node and always near; without a node that says that it serves (hollow ones do not) there is none. Whoever
-//! deletes a part sees it made again; whoever gives the Service a selector, to bring a nameserver of their own, keeps
-//! it: then nothing here claims to serve. Labels and port names: kubernetes cluster/addons/dns.
+//! No pod backs the Service. Each node agent serves DNS on the Service's cluster IP, which every host has on its bridge
+//! (`node/network`), and packets to it are never NATed. So the only endpoint is that address, which is local on every
+//! node. If no node is labeled as serving DNS (hollow nodes are not), there is no endpoint. Deleted objects are
+//! recreated. If a user adds a selector to run their own DNS server, the controller deletes its EndpointSlice and
+//! leaves the Service alone. Labels and port names follow Kubernetes' cluster/addons/dns.
 
 use std::net::Ipv4Addr;
 
+use kactor_model::well_known::ENDPOINT_SLICE_MANAGED_BY_LABEL;
 use kactor_protocol::node::SERVES_DNS_LABEL;
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Meta, Node, Object};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Meta, Node, Object, ObjectChange};
 use serde_json::{Value, json};
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::namespace::{is_open, namespace_key};
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::namespace::{is_active, namespace_key};
 use crate::plan::Plan;
 
 mod nameservers;
 
 const NAMESPACE: &str = "kube-system";
 const SERVICE: &str = "kube-dns";
-const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const PORT: u16 = 53;
 
 #[derive(Debug, Clone, Copy)]
-pub struct ClusterDns {
-    /// The tenth of the Services' addresses.
+pub struct ClusterDnsController {
+    /// The tenth address of the Service CIDR.
     pub address: Ipv4Addr,
 }
 
-impl Controller for ClusterDns {
+impl Controller for ClusterDnsController {
     const NAME: &'static str = "cluster-dns-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[
+        watches::NAMESPACES,
+        watches::SERVICES,
+        watches::ENDPOINT_SLICES,
+        watches::ENDPOINTS,
+        watches::NODES,
+        watches::CONFIG_MAPS,
+    ]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        let is_part = |meta: &Meta| meta.namespace() == NAMESPACE && meta.name() == SERVICE;
-        let concerns = match changed.object() {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        let is_kube_dns = |meta: &Meta| meta.namespace() == NAMESPACE && meta.name() == SERVICE;
+        let affects_service = match change.object() {
             Some(Object::Namespace(it)) => it.meta.name() == NAMESPACE,
-            Some(Object::Service(it)) => is_part(&it.meta),
-            Some(Object::EndpointSlice(it)) => is_part(&it.meta),
-            Some(Object::Endpoints(it)) => is_part(&it.meta),
+            Some(Object::Service(it)) => is_kube_dns(&it.meta),
+            Some(Object::EndpointSlice(it)) => is_kube_dns(&it.meta),
+            Some(Object::Endpoints(it)) => is_kube_dns(&it.meta),
             Some(Object::Node(_)) => true,
             _ => false,
         };
         let is_configured = |service: &Meta| {
             service.annotation(nameservers::ANNOTATION).is_some()
-                || view.meta(&key("", "configmaps")).is_some()
+                || cache.meta(&key("", "configmaps")).is_some()
         };
-        let configures = match changed.object() {
-            Some(Object::ConfigMap(it)) => is_part(&it.meta),
-            Some(Object::Service(it)) => is_part(&it.meta) && is_configured(&it.meta),
+        let affects_config = match change.object() {
+            Some(Object::ConfigMap(it)) => is_kube_dns(&it.meta),
+            Some(Object::Service(it)) => is_kube_dns(&it.meta) && is_configured(&it.meta),
             _ => false,
         };
-        let woken = [(concerns, "services"), (configures, "configmaps")].into_iter();
-        woken.filter(|it| it.0).map(|it| key("", it.1)).collect()
+        let keys = [(affects_service, "services"), (affects_config, "configmaps")].into_iter();
+        keys.filter(|it| it.0).map(|it| key("", it.1)).collect()
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
-        if pass.key.resource() == "configmaps" {
-            return nameservers::reconcile(pass, (self.address, PORT).into());
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
+        if ctx.key.resource() == "configmaps" {
+            return nameservers::reconcile(ctx, (self.address, PORT).into());
         }
         let mut plan = Plan::new();
-        let view = pass.view;
-        if !view.namespaces().get(&namespace_key(NAMESPACE)).is_some_and(|it| is_open(it)) {
+        let cache = ctx.cache;
+        if !cache.namespaces().get(&namespace_key(NAMESPACE)).is_some_and(|it| is_active(it)) {
             return plan;
         }
-        let answered = self.answered(view);
-        let slice = view.endpoint_slices().get(&key("discovery.k8s.io", "endpointslices"));
-        match view.services().get(pass.key) {
-            None => drop(plan.create(pass.key.clone(), self.service())),
+        let endpoint = self.dns_endpoint(cache);
+        let slice = cache.endpoint_slices().get(&key("discovery.k8s.io", "endpointslices"));
+        match cache.services().get(ctx.key) {
+            None => drop(plan.create(ctx.key.clone(), self.service())),
             Some(service) if service.meta.is_terminating() => return plan,
             Some(service) if service.selector.is_some() => {
-                let is_ours =
-                    |meta: &Meta| meta.labels.get(MANAGED_BY).is_some_and(|it| it == Self::NAME);
-                if let Some(slice) = slice.filter(|it| is_ours(&it.meta)) {
+                let is_managed = |meta: &Meta| {
+                    meta.labels
+                        .get(ENDPOINT_SLICE_MANAGED_BY_LABEL)
+                        .is_some_and(|it| it == Self::NAME)
+                };
+                if let Some(slice) = slice.filter(|it| is_managed(&it.meta)) {
                     plan.delete(&slice.meta);
                 }
                 return plan;
@@ -83,20 +95,20 @@ impl Controller for ClusterDns {
         }
         match slice {
             None => {
-                plan.create(key("discovery.k8s.io", "endpointslices"), answered.slice());
+                plan.create(key("discovery.k8s.io", "endpointslices"), endpoint.slice());
             }
-            Some(slice) if !answered.is_told_by(&slice.endpoints, &slice.ports) => {
-                let body = answered.slice();
+            Some(slice) if !endpoint.matches_slice(&slice.endpoints, &slice.ports) => {
+                let body = endpoint.slice();
                 let patch = json!({"endpoints": body["endpoints"], "ports": body["ports"]});
-                plan.patch_exactly(&slice.meta, patch);
+                plan.patch_if_unchanged(&slice.meta, patch);
             }
             Some(_) => {}
         }
-        let subsets = answered.subsets();
-        match view.endpoints().get(&key("", "endpoints")) {
-            None => drop(plan.create(key("", "endpoints"), answered.endpoints())),
+        let subsets = endpoint.subsets();
+        match cache.endpoints().get(&key("", "endpoints")) {
+            None => drop(plan.create(key("", "endpoints"), endpoint.endpoints())),
             Some(endpoints) if !is_same(&endpoints.subsets, &subsets) => {
-                plan.patch_exactly(&endpoints.meta, json!({"subsets": subsets}));
+                plan.patch_if_unchanged(&endpoints.meta, json!({"subsets": subsets}));
             }
             Some(_) => {}
         }
@@ -104,15 +116,15 @@ impl Controller for ClusterDns {
     }
 }
 
-/// Where the name is answered: at the Service's own address, or nowhere.
-struct Answered(Option<Ipv4Addr>);
+/// The DNS endpoint: the Service's cluster IP, or none.
+struct DnsEndpoint(Option<Ipv4Addr>);
 
-impl ClusterDns {
-    fn answered(&self, view: &ClusterView) -> Answered {
+impl ClusterDnsController {
+    fn dns_endpoint(&self, cache: &ClusterCache) -> DnsEndpoint {
         let serves =
             |it: &Node| it.meta.labels.get(SERVES_DNS_LABEL).is_some_and(|it| it == "true");
-        let is_served = view.nodes().iter().any(|it| serves(it));
-        Answered(is_served.then_some(self.address))
+        let is_served = cache.nodes().iter().any(|it| serves(it));
+        DnsEndpoint(is_served.then_some(self.address))
     }
 
     fn service(&self) -> Value {
@@ -139,7 +151,7 @@ impl ClusterDns {
     }
 }
 
-impl Answered {
+impl DnsEndpoint {
     fn addresses(&self) -> Vec<String> {
         self.0.iter().map(Ipv4Addr::to_string).collect()
     }
@@ -158,7 +170,7 @@ impl Answered {
                 "labels": {
                     "kubernetes.io/service-name": SERVICE,
                     "k8s-app": "kube-dns",
-                    MANAGED_BY: ClusterDns::NAME,
+                    ENDPOINT_SLICE_MANAGED_BY_LABEL: ClusterDnsController::NAME,
                 },
             },
             "addressType": "IPv4",
@@ -167,14 +179,15 @@ impl Answered {
         })
     }
 
-    /// Whether the slice says so already; what the API fills in beside it is no difference.
-    fn is_told_by(&self, endpoints: &[Value], ports: &Value) -> bool {
-        let told = endpoints.iter().flat_map(|it| it["addresses"].as_array().into_iter().flatten());
-        let told: Vec<&str> = told.filter_map(Value::as_str).collect();
-        told == self.addresses() && is_same(ports, &port_numbers())
+    /// Whether the slice is up to date, ignoring fields that the API defaults.
+    fn matches_slice(&self, endpoints: &[Value], ports: &Value) -> bool {
+        let listed =
+            endpoints.iter().flat_map(|it| it["addresses"].as_array().into_iter().flatten());
+        let listed: Vec<&str> = listed.filter_map(Value::as_str).collect();
+        listed == self.addresses() && is_same(ports, &port_numbers())
     }
 
-    /// For tools that read the older kind.
+    /// The Endpoints object, for tools that do not read EndpointSlices.
     fn endpoints(&self) -> Value {
         json!({
             "apiVersion": "v1",
@@ -198,7 +211,7 @@ impl Answered {
 }
 
 fn key(group: &str, resource: &str) -> Key {
-    Key::new(group, resource, NAMESPACE, SERVICE).expect("constant names make a key")
+    Key::new(group, resource, NAMESPACE, SERVICE).expect("the constant names form a valid key")
 }
 
 fn ports(port: impl Fn(&str, &str) -> Value) -> Value {
@@ -209,91 +222,100 @@ fn port_numbers() -> Value {
     ports(|name, protocol| json!({"name": name, "protocol": protocol, "port": PORT}))
 }
 
-/// Equal, where an absent list is an empty one.
-fn is_same(stands: &Value, wanted: &Value) -> bool {
-    stands == wanted || (stands.is_null() && wanted.as_array().is_some_and(Vec::is_empty))
+/// Compares for equality, treating a missing list as empty.
+fn is_same(actual: &Value, desired: &Value) -> bool {
+    actual == desired || (actual.is_null() && desired.as_array().is_some_and(Vec::is_empty))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Life;
+    use crate::testing::FakeCluster;
     use kactor_view::fixture::key_of;
 
-    const DNS: ClusterDns = ClusterDns { address: Ipv4Addr::new(10, 96, 0, 10) };
-    const SERVED: &str =
+    const DNS: ClusterDnsController =
+        ClusterDnsController { address: Ipv4Addr::new(10, 96, 0, 10) };
+    const CLUSTER_WITH_DNS_NODE: &str =
         "ns/kube-system\nnode/n1 label=kactor.internal/serves-dns:true\nnode/hollow";
 
-    fn settled(cluster: &str, dns: &ClusterDns) -> Life {
-        let mut life = Life::new(cluster);
-        life.settle(dns);
-        life
+    fn settled_cluster(cluster: &str, dns: &ClusterDnsController) -> FakeCluster {
+        let mut fake = FakeCluster::new(cluster);
+        fake.settle(dns);
+        fake
     }
 
     #[test]
-    fn the_service_stands_at_its_address_and_leads_there() {
-        let life = settled(SERVED, &DNS);
-        let body = |key: &str| life.world.body(&key_of(key)).unwrap().clone();
+    fn creates_service_with_own_address_as_endpoint() {
+        let fake = settled_cluster(CLUSTER_WITH_DNS_NODE, &DNS);
+        let body = |key: &str| fake.fixture.body(&key_of(key)).unwrap().clone();
         let service = body("svc/kube-system/kube-dns");
         assert_eq!(service["spec"]["clusterIP"], "10.96.0.10");
         assert_eq!(service["spec"]["ports"][1]["name"], "dns-tcp");
         let slice = body("slice/kube-system/kube-dns");
         assert_eq!(slice["endpoints"][0]["addresses"], json!(["10.96.0.10"]));
-        assert_eq!(slice["endpoints"][0].get("nodeName"), None, "it is the same on every node");
-        let older = body("ep/kube-system/kube-dns");
-        assert_eq!(older["subsets"][0]["addresses"], json!([{"ip": "10.96.0.10"}]));
+        assert_eq!(
+            slice["endpoints"][0].get("nodeName"),
+            None,
+            "the endpoint is the same on every node"
+        );
+        let endpoints = body("ep/kube-system/kube-dns");
+        assert_eq!(endpoints["subsets"][0]["addresses"], json!([{"ip": "10.96.0.10"}]));
     }
 
     #[test]
-    fn what_a_user_deletes_or_bends_is_mended() {
-        let mut life = settled(SERVED, &DNS);
-        let n_plans = life.log.len();
-        life.settle(&DNS);
-        assert_eq!(life.log.len(), n_plans, "nothing to do twice");
-        for part in ["svc", "slice", "ep"] {
-            life.world.delete(&key_of(&format!("{part}/kube-system/kube-dns")));
-            life.settle(&DNS);
-            assert!(life.world.body(&key_of(&format!("{part}/kube-system/kube-dns"))).is_some());
+    fn restores_deleted_or_modified_objects() {
+        let mut fake = settled_cluster(CLUSTER_WITH_DNS_NODE, &DNS);
+        let n_plans = fake.log.len();
+        fake.settle(&DNS);
+        assert_eq!(fake.log.len(), n_plans, "a second reconcile changes nothing");
+        for kind in ["svc", "slice", "ep"] {
+            fake.fixture.delete(&key_of(&format!("{kind}/kube-system/kube-dns")));
+            fake.settle(&DNS);
+            assert!(fake.fixture.body(&key_of(&format!("{kind}/kube-system/kube-dns"))).is_some());
         }
         let slice = key_of("slice/kube-system/kube-dns");
-        let mut bent = life.world.body(&slice).unwrap().clone();
-        bent["endpoints"][0]["addresses"] = json!(["192.0.2.1"]);
-        life.world.put(&slice, bent);
-        life.settle(&DNS);
-        let mended = &life.world.body(&slice).unwrap()["endpoints"][0]["addresses"];
-        assert_eq!(*mended, json!(["10.96.0.10"]));
+        let mut modified = fake.fixture.body(&slice).unwrap().clone();
+        modified["endpoints"][0]["addresses"] = json!(["192.0.2.1"]);
+        fake.fixture.put(&slice, modified);
+        fake.settle(&DNS);
+        let restored = &fake.fixture.body(&slice).unwrap()["endpoints"][0]["addresses"];
+        assert_eq!(*restored, json!(["10.96.0.10"]));
     }
 
     #[test]
-    fn without_a_node_that_serves_nothing_claims_to() {
-        let mut life = settled(SERVED, &DNS);
-        life.world.delete(&key_of("node/n1"));
-        life.settle(&DNS);
-        let body = |key: &str| life.world.body(&key_of(key)).unwrap().clone();
+    fn has_no_endpoint_without_serving_node() {
+        let mut fake = settled_cluster(CLUSTER_WITH_DNS_NODE, &DNS);
+        fake.fixture.delete(&key_of("node/n1"));
+        fake.settle(&DNS);
+        let body = |key: &str| fake.fixture.body(&key_of(key)).unwrap().clone();
         assert_eq!(body("slice/kube-system/kube-dns")["endpoints"], json!([]));
         assert_eq!(body("ep/kube-system/kube-dns")["subsets"], json!([]));
 
-        let mut node = life.world.body(&key_of("node/hollow")).unwrap().clone();
+        let mut node = fake.fixture.body(&key_of("node/hollow")).unwrap().clone();
         node["metadata"]["labels"][SERVES_DNS_LABEL] = json!("true");
-        life.world.put(&key_of("node/hollow"), node);
-        life.settle(&DNS);
-        let slice = life.world.body(&key_of("slice/kube-system/kube-dns")).unwrap();
-        assert_eq!(slice["endpoints"][0]["addresses"], json!(["10.96.0.10"]), "one began to");
+        fake.fixture.put(&key_of("node/hollow"), node);
+        fake.settle(&DNS);
+        let slice = fake.fixture.body(&key_of("slice/kube-system/kube-dns")).unwrap();
+        assert_eq!(
+            slice["endpoints"][0]["addresses"],
+            json!(["10.96.0.10"]),
+            "a node started serving DNS"
+        );
     }
 
     #[test]
-    fn a_nameserver_of_the_users_own_is_left_alone() {
-        let mut life = settled(SERVED, &DNS);
+    fn leaves_service_with_selector_alone() {
+        let mut fake = settled_cluster(CLUSTER_WITH_DNS_NODE, &DNS);
         let service = key_of("svc/kube-system/kube-dns");
-        let mut theirs = life.world.body(&service).unwrap().clone();
-        theirs["spec"]["selector"] = json!({"k8s-app": "kube-dns"});
-        life.world.put(&service, theirs);
-        life.settle(&DNS);
-        assert!(life.world.body(&key_of("slice/kube-system/kube-dns")).is_none());
+        let mut with_selector = fake.fixture.body(&service).unwrap().clone();
+        with_selector["spec"]["selector"] = json!({"k8s-app": "kube-dns"});
+        fake.fixture.put(&service, with_selector);
+        fake.settle(&DNS);
+        assert!(fake.fixture.body(&key_of("slice/kube-system/kube-dns")).is_none());
     }
 
     #[test]
-    fn nothing_is_made_before_there_is_the_namespace() {
-        assert!(settled("ns/default", &DNS).log.is_empty());
+    fn waits_for_kube_system_namespace() {
+        assert!(settled_cluster("ns/default", &DNS).log.is_empty());
     }
 }

@@ -1,51 +1,55 @@
-//! ClusterRole aggregation: a role with an `aggregationRule` has the rules of all roles that its selectors match.
+//! ClusterRole aggregation controller: a role with an `aggregationRule` gets the rules of all roles that its selectors
+//! match.
 //!
-//! Follows kubernetes pkg/controller/clusterroleaggregation: rules in the order of the selectors and of the roles' names, each
-//! once; what somebody wrote into such a role by hand is replaced. The authorizer reads the same rules by itself, so access never
-//! waits for this: it is for people and tools that read the role.
+//! Follows Kubernetes' pkg/controller/clusterroleaggregation. Rules are deduplicated and ordered by selector, then by
+//! role name; manually added rules are replaced. The authorizer aggregates on its own, so access never waits for this
+//! controller. The result is for users and tools that read the role.
 
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterRole, ClusterView, Object};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, ClusterRole, Object, ObjectChange};
 use serde_json::{Value, json};
 
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::plan::Plan;
 
 pub struct ClusterRoleAggregation;
 
 impl Controller for ClusterRoleAggregation {
     const NAME: &'static str = "clusterrole-aggregation-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::CLUSTER_ROLES]);
+    type KeyState = NoState;
 
-    /// A role may gather from one that gathers itself, so every change concerns all of them. They are few.
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        if !matches!(changed.object(), Some(Object::ClusterRole(_))) {
+    /// Aggregation can be nested, so any change requeues all aggregated roles. There are only a few.
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        if !matches!(change.object(), Some(Object::ClusterRole(_))) {
             return Vec::new();
         }
-        let gathering = view.cluster_roles().iter().filter(|it| it.gathers.is_some());
-        gathering.map(|it| it.meta.key.clone()).collect()
+        let aggregated = cache.cluster_roles().iter().filter(|it| it.gathers.is_some());
+        aggregated.map(|it| it.meta.key.clone()).collect()
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(role) = pass.view.cluster_roles().get(pass.key) else {
+        let Some(role) = ctx.cache.cluster_roles().get(ctx.key) else {
             return plan;
         };
-        if let Some(rules) = gathered(role, pass.view).filter(|it| *it != role.rules) {
-            plan.patch_exactly(&role.meta, json!({"rules": rules}));
+        if let Some(rules) = aggregated_rules(role, ctx.cache).filter(|it| *it != role.rules) {
+            plan.patch_if_unchanged(&role.meta, json!({"rules": rules}));
         }
         plan
     }
 }
 
-/// `None`: the role's rules are its own.
-fn gathered(role: &ClusterRole, view: &ClusterView) -> Option<Vec<Value>> {
+/// Returns `None` if the role is not aggregated.
+fn aggregated_rules(role: &ClusterRole, cache: &ClusterCache) -> Option<Vec<Value>> {
     let mut rules: Vec<Value> = Vec::new();
+    let mut seen = std::collections::BTreeSet::new();
     for selector in role.gathers.as_ref()? {
-        let others = view.cluster_roles().iter().filter(|it| it.meta.key != role.meta.key);
+        let others = cache.cluster_roles().iter().filter(|it| it.meta.key != role.meta.key);
         for other in others.filter(|it| selector.matches(&it.meta.labels)) {
             for rule in &other.rules {
-                if !rules.contains(rule) {
+                if seen.insert(rule.to_string()) {
                     rules.push(rule.clone());
                 }
             }
@@ -59,31 +63,35 @@ mod tests {
     use kactor_view::fixture::key_of;
 
     use super::*;
-    use crate::testing::Life;
+    use crate::testing::FakeCluster;
 
-    const VIEW: &str = r#"
-clusterrole/view  .rules=[{"verbs":["by-hand"]}] .aggregationRule={"clusterRoleSelectors":[{"matchLabels":{"to-view":"true"}}]} label=to-edit:true
+    const ROLES: &str = r#"
+clusterrole/view  .rules=[{"verbs":["manual"]}] .aggregationRule={"clusterRoleSelectors":[{"matchLabels":{"to-view":"true"}}]} label=to-edit:true
 clusterrole/edit  .aggregationRule={"clusterRoleSelectors":[{"matchLabels":{"to-edit":"true"}}]}
 clusterrole/b     label=to-view:true .rules=[{"verbs":["get"]},{"verbs":["list"]}]
 clusterrole/a     label=to-view:true .rules=[{"verbs":["list"]}]
 clusterrole/own   .rules=[{"verbs":["own"]}]
 "#;
 
-    fn rules(life: &Life, role: &str) -> String {
-        life.world.body(&key_of(role)).unwrap()["rules"].to_string()
+    fn rules(fake: &FakeCluster, role: &str) -> String {
+        fake.fixture.body(&key_of(role)).unwrap()["rules"].to_string()
     }
 
     #[test]
-    fn rules_follow_the_roles_that_are_gathered() {
-        let mut life = Life::new(VIEW);
-        life.settle(&ClusterRoleAggregation);
-        let both = r#"[{"verbs":["list"]},{"verbs":["get"]}]"#;
-        assert_eq!(rules(&life, "clusterrole/view"), both, "by name, each once, none by hand");
-        assert_eq!(rules(&life, "clusterrole/edit"), both, "it gathers view, too");
-        assert_eq!(rules(&life, "clusterrole/own"), r#"[{"verbs":["own"]}]"#);
-        life.world.delete(&key_of("clusterrole/b"));
-        life.settle(&ClusterRoleAggregation);
-        assert_eq!(rules(&life, "clusterrole/view"), r#"[{"verbs":["list"]}]"#);
-        assert_eq!(rules(&life, "clusterrole/edit"), r#"[{"verbs":["list"]}]"#);
+    fn aggregates_rules_of_matching_roles() {
+        let mut fake = FakeCluster::new(ROLES);
+        fake.settle(&ClusterRoleAggregation);
+        let expected = r#"[{"verbs":["list"]},{"verbs":["get"]}]"#;
+        assert_eq!(
+            rules(&fake, "clusterrole/view"),
+            expected,
+            "sorted by role name, deduplicated, without manual rules"
+        );
+        assert_eq!(rules(&fake, "clusterrole/edit"), expected, "aggregation is transitive");
+        assert_eq!(rules(&fake, "clusterrole/own"), r#"[{"verbs":["own"]}]"#);
+        fake.fixture.delete(&key_of("clusterrole/b"));
+        fake.settle(&ClusterRoleAggregation);
+        assert_eq!(rules(&fake, "clusterrole/view"), r#"[{"verbs":["list"]}]"#);
+        assert_eq!(rules(&fake, "clusterrole/edit"), r#"[{"verbs":["list"]}]"#);
     }
 }

@@ -1,13 +1,13 @@
-//! Conditions as they are written: absent fields stay absent, times are whole seconds.
+//! Builds status conditions. Unset fields are omitted, and times are in whole seconds.
 
 use kactor_protocol::Timestamp;
 use kactor_view::{Condition, Pod};
 use serde_json::{Value, json};
 
-/// On a Pod: it ends through no fault of its own.
+/// The pod condition that marks a pod as being terminated by a disruption.
 pub(crate) const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
-/// Kubernetes' `Time` has whole seconds: what was written must compare equal with what is read back.
+/// Kubernetes' `Time` has second precision. Truncating makes a written value equal to what is read back.
 pub(crate) trait WholeSeconds {
     fn whole_seconds(self) -> Timestamp;
 }
@@ -43,23 +43,22 @@ pub(crate) fn condition_value(condition: &Condition) -> Value {
 pub(crate) fn values(conditions: &[Condition]) -> Value {
     match conditions {
         [] => Value::Null,
-        some => some.iter().map(condition_value).collect(),
+        non_empty => non_empty.iter().map(condition_value).collect(),
     }
 }
 
-/// Puts a condition, as status, reason and message, in place of the one of its kind. While the status stays, so does the time
-/// of its last transition.
+/// Sets the condition of this type. `lastTransitionTime` changes only when the status does.
 pub(crate) fn set(
-    all: &mut Vec<Condition>,
+    conditions: &mut Vec<Condition>,
     kind: &str,
     (status, reason, message): (&str, &str, &str),
     now: Timestamp,
 ) {
-    let before = Condition::find(all, kind).filter(|it| it.status == status);
-    let since = before.and_then(|it| it.last_transition);
-    let observed_generation = before.and_then(|it| it.observed_generation);
-    all.retain(|it| it.kind != kind);
-    all.push(Condition {
+    let unchanged = Condition::find(conditions, kind).filter(|it| it.status == status);
+    let since = unchanged.and_then(|it| it.last_transition);
+    let observed_generation = unchanged.and_then(|it| it.observed_generation);
+    conditions.retain(|it| it.kind != kind);
+    conditions.push(Condition {
         kind: kind.to_owned(),
         status: status.to_owned(),
         reason: reason.to_owned(),
@@ -71,36 +70,40 @@ pub(crate) fn set(
     });
 }
 
-/// The Pod's conditions with this one among them. Those of Pods say which generation they speak of.
-pub(crate) fn with(
+/// The pod's conditions with this one set, including its `observedGeneration`.
+pub(crate) fn with_pod_condition(
     pod: &Pod,
     kind: &str,
-    told: (&str, &str, &str),
+    condition: (&str, &str, &str),
     now: Timestamp,
 ) -> Vec<Condition> {
-    let mut all = pod.conditions.clone();
-    set(&mut all, kind, told, now);
-    for it in all.iter_mut().filter(|it| it.kind == kind) {
+    let mut conditions = pod.conditions.clone();
+    set(&mut conditions, kind, condition, now);
+    for it in conditions.iter_mut().filter(|it| it.kind == kind) {
         it.observed_generation = Some(pod.meta.generation);
     }
-    all
+    conditions
 }
 
-/// The Pod's conditions, saying why it has to go; `None` if somebody has said so already.
-pub(crate) fn disrupted(
+/// The pod's conditions with `DisruptionTarget` set, or `None` if it is already true.
+pub(crate) fn with_disruption_target(
     pod: &Pod,
     reason: &str,
     message: &str,
     now: Timestamp,
 ) -> Option<Vec<Condition>> {
-    let is_told = pod.condition(DISRUPTION_TARGET).is_some_and(Condition::is_true);
-    (!is_told).then(|| with(pod, DISRUPTION_TARGET, ("True", reason, message), now))
+    let is_set = pod.condition(DISRUPTION_TARGET).is_some_and(Condition::is_true);
+    (!is_set).then(|| with_pod_condition(pod, DISRUPTION_TARGET, ("True", reason, message), now))
 }
 
-/// A status without the conditions if they stay as they are: a patch replaces the list whole, and somebody may have added to it
-/// since it was seen.
-pub(crate) fn only_changed(mut status: Value, now: &[Condition], before: &[Condition]) -> Value {
-    if now == before
+/// Removes the conditions from a status patch if they are unchanged. A merge patch replaces the whole list, and another
+/// writer may have added to it.
+pub(crate) fn omit_if_unchanged(
+    mut status: Value,
+    desired: &[Condition],
+    current: &[Condition],
+) -> Value {
+    if desired == current
         && let Some(fields) = status.as_object_mut()
     {
         fields.remove("conditions");

@@ -1,39 +1,46 @@
-//! What a controller is: a name, who wakes whom, and one pure function.
+//! The `Controller` trait: a name, the watched resources, a mapping from changes to keys, and a pure reconcile
+//! function.
 
 use std::fmt::Debug;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView};
+use kactor_view::watches::Watches;
+use kactor_view::{ClusterCache, ObjectChange};
 
-use crate::plan::{Facts, Plan};
+use crate::plan::{Observations, Plan};
 
-/// All that one pass may read.
-pub struct Pass<'a> {
-    /// At or after the last commit of this key's own effects.
-    pub view: &'a ClusterView,
+/// The inputs of one reconcile.
+pub struct ReconcileContext<'a> {
+    /// Includes all writes from this key's previous plans.
+    pub cache: &'a ClusterCache,
     pub key: &'a Key,
-    pub facts: &'a Facts,
+    pub observations: &'a Observations,
     pub now: Timestamp,
 }
 
-/// Level-triggered: lost, repeated or reordered wake-ups must not change what it plans.
+/// A level-triggered controller: lost, repeated or reordered changes must not affect its plans.
 pub trait Controller: Send + Sync + 'static {
-    /// Also the name of its service account in kube-system, and so of its RBAC role.
+    /// Also the name of its service account in kube-system, and thus of its RBAC role.
     const NAME: &'static str;
 
-    /// The source of its Events, which Kubernetes calls by another name in places.
+    /// The source component of its Events. For some controllers, Kubernetes uses a different name here.
     const REPORTER: &'static str = Self::NAME;
 
-    /// Small, per key, lost at any time without harm.
-    type Memory: Default + Debug + Send;
+    /// The resources whose changes the controller receives. They must include every resource for which `affected_keys`
+    /// can return a key. They must also include the resources of those keys, so that a key's state is dropped when its
+    /// object is deleted.
+    const WATCHES: Watches;
 
-    /// The keys that a change concerns; both sides of the change count.
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key>;
+    /// Small in-memory state per key, which may be lost at any time.
+    type KeyState: Default + Debug + Send + 'static;
 
-    /// What should be done about the key now. Must not depend on anything but its arguments.
-    fn reconcile(&self, pass: &Pass<'_>, memory: &mut Self::Memory) -> Plan;
+    /// Returns the keys to reconcile after a change, considering both the old and the new state.
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key>;
+
+    /// Plans the next actions for the key. Must depend only on its arguments.
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, state: &mut Self::KeyState) -> Plan;
 }
 
-/// For controllers that remember nothing.
-pub type NoMemory = ();
+/// The `KeyState` of stateless controllers.
+pub type NoState = ();

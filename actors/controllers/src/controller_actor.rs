@@ -1,352 +1,525 @@
-//! The only shell for controllers: view in, work queue, `reconcile`, API requests out.
+//! The actor that runs a controller: it turns `CacheChanged` messages into keys in a work queue, calls `reconcile`, and
+//! sends the resulting plans (lists of API requests) to its request actor, which replies with `PlansFinished`.
 //!
-//! It runs on every control host and works while this host leads: then every effect carries the reign. One plan of a key
-//! is in flight at a time, and its next pass sees a view at or after its last commit. A panic in one reconcile costs that
-//! key a back-off and its memory; the others go on. It decides nothing.
+//! It exists on every control host, but only works while the host is the leader. Each request is fenced by the leader
+//! epoch. A key has at most one plan in flight, and its next reconcile sees a cache that includes that plan's writes. A
+//! panic in `reconcile` drops the key's state and backs the key off; other keys are unaffected. The actor makes no
+//! decisions itself.
 
+use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kactor_api::Api;
 use kactor_protocol::store::Key;
-use kactor_protocol::{Reign, Timestamp};
+use kactor_protocol::{LeaderEpoch, Timestamp, TraceId};
+use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use kactor_view::Changed;
+use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
+use kactor_runtime::with_trace;
 use kactor_view::events::writer::EventWriter;
-use kactor_view::feed::{Batch, SharedView, Subscription};
+use kactor_view::leader::{
+    Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, subscribe_actor,
+};
+use kactor_view::reflector::SharedCache;
+use kactor_view::watches::Watches;
+use kactor_view::{ClusterCache, ObjectChange};
 use serde_json::json;
 
-use crate::certificate_requests::Sign;
-use crate::controller::{Controller, Pass};
-use crate::plan::{Facts, Note, Plan, Verb};
-use crate::queue_figures::{QueueFigures, Tally};
-use crate::send::{Sender, Sent};
-use crate::work_queue::{Ended, WorkQueue};
+use crate::certificate_requests::SignFn;
+use crate::controller::{Controller, ReconcileContext};
+use crate::plan::{EventSeverity, ObjectEvent, Observations, Plan, RequestVerb};
+use crate::plan_messages::{PlanFinished, PlannedReconcile, SendPlan};
+use crate::queue_metrics::{QueueRecorder, WorkQueueMetrics};
+use crate::work_queue::{ReconcileResult, WorkQueue};
 
-/// Passes of one turn: the lane is left to others in between.
-const KEYS_PER_TURN_MAX: usize = 64;
-/// Plans in flight at once.
+/// Maximum number of reconciles before yielding the executor.
+const RECONCILES_BEFORE_YIELD_MAX: usize = 64;
+/// Maximum number of plans in flight.
 const PLANS_MAX: usize = 256;
-/// How often a queue that is not empty is counted for monitors.
-const COUNT_EVERY: Duration = Duration::from_millis(100);
+/// No new reconcile starts while the request bodies in flight use this much memory.
+const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
+/// How often the depth metric of a busy queue is updated.
+const DEPTH_UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// When a node was last heard of by message; leader hosts' sessions know.
-pub trait Liveness: Send + Sync {
-    fn last_heard(&self, node: &str) -> Option<Timestamp>;
+/// Reports when a node last sent a message. The leader's node sessions implement it.
+pub trait NodeLiveness: Send + Sync {
+    fn last_seen(&self, node: &str) -> Option<Timestamp>;
 }
 
-/// Called with the controller's name and the key at the start of each pass: tests make passes fail by it.
-pub type BeforePass = Arc<dyn Fn(&'static str, &Key) + Send + Sync>;
+/// A hook that is called with the controller's name and the key before each reconcile. Tests use it to inject failures.
+pub type ReconcileHook = Arc<dyn Fn(&'static str, &Key) + Send + Sync>;
 
-/// What all controllers of a host share.
+/// The dependencies that all controllers of a host share.
 #[derive(Clone)]
-pub struct Host {
+pub struct ControllerContext {
     pub(crate) system: ActorSystem,
     pub(crate) api: Api,
-    pub(crate) view: SharedView,
+    pub(crate) cache: SharedCache,
     pub(crate) events: EventWriter,
-    pub(crate) liveness: Option<Arc<dyn Liveness>>,
-    pub(crate) before_pass: Option<BeforePass>,
-    pub(crate) sign: Option<Sign>,
-    pub(crate) figures: QueueFigures,
+    pub(crate) accounts: ReporterAccounts,
+    pub(crate) liveness: Option<Arc<dyn NodeLiveness>>,
+    pub(crate) before_reconcile: Option<ReconcileHook>,
+    pub(crate) sign: Option<SignFn>,
+    pub(crate) metrics: WorkQueueMetrics,
 }
 
-pub(crate) struct ControllerActor<C: Controller> {
-    controller: Arc<C>,
+/// The service account that writes the Events of each reporting controller. Clones share the map.
+#[derive(Clone, Default)]
+pub(crate) struct ReporterAccounts(Arc<Mutex<BTreeMap<&'static str, &'static str>>>);
+
+impl ReporterAccounts {
+    pub(crate) fn register(&self, entry: &ControllerEntry) {
+        let mut accounts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        accounts.insert(entry.reporter, entry.service_account);
+    }
+
+    pub(crate) fn get(&self, reporter: &str) -> &'static str {
+        let accounts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        accounts.get(reporter).copied().unwrap_or("controller")
+    }
+}
+
+/// A registered controller: one entry in the list of controllers.
+#[derive(Clone)]
+pub(crate) struct ControllerEntry {
+    /// The actor's name.
+    pub(crate) name: &'static str,
+    service_account: &'static str,
+    reporter: &'static str,
+    watches: Watches,
+    controller: Arc<dyn DynController>,
+}
+
+impl ControllerEntry {
+    pub(crate) fn new<C: Controller>(name: &'static str, controller: C) -> Self {
+        Self {
+            name,
+            service_account: C::NAME,
+            reporter: C::REPORTER,
+            watches: C::WATCHES,
+            controller: Arc::new(controller),
+        }
+    }
+}
+
+/// A type-erased [`Controller`], so that the actor is compiled once instead of once per controller.
+trait DynController: Send + Sync {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key>;
+    fn new_state(&self) -> DynState;
+    fn reconcile(&self, input: &ReconcileContext<'_>, state: &mut DynState) -> Plan;
+}
+
+/// A type-erased `Controller::KeyState`.
+type DynState = Box<dyn Any + Send>;
+
+impl<C: Controller> DynController for C {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        Controller::affected_keys(self, change, cache)
+    }
+
+    fn new_state(&self) -> DynState {
+        Box::new(C::KeyState::default())
+    }
+
+    fn reconcile(&self, input: &ReconcileContext<'_>, state: &mut DynState) -> Plan {
+        let state =
+            state.downcast_mut().expect("the state was created by this controller's `new_state`");
+        Controller::reconcile(self, input, state)
+    }
+}
+
+pub(crate) struct ControllerActor {
+    entry: ControllerEntry,
     reporter: Arc<str>,
-    host: Host,
-    reign: Option<Reign>,
-    /// Counts reigns begun and ended here: what a former one left under way is ignored.
-    era: u64,
+    context: ControllerContext,
+    leader_epoch: Option<LeaderEpoch>,
+    /// Incremented at each leadership change, so that the results of earlier plans are ignored.
+    generation: u64,
     queue: WorkQueue,
-    tally: Tally,
-    count_at: Duration,
-    facts: BTreeMap<Key, Facts>,
-    memory: BTreeMap<Key, C::Memory>,
-    alarm: Option<SpawnHandle>,
-    n_passes: u64,
+    /// For a key in the queue, the trace of the change that put it there.
+    traces: BTreeMap<Key, TraceId>,
+    requests: RequestActorHandle<SendPlan>,
+    metrics: QueueRecorder,
+    next_depth_update: Duration,
+    observations: BTreeMap<Key, Observations>,
+    state: BTreeMap<Key, DynState>,
+    timer: Option<SpawnHandle>,
+    in_flight_bytes: usize,
+    n_reconciles: u64,
     n_panics: u64,
-    n_refused: u64,
+    n_rejected: u64,
     last_plan: String,
     last_panic: Option<String>,
 }
 
-impl<C: Controller> ControllerActor<C> {
-    pub(crate) fn new(controller: Arc<C>, host: Host, tally: Tally) -> Self {
+impl ControllerActor {
+    pub(crate) fn new(
+        entry: ControllerEntry,
+        context: ControllerContext,
+        metrics: QueueRecorder,
+    ) -> Self {
         Self {
-            controller,
-            reporter: C::REPORTER.into(),
-            host,
-            reign: None,
-            era: 0,
+            reporter: entry.reporter.into(),
+            entry,
+            context,
+            leader_epoch: None,
+            generation: 0,
             queue: WorkQueue::default(),
-            tally,
-            count_at: Duration::ZERO,
-            facts: BTreeMap::new(),
-            memory: BTreeMap::new(),
-            alarm: None,
-            n_passes: 0,
+            traces: BTreeMap::new(),
+            requests: RequestActorHandle::default(),
+            metrics,
+            next_depth_update: Duration::ZERO,
+            observations: BTreeMap::new(),
+            state: BTreeMap::new(),
+            timer: None,
+            in_flight_bytes: 0,
+            n_reconciles: 0,
             n_panics: 0,
-            n_refused: 0,
+            n_rejected: 0,
             last_plan: String::new(),
             last_panic: None,
         }
     }
 
-    fn listen(&self, subscription: Arc<Subscription>, ctx: &mut Context<Self>) {
-        let next = {
-            let subscription = subscription.clone();
-            async move { subscription.next().await }
-        };
-        ctx.spawn(next.into_actor(self).map(move |batch, actor, ctx| {
-            actor.woken(batch);
-            actor.turn(ctx);
-            actor.listen(subscription, ctx);
-        }));
-    }
-
-    fn follow_leadership(&self, ctx: &mut Context<Self>) {
-        let next = self.host.view.next_reign(self.host.api.store(), self.reign);
-        ctx.spawn(next.into_actor(self).map(|reign, actor, ctx| {
-            let Some(reign) = reign else { return }; // the store is gone
-            actor.begin(reign);
-            actor.turn(ctx);
-            actor.follow_leadership(ctx);
-        }));
-    }
-
-    fn begin(&mut self, reign: Option<Reign>) {
-        self.reign = reign;
-        self.era += 1;
-        self.queue = WorkQueue::default();
-        self.tally.due(0);
-        self.facts.clear();
-        self.memory.clear();
-        if reign.is_some() {
-            self.woken(Batch::Everything);
+    /// Enqueues the keys that the change affects.
+    fn enqueue(
+        &mut self,
+        change: &ObjectChange,
+        trace: TraceId,
+        cache: &ClusterCache,
+        now: Duration,
+    ) {
+        if change.after.is_none() {
+            // Not every controller reconciles a deleted object, so clean up here.
+            self.state.remove(&change.key);
+            self.observations.remove(&change.key);
+        }
+        let keys =
+            self.context.system.run_step(|| self.entry.controller.affected_keys(change, cache));
+        for key in keys.unwrap_or_default() {
+            // One reconcile can have several causes. It continues the trace of the first cause, unless a later one
+            // changed the object's spec, because a user wants to follow the request that changed the spec.
+            if trace != TraceId::NONE
+                && (!self.traces.contains_key(&key)
+                    || (key == change.key && is_spec_change(change)))
+            {
+                self.traces.insert(key.clone(), trace);
+            }
+            self.queue.enqueue(key, now);
         }
     }
 
-    fn woken(&mut self, batch: Batch) {
-        if self.reign.is_none() {
+    fn process_queue(&mut self, ctx: &mut Context<Self>) {
+        if self.leader_epoch.is_none() {
             return;
         }
-        let (view, now) = (self.host.view.snapshot(), self.host.system.env().monotonic());
-        let changes: Vec<Changed> = match batch {
-            Batch::Changes(changes) => changes,
-            Batch::Everything => {
-                self.memory.retain(|key, _| view.meta(key).is_some());
-                self.facts.retain(|key, _| view.meta(key).is_some());
-                view.objects().cloned().map(Changed::appeared).collect()
+        let free_slots = PLANS_MAX.saturating_sub(self.queue.n_running());
+        let now = self.context.system.env().monotonic();
+        for _ in 0..RECONCILES_BEFORE_YIELD_MAX.min(free_slots) {
+            if self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX {
+                break;
             }
-        };
-        for changed in &changes {
-            if changed.after.is_none() {
-                // Not every controller looks at what is gone once more.
-                self.memory.remove(&changed.key);
-                self.facts.remove(&changed.key);
-            }
-            let woken = self.host.system.step(|| self.controller.wakes(changed, &view));
-            for key in woken.unwrap_or_default() {
-                self.queue.wake(key, now);
-            }
+            let Some((key, queue_time)) = self.queue.take_due_with_queue_times(now, 1).pop() else {
+                break;
+            };
+            self.metrics.record_start(queue_time);
+            let trace = self.traces.remove(&key).unwrap_or_else(|| self.context.system.new_trace());
+            let _span =
+                tracing::debug_span!("reconcile", controller = self.entry.name, %key, %trace)
+                    .entered();
+            with_trace(trace, || self.reconcile_key(key, trace));
         }
+        if now >= self.next_depth_update || self.queue.next_deadline().is_none_or(|it| it > now) {
+            self.metrics.set_depth(self.queue.n_due(now));
+            self.next_depth_update = now + DEPTH_UPDATE_INTERVAL;
+        }
+        self.set_timer(ctx);
     }
 
-    fn turn(&mut self, ctx: &mut Context<Self>) {
-        if self.reign.is_none() {
-            return;
+    /// Sets the timer for the next due key, unless the in-flight limits are reached.
+    fn set_timer(&mut self, ctx: &mut Context<Self>) {
+        if let Some(timer) = self.timer.take() {
+            ctx.cancel_future(timer);
         }
-        let room = PLANS_MAX.saturating_sub(self.queue.n_running());
-        let now = self.host.system.env().monotonic();
-        for (key, waited) in self.queue.take_with_waits(now, KEYS_PER_TURN_MAX.min(room)) {
-            self.tally.began(waited);
-            self.pass(key, ctx);
-        }
-        if now >= self.count_at || self.queue.next_deadline().is_none_or(|it| it > now) {
-            self.tally.due(self.queue.n_due(now));
-            self.count_at = now + COUNT_EVERY;
-        }
-        self.arm(ctx);
-    }
-
-    /// Wakes when the next key is due; at once if some were left over, unless no more plans may be in flight.
-    fn arm(&mut self, ctx: &mut Context<Self>) {
-        if let Some(alarm) = self.alarm.take() {
-            ctx.cancel_future(alarm);
-        }
-        let has_room = self.queue.n_running() < PLANS_MAX;
-        let Some(at) = self.queue.next_deadline().filter(|_| has_room) else { return };
-        let alarm = self.host.system.env().clock.sleep_until(at);
-        self.alarm = Some(ctx.spawn(alarm.into_actor(self).map(|(), actor, ctx| {
-            actor.alarm = None;
-            actor.turn(ctx);
+        let has_capacity =
+            self.queue.n_running() < PLANS_MAX && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX;
+        let Some(deadline) = self.queue.next_deadline().filter(|_| has_capacity) else { return };
+        let timer = self.context.system.env().clock.sleep_until(deadline);
+        self.timer = Some(ctx.spawn(timer.into_actor(self).map(|(), actor, ctx| {
+            actor.timer = None;
+            actor.process_queue(ctx);
         })));
     }
 
-    fn pass(&mut self, key: Key, ctx: &mut Context<Self>) {
-        self.n_passes += 1;
-        let facts = self.facts_of(&key);
-        let view = self.host.view.snapshot();
-        let mut memory = self.memory.remove(&key).unwrap_or_default();
-        let began = self.host.system.env().monotonic();
-        let planned = self.host.system.step(|| {
-            if let Some(before) = &self.host.before_pass {
-                before(C::NAME, &key);
+    fn reconcile_key(&mut self, key: Key, trace: TraceId) {
+        self.n_reconciles += 1;
+        let observations = self.take_observations(&key);
+        let cache = self.context.cache.snapshot();
+        let mut state =
+            self.state.remove(&key).unwrap_or_else(|| self.entry.controller.new_state());
+        let started_at = self.context.system.env().monotonic();
+        let reconcile = || {
+            if let Some(hook) = &self.context.before_reconcile {
+                hook(self.entry.service_account, &key);
             }
-            let now = self.host.system.env().wall();
-            let pass = Pass { view: &view, key: &key, facts: &facts, now };
-            self.controller.reconcile(&pass, &mut memory)
-        });
-        let now = self.host.system.env().monotonic();
-        self.queue.decided(&key, now, now.saturating_sub(began));
-        let plan = match planned {
+            let now = self.context.system.env().wall();
+            let input =
+                ReconcileContext { cache: &cache, key: &key, observations: &observations, now };
+            self.entry.controller.reconcile(&input, &mut state)
+        };
+        let result = self
+            .context
+            .system
+            .run_step(|| self.reconcile_unless_quarantined(&cache, &key, reconcile));
+        let now = self.context.system.env().monotonic();
+        self.queue.record_duration(&key, now, now.saturating_sub(started_at));
+        let plan = match result {
             Ok(plan) => plan,
-            Err(panicked) => {
-                // Its memory may be half changed: it is lost, which does no harm.
+            Err(panic) => {
+                // The state may be inconsistent, so it is dropped.
                 self.n_panics += 1;
-                self.last_panic = Some(format!("{key}: {panicked}"));
-                self.host.system.note(key.to_string(), panicked.to_string());
-                self.ended(&key, began, Ended::Failed);
+                self.last_panic = Some(format!("{key}: {panic}"));
+                self.context.system.record_trace_event(key.to_string(), panic.to_string());
+                self.finish_key(&key, started_at, ReconcileResult::Failed);
                 return;
             }
         };
-        if view.meta(&key).is_some() || !plan.is_empty() {
-            self.memory.insert(key.clone(), memory);
+        if cache.meta(&key).is_some() || !plan.is_empty() {
+            self.state.insert(key.clone(), state);
         }
-        self.say(&plan);
-        if plan.effects.is_empty() {
-            let how = self.when_again(&plan, Ended::Done);
-            self.ended(&key, began, how);
+        plan.events.iter().for_each(|it| self.record_event(it));
+        if plan.requests.is_empty() {
+            let result = self.next_reconcile(&plan, ReconcileResult::Done);
+            self.finish_key(&key, started_at, result);
             return;
         }
         self.last_plan = format!("{key}:\n{plan}");
-        self.send(key, began, plan, ctx);
+        self.send(PlannedReconcile { key, plan, started_at, generation: self.generation }, trace);
     }
 
-    fn facts_of(&mut self, key: &Key) -> Facts {
-        let mut facts = self.facts.remove(key).unwrap_or_default();
+    /// Runs `reconcile` so that a process crash is attributed to the object. A quarantined object is not reconciled;
+    /// its plan only has an Event.
+    fn reconcile_unless_quarantined(
+        &self,
+        cache: &ClusterCache,
+        key: &Key,
+        reconcile: impl FnOnce() -> Plan,
+    ) -> Plan {
+        let quarantine = &self.context.system.env().quarantine;
+        let Some(meta) = cache.meta(key) else { return reconcile() };
+        let object =
+            ObjectId { key: key.as_str(), uid: meta.uid.as_str(), generation: meta.generation };
+        if !quarantine.contains(object) {
+            return quarantine.run(object, reconcile);
+        }
+        let mut plan = Plan::default();
+        plan.events.push(ObjectEvent::new(
+            key,
+            EventSeverity::Warning,
+            EVENT_REASON,
+            quarantine.explanation(),
+        ));
+        plan
+    }
+
+    fn take_observations(&mut self, key: &Key) -> Observations {
+        let mut observations = self.observations.remove(key).unwrap_or_default();
         if key.resource() == "nodes"
-            && let Some(liveness) = &self.host.liveness
+            && let Some(liveness) = &self.context.liveness
         {
-            facts.last_heard = liveness.last_heard(key.name());
+            observations.last_seen = liveness.last_seen(key.name());
         }
-        facts
+        observations
     }
 
-    fn say(&self, plan: &Plan) {
-        for note in &plan.notes {
-            self.host
-                .system
-                .note(note.about.to_string(), format!("{}: {}", note.reason, note.message));
-            self.host.events.say(&self.reporter, note);
+    fn send(&mut self, reconcile: PlannedReconcile, trace: TraceId) {
+        self.in_flight_bytes += reconcile.plan.body_bytes();
+        let request = SendPlan {
+            reconcile,
+            service_account: self.entry.service_account,
+            leader_epoch: self.leader_epoch,
+            api: self.context.api.clone(),
+            cache: self.context.cache.clone(),
+            sign: self.context.sign.clone(),
+        };
+        self.requests.send(trace, request);
+    }
+
+    fn handle_results(&mut self, finished: PlanFinished, trace: TraceId) {
+        let PlanFinished { reconcile, results } = finished;
+        self.in_flight_bytes -= reconcile.plan.body_bytes();
+        if reconcile.generation != self.generation {
+            return;
         }
-    }
-
-    fn send(&self, key: Key, began: Duration, plan: Plan, ctx: &mut Context<Self>) {
-        let trace = self.host.system.new_trace();
-        let sender = Sender {
-            api: self.host.api.clone(),
-            name: C::NAME,
-            reign: self.reign,
-            trace,
-            sign: self.host.sign.clone(),
-        };
-        let (view, era) = (self.host.view.clone(), self.era);
-        let work = async move {
-            // Looked at anew for each: held while the API works, every change meanwhile would copy the view.
-            let sent = sender.send(&plan, |it| view.snapshot().version_of(it)).await;
-            if let Some(revision) = sent.revision {
-                view.reached(revision).await;
-            }
-            (plan, sent)
-        };
-        ctx.spawn(work.into_actor(self).map(move |(plan, sent), actor, ctx| {
-            if actor.era == era {
-                actor.sent(&key, began, &plan, sent);
-                actor.turn(ctx);
-            }
-        }));
-    }
-
-    fn sent(&mut self, key: &Key, began: Duration, plan: &Plan, sent: Sent) {
-        let mut how = Ended::Done;
-        let mut read_something = false;
-        for (at, outcome) in &sent.outcomes {
-            let effect = &plan.effects[*at];
-            read_something |= outcome.verb == Verb::Get;
+        let (key, plan, started_at) = (&reconcile.key, &reconcile.plan, reconcile.started_at);
+        let mut result = ReconcileResult::Done;
+        let mut has_reads = false;
+        for (index, outcome) in &results.outcomes {
+            let request = &plan.requests[*index];
+            has_reads |= outcome.verb == RequestVerb::Get;
             match (&outcome.result, outcome.verb) {
-                (_, Verb::Get) => {}
-                (Ok(_), _) => effect.done.iter().for_each(|it| self.tell(it)),
-                (Err(refusal), _) => {
-                    self.n_refused += 1;
-                    how = Ended::Failed;
-                    let text = format!("{effect} refused: {}", refusal.message);
-                    self.host.system.note(key.to_string(), text);
-                    if let Some(note) = &effect.refused {
-                        let message = format!("{}: {}", note.message, refusal.message);
-                        self.tell(&Note { message, ..note.clone() });
+                (_, RequestVerb::Get) => {}
+                (Ok(_), _) => request.success_event.iter().for_each(|it| self.record_event(it)),
+                (Err(failure), _) => {
+                    self.n_rejected += 1;
+                    result = ReconcileResult::Failed;
+                    let text = format!("{request} failed: {}", failure.message);
+                    self.context.system.record_trace_event(key.to_string(), text);
+                    if let Some(event) = &request.failure_event {
+                        let message = format!("{}: {}", event.message, failure.message);
+                        self.record_event(&ObjectEvent { message, ..event.clone() });
                     }
                 }
             }
         }
-        let outcomes = sent.outcomes.into_iter().map(|it| it.1).collect();
-        self.facts.insert(key.clone(), Facts { outcomes, answers: sent.answers, last_heard: None });
-        let now = self.host.system.env().monotonic();
-        let how = match how {
-            Ended::Failed => Ended::Failed,
-            _ if read_something => Ended::Again(now), // what was read is a fact now
-            _ => self.when_again(plan, Ended::Done),
+        let outcomes = results.outcomes.into_iter().map(|it| it.1).collect();
+        self.observations.insert(
+            key.clone(),
+            Observations { outcomes, query_results: results.query_results, last_seen: None },
+        );
+        let now = self.context.system.env().monotonic();
+        if has_reads || result == ReconcileResult::Failed {
+            self.traces.entry(key.clone()).or_insert(trace); // The next reconcile continues this trace.
+        }
+        let result = match result {
+            ReconcileResult::Failed => ReconcileResult::Failed,
+            _ if has_reads => ReconcileResult::RequeueAt(now), // reconcile again with the results of the reads
+            _ => self.next_reconcile(plan, ReconcileResult::Done),
         };
-        self.ended(key, began, how);
-        if !self.queue.knows(key) && self.host.view.snapshot().meta(key).is_none() {
-            self.facts.remove(key); // it went by this plan, and no pass will ask for them
+        self.finish_key(key, started_at, result);
+        if !self.queue.contains(key) && self.context.cache.snapshot().meta(key).is_none() {
+            self.observations.remove(key); // this plan deleted the object, so no reconcile will read the observations
         }
     }
 
-    fn tell(&self, note: &Note) {
-        self.host.system.note(note.about.to_string(), format!("{}: {}", note.reason, note.message));
-        self.host.events.say(&self.reporter, note);
+    fn record_event(&self, event: &ObjectEvent) {
+        self.context.system.record_trace_event(
+            event.object.to_string(),
+            format!("{}: {}", event.reason, event.message),
+        );
+        self.context.events.record(&self.reporter, event);
     }
 
-    fn when_again(&self, plan: &Plan, otherwise: Ended) -> Ended {
-        let env = self.host.system.env();
-        let Some(at) = plan.again_at else { return otherwise };
-        // A little late rather than early: the wall clock counts whole milliseconds.
-        Ended::Again(env.monotonic() + at.since(env.wall()) + Duration::from_millis(1))
+    fn next_reconcile(&self, plan: &Plan, default: ReconcileResult) -> ReconcileResult {
+        let env = self.context.system.env();
+        let Some(requeue_at) = plan.requeue_at else { return default };
+        // Err on the late side, because the wall clock has millisecond precision.
+        ReconcileResult::RequeueAt(
+            env.monotonic() + requeue_at.since(env.wall()) + Duration::from_millis(1),
+        )
     }
 
-    fn ended(&mut self, key: &Key, began: Duration, how: Ended) {
-        let now = self.host.system.env().monotonic();
-        self.tally.ended(now.saturating_sub(began), how == Ended::Failed);
-        self.queue.ended(key, now, how);
+    fn finish_key(&mut self, key: &Key, started_at: Duration, result: ReconcileResult) {
+        let now = self.context.system.env().monotonic();
+        self.metrics
+            .record_finish(now.saturating_sub(started_at), result == ReconcileResult::Failed);
+        self.queue.finish(key, now, result);
     }
 }
 
-impl<C: Controller> Actor for ControllerActor<C> {
+/// Whether the object was created or its spec changed.
+fn is_spec_change(change: &ObjectChange) -> bool {
+    let before = change.before.as_ref().map(|it| it.meta().generation);
+    change.after.as_ref().is_some_and(|it| Some(it.meta().generation) != before)
+}
+
+impl Actor for ControllerActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.listen(Arc::new(self.host.view.subscribe()), ctx);
-        self.follow_leadership(ctx);
+        let this: ActorRef<Self> =
+            self.context.system.find(self.entry.name).expect("a running actor is registered");
+        let subscription = subscribe_actor(
+            &this,
+            &self.context.cache,
+            self.context.api.store(),
+            self.entry.watches,
+        );
+        ctx.spawn(subscription.into_actor(self));
+        ctx.spawn(self.requests.run(&this, Executor::Control).into_actor(self));
     }
 }
 
-impl<C: Controller> Inspect for ControllerActor<C> {
+impl Handler<Tell<LeadershipChanged>> for ControllerActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<LeadershipChanged>, _: &mut Context<Self>) {
+        self.leader_epoch = tell.body.into_epoch();
+        self.generation += 1;
+        self.queue = WorkQueue::default();
+        self.metrics.set_depth(0);
+        self.traces.clear();
+        self.observations.clear();
+        self.state.clear();
+    }
+}
+
+impl Handler<Tell<Resync>> for ControllerActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<Resync>, ctx: &mut Context<Self>) {
+        if self.leader_epoch.is_none() {
+            return;
+        }
+        let (cache, now) = (self.context.cache.snapshot(), self.context.system.env().monotonic());
+        self.state.retain(|key, _| cache.meta(key).is_some());
+        self.observations.retain(|key, _| cache.meta(key).is_some());
+        for change in tell.body.into_changes() {
+            self.enqueue(&change, TraceId::NONE, &cache, now);
+        }
+        self.process_queue(ctx);
+    }
+}
+
+impl Handler<Tell<Batch<ObjectChange>>> for ControllerActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<Batch<ObjectChange>>, ctx: &mut Context<Self>) {
+        if self.leader_epoch.is_none() {
+            return;
+        }
+        let (cache, now) = (self.context.cache.snapshot(), self.context.system.env().monotonic());
+        let is_last = tell.body.is_last();
+        for Traced { trace, item: change } in tell.body.into_items() {
+            self.enqueue(&change, trace, &cache, now);
+        }
+        if is_last {
+            self.process_queue(ctx);
+        }
+    }
+}
+
+impl Handler<Tell<Batch<PlanFinished>>> for ControllerActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<Batch<PlanFinished>>, ctx: &mut Context<Self>) {
+        let is_last = tell.body.is_last();
+        for Traced { trace, item: finished } in self.requests.receive(tell.body) {
+            with_trace(trace, || self.handle_results(finished, trace));
+        }
+        if is_last {
+            self.process_queue(ctx);
+        }
+    }
+}
+
+impl Inspect for ControllerActor {
     const KIND: &'static str = "Controller";
 
     fn state(&self) -> serde_json::Value {
+        // The keys are part of `-o json` output and must not change.
         json!({
-            "controller": C::NAME,
-            "reign": self.reign.map(|it| it.0),
+            "controller": self.entry.service_account,
+            "reign": self.leader_epoch.map(|it| it.0),
             "waiting": self.queue.n_waiting(),
             "inFlight": self.queue.n_running(),
-            "remembered": self.memory.len(),
-            "passes": self.n_passes,
+            "remembered": self.state.len(),
+            "passes": self.n_reconciles,
             "panics": self.n_panics,
-            "refused": self.n_refused,
-            "eventsDropped": self.host.events.n_dropped(),
+            "refused": self.n_rejected,
+            "eventsDropped": self.context.events.n_dropped(),
             "lastPlan": self.last_plan,
             "lastPanic": self.last_panic,
         })

@@ -1,45 +1,47 @@
-//! CronJob controller: makes a Job at each scheduled time, and clears old ones away.
+//! CronJob controller: creates a Job at each scheduled time, and deletes old Jobs.
 //!
-//! Follows kubernetes pkg/controller/cronjob. A Job's name holds its scheduled minute, so that none is made twice; what the
-//! status tells is read back from the Jobs (`followed`).
+//! Follows Kubernetes' pkg/controller/cronjob. A Job's name contains its scheduled minute, so no Job is created twice.
+//! The status is derived from the Jobs (`status_from_jobs`).
 
-mod times;
+mod zoned_schedule;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_model::well_known::CRON_JOB_SCHEDULED_ANNOTATION;
 use kactor_objects::cron;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 use kactor_view::cron_jobs::{ActiveJob, Concurrency, CronJobStatus};
-use kactor_view::{Changed, ClusterView, CronJob, Job, Object};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, CronJob, Job, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::conditions::WholeSeconds;
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner;
-use crate::plan::{Note, Plan, Propagation, Severity, Verb};
-use times::Times;
+use crate::plan::{EventSeverity, ObjectEvent, Plan, PropagationPolicy, RequestVerb};
+use zoned_schedule::ZonedSchedule;
 
-const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// More missed times than this are worth a warning.
-const MISSED_MAX: usize = 100;
+/// A warning Event is recorded if more start times than this were missed.
+const MISSED_SCHEDULES_MAX: usize = 100;
 
 pub struct CronJobController;
 
 impl Controller for CronJobController {
     const NAME: &'static str = "cronjob-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::CRON_JOBS, watches::JOBS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, _: &ClusterView) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        for side in changed.sides() {
-            match side {
-                Object::CronJob(cron) => keys.push(cron.meta.key.clone()),
+        for state in change.states() {
+            match state {
+                Object::CronJob(cron_job) => keys.push(cron_job.meta.key.clone()),
                 Object::Job(job) => {
                     let owner = job.meta.controller().filter(|it| it.kind == "CronJob");
                     let namespace = job.meta.namespace();
-                    // Anybody may write a reference, to what no CronJob is called too.
+                    // Any user can write an owner reference, so the name may not be a valid key.
                     keys.extend(
                         owner
                             .and_then(|it| Key::new("batch", "cronjobs", namespace, &it.name).ok()),
@@ -53,64 +55,74 @@ impl Controller for CronJobController {
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(cron) = pass.view.cron_jobs().get(pass.key) else {
+        let Some(cron_job) = ctx.cache.cron_jobs().get(ctx.key) else {
             return plan;
         };
-        let own = pass.view.jobs().owned_by(cron.meta.namespace(), &cron.meta.uid);
+        let owned = ctx.cache.jobs().owned_by(cron_job.meta.namespace(), &cron_job.meta.uid);
         let jobs: Vec<&Arc<Job>> =
-            own.filter(|it| it.meta.is_controlled_by(&cron.meta.uid)).collect();
-        let mut status = followed(&mut plan, cron, &jobs, pass);
-        let of_end = |kind: &str| -> Vec<&Arc<Job>> {
-            let ended = jobs.iter().filter(|it| it.finished().is_some_and(|it| it.kind == kind));
-            ended.copied().collect()
+            owned.filter(|it| it.meta.is_controlled_by(&cron_job.meta.uid)).collect();
+        let mut status = status_from_jobs(&mut plan, cron_job, &jobs, ctx);
+        let with_condition = |kind: &str| -> Vec<&Arc<Job>> {
+            let finished = jobs.iter().filter(|it| it.finished().is_some_and(|it| it.kind == kind));
+            finished.copied().collect()
         };
-        // Until the status tells when the last Job was due, that Job alone keeps it from being made again.
-        if status.last_scheduled == cron.status.last_scheduled {
-            clear_away(&mut plan, cron, of_end("Complete"), cron.successful_kept);
-            clear_away(&mut plan, cron, of_end("Failed"), cron.failed_kept);
+        // Until the status records the last schedule time, only the Job's existence prevents a duplicate.
+        if status.last_scheduled == cron_job.status.last_scheduled {
+            prune_history(
+                &mut plan,
+                cron_job,
+                with_condition("Complete"),
+                cron_job.successful_kept,
+            );
+            prune_history(&mut plan, cron_job, with_condition("Failed"), cron_job.failed_kept);
         }
-        if !cron.meta.is_terminating() {
-            schedule(&mut plan, cron, &jobs, &mut status, pass);
+        if !cron_job.meta.is_terminating() {
+            create_due_job(&mut plan, cron_job, &jobs, &mut status, ctx);
         }
-        if status != cron.status {
-            plan.patch_status(&cron.meta, to_value(cron, &status));
+        if status != cron_job.status {
+            plan.patch_status(&cron_job.meta, status_to_json(cron_job, &status));
         }
         plan
     }
 }
 
-/// The scheduled time of a Job that this controller made, by its name.
-fn scheduled_time(cron: &CronJob, job: &str) -> Option<Timestamp> {
-    let minutes: u32 = job.strip_prefix(cron.meta.name())?.strip_prefix('-')?.parse().ok()?;
+/// The scheduled minute encoded in a Job's name.
+fn scheduled_time(cron_job: &CronJob, job: &str) -> Option<Timestamp> {
+    let minutes: u32 = job.strip_prefix(cron_job.meta.name())?.strip_prefix('-')?.parse().ok()?;
     Some(Timestamp::from_seconds(u64::from(minutes) * 60))
 }
 
-/// The scheduled time of a Job that this controller made. Its name has the minute; the second is in an annotation, which
-/// anybody may change.
-fn time_of(cron: &CronJob, job: &Job) -> Option<Timestamp> {
-    let minute = scheduled_time(cron, job.meta.name())?;
-    let told = job.meta.annotation(SCHEDULED)?.parse::<Timestamp>().ok();
-    let exact = told.map(WholeSeconds::whole_seconds);
+/// The scheduled time of a Job that this controller created. The minute comes from the Job's name. Only the seconds
+/// come from an annotation, because users can change it.
+fn exact_scheduled_time(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
+    let minute = scheduled_time(cron_job, job.meta.name())?;
+    let annotated = job.meta.annotation(CRON_JOB_SCHEDULED_ANNOTATION)?.parse::<Timestamp>().ok();
+    let exact = annotated.map(WholeSeconds::whole_seconds);
     Some(exact.filter(|it| it.seconds() / 60 == minute.seconds() / 60).unwrap_or(minute))
 }
 
-/// The status as its Jobs tell it.
-fn followed(plan: &mut Plan, cron: &CronJob, jobs: &[&Arc<Job>], pass: &Pass<'_>) -> CronJobStatus {
-    let about = &cron.meta.key;
-    let mut status = cron.status.clone();
+/// Computes the status from the CronJob's Jobs.
+fn status_from_jobs(
+    plan: &mut Plan,
+    cron_job: &CronJob,
+    jobs: &[&Arc<Job>],
+    ctx: &ReconcileContext<'_>,
+) -> CronJobStatus {
+    let object = &cron_job.meta.key;
+    let mut status = cron_job.status.clone();
     status.active.retain(|active| match jobs.iter().find(|it| it.meta.uid == active.uid) {
         None => {
             let message = format!("Active job went missing: {}", active.name);
-            plan.note(about, Severity::Normal, "MissingJob", message);
+            plan.record_event(object, EventSeverity::Normal, "MissingJob", message);
             false
         }
         Some(job) => match job.finished() {
-            Some(end) => {
+            Some(condition) => {
                 let message =
-                    format!("Saw completed job: {}, condition: {}", active.name, end.kind);
-                plan.note(about, Severity::Normal, "SawCompletedJob", message);
+                    format!("Saw completed job: {}, condition: {}", active.name, condition.kind);
+                plan.record_event(object, EventSeverity::Normal, "SawCompletedJob", message);
                 false
             }
             None => true,
@@ -118,12 +130,12 @@ fn followed(plan: &mut Plan, cron: &CronJob, jobs: &[&Arc<Job>], pass: &Pass<'_>
     });
     for job in jobs {
         status.last_successful = status.last_successful.max(job.status.completed);
-        let is_made_here = time_of(cron, job).is_some();
+        let is_scheduled = exact_scheduled_time(cron_job, job).is_some();
         let is_listed = status.active.iter().any(|it| it.uid == job.meta.uid);
         if job.finished().is_some() || is_listed {
             continue;
         }
-        if is_made_here {
+        if is_scheduled {
             status.active.push(ActiveJob {
                 name: job.meta.name().to_owned(),
                 uid: job.meta.uid.clone(),
@@ -134,125 +146,166 @@ fn followed(plan: &mut Plan, cron: &CronJob, jobs: &[&Arc<Job>], pass: &Pass<'_>
                 "Saw a job that the controller did not create or forgot: {}",
                 job.meta.name()
             );
-            plan.note(about, Severity::Warning, "UnexpectedJob", message);
+            plan.record_event(object, EventSeverity::Warning, "UnexpectedJob", message);
         }
     }
-    // A Job that the last pass made may be gone already.
-    let made = pass.facts.outcomes.iter().filter(|it| it.verb == Verb::Create && it.result.is_ok());
-    let made = made.filter_map(|it| scheduled_time(cron, it.key.name()));
-    let seen = jobs.iter().filter_map(|it| time_of(cron, it));
-    // Anybody may name a Job for a minute to come: that must not hold up the schedule.
-    let past = made.chain(seen).filter(|it| *it <= pass.now);
+    // A Job that the last reconcile created may already be deleted.
+    let created = ctx
+        .observations
+        .outcomes
+        .iter()
+        .filter(|it| it.verb == RequestVerb::Create && it.result.is_ok());
+    let created = created.filter_map(|it| scheduled_time(cron_job, it.key.name()));
+    let existing = jobs.iter().filter_map(|it| exact_scheduled_time(cron_job, it));
+    // A user can name a Job after a future minute; that must not stall the schedule.
+    let past = created.chain(existing).filter(|it| *it <= ctx.now);
     status.last_scheduled = status.last_scheduled.max(past.max());
     status
 }
 
-/// The oldest of these finished Jobs go.
-fn clear_away(plan: &mut Plan, cron: &CronJob, mut jobs: Vec<&Arc<Job>>, kept: Option<i64>) {
-    let Some(kept) = kept else { return };
-    let n_surplus = jobs.len().saturating_sub(usize::try_from(kept).unwrap_or(0));
+/// Deletes the oldest of these finished Jobs beyond the history limit.
+fn prune_history(
+    plan: &mut Plan,
+    cron_job: &CronJob,
+    mut jobs: Vec<&Arc<Job>>,
+    limit: Option<i64>,
+) {
+    let Some(limit) = limit else { return };
+    let n_surplus = jobs.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
     jobs.sort_by_key(|it| {
         (it.status.started.is_none(), it.status.started, it.meta.name().to_owned())
     });
     for job in jobs.into_iter().take(n_surplus).filter(|it| !it.meta.is_terminating()) {
-        delete(plan, cron, job);
+        delete_job(plan, cron_job, job);
     }
 }
 
-fn delete(plan: &mut Plan, cron: &CronJob, job: &Job) {
+fn delete_job(plan: &mut Plan, cron_job: &CronJob, job: &Job) {
     let deleted = format!("Deleted job {}", job.meta.name());
-    plan.delete_with(&job.meta, Some(Propagation::Background), None)
-        .on_done(event(cron, Severity::Normal, "SuccessfulDelete", deleted))
-        .on_refused(event(cron, Severity::Warning, "FailedDelete", "Deleted job"));
+    plan.delete_with(&job.meta, Some(PropagationPolicy::Background), None)
+        .on_success(new_event(cron_job, EventSeverity::Normal, "SuccessfulDelete", deleted))
+        .on_failure(new_event(cron_job, EventSeverity::Warning, "FailedDelete", "Deleted job"));
 }
 
-/// Makes the Job whose time has come, unless another one is in the way, and looks again at the next time.
-fn schedule(
+/// Creates the Job that is due, subject to the concurrency policy, and requeues for the next scheduled time.
+fn create_due_job(
     plan: &mut Plan,
-    cron: &CronJob,
+    cron_job: &CronJob,
     jobs: &[&Arc<Job>],
     status: &mut CronJobStatus,
-    pass: &Pass<'_>,
+    ctx: &ReconcileContext<'_>,
 ) {
-    let Some(times) = times_of(plan, cron) else { return };
-    let last = status.last_scheduled.unwrap_or(cron.meta.created);
-    let due = times.latest(last, pass.now);
-    if let Some(next) = times.next(due.unwrap_or(last)) {
-        plan.again_at(next);
+    let Some(zoned_schedule) = parse_schedule(plan, cron_job) else { return };
+    let last_scheduled = status.last_scheduled.unwrap_or(cron_job.meta.created);
+    let due = zoned_schedule.latest(last_scheduled, ctx.now);
+    match zoned_schedule.next(due.unwrap_or(last_scheduled)) {
+        Some(next) => plan.requeue_at(next),
+        None => {
+            let message = format!("invalid schedule: {} : it matches no date", cron_job.schedule);
+            plan.record_event(
+                &cron_job.meta.key,
+                EventSeverity::Warning,
+                "InvalidSchedule",
+                message,
+            );
+        }
     }
-    let too_old = cron
+    let earliest = cron_job
         .starting_deadline_seconds
-        .map(|it| pass.now.minus(Duration::from_secs(u64::try_from(it).unwrap_or(0))));
-    let Some(due) = due.filter(|it| too_old.is_none_or(|bound| bound <= *it)) else { return };
-    let name = format!("{}-{}", cron.meta.name(), due.seconds() / 60);
-    let key = owner::sibling(pass.key, "batch", "jobs", &name);
-    if pass.view.jobs().get(&key).is_some() {
-        return; // somebody else made one of this name
+        .map(|it| ctx.now.minus(Duration::from_secs(u64::try_from(it).unwrap_or(0))));
+    let Some(due) = due.filter(|it| earliest.is_none_or(|bound| bound <= *it)) else { return };
+    let name = format!("{}-{}", cron_job.meta.name(), due.seconds() / 60);
+    let key = owner::key_in_namespace(ctx.key, "batch", "jobs", &name);
+    if ctx.cache.jobs().get(&key).is_some() {
+        return; // a Job with this name already exists
     }
-    let since = too_old.map_or(last, |it| it.max(last));
-    if times.exceed(MISSED_MAX, since, pass.now) {
+    let since = earliest.map_or(last_scheduled, |it| it.max(last_scheduled));
+    if zoned_schedule.has_more_than(MISSED_SCHEDULES_MAX, since, ctx.now) {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        plan.note(&cron.meta.key, Severity::Warning, "TooManyMissedTimes", message);
+        plan.record_event(
+            &cron_job.meta.key,
+            EventSeverity::Warning,
+            "TooManyMissedTimes",
+            message,
+        );
     }
     if !status.active.is_empty() {
-        match cron.concurrency {
+        match cron_job.concurrency {
             Concurrency::Allow => {}
             Concurrency::Forbid => {
                 let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-                plan.note(&cron.meta.key, Severity::Normal, "JobAlreadyActive", message);
+                plan.record_event(
+                    &cron_job.meta.key,
+                    EventSeverity::Normal,
+                    "JobAlreadyActive",
+                    message,
+                );
                 return;
             }
             Concurrency::Replace => {
-                let is_active = |it: &Job| status.active.iter().any(|one| one.uid == it.meta.uid);
+                let is_active =
+                    |it: &Job| status.active.iter().any(|active| active.uid == it.meta.uid);
                 let replaced: Vec<&Arc<Job>> = jobs
                     .iter()
                     .copied()
                     .filter(|it| is_active(it) && !it.meta.is_terminating())
                     .collect();
                 if !replaced.is_empty() {
-                    replaced.iter().for_each(|it| delete(plan, cron, it));
-                    status.active.retain(|one| !replaced.iter().any(|it| it.meta.uid == one.uid));
-                    return; // that they are gone wakes this CronJob
+                    replaced.iter().for_each(|it| delete_job(plan, cron_job, it));
+                    status
+                        .active
+                        .retain(|active| !replaced.iter().any(|it| it.meta.uid == active.uid));
+                    return; // Deleting the Jobs requeues this CronJob.
                 }
             }
         }
     }
-    plan.create(key, new_job(cron, &name, times.local(due)))
-        .on_done(event(cron, Severity::Normal, "SuccessfulCreate", format!("Created job {name}")))
-        .on_refused(event(cron, Severity::Warning, "FailedCreate", "Error creating job"));
+    plan.create(key, new_job(cron_job, &name, zoned_schedule.format_local(due)))
+        .on_success(new_event(
+            cron_job,
+            EventSeverity::Normal,
+            "SuccessfulCreate",
+            format!("Created job {name}"),
+        ))
+        .on_failure(new_event(
+            cron_job,
+            EventSeverity::Warning,
+            "FailedCreate",
+            "Error creating job",
+        ));
 }
 
-/// `None`: it never makes Jobs as it stands.
-fn times_of(plan: &mut Plan, cron: &CronJob) -> Option<Times> {
-    let about = &cron.meta.key;
-    let Some(zone) = times::zone(cron.time_zone.as_deref()) else {
-        let name = cron.time_zone.as_deref().unwrap_or_default();
+/// Parses the schedule. Returns `None` if the CronJob is suspended or invalid.
+fn parse_schedule(plan: &mut Plan, cron_job: &CronJob) -> Option<ZonedSchedule> {
+    let object = &cron_job.meta.key;
+    let Some(zone) = zoned_schedule::find_zone(cron_job.time_zone.as_deref()) else {
+        let name = cron_job.time_zone.as_deref().unwrap_or_default();
         let message = format!("invalid timeZone: {name:?}: unknown time zone {name}");
-        plan.note(about, Severity::Warning, "UnknownTimeZone", message);
+        plan.record_event(object, EventSeverity::Warning, "UnknownTimeZone", message);
         return None;
     };
-    if cron.is_suspended {
+    if cron_job.is_suspended {
         return None;
     }
-    match cron::parse(&cron.schedule) {
-        Ok(schedule) => Some(Times::new(schedule, zone)),
-        Err(why) => {
-            let message = format!("unparseable schedule: {:?} : {why}", cron.schedule);
-            plan.note(about, Severity::Warning, "UnparseableSchedule", message);
+    match cron::parse(&cron_job.schedule) {
+        Ok(schedule) => Some(ZonedSchedule::new(schedule, zone)),
+        Err(error) => {
+            let message = format!("unparseable schedule: {:?} : {error}", cron_job.schedule);
+            plan.record_event(object, EventSeverity::Warning, "UnparseableSchedule", message);
             None
         }
     }
 }
 
-fn new_job(cron: &CronJob, name: &str, scheduled: String) -> Value {
-    let template = &cron.job_template;
+fn new_job(cron_job: &CronJob, name: &str, scheduled: String) -> Value {
+    let template = &cron_job.job_template;
     let mut job = json!({
         "apiVersion": "batch/v1",
         "kind": "Job",
         "metadata": {
             "name": name,
-            "namespace": cron.meta.namespace(),
-            "ownerReferences": [owner::controller_ref("batch/v1", "CronJob", &cron.meta)],
+            "namespace": cron_job.meta.namespace(),
+            "ownerReferences": [owner::controller_ref("batch/v1", "CronJob", &cron_job.meta)],
         },
         "spec": template["spec"],
     });
@@ -261,27 +314,27 @@ fn new_job(cron: &CronJob, name: &str, scheduled: String) -> Value {
             job["metadata"][field] = template["metadata"][field].clone();
         }
     }
-    job["metadata"]["annotations"][SCHEDULED] = scheduled.into();
+    job["metadata"]["annotations"][CRON_JOB_SCHEDULED_ANNOTATION] = scheduled.into();
     job
 }
 
-fn event(
-    cron: &CronJob,
-    severity: Severity,
+fn new_event(
+    cron_job: &CronJob,
+    severity: EventSeverity,
     reason: &'static str,
     message: impl Into<String>,
-) -> Note {
-    Note::new(&cron.meta.key, severity, reason, message)
+) -> ObjectEvent {
+    ObjectEvent::new(&cron_job.meta.key, severity, reason, message)
 }
 
-fn to_value(cron: &CronJob, status: &CronJobStatus) -> Value {
+fn status_to_json(cron_job: &CronJob, status: &CronJobStatus) -> Value {
     let reference = |it: &ActiveJob| {
-        json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": cron.meta.namespace(),
+        json!({"apiVersion": "batch/v1", "kind": "Job", "namespace": cron_job.meta.namespace(),
             "name": it.name, "uid": it.uid.as_str(), "resourceVersion": it.revision})
     };
     let active = match status.active.as_slice() {
         [] => Value::Null,
-        some => some.iter().map(reference).collect(),
+        jobs => jobs.iter().map(reference).collect(),
     };
     json!({
         "active": active,

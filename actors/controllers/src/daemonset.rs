@@ -1,9 +1,9 @@
-//! DaemonSet controller: one Pod on each node that fits its template, bound there by node affinity.
+//! DaemonSet controller: runs one pod on each eligible node, pinned there by node affinity.
 //!
-//! Follows kubernetes pkg/controller/daemon. First every node has what it should have, then Pods of older templates are
-//! replaced, few at a time. Only Pods that the set controls are touched.
+//! Follows Kubernetes' pkg/controller/daemon. It first makes sure that each node has the right number of pods, then
+//! replaces outdated pods a few at a time. It only modifies pods that the DaemonSet controls.
 
-mod failures;
+mod backoff;
 mod pods;
 mod rolling;
 mod status;
@@ -13,96 +13,109 @@ use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
+use kactor_view::watches::{self, Watches};
 use kactor_view::{
-    Changed, ClusterView, ControllerRevision, DaemonSet, Meta, Node, Object, Phase, Pod,
+    ClusterCache, ControllerRevision, DaemonSet, Meta, Node, Object, ObjectChange, Phase, Pod,
     TaintEffect,
 };
 
-use crate::controller::{Controller, Pass};
-use crate::owner::{self, Claimant};
-use crate::plan::{Pace, Plan, Severity};
-use crate::revisions::{self, Author, POD_REVISION};
-pub use failures::Failures;
+use crate::controller::{Controller, ReconcileContext};
+use crate::owner::{self, ControllerRefManager};
+use crate::plan::{EventSeverity, Plan, SendMode};
+use crate::revisions::{self, POD_REVISION, RevisionOwner};
+pub use backoff::FailedPodBackoff;
 
 pub struct DaemonSetController;
 
 impl Controller for DaemonSetController {
     const NAME: &'static str = "daemon-set-controller";
     const REPORTER: &'static str = "daemonset-controller";
-    type Memory = Failures;
+    const WATCHES: Watches = Watches::Only(&[
+        watches::DAEMON_SETS,
+        watches::PODS,
+        watches::CONTROLLER_REVISIONS,
+        watches::NODES,
+    ]);
+    type KeyState = FailedPodBackoff;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        for side in changed.sides() {
-            match side {
-                Object::DaemonSet(set) => keys.push(set.meta.key.clone()),
-                Object::Pod(it) => keys.extend(keepers(&it.meta, view)),
-                Object::ControllerRevision(it) => keys.extend(keepers(&it.meta, view)),
+        for state in change.states() {
+            match state {
+                Object::DaemonSet(daemon_set) => keys.push(daemon_set.meta.key.clone()),
+                Object::Pod(it) => keys.extend(owner_keys(&it.meta, cache)),
+                Object::ControllerRevision(it) => keys.extend(owner_keys(&it.meta, cache)),
                 _ => {}
             }
         }
-        let (before, after) = (as_node(&changed.before), as_node(&changed.after));
-        if !decides_alike(before, after) {
-            let place = |set: &DaemonSet, node: Option<&Node>| {
-                node.map_or(Placement::Unwanted, |it| placement(set, it))
+        let (before, after) = (as_node(&change.before), as_node(&change.after));
+        if !has_same_placement_inputs(before, after) {
+            let placement_on = |daemon_set: &DaemonSet, node: Option<&Node>| {
+                node.map_or(DaemonPlacement::Forbidden, |it| placement(daemon_set, it))
             };
-            let sets = view.daemon_sets().iter();
-            let moved = sets.filter(|it| place(it, before) != place(it, after));
-            keys.extend(moved.map(|it| it.meta.key.clone()));
+            let sets = cache.daemon_sets().iter();
+            let affected = sets.filter(|it| placement_on(it, before) != placement_on(it, after));
+            keys.extend(affected.map(|it| it.meta.key.clone()));
         }
         keys.sort();
         keys.dedup();
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, failures: &mut Failures) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, backoff: &mut FailedPodBackoff) -> Plan {
         let mut plan = Plan::new();
-        let Some(set) = pass.view.daemon_sets().get(pass.key).map(|it| &**it) else {
+        let Some(daemon_set) = ctx.cache.daemon_sets().get(ctx.key).map(|it| &**it) else {
             return plan;
         };
-        if set.selector.is_everything() {
+        if daemon_set.selector.is_everything() {
             let message =
                 "This daemon set is selecting all pods. A non-empty selector is required.";
-            plan.note(pass.key, Severity::Warning, "SelectingAll", message);
+            plan.record_event(ctx.key, EventSeverity::Warning, "SelectingAll", message);
             return plan;
         }
-        if set.meta.is_terminating() {
+        if daemon_set.meta.is_terminating() {
             return plan;
         }
-        let claimant = claimant_of(set);
-        let pods = claimant.claim_pods(&mut plan, pass.view, |_| true, |_| true);
-        let author = Author {
-            claimant,
-            template: &set.template,
-            collision_count: set.status.collision_count,
+        let manager = ref_manager(daemon_set);
+        let pods = manager.claim_pods(&mut plan, ctx.cache, |_| true, |_| true);
+        let history_owner = RevisionOwner {
+            manager,
+            template: &daemon_set.template,
+            collision_count: daemon_set.status.collision_count,
             hash_label: POD_REVISION,
         };
-        let history = author.history(&mut plan, pass.view);
-        if !plan.effects.is_empty() {
-            return plan; // first it must be clear what belongs to the set
+        let history = history_owner.history(&mut plan, ctx.cache);
+        if !plan.requests.is_empty() {
+            return plan; // apply adoptions and releases first
         }
-        let Some(revision) = author.current(&mut plan, &history, pass.view) else {
+        let Some(revision) = history_owner.current(&mut plan, &history, ctx.cache) else {
             return plan;
         };
-        plan.pace = Pace::Abreast;
-        let mut upkeep = Upkeep::new(pass, set, hash_of(&revision).to_owned(), pods, plan);
-        upkeep.keep(failures);
-        if upkeep.lacking.is_empty() && upkeep.surplus.is_empty() {
-            upkeep.roll();
+        plan.send_mode = SendMode::Concurrent;
+        let mut sync =
+            DaemonSetSync::new(ctx, daemon_set, hash_of(&revision).to_owned(), pods, plan);
+        sync.manage_nodes(backoff);
+        if sync.to_create.is_empty() && sync.to_delete.is_empty() {
+            sync.rolling_update();
         }
-        upkeep.make_and_delete();
-        upkeep.forget(&history, &revision);
-        upkeep.report();
-        upkeep.plan
+        sync.create_and_delete_pods();
+        sync.prune_history(&history, &revision);
+        sync.sync_status();
+        sync.plan
     }
 }
 
-fn claimant_of(set: &DaemonSet) -> Claimant<'_> {
-    Claimant { api_version: "apps/v1", kind: "DaemonSet", meta: &set.meta, selector: &set.selector }
+fn ref_manager(daemon_set: &DaemonSet) -> ControllerRefManager<'_> {
+    ControllerRefManager {
+        api_version: "apps/v1",
+        kind: "DaemonSet",
+        meta: &daemon_set.meta,
+        selector: &daemon_set.selector,
+    }
 }
 
-fn keepers(object: &Meta, view: &ClusterView) -> Vec<Key> {
-    owner::keepers(object, view, view.daemon_sets(), |it| &it.selector)
+fn owner_keys(object: &Meta, cache: &ClusterCache) -> Vec<Key> {
+    owner::owner_keys(object, cache, cache.daemon_sets(), |it| &it.selector)
 }
 
 fn as_node(object: &Option<Object>) -> Option<&Node> {
@@ -112,8 +125,8 @@ fn as_node(object: &Option<Object>) -> Option<&Node> {
     }
 }
 
-/// Whether no set can think otherwise of the node: heartbeats change it all the time.
-fn decides_alike(before: Option<&Node>, after: Option<&Node>) -> bool {
+/// Whether the change cannot affect any DaemonSet's placement, as with a heartbeat.
+fn has_same_placement_inputs(before: Option<&Node>, after: Option<&Node>) -> bool {
     match (before, after) {
         (None, None) => true,
         (Some(before), Some(after)) => {
@@ -123,137 +136,143 @@ fn decides_alike(before: Option<&Node>, after: Option<&Node>) -> bool {
     }
 }
 
-/// What a revision's Pods have in their label.
+/// The value of the `controller-revision-hash` label on a revision's pods.
 fn hash_of(revision: &ControllerRevision) -> &str {
     let label = revision.meta.labels.get(POD_REVISION);
     label.map_or(revision.meta.name(), String::as_str)
 }
 
-/// Whether a node gets a Pod, and whether one that is there may stay.
+/// Whether a node should get a daemon pod, and whether an existing one may stay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Placement {
-    Wanted,
-    /// None is made, but it has no taint that would drive one away.
+enum DaemonPlacement {
+    Required,
+    /// No new pod is created, but an existing one may keep running.
     Tolerated,
-    Unwanted,
+    Forbidden,
 }
 
-fn placement(set: &DaemonSet, node: &Node) -> Placement {
-    let is_named = set.node_name.is_empty() || set.node_name == node.name();
-    if !is_named || !set.pod.accepts_node(node.name(), &node.meta.labels) {
-        return Placement::Unwanted;
+fn placement(daemon_set: &DaemonSet, node: &Node) -> DaemonPlacement {
+    let matches_node_name = daemon_set.node_name.is_empty() || daemon_set.node_name == node.name();
+    if !matches_node_name || !daemon_set.pod.accepts_node(node.name(), &node.meta.labels) {
+        return DaemonPlacement::Forbidden;
     }
-    let suffers = |effect: TaintEffect| {
-        node.taints.iter().any(|it| it.effect == effect && !set.pod.tolerates(it))
+    let has_untolerated = |effect: TaintEffect| {
+        node.taints.iter().any(|it| it.effect == effect && !daemon_set.pod.tolerates(it))
     };
-    if suffers(TaintEffect::NoExecute) {
-        Placement::Unwanted
-    } else if suffers(TaintEffect::NoSchedule) {
-        Placement::Tolerated
+    if has_untolerated(TaintEffect::NoExecute) {
+        DaemonPlacement::Forbidden
+    } else if has_untolerated(TaintEffect::NoSchedule) {
+        DaemonPlacement::Tolerated
     } else {
-        Placement::Wanted
+        DaemonPlacement::Required
     }
 }
 
-/// One pass over one DaemonSet.
-struct Upkeep<'a> {
-    pass: &'a Pass<'a>,
-    set: &'a DaemonSet,
-    /// In the label of Pods of the present template.
+/// One reconcile of a DaemonSet.
+struct DaemonSetSync<'a> {
+    ctx: &'a ReconcileContext<'a>,
+    daemon_set: &'a DaemonSet,
+    /// The `controller-revision-hash` label value of the current template.
     hash: String,
-    nodes: BTreeMap<&'a str, Placement>,
-    /// By node, the one to keep first.
+    nodes: BTreeMap<&'a str, DaemonPlacement>,
+    /// The pods by node. Each list starts with the pod that is kept if the node has too many.
     pods: BTreeMap<String, Vec<Arc<Pod>>>,
-    /// Nodes that get a Pod.
-    lacking: Vec<String>,
-    /// Pods that are deleted.
-    surplus: Vec<Arc<Pod>>,
+    /// The nodes on which to create a pod.
+    to_create: Vec<String>,
+    /// The pods to delete.
+    to_delete: Vec<Arc<Pod>>,
     plan: Plan,
 }
 
-impl<'a> Upkeep<'a> {
+impl<'a> DaemonSetSync<'a> {
     fn new(
-        pass: &'a Pass<'a>,
-        set: &'a DaemonSet,
+        ctx: &'a ReconcileContext<'a>,
+        daemon_set: &'a DaemonSet,
         hash: String,
         pods: Vec<Arc<Pod>>,
         plan: Plan,
     ) -> Self {
-        let nodes = pass.view.nodes().iter().map(|it| (it.name(), placement(set, it))).collect();
-        let (lacking, surplus) = (Vec::new(), Vec::new());
-        Self { pass, set, hash, nodes, pods: by_node(pods), lacking, surplus, plan }
+        let nodes =
+            ctx.cache.nodes().iter().map(|it| (it.name(), placement(daemon_set, it))).collect();
+        let (to_create, to_delete) = (Vec::new(), Vec::new());
+        Self { ctx, daemon_set, hash, nodes, pods: by_node(pods), to_create, to_delete, plan }
     }
 
-    /// Each node has the Pod that it should have, and no other.
-    fn keep(&mut self, failures: &mut Failures) {
+    /// Creates missing pods and deletes surplus ones on each node.
+    fn manage_nodes(&mut self, backoff: &mut FailedPodBackoff) {
         for (node, placement) in self.nodes.clone() {
-            let here = self.pods.get(node).cloned().unwrap_or_default();
+            let node_pods = self.pods.get(node).cloned().unwrap_or_default();
             match placement {
-                Placement::Wanted if here.is_empty() => self.lacking.push(node.to_owned()),
-                Placement::Wanted | Placement::Tolerated => {
-                    self.tend(node, placement, here, failures);
+                DaemonPlacement::Required if node_pods.is_empty() => {
+                    self.to_create.push(node.to_owned())
                 }
-                Placement::Unwanted => {
-                    self.surplus.extend(here.into_iter().filter(|it| !it.meta.is_terminating()));
+                DaemonPlacement::Required | DaemonPlacement::Tolerated => {
+                    self.manage_node_pods(node, placement, node_pods, backoff);
+                }
+                DaemonPlacement::Forbidden => {
+                    self.to_delete
+                        .extend(node_pods.into_iter().filter(|it| !it.meta.is_terminating()));
                 }
             }
         }
-        // Nobody else takes away Pods that wait for a node that is gone.
+        // No other controller deletes unscheduled pods that are pinned to a deleted node.
         for (node, pods) in &self.pods {
             if !self.nodes.contains_key(node.as_str()) {
-                let waiting =
+                let unscheduled =
                     pods.iter().filter(|it| it.node.is_none() && !it.meta.is_terminating());
-                self.surplus.extend(waiting.cloned());
+                self.to_delete.extend(unscheduled.cloned());
             }
         }
     }
 
-    /// Replaces what ended, and leaves one Pod, or two while an update goes beyond that.
-    fn tend(
+    /// Replaces terminal pods and leaves one pod on the node, or two during a surge update.
+    fn manage_node_pods(
         &mut self,
         node: &str,
-        placement: Placement,
-        here: Vec<Arc<Pod>>,
-        failures: &mut Failures,
+        placement: DaemonPlacement,
+        node_pods: Vec<Arc<Pod>>,
+        backoff: &mut FailedPodBackoff,
     ) {
-        let path = |it: &Pod| format!("{}/{} on node {node}", it.meta.namespace(), it.name());
-        let (mut running, mut backs_off) = (Vec::new(), false);
-        for pod in here.into_iter().filter(|it| !it.meta.is_terminating()) {
+        let describe = |it: &Pod| format!("{}/{} on node {node}", it.meta.namespace(), it.name());
+        let (mut running, mut is_backing_off) = (Vec::new(), false);
+        for pod in node_pods.into_iter().filter(|it| !it.meta.is_terminating()) {
             match pod.phase {
                 Phase::Failed => {
-                    let generation = self.set.meta.generation;
-                    if let Err(at) = failures.may_replace(generation, node, self.pass.now) {
-                        self.plan.again_at(at);
-                        backs_off = true;
+                    let generation = self.daemon_set.meta.generation;
+                    if let Err(retry_at) = backoff.try_replace(generation, node, self.ctx.now) {
+                        self.plan.requeue_at(retry_at);
+                        is_backing_off = true;
                         continue;
                     }
                     let message =
-                        format!("Found failed daemon pod {}, will try to kill it", path(&pod));
+                        format!("Found failed daemon pod {}, will try to kill it", describe(&pod));
                     let reason = "FailedDaemonPod";
-                    self.plan.note(self.pass.key, Severity::Warning, reason, message);
-                    self.surplus.push(pod);
+                    self.plan.record_event(self.ctx.key, EventSeverity::Warning, reason, message);
+                    self.to_delete.push(pod);
                 }
                 Phase::Succeeded => {
-                    let message =
-                        format!("Found succeeded daemon pod {}, will try to delete it", path(&pod));
+                    let message = format!(
+                        "Found succeeded daemon pod {}, will try to delete it",
+                        describe(&pod)
+                    );
                     let reason = "SucceededDaemonPod";
-                    self.plan.note(self.pass.key, Severity::Normal, reason, message);
-                    self.surplus.push(pod);
+                    self.plan.record_event(self.ctx.key, EventSeverity::Normal, reason, message);
+                    self.to_delete.push(pod);
                 }
                 _ => running.push(pod),
             }
         }
-        if !self.surges() {
-            self.surplus.extend(running.into_iter().skip(1));
-        } else if running.is_empty() && !backs_off && placement == Placement::Wanted {
-            self.lacking.push(node.to_owned());
+        if !self.allows_surge() {
+            self.to_delete.extend(running.into_iter().skip(1));
+        } else if running.is_empty() && !is_backing_off && placement == DaemonPlacement::Required {
+            self.to_create.push(node.to_owned());
         } else if running.len() > 1 {
-            self.end_surge(running);
+            self.prune_surge_pods(running);
         }
     }
 
-    /// Deletes the oldest revisions that no Pod is of, beyond the history that is kept.
-    fn forget(&mut self, history: &[Arc<ControllerRevision>], present: &ControllerRevision) {
+    /// Deletes the oldest unused revisions beyond the history limit.
+    fn prune_history(&mut self, history: &[Arc<ControllerRevision>], current: &ControllerRevision) {
         let live: BTreeSet<&str> = self
             .pods
             .values()
@@ -261,31 +280,31 @@ impl<'a> Upkeep<'a> {
             .filter_map(|it| it.meta.labels.get(POD_REVISION).map(String::as_str))
             .collect();
         let old: Vec<&Arc<ControllerRevision>> =
-            history.iter().filter(|it| it.meta.uid != present.meta.uid).collect();
-        let limit = usize::try_from(self.set.revision_history_limit).unwrap_or(0);
+            history.iter().filter(|it| it.meta.uid != current.meta.uid).collect();
+        let limit = usize::try_from(self.daemon_set.revision_history_limit).unwrap_or(0);
         let n_surplus = old.len().saturating_sub(limit);
         let unused: Vec<_> = old.into_iter().filter(|it| !live.contains(hash_of(it))).collect();
-        revisions::forget(&mut self.plan, &unused, n_surplus);
+        revisions::prune(&mut self.plan, &unused, n_surplus);
     }
 }
 
 fn by_node(pods: Vec<Arc<Pod>>) -> BTreeMap<String, Vec<Arc<Pod>>> {
     let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
     for pod in pods {
-        let is_over = pod.is_terminal() && pod.meta.is_terminating();
+        let is_finished = pod.is_terminal() && pod.meta.is_terminating();
         let node = pod.node.as_deref().or_else(|| pod.spec.named_node()).map(str::to_owned);
-        if let Some(node) = node.filter(|_| !is_over) {
+        if let Some(node) = node.filter(|_| !is_finished) {
             by_node.entry(node).or_default().push(pod);
         }
     }
     for pods in by_node.values_mut() {
-        pods.sort_by(|a, b| staying_order(a).cmp(&staying_order(b)));
+        pods.sort_by(|a, b| keep_order(a).cmp(&keep_order(b)));
     }
     by_node
 }
 
-/// Of several Pods on a node the first stays: bound, then older.
-fn staying_order(pod: &Pod) -> (bool, Timestamp, &str) {
+/// Sort key for the pod to keep on a node: scheduled pods first, then the oldest.
+fn keep_order(pod: &Pod) -> (bool, Timestamp, &str) {
     (pod.node.is_none(), pod.meta.created, pod.name())
 }
 

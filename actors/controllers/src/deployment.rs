@@ -1,8 +1,9 @@
-//! Deployment controller: the ReplicaSet of the present template grows while older ones shrink, within bounds.
+//! Deployment controller: scales up the ReplicaSet of the current template and scales down older ones, within the
+//! strategy's limits.
 //!
-//! Follows kubernetes pkg/controller/deployment. One pass takes one step (a scale up, or scale downs, or neither) and
-//! reports; the next pass sees its result. Invariant: the sum of all sizes never exceeds replicas + maxSurge by its
-//! doing, and it never takes what would leave fewer than replicas - maxUnavailable available.
+//! Follows Kubernetes' pkg/controller/deployment. Each reconcile takes at most one step (a scale-up or scale-downs) and
+//! updates the status; the next reconcile sees the result. Invariant: it never scales the total above `replicas +
+//! maxSurge`, and never scales the available pods below `replicas - maxUnavailable`.
 
 mod replica_sets;
 mod rolling;
@@ -12,30 +13,33 @@ mod status;
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::workloads::Strategy;
-use kactor_view::{Changed, ClusterView, Deployment, Object, ReplicaSet};
+use kactor_view::watches::{self, Watches};
+use kactor_view::workloads::DeploymentStrategy;
+use kactor_view::{ClusterCache, Deployment, Object, ObjectChange, ReplicaSet};
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::owner::{self, Claim, Claimant};
-use crate::plan::{Plan, Severity};
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::owner::{self, ClaimResult, ControllerRefManager};
+use crate::plan::{EventSeverity, Plan};
 
 pub struct DeploymentController;
 
 impl Controller for DeploymentController {
     const NAME: &'static str = "deployment-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches =
+        Watches::Only(&[watches::DEPLOYMENTS, watches::REPLICA_SETS, watches::PODS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        for side in changed.sides() {
-            match side {
+        for state in change.states() {
+            match state {
                 Object::Deployment(it) => keys.push(it.meta.key.clone()),
-                Object::ReplicaSet(set) => keys.extend(keepers(set, view)),
-                // Recreate waits until the last Pod of the old template is gone.
-                Object::Pod(pod) if changed.after.is_none() || pod.is_terminal() => {
-                    let set = pod.meta.controller().and_then(|it| view.by_uid(&it.uid));
-                    let set = set.and_then(|it| view.replica_sets().get(&it.key));
-                    keys.extend(set.into_iter().flat_map(|it| keepers(it, view)));
+                Object::ReplicaSet(replica_set) => keys.extend(owner_keys(replica_set, cache)),
+                // The Recreate strategy waits until all pods of the old template are gone.
+                Object::Pod(pod) if change.after.is_none() || pod.is_terminal() => {
+                    let replica_set = pod.meta.controller().and_then(|it| cache.by_uid(&it.uid));
+                    let replica_set = replica_set.and_then(|it| cache.replica_sets().get(&it.key));
+                    keys.extend(replica_set.into_iter().flat_map(|it| owner_keys(it, cache)));
                 }
                 _ => {}
             }
@@ -45,67 +49,70 @@ impl Controller for DeploymentController {
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(deployment) = pass.view.deployments().get(pass.key) else {
+        let Some(deployment) = ctx.cache.deployments().get(ctx.key) else {
             return plan;
         };
         if deployment.selector.is_everything() {
             let message =
                 "This deployment is selecting all pods. A non-empty selector is required.";
-            plan.note(pass.key, Severity::Warning, "SelectingAll", message);
+            plan.record_event(ctx.key, EventSeverity::Warning, "SelectingAll", message);
             return plan;
         }
-        let sets = claimed_sets(&mut plan, deployment, pass.view);
-        let mut rollout = Rollout::new(pass, deployment, sets, plan);
-        rollout.step();
-        rollout.plan
+        let sets = claim_replica_sets(&mut plan, deployment, ctx.cache);
+        let mut sync = DeploymentSync::new(ctx, deployment, sets, plan);
+        sync.step();
+        sync.plan
     }
 }
 
-fn keepers(set: &ReplicaSet, view: &ClusterView) -> Vec<Key> {
-    owner::keepers(&set.meta, view, view.deployments(), |it| &it.selector)
+fn owner_keys(replica_set: &ReplicaSet, cache: &ClusterCache) -> Vec<Key> {
+    owner::owner_keys(&replica_set.meta, cache, cache.deployments(), |it| &it.selector)
 }
 
-fn claimed_sets(
+fn claim_replica_sets(
     plan: &mut Plan,
     deployment: &Deployment,
-    view: &ClusterView,
+    cache: &ClusterCache,
 ) -> Vec<Arc<ReplicaSet>> {
-    let claimant = Claimant {
+    let manager = ControllerRefManager {
         api_version: "apps/v1",
         kind: "Deployment",
         meta: &deployment.meta,
         selector: &deployment.selector,
     };
-    view.replica_sets()
+    cache
+        .replica_sets()
         .in_namespace(deployment.meta.namespace())
-        .filter(|it| matches!(claimant.claim(plan, &it.meta), Claim::Mine | Claim::Adopted))
+        .filter(|it| {
+            matches!(manager.claim(plan, &it.meta), ClaimResult::Owned | ClaimResult::Adopted)
+        })
         .cloned()
         .collect()
 }
 
-/// Whether a step planned anything that the next one must see first.
+/// Whether a step planned a change that must be observed before the next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    Taken,
-    Nothing,
+enum StepResult {
+    Changed,
+    Unchanged,
 }
 
-/// One pass over one Deployment.
-struct Rollout<'a> {
-    pass: &'a Pass<'a>,
+/// One reconcile of a Deployment.
+struct DeploymentSync<'a> {
+    ctx: &'a ReconcileContext<'a>,
     deployment: &'a Deployment,
-    /// Of the present template.
+    /// The ReplicaSet of the current template.
     new: Option<Arc<ReplicaSet>>,
-    /// All others, oldest first.
+    /// All other ReplicaSets, oldest first.
     old: Vec<Arc<ReplicaSet>>,
     plan: Plan,
 }
 
-impl<'a> Rollout<'a> {
+impl<'a> DeploymentSync<'a> {
     fn new(
-        pass: &'a Pass<'a>,
+        ctx: &'a ReconcileContext<'a>,
         deployment: &'a Deployment,
         mut sets: Vec<Arc<ReplicaSet>>,
         plan: Plan,
@@ -116,102 +123,110 @@ impl<'a> Rollout<'a> {
             .into_iter()
             .filter(|it| new.as_ref().is_none_or(|new| new.meta.uid != it.meta.uid))
             .collect();
-        Self { pass, deployment, new, old, plan }
+        Self { ctx, deployment, new, old, plan }
     }
 
     fn step(&mut self) {
         if self.deployment.meta.is_terminating() {
-            return self.report_counts();
+            return self.sync_status_only();
         }
-        let sizes_are_stale = self.active().any(|it| {
-            replica_sets::desired_annotation(it).is_some_and(|it| it != self.deployment.replicas)
+        let is_scaling_event = self.active_replica_sets().any(|it| {
+            replica_sets::desired_replicas_annotation(it)
+                .is_some_and(|it| it != self.deployment.replicas)
         });
-        if self.deployment.is_paused || sizes_are_stale {
-            self.sync_new_set_annotations();
-            if self.scale_proportionally() == Step::Nothing && self.deployment.is_paused {
-                self.clean_up();
+        if self.deployment.is_paused || is_scaling_event {
+            self.sync_new_replica_set();
+            if self.scale_proportionally() == StepResult::Unchanged && self.deployment.is_paused {
+                self.prune_history();
             }
-            return self.report_counts();
+            return self.sync_status_only();
         }
         match self.deployment.strategy {
-            Strategy::Recreate => self.recreate(),
-            Strategy::RollingUpdate { .. } => self.roll(),
+            DeploymentStrategy::Recreate => self.recreate(),
+            DeploymentStrategy::RollingUpdate { .. } => self.rolling_update(),
         }
     }
 
     fn recreate(&mut self) {
-        let mut step = Step::Nothing;
-        for set in self.old.clone() {
-            if set.replicas > 0 {
-                self.scale(&set, 0);
-                step = Step::Taken;
+        let mut step = StepResult::Unchanged;
+        for replica_set in self.old.clone() {
+            if replica_set.replicas > 0 {
+                self.scale(&replica_set, 0);
+                step = StepResult::Changed;
             }
         }
-        if step == Step::Taken || self.old_pods_run() {
-            return self.report_progress();
+        if step == StepResult::Changed || self.has_old_pods() {
+            return self.sync_rollout_status();
         }
-        match self.ensure_new_set() {
+        match self.ensure_new_replica_set() {
             Some(new) if new.replicas != self.deployment.replicas => {
                 self.scale(&new, self.deployment.replicas);
             }
-            _ => self.clean_up_if_complete(),
+            _ => self.prune_history_if_complete(),
         }
-        self.report_progress();
+        self.sync_rollout_status();
     }
 
-    /// Whether a Pod of an older template is still there, or counted: who adds up the sets must not see both templates at once.
-    fn old_pods_run(&self) -> bool {
+    /// Whether an old pod still exists or is still counted in a ReplicaSet's status. The status matters because a
+    /// client that sums the ReplicaSets must never see pods of both templates at once.
+    fn has_old_pods(&self) -> bool {
         if self.old.iter().any(|it| it.status.replicas > 0) {
             return true;
         }
-        let pods = self.pass.view.pods();
+        let pods = self.ctx.cache.pods();
         let mut old = self.old.iter().map(|it| &it.meta);
-        old.any(|set| pods.owned_by(set.namespace(), &set.uid).any(|it| !it.is_terminal()))
+        old.any(|replica_set| {
+            pods.owned_by(replica_set.namespace(), &replica_set.uid).any(|it| !it.is_terminal())
+        })
     }
 
-    fn roll(&mut self) {
-        if let Some(new) = self.ensure_new_set() {
-            if self.grow_new(&new) == Step::Taken || self.shrink_old(&new) == Step::Taken {
-                return self.report_progress();
+    fn rolling_update(&mut self) {
+        if let Some(new) = self.ensure_new_replica_set() {
+            if self.scale_up_new(&new) == StepResult::Changed
+                || self.scale_down_old(&new) == StepResult::Changed
+            {
+                return self.sync_rollout_status();
             }
-            self.clean_up_if_complete();
+            self.prune_history_if_complete();
         }
-        self.report_progress();
+        self.sync_rollout_status();
     }
 
-    fn clean_up_if_complete(&mut self) {
-        if status::is_complete(self.deployment, &self.computed_counts()) {
-            self.clean_up();
+    fn prune_history_if_complete(&mut self) {
+        if status::is_complete(self.deployment, &self.compute_status()) {
+            self.prune_history();
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
+    fn all_replica_sets(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
         self.old.iter().chain(&self.new)
     }
 
-    /// Those with any size.
-    fn active(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
-        self.all().filter(|it| it.replicas > 0)
+    /// The ReplicaSets with at least one desired replica.
+    fn active_replica_sets(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
+        self.all_replica_sets().filter(|it| it.replicas > 0)
     }
 
     fn total_replicas(&self) -> i64 {
-        self.all().map(|it| it.replicas.max(0)).sum()
+        self.all_replica_sets().map(|it| it.replicas.max(0)).sum()
     }
 }
 
-/// How many Pods may be there beyond `replicas`.
+/// How many pods may exist beyond `replicas`.
 fn max_surge(deployment: &Deployment) -> i64 {
-    fenceposts(deployment).0
+    resolve_surge_and_unavailable(deployment).0
 }
 
 /// How many of `replicas` may be unavailable.
 fn max_unavailable(deployment: &Deployment) -> i64 {
-    fenceposts(deployment).1
+    resolve_surge_and_unavailable(deployment).1
 }
 
-/// Surge rounds up, unavailable rounds down; both zero would stand still, so one may be unavailable.
-fn fenceposts(deployment: &Deployment) -> (i64, i64) {
-    let Strategy::RollingUpdate { max_surge, max_unavailable } = deployment.strategy else {
+/// Resolves `maxSurge` (rounded up) and `maxUnavailable` (rounded down). If both are zero, one pod may be unavailable,
+/// so that the rollout can progress.
+fn resolve_surge_and_unavailable(deployment: &Deployment) -> (i64, i64) {
+    let DeploymentStrategy::RollingUpdate { max_surge, max_unavailable } = deployment.strategy
+    else {
         return (0, 0);
     };
     let surge = max_surge.round_up(deployment.replicas);

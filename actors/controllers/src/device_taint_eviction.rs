@@ -1,42 +1,50 @@
-//! Device taint eviction: Pods end whose devices have NoExecute taints that their claims do not tolerate, or tolerate for a time.
+//! Device taint eviction controller: evicts pods whose DRA devices have NoExecute taints that their ResourceClaims do
+//! not tolerate, or tolerate only for a time.
 //!
-//! Follows kubernetes pkg/controller/devicetainteviction, for the taints that drivers put into their slices. Keys are Pods. The
-//! time counts from when the taint was added, or from when it was first seen here if the taint does not say.
+//! Follows Kubernetes' pkg/controller/devicetainteviction, for taints that drivers publish in ResourceSlices. The work
+//! queue's keys are pods. Toleration time counts from the taint's `timeAdded` or, if that is unset, from when the
+//! controller first saw the taint.
 
 use std::time::Duration;
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Timestamp, Uid};
-use kactor_view::{Changed, ClusterView, Object, Pod, ResourceClaim, ResourceSlice, devices, json};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{
+    ClusterCache, Object, ObjectChange, Pod, ResourceClaim, ResourceSlice, devices, json,
+};
 use serde_json::Value;
 
-use crate::controller::{Controller, Pass};
-use crate::plan::{Note, Plan, Severity};
+use crate::controller::{Controller, ReconcileContext};
+use crate::plan::{EventSeverity, ObjectEvent, Plan};
 use crate::taint_eviction::evict;
 
-const EVENT: &str = "DeviceTaintManagerEviction";
+const EVENT_REASON: &str = "DeviceTaintManagerEviction";
 
 pub struct DeviceTaintEviction;
 
 impl Controller for DeviceTaintEviction {
     const NAME: &'static str = "device-taint-eviction-controller";
-    /// Since when its time has been seen to run.
-    type Memory = Option<Timestamp>;
+    const WATCHES: Watches =
+        Watches::Only(&[watches::PODS, watches::RESOURCE_CLAIMS, watches::RESOURCE_SLICES]);
+    /// When the controller first saw a taint that will evict the pod.
+    type KeyState = Option<Timestamp>;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        for side in changed.sides() {
-            match side {
+        for state in change.states() {
+            match state {
                 Object::Pod(pod) if !pod.spec.device_claims.is_empty() => {
                     keys.push(pod.meta.key.clone())
                 }
-                Object::ResourceClaim(claim) => keys.extend(users(claim, view)),
+                Object::ResourceClaim(claim) => keys.extend(reserving_pods(claim, cache)),
                 Object::ResourceSlice(slice)
-                    if slice.devices.iter().any(|it| evicting(&it.1).next().is_some()) =>
+                    if slice.devices.iter().any(|it| no_execute_taints(&it.1).next().is_some()) =>
                 {
-                    let claims = view.resource_claims().iter();
-                    let of_pool = claims.filter(|it| results(it).iter().any(|it| is_of(it, slice)));
-                    keys.extend(of_pool.flat_map(|it| users(it, view)));
+                    let claims = cache.resource_claims().iter();
+                    let in_pool = claims
+                        .filter(|it| allocation_results(it).iter().any(|it| is_in_pool(it, slice)));
+                    keys.extend(in_pool.flat_map(|it| reserving_pods(it, cache)));
                 }
                 _ => {}
             }
@@ -46,71 +54,91 @@ impl Controller for DeviceTaintEviction {
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, seen: &mut Option<Timestamp>) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, taint_seen_at: &mut Option<Timestamp>) -> Plan {
         let mut plan = Plan::new();
-        let pod = pass.view.pods().get(pass.key).filter(|it| it.is_active() && it.node.is_some());
+        let pod = ctx.cache.pods().get(ctx.key).filter(|it| it.is_active() && it.node.is_some());
         let Some(pod) = pod else { return plan };
-        let first_seen = seen.unwrap_or(pass.now);
-        let due = leaves_at(pod, pass.view, first_seen);
+        let first_seen = taint_seen_at.unwrap_or(ctx.now);
+        let due = evict_at(pod, ctx.cache, first_seen);
         match due {
-            None if seen.is_some() => {
-                plan.note(pass.key, Severity::Normal, EVENT, "Cancelling deletion")
-            }
+            None if taint_seen_at.is_some() => plan.record_event(
+                ctx.key,
+                EventSeverity::Normal,
+                EVENT_REASON,
+                "Cancelling deletion",
+            ),
             None => {}
-            Some(at) if at > pass.now => plan.again_at(at),
+            Some(evict_time) if evict_time > ctx.now => plan.requeue_at(evict_time),
             Some(_) => {
-                let why = "Device Taint manager: deleting due to NoExecute taint";
-                evict(&mut plan, pod, ("DeletionByDeviceTaintManager", why), pass.now)
-                    .on_done(Note::new(pass.key, Severity::Normal, EVENT, "Marking for deletion"));
+                let message = "Device Taint manager: deleting due to NoExecute taint";
+                evict(&mut plan, pod, ("DeletionByDeviceTaintManager", message), ctx.now)
+                    .on_success(ObjectEvent::new(
+                        ctx.key,
+                        EventSeverity::Normal,
+                        EVENT_REASON,
+                        "Marking for deletion",
+                    ));
             }
         }
-        *seen = due.map(|_| first_seen);
+        *taint_seen_at = due.map(|_| first_seen);
         plan
     }
 }
 
-fn users<'a>(claim: &'a ResourceClaim, view: &'a ClusterView) -> impl Iterator<Item = Key> {
-    let users =
-        claim.reserved.iter().filter_map(|it| view.by_uid(&Uid::from(json::text(it, "/uid"))));
-    users.map(|it| it.key.clone())
+fn reserving_pods<'a>(
+    claim: &'a ResourceClaim,
+    cache: &'a ClusterCache,
+) -> impl Iterator<Item = Key> {
+    let pods =
+        claim.reserved.iter().filter_map(|it| cache.by_uid(&Uid::from(json::text(it, "/uid"))));
+    pods.map(|it| it.key.clone())
 }
 
-/// The devices that it has, each with what its request tolerates.
-fn results(claim: &ResourceClaim) -> &[Value] {
+/// The claim's allocated devices, each with its request's tolerations.
+fn allocation_results(claim: &ResourceClaim) -> &[Value] {
     json::list(&claim.allocation, "/devices/results")
 }
 
-fn is_of(result: &Value, slice: &ResourceSlice) -> bool {
+fn is_in_pool(result: &Value, slice: &ResourceSlice) -> bool {
     json::text(result, "/driver") == slice.driver && json::text(result, "/pool") == slice.pool
 }
 
-fn evicting(device: &Value) -> impl Iterator<Item = &Value> {
+fn no_execute_taints(device: &Value) -> impl Iterator<Item = &Value> {
     json::list(device, "/taints").iter().filter(|it| json::text(it, "/effect") == "NoExecute")
 }
 
-/// As the last generation of its pool describes it.
-fn device_of<'a>(result: &Value, view: &'a ClusterView) -> Option<&'a Value> {
-    let pool = view.resource_slices().using("", json::text(result, "/pool"));
-    let pool: Vec<&ResourceSlice> = pool.map(|it| &**it).filter(|it| is_of(result, it)).collect();
-    let last = pool.iter().map(|it| it.generation).max()?;
-    let devices = pool.into_iter().filter(|it| it.generation == last).flat_map(|it| &it.devices);
+/// Looks up an allocated device in the latest generation of its pool.
+fn device_of<'a>(result: &Value, cache: &'a ClusterCache) -> Option<&'a Value> {
+    let pool = cache.resource_slices().referring_to("", json::text(result, "/pool"));
+    let pool: Vec<&ResourceSlice> =
+        pool.map(|it| &**it).filter(|it| is_in_pool(result, it)).collect();
+    let latest_generation = pool.iter().map(|it| it.generation).max()?;
+    let devices =
+        pool.into_iter().filter(|it| it.generation == latest_generation).flat_map(|it| &it.devices);
     devices.map(|it| &it.1).find(|it| it["name"] == result["device"])
 }
 
-/// The earliest end of what its claims tolerate; `None`: it stays.
-fn leaves_at(pod: &Pod, view: &ClusterView, first_seen: Timestamp) -> Option<Timestamp> {
-    let claims = view.resource_claims().using(pod.meta.namespace(), pod.meta.uid.as_str());
-    let ends = claims.flat_map(|it| results(it)).flat_map(|result| {
-        let taints = device_of(result, view).into_iter().flat_map(evicting);
-        taints.filter_map(move |it| borne_until(it, json::list(result, "/tolerations"), first_seen))
+/// When the first toleration of the pod's claims expires; `None` if the pod may stay.
+fn evict_at(pod: &Pod, cache: &ClusterCache, first_seen: Timestamp) -> Option<Timestamp> {
+    let claims = cache.resource_claims().referring_to(pod.meta.namespace(), pod.meta.uid.as_str());
+    let deadlines = claims.flat_map(|it| allocation_results(it)).flat_map(|result| {
+        let taints = device_of(result, cache).into_iter().flat_map(no_execute_taints);
+        taints.filter_map(move |it| {
+            tolerated_until(it, json::list(result, "/tolerations"), first_seen)
+        })
     });
-    ends.min()
+    deadlines.min()
 }
 
-/// Of several tolerations the shortest counts, unless one is for ever.
-fn borne_until(taint: &Value, tolerations: &[Value], first_seen: Timestamp) -> Option<Timestamp> {
-    let fitting = tolerations.iter().filter(|it| devices::tolerates(it, taint));
-    let seconds: Option<Vec<i64>> = fitting.map(|it| json::int(it, "/tolerationSeconds")).collect();
+/// The shortest matching toleration applies, unless one is unlimited.
+fn tolerated_until(
+    taint: &Value,
+    tolerations: &[Value],
+    first_seen: Timestamp,
+) -> Option<Timestamp> {
+    let matching = tolerations.iter().filter(|it| devices::tolerates(it, taint));
+    let seconds: Option<Vec<i64>> =
+        matching.map(|it| json::int(it, "/tolerationSeconds")).collect();
     let seconds = seconds?.into_iter().min().and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
     let added = json::time(taint, "/timeAdded").unwrap_or(first_seen);
     Some(added.plus(Duration::from_secs(seconds)))
@@ -121,7 +149,7 @@ mod tests {
     use kactor_view::fixture::{self, key_of};
 
     use super::*;
-    use crate::plan::Facts;
+    use crate::plan::Observations;
     use crate::testing;
 
     fn slice(name: &str, generation: i64, device: &str, effect: &str) -> String {
@@ -132,7 +160,7 @@ mod tests {
         )
     }
 
-    /// The Pod has device `1`.
+    /// A cluster in which the pod has device `1`.
     fn cluster(slices: &str, tolerations: &str) -> String {
         let result =
             format!(r#"{{"driver":"x.y","pool":"n","device":"1","tolerations":[{tolerations}]}}"#);
@@ -143,48 +171,66 @@ pod/p node=n .spec.resourceClaims=[{{"name":"g","resourceClaimName":"c"}}] <- su
         )
     }
 
-    fn lasting(seconds: i64) -> String {
+    fn toleration_for(seconds: i64) -> String {
         format!(
             r#"{{"key":"hot","operator":"Exists","effect":"NoExecute","tolerationSeconds":{seconds}}}"#
         )
     }
 
     #[test]
-    fn a_pod_ends_when_its_claim_bears_its_devices_taint_no_longer() {
-        let (hot, ends) = (slice("s", 1, "1", "NoExecute"), "delete pod/p");
-        let (any, other) = (r#"{"operator":"Exists"}"#, r#"{"key":"cold","operator":"Exists"}"#);
+    fn evicts_pod_when_toleration_expires() {
+        let (tainted, evicted) = (slice("s", 1, "1", "NoExecute"), "delete pod/p");
+        let (tolerates_all, other) =
+            (r#"{"operator":"Exists"}"#, r#"{"key":"cold","operator":"Exists"}"#);
         for (slices, tolerations, expected) in [
-            (hot.clone(), String::new(), ends),
-            (hot.clone(), other.to_owned(), ends),
-            (hot.clone(), any.to_owned(), ""),
-            (hot.clone(), lasting(10), ends),
-            (hot.clone(), lasting(-1), ends),
-            (hot.clone(), format!("{},{}", lasting(90), lasting(60)), "again at 160s"),
-            (hot.clone(), format!("{},{any}", lasting(10)), ""),
+            (tainted.clone(), String::new(), evicted),
+            (tainted.clone(), other.to_owned(), evicted),
+            (tainted.clone(), tolerates_all.to_owned(), ""),
+            (tainted.clone(), toleration_for(10), evicted),
+            (tainted.clone(), toleration_for(-1), evicted),
+            (
+                tainted.clone(),
+                format!("{},{}", toleration_for(90), toleration_for(60)),
+                "requeue at 160s",
+            ),
+            (tainted.clone(), format!("{},{tolerates_all}", toleration_for(10)), ""),
             (slice("s", 1, "1", "NoSchedule"), String::new(), ""),
             (slice("s", 1, "2", "NoExecute"), String::new(), ""),
-            (hot.replace("timeAdded", "other"), lasting(10), "again at 120s"),
-            (hot.replace("x.y", "z.z"), String::new(), ""),
-            (format!("{hot}\n{}", slice("t", 2, "1", "None")), String::new(), ""),
+            (tainted.replace("timeAdded", "other"), toleration_for(10), "requeue at 120s"),
+            (tainted.replace("x.y", "z.z"), String::new(), ""),
+            (format!("{tainted}\n{}", slice("t", 2, "1", "None")), String::new(), ""),
         ] {
             let cluster = cluster(&slices, &tolerations);
             let plan = testing::plan(&DeviceTaintEviction, &cluster, 110).to_string();
             assert_eq!(plan.lines().last().unwrap_or_default(), expected, "{cluster}");
-            assert_eq!(plan.contains("DeletionByDeviceTaintManager"), expected == ends, "{plan}");
+            assert_eq!(
+                plan.contains("DeletionByDeviceTaintManager"),
+                expected == evicted,
+                "{plan}"
+            );
         }
     }
 
     #[test]
-    fn a_taint_that_comes_and_goes_wakes_the_pod_and_is_told_of() {
-        let mut world = fixture::parse(&cluster("", &lasting(60)));
-        let mut seen = None;
-        for (effect, expected) in [("NoExecute", "again at 160s"), ("None", "Cancelling deletion")]
+    fn taint_changes_requeue_pod_and_cancel_eviction() {
+        let mut fixture = fixture::parse(&cluster("", &toleration_for(60)));
+        let mut taint_seen_at = None;
+        for (effect, expected) in
+            [("NoExecute", "requeue at 160s"), ("None", "Cancelling deletion")]
         {
-            let changed = world.line(&slice("s", 1, "1", effect));
-            assert_eq!(DeviceTaintEviction.wakes(&changed, world.view()), [key_of("pod/p")]);
-            let (facts, now) = (Facts::default(), Timestamp::from_seconds(110));
-            let pass = Pass { view: world.view(), key: world.subject(), facts: &facts, now };
-            let plan = DeviceTaintEviction.reconcile(&pass, &mut seen).to_string();
+            let change = fixture.apply_line(&slice("s", 1, "1", effect));
+            assert_eq!(
+                crate::testing::affected_keys(&DeviceTaintEviction, &change, fixture.cache()),
+                [key_of("pod/p")]
+            );
+            let (observations, now) = (Observations::default(), Timestamp::from_seconds(110));
+            let ctx = ReconcileContext {
+                cache: fixture.cache(),
+                key: fixture.subject(),
+                observations: &observations,
+                now,
+            };
+            let plan = DeviceTaintEviction.reconcile(&ctx, &mut taint_seen_at).to_string();
             assert!(plan.contains(expected), "{plan}");
         }
     }

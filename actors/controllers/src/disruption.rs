@@ -1,10 +1,11 @@
-//! Disruption controller: what a PodDisruptionBudget's status says is what an eviction will be answered.
+//! Disruption controller: computes the status of PodDisruptionBudgets (PDBs).
 //!
-//! Follows kubernetes pkg/controller/disruption. How many Pods there should be comes from what controls them (a Deployment
-//! rather than its ReplicaSets); only a number as `minAvailable` needs no such count. Custom kinds are asked for their
-//! `Scale`. Evictions are decided on the Pods themselves (`kactor-api`, `disruption`), so a status that lags lets none through.
+//! Follows Kubernetes' pkg/controller/disruption. The expected pod count comes from the pods' controllers (a Deployment
+//! rather than its ReplicaSets); only an integer `minAvailable` does not need that count. For custom resources, the
+//! controller queries the `scale` subresource. The API server decides evictions from the pods themselves (`disruption`
+//! in `kactor-api`), so a stale status never permits one.
 
-mod stale;
+mod stale_condition;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,49 +13,51 @@ use std::sync::Arc;
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
 use kactor_view::policies::DisruptionBudgetStatus;
+use kactor_view::watches::Watches;
 use kactor_view::{
-    Changed, ClusterView, Condition, DisruptionBudget, Meta, Object, Pod, json, kinds,
+    ClusterCache, Condition, DisruptionBudget, Meta, Object, ObjectChange, Pod, json, kinds,
 };
-use serde_json::json as tree;
+use serde_json::json;
 
 use crate::conditions;
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner;
-use crate::plan::{Plan, Severity};
-use crate::question::Question;
+use crate::plan::{EventSeverity, Plan};
+use crate::query::PlanQuery;
 
-const ALLOWED: &str = "DisruptionAllowed";
+const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
 pub struct DisruptionController;
 
 impl Controller for DisruptionController {
     const NAME: &'static str = "disruption-controller";
     const REPORTER: &'static str = "controllermanager";
-    type Memory = NoMemory;
+    /// The owner of a pod may be a custom resource.
+    const WATCHES: Watches = Watches::All;
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        let of_namespace = |namespace: &str, covers: &dyn Fn(&DisruptionBudget) -> bool| {
-            let budgets = view.disruption_budgets().in_namespace(namespace);
-            budgets.filter(|it| covers(it)).map(|it| it.meta.key.clone()).collect::<Vec<_>>()
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        let pdbs_in = |namespace: &str, filter: &dyn Fn(&DisruptionBudget) -> bool| {
+            let pdbs = cache.disruption_budgets().in_namespace(namespace);
+            pdbs.filter(|it| filter(it)).map(|it| it.meta.key.clone()).collect::<Vec<_>>()
         };
-        let pod = changed.after.as_ref().and_then(Object::as_pod);
-        let marked = pod.filter(|it| stale::due(it).is_some());
-        let mut keys: Vec<Key> = marked.map(|it| it.meta.key.clone()).into_iter().collect();
-        if owner::counts_as_before(changed) {
+        let pod = change.after.as_ref().and_then(Object::as_pod);
+        let disruption_target = pod.filter(|it| stale_condition::stale_at(it).is_some());
+        let mut keys: Vec<Key> =
+            disruption_target.map(|it| it.meta.key.clone()).into_iter().collect();
+        if owner::is_irrelevant_to_counts(change) {
             return keys;
         }
-        for side in changed.sides() {
-            let meta = side.meta();
-            match side {
+        for state in change.states() {
+            let meta = state.meta();
+            match state {
                 Object::DisruptionBudget(it) => keys.push(it.meta.key.clone()),
                 Object::Pod(_) => {
-                    keys.extend(of_namespace(meta.namespace(), &|it| {
-                        it.selector.matches(&meta.labels)
-                    }));
+                    keys.extend(pdbs_in(meta.namespace(), &|it| it.selector.matches(&meta.labels)));
                 }
-                // How many Pods there should be may have changed.
-                _ if is_resized(changed) => {
-                    keys.extend(of_namespace(meta.namespace(), &|_| true));
+                // The expected pod count may have changed.
+                _ if may_have_scaled(change) => {
+                    keys.extend(pdbs_in(meta.namespace(), &|_| true));
                 }
                 _ => {}
             }
@@ -64,66 +67,66 @@ impl Controller for DisruptionController {
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        if let Some(pod) = pass.view.pods().get(pass.key) {
-            stale::take_back(&mut plan, pod, pass.now);
+        if let Some(pod) = ctx.cache.pods().get(ctx.key) {
+            stale_condition::reset_if_stale(&mut plan, pod, ctx.now);
         }
-        let Some(budget) = pass.view.disruption_budgets().get(pass.key) else {
+        let Some(pdb) = ctx.cache.disruption_budgets().get(ctx.key) else {
             return plan;
         };
-        if budget.meta.is_terminating() {
+        if pdb.meta.is_terminating() {
             return plan;
         }
-        let pods = pass.view.pods().selected(budget.meta.namespace(), &budget.selector);
-        let questions = questions(budget, &pods, pass.view);
-        if questions.iter().any(|it| !pass.facts.answers.contains_key(it)) {
-            plan.ask(pass.key, questions);
+        let pods = ctx.cache.pods().selected(pdb.meta.namespace(), &pdb.selector);
+        let queries = scale_queries(pdb, &pods, ctx.cache);
+        if queries.iter().any(|it| !ctx.observations.query_results.contains_key(it)) {
+            plan.query(ctx.key, queries);
             return plan;
         }
-        let status = status(budget, &pods, pass);
-        if status.expected == 0 && pods.is_empty() && budget.status.observed_generation == 0 {
-            plan.note(pass.key, Severity::Normal, "NoPods", "No matching pods found");
+        let status = compute_status(pdb, &pods, ctx);
+        if status.expected == 0 && pods.is_empty() && pdb.status.observed_generation == 0 {
+            plan.record_event(ctx.key, EventSeverity::Normal, "NoPods", "No matching pods found");
         }
-        if status != budget.status {
-            plan.patch_status(&budget.meta, to_value(&status));
+        if status != pdb.status {
+            plan.patch_status(&pdb.meta, status_to_json(&status));
         }
         plan
     }
 }
 
-fn is_resized(changed: &Changed) -> bool {
+fn may_have_scaled(change: &ObjectChange) -> bool {
     let size = |it: &Object| match it {
-        // Its size stands somewhere in its spec.
+        // The replica count of a custom resource is unknown here, so any spec change counts.
         Object::Other(meta) if is_custom(meta) => Some(meta.generation),
         built_in => replicas(built_in),
     };
-    changed.before.as_ref().and_then(size) != changed.after.as_ref().and_then(size)
+    change.before.as_ref().and_then(size) != change.after.as_ref().and_then(size)
 }
 
 fn is_custom(object: &Meta) -> bool {
     kinds::by_resource(object.key.group(), object.key.resource()).is_none()
 }
 
-/// The sizes that must be known and that the view does not hold.
-fn questions(
-    budget: &DisruptionBudget,
+/// The `scale` queries for the owners that are custom resources, because the cache does not have their replica counts.
+fn scale_queries(
+    pdb: &DisruptionBudget,
     pods: &[&Arc<Pod>],
-    view: &ClusterView,
-) -> BTreeSet<Question> {
+    cache: &ClusterCache,
+) -> BTreeSet<PlanQuery> {
     use kactor_view::workloads::IntOrPercent::Int;
-    if budget.max_unavailable.is_none() && matches!(budget.min_available, None | Some(Int(_))) {
+    if pdb.max_unavailable.is_none() && matches!(pdb.min_available, None | Some(Int(_))) {
         return BTreeSet::new();
     }
-    let owners = pods.iter().filter_map(|it| owner_of(it, view));
-    owners.filter(|it| is_custom(it)).map(|it| size_question(it, view)).collect()
+    let owners = pods.iter().filter_map(|it| owner_of(it, cache));
+    owners.filter(|it| is_custom(it)).map(|it| scale_query(it, cache)).collect()
 }
 
-fn size_question(owner: &Meta, view: &ClusterView) -> Question {
-    Question::scale(&owner.key, &view.version_of(&owner.key))
+fn scale_query(owner: &Meta, cache: &ClusterCache) -> PlanQuery {
+    PlanQuery::scale(&owner.key, &cache.version_of(&owner.key))
 }
 
-/// How many Pods the object asks for, if its kind does that.
+/// The object's desired replicas, if its kind has them.
 fn replicas(object: &Object) -> Option<i64> {
     match object {
         Object::Deployment(it) => Some(it.replicas),
@@ -134,83 +137,86 @@ fn replicas(object: &Object) -> Option<i64> {
     }
 }
 
-fn status(
-    budget: &DisruptionBudget,
+fn compute_status(
+    pdb: &DisruptionBudget,
     pods: &[&Arc<Pod>],
-    pass: &Pass<'_>,
+    ctx: &ReconcileContext<'_>,
 ) -> DisruptionBudgetStatus {
-    let (expected, desired) = wanted(budget, pods, pass);
+    let (expected, desired) = expected_and_desired(pdb, pods, ctx);
     let is_healthy = |it: &&&Arc<Pod>| it.is_ready() && !it.meta.is_terminating();
     let healthy = i64::try_from(pods.iter().filter(is_healthy).count()).unwrap_or(i64::MAX);
     let allowed = if expected > 0 { (healthy - desired).max(0) } else { 0 };
     let mut status = DisruptionBudgetStatus {
-        observed_generation: budget.meta.generation,
+        observed_generation: pdb.meta.generation,
         expected,
         desired_healthy: desired,
         healthy,
         allowed,
-        conditions: budget.status.conditions.clone(),
+        conditions: pdb.status.conditions.clone(),
     };
     let (value, reason) =
         if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
-    let before = Condition::find(&status.conditions, ALLOWED);
-    if before.is_none_or(|it| it.status != value || it.reason != reason) {
-        conditions::set(&mut status.conditions, ALLOWED, (value, reason, ""), pass.now);
+    let current = Condition::find(&status.conditions, DISRUPTION_ALLOWED);
+    if current.is_none_or(|it| it.status != value || it.reason != reason) {
+        conditions::set(&mut status.conditions, DISRUPTION_ALLOWED, (value, reason, ""), ctx.now);
     }
     status
 }
 
-/// How many Pods there should be, and how many of them must be healthy.
-fn wanted(budget: &DisruptionBudget, pods: &[&Arc<Pod>], pass: &Pass<'_>) -> (i64, i64) {
+/// Returns the expected pod count and the desired number of healthy pods.
+fn expected_and_desired(
+    pdb: &DisruptionBudget,
+    pods: &[&Arc<Pod>],
+    ctx: &ReconcileContext<'_>,
+) -> (i64, i64) {
     use kactor_view::workloads::IntOrPercent::Int;
-    if let Some(most_missing) = budget.max_unavailable {
-        let expected = scale(pods, pass);
-        return (expected, (expected - most_missing.round_up(expected)).max(0));
+    if let Some(max_unavailable) = pdb.max_unavailable {
+        let expected = expected_pods(pods, ctx);
+        return (expected, (expected - max_unavailable.round_up(expected)).max(0));
     }
-    match budget.min_available {
-        Some(Int(least)) => (i64::try_from(pods.len()).unwrap_or(i64::MAX), least),
-        Some(least) => {
-            let expected = scale(pods, pass);
-            (expected, least.round_up(expected))
+    match pdb.min_available {
+        Some(Int(min_available)) => (i64::try_from(pods.len()).unwrap_or(i64::MAX), min_available),
+        Some(min_available) => {
+            let expected = expected_pods(pods, ctx);
+            (expected, min_available.round_up(expected))
         }
         None => (0, 0),
     }
 }
 
-/// The sizes of what controls the Pods, each counted once. A Pod that nothing controls, or something whose size is not known,
-/// counts as itself.
-fn scale(pods: &[&Arc<Pod>], pass: &Pass<'_>) -> i64 {
+/// Sums the sizes of the pods' controllers, each counted once. A pod without a controller of known size counts as 1.
+fn expected_pods(pods: &[&Arc<Pod>], ctx: &ReconcileContext<'_>) -> i64 {
     let mut sizes: BTreeMap<Uid, i64> = BTreeMap::new();
     for pod in pods {
-        let (uid, size) = size_of_owner(pod, pass).unwrap_or((pod.meta.uid.clone(), 1));
+        let (uid, size) = size_of_owner(pod, ctx).unwrap_or((pod.meta.uid.clone(), 1));
         sizes.insert(uid, size);
     }
     sizes.values().sum()
 }
 
-/// A reference to what another namespace has tells nothing of it.
-fn owner_of<'a>(pod: &Pod, view: &'a ClusterView) -> Option<&'a Arc<Meta>> {
-    let owner = view.by_uid(&pod.meta.controller()?.uid)?;
+/// Ignores an owner in another namespace.
+fn owner_of<'a>(pod: &Pod, cache: &'a ClusterCache) -> Option<&'a Arc<Meta>> {
+    let owner = cache.by_uid(&pod.meta.controller()?.uid)?;
     (owner.namespace() == pod.meta.namespace()).then_some(owner)
 }
 
-fn size_of_owner(pod: &Pod, pass: &Pass<'_>) -> Option<(Uid, i64)> {
-    let view = pass.view;
-    let owner = owner_of(pod, view)?;
-    // During a rollout the sets of a Deployment together are more than it asks for.
-    let above = owner.controller().and_then(|it| view.by_uid(&it.uid));
-    let owner = above.filter(|it| view.deployments().get(&it.key).is_some()).unwrap_or(owner);
+fn size_of_owner(pod: &Pod, ctx: &ReconcileContext<'_>) -> Option<(Uid, i64)> {
+    let cache = ctx.cache;
+    let owner = owner_of(pod, cache)?;
+    // During a rollout, a Deployment's ReplicaSets add up to more than its `replicas`.
+    let parent = owner.controller().and_then(|it| cache.by_uid(&it.uid));
+    let owner = parent.filter(|it| cache.deployments().get(&it.key).is_some()).unwrap_or(owner);
     let size = if is_custom(owner) {
-        let answer = pass.facts.answers.get(&size_question(owner, view))?;
-        json::int(answer.as_ref().ok()?, "/spec/replicas").unwrap_or(0)
+        let response = ctx.observations.query_results.get(&scale_query(owner, cache))?;
+        json::int(response.as_ref().ok()?, "/spec/replicas").unwrap_or(0)
     } else {
-        replicas(view.object(&owner.key)?)?
+        replicas(cache.object(&owner.key)?)?
     };
     Some((owner.uid.clone(), size))
 }
 
-/// Counts always stand: kubectl and autoscalers read zeros.
-fn to_value(status: &DisruptionBudgetStatus) -> serde_json::Value {
+/// Always includes the counts, because kubectl and autoscalers read zeros.
+fn status_to_json(status: &DisruptionBudgetStatus) -> serde_json::Value {
     let mut conditions = conditions::values(&status.conditions);
     for it in conditions.as_array_mut().into_iter().flatten() {
         it["observedGeneration"] = status.observed_generation.into();
@@ -218,7 +224,7 @@ fn to_value(status: &DisruptionBudgetStatus) -> serde_json::Value {
             it["message"] = "".into();
         }
     }
-    tree!({
+    json!({
         "observedGeneration": status.observed_generation,
         "expectedPods": status.expected,
         "desiredHealthy": status.desired_healthy,
@@ -233,8 +239,8 @@ mod tests {
     use kactor_view::fixture::key_of;
 
     use super::*;
-    use crate::plan::{Facts, Refusal, Request};
-    use crate::testing::{self, Life};
+    use crate::plan::{Observations, PlanOperation, RequestFailure};
+    use crate::testing::{self, FakeCluster};
 
     const PODS: &str = "
 deploy/web  replicas=4
@@ -246,87 +252,99 @@ pod/d       owner=rs/web-1 app=web ready deleting=5
 ";
 
     #[track_caller]
-    fn counts(spec: &str, wanted: [i64; 4]) {
+    fn assert_counts(spec: &str, expected: [i64; 4]) {
         let cluster = format!("{PODS}\npdb/web {spec} <- subject");
-        let world = kactor_view::fixture::parse(&cluster);
-        let facts = Facts::default();
+        let fixture = kactor_view::fixture::parse(&cluster);
+        let observations = Observations::default();
         let now = kactor_protocol::Timestamp::from_seconds(9);
-        let pass = Pass { view: world.view(), key: world.subject(), facts: &facts, now };
-        let budget = world.view().disruption_budgets().get(world.subject()).unwrap();
-        let pods = world.view().pods().selected("default", &budget.selector);
-        let it = status(budget, &pods, &pass);
-        assert_eq!([it.expected, it.desired_healthy, it.healthy, it.allowed], wanted, "{spec}");
+        let ctx = ReconcileContext {
+            cache: fixture.cache(),
+            key: fixture.subject(),
+            observations: &observations,
+            now,
+        };
+        let pdb = fixture.cache().disruption_budgets().get(fixture.subject()).unwrap();
+        let pods = fixture.cache().pods().selected("default", &pdb.selector);
+        let it = compute_status(pdb, &pods, &ctx);
+        assert_eq!([it.expected, it.desired_healthy, it.healthy, it.allowed], expected, "{spec}");
     }
 
     #[test]
-    fn sizes_come_from_what_controls_the_pods() {
-        counts(".spec.minAvailable=1", [4, 1, 2, 1]);
-        counts(".spec.minAvailable=2", [4, 2, 2, 0]);
-        counts(".spec.minAvailable=\"30%\"", [4, 2, 2, 0]);
-        counts(".spec.maxUnavailable=3", [4, 1, 2, 1]);
-        counts(".spec.maxUnavailable=\"60%\"", [4, 1, 2, 1]);
-        counts(".spec.maxUnavailable=9", [4, 0, 2, 2]);
+    fn expected_count_comes_from_controllers() {
+        assert_counts(".spec.minAvailable=1", [4, 1, 2, 1]);
+        assert_counts(".spec.minAvailable=2", [4, 2, 2, 0]);
+        assert_counts(".spec.minAvailable=\"30%\"", [4, 2, 2, 0]);
+        assert_counts(".spec.maxUnavailable=3", [4, 1, 2, 1]);
+        assert_counts(".spec.maxUnavailable=\"60%\"", [4, 1, 2, 1]);
+        assert_counts(".spec.maxUnavailable=9", [4, 0, 2, 2]);
     }
 
     #[test]
-    fn every_kind_that_keeps_pods_has_a_size() {
+    fn supports_all_built_in_scalable_kinds() {
         for owner in ["sts/db", "rc/db", "rs/db"] {
             let pod = format!("pod/db-0 owner={owner} app=db ready");
-            let budget = "pdb/db .spec.maxUnavailable=1 <- subject";
-            let cluster = format!("{owner} replicas=5\n{pod}\n{budget}");
+            let pdb = "pdb/db .spec.maxUnavailable=1 <- subject";
+            let cluster = format!("{owner} replicas=5\n{pod}\n{pdb}");
             let plan = testing::plan(&DisruptionController, &cluster, 5);
             assert!(plan.to_string().contains(r#""expectedPods":5"#), "{owner}: {plan}");
         }
     }
 
     #[test]
-    fn custom_kinds_are_asked_for_their_size() {
+    fn queries_scale_of_custom_resources() {
         let cluster = "
 widget/db
 pod/a   owner=widget/db app=db ready
 pdb/db  .spec.maxUnavailable=1 <- subject
 ";
-        let world = kactor_view::fixture::parse(cluster);
-        let plan = |answers| {
-            let facts = Facts { answers, ..Facts::default() };
+        let fixture = kactor_view::fixture::parse(cluster);
+        let plan = |results| {
+            let observations = Observations { query_results: results, ..Observations::default() };
             let now = kactor_protocol::Timestamp::from_seconds(9);
-            let pass = Pass { view: world.view(), key: world.subject(), facts: &facts, now };
-            DisruptionController.reconcile(&pass, &mut ())
+            let ctx = ReconcileContext {
+                cache: fixture.cache(),
+                key: fixture.subject(),
+                observations: &observations,
+                now,
+            };
+            DisruptionController.reconcile(&ctx, &mut ())
         };
         let first = plan(BTreeMap::new());
-        assert_eq!(first.to_string(), "ask widgets.example.com/db/scale\n");
-        let Request::Ask(question) = &first.effects[0].request else { panic!("{first}") };
-        let (code, reason, message) = (404, "NotFound".to_owned(), "it has none".to_owned());
-        for (answer, expected) in [
-            (Ok(Arc::new(tree!({"spec": {"replicas": 3}}))), r#""expectedPods":3"#),
-            (Err(Refusal { code, reason, message }), r#""expectedPods":1"#),
+        assert_eq!(first.to_string(), "query widgets.example.com/db/scale\n");
+        let PlanOperation::Query(query) = &first.requests[0].operation else { panic!("{first}") };
+        let (code, reason, message) =
+            (404, "NotFound".to_owned(), "no scale subresource".to_owned());
+        for (response, expected) in [
+            (Ok(Arc::new(json!({"spec": {"replicas": 3}}))), r#""expectedPods":3"#),
+            (Err(RequestFailure { code, reason, message }), r#""expectedPods":1"#),
         ] {
-            let status = plan(BTreeMap::from([(question.clone(), answer)])).to_string();
+            let status = plan(BTreeMap::from([(query.clone(), response)])).to_string();
             assert!(status.contains(expected), "{status}");
         }
     }
 
     #[test]
-    fn the_status_is_written_once_and_follows_the_pods() {
-        let mut life = Life::new(&format!("{PODS}\npdb/web .spec.minAvailable=1"));
-        life.settle(&DisruptionController);
-        let status = life.world.body(&key_of("pdb/web")).unwrap()["status"].clone();
+    fn writes_status_only_when_pods_change() {
+        let mut fake = FakeCluster::new(&format!("{PODS}\npdb/web .spec.minAvailable=1"));
+        fake.settle(&DisruptionController);
+        let status = fake.fixture.body(&key_of("pdb/web")).unwrap()["status"].clone();
         assert_eq!(status["conditions"][0]["reason"], "SufficientPods");
         assert_eq!(status["observedGeneration"], 1);
-        life.log.clear();
-        life.settle(&DisruptionController);
-        assert!(life.log.is_empty(), "nothing has changed: {:?}", life.log);
-        let gone = life.world.delete(&key_of("pod/a"));
-        let woken = DisruptionController.wakes(&gone, life.world.view());
-        assert_eq!(woken, [key_of("pdb/web")]);
-        life.pass(&DisruptionController, &woken[0]);
-        let status = life.world.body(&key_of("pdb/web")).unwrap()["status"].clone();
+        fake.log.clear();
+        fake.settle(&DisruptionController);
+        assert!(fake.log.is_empty(), "nothing has changed: {:?}", fake.log);
+        let deletion = fake.fixture.delete(&key_of("pod/a"));
+        let keys =
+            crate::testing::affected_keys(&DisruptionController, &deletion, fake.fixture.cache());
+        assert_eq!(keys, [key_of("pdb/web")]);
+        fake.reconcile(&DisruptionController, &keys[0]);
+        let status = fake.fixture.body(&key_of("pdb/web")).unwrap()["status"].clone();
         assert_eq!(status["disruptionsAllowed"], 0);
         assert_eq!(status["conditions"][0]["reason"], "InsufficientPods");
     }
 
     #[test]
-    fn a_budget_without_pods_allows_nothing() {
+    fn pdb_without_pods_allows_no_disruptions() {
         let plan =
             testing::plan(&DisruptionController, "pdb/web .spec.minAvailable=1 <- subject", 5);
         assert!(plan.to_string().contains("\"disruptionsAllowed\":0"), "{plan}");

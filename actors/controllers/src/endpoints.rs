@@ -1,17 +1,19 @@
-//! Endpoints controller: the older form of EndpointSlices, for clients that still read it. One object per Service.
+//! Endpoints controller: maintains one legacy Endpoints object per Service, for clients that do not read
+//! EndpointSlices.
 //!
-//! Follows kubernetes pkg/controller/endpoint: the primary address family only, at most 1,000 addresses, Pods that are
-//! ending are left out.
+//! Follows Kubernetes' pkg/controller/endpoint: only the primary address family, at most 1,000 addresses, and no
+//! terminating pods.
 
 use std::collections::BTreeMap;
 
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Labels, Meta, Object, Pod, Service};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Labels, Meta, Object, ObjectChange, Pod, Service};
 use serde_json::{Value, json};
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::endpointslice::{HEADLESS, is_served, resolved_ports, services_of};
-use crate::merge_patch::replacing;
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::endpointslice::{HEADLESS, is_endpoint_candidate, resolved_ports, services_of};
+use crate::merge_patch::replace_map_patch;
 use crate::owner;
 use crate::plan::Plan;
 
@@ -23,67 +25,79 @@ pub struct EndpointsController;
 
 impl Controller for EndpointsController {
     const NAME: &'static str = "endpoint-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::SERVICES, watches::PODS, watches::ENDPOINTS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        for side in changed.sides() {
-            match side {
+        for state in change.states() {
+            match state {
                 Object::Service(service) => keys.push(service.meta.key.clone()),
-                Object::Pod(pod) => keys.extend(services_of(pod, view)),
+                Object::Pod(pod) => keys.extend(services_of(pod, cache)),
                 Object::Endpoints(it) => {
-                    keys.push(owner::sibling(&it.meta.key, "", "services", it.meta.name()));
+                    keys.push(owner::key_in_namespace(
+                        &it.meta.key,
+                        "",
+                        "services",
+                        it.meta.name(),
+                    ));
                 }
                 _ => {}
             }
         }
-        if let (Some(Object::Service(gone)), None) = (&changed.before, &changed.after) {
-            // Only who saw the Service go may end what people wrote for it: Endpoints may stand alone.
-            keys.push(owner::sibling(&gone.meta.key, "", "endpoints", gone.meta.name()));
+        if let (Some(Object::Service(deleted)), None) = (&change.before, &change.after) {
+            // Manually created Endpoints are deleted only on an observed Service deletion, because Endpoints may exist
+            // without a Service.
+            keys.push(owner::key_in_namespace(
+                &deleted.meta.key,
+                "",
+                "endpoints",
+                deleted.meta.name(),
+            ));
         }
         keys.sort();
         keys.dedup();
         keys
     }
 
-    /// The key is that of a Service, or that of the Endpoints that a Service left behind.
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    /// The key is a Service, or the Endpoints of a deleted Service.
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let key = owner::sibling(pass.key, "", "endpoints", pass.key.name());
-        let is_left_behind = *pass.key == key;
-        let present = pass.view.endpoints().get(&key);
-        let service = owner::sibling(pass.key, "", "services", pass.key.name());
-        let Some(service) = pass.view.services().get(&service) else {
-            // They have no owner reference: kubernetes deletes them here too.
-            let is_mine = |meta: &Meta| meta.labels.contains_key(MANAGED_BY);
-            if let Some(it) = present.filter(|it| is_mine(&it.meta) != is_left_behind) {
+        let key = owner::key_in_namespace(ctx.key, "", "endpoints", ctx.key.name());
+        let is_endpoints_key = *ctx.key == key;
+        let existing = ctx.cache.endpoints().get(&key);
+        let service = owner::key_in_namespace(ctx.key, "", "services", ctx.key.name());
+        let Some(service) = ctx.cache.services().get(&service) else {
+            // Endpoints have no owner reference, so this controller deletes them, as in Kubernetes.
+            let is_managed = |meta: &Meta| meta.labels.contains_key(MANAGED_BY);
+            if let Some(it) = existing.filter(|it| is_managed(&it.meta) != is_endpoints_key) {
                 plan.delete(&it.meta);
             }
             return plan;
         };
-        if is_left_behind || service.selector.is_none() || service.kind == "ExternalName" {
+        if is_endpoints_key || service.selector.is_none() || service.kind == "ExternalName" {
             return plan;
         }
-        let (subsets, is_cut) = subsets(service, pass.view);
+        let (subsets, is_truncated) = subsets(service, ctx.cache);
         let labels = labels(service);
-        match present {
+        match existing {
             None => {
                 let mut metadata =
                     json!({"name": key.name(), "namespace": key.namespace(), "labels": labels});
-                if is_cut {
+                if is_truncated {
                     metadata["annotations"] = json!({OVER_CAPACITY: "truncated"});
                 }
-                let kind = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": subsets});
-                plan.create(key, kind);
+                let body = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": subsets});
+                plan.create(key, body);
             }
             Some(it) if it.subsets != subsets || it.meta.labels != labels => {
-                let cut = if is_cut { json!("truncated") } else { Value::Null };
-                let labels = replacing(&it.meta.labels, &labels);
+                let truncated = if is_truncated { json!("truncated") } else { Value::Null };
+                let labels = replace_map_patch(&it.meta.labels, &labels);
                 let mut patch = json!({"metadata": {"labels": labels}, "subsets": subsets});
-                if is_cut || it.meta.annotation(OVER_CAPACITY).is_some() {
-                    patch["metadata"]["annotations"] = json!({OVER_CAPACITY: cut});
+                if is_truncated || it.meta.annotation(OVER_CAPACITY).is_some() {
+                    patch["metadata"]["annotations"] = json!({OVER_CAPACITY: truncated});
                 }
-                plan.patch_exactly(&it.meta, patch);
+                plan.patch_if_unchanged(&it.meta, patch);
             }
             Some(_) => {}
         }
@@ -101,19 +115,20 @@ fn labels(service: &Service) -> Labels {
     labels
 }
 
-/// Addresses by the ports that they share, and whether some were left out. `null` when there is none.
-fn subsets(service: &Service, view: &ClusterView) -> (Value, bool) {
+/// Returns the subsets (`null` if there are none), and whether they were truncated.
+fn subsets(service: &Service, cache: &ClusterCache) -> (Value, bool) {
     let Some(selector) = &service.selector else { return (Value::Null, false) };
     let is_v6 = service.ip_families.first().is_some_and(|it| it == "IPv6");
     let mut by_ports: BTreeMap<String, (Value, Vec<Value>, Vec<Value>)> = BTreeMap::new();
     let mut n_addresses = 0;
-    for pod in view.pods().selected(service.meta.namespace(), selector) {
-        let is_in = is_served(pod) && (!pod.meta.is_terminating() || service.publishes_not_ready);
+    for pod in cache.pods().selected(service.meta.namespace(), selector) {
+        let is_included = is_endpoint_candidate(pod)
+            && (!pod.meta.is_terminating() || service.publishes_not_ready);
         let ip = pod.ips.iter().find(|it| it.contains(':') == is_v6);
-        let Some(ip) = ip.filter(|_| is_in) else { continue };
+        let Some(ip) = ip.filter(|_| is_included) else { continue };
         let ports = ports(service, pod);
         if ports == json!([]) && !service.ports.is_empty() {
-            continue; // Nothing that the Service asks for is there.
+            continue; // The pod has none of the Service's ports.
         }
         n_addresses += 1;
         if n_addresses > ADDRESSES_MAX {
@@ -183,12 +198,12 @@ fn address(service: &Service, pod: &Pod, ip: &str) -> Value {
 mod tests {
     use super::*;
     use crate::endpointslice::EndpointSliceController;
-    use crate::testing::Life;
+    use crate::testing::FakeCluster;
     use kactor_view::fixture::key_of;
 
     #[test]
-    fn ready_and_not_ready_addresses_follow_the_pods() {
-        let mut life = Life::new(
+    fn splits_ready_and_not_ready_addresses() {
+        let mut fake = FakeCluster::new(
             "
 svc/web  port=80:8080
 pod/a    app=web ip=10.0.0.2 ready node=n1
@@ -196,8 +211,8 @@ pod/b    app=web ip=10.0.0.1 phase=Running
 pod/c    app=web ip=10.0.0.3 ready deleting=5
 ",
         );
-        life.settle(&EndpointsController);
-        let subsets = &life.world.body(&key_of("ep/web")).unwrap()["subsets"];
+        fake.settle(&EndpointsController);
+        let subsets = &fake.fixture.body(&key_of("ep/web")).unwrap()["subsets"];
         assert_eq!(subsets[0]["addresses"][0]["ip"], "10.0.0.2");
         assert_eq!(subsets[0]["addresses"].as_array().unwrap().len(), 1);
         assert_eq!(subsets[0]["notReadyAddresses"][0]["ip"], "10.0.0.1");
@@ -205,59 +220,62 @@ pod/c    app=web ip=10.0.0.3 ready deleting=5
     }
 
     #[test]
-    fn a_pod_without_any_port_that_is_asked_for_is_left_out() {
-        let mut life = Life::new(
+    fn omits_pod_without_matching_port() {
+        let mut fake = FakeCluster::new(
             "
 svc/web  port=80:http
 pod/a    app=web ip=10.0.0.1 ready port=http:8080
 pod/b    app=web ip=10.0.0.2 ready port=other:8080
 ",
         );
-        life.settle(&EndpointsController);
-        let subsets = &life.world.body(&key_of("ep/web")).unwrap()["subsets"];
+        fake.settle(&EndpointsController);
+        let subsets = &fake.fixture.body(&key_of("ep/web")).unwrap()["subsets"];
         assert_eq!(subsets.as_array().unwrap().len(), 1, "{subsets}");
         assert_eq!(subsets[0]["addresses"][0]["ip"], "10.0.0.1");
     }
 
     #[test]
-    fn labels_are_those_of_the_service_and_no_others() {
-        let mut life = Life::new("svc/web port=80 label=team:a\npod/a app=web ip=10.0.0.1 ready");
-        life.settle(&EndpointsController);
-        life.settle(&EndpointSliceController);
-        life.world.line("svc/web port=80 label=tier:b");
-        life.settle(&EndpointsController);
-        life.settle(&EndpointSliceController);
+    fn labels_mirror_the_service() {
+        let mut fake =
+            FakeCluster::new("svc/web port=80 label=team:a\npod/a app=web ip=10.0.0.1 ready");
+        fake.settle(&EndpointsController);
+        fake.settle(&EndpointSliceController);
+        fake.fixture.apply_line("svc/web port=80 label=tier:b");
+        fake.settle(&EndpointsController);
+        fake.settle(&EndpointSliceController);
         for resource in ["endpoints", "endpointslices"] {
-            let all = life.field(resource, "/metadata/labels");
-            assert_eq!(all.len(), 1, "{all:?}");
-            let labels = &all[0].1;
+            let label_sets = fake.field(resource, "/metadata/labels");
+            assert_eq!(label_sets.len(), 1, "{label_sets:?}");
+            let labels = &label_sets[0].1;
             assert!(labels["team"].is_null() && labels["tier"] == "b", "{labels}");
         }
     }
 
     #[test]
-    fn they_end_with_their_service_but_others_are_left_alone() {
-        let mut life = Life::new("svc/web port=80\nep/other");
-        life.settle(&EndpointsController);
-        life.world.delete(&key_of("svc/web"));
-        life.pass(&EndpointsController, &key_of("svc/web"));
-        life.pass(&EndpointsController, &key_of("svc/other"));
-        assert!(life.world.body(&key_of("ep/web")).is_none());
-        assert!(life.world.body(&key_of("ep/other")).is_some());
+    fn deletes_only_endpoints_of_deleted_service() {
+        let mut fake = FakeCluster::new("svc/web port=80\nep/other");
+        fake.settle(&EndpointsController);
+        fake.fixture.delete(&key_of("svc/web"));
+        fake.reconcile(&EndpointsController, &key_of("svc/web"));
+        fake.reconcile(&EndpointsController, &key_of("svc/other"));
+        assert!(fake.fixture.body(&key_of("ep/web")).is_none());
+        assert!(fake.fixture.body(&key_of("ep/other")).is_some());
     }
 
     #[test]
-    fn what_people_wrote_ends_with_its_service_and_may_stand_alone() {
-        let mut life = Life::new("svc/web bare port=80\nep/web");
-        life.settle(&EndpointsController);
-        assert!(life.world.body(&key_of("ep/web")).is_some());
-        let gone = life.world.delete(&key_of("svc/web"));
-        for key in EndpointsController.wakes(&gone, life.world.view()) {
-            life.pass(&EndpointsController, &key);
+    fn deletes_manual_endpoints_only_with_their_service() {
+        let mut fake = FakeCluster::new("svc/web no-selector port=80\nep/web");
+        fake.settle(&EndpointsController);
+        assert!(fake.fixture.body(&key_of("ep/web")).is_some());
+        let deletion = fake.fixture.delete(&key_of("svc/web"));
+        for key in
+            crate::testing::affected_keys(&EndpointsController, &deletion, fake.fixture.cache())
+        {
+            fake.reconcile(&EndpointsController, &key);
         }
-        assert!(life.world.body(&key_of("ep/web")).is_none());
-        life.world.line("ep/web");
-        life.settle(&EndpointsController);
-        assert!(life.world.body(&key_of("ep/web")).is_some(), "no Service went");
+        assert!(fake.fixture.body(&key_of("ep/web")).is_none());
+        fake.fixture.apply_line("ep/web");
+        fake.settle(&EndpointsController);
+        assert!(fake.fixture.body(&key_of("ep/web")).is_some(), "no Service was deleted");
     }
 }

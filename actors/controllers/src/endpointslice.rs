@@ -1,8 +1,8 @@
-//! EndpointSlice controller: where the Pods of each Service with a selector are, in slices of at most 100.
+//! EndpointSlice controller: publishes the pods of each Service with a selector, in slices of at most 100 endpoints.
 //!
-//! Follows kubernetes pkg/controller/endpointslice. Endpoints that stay keep their slice, so that one Pod's change
-//! touches one slice; new ones fill slices with room, then new slices. Slices are per address family and per set of
-//! resolved ports (a named target port may differ between Pods).
+//! Follows Kubernetes' pkg/controller/endpointslice. Existing endpoints stay in their slice, so that a pod change
+//! touches one slice. New endpoints fill existing slices first, then new ones. There are separate slices per address
+//! family and per set of resolved ports, since a named target port can differ between pods.
 
 mod desired;
 mod zones;
@@ -10,22 +10,22 @@ mod zones;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kactor_model::well_known::{ENDPOINT_SLICE_MANAGED_BY_LABEL, SERVICE_NAME_LABEL};
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, EndpointSlice, Object, Service, json as fields};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, EndpointSlice, Object, ObjectChange, Service, json};
 use serde_json::{Value, json};
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::merge_patch::replacing;
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::merge_patch::replace_map_patch;
 use crate::owner;
-use crate::plan::{Plan, Severity};
+use crate::plan::{EventSeverity, Plan};
 
-pub(crate) use desired::{is_served, resolved_ports, services_of};
+pub(crate) use desired::{is_endpoint_candidate, resolved_ports, services_of};
 
-/// Most endpoints of one slice (upstream's maxEndpointsPerSlice).
+/// Kubernetes' maxEndpointsPerSlice.
 const ENDPOINTS_PER_SLICE_MAX: usize = 100;
-const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const MANAGER: &str = "endpointslice-controller.k8s.io";
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
 
 pub struct EndpointSliceController;
@@ -33,54 +33,67 @@ pub struct EndpointSliceController;
 impl Controller for EndpointSliceController {
     const NAME: &'static str = "endpointslice-controller";
     const REPORTER: &'static str = "endpoint-slice-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[
+        watches::SERVICES,
+        watches::PODS,
+        watches::ENDPOINT_SLICES,
+        watches::NODES,
+    ]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        for side in changed.sides() {
-            match side {
+        for state in change.states() {
+            match state {
                 Object::Service(service) => keys.push(service.meta.key.clone()),
-                Object::Pod(pod) => keys.extend(services_of(pod, view)),
+                Object::Pod(pod) => keys.extend(services_of(pod, cache)),
                 Object::EndpointSlice(slice) if is_managed(slice) => keys.extend(
-                    slice.service().map(|it| owner::sibling(&slice.meta.key, "", "services", it)),
+                    slice
+                        .service()
+                        .map(|it| owner::key_in_namespace(&slice.meta.key, "", "services", it)),
                 ),
                 _ => {}
             }
         }
-        if zones::are_moved(changed) {
-            let by_zones = view.services().iter().filter(|it| zones::is_wanted(it));
-            keys.extend(by_zones.map(|it| it.meta.key.clone()));
+        if zones::has_node_weight_changed(change) {
+            let topology_aware = cache.services().iter().filter(|it| zones::is_enabled(it));
+            keys.extend(topology_aware.map(|it| it.meta.key.clone()));
         }
         keys.sort();
         keys.dedup();
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(service) = pass.view.services().get(pass.key) else {
-            return plan; // its slices are owned by it, the garbage collector has them
+        let Some(service) = ctx.cache.services().get(ctx.key) else {
+            return plan; // the garbage collector deletes its slices
         };
         if service.selector.is_none() || service.kind == "ExternalName" {
             return plan;
         }
-        let mut present = present_slices(service, pass.view);
-        let mut groups = desired::groups(service, pass.view);
-        if zones::is_wanted(service)
-            && let Err(why) =
-                zones::hint(pass.view, groups.iter_mut().flat_map(|it| it.1.values_mut()))
+        let mut existing = managed_slices(service, ctx.cache);
+        let mut groups = desired::groups(service, ctx.cache);
+        if zones::is_enabled(service)
+            && let Err(reason) =
+                zones::assign_hints(ctx.cache, groups.iter_mut().flat_map(|it| it.1.values_mut()))
         {
-            let message = format!("Traffic is spread over all zones: {why}");
-            plan.note(pass.key, Severity::Warning, "TopologyAwareHintsDisabled", message);
+            let message = format!("Traffic is spread over all zones: {reason}");
+            plan.record_event(
+                ctx.key,
+                EventSeverity::Warning,
+                "TopologyAwareHintsDisabled",
+                message,
+            );
         }
         for (group, endpoints) in groups {
-            let (mine, others) = present.into_iter().partition(|it: &Arc<EndpointSlice>| {
+            let (matching, others) = existing.into_iter().partition(|it: &Arc<EndpointSlice>| {
                 it.address_type == group.address_type && it.ports == group.ports
             });
-            present = others;
-            place(&mut plan, pass, &Group { service, group, endpoints }, mine);
+            existing = others;
+            sync_slices(&mut plan, ctx, &SliceGroup { service, key: group, endpoints }, matching);
         }
-        for slice in present {
+        for slice in existing {
             plan.delete(&slice.meta);
         }
         plan
@@ -88,87 +101,95 @@ impl Controller for EndpointSliceController {
 }
 
 fn is_managed(slice: &EndpointSlice) -> bool {
-    slice.meta.labels.get(MANAGED_BY).is_some_and(|it| it == MANAGER)
+    slice.meta.labels.get(ENDPOINT_SLICE_MANAGED_BY_LABEL).is_some_and(|it| it == MANAGER)
 }
 
-fn present_slices(service: &Service, view: &ClusterView) -> Vec<Arc<EndpointSlice>> {
-    view.endpoint_slices()
-        .using(service.meta.namespace(), service.meta.name())
+fn managed_slices(service: &Service, cache: &ClusterCache) -> Vec<Arc<EndpointSlice>> {
+    cache
+        .endpoint_slices()
+        .referring_to(service.meta.namespace(), service.meta.name())
         .filter(|it| is_managed(it) && !it.meta.is_terminating())
         .cloned()
         .collect()
 }
 
-struct Group<'a> {
+struct SliceGroup<'a> {
     service: &'a Service,
-    group: desired::GroupKey,
-    /// By the uid of their Pod.
+    key: desired::SliceKey,
+    /// By pod UID.
     endpoints: BTreeMap<String, Value>,
 }
 
-fn place(plan: &mut Plan, pass: &Pass<'_>, group: &Group<'_>, slices: Vec<Arc<EndpointSlice>>) {
+fn sync_slices(
+    plan: &mut Plan,
+    ctx: &ReconcileContext<'_>,
+    group: &SliceGroup<'_>,
+    slices: Vec<Arc<EndpointSlice>>,
+) {
     let labels = slice_labels(group.service);
-    let mut left = group.endpoints.clone();
-    // What stays keeps its slice.
-    let mut kept: Vec<(Arc<EndpointSlice>, Vec<Value>)> = Vec::new();
+    let mut unplaced = group.endpoints.clone();
+    // Existing endpoints stay in their slice.
+    let mut retained_slices: Vec<(Arc<EndpointSlice>, Vec<Value>)> = Vec::new();
     for slice in slices {
-        let stay = slice
+        let retained = slice
             .endpoints
             .iter()
-            .filter_map(|it| left.remove(fields::text(it, "/targetRef/uid")))
+            .filter_map(|it| unplaced.remove(json::text(it, "/targetRef/uid")))
             .take(ENDPOINTS_PER_SLICE_MAX)
             .collect();
-        kept.push((slice, stay));
+        retained_slices.push((slice, retained));
     }
-    let mut left: Vec<Value> = left.into_values().collect();
-    kept.sort_by(|a, b| b.1.len().cmp(&a.1.len()).then_with(|| a.0.meta.key.cmp(&b.0.meta.key)));
-    for (_, endpoints) in &mut kept {
-        let room = ENDPOINTS_PER_SLICE_MAX.saturating_sub(endpoints.len()).min(left.len());
-        endpoints.extend(left.drain(..room));
+    let mut unplaced: Vec<Value> = unplaced.into_values().collect();
+    retained_slices
+        .sort_by(|a, b| b.1.len().cmp(&a.1.len()).then_with(|| a.0.meta.key.cmp(&b.0.meta.key)));
+    for (_, endpoints) in &mut retained_slices {
+        let n_free = ENDPOINTS_PER_SLICE_MAX.saturating_sub(endpoints.len()).min(unplaced.len());
+        endpoints.extend(unplaced.drain(..n_free));
     }
     let mut n_slices = 0;
-    for (slice, endpoints) in kept {
+    for (slice, endpoints) in retained_slices {
         if endpoints.is_empty() && (n_slices > 0 || !group.endpoints.is_empty()) {
             plan.delete(&slice.meta);
             continue;
         }
         n_slices += 1;
         if slice.endpoints != endpoints || slice.meta.labels != labels {
-            let labels = replacing(&slice.meta.labels, &labels);
+            let labels = replace_map_patch(&slice.meta.labels, &labels);
             let patch = json!({"metadata": {"labels": labels}, "endpoints": endpoints});
-            refusal_note(plan.patch_exactly(&slice.meta, patch), group.service);
+            warn_on_failure(plan.patch_if_unchanged(&slice.meta, patch), group.service);
         }
     }
     let mut names = Vec::new();
-    while !left.is_empty() || n_slices == 0 {
-        let n_taken = left.len().min(ENDPOINTS_PER_SLICE_MAX);
-        let endpoints: Vec<Value> = left.drain(..n_taken).collect();
-        create(plan, pass, group, &mut names, endpoints);
+    while (!unplaced.is_empty() || n_slices == 0) && !plan.is_full() {
+        let slice_len = unplaced.len().min(ENDPOINTS_PER_SLICE_MAX);
+        let endpoints: Vec<Value> = unplaced.drain(..slice_len).collect();
+        create_slice(plan, ctx, group, &mut names, endpoints);
         n_slices += 1;
     }
 }
 
-fn create(
+fn create_slice(
     plan: &mut Plan,
-    pass: &Pass<'_>,
-    group: &Group<'_>,
+    ctx: &ReconcileContext<'_>,
+    group: &SliceGroup<'_>,
     names: &mut Vec<String>,
     endpoints: Vec<Value>,
 ) {
     let meta = &group.service.meta;
     let base = format!("{}-", meta.name());
-    let key_of = |name: &str| owner::sibling(&meta.key, "discovery.k8s.io", "endpointslices", name);
+    let key_of =
+        |name: &str| owner::key_in_namespace(&meta.key, "discovery.k8s.io", "endpointslices", name);
     let seed = format!(
         "{}/{}/{}/{}/{}",
         meta.uid,
-        pass.view.revision(),
-        group.group.address_type,
-        group.group.ports,
+        ctx.cache.revision(),
+        group.key.address_type,
+        group.key.ports,
         names.len()
     );
     let name = owner::generated_name(&base, &seed, |it| {
-        names.iter().any(|taken| taken == it)
-            || pass.view.endpoint_slices().get(&key_of(it)).is_some()
+        names.iter().any(|used| used == it)
+            || ctx.cache.endpoint_slices().get(&key_of(it)).is_some()
     });
     let body = json!({
         "apiVersion": "discovery.k8s.io/v1",
@@ -180,33 +201,33 @@ fn create(
             "labels": slice_labels(group.service),
             "ownerReferences": [owner::controller_ref("v1", "Service", meta)],
         },
-        "addressType": group.group.address_type,
+        "addressType": group.key.address_type,
         "endpoints": endpoints,
-        "ports": group.group.ports,
+        "ports": group.key.ports,
     });
-    refusal_note(plan.create(key_of(&name), body), group.service);
+    warn_on_failure(plan.create(key_of(&name), body), group.service);
     names.push(name);
 }
 
-fn refusal_note(effect: &mut crate::plan::Effect, service: &Service) {
+fn warn_on_failure(request: &mut crate::plan::PlannedRequest, service: &Service) {
     let message = format!("Error syncing endpoint slices for service {}", service.meta.name());
-    effect.on_refused(crate::plan::Note::new(
+    request.on_failure(crate::plan::ObjectEvent::new(
         &service.meta.key,
-        Severity::Warning,
+        EventSeverity::Warning,
         "FailedToUpdateEndpointSlices",
         message,
     ));
 }
 
-/// The Service's own labels and those by which slices are found.
+/// The Service's labels, plus those that identify its slices.
 fn slice_labels(service: &Service) -> kactor_view::Labels {
     let mut labels = service.meta.labels.clone();
     labels.remove(HEADLESS);
     if service.is_headless() {
         labels.insert(HEADLESS.to_owned(), String::new());
     }
-    labels.insert(SERVICE_NAME.to_owned(), service.meta.name().to_owned());
-    labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
+    labels.insert(SERVICE_NAME_LABEL.to_owned(), service.meta.name().to_owned());
+    labels.insert(ENDPOINT_SLICE_MANAGED_BY_LABEL.to_owned(), MANAGER.to_owned());
     labels
 }
 

@@ -1,28 +1,30 @@
-//! Ephemeral volumes: a Pod's volume that holds a template has a claim of its own, which goes with the Pod.
+//! Ephemeral volume controller: creates a PVC, owned by the pod, for each generic ephemeral volume.
 //!
-//! Follows kubernetes pkg/controller/volume/ephemeral. The garbage collector does the going.
+//! Follows Kubernetes' pkg/controller/volume/ephemeral. The garbage collector deletes the PVC with its pod.
 
 use kactor_protocol::store::Key;
 use kactor_view::stateful_sets::ClaimTemplate;
-use kactor_view::{Changed, ClusterView, Meta, Object};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Meta, Object, ObjectChange};
 use serde_json::{Value, json};
 
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner::{self, controller_ref};
-use crate::plan::{Note, Plan, Severity};
+use crate::plan::{EventSeverity, ObjectEvent, Plan};
 
-pub struct EphemeralVolumes;
+pub struct EphemeralVolumeController;
 
-impl Controller for EphemeralVolumes {
+impl Controller for EphemeralVolumeController {
     const NAME: &'static str = "ephemeral-volume-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::PODS, watches::PVCS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, _: &ClusterView) -> Vec<Key> {
-        match changed.object() {
+    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+        match change.object() {
             Some(Object::Pod(pod)) if !pod.claim_templates.is_empty() => {
                 vec![pod.meta.key.clone()]
             }
-            Some(Object::PersistentVolumeClaim(claim)) if changed.after.is_none() => {
+            Some(Object::PersistentVolumeClaim(claim)) if change.after.is_none() => {
                 let pod = claim.meta.controller().filter(|it| it.kind == "Pod");
                 let namespace = claim.meta.namespace();
                 pod.and_then(|it| Key::new("", "pods", namespace, &it.name).ok())
@@ -33,19 +35,21 @@ impl Controller for EphemeralVolumes {
         }
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(pod) = pass.view.pods().get(pass.key).filter(|it| !it.meta.is_terminating())
-        else {
+        let Some(pod) = ctx.cache.pods().get(ctx.key).filter(|it| !it.meta.is_terminating()) else {
             return plan;
         };
         for template in &pod.claim_templates {
-            let key = owner::sibling(pass.key, "", "persistentvolumeclaims", &template.name);
-            match pass.view.persistent_volume_claims().get(&key) {
+            let key =
+                owner::key_in_namespace(ctx.key, "", "persistentvolumeclaims", &template.name);
+            match ctx.cache.persistent_volume_claims().get(&key) {
+                None if plan.is_full() => break,
                 None => {
-                    let why = format!("ephemeral volume: create PVC {}", template.name);
-                    let refused = Note::new(pass.key, Severity::Warning, "FailedCreate", why);
-                    plan.create(key, new_claim(&pod.meta, template)).on_refused(refused);
+                    let message = format!("ephemeral volume: create PVC {}", template.name);
+                    let on_failure =
+                        ObjectEvent::new(ctx.key, EventSeverity::Warning, "FailedCreate", message);
+                    plan.create(key, new_claim(&pod.meta, template)).on_failure(on_failure);
                 }
                 Some(claim) if !claim.meta.is_controlled_by(&pod.meta.uid) => {
                     let message = format!(
@@ -55,7 +59,7 @@ impl Controller for EphemeralVolumes {
                         pod.meta.namespace(),
                         pod.name()
                     );
-                    plan.note(pass.key, Severity::Warning, "FailedCreate", message);
+                    plan.record_event(ctx.key, EventSeverity::Warning, "FailedCreate", message);
                 }
                 Some(_) => {}
             }
@@ -86,21 +90,21 @@ fn new_claim(pod: &Meta, template: &ClaimTemplate) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Life, plan};
+    use crate::testing::{FakeCluster, plan};
     use kactor_view::fixture::key_of;
 
     #[test]
-    fn a_pod_gets_the_claims_of_its_templates() {
-        let mut life = Life::new("pod/p ephemeral=data claim=shared");
-        life.settle(&EphemeralVolumes);
-        let claim = life.world.body(&key_of("pvc/p-data")).unwrap();
+    fn creates_pvc_from_template() {
+        let mut fake = FakeCluster::new("pod/p ephemeral=data claim=shared");
+        fake.settle(&EphemeralVolumeController);
+        let claim = fake.fixture.body(&key_of("pvc/p-data")).unwrap();
         assert_eq!(claim["spec"], json!({"accessModes": ["ReadWriteOnce"]}));
         assert_eq!(claim["metadata"]["ownerReferences"][0]["uid"], "uid-pod-p");
-        assert!(life.world.body(&key_of("pvc/shared")).is_none());
+        assert!(fake.fixture.body(&key_of("pvc/shared")).is_none());
     }
 
     #[test]
-    fn a_claim_of_another_is_not_taken_and_a_pod_that_ends_gets_none() {
+    fn skips_foreign_pvc_and_terminating_pod() {
         for (cluster, expected) in [
             (
                 "pod/p ephemeral=data <- subject\npvc/p-data",
@@ -109,7 +113,11 @@ mod tests {
             ("pod/p ephemeral=data <- subject\npvc/p-data owner=pod/p", ""),
             ("pod/p ephemeral=data deleting=5 <- subject", ""),
         ] {
-            assert_eq!(plan(&EphemeralVolumes, cluster, 9).to_string(), expected, "{cluster}");
+            assert_eq!(
+                plan(&EphemeralVolumeController, cluster, 9).to_string(),
+                expected,
+                "{cluster}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One finalizer more or less: the list is written whole, so it must be the one that was read.
+//! Adds or removes one finalizer. The patch replaces the whole list, so it requires the observed revision.
 
 use kactor_view::Meta;
 use serde_json::json;
@@ -6,12 +6,12 @@ use serde_json::json;
 use crate::plan::Plan;
 
 pub(crate) fn add(plan: &mut Plan, object: &Meta, name: &str) {
-    let mut all: Vec<&str> = object.finalizers.iter().map(String::as_str).collect();
-    all.push(name);
-    plan.patch_exactly(object, json!({"metadata": {"finalizers": all}}));
+    let mut finalizers: Vec<&str> = object.finalizers.iter().map(String::as_str).collect();
+    finalizers.push(name);
+    plan.patch_if_unchanged(object, json!({"metadata": {"finalizers": finalizers}}));
 }
 
 pub(crate) fn remove(plan: &mut Plan, object: &Meta, name: &str) {
-    let left: Vec<&String> = object.finalizers.iter().filter(|it| *it != name).collect();
-    plan.patch_exactly(object, json!({"metadata": {"finalizers": left}}));
+    let remaining: Vec<&String> = object.finalizers.iter().filter(|it| *it != name).collect();
+    plan.patch_if_unchanged(object, json!({"metadata": {"finalizers": remaining}}));
 }

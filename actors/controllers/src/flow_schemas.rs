@@ -1,58 +1,64 @@
-//! FlowSchemas: whether the priority level that one names is there.
+//! FlowSchema controller: maintains the `Dangling` condition, which reports whether the referenced priority level
+//! exists.
 //!
-//! Follows k8s.io/apiserver pkg/util/flowcontrol, where the API writes the condition `Dangling` itself. Requests are not judged by
-//! it: the API knows the levels.
+//! Follows k8s.io/apiserver pkg/util/flowcontrol, where the API server writes the condition itself. The condition is
+//! informational; request handling does not read it.
 
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Condition, Object};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Condition, Object, ObjectChange};
 use serde_json::json;
 
 use crate::conditions;
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::plan::Plan;
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
-const LEVELS: &str = "prioritylevelconfigurations";
+const PRIORITY_LEVELS_RESOURCE: &str = "prioritylevelconfigurations";
 const DANGLING: &str = "Dangling";
 
 pub struct FlowSchemaController;
 
 impl Controller for FlowSchemaController {
     const NAME: &'static str = "flowschema-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::FLOW_SCHEMAS, watches::PRIORITY_LEVELS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        if let Some(Object::FlowSchema(schema)) = changed.object() {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        if let Some(Object::FlowSchema(schema)) = change.object() {
             return vec![schema.meta.key.clone()];
         }
-        if changed.key.group() != GROUP || changed.key.resource() != LEVELS {
+        if change.key.group() != GROUP || change.key.resource() != PRIORITY_LEVELS_RESOURCE {
             return Vec::new();
         }
-        let naming = view.flow_schemas().iter().filter(|it| it.level == changed.key.name());
-        naming.map(|it| it.meta.key.clone()).collect()
+        let referencing = cache.flow_schemas().iter().filter(|it| it.level == change.key.name());
+        referencing.map(|it| it.meta.key.clone()).collect()
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(schema) = pass.view.flow_schemas().get(pass.key) else {
+        let Some(schema) = ctx.cache.flow_schemas().get(ctx.key) else {
             return plan;
         };
-        let level = Key::new(GROUP, LEVELS, "", &schema.level).ok();
-        let (status, reason, finding) = match level.and_then(|it| pass.view.meta(&it)) {
+        let level = Key::new(GROUP, PRIORITY_LEVELS_RESOURCE, "", &schema.level).ok();
+        let (status, reason, suffix) = match level.and_then(|it| ctx.cache.meta(&it)) {
             Some(_) => ("False", "Found", "and it exists"),
             None => ("True", "NotFound", "but there is no such object"),
         };
         let message = format!(
-            "This FlowSchema references the PriorityLevelConfiguration object named {:?} {finding}",
+            "This FlowSchema references the PriorityLevelConfiguration object named {:?} {suffix}",
             schema.level
         );
-        let before = Condition::find(&schema.conditions, DANGLING);
-        if before.is_some_and(|it| it.status == status && it.message == message) {
+        let current = Condition::find(&schema.conditions, DANGLING);
+        if current.is_some_and(|it| it.status == status && it.message == message) {
             return plan;
         }
-        let mut all = schema.conditions.clone();
-        conditions::set(&mut all, DANGLING, (status, reason, &message), pass.now);
-        plan.patch_status_exactly(&schema.meta, json!({"conditions": conditions::values(&all)}));
+        let mut new_conditions = schema.conditions.clone();
+        conditions::set(&mut new_conditions, DANGLING, (status, reason, &message), ctx.now);
+        plan.patch_status_if_unchanged(
+            &schema.meta,
+            json!({"conditions": conditions::values(&new_conditions)}),
+        );
         plan
     }
 }
@@ -62,27 +68,28 @@ mod tests {
     use kactor_view::fixture::key_of;
 
     use super::*;
-    use crate::testing::Life;
+    use crate::testing::FakeCluster;
 
-    fn dangling(life: &Life) -> String {
-        let schema = life.world.body(&key_of("flow/a")).unwrap();
+    fn dangling(fake: &FakeCluster) -> String {
+        let schema = fake.fixture.body(&key_of("flow/a")).unwrap();
         let condition = &schema["status"]["conditions"][0];
         let text = |field: &str| condition[field].as_str().unwrap().to_owned();
         format!("{} {}: {}", text("status"), text("reason"), text("message"))
     }
 
     #[test]
-    fn a_schema_says_whether_its_level_is_there() {
-        let mut life = Life::new(r#"flow/a .spec.priorityLevelConfiguration={"name":"x"}"#);
-        life.settle(&FlowSchemaController);
-        let named = r#"This FlowSchema references the PriorityLevelConfiguration object named "x""#;
-        let missing = format!("True NotFound: {named} but there is no such object");
-        assert_eq!(dangling(&life), missing);
-        life.world.line("level/x");
-        life.settle(&FlowSchemaController);
-        assert_eq!(dangling(&life), format!("False Found: {named} and it exists"));
-        life.world.delete(&key_of("level/x"));
-        life.settle(&FlowSchemaController);
-        assert_eq!(dangling(&life), missing);
+    fn sets_dangling_condition() {
+        let mut fake = FakeCluster::new(r#"flow/a .spec.priorityLevelConfiguration={"name":"x"}"#);
+        fake.settle(&FlowSchemaController);
+        let prefix =
+            r#"This FlowSchema references the PriorityLevelConfiguration object named "x""#;
+        let missing = format!("True NotFound: {prefix} but there is no such object");
+        assert_eq!(dangling(&fake), missing);
+        fake.fixture.apply_line("level/x");
+        fake.settle(&FlowSchemaController);
+        assert_eq!(dangling(&fake), format!("False Found: {prefix} and it exists"));
+        fake.fixture.delete(&key_of("level/x"));
+        fake.settle(&FlowSchemaController);
+        assert_eq!(dangling(&fake), missing);
     }
 }

@@ -1,19 +1,21 @@
-//! Garbage collector: what no living owner holds is deleted, in the way that the owner's deletion asked for.
+//! Garbage collector: deletes objects whose owners are gone, following the owner's propagation policy.
 //!
-//! Follows kubernetes pkg/controller/garbagecollector over the view's graph of owner references, which has every
-//! registered kind. Three cases: an object that orphans its dependents, one that waits for them (foreground), and an
-//! object whose owners are gone or waiting. An owner that the view lacks is read live before its dependents are
-//! deleted: deletion cannot be taken back, a late read can. Keys are the objects themselves.
+//! Follows Kubernetes' pkg/controller/garbagecollector, using the cache's owner reference graph, which covers every
+//! kind. There are three cases: an object that orphans its dependents, one that waits for them (foreground deletion),
+//! and one whose owners are gone or waiting. If an owner is missing from the cache, a live read from the API confirms
+//! that it is gone before its dependents are deleted, because deletion is irreversible. The work queue's keys are the
+//! objects themselves.
 
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Meta, Object, OwnerRef};
+use kactor_view::watches::Watches;
+use kactor_view::{ClusterCache, Meta, Object, ObjectChange, OwnerRef};
 use serde_json::{Value, json};
 
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner::{self, owners_patch};
-use crate::plan::{Plan, Propagation, Request, Severity};
+use crate::plan::{EventSeverity, Plan, PlanOperation, PropagationPolicy};
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
@@ -22,30 +24,33 @@ pub struct GarbageCollector;
 
 impl Controller for GarbageCollector {
     const NAME: &'static str = "generic-garbage-collector";
-    type Memory = NoMemory;
+    /// Any object can be an owner or a dependent.
+    const WATCHES: Watches = Watches::All;
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        for side in changed.sides() {
-            let meta = side.meta();
-            let waits = meta.has_finalizer(ORPHAN) || meta.has_finalizer(FOREGROUND);
-            if !meta.owners.is_empty() || (meta.is_terminating() && waits) {
+        for state in change.states() {
+            let meta = state.meta();
+            let waits_for_dependents = meta.has_finalizer(ORPHAN) || meta.has_finalizer(FOREGROUND);
+            if !meta.owners.is_empty() || (meta.is_terminating() && waits_for_dependents) {
                 keys.push(meta.key.clone());
             }
-            // Owners that wait for this one.
-            let owners = meta.owners.iter().filter_map(|it| view.by_uid(&it.uid));
+            // Terminating owners may be waiting for this object.
+            let owners = meta.owners.iter().filter_map(|it| cache.by_uid(&it.uid));
             keys.extend(owners.filter(|it| it.is_terminating()).map(|it| it.key.clone()));
         }
-        let has_new_life =
-            |it: &Meta| changed.after.as_ref().is_some_and(|new| new.meta().uid == it.uid);
-        if let Some(before) = changed.before.as_ref().map(|it| it.meta()) {
-            // Not at each change of its status while it waits: that comes with each dependent that goes.
-            let began_to_wait = changed.after.as_ref().map(Object::meta).is_some_and(|it| {
+        let still_exists =
+            |it: &Meta| change.after.as_ref().is_some_and(|new| new.meta().uid == it.uid);
+        if let Some(before) = change.before.as_ref().map(|it| it.meta()) {
+            // Do not requeue the dependents on every status change of a waiting owner, because its status changes for
+            // each deleted dependent.
+            let started_terminating = change.after.as_ref().map(Object::meta).is_some_and(|it| {
                 it.is_terminating()
                     && (!before.is_terminating() || before.finalizers != it.finalizers)
             });
-            if !has_new_life(before) || began_to_wait {
-                keys.extend(view.dependents(&before.uid).map(|it| it.key.clone()));
+            if !still_exists(before) || started_terminating {
+                keys.extend(cache.dependents(&before.uid).map(|it| it.key.clone()));
             }
         }
         keys.sort();
@@ -53,139 +58,150 @@ impl Controller for GarbageCollector {
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(object) = pass.view.meta(pass.key) else {
+        let Some(object) = ctx.cache.meta(ctx.key) else {
             return plan;
         };
         if object.is_terminating() && object.has_finalizer(ORPHAN) {
-            orphan_dependents(&mut plan, object, pass.view);
+            orphan_dependents(&mut plan, object, ctx.cache);
         } else if object.is_terminating() && object.has_finalizer(FOREGROUND) {
-            delete_dependents(&mut plan, object, pass.view);
+            wait_for_dependents(&mut plan, object, ctx.cache);
         } else if !object.is_terminating() && !object.owners.is_empty() {
-            judge_owners(&mut plan, object, pass);
+            check_owners(&mut plan, object, ctx);
         }
         plan
     }
 }
 
-fn orphan_dependents(plan: &mut Plan, owner: &Meta, view: &ClusterView) {
-    let dependents: Vec<&Arc<Meta>> = within_reach(owner, view).collect();
+fn orphan_dependents(plan: &mut Plan, owner: &Meta, cache: &ClusterCache) {
+    let dependents: Vec<&Arc<Meta>> = dependents_in_scope(owner, cache).collect();
     for dependent in &dependents {
-        plan.patch_exactly(dependent, owners_patch(dependent, |it| it.uid != owner.uid));
+        plan.patch_if_unchanged(dependent, owners_patch(dependent, |it| it.uid != owner.uid));
     }
     if dependents.is_empty() {
         remove_finalizer(plan, owner, ORPHAN);
     }
 }
 
-/// Deletes what blocks the owner, in the foreground too; the owner goes when none of them is left.
-fn delete_dependents(plan: &mut Plan, owner: &Meta, view: &ClusterView) {
-    let blocking: Vec<&Arc<Meta>> = within_reach(owner, view)
+/// Foreground deletion: removes the finalizer once no blocking dependent is left.
+fn wait_for_dependents(plan: &mut Plan, owner: &Meta, cache: &ClusterCache) {
+    let blocking: Vec<&Arc<Meta>> = dependents_in_scope(owner, cache)
         .filter(|it| it.owners.iter().any(|it| it.uid == owner.uid && it.blocks_deletion))
         .collect();
     if blocking.is_empty() {
         remove_finalizer(plan, owner, FOREGROUND);
         return;
     }
-    // Each dependent is a key of its own and judges its owners there; here is only the waiting.
-    plan.trace(
+    // Each dependent is deleted by its own reconcile; the owner only waits.
+    plan.explain(
         &owner.key,
         "WaitingForDependents",
         format!("{} dependents block its deletion", blocking.len()),
     );
 }
 
-/// The dependents that it can own: nobody holds up what another namespace deletes.
-fn within_reach<'a>(owner: &'a Meta, view: &'a ClusterView) -> impl Iterator<Item = &'a Arc<Meta>> {
+/// The dependents in the owner's scope. An object in another namespace cannot block its deletion.
+fn dependents_in_scope<'a>(
+    owner: &'a Meta,
+    cache: &'a ClusterCache,
+) -> impl Iterator<Item = &'a Arc<Meta>> {
     let namespace = owner.namespace();
-    view.dependents(&owner.uid)
+    cache
+        .dependents(&owner.uid)
         .filter(move |it| namespace.is_empty() || it.namespace() == namespace)
 }
 
 fn remove_finalizer(plan: &mut Plan, object: &Meta, finalizer: &str) {
-    let left: Vec<&String> = object.finalizers.iter().filter(|it| *it != finalizer).collect();
-    plan.patch_exactly(object, json!({"metadata": {"finalizers": left}}));
+    let remaining: Vec<&String> = object.finalizers.iter().filter(|it| *it != finalizer).collect();
+    plan.patch_if_unchanged(object, json!({"metadata": {"finalizers": remaining}}));
 }
 
-/// What an owner reference points at.
-enum Owner {
-    /// It lives.
-    Solid,
-    /// It is gone, and that was read live.
+/// The state of a referenced owner.
+enum OwnerState {
+    /// The owner exists ("solid" in Kubernetes' garbage collector).
+    Exists,
+    /// A live read confirmed that the owner is gone.
     Dangling,
-    /// It is being deleted and waits for its dependents.
+    /// The owner is being deleted in the foreground and waits for this dependent.
     Waiting,
-    /// Not decided: it must be read live first.
-    Unread(Key),
-    /// Nobody can say: a kind that is not known, or a namespaced owner of what has no namespace.
+    /// The owner is not in the cache and needs a live read.
+    NeedsLiveRead(Key),
+    /// The owner cannot be resolved: its kind is unknown, it is namespaced while the dependent is not, or the read
+    /// failed.
     Unknown(String),
 }
 
-fn judge_owners(plan: &mut Plan, object: &Meta, pass: &Pass<'_>) {
-    let mut solid = false;
-    let mut gone: Vec<&OwnerRef> = Vec::new();
+fn check_owners(plan: &mut Plan, object: &Meta, ctx: &ReconcileContext<'_>) {
+    let mut has_live_owner = false;
+    let mut dangling: Vec<&OwnerRef> = Vec::new();
     let mut waiting: Vec<&OwnerRef> = Vec::new();
     let mut is_decided = true;
     for reference in &object.owners {
-        match judge(reference, object, pass) {
-            Owner::Solid => solid = true,
-            Owner::Dangling => {
-                gone.push(reference);
-                // It is there, so whoever wrote the reference will wonder why its dependent goes.
-                if pass.view.by_uid(&reference.uid).is_some() {
+        match classify_owner(reference, object, ctx) {
+            OwnerState::Exists => has_live_owner = true,
+            OwnerState::Dangling => {
+                dangling.push(reference);
+                // The owner exists in another namespace, so explain why the dependent is deleted.
+                if ctx.cache.by_uid(&reference.uid).is_some() {
                     let OwnerRef { api_version, kind, name, uid, .. } = reference;
                     let namespace = object.namespace();
                     let message = format!(
                         "ownerRef [{api_version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}] does not exist in namespace {namespace:?}"
                     );
-                    plan.note(&object.key, Severity::Warning, "OwnerRefInvalidNamespace", message);
+                    plan.record_event(
+                        &object.key,
+                        EventSeverity::Warning,
+                        "OwnerRefInvalidNamespace",
+                        message,
+                    );
                 }
             }
-            Owner::Waiting => waiting.push(reference),
-            Owner::Unread(key) => {
+            OwnerState::Waiting => waiting.push(reference),
+            OwnerState::NeedsLiveRead(key) => {
                 is_decided = false;
-                plan.add(key, Request::Get);
+                plan.add(key, PlanOperation::Get);
             }
-            Owner::Unknown(why) => {
+            OwnerState::Unknown(message) => {
                 is_decided = false;
-                plan.note(&object.key, Severity::Trace, "OwnerUnknown", why);
+                plan.record_event(&object.key, EventSeverity::Trace, "OwnerUnknown", message);
             }
         }
     }
-    if !is_decided || (gone.is_empty() && waiting.is_empty()) {
+    if !is_decided || (dangling.is_empty() && waiting.is_empty()) {
         return;
     }
-    if solid {
-        let lost = |it: &OwnerRef| gone.contains(&it) || waiting.contains(&it);
-        plan.patch_exactly(object, owners_patch(object, |it| !lost(it)));
+    if has_live_owner {
+        let is_removed = |it: &OwnerRef| dangling.contains(&it) || waiting.contains(&it);
+        plan.patch_if_unchanged(object, owners_patch(object, |it| !is_removed(it)));
         return;
     }
-    delete(plan, object, !waiting.is_empty(), pass.view);
+    delete(plan, object, !waiting.is_empty(), ctx.cache);
 }
 
-/// In the foreground if an owner waits and this object has dependents of its own; else as its finalizers ask.
-fn delete(plan: &mut Plan, object: &Meta, owner_waits: bool, view: &ClusterView) {
-    let waits = |it: &Arc<Meta>| it.is_terminating() && it.has_finalizer(FOREGROUND);
-    if owner_waits && within_reach(object, view).any(waits) {
-        // Perhaps a circle, in which each would wait for the next for ever. It follows when its owner is gone.
-        plan.patch_exactly(object, unblocking_patch(object));
+/// Deletes in the foreground if an owner waits and the object has dependents; otherwise as its finalizers specify.
+fn delete(plan: &mut Plan, object: &Meta, owner_waits: bool, cache: &ClusterCache) {
+    let waits_for_dependents = |it: &Arc<Meta>| it.is_terminating() && it.has_finalizer(FOREGROUND);
+    if owner_waits && dependents_in_scope(object, cache).any(waits_for_dependents) {
+        // The owner references may form a cycle, which would deadlock. Unblock the owners; the object is deleted once
+        // they are gone.
+        plan.patch_if_unchanged(object, unblocking_patch(object));
         return;
     }
-    let has_dependents = within_reach(object, view).next().is_some();
+    let has_dependents = dependents_in_scope(object, cache).next().is_some();
     let propagation = if owner_waits && has_dependents {
-        Propagation::Foreground
+        PropagationPolicy::Foreground
     } else if object.has_finalizer(ORPHAN) {
-        Propagation::Orphan
+        PropagationPolicy::Orphan
     } else if object.has_finalizer(FOREGROUND) {
-        Propagation::Foreground
+        PropagationPolicy::Foreground
     } else {
-        Propagation::Background
+        PropagationPolicy::Background
     };
-    plan.delete_exactly(object, Some(propagation));
+    plan.delete_if_unchanged(object, Some(propagation));
 }
 
-/// Keeps its owners, but holds up none of them.
+/// Clears `blockOwnerDeletion` on all owner references.
 fn unblocking_patch(object: &Meta) -> Value {
     let unblocked = |it: &OwnerRef| OwnerRef { blocks_deletion: false, ..it.clone() };
     let owners: Vec<Value> =
@@ -193,33 +209,40 @@ fn unblocking_patch(object: &Meta) -> Value {
     json!({"metadata": {"ownerReferences": owners}})
 }
 
-fn judge(reference: &OwnerRef, object: &Meta, pass: &Pass<'_>) -> Owner {
-    let owner = pass.view.by_uid(&reference.uid);
+fn classify_owner(reference: &OwnerRef, object: &Meta, ctx: &ReconcileContext<'_>) -> OwnerState {
+    let owner = ctx.cache.by_uid(&reference.uid);
     let is_reachable = |it: &&Arc<Meta>| {
         it.key.namespace().is_empty() || it.key.namespace() == object.key.namespace()
     };
-    // An owner in another namespace is none: what stands under that name in the object's own is read instead.
+    // An owner in another namespace does not count. The name is looked up in the object's own namespace instead.
     if let Some(owner) = owner.filter(is_reachable) {
-        let waits = owner.is_terminating() && owner.has_finalizer(FOREGROUND);
-        // It waits for those that block it; others see it alive until it is gone.
-        return if waits && reference.blocks_deletion { Owner::Waiting } else { Owner::Solid };
+        let waits_for_dependents = owner.is_terminating() && owner.has_finalizer(FOREGROUND);
+        // A waiting owner only affects dependents that block its deletion; the others treat it as existing until it is
+        // gone.
+        return if waits_for_dependents && reference.blocks_deletion {
+            OwnerState::Waiting
+        } else {
+            OwnerState::Exists
+        };
     }
-    let Some((key, _)) = pass.view.owner_key(reference, object.key.namespace()) else {
-        let why = format!(
-            "no kind {} in {} that could own it is known",
+    let Some((key, _)) = ctx.cache.owner_key(reference, object.key.namespace()) else {
+        let message = format!(
+            "cannot resolve owner kind {} in {} for this object",
             reference.kind, reference.api_version
         );
-        return Owner::Unknown(why);
+        return OwnerState::Unknown(message);
     };
-    match pass.facts.read(&key) {
-        None => Owner::Unread(key),
-        Some(Ok(Some(uid))) if *uid == reference.uid => Owner::Solid,
-        Some(Ok(Some(_))) => Owner::Dangling,
-        Some(Ok(None)) => Owner::Unread(key),
-        Some(Err(refusal)) if refusal.code == 404 && refusal.reason == "NotFound" => {
-            Owner::Dangling
+    match ctx.observations.live_read(&key) {
+        None => OwnerState::NeedsLiveRead(key),
+        Some(Ok(Some(uid))) if *uid == reference.uid => OwnerState::Exists,
+        Some(Ok(Some(_))) => OwnerState::Dangling,
+        Some(Ok(None)) => OwnerState::NeedsLiveRead(key),
+        Some(Err(failure)) if failure.code == 404 && failure.reason == "NotFound" => {
+            OwnerState::Dangling
         }
-        Some(Err(refusal)) => Owner::Unknown(format!("reading {key}: {}", refusal.message)),
+        Some(Err(failure)) => {
+            OwnerState::Unknown(format!("failed to read {key}: {}", failure.message))
+        }
     }
 }
 

@@ -1,11 +1,12 @@
-//! HorizontalPodAutoscaler controller: gives anything with a scale as many Pods as its metrics wish for.
+//! HorizontalPodAutoscaler (HPA) controller: scales any resource with a `scale` subresource according to its metrics.
 //!
-//! Follows kubernetes pkg/controller/podautoscaler. Every 15 s it asks for the scale and the metrics (`sources.rs`), judges each
-//! metric (`metrics.rs`, `replicas.rs`), takes the largest wish, brings it within the rules (`pace.rs`) and writes the scale. What came
-//! of that is told in the status (`status.rs`) by the pass after it. All that is measured reaches a pass as answers among its facts.
+//! Follows Kubernetes' pkg/controller/podautoscaler. Every 15 s it queries the scale and the metrics (`sources.rs`),
+//! computes a recommendation per metric (`metrics.rs`, `replicas.rs`), takes the largest, applies the scaling behavior
+//! (`behavior.rs`) and updates the scale. The next reconcile reports the result in the status (`status.rs`). Metrics
+//! reach a reconcile as query results.
 
+mod behavior;
 mod metrics;
-mod pace;
 mod replicas;
 mod sources;
 mod status;
@@ -17,279 +18,337 @@ use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
+use kactor_view::watches::{self, Watches};
 use kactor_view::{
-    Changed, ClusterView, Condition, HorizontalPodAutoscaler, Object, Pod, json, kinds,
+    ClusterCache, Condition, HorizontalPodAutoscaler, Object, ObjectChange, Pod, json, kinds,
 };
-use serde_json::{Value, json as tree};
+use serde_json::{Value, json};
 
-use crate::controller::{Controller, Pass};
-use crate::plan::{Note, Plan, Request, Severity, Verb};
-use crate::question::Question;
-use metrics::{Fault, Judge};
-use pace::History;
-use replicas::Crew;
+use crate::controller::{Controller, ReconcileContext};
+use crate::plan::{EventSeverity, ObjectEvent, Plan, PlanOperation, RequestVerb};
+use crate::query::PlanQuery;
+use behavior::ScaleHistory;
+use metrics::{MetricError, MetricEvaluator};
+use replicas::ReplicaCalculator;
 
 /// --horizontal-pod-autoscaler-sync-period
-const INTERVAL: Duration = Duration::from_secs(15);
+const SYNC_PERIOD: Duration = Duration::from_secs(15);
 
-const ABLE: &str = "AbleToScale";
-const ACTIVE: &str = "ScalingActive";
-const LIMITED: &str = "ScalingLimited";
+const ABLE_TO_SCALE: &str = "AbleToScale";
+const SCALING_ACTIVE: &str = "ScalingActive";
+const SCALING_LIMITED: &str = "ScalingLimited";
 
-pub struct PodAutoscalerController;
+pub struct HpaController;
 
-/// Of one autoscaler.
+/// The in-memory state of one HPA.
 #[derive(Debug, Default)]
-pub struct Memory {
-    history: History,
-    /// When it is looked at again, unless its spec changes.
-    next: Option<Timestamp>,
+pub struct HpaState {
+    history: ScaleHistory,
+    /// The time of the next sync, unless the spec changes first.
+    next_sync: Option<Timestamp>,
     generation: i64,
-    /// The change of the target that the last plan asked for.
-    rescale: Option<Rescale>,
+    /// The scale update that the last plan requested.
+    rescale: Option<PendingRescale>,
 }
 
-/// What the status will tell of a change of the target, if it succeeds.
+/// The values to report in the status if a scale update succeeds.
 #[derive(Debug)]
-struct Rescale {
+struct PendingRescale {
     from: i64,
     to: i64,
     metrics: Vec<Value>,
     conditions: Vec<Condition>,
 }
 
-impl Controller for PodAutoscalerController {
+impl Controller for HpaController {
     const NAME: &'static str = "horizontal-pod-autoscaler";
-    type Memory = Memory;
+    const WATCHES: Watches = Watches::Only(&[watches::HPAS]);
+    type KeyState = HpaState;
 
-    fn wakes(&self, changed: &Changed, _: &ClusterView) -> Vec<Key> {
-        match changed.object() {
+    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+        match change.object() {
             Some(Object::HorizontalPodAutoscaler(it)) => vec![it.meta.key.clone()],
             _ => Vec::new(),
         }
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, memory: &mut Memory) -> Plan {
-        let Some(scaler) = pass.view.autoscalers().get(pass.key).map(|it| &**it) else {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, state: &mut HpaState) -> Plan {
+        let Some(hpa) = ctx.cache.autoscalers().get(ctx.key).map(|it| &**it) else {
             return Plan::new();
         };
-        let conditions = Condition::parse_all(&scaler.status, "/conditions");
-        let mut look = Look { pass, scaler, conditions, plan: Plan::new() };
-        let outcome = pass.facts.outcomes.iter().find(|it| it.verb == Verb::Update);
-        if let (Some(rescale), Some(outcome)) = (memory.rescale.take(), outcome) {
-            look.rescaled(rescale, outcome, &mut memory.history);
-            return look.rest(memory);
+        let conditions = Condition::parse_all(&hpa.status, "/conditions");
+        let mut sync = HpaSync { ctx, hpa, conditions, plan: Plan::new() };
+        let outcome = ctx.observations.outcomes.iter().find(|it| it.verb == RequestVerb::Update);
+        if let (Some(rescale), Some(outcome)) = (state.rescale.take(), outcome) {
+            sync.report_rescale(rescale, outcome, &mut state.history);
+            return sync.finish(state);
         }
-        let is_known = memory.generation == scaler.meta.generation;
-        if let Some(next) = memory.next.filter(|it| is_known && *it > pass.now) {
-            look.plan.again_at(next);
-            return look.plan;
+        let is_same_generation = state.generation == hpa.meta.generation;
+        if let Some(next) = state.next_sync.filter(|it| is_same_generation && *it > ctx.now) {
+            sync.plan.requeue_at(next);
+            return sync.plan;
         }
-        match look.step(memory) {
-            Step::Waits => look.plan,
-            Step::Done => look.rest(memory),
+        match sync.step(state) {
+            SyncProgress::Pending => sync.plan,
+            SyncProgress::Done => sync.finish(state),
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    /// For answers, or for what comes of its effects.
-    Waits,
+enum SyncProgress {
+    /// Waiting for query results or for the outcome of the scale update.
+    Pending,
     Done,
 }
 
-/// One look at one autoscaler.
-struct Look<'a> {
-    pass: &'a Pass<'a>,
-    scaler: &'a HorizontalPodAutoscaler,
+/// One sync of an HPA.
+struct HpaSync<'a> {
+    ctx: &'a ReconcileContext<'a>,
+    hpa: &'a HorizontalPodAutoscaler,
     conditions: Vec<Condition>,
     plan: Plan,
 }
 
-/// How many Pods there should be.
-struct Wish {
+/// A desired replica count.
+struct Recommendation {
     replicas: i64,
-    /// The metric that wishes for most, or what an event says instead.
-    by: String,
-    /// For the status.
+    /// The metric with the largest recommendation, or the reason to report in the Event.
+    reason: String,
+    /// `status.currentMetrics`.
     metrics: Vec<Value>,
 }
 
-/// What metrics say together.
-enum Said {
-    Wish(Wish),
-    Nothing {
-        why: String,
+/// The combined result of all metrics.
+enum MetricsResult {
+    Recommended(Recommendation),
+    Failed {
+        message: String,
         metrics: Vec<Value>,
     },
-    /// They were not asked yet.
-    Unasked(BTreeSet<Question>),
+    /// These queries must be run first.
+    NeedsQueries(BTreeSet<PlanQuery>),
 }
 
-impl<'a> Look<'a> {
-    fn step(&mut self, memory: &mut Memory) -> Step {
-        let (pass, scaler) = (self.pass, self.scaler);
-        let target = pass.view.owner_key(&scaler.target, scaler.meta.namespace());
+impl<'a> HpaSync<'a> {
+    fn step(&mut self, state: &mut HpaState) -> SyncProgress {
+        let (ctx, hpa) = (self.ctx, self.hpa);
+        let target = ctx.cache.owner_key(&hpa.target, hpa.meta.namespace());
         let Some((key, version)) = target else {
-            let group = kinds::group_of(&scaler.target.api_version);
-            let kind = &scaler.target.kind;
-            return self.no_scale(&format!("no matches for kind {kind:?} in group {group:?}"));
+            let group = kinds::group_of(&hpa.target.api_version);
+            let kind = &hpa.target.kind;
+            return self.report_failed_get_scale(&format!(
+                "no matches for kind {kind:?} in group {group:?}"
+            ));
         };
-        let question = Question::scale(&key, &version);
-        let scale = match pass.facts.answers.get(&question) {
-            None => return self.ask([question]),
-            Some(Err(refusal)) => return self.no_scale(&refusal.message),
+        let query = PlanQuery::scale(&key, &version);
+        let scale = match ctx.observations.query_results.get(&query) {
+            None => return self.query([query]),
+            Some(Err(failure)) => return self.report_failed_get_scale(&failure.message),
             Some(Ok(scale)) => scale,
         };
-        let got = "the HPA controller was able to get the target's current scale";
-        self.say(ABLE, "True", ("SucceededGetScale", got));
-        let n_now = json::int(scale, "/spec/replicas").unwrap_or(0);
-        memory.history.begin(n_now, pass.now);
-        let wish = match self.bound(n_now) {
-            Some(wish) => wish,
-            None => match self.measured(scale, n_now) {
-                Said::Wish(wish) => self.paced(wish, n_now, &mut memory.history),
-                Said::Nothing { why, metrics } => {
-                    self.warn("FailedComputeMetricsReplicas", &why);
-                    self.report(n_now, self.wished_before(), metrics);
-                    return Step::Done;
+        let message = "the HPA controller was able to get the target's current scale";
+        self.set_condition(ABLE_TO_SCALE, "True", ("SucceededGetScale", message));
+        let current_replicas = json::int(scale, "/spec/replicas").unwrap_or(0);
+        state.history.record_initial(current_replicas, ctx.now);
+        let recommendation = match self.enforce_limits(current_replicas) {
+            Some(recommendation) => recommendation,
+            None => match self.query_metrics(scale, current_replicas) {
+                MetricsResult::Recommended(recommendation) => self.normalize_recommendation(
+                    recommendation,
+                    current_replicas,
+                    &mut state.history,
+                ),
+                MetricsResult::Failed { message, metrics } => {
+                    self.warn("FailedComputeMetricsReplicas", &message);
+                    self.report(current_replicas, self.previous_desired(), metrics);
+                    return SyncProgress::Done;
                 }
-                Said::Unasked(mut questions) => {
-                    questions.insert(question);
-                    return self.ask(questions);
+                MetricsResult::NeedsQueries(mut queries) => {
+                    queries.insert(query);
+                    return self.query(queries);
                 }
             },
         };
-        if wish.replicas == n_now {
-            self.report(n_now, n_now, wish.metrics);
-            return Step::Done;
+        if recommendation.replicas == current_replicas {
+            self.report(current_replicas, current_replicas, recommendation.metrics);
+            return SyncProgress::Done;
         }
-        memory.rescale = Some(self.rescale(key, scale, n_now, wish));
-        Step::Waits
+        state.rescale = Some(self.rescale(key, scale, current_replicas, recommendation));
+        SyncProgress::Pending
     }
 
-    /// What decides without a metric.
-    fn bound(&mut self, n_now: i64) -> Option<Wish> {
-        let (least, most) = (self.scaler.min_replicas, self.scaler.max_replicas);
-        let wish = |replicas, by: &str| Wish { replicas, by: by.to_owned(), metrics: Vec::new() };
-        if n_now == 0 && least != 0 {
-            let why = "scaling is disabled since the replica count of the target is zero";
-            self.say(ACTIVE, "False", ("ScalingDisabled", why));
-            Some(wish(0, ""))
-        } else if n_now > most {
-            Some(wish(most, "Current number of replicas above Spec.MaxReplicas"))
-        } else if n_now < least {
-            Some(wish(least, "Current number of replicas below Spec.MinReplicas"))
+    /// Handles the cases that need no metrics: a zero target, or a count outside the min and max.
+    fn enforce_limits(&mut self, current_replicas: i64) -> Option<Recommendation> {
+        let (min, max) = (self.hpa.min_replicas, self.hpa.max_replicas);
+        let recommend = |replicas, reason: &str| Recommendation {
+            replicas,
+            reason: reason.to_owned(),
+            metrics: Vec::new(),
+        };
+        if current_replicas == 0 && min != 0 {
+            let message = "scaling is disabled since the replica count of the target is zero";
+            self.set_condition(SCALING_ACTIVE, "False", ("ScalingDisabled", message));
+            Some(recommend(0, ""))
+        } else if current_replicas > max {
+            Some(recommend(max, "Current number of replicas above Spec.MaxReplicas"))
+        } else if current_replicas < min {
+            Some(recommend(min, "Current number of replicas below Spec.MinReplicas"))
         } else {
             None
         }
     }
 
-    fn measured(&mut self, scale: &Value, n_now: i64) -> Said {
+    fn query_metrics(&mut self, scale: &Value, current_replicas: i64) -> MetricsResult {
         let selector = json::text(scale, "/status/selector");
-        let pods = match sources::selector(selector) {
+        let pods = match sources::parse_selector(selector) {
             Ok(pods) => pods,
-            Err(why) => return self.no_selector(&why),
+            Err(message) => return self.report_invalid_selector(&message),
         };
-        let (pass, scaler) = (self.pass, self.scaler);
-        let crew = Crew {
-            pods: pass.view.pods().selected(scaler.meta.namespace(), &pods),
-            n_wanted: n_now,
-            n_there: json::int(scale, "/status/replicas").unwrap_or(0),
-            tolerance: pace::tolerance(&scaler.behavior),
-            now: pass.now,
+        let (ctx, hpa) = (self.ctx, self.hpa);
+        let calculator = ReplicaCalculator {
+            pods: ctx.cache.pods().selected(hpa.meta.namespace(), &pods),
+            spec_replicas: current_replicas,
+            status_replicas: json::int(scale, "/status/replicas").unwrap_or(0),
+            tolerance: behavior::tolerance(&hpa.behavior),
+            now: ctx.now,
         };
-        let namespace = scaler.meta.namespace();
-        let judge = Judge { facts: pass.facts, view: pass.view, namespace, selector, crew };
-        let questions: BTreeSet<Question> =
-            scaler.metrics.iter().filter_map(|it| judge.question(it)).collect();
-        if questions.iter().any(|it| !pass.facts.answers.contains_key(it)) {
-            return Said::Unasked(questions);
+        let namespace = hpa.meta.namespace();
+        let evaluator = MetricEvaluator {
+            observations: ctx.observations,
+            cache: ctx.cache,
+            namespace,
+            selector,
+            calculator,
+        };
+        let queries: BTreeSet<PlanQuery> =
+            hpa.metrics.iter().filter_map(|it| evaluator.query(it)).collect();
+        if queries.iter().any(|it| !ctx.observations.query_results.contains_key(it)) {
+            return MetricsResult::NeedsQueries(queries);
         }
-        self.judged(&judge, n_now)
+        self.evaluate_metrics(&evaluator, current_replicas)
     }
 
-    /// As much of the wish as may be had now.
-    fn paced(&mut self, wish: Wish, n_now: i64, history: &mut History) -> Wish {
-        let paced = history.pace(self.scaler, n_now, wish.replicas, self.pass.now);
-        self.say(ABLE, "True", paced.able);
-        self.say(LIMITED, paced.is_limited, paced.limited);
-        let by = match wish.replicas.cmp(&n_now) {
-            Ordering::Greater => format!("{} above target", wish.by),
+    /// Applies stabilization and scaling policies to the recommendation.
+    fn normalize_recommendation(
+        &mut self,
+        recommendation: Recommendation,
+        current_replicas: i64,
+        history: &mut ScaleHistory,
+    ) -> Recommendation {
+        let normalized =
+            history.normalize(self.hpa, current_replicas, recommendation.replicas, self.ctx.now);
+        self.set_condition(ABLE_TO_SCALE, "True", normalized.able_to_scale);
+        self.set_condition(SCALING_LIMITED, normalized.is_limited, normalized.limit_reason);
+        let reason = match recommendation.replicas.cmp(&current_replicas) {
+            Ordering::Greater => format!("{} above target", recommendation.reason),
             Ordering::Less => "All metrics below target".to_owned(),
-            Ordering::Equal => String::new(), // an earlier wish still counts
+            Ordering::Equal => String::new(), // an earlier recommendation may still apply
         };
-        Wish { replicas: paced.replicas, by, ..wish }
+        Recommendation { replicas: normalized.replicas, reason, ..recommendation }
     }
 
-    /// Plans the change of the target; the next pass tells what came of it.
-    fn rescale(&mut self, target: Key, scale: &Value, n_now: i64, wish: Wish) -> Rescale {
+    /// Plans the scale update. The next reconcile reports its outcome.
+    fn rescale(
+        &mut self,
+        target: Key,
+        scale: &Value,
+        current_replicas: i64,
+        recommendation: Recommendation,
+    ) -> PendingRescale {
         let mut body = scale.clone();
-        body["spec"]["replicas"] = wish.replicas.into();
-        let size = format!("New size: {}; reason: {}", wish.replicas, wish.by);
-        let about = &self.scaler.meta.key;
-        let failed = format!("{size}; error");
+        body["spec"]["replicas"] = recommendation.replicas.into();
+        let message =
+            format!("New size: {}; reason: {}", recommendation.replicas, recommendation.reason);
+        let object = &self.hpa.meta.key;
+        let failed = format!("{message}; error");
         self.plan
-            .add(target, Request::Update { subresource: "scale", body })
-            .on_refused(Note::new(about, Severity::Warning, "FailedRescale", failed))
-            .on_done(Note::new(about, Severity::Normal, "SuccessfulRescale", size));
-        self.plan.again_at(self.pass.now);
+            .add(target, PlanOperation::Update { subresource: "scale", body })
+            .on_failure(ObjectEvent::new(object, EventSeverity::Warning, "FailedRescale", failed))
+            .on_success(ObjectEvent::new(
+                object,
+                EventSeverity::Normal,
+                "SuccessfulRescale",
+                message,
+            ));
+        self.plan.requeue_at(self.ctx.now);
         let conditions = std::mem::take(&mut self.conditions);
-        Rescale { from: n_now, to: wish.replicas, metrics: wish.metrics, conditions }
+        PendingRescale {
+            from: current_replicas,
+            to: recommendation.replicas,
+            metrics: recommendation.metrics,
+            conditions,
+        }
     }
 
-    /// The largest wish. Metrics that are not known hold back only what would end Pods.
-    fn judged(&mut self, judge: &Judge<'_>, n_now: i64) -> Said {
-        let rivals = self.rivals(&judge.crew.pods);
-        if rivals.len() > 1 {
-            let (selector, rivals) = (judge.selector, rivals.join(" "));
-            let why =
-                format!("pods by selector {selector} are controlled by multiple HPAs: [{rivals}]");
-            return self.inactive("AmbiguousSelector", "AmbiguousSelector", &why, &why);
+    /// Returns the largest recommendation. An invalid metric blocks scaling down, but not scaling up.
+    fn evaluate_metrics(
+        &mut self,
+        evaluator: &MetricEvaluator<'_>,
+        current_replicas: i64,
+    ) -> MetricsResult {
+        let hpa_names = self.hpas_selecting(&evaluator.calculator.pods);
+        if hpa_names.len() > 1 {
+            let (selector, hpa_names) = (evaluator.selector, hpa_names.join(" "));
+            let message = format!(
+                "pods by selector {selector} are controlled by multiple HPAs: [{hpa_names}]"
+            );
+            return self.report_inactive(
+                "AmbiguousSelector",
+                "AmbiguousSelector",
+                &message,
+                &message,
+            );
         }
-        let scaler = self.scaler;
-        let mut wish = Wish { replicas: 0, by: String::new(), metrics: Vec::new() };
-        let mut faults: Vec<Fault> = Vec::new();
-        for metric in &scaler.metrics {
-            match judge.judge(metric) {
-                Ok(judged) => {
-                    wish.metrics.push(judged.status);
-                    if wish.replicas == 0 || judged.replicas > wish.replicas {
-                        (wish.replicas, wish.by) = (judged.replicas, judged.name);
+        let hpa = self.hpa;
+        let mut recommendation =
+            Recommendation { replicas: 0, reason: String::new(), metrics: Vec::new() };
+        let mut errors: Vec<MetricError> = Vec::new();
+        for metric in &hpa.metrics {
+            match evaluator.evaluate(metric) {
+                Ok(evaluated) => {
+                    recommendation.metrics.push(evaluated.status);
+                    if recommendation.replicas == 0 || evaluated.replicas > recommendation.replicas
+                    {
+                        (recommendation.replicas, recommendation.reason) =
+                            (evaluated.replicas, evaluated.name);
                     }
                 }
-                Err(fault) => {
-                    wish.metrics.push(tree!({"type": ""}));
-                    self.warn(fault.reason, &fault.why);
-                    faults.push(fault);
+                Err(error) => {
+                    recommendation.metrics.push(json!({"type": ""}));
+                    self.warn(error.reason, &error.message);
+                    errors.push(error);
                 }
             }
         }
-        let (n_faults, n_metrics) = (faults.len(), scaler.metrics.len());
-        if let Some(first) = faults.first()
-            && (n_faults == n_metrics || wish.replicas < n_now)
+        let (n_errors, n_metrics) = (errors.len(), hpa.metrics.len());
+        if let Some(first) = errors.first()
+            && (n_errors == n_metrics || recommendation.replicas < current_replicas)
         {
-            let unable = format!("the HPA was unable to compute the replica count: {}", first.why);
-            self.say(ACTIVE, "False", (first.reason, &unable));
-            let why = format!(
-                "invalid metrics ({n_faults} invalid out of {n_metrics}), first error is: {}",
-                first.told
+            let condition_message =
+                format!("the HPA was unable to compute the replica count: {}", first.message);
+            self.set_condition(SCALING_ACTIVE, "False", (first.reason, &condition_message));
+            let message = format!(
+                "invalid metrics ({n_errors} invalid out of {n_metrics}), first error is: {}",
+                first.summary
             );
-            return Said::Nothing { why, metrics: wish.metrics };
+            return MetricsResult::Failed { message, metrics: recommendation.metrics };
         }
-        let found =
-            format!("the HPA was able to successfully calculate a replica count from {}", wish.by);
-        self.say(ACTIVE, "True", ("ValidMetricFound", &found));
-        Said::Wish(wish)
+        let condition_message = format!(
+            "the HPA was able to successfully calculate a replica count from {}",
+            recommendation.reason
+        );
+        self.set_condition(SCALING_ACTIVE, "True", ("ValidMetricFound", &condition_message));
+        MetricsResult::Recommended(recommendation)
     }
 
-    /// All autoscalers whose targets select one of these Pods, as far as the view knows their selectors.
-    fn rivals(&self, pods: &[&Arc<Pod>]) -> Vec<String> {
-        let (view, namespace) = (self.pass.view, self.scaler.meta.namespace());
-        let selects = |scaler: &HorizontalPodAutoscaler| {
-            let target = view.owner_key(&scaler.target, namespace);
-            let target = target.and_then(|it| view.object(&it.0));
+    /// The HPAs whose targets select any of these pods. Only built-in target kinds are considered, because the cache
+    /// has only their selectors.
+    fn hpas_selecting(&self, pods: &[&Arc<Pod>]) -> Vec<String> {
+        let (cache, namespace) = (self.ctx.cache, self.hpa.meta.namespace());
+        let selects = |hpa: &HorizontalPodAutoscaler| {
+            let target = cache.owner_key(&hpa.target, namespace);
+            let target = target.and_then(|it| cache.object(&it.0));
             let selector = match target {
                 Some(Object::Deployment(it)) => &it.selector,
                 Some(Object::ReplicaSet(it)) => &it.selector,
@@ -299,20 +358,20 @@ impl<'a> Look<'a> {
             };
             pods.iter().any(|it| selector.matches(&it.meta.labels))
         };
-        let scalers = view.autoscalers().in_namespace(namespace).filter(|it| selects(it));
-        scalers.map(|it| format!("{namespace}/{}", it.meta.name())).collect()
+        let hpas = cache.autoscalers().in_namespace(namespace).filter(|it| selects(it));
+        hpas.map(|it| format!("{namespace}/{}", it.meta.name())).collect()
     }
 
-    fn ask(&mut self, questions: impl IntoIterator<Item = Question>) -> Step {
-        self.plan.ask(self.pass.key, questions);
-        Step::Waits
+    fn query(&mut self, queries: impl IntoIterator<Item = PlanQuery>) -> SyncProgress {
+        self.plan.query(self.ctx.key, queries);
+        SyncProgress::Pending
     }
 
-    /// Until the next look.
-    fn rest(mut self, memory: &mut Memory) -> Plan {
-        let next = self.pass.now.plus(INTERVAL);
-        (memory.next, memory.generation) = (Some(next), self.scaler.meta.generation);
-        self.plan.again_at(next);
+    /// Requeues for the next sync.
+    fn finish(mut self, state: &mut HpaState) -> Plan {
+        let next = self.ctx.now.plus(SYNC_PERIOD);
+        (state.next_sync, state.generation) = (Some(next), self.hpa.meta.generation);
+        self.plan.requeue_at(next);
         self.plan
     }
 }

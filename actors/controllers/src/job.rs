@@ -1,17 +1,18 @@
-//! Job controller: runs Pods until enough of them have succeeded, and counts each of them once.
+//! Job controller: runs pods until enough have succeeded, and counts each pod exactly once.
 //!
-//! Follows kubernetes pkg/controller/job. A pass looks at the Job and its Pods (`scene.rs`), asks whether the Job has come
-//! to its end (`end.rs`), makes or removes Pods (`crew.rs`) and keeps the books (`books.rs`). The last are what makes a
-//! count exact: a Pod keeps its finalizer until the stored status names it, and is in a counter once it has none, so that
-//! whatever is lost or repeated in between leads to the same numbers.
+//! Follows Kubernetes' pkg/controller/job. A reconcile takes a snapshot of the Job and its pods (`snapshot.rs`), checks
+//! whether the Job has succeeded or failed (`outcome.rs`), creates or deletes pods (`pods.rs`) and counts finished pods
+//! (`accounting.rs`). Counts are exact because a pod keeps its tracking finalizer until the stored status lists it as
+//! uncounted, and enters a counter only once the finalizer is gone. Lost or repeated writes therefore give the same
+//! result.
 
-mod books;
-mod crew;
-mod end;
+mod accounting;
 mod failure_policy;
 mod indexes;
 mod new_job_pod;
-mod scene;
+mod outcome;
+mod pods;
+mod snapshot;
 mod status;
 
 use std::collections::BTreeSet;
@@ -19,99 +20,104 @@ use std::sync::Arc;
 
 use kactor_protocol::store::Key;
 use kactor_view::jobs::TRACKING_FINALIZER;
-use kactor_view::{Changed, ClusterView, Job, Object, OwnerRef, Pod, kinds};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Job, Object, ObjectChange, OwnerRef, Pod, kinds};
 use serde_json::json;
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::owner::Claimant;
-use crate::plan::{Note, Pace, Plan, Request, Severity};
-use crew::Crew;
-use scene::Scene;
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::owner::ControllerRefManager;
+use crate::plan::{EventSeverity, ObjectEvent, Plan, PlanOperation, SendMode};
+use pods::JobPodCounts;
+use snapshot::JobSnapshot;
 
 pub struct JobController;
 
 impl Controller for JobController {
     const NAME: &'static str = "job-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::JOBS, watches::PODS]);
+    type KeyState = NoState;
 
-    /// A Pod that no Job cares for any more is a key of its own: its finalizer has to go.
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+    /// An orphaned pod is queued under its own key, because its tracking finalizer must be removed.
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        for side in changed.sides() {
-            match side {
+        for state in change.states() {
+            match state {
                 Object::Job(job) => keys.push(job.meta.key.clone()),
-                Object::Pod(pod) => keys.extend(keepers(pod, view)),
+                Object::Pod(pod) => keys.extend(keys_for_pod(pod, cache)),
                 _ => {}
             }
         }
-        if let (Some(Object::Job(job)), None) = (&changed.before, &changed.after) {
-            let left = view.pods().owned_by(job.meta.namespace(), &job.meta.uid);
-            let left = left.filter(|it| is_tracked(it));
-            keys.extend(left.map(|it| it.meta.key.clone()));
+        if let (Some(Object::Job(job)), None) = (&change.before, &change.after) {
+            let remaining_pods = cache.pods().owned_by(job.meta.namespace(), &job.meta.uid);
+            let remaining_pods = remaining_pods.filter(|it| has_tracking_finalizer(it));
+            keys.extend(remaining_pods.map(|it| it.meta.key.clone()));
         }
         keys.sort();
         keys.dedup();
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        plan.pace = Pace::Abreast;
-        if let Some(pod) = pass.view.pods().get(pass.key) {
-            if is_tracked(pod) && is_orphan(pod, pass.view) {
-                let_go(&mut plan, pod);
+        plan.send_mode = SendMode::Concurrent;
+        if let Some(pod) = ctx.cache.pods().get(ctx.key) {
+            if has_tracking_finalizer(pod) && is_orphan(pod, ctx.cache) {
+                remove_tracking_finalizer(&mut plan, pod);
             }
             return plan;
         }
-        let Some(job) = pass.view.jobs().get(pass.key).filter(|it| !it.is_managed_elsewhere) else {
+        let Some(job) = ctx.cache.jobs().get(ctx.key).filter(|it| !it.is_managed_elsewhere) else {
             return plan;
         };
         if job.finished().is_some() {
-            let own = pass.view.pods().owned_by(job.meta.namespace(), &job.meta.uid);
-            own.filter(|it| is_tracked(it) && it.meta.is_controlled_by(&job.meta.uid))
-                .for_each(|it| let_go(&mut plan, it));
+            let owned = ctx.cache.pods().owned_by(job.meta.namespace(), &job.meta.uid);
+            owned
+                .filter(|it| has_tracking_finalizer(it) && it.meta.is_controlled_by(&job.meta.uid))
+                .for_each(|it| remove_tracking_finalizer(&mut plan, it));
             return plan;
         }
-        let pods = claimed_pods(&mut plan, job, pass.view);
-        run(&mut plan, &Scene::new(job, pods, pass));
+        let pods = claim_pods(&mut plan, job, ctx.cache);
+        sync_job(&mut plan, &JobSnapshot::new(job, pods, ctx));
         plan
     }
 }
 
-/// One pass of a Job that has not finished.
-fn run(plan: &mut Plan, scene: &Scene<'_>) {
-    let mut crew = Crew::of(scene);
-    let mut end = end::of(scene);
-    if end.is_some() {
-        crew.end_all(plan, scene);
-    } else if !scene.job.meta.is_terminating() {
-        crew.staff(plan, scene);
-        if let Some(at) = end::deadline(scene) {
-            plan.again_at(at);
+/// Reconciles a Job that has not finished.
+fn sync_job(plan: &mut Plan, snapshot: &JobSnapshot<'_>) {
+    let mut counts = JobPodCounts::from_snapshot(snapshot);
+    let mut outcome = outcome::evaluate(snapshot);
+    if outcome.is_some() {
+        counts.delete_active_pods(plan, snapshot);
+    } else if !snapshot.job.meta.is_terminating() {
+        counts.manage_pods(plan, snapshot);
+        if let Some(deadline) = outcome::deadline(snapshot) {
+            plan.requeue_at(deadline);
         }
     }
-    if end.is_none() && crew.active == 0 {
-        end = end::completed(scene);
+    if outcome.is_none() && counts.active == 0 {
+        outcome = outcome::completed(snapshot);
     }
-    let books = books::kept(scene, end.as_ref());
-    // What this pass changes already gets a new revision by that: its finalizer goes in the next one.
-    let changed: BTreeSet<Key> = plan.effects.iter().map(|it| it.key.clone()).collect();
-    for pod in books.done.iter().filter(|it| !changed.contains(&it.meta.key)) {
-        let_go(plan, pod);
+    let accounting = accounting::count_pods(snapshot, outcome.as_ref());
+    // A pod that this plan already changes gets a new revision, so its finalizer is removed in the next reconcile.
+    let modified_keys: BTreeSet<Key> = plan.requests.iter().map(|it| it.key.clone()).collect();
+    for pod in
+        accounting.finalizers_to_remove.iter().filter(|it| !modified_keys.contains(&it.meta.key))
+    {
+        remove_tracking_finalizer(plan, pod);
     }
-    status::plan_status(plan, scene, &crew, end.as_ref(), books.status);
+    status::plan_status(plan, snapshot, &counts, outcome.as_ref(), accounting.status);
 }
 
-/// Who cares for the Pod: its Job, Jobs that might adopt it, or nobody, so that it is looked at itself.
-fn keepers(pod: &Pod, view: &ClusterView) -> Vec<Key> {
-    let own = || is_tracked(pod).then(|| pod.meta.key.clone());
+/// The keys for a pod change: its Job, potential adopters, or the pod itself if it is orphaned.
+fn keys_for_pod(pod: &Pod, cache: &ClusterCache) -> Vec<Key> {
+    let pod_key = || has_tracking_finalizer(pod).then(|| pod.meta.key.clone());
     match pod.meta.controller() {
-        Some(owner) if is_job(owner) => match view.by_uid(&owner.uid) {
+        Some(owner) if is_job(owner) => match cache.by_uid(&owner.uid) {
             Some(job) => vec![job.key.clone()],
-            None => own().into_iter().collect(),
+            None => pod_key().into_iter().collect(),
         },
         Some(_) => Vec::new(),
-        None => adopters(pod, view).map(|it| it.meta.key.clone()).chain(own()).collect(),
+        None => adopters(pod, cache).map(|it| it.meta.key.clone()).chain(pod_key()).collect(),
     }
 }
 
@@ -119,52 +125,59 @@ fn is_job(owner: &OwnerRef) -> bool {
     owner.kind == "Job" && kinds::group_of(&owner.api_version) == "batch"
 }
 
-fn adopters<'a>(pod: &'a Pod, view: &'a ClusterView) -> impl Iterator<Item = &'a Arc<Job>> {
-    view.jobs().in_namespace(pod.meta.namespace()).filter(move |it| {
+fn adopters<'a>(pod: &'a Pod, cache: &'a ClusterCache) -> impl Iterator<Item = &'a Arc<Job>> {
+    cache.jobs().in_namespace(pod.meta.namespace()).filter(move |it| {
         !it.is_managed_elsewhere && it.finished().is_none() && it.selector.matches(&pod.meta.labels)
     })
 }
 
-/// Whether no Job will ever count the Pod.
-fn is_orphan(pod: &Pod, view: &ClusterView) -> bool {
+/// Whether no Job will ever count the pod.
+fn is_orphan(pod: &Pod, cache: &ClusterCache) -> bool {
     match pod.meta.controller() {
-        Some(owner) => is_job(owner) && view.by_uid(&owner.uid).is_none(),
-        None => pod.meta.is_terminating() || adopters(pod, view).all(|it| it.meta.is_terminating()),
+        Some(owner) => is_job(owner) && cache.by_uid(&owner.uid).is_none(),
+        None => {
+            pod.meta.is_terminating() || adopters(pod, cache).all(|it| it.meta.is_terminating())
+        }
     }
 }
 
-fn is_tracked(pod: &Pod) -> bool {
+fn has_tracking_finalizer(pod: &Pod) -> bool {
     pod.meta.has_finalizer(TRACKING_FINALIZER)
 }
 
-/// Takes the Job's finalizer off the Pod.
-fn let_go(plan: &mut Plan, pod: &Pod) {
-    plan.patch_exactly(&pod.meta, json!({"metadata": {"finalizers": others(pod)}}));
+/// Removes the tracking finalizer from the pod.
+fn remove_tracking_finalizer(plan: &mut Plan, pod: &Pod) {
+    plan.patch_if_unchanged(&pod.meta, json!({"metadata": {"finalizers": other_finalizers(pod)}}));
 }
 
-fn others(pod: &Pod) -> Vec<&str> {
+fn other_finalizers(pod: &Pod) -> Vec<&str> {
     let finalizers = pod.meta.finalizers.iter().map(String::as_str);
     finalizers.filter(|it| *it != TRACKING_FINALIZER).collect()
 }
 
-fn claimant_of(job: &Job) -> Claimant<'_> {
-    Claimant { api_version: "batch/v1", kind: "Job", meta: &job.meta, selector: &job.selector }
+fn ref_manager(job: &Job) -> ControllerRefManager<'_> {
+    ControllerRefManager {
+        api_version: "batch/v1",
+        kind: "Job",
+        meta: &job.meta,
+        selector: &job.selector,
+    }
 }
 
-/// The Job's Pods, ended ones too. Who is adopted gets the finalizer, who is released loses it.
-fn claimed_pods(plan: &mut Plan, job: &Job, view: &ClusterView) -> Vec<Arc<Pod>> {
-    let n_before = plan.effects.len();
-    let claimed = claimant_of(job).claim_pods(plan, view, |_| true, |_| true);
-    let claims = &mut plan.effects[n_before..];
-    if claims.is_empty() {
+/// Returns the Job's pods, including terminal ones. Adopted pods get the tracking finalizer, and released pods lose it.
+fn claim_pods(plan: &mut Plan, job: &Job, cache: &ClusterCache) -> Vec<Arc<Pod>> {
+    let n_before = plan.requests.len();
+    let claimed = ref_manager(job).claim_pods(plan, cache, |_| true, |_| true);
+    let adoptions_and_releases = &mut plan.requests[n_before..];
+    if adoptions_and_releases.is_empty() {
         return claimed;
     }
-    let mine: BTreeSet<&Key> = claimed.iter().map(|it| &it.meta.key).collect();
-    for effect in claims {
-        let Some(pod) = view.pods().get(&effect.key) else { continue };
-        let Request::Patch { patch, .. } = &mut effect.request else { continue };
-        let mut finalizers = others(pod);
-        if mine.contains(&effect.key) {
+    let owned: BTreeSet<&Key> = claimed.iter().map(|it| &it.meta.key).collect();
+    for request in adoptions_and_releases {
+        let Some(pod) = cache.pods().get(&request.key) else { continue };
+        let PlanOperation::Patch { patch, .. } = &mut request.operation else { continue };
+        let mut finalizers = other_finalizers(pod);
+        if owned.contains(&request.key) {
             finalizers.push(TRACKING_FINALIZER);
         }
         patch["metadata"]["finalizers"] = json!(finalizers);
@@ -172,8 +185,13 @@ fn claimed_pods(plan: &mut Plan, job: &Job, view: &ClusterView) -> Vec<Arc<Pod>>
     claimed
 }
 
-fn event(job: &Job, severity: Severity, reason: &'static str, message: impl Into<String>) -> Note {
-    Note::new(&job.meta.key, severity, reason, message)
+fn new_event(
+    job: &Job,
+    severity: EventSeverity,
+    reason: &'static str,
+    message: impl Into<String>,
+) -> ObjectEvent {
+    ObjectEvent::new(&job.meta.key, severity, reason, message)
 }
 
 #[cfg(test)]

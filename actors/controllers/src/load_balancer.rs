@@ -1,198 +1,221 @@
-//! Services of type LoadBalancer get an address of each of their families: one of the cluster's pool, or else those of its nodes.
+//! LoadBalancer Service controller: assigns addresses for each IP family, from the cluster's pool or else from the
+//! nodes' own addresses.
 //!
-//! An address of the pool is announced by one node at a time, which an annotation names: the node keeps that place while it is able to
-//! serve. Nodes' own addresses need nobody to announce them, but two Services cannot share a port there. One key for all Services:
-//! two that are planned beside each other would be given the same address. Finalizer, events and who is left out follow kubernetes
-//! cloud-provider/controllers/service; that nodes lend their addresses follows k3s' ServiceLB.
+//! One node at a time announces a pool address on the local network, and an annotation names that node. The node keeps
+//! that role while it is eligible. Node addresses need no announcement, but two Services cannot share a port on them.
+//! All Services share one work queue key, because concurrent reconciles could assign the same address twice. The
+//! finalizer, Events and node exclusion follow Kubernetes' cloud-provider/controllers/service; using node addresses
+//! follows k3s' ServiceLB.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use kactor_model::well_known::LOAD_BALANCER_FINALIZER;
 use kactor_protocol::node::ANNOUNCED_BY_ANNOTATION;
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Condition, EndpointSlice, Meta, Node, Object, Service};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{
+    ClusterCache, Condition, EndpointSlice, Meta, Node, Object, ObjectChange, Service,
+};
 use serde_json::{Value, json};
 
-use self::pool::{Family, Pool};
-use crate::controller::{Controller, Pass};
+use self::pool::{AddressFamily, AddressPool};
+use crate::controller::{Controller, ReconcileContext};
 use crate::namespace::namespace_key;
-use crate::plan::{Note, Plan, Request, Severity};
+use crate::plan::{EventSeverity, ObjectEvent, Plan, PlanOperation};
 
 pub mod pool;
 
-/// The namespace `kube-system` says by it which addresses load balancers get.
+/// The annotation on the `kube-system` Namespace that configures the address pool.
 pub const POOL_ANNOTATION: &str = "kactor.dev/load-balancer-pool";
-/// Says there that another controller gives the addresses, such as MetalLB's or a cloud's.
-pub const ELSEWHERE: &str = "elsewhere";
-const SYSTEM: &str = "kube-system";
+/// The annotation value that leaves load balancers to another controller, such as MetalLB or a cloud provider's.
+pub const EXTERNAL_CONTROLLER: &str = "elsewhere";
+const KUBE_SYSTEM: &str = "kube-system";
 const LOAD_BALANCER: &str = "LoadBalancer";
-const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
-/// Of the hosts themselves: SSH, the Kubernetes API, the tunnel of Pods' packets, the kubelet's. A Service there would lock
-/// everybody out.
+/// Ports that the hosts use: SSH, the Kubernetes API, the pod network tunnel and the kubelet. A Service on one of them
+/// would lock users out.
 const HOST_PORTS: [i64; 4] = [22, 6443, 8472, 10250];
-/// That of Pods' encrypted packets. Services may have its number with other protocols.
-const ENCRYPTED_PORT: (&str, i64) = ("UDP", 8473);
+/// The port of encrypted pod traffic. Services may use the number with other protocols.
+const POD_ENCRYPTION_PORT: (&str, i64) = ("UDP", 8473);
 const EXCLUDED_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-pub struct LoadBalancers;
+pub struct LoadBalancerController;
 
-/// What each Service was told last of why it has no address, so that it is said once.
-type Troubles = BTreeMap<Key, String>;
+/// The last error reported for each Service, so that it is only reported once.
+type ReportedErrors = BTreeMap<Key, String>;
 
-/// The one key: of an object that is always there, because memory lasts as long as what it is of.
-fn everything() -> Key {
-    namespace_key(SYSTEM)
+/// The controller's single work queue key. The object that it names must always exist, because a key's state is dropped
+/// when its object is deleted.
+fn singleton_key() -> Key {
+    namespace_key(KUBE_SYSTEM)
 }
 
-impl Controller for LoadBalancers {
+impl Controller for LoadBalancerController {
     const NAME: &'static str = "service-controller";
-    type Memory = Troubles;
+    const WATCHES: Watches = Watches::Only(&[
+        watches::SERVICES,
+        watches::ENDPOINT_SLICES,
+        watches::NODES,
+        watches::NAMESPACES,
+    ]);
+    type KeyState = ReportedErrors;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        let concerns = changed.sides().any(|it| match it {
-            Object::Service(it) => it.kind == LOAD_BALANCER || it.meta.has_finalizer(FINALIZER),
-            Object::EndpointSlice(it) => leads_outside(it, view),
-            Object::Node(_) => is_moved(changed),
-            Object::Namespace(it) => it.meta.name() == SYSTEM,
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        let is_relevant = change.states().any(|it| match it {
+            Object::Service(it) => {
+                it.kind == LOAD_BALANCER || it.meta.has_finalizer(LOAD_BALANCER_FINALIZER)
+            }
+            Object::EndpointSlice(it) => affects_local_load_balancer(it, cache),
+            Object::Node(_) => has_node_changed(change),
+            Object::Namespace(it) => it.meta.name() == KUBE_SYSTEM,
             _ => false,
         });
-        if concerns { vec![everything()] } else { Vec::new() }
+        if is_relevant { vec![singleton_key()] } else { Vec::new() }
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, told: &mut Troubles) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, reported: &mut ReportedErrors) -> Plan {
         let mut plan = Plan::new();
-        let view = pass.view;
-        if pool_text(view) == Some(ELSEWHERE) {
-            for service in view.services().iter().filter(|it| has_ours(it, view)) {
+        let cache = ctx.cache;
+        if pool_text(cache) == Some(EXTERNAL_CONTROLLER) {
+            for service in cache.services().iter().filter(|it| has_managed_address(it, cache)) {
                 clean_up(&mut plan, service);
             }
-            told.clear();
+            reported.clear();
             return plan;
         }
-        for service in view.services().iter().filter(|it| is_left(it)) {
+        for service in cache.services().iter().filter(|it| needs_cleanup(it)) {
             clean_up(&mut plan, service);
         }
-        let mut ours: Vec<&Service> =
-            view.services().iter().map(|it| &**it).filter(|it| is_ours(it)).collect();
-        // Who has an address keeps it, and who asks for a certain one comes before those who take any.
-        ours.sort_by_key(|it| {
+        let mut managed: Vec<&Service> =
+            cache.services().iter().map(|it| &**it).filter(|it| needs_load_balancer(it)).collect();
+        // Services that have an address keep it, and those that request a specific one come before the others.
+        managed.sort_by_key(|it| {
             (it.ingress.is_empty(), it.load_balancer_ip.is_empty(), it.meta.created)
         });
-        let nodes = able_nodes(view);
-        let mut troubles = Troubles::new();
-        let pool = pool_of(view);
+        let nodes = eligible_nodes(cache);
+        let mut errors = ReportedErrors::new();
+        let pool = pool_of(cache);
         let outcomes = match &pool {
-            Some(Ok(pool)) => from_pool(pool, &ours, &nodes, view),
-            Some(Err(why)) => ours.iter().map(|_| Err(why.clone())).collect(),
-            None => from_nodes(&ours, &nodes, view),
+            Some(Ok(pool)) => assign_from_pool(pool, &managed, &nodes, cache),
+            Some(Err(error)) => managed.iter().map(|_| Err(error.clone())).collect(),
+            None => assign_node_addresses(&managed, &nodes, cache),
         };
-        for (service, outcome) in ours.into_iter().zip(outcomes) {
-            let trouble = outcome.as_ref().map_or_else(Some, |it| it.lack.as_ref());
-            if let Some(why) = trouble {
+        for (service, outcome) in managed.into_iter().zip(outcomes) {
+            let error_message = outcome.as_ref().map_or_else(Some, |it| it.family_error.as_ref());
+            if let Some(error) = error_message {
                 let key = &service.meta.key;
-                if told.get(key) != Some(why) {
+                if reported.get(key) != Some(error) {
                     let text = "Error syncing load balancer: failed to ensure load balancer";
-                    let message = format!("{text}: {why}");
-                    plan.note(key, Severity::Warning, "SyncLoadBalancerFailed", message);
+                    let message = format!("{text}: {error}");
+                    plan.record_event(
+                        key,
+                        EventSeverity::Warning,
+                        "SyncLoadBalancerFailed",
+                        message,
+                    );
                 }
-                troubles.insert(key.clone(), why.clone());
+                errors.insert(key.clone(), error.clone());
             }
             match outcome {
-                Ok(place) => put(&mut plan, service, &place),
-                Err(_) if may_stay(service, pool.as_ref(), view) => {}
-                Err(_) => withdraw(&mut plan, service),
+                Ok(assignment) => ensure_load_balancer(&mut plan, service, &assignment),
+                Err(_) if may_keep_addresses(service, pool.as_ref(), cache) => {}
+                Err(_) => withdraw_addresses(&mut plan, service),
             }
         }
-        *told = troubles;
+        *reported = errors;
         plan
     }
 }
 
-/// Where a Service is reached from outside.
+/// A Service's external addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Place {
+struct AddressAssignment {
     addresses: Vec<IpAddr>,
-    /// The node that answers for them, if they are not its own anyway.
+    /// The node that announces pool addresses; `None` for node addresses.
     announcer: Option<String>,
-    /// Why one of its families has none; the other serves meanwhile.
-    lack: Option<String>,
+    /// Why one IP family has no address, while the other is in use.
+    family_error: Option<String>,
 }
 
-impl Place {
+impl AddressAssignment {
     fn ingress(&self) -> Vec<Value> {
         let entry = |it: &IpAddr| json!({"ip": it.to_string(), "ipMode": "VIP"});
         self.addresses.iter().map(entry).collect()
     }
 }
 
-fn is_ours(service: &Service) -> bool {
+fn needs_load_balancer(service: &Service) -> bool {
     service.kind == LOAD_BALANCER
         && service.load_balancer_class.is_empty()
         && !service.meta.is_terminating()
 }
 
-/// Whether its load balancer was ours and is wanted no more.
-fn is_left(service: &Service) -> bool {
+/// Whether the Service has this controller's load balancer but no longer needs it.
+fn needs_cleanup(service: &Service) -> bool {
     service.load_balancer_class.is_empty()
-        && service.meta.has_finalizer(FINALIZER)
+        && service.meta.has_finalizer(LOAD_BALANCER_FINALIZER)
         && (service.meta.is_terminating() || service.kind != LOAD_BALANCER)
 }
 
-/// Whether what the Service has was given here: the finalizer alone does not tell, as cloud controllers set the same one.
-fn has_ours(service: &Service, view: &ClusterView) -> bool {
-    let is_lent =
-        |ip: &str| view.nodes().iter().any(|node| node.addresses.iter().any(|it| it == ip));
+/// Whether this controller assigned the Service's addresses. The finalizer is not enough, because cloud controllers use
+/// the same one.
+fn has_managed_address(service: &Service, cache: &ClusterCache) -> bool {
+    let is_node_address =
+        |ip: &str| cache.nodes().iter().any(|node| node.addresses.iter().any(|it| it == ip));
     service.load_balancer_class.is_empty()
-        && service.meta.has_finalizer(FINALIZER)
+        && service.meta.has_finalizer(LOAD_BALANCER_FINALIZER)
         && (service.meta.annotation(ANNOUNCED_BY_ANNOTATION).is_some()
-            || service.ingress.iter().filter_map(|it| it["ip"].as_str()).any(is_lent))
+            || service.ingress.iter().filter_map(|it| it["ip"].as_str()).any(is_node_address))
 }
 
-/// Whether a load balancer's nodes depend on these endpoints.
-fn leads_outside(slice: &EndpointSlice, view: &ClusterView) -> bool {
+/// Whether these endpoints determine which nodes serve a load balancer.
+fn affects_local_load_balancer(slice: &EndpointSlice, cache: &ClusterCache) -> bool {
     let key = slice
         .service()
         .and_then(|name| Key::new("", "services", slice.meta.namespace(), name).ok());
-    let service = key.and_then(|it| view.services().get(&it));
-    service.is_some_and(|it| is_ours(it) && it.is_external_local)
+    let service = key.and_then(|it| cache.services().get(&it));
+    service.is_some_and(|it| needs_load_balancer(it) && it.is_external_local)
 }
 
-fn pool_text(view: &ClusterView) -> Option<&str> {
-    let namespace = view.namespaces().get(&namespace_key(SYSTEM))?;
+fn pool_text(cache: &ClusterCache) -> Option<&str> {
+    let namespace = cache.namespaces().get(&namespace_key(KUBE_SYSTEM))?;
     namespace.meta.annotation(POOL_ANNOTATION).filter(|it| !it.is_empty())
 }
 
-/// `None`: the cluster has no pool. `Err`: somebody wrote what is none.
-fn pool_of(view: &ClusterView) -> Option<Result<Pool, String>> {
-    let pool = pool_text(view)?.parse::<Pool>();
-    Some(pool.map_err(|why| format!("annotation {POOL_ANNOTATION} of namespace {SYSTEM}: {why}")))
+/// Returns `None` if the cluster has no pool, and an error if the annotation is invalid.
+fn pool_of(cache: &ClusterCache) -> Option<Result<AddressPool, String>> {
+    let pool = pool_text(cache)?.parse::<AddressPool>();
+    Some(pool.map_err(|error| {
+        format!("annotation {POOL_ANNOTATION} of namespace {KUBE_SYSTEM}: {error}")
+    }))
 }
 
-fn able_nodes(view: &ClusterView) -> Vec<&Node> {
-    view.nodes().iter().map(|it| &**it).filter(|it| is_able(it)).collect()
+fn eligible_nodes(cache: &ClusterCache) -> Vec<&Node> {
+    cache.nodes().iter().map(|it| &**it).filter(|it| is_eligible(it)).collect()
 }
 
-fn is_able(node: &Node) -> bool {
+fn is_eligible(node: &Node) -> bool {
     node.ready().is_some_and(Condition::is_true)
         && !node.meta.is_terminating()
         && !node.meta.labels.contains_key(EXCLUDED_LABEL)
 }
 
-/// Whether a node began or ceased to be able to serve, or has other addresses: heartbeats change it all the time.
-fn is_moved(changed: &Changed) -> bool {
-    let place = |it: &Option<Object>| match it {
-        Some(Object::Node(it)) if is_able(it) => Some(it.addresses.clone()),
+/// Whether a node's eligibility or addresses changed. Heartbeats do not count.
+fn has_node_changed(change: &ObjectChange) -> bool {
+    let addresses = |it: &Option<Object>| match it {
+        Some(Object::Node(it)) if is_eligible(it) => Some(it.addresses.clone()),
         _ => None,
     };
-    place(&changed.before) != place(&changed.after)
+    addresses(&change.before) != addresses(&change.after)
 }
 
-/// Those of the nodes that would not drop the Service's traffic.
-fn serving_nodes<'a>(service: &Service, nodes: &[&'a Node], view: &ClusterView) -> Vec<&'a Node> {
+/// The nodes that can serve the Service, given its `externalTrafficPolicy`.
+fn serving_nodes<'a>(service: &Service, nodes: &[&'a Node], cache: &ClusterCache) -> Vec<&'a Node> {
     if !service.is_external_local {
         return nodes.to_vec();
     }
-    let slices = view.endpoint_slices().using(service.meta.namespace(), service.meta.name());
+    let slices =
+        cache.endpoint_slices().referring_to(service.meta.namespace(), service.meta.name());
     let with_endpoints: BTreeSet<&str> = slices
         .flat_map(|it| &it.endpoints)
         .filter(|it| it["conditions"]["ready"] != false)
@@ -201,267 +224,316 @@ fn serving_nodes<'a>(service: &Service, nodes: &[&'a Node], view: &ClusterView) 
     nodes.iter().copied().filter(|it| with_endpoints.contains(it.name())).collect()
 }
 
-fn from_pool(
-    pool: &Pool,
-    ours: &[&Service],
+fn assign_from_pool(
+    pool: &AddressPool,
+    managed: &[&Service],
     nodes: &[&Node],
-    view: &ClusterView,
-) -> Vec<Result<Place, String>> {
-    let mut taken = BTreeSet::new();
-    let mut burdens: BTreeMap<String, usize> = BTreeMap::new();
-    for service in ours {
+    cache: &ClusterCache,
+) -> Vec<Result<AddressAssignment, String>> {
+    let mut allocated = BTreeSet::new();
+    let mut n_announced: BTreeMap<String, usize> = BTreeMap::new();
+    for service in managed {
         if let Some(node) = service.meta.annotation(ANNOUNCED_BY_ANNOTATION) {
-            *burdens.entry(node.to_owned()).or_default() += 1;
+            *n_announced.entry(node.to_owned()).or_default() += 1;
         }
     }
-    let mut kept: Vec<Vec<IpAddr>> = ours.iter().map(|it| kept_addresses(it, pool)).collect();
-    kept.iter_mut().for_each(|it| it.retain(|it| taken.insert(*it)));
-    let mut out = Vec::new();
-    for (service, kept) in ours.iter().zip(kept) {
-        let mut place = Place::default();
+    let mut retained: Vec<Vec<IpAddr>> =
+        managed.iter().map(|it| retained_addresses(it, pool)).collect();
+    retained.iter_mut().for_each(|it| it.retain(|it| allocated.insert(*it)));
+    let mut results = Vec::new();
+    for (service, retained) in managed.iter().zip(retained) {
+        let mut assignment = AddressAssignment::default();
         for family in families(service) {
-            let kept = kept.iter().copied().find(|it| Family::of(*it) == family);
-            match kept.map_or_else(|| free_address(service, family, pool, &taken), Ok) {
-                Ok(address) => place.addresses.push(address),
-                Err(why) => place.lack = place.lack.or(Some(why)),
+            let retained = retained.iter().copied().find(|it| AddressFamily::of(*it) == family);
+            match retained.map_or_else(|| free_address(service, family, pool, &allocated), Ok) {
+                Ok(address) => assignment.addresses.push(address),
+                Err(error) => assignment.family_error = assignment.family_error.or(Some(error)),
             }
         }
-        if place.addresses.is_empty() {
-            out.push(Err(place.lack.unwrap_or_default()));
+        if assignment.addresses.is_empty() {
+            results.push(Err(assignment.family_error.unwrap_or_default()));
             continue;
         }
-        taken.extend(&place.addresses);
-        let able = serving_nodes(service, nodes, view);
-        out.push(Ok(Place { announcer: announcer(service, &able, &mut burdens), ..place }));
+        allocated.extend(&assignment.addresses);
+        let eligible = serving_nodes(service, nodes, cache);
+        results.push(Ok(AddressAssignment {
+            announcer: choose_announcer(service, &eligible, &mut n_announced),
+            ..assignment
+        }));
     }
-    out
+    results
 }
 
-/// In the Service's order; at least one.
-fn families(service: &Service) -> Vec<Family> {
-    let family = |it: &String| if it == "IPv6" { Family::Ipv6 } else { Family::Ipv4 };
+/// The Service's IP families in order; never empty.
+fn families(service: &Service) -> Vec<AddressFamily> {
+    let family = |it: &String| if it == "IPv6" { AddressFamily::Ipv6 } else { AddressFamily::Ipv4 };
     match service.ip_families.as_slice() {
-        [] => vec![Family::Ipv4],
-        // Early releases gave an IPv4 address whatever was asked for.
-        [first, ..] if first == "IPv6" && service.cluster_ip.contains('.') => vec![Family::Ipv4],
-        some => some.iter().map(family).collect(),
+        [] => vec![AddressFamily::Ipv4],
+        // Early releases assigned an IPv4 cluster IP regardless of `ipFamilies`.
+        [first, ..] if first == "IPv6" && service.cluster_ip.contains('.') => {
+            vec![AddressFamily::Ipv4]
+        }
+        families => families.iter().map(family).collect(),
     }
 }
 
-/// The address of this family that the Service asks for. It can name one only: of its other family it takes any.
-fn requested(service: &Service, family: Family) -> Result<Option<IpAddr>, String> {
-    let (wanted, families) = (&service.load_balancer_ip, families(service));
-    match wanted.parse::<IpAddr>() {
-        _ if wanted.is_empty() => Ok(None),
-        Ok(it) if Family::of(it) == family => Ok(Some(it)),
-        Ok(it) if families.contains(&Family::of(it)) => Ok(None),
-        _ => Err(format!("requested IP {wanted} is no {} address", family.name())),
+/// The requested `loadBalancerIP`, if it is of this family. The other family gets any address.
+fn requested_address(service: &Service, family: AddressFamily) -> Result<Option<IpAddr>, String> {
+    let (desired, families) = (&service.load_balancer_ip, families(service));
+    match desired.parse::<IpAddr>() {
+        _ if desired.is_empty() => Ok(None),
+        Ok(it) if AddressFamily::of(it) == family => Ok(Some(it)),
+        Ok(it) if families.contains(&AddressFamily::of(it)) => Ok(None),
+        _ => Err(format!("requested IP {desired} is not an {} address", family.name())),
     }
 }
 
-fn present_addresses(service: &Service) -> impl Iterator<Item = IpAddr> + '_ {
+fn current_addresses(service: &Service) -> impl Iterator<Item = IpAddr> + '_ {
     service.ingress.iter().filter_map(|it| it["ip"].as_str()?.parse().ok())
 }
 
-/// The addresses that the Service has and may go on having: of each of its families one at most.
-fn kept_addresses(service: &Service, pool: &Pool) -> Vec<IpAddr> {
-    let kept = |family: Family| {
-        let mut present = present_addresses(service).filter(|it| Family::of(*it) == family);
-        let (Some(address), None) = (present.next(), present.next()) else { return None };
-        let is_wanted = requested(service, family).ok()?.is_none_or(|it| it == address);
-        (is_wanted && pool.contains(address)).then_some(address)
+/// The current addresses that the Service may keep, at most one per family.
+fn retained_addresses(service: &Service, pool: &AddressPool) -> Vec<IpAddr> {
+    let retained = |family: AddressFamily| {
+        let mut current = current_addresses(service).filter(|it| AddressFamily::of(*it) == family);
+        let (Some(address), None) = (current.next(), current.next()) else { return None };
+        let matches_request =
+            requested_address(service, family).ok()?.is_none_or(|it| it == address);
+        (matches_request && pool.contains(address)).then_some(address)
     };
-    families(service).into_iter().filter_map(kept).collect()
+    families(service).into_iter().filter_map(retained).collect()
 }
 
 fn free_address(
     service: &Service,
-    family: Family,
-    pool: &Pool,
-    taken: &BTreeSet<IpAddr>,
+    family: AddressFamily,
+    pool: &AddressPool,
+    allocated: &BTreeSet<IpAddr>,
 ) -> Result<IpAddr, String> {
-    match requested(service, family)? {
+    match requested_address(service, family)? {
         Some(it) if !pool.contains(it) => {
             Err(format!("requested IP {it} is not in the pool {pool}"))
         }
-        Some(it) if taken.contains(&it) => Err(format!("requested IP {it} is already allocated")),
+        Some(it) if allocated.contains(&it) => {
+            Err(format!("requested IP {it} is already allocated"))
+        }
         Some(it) => Ok(it),
-        None => pool.addresses_of(family).find(|it| !taken.contains(it)).ok_or_else(|| {
-            let is_plain = family == Family::Ipv4 && !pool.has(Family::Ipv6);
-            let which = if is_plain { String::new() } else { format!("{} ", family.name()) };
-            format!("no {which}address is free in the pool {pool}")
+        None => pool.addresses_of(family).find(|it| !allocated.contains(it)).ok_or_else(|| {
+            let is_ipv4_only =
+                family == AddressFamily::Ipv4 && !pool.has_family(AddressFamily::Ipv6);
+            let family_prefix =
+                if is_ipv4_only { String::new() } else { format!("{} ", family.name()) };
+            format!("no {family_prefix}address is free in the pool {pool}")
         }),
     }
 }
 
-/// The node that answers for the address: the one that does, while it is able to, or else the least burdened. While nobody is
-/// able to, nothing is won by a change.
-fn announcer(
+/// Chooses the announcing node: the current one while it is eligible, otherwise the least loaded. If no node is
+/// eligible, the current one stays.
+fn choose_announcer(
     service: &Service,
-    able: &[&Node],
-    burdens: &mut BTreeMap<String, usize>,
+    eligible: &[&Node],
+    n_announced: &mut BTreeMap<String, usize>,
 ) -> Option<String> {
-    let present = service.meta.annotation(ANNOUNCED_BY_ANNOTATION);
-    if let Some(node) = present
-        && (able.is_empty() || able.iter().any(|it| it.name() == node))
+    let current = service.meta.annotation(ANNOUNCED_BY_ANNOTATION);
+    if let Some(node) = current
+        && (eligible.is_empty() || eligible.iter().any(|it| it.name() == node))
     {
         return Some(node.to_owned());
     }
-    let burden = |it: &&&Node| (burdens.get(it.name()).copied().unwrap_or(0), it.name().to_owned());
-    let chosen = able.iter().min_by_key(burden)?.name().to_owned();
-    *burdens.entry(chosen.clone()).or_default() += 1;
+    let load =
+        |it: &&&Node| (n_announced.get(it.name()).copied().unwrap_or(0), it.name().to_owned());
+    let chosen = eligible.iter().min_by_key(load)?.name().to_owned();
+    *n_announced.entry(chosen.clone()).or_default() += 1;
     Some(chosen)
 }
 
-/// Every able node lends its addresses; a port of theirs belongs to one Service in each family.
-fn from_nodes(
-    ours: &[&Service],
+/// Assigns the addresses of all eligible nodes. Each port can be used by one Service per family.
+fn assign_node_addresses(
+    managed: &[&Service],
     nodes: &[&Node],
-    view: &ClusterView,
-) -> Vec<Result<Place, String>> {
-    let mut owners: BTreeMap<(Family, &str, i64), &Service> = BTreeMap::new();
-    let mut out = Vec::new();
-    for service in ours.iter().copied() {
-        let is_own = |it: (&str, i64)| HOST_PORTS.contains(&it.1) || it == ENCRYPTED_PORT;
-        if let Some((.., port)) = ports(service).find(|it| is_own((it.1, it.2))) {
-            let why = "is the nodes' own; a pool gives the service an address of its own";
-            out.push(Err(format!("port {port} {why} (kactor up --load-balancer-pool)")));
+    cache: &ClusterCache,
+) -> Vec<Result<AddressAssignment, String>> {
+    let mut owners: BTreeMap<(AddressFamily, &str, i64), &Service> = BTreeMap::new();
+    let mut results = Vec::new();
+    for service in managed.iter().copied() {
+        let is_reserved = |it: (&str, i64)| HOST_PORTS.contains(&it.1) || it == POD_ENCRYPTION_PORT;
+        if let Some((.., port)) = ports(service).find(|it| is_reserved((it.1, it.2))) {
+            let error =
+                "is reserved on the nodes; configure a pool to give the service its own address";
+            results.push(Err(format!("port {port} {error} (kactor up --load-balancer-pool)")));
             continue;
         }
-        let held = ports(service).find_map(|it| Some((it, owners.get(&it).copied()?)));
-        if let Some(((_, protocol, port), owner)) = held {
+        let conflict = ports(service).find_map(|it| Some((it, owners.get(&it).copied()?)));
+        if let Some(((_, protocol, port), owner)) = conflict {
             let owner = format!("{}/{}", owner.meta.namespace(), owner.meta.name());
-            out.push(Err(format!(
-                "port {port}/{protocol} of the nodes belongs to service {owner}"
+            results.push(Err(format!(
+                "port {port}/{protocol} on the nodes is already used by service {owner}"
             )));
             continue;
         }
-        let place = lent(service, nodes, view);
-        if place.is_ok() {
+        let assignment = node_addresses(service, nodes, cache);
+        if assignment.is_ok() {
             owners.extend(ports(service).map(|it| (it, service)));
         }
-        out.push(place);
+        results.push(assignment);
     }
-    out
+    results
 }
 
-fn ports(service: &Service) -> impl Iterator<Item = (Family, &str, i64)> {
-    let of = |family| service.ports.iter().map(move |it| (family, it.protocol.as_str(), it.port));
-    families(service).into_iter().flat_map(of)
+fn ports(service: &Service) -> impl Iterator<Item = (AddressFamily, &str, i64)> {
+    let ports_of_family =
+        |family| service.ports.iter().map(move |it| (family, it.protocol.as_str(), it.port));
+    families(service).into_iter().flat_map(ports_of_family)
 }
 
-fn lent(service: &Service, nodes: &[&Node], view: &ClusterView) -> Result<Place, String> {
-    let all: BTreeSet<IpAddr> = if nodes.is_empty() {
-        // Nobody is able to: nothing is won by a change.
-        present_addresses(service).collect()
+fn node_addresses(
+    service: &Service,
+    nodes: &[&Node],
+    cache: &ClusterCache,
+) -> Result<AddressAssignment, String> {
+    let candidates: BTreeSet<IpAddr> = if nodes.is_empty() {
+        // No node is eligible, so keep the current addresses.
+        current_addresses(service).collect()
     } else {
-        let able = serving_nodes(service, nodes, view);
-        able.iter().flat_map(|it| &it.addresses).filter_map(|it| it.parse().ok()).collect()
+        let eligible = serving_nodes(service, nodes, cache);
+        eligible.iter().flat_map(|it| &it.addresses).filter_map(|it| it.parse().ok()).collect()
     };
-    let mut place = Place::default();
+    let mut assignment = AddressAssignment::default();
     for family in families(service) {
         let mut addresses: Vec<IpAddr> =
-            all.iter().copied().filter(|it| Family::of(*it) == family).collect();
+            candidates.iter().copied().filter(|it| AddressFamily::of(*it) == family).collect();
         if addresses.is_empty() {
-            if family == Family::Ipv6 && !all.is_empty() {
-                let why = "no ready node has an IPv6 address, and the cluster has no pool";
-                place.lack = Some(why.to_owned());
+            if family == AddressFamily::Ipv6 && !candidates.is_empty() {
+                let error = "no ready node has an IPv6 address, and the cluster has no pool";
+                assignment.family_error = Some(error.to_owned());
             }
             continue;
         }
-        let wanted = requested(service, family);
-        addresses.retain(|it| wanted == Ok(None) || wanted == Ok(Some(*it)));
+        let desired = requested_address(service, family);
+        addresses.retain(|it| desired == Ok(None) || desired == Ok(Some(*it)));
         if addresses.is_empty() {
-            let wanted = &service.load_balancer_ip;
+            let desired = &service.load_balancer_ip;
             return Err(format!(
-                "requested IP {wanted} is no address of a ready node, and the cluster has no pool"
+                "requested IP {desired} is not the address of a ready node, and the cluster has no pool"
             ));
         }
-        place.addresses.extend(addresses);
+        assignment.addresses.extend(addresses);
     }
-    Ok(place)
+    Ok(assignment)
 }
 
-/// Writes what differs, the finalizer with it: who has an address is not gone before it is given back.
-fn put(plan: &mut Plan, service: &Service, place: &Place) {
+/// Updates the status, annotation and finalizer if needed. The finalizer ensures that the address is released before
+/// the Service is deleted.
+fn ensure_load_balancer(plan: &mut Plan, service: &Service, assignment: &AddressAssignment) {
     let meta = &service.meta;
-    let ingress = place.ingress();
+    let ingress = assignment.ingress();
     let announcer = meta.annotation(ANNOUNCED_BY_ANNOTATION);
-    let is_announced = announcer == place.announcer.as_deref();
-    if service.ingress == ingress && is_announced && meta.has_finalizer(FINALIZER) {
+    let is_announced = announcer == assignment.announcer.as_deref();
+    if service.ingress == ingress && is_announced && meta.has_finalizer(LOAD_BALANCER_FINALIZER) {
         return;
     }
     let key = &meta.key;
-    let is_new = service.ingress.is_empty() || !meta.has_finalizer(FINALIZER);
+    let is_new = service.ingress.is_empty() || !meta.has_finalizer(LOAD_BALANCER_FINALIZER);
     let (reason, message) = if is_new {
-        plan.note(key, Severity::Normal, "EnsuringLoadBalancer", "Ensuring load balancer");
+        plan.record_event(
+            key,
+            EventSeverity::Normal,
+            "EnsuringLoadBalancer",
+            "Ensuring load balancer",
+        );
         ("EnsuredLoadBalancer", "Ensured load balancer")
     } else {
         ("UpdatedLoadBalancer", "Updated load balancer with new hosts")
     };
     let mut metadata = json!({});
-    if !meta.has_finalizer(FINALIZER) {
-        let mut all: Vec<&str> = meta.finalizers.iter().map(String::as_str).collect();
-        all.push(FINALIZER);
-        metadata["finalizers"] = json!(all);
+    if !meta.has_finalizer(LOAD_BALANCER_FINALIZER) {
+        let mut finalizers: Vec<&str> = meta.finalizers.iter().map(String::as_str).collect();
+        finalizers.push(LOAD_BALANCER_FINALIZER);
+        metadata["finalizers"] = json!(finalizers);
     }
     if !is_announced {
-        metadata["annotations"] = json!({ANNOUNCED_BY_ANNOTATION: place.announcer});
+        metadata["annotations"] = json!({ANNOUNCED_BY_ANNOTATION: assignment.announcer});
     }
-    let done = Note::new(key, Severity::Normal, reason, message);
-    write(plan, service, ingress, metadata, done);
+    let success_event = ObjectEvent::new(key, EventSeverity::Normal, reason, message);
+    patch_status_and_metadata(plan, service, ingress, metadata, success_event);
 }
 
-/// Whether a Service that cannot get what it should have keeps what it has. What a pool does not give it may be another's soon;
-/// the nodes' own addresses go on serving while two Services want the same port.
-fn may_stay(service: &Service, pool: Option<&Result<Pool, String>>, view: &ClusterView) -> bool {
-    let is_of_a_node = |ingress: &Value| {
-        let mut addresses = view.nodes().iter().flat_map(|it| &it.addresses);
+/// Whether a Service keeps its current addresses after an assignment error. A pool address may soon be assigned to
+/// another Service, so it is withdrawn. Node addresses keep serving during a port conflict.
+fn may_keep_addresses(
+    service: &Service,
+    pool: Option<&Result<AddressPool, String>>,
+    cache: &ClusterCache,
+) -> bool {
+    let is_node_address = |ingress: &Value| {
+        let mut addresses = cache.nodes().iter().flat_map(|it| &it.addresses);
         addresses.any(|it| ingress["ip"] == it.as_str())
     };
     service.ingress.is_empty()
         || match pool {
             Some(Ok(_)) => false,
-            Some(Err(_)) => true, // a slip of the pen takes nothing away
-            None => service.ingress.iter().all(is_of_a_node),
+            Some(Err(_)) => true, // a typo in the pool must not take addresses away
+            None => service.ingress.iter().all(is_node_address),
         }
 }
 
-/// Takes the address away. The Service still wants one, so it stays ours.
-fn withdraw(plan: &mut Plan, service: &Service) {
+/// Removes the addresses. The Service still needs one, so the finalizer stays.
+fn withdraw_addresses(plan: &mut Plan, service: &Service) {
     let (key, message) = (&service.meta.key, "Withdrew the address of the load balancer");
-    let done = Note::new(key, Severity::Normal, "UpdatedLoadBalancer", message);
-    write(plan, service, Vec::new(), unannounced(&service.meta), done);
+    let success_event =
+        ObjectEvent::new(key, EventSeverity::Normal, "UpdatedLoadBalancer", message);
+    patch_status_and_metadata(
+        plan,
+        service,
+        Vec::new(),
+        clear_announcer(&service.meta),
+        success_event,
+    );
 }
 
-/// Metadata by which no node answers for the Service.
-fn unannounced(meta: &Meta) -> Value {
+/// The metadata patch that removes the announcing node.
+fn clear_announcer(meta: &Meta) -> Value {
     match meta.annotation(ANNOUNCED_BY_ANNOTATION) {
         Some(_) => json!({"annotations": {ANNOUNCED_BY_ANNOTATION: null}}),
         None => json!({}),
     }
 }
 
-/// Gives the address back, and lets the Service go.
+/// Releases the addresses and removes the finalizer.
 fn clean_up(plan: &mut Plan, service: &Service) {
     let meta = &service.meta;
     let key = &meta.key;
-    plan.note(key, Severity::Normal, "DeletingLoadBalancer", "Deleting load balancer");
-    let left: Vec<&String> = meta.finalizers.iter().filter(|it| *it != FINALIZER).collect();
-    let mut metadata = unannounced(meta);
-    metadata["finalizers"] = json!(left);
-    let done = Note::new(key, Severity::Normal, "DeletedLoadBalancer", "Deleted load balancer");
-    write(plan, service, Vec::new(), metadata, done);
+    plan.record_event(key, EventSeverity::Normal, "DeletingLoadBalancer", "Deleting load balancer");
+    let remaining: Vec<&String> =
+        meta.finalizers.iter().filter(|it| *it != LOAD_BALANCER_FINALIZER).collect();
+    let mut metadata = clear_announcer(meta);
+    metadata["finalizers"] = json!(remaining);
+    let success_event = ObjectEvent::new(
+        key,
+        EventSeverity::Normal,
+        "DeletedLoadBalancer",
+        "Deleted load balancer",
+    );
+    patch_status_and_metadata(plan, service, Vec::new(), metadata, success_event);
 }
 
-/// One request for all of it, by `status`: that is what the controller's role lets it write.
-fn write(plan: &mut Plan, service: &Service, ingress: Vec<Value>, metadata: Value, done: Note) {
+/// Writes status and metadata in one request to the `status` subresource, which is all that the controller's role
+/// permits.
+fn patch_status_and_metadata(
+    plan: &mut Plan,
+    service: &Service,
+    ingress: Vec<Value>,
+    metadata: Value,
+    success_event: ObjectEvent,
+) {
     let ingress = if ingress.is_empty() { Value::Null } else { Value::from(ingress) };
     let status = json!({"loadBalancer": {"ingress": ingress}});
-    let effect = plan.patch_status_exactly(&service.meta, status).on_done(done);
-    let (Request::Patch { patch, .. }, Value::Object(fields)) = (&mut effect.request, metadata)
+    let request = plan.patch_status_if_unchanged(&service.meta, status).on_success(success_event);
+    let (PlanOperation::Patch { patch, .. }, Value::Object(fields)) =
+        (&mut request.operation, metadata)
     else {
-        unreachable!("a patch of the status was just made, and metadata is a map");
+        unreachable!("the request is a status patch and metadata is an object");
     };
     for (field, value) in fields {
         patch["metadata"][field] = value;

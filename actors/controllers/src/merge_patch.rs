@@ -1,9 +1,9 @@
-//! RFC 7386: the one kind of patch that plans carry.
+//! JSON merge patch (RFC 7386), the only patch type that plans use.
 
 use kactor_view::Labels;
 use serde_json::{Map, Value};
 
-/// Changes `target` as the patch says: maps merge, `null` removes, everything else replaces.
+/// Applies a merge patch: objects are merged, `null` removes a field, and any other value replaces it.
 pub fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(fields) = patch else {
         *target = patch.clone();
@@ -13,7 +13,7 @@ pub fn merge(target: &mut Value, patch: &Value) {
         *target = Value::Object(Map::new());
     }
     let Value::Object(target) = target else {
-        unreachable!("it was made a map above");
+        unreachable!("target was just set to an object");
     };
     for (field, value) in fields {
         if value.is_null() {
@@ -24,11 +24,12 @@ pub fn merge(target: &mut Value, patch: &Value) {
     }
 }
 
-/// The patch that leaves `new` alone in the place of `old`: what is gone is named with `null`, or it would be kept.
-pub(crate) fn replacing(old: &Labels, new: &Labels) -> Value {
-    let gone = old.keys().filter(|it| !new.contains_key(*it)).map(|it| (it.clone(), Value::Null));
-    let kept = new.iter().map(|(name, value)| (name.clone(), value.as_str().into()));
-    Value::Object(gone.chain(kept).collect())
+/// Builds the patch that replaces `old` with `new`. Removed keys are set to `null`.
+pub(crate) fn replace_map_patch(old: &Labels, new: &Labels) -> Value {
+    let removed =
+        old.keys().filter(|it| !new.contains_key(*it)).map(|it| (it.clone(), Value::Null));
+    let updated = new.iter().map(|(name, value)| (name.clone(), value.as_str().into()));
+    Value::Object(removed.chain(updated).collect())
 }
 
 #[cfg(test)]
@@ -37,7 +38,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn maps_merge_nulls_remove_and_lists_are_replaced() {
+    fn merges_objects_removes_nulls_and_replaces_arrays() {
         let mut target = json!({"a": {"b": 1, "c": 2}, "l": [1, 2]});
         merge(&mut target, &json!({"a": {"b": null, "d": {"e": null}}, "l": [3]}));
         assert_eq!(target, json!({"a": {"c": 2, "d": {}}, "l": [3]}));

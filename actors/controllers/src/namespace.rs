@@ -1,25 +1,26 @@
-//! Namespace controller: what a terminating Namespace contains is deleted, then its finalizer is taken away.
+//! Namespace controller: deletes the contents of a terminating Namespace, then removes its finalizer.
 //!
-//! Follows kubernetes pkg/controller/namespace. It deletes and waits: the Namespace is finalized only at a view in
-//! which nothing of it is left, and the API admits nothing new into a terminating Namespace.
+//! Follows Kubernetes' pkg/controller/namespace. The Namespace is finalized only when the cache shows it empty. The API
+//! rejects new objects in a terminating Namespace.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Condition, Meta, Namespace, Object};
+use kactor_view::watches::Watches;
+use kactor_view::{ClusterCache, Condition, Meta, Namespace, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::conditions::{self, WholeSeconds};
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner;
-use crate::plan::{Pace, Plan, Propagation, Request};
+use crate::plan::{Plan, PlanOperation, PropagationPolicy, SendMode};
 
-/// Most deletions of one pass; the next follows when they are seen.
-const DELETES_PER_PASS_MAX: usize = 200;
+/// Maximum number of deletions per reconcile. Observing them triggers the next reconcile.
+const DELETES_PER_RECONCILE_MAX: usize = 200;
 const FINALIZER: &str = "kubernetes";
-/// Conditions with reason and message that clients look for and that are never true here: kinds are known without asking,
-/// and a deletion that is refused is tried again.
+/// Conditions (type, reason, message) that clients expect but that are always false here: no discovery is needed, and
+/// failed deletions are retried.
 const NO_FAILURES: [(&str, &str, &str); 3] = [
     (
         "NamespaceDeletionDiscoveryFailure",
@@ -42,44 +43,47 @@ pub struct NamespaceController;
 
 impl Controller for NamespaceController {
     const NAME: &'static str = "namespace-controller";
-    type Memory = NoMemory;
+    /// A terminating namespace waits for all its objects.
+    const WATCHES: Watches = Watches::All;
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        if let Some(Object::Namespace(namespace)) = changed.object() {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        if let Some(Object::Namespace(namespace)) = change.object() {
             return vec![namespace.meta.key.clone()];
         }
-        let key = match changed.key.namespace() {
+        let key = match change.key.namespace() {
             "" => return Vec::new(),
             name => namespace_key(name),
         };
-        let is_terminating = view.namespaces().get(&key).is_some_and(|it| it.meta.is_terminating());
+        let is_terminating =
+            cache.namespaces().get(&key).is_some_and(|it| it.meta.is_terminating());
         if is_terminating { vec![key] } else { Vec::new() }
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(namespace) = pass.view.namespaces().get(pass.key) else {
+        let Some(namespace) = ctx.cache.namespaces().get(ctx.key) else {
             return plan;
         };
         if !namespace.meta.is_terminating() {
             return plan;
         }
-        let contents: Vec<&Arc<Meta>> = pass
-            .view
+        let contents: Vec<&Arc<Meta>> = ctx
+            .cache
             .contents(namespace.meta.name())
-            .filter(|it| !it.api_version.is_empty()) // the store's own keys are no objects
+            .filter(|it| !it.api_version.is_empty()) // the store's internal keys are not API objects
             .collect();
-        plan.pace = Pace::Abreast;
-        // Pods first: while one runs, what it is fenced and configured by stays (KEP-5080).
+        plan.send_mode = SendMode::Concurrent;
+        // Delete pods first, so that a running pod keeps its NetworkPolicies and configuration (KEP-5080).
         let is_pod = |it: &Arc<Meta>| it.key.resource() == "pods" && it.key.group().is_empty();
         let has_pods = contents.iter().any(|it| is_pod(it));
-        let at_hand: Vec<&Arc<Meta>> =
+        let current_batch: Vec<&Arc<Meta>> =
             contents.iter().copied().filter(|it| !has_pods || is_pod(it)).collect();
-        let due = at_hand.iter().filter(|it| !it.is_terminating());
-        for object in due.take(DELETES_PER_PASS_MAX) {
-            plan.delete_with(object, Some(Propagation::Background), None);
+        let to_delete = current_batch.iter().filter(|it| !it.is_terminating());
+        for object in to_delete.take(DELETES_PER_RECONCILE_MAX) {
+            plan.delete_with(object, Some(PropagationPolicy::Background), None);
         }
-        report(&mut plan, namespace, &at_hand, pass);
+        sync_status(&mut plan, namespace, &current_batch, ctx);
         if contents.is_empty() {
             finalize(&mut plan, namespace);
         }
@@ -88,22 +92,26 @@ impl Controller for NamespaceController {
 }
 
 pub(crate) fn namespace_key(name: &str) -> Key {
-    Key::new("", "namespaces", "", name).expect("the name of a namespace that is stored")
+    Key::new("", "namespaces", "", name).expect("a stored namespace name is valid")
 }
 
 fn finalize(plan: &mut Plan, namespace: &Namespace) {
     let meta = &namespace.meta;
     if namespace.spec_finalizers.is_empty() {
-        // All said and done; a second deletion removes what an earlier one had to leave.
+        // Finalization is done. Delete again to remove the object that the first deletion had to keep.
         if meta.finalizers.is_empty() {
             plan.delete(meta);
         }
         return;
     }
-    let left: Vec<&String> =
+    let remaining: Vec<&String> =
         namespace.spec_finalizers.iter().filter(|it| *it != FINALIZER).collect();
-    if left.len() == namespace.spec_finalizers.len() {
-        plan.trace(&meta.key, "FinalizersRemain", format!("{left:?} are for others to remove"));
+    if remaining.len() == namespace.spec_finalizers.len() {
+        plan.explain(
+            &meta.key,
+            "FinalizersRemain",
+            format!("waiting for other controllers to remove {remaining:?}"),
+        );
         return;
     }
     let body = json!({
@@ -120,16 +128,21 @@ fn finalize(plan: &mut Plan, namespace: &Namespace) {
             "creationTimestamp": meta.created.to_string(),
             "deletionTimestamp": meta.deleting.map(|it| it.to_string()),
         },
-        "spec": {"finalizers": left},
+        "spec": {"finalizers": remaining},
         "status": {"phase": "Terminating"},
     });
-    // The status patch of the same pass would take the revision that this update assumes.
-    plan.effects.retain(|it| it.key != meta.key);
-    plan.add(meta.key.clone(), Request::Update { subresource: "finalize", body });
+    // Drop this plan's status patch, which would invalidate the revision that the update requires.
+    plan.requests.retain(|it| it.key != meta.key);
+    plan.add(meta.key.clone(), PlanOperation::Update { subresource: "finalize", body });
 }
 
-/// Phase and the conditions that tell a waiting user what is left of that whose turn it is.
-fn report(plan: &mut Plan, namespace: &Namespace, contents: &[&Arc<Meta>], pass: &Pass<'_>) {
+/// Updates the phase and the conditions that show what remains of the current batch.
+fn sync_status(
+    plan: &mut Plan,
+    namespace: &Namespace,
+    contents: &[&Arc<Meta>],
+    ctx: &ReconcileContext<'_>,
+) {
     let mut by_resource: BTreeMap<String, usize> = BTreeMap::new();
     let mut by_finalizer: BTreeMap<&str, usize> = BTreeMap::new();
     for object in contents {
@@ -139,20 +152,20 @@ fn report(plan: &mut Plan, namespace: &Namespace, contents: &[&Arc<Meta>], pass:
             *by_finalizer.entry(finalizer).or_insert(0) += 1;
         }
     }
-    let some_content: Vec<String> = by_resource
+    let remaining_resources: Vec<String> = by_resource
         .iter()
         .map(|(resource, n)| format!("{resource} has {n} resource instances"))
         .collect();
-    let some_finalizers: Vec<String> = by_finalizer
+    let remaining_finalizers: Vec<String> = by_finalizer
         .iter()
         .map(|(finalizer, n)| format!("{finalizer} in {n} resource instances"))
         .collect();
-    let told = [
+    let remaining = [
         condition(
             "NamespaceContentRemaining",
             ("SomeResourcesRemain", "ContentRemoved"),
             ("Some resources are remaining", "All content successfully removed"),
-            &some_content,
+            &remaining_resources,
         ),
         condition(
             "NamespaceFinalizersRemaining",
@@ -161,34 +174,42 @@ fn report(plan: &mut Plan, namespace: &Namespace, contents: &[&Arc<Meta>], pass:
                 "Some content in the namespace has finalizers remaining",
                 "All content-preserving finalizers finished",
             ),
-            &some_finalizers,
+            &remaining_finalizers,
         ),
     ];
-    let mut all: Vec<Condition> = namespace.conditions.clone();
+    let mut new_conditions: Vec<Condition> = namespace.conditions.clone();
     let no_failures = NO_FAILURES
         .map(|(kind, reason, message)| condition(kind, ("", reason), ("", message), &[]));
-    for mut fresh in no_failures.into_iter().chain(told) {
-        let before = Condition::find(&all, &fresh.kind);
-        if before.is_some_and(|it| it.status == fresh.status && it.message == fresh.message) {
+    for mut desired in no_failures.into_iter().chain(remaining) {
+        let current = Condition::find(&new_conditions, &desired.kind);
+        if current.is_some_and(|it| it.status == desired.status && it.message == desired.message) {
             continue;
         }
-        let since = before.filter(|it| it.status == fresh.status).and_then(|it| it.last_transition);
-        fresh.last_transition = since.or(Some(pass.now.whole_seconds()));
-        all.retain(|it| it.kind != fresh.kind);
-        all.push(fresh);
+        let since =
+            current.filter(|it| it.status == desired.status).and_then(|it| it.last_transition);
+        desired.last_transition = since.or(Some(ctx.now.whole_seconds()));
+        new_conditions.retain(|it| it.kind != desired.kind);
+        new_conditions.push(desired);
     }
-    if all != namespace.conditions || namespace.phase != "Terminating" {
-        let status = json!({"phase": "Terminating", "conditions": conditions::values(&all)});
+    if new_conditions != namespace.conditions || namespace.phase != "Terminating" {
+        let status =
+            json!({"phase": "Terminating", "conditions": conditions::values(&new_conditions)});
         plan.patch_status(&namespace.meta, status);
     }
 }
 
-/// True with the first of each pair while something is left, else false with the second.
-fn condition(kind: &str, reasons: (&str, &str), texts: (&str, &str), left: &[String]) -> Condition {
-    let (status, reason, message) = if left.is_empty() {
-        ("False", reasons.1, texts.1.to_owned())
+/// Builds a condition that is true, with the first reason and message, while `remaining` is not empty, and false with
+/// the second ones otherwise.
+fn condition(
+    kind: &str,
+    reasons: (&str, &str),
+    messages: (&str, &str),
+    remaining: &[String],
+) -> Condition {
+    let (status, reason, message) = if remaining.is_empty() {
+        ("False", reasons.1, messages.1.to_owned())
     } else {
-        ("True", reasons.0, format!("{}: {}", texts.0, left.join(", ")))
+        ("True", reasons.0, format!("{}: {}", messages.0, remaining.join(", ")))
     };
     Condition {
         kind: kind.to_owned(),
@@ -202,12 +223,12 @@ fn condition(kind: &str, reasons: (&str, &str), texts: (&str, &str), left: &[Str
     }
 }
 
-/// An object that every Namespace which is not terminating should have.
-pub(crate) fn is_open(namespace: &Namespace) -> bool {
+/// Whether the Namespace is not terminating.
+pub(crate) fn is_active(namespace: &Namespace) -> bool {
     !namespace.meta.is_terminating() && namespace.phase != "Terminating"
 }
 
-/// The namespace's name, as JSON.
+/// The `metadata` of a new object in the Namespace.
 pub(crate) fn metadata(namespace: &Namespace, name: &str) -> Value {
     json!({"name": name, "namespace": namespace.meta.name()})
 }
@@ -224,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn contents_are_deleted_once_and_waited_for() {
+    fn deletes_contents_once_and_waits() {
         check(
             "
 ns/shop        deleting=10 phase=Terminating  <- subject
@@ -241,11 +262,11 @@ alloc/shop/x   .apiVersion=null
     }
 
     #[test]
-    fn an_empty_namespace_is_finalized_and_keeps_its_labels() {
+    fn finalizes_empty_namespace_and_keeps_labels() {
         let cluster = "ns/shop deleting=10 phase=Terminating labels=team:a <- subject";
         let plan = testing::plan(&NamespaceController, cluster, 50);
-        let [effect] = &plan.effects[..] else { panic!("{plan}") };
-        let Request::Update { subresource: "finalize", body } = &effect.request else {
+        let [request] = &plan.requests[..] else { panic!("{plan}") };
+        let PlanOperation::Update { subresource: "finalize", body } = &request.operation else {
             panic!("{plan}")
         };
         assert_eq!(body["spec"]["finalizers"], json!([]));
@@ -253,39 +274,44 @@ alloc/shop/x   .apiVersion=null
     }
 
     #[test]
-    fn others_finalizers_are_waited_for() {
-        let left = [
+    fn waits_for_other_finalizers() {
+        let removed_conditions = [
             ("NamespaceContentRemaining", "", "All content successfully removed"),
             ("NamespaceFinalizersRemaining", "", "All content-preserving finalizers finished"),
         ];
-        let told: Vec<Value> = NO_FAILURES
+        let conditions: Vec<Value> = NO_FAILURES
             .into_iter()
-            .chain(left)
+            .chain(removed_conditions)
             .map(|(kind, _, message)| json!({"type": kind, "status": "False", "message": message}))
             .collect();
-        // The words of a line are parted by spaces.
-        let told = json!(told).to_string().replace(' ', "\\u0020");
+        // Fixture attributes are separated by spaces.
+        let conditions = json!(conditions).to_string().replace(' ', "\\u0020");
         check(
             &format!(
-                r#"ns/shop deleting=10 phase=Terminating .spec.finalizers=["example.com/x"] .status.conditions={told} <- subject"#
+                r#"ns/shop deleting=10 phase=Terminating .spec.finalizers=["example.com/x"] .status.conditions={conditions} <- subject"#
             ),
             expect![[r#"
-                note ns/shop FinalizersRemain: ["example.com/x"] are for others to remove
+                note ns/shop FinalizersRemain: waiting for other controllers to remove ["example.com/x"]
             "#]],
         );
     }
 
     #[test]
-    fn a_living_namespace_is_left_alone() {
+    fn ignores_active_namespace() {
         check("ns/shop <- subject\npod/shop/a", expect![""]);
     }
 
     #[test]
-    fn contents_wake_their_namespace_only_while_it_ends() {
-        let mut world = kactor_view::fixture::parse("ns/shop deleting=1\nns/open");
-        let gone = world.line("pod/shop/a");
-        assert_eq!(NamespaceController.wakes(&gone, world.view()), [namespace_key("shop")]);
-        let other = world.line("pod/open/a");
-        assert!(NamespaceController.wakes(&other, world.view()).is_empty());
+    fn contents_requeue_only_terminating_namespace() {
+        let mut fixture = kactor_view::fixture::parse("ns/shop deleting=1\nns/open");
+        let change = fixture.apply_line("pod/shop/a");
+        assert_eq!(
+            crate::testing::affected_keys(&NamespaceController, &change, fixture.cache()),
+            [namespace_key("shop")]
+        );
+        let other = fixture.apply_line("pod/open/a");
+        assert!(
+            crate::testing::affected_keys(&NamespaceController, &other, fixture.cache()).is_empty()
+        );
     }
 }

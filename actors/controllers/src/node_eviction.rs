@@ -1,140 +1,149 @@
-//! Node eviction: lost Nodes get the taint by which their Pods leave one after the other, as fast as their zones allow.
+//! Node eviction controller: adds the NoExecute taint to unhealthy nodes, at a limited rate per zone.
 //!
-//! Follows kubernetes pkg/controller/nodelifecycle; the rule is `node_zones.rs`. Limits are of zones, so one key stands for all
-//! Nodes. They are forgotten with a reign: the next leader begins with a turn for every zone.
+//! Follows Kubernetes' pkg/controller/nodelifecycle; the rates are in `node_zones.rs`. The limits are per zone, so all
+//! nodes share one work queue key. The rate limiters are reset on a leader change: a new leader starts with one token
+//! per zone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Labels, Node, Object, Taint, TaintEffect};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Labels, Node, Object, ObjectChange, Taint, TaintEffect};
 use serde_json::Value;
 
-use crate::controller::{Controller, Pass};
+use crate::controller::{Controller, ReconcileContext};
 use crate::node_taints;
-use crate::node_zones::{is_all_lost, pauses, zone_of, zones};
+use crate::node_zones::{eviction_intervals, is_fully_disrupted, zone_of, zones};
 use crate::plan::Plan;
 
-/// Nodes that are lost together are seen to be within this time (kube-controller-manager, --node-monitor-period).
+/// Nodes that fail together are all detected within this time (kube-controller-manager's `--node-monitor-period`).
 const MONITOR_PERIOD: Duration = Duration::from_secs(5);
 
-pub struct NodeEviction;
+pub struct NodeEvictionController;
 
-/// When each zone's next Node may be tainted.
+/// When the next node may be tainted in each zone.
 #[derive(Debug, Default)]
-pub struct Turns {
-    of_zones: BTreeMap<String, Turn>,
+pub struct ZoneRateLimiters {
+    by_zone: BTreeMap<String, ZoneRateLimiter>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Turn {
-    /// The time to the one after it; `None`: nobody is tainted.
-    pause: Option<Duration>,
-    at: Timestamp,
+struct ZoneRateLimiter {
+    /// The time between two taints; `None` stops eviction.
+    interval: Option<Duration>,
+    next_at: Timestamp,
 }
 
-impl Controller for NodeEviction {
+impl Controller for NodeEvictionController {
     const NAME: &'static str = "node-controller";
-    type Memory = Turns;
+    const WATCHES: Watches = Watches::Only(&[watches::NODES]);
+    type KeyState = ZoneRateLimiters;
 
-    fn wakes(&self, changed: &Changed, _: &ClusterView) -> Vec<Key> {
-        match (&changed.before, &changed.after) {
+    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+        match (&change.before, &change.after) {
             (Some(Object::Node(before)), Some(Object::Node(after)))
-                if what_counts(before) == what_counts(after) =>
+                if relevant_fields(before) == relevant_fields(after) =>
             {
                 return Vec::new();
             }
             (Some(Object::Node(_)), _) | (_, Some(Object::Node(_))) => {}
             _ => return Vec::new(),
         }
-        // The Namespace of their Leases is there as long as the cluster, and so is what is remembered under it.
+        // Use the node lease Namespace as the work queue key: it always exists, so the key's state is never dropped.
         Key::new("", "namespaces", "", "kube-node-lease").into_iter().collect()
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, turns: &mut Turns) -> Plan {
-        let (mut plan, now) = (Plan::new(), pass.now);
-        let zones = zones(pass.view);
-        turns.follow(pauses(&zones), now);
-        turns.give_back(pass);
-        if is_all_lost(&zones) {
-            for node in pass.view.nodes().iter().filter(|it| node_taints::is_evicting(it)) {
-                plan.patch_exactly(&node.meta, node_taints::patch(other_taints(node)));
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, limiters: &mut ZoneRateLimiters) -> Plan {
+        let (mut plan, now) = (Plan::new(), ctx.now);
+        let zones = zones(ctx.cache);
+        limiters.update_rates(eviction_intervals(&zones), now);
+        limiters.refund_failed(ctx);
+        if is_fully_disrupted(&zones) {
+            for node in ctx.cache.nodes().iter().filter(|it| node_taints::has_eviction_taint(it)) {
+                plan.patch_if_unchanged(&node.meta, node_taints::patch(other_taints(node)));
             }
             return plan;
         }
-        let is_waiting =
-            |it: &&Node| node_taints::of_lost(it).is_some() && !node_taints::is_evicting(it);
-        let nodes = pass.view.nodes().iter().map(|it| &**it).filter(is_waiting);
-        let mut waiting: Vec<(Timestamp, &Node)> = nodes.map(|it| (seen_at(it, now), it)).collect();
+        let is_waiting = |it: &&Node| {
+            node_taints::unhealthy_taint_key(it).is_some() && !node_taints::has_eviction_taint(it)
+        };
+        let nodes = ctx.cache.nodes().iter().map(|it| &**it).filter(is_waiting);
+        let mut waiting: Vec<(Timestamp, &Node)> =
+            nodes.map(|it| (detected_at(it, now), it)).collect();
         waiting.sort_by_key(|it| it.0);
-        for (seen, node) in waiting {
-            let Some(turn) = turns.of_zones.get_mut(&zone_of(node)) else { continue };
-            let Some(pause) = turn.pause else {
-                let why = "Pods stay on it while most of its zone is not ready";
-                plan.trace(&node.meta.key, "EvictionStopped", why);
+        for (detected_at_time, node) in waiting {
+            let Some(limiter) = limiters.by_zone.get_mut(&zone_of(node)) else { continue };
+            let Some(interval) = limiter.interval else {
+                let reason = "pods are not evicted while most nodes in the zone are not ready";
+                plan.explain(&node.meta.key, "EvictionStopped", reason);
                 continue;
             };
-            let at = turn.at.max(seen);
-            plan.again_at(at.max(now));
-            if at <= now {
-                turn.at = now.plus(pause);
-                taint(&mut plan, node, now);
-                break; // One at a time, so that a refusal is known to be of this one.
+            let taint_at = limiter.next_at.max(detected_at_time);
+            plan.requeue_at(taint_at.max(now));
+            if taint_at <= now {
+                limiter.next_at = now.plus(interval);
+                add_eviction_taint(&mut plan, node, now);
+                break; // Add one taint per plan, so that a failed request identifies the zone whose token must be refunded.
             }
         }
         plan
     }
 }
 
-/// Heartbeats are no part of it.
-fn what_counts(node: &Node) -> (Option<&str>, &[Taint], &Labels) {
+/// The fields that affect eviction, which exclude heartbeats.
+fn relevant_fields(node: &Node) -> (Option<&str>, &[Taint], &Labels) {
     (node.ready().map(|it| it.status.as_str()), node.taints.as_slice(), &node.meta.labels)
 }
 
-impl Turns {
-    /// As with a bucket of one token that is changed for another: who had to wait waits a whole pause of the new length.
-    fn follow(&mut self, pauses: BTreeMap<String, Option<Duration>>, now: Timestamp) {
-        self.of_zones.retain(|zone, _| pauses.contains_key(zone));
-        for (zone, pause) in pauses {
-            let turn = self.of_zones.entry(zone).or_insert(Turn { pause, at: now });
-            let longest = now.plus(pause.unwrap_or_default());
-            if turn.pause != pause {
-                let had_to_wait = turn.pause.is_none() || turn.at > now;
-                *turn = Turn { pause, at: if had_to_wait { longest } else { now } };
+impl ZoneRateLimiters {
+    /// Updates the rates. As when a token bucket is replaced, a zone that had no token waits one full new interval.
+    fn update_rates(&mut self, intervals: BTreeMap<String, Option<Duration>>, now: Timestamp) {
+        self.by_zone.retain(|zone, _| intervals.contains_key(zone));
+        for (zone, interval) in intervals {
+            let limiter =
+                self.by_zone.entry(zone).or_insert(ZoneRateLimiter { interval, next_at: now });
+            let latest_next_at = now.plus(interval.unwrap_or_default());
+            if limiter.interval != interval {
+                let had_to_wait = limiter.interval.is_none() || limiter.next_at > now;
+                *limiter = ZoneRateLimiter {
+                    interval,
+                    next_at: if had_to_wait { latest_next_at } else { now },
+                };
             }
-            turn.at = turn.at.min(longest); // The clock may have been set back.
+            limiter.next_at = limiter.next_at.min(latest_next_at); // The clock may have been set back.
         }
     }
 
-    /// A taint that was refused evicted nobody.
-    fn give_back(&mut self, pass: &Pass<'_>) {
-        for refused in pass.facts.outcomes.iter().filter(|it| it.result.is_err()) {
-            let node = pass.view.nodes().get(&refused.key);
-            let turn = node.and_then(|it| self.of_zones.get_mut(&zone_of(it)));
-            if let Some(turn) = turn {
-                turn.at = pass.now;
+    /// Refunds the rate limiter token of a node whose taint patch failed.
+    fn refund_failed(&mut self, ctx: &ReconcileContext<'_>) {
+        for failed in ctx.observations.outcomes.iter().filter(|it| it.result.is_err()) {
+            let node = ctx.cache.nodes().get(&failed.key);
+            let limiter = node.and_then(|it| self.by_zone.get_mut(&zone_of(it)));
+            if let Some(limiter) = limiter {
+                limiter.next_at = ctx.now;
             }
         }
     }
 }
 
-/// By when the others that were lost with it are seen to be. The Node's clock may be ahead, which is not waited for.
-fn seen_at(node: &Node, now: Timestamp) -> Timestamp {
+/// When all nodes that failed together with this one have been detected. A transition time in the future is ignored.
+fn detected_at(node: &Node, now: Timestamp) -> Timestamp {
     let since = node.ready().and_then(|it| it.last_transition).filter(|it| *it <= now);
     since.map_or(now, |it| it.plus(MONITOR_PERIOD))
 }
 
 fn other_taints(node: &Node) -> Vec<Value> {
-    let others = node.taints.iter().filter(|it| !node_taints::evicts(it));
-    others.map(node_taints::kept).collect()
+    let others = node.taints.iter().filter(|it| !node_taints::is_eviction_taint(it));
+    others.map(node_taints::to_value).collect()
 }
 
-fn taint(plan: &mut Plan, node: &Node, now: Timestamp) {
+fn add_eviction_taint(plan: &mut Plan, node: &Node, now: Timestamp) {
     let mut taints = other_taints(node);
-    let why = node_taints::of_lost(node);
-    taints.extend(why.map(|it| node_taints::added(it, TaintEffect::NoExecute, now)));
-    plan.patch_exactly(&node.meta, node_taints::patch(taints));
+    let key = node_taints::unhealthy_taint_key(node);
+    taints.extend(key.map(|it| node_taints::new_taint(it, TaintEffect::NoExecute, now)));
+    plan.patch_if_unchanged(&node.meta, node_taints::patch(taints));
 }
 
 #[cfg(test)]

@@ -1,18 +1,16 @@
-//! Taints of Nodes as they are written, and those that say that a Node is lost.
+//! Builds node taint patches, and identifies the taints of unhealthy nodes.
 
+pub(crate) use kactor_model::well_known::NOT_READY_TAINT as NOT_READY;
+pub(crate) use kactor_model::well_known::OUT_OF_SERVICE_TAINT as OUT_OF_SERVICE;
+pub(crate) use kactor_model::well_known::UNREACHABLE_TAINT as UNREACHABLE;
 use kactor_protocol::Timestamp;
 use kactor_view::{Node, Taint, TaintEffect};
 use serde_json::{Value, json};
 
 use crate::conditions::WholeSeconds;
 
-pub(crate) const NOT_READY: &str = "node.kubernetes.io/not-ready";
-pub(crate) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// The operator says that the machine is off.
-pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
-
-/// What is wrong with a Node, as its taints call it. `None`: it is ready, or never said anything.
-pub(crate) fn of_lost(node: &Node) -> Option<&'static str> {
+/// The taint key for the node's Ready condition; `None` if it is ready or has never reported.
+pub(crate) fn unhealthy_taint_key(node: &Node) -> Option<&'static str> {
     match node.ready()?.status.as_str() {
         "True" => None,
         "False" => Some(NOT_READY),
@@ -20,18 +18,18 @@ pub(crate) fn of_lost(node: &Node) -> Option<&'static str> {
     }
 }
 
-/// Whether Pods leave the Node because it is lost.
-pub(crate) fn is_evicting(node: &Node) -> bool {
-    node.taints.iter().any(evicts)
+/// Whether the node has a not-ready or unreachable NoExecute taint.
+pub(crate) fn has_eviction_taint(node: &Node) -> bool {
+    node.taints.iter().any(is_eviction_taint)
 }
 
-/// Whether Pods leave a lost Node by this taint.
-pub(crate) fn evicts(taint: &Taint) -> bool {
+/// Whether this is the not-ready or unreachable NoExecute taint.
+pub(crate) fn is_eviction_taint(taint: &Taint) -> bool {
     taint.effect == TaintEffect::NoExecute && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
 }
 
-/// A taint that stays as it is.
-pub(crate) fn kept(taint: &Taint) -> Value {
+/// Serializes an existing taint.
+pub(crate) fn to_value(taint: &Taint) -> Value {
     let mut value = json!({"key": taint.key, "effect": taint.effect.as_str()});
     if !taint.value.is_empty() {
         value["value"] = taint.value.as_str().into();
@@ -42,11 +40,11 @@ pub(crate) fn kept(taint: &Taint) -> Value {
     value
 }
 
-pub(crate) fn added(key: &str, effect: TaintEffect, now: Timestamp) -> Value {
+pub(crate) fn new_taint(key: &str, effect: TaintEffect, now: Timestamp) -> Value {
     json!({"key": key, "effect": effect.as_str(), "timeAdded": now.whole_seconds().to_string()})
 }
 
-/// Gives a Node exactly these.
+/// A patch that replaces the node's taints.
 pub(crate) fn patch(taints: Vec<Value>) -> Value {
     let taints = if taints.is_empty() { Value::Null } else { taints.into() };
     json!({"spec": {"taints": taints}})

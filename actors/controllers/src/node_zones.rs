@@ -1,24 +1,24 @@
-//! Zones of Nodes: how much of each is lost, and how fast its lost Nodes may lose their Pods.
+//! Zone health, and the resulting node eviction rate of each zone.
 //!
-//! Follows kubernetes pkg/controller/nodelifecycle. When much of a zone is lost at once, its network or the control host's own is
-//! the likelier reason, and Pods that were made anew elsewhere would run twice.
+//! Follows Kubernetes' pkg/controller/nodelifecycle. When many nodes of a zone fail at once, a network partition is the
+//! more likely cause, and replacement pods would run twice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kactor_view::{ClusterView, Node};
+use kactor_view::{ClusterCache, Node};
 
-/// Between two evictions of a zone (kube-controller-manager, --node-eviction-rate=0.1 a second).
-const PAUSE: Duration = Duration::from_secs(10);
-/// In a large zone that is partly disrupted (--secondary-node-eviction-rate=0.01 a second).
-const SECONDARY_PAUSE: Duration = Duration::from_secs(100);
-/// A zone of more Nodes is large (--large-cluster-size-threshold).
+/// The time between two evictions in a zone (kube-controller-manager's `--node-eviction-rate=0.1`).
+const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
+/// The same for a large, partially disrupted zone (`--secondary-node-eviction-rate=0.01`).
+const SECONDARY_EVICTION_INTERVAL: Duration = Duration::from_secs(100);
+/// A zone with more nodes is large (`--large-cluster-size-threshold`).
 const SMALL_ZONE_MAX: usize = 50;
-/// From this share on a zone is partly disrupted (--unhealthy-zone-threshold=0.55).
+/// The share of unhealthy nodes at which a zone is partially disrupted (`--unhealthy-zone-threshold=0.55`).
 const UNHEALTHY_PERCENT: usize = 55;
-/// So many lost Nodes never make a zone partly disrupted.
-const FEW_MAX: usize = 2;
-const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
+/// Up to this many unhealthy nodes never cause a partial disruption.
+const UNHEALTHY_TOLERATED_MAX: usize = 2;
+const EXCLUDE_DISRUPTION_LABEL: &str = "node.kubernetes.io/exclude-disruption";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ZoneState {
@@ -27,41 +27,45 @@ pub enum ZoneState {
     FullDisruption,
 }
 
-/// The Nodes of a zone that count.
+/// The node counts of a zone, without excluded nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Zone {
+pub struct ZoneHealth {
     pub n_nodes: usize,
     pub n_unhealthy: usize,
 }
 
-impl Zone {
+impl ZoneHealth {
     pub fn state(self) -> ZoneState {
         let Self { n_nodes, n_unhealthy } = self;
         if n_nodes > 0 && n_unhealthy == n_nodes {
             ZoneState::FullDisruption
-        } else if n_unhealthy > FEW_MAX && n_unhealthy * 100 >= n_nodes * UNHEALTHY_PERCENT {
+        } else if n_unhealthy > UNHEALTHY_TOLERATED_MAX
+            && n_unhealthy * 100 >= n_nodes * UNHEALTHY_PERCENT
+        {
             ZoneState::PartialDisruption
         } else {
             ZoneState::Normal
         }
     }
 
-    /// Between two evictions, while other zones are well; `None`: nobody is evicted.
-    fn pause(self) -> Option<Duration> {
+    /// The time between two evictions if some other zone is healthy; `None` stops eviction.
+    fn eviction_interval(self) -> Option<Duration> {
         match self.state() {
-            ZoneState::Normal | ZoneState::FullDisruption => Some(PAUSE),
-            ZoneState::PartialDisruption if self.n_nodes > SMALL_ZONE_MAX => Some(SECONDARY_PAUSE),
+            ZoneState::Normal | ZoneState::FullDisruption => Some(EVICTION_INTERVAL),
+            ZoneState::PartialDisruption if self.n_nodes > SMALL_ZONE_MAX => {
+                Some(SECONDARY_EVICTION_INTERVAL)
+            }
             ZoneState::PartialDisruption => None,
         }
     }
 }
 
-/// All zones by name. One whose Nodes are all excluded from the count is there, and empty.
-pub fn zones(view: &ClusterView) -> BTreeMap<String, Zone> {
-    let mut zones: BTreeMap<String, Zone> = BTreeMap::new();
-    for node in view.nodes().iter() {
+/// All zones by name. A zone with only excluded nodes is present with zero counts.
+pub fn zones(cache: &ClusterCache) -> BTreeMap<String, ZoneHealth> {
+    let mut zones: BTreeMap<String, ZoneHealth> = BTreeMap::new();
+    for node in cache.nodes().iter() {
         let zone = zones.entry(zone_of(node)).or_default();
-        if !node.meta.labels.contains_key(EXCLUDED) {
+        if !node.meta.labels.contains_key(EXCLUDE_DISRUPTION_LABEL) {
             zone.n_nodes += 1;
             zone.n_unhealthy += usize::from(!node.ready().is_some_and(|it| it.is_true()));
         }
@@ -69,7 +73,7 @@ pub fn zones(view: &ClusterView) -> BTreeMap<String, Zone> {
     zones
 }
 
-/// Region and zone, written as Kubernetes' metrics have them; empty for Nodes without either.
+/// The node's region and zone in the format of Kubernetes' metrics; empty if it has neither.
 pub fn zone_of(node: &Node) -> String {
     let label = |name: &str| node.meta.labels.get(name).map_or("", String::as_str);
     match (label("topology.kubernetes.io/region"), label("topology.kubernetes.io/zone")) {
@@ -78,17 +82,19 @@ pub fn zone_of(node: &Node) -> String {
     }
 }
 
-/// Whether no Node that counts is ready: then rather this side is cut off than all of them lost.
-pub fn is_all_lost(zones: &BTreeMap<String, Zone>) -> bool {
+/// Whether no counted node is ready, which suggests that the control plane is partitioned.
+pub fn is_fully_disrupted(zones: &BTreeMap<String, ZoneHealth>) -> bool {
     let mut counted = zones.values().filter(|it| it.n_nodes > 0).peekable();
     counted.peek().is_some() && counted.all(|it| it.state() == ZoneState::FullDisruption)
 }
 
-/// The time between two evictions in each zone; `None`: nobody is evicted there.
-pub fn pauses(zones: &BTreeMap<String, Zone>) -> BTreeMap<String, Option<Duration>> {
-    let is_all_lost = is_all_lost(zones);
-    let pause = |it: &Zone| if is_all_lost { None } else { it.pause() };
-    zones.iter().map(|(name, zone)| (name.clone(), pause(zone))).collect()
+/// The time between two evictions in each zone; `None` stops eviction there.
+pub fn eviction_intervals(
+    zones: &BTreeMap<String, ZoneHealth>,
+) -> BTreeMap<String, Option<Duration>> {
+    let is_stopped = is_fully_disrupted(zones);
+    let interval = |it: &ZoneHealth| if is_stopped { None } else { it.eviction_interval() };
+    zones.iter().map(|(name, zone)| (name.clone(), interval(zone))).collect()
 }
 
 #[cfg(test)]
@@ -98,9 +104,9 @@ mod tests {
     use kactor_view::fixture;
 
     #[test]
-    fn a_zones_state_and_pace_follow_from_how_many_are_lost() {
-        let table = [
-            // (Nodes, lost ones, state, seconds between two evictions)
+    fn state_and_rate_depend_on_unhealthy_nodes() {
+        let cases = [
+            // (nodes, unhealthy nodes, state, seconds between evictions)
             (0, 0, Normal, Some(10)),
             (1, 0, Normal, Some(10)),
             (1, 1, FullDisruption, Some(10)),
@@ -116,16 +122,16 @@ mod tests {
             (51, 29, PartialDisruption, Some(100)),
             (51, 51, FullDisruption, Some(10)),
         ];
-        for (n_nodes, n_unhealthy, state, seconds) in table {
-            let zone = Zone { n_nodes, n_unhealthy };
+        for (n_nodes, n_unhealthy, state, seconds) in cases {
+            let zone = ZoneHealth { n_nodes, n_unhealthy };
             assert_eq!(zone.state(), state, "{zone:?}");
-            assert_eq!(zone.pause(), seconds.map(Duration::from_secs), "{zone:?}");
+            assert_eq!(zone.eviction_interval(), seconds.map(Duration::from_secs), "{zone:?}");
         }
     }
 
     #[test]
-    fn nodes_are_counted_by_region_and_zone_unless_they_are_excluded() {
-        let world = fixture::parse(
+    fn counts_nodes_by_region_and_zone() {
+        let fixture = fixture::parse(
             "
 node/a ready=True
 node/b
@@ -134,26 +140,39 @@ node/d ready=False   zone=one
 node/e ready=True    zone=one label=node.kubernetes.io/exclude-disruption:
 ",
         );
-        let counted: Vec<_> = zones(world.view())
+        let counted: Vec<_> = zones(fixture.cache())
             .into_iter()
             .map(|(name, it)| (name, it.n_nodes, it.n_unhealthy))
             .collect();
         let expected = [("", 2, 1), (":\0:one", 1, 1), ("eu:\0:one", 1, 1)];
-        assert_eq!(counted, expected.map(|(name, all, lost)| (name.to_owned(), all, lost)));
+        assert_eq!(
+            counted,
+            expected.map(|(name, n_nodes, n_unhealthy)| (name.to_owned(), n_nodes, n_unhealthy))
+        );
     }
 
     #[test]
-    fn nobody_is_evicted_only_when_every_zone_is_lost() {
-        let pace = |cluster: &str| {
-            let zones = zones(fixture::parse(cluster).view());
-            (is_all_lost(&zones), pauses(&zones).into_values().collect::<Vec<_>>())
+    fn stops_eviction_only_when_all_zones_are_disrupted() {
+        let rates = |cluster: &str| {
+            let zones = zones(fixture::parse(cluster).cache());
+            (
+                is_fully_disrupted(&zones),
+                eviction_intervals(&zones).into_values().collect::<Vec<_>>(),
+            )
         };
         let (one, two) = ("node/a ready=False zone=one\n", "node/b ready=Unknown zone=two\n");
-        assert_eq!(pace(&format!("{one}{two}")), (true, vec![None, None]));
-        let well = "node/c ready=True zone=two\n";
-        assert_eq!(pace(&format!("{one}{two}{well}")), (false, vec![Some(PAUSE), Some(PAUSE)]));
-        let aside = "node/d ready=False label=node.kubernetes.io/exclude-disruption:\n";
-        assert_eq!(pace(aside), (false, vec![Some(PAUSE)]), "nobody counts");
-        assert_eq!(pace(&format!("{aside}{one}")), (true, vec![None, None]));
+        assert_eq!(rates(&format!("{one}{two}")), (true, vec![None, None]));
+        let healthy = "node/c ready=True zone=two\n";
+        assert_eq!(
+            rates(&format!("{one}{two}{healthy}")),
+            (false, vec![Some(EVICTION_INTERVAL), Some(EVICTION_INTERVAL)])
+        );
+        let excluded = "node/d ready=False label=node.kubernetes.io/exclude-disruption:\n";
+        assert_eq!(
+            rates(excluded),
+            (false, vec![Some(EVICTION_INTERVAL)]),
+            "all nodes are excluded"
+        );
+        assert_eq!(rates(&format!("{excluded}{one}")), (true, vec![None, None]));
     }
 }

@@ -1,19 +1,19 @@
-//! Owner references: writing them, claiming what a selector matches, letting go of what it no longer does.
+//! Owner references and generated names: creating, adopting and releasing controlled objects.
 
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
 use kactor_view::{
-    Changed, ClusterView, Meta, Object, OwnerRef, Pod, PodTemplate, Projected, Selector, Table,
-    json,
+    ClusterCache, Meta, Object, ObjectChange, OwnerRef, Pod, PodTemplate, Projected, Selector,
+    Table, json,
 };
-use serde_json::{Value, json as tree};
+use serde_json::{Value, json};
 
 use crate::plan::Plan;
 
-/// The reference by which `owner` controls what it makes.
+/// Builds the controller reference to `owner`.
 pub(crate) fn controller_ref(api_version: &str, kind: &str, owner: &Meta) -> Value {
-    tree!({
+    json!({
         "apiVersion": api_version,
         "kind": kind,
         "name": owner.name(),
@@ -24,7 +24,7 @@ pub(crate) fn controller_ref(api_version: &str, kind: &str, owner: &Meta) -> Val
 }
 
 pub(crate) fn to_value(owner: &OwnerRef) -> Value {
-    let mut value = tree!({
+    let mut value = json!({
         "apiVersion": owner.api_version,
         "kind": owner.kind,
         "name": owner.name,
@@ -39,88 +39,91 @@ pub(crate) fn to_value(owner: &OwnerRef) -> Value {
     value
 }
 
-/// What a controller says to one object that it might manage.
-pub(crate) enum Claim {
-    Mine,
-    /// Mine from now on: the plan adds the reference.
+/// The result of claiming an object.
+pub(crate) enum ClaimResult {
+    Owned,
+    /// The plan adds the controller reference.
     Adopted,
-    NotMine,
+    NotOwned,
 }
 
-/// Who claims: the controlling object, as a reference would name it.
+/// Adopts and releases objects for one owner, like Kubernetes' ControllerRefManager.
 #[derive(Clone, Copy)]
-pub(crate) struct Claimant<'a> {
+pub(crate) struct ControllerRefManager<'a> {
     pub api_version: &'static str,
     pub kind: &'static str,
     pub meta: &'a Meta,
     pub selector: &'a Selector,
 }
 
-impl Claimant<'_> {
-    /// Keeps, adopts, releases or ignores the object, as kubernetes' controller_ref_manager does.
-    pub(crate) fn claim(&self, plan: &mut Plan, object: &Meta) -> Claim {
+impl ControllerRefManager<'_> {
+    /// Keeps, adopts, releases or ignores the object, depending on its labels and owner.
+    pub(crate) fn claim(&self, plan: &mut Plan, object: &Meta) -> ClaimResult {
         self.claim_if(plan, object, self.selector.matches(&object.labels))
     }
 
-    /// As `claim`, where more than labels says which objects are meant.
-    pub(crate) fn claim_if(&self, plan: &mut Plan, object: &Meta, matches: bool) -> Claim {
+    /// Like `claim`, but the caller decides whether the object matches.
+    pub(crate) fn claim_if(&self, plan: &mut Plan, object: &Meta, matches: bool) -> ClaimResult {
         match object.controller() {
             Some(owner) if owner.uid == self.meta.uid => {
                 if matches {
-                    return Claim::Mine;
+                    return ClaimResult::Owned;
                 }
                 if !self.meta.is_terminating() {
-                    plan.patch_exactly(object, owners_patch(object, |it| it.uid != self.meta.uid));
-                    plan.trace(
+                    plan.patch_if_unchanged(
+                        object,
+                        owners_patch(object, |it| it.uid != self.meta.uid),
+                    );
+                    plan.explain(
                         &object.key,
                         "Released",
                         format!("its labels no longer match {}", self.meta.name()),
                     );
                 }
-                Claim::NotMine
+                ClaimResult::NotOwned
             }
-            Some(_) => Claim::NotMine,
+            Some(_) => ClaimResult::NotOwned,
             None if matches && !self.meta.is_terminating() && !object.is_terminating() => {
                 let mut patch = owners_patch(object, |it| it.uid != self.meta.uid);
-                let mine = controller_ref(self.api_version, self.kind, self.meta);
+                let reference = controller_ref(self.api_version, self.kind, self.meta);
                 if let Some(owners) = patch["metadata"]["ownerReferences"].as_array_mut() {
-                    owners.push(mine);
+                    owners.push(reference);
                 }
-                plan.patch_exactly(object, patch);
-                Claim::Adopted
+                plan.patch_if_unchanged(object, patch);
+                ClaimResult::Adopted
             }
-            None => Claim::NotMine,
+            None => ClaimResult::NotOwned,
         }
     }
 
-    /// Its Pods, and those that the plan adopts. Only who `counts` is looked at; `is_meant` says what beside the labels makes a Pod
-    /// one of its own.
+    /// Returns the owned pods, including those that the plan adopts. Only pods that pass `include` are considered, and
+    /// `is_match` is required in addition to the selector.
     pub(crate) fn claim_pods(
         &self,
         plan: &mut Plan,
-        view: &ClusterView,
-        counts: impl Fn(&Pod) -> bool,
-        is_meant: impl Fn(&Meta) -> bool,
+        cache: &ClusterCache,
+        include: impl Fn(&Pod) -> bool,
+        is_match: impl Fn(&Meta) -> bool,
     ) -> Vec<Arc<Pod>> {
         let matches = |it: &Meta| self.selector.matches(&it.labels);
         let namespace = self.meta.namespace();
-        let mut candidates: Vec<&Arc<Pod>> = view.pods().selected(namespace, self.selector);
-        let own = view.pods().owned_by(namespace, &self.meta.uid);
-        candidates.extend(own.filter(|it| !matches(&it.meta)));
+        let mut candidates: Vec<&Arc<Pod>> = cache.pods().selected(namespace, self.selector);
+        let owned = cache.pods().owned_by(namespace, &self.meta.uid);
+        candidates.extend(owned.filter(|it| !matches(&it.meta)));
         let mut pods = Vec::new();
-        for pod in candidates.into_iter().filter(|it| counts(it)) {
-            let is_meant = matches(&pod.meta) && is_meant(&pod.meta);
-            if !matches!(self.claim_if(plan, &pod.meta, is_meant), Claim::NotMine) {
+        for pod in candidates.into_iter().filter(|it| include(it)) {
+            let is_match = matches(&pod.meta) && is_match(&pod.meta);
+            if !matches!(self.claim_if(plan, &pod.meta, is_match), ClaimResult::NotOwned) {
                 pods.push(pod.clone());
             }
         }
         pods
     }
 
-    /// A Pod of its own: what the template says, under this name.
+    /// Builds a controlled pod from the template.
     pub(crate) fn new_pod(&self, template: &PodTemplate, generate_name: &str, name: &str) -> Value {
-        let described = template.to_value();
-        let mut pod = tree!({
+        let template_json = template.to_value();
+        let mut pod = json!({
             "apiVersion": "v1",
             "kind": "Pod",
             "metadata": {
@@ -130,37 +133,38 @@ impl Claimant<'_> {
                 "labels": template.labels,
                 "ownerReferences": [controller_ref(self.api_version, self.kind, self.meta)],
             },
-            "spec": described["spec"],
+            "spec": template_json["spec"],
         });
         for field in ["annotations", "finalizers"] {
-            if !described["metadata"][field].is_null() {
-                pod["metadata"][field] = described["metadata"][field].clone();
+            if !template_json["metadata"][field].is_null() {
+                pod["metadata"][field] = template_json["metadata"][field].clone();
             }
         }
         pod
     }
 }
 
-/// What controls `object`, if `table` holds it; while nothing does, all of `table` that might adopt it.
-pub(crate) fn keepers<T: Projected>(
+/// Returns the key of the object's controller if it is in `owner_table`. For an orphan, returns the keys of all
+/// potential adopters.
+pub(crate) fn owner_keys<T: Projected>(
     object: &Meta,
-    view: &ClusterView,
-    table: &Table<T>,
+    cache: &ClusterCache,
+    owner_table: &Table<T>,
     selector: impl Fn(&T) -> &Selector,
 ) -> Vec<Key> {
     let Some(owner) = object.controller() else {
-        let all = table.in_namespace(object.namespace());
-        let adopters = all.filter(|it| selector(it).matches(&object.labels));
+        let owners = owner_table.in_namespace(object.namespace());
+        let adopters = owners.filter(|it| selector(it).matches(&object.labels));
         return adopters.map(|it| it.meta().key.clone()).collect();
     };
-    let owner = view.by_uid(&owner.uid).filter(|it| table.get(&it.key).is_some());
+    let owner = cache.by_uid(&owner.uid).filter(|it| owner_table.get(&it.key).is_some());
     owner.map(|it| it.key.clone()).into_iter().collect()
 }
 
-/// Whether a Pod changed in nothing that those read who count Pods: it was bound, say, or got its address. Their pass goes through
-/// all of its like, so one for each such change would cost the square of their number.
-pub(crate) fn counts_as_before(changed: &Changed) -> bool {
-    let (Some(Object::Pod(a)), Some(Object::Pod(b))) = (&changed.before, &changed.after) else {
+/// Whether a pod change has no effect on replica counts, as when the pod is bound or gets an IP. A reconcile visits all
+/// of the owner's pods, so reconciling on each such change would take quadratic time.
+pub(crate) fn is_irrelevant_to_counts(change: &ObjectChange) -> bool {
+    let (Some(Object::Pod(a)), Some(Object::Pod(b))) = (&change.before, &change.after) else {
         return false;
     };
     let state = |it: &Pod| (it.phase, it.meta.deleting, it.is_ready(), it.ready_since());
@@ -169,19 +173,20 @@ pub(crate) fn counts_as_before(changed: &Changed) -> bool {
             == (&b.meta.uid, &b.meta.labels, &b.meta.owners)
 }
 
-/// A patch that keeps only these owner references.
+/// Builds a patch that keeps only the matching owner references.
 pub(crate) fn owners_patch(object: &Meta, keep: impl Fn(&OwnerRef) -> bool) -> Value {
     let kept: Vec<Value> = object.owners.iter().filter(|it| keep(it)).map(to_value).collect();
-    tree!({"metadata": {"ownerReferences": kept}})
+    json!({"metadata": {"ownerReferences": kept}})
 }
 
-/// The letters of Kubernetes' generated names: no vowels, nothing that reads like another.
-const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+/// The alphabet of Kubernetes' generated names, without vowels and easily confused characters.
+const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LEN: usize = 5;
-/// Longest name that a suffix may be added to (apiserver, MaxGeneratedNameLength).
+/// Maximum length of a name before the suffix (MaxGeneratedNameLength in apiserver).
 pub(crate) const GENERATED_BASE_LEN_MAX: usize = 63 - SUFFIX_LEN;
 
-/// A name that is free: `base` and five letters that follow from `seed`. Deterministic, so that a plan can name it.
+/// Generates an unused name from `base` and a five-character suffix derived from `seed`. It is deterministic, so that a
+/// plan can contain the name.
 pub(crate) fn generated_name(base: &str, seed: &str, is_taken: impl Fn(&str) -> bool) -> String {
     let mut base = base;
     while base.len() > GENERATED_BASE_LEN_MAX {
@@ -190,28 +195,28 @@ pub(crate) fn generated_name(base: &str, seed: &str, is_taken: impl Fn(&str) -> 
     (0_u32..)
         .map(|attempt| {
             let hash = json::fingerprint(format!("{seed}/{attempt}").as_bytes());
-            format!("{base}{}", letters(hash))
+            format!("{base}{}", suffix_from_hash(hash))
         })
         .find(|it| !is_taken(it))
-        .expect("27^5 names are more than a namespace holds")
+        .expect("a namespace cannot use up 27^5 names")
 }
 
-fn letters(mut hash: u64) -> String {
+fn suffix_from_hash(mut hash: u64) -> String {
     let mut text = String::with_capacity(SUFFIX_LEN);
     for _ in 0..SUFFIX_LEN {
-        text.push(char::from(LETTERS[(hash % LETTERS.len() as u64) as usize]));
-        hash /= LETTERS.len() as u64;
+        text.push(char::from(ALPHABET[(hash % ALPHABET.len() as u64) as usize]));
+        hash /= ALPHABET.len() as u64;
     }
     text
 }
 
-/// A decimal number spelled with the letters of generated names, as `pod-template-hash` is.
+/// Encodes a number's decimal digits in the alphabet of generated names, as for `pod-template-hash`.
 pub(crate) fn safe_encode(number: u32) -> String {
-    let letter = |digit: u8| char::from(LETTERS[usize::from(digit) % LETTERS.len()]);
-    number.to_string().bytes().map(letter).collect()
+    let encode_digit = |digit: u8| char::from(ALPHABET[usize::from(digit) % ALPHABET.len()]);
+    number.to_string().bytes().map(encode_digit).collect()
 }
 
 /// The key of another object in the same namespace.
-pub(crate) fn sibling(of: &Key, group: &str, resource: &str, name: &str) -> Key {
-    Key::new(group, resource, of.namespace(), name).expect("made from names that are stored")
+pub(crate) fn key_in_namespace(sibling: &Key, group: &str, resource: &str, name: &str) -> Key {
+    Key::new(group, resource, sibling.namespace(), name).expect("built from valid stored names")
 }

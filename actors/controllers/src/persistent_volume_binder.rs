@@ -1,15 +1,18 @@
-//! Binds claims to PersistentVolumes, both ways and once, and says what became of volumes whose claim is gone.
+//! PV binder: binds PVCs and PVs one-to-one, and updates the phase of volumes whose PVC is deleted.
 //!
-//! Follows kubernetes pkg/controller/volume/persistentvolume. A pass does one step and the next pass sees it: the volume
-//! names its claim first, so that of two claims one gets it; then the claim names its volume; then its status says so.
+//! Follows Kubernetes' pkg/controller/volume/persistentvolume. Each reconcile takes one step. The PV's `claimRef` is
+//! set first, so that only one of two competing PVCs wins; then the PVC's `volumeName`; then the PVC's status.
 
 mod claims;
 mod volumes;
 
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Meta, Object, PersistentVolume, PersistentVolumeClaim};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{
+    ClusterCache, Meta, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim,
+};
 
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::plan::Plan;
 
 pub use claims::STORAGE_PROVISIONER;
@@ -19,27 +22,29 @@ pub struct PersistentVolumeBinder;
 impl Controller for PersistentVolumeBinder {
     const NAME: &'static str = "persistent-volume-binder";
     const REPORTER: &'static str = "persistentvolume-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches =
+        Watches::Only(&[watches::PVCS, watches::PVS, watches::STORAGE_CLASSES]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        let life = changed.after.as_ref().map(|it| &it.meta().uid);
-        for side in changed.sides() {
-            match side {
+        let current_uid = change.after.as_ref().map(|it| &it.meta().uid);
+        for state in change.states() {
+            match state {
                 Object::PersistentVolumeClaim(claim) => {
                     keys.push(claim.meta.key.clone());
                     keys.extend(claim.volume.as_deref().and_then(volume_key));
-                    // It is gone, or has chosen: what else was kept for it is free.
-                    if life != Some(&claim.meta.uid) || has_chosen(changed) {
-                        keys.extend(held_by(&claim.meta, view));
+                    // The PVC was deleted or chose a volume, so other volumes that reference it may be freed.
+                    if current_uid != Some(&claim.meta.uid) || has_volume_name_changed(change) {
+                        keys.extend(volumes_bound_to(&claim.meta, cache));
                     }
                 }
                 Object::PersistentVolume(volume) => {
                     keys.push(volume.meta.key.clone());
-                    keys.extend(interested_in(volume, view));
+                    keys.extend(pvcs_for_volume(volume, cache));
                 }
                 Object::StorageClass(_) => {
-                    let claims = view.persistent_volume_claims().iter();
+                    let claims = cache.persistent_volume_claims().iter();
                     keys.extend(claims.filter(|it| !it.is_bound()).map(|it| it.meta.key.clone()));
                 }
                 _ => {}
@@ -50,25 +55,25 @@ impl Controller for PersistentVolumeBinder {
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        if let Some(claim) = pass.view.persistent_volume_claims().get(pass.key) {
-            claims::keep(&mut plan, claim, pass.view);
+        if let Some(claim) = ctx.cache.persistent_volume_claims().get(ctx.key) {
+            claims::sync_claim(&mut plan, claim, ctx.cache);
         }
-        if let Some(volume) = pass.view.persistent_volumes().get(pass.key) {
-            volumes::keep(&mut plan, volume, pass);
+        if let Some(volume) = ctx.cache.persistent_volumes().get(ctx.key) {
+            volumes::sync_volume(&mut plan, volume, ctx);
         }
         plan
     }
 }
 
-/// `None` if no volume can have such a name.
+/// Returns `None` if the name is invalid.
 fn volume_key(name: &str) -> Option<Key> {
     Key::new("", "persistentvolumes", "", name).ok()
 }
 
-fn has_chosen(changed: &Changed) -> bool {
-    match (&changed.before, &changed.after) {
+fn has_volume_name_changed(change: &ObjectChange) -> bool {
+    match (&change.before, &change.after) {
         (
             Some(Object::PersistentVolumeClaim(before)),
             Some(Object::PersistentVolumeClaim(after)),
@@ -77,24 +82,27 @@ fn has_chosen(changed: &Changed) -> bool {
     }
 }
 
-/// Whether the claim that the volume names has taken it. The volume's phase says so a little later.
-pub(crate) fn is_taken(volume: &PersistentVolume, view: &ClusterView) -> bool {
-    let holder = volume.holder.as_ref();
-    holder.is_some_and(|it| volumes::named_by(it, view) == Some(Some(volume.name())))
+/// Whether the PVC in the volume's `claimRef` references the volume in return. The volume's phase follows later.
+pub(crate) fn is_claimed(volume: &PersistentVolume, cache: &ClusterCache) -> bool {
+    let claim_ref = volume.holder.as_ref();
+    claim_ref.is_some_and(|it| volumes::volume_name_of(it, cache) == Some(Some(volume.name())))
 }
 
-fn held_by<'a>(claim: &'a Meta, view: &'a ClusterView) -> impl Iterator<Item = Key> + 'a {
-    let volumes = view.persistent_volumes().iter();
-    volumes.filter(move |it| it.is_held_by(claim)).map(|it| it.meta.key.clone())
+fn volumes_bound_to<'a>(
+    claim: &'a Meta,
+    cache: &'a ClusterCache,
+) -> impl Iterator<Item = Key> + 'a {
+    let volumes = cache.persistent_volumes().iter();
+    volumes.filter(move |it| it.is_bound_to(claim)).map(|it| it.meta.key.clone())
 }
 
-/// Claims that have the volume, ask for it by name, or might get it.
-fn interested_in(volume: &PersistentVolume, view: &ClusterView) -> Vec<Key> {
+/// The PVCs that are bound to the volume, request it by name, or might match it.
+fn pvcs_for_volume(volume: &PersistentVolume, cache: &ClusterCache) -> Vec<Key> {
     let is_interested = |claim: &PersistentVolumeClaim| match &claim.volume {
         Some(name) => name == volume.name(),
-        None => volume.is_held_by(&claim.meta) || claim.class() == volume.storage_class,
+        None => volume.is_bound_to(&claim.meta) || claim.class() == volume.storage_class,
     };
-    let claims = view.persistent_volume_claims().iter().filter(|it| is_interested(it));
+    let claims = cache.persistent_volume_claims().iter().filter(|it| is_interested(it));
     claims.map(|it| it.meta.key.clone()).collect()
 }
 

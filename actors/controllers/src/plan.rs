@@ -1,7 +1,7 @@
-//! A plan: requests to the API, each with its own precondition and outcome, when to look again, and why.
+//! `Plan`, the result of a reconcile: API requests with their preconditions, events, and an optional requeue time.
 //!
-//! A plan leaves no choices: it names every object, generated suffixes included. Its `Display` is what table
-//! tests compare, what the recorder keeps and what `kactor why` prints.
+//! A plan is fully determined: it names every object, including generated suffixes. Table-driven tests compare its
+//! `Display` output, which is also stored with the trace and printed by `kactor why`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,20 +10,29 @@ use std::sync::Arc;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Timestamp, Uid};
 use kactor_view::Meta;
-pub use kactor_view::events::{Note, Severity};
+pub use kactor_view::events::{EventSeverity, ObjectEvent};
 use serde_json::{Value, json};
 
-use crate::question::Question;
+use crate::query::PlanQuery;
 
-/// How an owner's deletion treats what it owns.
+mod size;
+
+/// Memory limit for the request bodies of one plan; the last body may exceed it. The remaining requests are left to the
+/// next reconcile.
+const BODY_BYTES_MAX: usize = 8 << 20;
+/// A full plan still accepts bodies below this size. Their number is bounded by the number of objects, not by a field
+/// such as `replicas`.
+const SMALL_BODY_BYTES: usize = 16 << 10;
+
+/// The `propagationPolicy` of a deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Propagation {
+pub enum PropagationPolicy {
     Background,
     Foreground,
     Orphan,
 }
 
-impl Propagation {
+impl PropagationPolicy {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Background => "Background",
@@ -33,49 +42,50 @@ impl Propagation {
     }
 }
 
-/// What must hold of the object that a deletion means.
+/// The preconditions of a deletion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletePrecondition {
     pub uid: Uid,
     pub revision: Option<Revision>,
 }
 
-/// One API request.
+/// The verb and body of a planned request.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Request {
-    /// Reads the object live: a fact for the next pass.
+pub enum PlanOperation {
+    /// Reads the object from the API. The next reconcile receives the result.
     Get,
-    /// Reads something else for the pass of this key: a fact for the next one.
-    Ask(Question),
-    /// Refused when the name is taken.
+    /// Runs a query on behalf of this key. The next reconcile receives the result.
+    Query(PlanQuery),
+    /// Fails if the name is taken.
     Create { body: Value },
     /// A JSON merge patch; `metadata.uid` and `metadata.resourceVersion` in it are preconditions.
     Patch { subresource: Option<&'static str>, patch: Value },
-    /// Replaces the subresource, or without one the object; the body's `resourceVersion` is the precondition.
+    /// Replaces the subresource, or the object if `subresource` is empty. The body's `resourceVersion` is the
+    /// precondition.
     Update { subresource: &'static str, body: Value },
     Delete {
         precondition: DeletePrecondition,
-        propagation: Option<Propagation>,
+        propagation: Option<PropagationPolicy>,
         grace_seconds: Option<u64>,
     },
 }
 
-impl Request {
-    pub fn verb(&self) -> Verb {
+impl PlanOperation {
+    pub fn verb(&self) -> RequestVerb {
         match self {
-            Self::Get | Self::Ask(_) => Verb::Get,
-            Self::Create { .. } => Verb::Create,
-            Self::Patch { subresource: Some("status"), .. } => Verb::PatchStatus,
-            Self::Patch { .. } => Verb::Patch,
-            Self::Update { .. } => Verb::Update,
-            Self::Delete { .. } => Verb::Delete,
+            Self::Get | Self::Query(_) => RequestVerb::Get,
+            Self::Create { .. } => RequestVerb::Create,
+            Self::Patch { subresource: Some("status"), .. } => RequestVerb::PatchStatus,
+            Self::Patch { .. } => RequestVerb::Patch,
+            Self::Update { .. } => RequestVerb::Update,
+            Self::Delete { .. } => RequestVerb::Delete,
         }
     }
 }
 
-/// Which request an outcome belongs to.
+/// The type of request that an outcome belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verb {
+pub enum RequestVerb {
     Get,
     Create,
     Patch,
@@ -84,35 +94,38 @@ pub enum Verb {
     Delete,
 }
 
-/// One request and what to say of its outcome.
+/// One API request of a plan, and the events to record for its outcome.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Effect {
+pub struct PlannedRequest {
     pub key: Key,
-    pub request: Request,
-    /// Said when it succeeded.
-    pub done: Option<Note>,
-    /// Said when it was refused; the refusal's message is appended.
-    pub refused: Option<Note>,
+    pub operation: PlanOperation,
+    /// Recorded if the request succeeds.
+    pub success_event: Option<ObjectEvent>,
+    /// Recorded if the request fails, with the error message appended.
+    pub failure_event: Option<ObjectEvent>,
 }
 
-/// How the effects are sent.
+/// How the requests are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Pace {
+pub enum SendMode {
     #[default]
-    InOrder,
-    /// Creates go in batches of 1, 2, 4, …; a refusal ends them, so that a quota costs few refusals. Deletions go
-    /// abreast, then patches of objects, then the rest in order.
-    Abreast,
+    Sequential,
+    /// Creates are sent in slow-start batches of 1, 2, 4, … and stop at the first failure, so that an exceeded quota
+    /// causes few errors. Deletions are sent concurrently, then patches of objects, then the rest in order.
+    Concurrent,
 }
 
-/// What one pass decided.
+/// The result of one reconcile.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    pub effects: Vec<Effect>,
-    pub notes: Vec<Note>,
-    pub pace: Pace,
-    /// Look again at this time even if nothing changes.
-    pub again_at: Option<Timestamp>,
+    pub requests: Vec<PlannedRequest>,
+    pub events: Vec<ObjectEvent>,
+    pub send_mode: SendMode,
+    /// Reconcile again at this time even if nothing changes.
+    pub requeue_at: Option<Timestamp>,
+    body_bytes: usize,
+    /// Holds a request that did not fit, so that `add` can always return a reference. It is never sent.
+    dropped: Option<PlannedRequest>,
 }
 
 impl Plan {
@@ -121,120 +134,151 @@ impl Plan {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.effects.is_empty() && self.again_at.is_none()
+        self.requests.is_empty() && self.requeue_at.is_none()
     }
 
-    /// Adds a request; the effect may be given notes.
-    pub fn add(&mut self, key: Key, request: Request) -> &mut Effect {
-        self.effects.push(Effect { key, request, done: None, refused: None });
-        self.effects.last_mut().expect("it was just pushed")
+    /// The approximate memory use of the request bodies.
+    pub fn body_bytes(&self) -> usize {
+        self.body_bytes
     }
 
-    /// Asks all of these, on behalf of `about`.
-    pub fn ask(&mut self, about: &Key, questions: impl IntoIterator<Item = Question>) {
-        for question in questions {
-            self.add(about.clone(), Request::Ask(question));
+    /// Whether a controller must stop creating objects from a template. The objects created so far trigger the next
+    /// reconcile.
+    pub fn is_full(&self) -> bool {
+        self.body_bytes >= BODY_BYTES_MAX
+    }
+
+    /// Adds a request and returns it, for attaching events. A full plan drops large bodies other than status
+    /// patches, and requeues immediately.
+    pub fn add(&mut self, key: Key, operation: PlanOperation) -> &mut PlannedRequest {
+        let bytes = size::estimate_body_bytes(&operation);
+        let request = PlannedRequest { key, operation, success_event: None, failure_event: None };
+        if self.is_full()
+            && bytes >= SMALL_BODY_BYTES
+            && request.operation.verb() != RequestVerb::PatchStatus
+        {
+            self.requeue_at(Timestamp(0));
+            return self.dropped.insert(request);
+        }
+        self.body_bytes += bytes;
+        self.requests.push(request);
+        self.requests.last_mut().expect("the request was just pushed")
+    }
+
+    /// Adds queries on behalf of `object`.
+    pub fn query(&mut self, object: &Key, queries: impl IntoIterator<Item = PlanQuery>) {
+        for query in queries {
+            self.add(object.clone(), PlanOperation::Query(query));
         }
     }
 
-    /// A new object; its name must be free.
-    pub fn create(&mut self, key: Key, body: Value) -> &mut Effect {
-        self.add(key, Request::Create { body })
+    /// Creates an object. The name must be unused.
+    pub fn create(&mut self, key: Key, body: Value) -> &mut PlannedRequest {
+        self.add(key, PlanOperation::Create { body })
     }
 
-    /// A merge patch that holds for this life of the object, whatever its revision.
-    pub fn patch(&mut self, meta: &Meta, patch: Value) -> &mut Effect {
+    /// Adds a merge patch with a UID precondition.
+    pub fn patch(&mut self, meta: &Meta, patch: Value) -> &mut PlannedRequest {
         let patch = with_metadata(patch, json!({"uid": meta.uid.as_str()}));
-        self.add(meta.key.clone(), Request::Patch { subresource: None, patch })
+        self.add(meta.key.clone(), PlanOperation::Patch { subresource: None, patch })
     }
 
-    /// A merge patch that holds for this very revision: for lists, which a merge patch replaces whole.
-    pub fn patch_exactly(&mut self, meta: &Meta, patch: Value) -> &mut Effect {
-        let patch = with_metadata(patch, exactly(meta));
-        self.add(meta.key.clone(), Request::Patch { subresource: None, patch })
+    /// Adds a merge patch with UID and `resourceVersion` preconditions. Use it for lists, which a merge patch replaces
+    /// entirely.
+    pub fn patch_if_unchanged(&mut self, meta: &Meta, patch: Value) -> &mut PlannedRequest {
+        let patch = with_metadata(patch, revision_preconditions(meta));
+        self.add(meta.key.clone(), PlanOperation::Patch { subresource: None, patch })
     }
 
-    /// Merges into `status`, of which this controller is the only writer.
-    pub fn patch_status(&mut self, meta: &Meta, status: Value) -> &mut Effect {
+    /// Patches a `status` that only this controller writes.
+    pub fn patch_status(&mut self, meta: &Meta, status: Value) -> &mut PlannedRequest {
         let patch = json!({"metadata": {"uid": meta.uid.as_str()}, "status": status});
-        self.add(meta.key.clone(), Request::Patch { subresource: Some("status"), patch })
+        self.add(meta.key.clone(), PlanOperation::Patch { subresource: Some("status"), patch })
     }
 
-    /// Merges annotations through `status`, which leaves the generation as it is.
-    pub fn patch_annotations_by_status(&mut self, meta: &Meta, annotations: Value) -> &mut Effect {
+    /// Patches annotations through the `status` subresource, which does not increment the generation.
+    pub fn patch_annotations_by_status(
+        &mut self,
+        meta: &Meta,
+        annotations: Value,
+    ) -> &mut PlannedRequest {
         let patch = json!({"metadata": {"uid": meta.uid.as_str(), "annotations": annotations}});
-        self.add(meta.key.clone(), Request::Patch { subresource: Some("status"), patch })
+        self.add(meta.key.clone(), PlanOperation::Patch { subresource: Some("status"), patch })
     }
 
-    /// Merges into `status` of this very revision, where others write too.
-    pub fn patch_status_exactly(&mut self, meta: &Meta, status: Value) -> &mut Effect {
-        let patch = json!({"metadata": exactly(meta), "status": status});
-        self.add(meta.key.clone(), Request::Patch { subresource: Some("status"), patch })
+    /// Patches a `status` that has other writers, with a `resourceVersion` precondition.
+    pub fn patch_status_if_unchanged(&mut self, meta: &Meta, status: Value) -> &mut PlannedRequest {
+        let patch = json!({"metadata": revision_preconditions(meta), "status": status});
+        self.add(meta.key.clone(), PlanOperation::Patch { subresource: Some("status"), patch })
     }
 
-    /// Deletes this life of the object.
-    pub fn delete(&mut self, meta: &Meta) -> &mut Effect {
+    /// Deletes the object, with a UID precondition.
+    pub fn delete(&mut self, meta: &Meta) -> &mut PlannedRequest {
         self.delete_with(meta, None, None)
     }
 
     pub fn delete_with(
         &mut self,
         meta: &Meta,
-        propagation: Option<Propagation>,
+        propagation: Option<PropagationPolicy>,
         grace_seconds: Option<u64>,
-    ) -> &mut Effect {
+    ) -> &mut PlannedRequest {
         let precondition = DeletePrecondition { uid: meta.uid.clone(), revision: None };
-        let request = Request::Delete { precondition, propagation, grace_seconds };
-        self.add(meta.key.clone(), request)
+        let operation = PlanOperation::Delete { precondition, propagation, grace_seconds };
+        self.add(meta.key.clone(), operation)
     }
 
-    /// Deletes this very revision: somebody may just have seen to it that the object stays.
-    pub fn delete_exactly(&mut self, meta: &Meta, propagation: Option<Propagation>) -> &mut Effect {
+    /// Deletes the object only if it is unchanged, since a concurrent update may have made it needed again.
+    pub fn delete_if_unchanged(
+        &mut self,
+        meta: &Meta,
+        propagation: Option<PropagationPolicy>,
+    ) -> &mut PlannedRequest {
         let precondition =
             DeletePrecondition { uid: meta.uid.clone(), revision: Some(meta.revision) };
-        let request = Request::Delete { precondition, propagation, grace_seconds: None };
-        self.add(meta.key.clone(), request)
+        let operation = PlanOperation::Delete { precondition, propagation, grace_seconds: None };
+        self.add(meta.key.clone(), operation)
     }
 
-    pub fn trace(&mut self, about: &Key, reason: &'static str, message: impl Into<String>) {
-        self.note(about, Severity::Trace, reason, message);
+    pub fn explain(&mut self, object: &Key, reason: &'static str, message: impl Into<String>) {
+        self.record_event(object, EventSeverity::Trace, reason, message);
     }
 
-    pub fn note(
+    pub fn record_event(
         &mut self,
-        about: &Key,
-        severity: Severity,
+        object: &Key,
+        severity: EventSeverity,
         reason: &'static str,
         message: impl Into<String>,
     ) {
-        self.notes.push(Note::new(about, severity, reason, message));
+        self.events.push(ObjectEvent::new(object, severity, reason, message));
     }
 
-    /// Looks again at `at`, or earlier if something asked for that.
-    pub fn again_at(&mut self, at: Timestamp) {
-        self.again_at = Some(self.again_at.map_or(at, |it| it.min(at)));
-    }
-}
-
-impl Effect {
-    pub fn on_done(&mut self, note: Note) -> &mut Self {
-        self.done = Some(note);
-        self
-    }
-
-    pub fn on_refused(&mut self, note: Note) -> &mut Self {
-        self.refused = Some(note);
-        self
+    /// Requeues the key at `time`, unless an earlier time is already set.
+    pub fn requeue_at(&mut self, time: Timestamp) {
+        self.requeue_at = Some(self.requeue_at.map_or(time, |it| it.min(time)));
     }
 }
 
-fn exactly(meta: &Meta) -> Value {
+impl PlannedRequest {
+    pub fn on_success(&mut self, event: ObjectEvent) -> &mut Self {
+        self.success_event = Some(event);
+        self
+    }
+
+    pub fn on_failure(&mut self, event: ObjectEvent) -> &mut Self {
+        self.failure_event = Some(event);
+        self
+    }
+}
+
+fn revision_preconditions(meta: &Meta) -> Value {
     json!({"uid": meta.uid.as_str(), "resourceVersion": meta.revision.to_string()})
 }
 
 fn with_metadata(mut patch: Value, preconditions: Value) -> Value {
     let Value::Object(fields) = preconditions else {
-        unreachable!("preconditions are made as maps above");
+        unreachable!("preconditions are always a JSON object");
     };
     for (field, value) in fields {
         patch["metadata"][field] = value;
@@ -242,80 +286,85 @@ fn with_metadata(mut patch: Value, preconditions: Value) -> Value {
     patch
 }
 
-/// Why the API refused a request.
+/// The error status of a failed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct RequestFailure {
     pub code: u16,
     /// `status.reason`, such as `NotFound`.
     pub reason: String,
     pub message: String,
 }
 
-/// What became of one effect.
+/// The result of one request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outcome {
+pub struct PlannedRequestOutcome {
     pub key: Key,
-    pub verb: Verb,
-    /// The uid of the object that the API answered with, where it answered with one.
-    pub result: Result<Option<Uid>, Refusal>,
+    pub verb: RequestVerb,
+    /// On success, the UID of the returned object, if the response had one.
+    pub result: Result<Option<Uid>, RequestFailure>,
 }
 
-/// What is known beside the view.
+/// The inputs of a reconcile that do not come from the cache.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Facts {
-    /// Of this key's last plan, in its order. Effects that were not sent any more have none.
-    pub outcomes: Vec<Outcome>,
-    /// To the last plan's questions.
-    pub answers: BTreeMap<Question, Result<Arc<Value>, Refusal>>,
-    /// When this key's node was last heard of by message, if the key is a node and it was.
-    pub last_heard: Option<Timestamp>,
+pub struct Observations {
+    /// The outcomes of this key's last plan, in order. Requests that were not sent have none.
+    pub outcomes: Vec<PlannedRequestOutcome>,
+    /// The results of the last plan's queries.
+    pub query_results: BTreeMap<PlanQuery, Result<Arc<Value>, RequestFailure>>,
+    /// If the key is a node, when that node last sent a message.
+    pub last_seen: Option<Timestamp>,
 }
 
-impl Facts {
-    pub fn refused(&self, verb: Verb) -> Option<&Refusal> {
+impl Observations {
+    pub fn first_failure(&self, verb: RequestVerb) -> Option<&RequestFailure> {
         self.outcomes.iter().filter(|it| it.verb == verb).find_map(|it| it.result.as_ref().err())
     }
 
-    /// What a live read of `key` gave.
-    pub fn read(&self, key: &Key) -> Option<&Result<Option<Uid>, Refusal>> {
-        self.outcomes.iter().find(|it| it.verb == Verb::Get && it.key == *key).map(|it| &it.result)
+    /// The result of a live read of `key`.
+    pub fn live_read(&self, key: &Key) -> Option<&Result<Option<Uid>, RequestFailure>> {
+        self.outcomes
+            .iter()
+            .find(|it| it.verb == RequestVerb::Get && it.key == *key)
+            .map(|it| &it.result)
     }
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for effect in &self.effects {
-            writeln!(f, "{effect}")?;
+        for request in &self.requests {
+            writeln!(f, "{request}")?;
         }
-        for note in &self.notes {
-            writeln!(f, "{note}")?;
+        for event in &self.events {
+            writeln!(f, "{event}")?;
         }
-        match self.again_at {
-            Some(at) => writeln!(f, "again at {}s", at.seconds()),
+        match self.requeue_at {
+            Some(time) => writeln!(f, "requeue at {}s", time.seconds()),
             None => Ok(()),
         }
     }
 }
 
-impl fmt::Display for Effect {
+impl fmt::Display for PlannedRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = kactor_view::fixture::short(&self.key);
-        match &self.request {
-            Request::Get => write!(f, "get {key}"),
-            Request::Ask(question) => write!(f, "ask {question}"),
-            Request::Create { .. } => write!(f, "create {key}"),
-            Request::Patch { subresource: Some("status"), patch } if patch["status"].is_null() => {
+        match &self.operation {
+            PlanOperation::Get => write!(f, "get {key}"),
+            PlanOperation::Query(query) => write!(f, "query {query}"),
+            PlanOperation::Create { .. } => write!(f, "create {key}"),
+            PlanOperation::Patch { subresource: Some("status"), patch }
+                if patch["status"].is_null() =>
+            {
                 write!(f, "status {key} {}", without_preconditions(patch))
             }
-            Request::Patch { subresource: Some("status"), patch } => {
+            PlanOperation::Patch { subresource: Some("status"), patch } => {
                 write!(f, "status {key} {}", patch["status"])
             }
-            Request::Patch { patch, .. } => {
+            PlanOperation::Patch { patch, .. } => {
                 write!(f, "patch {key} {}", without_preconditions(patch))
             }
-            Request::Update { subresource: "", .. } => write!(f, "update {key}"),
-            Request::Update { subresource, .. } => write!(f, "{subresource} {key}"),
-            Request::Delete { propagation, grace_seconds, .. } => {
+            PlanOperation::Update { subresource: "", .. } => write!(f, "update {key}"),
+            PlanOperation::Update { subresource, .. } => write!(f, "{subresource} {key}"),
+            PlanOperation::Delete { propagation, grace_seconds, .. } => {
                 write!(f, "delete {key}")?;
                 if let Some(propagation) = propagation {
                     write!(f, " {}", propagation.as_str())?;
@@ -335,8 +384,80 @@ fn without_preconditions(patch: &Value) -> Value {
         metadata.remove("uid");
         metadata.remove("resourceVersion");
         if metadata.is_empty() {
-            patch.as_object_mut().expect("it has metadata").remove("metadata");
+            patch
+                .as_object_mut()
+                .expect("the patch has metadata, so it is an object")
+                .remove("metadata");
         }
     }
     patch
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_view::fixture::{self, key_of};
+
+    use super::*;
+    use crate::controller::{Controller, ReconcileContext};
+    use crate::daemonset::DaemonSetController;
+    use crate::job::JobController;
+    use crate::replicaset::ReplicaSetController;
+    use crate::replication_controller::ReplicationManager;
+    use crate::statefulset::StatefulSetController;
+    use crate::testing::FakeCluster;
+
+    #[test]
+    fn full_plan_drops_large_bodies_and_requeues() {
+        let fixture = fixture::parse("pod/a");
+        let meta = fixture.cache().meta(&key_of("pod/a")).unwrap();
+        let large = json!({"data": "x".repeat(BODY_BYTES_MAX)});
+        let mut plan = Plan::new();
+        plan.create(key_of("pod/b"), large.clone());
+        assert!(plan.is_full() && plan.requeue_at.is_none());
+        plan.create(key_of("pod/c"), large.clone());
+        plan.patch(meta, large.clone());
+        plan.patch_status(meta, large);
+        plan.delete(meta);
+        let verbs: Vec<RequestVerb> = plan.requests.iter().map(|it| it.operation.verb()).collect();
+        assert_eq!(verbs, [RequestVerb::Create, RequestVerb::PatchStatus, RequestVerb::Delete]);
+        assert_eq!(plan.requeue_at, Some(Timestamp(0)));
+    }
+
+    /// Gives the workload a 1 MiB template and reconciles until it has all its pods.
+    fn assert_creates_pods_in_batches<C: Controller>(controller: &C, workload: &str, nodes: &str) {
+        let mut fake = FakeCluster::new(&format!("{workload}\n{nodes}"));
+        let key = key_of(workload.split(' ').next().unwrap());
+        fake.set_field(&key, "/spec/template/spec/containers/0/image", "x".repeat(1 << 20).into());
+        for _ in 0..10 {
+            let (observations, now) = (Observations::default(), Timestamp::from_seconds(100));
+            let ctx = ReconcileContext {
+                cache: fake.fixture.cache(),
+                key: &key,
+                observations: &observations,
+                now,
+            };
+            let plan = controller.reconcile(&ctx, &mut C::KeyState::default());
+            assert!(plan.body_bytes() < BODY_BYTES_MAX + (2 << 20), "{workload}");
+            fake.apply(&plan);
+            if fake.fixture.cache().pods().iter().count() == 11 {
+                return;
+            }
+        }
+        panic!("{workload} did not create all its pods");
+    }
+
+    #[test]
+    fn large_templates_are_spread_over_several_reconciles() {
+        assert_creates_pods_in_batches(&ReplicaSetController, "rs/a replicas=11", "");
+        assert_creates_pods_in_batches(&ReplicationManager, "rc/a replicas=11", "");
+        assert_creates_pods_in_batches(
+            &JobController,
+            "job/a .spec.parallelism=11 .spec.completions=11",
+            "",
+        );
+        let parallel = "sts/a replicas=11 .spec.podManagementPolicy=Parallel";
+        assert_creates_pods_in_batches(&StatefulSetController, parallel, "");
+        let nodes: String = (0..11).map(|it| format!("node/n{it}\n")).collect();
+        assert_creates_pods_in_batches(&DaemonSetController, "ds/a", &nodes);
+    }
 }

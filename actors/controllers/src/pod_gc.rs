@@ -1,77 +1,82 @@
-//! Pod garbage collection: Pods that no node will ever end.
+//! Pod garbage collector: deletes pods that no node will ever terminate.
 //!
-//! Follows kubernetes pkg/controller/podgc: Pods bound to a Node that has been gone for a while, Pods told to end before
-//! they were bound or on a Node that the operator says is out of service, and the oldest ended Pods beyond a bound.
+//! Follows Kubernetes' pkg/controller/podgc. It deletes pods bound to a Node that has been gone for some time,
+//! terminating pods that are unscheduled or on an out-of-service Node, and the oldest terminated pods beyond a
+//! threshold.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Node, Object, Pod};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Node, Object, ObjectChange, Pod};
 use serde_json::json;
 
 use crate::conditions;
-use crate::controller::{Controller, Pass};
+use crate::controller::{Controller, ReconcileContext};
 use crate::node_taints::OUT_OF_SERVICE;
-use crate::plan::{Plan, Verb};
+use crate::plan::{Plan, RequestVerb};
 
-/// A Node may be made again under its name.
-const QUARANTINE: Duration = Duration::from_secs(40);
+/// How long a Node must be gone before its pods are deleted, because it may be recreated under the same name.
+const MISSING_NODE_GRACE_PERIOD: Duration = Duration::from_secs(40);
 
 pub struct PodGarbageCollector {
-    /// Ended Pods that are kept (kube-controller-manager, --terminated-pod-gc-threshold).
-    pub terminated_max: usize,
+    /// How many terminated pods are kept (kube-controller-manager's `--terminated-pod-gc-threshold`).
+    pub terminated_pods_max: usize,
 }
 
-/// Since when its Node is gone.
+/// When the pod's Node was first seen missing.
 #[derive(Debug, Default)]
-pub struct Missing {
+pub struct MissingNode {
     since: Option<Timestamp>,
 }
 
 impl Controller for PodGarbageCollector {
     const NAME: &'static str = "pod-garbage-collector";
-    type Memory = Missing;
+    const WATCHES: Watches = Watches::Only(&[watches::PODS, watches::NODES]);
+    type KeyState = MissingNode;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        let shut_down = |it: &Option<Object>| match it {
-            Some(Object::Node(node)) => Some((node.meta.uid.clone(), is_shut_down(node))),
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        let out_of_service_state = |it: &Option<Object>| match it {
+            Some(Object::Node(node)) => Some((node.meta.uid.clone(), is_out_of_service(node))),
             _ => None,
         };
-        match changed.object() {
-            Some(Object::Pod(pod)) if changed.after.is_some() => {
-                let is_astray = pod.node.as_deref().is_some_and(|it| is_gone(it, view));
-                let own = (is_astray || pod.meta.is_terminating()).then_some(pod);
-                let surplus = pod.is_terminal().then(|| self.surplus(view)).into_iter().flatten();
-                own.into_iter().chain(surplus).map(|it| it.meta.key.clone()).collect()
+        match change.object() {
+            Some(Object::Pod(pod)) if change.after.is_some() => {
+                let is_orphaned = pod.node.as_deref().is_some_and(|it| is_node_missing(it, cache));
+                let candidate = (is_orphaned || pod.meta.is_terminating()).then_some(pod);
+                let surplus = pod.is_terminal().then(|| self.surplus(cache)).into_iter().flatten();
+                candidate.into_iter().chain(surplus).map(|it| it.meta.key.clone()).collect()
             }
-            // Not at each of its heartbeats.
-            Some(Object::Node(node)) if shut_down(&changed.before) != shut_down(&changed.after) => {
-                view.pods().on_node(node.name()).map(|it| it.meta.key.clone()).collect()
+            // Ignore heartbeats.
+            Some(Object::Node(node))
+                if out_of_service_state(&change.before) != out_of_service_state(&change.after) =>
+            {
+                cache.pods().on_node(node.name()).map(|it| it.meta.key.clone()).collect()
             }
             _ => Vec::new(),
         }
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, missing: &mut Missing) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, missing: &mut MissingNode) -> Plan {
         let mut plan = Plan::new();
-        let Some(pod) = pass.view.pods().get(pass.key) else {
+        let Some(pod) = ctx.cache.pods().get(ctx.key) else {
             return plan;
         };
         let is_surplus =
-            pod.is_terminal() && self.surplus(pass.view).any(|it| it.meta.key == *pass.key);
+            pod.is_terminal() && self.surplus(ctx.cache).any(|it| it.meta.key == *ctx.key);
         match &pod.node {
-            None if pod.meta.is_terminating() => end(&mut plan, pod, pass.now, None),
-            Some(node) if is_gone(node, pass.view) => {
-                let since = *missing.since.get_or_insert(pass.now);
-                self.end_orphan(&mut plan, pod, since, pass);
+            None if pod.meta.is_terminating() => fail_and_delete(&mut plan, pod, ctx.now, None),
+            Some(node) if is_node_missing(node, ctx.cache) => {
+                let since = *missing.since.get_or_insert(ctx.now);
+                self.delete_orphan(&mut plan, pod, since, ctx);
             }
             Some(node)
                 if pod.meta.is_terminating()
-                    && node_of(node, pass.view).is_some_and(is_shut_down) =>
+                    && node_of(node, ctx.cache).is_some_and(is_out_of_service) =>
             {
-                end(&mut plan, pod, pass.now, None);
+                fail_and_delete(&mut plan, pod, ctx.now, None);
             }
             _ => {
                 missing.since = None;
@@ -85,95 +90,112 @@ impl Controller for PodGarbageCollector {
 }
 
 impl PodGarbageCollector {
-    /// The oldest ended Pods beyond the bound.
-    fn surplus<'a>(&self, view: &'a ClusterView) -> impl Iterator<Item = &'a Arc<Pod>> + use<'a> {
-        let ended = view.pods().ended();
-        let n_surplus = ended.len().saturating_sub(self.terminated_max);
-        ended.take(n_surplus)
+    /// The oldest terminated pods beyond the threshold.
+    fn surplus<'a>(&self, cache: &'a ClusterCache) -> impl Iterator<Item = &'a Arc<Pod>> + use<'a> {
+        let terminated = cache.pods().terminal();
+        let n_surplus = terminated.len().saturating_sub(self.terminated_pods_max);
+        terminated.take(n_surplus)
     }
 
-    /// After the quarantine the Node is read live: deletion cannot be taken back.
-    fn end_orphan(&self, plan: &mut Plan, pod: &Pod, since: Timestamp, pass: &Pass<'_>) {
-        let due = since.plus(QUARANTINE);
-        if pass.now < due {
-            plan.again_at(due);
+    /// After the grace period, confirms with a live read that the Node is gone, because deletion is irreversible.
+    fn delete_orphan(
+        &self,
+        plan: &mut Plan,
+        pod: &Pod,
+        since: Timestamp,
+        ctx: &ReconcileContext<'_>,
+    ) {
+        let due = since.plus(MISSING_NODE_GRACE_PERIOD);
+        if ctx.now < due {
+            plan.requeue_at(due);
             return;
         }
         let Some(node) = pod.node.as_deref().and_then(|it| Key::new("", "nodes", "", it).ok())
         else {
             return;
         };
-        match pass.facts.read(&node) {
-            Some(Err(refusal)) if refusal.code == 404 => {
-                end(plan, pod, pass.now, Some("PodGC: node no longer exists"));
+        match ctx.observations.live_read(&node) {
+            Some(Err(failure)) if failure.code == 404 => {
+                fail_and_delete(plan, pod, ctx.now, Some("PodGC: node no longer exists"));
             }
-            Some(Ok(_)) => {} // it is back; its event wakes this Pod
+            Some(Ok(_)) => {} // the Node is back; its change requeues this pod
             _ => {
-                plan.add(node, crate::plan::Request::Get);
+                plan.add(node, crate::plan::PlanOperation::Get);
             }
         }
     }
 }
 
-fn node_of<'a>(name: &str, view: &'a ClusterView) -> Option<&'a Node> {
-    view.nodes().get(&Key::new("", "nodes", "", name).ok()?).map(|it| &**it)
+fn node_of<'a>(name: &str, cache: &'a ClusterCache) -> Option<&'a Node> {
+    cache.nodes().get(&Key::new("", "nodes", "", name).ok()?).map(|it| &**it)
 }
 
-/// Nothing runs there, the operator says, and the Node does not say otherwise.
-fn is_shut_down(node: &Node) -> bool {
+/// Whether the Node is not ready and has the out-of-service taint.
+fn is_out_of_service(node: &Node) -> bool {
     !node.ready().is_some_and(|it| it.is_true())
         && node.taints.iter().any(|it| it.key == OUT_OF_SERVICE)
 }
 
-fn is_gone(node: &str, view: &ClusterView) -> bool {
-    Key::new("", "nodes", "", node).is_ok_and(|it| view.nodes().get(&it).is_none())
+fn is_node_missing(node: &str, cache: &ClusterCache) -> bool {
+    Key::new("", "nodes", "", node).is_ok_and(|it| cache.nodes().get(&it).is_none())
 }
 
-/// Failed first, so that who watches learns how it ended; then gone without grace.
-fn end(plan: &mut Plan, pod: &Pod, now: Timestamp, why: Option<&str>) {
+/// Marks the pod as `Failed`, so that watchers see the outcome, then deletes it without a grace period.
+fn fail_and_delete(plan: &mut Plan, pod: &Pod, now: Timestamp, message: Option<&str>) {
     if !pod.is_terminal() {
-        let told = why.and_then(|it| conditions::disrupted(pod, "DeletionByPodGC", it, now));
-        let conditions = told.unwrap_or_else(|| pod.conditions.clone());
+        let updated = message
+            .and_then(|it| conditions::with_disruption_target(pod, "DeletionByPodGC", it, now));
+        let conditions = updated.unwrap_or_else(|| pod.conditions.clone());
         let status = json!({"phase": "Failed", "conditions": conditions::values(&conditions)});
-        plan.patch_status_exactly(&pod.meta, status);
+        plan.patch_status_if_unchanged(&pod.meta, status);
     }
     plan.delete_with(&pod.meta, None, Some(0));
-    debug_assert!(plan.effects.iter().all(|it| it.request.verb() != Verb::Create));
+    debug_assert!(plan.requests.iter().all(|it| it.operation.verb() != RequestVerb::Create));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Facts, Outcome, Refusal};
-    use crate::testing::Life;
+    use crate::plan::{Observations, PlannedRequestOutcome, RequestFailure};
+    use crate::testing::FakeCluster;
     use expect_test::expect;
     use kactor_view::fixture::{self, key_of};
 
     #[test]
-    fn a_pod_of_a_vanished_node_waits_and_is_verified_before_it_goes() {
-        let world = fixture::parse("pod/a node=gone phase=Running <- subject");
-        let gc = PodGarbageCollector { terminated_max: 10 };
-        let mut missing = Missing::default();
-        let mut at = |now: u64, facts: &Facts| {
+    fn deletes_orphaned_pod_after_grace_period_and_live_read() {
+        let fixture = fixture::parse("pod/a node=gone phase=Running <- subject");
+        let gc = PodGarbageCollector { terminated_pods_max: 10 };
+        let mut missing = MissingNode::default();
+        let mut reconcile_at = |now: u64, observations: &Observations| {
             let now = Timestamp::from_seconds(now);
-            let pass = Pass { view: world.view(), key: world.subject(), facts, now };
-            gc.reconcile(&pass, &mut missing).to_string()
+            let ctx = ReconcileContext {
+                cache: fixture.cache(),
+                key: fixture.subject(),
+                observations,
+                now,
+            };
+            gc.reconcile(&ctx, &mut missing).to_string()
         };
-        assert_eq!(at(100, &Facts::default()), "again at 140s\n");
-        assert_eq!(at(140, &Facts::default()), "get node/gone\n");
-        let not_found = Refusal { code: 404, reason: "NotFound".into(), message: String::new() };
-        let outcome = Outcome { key: key_of("node/gone"), verb: Verb::Get, result: Err(not_found) };
-        let facts = Facts { outcomes: vec![outcome], ..Facts::default() };
+        assert_eq!(reconcile_at(100, &Observations::default()), "requeue at 140s\n");
+        assert_eq!(reconcile_at(140, &Observations::default()), "get node/gone\n");
+        let not_found =
+            RequestFailure { code: 404, reason: "NotFound".into(), message: String::new() };
+        let outcome = PlannedRequestOutcome {
+            key: key_of("node/gone"),
+            verb: RequestVerb::Get,
+            result: Err(not_found),
+        };
+        let observations = Observations { outcomes: vec![outcome], ..Observations::default() };
         expect![[r#"
             status pod/a {"conditions":[{"lastTransitionTime":"1970-01-01T00:02:20Z","message":"PodGC: node no longer exists","observedGeneration":1,"reason":"DeletionByPodGC","status":"True","type":"DisruptionTarget"}],"phase":"Failed"}
             delete pod/a grace=0
         "#]]
-        .assert_eq(&at(140, &facts));
+        .assert_eq(&reconcile_at(140, &observations));
     }
 
     #[test]
-    fn the_oldest_ended_pods_beyond_the_bound_go() {
-        let mut life = Life::new(
+    fn deletes_oldest_terminated_pods_beyond_threshold() {
+        let mut fake = FakeCluster::new(
             "
 pod/a phase=Succeeded created=30 node=n
 pod/b phase=Failed created=10 node=n
@@ -182,43 +204,48 @@ pod/d phase=Running created=1 node=n
 node/n
 ",
         );
-        life.settle(&PodGarbageCollector { terminated_max: 1 });
-        let left: Vec<_> = life.field("pods", "/x").into_iter().map(|it| it.0).collect();
-        assert_eq!(left, ["a", "d"]);
+        fake.settle(&PodGarbageCollector { terminated_pods_max: 1 });
+        let remaining: Vec<_> = fake.field("pods", "/x").into_iter().map(|it| it.0).collect();
+        assert_eq!(remaining, ["a", "d"]);
     }
 
     #[test]
-    fn a_pod_told_to_end_before_it_was_bound_goes_at_once() {
-        let world = fixture::parse("pod/a deleting=5 finalizer=x <- subject");
-        let (facts, now) = (Facts::default(), Timestamp(0));
-        let pass = Pass { view: world.view(), key: world.subject(), facts: &facts, now };
-        let plan =
-            PodGarbageCollector { terminated_max: 1 }.reconcile(&pass, &mut Missing::default());
+    fn deletes_unscheduled_terminating_pod() {
+        let fixture = fixture::parse("pod/a deleting=5 finalizer=x <- subject");
+        let (observations, now) = (Observations::default(), Timestamp(0));
+        let ctx = ReconcileContext {
+            cache: fixture.cache(),
+            key: fixture.subject(),
+            observations: &observations,
+            now,
+        };
+        let plan = PodGarbageCollector { terminated_pods_max: 1 }
+            .reconcile(&ctx, &mut MissingNode::default());
         assert!(plan.to_string().ends_with("delete pod/a grace=0\n"), "{plan}");
     }
 
     #[test]
-    fn pods_that_were_told_to_end_go_at_once_where_the_node_is_out_of_service() {
-        let out = format!("taint={OUT_OF_SERVICE}=nodeshutdown:NoExecute");
-        let ended =
+    fn deletes_terminating_pods_on_out_of_service_node() {
+        let out_of_service = format!("taint={OUT_OF_SERVICE}=nodeshutdown:NoExecute");
+        let deleted =
             "status pod/a {\"conditions\":null,\"phase\":\"Failed\"}\ndelete pod/a grace=0\n";
         for (node, pod, expected) in [
-            (format!("ready=Unknown {out}"), "deleting=5", ended),
-            (format!("ready=Unknown {out}"), "deleting=5 phase=Unknown", ended),
-            (format!("ready=Unknown {out}"), "", ""),
-            (format!("ready=True {out}"), "deleting=5", ""),
+            (format!("ready=Unknown {out_of_service}"), "deleting=5", deleted),
+            (format!("ready=Unknown {out_of_service}"), "deleting=5 phase=Unknown", deleted),
+            (format!("ready=Unknown {out_of_service}"), "", ""),
+            (format!("ready=True {out_of_service}"), "deleting=5", ""),
             ("ready=Unknown".to_owned(), "deleting=5", ""),
         ] {
             let cluster = format!("node/n {node}\npod/a node=n {pod} <- subject");
             let plan =
-                crate::testing::plan(&PodGarbageCollector { terminated_max: 9 }, &cluster, 9);
+                crate::testing::plan(&PodGarbageCollector { terminated_pods_max: 9 }, &cluster, 9);
             assert_eq!(plan.to_string(), expected, "{cluster}");
         }
     }
 
     #[test]
-    fn pods_are_looked_at_only_when_they_may_have_to_go() {
-        let gc = PodGarbageCollector { terminated_max: 1 };
+    fn requeues_only_deletion_candidates() {
+        let gc = PodGarbageCollector { terminated_pods_max: 1 };
         let cluster = "node/n ready=Unknown\npod/a node=n\npod/b node=n phase=Failed";
         for (change, expected) in [
             ("node/n ready=Unknown@9", &[][..]),
@@ -228,11 +255,16 @@ node/n
             ("pod/c node=gone", &["c"]),
             ("pod/c node=n phase=Succeeded created=5", &["b"]),
         ] {
-            let mut world = fixture::parse(cluster);
-            let woken = gc.wakes(&world.line(change), world.view());
-            assert_eq!(woken.iter().map(Key::name).collect::<Vec<_>>(), expected, "{change}");
+            let mut fixture = fixture::parse(cluster);
+            let keys =
+                crate::testing::affected_keys(&gc, &fixture.apply_line(change), fixture.cache());
+            assert_eq!(keys.iter().map(Key::name).collect::<Vec<_>>(), expected, "{change}");
         }
-        let mut world = fixture::parse(cluster);
-        assert_eq!(gc.wakes(&world.delete(&key_of("node/n")), world.view()).len(), 2);
+        let mut fixture = fixture::parse(cluster);
+        assert_eq!(
+            crate::testing::affected_keys(&gc, &fixture.delete(&key_of("node/n")), fixture.cache())
+                .len(),
+            2
+        );
     }
 }

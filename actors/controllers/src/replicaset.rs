@@ -1,9 +1,8 @@
-//! ReplicaSet controller: as many live owned Pods as `.spec.replicas`, no more, no fewer.
+//! ReplicaSet controller: keeps exactly `.spec.replicas` active pods.
 //!
-//! Level-triggered: lost, repeated or reordered wake-ups cannot change the answer. Field reference: kubernetes
-//! pkg/controller/replicaset. Invariant: never deletes a Pod that it does not own. In place of expectations: one
-//! plan in flight per key, and the next view is at or after its last commit. A ReplicationController is decided on by
-//! the same code (`Keeper`).
+//! Follows Kubernetes' pkg/controller/replicaset. Invariant: it never deletes a pod that it does not own. It needs no
+//! expectations cache, because a key has one plan in flight and its next reconcile sees that plan's writes.
+//! ReplicationControllers use the same code (`ReplicaKind`).
 
 pub(crate) mod ranking;
 mod status;
@@ -12,62 +11,66 @@ use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Object, Pod, ReplicaSet, Table};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Object, ObjectChange, Pod, ReplicaSet, Table};
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::owner::{self, Claimant};
-use crate::plan::{Note, Pace, Plan, Severity};
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::owner::{self, ControllerRefManager};
+use crate::plan::{EventSeverity, ObjectEvent, Plan, SendMode};
 
-/// Most Pods created or deleted by one pass (upstream's burstReplicas).
-const PODS_PER_PASS_MAX: usize = 500;
+/// Maximum number of pods created or deleted per reconcile (Kubernetes' burstReplicas).
+const BURST_REPLICAS: usize = 500;
 
-/// A kind that keeps a number of like Pods.
-pub(crate) struct Keeper {
+/// Describes a kind with ReplicaSet semantics.
+pub(crate) struct ReplicaKind {
     pub group: &'static str,
     pub api_version: &'static str,
     pub kind: &'static str,
     pub resource: &'static str,
-    pub table: fn(&ClusterView) -> &Table<ReplicaSet>,
+    pub cached_objects: fn(&ClusterCache) -> &Table<ReplicaSet>,
     /// Whether its status has `terminatingReplicas`.
-    pub tells_terminating: bool,
+    pub reports_terminating: bool,
 }
 
-const REPLICA_SETS: Keeper = Keeper {
+const REPLICA_SETS: ReplicaKind = ReplicaKind {
     group: "apps",
     api_version: "apps/v1",
     kind: "ReplicaSet",
     resource: "replicasets",
-    table: ClusterView::replica_sets,
-    tells_terminating: true,
+    cached_objects: ClusterCache::replica_sets,
+    reports_terminating: true,
 };
 
 pub struct ReplicaSetController;
 
 impl Controller for ReplicaSetController {
     const NAME: &'static str = "replicaset-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::REPLICA_SETS, watches::PODS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        REPLICA_SETS.wakes(changed, view)
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        REPLICA_SETS.affected_keys(change, cache)
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
-        REPLICA_SETS.reconcile(pass)
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
+        REPLICA_SETS.reconcile(ctx)
     }
 }
 
-impl Keeper {
-    pub(crate) fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+impl ReplicaKind {
+    pub(crate) fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        if owner::counts_as_before(changed) {
+        if owner::is_irrelevant_to_counts(change) {
             return keys;
         }
-        for side in changed.sides() {
-            let key = &side.meta().key;
-            match side {
+        for state in change.states() {
+            let key = &state.meta().key;
+            match state {
                 Object::Pod(pod) => {
-                    let table = (self.table)(view);
-                    keys.extend(owner::keepers(&pod.meta, view, table, |it| &it.selector));
+                    let replica_sets = (self.cached_objects)(cache);
+                    keys.extend(owner::owner_keys(&pod.meta, cache, replica_sets, |it| {
+                        &it.selector
+                    }));
                 }
                 _ if key.group() == self.group && key.resource() == self.resource => {
                     keys.push(key.clone());
@@ -80,50 +83,74 @@ impl Keeper {
         keys
     }
 
-    pub(crate) fn reconcile(&self, pass: &Pass<'_>) -> Plan {
+    pub(crate) fn reconcile(&self, ctx: &ReconcileContext<'_>) -> Plan {
         let mut plan = Plan::new();
-        let Some(set) = (self.table)(pass.view).get(pass.key) else {
+        let Some(replica_set) = (self.cached_objects)(ctx.cache).get(ctx.key) else {
             return plan;
         };
-        let claimant = self.claimant_of(set);
-        let live = claimant.claim_pods(&mut plan, pass.view, Pod::is_active, |_| true);
-        if !set.meta.is_terminating() {
-            let n_desired = usize::try_from(set.replicas).unwrap_or(0);
-            let n_missing = n_desired.saturating_sub(live.len());
-            let n_surplus = live.len().saturating_sub(n_desired);
-            assert!(n_missing == 0 || n_surplus == 0, "too many and too few at once");
-            self.create_pods(&mut plan, set, n_missing, pass);
-            self.delete_pods(&mut plan, set, &live, n_surplus.min(PODS_PER_PASS_MAX), pass);
+        let manager = self.ref_manager(replica_set);
+        let active = manager.claim_pods(&mut plan, ctx.cache, Pod::is_active, |_| true);
+        if !replica_set.meta.is_terminating() {
+            let n_desired = usize::try_from(replica_set.replicas).unwrap_or(0);
+            let n_missing = n_desired.saturating_sub(active.len());
+            let n_surplus = active.len().saturating_sub(n_desired);
+            assert!(n_missing == 0 || n_surplus == 0, "pods cannot be both missing and surplus");
+            self.create_pods(&mut plan, replica_set, n_missing, ctx);
+            self.delete_pods(&mut plan, replica_set, &active, n_surplus.min(BURST_REPLICAS), ctx);
         }
-        status::plan_status(&mut plan, set, &live, pass, self.tells_terminating);
+        status::plan_status(&mut plan, replica_set, &active, ctx, self.reports_terminating);
         plan
     }
 
-    fn claimant_of<'a>(&self, set: &'a ReplicaSet) -> Claimant<'a> {
-        Claimant {
+    fn ref_manager<'a>(&self, replica_set: &'a ReplicaSet) -> ControllerRefManager<'a> {
+        ControllerRefManager {
             api_version: self.api_version,
             kind: self.kind,
-            meta: &set.meta,
-            selector: &set.selector,
+            meta: &replica_set.meta,
+            selector: &replica_set.selector,
         }
     }
 
-    fn create_pods(&self, plan: &mut Plan, set: &ReplicaSet, n_missing: usize, pass: &Pass<'_>) {
-        plan.pace = Pace::Abreast;
+    fn create_pods(
+        &self,
+        plan: &mut Plan,
+        replica_set: &ReplicaSet,
+        n_missing: usize,
+        ctx: &ReconcileContext<'_>,
+    ) {
+        plan.send_mode = SendMode::Concurrent;
         let mut names: Vec<String> = Vec::new();
-        let generate_name = format!("{}-", set.meta.name());
-        for ordinal in 0..n_missing.min(PODS_PER_PASS_MAX) {
-            let seed = format!("{}/{}/{ordinal}", set.meta.uid, pass.view.revision());
+        let generate_name = format!("{}-", replica_set.meta.name());
+        for ordinal in 0..n_missing.min(BURST_REPLICAS) {
+            if plan.is_full() {
+                break;
+            }
+            let seed = format!("{}/{}/{ordinal}", replica_set.meta.uid, ctx.cache.revision());
             let name = owner::generated_name(&generate_name, &seed, |it| {
-                names.iter().any(|taken| taken == it)
-                    || pass.view.pods().get(&owner::sibling(pass.key, "", "pods", it)).is_some()
+                names.iter().any(|used| used == it)
+                    || ctx
+                        .cache
+                        .pods()
+                        .get(&owner::key_in_namespace(ctx.key, "", "pods", it))
+                        .is_some()
             });
-            let key = owner::sibling(pass.key, "", "pods", &name);
-            let pod = self.claimant_of(set).new_pod(&set.template, &generate_name, &name);
+            let key = owner::key_in_namespace(ctx.key, "", "pods", &name);
+            let pod =
+                self.ref_manager(replica_set).new_pod(&replica_set.template, &generate_name, &name);
             let created = format!("Created pod: {name}");
             plan.create(key, pod)
-                .on_done(event(set, Severity::Normal, "SuccessfulCreate", created))
-                .on_refused(event(set, Severity::Warning, "FailedCreate", "Error creating"));
+                .on_success(new_event(
+                    replica_set,
+                    EventSeverity::Normal,
+                    "SuccessfulCreate",
+                    created,
+                ))
+                .on_failure(new_event(
+                    replica_set,
+                    EventSeverity::Warning,
+                    "FailedCreate",
+                    "Error creating",
+                ));
             names.push(name);
         }
     }
@@ -131,41 +158,59 @@ impl Keeper {
     fn delete_pods(
         &self,
         plan: &mut Plan,
-        set: &ReplicaSet,
-        live: &[Arc<Pod>],
+        replica_set: &ReplicaSet,
+        active: &[Arc<Pod>],
         n_surplus: usize,
-        pass: &Pass<'_>,
+        ctx: &ReconcileContext<'_>,
     ) {
         if n_surplus == 0 {
             return;
         }
-        let crowding = ranking::relatives_per_node((self.table)(pass.view), set, pass.view);
-        let order = ranking::deletion_order(live, &crowding, pass.now);
+        let related_pods = ranking::related_pods_per_node(
+            (self.cached_objects)(ctx.cache),
+            replica_set,
+            ctx.cache,
+        );
+        let order = ranking::deletion_order(active, &related_pods, ctx.now);
         for victim in order.into_iter().take(n_surplus) {
             assert!(
-                !victim.meta.owners.iter().any(|it| it.is_controller && it.uid != set.meta.uid),
-                "a Pod of another controller was claimed"
+                !victim
+                    .meta
+                    .owners
+                    .iter()
+                    .any(|it| it.is_controller && it.uid != replica_set.meta.uid),
+                "a pod of another controller must not be deleted"
             );
             let deleted = format!("Deleted pod: {}", victim.name());
             plan.delete(&victim.meta)
-                .on_done(event(set, Severity::Normal, "SuccessfulDelete", deleted))
-                .on_refused(event(set, Severity::Warning, "FailedDelete", "Error deleting"));
+                .on_success(new_event(
+                    replica_set,
+                    EventSeverity::Normal,
+                    "SuccessfulDelete",
+                    deleted,
+                ))
+                .on_failure(new_event(
+                    replica_set,
+                    EventSeverity::Warning,
+                    "FailedDelete",
+                    "Error deleting",
+                ));
         }
     }
 }
 
-fn event(
-    set: &ReplicaSet,
-    severity: Severity,
+fn new_event(
+    replica_set: &ReplicaSet,
+    severity: EventSeverity,
     reason: &'static str,
     message: impl Into<String>,
-) -> Note {
-    Note::new(&set.meta.key, severity, reason, message)
+) -> ObjectEvent {
+    ObjectEvent::new(&replica_set.meta.key, severity, reason, message)
 }
 
-/// When the next Pod becomes available by having been ready long enough.
-fn next_available_at(live: &[Arc<Pod>], min_ready: i64, now: Timestamp) -> Option<Timestamp> {
-    live.iter().filter_map(|it| it.available_at(min_ready)).filter(|it| *it > now).min()
+/// The next time at which a ready pod reaches `minReadySeconds`.
+fn next_available_at(active: &[Arc<Pod>], min_ready: i64, now: Timestamp) -> Option<Timestamp> {
+    active.iter().filter_map(|it| it.available_at(min_ready)).filter(|it| *it > now).min()
 }
 
 #[cfg(test)]

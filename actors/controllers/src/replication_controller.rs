@@ -1,33 +1,35 @@
-//! ReplicationController controller: decides as the ReplicaSet controller does, on the older kind.
+//! ReplicationController controller, which shares the ReplicaSet controller's logic.
 
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, ObjectChange};
 
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::plan::Plan;
-use crate::replicaset::Keeper;
+use crate::replicaset::ReplicaKind;
 
-const REPLICATION_CONTROLLERS: Keeper = Keeper {
+const REPLICATION_CONTROLLERS: ReplicaKind = ReplicaKind {
     group: "",
     api_version: "v1",
     kind: "ReplicationController",
     resource: "replicationcontrollers",
-    table: ClusterView::replication_controllers,
-    tells_terminating: false,
+    cached_objects: ClusterCache::replication_controllers,
+    reports_terminating: false,
 };
 
 pub struct ReplicationManager;
 
 impl Controller for ReplicationManager {
     const NAME: &'static str = "replication-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::REPLICATION_CONTROLLERS, watches::PODS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        REPLICATION_CONTROLLERS.wakes(changed, view)
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        REPLICATION_CONTROLLERS.affected_keys(change, cache)
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
-        REPLICATION_CONTROLLERS.reconcile(pass)
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
+        REPLICATION_CONTROLLERS.reconcile(ctx)
     }
 }
 
@@ -37,28 +39,31 @@ mod tests {
 
     use super::*;
     use crate::replicaset::ReplicaSetController;
-    use crate::testing::Life;
+    use crate::testing::FakeCluster;
 
     #[test]
-    fn it_keeps_its_pods_and_leaves_those_of_a_replica_set() {
-        let mut life = Life::new("rc/web replicas=2\nrs/web replicas=1\npod/a owner=rs/web");
-        life.settle(&ReplicationManager);
-        let owners = life.field("pods", "/metadata/ownerReferences/0/kind");
+    fn manages_own_pods_and_ignores_replica_set_pods() {
+        let mut fake = FakeCluster::new("rc/web replicas=2\nrs/web replicas=1\npod/a owner=rs/web");
+        fake.settle(&ReplicationManager);
+        let owners = fake.field("pods", "/metadata/ownerReferences/0/kind");
         let n_own = owners.iter().filter(|it| it.1 == "ReplicationController").count();
         assert_eq!((n_own, owners.len()), (2, 3));
-        let body = life.world.body(&key_of("rc/web")).unwrap();
+        let body = fake.fixture.body(&key_of("rc/web")).unwrap();
         assert_eq!(body["status"]["replicas"], 2);
-        assert!(body["status"]["terminatingReplicas"].is_null(), "the older kind lacks it");
-        life.log.clear();
-        life.settle(&ReplicaSetController);
-        assert!(!life.log.join("").contains("create"), "{:?}", life.log);
+        assert!(
+            body["status"]["terminatingReplicas"].is_null(),
+            "ReplicationController has no such field"
+        );
+        fake.log.clear();
+        fake.settle(&ReplicaSetController);
+        assert!(!fake.log.join("").contains("create"), "{:?}", fake.log);
     }
 
     #[test]
-    fn an_orphan_is_adopted_by_the_plain_map_of_labels() {
-        let mut life = Life::new("rc/web replicas=1\npod/a app=web");
-        life.settle(&ReplicationManager);
-        let owner = life.field("pods", "/metadata/ownerReferences/0/apiVersion");
+    fn adopts_orphan_by_selector_map() {
+        let mut fake = FakeCluster::new("rc/web replicas=1\npod/a app=web");
+        fake.settle(&ReplicationManager);
+        let owner = fake.field("pods", "/metadata/ownerReferences/0/apiVersion");
         assert_eq!(owner.len(), 1);
         assert_eq!(owner[0].1, "v1");
     }

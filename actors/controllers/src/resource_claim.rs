@@ -1,48 +1,57 @@
-//! Claims of devices: those of templates are made for their Pods, and devices are given back when nobody uses them any more.
+//! ResourceClaim controller: generates claims from templates for pods, and deallocates claims that are no longer used.
 //!
-//! Follows kubernetes pkg/controller/resourceclaim. Allocating and reserving is the scheduler's.
+//! Follows Kubernetes' pkg/controller/resourceclaim. The scheduler allocates and reserves claims.
 
 use kactor_protocol::store::Key;
 use kactor_view::devices::{CLAIM_FINALIZER, DeviceClaim, POD_CLAIM_NAME};
-use kactor_view::{Changed, ClusterView, Meta, Object, Pod, ResourceClaim, Uid, json as read};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Meta, Object, ObjectChange, Pod, ResourceClaim, Uid, json};
 use serde_json::{Value, json};
 
-use crate::controller::{Controller, NoMemory, Pass};
+use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::finalizers;
 use crate::owner::{self, controller_ref, generated_name};
-use crate::plan::{Note, Plan, Severity};
+use crate::plan::{EventSeverity, ObjectEvent, Plan};
 
 const GROUP: &str = "resource.k8s.io";
 const CLAIMS: &str = "resourceclaims";
 
-pub struct ResourceClaims;
+pub struct ResourceClaimController;
 
-impl Controller for ResourceClaims {
+impl Controller for ResourceClaimController {
     const NAME: &'static str = "resource-claim-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[
+        watches::PODS,
+        watches::RESOURCE_CLAIMS,
+        watches::RESOURCE_CLAIM_TEMPLATES,
+    ]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        for side in changed.sides() {
-            match side {
+        for state in change.states() {
+            match state {
                 Object::Pod(pod) if !pod.spec.device_claims.is_empty() => {
                     keys.push(pod.meta.key.clone());
-                    // Perhaps it does not need them any more.
-                    let (claims, uid) = (view.resource_claims(), &pod.meta.uid);
-                    let reserved = claims.using(pod.meta.namespace(), uid.as_str());
-                    let made = claims.owned_by(pod.meta.namespace(), uid);
-                    keys.extend(reserved.chain(made).map(|it| it.meta.key.clone()));
+                    // The pod may no longer need its claims.
+                    let (claims, uid) = (cache.resource_claims(), &pod.meta.uid);
+                    let reserved = claims.referring_to(pod.meta.namespace(), uid.as_str());
+                    let generated = claims.owned_by(pod.meta.namespace(), uid);
+                    keys.extend(reserved.chain(generated).map(|it| it.meta.key.clone()));
                 }
                 Object::ResourceClaim(claim) => {
                     keys.push(claim.meta.key.clone());
                     let pod = claim.meta.controller().filter(|it| it.kind == "Pod");
-                    keys.extend(pod.map(|it| owner::sibling(&changed.key, "", "pods", &it.name)));
+                    keys.extend(
+                        pod.map(|it| owner::key_in_namespace(&change.key, "", "pods", &it.name)),
+                    );
                 }
                 Object::ResourceClaimTemplate(template) => {
-                    let pods = view.pods().using(template.meta.namespace(), template.meta.name());
-                    let names =
+                    let pods =
+                        cache.pods().referring_to(template.meta.namespace(), template.meta.name());
+                    let uses_template =
                         |it: &DeviceClaim| it.template.as_deref() == Some(template.meta.name());
-                    let waiting = pods.filter(|it| it.spec.device_claims.iter().any(names));
+                    let waiting = pods.filter(|it| it.spec.device_claims.iter().any(uses_template));
                     keys.extend(waiting.map(|it| it.meta.key.clone()));
                 }
                 _ => {}
@@ -53,67 +62,73 @@ impl Controller for ResourceClaims {
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        if let Some(pod) = pass.view.pods().get(pass.key) {
-            make_claims(pass, pod, &mut plan);
-        } else if let Some(claim) = pass.view.resource_claims().get(pass.key) {
-            give_back(pass, claim, &mut plan);
+        if let Some(pod) = ctx.cache.pods().get(ctx.key) {
+            generate_claims(ctx, pod, &mut plan);
+        } else if let Some(claim) = ctx.cache.resource_claims().get(ctx.key) {
+            release_claim(ctx, claim, &mut plan);
         }
         plan
     }
 }
 
-/// Whether nothing of the Pod runs, now or later.
+/// Whether the pod is not running and never will.
 fn is_done(pod: &Pod) -> bool {
     pod.is_terminal() || (pod.meta.is_terminating() && pod.node.is_none())
 }
 
-/// Makes the claims of a Pod's templates, and says in its status which they are.
-fn make_claims(pass: &Pass<'_>, pod: &Pod, plan: &mut Plan) {
+/// Generates the claims for a pod's templates, and records their names in the pod's status.
+fn generate_claims(ctx: &ReconcileContext<'_>, pod: &Pod, plan: &mut Plan) {
     if pod.meta.is_terminating() || is_done(pod) {
         return;
     }
-    let mut made = Vec::new();
-    for wanted in pod.spec.device_claims.iter().filter(|it| it.template.is_some()) {
-        let claims = pass.view.resource_claims();
+    let mut generated = Vec::new();
+    for entry in pod.spec.device_claims.iter().filter(|it| it.template.is_some()) {
+        let claims = ctx.cache.resource_claims();
         let mut claims = claims.owned_by(pod.meta.namespace(), &pod.meta.uid);
-        let found = claims.find(|it| {
+        let existing = claims.find(|it| {
             it.meta.is_controlled_by(&pod.meta.uid)
-                && it.meta.annotation(POD_CLAIM_NAME) == Some(wanted.alias.as_str())
+                && it.meta.annotation(POD_CLAIM_NAME) == Some(entry.alias.as_str())
         });
-        match found {
+        match existing {
             Some(it) => {
-                made.push(json!({"name": wanted.alias, "resourceClaimName": it.meta.name()}))
+                generated.push(json!({"name": entry.alias, "resourceClaimName": it.meta.name()}))
             }
-            None => make_claim(pass, pod, wanted, plan),
+            None if plan.is_full() => break,
+            None => generate_claim(ctx, pod, entry, plan),
         }
     }
-    // The others come with their claims.
-    if !made.is_empty() && made != pod.made_claims && plan.effects.is_empty() {
-        plan.patch_status_exactly(&pod.meta, json!({"resourceClaimStatuses": made}));
+    // Wait until the claims that this plan creates exist. Their creation requeues the pod.
+    if !generated.is_empty() && generated != pod.made_claims && plan.requests.is_empty() {
+        plan.patch_status_if_unchanged(&pod.meta, json!({"resourceClaimStatuses": generated}));
     }
 }
 
-fn make_claim(pass: &Pass<'_>, pod: &Pod, wanted: &DeviceClaim, plan: &mut Plan) {
+fn generate_claim(ctx: &ReconcileContext<'_>, pod: &Pod, entry: &DeviceClaim, plan: &mut Plan) {
     const REASON: &str = "FailedResourceClaimCreation";
-    let (alias, name) = (&wanted.alias, wanted.template.as_deref().unwrap_or_default());
-    let templates = pass.view.resource_claim_templates();
+    let (alias, name) = (&entry.alias, entry.template.as_deref().unwrap_or_default());
+    let templates = ctx.cache.resource_claim_templates();
     let template = Key::new(GROUP, "resourceclaimtemplates", pod.meta.namespace(), name);
     let Some(template) = template.ok().and_then(|it| templates.get(&it)) else {
-        let why = format!("PodResourceClaim {alias}: resource claim template {name:?} not found");
-        plan.note(&pod.meta.key, Severity::Warning, REASON, why);
+        let message =
+            format!("PodResourceClaim {alias}: resource claim template {name:?} not found");
+        plan.record_event(&pod.meta.key, EventSeverity::Warning, REASON, message);
         return;
     };
     let base = format!("{}-{alias}-", pod.name());
     let seed = format!("{}/{alias}", pod.meta.uid.as_str());
-    let key = |name: &str| owner::sibling(&pod.meta.key, GROUP, CLAIMS, name);
-    let is_taken = |name: &str| pass.view.resource_claims().get(&key(name)).is_some();
+    let key = |name: &str| owner::key_in_namespace(&pod.meta.key, GROUP, CLAIMS, name);
+    let is_taken = |name: &str| ctx.cache.resource_claims().get(&key(name)).is_some();
     let name = generated_name(&base, &seed, is_taken);
-    let refused =
-        Note::new(&pod.meta.key, Severity::Warning, REASON, format!("PodResourceClaim {alias}"));
+    let on_failure = ObjectEvent::new(
+        &pod.meta.key,
+        EventSeverity::Warning,
+        REASON,
+        format!("PodResourceClaim {alias}"),
+    );
     let claim = new_claim(&pod.meta, (name.as_str(), base.as_str()), alias, &template.body);
-    plan.create(key(&name), claim).on_refused(refused);
+    plan.create(key(&name), claim).on_failure(on_failure);
 }
 
 fn new_claim(pod: &Meta, (name, base): (&str, &str), alias: &str, template: &Value) -> Value {
@@ -121,7 +136,7 @@ fn new_claim(pod: &Meta, (name, base): (&str, &str), alias: &str, template: &Val
         "name": name,
         "generateName": base,
         "namespace": pod.namespace(),
-        "annotations": read::text_map(template, "/metadata/annotations"),
+        "annotations": json::text_map(template, "/metadata/annotations"),
         "ownerReferences": [controller_ref("v1", "Pod", pod)],
     });
     metadata["annotations"][POD_CLAIM_NAME] = alias.into();
@@ -136,29 +151,29 @@ fn new_claim(pod: &Meta, (name, base): (&str, &str), alias: &str, template: &Val
     })
 }
 
-/// Forgets Pods that do not use the claim any more; without any its devices are others'.
-fn give_back(pass: &Pass<'_>, claim: &ResourceClaim, plan: &mut Plan) {
+/// Removes the reservations of finished pods, and deallocates the claim once it has none.
+fn release_claim(ctx: &ReconcileContext<'_>, claim: &ResourceClaim, plan: &mut Plan) {
     let pod = |uid: &str| {
-        let key = &pass.view.by_uid(&Uid::from(uid))?.key;
-        pass.view.pods().get(key).filter(|it| !is_done(it))
+        let key = &ctx.cache.by_uid(&Uid::from(uid))?.key;
+        ctx.cache.pods().get(key).filter(|it| !is_done(it))
     };
-    let uses = |it: &&Value| {
+    let is_still_needed = |it: &&Value| {
         let is_pod =
-            read::text(it, "/apiGroup").is_empty() && read::text(it, "/resource") == "pods";
-        !is_pod || pod(read::text(it, "/uid")).is_some()
+            json::text(it, "/apiGroup").is_empty() && json::text(it, "/resource") == "pods";
+        !is_pod || pod(json::text(it, "/uid")).is_some()
     };
-    let users: Vec<&Value> = claim.reserved.iter().filter(uses).collect();
-    if users.is_empty() && claim.is_allocated() {
-        // One that was just allocated is reserved by the same write.
+    let consumers: Vec<&Value> = claim.reserved.iter().filter(is_still_needed).collect();
+    if consumers.is_empty() && claim.is_allocated() {
+        // A new allocation always has a reservation, because both are set in one write.
         let status = json!({"allocation": null, "reservedFor": null, "devices": null});
-        plan.patch_status_exactly(&claim.meta, status);
+        plan.patch_status_if_unchanged(&claim.meta, status);
         return;
     }
-    if users.len() < claim.reserved.len() {
-        plan.patch_status_exactly(&claim.meta, json!({ "reservedFor": users }));
+    if consumers.len() < claim.reserved.len() {
+        plan.patch_status_if_unchanged(&claim.meta, json!({ "reservedFor": consumers }));
         return;
     }
-    if !users.is_empty() {
+    if !consumers.is_empty() {
         return;
     }
     let owner = claim.meta.controller().filter(|it| it.kind == "Pod");
@@ -174,38 +189,38 @@ mod tests {
     use kactor_view::fixture::key_of;
 
     use super::*;
-    use crate::testing::{Life, plan};
+    use crate::testing::{FakeCluster, plan};
 
     const POD: &str =
         r#"pod/p .spec.resourceClaims=[{"name":"gpu","resourceClaimTemplateName":"t"}]"#;
-    const HELD: &str = r#"claim/c finalizer=resource.kubernetes.io/delete-protection .status={"allocation":{},"reservedFor":[{"resource":"pods","name":"p","uid":"uid-pod-p"},{"resource":"pods","name":"q","uid":"uid-pod-q"}]} <- subject"#;
+    const RESERVED_CLAIM: &str = r#"claim/c finalizer=resource.kubernetes.io/delete-protection .status={"allocation":{},"reservedFor":[{"resource":"pods","name":"p","uid":"uid-pod-p"},{"resource":"pods","name":"q","uid":"uid-pod-q"}]} <- subject"#;
 
     #[test]
-    fn a_pod_gets_the_claims_of_its_templates_and_hears_their_names() {
-        let mut life = Life::new(&format!(
+    fn generates_claims_and_records_them_in_pod_status() {
+        let mut fake = FakeCluster::new(&format!(
             r#"claimtemplate/t .spec={{"metadata":{{"labels":{{"a":"b"}}}},"spec":{{"devices":{{}}}}}}
 {POD}"#
         ));
-        life.settle(&ResourceClaims);
-        let statuses = life.field("pods", "/status/resourceClaimStatuses").remove(0).1;
+        fake.settle(&ResourceClaimController);
+        let statuses = fake.field("pods", "/status/resourceClaimStatuses").remove(0).1;
         let name = statuses[0]["resourceClaimName"].as_str().unwrap().to_owned();
         assert!(name.starts_with("p-gpu-") && statuses[0]["name"] == "gpu", "{statuses}");
-        let claim = life.world.body(&key_of(&format!("claim/{name}"))).unwrap();
+        let claim = fake.fixture.body(&key_of(&format!("claim/{name}"))).unwrap();
         assert_eq!(claim["metadata"]["annotations"][POD_CLAIM_NAME], "gpu");
         assert_eq!(claim["metadata"]["ownerReferences"][0]["uid"], "uid-pod-p");
         assert_eq!(
             (&claim["metadata"]["labels"]["a"], &claim["spec"]),
             (&json!("b"), &json!({"devices": {}}))
         );
-        // It goes when its Pod has ended.
-        life.change(&key_of("pod/p"), "/status/phase", "Succeeded".into());
-        life.settle(&ResourceClaims);
-        assert!(life.field(CLAIMS, "/spec").is_empty());
+        // The claim is deleted when its pod has terminated.
+        fake.set_field(&key_of("pod/p"), "/status/phase", "Succeeded".into());
+        fake.settle(&ResourceClaimController);
+        assert!(fake.field(CLAIMS, "/spec").is_empty());
     }
 
     #[test]
-    fn a_template_that_is_missing_is_told() {
-        let planned = plan(&ResourceClaims, &format!("{POD} <- subject"), 9).to_string();
+    fn reports_missing_template() {
+        let planned = plan(&ResourceClaimController, &format!("{POD} <- subject"), 9).to_string();
         assert_eq!(
             planned,
             "warning pod/p FailedResourceClaimCreation: PodResourceClaim gpu: resource claim template \"t\" not found\n"
@@ -213,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_given_back_after_the_last_pod() {
+    fn deallocates_after_last_pod() {
         for (pods, expected) in [
             ("pod/p node=n\npod/q node=n", ""),
             (
@@ -226,15 +241,15 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                plan(&ResourceClaims, &format!("{HELD}\n{pods}"), 9).to_string(),
+                plan(&ResourceClaimController, &format!("{RESERVED_CLAIM}\n{pods}"), 9).to_string(),
                 expected,
                 "{pods}"
             );
         }
-        let mut life = Life::new(HELD);
-        let uid = life.world.view().meta(&key_of("claim/c")).unwrap().uid.clone();
-        life.delete(&key_of("claim/c"), &uid);
-        life.settle(&ResourceClaims);
-        assert!(life.world.body(&key_of("claim/c")).is_none(), "{:?}", life.log);
+        let mut fake = FakeCluster::new(RESERVED_CLAIM);
+        let uid = fake.fixture.cache().meta(&key_of("claim/c")).unwrap().uid.clone();
+        fake.delete(&key_of("claim/c"), &uid);
+        fake.settle(&ResourceClaimController);
+        assert!(fake.fixture.body(&key_of("claim/c")).is_none(), "{:?}", fake.log);
     }
 }

@@ -1,56 +1,58 @@
-//! ResourceQuota controller: keeps `status.used` true, by having it counted when it may not be.
+//! ResourceQuota controller: triggers a recount of `status.used` whenever it may be stale.
 //!
-//! Every write takes from the quotas of its namespace, or gives back, in its own transaction (`kactor-api`,
-//! `admission/resource_quota.rs`). That leaves a quota that is new or bounds something else, and what no write tells: a Pod
-//! that is long due to be gone. A status that is written empty is filled in by the API, because only there a count and its commit are
-//! of one state. Reference: kubernetes pkg/controller/resourcequota.
+//! Every write updates its namespace's quotas in the same transaction (ResourceQuota admission in `kactor-api`). A
+//! recount is only needed for a new or changed quota, and for changes without a write, such as a pod that is long past
+//! its deletion grace period. The controller clears the status and the API refills it, because only the API can count
+//! and commit atomically. See Kubernetes' pkg/controller/resourcequota.
 
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Object};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Object, ObjectChange};
 use serde_json::json;
 
-use crate::controller::{Controller, Pass};
-use crate::plan::{Plan, Request};
+use crate::controller::{Controller, ReconcileContext};
+use crate::plan::{Plan, PlanOperation};
 
-/// kube-controller-manager, --resource-quota-sync-period.
-const COUNTED_EVERY: Duration = Duration::from_secs(300);
+/// kube-controller-manager's `--resource-quota-sync-period`.
+const SYNC_PERIOD: Duration = Duration::from_secs(300);
 
 pub struct ResourceQuotaController;
 
 impl Controller for ResourceQuotaController {
     const NAME: &'static str = "resourcequota-controller";
-    /// When it was last counted.
-    type Memory = Option<Timestamp>;
+    const WATCHES: Watches = Watches::Only(&[watches::RESOURCE_QUOTAS]);
+    /// The time of the last recount.
+    type KeyState = Option<Timestamp>;
 
-    fn wakes(&self, changed: &Changed, _: &ClusterView) -> Vec<Key> {
-        match changed.object() {
+    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+        match change.object() {
             Some(Object::ResourceQuota(it)) => vec![it.meta.key.clone()],
             _ => Vec::new(),
         }
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, counted: &mut Option<Timestamp>) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, last_recount: &mut Option<Timestamp>) -> Plan {
         let mut plan = Plan::new();
-        let Some(quota) = pass.view.resource_quotas().get(pass.key) else {
+        let Some(quota) = ctx.cache.resource_quotas().get(ctx.key) else {
             return plan;
         };
         if quota.meta.is_terminating() || quota.bounds.is_empty() {
             return plan;
         }
-        let due = counted.map(|it| it.plus(COUNTED_EVERY)).filter(|it| *it > pass.now);
-        if let Some(due) = due.filter(|_| quota.is_counted()) {
-            plan.again_at(due);
+        let due = last_recount.map(|it| it.plus(SYNC_PERIOD)).filter(|it| *it > ctx.now);
+        if let Some(due) = due.filter(|_| quota.is_status_current()) {
+            plan.requeue_at(due);
             return plan;
         }
-        *counted = Some(pass.now);
-        // Whatever its revision: in a busy namespace it changes with every Pod.
+        *last_recount = Some(ctx.now);
+        // No revision precondition, because in a busy namespace the quota changes with every pod.
         let metadata = json!({"uid": quota.meta.uid.as_str(), "resourceVersion": null});
         let patch = json!({"metadata": metadata, "status": null});
-        plan.add(pass.key.clone(), Request::Patch { subresource: Some("status"), patch });
-        plan.again_at(pass.now.plus(COUNTED_EVERY));
+        plan.add(ctx.key.clone(), PlanOperation::Patch { subresource: Some("status"), patch });
+        plan.requeue_at(ctx.now.plus(SYNC_PERIOD));
         plan
     }
 }
@@ -60,31 +62,31 @@ mod tests {
     use kactor_view::fixture;
 
     use super::*;
-    use crate::plan::Facts;
+    use crate::plan::Observations;
 
     #[test]
-    fn a_quota_is_counted_when_its_status_lags_and_every_five_minutes() {
-        const COUNT: &str = "status quota/q {\"status\":null}\nagain at 600s\n";
+    fn recounts_stale_quota_and_every_five_minutes() {
+        const RECOUNT: &str = "status quota/q {\"status\":null}\nrequeue at 600s\n";
         let counted = r#".status={"hard":{"pods":"2"},"used":{"pods":"1"}}"#;
         for (status, last, expected) in [
-            ("", None, COUNT),
-            ("", Some(299), COUNT),
-            (r#".status={"hard":{"pods":"3"},"used":{"pods":"1"}}"#, Some(299), COUNT),
-            (r#".status={"hard":{"pods":"2"}}"#, Some(299), COUNT),
-            (counted, Some(299), "again at 599s\n"),
-            (counted, Some(0), COUNT),
-            (counted, None, COUNT),
+            ("", None, RECOUNT),
+            ("", Some(299), RECOUNT),
+            (r#".status={"hard":{"pods":"3"},"used":{"pods":"1"}}"#, Some(299), RECOUNT),
+            (r#".status={"hard":{"pods":"2"}}"#, Some(299), RECOUNT),
+            (counted, Some(299), "requeue at 599s\n"),
+            (counted, Some(0), RECOUNT),
+            (counted, None, RECOUNT),
         ] {
             let cluster = format!("quota/q .spec.hard={{\"pods\":\"2\"}} {status} <- subject");
-            let world = fixture::parse(&cluster);
-            let pass = Pass {
-                view: world.view(),
-                key: world.subject(),
-                facts: &Facts::default(),
+            let fixture = fixture::parse(&cluster);
+            let ctx = ReconcileContext {
+                cache: fixture.cache(),
+                key: fixture.subject(),
+                observations: &Observations::default(),
                 now: Timestamp::from_seconds(300),
             };
-            let mut memory = last.map(Timestamp::from_seconds);
-            let plan = ResourceQuotaController.reconcile(&pass, &mut memory);
+            let mut state = last.map(Timestamp::from_seconds);
+            let plan = ResourceQuotaController.reconcile(&ctx, &mut state);
             assert_eq!(plan.to_string(), expected, "{cluster} {last:?}");
         }
     }

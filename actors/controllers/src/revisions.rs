@@ -1,83 +1,87 @@
-//! ControllerRevisions: the templates that a StatefulSet or a DaemonSet has had, by which its Pods are told apart.
+//! ControllerRevision history for StatefulSets and DaemonSets.
 //!
-//! Follows kubernetes pkg/controller/history. A template that comes back takes up its old revision under a higher
-//! number. What is planned here is seen by the next pass, which goes on from there.
+//! Follows Kubernetes' pkg/controller/history. A rollback to an earlier template reuses its ControllerRevision with a
+//! higher number. Changes planned here take effect in the next reconcile.
 
 use std::sync::Arc;
 
-use kactor_view::{ClusterView, ControllerRevision, PodTemplate};
+use kactor_view::{ClusterCache, ControllerRevision, PodTemplate};
 use serde_json::json;
 
-use crate::owner::{self, Claim, Claimant};
+use crate::owner::{self, ClaimResult, ControllerRefManager};
 use crate::plan::Plan;
 
-/// The label of a Pod that says of which revision it is.
+/// The pod label that identifies its revision.
 pub(crate) const POD_REVISION: &str = "controller-revision-hash";
 
-/// Whose templates they are.
-pub(crate) struct Author<'a> {
-    pub claimant: Claimant<'a>,
+/// The StatefulSet or DaemonSet that owns a revision history.
+pub(crate) struct RevisionOwner<'a> {
+    pub manager: ControllerRefManager<'a>,
     pub template: &'a PodTemplate,
-    /// How many of its names were taken by others.
+    /// `status.collisionCount`.
     pub collision_count: i64,
-    /// The revisions' label that holds their hash.
+    /// The label that holds a ControllerRevision's hash.
     pub hash_label: &'static str,
 }
 
-impl Author<'_> {
-    /// Its revisions, oldest first. Those that the plan adopts belong to it from the next pass on.
+impl RevisionOwner<'_> {
+    /// The owned revisions, oldest first. Those that the plan adopts are included from the next reconcile.
     pub(crate) fn history(
         &self,
         plan: &mut Plan,
-        view: &ClusterView,
+        cache: &ClusterCache,
     ) -> Vec<Arc<ControllerRevision>> {
-        let mut history: Vec<Arc<ControllerRevision>> = view
+        let mut history: Vec<Arc<ControllerRevision>> = cache
             .controller_revisions()
-            .in_namespace(self.claimant.meta.namespace())
-            .filter(|it| matches!(self.claimant.claim(plan, &it.meta), Claim::Mine))
+            .in_namespace(self.manager.meta.namespace())
+            .filter(|it| matches!(self.manager.claim(plan, &it.meta), ClaimResult::Owned))
             .cloned()
             .collect();
         history.sort_by(|a, b| a.age_order().cmp(&b.age_order()));
         history
     }
 
-    /// The revision of the present template. `None`: the plan sees to it that there is one.
+    /// Returns the revision of the current template, or `None` after planning to create or renumber it.
     pub(crate) fn current(
         &self,
         plan: &mut Plan,
         history: &[Arc<ControllerRevision>],
-        view: &ClusterView,
+        cache: &ClusterCache,
     ) -> Option<Arc<ControllerRevision>> {
         let latest = history.last().map_or(0, |it| it.number);
-        let same = history.iter().rev().find(|it| it.template.json == self.template.json);
-        if self.claimant.meta.is_terminating() || same.is_some_and(|it| it.number == latest) {
-            return same.cloned();
+        let matching = history.iter().rev().find(|it| it.template.json == self.template.json);
+        if self.manager.meta.is_terminating() || matching.is_some_and(|it| it.number == latest) {
+            return matching.cloned();
         }
-        match same {
+        match matching {
             Some(old) => {
                 plan.patch(&old.meta, json!({"revision": latest + 1}));
             }
-            None => self.create(plan, latest + 1, view),
+            None => self.create(plan, latest + 1, cache),
         }
         None
     }
 
-    fn create(&self, plan: &mut Plan, number: i64, view: &ClusterView) {
-        let Claimant { api_version, kind, meta, .. } = self.claimant;
+    fn create(&self, plan: &mut Plan, number: i64, cache: &ClusterCache) {
+        let ControllerRefManager { api_version, kind, meta, .. } = self.manager;
         let count = (self.collision_count > 0).then_some(self.collision_count);
         let hash = template_hash(self.template, count);
         let name = format!("{}-{hash}", meta.name());
-        let key = owner::sibling(&meta.key, "apps", "controllerrevisions", &name);
-        if view.controller_revisions().get(&key).is_some() {
-            // Not its own, or of another template: the next pass tries another name.
+        let key = owner::key_in_namespace(&meta.key, "apps", "controllerrevisions", &name);
+        if cache.controller_revisions().get(&key).is_some() {
+            // Hash collision with a revision of another owner or template. The next reconcile uses a different name.
             plan.patch_status(meta, json!({"collisionCount": self.collision_count + 1}));
-            plan.trace(&meta.key, "HashCollision", format!("{name} is taken"));
+            plan.explain(
+                &meta.key,
+                "HashCollision",
+                format!("ControllerRevision name {name} is already in use"),
+            );
             return;
         }
         let mut labels = self.template.labels.clone();
         labels.insert(self.hash_label.to_owned(), hash);
         let mut template = self.template.to_value();
-        template["$patch"] = "replace".into(); // whoever applies it, such as kubectl, replaces the template whole
+        template["$patch"] = "replace".into(); // so that applying the patch, as kubectl does, replaces the entire template
         let body = json!({
             "apiVersion": "apps/v1",
             "kind": "ControllerRevision",
@@ -95,7 +99,7 @@ impl Author<'_> {
     }
 }
 
-/// FNV-1a over the template and the collision count, spelled as Kubernetes spells its hash.
+/// The FNV-1a hash of the template and collision count, encoded as in Kubernetes.
 pub(crate) fn template_hash(template: &PodTemplate, collision_count: Option<i64>) -> String {
     let mut bytes = template.json.to_vec();
     if let Some(count) = collision_count {
@@ -107,8 +111,8 @@ pub(crate) fn template_hash(template: &PodTemplate, collision_count: Option<i64>
     owner::safe_encode(hash)
 }
 
-/// Deletes the oldest `n_surplus` of what no Pod needs.
-pub(crate) fn forget(plan: &mut Plan, unused: &[&Arc<ControllerRevision>], n_surplus: usize) {
+/// Deletes the oldest `n_surplus` unused revisions.
+pub(crate) fn prune(plan: &mut Plan, unused: &[&Arc<ControllerRevision>], n_surplus: usize) {
     for revision in unused.iter().take(n_surplus).filter(|it| !it.meta.is_terminating()) {
         plan.delete(&revision.meta);
     }

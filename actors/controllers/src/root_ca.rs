@@ -1,13 +1,15 @@
-//! Root CA publisher: every open Namespace has the ConfigMap `kube-root-ca.crt`, by which Pods trust the API server.
+//! Root CA publisher: maintains the `kube-root-ca.crt` ConfigMap, with which pods verify the API server, in every
+//! active Namespace.
 
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Meta, Object, json as fields};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Meta, Object, ObjectChange, json};
 use serde_json::{Value, json};
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::namespace::{is_open, metadata, namespace_key};
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::namespace::{is_active, metadata, namespace_key};
 use crate::owner;
-use crate::plan::{Plan, Request};
+use crate::plan::{Plan, PlanOperation};
 
 const NAME: &str = "kube-root-ca.crt";
 const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
@@ -15,16 +17,17 @@ const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the k
      distributions of Kubernetes clusters.";
 
 pub struct RootCaPublisher {
-    /// PEM of the certificates that sign the API's own.
+    /// The PEM bundle of the CAs that sign the API server's certificate.
     pub bundle: String,
 }
 
 impl Controller for RootCaPublisher {
     const NAME: &'static str = "root-ca-cert-publisher";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::NAMESPACES, watches::CONFIG_MAPS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, _: &ClusterView) -> Vec<Key> {
-        match changed.object() {
+    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+        match change.object() {
             Some(Object::Namespace(namespace)) => vec![namespace.meta.key.clone()],
             Some(Object::ConfigMap(map)) if map.meta.name() == NAME => {
                 vec![namespace_key(map.meta.namespace())]
@@ -33,15 +36,15 @@ impl Controller for RootCaPublisher {
         }
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(namespace) = pass.view.namespaces().get(pass.key).filter(|it| is_open(it)) else {
+        let Some(namespace) = ctx.cache.namespaces().get(ctx.key).filter(|it| is_active(it)) else {
             return plan;
         };
         let key = Key::new("", "configmaps", namespace.meta.name(), NAME)
-            .expect("made from a name that is stored");
+            .expect("built from a valid stored name");
         let data = json!({"ca.crt": self.bundle});
-        match pass.view.config_maps().get(&key) {
+        match ctx.cache.config_maps().get(&key) {
             None => {
                 let mut metadata = metadata(namespace, NAME);
                 metadata["annotations"] = json!({"kubernetes.io/description": DESCRIPTION});
@@ -53,10 +56,10 @@ impl Controller for RootCaPublisher {
                 });
                 plan.create(key, body);
             }
-            Some(map) if map.content != fields::fingerprint(&fields::canonical(&data)) => {
-                // Whole: a merge patch would keep what else somebody wrote into it.
-                let body = replaced(&map.meta, &data);
-                plan.add(key, Request::Update { subresource: "", body });
+            Some(map) if map.content != json::fingerprint(&json::canonical(&data)) => {
+                // Use an update, because a merge patch would keep foreign keys in `data`.
+                let body = with_data(&map.meta, &data);
+                plan.add(key, PlanOperation::Update { subresource: "", body });
             }
             Some(_) => {}
         }
@@ -64,7 +67,7 @@ impl Controller for RootCaPublisher {
     }
 }
 
-fn replaced(map: &Meta, data: &Value) -> Value {
+fn with_data(map: &Meta, data: &Value) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
@@ -85,18 +88,18 @@ fn replaced(map: &Meta, data: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Life;
+    use crate::testing::FakeCluster;
     use kactor_view::fixture::key_of;
 
     #[test]
-    fn the_bundle_is_published_and_restored() {
+    fn publishes_and_restores_bundle() {
         let publisher = RootCaPublisher { bundle: "PEM".to_owned() };
-        let mut life = Life::new(
+        let mut fake = FakeCluster::new(
             "ns/shop\nns/old\ncm/old/kube-root-ca.crt .data={\"ca.crt\":\"OLD\",\"more\":\"x\"}",
         );
-        life.settle(&publisher);
+        fake.settle(&publisher);
         for key in ["cm/shop/kube-root-ca.crt", "cm/old/kube-root-ca.crt"] {
-            assert_eq!(life.world.body(&key_of(key)).unwrap()["data"], json!({"ca.crt": "PEM"}));
+            assert_eq!(fake.fixture.body(&key_of(key)).unwrap()["data"], json!({"ca.crt": "PEM"}));
         }
     }
 }

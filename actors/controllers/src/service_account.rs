@@ -1,11 +1,12 @@
-//! Service-account controller: every open Namespace has a ServiceAccount `default`.
+//! ServiceAccount controller: maintains the `default` ServiceAccount in every active Namespace.
 
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Object};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Object, ObjectChange};
 use serde_json::json;
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::namespace::{is_open, metadata, namespace_key};
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::namespace::{is_active, metadata, namespace_key};
 use crate::plan::Plan;
 
 const NAME: &str = "default";
@@ -14,28 +15,27 @@ pub struct ServiceAccountController;
 
 impl Controller for ServiceAccountController {
     const NAME: &'static str = "service-account-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::NAMESPACES, watches::SERVICE_ACCOUNTS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, _: &ClusterView) -> Vec<Key> {
-        match changed.object() {
+    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+        match change.object() {
             Some(Object::Namespace(namespace)) => vec![namespace.meta.key.clone()],
-            Some(_)
-                if changed.key.resource() == "serviceaccounts" && changed.key.name() == NAME =>
-            {
-                vec![namespace_key(changed.key.namespace())]
+            Some(_) if change.key.resource() == "serviceaccounts" && change.key.name() == NAME => {
+                vec![namespace_key(change.key.namespace())]
             }
             _ => Vec::new(),
         }
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(namespace) = pass.view.namespaces().get(pass.key).filter(|it| is_open(it)) else {
+        let Some(namespace) = ctx.cache.namespaces().get(ctx.key).filter(|it| is_active(it)) else {
             return plan;
         };
         let key = Key::new("", "serviceaccounts", namespace.meta.name(), NAME)
-            .expect("made from a name that is stored");
-        if pass.view.meta(&key).is_none() {
+            .expect("built from a valid stored name");
+        if ctx.cache.meta(&key).is_none() {
             let body = json!({
                 "apiVersion": "v1",
                 "kind": "ServiceAccount",
@@ -50,24 +50,28 @@ impl Controller for ServiceAccountController {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{self, Life};
+    use crate::testing::{self, FakeCluster};
     use expect_test::expect;
     use kactor_view::fixture::key_of;
 
     #[test]
-    fn a_namespace_gets_its_account_and_gets_it_back() {
-        let mut life = Life::new("ns/shop");
-        life.settle(&ServiceAccountController);
-        assert!(life.world.body(&key_of("sa/shop/default")).is_some());
-        let gone = life.world.delete(&key_of("sa/shop/default"));
-        let woken = ServiceAccountController.wakes(&gone, life.world.view());
-        assert_eq!(woken, [namespace_key("shop")]);
-        life.settle(&ServiceAccountController);
-        assert!(life.world.body(&key_of("sa/shop/default")).is_some());
+    fn creates_and_recreates_default_account() {
+        let mut fake = FakeCluster::new("ns/shop");
+        fake.settle(&ServiceAccountController);
+        assert!(fake.fixture.body(&key_of("sa/shop/default")).is_some());
+        let deletion = fake.fixture.delete(&key_of("sa/shop/default"));
+        let keys = crate::testing::affected_keys(
+            &ServiceAccountController,
+            &deletion,
+            fake.fixture.cache(),
+        );
+        assert_eq!(keys, [namespace_key("shop")]);
+        fake.settle(&ServiceAccountController);
+        assert!(fake.fixture.body(&key_of("sa/shop/default")).is_some());
     }
 
     #[test]
-    fn a_terminating_namespace_gets_nothing() {
+    fn skips_terminating_namespace() {
         let plan = testing::plan(&ServiceAccountController, "ns/shop deleting=1 <- subject", 5);
         expect![""].assert_eq(&plan.to_string());
     }

@@ -1,7 +1,8 @@
-//! StatefulSet controller: one Pod for each ordinal, with its own name and claims, one after the other or all at once.
+//! StatefulSet controller: runs one pod per ordinal, with a stable name and its own PVCs, in order or in parallel.
 //!
-//! Follows kubernetes pkg/controller/statefulset. Creating comes before scaling down, and that before updating. An
-//! ordinal never has two Pods: the next one needs the name of the last. Only Pods that the set controls are touched.
+//! Follows Kubernetes' pkg/controller/statefulset. It first creates pods, then scales down, then updates. An ordinal
+//! never has two pods, because the replacement needs the same name. It only modifies pods that the StatefulSet
+//! controls.
 
 mod claims;
 mod pods;
@@ -12,42 +13,50 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
+use kactor_view::watches::{self, Watches};
 use kactor_view::{
-    Changed, ClusterView, ControllerRevision, Meta, Object, Phase, Pod, StatefulSet,
+    ClusterCache, ControllerRevision, Meta, Object, ObjectChange, Phase, Pod, StatefulSet,
 };
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::owner::{self, Claimant};
-use crate::plan::{Pace, Plan};
-use crate::revisions::{self, Author, POD_REVISION};
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::owner::{self, ControllerRefManager};
+use crate::plan::{Plan, SendMode};
+use crate::revisions::{self, POD_REVISION, RevisionOwner};
 
-/// Most requests that one pass plans for a set whose Pods do not wait for each other.
-const EFFECTS_PER_PASS_MAX: usize = 500;
+/// Maximum number of requests per reconcile, which matters with `podManagementPolicy: Parallel`.
+const REQUESTS_PER_RECONCILE_MAX: usize = 500;
 
 pub struct StatefulSetController;
 
 impl Controller for StatefulSetController {
     const NAME: &'static str = "statefulset-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[
+        watches::STATEFUL_SETS,
+        watches::CONTROLLER_REVISIONS,
+        watches::PODS,
+        watches::PVCS,
+    ]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        if owner::counts_as_before(changed) {
+        if owner::is_irrelevant_to_counts(change) {
             return keys;
         }
-        for side in changed.sides() {
-            match side {
-                Object::StatefulSet(set) => keys.push(set.meta.key.clone()),
-                Object::ControllerRevision(it) => keys.extend(keepers(&it.meta, view)),
+        for state in change.states() {
+            match state {
+                Object::StatefulSet(stateful_set) => keys.push(stateful_set.meta.key.clone()),
+                Object::ControllerRevision(it) => keys.extend(owner_keys(&it.meta, cache)),
                 Object::Pod(pod) => {
-                    keys.extend(keepers(&pod.meta, view));
-                    // Whoever had the name: the set that needs it waited for this.
-                    keys.extend(namesake(&pod.meta, view));
+                    keys.extend(owner_keys(&pod.meta, cache));
+                    // A StatefulSet may be waiting for this pod's name to become free, regardless of which controller
+                    // owns the pod.
+                    keys.extend(key_by_pod_name(&pod.meta, cache));
                 }
                 Object::PersistentVolumeClaim(claim) => {
-                    let sets = view.stateful_sets().in_namespace(claim.meta.namespace());
-                    let naming = sets.filter(|it| it.names_claim(claim.meta.name()));
-                    keys.extend(naming.map(|it| it.meta.key.clone()));
+                    let stateful_sets = cache.stateful_sets().in_namespace(claim.meta.namespace());
+                    let owning = stateful_sets.filter(|it| it.owns_claim_name(claim.meta.name()));
+                    keys.extend(owning.map(|it| it.meta.key.clone()));
                 }
                 _ => {}
             }
@@ -57,111 +66,121 @@ impl Controller for StatefulSetController {
         keys
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(set) = pass.view.stateful_sets().get(pass.key).map(|it| &**it) else {
+        let Some(stateful_set) = ctx.cache.stateful_sets().get(ctx.key).map(|it| &**it) else {
             return plan;
         };
-        let claimant = claimant_of(set);
-        let is_named = |it: &Meta| set.ordinal_of(it.name()).is_some();
-        let pods = claimant.claim_pods(&mut plan, pass.view, |_| true, is_named);
-        let author = Author {
-            claimant,
-            template: &set.template,
-            collision_count: set.status.collision_count,
+        let manager = ref_manager(stateful_set);
+        let has_ordinal_name = |it: &Meta| stateful_set.ordinal_of(it.name()).is_some();
+        let pods = manager.claim_pods(&mut plan, ctx.cache, |_| true, has_ordinal_name);
+        let history_owner = RevisionOwner {
+            manager,
+            template: &stateful_set.template,
+            collision_count: stateful_set.status.collision_count,
             hash_label: "controller.kubernetes.io/hash",
         };
-        let history = author.history(&mut plan, pass.view);
-        if !plan.effects.is_empty() {
-            return plan; // first it must be clear what belongs to the set
+        let history = history_owner.history(&mut plan, ctx.cache);
+        if !plan.requests.is_empty() {
+            return plan; // apply adoptions and releases first
         }
-        let Some(update) = author.current(&mut plan, &history, pass.view) else {
+        let Some(update) = history_owner.current(&mut plan, &history, ctx.cache) else {
             return plan;
         };
-        let current = history.iter().find(|it| it.meta.name() == set.status.current_revision);
+        let current =
+            history.iter().find(|it| it.meta.name() == stateful_set.status.current_revision);
         let current = current.unwrap_or(&update).clone();
-        let mut upkeep = Upkeep { pass, set, pods: by_ordinal(set, pods), current, update, plan };
-        if !set.meta.is_terminating() {
-            upkeep.step();
-            upkeep.forget(&history);
+        let mut sync = StatefulSetSync {
+            ctx,
+            stateful_set,
+            pods: by_ordinal(stateful_set, pods),
+            current_revision: current,
+            update_revision: update,
+            plan,
+        };
+        if !stateful_set.meta.is_terminating() {
+            sync.step();
+            sync.prune_history(&history);
         }
-        upkeep.report();
-        upkeep.plan
+        sync.sync_status();
+        sync.plan
     }
 }
 
-fn claimant_of(set: &StatefulSet) -> Claimant<'_> {
-    Claimant {
+fn ref_manager(stateful_set: &StatefulSet) -> ControllerRefManager<'_> {
+    ControllerRefManager {
         api_version: "apps/v1",
         kind: "StatefulSet",
-        meta: &set.meta,
-        selector: &set.selector,
+        meta: &stateful_set.meta,
+        selector: &stateful_set.selector,
     }
 }
 
-fn keepers(object: &Meta, view: &ClusterView) -> Vec<Key> {
-    owner::keepers(object, view, view.stateful_sets(), |it| &it.selector)
+fn owner_keys(object: &Meta, cache: &ClusterCache) -> Vec<Key> {
+    owner::owner_keys(object, cache, cache.stateful_sets(), |it| &it.selector)
 }
 
-fn namesake(pod: &Meta, view: &ClusterView) -> Option<Key> {
-    let (set, _) = pod.name().rsplit_once('-')?;
-    let key = Key::new("apps", "statefulsets", pod.namespace(), set).ok()?;
-    view.stateful_sets().get(&key).map(|it| it.meta.key.clone())
+fn key_by_pod_name(pod: &Meta, cache: &ClusterCache) -> Option<Key> {
+    let (stateful_set, _) = pod.name().rsplit_once('-')?;
+    let key = Key::new("apps", "statefulsets", pod.namespace(), stateful_set).ok()?;
+    cache.stateful_sets().get(&key).map(|it| it.meta.key.clone())
 }
 
-fn by_ordinal(set: &StatefulSet, pods: Vec<Arc<Pod>>) -> BTreeMap<i64, Arc<Pod>> {
-    pods.into_iter().filter_map(|it| Some((set.ordinal_of(it.name())?, it))).collect()
+fn by_ordinal(stateful_set: &StatefulSet, pods: Vec<Arc<Pod>>) -> BTreeMap<i64, Arc<Pod>> {
+    pods.into_iter().filter_map(|it| Some((stateful_set.ordinal_of(it.name())?, it))).collect()
 }
 
-/// Whether the next ordinal may be looked at.
+/// Whether the reconcile may continue with the next ordinal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum OrdinalProgress {
     Next,
     Wait,
 }
 
-/// One pass over one StatefulSet.
-struct Upkeep<'a> {
-    pass: &'a Pass<'a>,
-    set: &'a StatefulSet,
+/// One reconcile of a StatefulSet.
+struct StatefulSetSync<'a> {
+    ctx: &'a ReconcileContext<'a>,
+    stateful_set: &'a StatefulSet,
     pods: BTreeMap<i64, Arc<Pod>>,
-    /// What Pods below the partition are made from.
-    current: Arc<ControllerRevision>,
-    /// Of the present template.
-    update: Arc<ControllerRevision>,
+    /// The revision of the pods below the partition.
+    current_revision: Arc<ControllerRevision>,
+    /// The revision of the current template.
+    update_revision: Arc<ControllerRevision>,
     plan: Plan,
 }
 
-impl Upkeep<'_> {
+impl StatefulSetSync<'_> {
     fn step(&mut self) {
-        if self.set.is_parallel {
-            self.plan.pace = Pace::Abreast;
+        if self.stateful_set.is_parallel {
+            self.plan.send_mode = SendMode::Concurrent;
         }
-        if self.keep() == Step::Next && self.let_go() == Step::Next {
-            self.roll();
+        if self.ensure_pods() == OrdinalProgress::Next && self.scale_down() == OrdinalProgress::Next
+        {
+            self.rolling_update();
         }
     }
 
-    /// Each ordinal has its Pod. In order, one that is not available holds up all that follows.
-    fn keep(&mut self) -> Step {
-        for ordinal in self.set.ordinals() {
+    /// Ensures that each ordinal has a pod. With `OrderedReady`, an unavailable pod blocks all later ordinals.
+    fn ensure_pods(&mut self) -> OrdinalProgress {
+        for ordinal in self.stateful_set.ordinals() {
             let step = match self.pods.get(&ordinal).cloned() {
-                None => self.create(ordinal),
-                Some(pod) if pod.is_terminal() => self.replace_ended(&pod),
-                Some(pod) => self.maintain(&pod, ordinal),
+                None => self.create_pod(ordinal),
+                Some(pod) if pod.is_terminal() => self.replace_terminal(&pod),
+                Some(pod) => self.sync_pod(&pod, ordinal),
             };
-            let is_full = self.plan.effects.len() >= EFFECTS_PER_PASS_MAX;
-            if is_full || (step == Step::Wait && !self.set.is_parallel) {
-                return Step::Wait;
+            let is_full =
+                self.plan.requests.len() >= REQUESTS_PER_RECONCILE_MAX || self.plan.is_full();
+            if is_full || (step == OrdinalProgress::Wait && !self.stateful_set.is_parallel) {
+                return OrdinalProgress::Wait;
             }
         }
-        Step::Next
+        OrdinalProgress::Next
     }
 
-    /// Pods outside of the range end, the highest ordinal first. In order, one that is not available goes only if no lower one
-    /// is in trouble too.
-    fn let_go(&mut self) -> Step {
-        let range = self.set.ordinals();
+    /// Deletes pods outside the ordinal range, highest first. With `OrderedReady`, an unavailable pod is deleted only
+    /// if no lower one is unavailable too.
+    fn scale_down(&mut self) -> OrdinalProgress {
+        let range = self.stateful_set.ordinals();
         let condemned: Vec<(i64, Arc<Pod>)> = self
             .pods
             .iter()
@@ -169,49 +188,49 @@ impl Upkeep<'_> {
             .filter(|(ordinal, _)| !range.contains(ordinal))
             .map(|(ordinal, pod)| (*ordinal, pod.clone()))
             .collect();
-        let mut claims = Step::Next;
+        let mut claims = OrdinalProgress::Next;
         for (ordinal, pod) in &condemned {
-            if self.own_claims(pod, *ordinal) == Step::Wait {
-                claims = Step::Wait;
+            if self.sync_claim_owners(pod, *ordinal) == OrdinalProgress::Wait {
+                claims = OrdinalProgress::Wait;
             }
         }
-        if claims == Step::Wait {
-            return Step::Wait; // a claim that goes with its Pod must say so before the Pod is gone
+        if claims == OrdinalProgress::Wait {
+            return OrdinalProgress::Wait; // a PVC must be owned by its pod before the pod is deleted
         }
-        let lowest_in_trouble = condemned.iter().rev().find(|it| !self.is_available(&it.1));
-        let lowest_in_trouble = lowest_in_trouble.map(|it| it.0);
+        let lowest_unavailable = condemned.iter().rev().find(|it| !self.is_available(&it.1));
+        let lowest_unavailable = lowest_unavailable.map(|it| it.0);
         for (ordinal, pod) in &condemned {
-            let is_next = self.is_available(pod) || lowest_in_trouble == Some(*ordinal);
-            if !pod.meta.is_terminating() && (is_next || self.set.is_parallel) {
-                self.delete(pod);
+            let is_next = self.is_available(pod) || lowest_unavailable == Some(*ordinal);
+            if !pod.meta.is_terminating() && (is_next || self.stateful_set.is_parallel) {
+                self.delete_pod(pod);
             }
-            if !self.set.is_parallel {
-                return Step::Wait;
+            if !self.stateful_set.is_parallel {
+                return OrdinalProgress::Wait;
             }
         }
-        Step::Next
+        OrdinalProgress::Next
     }
 
-    /// Running, ready for long enough, and not told to end.
+    /// Whether the pod is running, ready for `minReadySeconds`, and not terminating.
     fn is_available(&self, pod: &Pod) -> bool {
         pod.phase == Phase::Running
             && !pod.meta.is_terminating()
-            && pod.is_available(self.set.min_ready_seconds, self.pass.now)
+            && pod.is_available(self.stateful_set.min_ready_seconds, self.ctx.now)
     }
 
-    /// Deletes the oldest revisions that nothing uses, beyond the history that is kept.
-    fn forget(&mut self, history: &[Arc<ControllerRevision>]) {
+    /// Deletes the oldest unused revisions beyond the history limit.
+    fn prune_history(&mut self, history: &[Arc<ControllerRevision>]) {
         let mut live: BTreeSet<&str> =
             self.pods.values().filter_map(|it| revision_of(it)).collect();
-        live.extend([self.current.meta.name(), self.update.meta.name()]);
+        live.extend([self.current_revision.meta.name(), self.update_revision.meta.name()]);
         let unused: Vec<&Arc<ControllerRevision>> =
             history.iter().filter(|it| !live.contains(it.meta.name())).collect();
-        let limit = usize::try_from(self.set.revision_history_limit).unwrap_or(0);
-        revisions::forget(&mut self.plan, &unused, unused.len().saturating_sub(limit));
+        let limit = usize::try_from(self.stateful_set.revision_history_limit).unwrap_or(0);
+        revisions::prune(&mut self.plan, &unused, unused.len().saturating_sub(limit));
     }
 }
 
-/// The name of the ControllerRevision that the Pod was made from.
+/// The name of the pod's ControllerRevision.
 fn revision_of(pod: &Pod) -> Option<&str> {
     pod.meta.labels.get(POD_REVISION).map(String::as_str)
 }

@@ -1,135 +1,169 @@
-//! Tests of controllers: a cluster as text, a pass or a whole life, what was planned as text.
+//! Test helpers that run a controller on a fixture cluster.
 //!
-//! `Life` plays plans back onto the cluster as the API would (create, merge patch, delete), so that a rollout can be
-//! followed to its end without a store. Finalizers hold objects; graceful deletion is the kubelet's, played by tests.
+//! `FakeCluster` applies plans as the API would (create, merge patch, delete), so that a rollout can be followed to the
+//! end without a store. It honors finalizers. Tests simulate the kubelet's part of graceful deletion themselves.
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Timestamp, Uid};
-use kactor_view::Changed;
-use kactor_view::fixture::{self, World};
+use kactor_view::fixture::{self, ClusterFixture};
+use kactor_view::{ClusterCache, ObjectChange};
 use serde_json::Value;
 
-use crate::controller::{Controller, Pass};
+use crate::controller::{Controller, ReconcileContext};
 use crate::merge_patch::merge;
-use crate::plan::{Facts, Outcome, Plan, Refusal, Request};
+use crate::plan::{Observations, Plan, PlanOperation, PlannedRequestOutcome, RequestFailure};
 
-/// Plans once for the subject.
+/// Reconciles the fixture's subject once.
 pub(crate) fn plan<C: Controller>(controller: &C, cluster: &str, now: u64) -> Plan {
-    let world = fixture::parse(cluster);
-    let pass = Pass {
-        view: world.view(),
-        key: world.subject(),
-        facts: &Facts::default(),
+    let fixture = fixture::parse(cluster);
+    assert_ignores_unwatched(controller, fixture.cache());
+    let ctx = ReconcileContext {
+        cache: fixture.cache(),
+        key: fixture.subject(),
+        observations: &Observations::default(),
         now: Timestamp::from_seconds(now),
     };
-    controller.reconcile(&pass, &mut C::Memory::default())
+    controller.reconcile(&ctx, &mut C::KeyState::default())
 }
 
-/// A cluster that plans are carried out on.
-pub(crate) struct Life {
-    pub world: World,
+/// Calls `affected_keys`, and checks that the controller would have received the change.
+pub(crate) fn affected_keys<C: Controller>(
+    controller: &C,
+    change: &ObjectChange,
+    cache: &ClusterCache,
+) -> Vec<Key> {
+    let keys = controller.affected_keys(change, cache);
+    assert!(
+        keys.is_empty() || C::WATCHES.includes(&change.key),
+        "{} reacts to {}, but its WATCHES does not list that resource",
+        C::NAME,
+        change.key
+    );
+    keys
+}
+
+/// Checks that creating or deleting the cache's objects of unwatched resources affects no key.
+fn assert_ignores_unwatched<C: Controller>(controller: &C, cache: &ClusterCache) {
+    for object in cache.objects().filter(|it| !C::WATCHES.includes(&it.meta().key)) {
+        let added = ObjectChange::added(object.clone());
+        let deleted = ObjectChange { before: Some(object.clone()), after: None, ..added.clone() };
+        affected_keys(controller, &added, cache);
+        affected_keys(controller, &deleted, cache);
+    }
+}
+
+/// An in-memory cluster to which plans are applied.
+pub(crate) struct FakeCluster {
+    pub fixture: ClusterFixture,
     pub now: u64,
-    /// Every plan that had effects, as text.
+    /// The text of every plan that had requests.
     pub log: Vec<String>,
 }
 
-impl Life {
+impl FakeCluster {
     pub(crate) fn new(cluster: &str) -> Self {
-        Self { world: fixture::parse(cluster), now: 100, log: Vec::new() }
+        Self { fixture: fixture::parse(cluster), now: 100, log: Vec::new() }
     }
 
-    /// One pass of a key, carried out; what changed.
-    pub(crate) fn pass<C: Controller>(&mut self, controller: &C, key: &Key) -> Vec<Changed> {
-        let pass = Pass {
-            view: self.world.view(),
+    /// Reconciles one key, applies the plan, and returns the changes.
+    pub(crate) fn reconcile<C: Controller>(
+        &mut self,
+        controller: &C,
+        key: &Key,
+    ) -> Vec<ObjectChange> {
+        let ctx = ReconcileContext {
+            cache: self.fixture.cache(),
             key,
-            facts: &Facts::default(),
+            observations: &Observations::default(),
             now: Timestamp::from_seconds(self.now),
         };
-        let plan = controller.reconcile(&pass, &mut C::Memory::default());
-        let again = controller.reconcile(&pass, &mut C::Memory::default());
-        assert_eq!(plan, again, "one view gives one plan");
-        if !plan.effects.is_empty() {
+        let plan = controller.reconcile(&ctx, &mut C::KeyState::default());
+        let second_plan = controller.reconcile(&ctx, &mut C::KeyState::default());
+        assert_eq!(plan, second_plan, "reconcile must be deterministic");
+        if !plan.requests.is_empty() {
             self.log.push(plan.to_string());
         }
-        self.carry_out(&plan)
+        self.apply(&plan)
     }
 
-    /// Passes of all woken keys until nothing is planned any more.
+    /// Reconciles all affected keys until nothing changes.
     pub(crate) fn settle<C: Controller>(&mut self, controller: &C) {
-        let all: Vec<_> = self.world.view().objects().cloned().map(Changed::appeared).collect();
-        let mut woken = self.woken(controller, &all);
+        let initial_changes: Vec<_> =
+            self.fixture.cache().objects().cloned().map(ObjectChange::added).collect();
+        let mut pending = self.affected_keys(controller, &initial_changes);
         for _ in 0..200 {
-            let Some(key) = woken.pop() else { return };
-            let changed = self.pass(controller, &key);
-            for key in self.woken(controller, &changed) {
-                if !woken.contains(&key) {
-                    woken.insert(0, key);
+            let Some(key) = pending.pop() else { return };
+            let changes = self.reconcile(controller, &key);
+            for key in self.affected_keys(controller, &changes) {
+                if !pending.contains(&key) {
+                    pending.insert(0, key);
                 }
             }
         }
-        panic!("it does not become quiet:\n{}", self.log.join("--\n"));
+        panic!("the controller did not settle:\n{}", self.log.join("--\n"));
     }
 
-    /// As `settle`, while every Pod that is made becomes ready.
+    /// Like `settle`, but marks every created pod as ready.
     pub(crate) fn settle_with_ready_pods<C: Controller>(&mut self, controller: &C) {
         for _ in 0..50 {
             self.settle(controller);
-            let pods = self.world.view().pods().iter().filter(|it| !it.is_ready());
+            let pods = self.fixture.cache().pods().iter().filter(|it| !it.is_ready());
             let keys: Vec<Key> = pods.map(|it| it.meta.key.clone()).collect();
             if keys.is_empty() {
                 return;
             }
             for key in keys {
-                self.change(&key, "/status", serde_json::json!({"phase": "Running", "conditions": [
+                self.set_field(&key, "/status", serde_json::json!({"phase": "Running", "conditions": [
                     {"type": "Ready", "status": "True", "lastTransitionTime": "1970-01-01T00:01:00Z"},
                 ]}));
             }
         }
-        panic!("its Pods do not all become ready:\n{}", self.log.join("--\n"));
+        panic!("not all pods became ready:\n{}", self.log.join("--\n"));
     }
 
-    /// Gives a field of an object another value.
-    pub(crate) fn change(&mut self, key: &Key, pointer: &str, value: Value) {
-        let mut body = self.world.body(key).expect("it is there").clone();
+    /// Sets a field of an object.
+    pub(crate) fn set_field(&mut self, key: &Key, pointer: &str, value: Value) {
+        let mut body = self.fixture.body(key).expect("the object exists").clone();
         match body.pointer_mut(pointer) {
             Some(field) => *field = value,
             None => body[pointer.trim_start_matches('/')] = value,
         }
-        self.world.put(key, body);
+        self.fixture.put(key, body);
     }
 
-    fn woken<C: Controller>(&self, controller: &C, changed: &[Changed]) -> Vec<Key> {
-        let mut keys: Vec<Key> =
-            changed.iter().flat_map(|it| controller.wakes(it, self.world.view())).collect();
+    fn affected_keys<C: Controller>(&self, controller: &C, changes: &[ObjectChange]) -> Vec<Key> {
+        let mut keys: Vec<Key> = changes
+            .iter()
+            .flat_map(|it| affected_keys(controller, it, self.fixture.cache()))
+            .collect();
         keys.sort();
         keys.dedup();
         keys
     }
 
-    pub(crate) fn carry_out(&mut self, plan: &Plan) -> Vec<Changed> {
-        let mut changed = Vec::new();
-        for effect in &plan.effects {
-            let key = &effect.key;
-            match &effect.request {
-                Request::Get | Request::Ask(_) => {}
-                Request::Create { body } => {
-                    assert!(self.world.body(key).is_none(), "{key} exists");
-                    changed.push(self.world.put(key, self.stored(key, body)));
+    pub(crate) fn apply(&mut self, plan: &Plan) -> Vec<ObjectChange> {
+        let mut changes = Vec::new();
+        for request in &plan.requests {
+            let key = &request.key;
+            match &request.operation {
+                PlanOperation::Get | PlanOperation::Query(_) => {}
+                PlanOperation::Create { body } => {
+                    assert!(self.fixture.body(key).is_none(), "{key} exists");
+                    changes.push(self.fixture.put(key, self.with_server_fields(key, body)));
                 }
-                Request::Patch { patch, .. } => changed.extend(self.patch(key, patch)),
-                Request::Update { body, .. } => {
-                    changed.push(self.world.put(key, body.clone()));
+                PlanOperation::Patch { patch, .. } => changes.extend(self.patch(key, patch)),
+                PlanOperation::Update { body, .. } => {
+                    changes.push(self.fixture.put(key, body.clone()));
                 }
-                Request::Delete { precondition, .. } => {
-                    changed.extend(self.delete(key, &precondition.uid));
+                PlanOperation::Delete { precondition, .. } => {
+                    changes.extend(self.delete(key, &precondition.uid));
                 }
             }
         }
-        changed
+        changes
     }
 
-    fn stored(&self, key: &Key, body: &Value) -> Value {
+    fn with_server_fields(&self, key: &Key, body: &Value) -> Value {
         let mut body = body.clone();
         body["metadata"]["uid"] = format!("uid-of-{}", key.name()).into();
         body["metadata"]["generation"] = 1.into();
@@ -138,11 +172,11 @@ impl Life {
         body
     }
 
-    fn patch(&mut self, key: &Key, patch: &Value) -> Option<Changed> {
-        let mut body = self.world.body(key)?.clone();
+    fn patch(&mut self, key: &Key, patch: &Value) -> Option<ObjectChange> {
+        let mut body = self.fixture.body(key)?.clone();
         let expected = &patch["metadata"]["resourceVersion"];
-        if let (Some(expected), Some(meta)) = (expected.as_str(), self.world.view().meta(key)) {
-            assert_eq!(expected, meta.revision.to_string(), "{key} was changed meanwhile");
+        if let (Some(expected), Some(meta)) = (expected.as_str(), self.fixture.cache().meta(key)) {
+            assert_eq!(expected, meta.revision.to_string(), "{key} has a resourceVersion conflict");
         }
         let spec = body["spec"].clone();
         merge(&mut body, patch);
@@ -153,49 +187,53 @@ impl Life {
             let generation = body["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
             body["metadata"]["generation"] = generation.into();
         }
-        let is_held = !body["metadata"]["finalizers"].as_array().is_none_or(Vec::is_empty);
-        if !body["metadata"]["deletionTimestamp"].is_null() && !is_held {
-            return Some(self.world.delete(key));
+        let has_finalizers = !body["metadata"]["finalizers"].as_array().is_none_or(Vec::is_empty);
+        if !body["metadata"]["deletionTimestamp"].is_null() && !has_finalizers {
+            return Some(self.fixture.delete(key));
         }
-        Some(self.world.put(key, body))
+        Some(self.fixture.put(key, body))
     }
 
-    pub(crate) fn delete(&mut self, key: &Key, uid: &Uid) -> Option<Changed> {
-        let mut body = self.world.body(key)?.clone();
-        assert_eq!(body["metadata"]["uid"], uid.as_str(), "another life of {key}");
+    pub(crate) fn delete(&mut self, key: &Key, uid: &Uid) -> Option<ObjectChange> {
+        let mut body = self.fixture.body(key)?.clone();
+        assert_eq!(body["metadata"]["uid"], uid.as_str(), "UID mismatch for {key}");
         if body["metadata"]["finalizers"].as_array().is_none_or(Vec::is_empty) {
-            return Some(self.world.delete(key));
+            return Some(self.fixture.delete(key));
         }
         body["metadata"]["deletionTimestamp"] =
             Timestamp::from_seconds(self.now).to_string().into();
-        Some(self.world.put(key, body))
+        Some(self.fixture.put(key, body))
     }
 
-    /// Everything of one kind, as `name` and the value at a pointer.
+    /// The name and the value at `pointer` of every object of a resource.
     pub(crate) fn field(&self, resource: &str, pointer: &str) -> Vec<(String, Value)> {
-        self.world
-            .view()
+        self.fixture
+            .cache()
             .objects()
             .map(|it| &it.meta().key)
             .filter(|it| it.resource() == resource)
             .map(|it| {
-                let body = self.world.body(it).expect("what is in the view has a body");
+                let body = self.fixture.body(it).expect("every object in the cache has a body");
                 (it.name().to_owned(), body.pointer(pointer).cloned().unwrap_or_default())
             })
             .collect()
     }
 }
 
-/// An outcome that says no.
-pub(crate) fn refused(
-    effect: &crate::plan::Effect,
+/// A failed outcome for the request.
+pub(crate) fn failed_outcome(
+    request: &crate::plan::PlannedRequest,
     code: u16,
     reason: &str,
     message: &str,
-) -> Outcome {
-    Outcome {
-        key: effect.key.clone(),
-        verb: effect.request.verb(),
-        result: Err(Refusal { code, reason: reason.to_owned(), message: message.to_owned() }),
+) -> PlannedRequestOutcome {
+    PlannedRequestOutcome {
+        key: request.key.clone(),
+        verb: request.operation.verb(),
+        result: Err(RequestFailure {
+            code,
+            reason: reason.to_owned(),
+            message: message.to_owned(),
+        }),
     }
 }

@@ -1,37 +1,42 @@
-//! Token Secrets: a Secret of the type `kubernetes.io/service-account-token` lives as long as its ServiceAccount.
+//! Token controller: fills in `kubernetes.io/service-account-token` Secrets, and deletes them with their
+//! ServiceAccount.
 //!
-//! Follows kubernetes pkg/controller/serviceaccount/tokens_controller. Only the API can sign, so it fills such a Secret in whenever it
-//! is written (`kactor-api`, `admission/token_secret`). Here is what no write does: the Secret that came before its ServiceAccount was
-//! seen is written once more, and one whose ServiceAccount is gone is deleted.
+//! Follows Kubernetes' pkg/controller/serviceaccount/tokens_controller. Only the API can sign tokens, so its admission
+//! plugin (in `kactor-api`) adds the missing data whenever this controller patches the Secret.
 
+// The cache keeps only these two annotations, and only for token Secrets (`start.rs`).
+pub(crate) use kactor_model::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION as ACCOUNT_NAME;
+pub(crate) use kactor_model::well_known::SERVICE_ACCOUNT_UID_ANNOTATION as ACCOUNT_UID;
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Meta};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Meta, ObjectChange};
 use serde_json::json;
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::plan::{Facts, Plan, Request};
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::plan::{Observations, Plan, PlanOperation};
 
-/// The view holds these two annotations of such Secrets alone (`start.rs`).
-pub(crate) const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
-pub(crate) const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+/// An annotation that exists only in the cache, which has no Secret data. It means that the token, namespace or CA
+/// certificate is missing.
+pub(crate) const INCOMPLETE: &str = "kactor.internal/token-incomplete";
 
-pub struct TokenSecrets;
+pub struct TokenSecretController;
 
-impl Controller for TokenSecrets {
+impl Controller for TokenSecretController {
     const NAME: &'static str = "token-secrets-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::SECRETS, watches::SERVICE_ACCOUNTS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, view: &ClusterView) -> Vec<Key> {
-        let key = &changed.key;
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        let key = &change.key;
         let is_account = key.resource() == "serviceaccounts" && key.group().is_empty();
         if key.resource() == "secrets" && key.group().is_empty() {
             return vec![key.clone()];
         }
-        // A ServiceAccount changes seldom; its namespace's Secrets are few.
-        if !is_account || (changed.before.is_some() && changed.after.is_some()) {
+        // Scanning is cheap: ServiceAccounts are rarely created or deleted, and a namespace has few Secrets.
+        if !is_account || (change.before.is_some() && change.after.is_some()) {
             return Vec::new();
         }
-        let contents = view.contents(key.namespace());
+        let contents = cache.contents(key.namespace());
         contents
             .filter(|it| it.key.resource() == "secrets")
             .filter(|it| it.annotation(ACCOUNT_NAME) == Some(key.name()))
@@ -39,39 +44,44 @@ impl Controller for TokenSecrets {
             .collect()
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(secret) = pass.view.meta(pass.key).filter(|it| !it.is_terminating()) else {
+        let Some(secret) = ctx.cache.meta(ctx.key).filter(|it| !it.is_terminating()) else {
             return plan;
         };
         let Some(name) = secret.annotation(ACCOUNT_NAME).filter(|it| !it.is_empty()) else {
             return plan;
         };
         let Ok(account) = Key::new("", "serviceaccounts", secret.namespace(), name) else {
-            plan.delete(secret); // no account can be called so
+            plan.delete(secret); // the name is not a valid ServiceAccount name
             return plan;
         };
         let uid = secret.annotation(ACCOUNT_UID);
-        match pass.view.meta(&account) {
-            Some(it) if uid.is_none_or(str::is_empty) => {
+        match ctx.cache.meta(&account) {
+            Some(it)
+                if uid.is_none_or(str::is_empty)
+                    || (uid == Some(it.uid.as_str())
+                        && secret.annotation(INCOMPLETE).is_some()) =>
+            {
                 let uid = json!({ACCOUNT_UID: it.uid.as_str()});
                 plan.patch(secret, json!({"metadata": {"annotations": uid}}));
             }
             Some(it) if uid == Some(it.uid.as_str()) => {}
-            // Another life of the account, or none: deletion cannot be taken back, so it is read live first.
-            _ => delete_if_gone(&mut plan, secret, account, pass.facts),
+            // The ServiceAccount is missing or has another UID. Confirm with a live read, because deletion is
+            // irreversible.
+            _ => delete_if_gone(&mut plan, secret, account, ctx.observations),
         }
         plan
     }
 }
 
-fn delete_if_gone(plan: &mut Plan, secret: &Meta, account: Key, facts: &Facts) {
-    match facts.read(&account) {
-        None => drop(plan.add(account, Request::Get)),
+fn delete_if_gone(plan: &mut Plan, secret: &Meta, account: Key, observations: &Observations) {
+    match observations.live_read(&account) {
+        None => drop(plan.add(account, PlanOperation::Get)),
         Some(Ok(Some(uid))) if secret.annotation(ACCOUNT_UID) == Some(uid.as_str()) => {}
         Some(Ok(Some(_))) if secret.annotation(ACCOUNT_UID).is_none() => {}
         Some(Ok(_)) => drop(plan.delete(secret)),
-        Some(Err(refusal)) if refusal.code == 404 => drop(plan.delete(secret)),
+        Some(Err(failure)) if failure.code == 404 => drop(plan.delete(secret)),
         Some(Err(_)) => {}
     }
 }
@@ -83,43 +93,50 @@ mod tests {
     use kactor_view::fixture::{self, key_of};
 
     use super::*;
-    use crate::plan::{Outcome, Refusal, Verb};
+    use crate::plan::{PlannedRequestOutcome, RequestFailure, RequestVerb};
 
     #[track_caller]
     fn check(cluster: &str, live: Option<u16>, expect: Expect) {
-        let world = fixture::parse(cluster);
-        let refusal =
-            |code| Refusal { code, reason: String::new(), message: "it is not there".to_owned() };
-        let outcomes = live.map(|code| Outcome {
+        let fixture = fixture::parse(cluster);
+        let failure =
+            |code| RequestFailure { code, reason: String::new(), message: "not found".to_owned() };
+        let outcomes = live.map(|code| PlannedRequestOutcome {
             key: key_of("sa/robot"),
-            verb: Verb::Get,
-            result: Err(refusal(code)),
+            verb: RequestVerb::Get,
+            result: Err(failure(code)),
         });
-        let facts = Facts { outcomes: outcomes.into_iter().collect(), ..Facts::default() };
+        let observations =
+            Observations { outcomes: outcomes.into_iter().collect(), ..Observations::default() };
         let now = Timestamp::from_seconds(9);
-        let pass = Pass { view: world.view(), key: world.subject(), facts: &facts, now };
-        expect.assert_eq(&TokenSecrets.reconcile(&pass, &mut ()).to_string());
+        let ctx = ReconcileContext {
+            cache: fixture.cache(),
+            key: fixture.subject(),
+            observations: &observations,
+            now,
+        };
+        expect.assert_eq(&TokenSecretController.reconcile(&ctx, &mut ()).to_string());
     }
 
-    const NAMED: &str = r#".metadata.annotations={"kubernetes.io/service-account.name":"robot"}"#;
-    const FILLED: &str = r#".metadata.annotations={"kubernetes.io/service-account.name":"robot","kubernetes.io/service-account.uid":"uid-sa-robot"}"#;
+    const WITH_ACCOUNT_NAME: &str =
+        r#".metadata.annotations={"kubernetes.io/service-account.name":"robot"}"#;
+    const WITH_ACCOUNT_UID: &str = r#".metadata.annotations={"kubernetes.io/service-account.name":"robot","kubernetes.io/service-account.uid":"uid-sa-robot"}"#;
 
     #[test]
-    fn a_secret_that_came_first_is_written_again() {
+    fn patches_secret_created_before_account() {
         check(
-            &format!("secret/t {NAMED} <- subject\nsa/robot"),
+            &format!("secret/t {WITH_ACCOUNT_NAME} <- subject\nsa/robot"),
             None,
             expect![[r#"
                 patch secret/t {"metadata":{"annotations":{"kubernetes.io/service-account.uid":"uid-sa-robot"}}}
             "#]],
         );
-        check(&format!("secret/t {FILLED} <- subject\nsa/robot"), None, expect![""]);
+        check(&format!("secret/t {WITH_ACCOUNT_UID} <- subject\nsa/robot"), None, expect![""]);
         check("secret/t <- subject", None, expect![""]);
     }
 
     #[test]
-    fn a_secret_goes_with_its_account_once_that_was_read_live() {
-        let secret = format!("secret/t {FILLED} <- subject");
+    fn deletes_secret_after_live_read_of_account() {
+        let secret = format!("secret/t {WITH_ACCOUNT_UID} <- subject");
         check(
             &secret,
             None,
@@ -136,7 +153,7 @@ mod tests {
         );
         check(&secret, Some(503), expect![""]);
         check(
-            &format!("secret/t {} <- subject", NAMED.replace("robot", "no/name")),
+            &format!("secret/t {} <- subject", WITH_ACCOUNT_NAME.replace("robot", "no/name")),
             None,
             expect![[r#"
             delete secret/t
@@ -152,11 +169,17 @@ mod tests {
     }
 
     #[test]
-    fn an_account_wakes_its_secrets_as_it_comes_and_goes() {
-        let mut world = fixture::parse(&format!("secret/t {NAMED}\nsecret/other"));
-        let came = world.line("sa/robot");
-        assert_eq!(TokenSecrets.wakes(&came, world.view()), [key_of("secret/t")]);
-        let gone = world.delete(&key_of("sa/robot"));
-        assert_eq!(TokenSecrets.wakes(&gone, world.view()), [key_of("secret/t")]);
+    fn account_creation_and_deletion_requeue_secrets() {
+        let mut fixture = fixture::parse(&format!("secret/t {WITH_ACCOUNT_NAME}\nsecret/other"));
+        let created = fixture.apply_line("sa/robot");
+        assert_eq!(
+            crate::testing::affected_keys(&TokenSecretController, &created, fixture.cache()),
+            [key_of("secret/t")]
+        );
+        let deletion = fixture.delete(&key_of("sa/robot"));
+        assert_eq!(
+            crate::testing::affected_keys(&TokenSecretController, &deletion, fixture.cache()),
+            [key_of("secret/t")]
+        );
     }
 }

@@ -1,37 +1,39 @@
-//! TTL-after-finished controller: Jobs go `ttlSecondsAfterFinished` after their end.
+//! TTL-after-finished controller: deletes Jobs `ttlSecondsAfterFinished` after they finish.
 
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, ClusterView, Job, Object};
+use kactor_view::watches::{self, Watches};
+use kactor_view::{ClusterCache, Job, Object, ObjectChange};
 
-use crate::controller::{Controller, NoMemory, Pass};
-use crate::plan::{Plan, Propagation};
+use crate::controller::{Controller, NoState, ReconcileContext};
+use crate::plan::{Plan, PropagationPolicy};
 
-pub struct TtlAfterFinished;
+pub struct TtlAfterFinishedController;
 
-impl Controller for TtlAfterFinished {
+impl Controller for TtlAfterFinishedController {
     const NAME: &'static str = "ttl-after-finished-controller";
-    type Memory = NoMemory;
+    const WATCHES: Watches = Watches::Only(&[watches::JOBS]);
+    type KeyState = NoState;
 
-    fn wakes(&self, changed: &Changed, _: &ClusterView) -> Vec<Key> {
-        match &changed.after {
-            Some(Object::Job(job)) if due(job).is_some() => vec![job.meta.key.clone()],
+    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+        match &change.after {
+            Some(Object::Job(job)) if expires_at(job).is_some() => vec![job.meta.key.clone()],
             _ => Vec::new(),
         }
     }
 
-    fn reconcile(&self, pass: &Pass<'_>, _: &mut NoMemory) -> Plan {
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, _: &mut NoState) -> Plan {
         let mut plan = Plan::new();
-        let Some(job) = pass.view.jobs().get(pass.key) else {
+        let Some(job) = ctx.cache.jobs().get(ctx.key) else {
             return plan;
         };
-        match due(job) {
-            Some(at) if pass.now < at => plan.again_at(at),
+        match expires_at(job) {
+            Some(expiry) if ctx.now < expiry => plan.requeue_at(expiry),
             Some(_) => {
-                // A longer life may have been given to it meanwhile.
-                plan.delete_exactly(&job.meta, Some(Propagation::Foreground));
+                // Require the observed revision, because the TTL may have just been extended.
+                plan.delete_if_unchanged(&job.meta, Some(PropagationPolicy::Foreground));
             }
             None => {}
         }
@@ -39,8 +41,8 @@ impl Controller for TtlAfterFinished {
     }
 }
 
-/// When the Job is to go, if it has ended and is not going already.
-fn due(job: &Job) -> Option<Timestamp> {
+/// When to delete the Job, if it has finished and is not already terminating.
+fn expires_at(job: &Job) -> Option<Timestamp> {
     let ttl = u64::try_from(job.ttl_seconds_after_finished?).unwrap_or(0);
     let finished = job.finished().filter(|_| !job.meta.is_terminating())?;
     Some(finished.last_transition?.plus(Duration::from_secs(ttl)))
@@ -54,20 +56,29 @@ mod tests {
     use crate::testing;
 
     #[test]
-    fn a_job_goes_when_its_time_is_over() {
+    fn deletes_job_after_ttl() {
         let plan = |job: &str, now| {
-            testing::plan(&TtlAfterFinished, &format!("{job} <- subject"), now).to_string()
+            testing::plan(&TtlAfterFinishedController, &format!("{job} <- subject"), now)
+                .to_string()
         };
         expect![[r#"
-            again at 150s
+            requeue at 150s
         "#]]
-        .assert_eq(&plan("job/a ttl=50 is=Complete@100", 149));
+        .assert_eq(&plan("job/a ttl=50 condition=Complete@100", 149));
         expect![[r#"
             delete job/a Foreground
         "#]]
-        .assert_eq(&plan("job/a ttl=50 is=Failed@100", 150));
-        assert_eq!(plan("job/a ttl=0 is=Complete@100 deleting=101 finalizer=x", 200), "");
-        assert_eq!(plan("job/a is=Complete@100", 1_000_000), "", "without a time it stays");
-        assert_eq!(plan("job/a ttl=0 is=SuccessCriteriaMet@100", 200), "", "it has not ended");
+        .assert_eq(&plan("job/a ttl=50 condition=Failed@100", 150));
+        assert_eq!(plan("job/a ttl=0 condition=Complete@100 deleting=101 finalizer=x", 200), "");
+        assert_eq!(
+            plan("job/a condition=Complete@100", 1_000_000),
+            "",
+            "a Job without a TTL is kept"
+        );
+        assert_eq!(
+            plan("job/a ttl=0 condition=SuccessCriteriaMet@100", 200),
+            "",
+            "the Job has not finished"
+        );
     }
 }

@@ -1,55 +1,63 @@
-//! The actors of this host as metrics: the numbers of `kactor top`, for those who look at graphs.
+//! Exposes this host's actor statistics, as shown by `kactor top`, as Prometheus metrics.
 //!
-//! A row for each actor, as many as one insight answer holds; a pod's actor is one, so rows come and go with pods.
+//! There is one series per actor, up to the row limit of an inspection reply. Each pod has an actor, so series appear
+//! and disappear with pods.
 
-use std::fmt::Write;
+use kactor_metrics::{MetricType, MetricsPage};
+use kactor_protocol::inspection::ActorRow;
 
-use kactor_protocol::insight::ActorRow;
+type MetricValue = fn(&ActorRow) -> f64;
 
-type Read = fn(&ActorRow) -> f64;
-
-const FAMILIES: &[(&str, &str, &str, Read)] = &[
-    ("kactor_actor_busy_seconds_total", "counter", "Time that the actor was at work.", |it| {
-        it.busy_us as f64 / 1e6
-    }),
-    ("kactor_actor_handled_total", "counter", "Letters that the actor took.", |it| {
-        it.handled as f64
-    }),
-    ("kactor_actor_mailbox_letters", "gauge", "Letters that wait in the actor's mailbox.", |it| {
-        f64::from(it.mailbox_len)
-    }),
+const FAMILIES: &[(&str, MetricType, &str, MetricValue)] = &[
+    (
+        "kactor_actor_busy_seconds_total",
+        MetricType::Counter,
+        "Time that the actor spent working.",
+        |it| it.busy_us as f64 / 1e6,
+    ),
+    (
+        "kactor_actor_handled_total",
+        MetricType::Counter,
+        "Number of messages that the actor has handled.",
+        |it| it.handled as f64,
+    ),
+    (
+        // "letters" means messages. Metric names are a stable interface.
+        "kactor_actor_mailbox_letters",
+        MetricType::Gauge,
+        "Number of messages in the actor's mailbox.",
+        |it| f64::from(it.mailbox_len),
+    ),
     (
         "kactor_actor_mailbox_letters_max",
-        "gauge",
-        "How many letters the actor's mailbox holds at most.",
+        MetricType::Gauge,
+        "Capacity of the actor's mailbox.",
         |it| f64::from(it.mailbox_len_max),
     ),
     (
         "kactor_actor_oldest_wait_seconds",
-        "gauge",
-        "How long the oldest letter in the mailbox has waited.",
+        MetricType::Gauge,
+        "How long the oldest message in the mailbox has been waiting.",
         |it| it.oldest_wait_ms as f64 / 1e3,
     ),
     (
         "kactor_actor_restarts_total",
-        "counter",
-        "Panics that the actor was restarted after.",
+        MetricType::Counter,
+        "Number of times that the actor was restarted after a failure.",
         |it| f64::from(it.restarts),
     ),
 ];
 
-/// Appends the families to a page.
-pub fn render(actors: &[ActorRow], out: &mut String) {
-    if actors.is_empty() {
-        return;
-    }
+/// Adds the metric families to a metrics page.
+pub fn render(actors: &[ActorRow], page: &mut MetricsPage) {
     for (name, kind, help, read) in FAMILIES {
-        // Writing into a String does not fail.
-        let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+        let mut family = page.family(name, *kind, help);
         for it in actors {
-            let name_of = it.address.name.as_str();
-            let (actor, kind) = (name_of.replace('\\', "\\\\").replace('"', "\\\""), &it.kind);
-            let _ = writeln!(out, "{name}{{actor=\"{actor}\",kind=\"{kind}\"}} {}", read(it));
+            family.sample(
+                &[("actor", it.address.name.as_str()), ("kind", it.kind.as_str())],
+                read(it),
+                None,
+            );
         }
     }
 }

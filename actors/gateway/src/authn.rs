@@ -1,56 +1,62 @@
-//! Who asks: client certificate, bearer token, or nobody; and as whom, when `Impersonate-*` headers say so.
+//! Authentication by client certificate or bearer token, anonymous access, and parsing of `Impersonate-*` headers.
 //!
-//! The first credential that proves a user wins, certificates before tokens. A credential that was shown and is
-//! bad is 401 even where nobody would have been let in (k8s.io/apiserver pkg/authentication/request/union).
-//! A host's certificate proves something only while the cluster has that host with that key: it outlives its host by months.
-//! Nobody is `system:anonymous`, who may do what RBAC gives `system:unauthenticated`: read health and version.
+//! The first valid credential wins, certificates before tokens. An invalid credential gives 401 even where an anonymous
+//! request would be allowed (k8s.io/apiserver pkg/authentication/request/union). A host's certificate is accepted only
+//! while the cluster has that host with that key, because it can outlive the host by months. A request without
+//! credentials is `system:anonymous`, which has the RBAC permissions of `system:unauthenticated`: reading health and
+//! version.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, HeaderName, HeaderValue, SEC_WEBSOCKET_PROTOCOL};
-use kactor_api::{Api, Status, User};
+use kactor_api::{Api, Attributes, Status, User};
 use kactor_protocol::time::Deadline;
 
-use crate::door::{ClusterDoor, Standing};
-use crate::query::{Plus, decode};
-use crate::tls::Peer;
+use crate::classify::is_watch;
+use crate::cluster_handler::{ClusterHandler, HostMembership};
+use crate::query::{PlusDecoding, Query, decode};
+use crate::request_audit;
+use crate::route::Route;
+use crate::tls::ClientIdentity;
 
-/// A browser cannot set headers on a WebSocket; Kubernetes takes the token as a subprotocol.
+/// A browser cannot set headers on a WebSocket, so Kubernetes accepts the token as a subprotocol.
 const WEBSOCKET_BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
-/// What the user of a host's certificate begins with.
-const NODE: &str = "system:node:";
+/// The prefix of the user name in a host's certificate.
+const NODE_USER_PREFIX: &str = "system:node:";
 
-/// The user that the request's credentials prove. Takes credentials out of `headers`, so that nothing behind sees them.
+/// Authenticates the request. Removes the credentials from `headers`, so that later handlers never see them.
 pub async fn authenticate(
     api: &Api,
-    door: &dyn ClusterDoor,
-    (peer, headers): (&Peer, &mut HeaderMap),
+    cluster: &dyn ClusterHandler,
+    (peer, headers): (&ClientIdentity, &mut HeaderMap),
     deadline: Deadline,
 ) -> Result<User, Status> {
     let token = take_token(headers);
     match peer {
-        Peer::Verified { not_after, .. } if *not_after < api.env().wall() => {
+        ClientIdentity::Verified { not_after, .. } if *not_after < api.env().wall() => {
             tracing::info!("a client certificate expired while its connection was open");
             return Err(Status::unauthorized());
         }
-        Peer::Verified { subject, key_hash, .. } if !stands(door, &subject.user, key_hash)? => {
+        ClientIdentity::Verified { subject, key_hash, .. }
+            if !is_still_valid(cluster, &subject.user, key_hash)? =>
+        {
             if token.is_none() {
                 return Err(Status::unauthorized());
             }
         }
-        Peer::Verified { subject, credential_id, .. } => {
+        ClientIdentity::Verified { subject, credential_id, .. } => {
             let groups: Vec<&str> = subject.groups.iter().map(String::as_str).collect();
             let mut user = User::authenticated(subject.user.as_str(), &groups);
             user.extra.insert(CREDENTIAL_ID.to_owned(), vec![credential_id.clone()]);
             return Ok(user);
         }
-        Peer::Refused(why) if token.is_none() => {
-            tracing::info!(%why, "a client certificate was refused");
+        ClientIdentity::Rejected(reason) if token.is_none() => {
+            tracing::info!(%reason, "rejected a client certificate");
             return Err(Status::unauthorized());
         }
-        Peer::Refused(_) | Peer::Unidentified => {}
+        ClientIdentity::Rejected(_) | ClientIdentity::NoCertificate => {}
     }
     let Some(token) = token else {
         return Ok(User::anonymous());
@@ -58,22 +64,27 @@ pub async fn authenticate(
     match api.authenticate(&token, &api.config().audiences, deadline).await {
         Ok(verified) => Ok(verified.user),
         Err(error) => {
-            tracing::info!(%error, "a bearer token was refused");
+            tracing::info!(%error, "rejected a bearer token");
             Err(Status::unauthorized())
         }
     }
 }
 
-/// Whether a certificate still proves its user: a host's does while the cluster has that host with that key.
-fn stands(door: &dyn ClusterDoor, user: &str, key_hash: &[u8; 32]) -> Result<bool, Status> {
-    let Some(host) = user.strip_prefix(NODE) else { return Ok(true) };
-    match door.standing(host, key_hash) {
-        Standing::Stands => Ok(true),
-        Standing::Gone(why) => {
-            tracing::info!(host, %why, "a host's certificate was refused");
+/// Whether a certificate is still accepted. A host's certificate is accepted only while the cluster has that host with
+/// that key.
+fn is_still_valid(
+    cluster: &dyn ClusterHandler,
+    user: &str,
+    key_hash: &[u8; 32],
+) -> Result<bool, Status> {
+    let Some(host) = user.strip_prefix(NODE_USER_PREFIX) else { return Ok(true) };
+    match cluster.membership(host, key_hash) {
+        HostMembership::Member => Ok(true),
+        HostMembership::Removed(reason) => {
+            tracing::info!(host, %reason, "rejected a host certificate");
             Ok(false)
         }
-        Standing::Unsure(why) => Err(Status::service_unavailable(why).retry_after(1)),
+        HostMembership::Unknown(reason) => Err(Status::service_unavailable(reason).retry_after(1)),
     }
 }
 
@@ -106,26 +117,53 @@ static IMPERSONATE_GROUP: HeaderName = HeaderName::from_static("impersonate-grou
 static IMPERSONATE_UID: HeaderName = HeaderName::from_static("impersonate-uid");
 const IMPERSONATE_EXTRA: &str = "impersonate-extra-";
 
-/// Whom the request wants to act as; `None` where it wants nothing of the kind.
-pub fn impersonated(headers: &HeaderMap) -> Result<Option<User>, Status> {
+/// Returns the user that the request wants to impersonate, if any.
+pub fn impersonated_user(headers: &HeaderMap) -> Result<Option<User>, Status> {
     let text = |it: &HeaderValue| it.to_str().unwrap_or_default().to_owned();
     let name = headers.get(&IMPERSONATE_USER).map(text).unwrap_or_default();
-    let mut wanted = User { name, ..User::default() };
-    wanted.groups = headers.get_all(&IMPERSONATE_GROUP).iter().map(text).collect();
-    wanted.uid = headers.get(&IMPERSONATE_UID).map(text).unwrap_or_default();
+    let mut target = User { name, ..User::default() };
+    target.groups = headers.get_all(&IMPERSONATE_GROUP).iter().map(text).collect();
+    target.uid = headers.get(&IMPERSONATE_UID).map(text).unwrap_or_default();
     for (header, value) in headers {
         if let Some(key) = header.as_str().strip_prefix(IMPERSONATE_EXTRA) {
-            wanted.extra.entry(decode(key, Plus::Plus)).or_default().push(text(value));
+            target.extra.entry(decode(key, PlusDecoding::Literal)).or_default().push(text(value));
         }
     }
-    if wanted == User::default() {
+    if target == User::default() {
         return Ok(None);
     }
-    if wanted.name.is_empty() {
-        let why = "requested groups, a uid or extra values without impersonating a user";
-        return Err(Status::internal(why));
+    if target.name.is_empty() {
+        let message = "requested groups, a uid or extra values without impersonating a user";
+        return Err(Status::internal(message));
     }
-    Ok(Some(wanted))
+    Ok(Some(target))
+}
+
+/// Returns the request's authorization attributes. Constrained impersonation is granted for such attributes.
+pub(crate) fn attributes(
+    user: &User,
+    http: &http::Request<()>,
+    route: &Route,
+    query: &Query,
+) -> Attributes {
+    let method = http.method();
+    let Route::Resource { resource, prefixed_watch, .. } = route else {
+        let verb = method.as_str().to_ascii_lowercase();
+        return Attributes::path(
+            user,
+            if verb == "head" { "get" } else { &verb },
+            http.uri().path(),
+        );
+    };
+    let verb =
+        request_audit::verb(method, resource, is_watch(method, resource, *prefixed_watch, query));
+    let attributes = Attributes::new(user, verb, resource).with_namespace_scope();
+    let (fields, labels) = (query.get("fieldSelector"), query.get("labelSelector"));
+    match verb {
+        "list" | "watch" => attributes.with_selected_name(fields).with_label_selector(labels),
+        "deletecollection" => attributes.with_field_selector(fields).with_label_selector(labels),
+        _ => attributes,
+    }
 }
 
 #[cfg(test)]
@@ -140,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bearer_token_is_found_in_either_place_and_taken_out() {
+    fn takes_bearer_token_from_header_or_websocket_protocol() {
         let mut plain = headers(&[("authorization", "Bearer abc")]);
         assert_eq!(take_token(&mut plain).as_deref(), Some("abc"));
         assert!(plain.is_empty());
@@ -152,26 +190,30 @@ mod tests {
         assert_eq!(take_token(&mut socket).as_deref(), Some("abc"));
         assert_eq!(socket["sec-websocket-protocol"], "v5.channel.k8s.io");
 
-        for none in ["Basic YTpi", "Bearer", "Bearer "] {
-            assert_eq!(take_token(&mut headers(&[("authorization", none)])), None, "{none}");
+        for without_token in ["Basic YTpi", "Bearer", "Bearer "] {
+            assert_eq!(
+                take_token(&mut headers(&[("authorization", without_token)])),
+                None,
+                "{without_token}"
+            );
         }
     }
 
     #[test]
-    fn impersonation_needs_a_user_and_keeps_groups_and_extra() {
-        assert_eq!(impersonated(&HeaderMap::new()).unwrap(), None);
-        let mut all = headers(&[
+    fn impersonation_requires_user_and_includes_groups_and_extra() {
+        assert_eq!(impersonated_user(&HeaderMap::new()).unwrap(), None);
+        let mut all_headers = headers(&[
             ("impersonate-user", "jane"),
             ("impersonate-uid", "7"),
             ("impersonate-extra-acme.com%2fproject", "x"),
         ]);
-        all.append(&IMPERSONATE_GROUP, HeaderValue::from_static("dev"));
-        all.append(&IMPERSONATE_GROUP, HeaderValue::from_static("ops"));
-        let user = impersonated(&all).unwrap().unwrap();
+        all_headers.append(&IMPERSONATE_GROUP, HeaderValue::from_static("dev"));
+        all_headers.append(&IMPERSONATE_GROUP, HeaderValue::from_static("ops"));
+        let user = impersonated_user(&all_headers).unwrap().unwrap();
         assert_eq!((user.name.as_str(), user.uid.as_str()), ("jane", "7"));
         assert_eq!(user.groups, ["dev", "ops"]);
         assert_eq!(user.extra["acme.com/project"], ["x"]);
-        let alone = headers(&[("impersonate-group", "system:masters")]);
-        assert_eq!(impersonated(&alone).unwrap_err().code, 500);
+        let group_only = headers(&[("impersonate-group", "system:masters")]);
+        assert_eq!(impersonated_user(&group_only).unwrap_err().code, 500);
     }
 }

@@ -1,183 +1,219 @@
-//! Priority and fairness: each request takes seats of its priority level while it is worked on, waits for them, or is refused.
+//! API Priority and Fairness: each request occupies seats of its priority level until its response is sent. If none are
+//! free, it waits or is rejected.
 //!
-//! `levels` decides, without a clock or a wait; here is the wait. Streams hold no seat once they have begun. The cluster's own
-//! traffic (nodes, controllers, the scheduler) asks the API directly and never comes here.
+//! `levels` makes the decisions, without a clock or any waiting; this module implements the waiting. Streams hold no
+//! seat once they have started. The cluster's own components (nodes, controllers, the scheduler) call the API without
+//! HTTP, so they are not subject to these limits.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::channel::oneshot;
 use futures::future::{Either, select};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use kactor_api::{About, Asking, Flow, FlowControl, Status};
+use kactor_api::{Api, DigestTarget, FlowClassification, FlowControlConfig, RequestDigest, Status};
+use kactor_metrics::MetricsPage;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 
-use crate::audited;
-use crate::gateway::{Asked, Gateway};
-use crate::resources::Class;
+use crate::classify::RequestClass;
+use crate::http_request::HttpRequest;
+use crate::request_audit;
 use crate::route::Route;
+use crate::user_limiter::UserLimits;
 
-mod figures;
-mod hand;
 mod levels;
-mod price;
+mod metrics;
 mod queues;
+mod shuffle_sharding;
+mod work_estimator;
 
-use figures::{Figures, Refusal};
-use levels::{Entered, Levels, Place};
-pub(crate) use price::Prices;
+use levels::{PriorityLevels, SeatDecision, SeatTicket};
+use metrics::{LevelMetrics, RejectReason};
+pub(crate) use shuffle_sharding::hash;
+pub(crate) use work_estimator::WorkEstimator;
 
-/// Kubernetes' 400 reads and 200 writes.
-const SEATS: u32 = 600;
-/// A request waits for its seat at most this part of its time.
-const WAIT_PART: u32 = 4;
+/// The sum of Kubernetes' defaults: 400 reads and 200 writes.
+const DEFAULT_SEATS: u32 = 600;
+/// A request waits for its seat for at most its remaining time divided by this.
+const WAIT_TIME_DIVISOR: u32 = 4;
 const RETRY_AFTER_SECONDS: u32 = 1;
 
 static SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 static LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
-/// What a host works on at once.
+/// The concurrency and per-user limits of one host.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
-    /// Shared by all priority levels but the exempt one.
+pub struct ApiServerLimits {
+    /// Shared by all priority levels except the exempt one.
     pub seats: u32,
+    pub user: UserLimits,
 }
 
-impl Default for Limits {
+impl Default for ApiServerLimits {
     fn default() -> Self {
-        Self { seats: SEATS }
+        Self { seats: DEFAULT_SEATS, user: UserLimits::default() }
     }
 }
 
-type Waker = oneshot::Sender<()>;
+type SeatWaker = oneshot::Sender<()>;
 
-/// Gives out the seats.
-pub(crate) struct Fairness(Arc<Shared>);
+/// Allocates seats to requests.
+pub(crate) struct PriorityAndFairness(Arc<FairnessState>);
 
-struct Shared {
+struct FairnessState {
     env: Env,
-    levels: Mutex<Levels<Waker>>,
+    levels: Mutex<PriorityLevels<SeatWaker>>,
 }
 
-impl Shared {
-    fn levels(&self) -> MutexGuard<'_, Levels<Waker>> {
+impl FairnessState {
+    fn levels(&self) -> MutexGuard<'_, PriorityLevels<SeatWaker>> {
         self.levels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What a request wants of its level.
-struct Wish<'a> {
-    flow: &'a Flow,
+/// The seats that a request needs from its priority level.
+struct SeatRequest<'a> {
+    flow: &'a FlowClassification,
     distinguisher: &'a str,
     seats: u32,
-    /// When it waits no longer.
-    until: Deadline,
+    /// When the request stops waiting.
+    deadline: Deadline,
 }
 
-/// A request's place, in a queue at first if it has to wait. Dropping it gives it up.
+/// A request's seats, or its position in a queue while it waits. Released on drop.
 pub(crate) struct Seat {
-    shared: Arc<Shared>,
-    place: Place,
-    began: Duration,
+    shared: Arc<FairnessState>,
+    ticket: SeatTicket,
+    started_at: Duration,
 }
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        let took = self.shared.env.monotonic().saturating_sub(self.began);
-        let woken = self.shared.levels().leave(&self.place, took);
-        wake(woken);
+        let elapsed = self.shared.env.monotonic().saturating_sub(self.started_at);
+        let wakers = self.shared.levels().leave(&self.ticket, elapsed);
+        wake(wakers);
     }
 }
 
-/// Who left meanwhile gives the seat back by dropping it.
-fn wake(woken: Vec<Waker>) {
-    for it in woken {
+/// Wakes the requests that got seats. A request that was canceled in the meantime releases its seat when it is dropped.
+fn wake(wakers: Vec<SeatWaker>) {
+    for it in wakers {
         let _ = it.send(());
     }
 }
 
-fn refusal() -> Status {
+fn too_many_requests() -> Status {
     Status::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_SECONDS)
 }
 
-impl Fairness {
-    pub fn new(env: &Env, limits: Limits) -> Self {
-        let levels = Mutex::new(Levels::new(limits.seats));
-        Self(Arc::new(Shared { env: env.clone(), levels }))
+impl PriorityAndFairness {
+    pub fn new(env: &Env, limits: ApiServerLimits) -> Self {
+        let levels = Mutex::new(PriorityLevels::new(limits.seats));
+        Self(Arc::new(FairnessState { env: env.clone(), levels }))
     }
 
-    /// `None`: the level is exempt.
-    async fn enter(&self, control: &FlowControl, wish: &Wish<'_>) -> Result<Option<Seat>, Status> {
-        let Some(limit) = wish.flow.level.limit else { return Ok(None) };
-        let hash = hand::hash(&wish.flow.schema.name, wish.distinguisher);
-        let (waker, woken) = oneshot::channel();
-        let (others, entered) = {
+    /// Waits for seats. Returns `None` if the level is exempt.
+    async fn acquire(
+        &self,
+        flow_control: &FlowControlConfig,
+        request: &SeatRequest<'_>,
+    ) -> Result<Option<Seat>, Status> {
+        let Some(limit) = request.flow.level.limit else { return Ok(None) };
+        let hash = shuffle_sharding::hash(&request.flow.schema.name, request.distinguisher);
+        let (waker, seat_granted) = oneshot::channel();
+        let (wakers, decision) = {
             let mut levels = self.0.levels();
-            let others = levels.configure(control.generation, &control.levels);
-            (others, levels.enter(wish.flow, &limit, (hash, wish.seats), waker))
+            let wakers = levels.configure(flow_control.generation, &flow_control.levels);
+            (wakers, levels.enter(request.flow, &limit, (hash, request.seats), waker))
         };
-        wake(others);
-        let seat = |place| {
-            let (shared, began) = (self.0.clone(), self.0.env.monotonic());
-            Seat { shared, place, began }
+        wake(wakers);
+        let seat = |position| {
+            let (shared, started_at) = (self.0.clone(), self.0.env.monotonic());
+            Seat { shared, ticket: position, started_at }
         };
-        let place = match entered {
-            Entered::Seated(place) => return Ok(Some(seat(place))),
-            Entered::Waits(place) => place,
-            Entered::Refused => return Err(refusal()),
+        let position = match decision {
+            SeatDecision::Seated(position) => return Ok(Some(seat(position))),
+            SeatDecision::Queued(position) => position,
+            SeatDecision::Rejected => return Err(too_many_requests()),
         };
-        let mut seat = seat(place);
-        let late = self.0.env.clock.sleep_until(wish.until.at());
-        if let Either::Left((Ok(()), _)) = select(woken, late).await {
-            seat.began = self.0.env.monotonic();
+        let mut seat = seat(position);
+        let timeout = self.0.env.clock.sleep_until(request.deadline.at());
+        if let Either::Left((Ok(()), _)) = select(seat_granted, timeout).await {
+            seat.started_at = self.0.env.monotonic();
             return Ok(Some(seat));
         }
-        self.0.levels().refuse(wish.flow, Refusal::TimeOut);
-        Err(refusal())
+        self.0.levels().record_rejected(request.flow, RejectReason::TimeOut);
+        Err(too_many_requests())
     }
 
-    /// Appends what there is to tell to a page of metrics.
-    pub fn render(&self, out: &mut String) {
-        let told: BTreeMap<String, Figures> = self.0.levels().figures();
-        figures::render(&told, out);
+    /// Adds the flow control metrics to a metrics page.
+    pub fn render(&self, page: &mut MetricsPage) {
+        let level_metrics: BTreeMap<String, LevelMetrics> = self.0.levels().metrics();
+        metrics::render(&level_metrics, page);
     }
 }
 
-impl Gateway {
-    /// The request's seat; `None` if it needs none. `flow` is told what it falls under, also when it is refused.
-    pub(crate) async fn seat(
-        &self,
-        request: &Asked,
+/// The seats that a request needs, and its priority level.
+pub(crate) struct SeatClaim {
+    flow_control: Arc<FlowControlConfig>,
+    pub flow: FlowClassification,
+    distinguisher: String,
+    seats: u32,
+}
+
+impl SeatClaim {
+    /// Returns `None` if the request needs no seat.
+    pub fn new(
+        api: &Api,
+        estimator: &WorkEstimator,
+        request: &HttpRequest,
         route: &Route,
-        class: &Class,
-        flow: &OnceLock<Flow>,
-    ) -> Result<Option<Seat>, Status> {
-        let Some(seats) = self.prices.of(class, &request.query) else { return Ok(None) };
+        class: &RequestClass,
+    ) -> Option<Self> {
+        let seats = estimator.seats_for(class, &request.query)?;
         let method;
-        let (verb, about) = match route {
+        let (verb, target) = match route {
             Route::Resource { resource, .. } => {
-                let watches = class.labels.verb == "WATCH";
-                (audited::verb(&request.method, resource, watches), About::Resource(resource))
+                let is_watch = class.labels.verb == "WATCH";
+                (
+                    request_audit::verb(&request.method, resource, is_watch),
+                    DigestTarget::Resource(resource),
+                )
             }
             _ => {
                 method = request.method.as_str().to_ascii_lowercase();
-                (method.as_str(), About::Path(&request.path))
+                (method.as_str(), DigestTarget::Path(&request.path))
             }
         };
-        let asking = Asking { user: &request.caller.user, verb, about };
-        let control = self.api.flow_control();
-        let flow = flow.get_or_init(|| control.classify(&asking).clone());
-        let now = self.env.monotonic();
-        let until = Deadline::after(now, request.deadline.remaining(now) / WAIT_PART);
-        let distinguisher = flow.schema.distinguisher(&asking);
-        self.fairness.enter(&control, &Wish { flow, distinguisher, seats, until }).await
+        let digest = RequestDigest { user: &request.caller.user, verb, target };
+        let flow_control = api.flow_control();
+        let flow = flow_control.classify(&digest).clone();
+        let distinguisher = flow.schema.distinguisher(&digest).to_owned();
+        Some(Self { flow_control, flow, distinguisher, seats })
     }
 }
 
-/// Tells clients what their request fell under.
-pub(crate) fn tell(flow: &Flow, headers: &mut HeaderMap) {
+impl PriorityAndFairness {
+    /// Waits for the seats. Returns `None` if none are needed or the level is exempt.
+    pub async fn acquire_seat(
+        &self,
+        claim: Option<&SeatClaim>,
+        deadline: Deadline,
+    ) -> Result<Option<Seat>, Status> {
+        let Some(SeatClaim { flow_control, flow, distinguisher, seats }) = claim else {
+            return Ok(None);
+        };
+        let now = self.0.env.monotonic();
+        let deadline = Deadline::after(now, deadline.remaining(now) / WAIT_TIME_DIVISOR);
+        self.acquire(flow_control, &SeatRequest { flow, distinguisher, seats: *seats, deadline })
+            .await
+    }
+}
+
+/// Adds the response headers that identify the request's FlowSchema and priority level.
+pub(crate) fn add_flow_headers(flow: &FlowClassification, headers: &mut HeaderMap) {
     for (name, uid) in [(&SCHEMA_UID, &flow.schema.uid), (&LEVEL_UID, &flow.level.uid)] {
         if let Ok(value) = HeaderValue::from_str(uid) {
             headers.insert(name, value);

@@ -1,37 +1,38 @@
-//! What holds for any request: property tests draw some, cargo-fuzz searches for others (`fuzz/`).
+//! Properties that hold for any request. Property tests sample some inputs, and cargo-fuzz searches for others
+//! (`fuzz/`).
 
-use kactor_api::Form;
+use kactor_api::ResponseFormat;
 
-use crate::options::{self, Use};
+use crate::options::{self, OptionsVerb};
 use crate::protobuf::{decode, encode};
 use crate::query::Query;
-use crate::route::route;
+use crate::route::parse_route;
 
-const USES: [Use; 8] = [
-    Use::Get,
-    Use::List,
-    Use::Watch,
-    Use::Create,
-    Use::Update,
-    Use::Patch,
-    Use::Delete,
-    Use::DeleteCollection,
+const VERBS: [OptionsVerb; 8] = [
+    OptionsVerb::Get,
+    OptionsVerb::List,
+    OptionsVerb::Watch,
+    OptionsVerb::Create,
+    OptionsVerb::Update,
+    OptionsVerb::Patch,
+    OptionsVerb::Delete,
+    OptionsVerb::DeleteCollection,
 ];
 
-/// A path names something or nothing, and a query makes sense for what is done or is refused.
-pub fn url(text: &str) {
+/// Routing a path and parsing a query for any operation never panics.
+pub fn check_url(text: &str) {
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
-    route(path);
+    parse_route(path);
     let query = Query::parse(query);
-    for of in USES {
-        let _ = options::parse(&query, of, Form::Object);
+    for verb in VERBS {
+        let _ = options::parse(&query, verb, ResponseFormat::Object);
     }
     let _ = options::parse_watch(&query);
 }
 
-/// A body in protobuf is refused, or its tree is written or refused.
-pub fn protobuf(data: &[u8]) {
+/// Decoding a protobuf body, and encoding the result again, never panics.
+pub fn check_protobuf(data: &[u8]) {
     if let Ok(decoded) = decode(data) {
-        let _ = encode(&decoded.tree);
+        let _ = encode(&decoded.object);
     }
 }

@@ -1,7 +1,7 @@
-//! `/healthz`, `/livez`, `/readyz`: whether this host serves, check by check, in upstream's text form.
+//! `/healthz`, `/livez` and `/readyz`, with individual checks in upstream's text format.
 //!
-//! The composition root says what is checked; the gateway adds `ping` and, for readiness, `shutdown`. A failed
-//! check never says why to whom may not know it (upstream: "reason withheld"); the log does.
+//! `cli/host` provides the checks; this module adds `ping` and, for readiness, `shutdown`. As upstream, the summary
+//! does not reveal why a check failed ("reason withheld"); the reason is logged.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,83 +10,84 @@ use kactor_api::Status;
 
 use crate::query::Query;
 use crate::reply::{self, Reply};
-use crate::route::Probe;
+use crate::route::HealthEndpoint;
 
-/// One named check. It must not wait.
+/// A named health check. It must not block.
 #[derive(Clone)]
-pub struct Check {
+pub struct HealthCheck {
     pub name: String,
-    /// Which probes ask it.
-    pub asked: Asked,
+    /// Which endpoints run this check.
+    pub scope: CheckScope,
     pub probe: Arc<dyn Fn() -> Result<(), String> + Send + Sync>,
 }
 
-/// A check of readiness alone fails while the host starts, drains or lacks a quorum: no reason to restart it.
+/// A readiness-only check fails while the host starts, drains or lacks a quorum. None of these is a reason to restart
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asked {
+pub enum CheckScope {
     Always,
-    ForReadiness,
+    ReadinessOnly,
 }
 
 pub struct Health {
-    checks: Vec<Check>,
+    checks: Vec<HealthCheck>,
     draining: Arc<AtomicBool>,
 }
 
 impl Health {
-    pub fn new(checks: Vec<Check>) -> Self {
+    pub fn new(checks: Vec<HealthCheck>) -> Self {
         let draining = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&draining);
-        let mut all = vec![Check {
+        let mut all_checks = vec![HealthCheck {
             name: "ping".to_owned(),
-            asked: Asked::Always,
+            scope: CheckScope::Always,
             probe: Arc::new(|| Ok(())),
         }];
-        all.extend(checks);
-        all.push(Check {
+        all_checks.extend(checks);
+        all_checks.push(HealthCheck {
             name: "shutdown".to_owned(),
-            asked: Asked::ForReadiness,
+            scope: CheckScope::ReadinessOnly,
             probe: Arc::new(move || match flag.load(Ordering::Relaxed) {
                 true => Err("the process is shutting down".to_owned()),
                 false => Ok(()),
             }),
         });
-        Self { checks: all, draining }
+        Self { checks: all_checks, draining }
     }
 
-    /// From now on it is not ready: load balancers look elsewhere while requests in flight end.
+    /// Fails readiness from now on, so that load balancers move away while in-flight requests finish.
     pub fn drain(&self) {
         self.draining.store(true, Ordering::Relaxed);
     }
 
-    pub fn answer(&self, probe: Probe, check: Option<&str>, query: &Query) -> Reply {
-        let asked: Vec<&Check> = self
+    pub fn respond(&self, endpoint: HealthEndpoint, check: Option<&str>, query: &Query) -> Reply {
+        let selected: Vec<&HealthCheck> = self
             .checks
             .iter()
-            .filter(|it| it.asked == Asked::Always || probe != Probe::Livez)
+            .filter(|it| it.scope == CheckScope::Always || endpoint != HealthEndpoint::Livez)
             .collect();
         match check {
-            Some(name) => match asked.iter().find(|it| it.name == name) {
-                Some(it) => one(it),
+            Some(name) => match selected.iter().find(|it| it.name == name) {
+                Some(it) => run_one(it),
                 None => reply::status(&Status::path_not_found()),
             },
-            None => all(probe, &asked, query),
+            None => run_all(endpoint, &selected, query),
         }
     }
 }
 
-fn one(check: &Check) -> Reply {
+fn run_one(check: &HealthCheck) -> Reply {
     match (check.probe)() {
         Ok(()) => reply::text(200, "ok"),
-        Err(why) => {
-            tracing::warn!(check = check.name, %why, "a health check failed");
-            reply::text(500, format!("internal server error: {why}"))
+        Err(reason) => {
+            tracing::warn!(check = check.name, %reason, "health check failed");
+            reply::text(500, format!("internal server error: {reason}"))
         }
     }
 }
 
-fn all(probe: Probe, checks: &[&Check], query: &Query) -> Reply {
-    let name = probe.name();
+fn run_all(endpoint: HealthEndpoint, checks: &[&HealthCheck], query: &Query) -> Reply {
+    let name = endpoint.name();
     let excluded: Vec<&str> = query.all("exclude").collect();
     let mut lines = String::new();
     let mut failed = false;
@@ -97,9 +98,9 @@ fn all(probe: Probe, checks: &[&Check], query: &Query) -> Reply {
         }
         match (check.probe)() {
             Ok(()) => lines.push_str(&format!("[+]{} ok\n", check.name)),
-            Err(why) => {
+            Err(reason) => {
                 failed = true;
-                tracing::debug!(check = check.name, %why, "a health check failed");
+                tracing::debug!(check = check.name, %reason, "health check failed");
                 lines.push_str(&format!("[-]{} failed: reason withheld\n", check.name));
             }
         }
@@ -122,49 +123,58 @@ mod tests {
 
     fn health() -> Health {
         Health::new(vec![
-            Check {
+            HealthCheck {
                 name: "store".to_owned(),
-                asked: Asked::ForReadiness,
+                scope: CheckScope::ReadinessOnly,
                 probe: Arc::new(|| Err("there is no leader".to_owned())),
             },
-            Check { name: "log".to_owned(), asked: Asked::Always, probe: Arc::new(|| Ok(())) },
+            HealthCheck {
+                name: "log".to_owned(),
+                scope: CheckScope::Always,
+                probe: Arc::new(|| Ok(())),
+            },
         ])
     }
 
-    fn shown(health: &Health, probe: Probe, check: Option<&str>, query: &str) -> (u16, String) {
-        let reply = health.answer(probe, check, &Query::parse(query));
+    fn call(
+        health: &Health,
+        endpoint: HealthEndpoint,
+        check: Option<&str>,
+        query: &str,
+    ) -> (u16, String) {
+        let reply = health.respond(endpoint, check, &Query::parse(query));
         let code = reply.status().as_u16();
         let body = block_on(reply.into_body().collect()).unwrap().to_bytes();
         (code, String::from_utf8(body.to_vec()).unwrap())
     }
 
     #[test]
-    fn probes_answer_in_upstreams_form() {
+    fn responses_match_upstream_format() {
         let health = health();
-        assert_eq!(shown(&health, Probe::Livez, None, ""), (200, "ok".to_owned()));
+        assert_eq!(call(&health, HealthEndpoint::Livez, None, ""), (200, "ok".to_owned()));
         assert_eq!(
-            shown(&health, Probe::Livez, None, "verbose"),
+            call(&health, HealthEndpoint::Livez, None, "verbose"),
             (200, "[+]ping ok\n[+]log ok\nlivez check passed\n".to_owned())
         );
         assert_eq!(
-            shown(&health, Probe::Readyz, None, ""),
+            call(&health, HealthEndpoint::Readyz, None, ""),
             (
                 500,
                 "[+]ping ok\n[-]store failed: reason withheld\n[+]log ok\n[+]shutdown ok\nreadyz check failed\n".to_owned()
             )
         );
-        assert_eq!(shown(&health, Probe::Readyz, None, "exclude=store").0, 200);
-        assert_eq!(shown(&health, Probe::Readyz, Some("ping"), ""), (200, "ok".to_owned()));
-        assert_eq!(shown(&health, Probe::Readyz, Some("store"), "").0, 500);
-        assert_eq!(shown(&health, Probe::Readyz, Some("nonsense"), "").0, 404);
+        assert_eq!(call(&health, HealthEndpoint::Readyz, None, "exclude=store").0, 200);
+        assert_eq!(call(&health, HealthEndpoint::Readyz, Some("ping"), ""), (200, "ok".to_owned()));
+        assert_eq!(call(&health, HealthEndpoint::Readyz, Some("store"), "").0, 500);
+        assert_eq!(call(&health, HealthEndpoint::Readyz, Some("nonsense"), "").0, 404);
     }
 
     #[test]
-    fn a_host_that_drains_is_alive_and_not_ready() {
+    fn draining_host_is_live_but_not_ready() {
         let health = Health::new(Vec::new());
-        assert_eq!(shown(&health, Probe::Readyz, None, "").0, 200);
+        assert_eq!(call(&health, HealthEndpoint::Readyz, None, "").0, 200);
         health.drain();
-        assert_eq!(shown(&health, Probe::Readyz, None, "").0, 500);
-        assert_eq!(shown(&health, Probe::Livez, None, "").0, 200);
+        assert_eq!(call(&health, HealthEndpoint::Readyz, None, "").0, 500);
+        assert_eq!(call(&health, HealthEndpoint::Livez, None, "").0, 200);
     }
 }

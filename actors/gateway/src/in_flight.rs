@@ -1,49 +1,49 @@
-//! What a request occupies while it is worked on, and how many of each kind there are, for the metrics.
+//! Classifies requests as reads, writes or long-running, and counts those in flight for the metrics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What a request occupies while it is worked on.
+/// How a request counts while it is in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Weight {
+pub enum RequestKind {
     Read,
     Write,
-    /// A stream: nothing once it has begun.
+    /// A stream, which is not counted as in flight.
     LongRunning,
 }
 
-/// Counts requests.
+/// Counts the reads and writes in flight.
 #[derive(Debug, Default)]
 pub struct InFlight {
     reads: Arc<AtomicUsize>,
     writes: Arc<AtomicUsize>,
 }
 
-/// Held while the request is worked on.
+/// Counts a request as in flight until it is dropped.
 #[derive(Debug)]
-pub struct Counted(Option<Arc<AtomicUsize>>);
+pub struct InFlightGuard(Option<Arc<AtomicUsize>>);
 
-impl Drop for Counted {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        if let Some(of) = &self.0 {
-            of.fetch_sub(1, Ordering::Relaxed);
+        if let Some(counter) = &self.0 {
+            counter.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
 
 impl InFlight {
-    pub fn enter(&self, weight: Weight) -> Counted {
-        let of = match weight {
-            Weight::Read => &self.reads,
-            Weight::Write => &self.writes,
-            Weight::LongRunning => return Counted(None),
+    pub fn enter(&self, kind: RequestKind) -> InFlightGuard {
+        let counter = match kind {
+            RequestKind::Read => &self.reads,
+            RequestKind::Write => &self.writes,
+            RequestKind::LongRunning => return InFlightGuard(None),
         };
-        of.fetch_add(1, Ordering::Relaxed);
-        Counted(Some(Arc::clone(of)))
+        counter.fetch_add(1, Ordering::Relaxed);
+        InFlightGuard(Some(Arc::clone(counter)))
     }
 
-    /// Reads and writes in flight.
-    pub fn now(&self) -> (usize, usize) {
+    /// Returns the number of reads and writes in flight.
+    pub fn counts(&self) -> (usize, usize) {
         (self.reads.load(Ordering::Relaxed), self.writes.load(Ordering::Relaxed))
     }
 }
@@ -53,13 +53,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_and_writes_are_counted_while_they_last() {
+    fn counts_reads_and_writes_while_in_flight() {
         let in_flight = InFlight::default();
-        let read = in_flight.enter(Weight::Read);
-        let _write = in_flight.enter(Weight::Write);
-        let _stream = in_flight.enter(Weight::LongRunning);
-        assert_eq!(in_flight.now(), (1, 1));
+        let read = in_flight.enter(RequestKind::Read);
+        let _write = in_flight.enter(RequestKind::Write);
+        let _stream = in_flight.enter(RequestKind::LongRunning);
+        assert_eq!(in_flight.counts(), (1, 1));
         drop(read);
-        assert_eq!(in_flight.now(), (0, 1));
+        assert_eq!(in_flight.counts(), (0, 1));
     }
 }

@@ -1,16 +1,17 @@
-//! The kubeconfig document: how a client finds the API, trusts it and says who it is.
+//! Builds a kubeconfig: the API's address, its CA and the client's credentials.
 //!
-//! A tree, so that the command line can merge its three entries into a file that has others. Certificates stand
-//! inside as base64, so that the document works wherever it is copied to.
+//! The kubeconfig is a JSON value, so that the CLI can merge its three entries into an existing file. Certificates are
+//! embedded as base64, so that the file works wherever it is copied.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::pki::Identity;
+use crate::pki::TlsIdentity;
 
-/// One cluster, one user and one context, all called `name`, with that context current.
-pub fn document(name: &str, server: &str, ca_pem: &str, client: &Identity) -> Value {
+/// Builds a kubeconfig with one cluster, one user and one context, all called `name`, with that context as the current
+/// one.
+pub fn build(name: &str, server: &str, ca_pem: &str, client: &TlsIdentity) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -31,12 +32,12 @@ pub fn document(name: &str, server: &str, ca_pem: &str, client: &Identity) -> Va
     })
 }
 
-/// As the file is written.
-pub fn yaml(document: &Value) -> String {
-    // Certificates on one line each, as every other tool writes them.
+/// Serializes a kubeconfig as YAML.
+pub fn to_yaml(kubeconfig: &Value) -> String {
+    // Write each certificate on one line, as other tools do.
     let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
-    serde_saphyr::to_string_with_options(document, options)
-        .expect("a tree of strings and lists always prints as YAML")
+    serde_saphyr::to_string_with_options(kubeconfig, options)
+        .expect("a JSON value always serializes as YAML")
 }
 
 #[cfg(test)]
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_looks_like_something_else_stays_a_string() {
+    fn ambiguous_strings_are_quoted() {
         let tricky = [
             "yes",
             "on",
@@ -75,10 +76,10 @@ mod tests {
             "{",
             "%",
         ];
-        let document = json!({ "values": tricky, "none": null, "flag": true, "n": 7, "half": 0.5, "empty": {}, "list": [] });
-        let text = yaml(&document);
-        assert_eq!(serde_saphyr::from_str::<Value>(&text).unwrap(), document, "{text}");
-        // kubectl reads YAML 1.1, where more words are no strings.
+        let value = json!({ "values": tricky, "none": null, "flag": true, "n": 7, "half": 0.5, "empty": {}, "list": [] });
+        let text = to_yaml(&value);
+        assert_eq!(serde_saphyr::from_str::<Value>(&text).unwrap(), value, "{text}");
+        // kubectl reads YAML 1.1, in which more unquoted scalars are not strings.
         for word in ["yes", "on", "n", "0o17", "007", "1_000", "1:30", "2026-11-21"] {
             assert!(
                 text.contains(&format!("'{word}'")) || text.contains(&format!("\"{word}\"")),
@@ -86,15 +87,15 @@ mod tests {
             );
         }
         let long = json!({ "key": "QUJD".repeat(100) });
-        assert_eq!(yaml(&long), format!("key: {}\n", "QUJD".repeat(100)));
+        assert_eq!(to_yaml(&long), format!("key: {}\n", "QUJD".repeat(100)));
     }
 
     #[test]
-    fn the_document_read_back_from_yaml_is_the_same_tree() {
-        let client = Identity { cert_pem: "CERT\n".to_owned(), key_pem: "KEY\n".to_owned() };
-        let document = document("kactor", "https://127.0.0.1:6443", "CA\n", &client);
-        let back: Value = serde_saphyr::from_str(&yaml(&document)).unwrap();
-        assert_eq!(back, document);
-        assert_eq!(back["users"][0]["user"]["client-key-data"], STANDARD.encode("KEY\n"));
+    fn kubeconfig_round_trips_through_yaml() {
+        let client = TlsIdentity { cert_pem: "CERT\n".to_owned(), key_pem: "KEY\n".to_owned() };
+        let kubeconfig = build("kactor", "https://127.0.0.1:6443", "CA\n", &client);
+        let parsed: Value = serde_saphyr::from_str(&to_yaml(&kubeconfig)).unwrap();
+        assert_eq!(parsed, kubeconfig);
+        assert_eq!(parsed["users"][0]["user"]["client-key-data"], STANDARD.encode("KEY\n"));
     }
 }

@@ -1,22 +1,24 @@
-//! The Kubernetes REST API over HTTPS: connections, who asks, what a path names, and HTTP around kactor-api.
+//! The API server's HTTP layer: the Kubernetes REST API over HTTPS, with connections, authentication and routing, on
+//! top of kactor-api. Despite its name, this crate is unrelated to the Gateway API, which is in `actors/ingress`.
 //!
-//! `listener` owns sockets and TLS, `gateway` the way of one request, `resources` the verbs; `route`, `query`,
-//! `options` and `negotiate` are pure and tested by tables. Nothing here knows a kind or writes state: that is
-//! kactor-api's. rustls stands only in `listener`, `rotation` and `tls*`. `way_out` is how the API itself asks others.
+//! `listener` owns the sockets and TLS, `pipeline` drives each request, and `resources` implements the verbs. `route`,
+//! `query`, `options` and `negotiate` are pure and have table-driven tests. Nothing here knows about specific kinds or
+//! writes state; that is up to kactor-api. rustls is used only in `listener`, `rotation` and `tls*`. `egress` makes the
+//! API server's own outgoing requests.
 
 mod actor_metrics;
-mod audited;
+mod admin_backend;
+mod api_server;
 mod authn;
-mod containers;
-mod documents;
-mod door;
-mod elsewhere;
+mod bulk_executors;
+mod classify;
+mod cluster_handler;
+mod discovery;
 mod fairness;
 pub mod fuzz;
-mod gateway;
 pub mod health;
+mod http_request;
 mod in_flight;
-mod insight;
 pub mod kubeconfig;
 mod listener;
 mod logs;
@@ -24,27 +26,44 @@ mod merged;
 mod metrics;
 pub mod negotiate;
 pub mod options;
+mod pipeline;
 pub mod pki;
+mod pretty;
 mod protobuf;
 mod proxy;
+mod read_body;
+mod remote_documents;
+mod request_audit;
+mod stream_target;
+mod system_endpoints;
+mod user_limiter;
 pub use kactor_streams::query;
+mod egress;
 mod reply;
+mod request_body;
 mod resources;
 pub mod rotation;
 pub mod route;
 pub mod tls;
 mod tls_outgoing;
+mod tls_trust;
 mod upgrade;
 mod usage;
 pub mod version;
-mod way_out;
+mod watch;
 
-pub use door::{ClusterDoor, ClusterOrder, Standing};
-pub use fairness::Limits;
-pub use gateway::{BODY_BYTES_MAX, Gateway, GatewayConfig};
-pub use health::{Asked as CheckAsked, Check};
-pub use insight::{ALL_HOSTS, ByteStream, ImageOrder, InsightSource};
-pub use listener::{Connection, ListenError, Listener, Serve, serve_stream};
-pub use pki::{FrontProxy, Identity, Pki, PkiError, ServingNames, Subject};
+pub use admin_backend::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
+pub use api_server::{ApiServer, ApiServerConfig};
+pub use bulk_executors::bulk_executors;
+pub use cluster_handler::{ClusterHandler, ClusterRequest, HostMembership};
+pub use egress::EgressClient;
+pub use fairness::ApiServerLimits;
+pub use health::{CheckScope, HealthCheck};
+pub use listener::{
+    ConnectionInfo, ConnectionTimeouts, HttpHandler, ListenError, Listener, serve_stream,
+};
+pub use pki::{CertificateSubject, FrontProxy, Pki, PkiError, ServingNames, TlsIdentity};
+pub use read_body::BODY_BYTES_MAX;
 pub use reply::ReplyBody;
-pub use way_out::WayOut;
+pub use tls_outgoing::SkipVerification;
+pub use user_limiter::UserLimits;

@@ -1,60 +1,101 @@
-//! The HTTPS listener: accepts, shakes hands, and gives each connection to one of the gateway's lanes.
+//! The HTTPS listener: accepts connections, performs the TLS handshake, and assigns each connection to one of the HTTP
+//! executors (threads).
 //!
-//! It decides nothing about requests: a [`Serve`] does. Bounded: connections, header bytes, the time of a
-//! handshake, idle time. Draining stops accepting, lets requests in flight end, and ends what remains after a
-//! grace. Everything runs as a task of `Env`; hyper's own tasks too ([`LaneExecutor`]).
+//! Requests are handled by an [`HttpHandler`]. The listener limits the number of connections in total and per address
+//! (`connection_limiter`), the header size, the handshake time, the idle time and the time to read a response
+//! (`activity`). Draining stops accepting, lets in-flight requests finish, and closes what remains after a grace
+//! period. Everything runs as an `Env` task, including hyper's own tasks ([`HyperExecutor`]).
 
 use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener, TcpStream as StdStream};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use http::{Request, Response};
-use hyper::body::Incoming;
+use http::header::{CONNECTION, CONTENT_LENGTH, HeaderValue};
+use http::{Method, Request, Response};
+use hyper::body::{Body, Incoming};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use kactor_runtime::env::{Env, Lane};
+use kactor_api::Status;
+use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
-use crate::reply::ReplyBody;
-use crate::tls::{ClientCertificates, Peer};
+use crate::reply::{self, ReplyBody};
+use crate::tls::{ClientCertChecker, ClientIdentity};
 
-/// Requests at once on one HTTP/2 connection: a node agent or an operator holds hundreds of watches on one.
+mod activity;
+mod connection_limiter;
+mod tracked_body;
+
+pub(crate) use activity::SendLimit;
+use activity::{ConnectionAction, ConnectionActivity};
+use connection_limiter::{ConnectionLimiter, ConnectionSlot, CountedSocket};
+pub(crate) use tracked_body::SendPolicy;
+use tracked_body::TrackedBody;
+
+/// Maximum concurrent requests on one HTTP/2 connection. A node agent or a controller may hold hundreds of watches on
+/// one connection.
 const STREAMS_PER_CONNECTION_MAX: u32 = 2000;
 const HEADER_BYTES_MAX: usize = 64 * 1024;
-const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
-/// An HTTP/1.1 connection without a request, or with half a header, ends after this.
-const HEADER_WAIT_MAX: Duration = Duration::from_secs(120);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How much of an HTTP/2 response is buffered for a slow client.
+const SEND_BUFFER_BYTES: usize = 128 * 1024;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-const PING_WAIT_MAX: Duration = Duration::from_secs(15);
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// After a failed accept (out of file descriptors) nothing is accepted for this long.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long to pause after a failed accept, such as when file descriptors run out.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What a connection knows of its client.
-#[derive(Debug, Clone)]
-pub struct Connection {
-    pub peer: Peer,
-    pub address: SocketAddr,
-    /// The lane that serves it; tasks that belong to the connection run there too.
-    pub lane: Lane,
+/// The timeouts after which a connection is closed. The defaults are kube-apiserver's (k8s.io/apiserver
+/// pkg/server/secure_serving.go).
+#[derive(Debug, Clone, Copy)]
+pub struct ConnectionTimeouts {
+    /// From the accept to the end of the first request's headers.
+    pub first_request: Duration,
+    /// With no request in flight.
+    pub idle: Duration,
+    /// For the client to read a non-streaming response, unless the response sets its own limit.
+    pub response: Duration,
+    /// How often the timeouts are checked.
+    pub check_interval: Duration,
 }
 
-/// Answers requests. It never fails: what goes wrong is an answer too.
-pub trait Serve: Send + Sync + 'static {
-    fn serve(
+impl Default for ConnectionTimeouts {
+    fn default() -> Self {
+        Self {
+            first_request: Duration::from_secs(32),
+            idle: Duration::from_secs(90),
+            response: Duration::from_secs(60),
+            check_interval: Duration::from_secs(2),
+        }
+    }
+}
+
+/// What is known about a connection's client.
+#[derive(Debug, Clone)]
+pub struct ConnectionInfo {
+    pub peer: ClientIdentity,
+    pub address: SocketAddr,
+    /// The executor that serves the connection and runs its tasks.
+    pub executor: Executor,
+}
+
+/// Handles requests. It never fails: an error is a response too.
+pub trait HttpHandler: Send + Sync + 'static {
+    fn handle_http(
         self: Arc<Self>,
         request: Request<Incoming>,
-        connection: Arc<Connection>,
+        connection: Arc<ConnectionInfo>,
     ) -> Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>;
 }
 
@@ -68,64 +109,83 @@ pub enum ListenError {
     },
 }
 
-/// A listening socket that is served. Dropping it does not stop it; [`Listener::drain`] does.
+/// A socket that is being served. Dropping it does not stop it; [`Listener::drain`] does.
 pub struct Listener {
     address: SocketAddr,
-    draining: watch::Sender<Draining>,
+    draining: watch::Sender<DrainState>,
     connections: Arc<Semaphore>,
     connections_max: usize,
     env: Env,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Draining {
-    No,
-    /// Accept nothing more, end connections when their requests have ended.
-    Gently,
-    /// End connections now.
-    Now,
+enum DrainState {
+    Serving,
+    /// Accept no more connections, and close each one when its requests have finished.
+    Graceful,
+    /// Close all connections now.
+    Immediate,
 }
 
 impl Listener {
-    /// Binds at once, so that a port in use is the caller's error; serves on the gateway's lanes, so many connections
-    /// at once.
+    /// Binds immediately, so that a port in use is reported to the caller, and serves on the HTTP executors. `limits`
+    /// holds the maximum number of connections and the timeouts.
     pub fn start(
         env: &Env,
         address: SocketAddr,
-        tls: (Arc<ServerConfig>, ClientCertificates),
-        serve: Arc<dyn Serve>,
-        connections_max: usize,
+        tls: (Arc<ServerConfig>, ClientCertChecker),
+        handler: Arc<dyn HttpHandler>,
+        limits: (usize, ConnectionTimeouts),
     ) -> Result<Self, ListenError> {
         let bound = StdListener::bind(address)
-            .and_then(|it| Self::serve_on(env, it, tls, serve, connections_max));
+            .and_then(|it| Self::serve_with_limits(env, it, tls, handler, limits));
         bound.map_err(|source| ListenError::Bind { address, source })
     }
 
-    /// Serves a socket that is bound already.
+    /// Serves a socket that is already bound.
     pub fn serve_on(
         env: &Env,
         socket: StdListener,
-        tls: (Arc<ServerConfig>, ClientCertificates),
-        serve: Arc<dyn Serve>,
+        tls: (Arc<ServerConfig>, ClientCertChecker),
+        handler: Arc<dyn HttpHandler>,
         connections_max: usize,
+    ) -> io::Result<Self> {
+        Self::serve_with_limits(
+            env,
+            socket,
+            tls,
+            handler,
+            (connections_max, ConnectionTimeouts::default()),
+        )
+    }
+
+    fn serve_with_limits(
+        env: &Env,
+        socket: StdListener,
+        tls: (Arc<ServerConfig>, ClientCertChecker),
+        handler: Arc<dyn HttpHandler>,
+        (connections_max, timeouts): (usize, ConnectionTimeouts),
     ) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         let local = socket.local_addr()?;
-        let (draining, drained) = watch::channel(Draining::No);
+        let (draining, drain_receiver) = watch::channel(DrainState::Serving);
         let connections = Arc::new(Semaphore::new(connections_max));
-        let accept = Accept {
+        let accept = Acceptor {
             env: env.clone(),
             tls: TlsAcceptor::from(tls.0),
-            judge: tls.1,
-            serve,
+            client_verifier: tls.1,
+            handler,
             connections: Arc::clone(&connections),
-            draining: drained,
+            limiter: ConnectionLimiter::new(env, connections_max),
+            timeouts,
+            n_unsent: Arc::default(),
+            draining: drain_receiver,
         };
-        env.spawn(Lane::Gateway(0), accept.run(socket));
+        env.spawn(Executor::Gateway(0), accept.run(socket));
         Ok(Self { address: local, draining, connections, connections_max, env: env.clone() })
     }
 
-    /// Where it listens, with the port that the system chose if 0 was asked for.
+    /// The listen address, with the port that the system chose if 0 was requested.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -134,165 +194,235 @@ impl Listener {
         self.connections_max - self.connections.available_permits()
     }
 
-    /// Accepts no more, waits up to `grace` for requests in flight, then ends every connection.
+    /// Stops accepting, waits up to `grace` for in-flight requests, then closes every connection.
     pub async fn drain(&self, grace: Duration) {
-        self.draining.send_replace(Draining::Gently);
-        let all = u32::try_from(self.connections_max).expect("a few thousand");
-        let gone = pin!(self.connections.acquire_many(all));
-        if let Either::Right((_, _)) = select(gone, self.env.sleep(grace)).await {
-            self.draining.send_replace(Draining::Now);
+        self.draining.send_replace(DrainState::Graceful);
+        let all_permits = u32::try_from(self.connections_max)
+            .expect("the connection limit is at most a few thousand");
+        let all_closed = pin!(self.connections.acquire_many(all_permits));
+        if let Either::Right((_, _)) = select(all_closed, self.env.sleep(grace)).await {
+            self.draining.send_replace(DrainState::Immediate);
         }
     }
 }
 
-struct Accept {
+struct Acceptor {
     env: Env,
     tls: TlsAcceptor,
-    judge: ClientCertificates,
-    serve: Arc<dyn Serve>,
+    client_verifier: ClientCertChecker,
+    handler: Arc<dyn HttpHandler>,
+    /// The connections that still speak HTTP, which draining waits for. `limiter` also counts the upgraded ones.
     connections: Arc<Semaphore>,
-    draining: watch::Receiver<Draining>,
+    limiter: Arc<ConnectionLimiter>,
+    timeouts: ConnectionTimeouts,
+    /// Number of responses that clients have not read yet.
+    n_unsent: Arc<AtomicUsize>,
+    draining: watch::Receiver<DrainState>,
 }
 
-impl Accept {
+impl Acceptor {
     async fn run(self, socket: StdListener) {
         let socket = match TcpListener::from_std(socket) {
             Ok(socket) => socket,
             Err(error) => {
-                tracing::error!(%error, "the listening socket cannot be registered with the event loop");
+                tracing::error!(%error, "failed to register the listening socket with the event loop");
                 return;
             }
         };
-        let mut next_lane = 0;
+        let mut next_executor = 0;
         let mut draining = self.draining.clone();
-        let mut drained = pin!(async move {
-            let _ = draining.wait_for(|it| *it != Draining::No).await;
+        let mut drain_receiver = pin!(async move {
+            let _ = draining.wait_for(|it| *it != DrainState::Serving).await;
         });
         loop {
             let accepted = pin!(self.accept(&socket));
-            let (stream, address, permit) = match select(drained.as_mut(), accepted).await {
+            let (stream, address, slot) = match select(drain_receiver.as_mut(), accepted).await {
                 Either::Left(_) => return,
                 Either::Right((Ok(accepted), _)) => accepted,
                 Either::Right((Err(error), _)) => {
-                    tracing::warn!(%error, "accepting a connection failed; trying again in 100 ms");
-                    self.env.sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, "failed to accept a connection; retrying in 100 ms");
+                    self.env.sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
-            let lane = Lane::Gateway(next_lane);
-            next_lane = (next_lane + 1) % self.env.gateway_lanes.max(1);
-            self.hand_over(lane, stream, address, permit);
+            let executor = Executor::Gateway(next_executor);
+            next_executor = (next_executor + 1) % self.env.http_executors.max(1);
+            self.spawn_connection(executor, stream, address, slot);
         }
     }
 
-    /// At the limit the next client waits in the kernel's queue.
+    /// While all connections are busy, further clients wait in the listen backlog.
     async fn accept(
         &self,
         socket: &TcpListener,
-    ) -> io::Result<(StdStream, SocketAddr, OwnedSemaphorePermit)> {
-        let permit = Arc::clone(&self.connections)
-            .acquire_owned()
-            .await
-            .map_err(|_| io::Error::other("the listener's semaphore was closed"))?;
-        let (stream, address) = socket.accept().await?;
-        stream.set_nodelay(true)?;
-        Ok((stream.into_std()?, address, permit))
+    ) -> io::Result<(StdStream, SocketAddr, ConnectionSlot)> {
+        loop {
+            let (stream, address) = socket.accept().await?;
+            let activity =
+                ConnectionActivity::new(&self.env, self.timeouts, Arc::clone(&self.n_unsent));
+            if let Some(slot) = self.limiter.acquire_slot(address.ip(), activity).await {
+                stream.set_nodelay(true)?;
+                return Ok((stream.into_std()?, address, slot));
+            }
+        }
     }
 
-    fn hand_over(
+    fn spawn_connection(
         &self,
-        lane: Lane,
+        executor: Executor,
         stream: StdStream,
         address: SocketAddr,
-        permit: OwnedSemaphorePermit,
+        slot: ConnectionSlot,
     ) {
         let (env, tls) = (self.env.clone(), self.tls.clone());
-        let (judge, serve) = (self.judge.clone(), Arc::clone(&self.serve));
-        let draining = self.draining.clone();
-        self.env.spawn(lane, async move {
-            let _permit = permit;
-            let shaken = pin!(shake_hands(&env, stream, tls));
-            let stream = match select(shaken, env.sleep(HANDSHAKE_TIME_MAX)).await {
-                Either::Left((Ok(stream), _)) => stream,
-                Either::Left((Err(error), _)) => {
-                    tracing::debug!(%address, %error, "TLS handshake failed");
-                    return;
-                }
-                Either::Right(_) => return,
+        let (client_verifier, draining) = (self.client_verifier.clone(), self.draining.clone());
+        let handler: Arc<dyn HttpHandler> = match slot.exceeded_limit() {
+            Some(limit) => Arc::new(TooManyConnections { limit }),
+            None => Arc::clone(&self.handler),
+        };
+        let connections = Arc::clone(&self.connections);
+        self.env.spawn(executor, async move {
+            let Ok(_permit) = connections.acquire_owned().await else { return };
+            let activity = slot.activity();
+            let served = async {
+                let handshake = pin!(tls_handshake(stream, slot, tls));
+                let stream = match select(handshake, env.sleep(HANDSHAKE_TIMEOUT)).await {
+                    Either::Left((Ok(stream), _)) => stream,
+                    Either::Left((Err(error), _)) => {
+                        tracing::debug!(%address, %error, "TLS handshake failed");
+                        return;
+                    }
+                    Either::Right(_) => return,
+                };
+                let peer = client_verifier.verify(stream.get_ref().1.peer_certificates(), &env);
+                let connection = Arc::new(ConnectionInfo { peer, address, executor });
+                serve_connection(&env, stream, (connection, &activity), handler, draining).await;
+                activity.end_http();
             };
-            let peer = judge.judge(stream.get_ref().1.peer_certificates(), &env);
-            let connection = Arc::new(Connection { peer, address, lane });
-            converse(&env, stream, connection, serve, draining).await;
+            select(pin!(activity.evicted()), pin!(served)).await;
         });
     }
 }
 
-type Stream = tokio_rustls::server::TlsStream<TcpStream>;
+type Stream = tokio_rustls::server::TlsStream<CountedSocket>;
 
-async fn shake_hands(_env: &Env, stream: StdStream, tls: TlsAcceptor) -> io::Result<Stream> {
-    tls.accept(TcpStream::from_std(stream)?).await
+async fn tls_handshake(
+    stream: StdStream,
+    slot: ConnectionSlot,
+    tls: TlsAcceptor,
+) -> io::Result<Stream> {
+    tls.accept(slot.attach(TcpStream::from_std(stream)?)).await
 }
 
-/// Serves one connection that was made elsewhere, until it ends: whoever made it says who the client is.
+/// Serves a connection that exceeds its address's limit: responds with 429 once and closes.
+struct TooManyConnections {
+    limit: usize,
+}
+
+impl HttpHandler for TooManyConnections {
+    fn handle_http(
+        self: Arc<Self>,
+        _: Request<Incoming>,
+        connection: Arc<ConnectionInfo>,
+    ) -> Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>> {
+        let (address, limit) = (connection.address.ip(), self.limit);
+        let message = format!(
+            "too many connections from {address}: the limit is {limit}; close some, or share one over HTTP/2"
+        );
+        let mut response = reply::status(&Status::too_many_requests(message, 1));
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        Box::pin(std::future::ready(response))
+    }
+}
+
+/// Serves one externally established connection until it closes. The caller supplies the client's identity.
 pub async fn serve_stream<S>(
     env: &Env,
     stream: S,
-    connection: Arc<Connection>,
-    serve: Arc<dyn Serve>,
+    connection: Arc<ConnectionInfo>,
+    handler: Arc<dyn HttpHandler>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (_draining, drained) = watch::channel(Draining::No);
-    converse(env, stream, connection, serve, drained).await;
+    let (_draining, drain_receiver) = watch::channel(DrainState::Serving);
+    let activity = ConnectionActivity::new(env, ConnectionTimeouts::default(), Arc::default());
+    serve_connection(env, stream, (connection, &activity), handler, drain_receiver).await;
 }
 
-async fn converse<S>(
+async fn serve_connection<S>(
     env: &Env,
     stream: S,
-    connection: Arc<Connection>,
-    serve: Arc<dyn Serve>,
-    mut draining: watch::Receiver<Draining>,
+    (connection, activity): (Arc<ConnectionInfo>, &Arc<ConnectionActivity>),
+    handler: Arc<dyn HttpHandler>,
+    mut draining: watch::Receiver<DrainState>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let executor = LaneExecutor { env: env.clone(), lane: connection.lane };
+    let executor = HyperExecutor {
+        env: env.clone(),
+        executor: connection.executor,
+        activity: Arc::clone(activity),
+    };
     let builder = http_builder(executor);
-    let address = connection.address;
-    let service = hyper::service::service_fn(move |request| {
-        let (serve, connection) = (Arc::clone(&serve), Arc::clone(&connection));
-        async move { Ok::<_, std::convert::Infallible>(serve.serve(request, connection).await) }
+    let (address, connection_activity) = (connection.address, Arc::clone(activity));
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        let (handler, connection) = (Arc::clone(&handler), Arc::clone(&connection));
+        let (in_flight, is_head) =
+            (connection_activity.begin_request(), request.method() == Method::HEAD);
+        async move {
+            let mut response = handler.handle_http(request, connection).await;
+            if is_head {
+                drop_body(&mut response);
+            }
+            Ok::<_, std::convert::Infallible>(TrackedBody::track(response, in_flight))
+        }
     });
     let mut http = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-    let mut told = Draining::No;
+    let mut drain_state = DrainState::Serving;
     loop {
-        let ended = {
-            let changed = pin!(draining.wait_for(move |it| *it != told));
-            match select(http.as_mut(), changed).await {
-                Either::Left((result, _)) => Some(result),
-                Either::Right((Ok(now), _)) if *now == Draining::Gently => None,
-                Either::Right(_) => Some(Ok(())), // Now, or the listener is gone.
+        let action = {
+            let changed = pin!(draining.wait_for(move |it| *it != drain_state));
+            match select(http.as_mut(), select(changed, activity.next_check())).await {
+                Either::Left((Ok(()), _)) => return,
+                Either::Left((Err(error), _)) => {
+                    tracing::debug!(%address, %error, "connection closed with an error");
+                    return;
+                }
+                Either::Right((Either::Left((Ok(state), _)), _))
+                    if *state == DrainState::Graceful =>
+                {
+                    drain_state = DrainState::Graceful;
+                    ConnectionAction::ShutDown
+                }
+                Either::Right((Either::Left(_), _)) => return, // An immediate drain, or the listener was dropped.
+                Either::Right((Either::Right(_), _)) => activity.check(),
             }
         };
-        match ended {
-            Some(Ok(())) => return,
-            Some(Err(error)) => {
-                tracing::debug!(%address, %error, "a connection ended with an error");
+        match action {
+            ConnectionAction::Keep => {}
+            ConnectionAction::ShutDown => http.as_mut().graceful_shutdown(),
+            ConnectionAction::Close(reason) => {
+                tracing::debug!(%address, reason, "closing connection");
                 return;
-            }
-            None => {
-                told = Draining::Gently;
-                http.as_mut().graceful_shutdown();
             }
         }
     }
 }
 
-fn http_builder(executor: LaneExecutor) -> auto::Builder<LaneExecutor> {
+/// Removes the body of a HEAD response. On HTTP/2, hyper would send it, which clients treat as a protocol error.
+fn drop_body(response: &mut Response<ReplyBody>) {
+    let body = std::mem::replace(response.body_mut(), ReplyBody::empty());
+    if let Some(len) = body.size_hint().exact().filter(|it| *it > 0) {
+        response.headers_mut().insert(CONTENT_LENGTH, len.into());
+    }
+}
+
+fn http_builder(executor: HyperExecutor) -> auto::Builder<HyperExecutor> {
     let mut builder = auto::Builder::new(executor);
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_WAIT_MAX)
+        .header_read_timeout(None) // `ConnectionActivity` enforces this timeout, for both HTTP versions.
         .max_buf_size(HEADER_BYTES_MAX)
         .keep_alive(true);
     builder
@@ -302,23 +432,25 @@ fn http_builder(executor: LaneExecutor) -> auto::Builder<LaneExecutor> {
         .max_header_list_size(HEADER_BYTES_MAX as u32)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_WAIT_MAX);
+        .keep_alive_timeout(PING_TIMEOUT);
     builder
 }
 
-/// Runs hyper's tasks (one for each HTTP/2 stream) on the connection's lane.
+/// Runs hyper's tasks (one per HTTP/2 stream) on the connection's executor.
 #[derive(Clone)]
-struct LaneExecutor {
+struct HyperExecutor {
     env: Env,
-    lane: Lane,
+    executor: Executor,
+    activity: Arc<ConnectionActivity>,
 }
 
-impl<F> hyper::rt::Executor<F> for LaneExecutor
+impl<F> hyper::rt::Executor<F> for HyperExecutor
 where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, future: F) {
-        self.env.spawn(self.lane, future);
+        self.activity.set_task_of_newest(self.env.spawn(self.executor, future));
     }
 }

@@ -1,8 +1,8 @@
-//! `pods/log`: a container's log as a streaming GET, or as messages of a WebSocket.
+//! `pods/log`: a container's log as a streaming GET, or as WebSocket messages.
 //!
-//! The options are checked as kubernetes pkg/apis/core/validation checks `PodLogOptions`. A pod without a node has
-//! no log yet: 204, as upstream. An error after the first byte ends the stream; its text is the log's last line,
-//! because the status was sent already.
+//! The options are validated as kubernetes pkg/apis/core/validation validates `PodLogOptions`. A pod without a node has
+//! no log yet and returns 204, as upstream. An error after the first byte ends the stream and becomes the log's last
+//! line, because the status has already been sent.
 
 use std::time::Duration;
 
@@ -11,18 +11,22 @@ use futures::{Stream, StreamExt};
 use http::{HeaderMap, Response, StatusCode};
 use kactor_api::{Resource, Status};
 use kactor_protocol::time::Timestamp;
-use kactor_streams::handshake::{Refused, Session, Transport, agree_on_log, shake, transport};
-use kactor_streams::remote_command::Encoding;
-use kactor_streams::{ContainerTarget, LogLines, LogRequest, StreamError};
+use kactor_streams::handshake::{
+    UpgradeError, UpgradeProtocol, UpgradedSession, accept_upgrade, negotiate_log,
+    requested_protocol,
+};
+use kactor_streams::remote_command::ChannelEncoding;
+use kactor_streams::{ContainerTarget, LogRequest, LogStreamFilter, StreamError};
 
-use crate::containers::{find_pod, refused};
-use crate::gateway::{Asked, Gateway, method_not_allowed};
+use crate::api_server::ApiServer;
+use crate::http_request::{HttpRequest, method_not_allowed};
 use crate::options::invalid_options;
 use crate::query::Query;
 use crate::reply::{self, Reply, ReplyBody};
-use crate::upgrade::{hand_over, not_upgraded};
+use crate::stream_target::{find_pod, stream_error_status};
+use crate::upgrade::{handshake_error_status, spawn_session};
 
-/// The options of a log, checked; the container is chosen later.
+/// Validated log options. The container is resolved later.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct LogOptions {
     container: Option<String>,
@@ -32,19 +36,19 @@ struct LogOptions {
     tail_lines: Option<u64>,
     limit_bytes: Option<u64>,
     since_ms: Option<u64>,
-    lines: LogLines,
+    stream: LogStreamFilter,
 }
 
 pub(crate) async fn serve(
-    gateway: &Gateway,
-    asked: Asked,
+    api_server: &ApiServer,
+    http_request: HttpRequest,
     resource: Resource,
 ) -> Result<Reply, Status> {
-    if !matches!(asked.method.as_str(), "GET" | "HEAD") {
+    if !matches!(http_request.method.as_str(), "GET" | "HEAD") {
         return Err(method_not_allowed());
     }
-    let pod = find_pod(gateway, &asked, "get", &resource).await?;
-    let options = parse(&asked.query, pod.name(), gateway.env.wall())?;
+    let pod = find_pod(api_server, &http_request, "get", &resource).await?;
+    let options = parse(&http_request.query, pod.name(), api_server.env.wall())?;
     let container = pod.container(options.container.as_deref())?;
     if pod.node().is_none() {
         return Ok(reply::with_body(204, reply::TEXT, ReplyBody::empty()));
@@ -58,39 +62,45 @@ pub(crate) async fn serve(
         tail_lines: options.tail_lines,
         limit_bytes: options.limit_bytes,
         since_ms: options.since_ms,
-        lines: options.lines,
+        lines: options.stream,
     };
-    let socket = socket(&asked.headers).map_err(not_upgraded)?;
-    let log = gateway.nodes.open_logs(request).await.map_err(refused)?;
-    match socket {
-        Some((head, encoding)) => {
-            hand_over(gateway, asked, Session::Log(encoding, lines(log).boxed()));
-            Ok(head)
+    let websocket = websocket_handshake(&http_request.headers).map_err(handshake_error_status)?;
+    let log = api_server.node_streams.open_logs(request).await.map_err(stream_error_status)?;
+    match websocket {
+        Some((response, encoding)) => {
+            spawn_session(
+                api_server,
+                http_request,
+                UpgradedSession::Log(encoding, log_bytes(log).boxed()),
+            );
+            Ok(response)
         }
-        None => Ok(reply::with_body(200, "text/plain", ReplyBody::stream(lines(log)))),
+        None => Ok(reply::with_body(200, "text/plain", ReplyBody::stream(log_bytes(log)))),
     }
 }
 
-/// For a client that reads the log from a WebSocket: the 101, and how it takes the bytes.
-fn socket(headers: &HeaderMap) -> Result<Option<(Reply, Encoding)>, Refused> {
-    let Ok(Transport::WebSocket) = transport(headers) else { return Ok(None) };
-    let mut head = Response::new(ReplyBody::empty());
-    *head.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    shake(Transport::WebSocket, headers, head.headers_mut())?;
-    let encoding = agree_on_log(headers, head.headers_mut())?;
-    Ok(Some((head, encoding)))
+/// For a WebSocket client, returns the 101 response and the negotiated encoding.
+fn websocket_handshake(
+    headers: &HeaderMap,
+) -> Result<Option<(Reply, ChannelEncoding)>, UpgradeError> {
+    let Ok(UpgradeProtocol::WebSocket) = requested_protocol(headers) else { return Ok(None) };
+    let mut response = Response::new(ReplyBody::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    accept_upgrade(UpgradeProtocol::WebSocket, headers, response.headers_mut())?;
+    let encoding = negotiate_log(headers, response.headers_mut())?;
+    Ok(Some((response, encoding)))
 }
 
-/// Ends after the first error, whose text it shows.
-fn lines(
+/// Converts the log to a byte stream that ends with the text of the first error.
+fn log_bytes(
     log: impl Stream<Item = Result<Bytes, StreamError>> + Send,
 ) -> impl Stream<Item = Bytes> + Send {
-    log.scan(false, |broken, chunk| {
+    log.scan(false, |failed, chunk| {
         let item = match chunk {
-            _ if *broken => None,
+            _ if *failed => None,
             Ok(bytes) => Some(bytes),
             Err(error) => {
-                *broken = true;
+                *failed = true;
                 Some(Bytes::from(format!("{error}\n")))
             }
         };
@@ -115,27 +125,27 @@ fn parse(query: &Query, pod: &str, now: Timestamp) -> Result<LogOptions, Status>
     let tail_lines = at_least("tailLines", number("tailLines")?, 0);
     let limit_bytes = at_least("limitBytes", number("limitBytes")?, 1);
     let since_seconds = at_least("sinceSeconds", number("sinceSeconds")?, 1);
-    let since_time = query.text("sinceTime").map(|it| it.parse::<Timestamp>()).transpose();
+    let since_time = query.get_non_empty("sinceTime").map(|it| it.parse::<Timestamp>()).transpose();
     let since_time = since_time.map_err(|it| Status::bad_request(it.to_string()))?;
-    if since_time.is_some() && query.text("sinceSeconds").is_some() {
-        let why = "Forbidden: at most one of `sinceTime` or `sinceSeconds` may be specified";
-        problems.push(("", "FieldValueForbidden", why.to_owned()));
+    if since_time.is_some() && query.get_non_empty("sinceSeconds").is_some() {
+        let message = "Forbidden: at most one of `sinceTime` or `sinceSeconds` may be specified";
+        problems.push(("", "FieldValueForbidden", message.to_owned()));
     }
-    let lines = match query.get("stream") {
-        None | Some("" | "All") => LogLines::All,
-        Some("Stdout") => LogLines::Stdout,
-        Some("Stderr") => LogLines::Stderr,
+    let stream = match query.get("stream") {
+        None | Some("" | "All") => LogStreamFilter::All,
+        Some("Stdout") => LogStreamFilter::Stdout,
+        Some("Stderr") => LogStreamFilter::Stderr,
         Some(other) => {
-            let why = format!(
+            let message = format!(
                 "Unsupported value: {other:?}: supported values: \"All\", \"Stderr\", \"Stdout\""
             );
-            problems.push(("stream", "FieldValueNotSupported", why));
-            LogLines::All
+            problems.push(("stream", "FieldValueNotSupported", message));
+            LogStreamFilter::All
         }
     };
-    if lines != LogLines::All && tail_lines.is_some() {
-        let why = "Forbidden: `tailLines` and specific `stream` are mutually exclusive for now";
-        problems.push(("", "FieldValueForbidden", why.to_owned()));
+    if stream != LogStreamFilter::All && tail_lines.is_some() {
+        let message = "Forbidden: `tailLines` and specific `stream` are mutually exclusive for now";
+        problems.push(("", "FieldValueForbidden", message.to_owned()));
     }
     if !problems.is_empty() {
         let problems: Vec<(&str, &str, &str)> =
@@ -144,14 +154,14 @@ fn parse(query: &Query, pod: &str, now: Timestamp) -> Result<LogOptions, Status>
     }
     let since = since_seconds.map(|it| now.minus(Duration::from_secs(it)));
     Ok(LogOptions {
-        container: query.text("container"),
+        container: query.get_non_empty("container"),
         follow: query.flag("follow"),
         previous: query.flag("previous"),
         timestamps: query.flag("timestamps"),
         tail_lines,
         limit_bytes,
         since_ms: since.or(since_time).map(|it| it.0),
-        lines,
+        stream,
     })
 }
 
@@ -166,12 +176,12 @@ mod tests {
     }
 
     #[test]
-    fn options_are_read_and_bad_ones_named() {
-        let all = read(
+    fn parses_options_and_reports_invalid_ones() {
+        let all_options = read(
             "container=app&follow=true&tailLines=5&limitBytes=10&sinceSeconds=40&timestamps=true&previous=1",
         );
         assert_eq!(
-            all.unwrap(),
+            all_options.unwrap(),
             LogOptions {
                 container: Some("app".to_owned()),
                 follow: true,
@@ -180,7 +190,7 @@ mod tests {
                 tail_lines: Some(5),
                 limit_bytes: Some(10),
                 since_ms: Some(60_000),
-                lines: LogLines::All,
+                stream: LogStreamFilter::All,
             }
         );
         assert_eq!(read("sinceTime=1970-01-01T00:00:07Z").unwrap().since_ms, Some(7_000));
@@ -201,12 +211,12 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_breaks_says_why_and_ends() {
+    fn stream_ends_with_error_message() {
         let (mut sender, receiver) = futures::channel::mpsc::channel(4);
         sender.try_send(Ok(Bytes::from("a\n"))).unwrap();
-        sender.try_send(Err(StreamError::Failed("the node went away".to_owned()))).unwrap();
+        sender.try_send(Err(StreamError::Failed("the node is unreachable".to_owned()))).unwrap();
         sender.try_send(Ok(Bytes::from("never\n"))).unwrap();
-        let shown: Vec<Bytes> = block_on_stream(Box::pin(lines(receiver))).collect();
-        assert_eq!(shown, ["a\n", "the node went away\n"]);
+        let output: Vec<Bytes> = block_on_stream(Box::pin(log_bytes(receiver))).collect();
+        assert_eq!(output, ["a\n", "the node is unreachable\n"]);
     }
 }

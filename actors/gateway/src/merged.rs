@@ -1,103 +1,112 @@
-//! Our documents together with those of other API servers: discovery in both forms, and the index of OpenAPI.
+//! Merges this server's discovery documents (legacy and aggregated format) and OpenAPI documents with those of
+//! aggregated API servers.
 //!
-//! Groups stand by the priorities that APIServices give them, and so do a group's versions; the first version is the preferred
-//! one. Reference: Kubernetes kube-aggregator, pkg/apiserver/handler_apis.go and handler_discovery.go.
+//! Groups, and the versions of a group, are ordered by the priorities in their APIServices; the first version is the
+//! preferred one. Reference: Kubernetes kube-aggregator, pkg/apiserver/handler_apis.go and handler_discovery.go.
 
-use kactor_api::Delegates;
-use kactor_schema::documents::Others;
+use kactor_api::ApiServices;
+use kactor_schema::documents::AggregatedOpenApi;
 use serde_json::{Value, json};
 
-use crate::elsewhere::Told;
+use crate::remote_documents::RemoteDocument;
 
-pub(crate) mod kept;
+pub(crate) mod cache;
 
-/// `/apis`: an `APIGroupList` with the groups of others.
-pub(crate) fn groups(mut ours: Value, delegates: &Delegates) -> Value {
-    let mut groups: Vec<Value> = taken(&mut ours["groups"]);
-    for delegate in delegates.iter() {
-        let name = delegate.group.as_str();
-        let at = groups.iter().position(|it| it["name"] == name).unwrap_or_else(|| {
+/// `/apis`: an `APIGroupList` that includes the aggregated groups.
+pub(crate) fn merge_group_list(mut local: Value, api_services: &ApiServices) -> Value {
+    let mut groups: Vec<Value> = take_array(&mut local["groups"]);
+    for aggregated_api in api_services.iter() {
+        let name = aggregated_api.group.as_str();
+        let index = groups.iter().position(|it| it["name"] == name).unwrap_or_else(|| {
             groups.push(json!({ "name": name, "versions": [] }));
             groups.len() - 1
         });
-        add_version(&mut groups[at], name, &delegate.version, delegates);
+        add_version(&mut groups[index], name, &aggregated_api.version, api_services);
     }
-    sort_groups(&mut groups, delegates, |it| text(&it["name"]));
-    ours["groups"] = Value::Array(groups);
-    ours
+    sort_groups(&mut groups, api_services, |it| text(&it["name"]));
+    local["groups"] = Value::Array(groups);
+    local
 }
 
-/// `/apis/GROUP`: an `APIGroup`, if anybody serves the group.
-pub(crate) fn group(ours: Option<Value>, name: &str, delegates: &Delegates) -> Option<Value> {
-    let mut group = ours;
-    for delegate in delegates.of_group(name) {
+/// `/apis/GROUP`: an `APIGroup`, if any server serves the group.
+pub(crate) fn merge_group(
+    local: Option<Value>,
+    name: &str,
+    api_services: &ApiServices,
+) -> Option<Value> {
+    let mut group = local;
+    for aggregated_api in api_services.in_group(name) {
         let group = group.get_or_insert_with(
             || json!({ "kind": "APIGroup", "apiVersion": "v1", "name": name, "versions": [] }),
         );
-        add_version(group, name, &delegate.version, delegates);
+        add_version(group, name, &aggregated_api.version, api_services);
     }
     group
 }
 
-fn add_version(group: &mut Value, name: &str, version: &str, delegates: &Delegates) {
-    let mut versions = taken(&mut group["versions"]);
+fn add_version(group: &mut Value, name: &str, version: &str, api_services: &ApiServices) {
+    let mut versions = take_array(&mut group["versions"]);
     versions.push(json!({ "groupVersion": format!("{name}/{version}"), "version": version }));
-    versions.sort_by_key(|it| delegates.place_of_version(name, text(&it["version"])));
+    versions.sort_by_key(|it| api_services.version_sort_key(name, text(&it["version"])));
     group["preferredVersion"] = versions[0].clone();
     group["versions"] = Value::Array(versions);
 }
 
-/// `/apis` as an `APIGroupDiscoveryList`, with what others told at `/apis/GROUP/VERSION`.
-pub(crate) fn aggregated(mut ours: Value, delegates: &Delegates, told: &[Told]) -> Value {
-    let mut groups: Vec<Value> = taken(&mut ours["items"]);
-    for it in told {
-        let name = it.delegate.group.as_str();
-        let at = groups.iter().position(|it| it["metadata"]["name"] == name);
-        let at = at.unwrap_or_else(|| {
+/// `/apis` as an `APIGroupDiscoveryList`, including each aggregated server's `/apis/GROUP/VERSION`.
+pub(crate) fn merge_aggregated_discovery(
+    mut local: Value,
+    api_services: &ApiServices,
+    remote: &[RemoteDocument],
+) -> Value {
+    let mut groups: Vec<Value> = take_array(&mut local["items"]);
+    for it in remote {
+        let name = it.aggregated_api.group.as_str();
+        let index = groups.iter().position(|it| it["metadata"]["name"] == name);
+        let index = index.unwrap_or_else(|| {
             groups.push(json!({ "metadata": { "name": name }, "versions": [] }));
             groups.len() - 1
         });
-        let mut version = json!({ "version": it.delegate.version });
+        let mut version = json!({ "version": it.aggregated_api.version });
         if let Some(document) = &it.document {
-            version["resources"] = resources(document);
+            version["resources"] = to_aggregated_resources(document);
         }
         version["freshness"] = json!(if it.is_stale { "Stale" } else { "Current" });
-        let mut versions = taken(&mut groups[at]["versions"]);
+        let mut versions = take_array(&mut groups[index]["versions"]);
         versions.push(version);
-        versions.sort_by_key(|it| delegates.place_of_version(name, text(&it["version"])));
-        groups[at]["versions"] = Value::Array(versions);
+        versions.sort_by_key(|it| api_services.version_sort_key(name, text(&it["version"])));
+        groups[index]["versions"] = Value::Array(versions);
     }
-    sort_groups(&mut groups, delegates, |it| text(&it["metadata"]["name"]));
-    ours["items"] = Value::Array(groups);
-    ours
+    sort_groups(&mut groups, api_services, |it| text(&it["metadata"]["name"]));
+    local["items"] = Value::Array(groups);
+    local
 }
 
-/// An `APIResourceList` in the form of aggregated discovery, where subresources stand below their resource.
-fn resources(list: &Value) -> Value {
-    let mut all: Vec<Value> = Vec::new();
+/// Converts an `APIResourceList` to the aggregated discovery format, in which subresources are nested under their
+/// resource.
+fn to_aggregated_resources(list: &Value) -> Value {
+    let mut items: Vec<Value> = Vec::new();
     for it in list["resources"].as_array().into_iter().flatten() {
-        let (name, below) = match text(&it["name"]).split_once('/') {
-            Some((name, below)) => (name, Some(below)),
+        let (name, subresource) = match text(&it["name"]).split_once('/') {
+            Some((name, subresource)) => (name, Some(subresource)),
             None => (text(&it["name"]), None),
         };
-        let at = all.iter().position(|it| it["resource"] == name).unwrap_or_else(|| {
-            // Some servers have subresources of what they do not serve itself.
-            all.push(json!({ "resource": name, "scope": scope(it), "verbs": [] }));
-            all.len() - 1
+        let index = items.iter().position(|it| it["resource"] == name).unwrap_or_else(|| {
+            // Some servers list subresources of resources that they do not serve themselves.
+            items.push(json!({ "resource": name, "scope": scope(it), "verbs": [] }));
+            items.len() - 1
         });
         let kind = json!({
             "group": text(&it["group"]), "version": text(&it["version"]), "kind": it["kind"],
         });
-        match below {
-            Some(below) => {
-                let sub =
-                    json!({ "subresource": below, "responseKind": kind, "verbs": it["verbs"] });
-                let mut subresources = taken(&mut all[at]["subresources"]);
-                subresources.push(sub);
-                all[at]["subresources"] = Value::Array(subresources);
+        match subresource {
+            Some(subresource) => {
+                let entry = json!({ "subresource": subresource, "responseKind": kind, "verbs": it["verbs"] });
+                let mut subresources = take_array(&mut items[index]["subresources"]);
+                subresources.push(entry);
+                items[index]["subresources"] = Value::Array(subresources);
             }
             None => {
-                let resource = &mut all[at];
+                let resource = &mut items[index];
                 resource["responseKind"] = kind;
                 resource["verbs"] = it["verbs"].clone();
                 resource["singularResource"] = json!(text(&it["singularName"]));
@@ -109,36 +118,37 @@ fn resources(list: &Value) -> Value {
             }
         }
     }
-    Value::Array(all)
+    Value::Array(items)
 }
 
 fn scope(resource: &Value) -> &'static str {
     if resource["namespaced"] == true { "Namespaced" } else { "Cluster" }
 }
 
-/// `/openapi/v3`, with what others told at the same path.
-pub(crate) fn openapi_v3_index(mut ours: Value, told: &[Told]) -> Value {
-    for it in told {
-        let path = format!("apis/{}/{}", it.delegate.group, it.delegate.version);
+/// `/openapi/v3`, including the entries from the aggregated servers' indexes.
+pub(crate) fn openapi_v3_index(mut local: Value, remote: &[RemoteDocument]) -> Value {
+    for it in remote {
+        let path = format!("apis/{}/{}", it.aggregated_api.group, it.aggregated_api.version);
         let entry = it.document.as_ref().and_then(|it| it["paths"].get(&path));
         let Some(entry) = entry else { continue };
-        // Wherever the server has it, we pass on what is asked of us at our own place.
+        // Always use our own path, which is proxied, regardless of the URL that the server lists.
         let query = text(&entry["serverRelativeURL"]).split_once('?').map_or("", |it| it.1);
-        let sign = if query.is_empty() { "" } else { "?" };
-        let url = format!("/openapi/v3/{path}{sign}{query}");
-        ours["paths"][path] = json!({ "serverRelativeURL": url });
+        let separator = if query.is_empty() { "" } else { "?" };
+        let url = format!("/openapi/v3/{path}{separator}{query}");
+        local["paths"][path] = json!({ "serverRelativeURL": url });
     }
-    ours
+    local
 }
 
-/// Of `/openapi/v2`: the paths that others serve, and the definitions that these speak of.
-pub(crate) fn openapi_v2_parts(told: &[Told]) -> Others {
-    let mut parts = Others::default();
-    for it in told {
+/// Extracts from each server's `/openapi/v2` the paths that it serves, and its definitions.
+pub(crate) fn openapi_v2_parts(remote: &[RemoteDocument]) -> AggregatedOpenApi {
+    let mut parts = AggregatedOpenApi::default();
+    for it in remote {
         let Some(document) = &it.document else { continue };
-        let own = format!("/apis/{}/{}/", it.delegate.group, it.delegate.version);
+        let prefix = format!("/apis/{}/{}/", it.aggregated_api.group, it.aggregated_api.version);
         let entries = |field: &str| document[field].as_object().into_iter().flatten();
-        for (path, item) in entries("paths").filter(|it| format!("{}/", it.0).starts_with(&own)) {
+        for (path, item) in entries("paths").filter(|it| format!("{}/", it.0).starts_with(&prefix))
+        {
             parts.paths.insert(path.clone(), item.clone());
         }
         for (name, schema) in entries("definitions") {
@@ -148,16 +158,16 @@ pub(crate) fn openapi_v2_parts(told: &[Told]) -> Others {
     parts
 }
 
-fn sort_groups(groups: &mut [Value], delegates: &Delegates, name: fn(&Value) -> &str) {
+fn sort_groups(groups: &mut [Value], api_services: &ApiServices, name: fn(&Value) -> &str) {
     groups.sort_by_key(|it| {
         let versions = it["versions"].as_array().into_iter().flatten();
-        delegates.place_of_group(name(it), versions.map(|it| text(&it["version"])))
+        api_services.group_sort_key(name(it), versions.map(|it| text(&it["version"])))
     });
 }
 
-fn taken(list: &mut Value) -> Vec<Value> {
+fn take_array(list: &mut Value) -> Vec<Value> {
     match list.take() {
-        Value::Array(all) => all,
+        Value::Array(items) => items,
         _ => Vec::new(),
     }
 }

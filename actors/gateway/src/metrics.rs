@@ -1,24 +1,25 @@
-//! `/metrics`: what the gateway counted, in Prometheus' text form, under the names that upstream's dashboards read.
+//! `/metrics`: the API server's metrics in the Prometheus text format, with the names that upstream's dashboards use.
 //!
-//! Labels come from the kinds that are served and from fixed words, never from a request's text. Custom kinds come and go, so
-//! the number of series has a bound of its own: what comes later is counted without its resource. Figures of the process
-//! are read from `/proc/self` when they are asked for.
+//! Labels come from the served kinds and from constants, never from request text. CRDs can be created at any time, so
+//! the number of series is bounded; beyond the bound, requests are counted without their resource. Process metrics are
+//! read from `/proc/self` on each scrape.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Upper bounds in seconds, as upstream's `apiserver_request_duration_seconds`, thinned.
-const BUCKETS: [f64; 16] =
-    [0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
+use kactor_metrics::{Histogram, MetricType, MetricsPage};
 
-/// Label sets that are counted by themselves: all of the built-in kinds, and those of some hundred others.
+/// Bucket upper bounds in seconds: a subset of upstream's `apiserver_request_duration_seconds`.
+const BUCKETS: &[f64] =
+    &[0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
+
+/// Maximum number of label sets: enough for all built-in kinds and a few hundred others.
 const LABELS_LEN_MAX: usize = 4096;
 
-/// What a request was, for counting.
+/// The metric labels of a request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Labels {
+pub struct RequestLabels {
     /// `GET`, `LIST`, `WATCH`, `POST`, `APPLY`, `CONNECT`, …
     pub verb: &'static str,
     pub group: &'static str,
@@ -29,138 +30,130 @@ pub struct Labels {
     pub scope: &'static str,
 }
 
-impl Labels {
-    /// A request that names no resource that is served.
+impl RequestLabels {
+    /// The labels of a request that is not for a served resource.
     pub fn other(verb: &'static str) -> Self {
         Self { verb, group: "", version: "", resource: "", subresource: "", scope: "" }
     }
 
-    /// The place of these labels; where there is no room for new ones, that of all others of the verb.
-    fn place<T: Default>(self, counted: &mut BTreeMap<Labels, T>) -> &mut T {
-        let has_room = counted.len() < LABELS_LEN_MAX || counted.contains_key(&self);
-        let labels = if has_room { self } else { Self::other(self.verb) };
-        counted.entry(labels).or_default()
+    /// Returns the entry for these labels or, if the map is full, the catch-all entry for the verb.
+    fn entry<T: Default>(self, by_labels: &mut BTreeMap<RequestLabels, T>) -> &mut T {
+        let has_capacity = by_labels.len() < LABELS_LEN_MAX || by_labels.contains_key(&self);
+        let labels = if has_capacity { self } else { Self::other(self.verb) };
+        by_labels.entry(labels).or_default()
     }
 
-    fn text(&self) -> String {
-        let Self { verb, group, version, resource, subresource, scope } = self;
-        format!(
-            "component=\"apiserver\",dry_run=\"\",group=\"{group}\",resource=\"{resource}\",scope=\"{scope}\",\
-             subresource=\"{subresource}\",verb=\"{verb}\",version=\"{version}\""
-        )
+    fn pairs(&self) -> [(&'static str, &'static str); 8] {
+        [
+            ("component", "apiserver"),
+            ("dry_run", ""),
+            ("group", self.group),
+            ("resource", self.resource),
+            ("scope", self.scope),
+            ("subresource", self.subresource),
+            ("verb", self.verb),
+            ("version", self.version),
+        ]
     }
 }
 
 #[derive(Debug, Default)]
 struct Series {
     by_code: BTreeMap<u16, u64>,
-    buckets: [u64; BUCKETS.len()],
-    seconds: f64,
-    count: u64,
+    /// `None` until a request that is not long-running has completed.
+    durations: Option<Histogram>,
 }
 
 #[derive(Debug, Default)]
-pub struct Metrics {
-    requests: Mutex<BTreeMap<Labels, Series>>,
-    long_running: Mutex<BTreeMap<Labels, i64>>,
+pub struct RequestMetrics {
+    requests: Mutex<BTreeMap<RequestLabels, Series>>,
+    long_running: Mutex<BTreeMap<RequestLabels, i64>>,
 }
 
-impl Metrics {
-    /// One request was answered. `took` is not kept of streams, which take as long as they are wanted.
-    pub fn answered(&self, labels: &Labels, code: u16, took: Option<Duration>) {
+impl RequestMetrics {
+    /// Records a completed request. `elapsed` is `None` for streams, whose duration is up to the client.
+    pub fn record_request(&self, labels: &RequestLabels, code: u16, elapsed: Option<Duration>) {
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-        let series = labels.clone().place(&mut requests);
+        let series = labels.clone().entry(&mut requests);
         *series.by_code.entry(code).or_default() += 1;
-        if let Some(took) = took {
-            let seconds = took.as_secs_f64();
-            series.seconds += seconds;
-            series.count += 1;
-            for (bound, bucket) in BUCKETS.iter().zip(&mut series.buckets) {
-                *bucket += u64::from(seconds <= *bound);
-            }
+        if let Some(elapsed) = elapsed {
+            let durations = series.durations.get_or_insert_with(|| Histogram::new(BUCKETS));
+            durations.observe(elapsed.as_secs_f64());
         }
     }
 
-    pub fn stream_began(&self, labels: &Labels) {
+    pub fn stream_started(&self, labels: &RequestLabels) {
         self.add_stream(labels, 1);
     }
 
-    pub fn stream_ended(&self, labels: &Labels) {
+    pub fn stream_ended(&self, labels: &RequestLabels) {
         self.add_stream(labels, -1);
     }
 
-    fn add_stream(&self, labels: &Labels, delta: i64) {
+    fn add_stream(&self, labels: &RequestLabels, delta: i64) {
         let mut streams = self.long_running.lock().unwrap_or_else(PoisonError::into_inner);
-        *labels.clone().place(&mut streams) += delta;
+        *labels.clone().entry(&mut streams) += delta;
     }
 
-    /// The text form; `in_flight` is (reads, writes).
-    pub fn render(&self, in_flight: (usize, usize), connections: usize) -> String {
-        let mut out = String::with_capacity(16 * 1024);
-        self.render_requests(&mut out);
+    /// Adds the metrics to a page. `in_flight` is (reads, writes).
+    pub fn render(&self, in_flight: (usize, usize), connections: usize, page: &mut MetricsPage) {
+        self.render_requests(page);
+        let help = "Number of open long-running requests.";
+        let mut family = page.family("apiserver_longrunning_requests", MetricType::Gauge, help);
         let streams = self.long_running.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if !streams.is_empty() {
-            header(&mut out, "apiserver_longrunning_requests", "gauge", "Streams that are open.");
+        for (labels, n) in streams {
+            family.sample(&labels.pairs(), n as f64, None);
         }
-        for (labels, n) in &streams {
-            let _ = writeln!(out, "apiserver_longrunning_requests{{{}}} {n}", labels.text());
-        }
-        header(&mut out, "apiserver_current_inflight_requests", "gauge", "Requests in work.");
+        let help = "Number of requests in flight.";
+        let mut family =
+            page.family("apiserver_current_inflight_requests", MetricType::Gauge, help);
         for (kind, n) in [("readOnly", in_flight.0), ("mutating", in_flight.1)] {
-            let _ =
-                writeln!(out, "apiserver_current_inflight_requests{{request_kind=\"{kind}\"}} {n}");
+            family.sample(&[("request_kind", kind)], n as f64, None);
         }
-        header(&mut out, "kactor_gateway_connections", "gauge", "TLS connections that are open.");
-        let _ = writeln!(out, "kactor_gateway_connections {connections}");
-        render_process(&mut out);
-        out
+        let help = "Number of open TLS connections.";
+        page.add_unlabeled(
+            "kactor_gateway_connections",
+            MetricType::Gauge,
+            help,
+            connections as f64,
+        );
+        render_process(page);
     }
 
-    fn render_requests(&self, out: &mut String) {
+    fn render_requests(&self, page: &mut MetricsPage) {
         let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-        if requests.is_empty() {
-            return; // Strict scrapers take no family without rows.
-        }
-        header(out, "apiserver_request_total", "counter", "Requests by verb, resource and code.");
+        let help = "Requests by verb, resource and code.";
+        let mut family = page.family("apiserver_request_total", MetricType::Counter, help);
         for (labels, series) in &*requests {
             for (code, n) in &series.by_code {
-                let labels = labels.text();
-                let _ = writeln!(out, "apiserver_request_total{{code=\"{code}\",{labels}}} {n}");
+                let code = code.to_string();
+                let mut pairs = vec![("code", code.as_str())];
+                pairs.extend_from_slice(&labels.pairs());
+                family.sample(&pairs, *n as f64, None);
             }
         }
-        let name = "apiserver_request_duration_seconds";
-        if requests.values().any(|it| it.count > 0) {
-            header(out, name, "histogram", "Time to answer, without streams.");
-        }
-        for (labels, series) in requests.iter().filter(|(_, it)| it.count > 0) {
-            let labels = labels.text();
-            for (bound, n) in BUCKETS.iter().zip(series.buckets) {
-                let _ = writeln!(out, "{name}_bucket{{{labels},le=\"{bound}\"}} {n}");
+        let help = "Response latency in seconds, excluding long-running requests.";
+        let mut family = page.histogram_family("apiserver_request_duration_seconds", help);
+        for (labels, series) in &*requests {
+            if let Some(durations) = &series.durations {
+                family.series(&labels.pairs(), durations);
             }
-            let _ = writeln!(out, "{name}_bucket{{{labels},le=\"+Inf\"}} {}", series.count);
-            let _ = writeln!(out, "{name}_sum{{{labels}}} {}", series.seconds);
-            let _ = writeln!(out, "{name}_count{{{labels}}} {}", series.count);
         }
     }
 }
 
-pub(crate) fn header(out: &mut String, name: &str, kind: &str, help: &str) {
-    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-}
-
-/// Kernel ticks per second in `/proc/self/stat`: 100 on every architecture that Linux runs on today.
+/// Kernel ticks per second in `/proc/self/stat`: 100 on every architecture that Linux currently supports.
 const TICKS_PER_SECOND: f64 = 100.0;
 const PAGE_BYTES: u64 = 4096;
 
-fn render_process(out: &mut String) {
-    let mut gauge = |name: &str, kind: &str, help: &str, value: Option<f64>| {
+fn render_process(page: &mut MetricsPage) {
+    let mut gauge = |name: &str, kind: MetricType, help: &str, value: Option<f64>| {
         if let Some(value) = value {
-            header(out, name, kind, help);
-            let _ = writeln!(out, "{name} {value}");
+            page.add_unlabeled(name, kind, help, value);
         }
     };
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The command's name, in parentheses, may hold spaces; numbers follow it.
+    // The command name, in parentheses, may contain spaces; the numeric fields follow it.
     let fields: Vec<u64> = stat
         .rsplit(')')
         .next()
@@ -168,21 +161,32 @@ fn render_process(out: &mut String) {
         .split_whitespace()
         .map(|it| it.parse().unwrap_or(0))
         .collect();
-    let field = |at: usize| fields.get(at).copied();
+    let field = |index: usize| fields.get(index).copied();
     let cpu =
         field(11).zip(field(12)).map(|(user, system)| (user + system) as f64 / TICKS_PER_SECOND);
-    gauge("process_cpu_seconds_total", "counter", "CPU time of this process.", cpu);
-    gauge("process_virtual_memory_bytes", "gauge", "Address space.", field(20).map(|it| it as f64));
+    gauge("process_cpu_seconds_total", MetricType::Counter, "CPU time of this process.", cpu);
+    gauge(
+        "process_virtual_memory_bytes",
+        MetricType::Gauge,
+        "Virtual memory size in bytes.",
+        field(20).map(|it| it as f64),
+    );
     let resident = field(21).map(|it| (it * PAGE_BYTES) as f64);
-    gauge("process_resident_memory_bytes", "gauge", "Resident memory.", resident);
+    gauge("process_resident_memory_bytes", MetricType::Gauge, "Resident memory.", resident);
     let open = std::fs::read_dir("/proc/self/fd").map(|it| it.count() as f64).ok();
-    gauge("process_open_fds", "gauge", "Open file descriptors.", open);
-    let booted = std::fs::read_to_string("/proc/stat").ok().and_then(|it| {
+    gauge("process_open_fds", MetricType::Gauge, "Open file descriptors.", open);
+    let boot_time = std::fs::read_to_string("/proc/stat").ok().and_then(|it| {
         it.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse::<f64>().ok())
     });
-    let started =
-        booted.zip(field(19)).map(|(booted, ticks)| booted + ticks as f64 / TICKS_PER_SECOND);
-    gauge("process_start_time_seconds", "gauge", "Start, in seconds since the epoch.", started);
+    let started = boot_time
+        .zip(field(19))
+        .map(|(boot_time, ticks)| boot_time + ticks as f64 / TICKS_PER_SECOND);
+    gauge(
+        "process_start_time_seconds",
+        MetricType::Gauge,
+        "Start time of the process, in seconds since the Unix epoch.",
+        started,
+    );
 }
 
 #[cfg(test)]
@@ -190,19 +194,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_counted_by_code_and_their_times_fall_into_every_bucket_above() {
-        let metrics = Metrics::default();
-        let labels = Labels {
+    fn counts_requests_by_code_with_cumulative_buckets() {
+        let metrics = RequestMetrics::default();
+        let labels = RequestLabels {
             verb: "LIST",
             version: "v1",
             resource: "pods",
             scope: "namespace",
-            ..Labels::other("")
+            ..RequestLabels::other("")
         };
-        metrics.answered(&labels, 200, Some(Duration::from_millis(7)));
-        metrics.answered(&labels, 200, Some(Duration::from_secs(90)));
-        metrics.answered(&labels, 404, None);
-        let text = metrics.render((3, 0), 2);
+        metrics.record_request(&labels, 200, Some(Duration::from_millis(7)));
+        metrics.record_request(&labels, 200, Some(Duration::from_secs(90)));
+        metrics.record_request(&labels, 404, None);
+        let mut page = MetricsPage::default();
+        metrics.render((3, 0), 2, &mut page);
+        let text = page.into_text();
         let has = |line: &str| assert!(text.lines().any(|it| it == line), "{line}\nnot in\n{text}");
         let common = r#"component="apiserver",dry_run="",group="",resource="pods",scope="namespace",subresource="",verb="LIST",version="v1""#;
         has(&format!("apiserver_request_total{{code=\"200\",{common}}} 2"));
@@ -215,22 +221,22 @@ mod tests {
     }
 
     #[test]
-    fn without_room_for_more_resources_only_verbs_are_counted() {
-        let metrics = Metrics::default();
-        let of = |n: usize| {
+    fn full_label_map_falls_back_to_verb() {
+        let metrics = RequestMetrics::default();
+        let labels_for = |n: usize| {
             let resource: &'static str = Box::leak(format!("r{n}").into_boxed_str());
-            Labels { resource, ..Labels::other("LIST") }
+            RequestLabels { resource, ..RequestLabels::other("LIST") }
         };
         for n in 0..LABELS_LEN_MAX + 10 {
-            metrics.answered(&of(n), 200, None);
-            metrics.stream_began(&of(n));
+            metrics.record_request(&labels_for(n), 200, None);
+            metrics.stream_started(&labels_for(n));
         }
-        metrics.stream_ended(&of(LABELS_LEN_MAX));
-        metrics.answered(&of(0), 200, None);
+        metrics.stream_ended(&labels_for(LABELS_LEN_MAX));
+        metrics.record_request(&labels_for(0), 200, None);
         let requests = metrics.requests.lock().unwrap();
         assert_eq!(requests.len(), LABELS_LEN_MAX + 1);
-        assert_eq!(requests[&of(0)].by_code[&200], 2);
-        assert_eq!(requests[&Labels::other("LIST")].by_code[&200], 10);
-        assert_eq!(metrics.long_running.lock().unwrap()[&Labels::other("LIST")], 9);
+        assert_eq!(requests[&labels_for(0)].by_code[&200], 2);
+        assert_eq!(requests[&RequestLabels::other("LIST")].by_code[&200], 10);
+        assert_eq!(metrics.long_running.lock().unwrap()[&RequestLabels::other("LIST")], 9);
     }
 }

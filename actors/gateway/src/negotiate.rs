@@ -1,31 +1,32 @@
-//! Content negotiation: what the client can read and what it sent.
+//! Content negotiation: which response format the client accepts, and which format its body has.
 //!
-//! Objects are JSON, YAML or protobuf; a Table or bare metadata is asked for by parameters of the media type
-//! (k8s.io/apiserver pkg/endpoints/handlers/negotiation). Clauses are taken by their `q`, then in order, wildcards last;
-//! the first that can be served wins. Tables are never protobuf, and custom kinds only as metadata: who takes nothing else is told
-//! 406 with what there is.
+//! Objects are JSON, YAML or protobuf. A client requests a Table or only metadata with media type parameters
+//! (k8s.io/apiserver pkg/endpoints/handlers/negotiation). Clauses are ordered by `q`, then by position, with wildcards
+//! last; the first that can be served wins. Tables are never encoded as protobuf, and of custom resources only the
+//! metadata can be. A client that accepts nothing else gets a 406 that lists the supported types.
 
 use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE};
-use kactor_api::{Form, IncludeObject, PatchType, Status};
+use kactor_api::{IncludeObject, PatchType, Resource, ResponseFormat, Status};
+use kactor_objects::registry::registry;
 
 use crate::protobuf;
 use crate::query::Query;
 use crate::reply;
 
-/// More clauses than this are not looked at.
+/// Maximum number of `Accept` clauses; further ones are ignored.
 const CLAUSES_MAX: usize = 64;
 
-/// What answers and bodies may be.
-const TAKEN: [&str; 3] = [reply::JSON, reply::YAML, protobuf::MEDIA_TYPE];
-/// What watches may be.
-const STREAMED: [&str; 2] = ["application/json;stream=watch", PROTOBUF_STREAM];
+/// The supported media types of responses and request bodies.
+const SUPPORTED_TYPES: [&str; 3] = [reply::JSON, reply::YAML, protobuf::MEDIA_TYPE];
+/// The supported media types of watches.
+const WATCH_TYPES: [&str; 2] = ["application/json;stream=watch", PROTOBUF_STREAM];
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
     Json,
-    /// Indented, for people: `?pretty=true`, or a browser or curl without an `Accept` of its own.
+    /// Indented JSON, for `?pretty=true`, or for a browser, curl or Wget.
     PrettyJson,
     Yaml,
     Protobuf,
@@ -40,7 +41,7 @@ impl Encoding {
         }
     }
 
-    /// What a watch says that it is.
+    /// The `Content-Type` of a watch.
     pub fn stream_type(self) -> &'static str {
         match self {
             Self::Protobuf => PROTOBUF_STREAM,
@@ -49,45 +50,63 @@ impl Encoding {
     }
 }
 
-/// What to answer with.
+/// The negotiated format of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Negotiated {
+pub struct NegotiatedFormat {
     pub encoding: Encoding,
-    pub form: Form,
+    pub form: ResponseFormat,
+    /// Whether `ResponseFormat::Metadata` was requested as `PartialObjectMetadataList`.
+    is_metadata_list: bool,
 }
 
-/// Whether one answer is asked for, or a stream of them (a watch, which cannot be YAML).
+impl NegotiatedFormat {
+    /// Returns 406 if metadata was requested as a list and the response is one object, or vice versa.
+    pub fn check_metadata_kind(&self, is_list: bool) -> Result<(), Status> {
+        if self.form != ResponseFormat::Metadata || self.is_metadata_list == is_list {
+            return Ok(());
+        }
+        let message = match is_list {
+            true => "you requested PartialObjectMetadata, but the requested object is a list",
+            false => {
+                "you requested PartialObjectMetadataList, but the requested object is not a list"
+            }
+        };
+        Err(Status { message: message.to_owned(), ..Status::not_acceptable(&SUPPORTED_TYPES) })
+    }
+}
+
+/// Whether the response is a single document or a stream (a watch, which cannot be YAML).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum ResponseShape {
     Single,
-    /// One answer without rows: a review, which is no stored object.
+    /// A single response that has no Table form: a review, which is not a stored object.
     Review,
     Stream,
 }
 
-/// What protobuf has of a kind.
+/// How much of a kind can be encoded as protobuf.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InProtobuf {
+pub enum ProtobufSupport {
     Object,
-    /// Its own fields have no numbers: custom kinds.
+    /// Only the metadata, because the other fields have no protobuf numbers, as for custom resources.
     Metadata,
 }
 
 /// One clause of an `Accept` header.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Clause {
+pub struct AcceptClause {
     pub media_type: String,
     pub parameters: Vec<(String, String)>,
-    /// Thousandths; 1000 is the greatest preference.
+    /// In thousandths; 1000 is the highest preference.
     pub quality: u16,
 }
 
-impl Clause {
+impl AcceptClause {
     pub fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
     }
 
-    pub fn takes(&self, media_type: &str) -> bool {
+    pub fn matches(&self, media_type: &str) -> bool {
         let kind = media_type.split('/').next().unwrap_or_default();
         self.media_type == media_type
             || self.media_type == "*/*"
@@ -95,24 +114,24 @@ impl Clause {
     }
 }
 
-/// The clauses of the request's `Accept` that are wanted, best first.
-pub fn clauses(headers: &HeaderMap) -> Vec<Clause> {
-    let mut found: Vec<Clause> = headers
+/// Returns the clauses of the request's `Accept` with a non-zero quality, best first.
+pub fn accept_clauses(headers: &HeaderMap) -> Vec<AcceptClause> {
+    let mut clauses: Vec<AcceptClause> = headers
         .get_all(ACCEPT)
         .iter()
         .filter_map(|it| it.to_str().ok())
         .flat_map(|it| it.split(','))
         .filter(|it| !it.trim().is_empty())
         .take(CLAUSES_MAX)
-        .map(clause)
+        .map(parse_clause)
         .filter(|it| it.quality > 0)
         .collect();
-    // Stable: equal ones stay in order. Of those that are wanted alike, who takes anything is asked last.
-    found.sort_by_key(|it| (std::cmp::Reverse(it.quality), it.media_type.matches('*').count()));
-    found
+    // The sort is stable, so ties keep their order. Among equal qualities, wildcards come last.
+    clauses.sort_by_key(|it| (std::cmp::Reverse(it.quality), it.media_type.matches('*').count()));
+    clauses
 }
 
-fn clause(text: &str) -> Clause {
+fn parse_clause(text: &str) -> AcceptClause {
     let mut parts = text.split(';').map(str::trim);
     let media_type = parts.next().unwrap_or_default().to_ascii_lowercase();
     let mut quality = 1000;
@@ -127,68 +146,85 @@ fn clause(text: &str) -> Clause {
             parameters.push((name, value.to_owned()));
         }
     }
-    Clause { media_type, parameters, quality }
+    AcceptClause { media_type, parameters, quality }
 }
 
-/// Chooses encoding and form, or 406.
+/// Chooses the encoding and form, or returns 406.
 pub fn negotiate(
     headers: &HeaderMap,
     query: &Query,
-    shape: Shape,
-    in_protobuf: InProtobuf,
-) -> Result<Negotiated, Status> {
-    let clauses = clauses(headers);
-    let plain = Negotiated { encoding: pretty(headers, query), form: Form::Object };
-    let anything = headers.get_all(ACCEPT).iter().all(|it| it.as_bytes().trim_ascii().is_empty());
-    if anything {
+    shape: ResponseShape,
+    protobuf_support: ProtobufSupport,
+) -> Result<NegotiatedFormat, Status> {
+    let clauses = accept_clauses(headers);
+    let plain = NegotiatedFormat {
+        encoding: json_style(headers, query),
+        form: ResponseFormat::Object,
+        is_metadata_list: false,
+    };
+    let accepts_anything =
+        headers.get_all(ACCEPT).iter().all(|it| it.as_bytes().trim_ascii().is_empty());
+    if accepts_anything {
         return Ok(plain);
     }
     for clause in &clauses {
-        let Some(encoding) = encoding(clause, shape, plain.encoding) else {
+        let Some(encoding) = clause_encoding(clause, shape, plain.encoding) else {
             continue;
         };
-        let Some(form) = form(clause, query)? else {
+        let Some(form) = clause_form(clause, query)? else {
             continue;
         };
         let is_offered = match form {
-            Form::Table(_) => shape != Shape::Review && encoding != Encoding::Protobuf,
-            Form::Object => encoding != Encoding::Protobuf || in_protobuf == InProtobuf::Object,
-            Form::Metadata => true,
+            ResponseFormat::Table(_) => {
+                shape != ResponseShape::Review && encoding != Encoding::Protobuf
+            }
+            ResponseFormat::Object => {
+                encoding != Encoding::Protobuf || protobuf_support == ProtobufSupport::Object
+            }
+            ResponseFormat::Metadata => true,
         };
         if is_offered {
-            return Ok(Negotiated { encoding, form });
+            let is_metadata_list = clause.parameter("as") == Some("PartialObjectMetadataList");
+            return Ok(NegotiatedFormat { encoding, form, is_metadata_list });
         }
     }
     Err(match shape {
-        Shape::Stream => Status::not_acceptable(&STREAMED),
-        Shape::Single | Shape::Review => Status::not_acceptable(&TAKEN),
+        ResponseShape::Stream => Status::not_acceptable(&WATCH_TYPES),
+        ResponseShape::Single | ResponseShape::Review => Status::not_acceptable(&SUPPORTED_TYPES),
     })
 }
 
-/// The encoding that a clause takes. `*/*` is JSON: `json` says of which print.
-fn encoding(clause: &Clause, shape: Shape, json: Encoding) -> Option<Encoding> {
+/// Returns the encoding that a clause accepts. `*/*` means JSON, in the style given by `json`.
+fn clause_encoding(
+    clause: &AcceptClause,
+    shape: ResponseShape,
+    json: Encoding,
+) -> Option<Encoding> {
     let stream = clause.parameter("stream").unwrap_or_default();
     match clause.media_type.as_str() {
         _ if !matches!(stream, "" | "watch") => None,
-        reply::YAML => (shape != Shape::Stream && stream.is_empty()).then_some(Encoding::Yaml),
+        reply::YAML => {
+            (shape != ResponseShape::Stream && stream.is_empty()).then_some(Encoding::Yaml)
+        }
         protobuf::MEDIA_TYPE => Some(Encoding::Protobuf),
-        _ => clause.takes(reply::JSON).then_some(json),
+        _ => clause.matches(reply::JSON).then_some(json),
     }
 }
 
-/// Whether a refusal is to be protobuf: to who names it before anything that JSON would do for. A `Status` has no other form.
-pub fn refusal_is_protobuf(headers: &HeaderMap) -> bool {
-    let clauses = clauses(headers);
+/// Whether an error should be encoded as protobuf, because `Accept` lists it before anything that matches JSON. A
+/// `Status` has no other forms.
+pub fn error_is_protobuf(headers: &HeaderMap) -> bool {
+    let clauses = accept_clauses(headers);
     let mut plain = clauses.iter().filter(|it| it.parameter("as").is_none());
     plain
-        .find_map(|it| encoding(it, Shape::Single, Encoding::Json))
+        .find_map(|it| clause_encoding(it, ResponseShape::Single, Encoding::Json))
         .is_some_and(|it| it == Encoding::Protobuf)
 }
 
-/// The form that the clause's `as` names; `None` where it names one that there is not.
-fn form(clause: &Clause, query: &Query) -> Result<Option<Form>, Status> {
+/// Returns the form that the clause's `as` parameter names; `None` if that form is unknown.
+fn clause_form(clause: &AcceptClause, query: &Query) -> Result<Option<ResponseFormat>, Status> {
     let Some(kind) = clause.parameter("as") else {
-        return Ok(Some(Form::Object));
+        return Ok(Some(ResponseFormat::Object));
     };
     let group = clause.parameter("g").unwrap_or_default();
     let version = clause.parameter("v").unwrap_or_default();
@@ -196,8 +232,8 @@ fn form(clause: &Clause, query: &Query) -> Result<Option<Form>, Status> {
         return Ok(None);
     }
     match kind {
-        "Table" => Ok(Some(Form::Table(include_object(query)?))),
-        "PartialObjectMetadata" | "PartialObjectMetadataList" => Ok(Some(Form::Metadata)),
+        "Table" => Ok(Some(ResponseFormat::Table(include_object(query)?))),
+        "PartialObjectMetadata" | "PartialObjectMetadataList" => Ok(Some(ResponseFormat::Metadata)),
         _ => Ok(None),
     }
 }
@@ -213,47 +249,67 @@ fn include_object(query: &Query) -> Result<IncludeObject, Status> {
     }
 }
 
-fn pretty(headers: &HeaderMap, query: &Query) -> Encoding {
+fn json_style(headers: &HeaderMap, query: &Query) -> Encoding {
     let by_agent = || {
         let agent = headers.get(http::header::USER_AGENT).and_then(|it| it.to_str().ok());
         agent.is_some_and(|it| ["curl", "Wget", "Mozilla/5.0"].iter().any(|p| it.starts_with(p)))
     };
-    let wanted = match query.get("pretty") {
+    let is_pretty = match query.get("pretty") {
         Some(_) => query.flag("pretty"),
         None => by_agent(),
     };
-    if wanted { Encoding::PrettyJson } else { Encoding::Json }
+    if is_pretty { Encoding::PrettyJson } else { Encoding::Json }
 }
 
-/// The media type of the request's body, or 415 where it is none that is read. Absent means JSON.
+/// Returns the media type of the request body, or 415 if it is unsupported. The default is JSON.
 pub fn body_type(headers: &HeaderMap) -> Result<&'static str, Status> {
     match content_type(headers).as_deref() {
         None | Some("" | reply::JSON) => Ok(reply::JSON),
         Some(reply::YAML) => Ok(reply::YAML),
         Some(protobuf::MEDIA_TYPE) => Ok(protobuf::MEDIA_TYPE),
-        Some(_) => Err(Status::unsupported_media_type(&TAKEN)),
+        Some(_) => Err(Status::unsupported_media_type(&SUPPORTED_TYPES)),
     }
 }
 
-const PATCHES: [(&str, PatchType); 4] = [
+const PATCH_TYPES: [(&str, PatchType); 4] = [
     ("application/json-patch+json", PatchType::Json),
     ("application/merge-patch+json", PatchType::Merge),
     ("application/strategic-merge-patch+json", PatchType::Strategic),
     ("application/apply-patch+yaml", PatchType::Apply),
 ];
 
-/// Which patch the body is, or 415.
+/// Returns the patch type of the request body, or 415.
 pub fn patch_type(headers: &HeaderMap) -> Result<(&'static str, PatchType), Status> {
     let sent = content_type(headers).unwrap_or_default();
-    PATCHES
+    PATCH_TYPES
         .into_iter()
         .find(|(name, _)| *name == sent)
-        .ok_or_else(|| Status::unsupported_media_type(&PATCHES.map(|(name, _)| name)))
+        .ok_or_else(|| Status::unsupported_media_type(&PATCH_TYPES.map(|(name, _)| name)))
 }
 
 fn content_type(headers: &HeaderMap) -> Option<String> {
     let sent = headers.get(CONTENT_TYPE)?.to_str().ok()?;
     Some(sent.split(';').next().unwrap_or_default().trim().to_ascii_lowercase())
+}
+
+/// The response may be of a different kind than the resource (Scale, TokenRequest). Custom resources support only
+/// metadata.
+pub(crate) fn protobuf_support_of(resource: &Resource) -> ProtobufSupport {
+    let kind = registry().by_resource(&resource.group, &resource.version, &resource.resource);
+    let is_known = kind.is_some_and(|kind| {
+        let subresource = resource.subresource.as_deref().and_then(|it| kind.subresource(it));
+        match subresource {
+            Some(subresource) if subresource.group.is_empty() => {
+                protobuf::supports(subresource.version, subresource.kind)
+            }
+            Some(subresource) => protobuf::supports(
+                &format!("{}/{}", subresource.group, subresource.version),
+                subresource.kind,
+            ),
+            None => protobuf::supports(&kind.api_version(), kind.kind),
+        }
+    });
+    if is_known { ProtobufSupport::Object } else { ProtobufSupport::Metadata }
 }
 
 #[cfg(test)]

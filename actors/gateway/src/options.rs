@@ -1,18 +1,18 @@
-//! The query of an API request as typed options, and the refusals of those that make no sense.
+//! Parses the query of an API request into typed options, and rejects invalid ones.
 //!
-//! A value of the wrong type is 400, a value that is not allowed is 422 with the field
-//! (apimachinery pkg/apis/meta/v1/validation, pkg/apis/meta/internalversion/validation). Unknown names are ignored.
+//! A value of the wrong type gives 400; a value that is not allowed gives 422 with the field (apimachinery
+//! pkg/apis/meta/v1/validation, pkg/apis/meta/internalversion/validation). Unknown parameters are ignored.
 
 use kactor_api::{
-    Bookmarks, Conflicts, DryRun, FieldValidation, Form, InitialEvents, Options, Propagation,
-    VersionMatch,
+    ApplyConflicts, Bookmarks, DryRun, FieldValidation, InitialEvents, Options, Propagation,
+    ResponseFormat, VersionMatch,
 };
-use kactor_api::{Reason, Status};
-use kactor_objects::status::{Cause, Details};
+use kactor_api::{Status, StatusReason};
+use kactor_objects::status::{StatusCause, StatusDetails};
 
 use crate::query::Query;
 
-/// Options of a watch that other reads have not.
+/// The options that only a watch has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchOptions {
     pub initial: InitialEvents,
@@ -20,9 +20,9 @@ pub struct WatchOptions {
     pub timeout_seconds: Option<u64>,
 }
 
-/// What is done, as far as options differ by it.
+/// The operation, which determines the options that apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Use {
+pub enum OptionsVerb {
     Get,
     List,
     Watch,
@@ -33,8 +33,8 @@ pub enum Use {
     DeleteCollection,
 }
 
-impl Use {
-    /// The options object that Kubernetes names in a refusal.
+impl OptionsVerb {
+    /// The options kind that Kubernetes names in an error.
     fn kind(self) -> &'static str {
         match self {
             Self::Get => "GetOptions",
@@ -46,54 +46,50 @@ impl Use {
         }
     }
 
-    fn selects(self) -> bool {
+    fn has_selectors(self) -> bool {
         matches!(self, Self::List | Self::Watch | Self::DeleteCollection)
     }
 
-    fn writes(self) -> bool {
+    fn is_write(self) -> bool {
         !matches!(self, Self::Get | Self::List | Self::Watch)
     }
 }
 
-/// Reads the options that `of` has; `form` comes from content negotiation.
-pub fn parse(query: &Query, of: Use, form: Form) -> Result<Options, Status> {
-    let mut options = Options { form, ..Options::default() };
-    if matches!(of, Use::Get) || of.selects() {
-        options.resource_version = query.text("resourceVersion");
+/// Parses the options of `verb`. `form` comes from content negotiation.
+pub fn parse(query: &Query, verb: OptionsVerb, form: ResponseFormat) -> Result<Options, Status> {
+    let mut options = Options { format: form, ..Options::default() };
+    if matches!(verb, OptionsVerb::Get) || verb.has_selectors() {
+        options.resource_version = query.get_non_empty("resourceVersion");
     }
-    if of.selects() {
-        selecting(query, &mut options)?;
-        check_version_match(query, of, &options)?;
+    if verb.has_selectors() {
+        parse_list_options(query, &mut options)?;
+        options.version_match = version_match(query, verb)?;
     }
-    if of.writes() {
-        options.dry_run = dry_run(query, of)?;
-        options.field_validation = field_validation(query, of)?;
+    if verb.is_write() {
+        options.dry_run = dry_run(query, verb)?;
+        options.field_validation = field_validation(query, verb)?;
     }
-    if of == Use::Patch && query.flag("force") {
-        options.conflicts = Conflicts::Force;
+    if matches!(verb, OptionsVerb::Create | OptionsVerb::Update | OptionsVerb::Patch) {
+        check_field_manager(query, verb)?;
     }
-    if matches!(of, Use::Delete | Use::DeleteCollection) {
+    if verb == OptionsVerb::Patch && query.flag("force") {
+        options.conflicts = ApplyConflicts::Force;
+    }
+    if matches!(verb, OptionsVerb::Delete | OptionsVerb::DeleteCollection) {
         options.grace_period_seconds = number(query, "gracePeriodSeconds")?;
-        options.propagation = propagation(query, of)?;
+        options.propagation = propagation(query, verb)?;
     }
     Ok(options)
 }
 
-/// Reads what only a watch has.
+/// Parses the options that only a watch has.
 pub fn parse_watch(query: &Query) -> Result<WatchOptions, Status> {
     let initial = match query.get("sendInitialEvents") {
+        None if is_watch_list_by_default(query) => InitialEvents::Send,
         None => InitialEvents::Unset,
         Some(_) if query.flag("sendInitialEvents") => InitialEvents::Send,
         Some(_) => InitialEvents::Skip,
     };
-    if initial != InitialEvents::Unset && query.get("resourceVersionMatch") != Some("NotOlderThan")
-    {
-        return Err(forbidden(
-            Use::Watch,
-            "resourceVersionMatch",
-            "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
-        ));
-    }
     let bookmarks =
         if query.flag("allowWatchBookmarks") { Bookmarks::Allow } else { Bookmarks::No };
     let timeout_seconds =
@@ -101,80 +97,120 @@ pub fn parse_watch(query: &Query) -> Result<WatchOptions, Status> {
     Ok(WatchOptions { initial, bookmarks, timeout_seconds })
 }
 
-fn selecting(query: &Query, options: &mut Options) -> Result<(), Status> {
-    options.label_selector = query.text("labelSelector");
-    options.field_selector = query.text("fieldSelector");
+fn parse_list_options(query: &Query, options: &mut Options) -> Result<(), Status> {
+    options.label_selector = query.get_non_empty("labelSelector");
+    options.field_selector = query.get_non_empty("fieldSelector");
     options.limit = number(query, "limit")?.and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
-    options.continue_token = query.text("continue");
-    options.version_match = match query.get("resourceVersionMatch") {
-        None | Some("") => None,
-        Some("Exact") => Some(VersionMatch::Exact),
-        Some("NotOlderThan") => Some(VersionMatch::NotOlderThan),
-        Some(other) => {
-            return Err(unsupported(
-                Use::List,
-                "resourceVersionMatch",
-                other,
-                r#""Exact", "NotOlderThan", """#,
-            ));
-        }
-    };
+    options.continue_token = query.get_non_empty("continue");
     Ok(())
 }
 
-fn check_version_match(query: &Query, of: Use, options: &Options) -> Result<(), Status> {
-    let refuse = |why: &str| Err(forbidden(of, "resourceVersionMatch", why));
-    if of != Use::Watch && query.get("sendInitialEvents").is_some() {
-        return Err(forbidden(of, "sendInitialEvents", "sendInitialEvents is forbidden for list"));
+/// A watch that starts with the current objects is a watch list (internalversion `SetListOptionsDefaults`).
+fn is_watch_list_by_default(query: &Query) -> bool {
+    query.get("sendInitialEvents").is_none()
+        && query.get_non_empty("resourceVersionMatch").is_none()
+        && matches!(query.get("resourceVersion"), None | Some("" | "0"))
+}
+
+/// Parses `resourceVersionMatch`, and reports every rule about it and `sendInitialEvents` that the query violates.
+fn version_match(query: &Query, verb: OptionsVerb) -> Result<Option<VersionMatch>, Status> {
+    const FIELD: &str = "resourceVersionMatch";
+    let is_watch = verb == OptionsVerb::Watch;
+    let is_defaulted = is_watch && is_watch_list_by_default(query);
+    let text = if is_defaulted { "NotOlderThan" } else { query.get(FIELD).unwrap_or_default() };
+    let parsed = match text {
+        "NotOlderThan" => Some(VersionMatch::NotOlderThan),
+        "Exact" if !is_watch => Some(VersionMatch::Exact),
+        _ => None,
+    };
+    let has_match = !text.is_empty();
+    let has_initial = is_defaulted || query.get("sendInitialEvents").is_some();
+    let version = query.get("resourceVersion").unwrap_or_default();
+    let supported = if is_watch { r#""NotOlderThan""# } else { r#""Exact", "NotOlderThan", """# };
+    let forbidden =
+        |field, message: &str| (field, "FieldValueForbidden", format!("Forbidden: {message}"));
+    let mut problems = Vec::new();
+    if is_watch && has_initial && parsed.is_none() {
+        problems.push(forbidden(
+            FIELD,
+            "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
+        ));
     }
-    let Some(version_match) = options.version_match else {
+    if is_watch && has_match && !has_initial {
+        problems.push(forbidden(
+            FIELD,
+            "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
+        ));
+    }
+    if !is_watch && has_match && version.is_empty() {
+        problems.push(forbidden(
+            FIELD,
+            "resourceVersionMatch is forbidden unless resourceVersion is provided",
+        ));
+    }
+    if has_match && query.get_non_empty("continue").is_some() {
+        problems
+            .push(forbidden(FIELD, "resourceVersionMatch is forbidden when continue is provided"));
+    }
+    if has_match && parsed.is_none() {
+        let message = format!("Unsupported value: {text:?}: supported values: {supported}");
+        problems.push((FIELD, "FieldValueNotSupported", message));
+    }
+    if parsed == Some(VersionMatch::Exact) && version == "0" {
+        problems.push(forbidden(
+            FIELD,
+            r#"resourceVersionMatch "exact" is forbidden for resourceVersion "0""#,
+        ));
+    }
+    if !is_watch && has_initial {
+        problems.push(forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));
+    }
+    if problems.is_empty() {
+        return Ok(parsed);
+    }
+    let problems: Vec<_> = problems.iter().map(|it| (it.0, it.1, it.2.as_str())).collect();
+    Err(invalid_options("ListOptions", "", "meta.k8s.io", &problems))
+}
+
+/// The name is shown in `managedFields`, so it must be printable. The API checks its length.
+fn check_field_manager(query: &Query, verb: OptionsVerb) -> Result<(), Status> {
+    let name = query.get("fieldManager").unwrap_or_default();
+    let is_unprintable = |it: char| it.is_control() || (it.is_whitespace() && it != ' ');
+    let Some((position, character)) = name.char_indices().find(|(_, it)| is_unprintable(*it))
+    else {
         return Ok(());
     };
-    if of == Use::Watch {
-        return match query.get("sendInitialEvents") {
-            None => refuse(
-                "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
-            ),
-            Some(_) => Ok(()),
-        };
-    }
-    match options.resource_version.as_deref() {
-        _ if options.continue_token.is_some() => {
-            refuse("resourceVersionMatch is forbidden when continue is provided")
-        }
-        None => refuse("resourceVersionMatch is forbidden unless resourceVersion is provided"),
-        Some("0") if version_match == VersionMatch::Exact => {
-            refuse(r#"resourceVersionMatch "exact" is forbidden for resourceVersion "0""#)
-        }
-        Some(_) => Ok(()),
-    }
+    let code = u32::from(character);
+    let message =
+        format!("Invalid value: {name:?}: invalid character U+{code:04X} (at position {position})");
+    Err(invalid(verb, "fieldManager", "FieldValueInvalid", &message))
 }
 
-fn dry_run(query: &Query, of: Use) -> Result<DryRun, Status> {
-    let mut answer = DryRun::No;
+fn dry_run(query: &Query, verb: OptionsVerb) -> Result<DryRun, Status> {
+    let mut mode = DryRun::No;
     for value in query.all("dryRun") {
         match value {
-            "All" => answer = DryRun::All,
+            "All" => mode = DryRun::All,
             "" => {}
-            other => return Err(unsupported(of, "dryRun", other, r#""All""#)),
+            other => return Err(unsupported(verb, "dryRun", other, r#""All""#)),
         }
     }
-    Ok(answer)
+    Ok(mode)
 }
 
-fn field_validation(query: &Query, of: Use) -> Result<FieldValidation, Status> {
+fn field_validation(query: &Query, verb: OptionsVerb) -> Result<FieldValidation, Status> {
     match query.get("fieldValidation") {
         None | Some("") => Ok(FieldValidation::default()),
         Some("Ignore") => Ok(FieldValidation::Ignore),
         Some("Warn") => Ok(FieldValidation::Warn),
         Some("Strict") => Ok(FieldValidation::Strict),
         Some(other) => {
-            Err(unsupported(of, "fieldValidation", other, r#""", "Ignore", "Strict", "Warn""#))
+            Err(unsupported(verb, "fieldValidation", other, r#""", "Ignore", "Strict", "Warn""#))
         }
     }
 }
 
-fn propagation(query: &Query, of: Use) -> Result<Option<Propagation>, Status> {
+fn propagation(query: &Query, verb: OptionsVerb) -> Result<Option<Propagation>, Status> {
     let orphan = query.get("orphanDependents").map(|_| query.flag("orphanDependents"));
     match query.get("propagationPolicy") {
         None | Some("") => Ok(orphan.map(|it| match it {
@@ -182,7 +218,7 @@ fn propagation(query: &Query, of: Use) -> Result<Option<Propagation>, Status> {
             false => Propagation::Background,
         })),
         Some(_) if orphan.is_some() => Err(invalid(
-            of,
+            verb,
             "propagationPolicy",
             "FieldValueInvalid",
             "Invalid value: orphanDependents and deletionPropagation cannot be both set",
@@ -191,7 +227,7 @@ fn propagation(query: &Query, of: Use) -> Result<Option<Propagation>, Status> {
         Some("Background") => Ok(Some(Propagation::Background)),
         Some("Foreground") => Ok(Some(Propagation::Foreground)),
         Some(other) => Err(unsupported(
-            of,
+            verb,
             "propagationPolicy",
             other,
             r#""Background", "Foreground", "Orphan""#,
@@ -203,20 +239,16 @@ fn number(query: &Query, name: &str) -> Result<Option<i64>, Status> {
     query.number(name).map_err(Status::bad_request)
 }
 
-fn unsupported(of: Use, field: &str, value: &str, supported: &str) -> Status {
-    let why = format!("Unsupported value: {value:?}: supported values: {supported}");
-    invalid(of, field, "FieldValueNotSupported", &why)
+fn unsupported(verb: OptionsVerb, field: &str, value: &str, supported: &str) -> Status {
+    let message = format!("Unsupported value: {value:?}: supported values: {supported}");
+    invalid(verb, field, "FieldValueNotSupported", &message)
 }
 
-fn forbidden(of: Use, field: &str, why: &str) -> Status {
-    invalid(of, field, "FieldValueForbidden", &format!("Forbidden: {why}"))
+fn invalid(verb: OptionsVerb, field: &str, reason: &str, body: &str) -> Status {
+    invalid_options(verb.kind(), "", "meta.k8s.io", &[(field, reason, body)])
 }
 
-fn invalid(of: Use, field: &str, reason: &str, body: &str) -> Status {
-    invalid_options(of.kind(), "", "meta.k8s.io", &[(field, reason, body)])
-}
-
-/// 422 for an options object, which is no registered kind: one (field, reason, text) for each problem.
+/// Returns a 422 for an options object, which is not a registered kind. Each problem is (field, reason, message).
 pub fn invalid_options(
     kind: &str,
     name: &str,
@@ -229,26 +261,26 @@ pub fn invalid_options(
     };
     let texts: Vec<String> =
         problems.iter().map(|(field, _, body)| format!("{field}: {body}")).collect();
-    let all = match texts.as_slice() {
+    let summary = match texts.as_slice() {
         [one] => one.clone(),
-        many => format!("[{}]", many.join(", ")),
+        messages => format!("[{}]", messages.join(", ")),
     };
     let causes = problems
         .iter()
-        .map(|(field, reason, body)| Cause {
+        .map(|(field, reason, body)| StatusCause {
             reason: (*reason).to_owned(),
             message: (*body).to_owned(),
             field: (*field).to_owned(),
         })
         .collect();
     let mut status =
-        Status::new(Reason::Invalid, format!("{qualified} {name:?} is invalid: {all}"));
-    status.details = Some(Box::new(Details {
+        Status::new(StatusReason::Invalid, format!("{qualified} {name:?} is invalid: {summary}"));
+    status.details = Some(Box::new(StatusDetails {
         name: name.to_owned(),
         group: group.to_owned(),
         kind: kind.to_owned(),
         causes,
-        ..Details::default()
+        ..StatusDetails::default()
     }));
     status
 }

@@ -1,17 +1,18 @@
-//! Kubernetes' protobuf, read and written as the JSON tree of the same object: client-go since 1.33 sends and asks for it
-//! without being told.
+//! Kubernetes protobuf, converted to and from the JSON value of the same object. Since 1.33, client-go uses protobuf by
+//! default.
 //!
-//! An `envelope` names version and kind; the object inside has no names at all, so numbers and forms of fields are `facts`.
-//! `decode` and `encode` walk a message and a tree by them, over `wire`, which knows no type.
+//! The `envelope` holds the version and kind. The object inside has no field names, so field numbers and types come
+//! from `descriptors`. `decode` and `encode` use them to walk a message or a JSON value, on top of the untyped `wire`
+//! format.
 
 mod decode;
+mod descriptors;
 mod encode;
 mod envelope;
-mod facts;
 mod wire;
 
-pub use envelope::{decode, encode, encode_list, frame};
-pub use facts::knows;
+pub use descriptors::supports;
+pub use envelope::{decode, encode, encode_list, encode_watch_frame};
 
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 

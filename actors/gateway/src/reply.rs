@@ -1,7 +1,8 @@
-//! What the gateway answers with: bodies that are chunks, compressed chunks or an endless stream, and their headers.
+//! HTTP responses of the API server: bodies that are chunks, compressed chunks or an unbounded stream, and their
+//! headers.
 //!
-//! A list's chunks are never copied together; gzip compresses one chunk at a time, when the connection asks for it,
-//! so a slow client holds its chunks and nothing more. Every error leaves as a `Status` (design section 13).
+//! A list's chunks are never concatenated. gzip compresses one chunk at a time, when the connection polls for it, so a
+//! slow client holds only its chunks. Every error is sent as a `Status`.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -22,12 +23,13 @@ use hyper::body::{Body, Frame, SizeHint};
 use kactor_objects::status::Status;
 use serde_json::Value;
 
-/// Smaller answers are not worth compressing (k8s.io/apiserver: 128 KiB).
+/// Smaller responses are not worth compressing (k8s.io/apiserver: 128 KiB).
 const GZIP_BYTES_MIN: usize = 128 * 1024;
-/// A chunk is cut to this before it is compressed, so that one poll does a bounded amount of work.
+/// Chunks are compressed in steps of this size, so that one poll does a bounded amount of work.
 const GZIP_STEP_BYTES: usize = 64 * 1024;
 
-/// What the warnings of one answer may hold together, and each of them when they hold more (k8s.io/apiserver).
+/// The maximum total length of a response's warnings, and the length that each is truncated to if they exceed it
+/// (k8s.io/apiserver).
 const WARNINGS_CHARS_MAX: usize = 4096;
 const WARNING_CHARS_MAX: usize = 256;
 
@@ -38,26 +40,26 @@ pub static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 pub type Reply = Response<ReplyBody>;
 
-/// The body of an answer.
+/// The body of a response.
 pub enum ReplyBody {
     Chunks(VecDeque<Bytes>),
-    Gzip(Box<Compressing>),
-    /// A watch, a log, or what is passed on; it ends where the connection ends. An error aborts the client's connection, so
-    /// that what broke off never looks whole.
+    Gzip(Box<GzipStream>),
+    /// A watch, a log or a proxied response. An error aborts the client's connection, so that a truncated stream never
+    /// looks complete.
     Stream(Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>),
 }
 
 /// Chunks that are compressed as they are sent.
-pub struct Compressing {
+pub struct GzipStream {
     chunks: VecDeque<Bytes>,
     encoder: Option<GzEncoder<Vec<u8>>>,
 }
 
-impl Compressing {
+impl GzipStream {
     fn next(&mut self) -> Option<Bytes> {
         loop {
             let encoder = self.encoder.as_mut()?;
-            let done = match self.chunks.pop_front() {
+            let compressed = match self.chunks.pop_front() {
                 Some(mut chunk) => {
                     let step = chunk.split_to(chunk.len().min(GZIP_STEP_BYTES));
                     if !chunk.is_empty() {
@@ -71,8 +73,8 @@ impl Compressing {
                     encoder.finish().expect("writing into memory does not fail")
                 }
             };
-            if !done.is_empty() {
-                return Some(Bytes::from(done));
+            if !compressed.is_empty() {
+                return Some(Bytes::from(compressed));
             }
         }
     }
@@ -83,42 +85,47 @@ impl ReplyBody {
         Self::Chunks(VecDeque::new())
     }
 
-    pub fn of(chunks: impl IntoIterator<Item = Bytes>) -> Self {
+    pub fn from_chunks(chunks: impl IntoIterator<Item = Bytes>) -> Self {
         Self::Chunks(chunks.into_iter().filter(|it| !it.is_empty()).collect())
     }
 
     pub fn stream(stream: impl Stream<Item = Bytes> + Send + 'static) -> Self {
-        Self::passed_on(stream.map(Ok::<_, io::Error>))
+        Self::try_stream(stream.map(Ok::<_, io::Error>))
     }
 
-    /// What comes from elsewhere, and may break off.
-    pub fn passed_on(stream: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Self {
+    /// A stream that can fail, such as a proxied response.
+    pub fn try_stream(stream: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Self {
         Self::Stream(Box::pin(stream))
     }
 
-    /// Breaks a stream off that has not ended when `late` comes.
-    pub fn until(self, late: impl Future<Output = ()> + Send + 'static) -> Self {
-        let pieces = match self {
-            Self::Stream(pieces) => pieces,
+    /// Aborts a stream that has not ended when `timeout` completes.
+    pub fn with_timeout(self, timeout: impl Future<Output = ()> + Send + 'static) -> Self {
+        let chunks = match self {
+            Self::Stream(chunks) => chunks,
             other => return other,
         };
-        let ended = stream::once(ready(None));
-        let late = late.map(|()| Some(Err(io::Error::from(io::ErrorKind::TimedOut))));
-        let all = stream::select(pieces.map(Some).chain(ended), stream::once(late));
-        Self::passed_on(all.take_while(|it| ready(it.is_some())).filter_map(ready))
+        let end_marker = stream::once(ready(None));
+        let timeout = timeout.map(|()| Some(Err(io::Error::from(io::ErrorKind::TimedOut))));
+        let with_timeout =
+            stream::select(chunks.map(Some).chain(end_marker), stream::once(timeout));
+        Self::try_stream(with_timeout.take_while(|it| ready(it.is_some())).filter_map(ready))
     }
 
-    /// Keeps `held` until a stream is over; what is no stream drops it now.
-    pub fn until_over(self, held: impl Send + 'static) -> Self {
+    /// Holds `held` until the stream is dropped. Any other body drops it immediately.
+    pub fn hold_until_end(self, held: impl Send + 'static) -> Self {
         match self {
-            Self::Stream(pieces) => Self::passed_on(pieces.inspect(move |_| {
+            Self::Stream(chunks) => Self::try_stream(chunks.inspect(move |_| {
                 let _ = &held;
             })),
             other => other,
         }
     }
 
-    /// Of what is no stream, before it is compressed.
+    pub(crate) fn is_stream(&self) -> bool {
+        matches!(self, Self::Stream(_))
+    }
+
+    /// The uncompressed length; 0 for a stream.
     pub(crate) fn bytes_len(&self) -> usize {
         match self {
             Self::Chunks(chunks) => chunks.iter().map(Bytes::len).sum(),
@@ -137,7 +144,7 @@ impl Body for ReplyBody {
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let next = match self.get_mut() {
             Self::Chunks(chunks) => Poll::Ready(chunks.pop_front().map(Ok)),
-            Self::Gzip(compressing) => Poll::Ready(compressing.next().map(Ok)),
+            Self::Gzip(gzip) => Poll::Ready(gzip.next().map(Ok)),
             Self::Stream(stream) => stream.as_mut().poll_next(cx),
         };
         next.map(|it| it.map(|it| it.map(Frame::data)))
@@ -155,7 +162,7 @@ impl Body for ReplyBody {
     }
 }
 
-/// An answer with this body; `content_type` is one of the constants of this file or what was negotiated.
+/// Builds a response. `content_type` is one of this module's constants or the negotiated type.
 pub fn with_body(code: u16, content_type: &str, body: ReplyBody) -> Reply {
     let mut reply = Response::new(body);
     *reply.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -167,11 +174,11 @@ pub fn with_body(code: u16, content_type: &str, body: ReplyBody) -> Reply {
 }
 
 pub fn bytes(code: u16, content_type: &str, bytes: impl Into<Bytes>) -> Reply {
-    with_body(code, content_type, ReplyBody::of([bytes.into()]))
+    with_body(code, content_type, ReplyBody::from_chunks([bytes.into()]))
 }
 
-pub fn json(code: u16, tree: &Value) -> Reply {
-    let mut text = serde_json::to_vec(tree).expect("a tree has string keys only");
+pub fn json(code: u16, value: &Value) -> Reply {
+    let mut text = serde_json::to_vec(value).expect("a JSON value has only string keys");
     text.push(b'\n');
     bytes(code, JSON, text)
 }
@@ -183,7 +190,7 @@ pub fn text(code: u16, text: impl Into<String>) -> Reply {
     reply
 }
 
-/// A refusal as JSON: what clients switch on.
+/// Builds an error response with a JSON `Status`.
 pub fn status(status: &Status) -> Reply {
     let mut reply = json(status.code, &status.to_json());
     if let Some(seconds) = status.retry_after_seconds() {
@@ -192,8 +199,8 @@ pub fn status(status: &Status) -> Reply {
     reply
 }
 
-/// Whether `Accept-Encoding` names gzip, and not with the weight 0, by which a client refuses it.
-pub fn takes_gzip(request: &HeaderMap) -> bool {
+/// Whether `Accept-Encoding` lists gzip with a non-zero weight.
+pub fn accepts_gzip(request: &HeaderMap) -> bool {
     let encodings = request.get_all(http::header::ACCEPT_ENCODING).iter();
     encodings.filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(',')).any(|it| {
         let mut parts = it.split(';').map(str::trim);
@@ -203,15 +210,15 @@ pub fn takes_gzip(request: &HeaderMap) -> bool {
     })
 }
 
-/// Compresses a large body that is plain when the client takes gzip.
+/// Compresses a large unencoded body if the client accepts gzip.
 pub fn compress(mut reply: Reply, request: &HeaderMap) -> Reply {
     let is_encoded = reply.headers().contains_key(CONTENT_ENCODING);
-    if is_encoded || reply.body().bytes_len() < GZIP_BYTES_MIN || !takes_gzip(request) {
+    if is_encoded || reply.body().bytes_len() < GZIP_BYTES_MIN || !accepts_gzip(request) {
         return reply;
     }
     let body = std::mem::replace(reply.body_mut(), ReplyBody::empty());
     *reply.body_mut() = match body {
-        ReplyBody::Chunks(chunks) => ReplyBody::Gzip(Box::new(Compressing {
+        ReplyBody::Chunks(chunks) => ReplyBody::Gzip(Box::new(GzipStream {
             chunks,
             encoder: Some(GzEncoder::new(Vec::new(), Compression::fast())),
         })),
@@ -223,18 +230,20 @@ pub fn compress(mut reply: Reply, request: &HeaderMap) -> Reply {
     reply
 }
 
-/// One `Warning` header for each text (RFC 7234, code 299, no agent). Where they are too long together, each is cut.
-pub fn warn(reply: &mut Reply, warnings: &[String]) {
+/// Adds one `Warning` header per message (RFC 7234, code 299, no agent). If they are too long in total, each is
+/// truncated.
+pub fn add_warnings(reply: &mut Reply, warnings: &[String]) {
     let n_chars: usize = warnings.iter().map(|it| it.chars().count()).sum();
-    let fit = n_chars <= WARNINGS_CHARS_MAX;
-    let n_each = if fit { WARNINGS_CHARS_MAX } else { WARNING_CHARS_MAX };
-    let mut n_said = 0;
+    let all_fit = n_chars <= WARNINGS_CHARS_MAX;
+    let chars_max_each = if all_fit { WARNINGS_CHARS_MAX } else { WARNING_CHARS_MAX };
+    let mut n_written = 0;
     for warning in warnings {
-        if n_said >= WARNINGS_CHARS_MAX {
+        if n_written >= WARNINGS_CHARS_MAX {
             return;
         }
-        let clean: String = warning.chars().filter(|it| !it.is_control()).take(n_each).collect();
-        n_said += clean.chars().count();
+        let clean: String =
+            warning.chars().filter(|it| !it.is_control()).take(chars_max_each).collect();
+        n_written += clean.chars().count();
         let quoted = clean.replace('\\', "\\\\").replace('"', "\\\"");
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes()) {
             reply.headers_mut().append(http::header::WARNING, value);

@@ -1,103 +1,101 @@
-//! Serving certificates of a host that runs for longer than they last: issued anew after two thirds of their time, and when
-//! the clock was set back to before they begin, for then clients refuse them.
+//! Rotates the serving certificates of a long-running host. A certificate is reissued after two thirds of its lifetime,
+//! or when the clock was set back to before it became valid, because clients would then reject it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::certificates::renew_at;
+use kactor_protocol::ErrorChain;
+use kactor_protocol::certificates::renewal_time;
 use kactor_protocol::time::Timestamp;
-use kactor_runtime::env::{Env, Lane, TaskHandle};
+use kactor_runtime::env::{Env, Executor, TaskHandle};
 use rustls::ServerConfig;
 
-use crate::pki::{Identity, PkiError, validity};
-use crate::tls::{self, ClientCertificates, ServingCertificate, TlsError};
+use crate::pki::{PkiError, TlsIdentity, validity};
+use crate::tls::{self, ClientCertChecker, ServingCertificate, TlsError};
 
-/// How often the wall clock is looked at: it may jump.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
-const LOOK_EVERY_MIN: Duration = Duration::from_secs(1);
-/// After one could not be issued.
-const PAUSE: Duration = Duration::from_secs(600);
+/// How often the wall clock is checked, because it may jump.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// How long to wait after a failed attempt.
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Issues a serving certificate; called again and again.
-pub type IssueServing = Arc<dyn Fn() -> Result<Identity, PkiError> + Send + Sync>;
+/// Issues a serving certificate. Called for every renewal.
+pub type IssueServingCertFn = Arc<dyn Fn() -> Result<TlsIdentity, PkiError> + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
-pub enum ServingError {
-    #[error("issuing the serving certificate failed")]
+pub enum ServingCertError {
+    #[error("failed to issue the serving certificate")]
     Issue(#[from] PkiError),
-    #[error("setting up TLS failed")]
+    #[error("failed to set up TLS")]
     Tls(#[from] TlsError),
 }
 
-/// When a certificate is of use, and when another shall take its place.
+/// When a certificate becomes valid, and when it should be renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Term {
-    from: Timestamp,
+pub struct RenewalSchedule {
+    not_before: Timestamp,
     renew_at: Timestamp,
 }
 
-impl Term {
-    /// Of a PEM certificate; one that can't be read is due.
-    pub fn of(certificate: &str) -> Self {
-        let (from, until) = validity(certificate).unwrap_or_default();
-        Self { from, renew_at: renew_at(from, until) }
+impl RenewalSchedule {
+    /// Reads the schedule from a PEM certificate. One that cannot be parsed is due immediately.
+    pub fn from_pem(certificate: &str) -> Self {
+        let (not_before, not_after) = validity(certificate).unwrap_or_default();
+        Self { not_before, renew_at: renewal_time(not_before, not_after) }
     }
 
-    /// Not valid yet: it was issued while the clock was ahead.
+    /// A certificate that is not valid yet is also due: it was issued while the clock was ahead.
     pub fn is_due(&self, now: Timestamp) -> bool {
-        now < self.from || now >= self.renew_at
+        now < self.not_before || now >= self.renew_at
     }
 
-    /// Until the next look at the clock.
-    fn pause(&self, now: Timestamp) -> Duration {
-        self.renew_at.since(now).clamp(LOOK_EVERY_MIN, LOOK_EVERY)
+    /// The time until the next check.
+    fn next_check_in(&self, now: Timestamp) -> Duration {
+        self.renew_at.since(now).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL)
     }
 }
 
-/// TLS of a listener that shows what `issue` gives, now and whenever it is due. It is kept fresh until the process ends.
+/// Builds a listener's TLS configuration with a certificate from `issue`, which is renewed until the process exits.
 pub fn server(
     env: &Env,
     ca_pem: &str,
-    issue: IssueServing,
-) -> Result<(Arc<ServerConfig>, ClientCertificates), ServingError> {
+    issue: IssueServingCertFn,
+) -> Result<(Arc<ServerConfig>, ClientCertChecker), ServingCertError> {
     let first = issue()?;
     let serving = Arc::new(ServingCertificate::new(&first)?);
-    let tls = tls::server_showing(&serving, ca_pem)?;
-    keep_fresh(env, serving, &first, issue);
+    let tls = tls::server_with_rotation(&serving, ca_pem)?;
+    spawn_renewal(env, serving, &first, issue);
     Ok(tls)
 }
 
-/// Replaces `serving`, which shows `first` now, whenever its certificate is due. It runs until it is aborted.
-pub fn keep_fresh(
+/// Renews `serving`, which currently holds `first`, whenever it is due. Runs until the task is aborted.
+pub fn spawn_renewal(
     env: &Env,
     serving: Arc<ServingCertificate>,
-    first: &Identity,
-    issue: IssueServing,
+    first: &TlsIdentity,
+    issue: IssueServingCertFn,
 ) -> TaskHandle {
-    let mut term = Term::of(&first.cert_pem);
-    let on = env.clone();
-    env.spawn(Lane::Control, async move {
+    let mut schedule = RenewalSchedule::from_pem(&first.cert_pem);
+    let task_env = env.clone();
+    env.spawn(Executor::Control, async move {
         loop {
-            on.sleep(term.pause(on.wall())).await;
-            if !term.is_due(on.wall()) {
+            task_env.sleep(schedule.next_check_in(task_env.wall())).await;
+            if !schedule.is_due(task_env.wall()) {
                 continue;
             }
-            let renewed = issue().map_err(|it| it.to_string()).and_then(|identity| {
-                serving.set(&identity).map_err(|it| it.to_string())?;
+            let renewed = issue().map_err(ServingCertError::Issue).and_then(|identity| {
+                serving.set(&identity)?;
                 Ok(identity)
             });
             match renewed {
                 Ok(identity) => {
-                    term = Term::of(&identity.cert_pem);
-                    let next = term.renew_at.rfc3339();
-                    tracing::info!(next, "a serving certificate was issued anew");
+                    schedule = RenewalSchedule::from_pem(&identity.cert_pem);
+                    let next = schedule.renew_at.rfc3339();
+                    tracing::info!(next, "renewed a serving certificate");
                 }
                 Err(error) => {
-                    tracing::warn!(
-                        error,
-                        "a serving certificate can't be issued anew; tried again"
-                    );
-                    on.sleep(PAUSE).await;
+                    tracing::warn!(error = %ErrorChain(&error), "failed to renew a serving certificate; will retry");
+                    task_env.sleep(RETRY_INTERVAL).await;
                 }
             }
         }
@@ -108,27 +106,27 @@ pub fn keep_fresh(
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use kactor_runtime::env::{BoxFuture, Clock, Machine};
+    use kactor_runtime::env::{BoxFuture, Clock, HostRuntime};
     use tokio::sync::watch;
 
     use super::*;
     use crate::pki::{Pki, ServingNames};
 
     #[test]
-    fn a_certificate_is_due_after_two_thirds_of_its_time_and_before_it_begins() {
-        let term = Term { from: Timestamp(1_000), renew_at: Timestamp(3_000) };
-        let due = [999, 1_000, 2_999, 3_000].map(|it| term.is_due(Timestamp(it)));
+    fn certificate_is_due_after_two_thirds_and_before_validity() {
+        let schedule = RenewalSchedule { not_before: Timestamp(1_000), renew_at: Timestamp(3_000) };
+        let due = [999, 1_000, 2_999, 3_000].map(|it| schedule.is_due(Timestamp(it)));
         assert_eq!(due, [true, false, false, true]);
-        assert!(Term::of("no certificate").is_due(Timestamp(0)));
+        assert!(RenewalSchedule::from_pem("no certificate").is_due(Timestamp(0)));
     }
 
-    /// The machine's clock, as far ahead as it was set, with nights that pass in a moment.
-    struct Ahead {
+    /// The host's clock with an adjustable offset, and sleeps that end almost immediately.
+    struct SkewedClock {
         clock: Arc<dyn Clock>,
         ahead_ms: AtomicU64,
     }
 
-    impl Clock for Ahead {
+    impl Clock for SkewedClock {
         fn wall(&self) -> Timestamp {
             Timestamp(self.clock.wall().0 + self.ahead_ms.load(Ordering::SeqCst))
         }
@@ -143,40 +141,41 @@ mod tests {
     }
 
     #[test]
-    fn what_was_issued_while_the_clock_was_ahead_is_replaced_once_it_is_set_back() {
-        let machine = Machine::with_gateway_lanes(1);
+    fn reissues_certificate_after_clock_is_set_back() {
+        let runtime = HostRuntime::with_http_executors(1);
         let year_ms = 366 * 24 * 60 * 60 * 1000;
-        let clock = machine.env().clock.clone();
-        let ahead = Arc::new(Ahead { clock, ahead_ms: AtomicU64::new(year_ms) });
-        let env = Env { clock: ahead.clone(), ..machine.env().clone() };
+        let clock = runtime.env().clock.clone();
+        let skewed = Arc::new(SkewedClock { clock, ahead_ms: AtomicU64::new(year_ms) });
+        let env = Env { clock: skewed.clone(), ..runtime.env().clone() };
         let dir = tempfile::tempdir().unwrap();
-        let pki = machine.block_on(Pki::open(&env, dir.path())).unwrap().unwrap();
-        // Clients look at the authority's dates too.
-        let (from, _) = validity(pki.ca_pem()).unwrap();
-        assert!(from < machine.env().wall(), "{from}");
+        let pki = runtime.block_on(Pki::open(&env, dir.path())).unwrap().unwrap();
+        // Clients check the CA's validity too.
+        let (not_before, _) = validity(pki.ca_pem()).unwrap();
+        assert!(not_before < runtime.env().wall(), "{not_before}");
         let names = ServingNames {
             host: "test".to_owned(),
             cluster_domain: "cluster.local".to_owned(),
             addresses: Vec::new(),
         };
-        let (told, mut terms) = watch::channel(None);
-        let on = env.clone();
-        let issue: IssueServing = Arc::new(move || {
-            let identity = pki.issue_serving(&on, &names)?;
-            told.send_replace(Some(Term::of(&identity.cert_pem)));
+        let (sender, mut schedules) = watch::channel(None);
+        let task_env = env.clone();
+        let issue: IssueServingCertFn = Arc::new(move || {
+            let identity = pki.issue_serving(&task_env, &names)?;
+            sender.send_replace(Some(RenewalSchedule::from_pem(&identity.cert_pem)));
             Ok(identity)
         });
         let first = issue().unwrap();
-        let now = machine.env().wall();
+        let now = runtime.env().wall();
         assert!(
-            Term::of(&first.cert_pem).is_due(now) && !Term::of(&first.cert_pem).is_due(env.wall())
+            RenewalSchedule::from_pem(&first.cert_pem).is_due(now)
+                && !RenewalSchedule::from_pem(&first.cert_pem).is_due(env.wall())
         );
         let serving = Arc::new(ServingCertificate::new(&first).unwrap());
-        let keeping = keep_fresh(&env, serving, &first, issue);
-        ahead.ahead_ms.store(0, Ordering::SeqCst);
+        let renewal = spawn_renewal(&env, serving, &first, issue);
+        skewed.ahead_ms.store(0, Ordering::SeqCst);
         let replaced =
-            async { terms.wait_for(|it| it.is_some_and(|it| !it.is_due(now))).await.map(drop) };
-        machine.block_on(replaced).unwrap().unwrap();
-        keeping.abort();
+            async { schedules.wait_for(|it| it.is_some_and(|it| !it.is_due(now))).await.map(drop) };
+        runtime.block_on(replaced).unwrap().unwrap();
+        renewal.abort();
     }
 }

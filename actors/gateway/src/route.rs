@@ -1,40 +1,40 @@
-//! What a path names: an API resource, a document of discovery, or one of the endpoints beside the API.
+//! Parses a request path into an API resource, a discovery document, or a non-resource endpoint.
 //!
-//! No table of routes: the grammar of Kubernetes' paths is small and its kinds are data
-//! (k8s.io/apiserver pkg/endpoints/request/requestinfo.go). Whether the kind exists is the API's to say.
+//! There is no route table: the grammar of Kubernetes paths is small, and the kinds are data (k8s.io/apiserver
+//! pkg/endpoints/request/requestinfo.go). Whether a kind exists is up to the API.
 
 use kactor_api::Resource;
 
-use crate::query::{Plus, decode};
+use crate::query::{PlusDecoding, decode};
 
-/// Deeper paths name nothing that is served.
+/// No served path has more segments.
 const SEGMENTS_MAX: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Route {
     Resource {
         resource: Resource,
-        /// `/api/v1/watch/…`, the old way to ask for a watch.
+        /// `/api/v1/watch/…`, the deprecated way to request a watch.
         prefixed_watch: bool,
-        /// What follows the subresource: `/proxy/some/path`.
+        /// The segments after the subresource, as in `/proxy/some/path`.
         rest: Vec<String>,
     },
-    Document(Document),
-    System(System),
-    /// Nothing is served there.
+    Discovery(DiscoveryEndpoint),
+    SystemEndpoint(SystemEndpoint),
+    /// Nothing is served at this path.
     Unknown,
 }
 
 impl Route {
-    /// Whether anybody may ask here, whatever authenticators and authorizers say.
-    pub fn is_open(&self) -> bool {
-        matches!(self, Self::System(System::Authority | System::Join))
+    /// Whether the route bypasses authentication and authorization.
+    pub fn is_public(&self) -> bool {
+        matches!(self, Self::SystemEndpoint(SystemEndpoint::Ca | SystemEndpoint::Join))
     }
 }
 
-/// What describes the API.
+/// An endpoint that describes the API: discovery, OpenAPI, the version, or OIDC discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Document {
+pub enum DiscoveryEndpoint {
     /// `/`
     Paths,
     /// `/api`
@@ -43,13 +43,13 @@ pub enum Document {
     Groups,
     /// `/apis/GROUP`
     Group(String),
-    /// `/api/v1` (an empty group), `/apis/GROUP/VERSION`
+    /// `/api/v1` (with an empty group) or `/apis/GROUP/VERSION`
     Resources { group: String, version: String },
     /// `/openapi/v2`
     OpenApiV2,
     /// `/openapi/v3`
     OpenApiV3Index,
-    /// `/openapi/v3/PATH`, PATH such as `apis/apps/v1`
+    /// `/openapi/v3/PATH`, with a PATH such as `apis/apps/v1`
     OpenApiV3(String),
     /// `/version`
     Version,
@@ -59,16 +59,16 @@ pub enum Document {
     KeySet,
 }
 
-/// What runs beside the API.
+/// An endpoint that is not part of the Kubernetes resource API.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum System {
+pub enum SystemEndpoint {
     Health {
-        probe: Probe,
+        probe: HealthEndpoint,
         check: Option<String>,
     },
     Metrics,
     /// `/kactor/v1/insight`
-    Insight,
+    Inspect,
     /// `/kactor/v1/whatif`
     WhatIf,
     /// `/kactor/v1/status`
@@ -80,19 +80,19 @@ pub enum System {
     /// `/kactor/v1/cluster`
     Cluster,
     /// `/kactor/v1/ca`
-    Authority,
+    Ca,
     /// `/kactor/v1/join`
     Join,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Probe {
+pub enum HealthEndpoint {
     Healthz,
     Livez,
     Readyz,
 }
 
-impl Probe {
+impl HealthEndpoint {
     pub fn name(self) -> &'static str {
         match self {
             Self::Healthz => "healthz",
@@ -102,85 +102,92 @@ impl Probe {
     }
 }
 
-/// Reads a path as it stands in the URL (still percent-encoded).
-pub fn route(path: &str) -> Route {
+/// Parses a path as it appears in the URL, still percent-encoded.
+pub fn parse_route(path: &str) -> Route {
     let segments: Vec<String> = path
         .split('/')
         .filter(|it| !it.is_empty())
         .take(SEGMENTS_MAX + 1)
-        .map(|it| decode(it, Plus::Plus))
+        .map(|it| decode(it, PlusDecoding::Literal))
         .collect();
     if segments.len() > SEGMENTS_MAX {
         return Route::Unknown;
     }
-    let names: Vec<&str> = segments.iter().map(String::as_str).collect();
-    match names.as_slice() {
-        [] => Route::Document(Document::Paths),
-        ["api"] => Route::Document(Document::CoreVersions),
-        ["apis"] => Route::Document(Document::Groups),
-        ["api", version] => documents("", version),
-        ["apis", group] => Route::Document(Document::Group((*group).to_owned())),
-        ["apis", group, version] => documents(group, version),
-        ["api", version, rest @ ..] => resource("", version, rest),
-        ["apis", group, version, rest @ ..] => resource(group, version, rest),
-        other => beside(other),
+    let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
+    match parts.as_slice() {
+        [] => Route::Discovery(DiscoveryEndpoint::Paths),
+        ["api"] => Route::Discovery(DiscoveryEndpoint::CoreVersions),
+        ["apis"] => Route::Discovery(DiscoveryEndpoint::Groups),
+        ["api", version] => resource_list_route("", version),
+        ["apis", group] => Route::Discovery(DiscoveryEndpoint::Group((*group).to_owned())),
+        ["apis", group, version] => resource_list_route(group, version),
+        ["api", version, rest @ ..] => resource_route("", version, rest),
+        ["apis", group, version, rest @ ..] => resource_route(group, version, rest),
+        other => non_resource_route(other),
     }
 }
 
-fn documents(group: &str, version: &str) -> Route {
-    Route::Document(Document::Resources { group: group.to_owned(), version: version.to_owned() })
+fn resource_list_route(group: &str, version: &str) -> Route {
+    Route::Discovery(DiscoveryEndpoint::Resources {
+        group: group.to_owned(),
+        version: version.to_owned(),
+    })
 }
 
-fn beside(names: &[&str]) -> Route {
+fn non_resource_route(segments: &[&str]) -> Route {
     let health = |probe, check: &[&str]| {
         let check = (!check.is_empty()).then(|| check.join("/"));
-        Route::System(System::Health { probe, check })
+        Route::SystemEndpoint(SystemEndpoint::Health { probe, check })
     };
-    match names {
-        ["healthz", check @ ..] => health(Probe::Healthz, check),
-        ["livez", check @ ..] => health(Probe::Livez, check),
-        ["readyz", check @ ..] => health(Probe::Readyz, check),
-        ["version"] => Route::Document(Document::Version),
-        ["openapi", "v2"] => Route::Document(Document::OpenApiV2),
-        ["openapi", "v3"] => Route::Document(Document::OpenApiV3Index),
-        ["openapi", "v3", path @ ..] => Route::Document(Document::OpenApiV3(path.join("/"))),
-        [".well-known", "openid-configuration"] => Route::Document(Document::OpenIdConfiguration),
-        ["openid", "v1", "jwks"] => Route::Document(Document::KeySet),
-        ["metrics"] => Route::System(System::Metrics),
-        ["kactor", "v1", "insight"] => Route::System(System::Insight),
-        ["kactor", "v1", "whatif"] => Route::System(System::WhatIf),
-        ["kactor", "v1", "status"] => Route::System(System::Status),
-        ["kactor", "v1", "images"] => Route::System(System::Images),
-        ["kactor", "v1", "snapshot"] => Route::System(System::Snapshot),
-        ["kactor", "v1", "cluster"] => Route::System(System::Cluster),
-        ["kactor", "v1", "ca"] => Route::System(System::Authority),
-        ["kactor", "v1", "join"] => Route::System(System::Join),
+    match segments {
+        ["healthz", check @ ..] => health(HealthEndpoint::Healthz, check),
+        ["livez", check @ ..] => health(HealthEndpoint::Livez, check),
+        ["readyz", check @ ..] => health(HealthEndpoint::Readyz, check),
+        ["version"] => Route::Discovery(DiscoveryEndpoint::Version),
+        ["openapi", "v2"] => Route::Discovery(DiscoveryEndpoint::OpenApiV2),
+        ["openapi", "v3"] => Route::Discovery(DiscoveryEndpoint::OpenApiV3Index),
+        ["openapi", "v3", path @ ..] => {
+            Route::Discovery(DiscoveryEndpoint::OpenApiV3(path.join("/")))
+        }
+        [".well-known", "openid-configuration"] => {
+            Route::Discovery(DiscoveryEndpoint::OpenIdConfiguration)
+        }
+        ["openid", "v1", "jwks"] => Route::Discovery(DiscoveryEndpoint::KeySet),
+        ["metrics"] => Route::SystemEndpoint(SystemEndpoint::Metrics),
+        ["kactor", "v1", "insight"] => Route::SystemEndpoint(SystemEndpoint::Inspect),
+        ["kactor", "v1", "whatif"] => Route::SystemEndpoint(SystemEndpoint::WhatIf),
+        ["kactor", "v1", "status"] => Route::SystemEndpoint(SystemEndpoint::Status),
+        ["kactor", "v1", "images"] => Route::SystemEndpoint(SystemEndpoint::Images),
+        ["kactor", "v1", "snapshot"] => Route::SystemEndpoint(SystemEndpoint::Snapshot),
+        ["kactor", "v1", "cluster"] => Route::SystemEndpoint(SystemEndpoint::Cluster),
+        ["kactor", "v1", "ca"] => Route::SystemEndpoint(SystemEndpoint::Ca),
+        ["kactor", "v1", "join"] => Route::SystemEndpoint(SystemEndpoint::Join),
         _ => Route::Unknown,
     }
 }
 
-/// Subresources of a namespace; every other third segment is a resource inside it.
-const OF_NAMESPACES: [&str; 2] = ["status", "finalize"];
+/// The subresources of a Namespace. Any other third segment is a resource inside the namespace.
+const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
-fn resource(group: &str, version: &str, names: &[&str]) -> Route {
-    let (prefixed_watch, names) = match names {
+fn resource_route(group: &str, version: &str, segments: &[&str]) -> Route {
+    let (prefixed_watch, segments) = match segments {
         ["watch", rest @ ..] => (true, rest),
-        all => (false, all),
+        remaining => (false, remaining),
     };
-    let (namespace, names) = match names {
-        ["namespaces", namespace, inner, rest @ ..] if !OF_NAMESPACES.contains(inner) => {
+    let (namespace, segments) = match segments {
+        ["namespaces", namespace, inner, rest @ ..] if !NAMESPACE_SUBRESOURCES.contains(inner) => {
             (Some((*namespace).to_owned()), [&[*inner], rest].concat())
         }
-        all => (None, all.to_vec()),
+        remaining => (None, remaining.to_vec()),
     };
-    let Some((plural, names)) = names.split_first() else {
+    let Some((plural, segments)) = segments.split_first() else {
         return Route::Unknown;
     };
     let mut resource = Resource::new(group, version, plural);
     resource.namespace = namespace;
-    resource.name = names.first().map(|it| (*it).to_owned());
-    resource.subresource = names.get(1).map(|it| (*it).to_owned());
-    let rest = names.iter().skip(2).map(|it| (*it).to_owned()).collect();
+    resource.name = segments.first().map(|it| (*it).to_owned());
+    resource.subresource = segments.get(1).map(|it| (*it).to_owned());
+    let rest = segments.iter().skip(2).map(|it| (*it).to_owned()).collect();
     Route::Resource { resource, prefixed_watch, rest }
 }
 

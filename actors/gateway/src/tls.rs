@@ -1,8 +1,8 @@
-//! TLS for the API: the serving identity, ALPN, and client certificates that are judged after the handshake.
+//! TLS for the API: the serving certificate, ALPN, and client certificates, which are verified after the handshake.
 //!
-//! Kubernetes asks for a client certificate and lets the handshake pass whatever it is; a bad one is then answered
-//! 401 with a Status (k8s.io/apiserver pkg/authentication/request/x509). So the verifier here checks that the
-//! client holds the key and nothing else, and [`ClientCertificates::judge`] checks chain, purpose and dates.
+//! Kubernetes requests a client certificate but completes the handshake whatever it is; an invalid one then gets a 401
+//! with a Status (k8s.io/apiserver pkg/authentication/request/x509). So the handshake only checks that the client holds
+//! the key, and [`ClientCertChecker::verify`] checks the chain, usage and validity.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -22,56 +22,58 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::pki::{Identity, Subject};
+use crate::pki::{CertificateSubject, TlsIdentity};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("{what} is not usable PEM: {reason}")]
+    #[error("{what} is not valid PEM: {reason}")]
     Pem { what: &'static str, reason: String },
-    #[error("the serving certificate and key were refused")]
+    #[error("invalid serving certificate or key")]
     Serving(#[source] rustls::Error),
 }
 
-/// What a connection's client certificate says.
+/// The result of verifying a connection's client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Peer {
-    /// It sent none.
-    Unidentified,
+pub enum ClientIdentity {
+    /// The client sent no certificate.
+    NoCertificate,
     Verified {
-        subject: Subject,
-        /// `X509SHA256=…`: names this very certificate in audit and in `kubectl auth whoami -o yaml`.
+        subject: CertificateSubject,
+        /// `X509SHA256=…`, which identifies this certificate in the audit log and in `kubectl auth whoami -o yaml`.
         credential_id: String,
-        /// SHA-256 of its public key, to which the name of a host is bound.
+        /// The SHA-256 of its public key, which a host's name is bound to.
         key_hash: [u8; 32],
-        /// A connection may outlive it: asked again at each request.
+        /// Checked again on each request, because a connection may outlive the certificate.
         not_after: Timestamp,
     },
-    /// It sent one that is not ours, expired or not for clients: every request is answered 401.
-    Refused(String),
+    /// The certificate is from another CA, expired, or not for client authentication. Requests get a 401.
+    Rejected(String),
 }
 
-/// Judges client certificates against the cluster's CA.
+/// Verifies client certificates against the cluster's CA.
 #[derive(Debug, Clone)]
-pub struct ClientCertificates {
+pub struct ClientCertChecker {
     webpki: Arc<dyn ClientCertVerifier>,
 }
 
-impl ClientCertificates {
-    /// `now` is wall time; chain, dates and the client purpose are checked.
-    pub fn judge(&self, chain: Option<&[CertificateDer<'_>]>, env: &Env) -> Peer {
+impl ClientCertChecker {
+    /// Checks the chain, the validity at the current wall time, and the client authentication usage.
+    pub fn verify(&self, chain: Option<&[CertificateDer<'_>]>, env: &Env) -> ClientIdentity {
         let Some((leaf, intermediates)) = chain.and_then(<[_]>::split_first) else {
-            return Peer::Unidentified;
+            return ClientIdentity::NoCertificate;
         };
         let now = UnixTime::since_unix_epoch(Duration::from_millis(env.wall().0));
         if let Err(error) = self.webpki.verify_client_cert(leaf, intermediates, now) {
-            return Peer::Refused(format!("x509: {error}"));
+            return ClientIdentity::Rejected(format!("x509: {error}"));
         }
         match subject(leaf) {
             Some((subject, key_hash, not_after)) => {
                 let credential_id = credential_id(leaf);
-                Peer::Verified { subject, credential_id, key_hash, not_after }
+                ClientIdentity::Verified { subject, credential_id, key_hash, not_after }
             }
-            None => Peer::Refused("x509: the certificate's subject has no common name".to_owned()),
+            None => ClientIdentity::Rejected(
+                "x509: the certificate's subject has no common name".to_owned(),
+            ),
         }
     }
 }
@@ -82,7 +84,7 @@ fn credential_id(leaf: &CertificateDer<'_>) -> String {
     format!("X509SHA256={hex}")
 }
 
-fn subject(leaf: &CertificateDer<'_>) -> Option<(Subject, [u8; 32], Timestamp)> {
+fn subject(leaf: &CertificateDer<'_>) -> Option<(CertificateSubject, [u8; 32], Timestamp)> {
     let (_, certificate) = X509Certificate::from_der(leaf).ok()?;
     let name = certificate.subject();
     let user = name.iter_common_name().next()?.as_str().ok()?.to_owned();
@@ -94,20 +96,27 @@ fn subject(leaf: &CertificateDer<'_>) -> Option<(Subject, [u8; 32], Timestamp)> 
     let not_after = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
     let key_hash = digest(&SHA256, certificate.public_key().raw);
     let key_hash = key_hash.as_ref().try_into().expect("SHA-256 has 32 bytes");
-    Some((Subject { user, groups }, key_hash, Timestamp::from_seconds(not_after)))
+    Some((CertificateSubject { user, groups }, key_hash, Timestamp::from_seconds(not_after)))
 }
 
-/// What a listener shows to new connections. A later certificate takes its place; live connections notice nothing.
+/// The certificate that a listener presents to new connections. It can be replaced without affecting existing ones.
 #[derive(Debug)]
 pub struct ServingCertificate(Mutex<Arc<CertifiedKey>>);
 
 impl ServingCertificate {
-    pub fn new(serving: &Identity) -> Result<Self, TlsError> {
-        certified(serving).map(|it| Self(Mutex::new(it)))
+    pub fn new(serving: &TlsIdentity) -> Result<Self, TlsError> {
+        certified_key(serving).map(|it| Self(Mutex::new(it)))
     }
 
-    pub fn set(&self, serving: &Identity) -> Result<(), TlsError> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = certified(serving)?;
+    /// The SHA-256 of its public key.
+    pub fn key_hash(&self) -> Option<[u8; 32]> {
+        let current = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (_, certificate) = X509Certificate::from_der(current.cert.first()?).ok()?;
+        digest(&SHA256, certificate.public_key().raw).as_ref().try_into().ok()
+    }
+
+    pub fn set(&self, serving: &TlsIdentity) -> Result<(), TlsError> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = certified_key(serving)?;
         Ok(())
     }
 }
@@ -118,7 +127,7 @@ impl ResolvesServerCert for ServingCertificate {
     }
 }
 
-fn certified(serving: &Identity) -> Result<Arc<CertifiedKey>, TlsError> {
+fn certified_key(serving: &TlsIdentity) -> Result<Arc<CertifiedKey>, TlsError> {
     let chain = certificates("the serving certificate", &serving.cert_pem)?;
     let key = PrivateKeyDer::from_pem_slice(serving.key_pem.as_bytes())
         .map_err(|it| TlsError::Pem { what: "the serving key", reason: it.to_string() })?;
@@ -127,62 +136,62 @@ fn certified(serving: &Identity) -> Result<Arc<CertifiedKey>, TlsError> {
         .map_err(TlsError::Serving)
 }
 
-/// The configuration to serve with, and the judge of what clients show.
+/// Returns the server's TLS configuration and the checker for client certificates.
 pub fn server(
-    serving: &Identity,
+    serving: &TlsIdentity,
     ca_pem: &str,
-) -> Result<(Arc<ServerConfig>, ClientCertificates), TlsError> {
-    server_showing(&Arc::new(ServingCertificate::new(serving)?), ca_pem)
+) -> Result<(Arc<ServerConfig>, ClientCertChecker), TlsError> {
+    server_with_rotation(&Arc::new(ServingCertificate::new(serving)?), ca_pem)
 }
 
-/// As [`server`], with a certificate that may be replaced while connections are served.
-pub fn server_showing(
+/// Like [`server`], with a certificate that can be replaced while serving.
+pub fn server_with_rotation(
     serving: &Arc<ServingCertificate>,
     ca_pem: &str,
-) -> Result<(Arc<ServerConfig>, ClientCertificates), TlsError> {
+) -> Result<(Arc<ServerConfig>, ClientCertChecker), TlsError> {
     let provider = Arc::new(ring_provider::default_provider());
     let webpki = verifier(&provider, ca_pem)?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(TlsError::Serving)?
-        .with_client_cert_verifier(Arc::new(AskForCertificate { webpki: Arc::clone(&webpki) }))
+        .with_client_cert_verifier(Arc::new(OptionalClientAuth { webpki: Arc::clone(&webpki) }))
         .with_cert_resolver(serving.clone());
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok((Arc::new(config), ClientCertificates { webpki }))
+    Ok((Arc::new(config), ClientCertChecker { webpki }))
 }
 
 fn verifier(
     provider: &Arc<CryptoProvider>,
     ca_pem: &str,
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let refused = |reason: String| TlsError::Pem { what: "the cluster's CA", reason };
+    let invalid = |reason: String| TlsError::Pem { what: "the cluster's CA", reason };
     let mut roots = RootCertStore::empty();
     for certificate in certificates("the cluster's CA", ca_pem)? {
-        roots.add(certificate).map_err(|it| refused(it.to_string()))?;
+        roots.add(certificate).map_err(|it| invalid(it.to_string()))?;
     }
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
             .build()
-            .map_err(|it| refused(it.to_string()))?;
+            .map_err(|it| invalid(it.to_string()))?;
     Ok(verifier)
 }
 
 fn certificates(what: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let found = found.map_err(|it| TlsError::Pem { what, reason: it.to_string() })?;
-    if found.is_empty() {
-        return Err(TlsError::Pem { what, reason: "it holds no certificate".to_owned() });
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let parsed = parsed.map_err(|it| TlsError::Pem { what, reason: it.to_string() })?;
+    if parsed.is_empty() {
+        return Err(TlsError::Pem { what, reason: "it contains no certificate".to_owned() });
     }
-    Ok(found)
+    Ok(parsed)
 }
 
-/// Asks for a certificate, demands none, and checks only that the client holds its key.
+/// Requests an optional client certificate, and checks only that the client holds its key.
 #[derive(Debug)]
-struct AskForCertificate {
+struct OptionalClientAuth {
     webpki: Arc<dyn ClientCertVerifier>,
 }
 
-impl ClientCertVerifier for AskForCertificate {
+impl ClientCertVerifier for OptionalClientAuth {
     fn offer_client_auth(&self) -> bool {
         true
     }
@@ -201,7 +210,7 @@ impl ClientCertVerifier for AskForCertificate {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion()) // `judge` decides, and answers 401.
+        Ok(ClientCertVerified::assertion()) // `ClientCertChecker::verify` decides later, so that the client gets a 401.
     }
 
     fn verify_tls12_signature(
@@ -235,15 +244,15 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Whether a client that trusts `ca` and dials `name` takes a server with this certificate for the right one.
-    pub fn is_taken_for(certificate: &str, ca: &str, name: &str) -> bool {
+    /// Whether a client that trusts `ca` and connects to `name` accepts this server certificate.
+    pub fn is_accepted_for(certificate: &str, ca: &str, name: &str) -> bool {
         let provider = Arc::new(ring_provider::default_provider());
         let mut roots = RootCertStore::empty();
         certificates("the CA", ca).unwrap().into_iter().for_each(|it| roots.add(it).unwrap());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = verifier.build().unwrap();
         let chain = certificates("the certificate", certificate).unwrap();
-        let (name, now) = (ServerName::try_from(name).unwrap(), Env::machine().wall());
+        let (name, now) = (ServerName::try_from(name).unwrap(), Env::host().wall());
         let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
         verifier.verify_server_cert(&chain[0], &[], &name, &[], now).is_ok()
     }

@@ -1,8 +1,10 @@
-//! TLS towards a pod that a proxied request goes to (`https:NAME:PORT`), and towards whom the API itself asks.
+//! Outgoing TLS: to a pod behind a proxied request (`https:NAME:PORT`), and to servers that the API server itself
+//! calls.
 //!
-//! Nothing says whose certificate a proxied pod should have, so none is checked, as upstream's proxy checks none. The
-//! stream below ends in that very pod already: nobody on the way can answer for it. Who is asked by the API, such as a
-//! webhook, is vouched for by its configuration or by whom the host trusts; other API servers see our own certificate.
+//! A proxied pod has no expected identity, so its certificate is not verified, just as upstream's proxy does not verify
+//! it. The underlying stream already ends at that pod, so nothing in between can impersonate it. A server that the API
+//! server calls, such as a webhook, is verified with its configured CA bundle or the host's trust store. Aggregated API
+//! servers are also presented with a client certificate.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,38 +19,39 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::pki::Identity;
+use crate::pki::TlsIdentity;
+use crate::tls_trust::BundleVerifier;
 
-static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
+static INSECURE_CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     let provider = Arc::new(ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
-        .expect("the provider knows the default versions")
+        .expect("the provider supports the default protocol versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
+        .with_custom_certificate_verifier(Arc::new(SkipVerification(provider)))
         .with_no_client_auth();
     Arc::new(config)
 });
 
-/// Shakes hands over the stream.
-pub(crate) async fn connect<S>(stream: S) -> io::Result<TlsStream<S>>
+/// Performs a TLS handshake over the stream, without verifying the server.
+pub(crate) async fn connect_insecure<S>(stream: S) -> io::Result<TlsStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    // An address is not sent as a name: the pod shows what it shows by default.
+    // An IP address is not sent as SNI, so the pod presents its default certificate.
     let name = ServerName::from(IpAddr::from(Ipv4Addr::LOCALHOST));
-    TlsConnector::from(CONFIG.clone()).connect(name, stream).await
+    TlsConnector::from(INSECURE_CONFIG.clone()).connect(name, stream).await
 }
 
-/// Whom the host trusts; read once.
-static HOST: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+/// The host's trust store, loaded once.
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     Arc::new(roots)
 });
 
-/// Shakes hands with `name`, whom these certificates vouch for (PEM); without any, those of the host.
-pub(crate) async fn connect_to<S>(
+/// Performs a handshake with `name`, verified with `ca_bundle` (PEM), or with the host's trust store if that is empty.
+pub(crate) async fn connect_verified<S>(
     stream: S,
     name: &str,
     ca_bundle: &[u8],
@@ -59,34 +62,39 @@ where
     connect_as(stream, name, Some(ca_bundle), None).await
 }
 
-/// As `connect_to`, and shows who we are. Without certificates whoever answers is taken for `name`.
+/// Like `connect_verified`, with an optional client certificate. If `ca_bundle` is `None`, the server is not verified.
 pub(crate) async fn connect_as<S>(
     stream: S,
     name: &str,
     ca_bundle: Option<&[u8]>,
-    identity: Option<&Identity>,
+    identity: Option<&TlsIdentity>,
 ) -> io::Result<TlsStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let (name, config) = prepare(name, ca_bundle, identity)?;
+    let (name, config) = client_config(name, ca_bundle, identity)?;
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
-/// All that can go wrong with a handshake before anybody is reached.
-pub(crate) fn prepare(
+/// Builds the client configuration. Reports all errors that can be detected before connecting.
+pub(crate) fn client_config(
     name: &str,
     ca_bundle: Option<&[u8]>,
-    identity: Option<&Identity>,
+    identity: Option<&TlsIdentity>,
 ) -> io::Result<(ServerName<'static>, ClientConfig)> {
     let provider = Arc::new(ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;
     let builder = match ca_bundle {
-        None => builder.dangerous().with_custom_certificate_verifier(Arc::new(Anybody(provider))),
-        Some([]) => builder.with_root_certificates(HOST.clone()),
-        Some(bundle) => builder.with_root_certificates(Arc::new(roots(bundle)?)),
+        None => builder
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(SkipVerification(provider))),
+        Some([]) => builder.with_root_certificates(SYSTEM_ROOTS.clone()),
+        Some(bundle) => {
+            let verifier = BundleVerifier::new(bundle, provider)?;
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier))
+        }
     };
     let config = match identity {
         None => builder.with_no_client_auth(),
@@ -102,18 +110,11 @@ pub(crate) fn prepare(
     Ok((name, config))
 }
 
-fn roots(ca_bundle: &[u8]) -> io::Result<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(ca_bundle) {
-        roots.add(certificate.map_err(io::Error::other)?).map_err(io::Error::other)?;
-    }
-    Ok(roots)
-}
-
+/// Accepts any server certificate, but still checks the handshake's signature with its key.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+pub struct SkipVerification(pub Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for SkipVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

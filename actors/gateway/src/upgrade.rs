@@ -1,118 +1,141 @@
-//! Exec, attach and port-forward: the HTTP upgrade, then the connection belongs to kactor-streams.
+//! Exec, attach and port-forward: performs the HTTP upgrade, then hands the connection to kactor-streams.
 //!
-//! Everything that can be refused is refused before the 101: permission, pod, container, protocol, and the node's
-//! own no. After it the status travels on the session's error stream. WebSockets upgrade by GET, which RBAC calls
-//! `get`; as Kubernetes since 1.35 that needs `create` too, so that a reader of pods cannot run commands in them.
+//! Everything that can be rejected is checked before the 101: permission, pod, container and protocol. Errors of the
+//! command itself are sent on the session's error stream. WebSockets upgrade with GET, which RBAC calls `get`. As in
+//! Kubernetes since 1.35, they also require `create`, so that a user who can only read pods cannot run commands in
+//! them.
 
 use std::sync::Arc;
 
 use http::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use kactor_api::{Reason, Resource, Status};
+use kactor_api::{Resource, Status, StatusReason};
 use kactor_streams::handshake::{
-    Refused, Session, agree_on_command, agree_on_port_forward, shake, transport,
+    UpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
+    requested_protocol,
 };
-use kactor_streams::port_forward::PortForward;
 use kactor_streams::{AttachRequest, ExecRequest, StdStreams, StreamError};
 use serde_json::{Value, json};
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
-use crate::containers::{find_pod, refused};
-use crate::gateway::{Asked, Gateway, method_not_allowed};
+use crate::api_server::ApiServer;
+use crate::http_request::{HttpRequest, method_not_allowed};
 use crate::query::Query;
 use crate::reply::{Reply, ReplyBody};
+use crate::stream_target::{find_pod, stream_error_status};
 
 pub(crate) async fn serve(
-    gateway: &Arc<Gateway>,
-    asked: Asked,
+    api_server: &Arc<ApiServer>,
+    http_request: HttpRequest,
     resource: Resource,
 ) -> Result<Reply, Status> {
-    let verb = match asked.method.as_str() {
+    let verb = match http_request.method.as_str() {
         "GET" => "get",
         "POST" => "create",
         _ => return Err(method_not_allowed()),
     };
-    let pod = find_pod(gateway, &asked, verb, &resource).await?;
+    let pod = find_pod(api_server, &http_request, verb, &resource).await?;
     if verb == "get" {
-        gateway.permit(&asked, "create", &resource).await?;
+        api_server.authorize(&http_request, "create", &resource).await?;
     }
-    let options = told(&asked.query);
-    gateway.api.admit_connect(&asked.caller, &resource, options, asked.deadline).await?;
-    let transport = transport(&asked.headers).map_err(not_upgraded)?;
-    let mut head = Response::new(ReplyBody::empty());
-    *head.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    shake(transport, &asked.headers, head.headers_mut()).map_err(not_upgraded)?;
+    let options = connect_options(&http_request.query);
+    api_server
+        .api
+        .admit_connect(&http_request.caller, &resource, options, http_request.deadline)
+        .await?;
+    let transport = requested_protocol(&http_request.headers).map_err(handshake_error_status)?;
+    let mut response = Response::new(ReplyBody::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    accept_upgrade(transport, &http_request.headers, response.headers_mut())
+        .map_err(handshake_error_status)?;
     let session = match resource.subresource.as_deref() {
         Some("portforward") => {
-            let carrier = agree_on_port_forward(transport, &asked.headers, head.headers_mut())
-                .map_err(not_upgraded)?;
-            Session::PortForward(Box::new(PortForward::new(carrier)), pod.target()?)
+            let ports = (&http_request.query, "ports");
+            let session = negotiate_port_forward(
+                transport,
+                &http_request.headers,
+                ports,
+                response.headers_mut(),
+            )
+            .map_err(handshake_error_status)?;
+            UpgradedSession::PortForward(session, pod.target()?)
         }
-        sub => {
-            let streams = std_streams(&asked.query)?;
-            let target = pod.container_target(asked.query.get("container"))?;
-            let session = agree_on_command(transport, &asked.headers, streams, head.headers_mut())
-                .map_err(not_upgraded)?;
-            let opened = if sub == Some("exec") {
-                let command: Vec<String> = asked.query.all("command").map(str::to_owned).collect();
+        subresource => {
+            let streams = std_streams(&http_request.query)?;
+            let target = pod.container_target(http_request.query.get("container"))?;
+            let session = negotiate_command(
+                transport,
+                &http_request.headers,
+                streams,
+                response.headers_mut(),
+            )
+            .map_err(handshake_error_status)?;
+            let opened = if subresource == Some("exec") {
+                let command: Vec<String> =
+                    http_request.query.all("command").map(str::to_owned).collect();
                 if command.is_empty() {
                     return Err(Status::bad_request(
                         "you must specify at least 1 command for the container",
                     ));
                 }
-                gateway.nodes.open_exec(ExecRequest { target, command, streams }).await
+                api_server.node_streams.open_exec(ExecRequest { target, command, streams }).await
             } else {
-                gateway.nodes.open_attach(AttachRequest { target, streams }).await
+                api_server.node_streams.open_attach(AttachRequest { target, streams }).await
             };
-            Session::Command(session, opened.map_err(not_opened)?)
+            UpgradedSession::Command(session, opened.map_err(open_error_status)?)
         }
     };
-    hand_over(gateway, asked, session);
-    Ok(head)
+    spawn_session(api_server, http_request, session);
+    Ok(response)
 }
 
-/// The connection's task begins when hyper gives the connection away, after the 101 was sent.
-pub(crate) fn hand_over(gateway: &Gateway, asked: Asked, session: Session) {
-    let (env, nodes) = (gateway.env.clone(), Arc::clone(&gateway.nodes));
-    let (audit_id, address) = (asked.caller.audit_id, asked.connection.address);
-    let (upgrade, audited) = (hyper::upgrade::on(asked.http), asked.audited);
-    gateway.env.spawn(asked.connection.lane, async move {
+/// Spawns the session's task, which starts when hyper releases the connection after sending the 101.
+pub(crate) fn spawn_session(
+    api_server: &ApiServer,
+    http_request: HttpRequest,
+    session: UpgradedSession,
+) {
+    let (env, nodes) = (api_server.env.clone(), Arc::clone(&api_server.node_streams));
+    let (audit_id, address) = (http_request.caller.audit_id, http_request.connection.address);
+    let (upgrade, held) =
+        (hyper::upgrade::on(http_request.http), (http_request.audit, http_request.reservation));
+    api_server.env.spawn(http_request.connection.executor, async move {
         let io = match upgrade.await {
             Ok(upgraded) => TokioIo::new(upgraded).compat(),
             Err(error) => {
-                tracing::debug!(%audit_id, %address, %error, "the client left before the upgrade");
+                tracing::debug!(%audit_id, %address, %error, "the client disconnected before the upgrade");
                 return;
             }
         };
         let sleep = move |time| env.sleep(time);
-        if let Err(error) = session.converse(io, &nodes, &sleep).await {
-            tracing::debug!(%audit_id, %address, %error, "a stream ended with an error");
+        if let Err(error) = session.serve(io, &nodes, &sleep).await {
+            tracing::debug!(%audit_id, %address, %error, "stream closed with an error");
         }
-        drop(audited); // The audit log is told that it is over.
+        drop(held); // This records the end of the request in the audit log.
     });
 }
 
-/// What a node's refusal is to who wanted to talk to a container, in the words that clients look for.
-fn not_opened(error: StreamError) -> Status {
-    const WHERE: &str = "unable to upgrade connection";
+/// Converts a node's error for exec or attach to a `Status`, with the wording that clients match on.
+fn open_error_status(error: StreamError) -> Status {
+    const PREFIX: &str = "unable to upgrade connection";
     match error {
-        StreamError::Failed(why) => Status::internal(&format!("{WHERE}: {why}")),
+        StreamError::Failed(message) => Status::internal(&format!("{PREFIX}: {message}")),
         StreamError::NotFound { .. } => {
-            Status::new(Reason::NotFound, format!("{WHERE}: pod does not exist"))
+            Status::new(StatusReason::NotFound, format!("{PREFIX}: pod does not exist"))
         }
-        other => refused(other),
+        other => stream_error_status(other),
     }
 }
 
-pub(crate) fn not_upgraded(refused: Refused) -> Status {
-    match refused {
-        Refused::BadRequest(why) => Status::bad_request(why),
-        Refused::Forbidden(why) => Status::new(Reason::Forbidden, why),
+pub(crate) fn handshake_error_status(error: UpgradeError) -> Status {
+    match error {
+        UpgradeError::BadRequest(message) => Status::bad_request(message),
+        UpgradeError::Forbidden(message) => Status::new(StatusReason::Forbidden, message),
     }
 }
 
-/// What webhooks are told of a stream: the fields of `PodExecOptions` and its like.
-fn told(query: &Query) -> Value {
+/// The options object that admission webhooks receive: the fields of `PodExecOptions` and similar kinds.
+fn connect_options(query: &Query) -> Value {
     let mut options = json!({});
     for stream in ["stdin", "stdout", "stderr", "tty"] {
         if query.flag(stream) {
@@ -141,7 +164,7 @@ fn std_streams(query: &Query) -> Result<StdStreams, Status> {
         stderr: query.flag("stderr"),
         tty: query.flag("tty"),
     };
-    // With a terminal stderr is part of stdout, so it does not count.
+    // With a TTY, stderr is merged into stdout, so it does not count.
     if !streams.stdin && !streams.stdout && (!streams.stderr || streams.tty) {
         return Err(Status::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
     }
@@ -153,17 +176,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_needs_a_stream_that_is_its_own() {
+    fn requires_at_least_one_effective_stream() {
         assert!(std_streams(&Query::parse("tty=1&stderr=1")).is_err());
         assert!(std_streams(&Query::parse("stdin=1&tty=1")).is_ok());
     }
 
     #[test]
-    fn what_cannot_be_upgraded_is_a_status() {
-        assert_eq!(not_upgraded(Refused::BadRequest("no".to_owned())).code, 400);
-        assert_eq!(not_upgraded(Refused::Forbidden("no".to_owned())).code, 403);
-        let early = not_opened(StreamError::Failed("container not found (\"app\")".to_owned()));
-        let known = "unable to upgrade connection: container not found (\"app\")";
-        assert!(early.code == 500 && early.message.ends_with(known), "{early:?}");
+    fn upgrade_errors_map_to_status() {
+        assert_eq!(handshake_error_status(UpgradeError::BadRequest("no".to_owned())).code, 400);
+        assert_eq!(handshake_error_status(UpgradeError::Forbidden("no".to_owned())).code, 403);
+        let status =
+            open_error_status(StreamError::Failed("container not found (\"app\")".to_owned()));
+        let expected = "unable to upgrade connection: container not found (\"app\")";
+        assert!(status.code == 500 && status.message.ends_with(expected), "{status:?}");
     }
 }

@@ -1,7 +1,8 @@
-//! What nodes use, asked of their kubelets: each at most every 15 s, and only while somebody wants to know.
+//! Resource usage of nodes and containers, scraped from the kubelets on demand, at most every 15 s per node.
 //!
-//! Reads `/metrics/resource`, as metrics-server does. The use of a processor is what a counter grew by between two looks, so a
-//! node that was not asked lately is looked at twice. One that does not answer is left out, and asked again when its time has come.
+//! This reads `/metrics/resource`, as metrics-server does. CPU usage is the increase of a counter between two scrapes,
+//! so a node without a recent scrape is scraped twice. A node that does not respond is omitted, and retried when its
+//! cache entry expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -16,145 +17,150 @@ use http::header::HOST;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use kactor_api::{Meter, NodeUsage};
+use kactor_api::{MetricsSource, NodeUsage};
 use kactor_protocol::time::Deadline;
-use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::env::{Env, Executor};
 use kactor_streams::NodeStreams;
 
-use crate::proxy::duplex;
+use crate::proxy::stream::duplex;
 
-mod page;
+mod sample;
 
-use page::Page;
+use sample::ResourceSample;
 
-/// How long an answer holds.
-const FRESH: Duration = Duration::from_secs(15);
-/// An older look is no begin of a window.
+/// How long a result is cached.
+const CACHE_TTL: Duration = Duration::from_secs(15);
+/// An older scrape is not used as the start of a window.
 const WINDOW_MAX: Duration = Duration::from_secs(60);
-/// Between two looks at a node that was not asked lately; a kubelet's own answers are up to half as old.
+/// The delay between two scrapes of a node that has no recent one. The kubelet's own data is up to half this old.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
-/// How long one node may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
-const PAGE_BYTES_MAX: usize = 8 << 20;
-/// Nodes that are asked at the same time.
-const ASKED_AT_ONCE: usize = 256;
+/// How long one node may take to respond.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+/// Maximum number of nodes that are scraped concurrently.
+const CONCURRENT_SCRAPES_MAX: usize = 256;
 
-type Failure = Box<dyn Error + Send + Sync>;
+type ScrapeError = Box<dyn Error + Send + Sync>;
 
-/// Asks kubelets through the sessions of their nodes.
-pub(crate) struct KubeletMeter {
-    /// The gateway's: the API has this, and must not keep alive what needs the API.
+/// Scrapes kubelets through their nodes' sessions.
+pub(crate) struct KubeletScraper {
+    /// Weak, because the API owns this scraper and must not keep alive something that depends on the API.
     nodes: Weak<dyn NodeStreams>,
     env: Env,
-    /// What each node said last. Who comes while a node is asked waits for the same answer.
-    last: Mutex<BTreeMap<String, Slot>>,
+    /// The latest scrape of each node. Concurrent callers wait for the same scrape.
+    scrapes: Mutex<BTreeMap<String, SharedScrape>>,
 }
 
-type Slot = Arc<tokio::sync::Mutex<Look>>;
+type SharedScrape = Arc<tokio::sync::Mutex<NodeScrape>>;
 
-/// The last look at a node.
+/// The latest scrape of a node.
 #[derive(Default)]
-struct Look {
-    /// When it began; `None`: nobody has asked yet.
-    at: Option<Duration>,
-    page: Option<Page>,
+struct NodeScrape {
+    /// When it started; `None` if the node has not been scraped yet.
+    started_at: Option<Duration>,
+    sample: Option<ResourceSample>,
     usage: Option<Arc<NodeUsage>>,
 }
 
-impl KubeletMeter {
+impl KubeletScraper {
     pub fn new(nodes: &Arc<dyn NodeStreams>, env: Env) -> Self {
-        Self { nodes: Arc::downgrade(nodes), env, last: Mutex::default() }
+        Self { nodes: Arc::downgrade(nodes), env, scrapes: Mutex::default() }
     }
 
-    fn slot(&self, node: &str) -> Slot {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.entry(node.to_owned()).or_default().clone()
+    fn slot(&self, node: &str) -> SharedScrape {
+        let mut scrapes = self.scrapes.lock().unwrap_or_else(PoisonError::into_inner);
+        scrapes.entry(node.to_owned()).or_default().clone()
     }
 
-    /// Forgets nodes that nobody has asked for in a while; they may be gone.
-    fn forget(&self) {
+    /// Evicts nodes that have not been requested for a while; they may be gone.
+    fn evict_stale(&self) {
         let now = self.env.monotonic();
-        let is_recent = |slot: &Slot| match slot.try_lock() {
-            Ok(look) => look.at.is_some_and(|it| now.saturating_sub(it) < WINDOW_MAX),
-            Err(_) => true, // it is asked at this moment
+        let is_recent = |slot: &SharedScrape| match slot.try_lock() {
+            Ok(scrape) => scrape.started_at.is_some_and(|it| now.saturating_sub(it) < WINDOW_MAX),
+            Err(_) => true, // A scrape is in progress.
         };
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.retain(|_, slot| is_recent(slot));
+        let mut scrapes = self.scrapes.lock().unwrap_or_else(PoisonError::into_inner);
+        scrapes.retain(|_, slot| is_recent(slot));
     }
 
     async fn usage(&self, node: String) -> (String, Option<Arc<NodeUsage>>) {
         let slot = self.slot(&node);
-        let mut look = slot.lock().await;
+        let mut scrape = slot.lock().await;
         let now = self.env.monotonic();
-        let age = look.at.map(|it| now.saturating_sub(it));
-        if age.is_none_or(|it| it >= FRESH) {
-            let before = look.page.take().filter(|_| age.is_some_and(|it| it < WINDOW_MAX));
-            let (page, usage) = match self.look(&node, before).await {
-                Ok((page, usage)) => (Some(page), Some(Arc::new(usage))),
-                Err(why) => {
-                    tracing::debug!(node, %why, "a node does not say what it uses");
+        let age = scrape.started_at.map(|it| now.saturating_sub(it));
+        if age.is_none_or(|it| it >= CACHE_TTL) {
+            let previous = scrape.sample.take().filter(|_| age.is_some_and(|it| it < WINDOW_MAX));
+            let (sample, usage) = match self.measure_node(&node, previous).await {
+                Ok((sample, usage)) => (Some(sample), Some(Arc::new(usage))),
+                Err(error) => {
+                    tracing::debug!(node, %error, "failed to scrape a node's resource metrics");
                     (None, None)
                 }
             };
-            *look = Look { at: Some(now), page, usage };
+            *scrape = NodeScrape { started_at: Some(now), sample, usage };
         }
-        (node, look.usage.clone())
+        (node, scrape.usage.clone())
     }
 
-    async fn look(&self, node: &str, before: Option<Page>) -> Result<(Page, NodeUsage), Failure> {
-        let before = match before {
-            Some(page) => page,
+    async fn measure_node(
+        &self,
+        node: &str,
+        previous: Option<ResourceSample>,
+    ) -> Result<(ResourceSample, NodeUsage), ScrapeError> {
+        let previous = match previous {
+            Some(sample) => sample,
             None => {
-                let page = self.ask(node).await?;
+                let sample = self.scrape(node).await?;
                 self.env.sleep(WINDOW_MIN).await;
-                page
+                sample
             }
         };
-        let page = self.ask(node).await?;
-        let usage = page.since(&before);
-        Ok((page, usage))
+        let sample = self.scrape(node).await?;
+        let usage = sample.usage_since(&previous);
+        Ok((sample, usage))
     }
 
-    async fn ask(&self, node: &str) -> Result<Page, Failure> {
-        let late = self.env.sleep(ANSWER_MAX);
-        match select(pin!(self.read(node)), late).await {
-            Either::Left((text, _)) => Ok(Page::parse(&text?)),
-            Either::Right(_) => Err("it took too long to answer".into()),
+    async fn scrape(&self, node: &str) -> Result<ResourceSample, ScrapeError> {
+        let timeout = self.env.sleep(SCRAPE_TIMEOUT);
+        match select(pin!(self.fetch(node)), timeout).await {
+            Either::Left((text, _)) => Ok(ResourceSample::parse(&text?)),
+            Either::Right(_) => Err("the scrape timed out".into()),
         }
     }
 
-    async fn read(&self, node: &str) -> Result<String, Failure> {
-        let nodes = self.nodes.upgrade().ok_or("this host does not serve any more")?;
+    async fn fetch(&self, node: &str) -> Result<String, ScrapeError> {
+        let nodes = self.nodes.upgrade().ok_or("this host is shutting down")?;
         let connection = nodes.open_kubelet(node.to_owned()).await?;
         let io = TokioIo::new(duplex(connection));
-        let (mut sender, driven) = hyper::client::conn::http1::handshake(io).await?;
-        self.env.spawn(Lane::Control, async move {
-            // What goes wrong is told to who waits for the answer.
-            let _ = driven.await;
+        let (mut sender, connection_task) = hyper::client::conn::http1::handshake(io).await?;
+        self.env.spawn(Executor::Control, async move {
+            // Connection errors are reported through the request.
+            let _ = connection_task.await;
         });
         let request = Request::get("/metrics/resource").header(HOST, "kubelet");
-        let answer = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
-        if answer.status() != StatusCode::OK {
-            return Err(format!("its kubelet answered {}", answer.status()).into());
+        let response = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
+        if response.status() != StatusCode::OK {
+            return Err(format!("the kubelet returned status {}", response.status()).into());
         }
-        let body = Limited::new(answer.into_body(), PAGE_BYTES_MAX).collect().await?;
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?;
         Ok(String::from_utf8(body.to_bytes().to_vec())?)
     }
 }
 
-impl Meter for KubeletMeter {
-    fn measure(
+impl MetricsSource for KubeletScraper {
+    fn collect(
         &self,
         nodes: BTreeSet<String>,
         deadline: Deadline,
     ) -> BoxFuture<'_, BTreeMap<String, Arc<NodeUsage>>> {
         Box::pin(async move {
-            self.forget();
-            let asked: Vec<_> = nodes.into_iter().map(|it| self.usage(it).boxed()).collect();
-            let late = self.env.clock.sleep_until(deadline.at());
-            let answers = stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).take_until(late);
-            let answers: Vec<(String, Option<Arc<NodeUsage>>)> = answers.collect().await;
-            answers.into_iter().filter_map(|(node, usage)| Some((node, usage?))).collect()
+            self.evict_stale();
+            let pending: Vec<_> = nodes.into_iter().map(|it| self.usage(it).boxed()).collect();
+            let timeout = self.env.clock.sleep_until(deadline.at());
+            let results =
+                stream::iter(pending).buffer_unordered(CONCURRENT_SCRAPES_MAX).take_until(timeout);
+            let results: Vec<(String, Option<Arc<NodeUsage>>)> = results.collect().await;
+            results.into_iter().filter_map(|(node, usage)| Some((node, usage?))).collect()
         })
     }
 }

@@ -1,15 +1,15 @@
-//! `/version`: which Kubernetes this is to its clients, and which kactor it really is.
+//! `/version`: the Kubernetes version that clients see, and the kactor version.
 
 use serde_json::{Value, json};
 
-/// The version whose API is served. Clients compare it with theirs and warn when they are too far apart.
+/// The Kubernetes version whose API is served. Clients compare it with their own and warn about too much skew.
 pub const KUBERNETES_MAJOR: &str = "1";
 pub const KUBERNETES_MINOR: &str = "36";
 
-/// Both: clients read the front as Kubernetes' version, people the end as ours.
+/// The Kubernetes version, with the kactor version as build metadata.
 pub const GIT_VERSION: &str = concat!("v1.36.0+kactor-", env!("CARGO_PKG_VERSION"));
 
-pub fn document() -> Value {
+pub fn version_info() -> Value {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

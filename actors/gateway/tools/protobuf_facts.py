@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Makes data/protobuf.json.deflate: the protobuf field numbers of Kubernetes' types.
+"""Generates data/protobuf.json.deflate: the protobuf field numbers of Kubernetes' types.
 
-A Go program keeps the struct tags of its types (`json:"replicas,omitempty" protobuf:"varint,1,opt,name=replicas"`), and
-kubectl holds all types of the API; so the facts are read from a kubectl of the wished version, without its source:
+A Go binary keeps the struct tags of its types (`json:"replicas,omitempty" protobuf:"varint,1,opt,name=replicas"`), and
+kubectl contains all API types. So the descriptors can be read from a kubectl binary of the desired version:
 
     tools/protobuf_facts.py /usr/bin/kubectl.1.36 data/protobuf.json.deflate
 
-Works on a static (not PIE) 64-bit little-endian ELF of Go 1.18 or later.
+Requires a static (not PIE) 64-bit little-endian ELF built with Go 1.18 or later.
 """
 import json, os, re, struct, subprocess, sys, zlib
 
@@ -46,7 +46,7 @@ def varint(offset):
 
 
 def name_at(address):
-    """(text, tag, embedded) of a runtime name."""
+    """Returns (text, tag, embedded) for a Go runtime name."""
     offset = at(address)
     flags = data[offset]
     length, offset = varint(offset + 1)
@@ -60,7 +60,7 @@ def name_at(address):
 KIND = {1: "bool", 2: "int", 3: "int", 4: "int", 5: "int", 6: "int", 7: "int", 8: "int", 9: "int", 10: "int",
         11: "int", 13: "double", 14: "double", 20: "interface", 21: "map", 22: "ptr", 23: "slice", 24: "string",
         25: "struct"}
-# Where the uncommon part begins, behind each kind's own.
+# Offset of Go's uncommonType, which follows the kind-specific type data.
 BEHIND = {"struct": 80, "slice": 56, "ptr": 56, "map": None}
 
 
@@ -69,7 +69,7 @@ def kind(t):
 
 
 def qualified(t):
-    """`k8s.io/api/core/v1.Pod`; None for a type without a name."""
+    """Returns a name such as `k8s.io/api/core/v1.Pod`, or None for an unnamed type."""
     if not u("B", t + 20) & 1 or kind(t) == "map":
         return None
     uncommon = t + BEHIND.get(kind(t), 48)
@@ -98,7 +98,7 @@ types, todo = {}, []
 
 
 def value_of(t):
-    """The wire form of one value of this type."""
+    """Returns the wire format of one value of this type."""
     k = kind(t)
     if k == "ptr":
         return value_of(u("Q", t + 48))
@@ -108,7 +108,7 @@ def value_of(t):
         element = u("Q", t + 48)
         if kind(element) == "int" and u("Q", element) == 1:
             return "bytes"
-        return "items" if qualified(t) else None  # a named list is a message around its items
+        return "items" if qualified(t) else None  # A named list is a message that wraps its items.
     if k == "struct":
         q = qualified(t)
         if q in SPECIAL:
@@ -159,8 +159,8 @@ types = {q: it for q, it in types.items() if it}
 for q, it in types.items():
     for number, name, shape, value, flags in it:
         assert value is not None, (q, name)
-# Fields younger than the kubectl that was at hand (1.33), numbers as in the k8s-pb crate 0.9.0 (Kubernetes 1.35) or read off
-# the sample objects of 1.36, which are there as JSON and as protobuf. A newer kubectl's own facts stand before these.
+# Fields added after kubectl 1.33. The numbers come from the k8s-pb crate 0.9.0 (Kubernetes 1.35) or from the 1.36
+# sample objects, which exist as both JSON and protobuf. A newer kubectl takes precedence.
 CORE = "k8s.io/api/core/v1."
 META = "k8s.io/apimachinery/pkg/apis/meta/v1."
 ADMISSION = "k8s.io/api/admissionregistration/v1."
@@ -230,7 +230,7 @@ NEWER = {
     ADMISSION + "ApplyConfiguration": [[1, "expression", "one", "string", "o"]],
     ADMISSION + "JSONPatch": [[1, "expression", "one", "string", "o"]],
 }
-# What earlier facts hold and this kubectl lacks stays: numbers never change.
+# Keep existing descriptors that this kubectl lacks, because field numbers never change.
 kept = json.loads(zlib.decompress(open(out, "rb").read(), -15))["types"] if os.path.exists(out) else {}
 for more in (kept, NEWER):
     for q, rows in more.items():

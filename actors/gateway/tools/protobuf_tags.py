@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Adds types that no kubectl carries to data/protobuf.json.deflate: those of definitions and of APIServices.
+"""Adds the CRD and APIService types, which kubectl does not contain, to data/protobuf.json.deflate.
 
-Their facts are the struct tags in the Go source of their package, `types*.go`; here for apiextensions.k8s.io/v1:
+The descriptors come from the struct tags in the package's Go source (`types*.go`). For apiextensions.k8s.io/v1:
 
     tools/protobuf_tags.py data/protobuf.json.deflate apiextensions/v1 types.go types_jsonschema.go
 
-Numbers never change, so what stands in the data already stays.
+Field numbers never change, so existing entries are kept.
 """
 import json, re, sys, zlib
 
@@ -31,7 +31,7 @@ for line in "\n".join(open(it).read() for it in sources).splitlines():
 def form(name):
     if name in PLAIN:
         return PLAIN[name]
-    # In JSON such a value is one of its fields alone: a schema, or a boolean or a list in its place.
+    # In JSON, such a union is encoded as just one of its fields: a schema, a boolean or a list.
     return ("either " if re.search(r"Or(Array|Bool|StringArray)$", name) else "") + OWN + name
 
 

@@ -1,52 +1,56 @@
-//! Conditions of a status: a change of one is dated, what stays the same keeps its date. Pure.
+//! Builds status conditions. `lastTransitionTime` only changes when the status does. Pure.
 
 use kactor_protocol::Timestamp;
 use kactor_view::json;
 use serde_json::{Value, json};
 
-/// What one condition says.
+/// The desired content of one condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
+pub struct DesiredCondition {
     pub kind: &'static str,
     pub is_true: bool,
     pub reason: &'static str,
     pub message: String,
 }
 
-impl Verdict {
-    /// All is well: there is nothing to explain.
-    pub fn yes(kind: &'static str, reason: &'static str) -> Self {
+impl DesiredCondition {
+    /// A `True` condition, which needs no message.
+    pub fn satisfied(kind: &'static str, reason: &'static str) -> Self {
         Self { kind, is_true: true, reason, message: String::new() }
     }
 
-    pub fn no(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
+    pub fn unsatisfied(
+        kind: &'static str,
+        reason: &'static str,
+        message: impl Into<String>,
+    ) -> Self {
         Self { kind, is_true: false, reason, message: message.into() }
     }
 }
 
-/// The list for a status, of an object of this generation; `present` is the list that stands.
+/// Builds the condition list for an object at `generation`. `current` is the existing list.
 pub fn conditions(
-    present: &[Value],
-    verdicts: &[Verdict],
+    current: &[Value],
+    desired: &[DesiredCondition],
     generation: i64,
     now: Timestamp,
 ) -> Vec<Value> {
-    let condition = |it: &Verdict| {
+    let condition = |it: &DesiredCondition| {
         let status = if it.is_true { "True" } else { "False" };
-        let before = present.iter().find(|before| {
-            json::text(before, "/type") == it.kind && json::text(before, "/status") == status
+        let previous = current.iter().find(|previous| {
+            json::text(previous, "/type") == it.kind && json::text(previous, "/status") == status
         });
-        let since = before.and_then(|it| json::opt_text(it, "/lastTransitionTime"));
+        let transition_time = previous.and_then(|it| json::opt_text(it, "/lastTransitionTime"));
         json!({
             "type": it.kind,
             "status": status,
             "reason": it.reason,
             "message": it.message,
             "observedGeneration": generation,
-            "lastTransitionTime": since.map_or_else(|| now.rfc3339(), str::to_owned),
+            "lastTransitionTime": transition_time.map_or_else(|| now.rfc3339(), str::to_owned),
         })
     };
-    verdicts.iter().map(condition).collect()
+    desired.iter().map(condition).collect()
 }
 
 #[cfg(test)]
@@ -54,16 +58,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_change_of_the_status_is_dated() {
+    fn updates_transition_time_only_when_status_changes() {
         let (early, late) = (Timestamp::from_seconds(1), Timestamp::from_seconds(2));
-        let first = conditions(&[], &[Verdict::yes("Accepted", "Accepted")], 1, early);
-        let same = conditions(&first, &[Verdict::yes("Accepted", "Other")], 2, late);
+        let first =
+            conditions(&[], &[DesiredCondition::satisfied("Accepted", "Accepted")], 1, early);
+        let same = conditions(&first, &[DesiredCondition::satisfied("Accepted", "Other")], 2, late);
         assert_eq!(same[0]["lastTransitionTime"], "1970-01-01T00:00:01Z");
         assert_eq!(
             (&same[0]["reason"], &same[0]["observedGeneration"]),
             (&json!("Other"), &json!(2))
         );
-        let changed = conditions(&same, &[Verdict::no("Accepted", "Invalid", "x")], 2, late);
+        let changed = conditions(
+            &same,
+            &[DesiredCondition::unsatisfied("Accepted", "Invalid", "x")],
+            2,
+            late,
+        );
         assert_eq!(changed[0]["lastTransitionTime"], "1970-01-01T00:00:02Z");
         assert_eq!(changed[0]["status"], "False");
     }

@@ -1,7 +1,8 @@
-//! The shell of the controller: follows the cluster, gives the proxy its table and certificates, opens doors, writes status.
+//! The controller's IO layer: watches the cluster, updates the proxy's routes and certificates, opens listeners and
+//! writes status.
 //!
-//! It runs on every control host, since each serves. Only the leader says what became of Gateways and routes. Whatever cannot
-//! be read or opened leaves what stands as it is, and is tried again.
+//! It runs on every control host, because each one serves traffic. Only the leader writes the conditions of Gateways
+//! and routes. If a read or a bind fails, the current configuration stays in place and the operation is retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -12,361 +13,372 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_api::{Api, Operation};
 use kactor_protocol::store::Key;
-use kactor_protocol::{Deadline, LetterId, Revision, TraceId};
+use kactor_protocol::{Deadline, EnvelopeId, ErrorChain, Revision, TraceId};
 use kactor_runtime::ActorSystem;
-use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::env::{Env, Executor};
 use kactor_view::events::writer::EventWriter;
-use kactor_view::events::{Note, Severity};
-use kactor_view::feed::{Batch, SharedView};
-use kactor_view::{Changed, EndpointSlice, Object};
+use kactor_view::events::{EventSeverity, ObjectEvent};
+use kactor_view::reflector::{ChangeBatch, SharedCache};
+use kactor_view::{EndpointSlice, Object, ObjectChange};
 use serde_json::{Value, json};
 
-use crate::addresses::Place;
-use crate::doors::Doors;
+use crate::addresses::HostAddresses;
 use crate::listener::Listener;
-use crate::proxy::Proxy;
+use crate::listeners::IngressListeners;
+use crate::proxy::IngressProxy;
 use crate::requests;
-use crate::routes::{self, CONTROLLER, Documents, Made, Ports, READ, Sources};
+use crate::route_table::Entrypoint;
+use crate::routes::{
+    self, CONTROLLER, IngressPorts, Routing, RoutingInputs, RoutingObjects, WATCHED,
+};
 use crate::sockets;
-use crate::status::{in_turn, is_said};
-use crate::table::Door;
-use crate::tls::{self, Certificate, Certificates, Tls};
+use crate::status::{is_applied, round_robin};
+use crate::tls::{self, CertificateResolver, IngressTlsError, ServerCertificate, TlsConfig};
 
-/// Changes that come together are one pass.
-const PAUSE: Duration = Duration::from_millis(50);
-/// How often doors that could not be opened are tried, and the status is looked at.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
-const CLASS_TIME_MAX: Duration = Duration::from_secs(10);
-/// Routes follow the cluster again after this, also where a webhook or a lost quorum keeps the status from being written.
-const TELL_TIME_MAX: Duration = Duration::from_secs(2);
-/// Of requests in flight when the last Ingress is gone.
-const GRACE: Duration = Duration::from_secs(30);
-/// One learns which Secrets are named, the next has them, and doors are open by then.
-const PASSES_MAX: usize = 3;
+/// Delay between reconciles, so that bursts of changes are batched.
+const DEBOUNCE: Duration = Duration::from_millis(50);
+/// How often failed listeners are retried and status is rechecked.
+pub(crate) const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
+const CLASS_CREATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Limits the time spent on status writes, so that routes keep updating even if a webhook or a lost quorum blocks them.
+const STATUS_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Grace period for in-flight requests after the last Ingress is deleted.
+const DRAIN_GRACE: Duration = Duration::from_secs(30);
+/// Maximum number of routing rebuilds per reconcile. The first rebuild finds the referenced Secrets, the second uses
+/// their certificates, and the third sees the opened listeners.
+const ITERATIONS_MAX: usize = 3;
 
-/// What the controller must be told.
-pub struct Setup {
+/// The controller's configuration and dependencies.
+pub struct IngressConfig {
     pub system: ActorSystem,
     pub api: Api,
-    pub view: SharedView,
-    /// Where this host listens.
+    pub cache: SharedCache,
+    /// The address to listen on.
     pub listen: IpAddr,
-    /// By which address others know it: the one that they have in `others`.
+    /// This host's advertised address, as it appears in the `peer_addresses` of other hosts.
     pub address: Arc<dyn Fn() -> IpAddr + Send + Sync>,
-    pub ports: Ports,
+    pub ports: IngressPorts,
     /// Addresses of the other control hosts that are alive.
-    pub others: Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>,
-    pub doors: Doors,
+    pub peer_addresses: Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>,
+    pub listeners: IngressListeners,
 }
 
-/// Starts to follow the cluster, once the default objects are durable. The error's text is for the operator.
-pub fn start(setup: Setup) -> Result<(), String> {
-    let env = setup.system.env().clone();
-    let shown = Arc::new(Certificates::new()?);
-    let follower = Follower {
-        tls: tls::server(&shown)?,
-        shown,
-        proxy: Proxy::new(&env),
-        events: EventWriter::start(&env, setup.view.clone(), requests::events(&setup.api)),
-        documents: Documents::default(),
-        stale: READ.iter().copied().collect(),
+/// Starts the controller. Call it once the default objects are durable.
+pub fn start(config: IngressConfig) -> Result<(), IngressTlsError> {
+    let env = config.system.env().clone();
+    let served_certificates = Arc::new(CertificateResolver::new()?);
+    let controller = IngressController {
+        tls: tls::server_config(&served_certificates)?,
+        served_certificates,
+        proxy: IngressProxy::new(&env),
+        events: EventWriter::start(&env, config.cache.clone(), requests::event_sink(&config.api)),
+        objects: RoutingObjects::default(),
+        stale: WATCHED.iter().copied().collect(),
         certificates: BTreeMap::new(),
-        made: Made::default(),
-        troubles: BTreeMap::new(),
-        said: BTreeSet::new(),
-        tried: None,
+        routing: Routing::default(),
+        listen_errors: BTreeMap::new(),
+        reported: BTreeSet::new(),
+        last_status_key: None,
         env: env.clone(),
-        setup,
+        config,
     };
-    env.spawn(Lane::Control, offer_class(follower.setup.api.clone()));
-    env.spawn(Lane::Control, follower.run());
+    env.spawn(Executor::Control, create_default_class(controller.config.api.clone()));
+    env.spawn(Executor::Control, controller.run());
     Ok(())
 }
 
-/// Makes the class `kactor` once in the life of a cluster, as soon as this host leads.
-async fn offer_class(api: Api) {
+/// Creates the IngressClass `kactor` once per cluster, as soon as this host is the leader.
+async fn create_default_class(api: Api) {
     let mut leadership = api.store().leadership();
     loop {
-        if leadership.current().ours.is_none() {
+        if leadership.current().local_epoch.is_none() {
             if leadership.changed().await.is_none() {
-                return; // The store is gone.
+                return; // The store has stopped.
             }
             continue;
         }
-        let deadline = Deadline::after(api.env().monotonic(), CLASS_TIME_MAX);
-        let Err(status) = api.offer_ingress_class(CONTROLLER, deadline).await else { return };
-        tracing::info!(%status, "the class of Ingresses could not be made yet; tried again");
-        api.env().sleep(LOOK_EVERY).await;
+        let deadline = Deadline::after(api.env().monotonic(), CLASS_CREATE_TIMEOUT);
+        let Err(status) = api.create_ingress_class(CONTROLLER, deadline).await else { return };
+        tracing::info!(%status, "failed to create the default IngressClass; will retry");
+        api.env().sleep(RESYNC_INTERVAL).await;
     }
 }
 
-struct Follower {
-    setup: Setup,
+struct IngressController {
+    config: IngressConfig,
     env: Env,
-    proxy: Arc<Proxy>,
-    shown: Arc<Certificates>,
-    tls: Tls,
+    proxy: Arc<IngressProxy>,
+    served_certificates: Arc<CertificateResolver>,
+    tls: TlsConfig,
     events: EventWriter,
-    documents: Documents,
-    /// Rows of `READ` that changed since they were read.
+    objects: RoutingObjects,
+    /// The entries of `WATCHED` that changed since they were last listed.
     stale: BTreeSet<(&'static str, &'static str)>,
-    /// Of Secrets that are named, as of a revision; `None`: it holds no usable one.
-    certificates: BTreeMap<Key, (Revision, Option<Certificate>)>,
-    made: Made,
-    /// Why a door is closed.
-    troubles: BTreeMap<Door, String>,
-    /// What was said of the present state: once is enough.
-    said: BTreeSet<String>,
-    /// Whose status was written last, or hangs.
-    tried: Option<Key>,
+    /// The certificates of referenced Secrets, with the revision that was read. `None` if the Secret has no usable
+    /// certificate.
+    certificates: BTreeMap<Key, (Revision, Option<ServerCertificate>)>,
+    routing: Routing,
+    /// Why each failed listener could not be opened.
+    listen_errors: BTreeMap<Entrypoint, String>,
+    /// The problems already reported for the current state, to avoid duplicates.
+    reported: BTreeSet<String>,
+    /// The object whose status write was attempted last; that write may have hung.
+    last_status_key: Option<Key>,
 }
 
-impl Follower {
+impl IngressController {
     async fn run(mut self) {
-        let changes = self.setup.view.subscribe();
-        let mut next_look = Duration::ZERO;
+        let changes = self.config.cache.subscribe();
+        let mut next_resync = Duration::ZERO;
         loop {
-            // A GatewayClass is told of before there is a Gateway.
-            let has_told = !self.made.served.is_empty() || !self.made.told.is_empty();
-            let is_at_work = has_told || !self.stale.is_empty();
+            // A GatewayClass gets a status even before any Gateway exists.
+            let has_status = !self.routing.served.is_empty() || !self.routing.statuses.is_empty();
+            let is_active = has_status || !self.stale.is_empty();
             let batch = tokio::select! {
                 biased;
                 batch = changes.next() => Some(batch),
-                () = self.env.clock.sleep_until(next_look), if is_at_work => None,
+                () = self.env.clock.sleep_until(next_resync), if is_active => None,
             };
-            let concerns = batch.is_some_and(|it| self.concerns(&it));
-            let is_due = is_at_work && self.env.monotonic() >= next_look;
-            if !concerns && !is_due {
+            let is_relevant = batch.is_some_and(|it| self.is_relevant(&it));
+            let is_due = is_active && self.env.monotonic() >= next_resync;
+            if !is_relevant && !is_due {
                 continue;
             }
-            if concerns || !self.stale.is_empty() || !self.troubles.is_empty() {
-                self.read().await;
-                self.make().await;
-                self.say();
+            if is_relevant || !self.stale.is_empty() || !self.listen_errors.is_empty() {
+                self.relist_stale().await;
+                self.reconcile().await;
+                self.report_problems();
             }
-            let late = self.env.sleep(TELL_TIME_MAX);
+            let timeout = self.env.sleep(STATUS_WRITE_TIMEOUT);
             tokio::select! {
                 biased;
-                () = self.tell() => {}
-                () = late => tracing::debug!("some status is not written yet; tried again"),
+                () = self.write_status() => {}
+                () = timeout => tracing::debug!("timed out writing status; will retry"),
             }
-            next_look = self.env.monotonic() + LOOK_EVERY;
-            self.env.sleep(PAUSE).await;
+            next_resync = self.env.monotonic() + RESYNC_INTERVAL;
+            self.env.sleep(DEBOUNCE).await;
         }
     }
 
-    fn concerns(&mut self, batch: &Batch) -> bool {
-        let Batch::Changes(changes) = batch else {
-            self.stale = READ.iter().copied().collect();
+    fn is_relevant(&mut self, batch: &ChangeBatch) -> bool {
+        let ChangeBatch::Changes(changes) = batch else {
+            self.stale = WATCHED.iter().copied().collect();
             return true;
         };
-        let mut concerns = false;
+        let mut is_relevant = false;
         for changed in changes {
             let (group, resource) = (changed.key.group(), changed.key.resource());
-            match READ.iter().find(|it| it.0 == group && it.1 == resource) {
-                Some(row) => {
-                    self.stale.insert(*row);
-                    concerns = true;
+            match WATCHED.iter().find(|it| it.0 == group && it.1 == resource) {
+                Some(resource_entry) => {
+                    self.stale.insert(*resource_entry);
+                    is_relevant = true;
                 }
-                None => concerns |= self.is_made_of(changed),
+                None => is_relevant |= self.is_dependency(changed),
             }
         }
-        concerns
+        is_relevant
     }
 
-    fn is_made_of(&self, changed: &Changed) -> bool {
-        let leads_to = |it: &EndpointSlice| {
+    fn is_dependency(&self, changed: &ObjectChange) -> bool {
+        let is_backend = |it: &EndpointSlice| {
             let name = it.service().unwrap_or_default();
             let service = Key::new("", "services", it.meta.namespace(), name);
-            service.is_ok_and(|it| self.made.services.contains(&it))
+            service.is_ok_and(|it| self.routing.services.contains(&it))
         };
         match changed.object() {
-            Some(Object::Service(it)) => self.made.services.contains(&it.meta.key),
+            Some(Object::Service(it)) => self.routing.services.contains(&it.meta.key),
             Some(Object::EndpointSlice(_)) => {
-                changed.sides().any(|it| matches!(it, Object::EndpointSlice(it) if leads_to(it)))
+                changed.states().any(|it| matches!(it, Object::EndpointSlice(it) if is_backend(it)))
             }
-            // Its labels say which routes a Gateway takes.
-            Some(Object::Namespace(_)) => !self.documents.of("gateways").is_empty(),
-            _ => self.made.secrets.contains(&changed.key),
+            // Namespace labels determine which routes a Gateway accepts.
+            Some(Object::Namespace(_)) => !self.objects.list("gateways").is_empty(),
+            _ => self.routing.secrets.contains(&changed.key),
         }
     }
 
-    /// Reads anew what changed.
-    async fn read(&mut self) {
-        for row in std::mem::take(&mut self.stale) {
-            match requests::list(&self.setup.api, &self.setup.view, row).await {
-                Ok(all) => self.documents.put(row.1, all),
+    /// Lists the resources that changed.
+    async fn relist_stale(&mut self) {
+        for entry in std::mem::take(&mut self.stale) {
+            match requests::list(&self.config.api, &self.config.cache, entry).await {
+                Ok(objects) => self.objects.put(entry.1, objects),
                 Err(status) => {
-                    tracing::debug!(%status, resource = row.1, "routes cannot be read yet");
-                    self.stale.insert(row);
+                    tracing::debug!(%status, resource = entry.1, "failed to list routing objects; will retry");
+                    self.stale.insert(entry);
                 }
             }
         }
     }
 
-    /// Makes the table, reads the certificates that it names, opens or closes doors, and lets the proxy follow.
-    async fn make(&mut self) {
-        let own = sockets::own_addresses();
-        for _ in 0..PASSES_MAX {
-            let (certificates, open) = (self.usable(), self.setup.doors.open());
-            self.made = {
-                let view = self.setup.view.snapshot();
-                routes::make(&Sources {
-                    view: &view,
-                    documents: &self.documents,
+    /// Builds the routing table, loads its certificates, opens or closes listeners and updates the proxy.
+    async fn reconcile(&mut self) {
+        let local_addresses = sockets::local_addresses();
+        for _ in 0..ITERATIONS_MAX {
+            let (certificates, open) =
+                (self.usable_certificates(), self.config.listeners.open_entrypoints());
+            self.routing = {
+                let cache = self.config.cache.snapshot();
+                routes::build(&RoutingInputs {
+                    cache: &cache,
+                    objects: &self.objects,
                     certificates: &certificates,
-                    open: &open,
-                    ports: self.setup.ports,
-                    own: &own,
+                    open_entrypoints: &open,
+                    ports: self.config.ports,
+                    local_addresses: &local_addresses,
                     now: self.env.wall(),
                 })
             };
             self.read_certificates().await;
-            self.set_doors();
-            if certificates == self.usable() && open == self.setup.doors.open() {
+            self.sync_listeners();
+            if certificates == self.usable_certificates()
+                && open == self.config.listeners.open_entrypoints()
+            {
                 break;
             }
         }
         let certificate = |key: &Key| self.certificates.get(key)?.1.clone();
-        let shown = self.made.certificates.iter();
-        let shown = shown.filter_map(|(host, key)| Some((host.clone(), certificate(key)?)));
-        self.shown.show(shown.collect());
-        self.proxy.follow(std::mem::take(&mut self.made.table));
+        let by_host = self.routing.certificates.iter();
+        let by_host = by_host.filter_map(|(host, key)| Some((host.clone(), certificate(key)?)));
+        self.served_certificates.set(by_host.collect());
+        self.proxy.set_table(std::mem::take(&mut self.routing.table));
     }
 
-    fn usable(&self) -> BTreeSet<Key> {
-        let usable = self.certificates.iter().filter(|(_, it)| it.1.is_some());
-        usable.map(|(key, _)| key.clone()).collect()
+    fn usable_certificates(&self) -> BTreeSet<Key> {
+        let usable_certificates = self.certificates.iter().filter(|(_, it)| it.1.is_some());
+        usable_certificates.map(|(key, _)| key.clone()).collect()
     }
 
     async fn read_certificates(&mut self) {
-        let named = self.made.secrets.clone();
-        self.certificates.retain(|key, _| named.contains(key));
-        for key in named {
-            let found = self.setup.view.snapshot().meta(&key).map(|it| it.revision);
-            let Some(revision) = found else {
+        let referenced = self.routing.secrets.clone();
+        self.certificates.retain(|key, _| referenced.contains(key));
+        for key in referenced {
+            let cached_revision = self.config.cache.snapshot().meta(&key).map(|it| it.revision);
+            let Some(revision) = cached_revision else {
                 self.certificates.remove(&key);
                 continue;
             };
             if self.certificates.get(&key).is_some_and(|it| it.0 == revision) {
                 continue;
             }
-            let of = requests::resource(&key, "v1");
-            match requests::read(&self.setup.api, Operation::Get, of).await {
+            let target = requests::resource(&key, "v1");
+            match requests::read(&self.config.api, Operation::Get, target).await {
                 Ok(secret) => {
-                    let certificate = certificate_in(&secret);
-                    if let Err(why) = &certificate {
-                        tracing::debug!(%key, why, "a Secret holds no usable certificate");
+                    let certificate = parse_tls_secret(&secret);
+                    if let Err(error) = &certificate {
+                        tracing::debug!(%key, error = %ErrorChain(error), "Secret has no usable TLS certificate");
                     }
                     self.certificates.insert(key, (revision, certificate.ok()));
                 }
-                // The one that is shown stays until the next look.
+                // Keep serving the current certificate until the next resync.
                 Err(status) => {
-                    tracing::debug!(%key, %status, "a certificate cannot be read yet");
-                    self.stale.extend(READ.first());
+                    tracing::debug!(%key, %status, "failed to read TLS Secret; will retry");
+                    self.stale.extend(WATCHED.first());
                 }
             }
         }
     }
 
-    fn set_doors(&mut self) {
-        self.troubles.clear();
-        let doors = &self.setup.doors;
-        if self.made.served.is_empty() {
-            if !doors.open().is_empty() {
-                let doors = doors.clone();
-                self.env.spawn(Lane::Control, async move { doors.close(GRACE).await });
+    fn sync_listeners(&mut self) {
+        self.listen_errors.clear();
+        let listeners = &self.config.listeners;
+        if self.routing.served.is_empty() {
+            if !listeners.open_entrypoints().is_empty() {
+                let listeners = listeners.clone();
+                self.env
+                    .spawn(Executor::Control, async move { listeners.close(DRAIN_GRACE).await });
             }
             return;
         }
-        for door in Door::ALL {
-            let address = SocketAddr::new(self.setup.listen, self.setup.ports.of(door));
-            let tls = (door == Door::Https).then(|| self.tls.clone());
-            let opened = doors.open_by(door, || {
+        for entrypoint in Entrypoint::ALL {
+            let address = SocketAddr::new(self.config.listen, self.config.ports.port(entrypoint));
+            let tls = (entrypoint == Entrypoint::Https).then(|| self.tls.clone());
+            let opened = listeners.ensure_open(entrypoint, || {
                 let listener = Listener::start(&self.env, address, tls, &self.proxy)?;
-                tracing::info!(address = %listener.address(), "the ingress listens");
+                tracing::info!(address = %listener.address(), "ingress is listening");
                 Ok(listener)
             });
             if let Err(error) = opened {
-                let (host, scheme) = (self.setup.system.host().as_str(), door.scheme());
-                let why = format!(
-                    "host {host} cannot listen on {address}: {error}; it is tried again, or choose another port with \
-                     --ingress-{scheme}-port"
+                let (host, scheme) = (self.config.system.host().as_str(), entrypoint.scheme());
+                let reason = format!(
+                    "host {host} cannot listen on {address}: {error}; will retry, or choose another port \
+                         with --ingress-{scheme}-port"
                 );
-                self.troubles.insert(door, why);
+                self.listen_errors.insert(entrypoint, reason);
             }
         }
     }
 
-    /// What is wrong becomes an Event and a note for `kactor why`, once while it lasts.
-    fn say(&mut self) {
-        let mut notes = std::mem::take(&mut self.made.notes);
-        for about in &self.made.served {
-            let troubles = self.troubles.values();
-            notes.extend(
-                troubles.map(|it| Note::new(about, Severity::Warning, "PortUnavailable", it)),
-            );
+    /// Reports each problem as an Event and as a trace event for `kactor why`, once for as long as it persists.
+    fn report_problems(&mut self) {
+        let mut problems = std::mem::take(&mut self.routing.problems);
+        for key in &self.routing.served {
+            let errors = self.listen_errors.values();
+            problems
+                .extend(errors.map(|it| {
+                    ObjectEvent::new(key, EventSeverity::Warning, "PortUnavailable", it)
+                }));
         }
         let reporter: Arc<str> = requests::NAME.into();
-        let mut said = BTreeSet::new();
-        for note in notes {
-            let text = note.to_string();
-            if !self.said.contains(&text) {
-                self.events.say(&reporter, &note);
-                self.setup.system.notes().write(kactor_runtime::Note {
+        let mut reported = BTreeSet::new();
+        for problem in problems {
+            let text = problem.to_string();
+            if !self.reported.contains(&text) {
+                self.events.record(&reporter, &problem);
+                self.config.system.trace_events().write(kactor_runtime::TraceEvent {
                     at: self.env.wall(),
                     actor: requests::NAME.to_owned(),
-                    key: note.about.as_str().to_owned(),
+                    key: problem.object.as_str().to_owned(),
                     trace: TraceId::NONE,
-                    cause: LetterId::NONE,
-                    text: format!("{}: {}", note.reason, note.message),
+                    cause: EnvelopeId::NONE,
+                    text: format!("{}: {}", problem.reason, problem.message),
                 });
             }
-            said.insert(text);
+            reported.insert(text);
         }
-        self.said = said;
+        self.reported = reported;
     }
 
-    /// Writes what the status of our objects does not say yet. Who loses a race looks again.
-    async fn tell(&mut self) {
-        let leads = self.setup.api.store().leadership().current().ours.is_some();
-        let place = Place {
-            own: (self.setup.address)(),
-            is_served: !self.setup.doors.open().is_empty(),
-            leads,
-            others: (self.setup.others)(),
+    /// Patches the status of every object whose status is out of date. Conflicts are retried at the next resync.
+    async fn write_status(&mut self) {
+        let is_leader = self.config.api.store().leadership().current().local_epoch.is_some();
+        let addresses = HostAddresses {
+            local: (self.config.address)(),
+            is_serving: !self.config.listeners.open_entrypoints().is_empty(),
+            is_leader,
+            peers: (self.config.peer_addresses)(),
         };
-        let objects = self.documents.by_key();
-        let mut wanted: BTreeMap<&Key, Value> = BTreeMap::new();
-        for key in &self.made.served {
+        let objects = self.objects.by_key();
+        let mut desired: BTreeMap<&Key, Value> = BTreeMap::new();
+        for key in &self.routing.served {
             let Some(object) = objects.get(key) else { continue };
-            wanted.insert(key, place.of(key, object));
+            desired.insert(key, addresses.status_patch(key, object));
         }
-        for told in self.made.told.iter().filter(|_| leads) {
-            let status = wanted.entry(&told.key).or_insert_with(|| json!({}));
-            for (field, value) in told.status.as_object().into_iter().flatten() {
+        for update in self.routing.statuses.iter().filter(|_| is_leader) {
+            let status = desired.entry(&update.key).or_insert_with(|| json!({}));
+            for (field, value) in update.status.as_object().into_iter().flatten() {
                 status[field] = value.clone();
             }
         }
-        for (key, status) in in_turn(wanted, self.tried.as_ref()) {
+        for (key, status) in round_robin(desired, self.last_status_key.as_ref()) {
             let Some(object) = objects.get(key) else { continue };
-            if is_said(&object["status"], &status) {
+            if is_applied(&object["status"], &status) {
                 continue;
             }
-            self.tried = Some(key.clone());
-            let version = self.setup.view.snapshot().version_of(key);
-            let of = requests::resource(key, &version);
-            if let Err(status) = requests::tell(&self.setup.api, of, object, status).await {
-                tracing::debug!(%key, %status, "a status was not written; tried again");
+            self.last_status_key = Some(key.clone());
+            let version = self.config.cache.snapshot().version_of(key);
+            let target = requests::resource(key, &version);
+            if let Err(status) =
+                requests::patch_status(&self.config.api, target, object, status).await
+            {
+                tracing::debug!(%key, %status, "failed to write status; will retry");
             }
         }
     }
 }
 
-fn certificate_in(secret: &Value) -> Result<Certificate, String> {
-    let file = |name: &str| {
-        let text = secret["data"][name].as_str().ok_or_else(|| format!("it has no {name}"))?;
-        STANDARD.decode(text).map_err(|it| format!("{name}: {it}"))
+fn parse_tls_secret(secret: &Value) -> Result<ServerCertificate, IngressTlsError> {
+    let decode_entry = |key: &'static str| {
+        let text = secret["data"][key].as_str().ok_or(IngressTlsError::MissingKey { key })?;
+        STANDARD.decode(text).map_err(|source| IngressTlsError::Base64 { key, source })
     };
-    Certificate::read(&file("tls.crt")?, &file("tls.key")?)
+    ServerCertificate::from_pem(&decode_entry("tls.crt")?, &decode_entry("tls.key")?)
 }

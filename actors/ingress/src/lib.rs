@@ -1,25 +1,26 @@
-//! The built-in controller of Ingresses and of the Gateway API, with the proxy that serves them.
+//! The built-in Ingress and Gateway API controller, and the reverse proxy that serves them.
 //!
-//! `routes` makes one table of the cluster's objects, `table` finds the route of a request: both are pure. `proxy` does what the
-//! route says, over `listener` towards clients and `upstreams` towards backends. `controller` is the shell that follows the
-//! cluster. rustls stands only in `listener` and `tls`.
+//! `routes` builds a routing table from the cluster's objects, and `route_table` finds the route for a request; both
+//! are pure. `proxy` forwards requests from `listener` (clients) to `upstreams` (backends). `controller` is the IO
+//! layer that watches the cluster. rustls is only used in `listener` and `tls`.
 
 mod addresses;
 mod conditions;
 mod controller;
-mod doors;
 mod listener;
+mod listeners;
 mod proxy;
 mod requests;
+mod route_table;
 mod routes;
 mod sockets;
 mod status;
-mod table;
 mod tls;
 mod upstreams;
 mod withdrawal;
 
-pub use controller::{Setup, start};
-pub use doors::Doors;
-pub use routes::Ports;
-pub use withdrawal::withdraw;
+pub use controller::{IngressConfig, start};
+pub use listeners::IngressListeners;
+pub use routes::IngressPorts;
+pub use tls::IngressTlsError;
+pub use withdrawal::withdraw_address;

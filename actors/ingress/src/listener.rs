@@ -1,7 +1,8 @@
-//! One door: accepts, shakes hands where it is HTTPS, and gives each connection to one of the gateway's lanes.
+//! One listener: accepts connections, terminates TLS for HTTPS, and hands each connection to one of the executors that
+//! also serve the API.
 //!
-//! It decides nothing about requests. Bounded: connections, header bytes, the time until a first request and between two.
-//! Draining stops accepting, lets requests in flight end, and ends what remains after a grace.
+//! It makes no routing decisions. It limits connections, header size, and the time before and between requests.
+//! Draining stops accepting, lets in-flight requests finish, and closes the remaining connections after a grace period.
 
 use std::convert::Infallible;
 use std::io;
@@ -17,119 +18,120 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsAcceptor;
 
-use crate::proxy::Proxy;
+use crate::proxy::IngressProxy;
+use crate::route_table::Entrypoint;
 use crate::sockets;
-use crate::table::Door;
-use crate::tls::Tls;
-use crate::upstreams::LaneExecutor;
+use crate::tls::TlsConfig;
+use crate::upstreams::HyperExecutor;
 
-/// Of one door; at the limit the next client waits in the kernel's queue.
+/// Maximum connections per listener. Further clients wait in the kernel's accept queue.
 const CONNECTIONS_MAX: usize = 10_000;
 const STREAMS_PER_CONNECTION_MAX: u32 = 250;
 const HEADER_BYTES_MAX: usize = 64 * 1024;
-const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
-/// A connection without a request, or with half a header, ends after this.
-const HEADER_WAIT_MAX: Duration = Duration::from_secs(60);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection is closed if it sends no complete request header for this long.
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(60);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-const PING_WAIT_MAX: Duration = Duration::from_secs(15);
-/// After a failed accept (out of file descriptors) nothing is accepted for this long.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
+/// Backoff after a failed accept (for example, out of file descriptors).
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Who is at the other end of a connection.
-pub(crate) struct Client {
+/// A client connection.
+pub(crate) struct ClientConnection {
     pub address: SocketAddr,
-    pub door: Door,
-    /// The lane that serves it.
-    pub lane: Lane,
-    /// Held by tunnels too, which outlive their HTTP connection.
+    pub entrypoint: Entrypoint,
+    /// The executor that serves the connection.
+    pub executor: Executor,
+    /// This connection's share of `CONNECTIONS_MAX`. Upgraded connections (tunnels) hold it too, because they outlive
+    /// their HTTP connection.
     _permit: OwnedSemaphorePermit,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Draining {
-    No,
-    /// Accept nothing more, end connections when their requests have ended.
-    Gently,
-    /// End connections now.
-    Now,
+enum DrainState {
+    Serving,
+    /// Stop accepting, and close connections once their requests have finished.
+    Graceful,
+    /// Close connections immediately.
+    Forced,
 }
 
 /// A listening socket that is served until it is drained.
 pub struct Listener {
     env: Env,
     address: SocketAddr,
-    draining: watch::Sender<Draining>,
+    draining: watch::Sender<DrainState>,
     connections: Arc<Semaphore>,
 }
 
 impl Listener {
-    /// Binds at once, so that a port in use is the caller's to tell. HTTPS where there is a configuration for it.
+    /// Binds synchronously, so that the caller can report a port conflict. Serves HTTPS if `tls` is set.
     pub fn start(
         env: &Env,
         address: SocketAddr,
-        tls: Option<Tls>,
-        proxy: &Arc<Proxy>,
+        tls: Option<TlsConfig>,
+        proxy: &Arc<IngressProxy>,
     ) -> io::Result<Self> {
         let socket = StdListener::bind(address)?;
         socket.set_nonblocking(true)?;
         let address = socket.local_addr()?;
-        let (draining, drained) = watch::channel(Draining::No);
+        let (draining, drained) = watch::channel(DrainState::Serving);
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        let accept = Accept {
+        let accept = AcceptLoop {
             env: env.clone(),
             tls: tls.map(TlsAcceptor::from),
             proxy: proxy.clone(),
             connections: connections.clone(),
             draining: drained,
         };
-        env.spawn(Lane::Gateway(0), accept.run(socket));
+        env.spawn(Executor::Gateway(0), accept.run(socket));
         Ok(Self { env: env.clone(), address, draining, connections })
     }
 
-    /// With the port that the system chose if 0 was asked for.
+    /// Returns the bound address, including the assigned port if 0 was requested.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Accepts no more, waits up to `grace` for requests in flight, then ends every connection.
+    /// Stops accepting, waits up to `grace` for in-flight requests, then closes all connections.
     pub async fn drain(&self, grace: Duration) {
-        self.draining.send_replace(Draining::Gently);
-        let all = u32::try_from(CONNECTIONS_MAX).expect("it is a small constant");
-        let gone = pin!(self.connections.acquire_many(all));
-        if let Either::Right((_, _)) = select(gone, self.env.sleep(grace)).await {
-            self.draining.send_replace(Draining::Now);
+        self.draining.send_replace(DrainState::Graceful);
+        let all_permits = u32::try_from(CONNECTIONS_MAX).expect("CONNECTIONS_MAX fits in u32");
+        let all_closed = pin!(self.connections.acquire_many(all_permits));
+        if let Either::Right((_, _)) = select(all_closed, self.env.sleep(grace)).await {
+            self.draining.send_replace(DrainState::Forced);
         }
     }
 }
 
-struct Accept {
+struct AcceptLoop {
     env: Env,
     tls: Option<TlsAcceptor>,
-    proxy: Arc<Proxy>,
+    proxy: Arc<IngressProxy>,
     connections: Arc<Semaphore>,
-    draining: watch::Receiver<Draining>,
+    draining: watch::Receiver<DrainState>,
 }
 
-impl Accept {
+impl AcceptLoop {
     async fn run(self, socket: StdListener) {
         let socket = match TcpListener::from_std(socket) {
             Ok(socket) => socket,
             Err(error) => {
-                tracing::error!(%error, "a door of the ingress cannot be registered with the event loop");
+                tracing::error!(%error, "failed to register the ingress listener with the event loop");
                 return;
             }
         };
-        let mut next_lane = 0;
+        let mut next_executor = 0;
         let mut draining = self.draining.clone();
         let mut drained = pin!(async move {
-            next(&mut draining, Draining::No).await;
+            next_drain_state(&mut draining, DrainState::Serving).await;
         });
         loop {
             let accepted = pin!(self.accept(&socket));
@@ -137,15 +139,18 @@ impl Accept {
                 Either::Left(_) => return,
                 Either::Right((Ok(accepted), _)) => accepted,
                 Either::Right((Err(error), _)) => {
-                    tracing::warn!(%error, "accepting a connection failed; trying again in 100 ms");
-                    self.env.sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, "failed to accept a connection; retrying in 100 ms");
+                    self.env.sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };
-            let lane = Lane::Gateway(next_lane);
-            next_lane = (next_lane + 1) % self.env.gateway_lanes.max(1);
-            let door = if self.tls.is_some() { Door::Https } else { Door::Http };
-            self.hand_over(stream, Client { address, door, lane, _permit: permit });
+            let executor = Executor::Gateway(next_executor);
+            next_executor = (next_executor + 1) % self.env.http_executors.max(1);
+            let entrypoint = if self.tls.is_some() { Entrypoint::Https } else { Entrypoint::Http };
+            self.spawn_connection(
+                stream,
+                ClientConnection { address, entrypoint, executor, _permit: permit },
+            );
         }
     }
 
@@ -161,23 +166,23 @@ impl Accept {
         Ok((stream.into_std()?, address, permit))
     }
 
-    fn hand_over(&self, stream: StdStream, client: Client) {
+    fn spawn_connection(&self, stream: StdStream, client: ClientConnection) {
         let (env, tls) = (self.env.clone(), self.tls.clone());
         let (proxy, draining) = (self.proxy.clone(), self.draining.clone());
-        self.env.spawn(client.lane, async move {
+        self.env.spawn(client.executor, async move {
             let address = client.address;
-            // A client that is gone already cannot be prepared for.
-            let Ok(stream) = sockets::prepare(&stream).and_then(|()| TcpStream::from_std(stream))
+            // This fails if the client has already disconnected.
+            let Ok(stream) = sockets::configure(&stream).and_then(|()| TcpStream::from_std(stream))
             else {
                 return;
             };
             let Some(tls) = tls else {
-                return converse(&env, stream, client, proxy, draining).await;
+                return serve_connection(&env, stream, client, proxy, draining).await;
             };
-            let shaken = pin!(tls.accept(stream));
-            match select(shaken, env.sleep(HANDSHAKE_TIME_MAX)).await {
+            let handshake = pin!(tls.accept(stream));
+            match select(handshake, env.sleep(HANDSHAKE_TIMEOUT)).await {
                 Either::Left((Ok(stream), _)) => {
-                    converse(&env, stream, client, proxy, draining).await;
+                    serve_connection(&env, stream, client, proxy, draining).await;
                 }
                 Either::Left((Err(error), _)) => {
                     tracing::debug!(%address, %error, "TLS handshake failed");
@@ -188,66 +193,69 @@ impl Accept {
     }
 }
 
-/// The next state of draining that differs from the one that was told.
-async fn next(draining: &mut watch::Receiver<Draining>, told: Draining) -> Draining {
-    let changed = draining.wait_for(move |it| *it != told).await;
-    changed.map_or(Draining::Now, |it| *it) // Or the listener is gone.
+/// Waits for a drain state other than `current`.
+async fn next_drain_state(
+    draining: &mut watch::Receiver<DrainState>,
+    current: DrainState,
+) -> DrainState {
+    let changed = draining.wait_for(move |it| *it != current).await;
+    changed.map_or(DrainState::Forced, |it| *it) // An error means that the listener was dropped.
 }
 
-async fn converse<S>(
+async fn serve_connection<S>(
     env: &Env,
     stream: S,
-    client: Client,
-    proxy: Arc<Proxy>,
-    mut draining: watch::Receiver<Draining>,
+    client: ClientConnection,
+    proxy: Arc<IngressProxy>,
+    mut draining: watch::Receiver<DrainState>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let address = client.address;
-    let builder = http_builder(LaneExecutor { env: env.clone(), lane: client.lane });
-    let (client, has_asked) = (Arc::new(client), Arc::new(AtomicBool::new(false)));
-    let asked = has_asked.clone();
+    let builder = http_builder(HyperExecutor { env: env.clone(), executor: client.executor });
+    let (client, has_request) = (Arc::new(client), Arc::new(AtomicBool::new(false)));
+    let request_seen = has_request.clone();
     let service = service_fn(move |request: Request<Incoming>| {
-        asked.store(true, Ordering::Relaxed);
+        request_seen.store(true, Ordering::Relaxed);
         let (proxy, client) = (proxy.clone(), client.clone());
         async move { Ok::<_, Infallible>(proxy.serve(request, &client).await) }
     });
     let mut http = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-    // Until it is known which HTTP a client speaks, no other limit holds.
-    let mut first_wait = pin!(env.sleep(HEADER_WAIT_MAX));
-    let (mut is_first, mut told) = (true, Draining::No);
+    // No other timeout applies until the client's HTTP version is known.
+    let mut first_request_timeout = pin!(env.sleep(HEADER_READ_TIMEOUT));
+    let (mut awaits_first_request, mut current) = (true, DrainState::Serving);
     loop {
         tokio::select! {
             biased;
-            ended = http.as_mut() => {
-                if let Err(error) = ended {
-                    tracing::debug!(%address, %error, "a connection ended with an error");
+            result = http.as_mut() => {
+                if let Err(error) = result {
+                    tracing::debug!(%address, %error, "ingress connection failed");
                 }
                 return;
             }
-            now = next(&mut draining, told) => {
-                if now != Draining::Gently {
+            state = next_drain_state(&mut draining, current) => {
+                if state != DrainState::Graceful {
                     return;
                 }
-                told = now;
+                current = state;
                 http.as_mut().graceful_shutdown();
             }
-            () = first_wait.as_mut(), if is_first => {
-                if !has_asked.load(Ordering::Relaxed) {
+            () = first_request_timeout.as_mut(), if awaits_first_request => {
+                if !has_request.load(Ordering::Relaxed) {
                     return;
                 }
-                is_first = false;
+                awaits_first_request = false;
             }
         }
     }
 }
 
-fn http_builder(executor: LaneExecutor) -> auto::Builder<LaneExecutor> {
+fn http_builder(executor: HyperExecutor) -> auto::Builder<HyperExecutor> {
     let mut builder = auto::Builder::new(executor);
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_WAIT_MAX)
+        .header_read_timeout(HEADER_READ_TIMEOUT)
         .max_buf_size(HEADER_BYTES_MAX)
         .keep_alive(true);
     builder
@@ -256,6 +264,6 @@ fn http_builder(executor: LaneExecutor) -> auto::Builder<LaneExecutor> {
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .max_header_list_size(HEADER_BYTES_MAX as u32)
         .keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_WAIT_MAX);
+        .keep_alive_timeout(PING_TIMEOUT);
     builder
 }

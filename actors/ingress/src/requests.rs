@@ -1,4 +1,5 @@
-//! What the controller asks of the API: under its own account, which may read what routes are made of and write their status.
+//! The controller's API requests. They use its own service account, which may read the routing objects and write their
+//! status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,16 +11,16 @@ use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
 use kactor_runtime::env::BoxFuture;
 use kactor_view::events::EventWrite;
-use kactor_view::events::writer::{Write, Written};
-use kactor_view::feed::SharedView;
+use kactor_view::events::writer::{EventWriteFn, EventWriteResult};
 use kactor_view::json;
+use kactor_view::reflector::SharedCache;
 use serde_json::{Value, json};
 
-/// The service account in kube-system, and who reports Events.
+/// The name of the service account in kube-system, and the reporting component of Events.
 pub(crate) const NAME: &str = "ingress-controller";
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The object of the key, in this version.
+/// Returns the API resource for a store key, at the given version.
 pub(crate) fn resource(key: &Key, version: &str) -> Resource {
     let resource = Resource::new(key.group(), version, key.resource()).named(key.name());
     match key.namespace() {
@@ -28,69 +29,75 @@ pub(crate) fn resource(key: &Key, version: &str) -> Resource {
     }
 }
 
-/// Reads what this host knows, which may be a moment old: without a quorum routes go on to follow it.
-pub(crate) async fn read(api: &Api, operation: Operation, of: Resource) -> Result<Value, Status> {
+/// Reads from this host's local state, which may be slightly stale, so that routes keep updating without a quorum.
+pub(crate) async fn read(
+    api: &Api,
+    operation: Operation,
+    target: Resource,
+) -> Result<Value, Status> {
     let options = Options { resource_version: Some("0".to_owned()), ..Options::default() };
-    ask(api, operation, of, options, None).await.map(|it| it.object.to_tree())
+    call_api(api, operation, target, options, None).await.map(|it| it.object.to_json())
 }
 
-/// All objects of a row of `READ`.
+/// Lists all objects of an entry of `WATCHED`.
 pub(crate) async fn list(
     api: &Api,
-    view: &SharedView,
+    cache: &SharedCache,
     (group, resource): (&str, &str),
 ) -> Result<Vec<Value>, Status> {
     let version = {
-        let view = view.snapshot();
-        let first = view.of_resource(group, resource).next();
-        first.map(|it| view.version_of(&it.key))
+        let cache = cache.snapshot();
+        let first = cache.of_resource(group, resource).next();
+        first.map(|it| cache.version_of(&it.key))
     };
-    // Without any there need not be such a kind.
+    // If there are no objects, the kind may not be installed at all.
     let Some(version) = version else { return Ok(Vec::new()) };
-    let all = Resource::new(group, &version, resource);
-    let list = read(api, Operation::List, all).await?;
+    let collection = Resource::new(group, &version, resource);
+    let list = read(api, Operation::List, collection).await?;
     Ok(json::list(&list, "/items").to_vec())
 }
 
-/// Merges into the status of this very object, as it was read.
-pub(crate) async fn tell(
+/// Merge-patches the status, with the object's UID and `resourceVersion` as preconditions.
+pub(crate) async fn patch_status(
     api: &Api,
-    of: Resource,
+    target: Resource,
     object: &Value,
     status: Value,
 ) -> Result<(), Status> {
-    let read = &object["metadata"];
-    let metadata = json!({"uid": read["uid"], "resourceVersion": read["resourceVersion"]});
+    let current = &object["metadata"];
+    let metadata = json!({"uid": current["uid"], "resourceVersion": current["resourceVersion"]});
     let patch = json!({"metadata": metadata, "status": status});
     let operation = Operation::Patch(PatchType::Merge);
-    ask(api, operation, of.subresource("status"), Options::default(), Some(patch)).await.map(drop)
+    call_api(api, operation, target.subresource("status"), Options::default(), Some(patch))
+        .await
+        .map(drop)
 }
 
-/// How Events reach the API.
-pub(crate) fn events(api: &Api) -> Write {
+/// Returns the function that writes Events to the API.
+pub(crate) fn event_sink(api: &Api) -> EventWriteFn {
     let api = api.clone();
-    Arc::new(move |_: Arc<str>, event: EventWrite| -> BoxFuture<Written> {
+    Arc::new(move |_: Arc<str>, event: EventWrite| -> BoxFuture<EventWriteResult> {
         let api = api.clone();
         Box::pin(async move {
-            let (operation, of, body) = match event {
+            let (operation, target, body) = match event {
                 EventWrite::Create { key, body } => {
-                    let of = Resource { name: None, ..resource(&key, "v1") };
-                    (Operation::Create, of, body)
+                    let target = Resource { name: None, ..resource(&key, "v1") };
+                    (Operation::Create, target, body)
                 }
-                EventWrite::CountUp { key, patch } => {
+                EventWrite::Increment { key, patch } => {
                     (Operation::Patch(PatchType::Merge), resource(&key, "v1"), patch)
                 }
             };
-            match ask(&api, operation, of, Options::default(), Some(body)).await {
-                Ok(_) => Written::Yes,
-                Err(status) if status.code == 404 => Written::Gone,
-                Err(_) => Written::Refused,
+            match call_api(&api, operation, target, Options::default(), Some(body)).await {
+                Ok(_) => EventWriteResult::Written,
+                Err(status) if status.code == 404 => EventWriteResult::NotFound,
+                Err(_) => EventWriteResult::Rejected,
             }
         })
     })
 }
 
-async fn ask(
+async fn call_api(
     api: &Api,
     operation: Operation,
     resource: Resource,
@@ -102,8 +109,8 @@ async fn ask(
         resource,
         operation,
         options,
-        body: body.map(Body::Tree),
-        deadline: Deadline::after(api.env().monotonic(), REQUEST_TIME_MAX),
+        body: body.map(Body::Json),
+        deadline: Deadline::after(api.env().monotonic(), REQUEST_TIMEOUT),
     })
     .await
 }

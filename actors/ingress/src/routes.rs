@@ -1,7 +1,7 @@
-//! From the objects of a cluster to the table of routes, and to what their status shall say. Pure.
+//! Builds the routing table and the desired status of each object from the cluster's objects. Pure.
 //!
-//! Services, their endpoints and namespaces come from the host's view; what that knows by metadata alone is read from the API.
-//! Which certificates are usable and which doors are open is told: made again when that changes, it settles at once.
+//! Services, endpoints and namespaces come from the host's cache; objects for which the cache only holds metadata are
+//! read from the API. The usable certificates and open listeners are inputs: when they change, one rebuild converges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -9,12 +9,12 @@ use std::net::{IpAddr, SocketAddr};
 use http::StatusCode;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::events::{Note, Severity};
-use kactor_view::{ClusterView, json};
+use kactor_view::events::{EventSeverity, ObjectEvent};
+use kactor_view::{ClusterCache, json};
 use serde_json::Value;
 
-use self::backends::{Port, Slices};
-use crate::table::{Door, Route, Speaks, Table};
+use self::backends::{BackendPort, NamespaceSlices};
+use crate::route_table::{BackendProtocol, Entrypoint, Route, RouteTable};
 
 mod backends;
 mod gateways;
@@ -22,11 +22,11 @@ mod grants;
 mod http_routes;
 mod ingresses;
 
-/// By this name an IngressClass or a GatewayClass is ours.
+/// The controller name that assigns an IngressClass or GatewayClass to this controller.
 pub const CONTROLLER: &str = "kactor.dev/ingress";
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
-/// What is read from the API, by group and resource.
-pub const READ: &[(&str, &str)] = &[
+/// The resources that are listed from the API, as (group, resource).
+pub const WATCHED: &[(&str, &str)] = &[
     ("networking.k8s.io", "ingressclasses"),
     ("networking.k8s.io", "ingresses"),
     (GATEWAY_GROUP, "gatewayclasses"),
@@ -35,128 +35,132 @@ pub const READ: &[(&str, &str)] = &[
     (GATEWAY_GROUP, "referencegrants"),
 ];
 
-/// Where clients knock.
+/// The ports that the ingress listens on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ports {
+pub struct IngressPorts {
     pub http: u16,
     pub https: u16,
 }
 
-impl Ports {
-    pub fn of(self, door: Door) -> u16 {
-        match door {
-            Door::Http => self.http,
-            Door::Https => self.https,
+impl IngressPorts {
+    pub fn port(self, entrypoint: Entrypoint) -> u16 {
+        match entrypoint {
+            Entrypoint::Http => self.http,
+            Entrypoint::Https => self.https,
         }
     }
 }
 
-/// The objects of each resource in `READ`.
+/// The objects of each resource in `WATCHED`.
 #[derive(Debug, Default)]
-pub struct Documents(BTreeMap<&'static str, Vec<Value>>);
+pub struct RoutingObjects(BTreeMap<&'static str, Vec<Value>>);
 
-impl Documents {
-    pub fn put(&mut self, resource: &'static str, mut all: Vec<Value>) {
-        // The oldest first, then by name: in this order equals win.
-        all.sort_by_cached_key(|it| (created(it), namespace(it).to_owned(), name(it).to_owned()));
-        self.0.insert(resource, all);
+impl RoutingObjects {
+    pub fn put(&mut self, resource: &'static str, mut objects: Vec<Value>) {
+        // Oldest first, then by name: this order breaks ties between equal routes.
+        objects.sort_by_cached_key(|it| {
+            (creation_time(it), namespace(it).to_owned(), name(it).to_owned())
+        });
+        self.0.insert(resource, objects);
     }
 
-    pub fn of(&self, resource: &str) -> &[Value] {
+    pub fn list(&self, resource: &str) -> &[Value] {
         self.0.get(resource).map_or(&[], Vec::as_slice)
     }
 
     pub fn by_key(&self) -> BTreeMap<Key, &Value> {
         let keyed = |(group, resource): &(&str, &str)| -> Vec<(Key, &Value)> {
-            let all = self.of(resource).iter();
-            all.filter_map(|it| Some((key_of(group, resource, it)?, it))).collect()
+            let objects = self.list(resource).iter();
+            objects.filter_map(|it| Some((key_of(group, resource, it)?, it))).collect()
         };
-        READ.iter().flat_map(keyed).collect()
+        WATCHED.iter().flat_map(keyed).collect()
     }
 
-    /// Ingresses and Gateways of ours.
+    /// Returns the Ingresses and Gateways that belong to this controller.
     pub fn served(&self) -> BTreeSet<Key> {
-        let ingresses = ingresses::ours(self);
+        let ingresses = ingresses::managed(self);
         let ingresses = ingresses.filter_map(|it| key_of("networking.k8s.io", "ingresses", it));
-        let gateways = gateways::ours(self, &gateways::classes(self));
+        let gateways = gateways::managed(self, &gateways::classes(self));
         let gateways = gateways.into_iter().filter_map(|it| key_of(GATEWAY_GROUP, "gateways", it));
         ingresses.chain(gateways).collect()
     }
 
-    /// Those that nobody is deleting.
-    fn living(&self, resource: &str) -> impl Iterator<Item = &Value> {
-        let is_living = |it: &&Value| json::text(it, "/metadata/deletionTimestamp").is_empty();
-        self.of(resource).iter().filter(is_living)
+    /// Returns the objects that are not being deleted.
+    fn undeleted(&self, resource: &str) -> impl Iterator<Item = &Value> {
+        let is_undeleted = |it: &&Value| json::text(it, "/metadata/deletionTimestamp").is_empty();
+        self.list(resource).iter().filter(is_undeleted)
     }
 }
 
-pub struct Sources<'a> {
-    pub view: &'a ClusterView,
-    pub documents: &'a Documents,
+pub struct RoutingInputs<'a> {
+    pub cache: &'a ClusterCache,
+    pub objects: &'a RoutingObjects,
     /// Secrets that hold a usable certificate.
     pub certificates: &'a BTreeSet<Key>,
-    /// Those that this host listens at.
-    pub open: &'a BTreeSet<Door>,
-    pub ports: Ports,
+    /// The entrypoints that this host is listening on.
+    pub open_entrypoints: &'a BTreeSet<Entrypoint>,
+    pub ports: IngressPorts,
     /// This host's own addresses.
-    pub own: &'a BTreeSet<IpAddr>,
+    pub local_addresses: &'a BTreeSet<IpAddr>,
     pub now: Timestamp,
 }
 
-/// What the status of an object shall say.
+/// The desired status of an object.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Told {
+pub struct DesiredStatus {
     pub key: Key,
     pub status: Value,
 }
 
-/// All that follows from the objects.
+/// Everything that is computed from the objects.
 #[derive(Debug, Default)]
-pub struct Made {
-    pub table: Table,
-    /// The Secret whose certificate a host shows. `*.example.com` is for all below it, an empty name for every host.
+pub struct Routing {
+    pub table: RouteTable,
+    /// The certificate Secret for each host name. `*.example.com` matches subdomains, and the empty name matches every
+    /// host.
     pub certificates: BTreeMap<String, Key>,
-    /// Ingresses and Gateways of ours. Without any nothing listens.
+    /// The Ingresses and Gateways that belong to this controller. If there are none, no listener is opened.
     pub served: BTreeSet<Key>,
-    /// What else the table depends on.
+    /// The Services and Secrets that the table depends on.
     pub services: BTreeSet<Key>,
     pub secrets: BTreeSet<Key>,
-    pub told: Vec<Told>,
-    /// What is wrong, for Events and `kactor why`.
-    pub notes: Vec<Note>,
-    routes: Vec<(Door, Route)>,
-    /// Of each namespace that was looked into, while this is made.
-    slices: BTreeMap<String, Slices>,
+    pub statuses: Vec<DesiredStatus>,
+    /// Problems, for Events and `kactor why`.
+    pub problems: Vec<ObjectEvent>,
+    routes: Vec<(Entrypoint, Route)>,
+    /// The EndpointSlices of each namespace, cached during the build.
+    slices: BTreeMap<String, NamespaceSlices>,
 }
 
-pub fn make(sources: &Sources<'_>) -> Made {
-    let mut made = Made::default();
-    ingresses::make(sources, &mut made);
-    gateways::make(sources, &mut made);
-    made.table = Table::new(std::mem::take(&mut made.routes));
-    made.slices.clear();
-    made
+pub fn build(inputs: &RoutingInputs<'_>) -> Routing {
+    let mut routing = Routing::default();
+    ingresses::build(inputs, &mut routing);
+    gateways::build(inputs, &mut routing);
+    routing.table = RouteTable::new(std::mem::take(&mut routing.routes));
+    routing.slices.clear();
+    routing
 }
 
-impl Made {
-    /// Where a Service's port leads; `None` without such a port.
+impl Routing {
+    /// Resolves a Service port to its endpoints. Returns `None` if there is no such port.
     fn endpoints(
         &mut self,
-        sources: &Sources<'_>,
+        inputs: &RoutingInputs<'_>,
         (namespace, name): (&str, &str),
-        port: Port<'_>,
-    ) -> Option<(Vec<SocketAddr>, Speaks)> {
+        port: BackendPort<'_>,
+    ) -> Option<(Vec<SocketAddr>, BackendProtocol)> {
         let service = Key::new("", "services", namespace, name).ok()?;
         let slices = self.slices.entry(namespace.to_owned());
-        let slices = slices.or_insert_with(|| backends::slices(sources, namespace));
-        let found = backends::find(sources.view, slices, &service, port);
+        let slices = slices.or_insert_with(|| backends::namespace_slices(inputs, namespace));
+        let resolved = backends::resolve_service_port(inputs.cache, slices, &service, port);
         self.services.insert(service);
-        found
+        resolved
     }
 
-    /// Shows the Secret's certificate for these hosts, where nobody older has one; `false` if it is not usable.
-    fn certify(&mut self, sources: &Sources<'_>, secret: Key, hosts: &[&str]) -> bool {
-        let is_usable = sources.certificates.contains(&secret);
+    /// Uses the Secret's certificate for these hosts, unless an older object has set one. Returns false if the
+    /// certificate is not usable.
+    fn add_certificate(&mut self, inputs: &RoutingInputs<'_>, secret: Key, hosts: &[&str]) -> bool {
+        let is_usable = inputs.certificates.contains(&secret);
         if is_usable {
             for host in hosts {
                 self.certificates.entry(host.to_lowercase()).or_insert_with(|| secret.clone());
@@ -166,12 +170,18 @@ impl Made {
         is_usable
     }
 
-    fn note(&mut self, about: &Key, severity: Severity, reason: &'static str, message: String) {
-        self.notes.push(Note::new(about, severity, reason, message));
+    fn report_problem(
+        &mut self,
+        key: &Key,
+        severity: EventSeverity,
+        reason: &'static str,
+        message: String,
+    ) {
+        self.problems.push(ObjectEvent::new(key, severity, reason, message));
     }
 }
 
-/// What is answered where a route leads nowhere.
+/// The response status for a route without endpoints.
 const UNAVAILABLE: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 
 pub(crate) fn name(object: &Value) -> &str {
@@ -182,11 +192,11 @@ pub(crate) fn namespace(object: &Value) -> &str {
     json::text(object, "/metadata/namespace")
 }
 
-fn created(object: &Value) -> Timestamp {
+fn creation_time(object: &Value) -> Timestamp {
     json::time(object, "/metadata/creationTimestamp").unwrap_or(Timestamp::EPOCH)
 }
 
-/// `None` for what is not named as the API names objects.
+/// Returns `None` if the object's name is not a valid key.
 pub(crate) fn key_of(group: &str, resource: &str, object: &Value) -> Option<Key> {
     Key::new(group, resource, namespace(object), name(object)).ok()
 }

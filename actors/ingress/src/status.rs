@@ -1,28 +1,29 @@
-//! Which status is still to be written, and in which order. Pure.
+//! Decides which status updates are needed and in which order to write them. Pure.
 
 use std::collections::BTreeMap;
 
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
-/// Whether the status says already what the merge patch would make it say.
-pub(crate) fn is_said(present: &Value, patch: &Value) -> bool {
+/// Whether applying the merge patch would leave the status unchanged.
+pub(crate) fn is_applied(current: &Value, patch: &Value) -> bool {
     match patch {
-        Value::Object(fields) => fields.iter().all(|(name, it)| is_said(&present[name], it)),
-        _ => present == patch,
+        Value::Object(fields) => fields.iter().all(|(name, it)| is_applied(&current[name], it)),
+        _ => current == patch,
     }
 }
 
-/// Begins behind the object that was tried last: one whose webhook hangs holds up nobody else for long.
-pub(crate) fn in_turn<'a>(
-    wanted: BTreeMap<&'a Key, Value>,
-    tried: Option<&Key>,
+/// Orders the updates to start after the object that was attempted last, so that one object with a hanging webhook
+/// cannot starve the others.
+pub(crate) fn round_robin<'a>(
+    desired: BTreeMap<&'a Key, Value>,
+    last_attempted: Option<&Key>,
 ) -> Vec<(&'a Key, Value)> {
-    let is_later = |key: &Key| tried.is_none_or(|it| key > it);
-    let (mut all, before): (Vec<_>, Vec<_>) =
-        wanted.into_iter().partition(|(key, _)| is_later(key));
-    all.extend(before);
-    all
+    let is_later = |key: &Key| last_attempted.is_none_or(|it| key > it);
+    let (mut ordered, before): (Vec<_>, Vec<_>) =
+        desired.into_iter().partition(|(key, _)| is_later(key));
+    ordered.extend(before);
+    ordered
 }
 
 #[cfg(test)]
@@ -30,14 +31,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_was_tried_last_is_the_last_to_be_tried_again() {
+    fn last_attempted_object_is_retried_last() {
         let key = |name: &str| Key::new("networking.k8s.io", "ingresses", "shop", name).unwrap();
-        let all = ["a", "b", "c"].map(key);
+        let keys = ["a", "b", "c"].map(key);
         for (tried, expected) in
             [(None, "abc"), (Some("a"), "bca"), (Some("b"), "cab"), (Some("c"), "abc")]
         {
-            let wanted = all.iter().map(|it| (it, Value::Null)).collect();
-            let order = in_turn(wanted, tried.map(key).as_ref());
+            let desired = keys.iter().map(|it| (it, Value::Null)).collect();
+            let order = round_robin(desired, tried.map(key).as_ref());
             let order: String = order.iter().map(|(it, _)| it.name()).collect();
             assert_eq!(order, expected, "{tried:?}");
         }

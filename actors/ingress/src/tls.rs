@@ -1,7 +1,7 @@
-//! Certificates as clients are shown them: by the name that a client asks for, swapped while connections are served.
+//! Server certificates, selected by SNI and replaceable at run time.
 //!
-//! A handshake takes what is shown at that moment; connections that stand keep theirs. A host without a certificate of its own
-//! gets one that nobody vouches for, as with other controllers.
+//! Each handshake uses the current set; established connections are unaffected. A host without a certificate gets a
+//! self-signed one, as with other ingress controllers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,88 +9,109 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rcgen::generate_simple_self_signed;
 use rustls::ServerConfig;
 use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-/// Whom the certificate of last resort names.
-const NOBODY: &str = "ingress.kactor.invalid";
+/// The name in the fallback certificate.
+const FALLBACK_NAME: &str = "ingress.kactor.invalid";
 
-/// A chain with its key, checked to belong together.
+/// Failure to load or generate a certificate, or to configure TLS.
+#[derive(Debug, thiserror::Error)]
+pub enum IngressTlsError {
+    #[error("missing key {key}")]
+    MissingKey { key: &'static str },
+    #[error("{key} is not valid base64")]
+    Base64 { key: &'static str, source: base64::DecodeError },
+    #[error("{key} is not valid PEM")]
+    Pem { key: &'static str, source: pem::Error },
+    #[error("tls.crt contains no certificate")]
+    NoCertificate,
+    #[error("failed to generate the fallback certificate")]
+    Generate(#[source] rcgen::Error),
+    #[error(transparent)]
+    Rustls(#[from] rustls::Error),
+}
+
+/// A certificate chain and its matching private key.
 #[derive(Debug, Clone)]
-pub struct Certificate(Arc<CertifiedKey>);
+pub struct ServerCertificate(Arc<CertifiedKey>);
 
-impl Certificate {
-    /// Of PEM files, as `tls.crt` and `tls.key` of a Secret are.
-    pub fn read(chain: &[u8], key: &[u8]) -> Result<Self, String> {
+impl ServerCertificate {
+    /// Parses PEM files, such as a Secret's `tls.crt` and `tls.key`.
+    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, IngressTlsError> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
-        let chain = chain.map_err(|it| format!("tls.crt: {it}"))?;
+        let chain = chain.map_err(|source| IngressTlsError::Pem { key: "tls.crt", source })?;
         if chain.is_empty() {
-            return Err("tls.crt holds no certificate".to_owned());
+            return Err(IngressTlsError::NoCertificate);
         }
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|it| format!("tls.key: {it}"))?;
+        let key = PrivateKeyDer::from_pem_slice(key)
+            .map_err(|source| IngressTlsError::Pem { key: "tls.key", source })?;
         Self::new(chain, key)
     }
 
     fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, IngressTlsError> {
         let certified = CertifiedKey::from_der(chain, key, &ring::default_provider());
-        certified.map(|it| Self(Arc::new(it))).map_err(|it| it.to_string())
+        Ok(Self(Arc::new(certified?)))
     }
 
-    fn self_signed() -> Result<Self, String> {
-        let made = generate_simple_self_signed([NOBODY.to_owned()]).map_err(|it| it.to_string())?;
-        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-        Self::new(vec![made.cert.der().clone()], key)
+    fn self_signed() -> Result<Self, IngressTlsError> {
+        let generated = generate_simple_self_signed([FALLBACK_NAME.to_owned()])
+            .map_err(IngressTlsError::Generate)?;
+        let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
+        Self::new(vec![generated.cert.der().clone()], key)
     }
 }
 
-/// By host; `*.example.com` is for all below it, an empty name for every host.
-type ByHost = BTreeMap<String, Certificate>;
+/// Certificates by host name. `*.example.com` matches subdomains, and the empty name matches every host.
+type CertificatesByHost = BTreeMap<String, ServerCertificate>;
 
 #[derive(Debug)]
-pub struct Certificates {
-    shown: Mutex<Arc<ByHost>>,
-    last_resort: Certificate,
+pub struct CertificateResolver {
+    by_host: Mutex<Arc<CertificatesByHost>>,
+    fallback: ServerCertificate,
 }
 
-impl Certificates {
-    pub fn new() -> Result<Self, String> {
-        Ok(Self { shown: Mutex::default(), last_resort: Certificate::self_signed()? })
+impl CertificateResolver {
+    pub fn new() -> Result<Self, IngressTlsError> {
+        Ok(Self { by_host: Mutex::default(), fallback: ServerCertificate::self_signed()? })
     }
 
-    /// From the next handshake on.
-    pub fn show(&self, all: ByHost) {
-        *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(all);
+    /// Replaces the certificates, effective from the next handshake.
+    pub fn set(&self, certificates: CertificatesByHost) {
+        *self.by_host.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(certificates);
     }
 
-    fn of(&self, host: &str) -> Certificate {
-        let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let exact = shown.get(host);
-        let above =
-            || host.match_indices('.').find_map(|(at, _)| shown.get(&format!("*{}", &host[at..])));
-        let found = exact.or_else(above).or_else(|| shown.get(""));
-        found.unwrap_or(&self.last_resort).clone()
+    fn lookup(&self, host: &str) -> ServerCertificate {
+        let by_host = self.by_host.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let exact = by_host.get(host);
+        let wildcard = || {
+            host.match_indices('.').find_map(|(dot, _)| by_host.get(&format!("*{}", &host[dot..])))
+        };
+        let certificate = exact.or_else(wildcard).or_else(|| by_host.get(""));
+        certificate.unwrap_or(&self.fallback).clone()
     }
 }
 
-impl ResolvesServerCert for Certificates {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let host = hello.server_name().unwrap_or_default().to_ascii_lowercase();
-        Some(self.of(&host).0)
+        Some(self.lookup(&host).0)
     }
 }
 
-/// What the door for HTTPS is opened with.
-pub type Tls = Arc<ServerConfig>;
+/// The TLS configuration of the HTTPS listener.
+pub type TlsConfig = Arc<ServerConfig>;
 
-pub fn server(certificates: &Arc<Certificates>) -> Result<Tls, String> {
+pub fn server_config(
+    certificates: &Arc<CertificateResolver>,
+) -> Result<TlsConfig, IngressTlsError> {
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|it| it.to_string())?
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_cert_resolver(certificates.clone());
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -102,12 +123,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_exact_certificate_is_shown() {
-        let certificates = Certificates::new().unwrap();
-        let is_shown = |host: &str, it: &Certificate| Arc::ptr_eq(&certificates.of(host).0, &it.0);
-        assert!(is_shown("a.example.com", &certificates.last_resort));
-        let [exact, wildcard, any] = [(); 3].map(|()| Certificate::self_signed().unwrap());
-        certificates.show(BTreeMap::from([
+    fn selects_most_specific_certificate() {
+        let certificates = CertificateResolver::new().unwrap();
+        let is_selected =
+            |host: &str, it: &ServerCertificate| Arc::ptr_eq(&certificates.lookup(host).0, &it.0);
+        assert!(is_selected("a.example.com", &certificates.fallback));
+        let [exact, wildcard, any] = [(); 3].map(|()| ServerCertificate::self_signed().unwrap());
+        certificates.set(BTreeMap::from([
             ("a.example.com".to_owned(), exact.clone()),
             ("*.example.com".to_owned(), wildcard.clone()),
             (String::new(), any.clone()),
@@ -118,8 +140,8 @@ mod tests {
             ("example.com", &any),
             ("", &any),
         ] {
-            assert!(is_shown(host, expected), "{host}");
+            assert!(is_selected(host, expected), "{host}");
         }
-        assert!(Certificate::read(b"", b"").is_err());
+        assert!(ServerCertificate::from_pem(b"", b"").is_err());
     }
 }

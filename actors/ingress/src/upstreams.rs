@@ -1,7 +1,7 @@
-//! Connections to backends: kept for a while, so that most requests need no new one.
+//! The pool of connections to backends.
 //!
-//! A request that did not go out comes back, and may go elsewhere: after a connection that could not be made, and after a
-//! kept one that was closed meanwhile.
+//! A request that was not sent is returned to the caller, which may retry it elsewhere. That happens when connecting
+//! fails or when a pooled connection has been closed.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -15,41 +15,53 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kactor_runtime::env::{Env, Lane};
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::{Env, Executor};
 use tokio::net::TcpStream;
 
+use crate::route_table::BackendProtocol;
 use crate::sockets;
-use crate::table::Speaks;
 
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
-/// Shorter than any usual server closes idle connections after (Node.js: 5 s): a request that crosses the end of its connection
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Shorter than the idle timeout of common servers (Node.js: 5 s), because a request that races with the server's close
 /// would be lost.
-const IDLE_TIME_MAX: Duration = Duration::from_secs(4);
-/// Idle connections to one endpoint, of one lane.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum idle connections per endpoint and executor.
 const IDLE_MAX: usize = 64;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-const PING_WAIT_MAX: Duration = Duration::from_secs(15);
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A lane's connections are its own: nothing crosses threads.
-type Place = (Lane, SocketAddr);
+/// Each executor has its own connections, so nothing crosses threads.
+type PoolKey = (Executor, SocketAddr);
 
-pub(crate) enum Failed {
-    /// Nothing of the request went out.
-    Unsent(Box<Request<Incoming>>, String),
-    /// Some or all of it did.
-    Lost(String),
+pub(crate) enum UpstreamError {
+    /// No part of the request was sent.
+    Unsent(Box<Request<Incoming>>, BackendConnectError),
+    /// Some or all of the request was sent.
+    Lost(hyper::Error),
 }
 
-struct Idle {
+/// Why a request could not be sent to a backend.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackendConnectError {
+    #[error("connect timed out")]
+    Timeout,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+}
+
+struct IdleConnection {
     sender: http1::SendRequest<Incoming>,
-    until: Duration,
+    expires_at: Duration,
 }
 
 pub(crate) struct Upstreams {
     env: Env,
-    idle: Mutex<BTreeMap<Place, Vec<Idle>>>,
-    /// One for all requests of a lane to the same endpoint.
-    shared: Mutex<BTreeMap<Place, http2::SendRequest<Incoming>>>,
+    idle: Mutex<BTreeMap<PoolKey, Vec<IdleConnection>>>,
+    /// HTTP/2 connections, each shared by all requests of one executor to one endpoint.
+    http2_connections: Mutex<BTreeMap<PoolKey, http2::SendRequest<Incoming>>>,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -58,167 +70,178 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Upstreams {
     pub fn new(env: &Env) -> Arc<Self> {
-        Arc::new(Self { env: env.clone(), idle: Mutex::default(), shared: Mutex::default() })
+        Arc::new(Self {
+            env: env.clone(),
+            idle: Mutex::default(),
+            http2_connections: Mutex::default(),
+        })
     }
 
     pub async fn send(
         self: &Arc<Self>,
-        at: Place,
-        speaks: Speaks,
+        key: PoolKey,
+        protocol: BackendProtocol,
         request: Request<Incoming>,
-    ) -> Result<Response<Incoming>, Failed> {
-        match speaks {
-            Speaks::Http1 => self.send_http1(at, request).await,
-            Speaks::Http2 => self.send_http2(at, request).await,
+    ) -> Result<Response<Incoming>, UpstreamError> {
+        match protocol {
+            BackendProtocol::Http1 => self.send_http1(key, request).await,
+            BackendProtocol::Http2 => self.send_http2(key, request).await,
         }
     }
 
     async fn send_http1(
         self: &Arc<Self>,
-        at: Place,
+        key: PoolKey,
         mut request: Request<Incoming>,
-    ) -> Result<Response<Incoming>, Failed> {
-        while let Some(mut sender) = self.take(at) {
+    ) -> Result<Response<Incoming>, UpstreamError> {
+        while let Some(mut sender) = self.check_out(key) {
             match sender.try_send_request(request).await {
-                Ok(answer) => {
-                    self.keep(at, sender);
-                    return Ok(answer);
+                Ok(response) => {
+                    self.check_in(key, sender);
+                    return Ok(response);
                 }
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => request = unsent,
-                    None => return Err(Failed::Lost(error.into_error().to_string())),
+                    None => return Err(UpstreamError::Lost(error.into_error())),
                 },
             }
         }
-        let begun = match self.connect(at.1).await {
+        let handshake = match self.connect(key.1).await {
             Ok(stream) => http1::handshake::<_, Incoming>(TokioIo::new(stream))
                 .await
-                .map_err(|it| it.to_string()),
-            Err(why) => Err(why),
+                .map_err(BackendConnectError::from),
+            Err(error) => Err(error),
         };
-        let (mut sender, driven) = match begun {
-            Ok(begun) => begun,
-            Err(why) => return Err(Failed::Unsent(Box::new(request), why)),
+        let (mut sender, connection) = match handshake {
+            Ok(handshake) => handshake,
+            Err(error) => return Err(UpstreamError::Unsent(Box::new(request), error)),
         };
-        self.env.spawn(at.0, async move {
-            if let Err(error) = driven.with_upgrades().await {
-                tracing::debug!(%error, "a connection to a backend ended");
+        self.env.spawn(key.0, async move {
+            if let Err(error) = connection.with_upgrades().await {
+                tracing::debug!(error = %ErrorChain(&error), "backend connection failed");
             }
         });
         match sender.try_send_request(request).await {
-            Ok(answer) => {
-                self.keep(at, sender);
-                Ok(answer)
+            Ok(response) => {
+                self.check_in(key, sender);
+                Ok(response)
             }
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(classify_error(error)),
         }
     }
 
     async fn send_http2(
         self: &Arc<Self>,
-        at: Place,
+        key: PoolKey,
         request: Request<Incoming>,
-    ) -> Result<Response<Incoming>, Failed> {
-        let kept = locked(&self.shared).get(&at).filter(|it| !it.is_closed()).cloned();
-        let request = match kept {
+    ) -> Result<Response<Incoming>, UpstreamError> {
+        let existing =
+            locked(&self.http2_connections).get(&key).filter(|it| !it.is_closed()).cloned();
+        let request = match existing {
             None => request,
             Some(mut sender) => match sender.try_send_request(request).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => match failed(error) {
-                    Failed::Unsent(unsent, _) => *unsent,
+                Ok(response) => return Ok(response),
+                Err(error) => match classify_error(error) {
+                    UpstreamError::Unsent(unsent, _) => *unsent,
                     lost => return Err(lost),
                 },
             },
         };
-        match self.begin_http2(at).await {
-            Ok(mut sender) => sender.try_send_request(request).await.map_err(failed),
-            Err(why) => Err(Failed::Unsent(Box::new(request), why)),
+        match self.connect_http2(key).await {
+            Ok(mut sender) => sender.try_send_request(request).await.map_err(classify_error),
+            Err(error) => Err(UpstreamError::Unsent(Box::new(request), error)),
         }
     }
 
-    async fn begin_http2(&self, at: Place) -> Result<http2::SendRequest<Incoming>, String> {
-        let stream = self.connect(at.1).await?;
-        let mut builder = http2::Builder::new(LaneExecutor { env: self.env.clone(), lane: at.0 });
+    async fn connect_http2(
+        &self,
+        key: PoolKey,
+    ) -> Result<http2::SendRequest<Incoming>, BackendConnectError> {
+        let stream = self.connect(key.1).await?;
+        let mut builder =
+            http2::Builder::new(HyperExecutor { env: self.env.clone(), executor: key.0 });
         builder
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_WAIT_MAX);
-        let begun = builder.handshake(TokioIo::new(stream)).await;
-        let (sender, driven) = begun.map_err(|it| it.to_string())?;
-        self.env.spawn(at.0, async move {
-            if let Err(error) = driven.await {
-                tracing::debug!(%error, "a connection to a backend ended");
+            .keep_alive_timeout(PING_TIMEOUT);
+        let handshake = builder.handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = handshake?;
+        self.env.spawn(key.0, async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(error = %ErrorChain(&error), "backend connection failed");
             }
         });
-        let mut shared = locked(&self.shared);
+        let mut shared = locked(&self.http2_connections);
         shared.retain(|_, it| !it.is_closed());
-        shared.insert(at, sender.clone());
+        shared.insert(key, sender.clone());
         Ok(sender)
     }
 
-    async fn connect(&self, to: SocketAddr) -> Result<TcpStream, String> {
-        let connected = pin!(TcpStream::connect(to));
-        let stream = match select(connected, self.env.sleep(CONNECT_TIME_MAX)).await {
-            Either::Left((stream, _)) => stream.map_err(|it| it.to_string())?,
-            Either::Right(_) => return Err("nobody answers".to_owned()),
+    async fn connect(&self, address: SocketAddr) -> Result<TcpStream, BackendConnectError> {
+        let connected = pin!(TcpStream::connect(address));
+        let stream = match select(connected, self.env.sleep(CONNECT_TIMEOUT)).await {
+            Either::Left((stream, _)) => stream?,
+            Either::Right(_) => return Err(BackendConnectError::Timeout),
         };
-        sockets::prepare(&stream).map_err(|it| it.to_string())?;
+        sockets::configure(&stream)?;
         Ok(stream)
     }
 
-    fn take(&self, at: Place) -> Option<http1::SendRequest<Incoming>> {
+    fn check_out(&self, key: PoolKey) -> Option<http1::SendRequest<Incoming>> {
         let now = self.env.monotonic();
         let mut idle = locked(&self.idle);
-        let of_place = idle.get_mut(&at)?;
-        while let Some(it) = of_place.pop() {
-            if now < it.until && it.sender.is_ready() {
+        let pooled = idle.get_mut(&key)?;
+        while let Some(it) = pooled.pop() {
+            if now < it.expires_at && it.sender.is_ready() {
                 return Some(it.sender);
             }
         }
-        idle.remove(&at);
+        idle.remove(&key);
         None
     }
 
-    /// For the next request, once the answer was read to its end.
-    fn keep(self: &Arc<Self>, at: Place, mut sender: http1::SendRequest<Incoming>) {
+    /// Returns the connection to the pool once the response has been read completely.
+    fn check_in(self: &Arc<Self>, key: PoolKey, mut sender: http1::SendRequest<Incoming>) {
         let upstreams = self.clone();
-        self.env.spawn(at.0, async move {
+        self.env.spawn(key.0, async move {
             if sender.ready().await.is_err() {
-                return; // It was closed, or belongs to an upgrade.
+                return; // The connection was closed or upgraded.
             }
             let now = upstreams.env.monotonic();
             let mut idle = locked(&upstreams.idle);
             idle.retain(|_, it| {
-                it.retain(|it| now < it.until && !it.sender.is_closed());
+                it.retain(|it| now < it.expires_at && !it.sender.is_closed());
                 !it.is_empty()
             });
-            let of_place = idle.entry(at).or_default();
-            if of_place.len() < IDLE_MAX {
-                of_place.push(Idle { sender, until: now + IDLE_TIME_MAX });
+            let pooled = idle.entry(key).or_default();
+            if pooled.len() < IDLE_MAX {
+                pooled.push(IdleConnection { sender, expires_at: now + IDLE_TIMEOUT });
             }
         });
     }
 }
 
-fn failed(mut error: hyper::client::conn::TrySendError<Request<Incoming>>) -> Failed {
+fn classify_error(
+    mut error: hyper::client::conn::TrySendError<Request<Incoming>>,
+) -> UpstreamError {
     match error.take_message() {
-        Some(unsent) => Failed::Unsent(Box::new(unsent), error.into_error().to_string()),
-        None => Failed::Lost(error.into_error().to_string()),
+        Some(unsent) => UpstreamError::Unsent(Box::new(unsent), error.into_error().into()),
+        None => UpstreamError::Lost(error.into_error()),
     }
 }
 
-/// Runs hyper's own tasks on a lane.
+/// Runs hyper's background tasks on an `Env` executor.
 #[derive(Clone)]
-pub(crate) struct LaneExecutor {
+pub(crate) struct HyperExecutor {
     pub env: Env,
-    pub lane: Lane,
+    pub executor: Executor,
 }
 
-impl<F> hyper::rt::Executor<F> for LaneExecutor
+impl<F> hyper::rt::Executor<F> for HyperExecutor
 where
     F: Future<Output = ()> + Send + 'static,
 {
     fn execute(&self, future: F) {
-        self.env.spawn(self.lane, future);
+        self.env.spawn(self.executor, future);
     }
 }

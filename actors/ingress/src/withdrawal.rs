@@ -1,59 +1,66 @@
-//! A host that serves no Ingresses any more takes itself out of their status: to all others it is alive, and stays there.
+//! Removes this host's address from Ingress and Gateway status when its ingress is disabled. The other hosts would keep
+//! the address, because the host is still alive.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use kactor_api::Api;
-use kactor_runtime::env::Lane;
-use kactor_view::feed::SharedView;
+use kactor_runtime::env::Executor;
+use kactor_view::reflector::SharedCache;
 
-use crate::addresses::Place;
-use crate::controller::LOOK_EVERY;
+use crate::addresses::HostAddresses;
+use crate::controller::RESYNC_INTERVAL;
 use crate::requests;
-use crate::routes::{Documents, READ};
-use crate::status::is_said;
+use crate::routes::{RoutingObjects, WATCHED};
+use crate::status::is_applied;
 
-/// For a host that begins with its ingress disabled, once the default objects are durable: `address` and `others` are those
-/// of [`Setup`](crate::Setup). Ends as soon as nothing of ours names the host.
-pub fn withdraw(
+/// Call this on a host that starts with its ingress disabled, once the default objects are durable. `address` and
+/// `peer_addresses` are as in [`IngressConfig`](crate::IngressConfig). The task exits once no managed object lists the
+/// host.
+pub fn withdraw_address(
     api: Api,
-    view: SharedView,
+    cache: SharedCache,
     address: Arc<dyn Fn() -> IpAddr + Send + Sync>,
-    others: Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>,
+    peer_addresses: Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>,
 ) {
     let env = api.env().clone();
-    env.clone().spawn(Lane::Control, async move {
-        view.reached(api.store().revision()).await;
+    env.clone().spawn(Executor::Control, async move {
+        cache.wait_for_revision(api.store().revision()).await;
         loop {
-            // Who is gone is the business of hosts that serve.
-            let place = Place { own: address(), is_served: false, leads: false, others: others() };
-            if is_withdrawn(&api, &view, &place).await {
+            // Dead hosts are removed by the hosts that serve traffic, not by this one.
+            let addresses = HostAddresses {
+                local: address(),
+                is_serving: false,
+                is_leader: false,
+                peers: peer_addresses(),
+            };
+            if try_withdraw(&api, &cache, &addresses).await {
                 return;
             }
-            env.sleep(LOOK_EVERY).await;
+            env.sleep(RESYNC_INTERVAL).await;
         }
     });
 }
 
-async fn is_withdrawn(api: &Api, view: &SharedView, place: &Place) -> bool {
-    let mut documents = Documents::default();
-    for row in READ {
-        match requests::list(api, view, *row).await {
-            Ok(all) => documents.put(row.1, all),
+async fn try_withdraw(api: &Api, cache: &SharedCache, addresses: &HostAddresses) -> bool {
+    let mut routing_objects = RoutingObjects::default();
+    for entry in WATCHED {
+        match requests::list(api, cache, *entry).await {
+            Ok(items) => routing_objects.put(entry.1, items),
             Err(_) => return false,
         }
     }
-    let (objects, mut is_done) = (documents.by_key(), true);
-    for key in documents.served() {
+    let (objects, mut is_done) = (routing_objects.by_key(), true);
+    for key in routing_objects.served() {
         let Some(object) = objects.get(&key) else { continue };
-        let status = place.of(&key, object);
-        if is_said(&object["status"], &status) {
+        let status = addresses.status_patch(&key, object);
+        if is_applied(&object["status"], &status) {
             continue;
         }
-        let version = view.snapshot().version_of(&key);
-        let of = requests::resource(&key, &version);
-        if let Err(status) = requests::tell(api, of, object, status).await {
-            tracing::debug!(%key, %status, "a status still names this host; tried again");
+        let version = cache.snapshot().version_of(&key);
+        let target = requests::resource(&key, &version);
+        if let Err(status) = requests::patch_status(api, target, object, status).await {
+            tracing::debug!(%key, %status, "failed to remove this host's address from status; will retry");
             is_done = false;
         }
     }

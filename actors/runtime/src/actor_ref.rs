@@ -1,7 +1,8 @@
-//! Sending: one reference type for an actor of this host and of another.
+//! `ActorRef`: one reference type for both local and remote actors.
 //!
-//! Locally the letter is moved into the mailbox; remotely it is encoded once and goes through the transport. At most once,
-//! in order per pair. All sends are bounded: a full mailbox makes the sender wait, or hear `Overloaded`.
+//! A local message is moved into the mailbox; a remote one is encoded once and sent through the transport. Delivery is
+//! at most once, and ordered per sender and receiver. All sends are bounded: if the mailbox is full, the sender waits
+//! or gets `Overloaded`.
 
 use std::marker::PhantomData;
 use std::sync::{Arc, PoisonError};
@@ -10,61 +11,64 @@ use std::time::Duration;
 use actix::fut::ActorFutureExt;
 use actix::{Actor, AsyncContext, Context, Handler, WrapFuture};
 use bytes::Bytes;
-use kactor_protocol::frame::Refusal;
-use kactor_protocol::message::Overload;
+use kactor_protocol::frame::Rejection;
+use kactor_protocol::message::OverloadPolicy;
 use kactor_protocol::{ActorAddress, Deadline};
 
-use crate::cell::{Cell, Inspect, Route};
+use crate::cell::{ActorCell, Inspect, RemoteRoute};
 use crate::env::BoxFuture;
-use crate::letter::{Ask, Letter, Reply, Tell, Trail, Wire};
-use crate::mailbox::{Envelope, Mailbox, NoRoom, Room, Told, seal_ask, seal_tell};
+use crate::mailbox::{
+    Envelope, Mailbox, MailboxPermit, ReserveError, TellPayload, ask_envelope, tell_envelope,
+};
+use crate::message::{ActorMessage, Ask, MessageCodec, ReplySender, Tell, TraceContext};
 use crate::remote;
-use crate::system::{ActorSystem, Delivery};
+use crate::system::{ActorSystem, LocalDelivery};
 
-/// How long a tell waits for room before it is a dead letter. An ask has its own deadline.
+/// How long `tell` waits for mailbox capacity before the message becomes a dead letter. `ask` waits until its own
+/// deadline instead.
 pub const TELL_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// An actor to send to. Cheap to clone; it keeps no actor alive.
+/// A handle for sending messages to an actor. Cheap to clone; does not keep the actor alive.
 pub struct ActorRef<A: Actor> {
     system: ActorSystem,
-    place: Place<A>,
+    location: Location<A>,
 }
 
-enum Place<A: Actor> {
-    Here(Arc<Cell<A>>),
-    There(Arc<ActorAddress>, PhantomData<fn(A)>),
+enum Location<A: Actor> {
+    Local(Arc<ActorCell<A>>),
+    Remote(Arc<ActorAddress>, PhantomData<fn(A)>),
 }
 
 impl<A: Actor> Clone for ActorRef<A> {
     fn clone(&self) -> Self {
-        let place = match &self.place {
-            Place::Here(cell) => Place::Here(cell.clone()),
-            Place::There(address, _) => Place::There(address.clone(), PhantomData),
+        let location = match &self.location {
+            Location::Local(cell) => Location::Local(cell.clone()),
+            Location::Remote(address, _) => Location::Remote(address.clone(), PhantomData),
         };
-        Self { system: self.system.clone(), place }
+        Self { system: self.system.clone(), location }
     }
 }
 
-/// A letter that `try_tell` gives back.
+/// A message that `try_tell` failed to deliver, with the reason.
 #[derive(Debug)]
-pub struct Undelivered<M> {
+pub struct UndeliveredMessage<M> {
     pub body: M,
-    pub reason: Refusal,
+    pub reason: Rejection,
 }
 
 impl<A: Inspect> ActorRef<A> {
-    pub(crate) fn local(system: ActorSystem, cell: Arc<Cell<A>>) -> Self {
-        Self { system, place: Place::Here(cell) }
+    pub(crate) fn local(system: ActorSystem, cell: Arc<ActorCell<A>>) -> Self {
+        Self { system, location: Location::Local(cell) }
     }
 
     pub(crate) fn remote(system: ActorSystem, address: ActorAddress) -> Self {
-        Self { system, place: Place::There(Arc::new(address), PhantomData) }
+        Self { system, location: Location::Remote(Arc::new(address), PhantomData) }
     }
 
     pub fn address(&self) -> &ActorAddress {
-        match &self.place {
-            Place::Here(cell) => &cell.vitals.address,
-            Place::There(address, _) => address,
+        match &self.location {
+            Location::Local(cell) => &cell.info.address,
+            Location::Remote(address, _) => address,
         }
     }
 
@@ -72,86 +76,98 @@ impl<A: Inspect> ActorRef<A> {
         &self.system
     }
 
-    /// Sends without an answer; waits while a local mailbox is full (`Overload::Shed` letters do not wait). The trail is that of
-    /// the caller, taken now; the letter is sent when the future is polled.
-    pub fn tell<M: Letter>(
+    /// Sends a message without expecting a reply. Waits while a local mailbox is full, unless the message is
+    /// `OverloadPolicy::Shed`. The caller's trace context is captured now; the message is sent when the future is
+    /// polled.
+    pub fn tell<M: ActorMessage>(
         &self,
         body: M,
-    ) -> impl Future<Output = Result<(), Refusal>> + Send + 'static
+    ) -> impl Future<Output = Result<(), Rejection>> + Send + 'static
     where
         A: Handler<Tell<M>>,
     {
-        let (this, trail) = (self.clone(), self.system.trail());
+        let (this, trace_context) = (self.clone(), self.system.trace_context());
         async move {
-            match &this.place {
-                Place::Here(cell) => tell_here(&this.system, cell, body, trail).await,
-                Place::There(address, _) => remote::tell(&this.system, address, body, trail).await,
-            }
-        }
-    }
-
-    /// Sends if there is room now. Only to an actor of this host.
-    pub fn try_tell<M: Letter>(&self, body: M) -> Result<(), Undelivered<M>>
-    where
-        A: Handler<Tell<M>>,
-    {
-        let Place::Here(cell) = &self.place else {
-            let reason = Refusal::Malformed { reason: "try_tell can't reach another host".into() };
-            return Err(Undelivered { body, reason });
-        };
-        let body = match through_codec(&self.system, body) {
-            Ok(body) => body,
-            Err((body, reason)) => return Err(Undelivered { body, reason }),
-        };
-        let envelope = seal_tell::<A, M>(body, self.system.trail(), self.system.env().monotonic());
-        let Some(envelope) = cell.mailbox.absorb(envelope) else { return Ok(()) };
-        let room = match cell.mailbox.try_room() {
-            Ok(room) => room,
-            Err(NoRoom::Full) => return Err(unseal(envelope, Refusal::Overloaded)),
-            Err(NoRoom::Closed) => return Err(unseal(envelope, Refusal::Stopped)),
-        };
-        cell.mailbox.push(envelope, room).map_err(|it| unseal(*it, Refusal::Stopped))
-    }
-
-    /// Sends from inside a handler: while there is no room, the sending actor takes no letters.
-    pub fn tell_from<M, B>(&self, sender: &B, ctx: &mut Context<B>, body: M)
-    where
-        A: Handler<Tell<M>>,
-        M: Letter,
-        B: Actor<Context = Context<B>>,
-    {
-        let undelivered = match self.place {
-            Place::Here(_) => match self.try_tell(body) {
-                Ok(()) => return,
-                Err(undelivered) => undelivered.body,
-            },
-            Place::There(..) => body,
-        };
-        ctx.wait(self.tell(undelivered).into_actor(sender).map(|_, _, _| ()));
-    }
-
-    /// Sends and waits for the answer, until `deadline`. Every way of not being answered is a `Refusal`.
-    pub fn ask<M: Letter>(
-        &self,
-        body: M,
-        deadline: Deadline,
-    ) -> impl Future<Output = Result<M::Reply, Refusal>> + Send + 'static
-    where
-        A: Handler<Ask<M>>,
-    {
-        let (this, trail) = (self.clone(), self.system.trail());
-        async move {
-            match &this.place {
-                Place::Here(cell) => ask_here(&this.system, cell, body, trail, deadline).await,
-                Place::There(address, _) => {
-                    remote::ask(&this.system, address, body, trail, deadline).await
+            match &this.location {
+                Location::Local(cell) => tell_local(&this.system, cell, body, trace_context).await,
+                Location::Remote(address, _) => {
+                    remote::tell(&this.system, address, body, trace_context).await
                 }
             }
         }
     }
 
-    /// The actor, known only as one that takes `M`: what an actor of another crate should hold.
-    pub fn tells<M: Letter>(&self) -> Recipient<M>
+    /// Sends a message if the mailbox has capacity right now. Works only for local actors.
+    pub fn try_tell<M: ActorMessage>(&self, body: M) -> Result<(), UndeliveredMessage<M>>
+    where
+        A: Handler<Tell<M>>,
+    {
+        let Location::Local(cell) = &self.location else {
+            let reason =
+                Rejection::Malformed { reason: "try_tell cannot send to a remote actor".into() };
+            return Err(UndeliveredMessage { body, reason });
+        };
+        let body = match round_trip(&self.system, body) {
+            Ok(body) => body,
+            Err((body, reason)) => return Err(UndeliveredMessage { body, reason }),
+        };
+        let envelope =
+            tell_envelope::<A, M>(body, self.system.trace_context(), self.system.env().monotonic());
+        let Some(envelope) = cell.mailbox.coalesce(envelope) else { return Ok(()) };
+        let permit = match cell.mailbox.try_reserve() {
+            Ok(permit) => permit,
+            Err(ReserveError::Full) => {
+                return Err(into_undelivered(envelope, Rejection::Overloaded));
+            }
+            Err(ReserveError::Closed) => {
+                return Err(into_undelivered(envelope, Rejection::Stopped));
+            }
+        };
+        cell.mailbox.push(envelope, permit).map_err(|it| into_undelivered(*it, Rejection::Stopped))
+    }
+
+    /// Sends a message from inside a handler. The sending actor processes no messages while it waits for capacity.
+    pub fn tell_from<M, B>(&self, sender: &B, ctx: &mut Context<B>, body: M)
+    where
+        A: Handler<Tell<M>>,
+        M: ActorMessage,
+        B: Actor<Context = Context<B>>,
+    {
+        let undelivered = match self.location {
+            Location::Local(_) => match self.try_tell(body) {
+                Ok(()) => return,
+                Err(undelivered) => undelivered.body,
+            },
+            Location::Remote(..) => body,
+        };
+        ctx.wait(self.tell(undelivered).into_actor(sender).map(|_, _, _| ()));
+    }
+
+    /// Sends a message and waits for the reply until `deadline`. Every failure to get a reply is a `Rejection`.
+    pub fn ask<M: ActorMessage>(
+        &self,
+        body: M,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<M::Reply, Rejection>> + Send + 'static
+    where
+        A: Handler<Ask<M>>,
+    {
+        let (this, trace_context) = (self.clone(), self.system.trace_context());
+        async move {
+            match &this.location {
+                Location::Local(cell) => {
+                    ask_local(&this.system, cell, body, trace_context, deadline).await
+                }
+                Location::Remote(address, _) => {
+                    remote::ask(&this.system, address, body, trace_context, deadline).await
+                }
+            }
+        }
+    }
+
+    /// Returns a type-erased handle that sends `M` to the actor with `tell`. Actors in other crates should hold this
+    /// handle.
+    pub fn recipient<M: ActorMessage>(&self) -> Recipient<M>
     where
         A: Handler<Tell<M>>,
     {
@@ -159,301 +175,327 @@ impl<A: Inspect> ActorRef<A> {
         Recipient { send: Arc::new(move |body| Box::pin(this.tell(body))) }
     }
 
-    /// The actor, known only as one that answers `M`.
-    pub fn asks<M: Letter>(&self) -> Asker<M>
+    /// Returns a type-erased handle that sends `M` to the actor with `ask`.
+    pub fn request_sender<M: ActorMessage>(&self) -> RequestSender<M>
     where
         A: Handler<Ask<M>>,
     {
         let this = self.clone();
-        Asker { send: Arc::new(move |body, deadline| Box::pin(this.ask(body, deadline))) }
+        RequestSender { send: Arc::new(move |body, deadline| Box::pin(this.ask(body, deadline))) }
     }
 
-    /// Lets other hosts tell this actor `M`, as far as the table's row permits them. Locals never cross hosts.
-    pub fn open_to_tells<M: Letter>(&self) -> &Self
+    /// Allows other hosts to send `M` to this actor with `tell`, subject to the permissions in the message table.
+    /// Local-only messages never cross hosts.
+    pub fn accept_remote_tells<M: ActorMessage>(&self) -> &Self
     where
         A: Handler<Tell<M>>,
     {
         let system = self.system.clone();
-        self.open::<M>(move |cell, wire| {
-            Arc::new(move |bytes, trail, _| {
-                let sent = (wire.decode)(&bytes).map_err(malformed).and_then(|body| {
-                    tell_at_once(&system, &cell, body, trail).map(|()| Bytes::new())
+        self.add_route::<M>(move |cell, codec| {
+            Arc::new(move |bytes, trace_context, _| {
+                let sent = (codec.decode)(&bytes).map_err(malformed).and_then(|body| {
+                    tell_nowait(&system, &cell, body, trace_context).map(|()| Bytes::new())
                 });
                 Box::pin(std::future::ready(sent))
             })
         })
     }
 
-    /// Lets other hosts ask this actor `M`, as far as the table's row permits them.
-    pub fn open_to_asks<M: Letter>(&self) -> &Self
+    /// Allows other hosts to send `M` to this actor with `ask`, subject to the permissions in the message table.
+    pub fn accept_remote_asks<M: ActorMessage>(&self) -> &Self
     where
         A: Handler<Ask<M>>,
     {
         let system = self.system.clone();
-        self.open::<M>(move |cell, wire| {
-            Arc::new(move |bytes, trail, deadline| {
-                let body = match (wire.decode)(&bytes) {
+        self.add_route::<M>(move |cell, codec| {
+            Arc::new(move |bytes, trace_context, deadline| {
+                let body = match (codec.decode)(&bytes) {
                     Ok(body) => body,
                     Err(error) => return Box::pin(std::future::ready(Err(malformed(error)))),
                 };
-                // Put into the mailbox now, so that the order of arrival is kept.
-                let asked = ask_at_once::<A, M>(&system, &cell, body, trail, deadline);
-                let (env, encode_reply) = (system.env().clone(), wire.encode_reply);
+                // Enqueue now, outside the future, to preserve arrival order.
+                let pending_reply =
+                    ask_nowait::<A, M>(&system, &cell, body, trace_context, deadline);
+                let (env, encode_reply) = (system.env().clone(), codec.encode_reply);
                 Box::pin(async move {
-                    let reply = answer(&env, asked?, deadline).await?;
+                    let reply = await_reply(&env, pending_reply?, deadline).await?;
                     encode_reply(&reply).map_err(malformed)
                 })
             })
         })
     }
 
-    fn open<M: Letter>(&self, route: impl FnOnce(Arc<Cell<A>>, Wire<M>) -> Route) -> &Self {
-        let (Place::Here(cell), Some(wire)) = (&self.place, M::wire()) else {
-            panic!(
-                "only a message of the table can come from elsewhere, and only to an actor here"
-            );
+    fn add_route<M: ActorMessage>(
+        &self,
+        route: impl FnOnce(Arc<ActorCell<A>>, MessageCodec<M>) -> RemoteRoute,
+    ) -> &Self {
+        let (Location::Local(cell), Some(codec)) = (&self.location, M::codec()) else {
+            panic!("remote routes require a local actor and a message from the message table");
         };
-        let id = wire.id;
-        let route = route(cell.clone(), wire);
+        let id = codec.id;
+        let route = route(cell.clone(), codec);
         cell.routes.lock().unwrap_or_else(PoisonError::into_inner).insert(id, route);
         self
     }
 }
 
-pub(crate) fn malformed(error: impl std::fmt::Display) -> Refusal {
-    Refusal::Malformed { reason: error.to_string() }
+pub(crate) fn malformed(error: impl std::fmt::Display) -> Rejection {
+    Rejection::Malformed { reason: error.to_string() }
 }
 
-/// In `Delivery::Encoded` every letter that could cross hosts proves that it survives it.
-fn through_codec<M: Letter>(system: &ActorSystem, body: M) -> Result<M, (M, Refusal)> {
-    match (system.delivery(), M::wire()) {
-        (Delivery::Encoded, Some(wire)) => {
-            let again = (wire.encode)(&body).and_then(|it| (wire.decode)(&it));
-            again.map_err(|error| (body, malformed(error)))
+/// With `LocalDelivery::Serialized`, encodes and decodes every message that could cross hosts, to check that it
+/// round-trips.
+fn round_trip<M: ActorMessage>(system: &ActorSystem, body: M) -> Result<M, (M, Rejection)> {
+    match (system.delivery(), M::codec()) {
+        (LocalDelivery::Serialized, Some(codec)) => {
+            let decoded = (codec.encode)(&body).and_then(|it| (codec.decode)(&it));
+            decoded.map_err(|error| (body, malformed(error)))
         }
         _ => Ok(body),
     }
 }
 
-fn reply_through_codec<M: Letter>(
+fn round_trip_reply<M: ActorMessage>(
     system: &ActorSystem,
     reply: M::Reply,
-) -> Result<M::Reply, Refusal> {
-    match (system.delivery(), M::wire()) {
-        (Delivery::Encoded, Some(wire)) => {
-            (wire.encode_reply)(&reply).and_then(|it| (wire.decode_reply)(&it)).map_err(malformed)
+) -> Result<M::Reply, Rejection> {
+    match (system.delivery(), M::codec()) {
+        (LocalDelivery::Serialized, Some(codec)) => {
+            (codec.encode_reply)(&reply).and_then(|it| (codec.decode_reply)(&it)).map_err(malformed)
         }
         _ => Ok(reply),
     }
 }
 
-fn unseal<A, M>(mut envelope: Envelope<A>, reason: Refusal) -> Undelivered<M>
+fn into_undelivered<A, M>(mut envelope: Envelope<A>, reason: Rejection) -> UndeliveredMessage<M>
 where
     A: Actor<Context = Context<A>> + Handler<Tell<M>>,
-    M: Letter,
+    M: ActorMessage,
 {
-    let told = envelope.contents.as_any().downcast_mut::<Told<M>>();
-    let body = told.and_then(|it| it.0.take()).expect("it was sealed a moment ago with this type");
-    Undelivered { body, reason }
+    let payload = envelope.payload.as_any().downcast_mut::<TellPayload<M>>();
+    let body =
+        payload.and_then(|it| it.0.take()).expect("the envelope was just created with this type");
+    UndeliveredMessage { body, reason }
 }
 
-/// Room now, or after a wait of at most `patience` where the letter's rule is to wait.
-async fn room_for<A: Actor>(
+/// Reserves a mailbox slot. If the mailbox is full and the overload policy allows waiting, waits until `wait_deadline`.
+async fn reserve_slot<A: Actor>(
     system: &ActorSystem,
     mailbox: &Mailbox<A>,
-    overload: Overload,
-    until: Duration,
-) -> Result<Room, Refusal> {
-    match mailbox.try_room() {
-        Ok(room) => Ok(room),
-        Err(NoRoom::Closed) => Err(Refusal::Stopped),
-        Err(NoRoom::Full) if overload == Overload::Shed => Err(Refusal::Overloaded),
-        Err(NoRoom::Full) => tokio::select! {
+    overload: OverloadPolicy,
+    wait_deadline: Duration,
+) -> Result<MailboxPermit, Rejection> {
+    match mailbox.try_reserve() {
+        Ok(permit) => Ok(permit),
+        Err(ReserveError::Closed) => Err(Rejection::Stopped),
+        Err(ReserveError::Full) if overload == OverloadPolicy::Shed => Err(Rejection::Overloaded),
+        Err(ReserveError::Full) => tokio::select! {
             biased;
-            room = mailbox.room() => room.map_err(|_| Refusal::Stopped),
-            () = system.env().clock.sleep_until(until) => Err(Refusal::Overloaded),
+            permit = mailbox.reserve() => permit.map_err(|_| Rejection::Stopped),
+            () = system.env().clock.sleep_until(wait_deadline) => Err(Rejection::Overloaded),
         },
     }
 }
 
-async fn tell_here<A, M>(
+async fn tell_local<A, M>(
     system: &ActorSystem,
-    cell: &Cell<A>,
+    cell: &ActorCell<A>,
     body: M,
-    trail: Trail,
-) -> Result<(), Refusal>
+    trace_context: TraceContext,
+) -> Result<(), Rejection>
 where
     A: Inspect + Handler<Tell<M>>,
-    M: Letter,
+    M: ActorMessage,
 {
-    let body = through_codec(system, body).map_err(|(_, refusal)| refusal)?;
+    let body = round_trip(system, body).map_err(|(_, error)| error)?;
     let now = system.env().monotonic();
-    let envelope = seal_tell::<A, M>(body, trail, now);
-    let Some(envelope) = cell.mailbox.absorb(envelope) else { return Ok(()) };
-    let (address, until) = (&cell.vitals.address, now + TELL_WAIT_MAX);
-    match room_for(system, &cell.mailbox, M::OVERLOAD, until).await {
-        Ok(room) => cell.mailbox.push(envelope, room).map_err(|envelope| {
-            system.bury(address, &envelope.trail, M::NAME, "it stopped");
-            Refusal::Stopped
+    let envelope = tell_envelope::<A, M>(body, trace_context, now);
+    let Some(envelope) = cell.mailbox.coalesce(envelope) else { return Ok(()) };
+    let (address, wait_deadline) = (&cell.info.address, now + TELL_WAIT_MAX);
+    match reserve_slot(system, &cell.mailbox, M::OVERLOAD, wait_deadline).await {
+        Ok(permit) => cell.mailbox.push(envelope, permit).map_err(|envelope| {
+            system.record_dead_letter(
+                address,
+                &envelope.trace_context,
+                M::NAME,
+                "the actor stopped",
+            );
+            Rejection::Stopped
         }),
-        Err(refusal) => {
-            system.bury(address, &envelope.trail, M::NAME, &refusal.to_string());
-            Err(refusal)
+        Err(error) => {
+            system.record_dead_letter(
+                address,
+                &envelope.trace_context,
+                M::NAME,
+                &error.to_string(),
+            );
+            Err(error)
         }
     }
 }
 
-/// As a letter from another host is told: without waiting.
-fn tell_at_once<A, M>(
+/// Enqueues a tell without waiting, as required for messages from other hosts.
+fn tell_nowait<A, M>(
     system: &ActorSystem,
-    cell: &Cell<A>,
+    cell: &ActorCell<A>,
     body: M,
-    trail: Trail,
-) -> Result<(), Refusal>
+    trace_context: TraceContext,
+) -> Result<(), Rejection>
 where
     A: Inspect + Handler<Tell<M>>,
-    M: Letter,
+    M: ActorMessage,
 {
-    let envelope = seal_tell::<A, M>(body, trail, system.env().monotonic());
-    let Some(envelope) = cell.mailbox.absorb(envelope) else { return Ok(()) };
-    put_at_once(system, cell, envelope)
+    let envelope = tell_envelope::<A, M>(body, trace_context, system.env().monotonic());
+    let Some(envelope) = cell.mailbox.coalesce(envelope) else { return Ok(()) };
+    enqueue_nowait(system, cell, envelope)
 }
 
-fn put_at_once<A: Inspect>(
+fn enqueue_nowait<A: Inspect>(
     system: &ActorSystem,
-    cell: &Cell<A>,
+    cell: &ActorCell<A>,
     envelope: Envelope<A>,
-) -> Result<(), Refusal> {
-    let refused = match cell.mailbox.try_room() {
-        Ok(room) => match cell.mailbox.push(envelope, room) {
+) -> Result<(), Rejection> {
+    let rejected = match cell.mailbox.try_reserve() {
+        Ok(permit) => match cell.mailbox.push(envelope, permit) {
             Ok(()) => return Ok(()),
-            Err(envelope) => (envelope, Refusal::Stopped),
+            Err(envelope) => (envelope, Rejection::Stopped),
         },
-        Err(NoRoom::Full) => (Box::new(envelope), Refusal::Overloaded),
-        Err(NoRoom::Closed) => (Box::new(envelope), Refusal::Stopped),
+        Err(ReserveError::Full) => (Box::new(envelope), Rejection::Overloaded),
+        Err(ReserveError::Closed) => (Box::new(envelope), Rejection::Stopped),
     };
-    let (envelope, refusal) = refused;
-    system.bury(&cell.vitals.address, &envelope.trail, envelope.name, &refusal.to_string());
-    Err(refusal)
+    let (envelope, error) = rejected;
+    system.record_dead_letter(
+        &cell.info.address,
+        &envelope.trace_context,
+        envelope.name,
+        &error.to_string(),
+    );
+    Err(error)
 }
 
-type Answer<R> = tokio::sync::oneshot::Receiver<Result<R, Refusal>>;
+type ReplyReceiver<R> = tokio::sync::oneshot::Receiver<Result<R, Rejection>>;
 
-fn ask_at_once<A, M>(
+fn ask_nowait<A, M>(
     system: &ActorSystem,
-    cell: &Cell<A>,
+    cell: &ActorCell<A>,
     body: M,
-    trail: Trail,
+    trace_context: TraceContext,
     deadline: Deadline,
-) -> Result<Answer<M::Reply>, Refusal>
+) -> Result<ReplyReceiver<M::Reply>, Rejection>
 where
     A: Inspect + Handler<Ask<M>>,
-    M: Letter,
+    M: ActorMessage,
 {
-    let (reply, answer) = Reply::new();
+    let (reply, receiver) = ReplySender::new();
     let now = system.env().monotonic();
-    put_at_once(system, cell, seal_ask::<A, M>(body, trail, now, deadline, reply))?;
-    Ok(answer)
+    enqueue_nowait(system, cell, ask_envelope::<A, M>(body, trace_context, now, deadline, reply))?;
+    Ok(receiver)
 }
 
-async fn ask_here<A, M>(
+async fn ask_local<A, M>(
     system: &ActorSystem,
-    cell: &Cell<A>,
+    cell: &ActorCell<A>,
     body: M,
-    trail: Trail,
+    trace_context: TraceContext,
     deadline: Deadline,
-) -> Result<M::Reply, Refusal>
+) -> Result<M::Reply, Rejection>
 where
     A: Inspect + Handler<Ask<M>>,
-    M: Letter,
+    M: ActorMessage,
 {
-    let body = through_codec(system, body).map_err(|(_, refusal)| refusal)?;
-    let address = &cell.vitals.address;
-    let room = room_for(system, &cell.mailbox, M::OVERLOAD, deadline.at()).await;
-    let room = room.inspect_err(|refusal| {
-        system.bury(address, &trail, M::NAME, &refusal.to_string());
+    let body = round_trip(system, body).map_err(|(_, error)| error)?;
+    let address = &cell.info.address;
+    let permit = reserve_slot(system, &cell.mailbox, M::OVERLOAD, deadline.at()).await;
+    let permit = permit.inspect_err(|error| {
+        system.record_dead_letter(address, &trace_context, M::NAME, &error.to_string());
     })?;
-    let (reply, receiver) = Reply::new();
+    let (reply, receiver) = ReplySender::new();
     let now = system.env().monotonic();
-    let envelope = seal_ask::<A, M>(body, trail, now, deadline, reply);
-    if let Err(envelope) = cell.mailbox.push(envelope, room) {
-        system.bury(address, &envelope.trail, M::NAME, "it stopped");
-        return Err(Refusal::Stopped);
+    let envelope = ask_envelope::<A, M>(body, trace_context, now, deadline, reply);
+    if let Err(envelope) = cell.mailbox.push(envelope, permit) {
+        system.record_dead_letter(address, &envelope.trace_context, M::NAME, "the actor stopped");
+        return Err(Rejection::Stopped);
     }
-    reply_through_codec::<M>(system, answer(system.env(), receiver, deadline).await?)
+    round_trip_reply::<M>(system, await_reply(system.env(), receiver, deadline).await?)
 }
 
-async fn answer<R>(
+async fn await_reply<R>(
     env: &crate::env::Env,
-    receiver: Answer<R>,
+    receiver: ReplyReceiver<R>,
     deadline: Deadline,
-) -> Result<R, Refusal> {
+) -> Result<R, Rejection> {
     tokio::select! {
         biased;
-        answer = receiver => answer.unwrap_or(Err(Refusal::Stopped)),
-        () = env.clock.sleep_until(deadline.at()) => Err(Refusal::DeadlinePassed),
+        reply = receiver => reply.unwrap_or(Err(Rejection::Stopped)),
+        () = env.clock.sleep_until(deadline.at()) => Err(Rejection::DeadlineExceeded),
     }
 }
 
-/// Some actor that takes `M`.
-pub struct Recipient<M: Letter> {
-    send: Arc<dyn Fn(M) -> BoxFuture<Result<(), Refusal>> + Send + Sync>,
+/// A type-erased handle to an actor that accepts `M`.
+pub struct Recipient<M: ActorMessage> {
+    send: Arc<dyn Fn(M) -> BoxFuture<Result<(), Rejection>> + Send + Sync>,
 }
 
-impl<M: Letter> Clone for Recipient<M> {
+impl<M: ActorMessage> Clone for Recipient<M> {
     fn clone(&self) -> Self {
         Self { send: self.send.clone() }
     }
 }
 
-impl<M: Letter> Recipient<M> {
-    /// As `ActorRef::tell`.
-    pub fn tell(&self, body: M) -> BoxFuture<Result<(), Refusal>> {
+impl<M: ActorMessage> Recipient<M> {
+    /// See `ActorRef::tell`.
+    pub fn tell(&self, body: M) -> BoxFuture<Result<(), Rejection>> {
         (self.send)(body)
     }
 }
 
 impl ActorSystem {
-    /// An actor of another host, known only as one that takes `M`: for who can't name its type.
-    pub fn remote_tells<M: Letter>(&self, address: ActorAddress) -> Recipient<M> {
+    /// Returns a handle that sends `M` to a remote actor with `tell`, for callers that cannot name the actor's type.
+    pub fn remote_recipient<M: ActorMessage>(&self, address: ActorAddress) -> Recipient<M> {
         let (system, address) = (self.clone(), Arc::new(address));
         let send = move |body| {
-            let (system, address, trail) = (system.clone(), address.clone(), system.trail());
-            let sent = async move { remote::tell(&system, &address, body, trail).await };
+            let (system, address, trace_context) =
+                (system.clone(), address.clone(), system.trace_context());
+            let sent = async move { remote::tell(&system, &address, body, trace_context).await };
             Box::pin(sent) as BoxFuture<_>
         };
         Recipient { send: Arc::new(send) }
     }
 
-    /// An actor of another host, known only as one that answers `M`.
-    pub fn remote_asks<M: Letter>(&self, address: ActorAddress) -> Asker<M> {
+    /// Returns a handle that sends `M` to a remote actor with `ask`, for callers that cannot name the actor's type.
+    pub fn remote_request_sender<M: ActorMessage>(
+        &self,
+        address: ActorAddress,
+    ) -> RequestSender<M> {
         let (system, address) = (self.clone(), Arc::new(address));
         let send = move |body, deadline| {
-            let (system, address, trail) = (system.clone(), address.clone(), system.trail());
-            let asked = async move { remote::ask(&system, &address, body, trail, deadline).await };
-            Box::pin(asked) as BoxFuture<_>
+            let (system, address, trace_context) =
+                (system.clone(), address.clone(), system.trace_context());
+            let pending_reply =
+                async move { remote::ask(&system, &address, body, trace_context, deadline).await };
+            Box::pin(pending_reply) as BoxFuture<_>
         };
-        Asker { send: Arc::new(send) }
+        RequestSender { send: Arc::new(send) }
     }
 }
 
 type AskFn<M> =
-    dyn Fn(M, Deadline) -> BoxFuture<Result<<M as Letter>::Reply, Refusal>> + Send + Sync;
+    dyn Fn(M, Deadline) -> BoxFuture<Result<<M as ActorMessage>::Reply, Rejection>> + Send + Sync;
 
-/// Some actor that answers `M`.
-pub struct Asker<M: Letter> {
+/// A type-erased handle to an actor that replies to `M`.
+pub struct RequestSender<M: ActorMessage> {
     send: Arc<AskFn<M>>,
 }
 
-impl<M: Letter> Clone for Asker<M> {
+impl<M: ActorMessage> Clone for RequestSender<M> {
     fn clone(&self) -> Self {
         Self { send: self.send.clone() }
     }
 }
 
-impl<M: Letter> Asker<M> {
-    /// As `ActorRef::ask`.
-    pub fn ask(&self, body: M, deadline: Deadline) -> BoxFuture<Result<M::Reply, Refusal>> {
+impl<M: ActorMessage> RequestSender<M> {
+    /// See `ActorRef::ask`.
+    pub fn ask(&self, body: M, deadline: Deadline) -> BoxFuture<Result<M::Reply, Rejection>> {
         (self.send)(body, deadline)
     }
 }

@@ -1,7 +1,7 @@
-//! What stays of an actor through its restarts: its mailbox, its vital signs, the routes that other hosts may use.
+//! The part of an actor that survives restarts: its mailbox, its statistics and the routes that other hosts may use.
 //!
-//! `Running` is one life of the actor: an actix context polled as a future, so that a panic is caught at the poll and an
-//! abort drops it at an await point. `Pump` is the future inside it that hands letters over.
+//! `ActorInstance` is one run of the actor: an actix context polled as a future, so that a panic is caught at the poll
+//! and an abort drops it at an await point. `MailboxPump` is the future inside it that delivers messages.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -17,123 +17,126 @@ use actix::dev::ContextFut;
 use actix::fut::ActorFuture;
 use actix::{Actor, ActorContext, AsyncContext, Context};
 use bytes::Bytes;
-use kactor_protocol::frame::Refusal;
-use kactor_protocol::insight::{ActorRow, ActorStatus, HandlingRow, RecordRow, WaitingRow};
-use kactor_protocol::{ActorAddress, ActorName, Deadline, LetterId, MessageId, TraceId};
+use kactor_protocol::frame::Rejection;
+use kactor_protocol::inspection::{
+    ActorRow, ActorStatus, HandledMessageRow, HandlingRow, MailboxRow,
+};
+use kactor_protocol::{ActorAddress, ActorName, Deadline, EnvelopeId, MessageTypeId, TraceId};
 use tokio::sync::{Notify, oneshot};
 
-use crate::env::{BoxFuture, Env, Lane, TaskHandle};
-use crate::letter::{InStep, Step, Trail, take_remark};
-use crate::mailbox::{Control, Envelope, Mailbox, Next};
-use crate::recorder::{Record, Records};
-use crate::supervise::{Child, Stops};
+use crate::env::{BoxFuture, Env, Executor, TaskHandle};
+use crate::mailbox::{ControlMessage, Envelope, Mailbox, MailboxItem};
+use crate::message::{ScopeGuard, TraceContext, TraceScope, take_annotation};
+use crate::recorder::{MessageHistory, MessageRecord};
+use crate::supervise::{ChildSpec, StopOrder};
 
-/// What every actor says of itself, beside actix' own `Actor`.
+/// Inspection data that every actor provides, in addition to implementing actix's `Actor`.
 pub trait Inspect: Actor<Context = Context<Self>> {
-    /// What kind of actor it is: `Store`, `Controller`, `Pod`.
+    /// The kind of actor, such as `Store`, `Controller` or `Pod`.
     const KIND: &'static str;
 
-    /// Its state in short, for `kactor inspect`. The author redacts: no object bodies, no secrets.
+    /// A summary of the actor's state for `kactor inspect`. Must not contain object bodies or secrets.
     fn state(&self) -> serde_json::Value;
 }
 
-/// Letters handed over before other tasks of the lane get their turn.
-const LETTERS_PER_TURN: usize = 32;
+/// Number of messages delivered before yielding to other tasks on the executor.
+const MESSAGES_PER_POLL: usize = 32;
 
-/// How a letter from another host gets in; for tells the answer is empty.
-pub(crate) type Route =
-    Arc<dyn Fn(Bytes, Trail, Deadline) -> BoxFuture<Result<Bytes, Refusal>> + Send + Sync>;
+/// Delivers an encoded message from another host. For tells the reply is empty.
+pub(crate) type RemoteRoute =
+    Arc<dyn Fn(Bytes, TraceContext, Deadline) -> BoxFuture<Result<Bytes, Rejection>> + Send + Sync>;
 
-pub(crate) struct Cell<A: Actor> {
+pub(crate) struct ActorCell<A: Actor> {
     pub env: Env,
-    pub vitals: Vitals,
+    pub info: ActorInfo,
     pub mailbox: Mailbox<A>,
-    pub routes: Mutex<BTreeMap<MessageId, Route>>,
-    pub signals: Signals,
+    pub routes: Mutex<BTreeMap<MessageTypeId, RemoteRoute>>,
+    pub signals: SupervisionSignals,
 }
 
-/// What others want of an actor's supervision.
+/// Signals between an actor's supervision task and the rest of the system.
 #[derive(Default)]
-pub(crate) struct Signals {
+pub(crate) struct SupervisionSignals {
     pub task: Mutex<Option<TaskHandle>>,
     pub stopping: AtomicBool,
-    pub stop: Notify,
-    pub escalated: Mutex<Option<String>>,
-    pub escalate: Notify,
+    pub on_stop_request: Notify,
+    pub escalated_error: Mutex<Option<String>>,
+    pub on_escalation: Notify,
     pub finished: AtomicBool,
-    pub finish: Notify,
+    pub on_finished: Notify,
 }
 
-/// A cell without its actor's type: what registry and inspection hold.
-pub(crate) trait Entry: Send + Sync {
-    fn vitals(&self) -> &Vitals;
-    fn signals(&self) -> &Signals;
-    fn row(&self) -> ActorRow;
-    fn waiting(&self, limit: usize) -> Vec<WaitingRow>;
-    fn ask_state(&self) -> oneshot::Receiver<String>;
+/// A type-erased `ActorCell`, as held by the registry and used by inspection.
+pub(crate) trait RegistryEntry: Send + Sync {
+    fn info(&self) -> &ActorInfo;
+    fn signals(&self) -> &SupervisionSignals;
+    fn summary(&self) -> ActorRow;
+    fn queued_messages(&self, limit: usize) -> Vec<MailboxRow>;
+    fn request_state(&self) -> oneshot::Receiver<String>;
     fn request_stop(&self);
-    fn route(&self, message: MessageId) -> Option<Route>;
+    fn route(&self, message: MessageTypeId) -> Option<RemoteRoute>;
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
 }
 
-impl<A: Actor> Entry for Cell<A> {
-    fn vitals(&self) -> &Vitals {
-        &self.vitals
+impl<A: Actor> RegistryEntry for ActorCell<A> {
+    fn info(&self) -> &ActorInfo {
+        &self.info
     }
 
-    fn signals(&self) -> &Signals {
+    fn signals(&self) -> &SupervisionSignals {
         &self.signals
     }
 
-    fn row(&self) -> ActorRow {
+    fn summary(&self) -> ActorRow {
         let now = self.env.monotonic();
-        let oldest = self.mailbox.waiting(1);
-        let waits = oldest.first().map_or(Duration::ZERO, |it| now.saturating_sub(it.queued_at));
-        let vitals = &self.vitals;
-        let signs = vitals.signs();
+        let oldest = self.mailbox.queued_messages(1);
+        let oldest_wait =
+            oldest.first().map_or(Duration::ZERO, |it| now.saturating_sub(it.queued_at));
+        let info = &self.info;
+        let stats = info.stats();
         ActorRow {
-            address: vitals.address.clone(),
-            kind: vitals.kind.into(),
-            lane: format!("{:?}", vitals.lane),
-            status: signs.status,
-            parent: vitals.parent.clone(),
+            address: info.address.clone(),
+            kind: info.kind.into(),
+            executor: format!("{:?}", info.executor),
+            status: stats.status,
+            parent: info.parent.clone(),
             mailbox_len: u32::try_from(self.mailbox.len()).unwrap_or(u32::MAX),
             mailbox_len_max: self.mailbox.len_max(),
-            oldest_wait_ms: millis(waits),
-            handled: signs.handled,
-            busy_us: u64::try_from(signs.busy.as_micros()).unwrap_or(u64::MAX),
-            restarts: signs.restarts,
-            last_error: signs.last_error.clone(),
+            oldest_wait_ms: millis(oldest_wait),
+            handled: stats.handled,
+            busy_us: u64::try_from(stats.busy.as_micros()).unwrap_or(u64::MAX),
+            restarts: stats.restarts,
+            last_error: stats.last_error.clone(),
         }
     }
 
-    fn waiting(&self, limit: usize) -> Vec<WaitingRow> {
+    fn queued_messages(&self, limit: usize) -> Vec<MailboxRow> {
         let now = self.env.monotonic();
-        let waiting = self.mailbox.waiting(limit);
-        let row = |it: crate::mailbox::Waiting| WaitingRow {
+        let waiting = self.mailbox.queued_messages(limit);
+        let to_row = |it: crate::mailbox::QueuedMessage| MailboxRow {
             message: it.name.into(),
-            from: it.trail.from.to_string(),
-            trace: it.trail.trace,
-            cause: it.trail.cause,
-            letter: it.trail.letter,
-            waits_ms: millis(now.saturating_sub(it.queued_at)),
+            from: it.trace_context.from.to_string(),
+            trace: it.trace_context.trace,
+            cause: it.trace_context.cause,
+            envelope_id: it.trace_context.message_id,
+            queued_ms: millis(now.saturating_sub(it.queued_at)),
         };
-        waiting.into_iter().map(row).collect()
+        waiting.into_iter().map(to_row).collect()
     }
 
-    fn ask_state(&self) -> oneshot::Receiver<String> {
+    fn request_state(&self) -> oneshot::Receiver<String> {
         let (sender, receiver) = oneshot::channel();
-        self.mailbox.control(Control::State(sender));
+        self.mailbox.push_control(ControlMessage::State(sender));
         receiver
     }
 
     fn request_stop(&self) {
         self.signals.stopping.store(true, Ordering::Release);
-        self.signals.stop.notify_one();
-        self.mailbox.control(Control::Stop);
+        self.signals.on_stop_request.notify_one();
+        self.mailbox.push_control(ControlMessage::Stop);
     }
 
-    fn route(&self, message: MessageId) -> Option<Route> {
+    fn route(&self, message: MessageTypeId) -> Option<RemoteRoute> {
         self.routes.lock().unwrap_or_else(PoisonError::into_inner).get(&message).cloned()
     }
 
@@ -146,27 +149,27 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What is known of an actor without asking it.
-pub(crate) struct Vitals {
+/// Information about an actor that is available without sending it a message.
+pub(crate) struct ActorInfo {
     pub address: ActorAddress,
     pub kind: &'static str,
-    pub lane: Lane,
+    pub executor: Executor,
     pub parent: Option<ActorName>,
-    pub stops: Stops,
-    signs: Mutex<Signs>,
+    pub stop_order: StopOrder,
+    stats: Mutex<ActorStats>,
 }
 
-pub(crate) struct Signs {
+pub(crate) struct ActorStats {
     pub status: ActorStatus,
     pub handled: u64,
     pub busy: Duration,
     pub restarts: u32,
     pub last_error: Option<String>,
-    pub handling: Option<Handling>,
-    pub records: Records,
+    pub current_message: Option<CurrentMessage>,
+    pub records: MessageHistory,
 }
 
-impl Default for Signs {
+impl Default for ActorStats {
     fn default() -> Self {
         Self {
             status: ActorStatus::Starting,
@@ -174,127 +177,128 @@ impl Default for Signs {
             busy: Duration::ZERO,
             restarts: 0,
             last_error: None,
-            handling: None,
-            records: Records::default(),
+            current_message: None,
+            records: MessageHistory::default(),
         }
     }
 }
 
-pub(crate) struct Handling {
+pub(crate) struct CurrentMessage {
     pub message: &'static str,
     pub trace: TraceId,
-    pub since: Duration,
+    pub started_at: Duration,
 }
 
-impl Vitals {
+impl ActorInfo {
     pub(crate) fn new(
         address: ActorAddress,
         kind: &'static str,
-        child: &Child,
+        child: &ChildSpec,
         parent: Option<ActorName>,
     ) -> Self {
-        let (lane, stops) = (child.lane, child.stops);
-        Self { address, kind, lane, parent, stops, signs: Mutex::default() }
+        let (executor, stop_order) = (child.executor, child.stop_order);
+        Self { address, kind, executor, parent, stop_order, stats: Mutex::default() }
     }
 
-    pub(crate) fn signs(&self) -> MutexGuard<'_, Signs> {
-        self.signs.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn stats(&self) -> MutexGuard<'_, ActorStats> {
+        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last letters it took, newest last.
-    pub(crate) fn last_inputs(&self, limit: usize) -> Vec<RecordRow> {
-        let signs = self.signs();
-        let mut rows: Vec<_> = signs.records.iter().rev().take(limit).collect();
+    /// The most recent messages that the actor received, newest last.
+    pub(crate) fn recent_messages(&self, limit: usize) -> Vec<HandledMessageRow> {
+        let stats = self.stats();
+        let mut rows: Vec<_> = stats.records.iter().rev().take(limit).collect();
         rows.reverse();
-        rows.into_iter().map(|it| it.row(&self.address.name)).collect()
+        rows.into_iter().map(|it| it.to_row(&self.address.name)).collect()
     }
 
-    pub(crate) fn handling(&self, now: Duration) -> Option<HandlingRow> {
-        self.signs().handling.as_ref().map(|it| HandlingRow {
+    pub(crate) fn current_message_row(&self, now: Duration) -> Option<HandlingRow> {
+        self.stats().current_message.as_ref().map(|it| HandlingRow {
             message: it.message.into(),
             trace: it.trace,
-            for_ms: millis(now.saturating_sub(it.since)),
+            elapsed_ms: millis(now.saturating_sub(it.started_at)),
         })
     }
 }
 
-/// One life of an actor.
-pub(crate) struct Running<A: Actor<Context = Context<A>>> {
+/// One run of an actor, from a start or restart until it stops or fails.
+pub(crate) struct ActorInstance<A: Actor<Context = Context<A>>> {
     context: Option<ContextFut<A, Context<A>>>,
-    cell: Arc<Cell<A>>,
+    cell: Arc<ActorCell<A>>,
 }
 
-impl<A: Inspect> Running<A> {
-    pub(crate) fn new(cell: Arc<Cell<A>>, actor: A) -> Self {
+impl<A: Inspect> ActorInstance<A> {
+    pub(crate) fn new(cell: Arc<ActorCell<A>>, actor: A) -> Self {
         let mut context = Context::new();
-        context.spawn(Pump { cell: cell.clone() });
+        context.spawn(MailboxPump { cell: cell.clone() });
         Self { context: Some(context.into_future(actor)), cell }
     }
 }
 
-/// How a life ended.
-pub(crate) enum End {
+/// How an actor instance ended.
+pub(crate) enum ActorExit {
     Stopped,
     Failed(String),
 }
 
-impl<A: Actor<Context = Context<A>>> Future for Running<A> {
-    type Output = End;
+impl<A: Actor<Context = Context<A>>> Future for ActorInstance<A> {
+    type Output = ActorExit;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<End> {
-        let name = self.cell.vitals.address.name.clone();
-        let step = Step { trace: TraceId::NONE, cause: LetterId::NONE, actor: Some(name) };
-        let since = self.cell.env.monotonic();
-        let context = self.context.as_mut().expect("a life that ended is not polled again");
-        let polled = catch_unwind(AssertUnwindSafe(|| {
-            let _step = InStep::enter(step);
+    fn poll(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<ActorExit> {
+        let name = self.cell.info.address.name.clone();
+        let scope = TraceScope { trace: TraceId::NONE, cause: EnvelopeId::NONE, actor: Some(name) };
+        let started_at = self.cell.env.monotonic();
+        let context =
+            self.context.as_mut().expect("a finished actor instance must not be polled again");
+        let poll_result = catch_unwind(AssertUnwindSafe(|| {
+            let _scope = ScopeGuard::enter(scope);
             Pin::new(context).poll(cx)
         }));
-        // Letters, timers and the actor's own futures alike: a controller that is woken by its view is busy too.
-        let busy = self.cell.env.monotonic().saturating_sub(since);
-        self.cell.vitals.signs().busy += busy;
-        match polled {
+        // Busy time covers messages, timers and the actor's own futures.
+        let busy = self.cell.env.monotonic().saturating_sub(started_at);
+        self.cell.info.stats().busy += busy;
+        match poll_result {
             Ok(Poll::Pending) => Poll::Pending,
             Ok(Poll::Ready(())) => {
                 self.context = None;
-                Poll::Ready(End::Stopped)
+                Poll::Ready(ActorExit::Stopped)
             }
             Err(panic) => {
-                self.end_at_once();
-                Poll::Ready(End::Failed(panic_text(&*panic)))
+                self.terminate();
+                Poll::Ready(ActorExit::Failed(panic_message(&*panic)))
             }
         }
     }
 }
 
-impl<A: Actor<Context = Context<A>>> Running<A> {
-    /// Drops the actor where it stands. actix' own drop would poll it once more, to stop it politely: wrong after a
-    /// panic (it is half-stepped) and after an abort (a crashed host says no goodbye).
-    fn end_at_once(&mut self) {
+impl<A: Actor<Context = Context<A>>> ActorInstance<A> {
+    /// Drops the actor immediately. actix's own drop would poll it once more to stop it gracefully, which is wrong
+    /// after a panic (its state is inconsistent) and after an abort (a crashed host runs no shutdown code).
+    fn terminate(&mut self) {
         let Some(mut context) = self.context.take() else { return };
         context.ctx().terminate();
         if catch_unwind(AssertUnwindSafe(|| drop(context))).is_err() {
-            tracing::error!(actor = %self.cell.vitals.address.name, "the actor panicked again while it was dropped");
+            tracing::error!(actor = %self.cell.info.address.name, "actor panicked again while being dropped");
         }
     }
 }
 
-impl<A: Actor<Context = Context<A>>> Drop for Running<A> {
+impl<A: Actor<Context = Context<A>>> Drop for ActorInstance<A> {
     fn drop(&mut self) {
-        self.end_at_once();
+        self.terminate();
     }
 }
 
-pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("it panicked").to_owned()
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("unknown panic").to_owned()
 }
 
-struct Pump<A: Actor> {
-    cell: Arc<Cell<A>>,
+struct MailboxPump<A: Actor> {
+    cell: Arc<ActorCell<A>>,
 }
 
-impl<A: Inspect> ActorFuture<A> for Pump<A> {
+impl<A: Inspect> ActorFuture<A> for MailboxPump<A> {
     type Output = ();
 
     fn poll(
@@ -303,17 +307,17 @@ impl<A: Inspect> ActorFuture<A> for Pump<A> {
         ctx: &mut Context<A>,
         task: &mut TaskContext<'_>,
     ) -> Poll<()> {
-        for _ in 0..LETTERS_PER_TURN {
+        for _ in 0..MESSAGES_PER_POLL {
             if ctx.waiting() {
                 return Poll::Pending; // actix polls us again when the wait is over.
             }
             match self.cell.mailbox.next(task.waker()) {
                 None => return Poll::Pending,
-                Some(Next::Control(Control::State(to))) => {
-                    let _ = to.send(actor.state().to_string());
+                Some(MailboxItem::Control(ControlMessage::State(reply))) => {
+                    let _ = reply.send(actor.state().to_string());
                 }
-                Some(Next::Control(Control::Stop)) => ctx.stop(),
-                Some(Next::Letter(envelope)) => self.cell.hand_over(envelope, actor, ctx),
+                Some(MailboxItem::Control(ControlMessage::Stop)) => ctx.stop(),
+                Some(MailboxItem::Message(envelope)) => self.cell.deliver(envelope, actor, ctx),
             }
         }
         task.waker().wake_by_ref();
@@ -321,44 +325,54 @@ impl<A: Inspect> ActorFuture<A> for Pump<A> {
     }
 }
 
-impl<A: Inspect> Cell<A> {
-    fn hand_over(&self, envelope: Envelope<A>, actor: &mut A, ctx: &mut Context<A>) {
-        let since = self.env.monotonic();
-        if envelope.deadline.is_some_and(|it| it.is_past(since)) {
-            envelope.contents.refuse(Refusal::DeadlinePassed);
+impl<A: Inspect> ActorCell<A> {
+    fn deliver(&self, envelope: Envelope<A>, actor: &mut A, ctx: &mut Context<A>) {
+        let started_at = self.env.monotonic();
+        if envelope.deadline.is_some_and(|it| it.is_past(started_at)) {
+            envelope.payload.reject(Rejection::DeadlineExceeded);
             return;
         }
-        let Envelope { trail, name, contents, .. } = envelope;
-        self.begin(&trail, name, since);
-        let actor_name = Some(self.vitals.address.name.clone());
-        let step = Step { trace: trail.trace, cause: trail.letter, actor: actor_name };
-        take_remark(); // What a timer's code may have left behind is not about this letter.
+        let Envelope { trace_context, name, payload, .. } = envelope;
+        self.record_start(&trace_context, name, started_at);
+        let actor_name = Some(self.info.address.name.clone());
+        let scope = TraceScope {
+            trace: trace_context.trace,
+            cause: trace_context.message_id,
+            actor: actor_name,
+        };
+        take_annotation(); // Discard any annotation that a timer left behind, because it does not belong to this message.
         {
-            let _step = InStep::enter(step);
-            contents.deliver(trail, actor, ctx);
+            let _scope = ScopeGuard::enter(scope);
+            payload.deliver(trace_context, actor, ctx);
         }
-        let remark = take_remark();
-        let mut signs = self.vitals.signs();
-        signs.handling = None;
-        signs.handled += 1;
-        if !remark.is_empty() {
-            signs.records.remark_last(remark);
+        let annotation = take_annotation();
+        let mut stats = self.info.stats();
+        stats.current_message = None;
+        stats.handled += 1;
+        if !annotation.is_empty() {
+            stats.records.annotate_last(annotation);
         }
     }
 
-    fn begin(&self, trail: &Trail, message: &'static str, since: Duration) {
-        let record = Record {
-            sequence: 0, // The ring counts.
+    fn record_start(
+        &self,
+        trace_context: &TraceContext,
+        message: &'static str,
+        started_at: Duration,
+    ) {
+        let record = MessageRecord {
+            sequence: 0, // Assigned by the ring buffer.
             at: self.env.wall(),
-            from: trail.from.clone(),
+            from: trace_context.from.clone(),
             message,
-            letter: trail.letter,
-            trace: trail.trace,
-            cause: trail.cause,
-            note: Box::default(),
+            message_id: trace_context.message_id,
+            trace: trace_context.trace,
+            cause: trace_context.cause,
+            annotation: Box::default(),
         };
-        let mut signs = self.vitals.signs();
-        signs.handling = Some(Handling { message, trace: trail.trace, since });
-        signs.records.push(record);
+        let mut stats = self.info.stats();
+        stats.current_message =
+            Some(CurrentMessage { message, trace: trace_context.trace, started_at });
+        stats.records.push(record);
     }
 }

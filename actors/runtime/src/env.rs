@@ -1,13 +1,14 @@
-//! `Env`: every source of chance that an actor may touch — time, randomness, disk, network, processes, spawning.
+//! `Env`: every source of nondeterminism available to an actor: time, randomness, disk, network, processes and
+//! spawning.
 //!
-//! Production gives it the machine (`env/machine.rs`), the simulator gives it a seeded world. Nothing above
-//! this file names a clock, a generator, a socket, a thread or a file. Invariant: two runs over equal `Env`s
-//! with equal inputs do equal things.
+//! In production it is backed by the real host (`env/host.rs`); in the simulator, by a deterministic model driven by a
+//! seed. No code above this layer uses a clock, an RNG, a socket, a thread or a file directly. Invariant: two runs with
+//! equal `Env`s and equal inputs behave identically.
 
 use std::future::Future;
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,99 +16,61 @@ use std::time::Duration;
 use futures::FutureExt;
 use kactor_protocol::time::Timestamp;
 
+use crate::quarantine::{self, Quarantine};
+
 mod disk;
-mod machine;
+mod host;
 mod processes;
 mod tasks;
+pub mod tree;
 
-pub use machine::Machine;
-pub use tasks::{TaskSink, TooManyTasks};
+pub use crate::disk::{Disk, DiskFile, OpenMode};
+pub use host::HostRuntime;
+pub use tasks::{TaskSet, TooManyTasks};
 
 /// A future that may be sent to another thread.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
-/// A future that stays on the lane it was made on.
+/// A future that stays on the executor where it was created.
 pub type LocalFuture = Pin<Box<dyn Future<Output = ()> + 'static>>;
 
-/// Where a task runs. On a machine each lane is a thread with its own event loop; in a simulation all share one.
+/// Where a task runs. On a real host each executor is a thread with its own event loop; in a simulation all share one.
+///
+/// The variant names are visible in thread names and in the output of `kactor actors`, so they must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
-    /// Controllers, scheduler, sessions: the actors of the control plane.
+pub enum Executor {
+    /// Control plane actors: controllers, the scheduler and node sessions.
     Control,
-    /// Raft and its timers: nothing that may block runs here.
+    /// Raft and its timers. Nothing that may block runs here.
     Raft,
-    /// The log's writer: it may block in fdatasync.
+    /// The journal writer. May block in fdatasync.
     Journal,
-    /// Links to other hosts: QUIC's packets, its ciphers and its timers.
+    /// Peer connections to other hosts: QUIC packets, encryption and timers.
     Links,
-    /// HTTP connections; the index picks one of `Env::gateway_lanes`.
+    /// The API server's HTTP layer (unrelated to the Gateway API). The index is less than `Env::http_executors`.
     Gateway(u8),
-    /// The node agent and its pods' actors.
+    /// The node agent and its pod actors.
     Node,
-    /// Blocking work of a node (mounts, unpacking): it may block.
+    /// Blocking work of a node, such as mounting and unpacking.
     Blocking,
-    /// The many requests that the control plane's actors ask of the API: nodes' calls, bindings, Leases, Events.
+    /// High-volume API requests from control plane actors: node calls, bindings, Leases and Events.
     Api,
 }
 
-/// Wall time for what people read, monotonic time for what must not jump.
+/// Wall-clock time for timestamps, monotonic time for timers and durations.
 pub trait Clock: Send + Sync {
     fn wall(&self) -> Timestamp;
-    /// Since this `Env` was made. Never goes back, unaffected by changes of the wall clock.
+    /// Time since this `Env` was created. Never decreases and is unaffected by wall-clock changes.
     fn monotonic(&self) -> Duration;
     /// Completes when `monotonic() >= at`.
     fn sleep_until(&self, at: Duration) -> BoxFuture<()>;
 }
 
-/// Random bytes: from the operating system, or from the seed.
+/// A source of random bytes: the operating system on a real host, a seeded RNG in a simulation.
 pub trait Entropy: Send + Sync {
     fn fill(&self, out: &mut [u8]);
 }
 
-/// How a file is opened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OpenMode {
-    Read,
-    /// Must exist.
-    ReadWrite,
-    /// Made if it does not exist.
-    ReadWriteCreate,
-    /// Must not exist yet.
-    CreateNew,
-}
-
-/// A file. Writes reach the operating system; only `sync` makes them durable.
-pub trait DiskFile: Send + Sync {
-    fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<usize>;
-    fn write_all_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
-    fn len(&self) -> io::Result<u64>;
-    /// Sets the length and reserves the space with zeroes, so that later writes change no metadata.
-    fn allocate(&self, len: u64) -> io::Result<()>;
-    fn truncate(&self, len: u64) -> io::Result<()>;
-    /// fdatasync. Poll it only on a lane that may block (`Journal`, `Blocking`): on a machine it blocks in the poll.
-    /// After an error nothing may be assumed of earlier writes; it is never retried.
-    fn sync_data(&self) -> BoxFuture<io::Result<()>>;
-    fn is_empty(&self) -> io::Result<bool> {
-        Ok(self.len()? == 0)
-    }
-}
-
-/// The file system, as far as durable state needs it.
-pub trait Disk: Send + Sync {
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
-    fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Names in the folder, sorted.
-    fn list(&self, path: &Path) -> io::Result<Vec<String>>;
-    fn exists(&self, path: &Path) -> bool;
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    fn remove_file(&self, path: &Path) -> io::Result<()>;
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Makes names in this folder (creations, renames, removals) durable.
-    fn sync_dir(&self, path: &Path) -> BoxFuture<io::Result<()>>;
-    /// Free bytes on the file system of `path`.
-    fn free_bytes(&self, path: &Path) -> io::Result<u64>;
-}
-
-/// A child process: the shim is started through this.
+/// Describes a child process to start, such as the shim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
     pub program: PathBuf,
@@ -116,38 +79,45 @@ pub struct Command {
     pub dir: Option<PathBuf>,
 }
 
-/// How a process ended, and the beginning of what it said.
+/// The exit code and truncated output of a finished process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ended {
-    /// `None`: a signal ended it.
+pub struct ProcessOutput {
+    /// `None` if the process was killed by a signal.
     pub code: Option<i32>,
     pub stdout: Vec<u8>,
     pub stderr: Vec<u8>,
 }
 
-/// Starting processes and naming our own.
+/// Starts processes and identifies the current one.
 pub trait Processes: Send + Sync {
-    /// This process's id.
+    /// The PID of the current process.
     fn id(&self) -> u32;
-    /// Starts a process that outlives us and is not our child to reap; its std streams are /dev/null.
+    /// Starts a daemonized process that outlives this one. Its standard streams are /dev/null.
     fn spawn_detached(&self, command: &Command) -> io::Result<u32>;
-    /// Runs a process to its end. `input` is its stdin; of each of its outputs so many bytes are kept and the rest is read past.
-    /// Whoever stops waiting ends it, with all that it started.
+    /// Runs a process to completion with `input` as its stdin. Captures up to `output_bytes_max` bytes each of stdout
+    /// and stderr and discards the rest. Dropping the future kills the process and its children.
     fn run(
         &self,
         command: &Command,
         _input: Vec<u8>,
         _output_bytes_max: usize,
-    ) -> BoxFuture<io::Result<Ended>> {
-        let why = format!("{}: no process is started here", command.program.display());
-        Box::pin(async move { Err(io::Error::new(io::ErrorKind::Unsupported, why)) })
+    ) -> BoxFuture<io::Result<ProcessOutput>> {
+        let message = format!(
+            "cannot run {}: this environment does not support processes",
+            command.program.display()
+        );
+        Box::pin(async move { Err(io::Error::new(io::ErrorKind::Unsupported, message)) })
     }
 }
 
-/// Running futures. Panics in a task are caught by the runtime's supervision, never here.
+/// Runs futures. Panics in a task are caught by the runtime's supervision, never here.
 pub trait Spawner: Send + Sync {
-    /// Runs the future that `make` builds on `lane`. `make` itself runs on that lane.
-    fn spawn_on(&self, lane: Lane, make: Box<dyn FnOnce() -> LocalFuture + Send>) -> TaskHandle;
+    /// Calls `make_future` on `executor` and runs the returned future there.
+    fn spawn_on(
+        &self,
+        executor: Executor,
+        make_future: Box<dyn FnOnce() -> LocalFuture + Send>,
+    ) -> TaskHandle;
 }
 
 /// Aborts its task on request; dropping it leaves the task running.
@@ -161,22 +131,21 @@ impl TaskHandle {
         Self { abort: Arc::new(abort) }
     }
 
-    /// Drops the task's future at its present await point.
+    /// Drops the task's future at its current await point.
     pub fn abort(&self) {
         (self.abort)();
     }
 }
 
-/// Aborts its task when it is dropped.
-struct Aborting(TaskHandle);
+struct AbortOnDrop(TaskHandle);
 
-impl Drop for Aborting {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-/// Everything outside the program, as one cloneable value.
+/// All access to the world outside the process, as one cloneable value.
 #[derive(Clone)]
 pub struct Env {
     pub clock: Arc<dyn Clock>,
@@ -184,8 +153,10 @@ pub struct Env {
     pub disk: Arc<dyn Disk>,
     pub processes: Arc<dyn Processes>,
     pub spawner: Arc<dyn Spawner>,
-    /// How many `Lane::Gateway` lanes there are; at least 1.
-    pub gateway_lanes: u8,
+    /// The number of executors that serve the API server's HTTP connections; at least 1.
+    pub http_executors: u8,
+    /// The API objects that are skipped because processing them crashed earlier runs of this host.
+    pub quarantine: Quarantine,
 }
 
 impl Env {
@@ -201,39 +172,42 @@ impl Env {
         self.clock.sleep_until(self.clock.monotonic() + time)
     }
 
-    /// Runs `future` on `lane`.
-    pub fn spawn<F>(&self, lane: Lane, future: F) -> TaskHandle
+    /// Runs `future` on `executor`.
+    pub fn spawn<F>(&self, executor: Executor, future: F) -> TaskHandle
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.spawner.spawn_on(lane, Box::new(move || Box::pin(future)))
+        self.spawner.spawn_on(executor, Box::new(move || Box::pin(future)))
     }
 
-    /// Runs `work` where it may block, to its end also if nobody waits for it any more. `None`: the lane has stopped.
+    /// Runs `work` on the blocking executor, to completion even if the caller stops waiting. Returns `None` if the
+    /// executor has stopped.
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        let (done, result) = tokio::sync::oneshot::channel();
-        self.spawn(Lane::Blocking, async move {
-            let _ = done.send(work.await); // Who asked may have gone.
+        let (result_sender, result) = tokio::sync::oneshot::channel();
+        let work = quarantine::inherit(work);
+        self.spawn(Executor::Blocking, async move {
+            let _ = result_sender.send(work.await); // The caller may have stopped waiting.
         });
         result.await.ok()
     }
 
-    /// Awaits `work` as if it ran here, while it takes the time of `lane`: it ends when it is dropped, and its panic is the
-    /// waiter's. On a machine that stops it never ends.
-    pub async fn on<T: Send + 'static>(
+    /// Runs `work` on `executor` as if it were awaited in place: dropping the future cancels it, and a panic propagates
+    /// to the caller. Never completes if the runtime is shutting down.
+    pub async fn run_on<T: Send + 'static>(
         &self,
-        lane: Lane,
+        executor: Executor,
         work: impl Future<Output = T> + Send + 'static,
     ) -> T {
-        let (done, result) = tokio::sync::oneshot::channel();
-        let _task = Aborting(self.spawn(lane, async move {
-            let _ = done.send(AssertUnwindSafe(work).catch_unwind().await); // Who asked may have gone.
+        let (result_sender, result) = tokio::sync::oneshot::channel();
+        let work = quarantine::inherit(work);
+        let _task = AbortOnDrop(self.spawn(executor, async move {
+            let _ = result_sender.send(AssertUnwindSafe(work).catch_unwind().await); // The caller may have stopped waiting.
         }));
         match result.await {
-            Ok(ended) => ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Ok(outcome) => outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
             Err(_) => std::future::pending().await,
         }
     }
@@ -244,13 +218,13 @@ impl Env {
         u64::from_le_bytes(bytes)
     }
 
-    /// A version 4 UUID (RFC 9562), lower case: `metadata.uid`.
+    /// Returns a lowercase version 4 UUID (RFC 9562), as used in `metadata.uid`.
     pub fn random_uuid(&self) -> String {
-        let mut b = [0_u8; 16];
-        self.entropy.fill(&mut b);
-        b[6] = (b[6] & 0x0f) | 0x40;
-        b[8] = (b[8] & 0x3f) | 0x80;
-        let hex: String = b.iter().map(|it| format!("{it:02x}")).collect();
+        let mut bytes = [0_u8; 16];
+        self.entropy.fill(&mut bytes);
+        bytes[6] = (bytes[6] & 0x0f) | 0x40;
+        bytes[8] = (bytes[8] & 0x3f) | 0x80;
+        let hex: String = bytes.iter().map(|it| format!("{it:02x}")).collect();
         format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
     }
 }

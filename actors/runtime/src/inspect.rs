@@ -1,139 +1,155 @@
-//! Answers to `Insight`: what the REPL, `kactor inspect` and `kactor why` show.
+//! Handles `InspectionQuery` queries for the REPL, `kactor inspect` and `kactor why`.
 //!
-//! All but `Inspect` is answered from what the runtime keeps, without a word from the actors; only its state is
-//! asked of the actor itself, with a deadline, so that one that hangs is shown as hanging.
+//! All queries except `Inspect` are served from the runtime's own records, without involving the actors. Only an
+//! actor's state is requested from the actor itself, with a timeout, so that a hung actor is reported as hung.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use kactor_protocol::insight::{
-    ActorReport, ActorRow, Insight, InsightReply, NoteRow, ROWS_MAX, RecordRow, TopBy,
+use kactor_protocol::inspection::{
+    ActorReport, ActorRow, HandledMessageRow, InspectionQuery, InspectionReply, ROWS_MAX,
+    TopSortKey, TraceEventRow,
 };
 use kactor_protocol::{ActorName, TraceId};
 
-use crate::recorder::Note;
+use crate::recorder::TraceEvent;
 use crate::system::ActorSystem;
 
-/// How long an actor may take to say its state.
+/// How long an actor may take to report its state.
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Letters shown with an actor's state.
-const LAST_INPUTS: usize = 10;
+/// Number of recent messages shown with an actor's state.
+const RECENT_MESSAGES_SHOWN: usize = 10;
 
 impl ActorSystem {
-    /// Answers an operator's question about this host.
-    pub async fn insight(&self, question: Insight) -> InsightReply {
-        match question {
-            Insight::Actors { prefix, limit } => {
+    /// Handles an administrator's inspection query about this host.
+    pub async fn query(&self, query: InspectionQuery) -> InspectionReply {
+        match query {
+            InspectionQuery::Actors { prefix, limit } => {
                 let entries = self.entries(&prefix);
-                let actors = entries.iter().take(bound(limit)).map(|it| it.row()).collect();
-                InsightReply::Actors { actors }
+                let actors =
+                    entries.iter().take(clamp_limit(limit)).map(|it| it.summary()).collect();
+                InspectionReply::Actors { actors }
             }
-            Insight::Inspect { actor } => self.report(&actor).await,
-            Insight::Mailbox { actor, limit } => match self.entry(&actor) {
-                Some(entry) => InsightReply::Mailbox { letters: entry.waiting(bound(limit)) },
-                None => no_actor(&actor),
+            InspectionQuery::Inspect { actor } => self.inspect_actor(&actor).await,
+            InspectionQuery::Mailbox { actor, limit } => match self.entry(&actor) {
+                Some(entry) => {
+                    InspectionReply::Mailbox { messages: entry.queued_messages(clamp_limit(limit)) }
+                }
+                None => actor_not_found(&actor),
             },
-            Insight::Tap { actor, after, limit } => self.tap(&actor, after, bound(limit)),
-            Insight::Trace { trace, limit } => {
-                let (records, notes) = self.of_traces(&[trace], bound(limit));
-                InsightReply::Trace { records, notes }
+            InspectionQuery::Tap { actor, after, limit } => {
+                self.tap(&actor, after, clamp_limit(limit))
             }
-            Insight::TraceOf { key, limit } => {
-                let mut traces: Vec<_> = self.notes().of(&key).iter().map(|it| it.trace).collect();
+            InspectionQuery::Trace { trace, limit } => {
+                let (records, events) = self.collect_traces(&[trace], clamp_limit(limit));
+                InspectionReply::Trace { records, trace_events: events }
+            }
+            InspectionQuery::TraceOf { key, limit } => {
+                let mut traces: Vec<_> =
+                    self.trace_events().for_key(&key).iter().map(|it| it.trace).collect();
                 traces.sort_unstable();
                 traces.dedup();
                 traces.retain(|it| *it != TraceId::NONE);
-                let (records, notes) = self.of_traces(&traces, bound(limit));
-                InsightReply::TraceOf { records, notes }
+                let (records, events) = self.collect_traces(&traces, clamp_limit(limit));
+                InspectionReply::TraceOf { records, trace_events: events }
             }
-            Insight::Why { key, limit } => {
-                let mut notes = self.notes().of(&key);
-                // Who wrote later may speak of what began before.
-                notes.sort_by_key(|it| it.at);
-                let notes = last(notes, bound(limit));
-                InsightReply::Why { notes: notes.into_iter().map(Note::row).collect() }
+            InspectionQuery::Why { key, limit } => {
+                let mut events = self.trace_events().for_key(&key);
+                // An event that was recorded later may have an earlier timestamp.
+                events.sort_by_key(|it| it.at);
+                let events = take_last(events, clamp_limit(limit));
+                InspectionReply::Why {
+                    trace_events: events.into_iter().map(TraceEvent::into_row).collect(),
+                }
             }
-            Insight::Dead { limit } => {
-                let (letters, total) = self.dead().last(bound(limit));
-                InsightReply::Dead { letters, total }
+            InspectionQuery::Dead { limit } => {
+                let (dead_letters, total) = self.dead_letters().last(clamp_limit(limit));
+                InspectionReply::Dead { dead_letters, total }
             }
-            Insight::Top { by, limit } => self.top(by, bound(limit)),
+            InspectionQuery::Top { by, limit } => self.top(by, clamp_limit(limit)),
         }
     }
 
-    async fn report(&self, actor: &ActorName) -> InsightReply {
-        let Some(entry) = self.entry(actor) else { return no_actor(actor) };
-        let state = entry.ask_state();
+    async fn inspect_actor(&self, actor: &ActorName) -> InspectionReply {
+        let Some(entry) = self.entry(actor) else { return actor_not_found(actor) };
+        let state = entry.request_state();
         let state = tokio::select! {
             biased;
             state = state => state.ok(),
             () = self.env().sleep(STATE_TIMEOUT) => None,
         };
-        let report = ActorReport {
-            row: entry.row(),
+        let inspect_actor = ActorReport {
+            row: entry.summary(),
             state,
-            handling: entry.vitals().handling(self.env().monotonic()),
-            last_inputs: entry.vitals().last_inputs(LAST_INPUTS),
+            handling: entry.info().current_message_row(self.env().monotonic()),
+            recent_messages: entry.info().recent_messages(RECENT_MESSAGES_SHOWN),
             children: self
                 .children(actor)
                 .iter()
-                .map(|it| it.vitals().address.name.clone())
+                .map(|it| it.info().address.name.clone())
                 .collect(),
         };
-        InsightReply::Inspect { report: Box::new(report) }
+        InspectionReply::Inspect { report: Box::new(inspect_actor) }
     }
 
-    fn tap(&self, actor: &ActorName, after: u64, limit: usize) -> InsightReply {
-        let Some(entry) = self.entry(actor) else { return no_actor(actor) };
-        let signs = entry.vitals().signs();
-        let newer = signs.records.iter().filter(|it| it.sequence > after).take(limit);
-        let records: Vec<_> = newer.map(|it| it.row(actor)).collect();
-        // A counter behind `after` is one of an earlier life: the tap begins anew.
-        let at = after.min(signs.records.last_sequence());
-        let next = records.last().map_or(at, |it| it.sequence);
-        InsightReply::Tap { records, next }
+    fn tap(&self, actor: &ActorName, after: u64, limit: usize) -> InspectionReply {
+        let Some(entry) = self.entry(actor) else { return actor_not_found(actor) };
+        let stats = entry.info().stats();
+        let newer = stats.records.iter().filter(|it| it.sequence > after).take(limit);
+        let records: Vec<_> = newer.map(|it| it.to_row(actor)).collect();
+        // If the counter is below `after`, the cursor is from an earlier run of the actor, so the tap starts over.
+        let cursor = after.min(stats.records.last_sequence());
+        let next = records.last().map_or(cursor, |it| it.sequence);
+        InspectionReply::Tap { records, next }
     }
 
-    fn of_traces(&self, traces: &[TraceId], limit: usize) -> (Vec<RecordRow>, Vec<NoteRow>) {
+    fn collect_traces(
+        &self,
+        traces: &[TraceId],
+        limit: usize,
+    ) -> (Vec<HandledMessageRow>, Vec<TraceEventRow>) {
         let mut records = Vec::new();
         for entry in self.entries("") {
-            let name = &entry.vitals().address.name;
-            let signs = entry.vitals().signs();
-            let traced = signs.records.iter().filter(|it| traces.contains(&it.trace));
-            records.extend(traced.map(|it| it.row(name)));
+            let name = &entry.info().address.name;
+            let stats = entry.info().stats();
+            let traced = stats.records.iter().filter(|it| traces.contains(&it.trace));
+            records.extend(traced.map(|it| it.to_row(name)));
         }
-        // Letters are numbered as they are sent: within one instant that is the order of events.
-        records.sort_by_key(|it| (it.at, it.letter));
-        let mut notes: Vec<_> =
-            traces.iter().flat_map(|it| self.notes().of_trace(*it)).map(Note::row).collect();
-        notes.sort_by_key(|it| it.at);
-        (last(records, limit), last(notes, limit))
+        // Message IDs are assigned in send order, so they break ties between equal timestamps.
+        records.sort_by_key(|it| (it.at, it.envelope_id));
+        let mut events: Vec<_> = traces
+            .iter()
+            .flat_map(|it| self.trace_events().for_trace(*it))
+            .map(TraceEvent::into_row)
+            .collect();
+        events.sort_by_key(|it| it.at);
+        (take_last(records, limit), take_last(events, limit))
     }
 
-    fn top(&self, by: TopBy, limit: usize) -> InsightReply {
-        let mut actors: Vec<ActorRow> = self.entries("").iter().map(|it| it.row()).collect();
-        let size = |row: &ActorRow| match by {
-            TopBy::Busy => row.busy_us,
-            TopBy::Handled => row.handled,
-            TopBy::Mailbox => row.mailbox_len.into(),
-            TopBy::OldestWait => row.oldest_wait_ms,
-            TopBy::Restarts => row.restarts.into(),
+    fn top(&self, by: TopSortKey, limit: usize) -> InspectionReply {
+        let mut actors: Vec<ActorRow> = self.entries("").iter().map(|it| it.summary()).collect();
+        let sort_value = |row: &ActorRow| match by {
+            TopSortKey::Busy => row.busy_us,
+            TopSortKey::Handled => row.handled,
+            TopSortKey::Mailbox => row.mailbox_len.into(),
+            TopSortKey::OldestWait => row.oldest_wait_ms,
+            TopSortKey::Restarts => row.restarts.into(),
         };
-        actors.sort_by_key(|it| Reverse(size(it))); // Stable: equals stay by name.
+        actors.sort_by_key(|it| Reverse(sort_value(it))); // The sort is stable, so ties stay ordered by name.
         actors.truncate(limit);
-        InsightReply::Top { actors }
+        InspectionReply::Top { actors }
     }
 }
 
-fn bound(limit: u32) -> usize {
+fn clamp_limit(limit: u32) -> usize {
     limit.min(ROWS_MAX) as usize
 }
 
-fn last<T>(mut rows: Vec<T>, limit: usize) -> Vec<T> {
+fn take_last<T>(mut rows: Vec<T>, limit: usize) -> Vec<T> {
     rows.drain(..rows.len().saturating_sub(limit));
     rows
 }
 
-fn no_actor(actor: &ActorName) -> InsightReply {
-    InsightReply::NotFound { what: format!("actor {actor}") }
+fn actor_not_found(actor: &ActorName) -> InspectionReply {
+    InspectionReply::NotFound { what: format!("actor {actor}") }
 }

@@ -1,14 +1,16 @@
-//! The actor kit on actix: Env, mailboxes, ask, supervision, registry, inspection.
+//! The actor runtime, built on actix: `Env`, mailboxes, ask, supervision, registry and inspection.
 //!
-//! An actor is one file named `*_actor.rs` that decides nothing: it takes letters, calls its pure core, and sends on.
-//! README.md has the whole of an example; `prelude` is all that such a file needs.
+//! Each actor is one file named `*_actor.rs` and contains no decision logic: it receives messages, calls its pure core
+//! and sends the results. README.md has a complete example; `prelude` exports everything that such a file needs.
 
 mod actor_ref;
 mod cell;
+mod disk;
 pub mod env;
 mod inspect;
-mod letter;
 mod mailbox;
+mod message;
+pub mod quarantine;
 mod recorder;
 mod remote;
 mod supervise;
@@ -16,28 +18,34 @@ mod system;
 pub mod watch;
 pub mod window;
 
-pub use actor_ref::{ActorRef, Asker, Recipient, TELL_WAIT_MAX, Undelivered};
+pub use actor_ref::{ActorRef, Recipient, RequestSender, TELL_WAIT_MAX, UndeliveredMessage};
 pub use cell::Inspect;
-pub use letter::{Ask, Letter, Origin, Reply, Tell, Trail, Wire, current_trace, remark};
-pub use recorder::{DEAD_LETTERS_MAX, NOTES_MAX, NOTES_PER_KEY_MAX, Note, Notes};
+pub use message::{
+    ActorMessage, Ask, MessageCodec, MessageOrigin, ReplySender, Tell, TraceContext, annotate,
+    current_trace, with_trace,
+};
+pub use recorder::{
+    DEAD_LETTERS_MAX, TRACE_EVENTS_MAX, TRACE_EVENTS_PER_KEY_MAX, TraceEvent, TraceEventLog,
+};
 pub use remote::Transport;
-pub use supervise::{Child, Exhausted, Restart, StepPanicked, Stops};
+pub use supervise::{ChildSpec, ExhaustionPolicy, RestartPolicy, StepPanic, StopOrder};
 pub use system::{
-    ActorDown, ActorSystem, Delivery, DownReason, PeerDown, StartError, TooManyWatches, traced,
+    ActorDown, ActorStartError, ActorSystem, DownReason, LocalDelivery, PeerDown, TooManyWatches,
+    traced,
 };
 
-/// What a `*_actor.rs` imports.
+/// Common imports for `*_actor.rs` files.
 pub mod prelude {
     pub use actix::fut::ActorFutureExt;
     pub use actix::{
         Actor, ActorContext, AsyncContext, Context, Handler, Running, SpawnHandle, WrapFuture,
     };
-    pub use kactor_protocol::frame::Refusal;
-    pub use kactor_protocol::message::Overload;
+    pub use kactor_protocol::frame::Rejection;
+    pub use kactor_protocol::message::OverloadPolicy;
 
     pub use crate::{
-        ActorRef, ActorSystem, Ask, Asker, Child, Inspect, Letter, Recipient, Reply, Restart,
-        Stops, Tell, Trail, remark,
+        ActorMessage, ActorRef, ActorSystem, Ask, ChildSpec, Inspect, Recipient, ReplySender,
+        RequestSender, RestartPolicy, StopOrder, Tell, TraceContext, annotate,
     };
 }
 

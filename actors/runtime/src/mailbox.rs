@@ -1,8 +1,9 @@
-//! A bounded mailbox that outlives its actor's restarts.
+//! A bounded mailbox that survives restarts of its actor.
 //!
-//! actix' own mailbox is not used: `do_send` ignores its bound, and it dies with the context when a handler
-//! panics. Letters wait here, and `Pump` (a future inside the actix context) hands them over one at a time. Room is a
-//! fair semaphore: senders that wait get in by order of arrival, so a pair's letters never overtake each other.
+//! actix's own mailbox is not used: `do_send` ignores its bound, and it is destroyed with the context when a handler
+//! panics. Messages are queued here, and `MailboxPump` (a future inside the actix context) delivers them one at a time.
+//! Capacity is a fair semaphore: waiting senders are admitted in arrival order, so messages from one sender are never
+//! reordered.
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,86 +12,89 @@ use std::task::Waker;
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler};
-use kactor_protocol::frame::Refusal;
-use kactor_protocol::message::Overload;
-use kactor_protocol::{Deadline, HostId, LetterId};
+use kactor_protocol::frame::Rejection;
+use kactor_protocol::message::OverloadPolicy;
+use kactor_protocol::{Deadline, EnvelopeId, HostId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
 
-use crate::letter::{Ask, Letter, Origin, Reply, Tell, Trail};
+use crate::message::{ActorMessage, Ask, MessageOrigin, ReplySender, Tell, TraceContext};
 
-/// A letter with its address label; how it is handled is inside.
+/// A queued message with its metadata.
 pub(crate) struct Envelope<A: Actor> {
-    pub trail: Trail,
+    pub trace_context: TraceContext,
     pub name: &'static str,
     /// `None` for tells.
     pub deadline: Option<Deadline>,
     pub queued_at: Duration,
-    pub coalesce: Option<CoalesceKey>,
-    pub contents: Box<dyn Contents<A>>,
+    pub coalesce_key: Option<CoalesceKey>,
+    pub payload: Box<dyn Payload<A>>,
 }
 
-/// Which letters replace each other: of one name and key, and from one host, so that no host's wake-up swallows another's.
+/// Messages replace each other if they have the same name, key and sending host. The host is included so that a message
+/// from one host never replaces a message from another.
 pub(crate) type CoalesceKey = (&'static str, u64, Option<HostId>);
 
-/// The part of an envelope that knows its letter's type.
-pub(crate) trait Contents<A: Actor>: Send {
-    fn deliver(self: Box<Self>, trail: Trail, actor: &mut A, ctx: &mut A::Context);
-    /// Answers an ask; a tell has nobody to tell.
-    fn refuse(self: Box<Self>, refusal: Refusal);
+/// The type-erased message in an envelope.
+pub(crate) trait Payload<A: Actor>: Send {
+    fn deliver(self: Box<Self>, trace_context: TraceContext, actor: &mut A, ctx: &mut A::Context);
+    /// Replies to an ask with an error. Does nothing for a tell.
+    fn reject(self: Box<Self>, error: Rejection);
     fn as_any(&mut self) -> &mut dyn Any;
-    fn take_over(&mut self, newer: &mut dyn Any);
+    fn replace_with(&mut self, newer: &mut dyn Any);
 }
 
-pub(crate) struct Told<M>(pub Option<M>);
+pub(crate) struct TellPayload<M>(pub Option<M>);
 
-pub(crate) struct Asked<M: Letter> {
+pub(crate) struct AskPayload<M: ActorMessage> {
     pub body: M,
     pub deadline: Deadline,
-    pub reply: Reply<M::Reply>,
+    pub reply: ReplySender<M::Reply>,
 }
 
-impl<A, M> Contents<A> for Told<M>
+impl<A, M> Payload<A> for TellPayload<M>
 where
     A: Actor<Context = Context<A>> + Handler<Tell<M>>,
-    M: Letter,
+    M: ActorMessage,
 {
-    fn deliver(self: Box<Self>, trail: Trail, actor: &mut A, ctx: &mut A::Context) {
-        let body = self.0.expect("only a letter that was absorbed is empty, and it was not queued");
-        respond::<A, Tell<M>>(actor.handle(Tell { body, trail }, ctx), ctx);
+    fn deliver(self: Box<Self>, trace_context: TraceContext, actor: &mut A, ctx: &mut A::Context) {
+        let body = self.0.expect("only a coalesced payload is empty, and those are never queued");
+        respond::<A, Tell<M>>(actor.handle(Tell { body, trace_context }, ctx), ctx);
     }
 
-    fn refuse(self: Box<Self>, _: Refusal) {}
+    fn reject(self: Box<Self>, _: Rejection) {}
 
     fn as_any(&mut self) -> &mut dyn Any {
         self
     }
 
-    fn take_over(&mut self, newer: &mut dyn Any) {
-        let newer = newer.downcast_mut::<Told<M>>().expect("letters of one name have one type");
+    fn replace_with(&mut self, newer: &mut dyn Any) {
+        let newer = newer
+            .downcast_mut::<TellPayload<M>>()
+            .expect("messages with the same name have the same type");
         self.0 = newer.0.take();
     }
 }
 
-impl<A, M> Contents<A> for Asked<M>
+impl<A, M> Payload<A> for AskPayload<M>
 where
     A: Actor<Context = Context<A>> + Handler<Ask<M>>,
-    M: Letter,
+    M: ActorMessage,
 {
-    fn deliver(self: Box<Self>, trail: Trail, actor: &mut A, ctx: &mut A::Context) {
-        let Asked { body, deadline, reply } = *self;
-        respond::<A, Ask<M>>(actor.handle(Ask { body, trail, deadline, reply }, ctx), ctx);
+    fn deliver(self: Box<Self>, trace_context: TraceContext, actor: &mut A, ctx: &mut A::Context) {
+        let AskPayload { body, deadline, reply } = *self;
+        respond::<A, Ask<M>>(actor.handle(Ask { body, trace_context, deadline, reply }, ctx), ctx);
     }
 
-    fn refuse(self: Box<Self>, refusal: Refusal) {
-        self.reply.refuse(refusal);
+    fn reject(self: Box<Self>, error: Rejection) {
+        self.reply.reject(error);
     }
 
     fn as_any(&mut self) -> &mut dyn Any {
         self
     }
 
-    fn take_over(&mut self, _: &mut dyn Any) {
-        unreachable!("an ask is never coalesced: its asker waits for an answer of its own")
+    fn replace_with(&mut self, _: &mut dyn Any) {
+        unreachable!("asks are never coalesced: each caller waits for its own reply")
     }
 }
 
@@ -103,66 +107,68 @@ where
     actix::dev::MessageResponse::<A, M>::handle(result, ctx, None);
 }
 
-/// What the runtime itself says to an actor, before any letter.
-pub(crate) enum Control {
+/// A request from the runtime itself. Handled before any queued message.
+pub(crate) enum ControlMessage {
     State(oneshot::Sender<String>),
     Stop,
 }
 
-pub(crate) enum Next<A: Actor> {
-    Control(Control),
-    Letter(Envelope<A>),
+pub(crate) enum MailboxItem<A: Actor> {
+    Control(ControlMessage),
+    Message(Envelope<A>),
 }
 
-/// Room for one letter; given back when the letter is taken out.
-pub(crate) struct Room(#[expect(dead_code, reason = "held for its drop")] OwnedSemaphorePermit);
+/// A reserved mailbox slot, released when the message is dequeued.
+pub(crate) struct MailboxPermit(
+    #[expect(dead_code, reason = "held for its drop")] OwnedSemaphorePermit,
+);
 
 pub(crate) struct Mailbox<A: Actor> {
     queue: Mutex<Queue<A>>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     len_max: u32,
 }
 
 struct Queue<A: Actor> {
-    letters: VecDeque<(Envelope<A>, Option<Room>)>,
-    /// How many letters were taken out: letter n stands at index n - taken.
-    taken: u64,
-    /// Where the waiting letter of a name and key stands.
-    coalescing: BTreeMap<CoalesceKey, u64>,
-    control: VecDeque<Control>,
+    messages: VecDeque<(Envelope<A>, Option<MailboxPermit>)>,
+    /// Number of messages dequeued so far: message n is at index `n - dequeued`.
+    dequeued: u64,
+    /// The position of the queued message for each coalesce key.
+    position_by_key: BTreeMap<CoalesceKey, u64>,
+    control: VecDeque<ControlMessage>,
     closed: bool,
     waker: Option<Waker>,
 }
 
-/// How a letter that found no place went.
-pub(crate) enum NoRoom {
+/// Why a mailbox slot could not be reserved.
+pub(crate) enum ReserveError {
     Full,
     Closed,
 }
 
-/// What a full mailbox and a closed one have in common for `Insight`.
-pub(crate) struct Waiting {
+/// Metadata of a queued message, for inspection.
+pub(crate) struct QueuedMessage {
     pub name: &'static str,
-    pub trail: Trail,
+    pub trace_context: TraceContext,
     pub queued_at: Duration,
 }
 
 impl<A: Actor> Mailbox<A> {
     pub(crate) fn new(len_max: u32) -> Self {
-        assert!(len_max > 0, "a mailbox without room takes no letter");
+        assert!(len_max > 0, "mailbox capacity must be at least 1");
         let queue = Queue {
-            letters: VecDeque::new(),
-            taken: 0,
-            coalescing: BTreeMap::new(),
+            messages: VecDeque::new(),
+            dequeued: 0,
+            position_by_key: BTreeMap::new(),
             control: VecDeque::new(),
             closed: false,
             waker: None,
         };
-        let room = Arc::new(Semaphore::new(len_max as usize));
-        Self { queue: Mutex::new(queue), room, len_max }
+        let capacity = Arc::new(Semaphore::new(len_max as usize));
+        Self { queue: Mutex::new(queue), capacity, len_max }
     }
 
-    fn locked(&self) -> MutexGuard<'_, Queue<A>> {
+    fn lock(&self) -> MutexGuard<'_, Queue<A>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -170,147 +176,161 @@ impl<A: Actor> Mailbox<A> {
         self.len_max
     }
 
-    pub(crate) fn try_room(&self) -> Result<Room, NoRoom> {
-        match self.room.clone().try_acquire_owned() {
-            Ok(permit) => Ok(Room(permit)),
-            Err(TryAcquireError::NoPermits) => Err(NoRoom::Full),
-            Err(TryAcquireError::Closed) => Err(NoRoom::Closed),
+    pub(crate) fn try_reserve(&self) -> Result<MailboxPermit, ReserveError> {
+        match self.capacity.clone().try_acquire_owned() {
+            Ok(permit) => Ok(MailboxPermit(permit)),
+            Err(TryAcquireError::NoPermits) => Err(ReserveError::Full),
+            Err(TryAcquireError::Closed) => Err(ReserveError::Closed),
         }
     }
 
-    /// Waits for room, first come first served.
-    pub(crate) async fn room(&self) -> Result<Room, NoRoom> {
-        self.room.clone().acquire_owned().await.map(Room).map_err(|_| NoRoom::Closed)
+    /// Waits for a free slot. Waiters are served in FIFO order.
+    pub(crate) async fn reserve(&self) -> Result<MailboxPermit, ReserveError> {
+        self.capacity
+            .clone()
+            .acquire_owned()
+            .await
+            .map(MailboxPermit)
+            .map_err(|_| ReserveError::Closed)
     }
 
-    /// Replaces an equal letter that waits. Gives the letter back when there is none.
-    pub(crate) fn absorb(&self, mut envelope: Envelope<A>) -> Option<Envelope<A>> {
-        let Some(key) = &envelope.coalesce else { return Some(envelope) };
-        let mut queue = self.locked();
-        let Some(at) = queue.coalescing.get(key).copied() else { return Some(envelope) };
-        let index = usize::try_from(at - queue.taken).expect("the queue is bounded");
-        let (waiting, _) = &mut queue.letters[index];
-        waiting.contents.take_over(envelope.contents.as_any());
-        waiting.trail = envelope.trail;
+    /// Replaces the queued message that has the same coalesce key. Returns the envelope if there is none.
+    pub(crate) fn coalesce(&self, mut envelope: Envelope<A>) -> Option<Envelope<A>> {
+        let Some(key) = &envelope.coalesce_key else { return Some(envelope) };
+        let mut queue = self.lock();
+        let Some(position) = queue.position_by_key.get(key).copied() else { return Some(envelope) };
+        let index = usize::try_from(position - queue.dequeued).expect("the queue is bounded");
+        let (queued, _) = &mut queue.messages[index];
+        queued.payload.replace_with(envelope.payload.as_any());
+        queued.trace_context = envelope.trace_context;
         None
     }
 
-    /// Gives the letter back when the mailbox closed meanwhile.
-    pub(crate) fn push(&self, envelope: Envelope<A>, room: Room) -> Result<(), Box<Envelope<A>>> {
-        let mut queue = self.locked();
+    /// Enqueues the envelope. Returns it if the mailbox has been closed since the slot was reserved.
+    pub(crate) fn push(
+        &self,
+        envelope: Envelope<A>,
+        permit: MailboxPermit,
+    ) -> Result<(), Box<Envelope<A>>> {
+        let mut queue = self.lock();
         if queue.closed {
             return Err(Box::new(envelope));
         }
-        let at = queue.taken + queue.letters.len() as u64;
-        if let Some(key) = &envelope.coalesce {
-            queue.coalescing.insert(key.clone(), at);
+        let position = queue.dequeued + queue.messages.len() as u64;
+        if let Some(key) = &envelope.coalesce_key {
+            queue.position_by_key.insert(key.clone(), position);
         }
-        queue.letters.push_back((envelope, Some(room)));
-        assert!(queue.letters.len() <= self.len_max as usize, "room is what bounds the queue");
+        queue.messages.push_back((envelope, Some(permit)));
+        assert!(queue.messages.len() <= self.len_max as usize, "the semaphore bounds the queue");
         let waker = queue.waker.take();
         drop(queue);
         waker.into_iter().for_each(Waker::wake);
         Ok(())
     }
 
-    /// Runtime business: not bounded by room, but there is at most one inspection per asker.
-    pub(crate) fn control(&self, control: Control) {
-        let mut queue = self.locked();
+    /// Enqueues a control message. These do not count against the capacity; each caller has at most one inspection
+    /// pending.
+    pub(crate) fn push_control(&self, message: ControlMessage) {
+        let mut queue = self.lock();
         if queue.closed {
             return;
         }
-        queue.control.push_back(control);
+        queue.control.push_back(message);
         let waker = queue.waker.take();
         drop(queue);
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// The next thing to do; else remembers whom to wake.
-    pub(crate) fn next(&self, waker: &Waker) -> Option<Next<A>> {
-        let mut queue = self.locked();
+    /// Dequeues the next item, or registers `waker` if there is none.
+    pub(crate) fn next(&self, waker: &Waker) -> Option<MailboxItem<A>> {
+        let mut queue = self.lock();
         if let Some(control) = queue.control.pop_front() {
-            return Some(Next::Control(control));
+            return Some(MailboxItem::Control(control));
         }
-        let Some((envelope, room)) = queue.letters.pop_front() else {
+        let Some((envelope, permit)) = queue.messages.pop_front() else {
             queue.waker = Some(waker.clone());
             return None;
         };
-        let at = queue.taken;
-        queue.taken += 1;
-        if let Some(key) = &envelope.coalesce
-            && queue.coalescing.get(key) == Some(&at)
+        let position = queue.dequeued;
+        queue.dequeued += 1;
+        if let Some(key) = &envelope.coalesce_key
+            && queue.position_by_key.get(key) == Some(&position)
         {
-            queue.coalescing.remove(key);
+            queue.position_by_key.remove(key);
         }
         drop(queue);
-        drop(room); // Outside the lock: it may wake a sender that takes the lock at once.
-        Some(Next::Letter(envelope))
+        drop(permit); // Release outside the lock: this may wake a sender that immediately takes the lock.
+        Some(MailboxItem::Message(envelope))
     }
 
-    /// Refuses everything from now on and gives back what waited.
+    /// Rejects all further messages and returns those that were still queued.
     pub(crate) fn close(&self) -> Vec<Envelope<A>> {
-        self.room.close();
-        let mut queue = self.locked();
+        self.capacity.close();
+        let mut queue = self.lock();
         queue.closed = true;
         queue.control.clear();
-        queue.coalescing.clear();
-        queue.letters.drain(..).map(|(envelope, _)| envelope).collect()
+        queue.position_by_key.clear();
+        queue.messages.drain(..).map(|(envelope, _)| envelope).collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.locked().letters.len()
+        self.lock().messages.len()
     }
 
-    /// What waits, oldest first.
-    pub(crate) fn waiting(&self, limit: usize) -> Vec<Waiting> {
-        let queue = self.locked();
-        let row = |(it, _): &(Envelope<A>, Option<Room>)| Waiting {
+    /// Returns the queued messages, oldest first.
+    pub(crate) fn queued_messages(&self, limit: usize) -> Vec<QueuedMessage> {
+        let queue = self.lock();
+        let describe = |(it, _): &(Envelope<A>, Option<MailboxPermit>)| QueuedMessage {
             name: it.name,
-            trail: it.trail.clone(),
+            trace_context: it.trace_context.clone(),
             queued_at: it.queued_at,
         };
-        queue.letters.iter().take(limit).map(row).collect()
+        queue.messages.iter().take(limit).map(describe).collect()
     }
 }
 
-pub(crate) fn seal_tell<A, M>(body: M, trail: Trail, now: Duration) -> Envelope<A>
+pub(crate) fn tell_envelope<A, M>(
+    body: M,
+    trace_context: TraceContext,
+    now: Duration,
+) -> Envelope<A>
 where
     A: Actor<Context = Context<A>> + Handler<Tell<M>>,
-    M: Letter,
+    M: ActorMessage,
 {
-    let host = || match &trail.from {
-        Origin::Local(_) => None,
-        Origin::Peer { host, .. } => Some(host.clone()),
+    let host = || match &trace_context.from {
+        MessageOrigin::Local(_) => None,
+        MessageOrigin::Peer { host, .. } => Some(host.clone()),
     };
-    let coalesces = M::OVERLOAD == Overload::Coalesce;
-    let coalesce = coalesces.then(|| (M::NAME, body.coalesce_key(), host()));
-    let contents = Box::new(Told(Some(body)));
-    Envelope { trail, name: M::NAME, deadline: None, queued_at: now, coalesce, contents }
+    let coalesces = M::OVERLOAD == OverloadPolicy::Coalesce;
+    let coalesce_key = coalesces.then(|| (M::NAME, body.coalesce_key(), host()));
+    let payload = Box::new(TellPayload(Some(body)));
+    Envelope { trace_context, name: M::NAME, deadline: None, queued_at: now, coalesce_key, payload }
 }
 
-pub(crate) fn seal_ask<A, M>(
+pub(crate) fn ask_envelope<A, M>(
     body: M,
-    trail: Trail,
+    trace_context: TraceContext,
     now: Duration,
     deadline: Deadline,
-    reply: Reply<M::Reply>,
+    reply: ReplySender<M::Reply>,
 ) -> Envelope<A>
 where
     A: Actor<Context = Context<A>> + Handler<Ask<M>>,
-    M: Letter,
+    M: ActorMessage,
 {
     Envelope {
-        trail,
+        trace_context,
         name: M::NAME,
         deadline: Some(deadline),
         queued_at: now,
-        coalesce: None,
-        contents: Box::new(Asked { body, deadline, reply }),
+        coalesce_key: None,
+        payload: Box::new(AskPayload { body, deadline, reply }),
     }
 }
 
-/// Letter ids start at 1; 0 is "none".
-pub(crate) const FIRST_LETTER: LetterId = LetterId(1);
+/// Message IDs start at 1; 0 means "none".
+pub(crate) const FIRST_MESSAGE_ID: EnvelopeId = EnvelopeId(1);
 
 #[cfg(test)]
 mod tests;

@@ -1,81 +1,86 @@
-//! What happened, kept within bounds: each actor's last letters, the notes on objects, the dead letters.
+//! The flight recorder: bounded buffers of each actor's recent messages, trace events about objects, and dead letters.
 //!
-//! `kactor trace`, `tap` and `why` read these and nothing else. A record is made when a letter is taken; a note whenever
-//! somebody decides, waits or refuses. Nothing here holds an object's body.
+//! `kactor trace`, `tap` and `why` read only these. A message record is written when a message is delivered, and a
+//! trace event whenever a component decides, waits for or rejects something. Object bodies are never stored here.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use kactor_protocol::insight::{DeadRow, NoteRow, RecordRow};
-use kactor_protocol::{ActorName, LetterId, Timestamp, TraceId};
+use kactor_protocol::inspection::{DeadLetterRow, HandledMessageRow, TraceEventRow};
+use kactor_protocol::{ActorName, EnvelopeId, Timestamp, TraceId};
 
-use crate::letter::{Origin, cut};
+use crate::message::{MessageOrigin, truncate_utf8};
 
-/// Letters kept per actor.
+/// Number of message records retained per actor.
 pub(crate) const RECORDS_PER_ACTOR_MAX: usize = 64;
-/// Notes kept per object, and over all objects.
-pub const NOTES_PER_KEY_MAX: usize = 32;
-pub const NOTES_MAX: usize = 8192;
-/// Longest text of a note; the rest is cut.
-pub const NOTE_BYTES_MAX: usize = 512;
-/// Dead letters kept; all are counted.
+/// Number of trace events retained per object, and in total.
+pub const TRACE_EVENTS_PER_KEY_MAX: usize = 32;
+pub const TRACE_EVENTS_MAX: usize = 8192;
+/// Maximum length of a trace event's text; the rest is truncated.
+pub const TRACE_EVENT_BYTES_MAX: usize = 512;
+/// Maximum length of a trace event's key, the same as in the store; the rest is truncated.
+const TRACE_EVENT_KEY_BYTES_MAX: usize = kactor_protocol::store::KEY_BYTES_MAX;
+/// Number of rejections retained per user, and number of users (see [`TraceEventLog::write_rejection`]).
+const REJECTIONS_PER_USER_MAX: usize = 64;
+const REJECTED_USERS_MAX: usize = 128;
+/// Number of dead letters retained; all are counted.
 pub const DEAD_LETTERS_MAX: usize = 256;
 
-/// One letter that an actor took.
+/// A record of one message that an actor received.
 #[derive(Debug, Clone)]
-pub(crate) struct Record {
+pub(crate) struct MessageRecord {
     pub sequence: u64,
     pub at: Timestamp,
-    pub from: Origin,
+    pub from: MessageOrigin,
     pub message: &'static str,
-    pub letter: LetterId,
+    pub message_id: EnvelopeId,
     pub trace: TraceId,
-    pub cause: LetterId,
-    pub note: Box<str>,
+    pub cause: EnvelopeId,
+    pub annotation: Box<str>,
 }
 
-impl Record {
-    pub(crate) fn row(&self, actor: &ActorName) -> RecordRow {
-        RecordRow {
+impl MessageRecord {
+    pub(crate) fn to_row(&self, actor: &ActorName) -> HandledMessageRow {
+        HandledMessageRow {
             sequence: self.sequence,
             at: self.at,
             actor: actor.clone(),
             from: self.from.to_string(),
             message: self.message.into(),
-            letter: self.letter,
+            envelope_id: self.message_id,
             trace: self.trace,
             cause: self.cause,
-            note: self.note.to_string(),
+            summary: self.annotation.to_string(),
         }
     }
 }
 
-/// A ring of one actor's last letters.
+/// A ring buffer of one actor's most recent messages.
 #[derive(Debug, Default)]
-pub(crate) struct Records {
-    kept: VecDeque<Record>,
+pub(crate) struct MessageHistory {
+    records: VecDeque<MessageRecord>,
     last_sequence: u64,
 }
 
-impl Records {
-    pub(crate) fn push(&mut self, mut record: Record) {
+impl MessageHistory {
+    pub(crate) fn push(&mut self, mut record: MessageRecord) {
         self.last_sequence += 1;
         record.sequence = self.last_sequence;
-        if self.kept.len() == RECORDS_PER_ACTOR_MAX {
-            self.kept.pop_front();
+        if self.records.len() == RECORDS_PER_ACTOR_MAX {
+            self.records.pop_front();
         }
-        self.kept.push_back(record);
+        self.records.push_back(record);
     }
 
-    /// The remark comes after the handler ran, on the record that was made before.
-    pub(crate) fn remark_last(&mut self, text: String) {
-        if let Some(last) = self.kept.back_mut() {
-            last.note = text.into();
+    /// Annotates the newest record, which was pushed before its handler ran.
+    pub(crate) fn annotate_last(&mut self, text: String) {
+        if let Some(last) = self.records.back_mut() {
+            last.annotation = text.into();
         }
     }
 
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Record> {
-        self.kept.iter()
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &MessageRecord> {
+        self.records.iter()
     }
 
     pub(crate) fn last_sequence(&self) -> u64 {
@@ -83,119 +88,173 @@ impl Records {
     }
 }
 
-/// A decision, a wait or a refusal, tied to an object. `text` is what `kactor why` prints: its author redacts.
+/// A decision, wait or rejection that concerns an object. `kactor why` prints `text`, so it must not contain object
+/// bodies or secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Note {
+pub struct TraceEvent {
     pub at: Timestamp,
     pub actor: String,
-    /// As the store has it: `//pods/default/web`.
+    /// The object's store key, such as `//pods/default/web`.
     pub key: String,
     pub trace: TraceId,
-    pub cause: LetterId,
+    pub cause: EnvelopeId,
     pub text: String,
 }
 
-/// The notes on all objects of a host. When all are too many, the object that was least recently noted is forgotten.
+/// The trace events about all objects of a host. When the total limit is reached, the object with the oldest last event
+/// is evicted.
 #[derive(Default)]
-pub struct Notes {
-    kept: Mutex<Kept>,
+pub struct TraceEventLog {
+    state: Mutex<TraceEventLogState>,
 }
 
 #[derive(Default)]
-struct Kept {
-    by_key: BTreeMap<String, (u64, VecDeque<Note>)>,
-    /// Turn of the last note → key; the first is the least recently noted.
-    by_turn: BTreeMap<u64, String>,
-    turn: u64,
-    n_notes: usize,
+struct TraceEventLogState {
+    by_key: BTreeMap<String, (u64, VecDeque<TraceEvent>)>,
+    /// LRU index: sequence number of an object's last event → key.
+    by_sequence: BTreeMap<u64, String>,
+    sequence: u64,
+    n_events: usize,
+    /// User → the sequence number of the user's last rejection, and the recent rejections.
+    rejections: BTreeMap<String, (u64, VecDeque<TraceEvent>)>,
 }
 
-impl Notes {
-    /// A note that repeats the last one on its object only moves that one's time.
-    pub fn write(&self, mut note: Note) {
-        note.text = cut(note.text, NOTE_BYTES_MAX);
-        let mut kept = self.locked();
-        kept.turn += 1;
-        let (turn, key) = (kept.turn, note.key.clone());
-        let kept = &mut *kept;
-        let (last_turn, notes) = kept.by_key.entry(key.clone()).or_default();
-        kept.by_turn.remove(last_turn);
-        *last_turn = turn;
-        kept.by_turn.insert(turn, key);
-        match notes.back_mut() {
-            Some(last) if last.text == note.text && last.actor == note.actor => *last = note,
+impl TraceEventLogState {
+    fn rejections(&self) -> impl Iterator<Item = &TraceEvent> {
+        self.rejections.values().flat_map(|it| &it.1)
+    }
+}
+
+/// Truncates the text and frees the excess capacity, which `String::truncate` retains.
+fn truncate_and_shrink(text: String, bytes_max: usize) -> String {
+    let mut text = truncate_utf8(text, bytes_max);
+    text.shrink_to_fit();
+    text
+}
+
+impl TraceEventLog {
+    /// Adds an event. If it repeats the last event about the same object, it replaces that event.
+    pub fn write(&self, event: TraceEvent) {
+        let event = event.truncated();
+        let mut state = self.lock();
+        state.sequence += 1;
+        let (sequence, key) = (state.sequence, event.key.clone());
+        let state = &mut *state;
+        let (last_sequence, events) = state.by_key.entry(key.clone()).or_default();
+        state.by_sequence.remove(last_sequence);
+        *last_sequence = sequence;
+        state.by_sequence.insert(sequence, key);
+        match events.back_mut() {
+            Some(last) if last.text == event.text && last.actor == event.actor => *last = event,
             _ => {
-                notes.push_back(note);
-                kept.n_notes += 1;
+                events.push_back(event);
+                state.n_events += 1;
             }
         }
-        if notes.len() > NOTES_PER_KEY_MAX {
-            notes.pop_front();
-            kept.n_notes -= 1;
+        if events.len() > TRACE_EVENTS_PER_KEY_MAX {
+            events.pop_front();
+            state.n_events -= 1;
         }
-        while kept.n_notes > NOTES_MAX {
-            let (_, oldest) = kept.by_turn.pop_first().expect("notes belong to keys");
-            let (_, forgotten) = kept.by_key.remove(&oldest).expect("both maps hold one key");
-            kept.n_notes -= forgotten.len();
+        while state.n_events > TRACE_EVENTS_MAX {
+            let (_, oldest) = state.by_sequence.pop_first().expect("every event belongs to a key");
+            let (_, evicted) = state.by_key.remove(&oldest).expect("both maps have the same keys");
+            state.n_events -= evicted.len();
         }
     }
 
-    /// The notes on one object, oldest first.
-    pub fn of(&self, key: &str) -> Vec<Note> {
-        self.locked().by_key.get(key).map_or_else(Vec::new, |it| it.1.iter().cloned().collect())
+    /// Records a rejection that `user` can trigger for any key. Such events evict only that user's earlier rejections,
+    /// so that an unauthorized client cannot erase the events about other objects.
+    pub fn write_rejection(&self, user: &str, event: TraceEvent) {
+        let (user, event) =
+            (truncate_and_shrink(user.to_owned(), TRACE_EVENT_BYTES_MAX), event.truncated());
+        let mut state = self.lock();
+        state.sequence += 1;
+        let sequence = state.sequence;
+        let (last_sequence, events) = state.rejections.entry(user).or_default();
+        *last_sequence = sequence;
+        events.retain(|it| it.key != event.key || it.text != event.text);
+        if events.len() == REJECTIONS_PER_USER_MAX {
+            events.pop_front();
+        }
+        events.push_back(event);
+        if state.rejections.len() > REJECTED_USERS_MAX {
+            let oldest = state.rejections.values().map(|it| it.0).min();
+            state.rejections.retain(|_, it| Some(it.0) != oldest);
+        }
     }
 
-    /// The notes of one trace, by time.
-    pub fn of_trace(&self, trace: TraceId) -> Vec<Note> {
-        let kept = self.locked();
-        let all = kept.by_key.values().flat_map(|it| &it.1);
-        let mut notes: Vec<Note> = all.filter(|it| it.trace == trace).cloned().collect();
-        notes.sort_by_key(|it| it.at);
-        notes
+    /// Returns the events about one object, oldest first.
+    pub fn for_key(&self, key: &str) -> Vec<TraceEvent> {
+        let state = self.lock();
+        let mut events: Vec<TraceEvent> =
+            state.by_key.get(key).map_or_else(Vec::new, |it| it.1.iter().cloned().collect());
+        for rejection in state.rejections().filter(|it| it.key == key) {
+            let after = events.iter().rposition(|it| it.at <= rejection.at);
+            events.insert(after.map_or(0, |it| it + 1), rejection.clone());
+        }
+        events
     }
 
-    /// How many are kept.
+    /// Returns the events of one trace, oldest first.
+    pub fn for_trace(&self, trace: TraceId) -> Vec<TraceEvent> {
+        let state = self.lock();
+        let all = state.by_key.values().flat_map(|it| &it.1).chain(state.rejections());
+        let mut events: Vec<TraceEvent> = all.filter(|it| it.trace == trace).cloned().collect();
+        events.sort_by_key(|it| it.at);
+        events
+    }
+
+    /// Returns the number of retained events.
     pub fn len(&self) -> usize {
-        self.locked().n_notes
+        let state = self.lock();
+        state.n_events + state.rejections().count()
     }
 
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    fn locked(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, TraceEventLogState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Note {
-    pub(crate) fn row(self) -> NoteRow {
-        let Note { at, actor, key, trace, cause, text } = self;
-        NoteRow { at, actor, key, trace, cause, text }
+impl TraceEvent {
+    fn truncated(self) -> Self {
+        let (key, text) = (
+            truncate_and_shrink(self.key, TRACE_EVENT_KEY_BYTES_MAX),
+            truncate_and_shrink(self.text, TRACE_EVENT_BYTES_MAX),
+        );
+        Self { key, text, ..self }
+    }
+
+    pub(crate) fn into_row(self) -> TraceEventRow {
+        let TraceEvent { at, actor, key, trace, cause, text } = self;
+        TraceEventRow { at, actor, key, trace, cause, text }
     }
 }
 
-/// Letters that could not be delivered.
+/// Messages that could not be delivered.
 #[derive(Default)]
 pub(crate) struct DeadLetters {
-    kept: Mutex<(u64, VecDeque<DeadRow>)>,
+    state: Mutex<(u64, VecDeque<DeadLetterRow>)>,
 }
 
 impl DeadLetters {
-    pub(crate) fn push(&self, dead: DeadRow) {
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.0 += 1;
-        if kept.1.len() == DEAD_LETTERS_MAX {
-            kept.1.pop_front();
+    pub(crate) fn push(&self, dead_letter: DeadLetterRow) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.0 += 1;
+        if state.1.len() == DEAD_LETTERS_MAX {
+            state.1.pop_front();
         }
-        kept.1.push_back(dead);
+        state.1.push_back(dead_letter);
     }
 
-    /// The last ones, newest last, and how many there ever were.
-    pub(crate) fn last(&self, limit: usize) -> (Vec<DeadRow>, u64) {
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        let skip = kept.1.len().saturating_sub(limit);
-        (kept.1.iter().skip(skip).cloned().collect(), kept.0)
+    /// Returns the most recent dead letters, newest last, and the total count.
+    pub(crate) fn last(&self, limit: usize) -> (Vec<DeadLetterRow>, u64) {
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let skip = state.1.len().saturating_sub(limit);
+        (state.1.iter().skip(skip).cloned().collect(), state.0)
     }
 }
 
@@ -203,49 +262,49 @@ impl DeadLetters {
 mod tests {
     use super::*;
 
-    fn note(key: &str, text: &str) -> Note {
-        Note {
+    fn event(key: &str, text: &str) -> TraceEvent {
+        TraceEvent {
             at: Timestamp(1),
             actor: "scheduler".into(),
             key: key.into(),
             trace: TraceId(1),
-            cause: LetterId(1),
+            cause: EnvelopeId(1),
             text: text.into(),
         }
     }
 
     #[test]
-    fn a_repeated_note_is_kept_once_with_its_last_time() {
-        let notes = Notes::default();
-        notes.write(note("a", "waits"));
-        notes.write(Note { at: Timestamp(9), ..note("a", "waits") });
-        notes.write(note("a", "bound"));
-        let kept: Vec<_> = notes.of("a").into_iter().map(|it| (it.at.0, it.text)).collect();
-        assert_eq!(kept, [(9, "waits".to_owned()), (1, "bound".to_owned())]);
+    fn repeated_event_is_stored_once_with_latest_time() {
+        let events = TraceEventLog::default();
+        events.write(event("a", "waiting"));
+        events.write(TraceEvent { at: Timestamp(9), ..event("a", "waiting") });
+        events.write(event("a", "bound"));
+        let stored: Vec<_> = events.for_key("a").into_iter().map(|it| (it.at.0, it.text)).collect();
+        assert_eq!(stored, [(9, "waiting".to_owned()), (1, "bound".to_owned())]);
     }
 
     #[test]
-    fn notes_are_bounded_per_object_overall_and_in_length() {
-        let notes = Notes::default();
-        for n in 0..NOTES_PER_KEY_MAX + 5 {
-            notes.write(note("a", &format!("note {n}")));
+    fn events_are_bounded_per_object_overall_and_in_length() {
+        let events = TraceEventLog::default();
+        for n in 0..TRACE_EVENTS_PER_KEY_MAX + 5 {
+            events.write(event("a", &format!("event {n}")));
         }
-        assert_eq!(notes.of("a").len(), NOTES_PER_KEY_MAX);
-        assert_eq!(notes.of("a")[0].text, "note 5");
-        for n in 0..NOTES_MAX {
-            notes.write(note(&format!("key-{n}"), "x"));
+        assert_eq!(events.for_key("a").len(), TRACE_EVENTS_PER_KEY_MAX);
+        assert_eq!(events.for_key("a")[0].text, "event 5");
+        for n in 0..TRACE_EVENTS_MAX {
+            events.write(event(&format!("key-{n}"), "x"));
         }
-        assert!(notes.of("a").is_empty(), "the least recently noted object is forgotten");
-        assert_eq!(notes.len(), NOTES_MAX);
-        notes.write(note("long", &"ü".repeat(NOTE_BYTES_MAX)));
-        assert_eq!(notes.of("long")[0].text.len(), NOTE_BYTES_MAX);
+        assert!(events.for_key("a").is_empty(), "the least recently updated object is evicted");
+        assert_eq!(events.len(), TRACE_EVENTS_MAX);
+        events.write(event("long", &"ü".repeat(TRACE_EVENT_BYTES_MAX)));
+        assert_eq!(events.for_key("long")[0].text.len(), TRACE_EVENT_BYTES_MAX);
     }
 
     #[test]
-    fn dead_letters_are_all_counted_and_the_last_kept() {
-        let dead = DeadLetters::default();
+    fn counts_all_dead_letters_and_retains_latest() {
+        let dead_letters = DeadLetters::default();
         for n in 0..DEAD_LETTERS_MAX as u64 + 3 {
-            dead.push(DeadRow {
+            dead_letters.push(DeadLetterRow {
                 at: Timestamp(n),
                 to: "a".into(),
                 from: "-".into(),
@@ -254,9 +313,30 @@ mod tests {
                 reason: "stopped".into(),
             });
         }
-        let (last, total) = dead.last(2);
+        let (last, total) = dead_letters.last(2);
         assert_eq!(total, DEAD_LETTERS_MAX as u64 + 3);
         assert_eq!(last.iter().map(|it| it.at.0).collect::<Vec<_>>(), [257, 258]);
-        assert_eq!(dead.last(10_000).0.len(), DEAD_LETTERS_MAX);
+        assert_eq!(dead_letters.last(10_000).0.len(), DEAD_LETTERS_MAX);
+    }
+
+    #[test]
+    fn rejections_are_truncated_and_evict_only_same_user() {
+        let events = TraceEventLog::default();
+        events.write(event("web", "bound"));
+        events.write_rejection("jane", TraceEvent { at: Timestamp(0), ..event("web", "rejected") });
+        let long = "n".repeat(60_000);
+        for n in 0..=TRACE_EVENTS_MAX {
+            events.write_rejection("anonymous", event(&format!("{n}{long}"), &long));
+        }
+        let texts: Vec<String> = events.for_key("web").into_iter().map(|it| it.text).collect();
+        assert_eq!(texts, ["rejected", "bound"]);
+        assert_eq!(events.len(), 2 + REJECTIONS_PER_USER_MAX);
+        let size = |it: &TraceEvent| it.key.capacity() + it.text.capacity();
+        let largest = events.lock().rejections().map(size).max();
+        assert_eq!(largest, Some(TRACE_EVENT_KEY_BYTES_MAX + TRACE_EVENT_BYTES_MAX));
+        for n in 0..2 * REJECTED_USERS_MAX {
+            events.write_rejection(&format!("user-{n}"), event("other", "rejected"));
+        }
+        assert_eq!(events.len(), 1 + REJECTED_USERS_MAX);
     }
 }

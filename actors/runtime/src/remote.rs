@@ -1,139 +1,147 @@
-//! Letters to and from other hosts: frames in, frames out. How frames travel is the transport's business.
+//! Sends and receives messages to and from other hosts as frames. Moving the frames is up to the `Transport`.
 //!
-//! Receiving decides in this order, before the body is decoded: is the version known, the message, is this sender permitted,
-//! does the actor run, does it take the message. A full mailbox answers `Overloaded`; a frame never waits for room.
+//! Before decoding a body, the receiver checks in this order: the protocol version is known, the message is known, the
+//! sender is permitted, the actor is running, and it accepts the message. A full mailbox replies `Overloaded`; an
+//! incoming frame never waits for capacity.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_protocol::codec::decode;
-use kactor_protocol::frame::{Frame, FrameError, FrameKind, Header, Party, Refusal};
-use kactor_protocol::message::{Peer, Row};
-use kactor_protocol::{ActorAddress, Deadline, HostId, Incarnation, LetterId, MessageId, TraceId};
+use kactor_protocol::frame::{ActorEndpoint, Frame, FrameError, FrameHeader, FrameKind, Rejection};
+use kactor_protocol::message::{MessageDescriptor, PeerIdentity};
+use kactor_protocol::{
+    ActorAddress, Deadline, EnvelopeId, HostId, Incarnation, MessageTypeId, TraceId,
+};
 
 use crate::actor_ref::malformed;
 use crate::env::BoxFuture;
-use crate::letter::{Letter, Origin, Trail, Wire};
+use crate::message::{ActorMessage, MessageCodec, MessageOrigin, TraceContext};
 use crate::system::ActorSystem;
 
-/// How frames get to another host: QUIC in production, a seeded network in the simulator.
+/// Carries frames to other hosts: QUIC in production, a simulated network in the simulator.
 ///
-/// It keeps the order of frames to one host, bounds what waits, and calls `ActorSystem::receive` on the other side with
-/// the peer that it authenticated, and `ActorSystem::peer_down` when a host is lost.
+/// An implementation preserves the order of frames to each host and bounds its queues. It calls `ActorSystem::receive`
+/// on the other side with the authenticated peer, and `ActorSystem::peer_down` when a host becomes unreachable.
 pub trait Transport: Send + Sync {
-    /// Completes when the frame is handed over; the sender waits while the link's queue is full.
-    fn tell(&self, to: &HostId, frame: Bytes) -> BoxFuture<Result<(), Refusal>>;
-    /// Completes with the answering frame.
-    fn ask(&self, to: &HostId, frame: Bytes) -> BoxFuture<Result<Bytes, Refusal>>;
-    /// Whether the host is linked now, as far as the transport knows: who watches one that is not hears `PeerDown` at once.
-    fn is_linked(&self, _host: &HostId) -> bool {
+    /// Completes when the frame has been queued; waits while the connection's queue is full.
+    fn tell(&self, to: &HostId, frame: Bytes) -> BoxFuture<Result<(), Rejection>>;
+    /// Completes with the response frame.
+    fn ask(&self, to: &HostId, frame: Bytes) -> BoxFuture<Result<Bytes, Rejection>>;
+    /// Whether the host is currently connected, as far as the transport knows. Watching a disconnected host yields
+    /// `PeerDown` immediately.
+    fn is_connected(&self, _host: &HostId) -> bool {
         true
     }
 }
 
-pub(crate) async fn tell<M: Letter>(
+pub(crate) async fn tell<M: ActorMessage>(
     system: &ActorSystem,
     to: &ActorAddress,
     body: M,
-    trail: Trail,
-) -> Result<(), Refusal> {
-    let sent = match frame(FrameKind::Tell, to, &body, &trail, 0) {
+    trace_context: TraceContext,
+) -> Result<(), Rejection> {
+    let sent = match encode_frame(FrameKind::Tell, to, &body, &trace_context, 0) {
         Ok(frame) => match transport(system, to) {
             Ok(transport) => transport.tell(&to.host, frame).await,
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         },
-        Err(refusal) => Err(refusal),
+        Err(error) => Err(error),
     };
-    sent.inspect_err(|refusal| system.bury(to, &trail, M::NAME, &refusal.to_string()))
+    sent.inspect_err(|error| {
+        system.record_dead_letter(to, &trace_context, M::NAME, &error.to_string())
+    })
 }
 
-pub(crate) async fn ask<M: Letter>(
+pub(crate) async fn ask<M: ActorMessage>(
     system: &ActorSystem,
     to: &ActorAddress,
     body: M,
-    trail: Trail,
+    trace_context: TraceContext,
     deadline: Deadline,
-) -> Result<M::Reply, Refusal> {
-    let left = deadline.remaining(system.env().monotonic());
-    let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
+) -> Result<M::Reply, Rejection> {
+    let remaining = deadline.remaining(system.env().monotonic());
+    let timeout_ms = u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX);
     if timeout_ms == 0 {
-        return Err(Refusal::DeadlinePassed);
+        return Err(Rejection::DeadlineExceeded);
     }
-    let frame = frame(FrameKind::Ask, to, &body, &trail, timeout_ms)?;
-    let asked = transport(system, to)?.ask(&to.host, frame);
-    let answer = tokio::select! {
+    let frame = encode_frame(FrameKind::Ask, to, &body, &trace_context, timeout_ms)?;
+    let request = transport(system, to)?.ask(&to.host, frame);
+    let response = tokio::select! {
         biased;
-        answer = asked => answer?,
-        () = system.env().clock.sleep_until(deadline.at()) => return Err(Refusal::DeadlinePassed),
+        response = request => response?,
+        () = system.env().clock.sleep_until(deadline.at()) => return Err(Rejection::DeadlineExceeded),
     };
-    let answer = Frame::decode(answer).map_err(malformed)?;
-    match answer.header.kind {
-        FrameKind::Reply => (wire::<M>(to)?.decode_reply)(&answer.body).map_err(malformed),
-        FrameKind::Refusal => Err(decode::<Refusal>(&answer.body).unwrap_or_else(malformed)),
-        FrameKind::Tell | FrameKind::Ask => Err(malformed("a question came as an answer")),
+    let response = Frame::decode(response).map_err(malformed)?;
+    match response.header.kind {
+        FrameKind::Reply => (codec_for::<M>(to)?.decode_reply)(&response.body).map_err(malformed),
+        FrameKind::Rejection => Err(decode::<Rejection>(&response.body).unwrap_or_else(malformed)),
+        FrameKind::Tell | FrameKind::Ask => Err(malformed("expected a reply frame, got a request")),
     }
 }
 
-fn wire<M: Letter>(to: &ActorAddress) -> Result<Wire<M>, Refusal> {
-    let refusal = || Refusal::NotTaken { name: to.to_string(), message: M::NAME.into() };
-    M::wire().ok_or_else(refusal) // It stays on its host: nobody elsewhere can take it.
+fn codec_for<M: ActorMessage>(to: &ActorAddress) -> Result<MessageCodec<M>, Rejection> {
+    let not_accepted = || Rejection::NotHandled { name: to.to_string(), message: M::NAME.into() };
+    M::codec().ok_or_else(not_accepted) // A local-only message cannot be sent to another host.
 }
 
 fn transport<'a>(
     system: &'a ActorSystem,
     to: &ActorAddress,
-) -> Result<&'a Arc<dyn Transport>, Refusal> {
-    system.transport().ok_or_else(|| Refusal::Unreachable {
+) -> Result<&'a Arc<dyn Transport>, Rejection> {
+    system.transport().ok_or_else(|| Rejection::Unreachable {
         host: to.host.to_string(),
-        reason: "this host has no link to others".into(),
+        reason: "this host has no transport to other hosts".into(),
     })
 }
 
-fn frame<M: Letter>(
+fn encode_frame<M: ActorMessage>(
     kind: FrameKind,
     to: &ActorAddress,
     body: &M,
-    trail: &Trail,
+    trace_context: &TraceContext,
     timeout_ms: u32,
-) -> Result<Bytes, Refusal> {
-    let wire = wire::<M>(to)?;
-    let from = match &trail.from {
-        Origin::Local(actor) => actor.clone(),
-        Origin::Peer { .. } => None,
+) -> Result<Bytes, Rejection> {
+    let codec = codec_for::<M>(to)?;
+    let from = match &trace_context.from {
+        MessageOrigin::Local(actor) => actor.clone(),
+        MessageOrigin::Peer { .. } => None,
     };
-    let header = Header {
-        message: wire.id,
+    let header = FrameHeader {
+        message: codec.id,
         kind,
-        letter: trail.letter,
-        trace: trail.trace,
-        cause: trail.cause,
+        id: trace_context.message_id,
+        trace: trace_context.trace,
+        cause: trace_context.cause,
         timeout_ms,
-        to: Some(Party { name: to.name.clone(), incarnation: to.incarnation }),
-        from: from.map(|name| Party { name, incarnation: Incarnation::default() }),
+        to: Some(ActorEndpoint { name: to.name.clone(), incarnation: to.incarnation }),
+        from: from.map(|name| ActorEndpoint { name, incarnation: Incarnation::default() }),
     };
-    let body = (wire.encode)(body).map_err(malformed)?;
+    let body = (codec.encode)(body).map_err(malformed)?;
     Frame { header, body }.encode().map_err(malformed)
 }
 
 impl ActorSystem {
-    /// Takes one frame from `peer`. The letter is in its mailbox (or refused) when this returns, so frames stay in order; the
-    /// future completes with the frame to answer, `None` for a tell.
-    pub fn receive(&self, peer: &Peer, frame: Bytes) -> BoxFuture<Option<Bytes>> {
+    /// Handles one frame from `peer`. The message is enqueued (or rejected) before this returns, which preserves frame
+    /// order. The future completes with the response frame, or `None` for a tell.
+    pub fn receive(&self, peer: &PeerIdentity, frame: Bytes) -> BoxFuture<Option<Bytes>> {
         let frame = match Frame::decode(frame) {
             Ok(frame) => frame,
-            Err(error) => return Box::pin(std::future::ready(answer_unreadable(&error))),
+            Err(error) => return Box::pin(std::future::ready(reply_to_undecodable(&error))),
         };
         let header = frame.header.clone();
         let delivered = self.deliver(peer, frame);
         Box::pin(async move {
             let outcome = match delivered {
                 Ok(reply) => reply.await,
-                Err(refusal) => Err(refusal),
+                Err(error) => Err(error),
             };
             match (header.kind, outcome) {
-                (FrameKind::Ask, Ok(body)) => Some(Frame::answer(&header, FrameKind::Reply, body)),
-                (FrameKind::Ask, Err(refusal)) => Some(Frame::refuse(&header, &refusal)),
+                (FrameKind::Ask, Ok(body)) => {
+                    Some(Frame::reply_to(&header, FrameKind::Reply, body))
+                }
+                (FrameKind::Ask, Err(error)) => Some(Frame::reject(&header, &error)),
                 _ => None,
             }
         })
@@ -141,51 +149,53 @@ impl ActorSystem {
 
     fn deliver(
         &self,
-        peer: &Peer,
+        peer: &PeerIdentity,
         frame: Frame,
-    ) -> Result<BoxFuture<Result<Bytes, Refusal>>, Refusal> {
+    ) -> Result<BoxFuture<Result<Bytes, Rejection>>, Rejection> {
         let header = frame.header;
         let is_request = matches!(header.kind, FrameKind::Tell | FrameKind::Ask);
         if !is_request {
-            return Err(malformed("an answer came without a question"));
+            return Err(malformed("expected a request frame, got a reply"));
         }
-        let row = Row::of(header.message, kactor_protocol::frame::PROTOCOL_VERSION)?;
-        row.permit(peer, &peer.host)?;
-        let to = header.to.ok_or(Refusal::NoSuchActor { name: "(the host)".into() })?;
-        let lives = |name: &Party| Refusal::NoSuchActor { name: name.name.to_string() };
-        let entry = self.entry(&to.name).ok_or_else(|| lives(&to))?;
-        let incarnation = entry.vitals().address.incarnation;
+        let descriptor =
+            MessageDescriptor::lookup(header.message, kactor_protocol::frame::PROTOCOL_VERSION)?;
+        descriptor.authorize(peer, &peer.host)?;
+        let to = header.to.ok_or(Rejection::NoSuchActor { name: "(the host)".into() })?;
+        let no_such_actor =
+            |endpoint: &ActorEndpoint| Rejection::NoSuchActor { name: endpoint.name.to_string() };
+        let entry = self.entry(&to.name).ok_or_else(|| no_such_actor(&to))?;
+        let incarnation = entry.info().address.incarnation;
         if to.incarnation != Incarnation::default() && to.incarnation != incarnation {
-            return Err(lives(&to)); // A life that ended: its successor never promised to take this.
+            return Err(no_such_actor(&to)); // The addressed incarnation is gone, and its successor must not receive its messages.
         }
-        let not_taken =
-            || Refusal::NotTaken { name: to.name.to_string(), message: row.name.into() };
-        let route = entry.route(header.message).ok_or_else(not_taken)?;
+        let not_accepted =
+            || Rejection::NotHandled { name: to.name.to_string(), message: descriptor.name.into() };
+        let route = entry.route(header.message).ok_or_else(not_accepted)?;
         let actor = header.from.map(|it| it.name);
-        let trail = Trail {
+        let trace_context = TraceContext {
             trace: header.trace,
-            letter: header.letter,
+            message_id: header.id,
             cause: header.cause,
-            from: Origin::Peer { host: peer.host.clone(), actor },
+            from: MessageOrigin::Peer { host: peer.host.clone(), actor },
         };
         let timeout = Duration::from_millis(header.timeout_ms.into());
-        Ok(route(frame.body, trail, Deadline::after(self.env().monotonic(), timeout)))
+        Ok(route(frame.body, trace_context, Deadline::after(self.env().monotonic(), timeout)))
     }
 }
 
-/// A later version's frame is answered by both numbers; what is no frame at all gets no answer.
-fn answer_unreadable(error: &FrameError) -> Option<Bytes> {
+/// Replies to a frame of a newer protocol version with both version numbers. Other undecodable input gets no reply.
+fn reply_to_undecodable(error: &FrameError) -> Option<Bytes> {
     let FrameError::Unsupported { theirs, ours } = *error else { return None };
-    let message = MessageId(0);
-    let header = Header {
+    let message = MessageTypeId(0);
+    let header = FrameHeader {
         message,
-        kind: FrameKind::Refusal,
-        letter: LetterId::NONE,
+        kind: FrameKind::Rejection,
+        id: EnvelopeId::NONE,
         trace: TraceId::NONE,
-        cause: LetterId::NONE,
+        cause: EnvelopeId::NONE,
         timeout_ms: 0,
         to: None,
         from: None,
     };
-    Some(Frame::refuse(&header, &Refusal::Unsupported { message, theirs, ours }))
+    Some(Frame::reject(&header, &Rejection::Unsupported { message, theirs, ours }))
 }

@@ -1,8 +1,9 @@
-//! Supervision: who starts whom again, how often, after which pause, and what the parent does when that is exhausted.
+//! Supervision: restart limits and backoff for failed actors, and escalation to the parent when the limit is reached.
 //!
-//! The tree is a table of `Child` rows. A panic ends the life of its actor, not its mailbox: the letter in hand is lost (its
-//! asker hears `Failed`), the others wait for the next life. A life is built anew by the row's factory, never resumed.
-//! When a parent ends or restarts, its children are stopped first; its new life starts them again.
+//! The supervision tree is described by `ChildSpec`s. A panic terminates the actor instance but not its mailbox: the
+//! current message is lost (an ask gets `Failed`), and the others wait for the next instance. Each instance is built
+//! from scratch by the factory, never resumed. When a parent stops or restarts, its children are stopped first; its new
+//! instance starts them again.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -11,124 +12,128 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use kactor_protocol::frame::Refusal;
-use kactor_protocol::insight::ActorStatus;
+use kactor_protocol::frame::Rejection;
+use kactor_protocol::inspection::ActorStatus;
 
-use crate::cell::{Cell, End, Entry, Inspect, Running, panic_text};
-use crate::env::Lane;
-use crate::letter::current;
+use crate::cell::{ActorCell, ActorExit, ActorInstance, Inspect, RegistryEntry, panic_message};
+use crate::env::Executor;
+use crate::message::current_scope;
 use crate::system::{ActorSystem, DownReason};
 
-/// Letters of the failed life that go to the log.
-const INPUTS_LOGGED: usize = 8;
+/// Number of recent messages that are logged when an actor fails.
+const RECENT_MESSAGES_LOGGED: usize = 8;
 
-/// One row of the supervision table.
+/// Describes how an actor is run and supervised.
 #[derive(Debug, Clone)]
-pub struct Child {
+pub struct ChildSpec {
     pub name: Cow<'static, str>,
-    /// The actor that this one stops with, and that an escalation restarts. `None`: the host itself.
+    /// The parent actor: this actor stops when the parent stops, and an escalation restarts the parent. `None` for a
+    /// root actor.
     pub parent: Option<Cow<'static, str>>,
-    pub lane: Lane,
+    pub executor: Executor,
     pub mailbox_len_max: u32,
-    pub restart: Restart,
-    pub stops: Stops,
+    pub restart: RestartPolicy,
+    pub stop_order: StopOrder,
 }
 
-/// When a root is stopped as its host stops.
+/// When a root actor is stopped during host shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stops {
-    WithTheOthers,
-    /// What the others rely on until they are gone: the store.
+pub enum StopOrder {
+    Normal,
+    /// After all other actors, because they depend on it. Used for the store.
     Last,
 }
 
-/// How often and how quickly a failed actor is started again.
+/// How often and how quickly a failed actor is restarted.
 #[derive(Debug, Clone, Copy)]
-pub struct Restart {
-    /// Most restarts within `window`; one more failure exhausts them.
+pub struct RestartPolicy {
+    /// Maximum number of restarts within `window`; one more failure exhausts them.
     pub restarts_max: u32,
     pub window: Duration,
-    /// The first pause; each further failure within the window doubles it, up to `backoff_max`.
+    /// The initial backoff; each further failure within the window doubles it, up to `backoff_max`.
     pub backoff_min: Duration,
     pub backoff_max: Duration,
-    pub exhausted: Exhausted,
+    pub on_exhausted: ExhaustionPolicy,
 }
 
 /// What happens when the restarts are exhausted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Exhausted {
-    /// The actor stays down; those who watch it hear so.
+pub enum ExhaustionPolicy {
+    /// The actor stays down and its watchers are notified.
     GiveUp,
-    /// The parent fails too: it is restarted within its own limits, with its children. Without a parent the host
-    /// fails (`ActorSystem::failed`).
+    /// The parent fails too, and is restarted with its children within its own limits. For a root actor the host fails
+    /// (`ActorSystem::failed`).
     Escalate,
 }
 
-impl Restart {
-    /// For what must run: ten times in a minute, from 100 ms up to 10 s, then the parent.
-    pub const ALWAYS: Restart = Restart {
+impl RestartPolicy {
+    /// For essential actors: up to ten restarts per minute with a backoff from 100 ms to 10 s; then the failure
+    /// escalates.
+    pub const ESSENTIAL: RestartPolicy = RestartPolicy {
         restarts_max: 10,
         window: Duration::from_secs(60),
         backoff_min: Duration::from_millis(100),
         backoff_max: Duration::from_secs(10),
-        exhausted: Exhausted::Escalate,
+        on_exhausted: ExhaustionPolicy::Escalate,
     };
-    /// For what is one of many, such as a pod: the same, then it stays down.
-    pub const THEN_GIVE_UP: Restart = Restart { exhausted: Exhausted::GiveUp, ..Restart::ALWAYS };
+    /// For actors that are one of many, such as pod actors: the same limits as `ESSENTIAL`, but then the actor stays
+    /// down.
+    pub const NON_ESSENTIAL: RestartPolicy =
+        RestartPolicy { on_exhausted: ExhaustionPolicy::GiveUp, ..RestartPolicy::ESSENTIAL };
 
-    /// The pause after the nth failure within the window, counted from 1.
-    pub fn backoff(&self, nth_failure: u32) -> Duration {
-        let doublings = nth_failure.saturating_sub(1).min(31);
+    /// Returns the backoff after `failure_count` failures within the window.
+    pub fn backoff(&self, failure_count: u32) -> Duration {
+        let doublings = failure_count.saturating_sub(1).min(31);
         self.backoff_min.saturating_mul(1 << doublings).min(self.backoff_max)
     }
 }
 
-impl Child {
-    /// A root that always runs, with room for 256 letters; change what differs.
-    pub fn new(name: impl Into<Cow<'static, str>>, lane: Lane) -> Self {
+impl ChildSpec {
+    /// A root actor with `RestartPolicy::ESSENTIAL` and a mailbox of 256 messages.
+    pub fn new(name: impl Into<Cow<'static, str>>, executor: Executor) -> Self {
         let name = name.into();
         Self {
             name,
             parent: None,
-            lane,
+            executor,
             mailbox_len_max: 256,
-            restart: Restart::ALWAYS,
-            stops: Stops::WithTheOthers,
+            restart: RestartPolicy::ESSENTIAL,
+            stop_order: StopOrder::Normal,
         }
     }
 
-    pub fn under(self, parent: impl Into<Cow<'static, str>>) -> Self {
+    pub fn with_parent(self, parent: impl Into<Cow<'static, str>>) -> Self {
         Self { parent: Some(parent.into()), ..self }
     }
 
-    pub fn stops(self, stops: Stops) -> Self {
-        Self { stops, ..self }
+    pub fn stop_order(self, stop_order: StopOrder) -> Self {
+        Self { stop_order, ..self }
     }
 
-    pub fn mailbox(self, mailbox_len_max: u32) -> Self {
+    pub fn with_mailbox_capacity(self, mailbox_len_max: u32) -> Self {
         Self { mailbox_len_max, ..self }
     }
 
-    pub fn restart(self, restart: Restart) -> Self {
+    pub fn restart(self, restart: RestartPolicy) -> Self {
         Self { restart, ..self }
     }
 }
 
-/// Runs the actor of `cell` through all its lives.
+/// Runs the actor of `cell`, restarting it after failures.
 pub(crate) async fn supervise<A: Inspect>(
-    mut last_rites: LastRites<A>,
-    restart: Restart,
-    make: impl Fn() -> A,
+    mut guard: ShutdownGuard<A>,
+    restart: RestartPolicy,
+    factory: impl Fn() -> A,
 ) {
-    let (system, cell) = (last_rites.system.clone(), last_rites.cell.clone());
+    let (system, cell) = (guard.system.clone(), guard.cell.clone());
     let mut failures = VecDeque::new();
-    last_rites.reason = loop {
-        let error = match live_once(&cell, &make).await {
-            End::Stopped => break DownReason::Stopped,
-            End::Failed(error) => error,
+    guard.reason = loop {
+        let error = match run_instance(&cell, &factory).await {
+            ActorExit::Stopped => break DownReason::Stopped,
+            ActorExit::Failed(error) => error,
         };
         record_failure(&cell, &error);
-        system.stop_children(&cell.vitals.address.name).await;
+        system.stop_children(&cell.info.address.name).await;
         let now = cell.env.monotonic();
         failures.push_back(now);
         while failures.front().is_some_and(|it| now.saturating_sub(*it) > restart.window) {
@@ -136,127 +141,137 @@ pub(crate) async fn supervise<A: Inspect>(
         }
         let n_failures = u32::try_from(failures.len()).unwrap_or(u32::MAX);
         if n_failures > restart.restarts_max {
-            if restart.exhausted == Exhausted::Escalate {
-                system.escalate(&cell.vitals, &error);
+            if restart.on_exhausted == ExhaustionPolicy::Escalate {
+                system.escalate(&cell.info, &error);
             }
             break DownReason::GaveUp { error };
         }
-        if !pause(&cell, restart.backoff(n_failures)).await {
+        if !sleep_unless_stopped(&cell, restart.backoff(n_failures)).await {
             break DownReason::Stopped;
         }
-        cell.vitals.signs().restarts += 1;
+        cell.info.stats().restarts += 1;
     };
-    system.stop_children(&cell.vitals.address.name).await;
+    system.stop_children(&cell.info.address.name).await;
 }
 
-async fn live_once<A: Inspect>(cell: &Arc<Cell<A>>, make: &impl Fn() -> A) -> End {
-    cell.vitals.signs().status = ActorStatus::Starting;
-    // Children of an earlier life are gone by now; what one of them escalated was about that life.
-    *cell.signals.escalated.lock().unwrap_or_else(PoisonError::into_inner) = None;
-    let actor = match catch_unwind(AssertUnwindSafe(make)) {
+async fn run_instance<A: Inspect>(cell: &Arc<ActorCell<A>>, factory: &impl Fn() -> A) -> ActorExit {
+    cell.info.stats().status = ActorStatus::Starting;
+    // The previous instance's children are gone, so any escalation from them is stale.
+    *cell.signals.escalated_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    let actor = match catch_unwind(AssertUnwindSafe(factory)) {
         Ok(actor) => actor,
-        Err(panic) => return End::Failed(panic_text(&*panic)),
+        Err(panic) => return ActorExit::Failed(panic_message(&*panic)),
     };
-    cell.vitals.signs().status = ActorStatus::Running;
-    let escalated = async {
+    cell.info.stats().status = ActorStatus::Running;
+    let escalation = async {
         loop {
-            cell.signals.escalate.notified().await;
-            let mut error = cell.signals.escalated.lock().unwrap_or_else(PoisonError::into_inner);
+            cell.signals.on_escalation.notified().await;
+            let mut error =
+                cell.signals.escalated_error.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(error) = error.take() {
-                return End::Failed(error);
+                return ActorExit::Failed(error);
             }
         }
     };
     tokio::select! {
         biased;
-        end = escalated => end,
-        end = Running::new(cell.clone(), actor) => end,
+        exit = escalation => exit, exit = ActorInstance::new(cell.clone(), actor) => exit,
     }
 }
 
-fn record_failure<A: Inspect>(cell: &Cell<A>, error: &str) {
+fn record_failure<A: Inspect>(cell: &ActorCell<A>, error: &str) {
     {
-        let mut signs = cell.vitals.signs();
-        signs.status = ActorStatus::BackingOff;
-        signs.handling = None;
-        signs.last_error = Some(error.to_owned());
+        let mut stats = cell.info.stats();
+        stats.status = ActorStatus::BackingOff;
+        stats.current_message = None;
+        stats.last_error = Some(error.to_owned());
     }
-    let inputs = cell.vitals.last_inputs(INPUTS_LOGGED);
-    let inputs: Vec<_> = inputs
+    let recent_messages = cell.info.recent_messages(RECENT_MESSAGES_LOGGED);
+    let recent_messages: Vec<_> = recent_messages
         .into_iter()
-        .map(|it| format!("{} from {} trace {} {}", it.message, it.from, it.trace, it.note))
+        .map(|it| format!("{} from {} trace {} {}", it.message, it.from, it.trace, it.summary))
         .collect();
-    tracing::error!(actor = %cell.vitals.address, error, ?inputs, "the actor failed");
+    tracing::error!(actor = %cell.info.address, error, ?recent_messages, "actor failed");
 }
 
-/// Waits; says no when the actor was asked to stop meanwhile.
-async fn pause<A: Inspect>(cell: &Cell<A>, time: Duration) -> bool {
+/// Sleeps for `duration`. Returns false if the actor was asked to stop in the meantime.
+async fn sleep_unless_stopped<A: Inspect>(cell: &ActorCell<A>, duration: Duration) -> bool {
     let stopping = || cell.signals.stopping.load(Ordering::Acquire);
     let stopped = async {
         while !stopping() {
-            cell.signals.stop.notified().await;
+            cell.signals.on_stop_request.notified().await;
         }
     };
     tokio::select! {
         biased;
         () = stopped => false,
-        () = cell.env.sleep(time) => true,
+        () = cell.env.sleep(duration) => true,
     }
 }
 
-/// A step of an actor's core panicked; the actor itself goes on.
+/// A panic that `ActorSystem::run_step` caught. The actor itself keeps running.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the step panicked: {text}")]
-pub struct StepPanicked {
-    pub text: String,
+#[error("panicked: {message}")]
+pub struct StepPanic {
+    pub message: String,
 }
 
 impl ActorSystem {
-    /// Runs one step of a core, such as the reconcile of one object, so that its panic costs that object a retry and
-    /// never the actor. `inspect` shows it as the actor's last error. What the step half changed must be thrown away by
-    /// the caller (the key's memory), never used again.
-    pub fn step<T>(&self, step: impl FnOnce() -> T) -> Result<T, StepPanicked> {
+    /// Runs one step of an actor's decision logic, such as the reconcile of one object, so that a panic causes a retry
+    /// of that object instead of a restart of the actor. `inspect` shows the panic as the actor's last error. The
+    /// caller must discard any state that the step may have partly modified (the state for that object).
+    pub fn run_step<T>(&self, step: impl FnOnce() -> T) -> Result<T, StepPanic> {
         catch_unwind(AssertUnwindSafe(step)).map_err(|panic| {
-            let text = panic_text(&*panic);
-            let actor = current().and_then(|it| it.actor);
-            tracing::error!(actor = actor.as_ref().map(|it| it.as_str()), text, "a step panicked");
+            let message = panic_message(&*panic);
+            let actor = current_scope().and_then(|it| it.actor);
+            tracing::error!(
+                actor = actor.as_ref().map(|it| it.as_str()),
+                message,
+                "caught a panic in an actor step"
+            );
             if let Some(entry) = actor.and_then(|it| self.entry(&it)) {
-                entry.vitals().signs().last_error = Some(text.clone());
+                entry.info().stats().last_error = Some(message.clone());
             }
-            StepPanicked { text }
+            StepPanic { message }
         })
     }
 }
 
-/// However an actor ends, aborted or never begun included: nobody waits for it in vain.
-pub(crate) struct LastRites<A: Inspect> {
+/// Cleans up when an actor is gone for any reason, even if it was aborted or never started, so that nothing waits for
+/// it forever.
+pub(crate) struct ShutdownGuard<A: Inspect> {
     system: ActorSystem,
-    cell: Arc<Cell<A>>,
+    cell: Arc<ActorCell<A>>,
     reason: DownReason,
 }
 
-impl<A: Inspect> LastRites<A> {
-    pub(crate) fn new(system: ActorSystem, cell: Arc<Cell<A>>) -> Self {
+impl<A: Inspect> ShutdownGuard<A> {
+    pub(crate) fn new(system: ActorSystem, cell: Arc<ActorCell<A>>) -> Self {
         Self { system, cell, reason: DownReason::Aborted }
     }
 }
 
-impl<A: Inspect> Drop for LastRites<A> {
+impl<A: Inspect> Drop for ShutdownGuard<A> {
     fn drop(&mut self) {
         let cell = &self.cell;
         {
-            let mut signs = cell.vitals.signs();
-            signs.status = ActorStatus::Stopped;
-            signs.handling = None;
+            let mut stats = cell.info.stats();
+            stats.status = ActorStatus::Stopped;
+            stats.current_message = None;
         }
         for envelope in cell.mailbox.close() {
-            self.system.bury(&cell.vitals.address, &envelope.trail, envelope.name, "it stopped");
-            envelope.contents.refuse(Refusal::Stopped);
+            self.system.record_dead_letter(
+                &cell.info.address,
+                &envelope.trace_context,
+                envelope.name,
+                "the actor stopped",
+            );
+            envelope.payload.reject(Rejection::Stopped);
         }
-        self.system.request_stop_of_children(&cell.vitals.address.name);
-        self.system.forget(&cell.vitals.address, self.reason.clone());
+        self.system.request_stop_of_children(&cell.info.address.name);
+        self.system.unregister(&cell.info.address, self.reason.clone());
         let signals = cell.signals();
         signals.finished.store(true, Ordering::Release);
-        signals.finish.notify_waiters();
+        signals.on_finished.notify_waiters();
     }
 }

@@ -1,6 +1,7 @@
-//! One host's actors: starting, finding, watching and stopping them.
+//! The actors of one host: starting, looking up, watching and stopping them.
 //!
-//! The registry maps names to cells; everything that ends leaves it. What can't be delivered comes here to be buried.
+//! The registry maps names to actor cells; an actor is removed when it terminates. Undeliverable messages are recorded
+//! here as dead letters.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -10,47 +11,49 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_protocol::address::NameError;
-use kactor_protocol::insight::DeadRow;
-use kactor_protocol::{ActorAddress, ActorName, Deadline, HostId, Incarnation, LetterId, TraceId};
+use kactor_protocol::inspection::DeadLetterRow;
+use kactor_protocol::{
+    ActorAddress, ActorName, Deadline, EnvelopeId, HostId, Incarnation, TraceId,
+};
 use tokio::sync::Notify;
 
 use crate::actor_ref::{ActorRef, Recipient};
-use crate::cell::{Cell, Entry, Inspect, Signals, Vitals};
+use crate::cell::{ActorCell, ActorInfo, Inspect, RegistryEntry, SupervisionSignals};
 use crate::env::Env;
-use crate::letter::{Letter, Origin, Trail, current, current_trace};
-use crate::mailbox::{FIRST_LETTER, Mailbox};
-use crate::recorder::{DeadLetters, Note, Notes};
+use crate::mailbox::{FIRST_MESSAGE_ID, Mailbox};
+use crate::message::{ActorMessage, MessageOrigin, TraceContext, current_scope, current_trace};
+use crate::recorder::{DeadLetters, TraceEvent, TraceEventLog};
 use crate::remote::Transport;
-use crate::supervise::{Child, LastRites, Stops, supervise};
+use crate::supervise::{ChildSpec, ShutdownGuard, StopOrder, supervise};
 
-/// Most watches on one actor and on one peer.
+/// Maximum number of watches on one actor or one peer.
 pub const WATCHES_MAX: usize = 64;
 /// How long a stopping actor may take before it is aborted.
 const STOP_GRACE: Duration = Duration::from_secs(10);
 
-/// How letters between actors of one host travel.
+/// How messages are passed between actors of the same host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Delivery {
-    /// They are moved.
-    Moved,
-    /// What may cross hosts is encoded and decoded all the same: tests find what would not survive the wire.
-    Encoded,
+pub enum LocalDelivery {
+    /// Messages are passed by value, without serialization.
+    ByValue,
+    /// Messages that may cross hosts are encoded and decoded even locally, so that tests catch serialization bugs.
+    Serialized,
 }
 
-/// All actors of one host. A clone is the same system.
+/// All actors of one host. Clones refer to the same system.
 #[derive(Clone)]
-pub struct ActorSystem(Arc<Inner>);
+pub struct ActorSystem(Arc<ActorSystemInner>);
 
-struct Inner {
+struct ActorSystemInner {
     env: Env,
     host: HostId,
     incarnation: Incarnation,
-    delivery: Delivery,
+    delivery: LocalDelivery,
     transport: Option<Arc<dyn Transport>>,
     registry: Mutex<Registry>,
-    dead: DeadLetters,
-    notes: Notes,
-    next_letter: AtomicU64,
+    dead_letters: DeadLetters,
+    trace_events: TraceEventLog,
+    next_message_id: AtomicU64,
     next_trace: AtomicU64,
     trace_mask: u64,
     n_started: AtomicU64,
@@ -60,19 +63,19 @@ struct Inner {
 
 #[derive(Default)]
 struct Registry {
-    actors: BTreeMap<ActorName, Arc<dyn Entry>>,
+    actors: BTreeMap<ActorName, Arc<dyn RegistryEntry>>,
     watches: BTreeMap<ActorName, Vec<Recipient<ActorDown>>>,
     peer_watches: BTreeMap<HostId, Vec<Recipient<PeerDown>>>,
 }
 
-/// An actor that was watched is gone. Told once per watch.
+/// Notification that a watched actor is gone. Sent once per watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActorDown {
     pub actor: ActorName,
     pub reason: DownReason,
 }
 
-impl Letter for ActorDown {
+impl ActorMessage for ActorDown {
     type Reply = ();
     const NAME: &'static str = "ActorDown";
 }
@@ -80,53 +83,53 @@ impl Letter for ActorDown {
 /// Why an actor is gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DownReason {
-    /// It ended by itself or was stopped.
+    /// It stopped by itself or on request.
     Stopped,
     /// Its restarts were exhausted.
     GaveUp { error: String },
-    /// Its task was dropped: the host stops.
+    /// Its task was dropped because the host is shutting down.
     Aborted,
-    /// There was none when the watch began.
+    /// No such actor existed when the watch was registered.
     NotFound,
 }
 
-/// A host that was watched can't be reached any more. Told once per watch.
+/// Notification that a watched host has become unreachable. Sent once per watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerDown {
     pub host: HostId,
     pub reason: String,
 }
 
-impl Letter for PeerDown {
+impl ActorMessage for PeerDown {
     type Reply = ();
     const NAME: &'static str = "PeerDown";
 }
 
 /// Why an actor was not started.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum StartError {
-    #[error("an actor named {name} runs already")]
+pub enum ActorStartError {
+    #[error("an actor named {name} is already running")]
     NameTaken { name: ActorName },
-    #[error("{name:?} can't name an actor")]
-    Name {
+    #[error("invalid actor name {name:?}")]
+    InvalidName {
         name: String,
         #[source]
         source: NameError,
     },
-    #[error("the parent {parent} of {name} does not run")]
+    #[error("cannot start actor {name}: its parent {parent} is not running")]
     NoParent { name: ActorName, parent: ActorName },
 }
 
-/// Why a watch was not taken.
+/// A watch was rejected because the limit was reached.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{watched} has {WATCHES_MAX} watches already")]
+#[error("{watched} already has the maximum of {WATCHES_MAX} watches")]
 pub struct TooManyWatches {
     pub watched: String,
 }
 
 impl ActorSystem {
-    /// A system without a way to other hosts.
-    pub fn new(env: Env, host: HostId, incarnation: Incarnation, delivery: Delivery) -> Self {
+    /// Creates a system without a transport to other hosts.
+    pub fn new(env: Env, host: HostId, incarnation: Incarnation, delivery: LocalDelivery) -> Self {
         Self::build(env, host, incarnation, delivery, None)
     }
 
@@ -134,7 +137,7 @@ impl ActorSystem {
         env: Env,
         host: HostId,
         incarnation: Incarnation,
-        delivery: Delivery,
+        delivery: LocalDelivery,
         transport: Arc<dyn Transport>,
     ) -> Self {
         Self::build(env, host, incarnation, delivery, Some(transport))
@@ -144,20 +147,20 @@ impl ActorSystem {
         env: Env,
         host: HostId,
         incarnation: Incarnation,
-        delivery: Delivery,
+        delivery: LocalDelivery,
         transport: Option<Arc<dyn Transport>>,
     ) -> Self {
         let trace_mask = env.random_u64();
-        Self(Arc::new(Inner {
+        Self(Arc::new(ActorSystemInner {
             env,
             host,
             incarnation,
             delivery,
             transport,
             registry: Mutex::default(),
-            dead: DeadLetters::default(),
-            notes: Notes::default(),
-            next_letter: AtomicU64::new(FIRST_LETTER.0),
+            dead_letters: DeadLetters::default(),
+            trace_events: TraceEventLog::default(),
+            next_message_id: AtomicU64::new(FIRST_MESSAGE_ID.0),
             next_trace: AtomicU64::new(1),
             trace_mask,
             n_started: AtomicU64::new(0),
@@ -174,7 +177,7 @@ impl ActorSystem {
         &self.0.host
     }
 
-    pub fn delivery(&self) -> Delivery {
+    pub fn delivery(&self) -> LocalDelivery {
         self.0.delivery
     }
 
@@ -182,102 +185,103 @@ impl ActorSystem {
         self.0.transport.as_ref()
     }
 
-    /// `timeout` from now: what `ActorRef::ask` takes.
+    /// Returns the deadline `timeout` from now, for `ActorRef::ask`.
     pub fn deadline(&self, timeout: Duration) -> Deadline {
         Deadline::after(self.0.env.monotonic(), timeout)
     }
 
-    /// Starts an actor under its row; `make` builds each of its lives on the row's lane.
+    /// Starts a supervised actor. `factory` builds each instance of it, on the executor named in `child`.
     pub fn start<A: Inspect>(
         &self,
-        child: Child,
-        make: impl Fn() -> A + Send + 'static,
-    ) -> Result<ActorRef<A>, StartError> {
-        let name = checked(&child.name)?;
-        let parent = child.parent.as_deref().map(checked).transpose()?;
-        let nth = self.0.n_started.fetch_add(1, Ordering::Relaxed);
+        child: ChildSpec,
+        factory: impl Fn() -> A + Send + 'static,
+    ) -> Result<ActorRef<A>, ActorStartError> {
+        let name = parse_actor_name(&child.name)?;
+        let parent = child.parent.as_deref().map(parse_actor_name).transpose()?;
+        let start_index = self.0.n_started.fetch_add(1, Ordering::Relaxed);
         let address = ActorAddress {
             host: self.0.host.clone(),
             name: name.clone(),
-            incarnation: Incarnation((self.0.incarnation.0 << 32) + nth + 1),
+            incarnation: Incarnation((self.0.incarnation.0 << 32) + start_index + 1),
         };
-        let cell = Arc::new(Cell {
+        let cell = Arc::new(ActorCell {
             env: self.0.env.clone(),
-            vitals: Vitals::new(address, A::KIND, &child, parent.clone()),
+            info: ActorInfo::new(address, A::KIND, &child, parent.clone()),
             mailbox: Mailbox::new(child.mailbox_len_max),
             routes: Mutex::default(),
-            signals: Signals::default(),
+            signals: SupervisionSignals::default(),
         });
         {
             let mut registry = self.registry();
             if registry.actors.contains_key(&name) {
-                return Err(StartError::NameTaken { name });
+                return Err(ActorStartError::NameTaken { name });
             }
             if let Some(parent) = parent
                 && !registry.actors.contains_key(&parent)
             {
-                return Err(StartError::NoParent { name, parent });
+                return Err(ActorStartError::NoParent { name, parent });
             }
             registry.actors.insert(name, cell.clone());
         }
-        let task = self.0.env.spawner.spawn_on(child.lane, {
-            let last_rites = LastRites::new(self.clone(), cell.clone());
-            Box::new(move || Box::pin(supervise(last_rites, child.restart, make)))
+        let task = self.0.env.spawner.spawn_on(child.executor, {
+            let guard = ShutdownGuard::new(self.clone(), cell.clone());
+            Box::new(move || Box::pin(supervise(guard, child.restart, factory)))
         });
         *cell.signals.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
         Ok(ActorRef::local(self.clone(), cell))
     }
 
-    /// The running actor of that name, if it is of that type.
+    /// Returns the running actor with this name, if it has type `A`.
     pub fn find<A: Inspect>(&self, name: &str) -> Option<ActorRef<A>> {
-        let cell = self.entry(&ActorName::new(name).ok()?)?.as_any().downcast::<Cell<A>>().ok()?;
+        let cell =
+            self.entry(&ActorName::new(name).ok()?)?.as_any().downcast::<ActorCell<A>>().ok()?;
         Some(ActorRef::local(self.clone(), cell))
     }
 
-    /// An actor of another host; its messages go through the transport.
+    /// Returns a reference to an actor on another host; its messages go through the transport.
     pub fn remote<A: Inspect>(&self, address: ActorAddress) -> ActorRef<A> {
         ActorRef::remote(self.clone(), address)
     }
 
-    /// Stops an actor and its children, and waits until they are gone. Letters that wait become dead letters.
+    /// Stops an actor and its children, and waits until they are gone. Queued messages become dead letters.
     pub async fn stop(&self, name: &ActorName) {
         if let Some(entry) = self.entry(name) {
             entry.request_stop();
-            self.until_gone(entry).await;
+            self.wait_for_exit(entry).await;
         }
     }
 
-    /// Stops all actors, each root with its children: first those that others don't rely on, then those that stop last.
+    /// Stops all root actors with their children, in `StopOrder`.
     pub async fn stop_all(&self) {
-        for stage in [Stops::WithTheOthers, Stops::Last] {
-            let is_due = |it: &Arc<dyn Entry>| {
-                let vitals = it.vitals();
-                vitals.parent.is_none() && vitals.stops <= stage
+        for stage in [StopOrder::Normal, StopOrder::Last] {
+            let stops_in_this_stage = |it: &Arc<dyn RegistryEntry>| {
+                let info = it.info();
+                info.parent.is_none() && info.stop_order <= stage
             };
-            let roots: Vec<_> = self.entries("").into_iter().filter(is_due).collect();
+            let roots: Vec<_> = self.entries("").into_iter().filter(stops_in_this_stage).collect();
             roots.iter().for_each(|it| it.request_stop());
             for root in roots {
-                self.until_gone(root).await;
+                self.wait_for_exit(root).await;
             }
         }
     }
 
-    async fn until_gone(&self, entry: Arc<dyn Entry>) {
+    async fn wait_for_exit(&self, entry: Arc<dyn RegistryEntry>) {
         let signals = entry.signals();
-        let gone = async {
+        let exited = async {
             loop {
-                let finish = signals.finish.notified();
+                let notified = signals.on_finished.notified();
                 if signals.finished.load(Ordering::Acquire) {
                     return;
                 }
-                finish.await;
+                notified.await;
             }
         };
         tokio::select! {
             biased;
-            () = gone => {}
+            () = exited => {}
             () = self.0.env.sleep(STOP_GRACE) => {
-                tracing::warn!(actor = %entry.vitals().address, "it did not stop in time and is aborted");
+                tracing::warn!(actor = %entry.info().address, "actor did not stop in time; aborting it");
                 let task = signals.task.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 task.into_iter().for_each(|it| it.abort());
             }
@@ -287,22 +291,25 @@ impl ActorSystem {
     pub(crate) async fn stop_children(&self, parent: &ActorName) {
         let children = self.request_stop_of_children(parent);
         for child in children {
-            self.until_gone(child).await;
+            self.wait_for_exit(child).await;
         }
     }
 
-    pub(crate) fn request_stop_of_children(&self, parent: &ActorName) -> Vec<Arc<dyn Entry>> {
+    pub(crate) fn request_stop_of_children(
+        &self,
+        parent: &ActorName,
+    ) -> Vec<Arc<dyn RegistryEntry>> {
         let children = self.children(parent);
         children.iter().for_each(|it| it.request_stop());
         children
     }
 
-    pub(crate) fn children(&self, parent: &ActorName) -> Vec<Arc<dyn Entry>> {
-        let is_child = |it: &Arc<dyn Entry>| it.vitals().parent.as_ref() == Some(parent);
+    pub(crate) fn children(&self, parent: &ActorName) -> Vec<Arc<dyn RegistryEntry>> {
+        let is_child = |it: &Arc<dyn RegistryEntry>| it.info().parent.as_ref() == Some(parent);
         self.entries("").into_iter().filter(is_child).collect()
     }
 
-    /// Tells `watcher` once when the actor of that name is gone; at once if there is none.
+    /// Notifies `watcher` once when the named actor is gone, or immediately if it does not exist.
     pub fn watch(
         &self,
         actor: ActorName,
@@ -311,7 +318,7 @@ impl ActorSystem {
         let mut registry = self.registry();
         if !registry.actors.contains_key(&actor) {
             drop(registry);
-            self.tell_soon(watcher, ActorDown { actor, reason: DownReason::NotFound });
+            self.tell_in_background(watcher, ActorDown { actor, reason: DownReason::NotFound });
             return Ok(());
         }
         let watches = registry.watches.entry(actor.clone()).or_default();
@@ -322,7 +329,8 @@ impl ActorSystem {
         Ok(())
     }
 
-    /// Tells `watcher` once when the transport loses that host; at once if there is no link to it.
+    /// Notifies `watcher` once when the transport loses its connection to the host, or immediately if the host is not
+    /// connected.
     pub fn watch_peer(
         &self,
         host: HostId,
@@ -336,23 +344,27 @@ impl ActorSystem {
             }
             watches.push(watcher);
         }
-        // Asked after the watch was noted: a host that is lost in between is told by one of the two.
-        if self.transport().is_some_and(|it| !it.is_linked(&host)) {
-            self.peer_down(&host, "it is not linked");
+        // Check after registering the watch, so that a host that disconnects in between is reported by one of the two
+        // paths.
+        if self.transport().is_some_and(|it| !it.is_connected(&host)) {
+            self.peer_down(&host, "not connected");
         }
         Ok(())
     }
 
-    /// The transport lost a host.
+    /// Called by the transport when it loses the connection to a host.
     pub fn peer_down(&self, host: &HostId, reason: &str) {
         let watchers = self.registry().peer_watches.remove(host).unwrap_or_default();
         for watcher in watchers {
-            self.tell_soon(watcher, PeerDown { host: host.clone(), reason: reason.into() });
+            self.tell_in_background(
+                watcher,
+                PeerDown { host: host.clone(), reason: reason.into() },
+            );
         }
     }
 
-    /// Completes when a root actor exhausted its restarts: the host can't do its work and should stop.
-    pub async fn failed(&self) -> String {
+    /// Completes when a root actor has exhausted its restarts. The host can no longer work and should stop.
+    pub async fn wait_for_failure(&self) -> String {
         loop {
             let failed = self.0.failed.notified();
             let failure = self.0.failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -363,13 +375,14 @@ impl ActorSystem {
         }
     }
 
-    pub(crate) fn escalate(&self, child: &Vitals, error: &str) {
+    pub(crate) fn escalate(&self, child: &ActorInfo, error: &str) {
         let failure = format!("{} gave up: {error}", child.address.name);
         match child.parent.as_ref().and_then(|it| self.entry(it)) {
             Some(parent) => {
                 let signals = parent.signals();
-                *signals.escalated.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
-                signals.escalate.notify_one();
+                *signals.escalated_error.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Some(failure);
+                signals.on_escalation.notify_one();
             }
             None => {
                 *self.0.failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
@@ -378,8 +391,8 @@ impl ActorSystem {
         }
     }
 
-    /// Takes an actor out of the registry and tells those who watch it.
-    pub(crate) fn forget(&self, address: &ActorAddress, reason: DownReason) {
+    /// Removes an actor from the registry and notifies its watchers.
+    pub(crate) fn unregister(&self, address: &ActorAddress, reason: DownReason) {
         let watchers = {
             let mut registry = self.registry();
             registry.actors.remove(&address.name);
@@ -387,74 +400,93 @@ impl ActorSystem {
         };
         for watcher in watchers {
             let down = ActorDown { actor: address.name.clone(), reason: reason.clone() };
-            self.tell_soon(watcher, down);
+            self.tell_in_background(watcher, down);
         }
     }
 
-    /// Told from a task of its own: whoever brings the news may not wait for room.
-    fn tell_soon<M: Letter>(&self, to: Recipient<M>, letter: M) {
-        let telling = to.tell(letter);
-        self.0.env.spawn(crate::env::Lane::Control, async move {
-            let _ = telling.await; // Undelivered, it is a dead letter already.
+    /// Sends from a separate task, because the caller must not wait for mailbox capacity.
+    fn tell_in_background<M: ActorMessage>(&self, to: Recipient<M>, message: M) {
+        let delivery = to.tell(message);
+        self.0.env.spawn(crate::env::Executor::Control, async move {
+            let _ = delivery.await; // A failed delivery has already been recorded as a dead letter.
         });
     }
 
-    /// What objects were noted for: `kactor why` reads it.
-    pub fn notes(&self) -> &Notes {
-        &self.0.notes
+    /// The trace events about objects, as shown by `kactor why`.
+    pub fn trace_events(&self) -> &TraceEventLog {
+        &self.0.trace_events
     }
 
-    /// Notes a decision, a wait or a refusal about an object, with the trace and the actor that run on this thread.
-    pub fn note(&self, key: impl Into<String>, text: impl Into<String>) {
+    /// Records a decision, wait or rejection that concerns an object, with the current thread's trace and actor.
+    pub fn record_trace_event(&self, key: impl Into<String>, text: impl Into<String>) {
         let (trace, cause) = current_trace();
         let actor =
-            current().and_then(|it| it.actor).map_or_else(|| "-".into(), |it| it.to_string());
+            current_scope().and_then(|it| it.actor).map_or_else(|| "-".into(), |it| it.to_string());
         let at = self.0.env.wall();
-        self.0.notes.write(Note { at, actor, key: key.into(), trace, cause, text: text.into() });
+        self.0.trace_events.write(TraceEvent {
+            at,
+            actor,
+            key: key.into(),
+            trace,
+            cause,
+            text: text.into(),
+        });
     }
 
-    /// A trace that nobody else has.
+    /// Returns a new unique trace ID.
     pub fn new_trace(&self) -> TraceId {
-        // Odd multiplier: distinct counters give distinct traces; the mask makes hosts differ.
+        // The multiplier is odd, so distinct counters give distinct IDs; the random mask makes them differ between
+        // hosts.
         let n = self.0.next_trace.fetch_add(1, Ordering::Relaxed);
         TraceId(n.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ self.0.trace_mask)
     }
 
-    /// The trail of a letter that is sent now on this thread.
-    pub(crate) fn trail(&self) -> Trail {
-        let letter = LetterId(self.0.next_letter.fetch_add(1, Ordering::Relaxed));
-        let step = current();
+    /// Returns the trace context for a message that is sent now from this thread.
+    pub(crate) fn trace_context(&self) -> TraceContext {
+        let message_id = EnvelopeId(self.0.next_message_id.fetch_add(1, Ordering::Relaxed));
+        let scope = current_scope();
         let (trace, cause) = current_trace();
         let trace = if trace == TraceId::NONE { self.new_trace() } else { trace };
-        Trail { trace, letter, cause, from: Origin::Local(step.and_then(|it| it.actor)) }
+        TraceContext {
+            trace,
+            message_id,
+            cause,
+            from: MessageOrigin::Local(scope.and_then(|it| it.actor)),
+        }
     }
 
-    /// Keeps a letter that could not be delivered.
-    pub(crate) fn bury(&self, to: &ActorAddress, trail: &Trail, message: &str, reason: &str) {
-        self.0.dead.push(DeadRow {
+    /// Records a message that could not be delivered.
+    pub(crate) fn record_dead_letter(
+        &self,
+        to: &ActorAddress,
+        trace_context: &TraceContext,
+        message: &str,
+        reason: &str,
+    ) {
+        self.0.dead_letters.push(DeadLetterRow {
             at: self.0.env.wall(),
             to: to.to_string(),
-            from: trail.from.to_string(),
+            from: trace_context.from.to_string(),
             message: message.into(),
-            trace: trail.trace,
+            trace: trace_context.trace,
             reason: reason.into(),
         });
     }
 
-    pub(crate) fn dead(&self) -> &DeadLetters {
-        &self.0.dead
+    pub(crate) fn dead_letters(&self) -> &DeadLetters {
+        &self.0.dead_letters
     }
 
-    pub(crate) fn entry(&self, name: &ActorName) -> Option<Arc<dyn Entry>> {
+    pub(crate) fn entry(&self, name: &ActorName) -> Option<Arc<dyn RegistryEntry>> {
         self.registry().actors.get(name).cloned()
     }
 
-    /// Actors by name.
-    pub(crate) fn entries(&self, prefix: &str) -> Vec<Arc<dyn Entry>> {
+    /// Returns the actors whose names start with `prefix`, sorted by name.
+    pub(crate) fn entries(&self, prefix: &str) -> Vec<Arc<dyn RegistryEntry>> {
         let registry = self.registry();
-        let from = ActorName::new(prefix).map_or(Bound::Unbounded, Bound::Included);
-        let named = registry.actors.range((from, Bound::Unbounded));
-        named
+        let lower_bound = ActorName::new(prefix).map_or(Bound::Unbounded, Bound::Included);
+        let candidates = registry.actors.range((lower_bound, Bound::Unbounded));
+        candidates
             .take_while(|(name, _)| name.as_str().starts_with(prefix))
             .map(|(_, entry)| entry.clone())
             .collect()
@@ -465,11 +497,12 @@ impl ActorSystem {
     }
 }
 
-fn checked(name: &str) -> Result<ActorName, StartError> {
-    ActorName::new(name).map_err(|source| StartError::Name { name: name.into(), source })
+fn parse_actor_name(name: &str) -> Result<ActorName, ActorStartError> {
+    ActorName::new(name)
+        .map_err(|source| ActorStartError::InvalidName { name: name.into(), source })
 }
 
-/// What `future` sends is the start of `trace`: the gateway wraps each request in it.
+/// Runs `future` as the root of `trace`. The API server's HTTP layer wraps each request in this.
 pub fn traced<F: Future>(trace: TraceId, future: F) -> impl Future<Output = F::Output> {
-    Trail::start(trace, future)
+    TraceContext::start(trace, future)
 }

@@ -1,7 +1,7 @@
-//! One value that many wait on, as tokio's `watch`, but who waits is woken in the order of waiting.
+//! A watch channel like tokio's, except that waiters are woken in FIFO order.
 //!
-//! tokio spreads its waiters over several lists by chance, so a simulated run would differ from the next one of the same seed.
-//! Its chance can be seeded only in builds with a flag for the compiler, which `cargo install` does not set.
+//! tokio distributes waiters randomly over several lists, so two simulation runs with the same seed would differ. Its
+//! RNG can be seeded only with a compiler flag that `cargo install` does not set.
 
 use std::fmt;
 use std::ops::Deref;
@@ -10,41 +10,41 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use tokio::sync::Notify;
 
-/// All senders are gone, and so is every value to come.
+/// All senders have been dropped, so the value will not change again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("nobody can change the value any more")]
-pub struct Closed;
+#[error("watch channel closed")]
+pub struct ChannelClosed;
 
 #[derive(Debug)]
-struct Cell<T> {
+struct VersionedValue<T> {
     value: T,
-    /// Counts changes from 0.
+    /// Number of changes so far.
     version: u64,
     is_closed: bool,
 }
 
 struct Shared<T> {
-    cell: RwLock<Cell<T>>,
+    cell: RwLock<VersionedValue<T>>,
     n_senders: AtomicUsize,
     n_receivers: AtomicUsize,
     changed: Notify,
-    unwatched: Notify,
+    receivers_dropped: Notify,
 }
 
 impl<T> Shared<T> {
-    /// The value is whole also when a closure that looked at it panicked.
-    fn read(&self) -> RwLockReadGuard<'_, Cell<T>> {
+    /// Ignores poisoning: the value is still valid if a closure panicked while holding the lock.
+    fn read(&self) -> RwLockReadGuard<'_, VersionedValue<T>> {
         self.cell.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Cell<T>> {
+    fn write(&self) -> RwLockWriteGuard<'_, VersionedValue<T>> {
         self.cell.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The value, which nobody changes while this is held: never across an await.
+/// A read lock on the value. Never hold it across an await.
 #[derive(Debug)]
-pub struct Ref<'a, T>(RwLockReadGuard<'a, Cell<T>>);
+pub struct Ref<'a, T>(RwLockReadGuard<'a, VersionedValue<T>>);
 
 impl<T> Deref for Ref<'_, T> {
     type Target = T;
@@ -54,16 +54,16 @@ impl<T> Deref for Ref<'_, T> {
     }
 }
 
-/// Changes the value. Clones change the same one.
+/// The sending half. Clones share the same value.
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// Sees the value, and waits for the next one. Of several changes it may see only the last.
+/// The receiving half. It may see only the last of several changes.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
-    seen: u64,
+    seen_version: u64,
 }
 
-/// A value with somebody who changes it and somebody who sees it.
+/// Creates a watch channel with an initial value.
 pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
     let sender = Sender::new(value);
     let receiver = sender.subscribe();
@@ -73,28 +73,28 @@ pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
 impl<T> Sender<T> {
     pub fn new(value: T) -> Self {
         Self(Arc::new(Shared {
-            cell: RwLock::new(Cell { value, version: 0, is_closed: false }),
+            cell: RwLock::new(VersionedValue { value, version: 0, is_closed: false }),
             n_senders: AtomicUsize::new(1),
             n_receivers: AtomicUsize::new(0),
             changed: Notify::new(),
-            unwatched: Notify::new(),
+            receivers_dropped: Notify::new(),
         }))
     }
 
-    /// Who waits from now on: the present value counts as seen.
+    /// Creates a receiver that treats the current value as seen.
     pub fn subscribe(&self) -> Receiver<T> {
         self.0.n_receivers.fetch_add(1, Ordering::AcqRel);
-        Receiver { seen: self.0.read().version, shared: self.0.clone() }
+        Receiver { seen_version: self.0.read().version, shared: self.0.clone() }
     }
 
     pub fn borrow(&self) -> Ref<'_, T> {
         Ref(self.0.read())
     }
 
-    /// Changes it if somebody sees it.
+    /// Sets the value if there is at least one receiver.
     ///
     /// # Errors
-    /// With the value, when nobody does.
+    /// Returns the value if there are no receivers.
     pub fn send(&self, value: T) -> Result<(), T> {
         if self.is_closed() {
             return Err(value);
@@ -103,7 +103,7 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Changes it, also when nobody sees it; answers what was there.
+    /// Sets the value even if there are no receivers, and returns the previous one.
     pub fn send_replace(&self, value: T) -> T {
         let mut old = Some(value);
         self.send_modify(|it| {
@@ -111,7 +111,7 @@ impl<T> Sender<T> {
                 old = Some(std::mem::replace(it, value));
             }
         });
-        old.expect("the closure put it there")
+        old.expect("the closure stored the old value")
     }
 
     pub fn send_modify(&self, modify: impl FnOnce(&mut T)) {
@@ -121,7 +121,7 @@ impl<T> Sender<T> {
         });
     }
 
-    /// Wakes who waits only when `modify` says that it changed something; answers what it said.
+    /// Wakes the receivers only if `modify` returns true. Returns the result of `modify`.
     pub fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         {
             let mut cell = self.0.write();
@@ -134,7 +134,7 @@ impl<T> Sender<T> {
         true
     }
 
-    /// Whether nobody sees it now.
+    /// Whether there are no receivers.
     pub fn is_closed(&self) -> bool {
         self.receiver_count() == 0
     }
@@ -143,84 +143,84 @@ impl<T> Sender<T> {
         self.0.n_receivers.load(Ordering::Acquire)
     }
 
-    /// Returns when nobody sees it any more.
+    /// Completes when all receivers have been dropped.
     pub async fn closed(&self) {
         loop {
-            // Made before the look: it is woken by all that happens from here on.
-            let unwatched = self.0.unwatched.notified();
+            // Register before checking, so that no notification is missed.
+            let dropped = self.0.receivers_dropped.notified();
             if self.is_closed() {
                 return;
             }
-            unwatched.await;
+            dropped.await;
         }
     }
 }
 
 impl<T> Receiver<T> {
-    /// The value as it is; what comes next is still to be waited for.
+    /// Returns the current value without marking it as seen.
     pub fn borrow(&self) -> Ref<'_, T> {
         Ref(self.shared.read())
     }
 
-    /// The value, which counts as seen.
+    /// Returns the current value and marks it as seen.
     pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
         let cell = self.shared.read();
-        self.seen = cell.version;
+        self.seen_version = cell.version;
         Ref(cell)
     }
 
-    /// Whether there is a value that was not seen.
+    /// Whether there is an unseen value.
     ///
     /// # Errors
-    /// When nobody can change it any more.
-    pub fn has_changed(&self) -> Result<bool, Closed> {
+    /// If all senders have been dropped.
+    pub fn has_changed(&self) -> Result<bool, ChannelClosed> {
         let cell = self.shared.read();
-        if cell.is_closed { Err(Closed) } else { Ok(cell.version != self.seen) }
+        if cell.is_closed { Err(ChannelClosed) } else { Ok(cell.version != self.seen_version) }
     }
 
     pub fn mark_unchanged(&mut self) {
-        self.seen = self.shared.read().version;
+        self.seen_version = self.shared.read().version;
     }
 
-    /// Waits for a value that was not seen, which then counts as seen.
+    /// Waits for an unseen value and marks it as seen.
     ///
     /// # Errors
-    /// When there is none and nobody can change it any more.
-    pub async fn changed(&mut self) -> Result<(), Closed> {
+    /// If there is none and all senders have been dropped.
+    pub async fn changed(&mut self) -> Result<(), ChannelClosed> {
         loop {
             let changed = self.shared.changed.notified();
             {
                 let cell = self.shared.read();
-                if cell.version != self.seen {
-                    self.seen = cell.version;
+                if cell.version != self.seen_version {
+                    self.seen_version = cell.version;
                     return Ok(());
                 }
                 if cell.is_closed {
-                    return Err(Closed);
+                    return Err(ChannelClosed);
                 }
             }
             changed.await;
         }
     }
 
-    /// Waits until the value is as wanted; the present one is looked at first.
+    /// Waits until the value satisfies `predicate`, checking the current value first.
     ///
     /// # Errors
-    /// When it is not and nobody can change it any more.
+    /// If it does not and all senders have been dropped.
     pub async fn wait_for(
         &mut self,
-        mut is_so: impl FnMut(&T) -> bool,
-    ) -> Result<Ref<'_, T>, Closed> {
+        mut predicate: impl FnMut(&T) -> bool,
+    ) -> Result<Ref<'_, T>, ChannelClosed> {
         loop {
             let changed = self.shared.changed.notified();
             {
                 let cell = self.shared.read();
-                self.seen = cell.version;
-                if is_so(&cell.value) {
+                self.seen_version = cell.version;
+                if predicate(&cell.value) {
                     return Ok(Ref(cell));
                 }
                 if cell.is_closed {
-                    return Err(Closed);
+                    return Err(ChannelClosed);
                 }
             }
             changed.await;
@@ -259,14 +259,14 @@ impl<T: fmt::Debug> fmt::Debug for Sender<T> {
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
         self.shared.n_receivers.fetch_add(1, Ordering::AcqRel);
-        Self { shared: self.shared.clone(), seen: self.seen }
+        Self { shared: self.shared.clone(), seen_version: self.seen_version }
     }
 }
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         if self.shared.n_receivers.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.shared.unwatched.notify_waiters();
+            self.shared.receivers_dropped.notify_waiters();
         }
     }
 }
@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_receiver_sees_the_last_of_several_changes_once() {
+    fn receiver_sees_only_latest_change_once() {
         let (sender, mut receiver) = channel(1);
         assert_eq!(receiver.has_changed(), Ok(false));
         assert!(receiver.changed().now_or_never().is_none());
@@ -303,24 +303,27 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_before_the_end_is_still_seen() {
+    fn value_sent_before_close_is_still_received() {
         let (sender, mut receiver) = channel(1);
         let other = sender.clone();
         drop(sender);
         assert_eq!(other.send(2), Ok(()));
         drop(other);
-        assert_eq!(receiver.has_changed(), Err(Closed));
+        assert_eq!(receiver.has_changed(), Err(ChannelClosed));
         assert_eq!(receiver.changed().now_or_never(), Some(Ok(())));
-        assert_eq!(receiver.changed().now_or_never(), Some(Err(Closed)));
+        assert_eq!(receiver.changed().now_or_never(), Some(Err(ChannelClosed)));
         assert_eq!(
             receiver.wait_for(|it| *it == 2).now_or_never().map(|it| it.map(|it| *it)),
             Some(Ok(2))
         );
-        assert!(matches!(receiver.wait_for(|it| *it == 9).now_or_never(), Some(Err(Closed))));
+        assert!(matches!(
+            receiver.wait_for(|it| *it == 9).now_or_never(),
+            Some(Err(ChannelClosed))
+        ));
     }
 
     #[test]
-    fn a_sender_learns_that_nobody_looks() {
+    fn sender_detects_that_all_receivers_are_dropped() {
         let (sender, receiver) = channel(1);
         let second = receiver.clone();
         assert!(sender.closed().now_or_never().is_none());
@@ -331,18 +334,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiters_are_woken_in_the_order_of_waiting() {
+    async fn waiters_are_woken_in_fifo_order() {
         let (sender, receiver) = channel(0);
         let order = Mutex::new(Vec::new());
-        let waiters = (0..32).map(|nth| {
+        let waiters = (0..32).map(|index| {
             let (mut receiver, order) = (receiver.clone(), &order);
             async move {
-                receiver.changed().await.expect("the sender is there");
-                order.lock().expect("nobody panics").push(nth);
+                receiver.changed().await.expect("the sender is alive");
+                order.lock().expect("the lock is not poisoned").push(index);
             }
         });
-        let tell = async { sender.send_replace(1) };
-        let _ = futures::join!(join_all(waiters), tell);
-        assert_eq!(order.into_inner().expect("nobody panics"), (0..32).collect::<Vec<_>>());
+        let send = async { sender.send_replace(1) };
+        let _ = futures::join!(join_all(waiters), send);
+        assert_eq!(
+            order.into_inner().expect("the lock is not poisoned"),
+            (0..32).collect::<Vec<_>>()
+        );
     }
 }

@@ -1,23 +1,27 @@
-//! Configurations read strictly into types: a field that nobody reads is a fault, told with its place.
+//! Strict deserialization of configuration and plugin arguments. An unknown field is an error that names its path.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// What is wrong with a configuration, and where.
+#[allow(deprecated)]
+pub use crate::deprecated::Fault;
+
+/// An invalid field in the scheduler configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{at}: {why}")]
-pub struct Fault {
-    /// `profiles[0].schedulerName`
+pub struct ConfigFieldError {
+    /// The field's path, such as `profiles[0].schedulerName`. The names `at` and `why` are part of the plugin API.
     pub at: String,
+    /// The error message.
     pub why: String,
 }
 
-impl Fault {
-    pub fn new(at: impl Into<String>, why: impl Into<String>) -> Self {
-        Self { at: at.into(), why: why.into() }
+impl ConfigFieldError {
+    pub fn new(path: impl Into<String>, reason: impl Into<String>) -> Self {
+        Self { at: path.into(), why: reason.into() }
     }
 
-    /// The same fault, seen from around the field that it is in.
+    /// Prefixes the path with the enclosing field.
     pub fn within(self, outer: &str) -> Self {
         let at = match self.at.as_str() {
             "" => outer.to_owned(),
@@ -28,32 +32,37 @@ impl Fault {
     }
 }
 
-/// Reads a type that denies unknown fields. As in Go, a field without a value is as good as none.
-pub fn read<T: DeserializeOwned>(tree: &Value) -> Result<T, Fault> {
-    serde_path_to_error::deserialize(without_nulls(tree)).map_err(|error| {
-        let at = error.path().to_string();
-        let at = if at == "." { "" } else { at.as_str() };
-        Fault::new(at, error.inner().to_string())
+/// Deserializes a type that denies unknown fields. As in Go, a null field counts as unset.
+pub fn read<T: DeserializeOwned>(value: &Value) -> Result<T, ConfigFieldError> {
+    serde_path_to_error::deserialize(without_nulls(value)).map_err(|error| {
+        let path = error.path().to_string();
+        let path = if path == "." { "" } else { path.as_str() };
+        ConfigFieldError::new(path, error.inner().to_string())
     })
 }
 
-fn without_nulls(tree: &Value) -> Value {
-    match tree {
+fn without_nulls(value: &Value) -> Value {
+    match value {
         Value::Object(fields) => {
-            let said = fields.iter().filter(|it| !it.1.is_null());
-            Value::Object(said.map(|(name, it)| (name.clone(), without_nulls(it))).collect())
+            let present = fields.iter().filter(|it| !it.1.is_null());
+            Value::Object(present.map(|(name, it)| (name.clone(), without_nulls(it))).collect())
         }
         Value::Array(items) => items.iter().map(without_nulls).collect(),
         other => other.clone(),
     }
 }
 
-/// Refuses what is not between these two, both included.
-pub(crate) fn check_range(at: &str, value: i64, least: i64, most: i64) -> Result<(), Fault> {
-    if (least..=most).contains(&value) {
+/// Checks that `value` is in the inclusive range.
+pub(crate) fn check_range(
+    path: &str,
+    value: i64,
+    min: i64,
+    max: i64,
+) -> Result<(), ConfigFieldError> {
+    if (min..=max).contains(&value) {
         return Ok(());
     }
-    Err(Fault::new(at, format!("{value} is not in valid range [{least}, {most}]")))
+    Err(ConfigFieldError::new(path, format!("{value} is not in valid range [{min}, {max}]")))
 }
 
 #[cfg(test)]
@@ -71,20 +80,20 @@ mod tests {
     }
 
     #[test]
-    fn faults_have_their_place() {
-        for (tree, expected) in [
+    fn errors_include_field_path() {
+        for (value, expected) in [
             (json!({"howMany": 1, "inner": null}), ""),
             (json!({"inner": [{}, {"howmany": 1}]}), "args.inner[1].howmany: unknown field"),
             (json!({"howMany": "1"}), "args.howMany: invalid type"),
             (json!(1), "args: invalid type"),
         ] {
-            let said = read::<Outer>(&tree).err().map(|it| it.within("args").to_string());
-            let said = said.unwrap_or_default();
-            assert_eq!(said.is_empty(), expected.is_empty(), "{tree}: {said}");
-            assert!(said.starts_with(expected), "{tree}: {said}");
+            let message = read::<Outer>(&value).err().map(|it| it.within("args").to_string());
+            let message = message.unwrap_or_default();
+            assert_eq!(message.is_empty(), expected.is_empty(), "{value}: {message}");
+            assert!(message.starts_with(expected), "{value}: {message}");
         }
-        let read: Outer = read(&json!({"howMany": 2, "inner": [{}]})).unwrap();
-        assert_eq!((read.how_many, read.inner.len()), (2, 1));
-        assert_eq!(Fault::new("[2].a", "no").within("b").at, "b[2].a");
+        let parsed: Outer = read(&json!({"howMany": 2, "inner": [{}]})).unwrap();
+        assert_eq!((parsed.how_many, parsed.inner.len()), (2, 1));
+        assert_eq!(ConfigFieldError::new("[2].a", "no").within("b").at, "b[2].a");
     }
 }

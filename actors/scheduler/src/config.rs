@@ -1,7 +1,7 @@
-//! `KubeSchedulerConfiguration` v1, as kube-scheduler reads it: profiles, back-off, extenders.
+//! Parses `KubeSchedulerConfiguration` v1 as kube-scheduler does: profiles, backoff and extenders.
 //!
-//! What has no meaning here is accepted and noted, so that a file works as it is; what nobody knows is refused with its
-//! place. Pure: files that the configuration names are read by whoever calls.
+//! Fields that do not apply to kactor are accepted and logged, so that an existing file works unchanged. Unknown fields
+//! are rejected with their path. This module does no IO: the caller reads the files that the configuration references.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,20 +10,25 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::arguments::{self, Fault, check_range};
+use crate::arguments::{self, ConfigFieldError, check_range};
 use crate::extender::Extender;
-use crate::profile::{DEFAULT_SCHEDULER, PluginConfig, PluginSet, Point, Profile, Registry};
+use crate::profile::{
+    DEFAULT_SCHEDULER, ExtensionPoint, PluginConfig, PluginRegistry, PluginSet, Profile,
+};
 use crate::queue::BackOff;
 
 mod extenders;
 
-use self::extenders::ExtenderSaid;
+use self::extenders::RawExtender;
+
+#[allow(deprecated)]
+pub use crate::deprecated::Configuration;
 
 pub const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 pub const KIND: &str = "KubeSchedulerConfiguration";
 
-/// Who leads, how the API is reached and how threads share the work is settled elsewhere.
-const WITHOUT_MEANING: &[&str] = &[
+/// Ignored fields: leader election, the API connection and parallelism are not configured here.
+const IGNORED_FIELDS: &[&str] = &[
     "clientConnection",
     "delayCacheUntilActive",
     "enableContentionProfiling",
@@ -31,43 +36,43 @@ const WITHOUT_MEANING: &[&str] = &[
     "leaderElection",
     "parallelism",
 ];
-/// What these plugins of Kubernetes do is no plugin's matter here, unless one is registered by the name.
-const NO_PLUGINS: &[&str] = &["GangScheduling", "NodeName", "SchedulingGates"];
-/// Kubernetes' points and ours; `None`: nobody speaks there.
-const POINTS: &[(&str, Option<Point>)] = &[
+/// Kubernetes plugins that are not plugins in kactor. They are ignored, unless a plugin is registered under the name.
+const IGNORED_PLUGINS: &[&str] = &["GangScheduling", "NodeName", "SchedulingGates"];
+/// Maps Kubernetes' extension points to kactor's. `None` means that the point is ignored.
+const EXTENSION_POINTS: &[(&str, Option<ExtensionPoint>)] = &[
     ("preEnqueue", None),
-    ("queueSort", Some(Point::QueueSort)),
-    ("preFilter", Some(Point::Filter)),
-    ("filter", Some(Point::Filter)),
-    ("postFilter", Some(Point::PostFilter)),
-    ("preScore", Some(Point::Score)),
-    ("score", Some(Point::Score)),
-    ("reserve", Some(Point::Reserve)),
-    ("permit", Some(Point::Permit)),
-    ("preBind", Some(Point::PreBind)),
-    ("bind", Some(Point::Bind)),
-    ("postBind", Some(Point::Bind)),
+    ("queueSort", Some(ExtensionPoint::QueueSort)),
+    ("preFilter", Some(ExtensionPoint::Filter)),
+    ("filter", Some(ExtensionPoint::Filter)),
+    ("postFilter", Some(ExtensionPoint::PostFilter)),
+    ("preScore", Some(ExtensionPoint::Score)),
+    ("score", Some(ExtensionPoint::Score)),
+    ("reserve", Some(ExtensionPoint::Reserve)),
+    ("permit", Some(ExtensionPoint::Permit)),
+    ("preBind", Some(ExtensionPoint::PreBind)),
+    ("bind", Some(ExtensionPoint::Bind)),
+    ("postBind", Some(ExtensionPoint::Bind)),
     ("placementGenerate", None),
     ("placementScore", None),
 ];
-/// Nobody waits longer, and no clock runs over.
-const SECONDS_MAX: i64 = 365 * 24 * 3600;
+/// Upper limit of a backoff, which prevents overflow.
+const BACKOFF_SECONDS_MAX: i64 = 365 * 24 * 3600;
 
-/// Reads a file that the configuration names. The error is a sentence with its name.
+/// Reads a file that the configuration references. The error message includes the file name.
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
 
-/// What a scheduler is told to be.
+/// The scheduler's configuration.
 #[derive(Clone)]
-pub struct Configuration {
-    /// At least one; all sort the queue alike.
+pub struct SchedulerConfiguration {
+    /// Never empty. All profiles have the same queue sort plugin.
     pub profiles: Vec<Profile>,
     pub back_off: BackOff,
     pub extenders: Vec<Arc<Extender>>,
-    /// What the file says and has no meaning here, for the log.
+    /// Messages about ignored settings, to be logged.
     pub notes: Vec<String>,
 }
 
-impl Default for Configuration {
+impl Default for SchedulerConfiguration {
     fn default() -> Self {
         Self {
             profiles: vec![Profile::default_scheduler()],
@@ -80,33 +85,33 @@ impl Default for Configuration {
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-struct Said {
+struct RawConfig {
     percentage_of_nodes_to_score: i64,
     pod_initial_backoff_seconds: Option<i64>,
     pod_max_backoff_seconds: Option<i64>,
-    profiles: Vec<ProfileSaid>,
-    extenders: Vec<ExtenderSaid>,
+    profiles: Vec<RawProfile>,
+    extenders: Vec<RawExtender>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-struct ProfileSaid {
+struct RawProfile {
     scheduler_name: String,
     percentage_of_nodes_to_score: Option<i64>,
-    plugins: BTreeMap<String, SetSaid>,
-    plugin_config: Vec<ArgumentsSaid>,
+    plugins: BTreeMap<String, RawPluginSet>,
+    plugin_config: Vec<RawPluginArgs>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct SetSaid {
-    enabled: Vec<PluginSaid>,
-    disabled: Vec<PluginSaid>,
+struct RawPluginSet {
+    enabled: Vec<RawPlugin>,
+    disabled: Vec<RawPlugin>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct PluginSaid {
+struct RawPlugin {
     name: String,
     #[serde(default)]
     weight: i64,
@@ -114,211 +119,233 @@ struct PluginSaid {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ArgumentsSaid {
+struct RawPluginArgs {
     name: String,
     #[serde(default)]
     args: Value,
 }
 
-impl Configuration {
-    /// Reads a document, whose apiVersion and kind are known to be right.
-    pub fn read(document: &Value, registry: &Registry, file: ReadFile<'_>) -> Result<Self, Fault> {
-        let mut document = document.clone();
+impl SchedulerConfiguration {
+    /// Parses a configuration file whose `apiVersion` and `kind` have already been checked.
+    pub fn read(
+        config_file: &Value,
+        registry: &PluginRegistry,
+        read_file: ReadFile<'_>,
+    ) -> Result<Self, ConfigFieldError> {
+        let mut config_file = config_file.clone();
         let mut notes = Vec::new();
-        if let Some(fields) = document.as_object_mut() {
+        if let Some(fields) = config_file.as_object_mut() {
             fields.remove("apiVersion");
             fields.remove("kind");
-            for field in WITHOUT_MEANING {
+            for field in IGNORED_FIELDS {
                 if fields.remove(*field).is_some_and(|it| !it.is_null()) {
-                    notes.push(format!("{field} has no meaning here"));
+                    notes.push(format!("{field} is ignored"));
                 }
             }
         }
-        let mut said: Said = arguments::read(&document)?;
-        let back_off = back_off(&said)?;
-        let (extenders, ignored) = extenders::read(said.extenders, file)?;
-        check_range("percentageOfNodesToScore", said.percentage_of_nodes_to_score, 0, 100)?;
-        if said.profiles.is_empty() {
-            said.profiles.push(ProfileSaid::default());
+        let mut raw: RawConfig = arguments::read(&config_file)?;
+        let backoff = parse_backoff(&raw)?;
+        let (extenders, ignored_resources) = extenders::parse(raw.extenders, read_file)?;
+        check_range("percentageOfNodesToScore", raw.percentage_of_nodes_to_score, 0, 100)?;
+        if raw.profiles.is_empty() {
+            raw.profiles.push(RawProfile::default());
         }
-        if let [only] = &mut said.profiles[..]
-            && only.scheduler_name.is_empty()
+        if let [only_profile] = &mut raw.profiles[..]
+            && only_profile.scheduler_name.is_empty()
         {
-            only.scheduler_name = DEFAULT_SCHEDULER.to_owned();
+            only_profile.scheduler_name = DEFAULT_SCHEDULER.to_owned();
         }
         let mut profiles: Vec<Profile> = Vec::new();
-        for (at, mut it) in said.profiles.into_iter().enumerate() {
-            let place = format!("profiles[{at}]");
-            it.percentage_of_nodes_to_score.get_or_insert(said.percentage_of_nodes_to_score);
-            let profile = it.made(registry, &ignored, (place.as_str(), &mut notes));
-            let profile = profile.map_err(|it| it.within(&place))?;
-            check_beside(&profile, &profiles).map_err(|it| it.within(&place))?;
+        for (index, mut it) in raw.profiles.into_iter().enumerate() {
+            let path = format!("profiles[{index}]");
+            it.percentage_of_nodes_to_score.get_or_insert(raw.percentage_of_nodes_to_score);
+            let profile = it.build(registry, &ignored_resources, (path.as_str(), &mut notes));
+            let profile = profile.map_err(|it| it.within(&path))?;
+            check_compatible(&profile, &profiles).map_err(|it| it.within(&path))?;
             profiles.push(profile);
         }
-        Ok(Self { profiles, back_off, extenders, notes })
+        Ok(Self { profiles, back_off: backoff, extenders, notes })
     }
 }
 
-fn back_off(said: &Said) -> Result<BackOff, Fault> {
+fn parse_backoff(raw: &RawConfig) -> Result<BackOff, ConfigFieldError> {
     let default = BackOff::default();
-    let seconds = |it: i64| Duration::from_secs(it.clamp(0, SECONDS_MAX).unsigned_abs());
-    let min = said.pod_initial_backoff_seconds.map_or(default.min, seconds);
-    let max = said.pod_max_backoff_seconds.map_or(default.max, seconds);
+    let seconds = |it: i64| Duration::from_secs(it.clamp(0, BACKOFF_SECONDS_MAX).unsigned_abs());
+    let min = raw.pod_initial_backoff_seconds.map_or(default.min, seconds);
+    let max = raw.pod_max_backoff_seconds.map_or(default.max, seconds);
     if min.is_zero() {
-        return Err(Fault::new("podInitialBackoffSeconds", "must be greater than 0"));
+        return Err(ConfigFieldError::new("podInitialBackoffSeconds", "must be greater than 0"));
     }
     if max < min {
-        let why = "must be greater than or equal to PodInitialBackoffSeconds";
-        return Err(Fault::new("podMaxBackoffSeconds", why));
+        let message = "must be greater than or equal to PodInitialBackoffSeconds";
+        return Err(ConfigFieldError::new("podMaxBackoffSeconds", message));
     }
     Ok(BackOff { min, max })
 }
 
-/// One queue serves all profiles, and Pods find theirs by its name.
-fn check_beside(profile: &Profile, others: &[Profile]) -> Result<(), Fault> {
+/// Checks that profile names are unique and that all profiles sort their shared queue the same way.
+fn check_compatible(profile: &Profile, others: &[Profile]) -> Result<(), ConfigFieldError> {
     let name = &profile.scheduler_name;
     if others.iter().any(|it| it.scheduler_name == *name) {
-        return Err(Fault::new("schedulerName", format!("Duplicate value: {name:?}")));
+        return Err(ConfigFieldError::new("schedulerName", format!("Duplicate value: {name:?}")));
     }
     if others.iter().any(|it| it.queue_sort() != profile.queue_sort()) {
-        return Err(Fault::new("plugins.queueSort", "has to match for all profiles"));
+        return Err(ConfigFieldError::new("plugins.queueSort", "has to match for all profiles"));
     }
     Ok(())
 }
 
-impl ProfileSaid {
-    fn made(
+impl RawProfile {
+    fn build(
         self,
-        registry: &Registry,
-        ignored: &BTreeSet<String>,
-        (place, notes): (&str, &mut Vec<String>),
-    ) -> Result<Profile, Fault> {
+        registry: &PluginRegistry,
+        ignored_resources: &BTreeSet<String>,
+        (path, warnings): (&str, &mut Vec<String>),
+    ) -> Result<Profile, ConfigFieldError> {
         if self.scheduler_name.is_empty() {
-            return Err(Fault::new("schedulerName", "Required value"));
+            return Err(ConfigFieldError::new("schedulerName", "Required value"));
         }
         let percent = self.percentage_of_nodes_to_score.unwrap_or(0);
         check_range("percentageOfNodesToScore", percent, 0, 100)?;
-        let mut skipped = BTreeSet::new();
-        let registry = configured(registry, self.plugin_config, ignored, &mut skipped)?;
+        let mut ignored_plugins = BTreeSet::new();
+        let registry = configure_plugins(
+            registry,
+            self.plugin_config,
+            ignored_resources,
+            &mut ignored_plugins,
+        )?;
         let mut config = PluginConfig::default();
         for (name, set) in self.plugins {
-            let at = format!("plugins.{name}");
-            let known = POINTS.iter().find(|it| it.0 == name).map(|it| it.1);
-            let point = match (name.as_str(), known) {
+            let field = format!("plugins.{name}");
+            let mapping = EXTENSION_POINTS.iter().find(|it| it.0 == name).map(|it| it.1);
+            let point = match (name.as_str(), mapping) {
                 ("multiPoint", _) => None,
                 (_, Some(Some(point))) => Some(point),
                 (_, Some(None)) => {
-                    notes.push(format!("{place}.{at} has no meaning here"));
+                    warnings.push(format!("{path}.{field} is ignored"));
                     continue;
                 }
-                (_, None) => return Err(Fault::new(at, "there is no such extension point")),
+                (_, None) => return Err(ConfigFieldError::new(field, "unknown extension point")),
             };
-            let set = set.made(&registry, point, &mut skipped).map_err(|it| it.within(&at))?;
+            let set = set
+                .build(&registry, point, &mut ignored_plugins)
+                .map_err(|it| it.within(&field))?;
             match point {
                 None => config.everywhere = set,
-                Some(point) => join(config.at.entry(point).or_default(), set),
+                Some(point) => merge_plugin_sets(config.at.entry(point).or_default(), set),
             }
         }
-        for plugin in skipped {
-            notes
-                .push(format!("{place}: {plugin} is no plugin here, and can't be set or left out"));
+        for plugin in ignored_plugins {
+            warnings.push(format!(
+                "{path}: {plugin} is not a plugin in kactor and cannot be configured or disabled"
+            ));
         }
         let profile = Profile::new(&self.scheduler_name, &registry, &config);
-        let mut profile = profile.map_err(|it| Fault::new("plugins", it.to_string()))?;
+        let mut profile = profile.map_err(|it| ConfigFieldError::new("plugins", it.to_string()))?;
         profile.nodes_percent = usize::try_from(percent).unwrap_or(0);
         Ok(profile)
     }
 }
 
-/// The plugins with their arguments. The scheduler does not look after the room of `ignored` resources.
-fn configured(
-    registry: &Registry,
-    said: Vec<ArgumentsSaid>,
-    ignored: &BTreeSet<String>,
-    skipped: &mut BTreeSet<String>,
-) -> Result<Registry, Fault> {
+/// Returns the registry with the plugin arguments applied. NodeResourcesFit skips `ignored_resources`.
+fn configure_plugins(
+    registry: &PluginRegistry,
+    raw: Vec<RawPluginArgs>,
+    ignored_resources: &BTreeSet<String>,
+    ignored_plugins: &mut BTreeSet<String>,
+) -> Result<PluginRegistry, ConfigFieldError> {
     const FIT: &str = "NodeResourcesFit";
-    let mut all: BTreeMap<String, (String, Value)> = BTreeMap::new();
-    for (at, ArgumentsSaid { name, args }) in said.into_iter().enumerate() {
-        let place = format!("pluginConfig[{at}]");
-        if all.contains_key(&name) {
-            return Err(Fault::new(place, format!("Duplicate value: {name:?}")));
+    let mut args_by_plugin: BTreeMap<String, (String, Value)> = BTreeMap::new();
+    for (index, RawPluginArgs { name, args }) in raw.into_iter().enumerate() {
+        let path = format!("pluginConfig[{index}]");
+        if args_by_plugin.contains_key(&name) {
+            return Err(ConfigFieldError::new(path, format!("Duplicate value: {name:?}")));
         }
-        let args = untyped(&name, args).map_err(|it| it.within(&format!("{place}.args")))?;
-        all.insert(name, (place, args));
+        let args = strip_type_meta(&name, args).map_err(|it| it.within(&format!("{path}.args")))?;
+        args_by_plugin.insert(name, (path, args));
     }
-    if !ignored.is_empty() {
-        let none = || ("pluginConfig".to_owned(), json!({}));
-        let (_, args) = all.entry(FIT.to_owned()).or_insert_with(none);
+    if !ignored_resources.is_empty() {
+        let empty_args = || ("pluginConfig".to_owned(), json!({}));
+        let (_, args) = args_by_plugin.entry(FIT.to_owned()).or_insert_with(empty_args);
         let mut names = args["ignoredResources"].as_array().cloned().unwrap_or_default();
-        names.extend(ignored.iter().map(|it| Value::from(it.as_str())));
+        names.extend(ignored_resources.iter().map(|it| Value::from(it.as_str())));
         args["ignoredResources"] = names.into();
     }
     let mut registry = registry.clone();
-    for (name, (place, args)) in all {
+    for (name, (path, args)) in args_by_plugin {
         let Some(plugin) = registry.find(&name) else {
-            if NO_PLUGINS.contains(&name.as_str()) {
-                skipped.insert(name);
+            if IGNORED_PLUGINS.contains(&name.as_str()) {
+                ignored_plugins.insert(name);
                 continue;
             }
-            return Err(Fault::new(place, format!("no plugin is registered as {name:?}")));
+            return Err(ConfigFieldError::new(
+                path,
+                format!("no plugin is registered as {name:?}"),
+            ));
         };
         if args.as_object().is_some_and(|it| !it.is_empty()) {
             let plugin = plugin.configured(&args);
-            let plugin = plugin.map_err(|it| it.within(&format!("{place}.args")))?;
+            let plugin = plugin.map_err(|it| it.within(&format!("{path}.args")))?;
             registry.register(plugin);
         }
     }
     Ok(registry)
 }
 
-/// Arguments may say their type, which is the plugin's.
-fn untyped(plugin: &str, args: Value) -> Result<Value, Fault> {
+/// Checks and removes the optional `apiVersion` and `kind` of plugin arguments.
+fn strip_type_meta(plugin: &str, args: Value) -> Result<Value, ConfigFieldError> {
     let mut args = match args {
         Value::Null => return Ok(json!({})),
         Value::Object(args) => args,
-        _ => return Err(Fault::new("", "must be an object")),
+        _ => return Err(ConfigFieldError::new("", "must be an object")),
     };
     let kind = format!("{plugin}Args");
-    for (field, wanted) in [("apiVersion", API_VERSION), ("kind", kind.as_str())] {
-        if let Some(said) = args.remove(field)
-            && said != wanted
+    for (field, expected) in [("apiVersion", API_VERSION), ("kind", kind.as_str())] {
+        if let Some(actual) = args.remove(field)
+            && actual != expected
         {
-            return Err(Fault::new(field, format!("is {said}, and must be {wanted:?}")));
+            return Err(ConfigFieldError::new(
+                field,
+                format!("must be {expected:?}, but is {actual}"),
+            ));
         }
     }
     Ok(Value::Object(args))
 }
 
-impl SetSaid {
-    /// For one point, or for all. Plugins that are none here are left out.
-    fn made(
+impl RawPluginSet {
+    /// Builds the set for one extension point, or for `multiPoint` if `point` is `None`. Skips `IGNORED_PLUGINS`.
+    fn build(
         self,
-        registry: &Registry,
-        point: Option<Point>,
-        skipped: &mut BTreeSet<String>,
-    ) -> Result<PluginSet, Fault> {
+        registry: &PluginRegistry,
+        point: Option<ExtensionPoint>,
+        ignored_plugins: &mut BTreeSet<String>,
+    ) -> Result<PluginSet, ConfigFieldError> {
         let mut set = PluginSet::default();
-        for (at, PluginSaid { name, weight }) in self.enabled.into_iter().enumerate() {
-            let place = format!("enabled[{at}]");
-            check_range(&format!("{place}.weight"), weight, 0, i64::from(i32::MAX))?;
+        for (index, RawPlugin { name, weight }) in self.enabled.into_iter().enumerate() {
+            let path = format!("enabled[{index}]");
+            check_range(&format!("{path}.weight"), weight, 0, i64::from(i32::MAX))?;
             if set.enabled.iter().any(|it| it.0 == name) {
-                return Err(Fault::new(place, format!("plugin {name:?} already registered")));
+                return Err(ConfigFieldError::new(
+                    path,
+                    format!("plugin {name:?} already registered"),
+                ));
             }
             let plugin = registry.find(&name);
-            if plugin.is_none() && NO_PLUGINS.contains(&name.as_str()) {
-                skipped.insert(name);
+            if plugin.is_none() && IGNORED_PLUGINS.contains(&name.as_str()) {
+                ignored_plugins.insert(name);
                 continue;
             }
-            // Kubernetes' own plugins speak at more points there than here.
-            let is_silent = plugin.zip(point).is_some_and(|(it, point)| !point.is_of(&**it));
-            if !is_silent || !crate::profile::is_default(&name) {
+            // The default plugins implement more extension points in Kubernetes than in kactor.
+            let is_unimplemented =
+                plugin.zip(point).is_some_and(|(it, point)| !point.is_implemented_by(&**it));
+            if !is_unimplemented || !crate::profile::is_default(&name) {
                 set.enabled.push((name, weight));
             }
         }
         for it in self.disabled {
-            if registry.find(&it.name).is_none() && NO_PLUGINS.contains(&it.name.as_str()) {
-                skipped.insert(it.name.clone());
+            if registry.find(&it.name).is_none() && IGNORED_PLUGINS.contains(&it.name.as_str()) {
+                ignored_plugins.insert(it.name.clone());
             }
             set.disabled.push(it.name);
         }
@@ -326,15 +353,16 @@ impl SetSaid {
     }
 }
 
-/// Two points of Kubernetes are one here: a plugin counts as named at either, with the weight that one says.
-fn join(into: &mut PluginSet, set: PluginSet) {
+/// Merges two Kubernetes extension points that are one in kactor. A plugin named in either is enabled, with the higher
+/// weight.
+fn merge_plugin_sets(target: &mut PluginSet, set: PluginSet) {
     for (name, weight) in set.enabled {
-        match into.enabled.iter_mut().find(|it| it.0 == name) {
-            Some(known) => known.1 = known.1.max(weight),
-            None => into.enabled.push((name, weight)),
+        match target.enabled.iter_mut().find(|it| it.0 == name) {
+            Some(existing) => existing.1 = existing.1.max(weight),
+            None => target.enabled.push((name, weight)),
         }
     }
-    into.disabled.extend(set.disabled);
+    target.disabled.extend(set.disabled);
 }
 
 #[cfg(test)]

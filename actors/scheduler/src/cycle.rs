@@ -1,182 +1,205 @@
-//! One scheduling cycle: which node is best for a Pod, or why none will do.
+//! The scheduling cycle: finds the best node for a pod, or the reasons why it is unschedulable.
 //!
-//! Of many nodes those that look alike are judged once (`by_looks`). Where names decide scores, as for Pods that keep away from
-//! each other softly, a hundred drawn from all looks are compared. Where looks are too many, or the profile says how many nodes to
-//! compare, nodes are looked at one by one until enough fit, each Pod beginning where the last one ended (kube-scheduler,
-//! percentageOfNodesToScore). A refusal has every node's reason. Among equally good nodes a hash of
-//! seed, Pod and node decides: spread out like chance, the same in every run.
+//! In large clusters, each node equivalence class is evaluated once (`choose_by_class`). If scores depend on node
+//! names, as with preferred anti-affinity, a sample of 100 nodes from all classes is scored. If there are too many
+//! classes, or the profile sets `percentageOfNodesToScore`, nodes are filtered one by one until enough are feasible,
+//! and each pod's search starts where the previous one stopped, as in kube-scheduler. A `FitError` always has a reason
+//! for every node. Ties are broken by a hash of seed, pod and node, which spreads pods evenly and is deterministic.
+//!
+//! Some variants keep old names for the plugin API: `Ask` is a per-node function, `Alike` a per-class function, and
+//! `Nowhere` means unschedulable on every node.
 
 use std::cmp::Reverse;
 
-use kactor_view::json::{fingerprint, fingerprint_on};
+use kactor_view::json::{extend_fingerprint, fingerprint};
 
-use crate::columns::Columns;
-use crate::framework::{Ask, Prepared, Scored, Seeker, Verdict};
-use crate::looks::{Crowd, scattered};
+use crate::dry_run::{NodeDryRun, first_rejection};
+use crate::fit_error::{FitError, NodeRejection};
+use crate::framework::{NodeFilterFn, PendingPod, PreFilterResult, PreScoreResult, Verdict};
+use crate::node_cache::NodeInfoCache;
+use crate::node_classes::{NodeClass, mix_hash};
 use crate::profile::Profile;
-use crate::refusal::{Refusal, Refusals};
-use crate::trial::Trial;
 
-/// Scores that are told of.
-const SCORES_TOLD: usize = 5;
-/// Of so many nodes all are looked at (minFeasibleNodesToFind).
-pub(crate) const NODES_MIN: usize = 100;
-/// More looks than this are no shorter way.
-const LOOKS_MAX: usize = 200;
+#[allow(deprecated)]
+pub use crate::deprecated::{Choice, Evaluations, choose, verdict_on};
+
+/// How many of the top scores are reported.
+const TOP_SCORES_MAX: usize = 5;
+/// Up to this many nodes, all are evaluated (kube-scheduler's minFeasibleNodesToFind).
+pub(crate) const FEASIBLE_NODES_MIN: usize = 100;
+/// With more classes than this, evaluating by class is no faster.
+const NODE_CLASSES_MAX: usize = 200;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Choice {
+pub enum ScheduleResult {
+    /// The selected node.
     Node {
         node: usize,
         score: i64,
-        /// The best nodes with their scores, the highest first; empty when there was nothing to compare.
+        /// The top nodes and their scores, highest first; empty if no scoring was needed.
         best: Vec<(usize, i64)>,
     },
-    Nowhere(Refusals),
+    /// No node is feasible.
+    Nowhere(FitError),
 }
 
-/// What one cycle leaves to the next.
+/// State that carries over from one scheduling cycle to the next.
 #[derive(Default)]
-pub struct Evaluations {
-    /// Where the next search begins, in the order of the nodes' names.
-    begin: usize,
-    /// Nodes that filters were asked about.
+pub struct EvaluationState {
+    /// The position at which the next search starts, in node name order.
+    next_start_index: usize,
+    /// The number of nodes on which filters were evaluated.
     pub n_found: u64,
-    /// Nodes that another one was asked for.
+    /// The number of nodes that reused the result of an equivalent node or pod.
     pub n_reused: u64,
 }
 
-/// The node that it was promised if it fits there, else the best node, or every node's refusal.
-pub fn choose(
+/// Returns the pod's nominated node if it fits there, otherwise the best node, or else each node's rejection.
+pub fn schedule_pod(
     profile: &Profile,
-    pod: &Seeker,
-    nodes: &mut Columns,
-    evaluations: &mut Evaluations,
+    pod: &PendingPod,
+    nodes: &mut NodeInfoCache,
+    state: &mut EvaluationState,
     seed: u64,
-) -> Choice {
-    let promised = nodes.nominated.node_of(&pod.key).and_then(|it| nodes.number(it));
-    if let Some(node) = promised
-        && verdict_on(profile, pod, nodes, node) == Verdict::Fits
-        && Trial::begin(profile, pod, nodes, node).verdict() == Verdict::Fits
+) -> ScheduleResult {
+    let nominated = nodes.nominated.node_of(&pod.key).and_then(|it| nodes.index_of(it));
+    if let Some(node) = nominated
+        && filter_node(profile, pod, nodes, node) == Verdict::Fits
+        && NodeDryRun::begin(profile, pod, nodes, node).verdict() == Verdict::Fits
     {
-        return Choice::Node { node, score: 0, best: Vec::new() };
+        return ScheduleResult::Node { node, score: 0, best: Vec::new() };
     }
-    if nodes.n_nodes() > NODES_MIN {
-        nodes.look(pod.topology_labels());
-        let found = match only_node(pod, nodes) {
-            Some(node) => (verdict_on(profile, pod, nodes, node) == Verdict::Fits)
-                .then(|| Choice::Node { node, score: 0, best: Vec::new() }),
-            None => by_looks(profile, pod, nodes, evaluations, seed),
+    if nodes.n_nodes() > FEASIBLE_NODES_MIN {
+        nodes.refresh_node_classes(pod.topology_labels());
+        let candidate = match pinned_node(pod, nodes) {
+            Some(node) => (filter_node(profile, pod, nodes, node) == Verdict::Fits)
+                .then(|| ScheduleResult::Node { node, score: 0, best: Vec::new() }),
+            None => choose_by_class(profile, pod, nodes, state, seed),
         };
-        // Room that was promised to others is looked at more closely.
-        let is_free = |it: &Choice| match it {
-            Choice::Node { node, .. } => nodes.nominated.on(nodes.name(*node)).next().is_none(),
-            Choice::Nowhere(_) => false,
+        // A node with nominated pods needs the full check below.
+        let has_no_nominated_pods = |it: &ScheduleResult| match it {
+            ScheduleResult::Node { node, .. } => {
+                nodes.nominated.on(nodes.name(*node)).next().is_none()
+            }
+            ScheduleResult::Nowhere(_) => false,
         };
-        if let Some(choice) = found.filter(is_free) {
-            return choice;
+        if let Some(result) = candidate.filter(has_no_nominated_pods) {
+            return result;
         }
     }
-    one_by_one(profile, pod, nodes, evaluations, seed)
+    choose_by_node(profile, pod, nodes, state, seed)
 }
 
-/// The one node that the Pod's affinity names, as a DaemonSet's does.
-fn only_node(pod: &Seeker, nodes: &Columns) -> Option<usize> {
+/// The single node that the pod's affinity names, as for a DaemonSet pod.
+fn pinned_node(pod: &PendingPod, nodes: &NodeInfoCache) -> Option<usize> {
     let [_] = &pod.spec.required_nodes[..] else { return None };
-    nodes.number(pod.spec.named_node()?)
+    nodes.index_of(pod.spec.named_node()?)
 }
 
-/// The best node, of each crowd of alike ones judged by one. `None` where none fits, and where looks do not tell.
-fn by_looks(
+/// Finds the best node by evaluating one node per class. Returns `None` if no node fits or the classes are not
+/// sufficient to decide.
+fn choose_by_class(
     profile: &Profile,
-    pod: &Seeker,
-    nodes: &Columns,
-    evaluations: &mut Evaluations,
+    pod: &PendingPod,
+    nodes: &NodeInfoCache,
+    state: &mut EvaluationState,
     seed: u64,
-) -> Option<Choice> {
-    if nodes.looks.len() > LOOKS_MAX {
+) -> Option<ScheduleResult> {
+    if nodes.looks.len() > NODE_CLASSES_MAX {
         return None;
     }
-    let (mut of_looks, mut of_names) = (Vec::new(), Vec::new());
+    let (mut class_filters, mut node_filters) = (Vec::new(), Vec::new());
     for (_, filter) in profile.filters() {
         match filter.prepare(pod, nodes) {
-            Prepared::Skip => {}
-            Prepared::Alike(ask) => of_looks.push(ask),
-            Prepared::Ask(ask) => of_names.push(ask),
-            Prepared::Nowhere(_) => return None,
+            PreFilterResult::Skip => {}
+            PreFilterResult::Alike(evaluate) => class_filters.push(evaluate),
+            PreFilterResult::Ask(evaluate) => node_filters.push(evaluate),
+            PreFilterResult::Nowhere(_) => return None,
         }
     }
-    let fits = |node: usize| of_looks.iter().all(|ask| ask(node) == Verdict::Fits);
-    let crowds: Vec<&Crowd> = nodes.looks.crowds().filter(|it| fits(it.one())).collect();
-    if crowds.is_empty() {
+    let fits = |node: usize| class_filters.iter().all(|evaluate| evaluate(node) == Verdict::Fits);
+    let classes: Vec<&NodeClass> =
+        nodes.looks.classes().filter(|it| fits(it.representative())).collect();
+    if classes.is_empty() {
         return None;
     }
-    evaluations.n_found += nodes.looks.len() as u64;
-    evaluations.n_reused += (nodes.n_nodes() - nodes.looks.len()) as u64;
-    let begin = scattered(fingerprint(format!("{seed}/{}", pod.uid).as_bytes()));
-    let has_place = |node: usize| of_names.iter().all(|ask| ask(node) == Verdict::Fits);
-    let Some(scores) = score_crowds(profile, pod, nodes, &crowds, of_names.is_empty()) else {
+    state.n_found += nodes.looks.len() as u64;
+    state.n_reused += (nodes.n_nodes() - nodes.looks.len()) as u64;
+    let start = mix_hash(fingerprint(format!("{seed}/{}", pod.uid).as_bytes()));
+    let passes_node_filters =
+        |node: usize| node_filters.iter().all(|evaluate| evaluate(node) == Verdict::Fits);
+    let Some(scores) = score_classes(profile, pod, nodes, &classes, node_filters.is_empty()) else {
         if profile.nodes_percent != 0 {
             return None;
         }
-        let drawn = draw(&crowds, begin, has_place);
-        evaluations.n_found += drawn.len() as u64;
-        return the_best(pod, nodes, &drawn, &score(profile, pod, nodes, &drawn), seed);
+        let sample = sample_nodes(&classes, start, passes_node_filters);
+        state.n_found += sample.len() as u64;
+        return select_best_node(
+            pod,
+            nodes,
+            &sample,
+            &score_nodes(profile, pod, nodes, &sample),
+            seed,
+        );
     };
-    let mut ranked: Vec<(i64, &Crowd)> = scores.into_iter().zip(crowds).collect();
+    let mut ranked: Vec<(i64, &NodeClass)> = scores.into_iter().zip(classes).collect();
     ranked.sort_by_key(|it| Reverse(it.0));
-    for equals in ranked.chunk_by(|a, b| a.0 == b.0) {
-        let nearest = equals.iter().filter_map(|it| it.1.circle(begin).find(|it| has_place(it.1)));
-        if let Some((_, node)) = nearest.min_by_key(|it| it.0.wrapping_sub(begin)) {
-            let score = equals[0].0;
+    for tied in ranked.chunk_by(|a, b| a.0 == b.0) {
+        let first_feasible =
+            tied.iter().filter_map(|it| it.1.iter_from(start).find(|it| passes_node_filters(it.1)));
+        if let Some((_, node)) = first_feasible.min_by_key(|it| it.0.wrapping_sub(start)) {
+            let score = tied[0].0;
             let mut best = vec![(node, score)];
-            // Where names decide too, nobody knows whether the others fit.
-            let told = if of_names.is_empty() { &ranked[..] } else { &[] };
-            for (score, crowd) in told {
-                let others = crowd.circle(begin).map(|it| it.1).filter(|it| *it != node);
-                let n_left = SCORES_TOLD - best.len();
+            // With per-node filters, it is unknown whether the other nodes are feasible.
+            let reported = if node_filters.is_empty() { &ranked[..] } else { &[] };
+            for (score, class) in reported {
+                let others = class.iter_from(start).map(|it| it.1).filter(|it| *it != node);
+                let n_left = TOP_SCORES_MAX - best.len();
                 best.extend(others.take(n_left).map(|it| (it, *score)));
             }
             if best.len() == 1 {
                 best.clear();
             }
-            return Some(Choice::Node { node, score, best });
+            return Some(ScheduleResult::Node { node, score, best });
         }
     }
     None
 }
 
-/// Some [`NODES_MIN`] nodes that fit, of each crowd alike: a node that stands out by what runs on it is not lost among the many.
-fn draw(crowds: &[&Crowd], begin: u64, fits: impl Fn(usize) -> bool) -> Vec<usize> {
-    let mut crowds = crowds.to_vec();
-    crowds.sort_by_key(|it| it.len()); // What small ones cannot give, larger ones do.
-    let mut drawn = Vec::new();
-    for (nth, crowd) in crowds.iter().enumerate() {
-        let share = NODES_MIN.saturating_sub(drawn.len()).div_ceil(crowds.len() - nth).max(1);
-        drawn.extend(crowd.circle(begin).map(|it| it.1).filter(|it| fits(*it)).take(share));
+/// Samples about [`FEASIBLE_NODES_MIN`] feasible nodes evenly from all classes, so that a node in a small class is not
+/// missed.
+fn sample_nodes(classes: &[&NodeClass], start: u64, fits: impl Fn(usize) -> bool) -> Vec<usize> {
+    let mut classes = classes.to_vec();
+    classes.sort_by_key(|it| it.len()); // Sample the small classes first, so that the larger ones can fill the unused share.
+    let mut sample = Vec::new();
+    for (index, class) in classes.iter().enumerate() {
+        let share =
+            FEASIBLE_NODES_MIN.saturating_sub(sample.len()).div_ceil(classes.len() - index).max(1);
+        sample.extend(class.iter_from(start).map(|it| it.1).filter(|it| fits(*it)).take(share));
     }
-    drawn
+    sample
 }
 
-/// Each crowd's score. `None` if nodes of one crowd may have different ones, or if scores depend on which nodes fit by name.
-fn score_crowds(
+/// Scores each class. Returns `None` if nodes of one class can have different scores, or if normalization depends on
+/// the results of per-node filters.
+fn score_classes(
     profile: &Profile,
-    pod: &Seeker,
-    nodes: &Columns,
-    crowds: &[&Crowd],
-    all_fit: bool,
+    pod: &PendingPod,
+    nodes: &NodeInfoCache,
+    classes: &[&NodeClass],
+    all_nodes_feasible: bool,
 ) -> Option<Vec<i64>> {
-    let ones: Vec<usize> = crowds.iter().map(|it| it.one()).collect();
-    let mut total = vec![0_i64; ones.len()];
+    let representatives: Vec<usize> = classes.iter().map(|it| it.representative()).collect();
+    let mut total = vec![0_i64; representatives.len()];
     for (plugin, weight) in profile.scores() {
-        let ask = match plugin.prepare(pod, nodes, &ones) {
-            Scored::Skip => continue,
-            Scored::Ask(_) => return None,
-            Scored::Alike(ask) => ask,
+        let evaluate = match plugin.prepare(pod, nodes, &representatives) {
+            PreScoreResult::Skip => continue,
+            PreScoreResult::Ask(_) => return None,
+            PreScoreResult::Alike(evaluate) => evaluate,
         };
-        let mut scores: Vec<i64> = ones.iter().map(|it| ask(*it)).collect();
-        let is_even = scores.windows(2).all(|it| it[0] == it[1]);
-        if !all_fit && !is_even && !plugin.is_absolute() {
+        let mut scores: Vec<i64> = representatives.iter().map(|it| evaluate(*it)).collect();
+        let all_equal = scores.windows(2).all(|it| it[0] == it[1]);
+        if !all_nodes_feasible && !all_equal && !plugin.is_absolute() {
             return None;
         }
         plugin.normalise(&mut scores);
@@ -187,190 +210,194 @@ fn score_crowds(
     Some(total)
 }
 
-/// How many fitting nodes are enough to compare: so many percent, by itself half of some hundred, a twentieth of very many.
-fn enough(n_nodes: usize, percent: usize) -> usize {
-    if n_nodes <= NODES_MIN {
+/// How many feasible nodes to find before scoring. With `percent` 0, the share falls from 50% to 5% as the cluster
+/// grows.
+fn feasible_nodes_to_find(n_nodes: usize, percent: usize) -> usize {
+    if n_nodes <= FEASIBLE_NODES_MIN {
         return n_nodes;
     }
     let percent = match percent {
         0 => 50_usize.saturating_sub(n_nodes / 125).max(5),
-        said => said,
+        configured => configured,
     };
-    (n_nodes * percent / 100).max(NODES_MIN)
+    (n_nodes * percent / 100).max(FEASIBLE_NODES_MIN)
 }
 
-/// Nodes where the Pod fits and what each is worth, and why the others that were looked at do not do.
-pub(crate) struct Ranked {
-    pub fitting: Vec<usize>,
+/// The feasible nodes with their scores, and the rejections of the other evaluated nodes.
+pub(crate) struct ScoredNodes {
+    pub feasible: Vec<usize>,
     pub scores: Vec<i64>,
-    pub refusals: Refusals,
+    pub fit_error: FitError,
 }
 
-pub(crate) fn rank(
+pub(crate) fn filter_and_score(
     profile: &Profile,
-    pod: &Seeker,
-    nodes: &mut Columns,
-    evaluations: &mut Evaluations,
-) -> Ranked {
-    let mut fitting = Vec::new();
-    let mut refusals = Refusals::default();
-    // What fits may all be promised to others: then the rest is looked at too.
-    for enough in [enough(nodes.n_nodes(), profile.nodes_percent), usize::MAX] {
-        refusals = Refusals::default();
-        fitting = filter(profile, pod, nodes, evaluations, enough, &mut refusals);
+    pod: &PendingPod,
+    nodes: &mut NodeInfoCache,
+    state: &mut EvaluationState,
+) -> ScoredNodes {
+    let mut feasible = Vec::new();
+    let mut fit_error = FitError::default();
+    // If all feasible nodes are taken by nominated pods, search again without a limit.
+    for limit in [feasible_nodes_to_find(nodes.n_nodes(), profile.nodes_percent), usize::MAX] {
+        fit_error = FitError::default();
+        feasible = find_feasible_nodes(profile, pod, nodes, state, limit, &mut fit_error);
         if !nodes.nominated.is_empty() {
-            fitting.retain(|node| !is_promised(profile, pod, nodes, *node, &mut refusals));
+            feasible.retain(|node| {
+                !is_blocked_by_nominated_pods(profile, pod, nodes, *node, &mut fit_error)
+            });
         }
-        if !fitting.is_empty() || refusals.by_node.len() == nodes.n_nodes() {
+        if !feasible.is_empty() || fit_error.by_node.len() == nodes.n_nodes() {
             break;
         }
     }
-    refusals.by_node.sort_by(|a, b| a.node.cmp(&b.node));
-    if fitting.is_empty() {
-        assert_eq!(refusals.by_node.len(), nodes.n_nodes(), "each node has its reason");
+    fit_error.by_node.sort_by(|a, b| a.node.cmp(&b.node));
+    if feasible.is_empty() {
+        assert_eq!(fit_error.by_node.len(), nodes.n_nodes(), "every node must have a rejection");
     }
-    let scores = score(profile, pod, nodes, &fitting);
-    Ranked { fitting, scores, refusals }
+    let scores = score_nodes(profile, pod, nodes, &feasible);
+    ScoredNodes { feasible, scores, fit_error }
 }
 
-fn one_by_one(
+fn choose_by_node(
     profile: &Profile,
-    pod: &Seeker,
-    nodes: &mut Columns,
-    evaluations: &mut Evaluations,
+    pod: &PendingPod,
+    nodes: &mut NodeInfoCache,
+    state: &mut EvaluationState,
     seed: u64,
-) -> Choice {
-    let Ranked { fitting, scores, refusals } = rank(profile, pod, nodes, evaluations);
-    the_best(pod, nodes, &fitting, &scores, seed).unwrap_or(Choice::Nowhere(refusals))
+) -> ScheduleResult {
+    let ScoredNodes { feasible, scores, fit_error } = filter_and_score(profile, pod, nodes, state);
+    select_best_node(pod, nodes, &feasible, &scores, seed)
+        .unwrap_or(ScheduleResult::Nowhere(fit_error))
 }
 
-fn the_best(
-    pod: &Seeker,
-    nodes: &Columns,
-    fitting: &[usize],
+fn select_best_node(
+    pod: &PendingPod,
+    nodes: &NodeInfoCache,
+    feasible: &[usize],
     scores: &[i64],
     seed: u64,
-) -> Option<Choice> {
+) -> Option<ScheduleResult> {
     let highest = scores.iter().copied().max()?;
-    let before = fingerprint(format!("{seed}/{}/", pod.uid).as_bytes());
-    let tie = |node: usize| fingerprint_on(before, nodes.name(node).as_bytes());
-    let equals = fitting.iter().zip(scores).filter(|it| *it.1 == highest).map(|it| *it.0);
-    let node = equals.max_by_key(|it| tie(*it))?;
-    Some(Choice::Node { node, score: highest, best: best_of(fitting, scores) })
+    let prefix_hash = fingerprint(format!("{seed}/{}/", pod.uid).as_bytes());
+    let tie_breaker = |node: usize| extend_fingerprint(prefix_hash, nodes.name(node).as_bytes());
+    let tied = feasible.iter().zip(scores).filter(|it| *it.1 == highest).map(|it| *it.0);
+    let node = tied.max_by_key(|it| tie_breaker(*it))?;
+    Some(ScheduleResult::Node { node, score: highest, best: top_scores(feasible, scores) })
 }
 
-/// One node that fits is not compared with any.
-fn best_of(fitting: &[usize], scores: &[i64]) -> Vec<(usize, i64)> {
+/// Returns the top scores; empty if only one node is feasible.
+fn top_scores(feasible: &[usize], scores: &[i64]) -> Vec<(usize, i64)> {
     let mut best = Vec::new();
-    if fitting.len() == 1 {
+    if feasible.len() == 1 {
         return best;
     }
-    for (node, score) in fitting.iter().copied().zip(scores.iter().copied()) {
-        let place = best.partition_point(|it: &(usize, i64)| it.1 >= score);
-        if place < SCORES_TOLD {
-            best.insert(place, (node, score));
-            best.truncate(SCORES_TOLD);
+    for (node, score) in feasible.iter().copied().zip(scores.iter().copied()) {
+        let position = best.partition_point(|it: &(usize, i64)| it.1 >= score);
+        if position < TOP_SCORES_MAX {
+            best.insert(position, (node, score));
+            best.truncate(TOP_SCORES_MAX);
         }
     }
     best
 }
 
-/// What all filters say of one node alone.
-pub fn verdict_on(profile: &Profile, pod: &Seeker, nodes: &Columns, node: usize) -> Verdict {
-    refusal_on(profile, pod, nodes, node).map_or(Verdict::Fits, |it| Verdict::Refused(it.reasons))
+/// Runs all filters on a single node.
+pub fn filter_node(
+    profile: &Profile,
+    pod: &PendingPod,
+    nodes: &NodeInfoCache,
+    node: usize,
+) -> Verdict {
+    first_rejection(profile, pod, nodes, node)
+        .map_or(Verdict::Fits, |it| Verdict::Refused(it.reasons))
 }
 
-/// The first filter that refuses the node.
-pub(crate) fn refusal_on(
+/// Whether the pod no longer fits once the node's nominated pods are added. If so, records the rejection.
+fn is_blocked_by_nominated_pods(
     profile: &Profile,
-    pod: &Seeker,
-    nodes: &Columns,
+    pod: &PendingPod,
+    nodes: &mut NodeInfoCache,
     node: usize,
-) -> Option<Refusal> {
-    for (plugin, filter) in profile.filters() {
-        let verdict = match filter.prepare(pod, nodes) {
-            Prepared::Skip => continue,
-            Prepared::Ask(ask) | Prepared::Alike(ask) => ask(node),
-            Prepared::Nowhere(reason) => Verdict::refused(reason),
-        };
-        if let Verdict::Refused(reasons) = verdict {
-            return Some(Refusal { node: nodes.name(node).clone(), plugin, reasons });
-        }
-    }
-    None
-}
-
-/// Whether the room there belongs to Pods that others made it for.
-fn is_promised(
-    profile: &Profile,
-    pod: &Seeker,
-    nodes: &mut Columns,
-    node: usize,
-    refusals: &mut Refusals,
+    fit_error: &mut FitError,
 ) -> bool {
-    let trial = Trial::begin(profile, pod, nodes, node);
-    let Some(refusal) = trial.has_guests().then(|| trial.refusal()).flatten() else { return false };
-    refusals.plugins.insert(refusal.plugin);
-    refusals.by_node.push(refusal);
+    let dry_run = NodeDryRun::begin(profile, pod, nodes, node);
+    let Some(rejection) = dry_run.has_nominated_pods().then(|| dry_run.rejection()).flatten()
+    else {
+        return false;
+    };
+    fit_error.plugins.insert(rejection.plugin);
+    fit_error.by_node.push(rejection);
     true
 }
 
-/// The nodes that all filters accept, up to `enough`; of the others the first refusal of each that was looked at.
-fn filter(
+/// Returns up to `limit` feasible nodes, and records the first rejection of each other evaluated node.
+fn find_feasible_nodes(
     profile: &Profile,
-    pod: &Seeker,
-    nodes: &Columns,
-    evaluations: &mut Evaluations,
-    enough: usize,
-    refusals: &mut Refusals,
+    pod: &PendingPod,
+    nodes: &NodeInfoCache,
+    state: &mut EvaluationState,
+    limit: usize,
+    fit_error: &mut FitError,
 ) -> Vec<usize> {
-    let mut filters: Vec<(&'static str, Ask<'_>)> = Vec::new();
+    let mut filters: Vec<(&'static str, NodeFilterFn<'_>)> = Vec::new();
     for (name, filter) in profile.filters() {
         match filter.prepare(pod, nodes) {
-            Prepared::Skip => {}
-            Prepared::Ask(ask) | Prepared::Alike(ask) => filters.push((name, ask)),
-            Prepared::Nowhere(reason) => {
-                refusals.of_pod.get_or_insert_with(|| reason.clone());
-                refusals.plugins.insert(name);
-                filters.push((name, Box::new(move |_| Verdict::refused(reason.clone()))));
+            PreFilterResult::Skip => {}
+            PreFilterResult::Ask(evaluate) | PreFilterResult::Alike(evaluate) => {
+                filters.push((name, evaluate))
+            }
+            PreFilterResult::Nowhere(reason) => {
+                fit_error.of_pod.get_or_insert_with(|| reason.clone());
+                fit_error.plugins.insert(name);
+                filters.push((name, Box::new(move |_| Verdict::rejected(reason.clone()))));
             }
         }
     }
-    let (mut fitting, mut n_seen) = (Vec::new(), 0);
-    let begin = evaluations.begin;
-    for node in nodes.nodes().skip(begin).chain(nodes.nodes().take(begin)) {
-        if fitting.len() >= enough {
+    let (mut feasible, mut n_evaluated) = (Vec::new(), 0);
+    let start = state.next_start_index;
+    for node in nodes.nodes().skip(start).chain(nodes.nodes().take(start)) {
+        if feasible.len() >= limit {
             break;
         }
-        n_seen += 1;
-        let refused = filters.iter().find_map(|(name, ask)| match ask(node) {
+        n_evaluated += 1;
+        let rejected = filters.iter().find_map(|(name, evaluate)| match evaluate(node) {
             Verdict::Fits => None,
             Verdict::Refused(reasons) => Some((*name, reasons)),
         });
-        match refused {
-            None => fitting.push(node),
+        match rejected {
+            None => feasible.push(node),
             Some((plugin, reasons)) => {
-                refusals.by_node.push(Refusal { node: nodes.name(node).clone(), plugin, reasons });
-                refusals.plugins.insert(plugin);
+                fit_error.by_node.push(NodeRejection {
+                    node: nodes.name(node).clone(),
+                    plugin,
+                    reasons,
+                });
+                fit_error.plugins.insert(plugin);
             }
         }
     }
-    evaluations.n_found += n_seen as u64;
-    evaluations.begin = (begin + n_seen) % nodes.n_nodes().max(1);
-    fitting
+    state.n_found += n_evaluated as u64;
+    state.next_start_index = (start + n_evaluated) % nodes.n_nodes().max(1);
+    feasible
 }
 
-fn score(profile: &Profile, pod: &Seeker, nodes: &Columns, fitting: &[usize]) -> Vec<i64> {
-    let mut total = vec![0_i64; fitting.len()];
-    if fitting.len() <= 1 {
+fn score_nodes(
+    profile: &Profile,
+    pod: &PendingPod,
+    nodes: &NodeInfoCache,
+    feasible: &[usize],
+) -> Vec<i64> {
+    let mut total = vec![0_i64; feasible.len()];
+    if feasible.len() <= 1 {
         return total;
     }
     for (plugin, weight) in profile.scores() {
-        let ask = match plugin.prepare(pod, nodes, fitting) {
-            Scored::Skip => continue,
-            Scored::Ask(ask) | Scored::Alike(ask) => ask,
+        let evaluate = match plugin.prepare(pod, nodes, feasible) {
+            PreScoreResult::Skip => continue,
+            PreScoreResult::Ask(evaluate) | PreScoreResult::Alike(evaluate) => evaluate,
         };
-        let mut scores: Vec<i64> = fitting.iter().map(|it| ask(*it)).collect();
+        let mut scores: Vec<i64> = feasible.iter().map(|it| evaluate(*it)).collect();
         plugin.normalise(&mut scores);
         for (sum, score) in total.iter_mut().zip(scores) {
             *sum += score * weight;

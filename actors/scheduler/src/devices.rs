@@ -1,81 +1,87 @@
-//! Devices of dynamic resources as the scheduler reads them: who offers what, and who has it.
+//! The scheduler's cache of DRA objects: available devices and their allocations.
 
-pub mod search;
-pub mod terms;
+pub mod allocator;
+pub mod matching;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::devices::{DeviceId, POD_CLAIM_NAME, Reach};
-use kactor_view::{Changed, DeviceClass, Labels, Object, ResourceClaim, ResourceSlice, Table, Uid};
+use kactor_view::devices::{DeviceAvailability, DeviceId, POD_CLAIM_NAME};
+use kactor_view::{
+    DeviceClass, Labels, Object, ObjectChange, ResourceClaim, ResourceSlice, Table, Uid,
+};
 use serde_json::Value;
 
+#[allow(deprecated)]
+pub use crate::deprecated::{Devices, Offered, Offers, search, terms};
+
 #[derive(Debug, Default)]
-pub struct Devices {
+pub struct DeviceCache {
     claims: Table<ResourceClaim>,
     classes: BTreeMap<Box<str>, Arc<DeviceClass>>,
     slices: BTreeMap<Box<str>, Arc<ResourceSlice>>,
-    /// What was chosen for a claim that does not say so yet.
-    promised: BTreeMap<Key, Vec<DeviceId>>,
+    /// Allocations that the scheduler chose but that the claim's status does not show yet.
+    assumed: BTreeMap<Key, Vec<DeviceId>>,
 }
 
-type Offer<'a> = (&'a ResourceSlice, &'a Reach, &'a Value);
+type DeviceEntry<'a> = (&'a ResourceSlice, &'a DeviceAvailability, &'a Value);
 
-/// All devices that can be had, by who reaches them.
+/// All allocatable devices, indexed by the nodes on which they are available.
 #[derive(Debug, Default)]
-pub struct Offers<'a> {
-    of_node: BTreeMap<&'a str, Vec<Offer<'a>>>,
-    others: Vec<Offer<'a>>,
+pub struct DeviceInventory<'a> {
+    node_local: BTreeMap<&'a str, Vec<DeviceEntry<'a>>>,
+    shared: Vec<DeviceEntry<'a>>,
 }
 
-impl<'a> Offers<'a> {
-    pub fn reached_from(&self, node: &str, labels: &Labels) -> Vec<Offered<'a>> {
-        let own = self.of_node.get(node).into_iter().flatten();
-        let others = self.others.iter().filter(|it| it.1.has(node, labels));
-        let offered = |&(slice, reach, device): &Offer<'a>| {
+impl<'a> DeviceInventory<'a> {
+    pub fn available_on(&self, node: &str, labels: &Labels) -> Vec<SliceDevice<'a>> {
+        let local = self.node_local.get(node).into_iter().flatten();
+        let shared = self.shared.iter().filter(|it| it.1.includes_node(node, labels));
+        let to_slice_device = |&(slice, availability, device): &DeviceEntry<'a>| {
             let id = DeviceId {
                 driver: slice.driver.clone(),
                 pool: slice.pool.clone(),
                 name: device["name"].as_str().unwrap_or_default().to_owned(),
             };
-            Offered { id, slice, reach, device }
+            SliceDevice { id, slice, reach: availability, device }
         };
-        own.chain(others).map(offered).collect()
+        local.chain(shared).map(to_slice_device).collect()
     }
 }
 
-/// A device that can be had somewhere.
+/// A device in a ResourceSlice.
 #[derive(Debug, Clone)]
-pub struct Offered<'a> {
+pub struct SliceDevice<'a> {
     pub id: DeviceId,
     pub slice: &'a ResourceSlice,
-    pub reach: &'a Reach,
+    /// The nodes on which the device is available.
+    pub reach: &'a DeviceAvailability,
     pub device: &'a Value,
 }
 
-impl Devices {
-    pub fn concerns(changed: &Changed) -> bool {
+impl DeviceCache {
+    pub fn is_relevant(change: &ObjectChange) -> bool {
         matches!(
-            changed.object(),
+            change.object(),
             Some(Object::ResourceClaim(_) | Object::DeviceClass(_) | Object::ResourceSlice(_))
         )
     }
 
-    pub fn apply(&mut self, changed: &Changed) {
-        let name: Box<str> = changed.key.name().into();
-        match (&changed.before, &changed.after) {
+    pub fn apply(&mut self, change: &ObjectChange) {
+        let name: Box<str> = change.key.name().into();
+        match (&change.before, &change.after) {
             (_, Some(Object::ResourceClaim(it))) => {
                 if it.is_allocated() {
-                    self.promised.remove(&changed.key);
+                    self.assumed.remove(&change.key);
                 }
                 self.claims.insert(it.clone());
             }
             (_, Some(Object::DeviceClass(it))) => drop(self.classes.insert(name, it.clone())),
             (_, Some(Object::ResourceSlice(it))) => drop(self.slices.insert(name, it.clone())),
             (Some(Object::ResourceClaim(_)), None) => {
-                self.claims.remove(&changed.key);
-                self.promised.remove(&changed.key);
+                self.claims.remove(&change.key);
+                self.assumed.remove(&change.key);
             }
             (Some(Object::DeviceClass(_)), None) => drop(self.classes.remove(&name)),
             (Some(Object::ResourceSlice(_)), None) => drop(self.slices.remove(&name)),
@@ -87,8 +93,13 @@ impl Devices {
         self.claims.get(key)
     }
 
-    /// The claim that was made for this Pod, by the Pod's name for it.
-    pub fn made_for(&self, pod: &Uid, namespace: &str, alias: &str) -> Option<&Arc<ResourceClaim>> {
+    /// The claim generated for the pod's `spec.resourceClaims` entry of this name.
+    pub fn generated_claim(
+        &self,
+        pod: &Uid,
+        namespace: &str,
+        alias: &str,
+    ) -> Option<&Arc<ResourceClaim>> {
         self.claims.owned_by(namespace, pod).find(|it| {
             it.meta.is_controlled_by(pod) && it.meta.annotation(POD_CLAIM_NAME) == Some(alias)
         })
@@ -98,27 +109,27 @@ impl Devices {
         self.classes.get(name).map(|it| &**it)
     }
 
-    /// What others have, or were promised.
-    pub fn taken(&self) -> BTreeSet<DeviceId> {
-        let held = self.claims.iter().flat_map(|it| it.devices());
-        held.chain(self.promised.values().flatten().cloned()).collect()
+    /// All devices that are allocated or assumed to be allocated.
+    pub fn allocated_devices(&self) -> BTreeSet<DeviceId> {
+        let allocated = self.claims.iter().flat_map(|it| it.devices());
+        allocated.chain(self.assumed.values().flatten().cloned()).collect()
     }
 
-    /// Whether devices are on their way to the claim.
-    pub fn is_promised(&self, claim: &Key) -> bool {
-        self.promised.contains_key(claim)
+    /// Whether an allocation for the claim is in flight.
+    pub fn is_assumed(&self, claim: &Key) -> bool {
+        self.assumed.contains_key(claim)
     }
 
-    /// Nobody else gets these until the claim has them, or the promise is taken back.
-    pub fn promise(&mut self, claim: Key, devices: Vec<DeviceId>) {
-        self.promised.insert(claim, devices);
+    /// Treats the devices as allocated until the claim's status shows it, or until `forget`.
+    pub fn assume(&mut self, claim: Key, devices: Vec<DeviceId>) {
+        self.assumed.insert(claim, devices);
     }
 
-    pub fn take_back(&mut self, claim: &Key) {
-        self.promised.remove(claim);
+    pub fn forget(&mut self, claim: &Key) {
+        self.assumed.remove(claim);
     }
 
-    /// All domains that attributes have: in an expression each has its map, if an empty one.
+    /// All attribute and capacity domains. In CEL expressions, each domain has a map, even if it is empty.
     pub fn domains(&self) -> BTreeSet<&str> {
         let mut domains = BTreeSet::new();
         for slice in self.slices.values() {
@@ -133,32 +144,35 @@ impl Devices {
         domains
     }
 
-    /// Those of pools whose slices are all there.
-    pub fn offers(&self) -> Offers<'_> {
-        let mut newest: BTreeMap<(&str, &str), (i64, i64)> = BTreeMap::new();
+    /// Returns the devices of all complete pools.
+    pub fn inventory(&self) -> DeviceInventory<'_> {
+        let mut newest_generations: BTreeMap<(&str, &str), (i64, i64)> = BTreeMap::new();
         for it in self.slices.values() {
-            let (generation, n) =
-                newest.entry((it.driver.as_str(), it.pool.as_str())).or_insert((i64::MIN, 0));
+            let (generation, n) = newest_generations
+                .entry((it.driver.as_str(), it.pool.as_str()))
+                .or_insert((i64::MIN, 0));
             if it.generation > *generation {
                 (*generation, *n) = (it.generation, 0);
             }
             *n += i64::from(it.generation == *generation);
         }
-        let mut offers = Offers::default();
+        let mut inventory = DeviceInventory::default();
         for slice in self.slices.values() {
-            if newest[&(slice.driver.as_str(), slice.pool.as_str())]
+            if newest_generations[&(slice.driver.as_str(), slice.pool.as_str())]
                 != (slice.generation, slice.n_slices)
             {
                 continue;
             }
-            for (reach, device) in &slice.devices {
-                let list = match reach {
-                    Reach::Node(name) => offers.of_node.entry(name.as_str()).or_default(),
-                    _ => &mut offers.others,
+            for (availability, device) in &slice.devices {
+                let list = match availability {
+                    DeviceAvailability::Node(name) => {
+                        inventory.node_local.entry(name.as_str()).or_default()
+                    }
+                    _ => &mut inventory.shared,
                 };
-                list.push((&**slice, reach, device));
+                list.push((&**slice, availability, device));
             }
         }
-        offers
+        inventory
     }
 }

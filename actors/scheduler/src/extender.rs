@@ -1,6 +1,7 @@
-//! Extenders: programs outside that are asked about a Pod's nodes, in the words of kube-scheduler's extender API v1.
+//! Requests and responses of kube-scheduler's extender API v1.
 //!
-//! Pure: questions and what is made of answers. `scheduler/inquiries.rs` knows who waits for one, `ask.rs` asks.
+//! This module does no IO. `scheduler/extender_calls.rs` tracks the pods that wait for a response, and
+//! `extender_client.rs` sends the requests.
 
 mod victims;
 
@@ -10,121 +11,140 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-pub use self::victims::Residents;
-use crate::framework::{Hint, SCORE_MAX, Seeker};
+pub use self::victims::PodsByNode;
+use crate::framework::{PendingPod, QueueingHint, SCORE_MAX};
 
-/// Who refused, in place of a plugin.
+#[allow(deprecated)]
+pub use crate::deprecated::{Opinion, Residents, said_well};
+
+/// The plugin name reported for nodes that an extender rejected.
 pub const EXTENDER: &str = "Extender";
-/// Nobody knows what an extender looks at: whatever happens may change its mind.
-pub const HINTS: &[Hint] =
-    &[Hint::NodeAdded, Hint::NodeChanged, Hint::PodLeft, Hint::PodPlaced, Hint::StorageChanged];
-/// Extenders give a node up to this (MaxExtenderPriority).
+/// The scheduler does not know what an extender's decision depends on, so any cluster event may change that decision.
+pub const HINTS: &[QueueingHint] = &[
+    QueueingHint::NodeAdded,
+    QueueingHint::NodeChanged,
+    QueueingHint::PodLeft,
+    QueueingHint::PodPlaced,
+    QueueingHint::StorageChanged,
+];
+/// The highest score that an extender can give (MaxExtenderPriority).
 const PRIORITY_MAX: i64 = 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Extender {
-    /// Without a slash at its end.
+    /// `urlPrefix`, without a trailing slash.
     pub url: String,
-    /// The last parts of URLs; empty where it is not asked.
+    /// The verbs (URL suffixes); an empty verb is not called.
     pub filter: String,
     pub prioritize: String,
     pub preempt: String,
     pub bind: String,
     pub weight: i64,
     pub timeout: Duration,
-    /// It knows the nodes and is told their names alone.
+    /// `nodeCacheCapable`: the extender receives node names instead of Node objects.
     pub knows_nodes: bool,
-    /// Pods are placed without it when it does not answer.
+    /// `ignorable`: pods are scheduled without the extender if it fails.
     pub is_ignorable: bool,
-    /// Only Pods that ask for one of these concern it; empty: all.
+    /// `managedResources`: the extender is only called for pods that request one of these; empty means all pods.
     pub resources: Vec<String>,
-    /// Certificates in PEM that vouch for it; empty: those that the host trusts.
+    /// PEM CA certificates that verify the extender; empty means the host's trust store.
     pub ca_bundle: Vec<u8>,
 }
 
 impl Extender {
-    pub fn concerns(&self, pod: &Seeker) -> bool {
-        let asks_for = |it: &String| pod.spec.requests.get(it) > 0;
-        self.resources.is_empty() || self.resources.iter().any(asks_for)
+    pub fn is_interested(&self, pod: &PendingPod) -> bool {
+        let requests = |it: &String| pod.spec.requests.get(it) > 0;
+        self.resources.is_empty() || self.resources.iter().any(requests)
     }
 
-    /// Whether it has a say in where Pods go.
-    pub fn judges(&self) -> bool {
+    /// Whether the extender filters or prioritizes nodes.
+    pub fn evaluates_nodes(&self) -> bool {
         !self.filter.is_empty() || !self.prioritize.is_empty()
     }
 
-    /// Whether whole Nodes are sent to it.
-    pub fn wants_nodes(&self) -> bool {
-        self.judges() && !self.knows_nodes
+    /// Whether the extender needs complete Node objects.
+    pub fn needs_node_objects(&self) -> bool {
+        self.evaluates_nodes() && !self.knows_nodes
     }
 
-    /// What it is asked about these nodes; `whole` has their objects, where they are wanted.
-    pub fn question(
+    /// Builds the `ExtenderArgs` for these nodes. `node_objects` is used unless the extender is `nodeCacheCapable`.
+    pub fn build_args(
         &self,
         pod: &Value,
         nodes: &[Arc<str>],
-        whole: &BTreeMap<String, Value>,
+        node_objects: &BTreeMap<String, Value>,
     ) -> Value {
         if self.knows_nodes {
             let names: Vec<&str> = nodes.iter().map(|it| &**it).collect();
             return json!({"Pod": pod, "Nodes": null, "NodeNames": names});
         }
-        let items: Vec<&Value> = nodes.iter().filter_map(|it| whole.get(&**it)).collect();
+        let items: Vec<&Value> = nodes.iter().filter_map(|it| node_objects.get(&**it)).collect();
         json!({"Pod": pod, "Nodes": {"metadata": {}, "items": items}, "NodeNames": null})
     }
 }
 
-/// What extenders have said of a Pod's nodes, one after the other.
+/// The combined filter and prioritize results of the extenders called so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Opinion {
-    /// Nobody refused these.
+pub struct ExtenderResult {
+    /// The nodes that no extender rejected.
     pub nodes: Vec<Arc<str>>,
+    /// The rejected nodes, each with the reason.
     pub refused: BTreeMap<Arc<str>, String>,
-    /// To be added to our own scores.
+    /// Scores to add to the plugins' scores.
     pub scores: BTreeMap<Arc<str>, i64>,
 }
 
-impl Opinion {
-    pub fn of(nodes: Vec<Arc<str>>) -> Self {
+impl ExtenderResult {
+    pub fn new(nodes: Vec<Arc<str>>) -> Self {
         Self { nodes, ..Self::default() }
     }
 
-    /// Takes over the answer to a filter question.
-    pub fn filtered(&mut self, by: &Extender, answer: &Value) -> Result<(), String> {
-        said_well(answer)?;
-        let names: Vec<&str> = match (field(answer, "NodeNames"), by.knows_nodes) {
+    /// Applies a filter response.
+    pub fn apply_filter_response(
+        &mut self,
+        extender: &Extender,
+        response: &Value,
+    ) -> Result<(), String> {
+        check_response_error(response)?;
+        let names: Vec<&str> = match (field(response, "NodeNames"), extender.knows_nodes) {
             (Value::Array(names), true) => names.iter().filter_map(Value::as_str).collect(),
-            _ => names_of(field(field(answer, "Nodes"), "items")),
+            _ => node_names(field(field(response, "Nodes"), "items")),
         };
-        if let Some(name) = names.iter().find(|it| self.nodes.iter().all(|known| &**known != **it))
+        if let Some(name) =
+            names.iter().find(|it| self.nodes.iter().all(|candidate| &**candidate != **it))
         {
             return Err(format!(
                 "extender {:?} claims a filtered node {name:?} which is not found in the input node list",
-                by.url
+                extender.url
             ));
         }
-        let (kept, refused): (Vec<_>, Vec<_>) =
+        let (accepted, rejected): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.nodes).into_iter().partition(|it| names.contains(&&**it));
-        self.nodes = kept;
-        let reasons = ["FailedAndUnresolvableNodes", "FailedNodes"].map(|it| field(answer, it));
-        for node in refused {
+        self.nodes = accepted;
+        let reasons = ["FailedAndUnresolvableNodes", "FailedNodes"].map(|it| field(response, it));
+        for node in rejected {
             let reason = reasons.iter().find_map(|it| it.get(&*node)?.as_str());
             let reason = reason.filter(|it| !it.is_empty()).map(str::to_owned);
-            let reason = reason.unwrap_or_else(|| format!("node(s) were left out by {}", by.url));
+            let reason =
+                reason.unwrap_or_else(|| format!("node(s) were filtered out by {}", extender.url));
             self.refused.insert(node, reason);
         }
         Ok(())
     }
 
-    /// Takes over the answer to a prioritize question.
-    pub fn prioritized(&mut self, by: &Extender, answer: &Value) -> Result<(), String> {
-        let Value::Array(all) = answer else {
-            return Err("the answer is no list of hosts".to_owned());
+    /// Applies a prioritize response.
+    pub fn apply_prioritize_response(
+        &mut self,
+        extender: &Extender,
+        response: &Value,
+    ) -> Result<(), String> {
+        let Value::Array(host_scores) = response else {
+            return Err("response is not a list of host scores".to_owned());
         };
-        for it in all {
+        for it in host_scores {
             let name = field(it, "Host").as_str().unwrap_or_default();
             let Some(node) = self.nodes.iter().find(|it| &***it == name) else { continue };
-            let score = field(it, "Score").as_i64().unwrap_or(0).saturating_mul(by.weight);
+            let score = field(it, "Score").as_i64().unwrap_or(0).saturating_mul(extender.weight);
             let sum = self.scores.entry(node.clone()).or_insert(0);
             *sum = sum.saturating_add(score.saturating_mul(SCORE_MAX / PRIORITY_MAX));
         }
@@ -132,24 +152,24 @@ impl Opinion {
     }
 }
 
-/// Refuses an answer that is an error.
-pub fn said_well(answer: &Value) -> Result<(), String> {
-    match field(answer, "Error").as_str() {
+/// Returns the response's `Error` field as an error, if it is set.
+pub fn check_response_error(response: &Value) -> Result<(), String> {
+    match field(response, "Error").as_str() {
         None | Some("") => Ok(()),
-        Some(why) => Err(why.to_owned()),
+        Some(error) => Err(error.to_owned()),
     }
 }
 
-fn names_of(nodes: &Value) -> Vec<&str> {
+fn node_names(nodes: &Value) -> Vec<&str> {
     let nodes = nodes.as_array().into_iter().flatten();
     nodes.filter_map(|it| it["metadata"]["name"].as_str()).collect()
 }
 
-/// Go reads names of fields in whatever case, so extenders write them in any.
-fn field<'a>(of: &'a Value, name: &str) -> &'a Value {
-    static NONE: Value = Value::Null;
-    let mut fields = of.as_object().into_iter().flatten();
-    fields.find(|it| it.0.eq_ignore_ascii_case(name)).map_or(&NONE, |it| it.1)
+/// Looks up a field case-insensitively. Go's JSON decoder ignores case, so extenders use any spelling.
+fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
+    static NULL: Value = Value::Null;
+    let mut fields = object.as_object().into_iter().flatten();
+    fields.find(|it| it.0.eq_ignore_ascii_case(name)).map_or(&NULL, |it| it.1)
 }
 
 #[cfg(test)]
@@ -172,32 +192,32 @@ pub(crate) mod tests {
         }
     }
 
-    fn opinion() -> Opinion {
-        Opinion::of(["a", "b", "c"].map(Arc::<str>::from).to_vec())
+    fn all_nodes() -> ExtenderResult {
+        ExtenderResult::new(["a", "b", "c"].map(Arc::<str>::from).to_vec())
     }
 
-    fn told(opinion: &Opinion) -> String {
-        let refused: Vec<String> =
-            opinion.refused.iter().map(|(node, why)| format!("{node}: {why}")).collect();
-        format!("{}; {}", opinion.nodes.join(" "), refused.join(", "))
+    fn describe(result: &ExtenderResult) -> String {
+        let rejected: Vec<String> =
+            result.refused.iter().map(|(node, error)| format!("{node}: {error}")).collect();
+        format!("{}; {}", result.nodes.join(" "), rejected.join(", "))
     }
 
     #[test]
-    fn a_question_has_names_or_whole_nodes() {
-        let (pod, nodes) = (json!({"kind": "Pod"}), opinion().nodes);
-        let whole = BTreeMap::from([("b".to_owned(), json!({"metadata": {"name": "b"}}))]);
+    fn args_have_node_names_or_objects() {
+        let (pod, nodes) = (json!({"kind": "Pod"}), all_nodes().nodes);
+        let node_objects = BTreeMap::from([("b".to_owned(), json!({"metadata": {"name": "b"}}))]);
         let by_name = extender();
-        let question = by_name.question(&pod, &nodes, &whole);
-        assert_eq!(question, json!({"Pod": pod, "Nodes": null, "NodeNames": ["a", "b", "c"]}));
+        let args = by_name.build_args(&pod, &nodes, &node_objects);
+        assert_eq!(args, json!({"Pod": pod, "Nodes": null, "NodeNames": ["a", "b", "c"]}));
         let by_object = Extender { knows_nodes: false, ..by_name };
-        let question = by_object.question(&pod, &nodes[1..2], &whole);
-        assert_eq!(question["Nodes"]["items"], json!([{"metadata": {"name": "b"}}]));
+        let args = by_object.build_args(&pod, &nodes[1..2], &node_objects);
+        assert_eq!(args["Nodes"]["items"], json!([{"metadata": {"name": "b"}}]));
     }
 
     #[test]
-    fn nodes_are_refused_with_the_extenders_words() {
-        let whole = Extender { knows_nodes: false, ..extender() };
-        for (by, answer, expected) in [
+    fn filter_response_rejects_nodes_with_reasons() {
+        let by_object = Extender { knows_nodes: false, ..extender() };
+        for (config, response, expected) in [
             (
                 extender(),
                 json!({"NodeNames": ["a"], "FailedNodes": {"b": "full", "c": "full"},
@@ -206,30 +226,30 @@ pub(crate) mod tests {
             ),
             (extender(), json!({"nodenames": ["c", "a", "b"]}), "a b c; "),
             (
-                whole,
+                by_object,
                 json!({"nodes": {"items": [{"metadata": {"name": "b"}}]}, "failedNodes": {"a": "x"}}),
-                "b; a: x, c: node(s) were left out by http://x",
+                "b; a: x, c: node(s) were filtered out by http://x",
             ),
         ] {
-            let mut opinion = opinion();
-            opinion.filtered(&by, &answer).unwrap();
-            assert_eq!(told(&opinion), expected, "{answer}");
+            let mut result = all_nodes();
+            result.apply_filter_response(&config, &response).unwrap();
+            assert_eq!(describe(&result), expected, "{response}");
         }
-        for (answer, expected) in
+        for (response, expected) in
             [(json!({"error": "no"}), "no"), (json!({"nodenames": ["z"]}), "filtered node \"z\"")]
         {
-            let why = opinion().filtered(&extender(), &answer).unwrap_err();
-            assert!(why.contains(expected), "{why}");
+            let error = all_nodes().apply_filter_response(&extender(), &response).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn scores_are_weighed_and_summed() {
-        let mut opinion = opinion();
-        let answer = json!([{"Host": "a", "Score": 3}, {"host": "z", "score": 9}]);
-        opinion.prioritized(&extender(), &answer).unwrap();
-        opinion.prioritized(&extender(), &json!([{"host": "a", "score": 1}])).unwrap();
-        assert_eq!(opinion.scores, BTreeMap::from([("a".into(), 80)]));
-        assert!(opinion.prioritized(&extender(), &json!({})).is_err());
+    fn scores_are_weighted_and_summed() {
+        let mut result = all_nodes();
+        let response = json!([{"Host": "a", "Score": 3}, {"host": "z", "score": 9}]);
+        result.apply_prioritize_response(&extender(), &response).unwrap();
+        result.apply_prioritize_response(&extender(), &json!([{"host": "a", "score": 1}])).unwrap();
+        assert_eq!(result.scores, BTreeMap::from([("a".into(), 80)]));
+        assert!(result.apply_prioritize_response(&extender(), &json!({})).is_err());
     }
 }

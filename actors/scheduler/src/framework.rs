@@ -1,7 +1,14 @@
-//! The scheduling framework: the points at which a plugin may speak, as traits.
+//! The scheduling framework: one trait per extension point.
 //!
-//! Kubernetes' points with two turned into values: pre-filter and pre-score prepare a closure that is asked for each
-//! node, so that what they computed needs no shared state to travel in. Plugins are pure; their order is the profile's.
+//! The extension points are those of Kubernetes, except that PreFilter and PreScore return a closure that is called for
+//! each node. Precomputed data lives in the closure, so there is no `CycleState`. Plugins are pure functions, and run
+//! in the profile's order.
+//!
+//! The names of fields, variants and trait methods are part of the released plugin API and cannot change. Where a name
+//! is not the Kubernetes term, its comment gives that term.
+
+pub mod dry_run;
+pub mod profile;
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -11,116 +18,126 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 use kactor_view::devices::DeviceId;
 use kactor_view::scheduling::{HOSTNAME, ZONE};
-use kactor_view::{ClusterView, Labels, Meta, Pod, PodSpec, Selector};
+use kactor_view::{ClusterCache, Labels, Meta, Pod, PodSpec, Selector};
 use serde_json::Value;
 
-use crate::arguments::Fault;
-use crate::columns::Columns;
-use crate::trial::{Attempt, Preemption, Room};
+use crate::arguments::ConfigFieldError;
+use crate::dry_run::{PreemptionCandidate, PreemptionContext, PreemptionResult};
+use crate::node_cache::NodeInfoCache;
 
-/// Highest score that a plugin gives a node after normalising.
+#[allow(deprecated)]
+pub use crate::deprecated::{
+    Ask, Before, Change, Hint, Most, Prepared, Scored, Seeker, normalise_by_largest,
+};
+
+/// The highest node score after normalization.
 pub const SCORE_MAX: i64 = 100;
 
-/// The Pod that a node is sought for.
+/// The pod being scheduled.
 #[derive(Debug, Clone)]
-pub struct Seeker {
+pub struct PendingPod {
     pub key: Key,
     pub uid: String,
     pub labels: Arc<Labels>,
     pub spec: Arc<PodSpec>,
-    /// Since when it waits.
+    /// The pod's creation time.
     pub created: Timestamp,
-    /// What the Services and owners that select it select: default spreading counts those Pods.
+    /// The default spread selectors: those of the pod's Services and owner. The default topology spread constraints
+    /// count the pods that these match.
     pub kin: Vec<Selector>,
 }
 
-impl Seeker {
-    pub fn new(pod: &Pod, kin: Vec<Selector>) -> Self {
+impl PendingPod {
+    pub fn new(pod: &Pod, default_spread_selectors: Vec<Selector>) -> Self {
         Self {
             key: pod.meta.key.clone(),
             uid: pod.meta.uid.to_string(),
             labels: Arc::new(pod.meta.labels.clone()),
             spec: pod.spec.clone(),
             created: pod.meta.created,
-            kin,
+            kin: default_spread_selectors,
         }
     }
 
-    /// The labels by which it looks at where other Pods are.
+    /// The topology keys of the pod's affinity terms and spread constraints.
     pub fn topology_labels(&self) -> impl Iterator<Item = &str> {
         let terms = self.spec.pod_terms().map(|it| it.topology_key.as_str());
         let spread = self.spec.spread.iter().map(|it| it.topology_key.as_str());
-        let has_kin = !self.kin.is_empty();
-        let by_default = [HOSTNAME, ZONE].into_iter().filter(move |_| has_kin);
-        terms.chain(spread).chain(by_default)
+        let has_default_spread = !self.kin.is_empty();
+        let default_keys = [HOSTNAME, ZONE].into_iter().filter(move |_| has_default_spread);
+        terms.chain(spread).chain(default_keys)
     }
 }
 
-/// What a filter says of one node. A plugin may have several reasons.
+/// The result of filtering one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
+    /// The node passes the filter.
     Fits,
-    /// Why not, in the words that kube-scheduler prints.
+    /// The node is rejected for these reasons, in kube-scheduler's wording.
     Refused(Vec<String>),
 }
 
 impl Verdict {
-    pub fn refused(reason: impl Into<String>) -> Self {
+    pub fn rejected(reason: impl Into<String>) -> Self {
         Self::Refused(vec![reason.into()])
     }
 
     pub fn fits_if(fits: bool, reason: &str) -> Self {
-        if fits { Self::Fits } else { Self::refused(reason) }
+        if fits { Self::Fits } else { Self::rejected(reason) }
     }
 }
 
-/// Asks for the verdict on a node.
-pub type Ask<'a> = Box<dyn Fn(usize) -> Verdict + 'a>;
+/// Filters the node with the given index.
+pub type NodeFilterFn<'a> = Box<dyn Fn(usize) -> Verdict + 'a>;
 
-/// What pre-filter prepared.
-pub enum Prepared<'a> {
-    /// The plugin has nothing to say about this Pod.
+/// The result of PreFilter.
+pub enum PreFilterResult<'a> {
+    /// The plugin does not apply to this pod.
     Skip,
-    /// Each node has a verdict of its own.
-    Ask(Ask<'a>),
-    /// Nodes that look alike (`looks.rs`) have the same verdict: it reads no node's name, nor what its Pods are.
-    Alike(Ask<'a>),
-    /// No node will do, for a reason of the Pod's own.
+    /// Per-node filter: the function is called for each node.
+    Ask(NodeFilterFn<'a>),
+    /// Per-class filter: the function is called once per node equivalence class (`node_classes.rs`). It must not depend
+    /// on the node's name or on which pods run there.
+    Alike(NodeFilterFn<'a>),
+    /// Unschedulable: the pod fits on no node, for this reason.
     Nowhere(String),
 }
 
-/// What pre-score prepared.
-pub enum Scored<'a> {
+/// The result of PreScore.
+pub enum PreScoreResult<'a> {
+    /// The plugin does not apply to this pod.
     Skip,
+    /// Per-node score: the function is called for each node.
     Ask(Box<dyn Fn(usize) -> i64 + 'a>),
-    /// Nodes that look alike have the same score.
+    /// Per-class score: the function is called once per node equivalence class.
     Alike(Box<dyn Fn(usize) -> i64 + 'a>),
 }
 
-/// Something that happened which may let a refused Pod fit.
+/// A cluster event that may make a rejected pod schedulable (kube-scheduler's `ClusterEvent`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Hint {
+pub enum QueueingHint {
     NodeAdded,
     NodeChanged,
-    /// A Pod left a node, ended there, or became smaller.
+    /// A pod was deleted from a node, terminated, or reduced its requests.
     PodLeft,
-    /// A Pod came to a node, or its labels changed.
+    /// A pod was placed on a node, or its labels changed.
     PodPlaced,
-    /// A claim, a volume or a class of storage; or of devices.
+    /// A storage object (such as a PVC, PV or StorageClass) or a DRA object changed.
     StorageChanged,
 }
 
-/// Registered by name; says at which points it speaks.
+/// A scheduler plugin. It is registered by name, and returns itself for each extension point that it implements.
 pub trait Plugin: Send + Sync {
     fn name(&self) -> &'static str;
 
-    /// The same plugin, as the `args` of a profile's `pluginConfig` want it (`arguments::read` reads them).
-    fn configured(&self, _args: &Value) -> Result<Arc<dyn Plugin>, Fault> {
-        Err(Fault::new("", format!("{} takes no arguments", self.name())))
+    /// Returns the plugin configured with the `args` of a profile's `pluginConfig`. Parse them with `arguments::read`.
+    fn configured(&self, _args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
+        Err(ConfigFieldError::new("", format!("{} takes no arguments", self.name())))
     }
 
-    /// Adds to a Pod what the configuration says of all Pods, each time before it lines up.
-    fn complete(&self, _: &mut Seeker) {}
+    /// Applies the plugin's configured defaults to a pod each time before it is queued.
+    fn complete(&self, _: &mut PendingPod) {}
 
     fn filter(&self) -> Option<&dyn Filter> {
         None
@@ -155,93 +172,105 @@ pub trait Plugin: Send + Sync {
     }
 }
 
-/// Which of two waiting Pods goes first.
+/// The QueueSort extension point: orders the pending pods.
 pub trait QueueSort {
-    fn compare(&self, a: &Seeker, b: &Seeker) -> Ordering;
+    fn compare(&self, a: &PendingPod, b: &PendingPod) -> Ordering;
 }
 
-/// Pre-filter and filter.
+/// The PreFilter and Filter extension points.
 pub trait Filter {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a>;
-    /// What may undo a refusal of this plugin.
-    fn hints(&self) -> &'static [Hint];
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a>;
+    /// The events that may make a pod schedulable after this plugin rejected it.
+    fn hints(&self) -> &'static [QueueingHint];
 }
 
-/// Pre-score, score and normalise.
+/// The PreScore, Score and NormalizeScore extension points.
 pub trait Score {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns, fitting: &'a [usize]) -> Scored<'a>;
+    fn prepare<'a>(
+        &self,
+        pod: &'a PendingPod,
+        nodes: &'a NodeInfoCache,
+        feasible: &'a [usize],
+    ) -> PreScoreResult<'a>;
 
-    /// Brings the scores of all fitting nodes into 0..=100; they are there already unless a plugin says otherwise.
+    /// Normalizes the scores of all feasible nodes to 0..=100. The default assumes that they are in that range already.
     fn normalise(&self, scores: &mut [i64]) {
         debug_assert!(scores.iter().all(|it| (0..=SCORE_MAX).contains(it)));
     }
 
-    /// Whether a node's score is the same whichever others fit: `normalise` compares nothing.
+    /// Whether a node's score is independent of the other feasible nodes, that is, `normalise` does not compare scores.
     fn is_absolute(&self) -> bool {
         false
     }
 }
 
-/// What may be done when no node fits: others make room.
+/// The PostFilter extension point: preempts other pods when no node fits.
 pub trait PostFilter {
-    fn preempt(&self, at: &mut Attempt<'_>) -> Preemption;
+    fn preempt(&self, context: &mut PreemptionContext<'_>) -> PreemptionResult;
 
-    /// Asked in its place where extenders have a say: all that it would choose from. The error is why there is nothing.
-    fn rooms(&self, at: &mut Attempt<'_>) -> Result<Vec<Room>, Preemption> {
-        match self.preempt(at) {
-            Preemption::Room { node, victims } => Ok(vec![at.room(node, &victims, 0)]),
-            nothing => Err(nothing),
+    /// Finds preemption candidates. Called instead of `preempt` if extenders take part in preemption. Returns all
+    /// candidates, or the reason why there are none.
+    fn rooms(
+        &self,
+        context: &mut PreemptionContext<'_>,
+    ) -> Result<Vec<PreemptionCandidate>, PreemptionResult> {
+        match self.preempt(context) {
+            PreemptionResult::Room { node, victims } => {
+                Ok(vec![context.candidate(node, &victims, 0)])
+            }
+            failure => Err(failure),
         }
     }
 
-    /// Orders what extenders have left of them, the best first.
-    fn rank(&self, _: &mut [Room], _: &ClusterView) {}
+    /// Sorts the candidates that the extenders accepted, best first.
+    fn rank(&self, _: &mut [PreemptionCandidate], _: &ClusterCache) {}
 }
 
-/// Takes what the Pod will use beside the node's room, and gives it back when the Pod is not bound.
+/// The Reserve extension point: reserves resources other than node capacity, and releases them if the pod is not bound.
 pub trait Reserve {
-    fn reserve(&self, pod: &Seeker, node: &str) -> Verdict;
-    fn unreserve(&self, pod: &Seeker, node: &str);
+    fn reserve(&self, pod: &PendingPod, node: &str) -> Verdict;
+    fn unreserve(&self, pod: &PendingPod, node: &str);
 }
 
-/// The last word before binding.
+/// The Permit extension point: the last check before binding.
 pub trait Permit {
-    fn permit(&self, pod: &Seeker, node: &str) -> Verdict;
+    fn permit(&self, pod: &PendingPod, node: &str) -> Verdict;
 }
 
-/// What must be so in the cluster before a Pod is bound to its node, such as that its volumes are there.
+/// The PreBind extension point: work that must finish before the pod is bound, such as provisioning its volumes.
 pub trait PreBind {
-    /// Asked when the node is chosen, and from then on until it says `Ready`. The Pod keeps its room there meanwhile.
-    fn before(&self, pod: &Seeker, nodes: &Columns, node: usize) -> Before;
+    /// Runs PreBind. Called once the node is chosen, and again until it returns `Ready`. The pod stays assumed on the
+    /// node meanwhile.
+    fn before(&self, pod: &PendingPod, nodes: &NodeInfoCache, node: usize) -> PreBindStatus;
 
-    /// After this time another node is looked for.
+    /// The PreBind timeout, after which the pod is scheduled again.
     fn wait_max(&self) -> Duration {
         Duration::from_secs(600)
     }
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Before {
+pub enum PreBindStatus {
     Ready,
-    /// These must be asked of the API; without any, others are at work.
-    Waits(Vec<Change>),
-    /// The Pod needs another node.
+    /// Pending. The scheduler sends these patches; with an empty list, it only waits for another controller.
+    Waits(Vec<PreBindPatch>),
+    /// Failed. The pod cannot run on this node and must be scheduled again.
     Never,
 }
 
-/// A merge patch for an object, as it was seen.
+/// A merge patch, with the object's UID and `resourceVersion` as preconditions.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Change {
+pub struct PreBindPatch {
     pub key: Key,
     pub patch: Value,
     pub subresource: Option<&'static str>,
-    /// The claim that gets this volume by it.
+    /// The PVC to which this patch binds the volume.
     pub promises: Option<Key>,
-    /// Devices that this claim gets by it.
+    /// The devices that this patch allocates to the ResourceClaim.
     pub takes: Vec<DeviceId>,
 }
 
-impl Change {
+impl PreBindPatch {
     pub fn new(object: &Meta, mut patch: Value) -> Self {
         patch["metadata"]["uid"] = object.uid.as_str().into();
         patch["metadata"]["resourceVersion"] = object.revision.to_string().into();
@@ -255,26 +284,29 @@ impl Change {
     }
 }
 
-/// Bind and post-bind: what is asked of the API, and who hears of it.
+/// The Bind and PostBind extension points.
 pub trait Bind {
-    /// The body for `pods/binding`; `None` leaves it to the next plugin.
-    fn bind(&self, pod: &Seeker, node: &str) -> Option<Value>;
+    /// Returns the body for `pods/binding`, or `None` to defer to the next plugin.
+    fn bind(&self, pod: &PendingPod, node: &str) -> Option<Value>;
 
-    fn post_bind(&self, _: &Seeker, _: &str) {}
+    fn post_bind(&self, _: &PendingPod, _: &str) {}
 }
 
-/// Scales to 0..=100 by the largest; reversed, the largest gets 0 (framework helper, DefaultNormalizeScore).
-pub fn normalise_by_largest(scores: &mut [i64], most: Most) {
+/// Scales the scores to 0..=100 relative to the largest. With `HighestScore::Worst`, the largest becomes 0 (Kubernetes'
+/// DefaultNormalizeScore).
+pub fn normalize_by_max(scores: &mut [i64], highest: HighestScore) {
     let largest = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
         let scaled = if largest == 0 { 0 } else { SCORE_MAX * *score / largest };
-        *score = if most == Most::Worst { SCORE_MAX - scaled } else { scaled };
+        *score = if highest == HighestScore::Worst { SCORE_MAX - scaled } else { scaled };
     }
 }
 
-/// What the largest raw score means.
+/// Whether the highest raw score is the best or the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Most {
+pub enum HighestScore {
+    /// The node with the highest raw score ranks first.
     Best,
+    /// The node with the highest raw score ranks last.
     Worst,
 }

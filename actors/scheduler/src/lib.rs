@@ -1,42 +1,56 @@
-//! The scheduler: framework, plugins, columns, and its shell.
+//! The scheduler: framework, plugins, node cache and actor.
 //!
-//! Pure but for the shell: `Scheduler::step` takes the view's changes and the time and says which Pods to bind where and
-//! what to tell of the others. Nodes are columns, updated by each change; those that look alike are judged once.
+//! Only the actor does IO. `Scheduler::step` takes the cache's changes and the current time, and returns the bindings
+//! to request and the reasons why other pods are unschedulable. Each change updates the node cache incrementally, and
+//! equivalent nodes are evaluated only once.
 
-pub mod arguments;
 #[cfg(feature = "shell")]
-mod ask;
-pub mod columns;
+mod api_client;
+pub mod arguments;
 pub mod config;
 pub mod cycle;
+mod default_plugins;
+mod deprecated;
 pub mod devices;
 pub mod extender;
-pub mod figures;
+#[cfg(feature = "shell")]
+mod extender_client;
+pub mod fit_error;
 pub mod framework;
-pub mod herds;
-pub mod looks;
+pub mod metrics;
+pub mod node_cache;
+pub mod node_classes;
 pub mod nominated;
 #[cfg(feature = "shell")]
 mod outbox;
 pub mod plugins;
-pub mod profile;
+pub mod pod_groups;
 pub mod queue;
-pub mod refusal;
-mod rest;
+#[cfg(feature = "shell")]
+mod request_messages;
 pub mod scheduler;
 #[cfg(feature = "shell")]
 mod scheduler_actor;
-#[cfg(feature = "shell")]
-mod send;
 pub mod storage;
-pub mod trial;
+mod throttle;
 
-pub use arguments::Fault;
-pub use columns::Columns;
-pub use config::Configuration;
-pub use cycle::{Choice, Evaluations};
-pub use framework::{Filter, Plugin, Score, Verdict};
-pub use profile::{PluginConfig, PluginSet, Point, Profile, ProfileError, Registry};
-pub use scheduler::{BindRequest, Scheduler, Told};
+pub use arguments::ConfigFieldError;
+pub use config::SchedulerConfiguration;
+pub use cycle::{EvaluationState, ScheduleResult};
+pub use framework::{Filter, Plugin, Score, Verdict, dry_run, profile};
+pub use node_cache::NodeInfoCache;
+pub use profile::{ExtensionPoint, PluginConfig, PluginRegistry, PluginSet, Profile, ProfileError};
+pub use scheduler::{BindRequest, Scheduler, SchedulingOutcome};
 #[cfg(feature = "shell")]
 pub use scheduler_actor::start;
+
+#[allow(deprecated)]
+pub use crate::deprecated::{
+    Choice, Columns, Configuration, Evaluations, Fault, Point, Registry, Told, figures, herds,
+    looks, refusal, trial,
+};
+
+#[deprecated(note = "renamed to `node_cache`")]
+pub mod columns {
+    pub use crate::node_cache::*;
+}

@@ -1,22 +1,27 @@
-//! Pods that were promised room on a node whose victims are still leaving: others of no higher priority leave it to them.
+//! Pods nominated to a node while their preemption victims terminate. Pods of equal or lower priority cannot take that
+//! capacity.
 //!
-//! What the scheduler decides counts at once; `status.nominatedNodeName` changes it when the view shows another value.
+//! The scheduler's own nominations apply immediately. They are overridden when the cache shows a change of
+//! `status.nominatedNodeName`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::{Changed, Object, Pod};
+use kactor_view::{Object, ObjectChange, Pod};
 
-use crate::columns::{Placed, placed};
+use crate::node_cache::{PlacedPod, to_placed_pod};
+
+#[allow(deprecated)]
+pub use crate::deprecated::Nominated;
 
 #[derive(Debug, Default)]
-pub struct Nominated {
-    by_node: BTreeMap<Arc<str>, BTreeMap<Key, Placed>>,
+pub struct NominatedPods {
+    by_node: BTreeMap<Arc<str>, BTreeMap<Key, PlacedPod>>,
     node_of: BTreeMap<Key, Arc<str>>,
 }
 
-impl Nominated {
+impl NominatedPods {
     pub fn is_empty(&self) -> bool {
         self.node_of.is_empty()
     }
@@ -25,14 +30,14 @@ impl Nominated {
         self.node_of.get(pod)
     }
 
-    pub fn on(&self, node: &str) -> impl Iterator<Item = &Placed> {
+    pub fn on(&self, node: &str) -> impl Iterator<Item = &PlacedPod> {
         self.by_node.get(node).into_iter().flat_map(BTreeMap::values)
     }
 
     pub fn put(&mut self, pod: &Pod, node: &Arc<str>) {
         let key = pod.meta.key.clone();
         self.remove(&key);
-        self.by_node.entry(node.clone()).or_default().insert(key.clone(), placed(pod));
+        self.by_node.entry(node.clone()).or_default().insert(key.clone(), to_placed_pod(pod));
         self.node_of.insert(key, node.clone());
     }
 
@@ -46,19 +51,19 @@ impl Nominated {
         }
     }
 
-    pub fn apply(&mut self, changed: &Changed) {
-        let said = |it: &Option<Object>| it.as_ref()?.as_pod()?.nominated.clone();
-        match changed.after.as_ref().and_then(Object::as_pod) {
+    pub fn apply(&mut self, change: &ObjectChange) {
+        let nominated_node = |it: &Option<Object>| it.as_ref()?.as_pod()?.nominated.clone();
+        match change.after.as_ref().and_then(Object::as_pod) {
             Some(pod) if pod.node.is_none() && pod.is_active() => {
-                if said(&changed.before) == pod.nominated {
+                if nominated_node(&change.before) == pod.nominated {
                     return;
                 }
                 match &pod.nominated {
                     Some(node) => self.put(pod, node),
-                    None => self.remove(&changed.key),
+                    None => self.remove(&change.key),
                 }
             }
-            _ => self.remove(&changed.key),
+            _ => self.remove(&change.key),
         }
     }
 }

@@ -1,54 +1,59 @@
-//! Requests that wait their turn: few are under way at once, and of one key only the newest is sent.
+//! A request queue that limits the number of requests in flight and sends only the newest request per key.
 //!
-//! Nodes' requests wait on the same lane. Behind thousands of the scheduler's they would not be heard in time, and each node
-//! that counts as lost has more Pods refused.
+//! The API handles the requests of nodes on the same executor. Without the limit, those would time out behind thousands
+//! of scheduler requests, their nodes would be marked unreachable, and more pods would become unschedulable.
 
 use std::collections::BTreeMap;
 
 #[derive(Debug)]
 pub(crate) struct Outbox<K, T> {
-    line: BTreeMap<u64, (K, T)>,
-    places: BTreeMap<K, u64>,
-    n_ever: u64,
-    /// How many more may be under way.
-    room: usize,
+    queue: BTreeMap<u64, (K, T)>,
+    positions: BTreeMap<K, u64>,
+    last_position: u64,
+    /// How many more requests may be in flight.
+    free_slots: usize,
 }
 
 impl<K: Ord + Clone, T> Outbox<K, T> {
-    pub fn new(at_once: usize) -> Self {
-        Self { line: BTreeMap::new(), places: BTreeMap::new(), n_ever: 0, room: at_once }
-    }
-
-    /// It takes the place of what waits under this key.
-    pub fn put(&mut self, key: K, request: T) {
-        self.n_ever += 1;
-        let place = *self.places.entry(key.clone()).or_insert(self.n_ever);
-        self.line.insert(place, (key, request));
-    }
-
-    pub fn forget(&mut self, key: &K) {
-        if let Some(place) = self.places.remove(key) {
-            self.line.remove(&place);
+    pub fn new(max_in_flight: usize) -> Self {
+        Self {
+            queue: BTreeMap::new(),
+            positions: BTreeMap::new(),
+            last_position: 0,
+            free_slots: max_in_flight,
         }
     }
 
-    /// Forgets all that waits; what is under way still ends.
-    pub fn clear(&mut self) {
-        self.line.clear();
-        self.places.clear();
+    /// Queues a request. It replaces a queued request with the same key and keeps that position.
+    pub fn put(&mut self, key: K, request: T) {
+        self.last_position += 1;
+        let position = *self.positions.entry(key.clone()).or_insert(self.last_position);
+        self.queue.insert(position, (key, request));
     }
 
-    /// The one that waits longest, if there is room. It is under way until `ended`.
+    pub fn forget(&mut self, key: &K) {
+        if let Some(position) = self.positions.remove(key) {
+            self.queue.remove(&position);
+        }
+    }
+
+    /// Drops all queued requests. Requests in flight must still call `finish`.
+    pub fn clear(&mut self) {
+        self.queue.clear();
+        self.positions.clear();
+    }
+
+    /// Takes the oldest request if a slot is free. The slot is in use until `finish`.
     pub fn take(&mut self) -> Option<T> {
-        let room = self.room.checked_sub(1)?;
-        let (_, (key, request)) = self.line.pop_first()?;
-        self.places.remove(&key);
-        self.room = room;
+        let free_slots = self.free_slots.checked_sub(1)?;
+        let (_, (key, request)) = self.queue.pop_first()?;
+        self.positions.remove(&key);
+        self.free_slots = free_slots;
         Some(request)
     }
 
-    pub fn ended(&mut self) {
-        self.room += 1;
+    pub fn finish(&mut self) {
+        self.free_slots += 1;
     }
 }
 
@@ -56,36 +61,36 @@ impl<K: Ord + Clone, T> Outbox<K, T> {
 mod tests {
     use super::*;
 
-    fn taken(outbox: &mut Outbox<char, u32>) -> Vec<u32> {
+    fn take_all(outbox: &mut Outbox<char, u32>) -> Vec<u32> {
         std::iter::from_fn(|| outbox.take()).collect()
     }
 
     #[test]
-    fn few_are_under_way_and_of_a_key_the_newest_goes_in_the_place_of_the_first() {
+    fn limits_in_flight_and_replaces_by_key() {
         let mut outbox = Outbox::new(2);
         for (key, request) in [('d', 1), ('c', 2), ('b', 3), ('a', 4), ('e', 5), ('b', 6)] {
             outbox.put(key, request);
         }
-        assert_eq!(taken(&mut outbox), [1, 2]);
+        assert_eq!(take_all(&mut outbox), [1, 2]);
         outbox.forget(&'a');
         outbox.put('d', 7);
-        outbox.ended();
-        assert_eq!(taken(&mut outbox), [6]);
-        outbox.ended();
-        outbox.ended();
-        assert_eq!(taken(&mut outbox), [5, 7]);
+        outbox.finish();
+        assert_eq!(take_all(&mut outbox), [6]);
+        outbox.finish();
+        outbox.finish();
+        assert_eq!(take_all(&mut outbox), [5, 7]);
     }
 
     #[test]
-    fn what_is_under_way_counts_after_the_rest_was_forgotten() {
+    fn clear_keeps_in_flight_slots() {
         let mut outbox = Outbox::new(1);
         outbox.put('a', 1);
         outbox.put('b', 2);
-        assert_eq!(taken(&mut outbox), [1]);
+        assert_eq!(take_all(&mut outbox), [1]);
         outbox.clear();
         outbox.put('c', 3);
-        assert!(taken(&mut outbox).is_empty());
-        outbox.ended();
-        assert_eq!(taken(&mut outbox), [3]);
+        assert!(take_all(&mut outbox).is_empty());
+        outbox.finish();
+        assert_eq!(take_all(&mut outbox), [3]);
     }
 }

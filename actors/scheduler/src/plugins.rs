@@ -1,4 +1,4 @@
-//! The default plugins, one file each where there is something to say.
+//! The default plugins. The trivial ones are defined here.
 
 pub mod affinity;
 pub mod dynamic_resources;
@@ -14,9 +14,9 @@ use std::cmp::Ordering;
 
 use serde_json::{Value, json};
 
-use crate::framework::{Bind, Plugin, QueueSort, Seeker};
+use crate::framework::{Bind, PendingPod, Plugin, QueueSort};
 
-/// The highest priority first, then who waits longest.
+/// Sorts by priority (highest first), then by creation time.
 pub struct PrioritySort;
 
 impl Plugin for PrioritySort {
@@ -30,7 +30,7 @@ impl Plugin for PrioritySort {
 }
 
 impl QueueSort for PrioritySort {
-    fn compare(&self, a: &Seeker, b: &Seeker) -> Ordering {
+    fn compare(&self, a: &PendingPod, b: &PendingPod) -> Ordering {
         b.spec
             .priority
             .cmp(&a.spec.priority)
@@ -39,7 +39,7 @@ impl QueueSort for PrioritySort {
     }
 }
 
-/// Binds by `pods/binding`.
+/// Binds through the `pods/binding` subresource.
 pub struct DefaultBinder;
 
 impl Plugin for DefaultBinder {
@@ -53,7 +53,7 @@ impl Plugin for DefaultBinder {
 }
 
 impl Bind for DefaultBinder {
-    fn bind(&self, pod: &Seeker, node: &str) -> Option<Value> {
+    fn bind(&self, pod: &PendingPod, node: &str) -> Option<Value> {
         Some(json!({
             "apiVersion": "v1",
             "kind": "Binding",

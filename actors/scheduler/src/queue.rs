@@ -1,19 +1,23 @@
-//! Pods that wait for a node: ready to be tried, backing off, or refused until something changes that may help.
+//! The scheduling queue. A pending pod is active, backing off, or unschedulable until a relevant cluster event.
 //!
-//! A refused Pod remembers which plugins refused it and wakes by their hints only, and after five minutes in any case.
-//! A woken Pod still serves its back-off: by default 1 s, doubled with each attempt up to 10 s (kubernetes scheduling queue).
+//! An unschedulable pod records the plugins that rejected it. It is requeued by those plugins' queueing hints, or after
+//! five minutes. A requeued pod still waits out its backoff, which by default starts at 1 s and doubles with each
+//! attempt up to 10 s, as in Kubernetes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kactor_protocol::store::Key;
 
-use crate::framework::{Hint, Seeker};
+use crate::framework::{PendingPod, QueueingHint};
 
-/// Longest that a Pod stays refused without being tried again.
+#[allow(deprecated)]
+pub use crate::deprecated::Queue;
+
+/// The longest time that a pod stays unschedulable without a retry.
 const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(300);
 
-/// How long a Pod is left alone after it was tried: at first `min`, then twice as long each time, up to `max`.
+/// The delay after a failed attempt. It starts at `min` and doubles up to `max`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackOff {
     pub min: Duration,
@@ -27,7 +31,7 @@ impl Default for BackOff {
 }
 
 impl BackOff {
-    fn after(self, attempts: u32) -> Duration {
+    fn delay_after(self, attempts: u32) -> Duration {
         match attempts {
             0 => Duration::ZERO,
             _ => self.min.saturating_mul(2_u32.pow((attempts - 1).min(31))).min(self.max),
@@ -36,64 +40,64 @@ impl BackOff {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum State {
+enum QueueState {
     Active,
     BackingOff,
     Unschedulable {
         plugins: BTreeSet<&'static str>,
     },
-    /// Being tried, or being bound.
+    /// Being scheduled or bound.
     InFlight,
 }
 
 #[derive(Debug)]
-struct Waiting {
-    seeker: Seeker,
-    state: State,
+struct QueuedPod {
+    pod: PendingPod,
+    state: QueueState,
     attempts: u32,
-    tried_at: Duration,
+    last_attempt_at: Duration,
 }
 
-/// Pods by what they wait for, so that a step costs what it changes and not what waits.
+/// Indexes the pods by state, so that a step's cost does not depend on the queue length.
 #[derive(Debug, Default)]
-struct Lines {
+struct QueueIndex {
     active: BTreeSet<Key>,
-    /// Those that time makes ready, by when it does.
+    /// Pods that become active at a known time, ordered by that time.
     by_time: BTreeSet<(Duration, Key)>,
-    /// By the plugins that refused them: a hint is held against those, not against each Pod.
-    refused: BTreeMap<BTreeSet<&'static str>, BTreeSet<Key>>,
+    /// Unschedulable pods, grouped by the plugins that rejected them, so that a hint is checked once per group.
+    unschedulable: BTreeMap<BTreeSet<&'static str>, BTreeSet<Key>>,
     back_off: BackOff,
 }
 
-impl Lines {
-    fn enter(&mut self, key: &Key, waiting: &Waiting) {
-        match (&waiting.state, waiting.ripe_at(self.back_off)) {
-            (State::Active, _) => {
+impl QueueIndex {
+    fn insert(&mut self, key: &Key, entry: &QueuedPod) {
+        match (&entry.state, entry.active_at(self.back_off)) {
+            (QueueState::Active, _) => {
                 self.active.insert(key.clone());
             }
-            (state, Some(at)) => {
-                self.by_time.insert((at, key.clone()));
-                if let State::Unschedulable { plugins } = state {
-                    self.refused.entry(plugins.clone()).or_default().insert(key.clone());
+            (state, Some(active_at)) => {
+                self.by_time.insert((active_at, key.clone()));
+                if let QueueState::Unschedulable { plugins } = state {
+                    self.unschedulable.entry(plugins.clone()).or_default().insert(key.clone());
                 }
             }
             (_, None) => {}
         }
     }
 
-    fn leave(&mut self, key: &Key, waiting: &Waiting) {
-        match (&waiting.state, waiting.ripe_at(self.back_off)) {
-            (State::Active, _) => {
+    fn remove(&mut self, key: &Key, entry: &QueuedPod) {
+        match (&entry.state, entry.active_at(self.back_off)) {
+            (QueueState::Active, _) => {
                 self.active.remove(key);
             }
-            (state, Some(at)) => {
-                self.by_time.remove(&(at, key.clone()));
-                if let State::Unschedulable { plugins } = state
-                    && let Some(alike) = self.refused.get_mut(plugins)
+            (state, Some(active_at)) => {
+                self.by_time.remove(&(active_at, key.clone()));
+                if let QueueState::Unschedulable { plugins } = state
+                    && let Some(keys) = self.unschedulable.get_mut(plugins)
                 {
-                    alike.remove(key);
-                    if alike.is_empty() {
-                        self.refused.remove(plugins);
+                    keys.remove(key);
+                    if keys.is_empty() {
+                        self.unschedulable.remove(plugins);
                     }
                 }
             }
@@ -103,55 +107,57 @@ impl Lines {
 }
 
 #[derive(Debug, Default)]
-pub struct Queue {
-    pods: BTreeMap<Key, Waiting>,
-    lines: Lines,
+pub struct SchedulingQueue {
+    pods: BTreeMap<Key, QueuedPod>,
+    index: QueueIndex,
 }
 
-impl Queue {
-    pub fn new(back_off: BackOff) -> Self {
-        Self { pods: BTreeMap::new(), lines: Lines { back_off, ..Lines::default() } }
+impl SchedulingQueue {
+    pub fn new(backoff: BackOff) -> Self {
+        Self {
+            pods: BTreeMap::new(),
+            index: QueueIndex { back_off: backoff, ..QueueIndex::default() },
+        }
     }
 
-    /// A Pod that wants a node, new or changed. A changed spec is tried at once; else its place is kept.
-    pub fn put(&mut self, seeker: Seeker) {
-        let key = seeker.key.clone();
+    /// Adds or updates a pending pod. A change of its spec or labels requeues it if it is unschedulable.
+    pub fn put(&mut self, pod: PendingPod) {
+        let key = pod.key.clone();
         match self.pods.get_mut(&key) {
-            Some(known) if known.seeker.uid == seeker.uid => {
-                let is_same =
-                    known.seeker.spec == seeker.spec && known.seeker.labels == seeker.labels;
-                known.seeker = seeker;
+            Some(existing) if existing.pod.uid == pod.uid => {
+                let is_same = existing.pod.spec == pod.spec && existing.pod.labels == pod.labels;
+                existing.pod = pod;
                 if !is_same {
-                    self.wake(&key);
+                    self.requeue_if_unschedulable(&key);
                 }
             }
             _ => {
                 self.remove(&key);
-                let (state, tried_at) = (State::Active, Duration::ZERO);
-                let waiting = Waiting { seeker, state, attempts: 0, tried_at };
-                self.lines.enter(&key, &waiting);
-                self.pods.insert(key, waiting);
+                let (state, last_attempt_at) = (QueueState::Active, Duration::ZERO);
+                let entry = QueuedPod { pod, state, attempts: 0, last_attempt_at };
+                self.index.insert(&key, &entry);
+                self.pods.insert(key, entry);
             }
         }
     }
 
-    pub fn remove(&mut self, key: &Key) -> Option<Seeker> {
-        let waiting = self.pods.remove(key)?;
-        self.lines.leave(key, &waiting);
-        Some(waiting.seeker)
+    pub fn remove(&mut self, key: &Key) -> Option<PendingPod> {
+        let entry = self.pods.remove(key)?;
+        self.index.remove(key, &entry);
+        Some(entry.pod)
     }
 
-    /// The one way from state to state.
-    fn change(&mut self, key: &Key, change: impl FnOnce(&mut Waiting)) {
-        if let Some(waiting) = self.pods.get_mut(key) {
-            self.lines.leave(key, waiting);
-            change(waiting);
-            self.lines.enter(key, waiting);
+    /// Updates an entry and keeps the index consistent. All state transitions go through here.
+    fn update(&mut self, key: &Key, change: impl FnOnce(&mut QueuedPod)) {
+        if let Some(entry) = self.pods.get_mut(key) {
+            self.index.remove(key, entry);
+            change(entry);
+            self.index.insert(key, entry);
         }
     }
 
-    pub fn get(&self, key: &Key) -> Option<&Seeker> {
-        self.pods.get(key).map(|it| &it.seeker)
+    pub fn get(&self, key: &Key) -> Option<&PendingPod> {
+        self.pods.get(key).map(|it| &it.pod)
     }
 
     pub fn len(&self) -> usize {
@@ -162,92 +168,95 @@ impl Queue {
         self.pods.is_empty()
     }
 
-    /// How many are active, backing off, refused and in flight.
+    /// The number of active, backing off, unschedulable and in-flight pods.
     pub fn counts(&self) -> [usize; 4] {
-        let (n_active, n_timed) = (self.lines.active.len(), self.lines.by_time.len());
-        let n_refused: usize = self.lines.refused.values().map(BTreeSet::len).sum();
-        [n_active, n_timed - n_refused, n_refused, self.pods.len() - n_active - n_timed]
+        let (n_active, n_timed) = (self.index.active.len(), self.index.by_time.len());
+        let n_unschedulable: usize = self.index.unschedulable.values().map(BTreeSet::len).sum();
+        [n_active, n_timed - n_unschedulable, n_unschedulable, self.pods.len() - n_active - n_timed]
     }
 
-    /// Takes up to `max` Pods to be tried now, in the order of `compare`.
+    /// Takes up to `max` active pods, ordered by `compare`, and marks them as in flight.
     pub fn take(
         &mut self,
         now: Duration,
         max: usize,
-        compare: impl Fn(&Seeker, &Seeker) -> std::cmp::Ordering,
-    ) -> Vec<Seeker> {
-        self.ripen(now);
-        let ready = self.lines.active.iter().filter_map(|it| self.pods.get(it));
-        let mut ready: Vec<&Seeker> = ready.map(|it| &it.seeker).collect();
+        compare: impl Fn(&PendingPod, &PendingPod) -> std::cmp::Ordering,
+    ) -> Vec<PendingPod> {
+        self.activate_due_pods(now);
+        let ready = self.index.active.iter().filter_map(|it| self.pods.get(it));
+        let mut ready: Vec<&PendingPod> = ready.map(|it| &it.pod).collect();
         if ready.len() > max {
             ready.select_nth_unstable_by(max, |a, b| compare(a, b));
             ready.truncate(max);
         }
         ready.sort_by(|a, b| compare(a, b));
-        let taken: Vec<Seeker> = ready.into_iter().cloned().collect();
-        for seeker in &taken {
-            self.change(&seeker.key, |waiting| {
-                waiting.state = State::InFlight;
-                waiting.attempts += 1;
-                waiting.tried_at = now;
+        let taken: Vec<PendingPod> = ready.into_iter().cloned().collect();
+        for pod in &taken {
+            self.update(&pod.key, |entry| {
+                entry.state = QueueState::InFlight;
+                entry.attempts += 1;
+                entry.last_attempt_at = now;
             });
         }
         taken
     }
 
-    /// No node would do.
-    pub fn refused(&mut self, key: &Key, plugins: BTreeSet<&'static str>) {
-        self.change(key, |it| it.state = State::Unschedulable { plugins });
+    /// Marks the pod as rejected by these plugins.
+    pub fn mark_unschedulable(&mut self, key: &Key, plugins: BTreeSet<&'static str>) {
+        self.update(key, |it| it.state = QueueState::Unschedulable { plugins });
     }
 
-    /// It was to be bound and was not: tried again after its back-off.
-    pub fn put_back(&mut self, key: &Key) {
-        self.change(key, |it| it.state = State::BackingOff);
+    /// Retries the pod after its backoff.
+    pub fn requeue(&mut self, key: &Key) {
+        self.update(key, |it| it.state = QueueState::BackingOff);
     }
 
-    /// What it waited for will not come: tried again after its back-off if it was refused.
-    pub fn wake(&mut self, key: &Key) {
-        if self.pods.get(key).is_some_and(|it| matches!(it.state, State::Unschedulable { .. })) {
-            self.put_back(key);
+    /// Retries the pod after its backoff if it is unschedulable.
+    pub fn requeue_if_unschedulable(&mut self, key: &Key) {
+        if self.pods.get(key).is_some_and(|it| matches!(it.state, QueueState::Unschedulable { .. }))
+        {
+            self.requeue(key);
         }
     }
 
-    /// Something happened: wakes those whose refusals it may undo. `hints_of` names a plugin's hints.
-    pub fn hint(&mut self, hint: Hint, hints_of: impl Fn(&str) -> &'static [Hint]) {
-        let helps = |plugins: &BTreeSet<&'static str>| match plugins.is_empty() {
-            // Without a plugin there was no node at all: only a new one helps.
-            true => hint == Hint::NodeAdded,
+    /// Requeues the unschedulable pods that this event may help. `hints_of` returns a plugin's hints.
+    pub fn hint(&mut self, hint: QueueingHint, hints_of: impl Fn(&str) -> &'static [QueueingHint]) {
+        let may_help = |plugins: &BTreeSet<&'static str>| match plugins.is_empty() {
+            // No plugin rejected the pod, so the cluster had no nodes: only a new node helps.
+            true => hint == QueueingHint::NodeAdded,
             false => plugins.iter().any(|it| hints_of(it).contains(&hint)),
         };
-        let helped = self.lines.refused.iter().filter(|it| helps(it.0));
-        let helped: Vec<Key> = helped.flat_map(|it| it.1).cloned().collect();
-        helped.iter().for_each(|it| self.put_back(it));
+        let requeued = self.index.unschedulable.iter().filter(|it| may_help(it.0));
+        let requeued: Vec<Key> = requeued.flat_map(|it| it.1).cloned().collect();
+        requeued.iter().for_each(|it| self.requeue(it));
     }
 
-    /// When a Pod next becomes ready by time alone.
+    /// The next time at which a pod becomes active without an event.
     pub fn next_deadline(&self) -> Option<Duration> {
-        match self.lines.active.is_empty() {
-            true => self.lines.by_time.first().map(|it| it.0),
+        match self.index.active.is_empty() {
+            true => self.index.by_time.first().map(|it| it.0),
             false => Some(Duration::ZERO),
         }
     }
 
-    fn ripen(&mut self, now: Duration) {
-        while let Some((at, key)) = self.lines.by_time.first().cloned()
-            && at <= now
+    fn activate_due_pods(&mut self, now: Duration) {
+        while let Some((active_at, key)) = self.index.by_time.first().cloned()
+            && active_at <= now
         {
-            self.change(&key, |it| it.state = State::Active);
+            self.update(&key, |it| it.state = QueueState::Active);
         }
     }
 }
 
-impl Waiting {
-    fn ripe_at(&self, back_off: BackOff) -> Option<Duration> {
+impl QueuedPod {
+    fn active_at(&self, backoff: BackOff) -> Option<Duration> {
         match self.state {
-            State::Active => Some(Duration::ZERO),
-            State::BackingOff => Some(self.tried_at + back_off.after(self.attempts)),
-            State::Unschedulable { .. } => Some(self.tried_at + UNSCHEDULABLE_MAX),
-            State::InFlight => None,
+            QueueState::Active => Some(Duration::ZERO),
+            QueueState::BackingOff => {
+                Some(self.last_attempt_at + backoff.delay_after(self.attempts))
+            }
+            QueueState::Unschedulable { .. } => Some(self.last_attempt_at + UNSCHEDULABLE_MAX),
+            QueueState::InFlight => None,
         }
     }
 }
@@ -258,81 +267,81 @@ mod tests {
     use crate::profile::Profile;
     use kactor_view::fixture;
 
-    fn s(seconds: u64) -> Duration {
+    fn secs(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
 
-    fn queue(pods: &str) -> (Queue, Profile) {
-        let mut queue = Queue::default();
-        for pod in fixture::parse(pods).view().pods().iter() {
-            queue.put(Seeker::new(pod, Vec::new()));
+    fn build_queue(pods: &str) -> (SchedulingQueue, Profile) {
+        let mut queue = SchedulingQueue::default();
+        for object in fixture::parse(pods).cache().pods().iter() {
+            queue.put(PendingPod::new(object, Vec::new()));
         }
         (queue, Profile::default_scheduler())
     }
 
-    fn take(queue: &mut Queue, profile: &Profile, now: Duration) -> Vec<String> {
+    fn take(queue: &mut SchedulingQueue, profile: &Profile, now: Duration) -> Vec<String> {
         let taken = queue.take(now, 9, |a, b| profile.compare(a, b));
         taken.into_iter().map(|it| it.key.name().to_owned()).collect()
     }
 
     #[test]
-    fn priority_first_then_who_waits_longest() {
+    fn orders_by_priority_then_age() {
         let (mut queue, profile) =
-            queue("pod/a created=5\npod/b created=3\npod/c created=9 .spec.priority=10");
-        assert_eq!(take(&mut queue, &profile, s(0)), ["c", "b", "a"]);
+            build_queue("pod/a created=5\npod/b created=3\npod/c created=9 .spec.priority=10");
+        assert_eq!(take(&mut queue, &profile, secs(0)), ["c", "b", "a"]);
     }
 
     #[test]
-    fn a_refused_pod_wakes_by_its_plugins_hints_and_serves_its_back_off() {
-        let (mut queue, profile) = queue("pod/a");
-        let hints: fn(&str) -> &'static [Hint] = |_| &[Hint::PodLeft];
+    fn hint_requeues_unschedulable_pod_after_backoff() {
+        let (mut queue, profile) = build_queue("pod/a");
+        let hints: fn(&str) -> &'static [QueueingHint] = |_| &[QueueingHint::PodLeft];
         let key = fixture::key_of("pod/a");
-        take(&mut queue, &profile, s(10));
-        queue.refused(&key, ["NodeResourcesFit"].into());
-        queue.hint(Hint::NodeChanged, hints);
-        assert!(take(&mut queue, &profile, s(20)).is_empty());
-        assert_eq!(queue.next_deadline(), Some(s(310)));
-        queue.hint(Hint::PodLeft, hints);
-        assert_eq!(queue.next_deadline(), Some(s(11)));
+        take(&mut queue, &profile, secs(10));
+        queue.mark_unschedulable(&key, ["NodeResourcesFit"].into());
+        queue.hint(QueueingHint::NodeChanged, hints);
+        assert!(take(&mut queue, &profile, secs(20)).is_empty());
+        assert_eq!(queue.next_deadline(), Some(secs(310)));
+        queue.hint(QueueingHint::PodLeft, hints);
+        assert_eq!(queue.next_deadline(), Some(secs(11)));
         assert!(take(&mut queue, &profile, Duration::from_millis(10_999)).is_empty());
-        assert_eq!(take(&mut queue, &profile, s(11)), ["a"]);
-        queue.put_back(&key);
-        assert_eq!(queue.next_deadline(), Some(s(13)), "twice as long the second time");
+        assert_eq!(take(&mut queue, &profile, secs(11)), ["a"]);
+        queue.requeue(&key);
+        assert_eq!(queue.next_deadline(), Some(secs(13)), "the second backoff is twice as long");
     }
 
     #[test]
-    fn a_hint_is_held_against_each_set_of_plugins_once() {
-        let (mut queue, profile) = queue("pod/a\npod/b\npod/c\npod/d");
-        take(&mut queue, &profile, s(0));
+    fn checks_hint_once_per_plugin_set() {
+        let (mut queue, profile) = build_queue("pod/a\npod/b\npod/c\npod/d");
+        take(&mut queue, &profile, secs(0));
         for (pod, plugin) in [("pod/a", "x"), ("pod/b", "x"), ("pod/c", "y")] {
-            queue.refused(&fixture::key_of(pod), [plugin].into());
+            queue.mark_unschedulable(&fixture::key_of(pod), [plugin].into());
         }
         assert_eq!(queue.counts(), [0, 0, 3, 1]);
-        let n_asked = std::cell::Cell::new(0);
-        queue.hint(Hint::PodLeft, |plugin| {
-            n_asked.set(n_asked.get() + 1);
-            if plugin == "x" { &[Hint::PodLeft] } else { &[] }
+        let n_calls = std::cell::Cell::new(0);
+        queue.hint(QueueingHint::PodLeft, |plugin| {
+            n_calls.set(n_calls.get() + 1);
+            if plugin == "x" { &[QueueingHint::PodLeft] } else { &[] }
         });
-        assert_eq!((n_asked.get(), queue.counts()), (2, [0, 2, 1, 1]));
+        assert_eq!((n_calls.get(), queue.counts()), (2, [0, 2, 1, 1]));
     }
 
     #[test]
-    fn back_offs_double_up_to_the_longest() {
-        let configured = BackOff { min: s(3), max: s(20) };
+    fn backoff_doubles_up_to_max() {
+        let configured = BackOff { min: secs(3), max: secs(20) };
         assert_eq!(
-            [0, 1, 2, 3, 4, 99].map(|it| configured.after(it)),
-            [0, 3, 6, 12, 20, 20].map(s)
+            [0, 1, 2, 3, 4, 99].map(|it| configured.delay_after(it)),
+            [0, 3, 6, 12, 20, 20].map(secs)
         );
     }
 
     #[test]
-    fn without_any_node_only_a_new_one_helps() {
-        let (mut queue, profile) = queue("pod/a");
-        take(&mut queue, &profile, s(0));
-        queue.refused(&fixture::key_of("pod/a"), BTreeSet::new());
-        queue.hint(Hint::PodLeft, |_| &[]);
-        assert!(take(&mut queue, &profile, s(5)).is_empty());
-        queue.hint(Hint::NodeAdded, |_| &[]);
-        assert_eq!(take(&mut queue, &profile, s(5)), ["a"]);
+    fn only_new_node_helps_in_empty_cluster() {
+        let (mut queue, profile) = build_queue("pod/a");
+        take(&mut queue, &profile, secs(0));
+        queue.mark_unschedulable(&fixture::key_of("pod/a"), BTreeSet::new());
+        queue.hint(QueueingHint::PodLeft, |_| &[]);
+        assert!(take(&mut queue, &profile, secs(5)).is_empty());
+        queue.hint(QueueingHint::NodeAdded, |_| &[]);
+        assert_eq!(take(&mut queue, &profile, secs(5)), ["a"]);
     }
 }

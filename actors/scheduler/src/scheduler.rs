@@ -1,9 +1,13 @@
-//! The scheduler's state: columns, queue and bindings under way. Told of changes and outcomes, asked for steps.
+//! The scheduler's state machine: node cache, queue and bindings in flight. It receives changes and results, and `step`
+//! returns the requests to send.
 //!
-//! A chosen node is assumed at once, so the next Pod sees it taken. A binding guards on the revision of the node's
-//! allocation key that the choice was made at; so one binding per node is under way, others wait behind it and are
-//! checked on that node alone when it is their turn. A conflict does the same: nothing else is planned anew. Several
-//! schedulers may run at once (Omega): who comes second at a node looks at that node again.
+//! A pod is assumed on its node immediately, so that the next pod sees the resources as used. Every binding writes the
+//! node's allocation key (an internal object), and has the precondition that the key is still at the revision seen when
+//! the node was chosen. So only one binding per node is in flight. The others queue behind it, and when their turn
+//! comes, the filters run again on that node only. A conflict is handled the same way, without rescheduling other pods.
+//! This lets several schedulers run concurrently, as in Omega: the one that loses a race rechecks that node.
+//!
+//! Some public fields and variants keep old names for the plugin API; their comments say what they hold.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,56 +15,65 @@ use std::time::Duration;
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
-use kactor_view::{Changed, ClusterView, Object, Pod, Selector};
+use kactor_view::{ClusterCache, Object, ObjectChange, Pod, Selector};
 use serde_json::Value;
 
-use crate::columns::{ALLOCATION_RESOURCE, Columns};
-use crate::config::Configuration;
-use crate::cycle::{self, Choice, Evaluations};
+use crate::config::SchedulerConfiguration;
+use crate::cycle::{self, EvaluationState, ScheduleResult};
 use crate::extender::{self, EXTENDER, Extender};
-use crate::framework::{Hint, Seeker, Verdict};
+use crate::fit_error::{FitError, NodeRejection};
+use crate::framework::{PendingPod, QueueingHint, Verdict};
+use crate::node_cache::{ALLOCATION_RESOURCE, NodeInfoCache};
 use crate::profile::Profile;
-use crate::queue::Queue;
-use crate::refusal::{Refusal, Refusals};
-use crate::storage::Storage;
+use crate::queue::SchedulingQueue;
+use crate::storage::StorageCache;
 
+mod equivalent_pods;
 mod explain;
-mod inquiries;
+mod extender_calls;
+mod extender_preemption;
+mod pre_bind;
 mod preemption;
-mod twins;
-mod volumes;
 
-use self::inquiries::Inquiries;
-use self::twins::Firsts;
-pub use inquiries::{Inquiry, RoomInquiry};
+use self::equivalent_pods::RejectedPods;
+use self::extender_calls::ExtenderCalls;
+pub use extender_calls::ExtenderQuery;
+pub use extender_preemption::PreemptionQuery;
+pub use pre_bind::PreBindRequest;
 pub use preemption::PreemptRequest;
-pub use volumes::ChangeRequest;
 
-/// Pods tried in one step: the lane is left to others in between.
+#[allow(deprecated)]
+pub use crate::deprecated::{ChangeRequest, Compared, Inquiry, RoomInquiry, Step, Told};
+
+/// Wraps a pod's scheduling attempt, and may skip it.
+type AttemptWrapper<'a> = dyn Fn(&Pod, &mut dyn FnMut()) + 'a;
+
+/// Maximum number of pods scheduled in one step, before yielding the executor.
 const PODS_PER_STEP_MAX: usize = 256;
 
-/// One request: `pods/binding`.
+/// A `pods/binding` request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BindRequest {
     pub pod: Key,
     pub uid: Uid,
     pub node: Arc<str>,
     pub body: Value,
-    /// The node's allocation key must still be at this revision; `None`: absent.
+    /// The required revision of the node's allocation key; `None` requires that the key does not exist.
     pub allocation: Option<Revision>,
-    /// Who does it in our place.
+    /// The extender that binds the pod instead of the scheduler.
     pub binder: Option<Arc<Extender>>,
 }
 
-/// What is to be told of a Pod: condition, Event and note.
+/// The outcome of scheduling a pod, to be reported as a pod condition, an Event and an explanation for `kactor why`.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Told {
-    /// No node would do.
+pub enum SchedulingOutcome {
+    /// No node fits the pod.
     Unschedulable {
         pod: Key,
         uid: Uid,
-        refusals: Refusals,
-        /// Where others make room for it.
+        /// Why each node was rejected.
+        refusals: FitError,
+        /// The node on which other pods are being preempted for this pod.
         nominated: Option<Arc<str>>,
     },
     Bound {
@@ -70,135 +83,144 @@ pub enum Told {
     },
 }
 
-/// The best nodes for a Pod with their scores, the highest first.
+/// The top nodes for a pod and their scores, highest first.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Compared {
+pub struct TopScores {
     pub pod: Key,
+    /// Node names and their scores, highest first.
     pub best: Vec<(Arc<str>, i64)>,
 }
 
-/// How a binding ended.
+/// The result of a binding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BindOutcome {
     Bound,
-    /// Somebody else was at this node first, or at this Pod. The node's allocation key is at this revision now.
+    /// Another write to the node's allocation key or to the pod came first. `allocation` is the key's current revision.
     Conflict {
         allocation: Option<Revision>,
     },
-    /// Refused, or not known: the Pod is tried again after a pause.
+    /// The binding was rejected or its result is unknown. The pod is retried after a backoff.
     Failed,
 }
 
-/// What one step decided.
+/// The requests and outcomes that one step produced.
 #[derive(Debug, Default, PartialEq)]
-pub struct Step {
+pub struct SchedulerStep {
     pub binds: Vec<BindRequest>,
-    /// They come before the bindings of their Pods.
-    pub changes: Vec<ChangeRequest>,
+    /// PreBind patches, which precede their pods' bindings.
+    pub changes: Vec<PreBindRequest>,
     pub preemptions: Vec<PreemptRequest>,
-    pub inquiries: Vec<Inquiry>,
-    pub room_inquiries: Vec<RoomInquiry>,
-    pub told: Vec<Told>,
-    /// Of a refused Pod in `told`, the others of which the same is to be told. There are none up to 100 nodes.
+    /// The filter and prioritize calls to send to extenders.
+    pub inquiries: Vec<ExtenderQuery>,
+    /// The preempt calls to send to extenders.
+    pub room_inquiries: Vec<PreemptionQuery>,
+    /// The scheduling outcomes to report as pod conditions and Events.
+    pub told: Vec<SchedulingOutcome>,
+    /// For an unschedulable pod in `told`, the equivalent pods that share its outcome. Always empty with up to 100
+    /// nodes.
     pub twins: BTreeMap<Key, Vec<(Key, Uid)>>,
-    /// Of Pods that were given a node, how the best ones compared.
-    pub compared: Vec<Compared>,
-    /// Step again at this time even if nothing changes.
+    /// The top scores for the pods that were assigned a node.
+    pub compared: Vec<TopScores>,
+    /// When to step again even if nothing changes.
     pub next: Option<Duration>,
 }
 
-/// Bindings of one node.
+/// The bindings of one node.
 #[derive(Debug, Default)]
-struct Lane {
-    /// The Pod, and the allocation revision that was guarded on.
-    under_way: Option<(Key, Option<Revision>)>,
-    /// The outcome is known, the view does not show the allocation's change yet.
-    awaits_change_of: Option<Option<Revision>>,
+struct NodeBindQueue {
+    /// The pod being bound, and the allocation revision that its binding requires.
+    in_flight: Option<(Key, Option<Revision>)>,
+    /// The allocation revision that the last binding required. The next binding waits until the cache shows a different
+    /// one.
+    stale_allocation: Option<Option<Revision>>,
     waiting: VecDeque<Key>,
 }
 
 pub struct Scheduler {
     profiles: Vec<Profile>,
-    columns: Columns,
-    queue: Queue,
-    evaluations: Evaluations,
-    lanes: BTreeMap<Arc<str>, Lane>,
-    /// Nodes where something happened that the next binding may have waited for.
-    stirred: BTreeSet<Arc<str>>,
-    /// Pods that wait on their nodes for volumes.
-    held: BTreeMap<Key, volumes::Held>,
-    inquiries: Inquiries,
+    nodes: NodeInfoCache,
+    queue: SchedulingQueue,
+    evaluation_state: EvaluationState,
+    bind_queues: BTreeMap<Arc<str>, NodeBindQueue>,
+    /// Nodes whose next binding may have become ready to send.
+    dirty_nodes: BTreeSet<Arc<str>>,
+    /// Assumed pods that wait for PreBind to finish.
+    pre_binding: BTreeMap<Key, pre_bind::PreBindEntry>,
+    extender_calls: ExtenderCalls,
     seed: u64,
 }
 
 impl Scheduler {
     pub fn new(profiles: Vec<Profile>, seed: u64) -> Self {
-        Self::configured(Configuration { profiles, ..Configuration::default() }, seed)
+        Self::configured(
+            SchedulerConfiguration { profiles, ..SchedulerConfiguration::default() },
+            seed,
+        )
     }
 
-    pub fn configured(configuration: Configuration, seed: u64) -> Self {
-        let Configuration { profiles, back_off, extenders, .. } = configuration;
-        assert!(!profiles.is_empty(), "a scheduler has a profile");
+    pub fn configured(configuration: SchedulerConfiguration, seed: u64) -> Self {
+        let SchedulerConfiguration { profiles, back_off: backoff, extenders, .. } = configuration;
+        assert!(!profiles.is_empty(), "a scheduler needs at least one profile");
         Self {
             profiles,
-            columns: Columns::default(),
-            queue: Queue::new(back_off),
-            evaluations: Evaluations::default(),
-            lanes: BTreeMap::new(),
-            stirred: BTreeSet::new(),
-            held: BTreeMap::new(),
-            inquiries: Inquiries::new(extenders),
+            nodes: NodeInfoCache::default(),
+            queue: SchedulingQueue::new(backoff),
+            evaluation_state: EvaluationState::default(),
+            bind_queues: BTreeMap::new(),
+            dirty_nodes: BTreeSet::new(),
+            pre_binding: BTreeMap::new(),
+            extender_calls: ExtenderCalls::new(extenders),
             seed,
         }
     }
 
-    pub fn columns(&self) -> &Columns {
-        &self.columns
+    pub fn node_cache(&self) -> &NodeInfoCache {
+        &self.nodes
     }
 
-    /// How many Pods are active, backing off, refused and in flight.
-    pub fn queued(&self) -> [usize; 4] {
+    /// The number of active, backing off, unschedulable and in-flight pods.
+    pub fn queue_counts(&self) -> [usize; 4] {
         self.queue.counts()
     }
 
-    /// One line for `inspect`.
+    /// A one-line summary for `kactor inspect`.
     pub fn summary(&self) -> String {
-        let [active, backing_off, refused, in_flight] = self.queue.counts();
+        let [active, backing_off, unschedulable, in_flight] = self.queue.counts();
         format!(
-            "{} nodes; pods: {active} active, {backing_off} backing off, {refused} refused, \
-             {in_flight} in flight; verdicts: {} found, {} reused",
-            self.columns.n_nodes(),
-            self.evaluations.n_found,
-            self.evaluations.n_reused
+            "{} nodes; pods: {active} active, {backing_off} backing off, {unschedulable} unschedulable, \
+                 {in_flight} in flight; node evaluations: {} computed, {} reused",
+            self.nodes.n_nodes(),
+            self.evaluation_state.n_found,
+            self.evaluation_state.n_reused
         )
     }
 
-    /// Takes over changes of the view, in order.
-    pub fn changed(&mut self, changes: &[Changed], view: &ClusterView) {
-        for changed in changes {
-            let was_assumed = self.columns.place_of(&changed.key).is_some();
-            let was_nominated = self.columns.nominated.node_of(&changed.key).is_some();
-            let mut hint = self.hint_of(changed);
-            self.columns.apply(changed);
-            if changed.key.resource() == ALLOCATION_RESOURCE
-                && let Some((node, _)) = self.lanes.get_key_value(changed.key.name())
+    /// Applies changes from the cache, in order.
+    pub fn apply_changes(&mut self, changes: &[ObjectChange], cache: &ClusterCache) {
+        for change in changes {
+            let was_assumed = self.nodes.node_of(&change.key).is_some();
+            let was_nominated = self.nodes.nominated.node_of(&change.key).is_some();
+            let mut hint = self.queueing_hint_for(change);
+            self.nodes.apply(change);
+            if change.key.resource() == ALLOCATION_RESOURCE
+                && let Some((node, _)) = self.bind_queues.get_key_value(change.key.name())
             {
-                self.stirred.insert(node.clone());
+                self.dirty_nodes.insert(node.clone());
             }
-            if was_assumed && self.columns.place_of(&changed.key).is_none() {
-                hint = Some(Hint::PodLeft); // also if it was never more than assumed there
+            if was_assumed && self.nodes.node_of(&change.key).is_none() {
+                hint = Some(QueueingHint::PodLeft); // even if the pod was only assumed on the node
             }
-            if let Some(Object::Pod(pod)) = changed.object() {
-                self.pod_changed(pod, changed.after.is_some(), view);
+            if let Some(Object::Pod(pod)) = change.object() {
+                self.pod_changed(pod, change.after.is_some(), cache);
             }
             if let Some(hint) = hint {
-                self.wake(hint);
+                self.requeue_for(hint);
             }
-            if has_shrunk(changed) {
-                self.wake(Hint::PodLeft);
+            if has_reduced_requests(change) {
+                self.requeue_for(QueueingHint::PodLeft);
             }
-            if was_nominated && self.columns.nominated.node_of(&changed.key).is_none() {
-                self.wake(Hint::PodLeft); // the room that was kept for it
+            if was_nominated && self.nodes.nominated.node_of(&change.key).is_none() {
+                self.requeue_for(QueueingHint::PodLeft); // the pod's nomination no longer reserves capacity
             }
         }
     }
@@ -207,54 +229,54 @@ impl Scheduler {
         self.profiles.iter().find(|it| it.scheduler_name == name)
     }
 
-    fn pod_changed(&mut self, pod: &Pod, exists: bool, view: &ClusterView) {
-        let wants_node = exists && pod.node.is_none() && pod.is_active() && !pod.spec.has_gates;
+    fn pod_changed(&mut self, pod: &Pod, exists: bool, cache: &ClusterCache) {
+        let is_pending = exists && pod.node.is_none() && pod.is_active() && !pod.spec.has_gates;
         let key = &pod.meta.key;
-        if wants_node && self.queue.get(key).is_none() && self.columns.place_of(key).is_some() {
-            return; // Its binding was answered before the view came to this older change.
+        if is_pending && self.queue.get(key).is_none() && self.nodes.node_of(key).is_some() {
+            return; // The binding has already succeeded, and this change predates it.
         }
-        let profile = self.profile_of(&pod.spec.scheduler_name).filter(|_| wants_node);
+        let profile = self.profile_of(&pod.spec.scheduler_name).filter(|_| is_pending);
         if let Some(profile) = profile {
-            let seeker = profile.seeker(pod, view);
-            self.queue.put(seeker);
+            let pending_pod = profile.pending_pod(pod, cache);
+            self.queue.put(pending_pod);
         } else if self.queue.remove(&pod.meta.key).is_some() && pod.node.is_none() {
-            self.give_room_back(&pod.meta.key); // assumed somewhere, and gone before it was bound
+            self.forget_assumed(&pod.meta.key); // the pod was deleted before it was bound, and may have been assumed
         }
     }
 
-    fn hint_of(&self, changed: &Changed) -> Option<Hint> {
-        if Storage::concerns(changed) {
-            return Storage::may_help(changed).then_some(Hint::StorageChanged);
+    fn queueing_hint_for(&self, change: &ObjectChange) -> Option<QueueingHint> {
+        if StorageCache::is_relevant(change) {
+            return StorageCache::may_help(change).then_some(QueueingHint::StorageChanged);
         }
         let node_of = |it: &Option<Object>| {
             let pod = it.as_ref().and_then(Object::as_pod).filter(|it| !it.is_terminal());
             pod.and_then(|it| Some((it.node.clone()?, it.meta.labels.clone())))
         };
-        match (&changed.before, &changed.after) {
-            (None, Some(Object::Node(_))) => Some(Hint::NodeAdded),
+        match (&change.before, &change.after) {
+            (None, Some(Object::Node(_))) => Some(QueueingHint::NodeAdded),
             (Some(Object::Node(a)), Some(Object::Node(b))) => {
                 let is_same = a.meta.labels == b.meta.labels
-                    && a.keeps_folders() == b.keeps_folders()
+                    && a.supports_local_volumes() == b.supports_local_volumes()
                     && a.features == b.features
                     && a.taints == b.taints
                     && a.allocatable == b.allocatable
                     && a.is_unschedulable == b.is_unschedulable;
-                (!is_same).then_some(Hint::NodeChanged)
+                (!is_same).then_some(QueueingHint::NodeChanged)
             }
-            // Affinities select Pods by it too.
+            // Affinity terms also select pods by namespace labels.
             (Some(Object::Namespace(a)), Some(Object::Namespace(b))) => {
-                (a.meta.labels != b.meta.labels).then_some(Hint::PodPlaced)
+                (a.meta.labels != b.meta.labels).then_some(QueueingHint::PodPlaced)
             }
             (before, after) => match (node_of(before), node_of(after)) {
-                (Some(_), None) => Some(Hint::PodLeft),
-                (a, Some(b)) if a.as_ref() != Some(&b) => Some(Hint::PodPlaced),
+                (Some(_), None) => Some(QueueingHint::PodLeft),
+                (a, Some(b)) if a.as_ref() != Some(&b) => Some(QueueingHint::PodPlaced),
                 _ => None,
             },
         }
     }
 
-    fn wake(&mut self, hint: Hint) {
-        self.inquiries.n_hints += 1;
+    fn requeue_for(&mut self, hint: QueueingHint) {
+        self.extender_calls.n_cluster_events += 1;
         let profiles = &self.profiles;
         self.queue.hint(hint, |plugin| {
             if plugin == EXTENDER {
@@ -265,185 +287,245 @@ impl Scheduler {
         });
     }
 
-    /// Tries what is ready, and starts bindings whose turn it is.
-    pub fn step(&mut self, view: &ClusterView, now: Duration) -> Step {
-        let mut step = Step::default();
-        for node in std::mem::take(&mut self.stirred) {
-            self.pump(&node, &mut step);
+    /// Schedules the active pods and starts the bindings that are ready.
+    pub fn step(&mut self, cache: &ClusterCache, now: Duration) -> SchedulerStep {
+        self.step_with_wrapper(cache, now, &|_, attempt| attempt())
+    }
+
+    /// Like `step`, but runs each scheduling attempt through `wrapper`. If `wrapper` skips the attempt, the pod leaves
+    /// the queue until it changes.
+    pub(crate) fn step_with_wrapper(
+        &mut self,
+        cache: &ClusterCache,
+        now: Duration,
+        wrapper: &AttemptWrapper<'_>,
+    ) -> SchedulerStep {
+        let mut step = SchedulerStep::default();
+        for node in std::mem::take(&mut self.dirty_nodes) {
+            self.start_next_binding(&node, &mut step);
         }
-        self.follow_held(now, &mut step);
-        self.follow_inquiries(view, now, &mut step);
-        let first = self.profiles[0].clone();
-        let mut firsts = Firsts::default();
-        for seeker in self.queue.take(now, PODS_PER_STEP_MAX, |a, b| first.compare(a, b)) {
-            let (may_have_twins, n_told) = (self.may_have_twins(&seeker), step.told.len());
-            if may_have_twins && self.refuse_twin(&seeker, &firsts, &mut step) {
+        self.poll_pre_bind(now, &mut step);
+        self.process_extender_results(cache, now, &mut step);
+        let first_profile = self.profiles[0].clone();
+        let mut rejected_pods = RejectedPods::default();
+        for pending_pod in
+            self.queue.take(now, PODS_PER_STEP_MAX, |a, b| first_profile.compare(a, b))
+        {
+            let (may_reuse_result, n_outcomes) =
+                (self.may_reuse_result(&pending_pod), step.told.len());
+            if may_reuse_result
+                && self.reject_if_equivalent(&pending_pod, &rejected_pods, &mut step)
+            {
                 continue;
             }
-            self.try_pod(&seeker, view, now, &mut step);
-            firsts.note(&seeker, step.told.get(n_told).filter(|_| may_have_twins));
+            let mut was_attempted = false;
+            if let Some(pod) = cache.pods().get(&pending_pod.key) {
+                wrapper(pod, &mut || {
+                    was_attempted = true;
+                    self.schedule_one(&pending_pod, cache, now, &mut step);
+                });
+            }
+            if !was_attempted {
+                self.queue.remove(&pending_pod.key);
+            }
+            rejected_pods
+                .record(&pending_pod, step.told.get(n_outcomes).filter(|_| may_reuse_result));
         }
-        let next = [self.queue.next_deadline(), self.held_until(), self.inquiries.due()];
+        let next = [
+            self.queue.next_deadline(),
+            self.pre_bind_deadline(),
+            self.extender_calls.next_deadline(),
+        ];
         step.next = next.into_iter().flatten().min();
         step
     }
 
-    fn try_pod(&mut self, seeker: &Seeker, view: &ClusterView, now: Duration, step: &mut Step) {
-        let profile = self.profile_of(&seeker.spec.scheduler_name).cloned();
-        let pod = view.pods().get(&seeker.key).filter(|it| it.meta.uid.as_str() == seeker.uid);
+    fn schedule_one(
+        &mut self,
+        pending_pod: &PendingPod,
+        cache: &ClusterCache,
+        now: Duration,
+        step: &mut SchedulerStep,
+    ) {
+        let profile = self.profile_of(&pending_pod.spec.scheduler_name).cloned();
+        let pod =
+            cache.pods().get(&pending_pod.key).filter(|it| it.meta.uid.as_str() == pending_pod.uid);
         let (Some(profile), Some(pod)) = (profile, pod) else {
-            self.queue.remove(&seeker.key);
+            self.queue.remove(&pending_pod.key);
             return;
         };
-        let judges = self.inquiries.judges_of(seeker);
-        if !judges.is_empty() {
-            return self.inquire(&profile, seeker, judges, view, step);
+        let extenders = self.extender_calls.node_extenders(pending_pod);
+        if !extenders.is_empty() {
+            return self.query_extenders(&profile, pending_pod, extenders, cache, step);
         }
-        let choice =
-            cycle::choose(&profile, seeker, &mut self.columns, &mut self.evaluations, self.seed);
-        match choice {
-            Choice::Node { node, best, .. } => {
-                if let Some(refusals) = self.settle(&profile, seeker, pod, node, now, step) {
-                    self.turn_away(seeker, refusals, None, step);
+        let result = cycle::schedule_pod(
+            &profile,
+            pending_pod,
+            &mut self.nodes,
+            &mut self.evaluation_state,
+            self.seed,
+        );
+        match result {
+            ScheduleResult::Node { node, best, .. } => {
+                if let Some(fit_error) =
+                    self.reserve_and_bind(&profile, pending_pod, pod, node, now, step)
+                {
+                    self.handle_unschedulable(pending_pod, fit_error, None, step);
                 } else if !best.is_empty() {
-                    let best = self.named(&best);
-                    step.compared.push(Compared { pod: seeker.key.clone(), best });
+                    let best = self.with_node_names(&best);
+                    step.compared.push(TopScores { pod: pending_pod.key.clone(), best });
                 }
             }
-            Choice::Nowhere(refusals) => self.make_room(&profile, seeker, view, refusals, step),
+            ScheduleResult::Nowhere(fit_error) => {
+                self.run_post_filter(&profile, pending_pod, cache, fit_error, step)
+            }
         }
     }
 
-    /// Gives the Pod this node, unless a plugin holds it back: then says why.
-    fn settle(
+    /// Assumes the pod on the node and starts binding, unless a Reserve or Permit plugin rejects it.
+    fn reserve_and_bind(
         &mut self,
         profile: &Profile,
-        seeker: &Seeker,
+        pending_pod: &PendingPod,
         pod: &Pod,
         node: usize,
         now: Duration,
-        step: &mut Step,
-    ) -> Option<Refusals> {
-        let name = self.columns.name(node).clone();
-        let held = held_by_plugins(profile, seeker, &name);
-        if held.is_none() {
-            self.columns.assume(pod, &name);
-            self.begin_binding(seeker, &name, now, step);
+        step: &mut SchedulerStep,
+    ) -> Option<FitError> {
+        let name = self.nodes.name(node).clone();
+        let rejection = run_reserve_and_permit(profile, pending_pod, &name);
+        if rejection.is_none() {
+            self.nodes.assume(pod, &name);
+            self.begin_binding(pending_pod, &name, now, step);
         }
-        held
+        rejection
     }
 
-    /// The Pod waits for something that may help, or for the room that others make.
-    fn turn_away(
+    /// Reports the pod as unschedulable. It then waits for a cluster event or for the preemption to finish.
+    fn handle_unschedulable(
         &mut self,
-        seeker: &Seeker,
-        refusals: Refusals,
+        pending_pod: &PendingPod,
+        fit_error: FitError,
         preemption: Option<PreemptRequest>,
-        step: &mut Step,
+        step: &mut SchedulerStep,
     ) {
         match preemption {
             Some(request) => step.preemptions.push(request),
             None => {
-                step.changes.extend(self.free_devices(seeker, &refusals));
-                self.queue.refused(&seeker.key, refusals.plugins.clone());
+                step.changes.extend(self.deallocate_claim(pending_pod, &fit_error));
+                self.queue.mark_unschedulable(&pending_pod.key, fit_error.plugins.clone());
             }
         }
-        let nominated = self.columns.nominated.node_of(&seeker.key).cloned();
-        let (pod, uid) = (seeker.key.clone(), Uid::from(seeker.uid.as_str()));
-        step.told.push(Told::Unschedulable { pod, uid, refusals, nominated });
+        let nominated = self.nodes.nominated.node_of(&pending_pod.key).cloned();
+        let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
+        step.told.push(SchedulingOutcome::Unschedulable {
+            pod,
+            uid,
+            refusals: fit_error,
+            nominated,
+        });
     }
 
-    /// Starts the next binding of the node if none is under way.
-    fn pump(&mut self, node: &Arc<str>, step: &mut Step) {
-        let allocation = self.columns.allocation(node);
-        let Some(lane) = self.lanes.get_mut(node) else { return };
-        if let Some(assumed) = lane.awaits_change_of {
-            if assumed == allocation {
+    /// Starts the node's next binding, unless one is in flight.
+    fn start_next_binding(&mut self, node: &Arc<str>, step: &mut SchedulerStep) {
+        let allocation = self.nodes.allocation(node);
+        let Some(bind_queue) = self.bind_queues.get_mut(node) else { return };
+        if let Some(stale) = bind_queue.stale_allocation {
+            if stale == allocation {
                 return;
             }
-            lane.awaits_change_of = None;
+            bind_queue.stale_allocation = None;
         }
-        if lane.under_way.is_some() {
+        if bind_queue.in_flight.is_some() {
             return;
         }
-        while let Some(key) = self.lanes.get_mut(node).and_then(|it| it.waiting.pop_front()) {
-            let Some(seeker) = self.queue.get(&key).cloned() else { continue };
-            if !self.still_fits(&seeker, node) {
-                self.give_room_back(&key);
-                self.queue.put_back(&key);
+        while let Some(key) = self.bind_queues.get_mut(node).and_then(|it| it.waiting.pop_front()) {
+            let Some(pending_pod) = self.queue.get(&key).cloned() else { continue };
+            if !self.still_fits(&pending_pod, node) {
+                self.forget_assumed(&key);
+                self.queue.requeue(&key);
                 continue;
             }
-            let profile = self.profile_of(&seeker.spec.scheduler_name);
-            let body = profile.and_then(|it| it.binders().find_map(|it| it.bind(&seeker, node)));
+            let profile = self.profile_of(&pending_pod.spec.scheduler_name);
+            let body =
+                profile.and_then(|it| it.binders().find_map(|it| it.bind(&pending_pod, node)));
             let Some(body) = body else {
-                self.give_room_back(&key);
-                self.queue.put_back(&key);
+                self.forget_assumed(&key);
+                self.queue.requeue(&key);
                 continue;
             };
-            let lane = self.lanes.entry(node.clone()).or_default();
-            lane.under_way = Some((key.clone(), allocation));
-            let uid = Uid::from(seeker.uid.as_str());
-            let (node, binder) = (node.clone(), self.inquiries.binder_of(&seeker));
+            let bind_queue = self.bind_queues.entry(node.clone()).or_default();
+            bind_queue.in_flight = Some((key.clone(), allocation));
+            let uid = Uid::from(pending_pod.uid.as_str());
+            let (node, binder) = (node.clone(), self.extender_calls.binder_of(&pending_pod));
             step.binds.push(BindRequest { pod: key, uid, node, body, allocation, binder });
             return;
         }
-        self.lanes.remove(node);
+        self.bind_queues.remove(node);
     }
 
-    /// Whether the Pod, which is assumed on the node, would be put there again as things stand.
-    fn still_fits(&mut self, seeker: &Seeker, node: &str) -> bool {
-        let Some(at) = self.columns.number(node) else { return false };
-        let Some(placed) = self.columns.pods[at].get(&seeker.key).cloned() else { return false };
-        self.columns.forget(&seeker.key);
-        if self.columns.n_nodes() > cycle::NODES_MIN {
-            self.columns.look(seeker.topology_labels()); // Else spreading would count on each node.
+    /// Whether the pod, which is assumed on the node, still passes the filters there.
+    fn still_fits(&mut self, pending_pod: &PendingPod, node: &str) -> bool {
+        let Some(index) = self.nodes.index_of(node) else { return false };
+        let Some(placed) = self.nodes.pods[index].get(&pending_pod.key).cloned() else {
+            return false;
+        };
+        self.nodes.forget(&pending_pod.key);
+        if self.nodes.n_nodes() > cycle::FEASIBLE_NODES_MIN {
+            self.nodes.refresh_node_classes(pending_pod.topology_labels()); // Without current node classes, topology spreading would have to count the pods on every node.
         }
-        let profile = self.profile_of(&seeker.spec.scheduler_name);
-        let fits = profile
-            .is_some_and(|it| cycle::verdict_on(it, seeker, &self.columns, at) == Verdict::Fits);
-        self.columns.put_again(placed, node);
+        let profile = self.profile_of(&pending_pod.spec.scheduler_name);
+        let fits = profile.is_some_and(|it| {
+            cycle::filter_node(it, pending_pod, &self.nodes, index) == Verdict::Fits
+        });
+        self.nodes.restore(placed, node);
         fits
     }
 
-    /// The Pod does not go where it was assumed: others may.
-    fn give_room_back(&mut self, pod: &Key) {
-        if self.columns.place_of(pod).is_some() {
-            self.columns.forget(pod);
-            self.wake(Hint::PodLeft);
+    /// Forgets an assumed pod and requeues the pods that may now fit.
+    fn forget_assumed(&mut self, pod: &Key) {
+        if self.nodes.node_of(pod).is_some() {
+            self.nodes.forget(pod);
+            self.requeue_for(QueueingHint::PodLeft);
         }
     }
 
-    /// How a binding ended. The next step starts what waits behind it.
-    pub fn bind_ended(&mut self, request: &BindRequest, outcome: BindOutcome) -> Option<Told> {
-        let lane = self.lanes.get_mut(&request.node)?;
-        let (key, allocation) = lane.under_way.take()?;
-        self.stirred.insert(request.node.clone());
-        assert_eq!(key, request.pod, "one binding per node is under way");
-        // It may be gone by now, and another of the same name wait for a node.
-        let waits = self.queue.get(&key).is_some_and(|it| it.uid == request.uid.as_str());
+    /// Handles the result of a binding. The next step starts the node's next binding.
+    pub fn finish_binding(
+        &mut self,
+        request: &BindRequest,
+        outcome: BindOutcome,
+    ) -> Option<SchedulingOutcome> {
+        let bind_queue = self.bind_queues.get_mut(&request.node)?;
+        let (key, allocation) = bind_queue.in_flight.take()?;
+        self.dirty_nodes.insert(request.node.clone());
+        assert_eq!(key, request.pod, "only one binding per node may be in flight");
+        // The pod may have been deleted and replaced by a pending pod of the same name.
+        let is_queued = self.queue.get(&key).is_some_and(|it| it.uid == request.uid.as_str());
         match outcome {
             BindOutcome::Bound => {
-                lane.awaits_change_of = Some(allocation);
-                if waits {
+                bind_queue.stale_allocation = Some(allocation);
+                if is_queued {
                     self.queue.remove(&key);
                 }
                 let (uid, node) = (request.uid.clone(), request.node.clone());
-                return Some(Told::Bound { pod: key, uid, node });
+                return Some(SchedulingOutcome::Bound { pod: key, uid, node });
             }
-            BindOutcome::Conflict { allocation: now } if now != allocation => {
-                // Its turn comes again, on this node alone, when the view shows what happened there.
-                lane.awaits_change_of = Some(allocation);
-                if waits {
-                    lane.waiting.push_front(key);
+            BindOutcome::Conflict { allocation: current } if current != allocation => {
+                // Retry on this node once the cache shows the conflicting write.
+                bind_queue.stale_allocation = Some(allocation);
+                if is_queued {
+                    bind_queue.waiting.push_front(key);
                 }
             }
-            // Nothing happened at the node, so its lane must wait for nothing there: the Pod itself was taken, such as by a
-            // binding that was under way when a lapsed leader came back in its reign. Unless the view shows that already (then
-            // the Pod has left the queue), it is looked at again after a pause.
+            // The allocation key is unchanged, so the node's queue must not wait for a change. The pod itself was bound
+            // elsewhere, for example by a binding that was in flight when a leader lost its lease and regained it in
+            // the same epoch. Retry after a backoff, unless the cache already shows that binding and the pod has left
+            // the queue.
             BindOutcome::Conflict { .. } | BindOutcome::Failed => {
-                if waits {
-                    self.give_room_back(&key);
-                    self.queue.put_back(&key);
+                if is_queued {
+                    self.forget_assumed(&key);
+                    self.queue.requeue(&key);
                 }
             }
         }
@@ -451,58 +533,62 @@ impl Scheduler {
     }
 }
 
-/// Whether a Pod takes less of its node than it did.
-fn has_shrunk(changed: &Changed) -> bool {
-    let (Some(Object::Pod(a)), Some(Object::Pod(b))) = (&changed.before, &changed.after) else {
+/// Whether a bound pod's requests decreased.
+fn has_reduced_requests(change: &ObjectChange) -> bool {
+    let (Some(Object::Pod(a)), Some(Object::Pod(b))) = (&change.before, &change.after) else {
         return false;
     };
     a.node.is_some() && a.spec.requests.iter().any(|(name, it)| b.spec.requests.get(name) < it)
 }
 
-/// Reserve and permit: a refusal gives back what was reserved.
-fn held_by_plugins(profile: &Profile, seeker: &Seeker, node: &Arc<str>) -> Option<Refusals> {
-    let mut refused: Option<(&'static str, Vec<String>)> = None;
+/// Runs the Reserve and Permit plugins. If one rejects the pod, undoes the reservations.
+fn run_reserve_and_permit(
+    profile: &Profile,
+    pending_pod: &PendingPod,
+    node: &Arc<str>,
+) -> Option<FitError> {
+    let mut rejected: Option<(&'static str, Vec<String>)> = None;
     for (name, plugin) in profile.reserves() {
-        if let Verdict::Refused(reasons) = plugin.reserve(seeker, node) {
-            refused = Some((name, reasons));
+        if let Verdict::Refused(reasons) = plugin.reserve(pending_pod, node) {
+            rejected = Some((name, reasons));
             break;
         }
     }
     for (name, plugin) in profile.permits() {
-        if refused.is_some() {
+        if rejected.is_some() {
             break;
         }
-        if let Verdict::Refused(reasons) = plugin.permit(seeker, node) {
-            refused = Some((name, reasons));
+        if let Verdict::Refused(reasons) = plugin.permit(pending_pod, node) {
+            rejected = Some((name, reasons));
         }
     }
-    let (name, reasons) = refused?;
-    profile.reserves().for_each(|(_, it)| it.unreserve(seeker, node));
-    let refusal = Refusal { node: node.clone(), plugin: name, reasons };
-    Some(Refusals { by_node: vec![refusal], plugins: [name].into(), ..Refusals::default() })
+    let (name, reasons) = rejected?;
+    profile.reserves().for_each(|(_, it)| it.unreserve(pending_pod, node));
+    let rejection = NodeRejection { node: node.clone(), plugin: name, reasons };
+    Some(FitError { by_node: vec![rejection], plugins: [name].into(), ..FitError::default() })
 }
 
 impl Profile {
-    /// The Pod as this profile looks at it.
-    fn seeker(&self, pod: &Pod, view: &ClusterView) -> Seeker {
-        let mut seeker = Seeker::new(pod, kin_of(pod, view));
-        self.complete(&mut seeker);
-        seeker
+    /// Builds the `PendingPod` with this profile's defaults.
+    fn pending_pod(&self, pod: &Pod, cache: &ClusterCache) -> PendingPod {
+        let mut pending_pod = PendingPod::new(pod, default_spread_selectors(pod, cache));
+        self.apply_defaults(&mut pending_pod);
+        pending_pod
     }
 }
 
-/// The selectors of the Services that select the Pod and of what keeps a number of its like.
-fn kin_of(pod: &Pod, view: &ClusterView) -> Vec<Selector> {
-    let services = view.services().selecting(&pod.meta).into_iter();
+/// The selectors of the pod's Services and of its ReplicaSet, ReplicationController or StatefulSet.
+fn default_spread_selectors(pod: &Pod, cache: &ClusterCache) -> Vec<Selector> {
+    let services = cache.services().selecting(&pod.meta).into_iter();
     let services = services.filter_map(|it| it.selector.clone());
-    let owner = pod.meta.controller().and_then(|it| view.by_uid(&it.uid));
-    let of_owner = match owner.and_then(|it| view.object(&it.key)) {
+    let owner = pod.meta.controller().and_then(|it| cache.by_uid(&it.uid));
+    let owner_selector = match owner.and_then(|it| cache.object(&it.key)) {
         Some(Object::ReplicaSet(it)) => Some(it.selector.clone()),
         Some(Object::ReplicationController(it)) => Some(it.selector.clone()),
         Some(Object::StatefulSet(it)) => Some(it.selector.clone()),
         _ => None,
     };
-    services.chain(of_owner).collect()
+    services.chain(owner_selector).collect()
 }
 
 #[cfg(test)]

@@ -1,450 +1,448 @@
-//! The scheduler's shell: changes in, steps, bindings and what is told of Pods out. It decides nothing.
+//! The scheduler actor. It passes `CacheChanged` messages to `Scheduler`, and sends the resulting bindings, conditions
+//! and preemptions to its request actor, which replies with `RequestsFinished`. It makes no decisions itself.
 //!
-//! It works while this host leads; a new reign begins from the whole view. Outcomes of a former reign are ignored.
+//! It only runs while this host is the leader. Each leader epoch starts from the full cache, and results from an
+//! earlier epoch are ignored.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_api::Api;
+use kactor_api::{Api, INTERNAL_GROUP};
 use kactor_protocol::store::Key;
-use kactor_protocol::{Reign, TraceId, Uid};
-use kactor_runtime::StartError;
-use kactor_runtime::env::{BoxFuture, Lane};
+use kactor_protocol::{LeaderEpoch, TraceId, Uid};
+use kactor_runtime::env::{BoxFuture, Executor};
 use kactor_runtime::prelude::*;
-use kactor_view::events::writer::{EventWriter, Written};
-use kactor_view::events::{EventWrite, Note, Severity};
-use kactor_view::feed::{Batch, SharedView, Subscription};
-use kactor_view::{Changed, Condition};
+use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
+use kactor_runtime::{ActorStartError, current_trace, with_trace};
+use kactor_view::events::writer::{EventWriteResult, EventWriter};
+use kactor_view::events::{EventSeverity, EventWrite, ObjectEvent};
+use kactor_view::leader::{
+    Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, subscribe_actor,
+};
+use kactor_view::reflector::SharedCache;
+use kactor_view::watches::{self, Watches};
+use kactor_view::{Condition, Object, ObjectChange};
 use serde_json::{Value, json};
 
-use crate::config::Configuration;
-use crate::figures::{Figures, Tried};
+use crate::api_client::SchedulerClient;
+use crate::config::SchedulerConfiguration;
+use crate::metrics::{AttemptResult, SchedulerMetrics};
+use crate::node_cache::ALLOCATION_RESOURCE;
 use crate::outbox::Outbox;
 use crate::profile::DEFAULT_SCHEDULER;
-use crate::rest;
-use crate::scheduler::{
-    BindOutcome, BindRequest, ChangeRequest, Compared, Inquiry, PreemptRequest, RoomInquiry,
-    Scheduler, Told,
-};
-use crate::send::Sender;
+use crate::request_messages::{PodOutcome, PodRequest, RequestFinished, SendRequest};
+use crate::scheduler::{BindOutcome, BindRequest, PreemptRequest, Scheduler, SchedulingOutcome};
+use crate::throttle;
 
-/// Under way at once: enough bindings to share a sync, and so few of the rest that it holds up none of them.
+const NAME: &str = "scheduler";
+/// The resources that `Scheduler::apply_changes` reacts to.
+const WATCHES: Watches = Watches::Only(&[
+    watches::PODS,
+    (INTERNAL_GROUP, ALLOCATION_RESOURCE),
+    watches::NODES,
+    watches::NAMESPACES,
+    watches::PVCS,
+    watches::PVS,
+    watches::STORAGE_CLASSES,
+    watches::CSI_NODES,
+    watches::CSI_DRIVERS,
+    watches::CSI_STORAGE_CAPACITIES,
+    watches::VOLUME_ATTACHMENTS,
+    watches::RESOURCE_CLAIMS,
+    watches::RESOURCE_SLICES,
+    watches::DEVICE_CLASSES,
+]);
+
+/// Limits on requests in flight. They allow enough concurrent bindings to share an fsync, and keep the other requests
+/// from delaying the bindings.
 const BINDINGS_MAX: usize = 256;
 const PREEMPTIONS_MAX: usize = 64;
-const REFUSALS_MAX: usize = 16;
+const STATUS_UPDATES_MAX: usize = 16;
 
-/// Starts the scheduler that is configured so; it works while this host leads. Gives what monitors read of it.
+/// Starts the scheduler actor and returns its metrics. It only schedules while this host is the leader.
 pub fn start(
     system: &ActorSystem,
     api: &Api,
-    view: &SharedView,
-    configuration: Configuration,
-) -> Result<Figures, StartError> {
-    let events = EventWriter::start(system.env(), view.clone(), write_events(api));
-    let figures = Figures::of(configuration.profiles.iter().map(|it| it.scheduler_name.as_str()));
-    let (api, view) = (api.clone(), view.clone());
-    let host = Host { system: system.clone(), api, view, events, figures: figures.clone() };
-    let child = Child::new("scheduler", Lane::Control);
-    system.start(child, move || SchedulerActor::new(host.clone(), configuration.clone()))?;
-    Ok(figures)
+    cache: &SharedCache,
+    configuration: SchedulerConfiguration,
+) -> Result<SchedulerMetrics, ActorStartError> {
+    let events = EventWriter::start(system.env(), cache.clone(), write_events(api));
+    let metrics = SchedulerMetrics::for_profiles(
+        configuration.profiles.iter().map(|it| it.scheduler_name.as_str()),
+    );
+    let (api, cache) = (api.clone(), cache.clone());
+    let context =
+        SchedulerContext { system: system.clone(), api, cache, events, metrics: metrics.clone() };
+    let child = ChildSpec::new(NAME, Executor::Control);
+    system.start(child, move || SchedulerActor::new(context.clone(), configuration.clone()))?;
+    Ok(metrics)
 }
 
-fn write_events(api: &Api) -> kactor_view::events::writer::Write {
-    let sender = Sender { api: api.clone(), reign: None, trace: TraceId::NONE };
-    Arc::new(move |_: Arc<str>, event: EventWrite| -> BoxFuture<Written> {
-        let sender = sender.clone();
-        Box::pin(async move { sender.write_event(event).await })
+fn write_events(api: &Api) -> kactor_view::events::writer::EventWriteFn {
+    let client = SchedulerClient { api: api.clone(), leader_epoch: None, trace: TraceId::NONE };
+    Arc::new(move |_: Arc<str>, event: EventWrite| -> BoxFuture<EventWriteResult> {
+        let client = client.clone();
+        Box::pin(async move { client.write_event(event).await })
     })
 }
 
 #[derive(Clone)]
-struct Host {
+struct SchedulerContext {
     system: ActorSystem,
     api: Api,
-    view: SharedView,
+    cache: SharedCache,
     events: EventWriter,
-    figures: Figures,
+    metrics: SchedulerMetrics,
 }
 
-/// What a Pod's status and Events shall say of its last try.
-struct Refused {
+/// The status update and Event for an unschedulable pod.
+struct UnschedulableUpdate {
     uid: Uid,
-    note: Note,
+    event: ObjectEvent,
     nominated: Option<Arc<str>>,
 }
 
 struct SchedulerActor {
-    host: Host,
-    configuration: Configuration,
+    context: SchedulerContext,
+    configuration: SchedulerConfiguration,
     scheduler: Scheduler,
     reporter: Arc<str>,
-    reign: Option<Reign>,
-    /// Counts fresh starts: what was under way before one is ignored.
-    era: u64,
-    alarm: Option<SpawnHandle>,
-    rests_until: Duration,
-    /// By node, with the time of the step that chose it.
+    leader_epoch: Option<LeaderEpoch>,
+    /// Incremented at each resync, so that the results of earlier requests are ignored.
+    generation: u64,
+    timer: Option<SpawnHandle>,
+    paused_until: Duration,
+    /// The queued bindings by node, each with the start time of the step that chose the node.
     bindings: Outbox<Arc<str>, (BindRequest, Duration)>,
     preemptions: Outbox<Uid, PreemptRequest>,
-    refusals: Outbox<Key, Refused>,
+    status_updates: Outbox<Key, UnschedulableUpdate>,
+    requests: RequestActorHandle<SendRequest>,
+    /// For each pending pod, the trace of the request that created it.
+    traces: BTreeMap<Key, TraceId>,
     n_bound: u64,
     n_conflicts: u64,
 }
 
 impl SchedulerActor {
-    fn new(host: Host, configuration: Configuration) -> Self {
-        let seed = host.system.env().random_u64();
+    fn new(context: SchedulerContext, configuration: SchedulerConfiguration) -> Self {
+        let seed = context.system.env().random_u64();
         let scheduler = Scheduler::configured(configuration.clone(), seed);
         Self {
-            host,
+            context,
             configuration,
             scheduler,
             reporter: DEFAULT_SCHEDULER.into(),
-            reign: None,
-            era: 0,
-            alarm: None,
-            rests_until: Duration::ZERO,
+            leader_epoch: None,
+            generation: 0,
+            timer: None,
+            paused_until: Duration::ZERO,
             bindings: Outbox::new(BINDINGS_MAX),
             preemptions: Outbox::new(PREEMPTIONS_MAX),
-            refusals: Outbox::new(REFUSALS_MAX),
+            status_updates: Outbox::new(STATUS_UPDATES_MAX),
+            requests: RequestActorHandle::default(),
+            traces: BTreeMap::new(),
             n_bound: 0,
             n_conflicts: 0,
         }
     }
 
-    fn listen(&self, subscription: Arc<Subscription>, ctx: &mut Context<Self>) {
-        let next = {
-            let subscription = subscription.clone();
-            async move { subscription.next().await }
-        };
-        ctx.spawn(next.into_actor(self).map(move |batch, actor, ctx| {
-            actor.changed(batch);
-            actor.step(ctx);
-            actor.listen(subscription, ctx);
-        }));
+    /// Forgets all pods, nodes and queued requests.
+    fn reset(&mut self) {
+        self.generation += 1;
+        self.bindings.clear();
+        self.preemptions.clear();
+        self.status_updates.clear();
+        self.traces.clear();
+        let seed = self.context.system.env().random_u64();
+        self.scheduler = Scheduler::configured(self.configuration.clone(), seed);
     }
 
-    fn follow_leadership(&self, ctx: &mut Context<Self>) {
-        let next = self.host.view.next_reign(self.host.api.store(), self.reign);
-        ctx.spawn(next.into_actor(self).map(|reign, actor, ctx| {
-            let Some(reign) = reign else { return }; // the store is gone
-            actor.reign = reign;
-            actor.changed(Batch::Everything);
-            actor.step(ctx);
-            actor.follow_leadership(ctx);
-        }));
-    }
-
-    fn changed(&mut self, batch: Batch) {
-        if self.reign.is_none() {
-            return;
-        }
-        let view = self.host.view.snapshot();
-        match batch {
-            Batch::Changes(changes) => self.scheduler.changed(&changes, &view),
-            Batch::Everything => {
-                self.era += 1;
-                self.bindings.clear();
-                self.preemptions.clear();
-                self.refusals.clear();
-                let seed = self.host.system.env().random_u64();
-                self.scheduler = Scheduler::configured(self.configuration.clone(), seed);
-                let all: Vec<Changed> = view.objects().cloned().map(Changed::appeared).collect();
-                self.scheduler.changed(&all, &view);
-            }
+    /// Keeps a pod's trace while the pod is pending.
+    fn track_trace(&mut self, change: &ObjectChange, trace: TraceId) {
+        let Some(Object::Pod(pod)) = change.object() else { return };
+        if change.after.is_none() || pod.node.is_some() {
+            self.traces.remove(&change.key);
+        } else if change.before.is_none() {
+            let trace =
+                if trace == TraceId::NONE { self.context.system.new_trace() } else { trace };
+            self.traces.insert(change.key.clone(), trace);
         }
     }
 
     fn step(&mut self, ctx: &mut Context<Self>) {
-        if self.reign.is_none() {
+        if self.leader_epoch.is_none() {
             return;
         }
-        let now = self.host.system.env().monotonic();
-        if now < self.rests_until {
-            return self.wake_at(Some(self.rests_until), ctx);
+        let now = self.context.system.env().monotonic();
+        if now < self.paused_until {
+            return self.wake_at(Some(self.paused_until), ctx);
         }
-        let view = self.host.view.snapshot();
-        let step = self.scheduler.step(&view, now);
-        drop(view);
-        self.host.figures.queued(self.scheduler.queued());
-        step.changes.into_iter().for_each(|it| self.change(it, ctx));
+        let cache = self.context.cache.snapshot();
+        let quarantine = self.context.system.env().quarantine.clone();
+        let skipped = RefCell::new(Vec::new());
+        let step = self.scheduler.step_with_wrapper(&cache, now, &|pod, attempt| {
+            let object = ObjectId {
+                key: pod.meta.key.as_str(),
+                uid: pod.meta.uid.as_str(),
+                generation: pod.meta.generation,
+            };
+            match quarantine.contains(object) {
+                true => skipped.borrow_mut().push(pod.meta.key.clone()),
+                false => quarantine.run(object, attempt),
+            }
+        });
+        drop(cache);
+        for pod in skipped.into_inner() {
+            self.record_event(&ObjectEvent::new(
+                &pod,
+                EventSeverity::Warning,
+                EVENT_REASON,
+                quarantine.explanation(),
+            ));
+        }
+        self.context.metrics.set_pending_pods(self.scheduler.queue_counts());
+        step.changes.into_iter().for_each(|it| self.send(PodRequest::PreBind(it)));
         for request in step.binds {
-            self.refusals.forget(&request.pod);
+            self.status_updates.forget(&request.pod);
             self.bindings.put(request.node.clone(), (request, now));
         }
-        self.send_waiting(ctx);
-        step.inquiries.into_iter().for_each(|it| self.ask(it, ctx));
-        step.room_inquiries.into_iter().for_each(|it| self.ask_rooms(it, ctx));
-        step.compared.iter().for_each(|it| self.note_scores(it));
-        step.told.into_iter().for_each(|it| self.tell(it, &step.twins, now));
+        step.inquiries.into_iter().for_each(|it| self.send(PodRequest::CallExtenders(it)));
+        step.room_inquiries
+            .into_iter()
+            .for_each(|it| self.send(PodRequest::CallPreemptExtenders(it)));
+        step.compared.iter().for_each(|it| self.record_explanation(&it.pod, it.to_string()));
+        step.told.into_iter().for_each(|it| self.report_outcome(it, &step.twins, now));
         step.preemptions.into_iter().for_each(|it| self.preemptions.put(it.uid.clone(), it));
-        self.send_waiting(ctx);
-        self.rests_until = rest::until(now, self.host.system.env().monotonic());
+        self.send_queued();
+        self.paused_until = throttle::next_step_at(now, self.context.system.env().monotonic());
         self.wake_at(step.next, ctx);
     }
 
-    /// Sends what has its turn.
-    fn send_waiting(&mut self, ctx: &mut Context<Self>) {
-        if self.reign.is_none() {
-            return; // Nothing would fence it.
+    /// Sends queued requests while slots are free.
+    fn send_queued(&mut self) {
+        if self.leader_epoch.is_none() {
+            return; // Without a leader epoch, the writes would not be fenced.
         }
-        while let Some((request, began)) = self.bindings.take() {
-            self.bind(request, began, ctx);
+        while let Some((request, started_at)) = self.bindings.take() {
+            self.send(PodRequest::Bind { request, started_at });
         }
-        while let Some(refused) = self.refusals.take() {
-            self.tell_refused(refused, ctx);
+        while let Some(UnschedulableUpdate { uid, event, nominated }) = self.status_updates.take() {
+            let status = self.unschedulable_status(&event.object, event.message.clone(), nominated);
+            self.send(PodRequest::ReportUnschedulable { uid, status, event });
         }
         while let Some(request) = self.preemptions.take() {
-            if request.is_wanted(&self.host.view.snapshot()) {
-                self.preempt(request, ctx);
+            if request.is_still_needed(&self.context.cache.snapshot()) {
+                self.context.metrics.record_preemption(request.victims.len());
+                let now = self.context.system.env().wall();
+                self.send(PodRequest::Preempt { request, now });
             } else {
-                self.preemptions.ended();
-                self.scheduler.preemption_ended(&request);
+                self.preemptions.finish();
+                self.scheduler.finish_preemption(&request);
             }
         }
     }
 
-    fn wake_at(&mut self, at: Option<Duration>, ctx: &mut Context<Self>) {
-        if let Some(alarm) = self.alarm.take() {
-            ctx.cancel_future(alarm);
+    fn wake_at(&mut self, deadline: Option<Duration>, ctx: &mut Context<Self>) {
+        if let Some(timer) = self.timer.take() {
+            ctx.cancel_future(timer);
         }
-        if let Some(at) = at {
-            let alarm = self.host.system.env().clock.sleep_until(at);
-            self.alarm = Some(ctx.spawn(alarm.into_actor(self).map(|(), actor, ctx| {
-                actor.alarm = None;
+        if let Some(deadline) = deadline {
+            let timer = self.context.system.env().clock.sleep_until(deadline);
+            self.timer = Some(ctx.spawn(timer.into_actor(self).map(|(), actor, ctx| {
+                actor.timer = None;
                 actor.step(ctx);
             })));
         }
     }
 
-    fn sender(&self) -> Sender {
-        let trace = self.host.system.new_trace();
-        Sender { api: self.host.api.clone(), reign: self.reign, trace }
+    fn send(&mut self, request: PodRequest) {
+        let trace = self.traces.get(request.pod()).copied();
+        let trace = trace.unwrap_or_else(|| self.context.system.new_trace());
+        let (api, leader_epoch, generation) =
+            (self.context.api.clone(), self.leader_epoch, self.generation);
+        self.requests.send(trace, SendRequest { request, api, leader_epoch, generation });
     }
 
-    /// Requests cost more than the decisions that lead to them: the next Pods are placed meanwhile.
-    fn aside<W>(&self, requests: W) -> impl Future<Output = W::Output> + use<W>
-    where
-        W: Future<Output: Send> + Send + 'static,
-    {
-        let env = self.host.system.env().clone();
-        async move { env.on(Lane::Api, requests).await }
+    /// Frees the request's slot, and passes its outcome to `Scheduler` unless the scheduler was reset in the meantime.
+    fn handle_outcome(&mut self, finished: RequestFinished) {
+        let is_current = finished.generation == self.generation;
+        match finished.outcome {
+            PodOutcome::Bind { request, started_at, outcome, error } => {
+                self.bindings.finish();
+                if is_current {
+                    self.handle_bind_result(&request, started_at, outcome, error);
+                }
+            }
+            PodOutcome::Preempt { request, evicted, failure } => {
+                self.preemptions.finish();
+                for victim in evicted {
+                    let message =
+                        format!("Preempted by pod {} on node {}", request.uid, request.node);
+                    self.record_event(&ObjectEvent::new(
+                        &victim,
+                        EventSeverity::Normal,
+                        "Preempted",
+                        message,
+                    ));
+                }
+                if let Some(status) = failure {
+                    let text =
+                        format!("failed to preempt pods on {}: {}", request.node, status.message);
+                    self.record_explanation(&request.pod, text);
+                }
+                if is_current {
+                    self.scheduler.finish_preemption(&request);
+                }
+            }
+            PodOutcome::ReportUnschedulable { event, result } => {
+                self.status_updates.finish();
+                if let Err(status) = result {
+                    tracing::debug!(
+                        status = status.message,
+                        "failed to update the PodScheduled condition"
+                    );
+                }
+                // Record the Event last, so that anyone who sees it also finds the condition.
+                self.context.events.record(&self.reporter_of(&event.object), &event);
+            }
+            _ if !is_current => {}
+            PodOutcome::PreBind { request, result } => {
+                if let Err(status) = &result {
+                    let text = format!(
+                        "failed to update the pod's volumes or ResourceClaims before binding: {}",
+                        status.message
+                    );
+                    self.record_explanation(&request.pod, text);
+                }
+                self.scheduler.finish_pre_bind(&request, result.ok());
+            }
+            PodOutcome::CallExtenders { query, response } => {
+                self.scheduler.finish_extender_query(&query, response);
+            }
+            PodOutcome::CallPreemptExtenders { query, response } => {
+                self.scheduler.finish_preemption_query(&query, response);
+            }
+        }
     }
 
-    /// `began`: when the step began that chose the node.
-    fn bind(&self, request: BindRequest, began: Duration, ctx: &mut Context<Self>) {
-        let (sender, era) = (self.sender(), self.era);
-        let work = self.aside(async move {
-            let outcome = sender.bind(&request).await;
-            (request, outcome)
-        });
-        ctx.spawn(work.into_actor(self).map(move |(request, (outcome, why)), actor, ctx| {
-            actor.bindings.ended();
-            actor.send_waiting(ctx);
-            if actor.era == era {
-                actor.bind_ended(&request, began, outcome, why, ctx);
-            }
-        }));
-    }
-
-    /// Asks extenders about a Pod; others are placed meanwhile.
-    fn ask(&self, inquiry: Inquiry, ctx: &mut Context<Self>) {
-        let (sender, era) = (self.sender(), self.era);
-        let work = async move {
-            let answer = sender.ask(&inquiry).await;
-            (inquiry, answer)
-        };
-        ctx.spawn(work.into_actor(self).map(move |(inquiry, answer), actor, ctx| {
-            if actor.era == era {
-                actor.scheduler.answered(&inquiry, answer);
-                actor.step(ctx);
-            }
-        }));
-    }
-
-    /// Asks extenders who may go for a Pod.
-    fn ask_rooms(&self, inquiry: RoomInquiry, ctx: &mut Context<Self>) {
-        let (sender, era) = (self.sender(), self.era);
-        let work = async move {
-            let answer = sender.ask_rooms(&inquiry).await;
-            (inquiry, answer)
-        };
-        ctx.spawn(work.into_actor(self).map(move |(inquiry, answer), actor, ctx| {
-            if actor.era == era {
-                actor.scheduler.rooms_answered(&inquiry, answer);
-                actor.step(ctx);
-            }
-        }));
-    }
-
-    /// Asks for what must be there before a Pod is bound.
-    fn change(&self, mut request: ChangeRequest, ctx: &mut Context<Self>) {
-        let (sender, era) = (self.sender(), self.era);
-        let work = async move {
-            let outcome = sender.change(&request).await;
-            let outcome = outcome.map_err(|(n_made, status)| {
-                request.changes.drain(..n_made);
-                status
-            });
-            (request, outcome)
-        };
-        ctx.spawn(work.into_actor(self).map(move |(request, outcome), actor, ctx| {
-            if actor.era != era {
-                return;
-            }
-            if let Err(status) = &outcome {
-                let text = format!("what it needs could not be asked for: {}", status.message);
-                actor.host.system.note(request.pod.to_string(), text);
-            }
-            actor.scheduler.changes_ended(&request, outcome.ok());
-            actor.step(ctx);
-        }));
-    }
-
-    /// Lets Pods go so that another gets their room.
-    fn preempt(&self, request: PreemptRequest, ctx: &mut Context<Self>) {
-        self.host.figures.preempted(request.victims.len());
-        let (sender, era) = (self.sender(), self.era);
-        let now = self.host.system.env().wall().to_string();
-        let work = self.aside(async move {
-            let outcome = sender.preempt(&request, &now).await;
-            (request, outcome)
-        });
-        ctx.spawn(work.into_actor(self).map(move |(request, (gone, refused)), actor, ctx| {
-            actor.preemptions.ended();
-            actor.send_waiting(ctx);
-            for victim in gone {
-                let message = format!("Preempted by pod {} on node {}", request.uid, request.node);
-                actor.say(&Note::new(&victim, Severity::Normal, "Preempted", message));
-            }
-            if let Some(status) = refused {
-                let text = format!("room on {} was not made: {}", request.node, status.message);
-                actor.host.system.note(request.pod.to_string(), text);
-            }
-            if actor.era == era {
-                actor.scheduler.preemption_ended(&request);
-                actor.step(ctx);
-            }
-        }));
-    }
-
-    fn bind_ended(
+    fn handle_bind_result(
         &mut self,
         request: &BindRequest,
-        began: Duration,
+        started_at: Duration,
         outcome: BindOutcome,
-        why: String,
-        ctx: &mut Context<Self>,
+        error: String,
     ) {
         match outcome {
             BindOutcome::Bound => self.n_bound += 1,
             BindOutcome::Conflict { .. } => self.n_conflicts += 1,
-            BindOutcome::Failed => self.count(&request.pod, Tried::Error, began),
+            BindOutcome::Failed => {
+                self.record_attempt(&request.pod, AttemptResult::Error, started_at)
+            }
         }
-        if !why.is_empty() {
-            let text = format!("binding to {} was refused: {why}", request.node);
-            self.host.system.note(request.pod.to_string(), text);
+        if !error.is_empty() {
+            let text = format!("failed to bind to {}: {error}", request.node);
+            self.record_explanation(&request.pod, text);
         }
-        if let Some(told) = self.scheduler.bind_ended(request, outcome) {
-            self.tell(told, &BTreeMap::new(), began);
+        if let Some(bound) = self.scheduler.finish_binding(request, outcome) {
+            self.report_outcome(bound, &BTreeMap::new(), started_at);
         }
-        self.step(ctx);
     }
 
-    fn tell(&mut self, told: Told, twins: &BTreeMap<Key, Vec<(Key, Uid)>>, began: Duration) {
-        match told {
-            Told::Bound { pod, node, .. } => {
-                self.count(&pod, Tried::Scheduled, began);
+    fn report_outcome(
+        &mut self,
+        outcome: SchedulingOutcome,
+        equivalent_pods: &BTreeMap<Key, Vec<(Key, Uid)>>,
+        started_at: Duration,
+    ) {
+        match outcome {
+            SchedulingOutcome::Bound { pod, node, .. } => {
+                self.record_attempt(&pod, AttemptResult::Scheduled, started_at);
                 let message =
                     format!("Successfully assigned {}/{} to {node}", pod.namespace(), pod.name());
-                self.say(&Note::new(&pod, Severity::Normal, "Scheduled", message));
+                self.record_event(&ObjectEvent::new(
+                    &pod,
+                    EventSeverity::Normal,
+                    "Scheduled",
+                    message,
+                ));
             }
-            Told::Unschedulable { pod, uid, refusals, nominated } => {
-                let (message, by_node) = (refusals.to_string(), refusals.told());
-                let twins = twins.get(&pod).into_iter().flatten().cloned();
-                for (pod, uid) in [(pod.clone(), uid)].into_iter().chain(twins) {
-                    self.count(&pod, Tried::Unschedulable, began);
-                    if refusals.preemption.is_some() {
-                        self.host.figures.preempted(0);
+            SchedulingOutcome::Unschedulable { pod, uid, refusals: fit_error, nominated } => {
+                let (message, by_node) = (fit_error.to_string(), fit_error.describe_by_node());
+                let equivalent_pods = equivalent_pods.get(&pod).into_iter().flatten().cloned();
+                for (pod, uid) in [(pod.clone(), uid)].into_iter().chain(equivalent_pods) {
+                    self.record_attempt(&pod, AttemptResult::Unschedulable, started_at);
+                    if fit_error.preemption.is_some() {
+                        self.context.metrics.record_preemption(0);
                     }
-                    let note = Note::new(&pod, Severity::Warning, "FailedScheduling", &message);
-                    self.note(&note);
-                    // Which node refused it and why, for `kactor why`: the message only counts.
+                    let event = ObjectEvent::new(
+                        &pod,
+                        EventSeverity::Warning,
+                        "FailedScheduling",
+                        &message,
+                    );
+                    self.explain_event(&event);
+                    // The message only has counts, so record the per-node reasons for `kactor why`.
                     if !by_node.is_empty() {
-                        self.host.system.note(pod.to_string(), by_node.clone());
+                        self.record_explanation(&pod, by_node.clone());
                     }
-                    self.refusals.put(pod, Refused { uid, note, nominated: nominated.clone() });
+                    self.status_updates
+                        .put(pod, UnschedulableUpdate { uid, event, nominated: nominated.clone() });
                 }
             }
         }
     }
 
-    fn tell_refused(&self, Refused { uid, note, nominated }: Refused, ctx: &mut Context<Self>) {
-        let (sender, pod) = (self.sender(), note.about.clone());
-        let change = self.refused_status(&pod, note.message.clone(), nominated);
-        let work = self.aside(async move {
-            match change {
-                Some(status) => sender.patch_status(&pod, &uid, status).await,
-                None => Ok(()),
-            }
-        });
-        ctx.spawn(work.into_actor(self).map(move |result, actor, ctx| {
-            if let Err(status) = result {
-                tracing::debug!(status = status.message, "PodScheduled was not told");
-            }
-            // Last: whoever hears of it looks at the condition.
-            actor.host.events.say(&actor.reporter_of(&note.about), &note);
-            actor.refusals.ended();
-            actor.send_waiting(ctx);
-        }));
+    fn record_attempt(&self, pod: &Key, result: AttemptResult, started_at: Duration) {
+        let (profile, now) = (self.reporter_of(pod), self.context.system.env().monotonic());
+        self.context.metrics.record_attempt(&profile, result);
+        self.context.metrics.observe_duration(&profile, result, now.saturating_sub(started_at));
     }
 
-    fn count(&self, pod: &Key, result: Tried, began: Duration) {
-        let (profile, now) = (self.reporter_of(pod), self.host.system.env().monotonic());
-        self.host.figures.tried(&profile, result);
-        self.host.figures.took(&profile, result, now.saturating_sub(began));
+    fn record_event(&self, event: &ObjectEvent) {
+        self.explain_event(event);
+        self.context.events.record(&self.reporter_of(&event.object), event);
     }
 
-    fn say(&self, note: &Note) {
-        self.note(note);
-        self.host.events.say(&self.reporter_of(&note.about), note);
-    }
-
-    /// The scheduler that the Pod asked for.
+    /// The pod's scheduler name, which is the reporting controller of its Events.
     fn reporter_of(&self, pod: &Key) -> Arc<str> {
-        let view = self.host.view.snapshot();
-        let named = view.pods().get(pod).map(|it| Arc::from(it.spec.scheduler_name.as_str()));
-        named.unwrap_or_else(|| self.reporter.clone())
+        let cache = self.context.cache.snapshot();
+        let scheduler_name =
+            cache.pods().get(pod).map(|it| Arc::from(it.spec.scheduler_name.as_str()));
+        scheduler_name.unwrap_or_else(|| self.reporter.clone())
     }
 
-    fn note(&self, note: &Note) {
-        self.host.system.note(note.about.to_string(), format!("{}: {}", note.reason, note.message));
+    fn explain_event(&self, event: &ObjectEvent) {
+        self.record_explanation(&event.object, format!("{}: {}", event.reason, event.message));
     }
 
-    /// How the best nodes compared, for `kactor why`.
-    fn note_scores(&self, compared: &Compared) {
-        self.host.system.note(compared.pod.to_string(), compared.to_string());
+    /// Records an explanation for `kactor why`, in the pod's trace if the pod is still pending and otherwise in the
+    /// current trace.
+    fn record_explanation(&self, pod: &Key, text: String) {
+        let trace = self.traces.get(pod).copied().unwrap_or_else(|| current_trace().0);
+        with_trace(trace, || self.context.system.record_trace_event(pod.to_string(), text));
     }
 
-    /// `PodScheduled` is false for this reason, and the Pod waits for this node; nothing if its status says so already, or it has a node by now.
-    fn refused_status(
+    /// Builds the status patch with `PodScheduled=False` and the nominated node. Returns `None` if the status is up to
+    /// date or the pod is now bound.
+    fn unschedulable_status(
         &self,
         pod: &Key,
         message: String,
         nominated: Option<Arc<str>>,
     ) -> Option<Value> {
-        let view = self.host.view.snapshot();
-        let current = view.pods().get(pod).filter(|it| it.node.is_none())?;
-        let before = Condition::find(&current.conditions, "PodScheduled");
-        let is_told = |it: &Condition| it.status == "False" && it.message == message;
-        let is_nominated = current.nominated == nominated;
-        if is_nominated && before.is_some_and(is_told) {
+        let cache = self.context.cache.snapshot();
+        let current = cache.pods().get(pod).filter(|it| it.node.is_none())?;
+        let condition = Condition::find(&current.conditions, "PodScheduled");
+        let is_current = |it: &Condition| it.status == "False" && it.message == message;
+        let is_nomination_current = current.nominated == nominated;
+        if is_nomination_current && condition.is_some_and(is_current) {
             return None;
         }
-        // The transition's time stays while the condition stays false.
-        let since = before.filter(|it| it.status == "False").and_then(|it| it.last_transition);
-        let since = since.unwrap_or_else(|| self.host.system.env().wall()).to_string();
+        // Keep `lastTransitionTime` while the condition stays false.
+        let since = condition.filter(|it| it.status == "False").and_then(|it| it.last_transition);
+        let since = since.unwrap_or_else(|| self.context.system.env().wall()).to_string();
         let mut status = json!({"conditions": [{
             "type": "PodScheduled",
             "status": "False",
@@ -453,7 +451,7 @@ impl SchedulerActor {
             "message": message,
             "lastTransitionTime": since,
         }]});
-        if !is_nominated {
+        if !is_nomination_current {
             status["nominatedNodeName"] = json!(nominated.as_deref());
         }
         Some(status)
@@ -464,8 +462,70 @@ impl Actor for SchedulerActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.listen(Arc::new(self.host.view.subscribe()), ctx);
-        self.follow_leadership(ctx);
+        let this: ActorRef<Self> =
+            self.context.system.find(NAME).expect("a running actor is registered");
+        let subscription =
+            subscribe_actor(&this, &self.context.cache, self.context.api.store(), WATCHES);
+        ctx.spawn(subscription.into_actor(self));
+        // Requests cost more than scheduling decisions, so they run on another executor.
+        ctx.spawn(self.requests.run(&this, Executor::Api).into_actor(self));
+    }
+}
+
+impl Handler<Tell<LeadershipChanged>> for SchedulerActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<LeadershipChanged>, _: &mut Context<Self>) {
+        self.leader_epoch = tell.body.into_epoch();
+        self.reset();
+    }
+}
+
+impl Handler<Tell<Resync>> for SchedulerActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<Resync>, ctx: &mut Context<Self>) {
+        if self.leader_epoch.is_none() {
+            return;
+        }
+        self.reset();
+        let changes = tell.body.into_changes();
+        changes.iter().for_each(|it| self.track_trace(it, TraceId::NONE));
+        self.scheduler.apply_changes(&changes, &self.context.cache.snapshot());
+        self.step(ctx);
+    }
+}
+
+impl Handler<Tell<Batch<ObjectChange>>> for SchedulerActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<Batch<ObjectChange>>, ctx: &mut Context<Self>) {
+        if self.leader_epoch.is_none() {
+            return;
+        }
+        let (cache, is_last) = (self.context.cache.snapshot(), tell.body.is_last());
+        for Traced { trace, item: change } in tell.body.into_items() {
+            self.track_trace(&change, trace);
+            self.scheduler.apply_changes(&[change], &cache);
+        }
+        if is_last {
+            self.step(ctx);
+        }
+    }
+}
+
+impl Handler<Tell<Batch<RequestFinished>>> for SchedulerActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<Batch<RequestFinished>>, ctx: &mut Context<Self>) {
+        let is_last = tell.body.is_last();
+        for Traced { trace, item: finished } in self.requests.receive(tell.body) {
+            with_trace(trace, || self.handle_outcome(finished));
+        }
+        if is_last {
+            self.send_queued(); // Send even if scheduling steps are paused.
+            self.step(ctx);
+        }
     }
 }
 
@@ -473,12 +533,13 @@ impl Inspect for SchedulerActor {
     const KIND: &'static str = "Scheduler";
 
     fn state(&self) -> Value {
+        // The keys are part of `-o json` output and must not change.
         json!({
-            "reign": self.reign.map(|it| it.0),
+            "reign": self.leader_epoch.map(|it| it.0),
             "summary": self.scheduler.summary(),
             "bound": self.n_bound,
             "conflicts": self.n_conflicts,
-            "eventsDropped": self.host.events.n_dropped(),
+            "eventsDropped": self.context.events.n_dropped(),
         })
     }
 }

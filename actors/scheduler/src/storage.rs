@@ -1,4 +1,4 @@
-//! Claims, volumes and classes as the volume plugins read them, updated by each change.
+//! The scheduler's cache of PVCs, PVs, StorageClasses and CSI objects.
 
 mod capacities;
 
@@ -8,35 +8,38 @@ use std::sync::Arc;
 use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
 use kactor_view::{
-    Changed, CsiNode, Object, PersistentVolume, PersistentVolumeClaim, StorageClass,
+    CsiNode, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim, StorageClass,
     VolumeAttachment,
 };
 
-pub use self::capacities::Capacities;
-use crate::devices::Devices;
+pub use self::capacities::CapacityIndex;
+use crate::devices::DeviceCache;
+
+#[allow(deprecated)]
+pub use crate::deprecated::{Capacities, Storage};
 
 #[derive(Debug, Default)]
-pub struct Storage {
+pub struct StorageCache {
     claims: BTreeMap<Key, Arc<PersistentVolumeClaim>>,
     volumes: BTreeMap<Box<str>, Arc<PersistentVolume>>,
     classes: BTreeMap<Box<str>, Arc<StorageClass>>,
-    /// How many volumes of each driver a node may have, by node.
-    limits: BTreeMap<Box<str>, Arc<CsiNode>>,
-    /// By node.
+    /// CSINodes by name, for their volume limits.
+    csi_nodes: BTreeMap<Box<str>, Arc<CsiNode>>,
+    /// VolumeAttachments by node name.
     attachments: BTreeMap<Box<str>, BTreeMap<Key, Arc<VolumeAttachment>>>,
-    /// Volumes that were chosen for a claim and do not say so yet: volume → claim.
-    promised: BTreeMap<Box<str>, Key>,
-    pub capacities: Capacities,
-    /// What Pods claim beside volumes.
-    pub devices: Devices,
+    /// PVs chosen for a PVC whose `claimRef` is not in the cache yet: PV name → PVC.
+    assumed: BTreeMap<Box<str>, Key>,
+    pub capacities: CapacityIndex,
+    /// The cache of DRA objects.
+    pub devices: DeviceCache,
     revision: Revision,
 }
 
-impl Storage {
-    /// Whether the change is one of storage.
-    pub fn concerns(changed: &Changed) -> bool {
+impl StorageCache {
+    /// Whether the change is to a storage or DRA object.
+    pub fn is_relevant(change: &ObjectChange) -> bool {
         matches!(
-            changed.object(),
+            change.object(),
             Some(
                 Object::PersistentVolumeClaim(_)
                     | Object::PersistentVolume(_)
@@ -46,12 +49,13 @@ impl Storage {
                     | Object::StorageDriver(_)
                     | Object::StorageCapacity(_)
             )
-        ) || Devices::concerns(changed)
+        ) || DeviceCache::is_relevant(change)
     }
 
-    /// Whether a Pod that was refused may fit after this change. Drivers tell their capacity anew with every volume that they make.
-    pub fn may_help(changed: &Changed) -> bool {
-        match (&changed.before, &changed.after) {
+    /// Whether the change may make a pod schedulable. Drivers update their capacity for every volume, so decreases are
+    /// ignored.
+    pub fn may_help(change: &ObjectChange) -> bool {
+        match (&change.before, &change.after) {
             (Some(Object::StorageCapacity(a)), Some(Object::StorageCapacity(b))) => {
                 b.volume_bytes_max > a.volume_bytes_max || a.meta.uid != b.meta.uid
             }
@@ -60,34 +64,34 @@ impl Storage {
             }
             (_, Some(Object::VolumeAttachment(_))) => false,
             (Some(Object::StorageDriver(it)), _) => it.tells_capacity,
-            _ => Self::concerns(changed),
+            _ => Self::is_relevant(change),
         }
     }
 
-    /// Takes over one change of the view, if it is one of storage.
-    pub fn apply(&mut self, changed: &Changed) {
-        if !Self::concerns(changed) {
+    /// Applies a change from the cache if it is relevant.
+    pub fn apply(&mut self, change: &ObjectChange) {
+        if !Self::is_relevant(change) {
             return;
         }
-        self.revision = self.revision.max(changed.revision);
-        self.devices.apply(changed);
-        self.capacities.apply(changed);
-        if let Some(Object::VolumeAttachment(it)) = &changed.before
-            && let Some(here) = self.attachments.get_mut(it.node.as_str())
+        self.revision = self.revision.max(change.revision);
+        self.devices.apply(change);
+        self.capacities.apply(change);
+        if let Some(Object::VolumeAttachment(it)) = &change.before
+            && let Some(on_node) = self.attachments.get_mut(it.node.as_str())
         {
-            here.remove(&changed.key);
-            if here.is_empty() {
+            on_node.remove(&change.key);
+            if on_node.is_empty() {
                 self.attachments.remove(it.node.as_str());
             }
         }
-        let name: Box<str> = changed.key.name().into();
-        match (&changed.before, &changed.after) {
+        let name: Box<str> = change.key.name().into();
+        match (&change.before, &change.after) {
             (_, Some(Object::PersistentVolumeClaim(it))) => {
-                self.claims.insert(changed.key.clone(), it.clone());
+                self.claims.insert(change.key.clone(), it.clone());
             }
             (_, Some(Object::PersistentVolume(it))) => {
                 if it.holder.is_some() {
-                    self.promised.remove(&name);
+                    self.assumed.remove(&name);
                 }
                 self.volumes.insert(name, it.clone());
             }
@@ -95,30 +99,30 @@ impl Storage {
                 self.classes.insert(name, it.clone());
             }
             (_, Some(Object::CsiNode(it))) => {
-                self.limits.insert(name, it.clone());
+                self.csi_nodes.insert(name, it.clone());
             }
             (_, Some(Object::VolumeAttachment(it))) => {
-                let here = self.attachments.entry(it.node.as_str().into()).or_default();
-                here.insert(changed.key.clone(), it.clone());
+                let on_node = self.attachments.entry(it.node.as_str().into()).or_default();
+                on_node.insert(change.key.clone(), it.clone());
             }
             (Some(Object::PersistentVolumeClaim(_)), None) => {
-                self.claims.remove(&changed.key);
+                self.claims.remove(&change.key);
             }
             (Some(Object::PersistentVolume(_)), None) => {
                 self.volumes.remove(&name);
-                self.promised.remove(&name);
+                self.assumed.remove(&name);
             }
             (Some(Object::StorageClass(_)), None) => {
                 self.classes.remove(&name);
             }
             (Some(Object::CsiNode(_)), None) => {
-                self.limits.remove(&name);
+                self.csi_nodes.remove(&name);
             }
             _ => {}
         }
     }
 
-    /// Every change of storage up to here is known.
+    /// The revision of the last applied change.
     pub fn revision(&self) -> Revision {
         self.revision
     }
@@ -135,34 +139,34 @@ impl Storage {
         self.classes.get(name)
     }
 
-    /// How many volumes of each driver that sets a limit the node may have.
+    /// The node's volume limit for each driver that has one.
     pub fn limits(&self, node: &str) -> Option<&BTreeMap<String, i64>> {
-        self.limits.get(node).map(|it| &it.volumes_max)
+        self.csi_nodes.get(node).map(|it| &it.volumes_max)
     }
 
-    /// The volumes that are attached to the node, or on their way to or from it.
+    /// The volumes that are attached to the node, or are being attached or detached.
     pub fn attached(&self, node: &str) -> impl Iterator<Item = &Arc<PersistentVolume>> {
-        let here = self.attachments.get(node).into_iter().flat_map(BTreeMap::values);
-        here.filter_map(|it| self.volume(&it.volume))
+        let on_node = self.attachments.get(node).into_iter().flat_map(BTreeMap::values);
+        on_node.filter_map(|it| self.volume(&it.volume))
     }
 
-    /// Volumes that the claim may get, wherever it is: its own, and those of its class that nobody has or was promised.
+    /// Candidate PVs for the PVC, regardless of topology: those pre-bound to it, and the unclaimed ones of its class.
     pub fn volumes_for(&self, claim: &PersistentVolumeClaim) -> Vec<&Arc<PersistentVolume>> {
-        let may_have = |name: &str, volume: &PersistentVolume| {
+        let is_candidate = |name: &str, volume: &PersistentVolume| {
             let is_free = volume.holder.is_none() && volume.storage_class == claim.class();
-            (is_free || volume.is_held_by(&claim.meta))
-                && self.promised.get(name).is_none_or(|it| *it == claim.meta.key)
+            (is_free || volume.is_bound_to(&claim.meta))
+                && self.assumed.get(name).is_none_or(|it| *it == claim.meta.key)
         };
-        self.volumes.iter().filter(|it| may_have(it.0, it.1)).map(|it| it.1).collect()
+        self.volumes.iter().filter(|it| is_candidate(it.0, it.1)).map(|it| it.1).collect()
     }
 
-    /// No other claim gets the volume until it says whose it is, or the promise is taken back.
-    pub fn promise(&mut self, volume: &str, claim: Key) {
-        self.promised.insert(volume.into(), claim);
+    /// Reserves the PV for the PVC until its `claimRef` is in the cache, or until `forget`.
+    pub fn assume(&mut self, volume: &str, claim: Key) {
+        self.assumed.insert(volume.into(), claim);
     }
 
-    pub fn take_back(&mut self, volume: &str) {
-        self.promised.remove(volume);
+    pub fn forget(&mut self, volume: &str) {
+        self.assumed.remove(volume);
     }
 }
 
@@ -173,16 +177,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_is_compared_with_few_volumes_at_each_node() {
-        let world = fixture::parse(
-            "pvc/c class=s\npv/free class=s\npv/own class=s claim=default/c\npv/taken class=s claim=default/d\n\
-             pv/promised class=s\npv/other class=t",
+    fn candidates_exclude_claimed_and_assumed_volumes() {
+        let fixture = fixture::parse(
+            "pvc/c class=s\npv/free class=s\npv/pre-bound class=s claim=default/c\npv/claimed class=s \
+                 claim=default/d\npv/assumed class=s\npv/other class=t",
         );
-        let mut storage = Storage::default();
-        world.view().objects().cloned().for_each(|it| storage.apply(&Changed::appeared(it)));
-        storage.promise("promised", key_of("pvc/d"));
-        let claim = storage.claim(&key_of("pvc/c")).expect("the world has it");
+        let mut storage = StorageCache::default();
+        fixture.cache().objects().cloned().for_each(|it| storage.apply(&ObjectChange::added(it)));
+        storage.assume("assumed", key_of("pvc/d"));
+        let claim = storage.claim(&key_of("pvc/c")).expect("the fixture has the PVC");
         let names: Vec<&str> = storage.volumes_for(claim).iter().map(|it| it.name()).collect();
-        assert_eq!(names, ["free", "own"]);
+        assert_eq!(names, ["free", "pre-bound"]);
     }
 }

@@ -1,19 +1,19 @@
-//! A node's `CallApi` as an API request under the node's own name. Pure.
+//! Converts a node's `CallApi` message to an API request authenticated as that node.
 
 use kactor_api::request::{Body, Options};
 use kactor_api::{
-    Caller, Operation, PatchType, Preconditions, Request, Resource, Response, Status, User,
+    Api, Caller, Operation, PatchType, Preconditions, Request, Resource, Response, Status, User,
 };
 use kactor_protocol::TraceId;
 use kactor_protocol::node::{ApiReply, ApiTarget, ApiVerb, CallApi};
 use kactor_protocol::time::Deadline;
 
-/// Who a node is to the API: `system:node:NAME` in `system:nodes`, with the kubelet's field manager.
-pub fn caller(node: &str, trace: TraceId) -> Caller {
+/// Returns a node's API identity: `system:node:NAME` in `system:nodes`, with the kubelet's field manager.
+pub fn node_caller(node: &str, trace: TraceId) -> Caller {
     Caller::internal(User::node(node), "kubelet", trace)
 }
 
-fn resource(target: &ApiTarget) -> Resource {
+fn to_resource(target: &ApiTarget) -> Resource {
     Resource {
         group: target.group.clone(),
         version: target.version.clone(),
@@ -24,8 +24,8 @@ fn resource(target: &ApiTarget) -> Resource {
     }
 }
 
-/// The request that the message stands for. Options that a node has no use for are not known here.
-pub fn request(node: &str, call: CallApi, trace: TraceId, deadline: Deadline) -> Request {
+/// Builds the API request for a message. Options that a node does not need are ignored.
+pub fn to_api_request(node: &str, call: CallApi, trace: TraceId, deadline: Deadline) -> Request {
     let operation = match call.verb {
         ApiVerb::Get => Operation::Get,
         ApiVerb::List => Operation::List,
@@ -35,7 +35,7 @@ pub fn request(node: &str, call: CallApi, trace: TraceId, deadline: Deadline) ->
         ApiVerb::StrategicPatch => Operation::Patch(PatchType::Strategic),
         ApiVerb::Delete => Operation::Delete,
     };
-    let mut caller = caller(node, trace);
+    let mut caller = node_caller(node, trace);
     let mut options = Options::default();
     for (name, value) in call.options {
         match name.as_str() {
@@ -50,13 +50,26 @@ pub fn request(node: &str, call: CallApi, trace: TraceId, deadline: Deadline) ->
             _ => {}
         }
     }
-    let body = (!call.body.is_empty()).then(|| Body::json(call.body));
-    Request { caller, resource: resource(&call.target), operation, options, body, deadline }
+    let body = (!call.body.is_empty()).then(|| Body::encoded_json(call.body));
+    Request { caller, resource: to_resource(&call.target), operation, options, body, deadline }
 }
 
-/// What the API said, as the node hears it.
-pub fn reply(answer: Result<Response, Status>) -> ApiReply {
-    match answer {
+/// Executes a node's request.
+///
+/// A node polls for a VolumeAttachment before it exists and keeps waiting on 404. The Node authorizer forbids reading
+/// one that does not belong to the node yet, so that 403 is returned as 404, which reveals nothing more.
+pub(crate) async fn handle(api: &Api, request: Request) -> ApiReply {
+    let awaits_attachment =
+        request.operation == Operation::Get && request.resource.resource == "volumeattachments";
+    to_api_reply(match api.handle(request).await {
+        Err(status) if awaits_attachment && status.code == 403 => Err(Status::path_not_found()),
+        result => result,
+    })
+}
+
+/// Converts an API result to the reply for the node.
+pub fn to_api_reply(result: Result<Response, Status>) -> ApiReply {
+    match result {
         Ok(response) => ApiReply { code: response.code, body: response.object.to_bytes() },
         Err(status) => {
             let json = status.to_json();
@@ -71,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_speaks_under_its_own_name_and_no_other() {
+    fn request_always_runs_as_the_node() {
         let target = ApiTarget {
             group: String::new(),
             version: "v1".to_owned(),
@@ -85,17 +98,17 @@ mod tests {
             ("impersonate".to_owned(), "root".to_owned()),
         ];
         let call = CallApi { verb: ApiVerb::StrategicPatch, target, options, body: "{}".into() };
-        let it = request("n1", call, TraceId(7), Deadline(5));
+        let it = to_api_request("n1", call, TraceId(7), Deadline(5));
         assert_eq!(it.caller.user.name, "system:node:n1");
-        assert_eq!(it.caller.manager(), "m");
+        assert_eq!(it.caller.field_manager_name(), "m");
         assert!(it.caller.impersonator.is_none());
         assert_eq!(it.operation, Operation::Patch(PatchType::Strategic));
         assert_eq!(it.resource.subresource.as_deref(), Some("status"));
     }
 
     #[test]
-    fn refusals_keep_their_code_and_words() {
-        let it = reply(Err(Status::bad_request("no")));
+    fn error_reply_keeps_code_and_message() {
+        let it = to_api_reply(Err(Status::bad_request("no")));
         assert_eq!(it.code, 400);
         assert!(String::from_utf8_lossy(&it.body).contains("\"message\":\"no\""));
     }

@@ -1,98 +1,102 @@
-//! The Leases of all nodes: renewed together by the leader, one proposal every ten seconds, for those that were heard of.
+//! Renews the Leases of all nodes with recent heartbeats. The leader does this in one proposal every ten seconds.
 //!
-//! A Lease is written as its own node, through the API like everything else; only the proposal is shared. A node that
-//! is heard of for the first time gets its Lease at once, because tools look for it. What fails is tried at the next
-//! turn: liveness itself is in `pulses` and waits for no disk.
+//! Each Lease is written through the API as its own node; only the proposal is shared. A node's first heartbeat creates
+//! its Lease immediately, because tools look for it. Failures are retried in the next round. Liveness itself is tracked
+//! in `heartbeats` and never waits for a disk.
 
 use std::time::Duration;
 
 use kactor_api::request::Body;
-use kactor_api::{Api, Operation, PatchType, Reason, Request, Resource, Status};
+use kactor_api::{Api, Operation, PatchType, Request, Resource, Status, StatusReason};
 use kactor_protocol::TraceId;
 use kactor_protocol::store::Key;
 use kactor_protocol::time::{Deadline, Timestamp};
 use kactor_runtime::prelude::*;
 use serde_json::{Value, json};
 
-use crate::call::caller;
-use crate::pulses::Pulses;
+use crate::call::node_caller;
+use crate::heartbeats::HeartbeatTracker;
 
 /// How often Leases are renewed (kubelet: a quarter of 40 s).
-const RENEW_EVERY: Duration = Duration::from_secs(10);
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// `leaseDurationSeconds` (kubelet nodeLeaseDurationSeconds).
 const LEASE_SECONDS: u64 = 40;
-/// Less than a turn: the next one must not wait for this one.
-const RENEWAL_MAX: Duration = Duration::from_secs(8);
+/// Timeout for one round of renewals. It is shorter than the interval, so that a round never delays the next.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub struct LeaseActor {
     api: Api,
-    pulses: Pulses,
-    /// On the monotonic clock.
-    next: Duration,
+    heartbeats: HeartbeatTracker,
+    /// The monotonic time of the next round.
+    next_round_at: Duration,
     n_renewed: u64,
-    n_turns: u64,
-    last_refusal: Option<String>,
+    n_rounds: u64,
+    last_error: Option<String>,
 }
 
 impl LeaseActor {
-    pub fn new(api: Api, pulses: Pulses) -> Self {
-        let next = api.env().monotonic() + RENEW_EVERY;
-        Self { api, pulses, next, n_renewed: 0, n_turns: 0, last_refusal: None }
+    pub fn new(api: Api, heartbeats: HeartbeatTracker) -> Self {
+        let next_round_at = api.env().monotonic() + RENEW_INTERVAL;
+        Self { api, heartbeats, next_round_at, n_renewed: 0, n_rounds: 0, last_error: None }
     }
 
-    /// Waits for the turn or for somebody new, writes, and waits again.
-    fn wait(&self, ctx: &mut Context<Self>) {
-        let (api, pulses, next) = (self.api.clone(), self.pulses.clone(), self.next);
-        let turn = async move {
+    /// Waits for the next round or a new node, renews the Leases, and repeats.
+    fn schedule_round(&self, ctx: &mut Context<Self>) {
+        let (api, heartbeats, next_round_at) =
+            (self.api.clone(), self.heartbeats.clone(), self.next_round_at);
+        let round = async move {
             tokio::select! {
                 biased;
-                () = api.env().clock.sleep_until(next) => {}
-                () = pulses.newcomer() => {}
+                () = api.env().clock.sleep_until(next_round_at) => {}
+                () = heartbeats.wait_for_new_node() => {}
             }
-            // Other control hosts tell the leader whom they hear.
-            let leads = api.store().leadership().current().ours.is_some();
-            let nodes = if leads { pulses.take_fresh(api.env().monotonic()) } else { Vec::new() };
-            (renew(&api, &nodes).await, nodes.len())
+            // Only the leader renews Leases. Other control hosts forward their heartbeats to it.
+            let is_leader = api.store().leadership().current().local_epoch.is_some();
+            let nodes =
+                if is_leader { heartbeats.take_fresh(api.env().monotonic()) } else { Vec::new() };
+            (renew_leases(&api, &nodes).await, nodes.len())
         };
-        ctx.spawn(turn.into_actor(self).map(|(refusals, n_nodes), actor, ctx| {
-            actor.told(refusals, n_nodes);
-            actor.wait(ctx);
+        ctx.spawn(round.into_actor(self).map(|(errors, n_nodes), actor, ctx| {
+            actor.record_round(errors, n_nodes);
+            actor.schedule_round(ctx);
         }));
     }
 
-    fn told(&mut self, refusals: Vec<String>, n_nodes: usize) {
+    fn record_round(&mut self, errors: Vec<String>, n_nodes: usize) {
         let now = self.api.env().monotonic();
-        while self.next <= now {
-            self.next += RENEW_EVERY;
+        while self.next_round_at <= now {
+            self.next_round_at += RENEW_INTERVAL;
         }
-        self.n_turns += u64::from(n_nodes > 0);
-        self.n_renewed += (n_nodes - refusals.len()) as u64;
-        self.last_refusal = refusals.into_iter().next_back().or(self.last_refusal.take());
+        self.n_rounds += u64::from(n_nodes > 0);
+        self.n_renewed += (n_nodes - errors.len()) as u64;
+        self.last_error = errors.into_iter().next_back().or(self.last_error.take());
     }
 }
 
-/// Renews these nodes' Leases and makes those that are missing. What was refused, in words.
-async fn renew(api: &Api, nodes: &[String]) -> Vec<String> {
+/// Renews these nodes' Leases and creates missing ones. Returns the error messages.
+async fn renew_leases(api: &Api, nodes: &[String]) -> Vec<String> {
     let now = api.env().wall();
     let patch = json!({ "spec": { "renewTime": now.rfc3339_micro() } });
     let merge = Operation::Patch(PatchType::Merge);
     let patches: Vec<Request> =
-        nodes.iter().map(|it| request(api, it, merge, patch.clone())).collect();
-    let mut refusals = Vec::new();
-    for (node, answer) in nodes.iter().zip(api.merge_together(&patches).await) {
-        let answer = match answer {
-            Err(status) if status.reason == Reason::NotFound => create(api, node, now).await,
+        nodes.iter().map(|it| lease_request(api, it, merge, patch.clone())).collect();
+    let mut errors = Vec::new();
+    for (node, result) in nodes.iter().zip(api.merge_patch_batch(&patches).await) {
+        let result = match result {
+            Err(status) if status.reason == StatusReason::NotFound => {
+                create_lease(api, node, now).await
+            }
             other => other.map(drop),
         };
-        if let Err(status) = answer {
-            refusals.push(format!("{node}: {status}"));
+        if let Err(status) = result {
+            errors.push(format!("{node}: {status}"));
         }
     }
-    refusals
+    errors
 }
 
-/// A new Lease, owned by its Node: it goes when that goes.
-async fn create(api: &Api, node: &str, now: Timestamp) -> Result<(), Status> {
+/// Creates a Lease owned by its Node, so that it is deleted with it.
+async fn create_lease(api: &Api, node: &str, now: Timestamp) -> Result<(), Status> {
     let owner = Key::new("", "nodes", "", node).ok().and_then(|it| api.store().get(&it));
     let Some(owner) = owner else {
         return Err(Status::service_unavailable("the Node is not registered yet".to_owned()));
@@ -113,10 +117,10 @@ async fn create(api: &Api, node: &str, now: Timestamp) -> Result<(), Status> {
             "renewTime": now.rfc3339_micro(),
         },
     });
-    api.handle(request(api, node, Operation::Create, lease)).await.map(drop)
+    api.handle(lease_request(api, node, Operation::Create, lease)).await.map(drop)
 }
 
-fn request(api: &Api, node: &str, operation: Operation, body: Value) -> Request {
+fn lease_request(api: &Api, node: &str, operation: Operation, body: Value) -> Request {
     let collection =
         Resource::new("coordination.k8s.io", "v1", "leases").in_namespace("kube-node-lease");
     let resource = match operation {
@@ -124,12 +128,12 @@ fn request(api: &Api, node: &str, operation: Operation, body: Value) -> Request 
         _ => collection.named(node),
     };
     Request {
-        caller: caller(node, TraceId::NONE),
+        caller: node_caller(node, TraceId::NONE),
         resource,
         operation,
         options: Default::default(),
-        body: Some(Body::Tree(body)),
-        deadline: Deadline::after(api.env().monotonic(), RENEWAL_MAX),
+        body: Some(Body::Json(body)),
+        deadline: Deadline::after(api.env().monotonic(), RENEW_TIMEOUT),
     }
 }
 
@@ -137,7 +141,7 @@ impl Actor for LeaseActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        self.wait(ctx);
+        self.schedule_round(ctx);
     }
 }
 
@@ -146,9 +150,10 @@ impl Inspect for LeaseActor {
 
     fn state(&self) -> Value {
         json!({
-            "turns": self.n_turns,
+            // Renewal rounds, renewed Leases, and the last error.
+            "turns": self.n_rounds,
             "renewed": self.n_renewed,
-            "last_refusal": self.last_refusal,
+            "last_refusal": self.last_error,
         })
     }
 }

@@ -1,20 +1,21 @@
-//! NodeSession: the only door of a node; its messages become API requests as system:node:NAME.
+//! NodeSession: a node's only path to the control plane. The node's messages become API requests as `system:node:NAME`.
 //!
-//! `call` turns a node's message into a request, `feed` turns a watch into batches, `neighbours` what nodes know of each
-//! other, kept by `neighbours_actor`; `policies` resolves what NetworkPolicies say of a node's pods, told by
-//! `policies_feed`. `session_actor` is the shell of these, and `sessions_actor` opens sessions for nodes on other hosts.
-//! `pulses` remembers when nodes were heard of, `pulses_actor` tells the leader, and `lease_actor` renews their
-//! Leases together; `streams` and `streams_actor` carry exec, attach, logs and port-forward to the node and back.
+//! `call` converts a node's message to a request, and `node_watch` converts an API watch to batches. `node_cache` holds
+//! what nodes know about each other and is maintained by `node_cache_actor`. `policies` resolves the NetworkPolicies of
+//! a node's pods, and `policy_watch` sends the result. `session_actor` runs these for one node, and `sessions_actor`
+//! opens sessions for nodes on other hosts. `heartbeats` records node heartbeats, `heartbeats_actor` forwards them to
+//! the leader, and `lease_actor` renews the nodes' Leases in batches. `streams` and `streams_actor` carry exec, attach,
+//! logs and port-forward to and from the node.
 
 pub mod call;
-pub mod feed;
+pub mod heartbeats;
+pub mod heartbeats_actor;
 pub mod lease_actor;
-pub mod neighbours;
-pub mod neighbours_actor;
+pub mod node_cache;
+pub mod node_cache_actor;
+pub mod node_watch;
 pub mod policies;
-pub mod policies_feed;
-pub mod pulses;
-pub mod pulses_actor;
+pub mod policy_watch;
 pub mod session_actor;
 pub mod sessions_actor;
 pub mod streams;

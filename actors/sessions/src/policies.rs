@@ -1,68 +1,77 @@
-//! What NetworkPolicies say of each node's pods, with all selectors resolved: the sheets that nodes are told.
+//! Resolves NetworkPolicies for each node's pods into the chunks that are sent to the nodes. This module performs no
+//! I/O.
 //!
-//! Pure. Selectors are resolved here and not on the nodes: this host has every pod in its view already, with indexes by
-//! label, while N nodes would each follow the labels of all pods and match them again. A node hears only of policies
-//! for its own pods, and of the others' addresses in sheets of at most 256 pods, so that one pod of 5,000 that comes or goes
-//! costs a few kilobytes where somebody names it, and nothing elsewhere. A group that many policies name is made once.
+//! Selectors are resolved here rather than on the nodes: this host already has every pod in its cache, indexed by
+//! label, whereas N nodes would each have to watch and match the labels of all pods. A node receives only the policies
+//! for its own pods, and peer addresses in chunks of at most 256 pods. So when one of 5,000 pods is created or deleted,
+//! it costs a few kilobytes on nodes whose policies select it, and nothing elsewhere. A peer group that many policies
+//! share is computed once.
+//!
+//! A *subject* is a pod that policies can apply to, as in AdminNetworkPolicy. A *group* is the set of addresses that a
+//! peer selector or a named port resolves to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kactor_protocol::policies::{NamedPort, Sheet, Subject};
+use kactor_protocol::policies::{CLUSTER_DNS_UID, NamedPort, PolicyChunk, PolicySubject};
 use kactor_protocol::store::Key;
-use kactor_view::network_policies::{Group, Namespaces, NetworkPolicy};
+use kactor_view::network_policies::{AddressGroup, NamespaceScope, NetworkPolicy};
 use kactor_view::pods::{ContainerPort, Pod};
-use kactor_view::{Changed, ClusterView, Object};
+use kactor_view::{ClusterCache, Object, ObjectChange};
 
-mod roster;
+mod cluster_dns;
+mod resolver;
 
-pub use roster::Roster;
+pub use resolver::PolicyResolver;
 
-/// By name. What is named stands before who names it, so that a rule is never told without its addresses.
-pub type Sheets = BTreeMap<String, Bytes>;
+/// Encoded chunks by name. Referenced chunks sort before those that refer to them, so a rule is never sent before its
+/// addresses.
+pub type EncodedChunks = BTreeMap<String, Bytes>;
 
-/// A node's pods, by uid.
-type Subjects = BTreeMap<String, Subject>;
+/// A node's pods with the policies that select them, by pod UID.
+type PolicySubjects = BTreeMap<String, PolicySubject>;
 
-/// How an address begins.
-type Network = [u8; 3];
+/// The first three bytes of an IPv4 address.
+type Prefix24 = [u8; 3];
 
-/// Which of a group's sheets. IPv6 has its own: a node of a release before dual stack skips a whole sheet that has such an address,
-/// and plugins may give them to pods in any cluster.
+/// Identifies one chunk of a group. IPv6 addresses get separate chunks, because nodes from before dual-stack support
+/// skip any chunk that contains one, and CNI plugins may assign them in any cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Part {
-    /// Of the pods' IPv4 addresses.
-    network: Network,
+struct ChunkKey {
+    /// The prefix of the pods' IPv4 addresses.
+    network: Prefix24,
     is_ipv6: bool,
 }
 
-/// Of the whole cluster. A clone shares what it is made of.
+/// The resolved policies of the entire cluster. Clones share their contents.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Picture {
+pub struct PolicySnapshot {
     /// By node.
-    subjects: BTreeMap<Arc<str>, Arc<Subjects>>,
-    /// By title.
-    policies: BTreeMap<String, Arc<Known>>,
-    groups: BTreeMap<String, Arc<Members>>,
+    subjects: BTreeMap<Arc<str>, Arc<PolicySubjects>>,
+    /// By qualified name (`NAMESPACE/NAME`).
+    policies: BTreeMap<String, Arc<EncodedPolicy>>,
+    groups: BTreeMap<String, Arc<EncodedGroup>>,
+    /// Cluster DNS, which is treated as a pod on every node.
+    cluster_dns: Option<PolicySubject>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Known {
-    of: Arc<NetworkPolicy>,
-    sheet: Bytes,
+struct EncodedPolicy {
+    policy: Arc<NetworkPolicy>,
+    chunk: Bytes,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Members {
-    of: Group,
-    sheets: Sheets,
+struct EncodedGroup {
+    group: AddressGroup,
+    chunks: EncodedChunks,
 }
 
-/// Whether a change may make another picture: most of what pods say of their state does not.
-pub fn matters(changed: &Changed) -> bool {
-    match (&changed.before, &changed.after) {
+/// Whether a change can affect the snapshot. Most pod status updates cannot.
+pub fn affects_policies(change: &ObjectChange) -> bool {
+    match (&change.before, &change.after) {
         (Some(Object::Pod(before)), Some(Object::Pod(after))) => {
             before.meta.uid != after.meta.uid
                 || before.meta.labels != after.meta.labels
@@ -73,72 +82,76 @@ pub fn matters(changed: &Changed) -> bool {
         (Some(Object::Namespace(before)), Some(Object::Namespace(after))) => {
             before.meta.labels != after.meta.labels
         }
-        _ => changed.sides().any(|it| {
+        _ => change.states().any(|it| {
             matches!(it, Object::Pod(_) | Object::Namespace(_) | Object::NetworkPolicy(_))
         }),
     }
 }
 
-impl Picture {
-    /// What this node is told: nothing while the cluster has no policy.
-    pub fn sheets_for(&self, node: &str) -> Sheets {
-        let mut out = Sheets::new();
+impl PolicySnapshot {
+    /// Returns the chunks for this node; none if the cluster has no policies.
+    pub fn chunks_for(&self, node: &str) -> EncodedChunks {
+        let mut chunks = EncodedChunks::new();
         if self.policies.is_empty() {
-            return out;
+            return chunks;
         }
-        for (title, known) in self.policies_on(node) {
-            out.insert(format!("policy {title}"), known.sheet.clone());
+        for (qualified_name, cached) in self.policies_on(node) {
+            chunks.insert(format!("policy {qualified_name}"), cached.chunk.clone());
         }
         for members in self.groups_on(node).into_values() {
-            out.extend(members.sheets.iter().map(|(name, sheet)| (name.clone(), sheet.clone())));
+            chunks.extend(members.chunks.iter().map(|(name, chunk)| (name.clone(), chunk.clone())));
         }
         let mut subjects = self.subjects.get(node).map(|it| (**it).clone()).unwrap_or_default();
+        subjects.extend(self.cluster_dns.clone().map(|it| (CLUSTER_DNS_UID.to_owned(), it)));
         for subject in subjects.values_mut() {
-            // A policy may be gone just before its pods are looked at again.
+            // A policy may have been deleted just before its pods are re-evaluated.
             subject.policies.retain(|it| self.policies.contains_key(it));
         }
-        out.insert("subjects".to_owned(), encoded(&Sheet::Subjects(subjects)));
-        out
+        chunks.insert("subjects".to_owned(), encode_chunk(&PolicyChunk::Subjects(subjects)));
+        chunks
     }
 
-    /// Whether both tell the node the same. What they share is not compared: most changes cost most nodes nothing.
+    /// Whether both snapshots yield the same chunks for the node. Shared contents are not compared, so most changes
+    /// cost most nodes nothing.
     pub fn is_same_for(&self, other: &Self, node: &str) -> bool {
         self.policies.is_empty() == other.policies.is_empty()
             && self.subjects.get(node) == other.subjects.get(node)
+            && self.cluster_dns == other.cluster_dns
             && self.policies_on(node) == other.policies_on(node)
             && self.groups_on(node) == other.groups_on(node)
     }
 
-    /// The policies for the node's pods, by title.
-    fn policies_on(&self, node: &str) -> BTreeMap<&String, &Arc<Known>> {
+    /// Returns the policies that select the node's pods, by qualified name.
+    fn policies_on(&self, node: &str) -> BTreeMap<&String, &Arc<EncodedPolicy>> {
         let subjects = self.subjects.get(node).into_iter().flat_map(|it| it.values());
-        let titles = subjects.flat_map(|it| &it.policies);
-        titles.filter_map(|it| self.policies.get_key_value(it)).collect()
+        let names = subjects.chain(&self.cluster_dns).flat_map(|it| &it.policies);
+        names.filter_map(|it| self.policies.get_key_value(it)).collect()
     }
 
-    /// The groups that these name.
-    fn groups_on(&self, node: &str) -> BTreeMap<&String, &Arc<Members>> {
+    /// Returns the groups that those policies reference.
+    fn groups_on(&self, node: &str) -> BTreeMap<&String, &Arc<EncodedGroup>> {
         let policies = self.policies_on(node).into_values();
-        let names = policies.flat_map(|it| it.of.groups.keys());
+        let names = policies.flat_map(|it| it.policy.groups.keys());
         names.filter_map(|it| self.groups.get_key_value(it)).collect()
     }
 }
 
-/// Pods of the host's network are the host, which no policy is for; what a pod that ended had is another's soon.
+/// Whether the pod is relevant to NetworkPolicies. They never apply to host-network pods, and the IP of a terminated
+/// pod is soon reused.
 fn is_on_pod_network(pod: &Pod) -> bool {
     !pod.spec.is_host_network && !pod.is_terminal()
 }
 
-fn address(pod: &Pod) -> Option<Ipv4Addr> {
+fn ipv4_address(pod: &Pod) -> Option<Ipv4Addr> {
     pod.ips.iter().find_map(|it| it.parse().ok())
 }
 
-/// Each of the pod's addresses, behind the sheet that it stands in.
-fn addresses(pod: &Pod) -> impl Iterator<Item = (Part, IpAddr)> {
-    let network = network_of(pod);
+/// Returns each of the pod's addresses with the key of its chunk.
+fn addresses(pod: &Pod) -> impl Iterator<Item = (ChunkKey, IpAddr)> {
+    let network = pod_prefix24(pod);
     pod.ips.iter().filter_map(move |it| {
         let address: IpAddr = it.parse().ok()?;
-        Some((Part { network: network?, is_ipv6: address.is_ipv6() }, address))
+        Some((ChunkKey { network: network?, is_ipv6: address.is_ipv6() }, address))
     })
 }
 
@@ -150,103 +163,111 @@ fn named_ports(pod: &Pod) -> Vec<NamedPort> {
     pod.ports.iter().filter_map(port).collect()
 }
 
-fn network_of(pod: &Pod) -> Option<Network> {
-    address(pod).map(network)
+fn pod_prefix24(pod: &Pod) -> Option<Prefix24> {
+    ipv4_address(pod).map(prefix24)
 }
 
-fn network(address: Ipv4Addr) -> Network {
+fn prefix24(address: Ipv4Addr) -> Prefix24 {
     let [a, b, c, _] = address.octets();
     [a, b, c]
 }
 
-/// Pods that may be in the group; all that are, are among them.
-fn candidates<'a>(group: &'a Group, view: &'a ClusterView) -> Vec<&'a Arc<Pod>> {
+/// Returns a superset of the group's members.
+fn member_candidates<'a>(group: &'a AddressGroup, cache: &'a ClusterCache) -> Vec<&'a Arc<Pod>> {
     match group {
-        Group::Pods { namespaces, pods } => {
-            let all = within(namespaces, view).into_iter();
-            all.flat_map(|it| view.pods().selected(it, pods)).collect()
+        AddressGroup::Pods { namespaces, pods } => {
+            let namespace_names = namespaces_in_scope(namespaces, cache).into_iter();
+            namespace_names.flat_map(|it| cache.pods().selected(it, pods)).collect()
         }
-        Group::Port { .. } => view.pods().iter().collect(),
+        AddressGroup::Port { .. } => cache.pods().iter().collect(),
     }
 }
 
-/// The sheets that those of these pods make up that are in the group.
-fn sheets_of(name: &str, group: &Group, pods: Vec<&Arc<Pod>>, view: &ClusterView) -> Sheets {
+/// Builds the chunks for those of `pods` that are in the group.
+fn group_chunks(
+    name: &str,
+    group: &AddressGroup,
+    pods: Vec<&Arc<Pod>>,
+    cache: &ClusterCache,
+) -> EncodedChunks {
     let pods = pods.into_iter().filter(|it| is_on_pod_network(it));
     match group {
-        Group::Pods { namespaces, pods: selector } => {
+        AddressGroup::Pods { namespaces, pods: selector } => {
             let members = pods.filter(|it| {
                 selector.matches(&it.meta.labels)
-                    && is_within(it.meta.namespace(), namespaces, view)
+                    && is_in_scope(it.meta.namespace(), namespaces, cache)
             });
             let members = members.flat_map(|it| addresses(it));
-            let sheet = |group, addresses| Sheet::Peers { group, addresses };
-            by_network(name, members, sheet)
+            let chunk = |group, addresses| PolicyChunk::Peers { group, addresses };
+            chunks_by_prefix(name, members, chunk)
         }
-        Group::Port { protocol, name: wanted } => {
-            let mut found = Vec::new();
+        AddressGroup::Port { protocol, name: port_name } => {
+            let mut port_sockets = Vec::new();
             for pod in pods {
                 let ports = named_ports(pod).into_iter();
-                let ports = ports.filter(|it| it.name == *wanted && it.protocol == *protocol);
+                let ports = ports.filter(|it| it.name == *port_name && it.protocol == *protocol);
                 for port in ports {
-                    found.extend(
-                        addresses(pod).map(|(part, it)| (part, SocketAddr::new(it, port.port))),
+                    port_sockets.extend(
+                        addresses(pod).map(|(key, it)| (key, SocketAddr::new(it, port.port))),
                     );
                 }
             }
-            let sheet = |group, sockets| {
+            let chunk = |group, sockets| {
                 let protocol = protocol.clone();
-                Sheet::Sockets { group, protocol, sockets }
+                PolicyChunk::Sockets { group, protocol, sockets }
             };
-            by_network(name, found, sheet)
+            chunks_by_prefix(name, port_sockets, chunk)
         }
     }
 }
 
-/// One sheet of each family for all whose addresses begin alike, which are those of one node.
-fn by_network<T: Ord>(
+/// Builds one chunk per address family and /24 prefix, which corresponds to one node.
+fn chunks_by_prefix<T: Ord>(
     group: &str,
-    all: impl IntoIterator<Item = (Part, T)>,
-    sheet: impl Fn(String, BTreeSet<T>) -> Sheet,
-) -> Sheets {
-    let mut parts: BTreeMap<Part, BTreeSet<T>> = BTreeMap::new();
-    for (part, it) in all {
-        parts.entry(part).or_default().insert(it);
+    items: impl IntoIterator<Item = (ChunkKey, T)>,
+    chunk: impl Fn(String, BTreeSet<T>) -> PolicyChunk,
+) -> EncodedChunks {
+    let mut by_key: BTreeMap<ChunkKey, BTreeSet<T>> = BTreeMap::new();
+    for (key, it) in items {
+        by_key.entry(key).or_default().insert(it);
     }
-    let named = parts
-        .into_iter()
-        .map(|(part, all)| (sheet_name(group, part), encoded(&sheet(group.to_owned(), all))));
-    named.collect()
+    let chunks = by_key.into_iter().map(|(key, items)| {
+        (chunk_name(group, key), encode_chunk(&chunk(group.to_owned(), items)))
+    });
+    chunks.collect()
 }
 
-fn sheet_name(group: &str, Part { network: [a, b, c], is_ipv6 }: Part) -> String {
+fn chunk_name(group: &str, ChunkKey { network: [a, b, c], is_ipv6 }: ChunkKey) -> String {
     let family = if is_ipv6 { " IPv6" } else { "" };
     format!("group {group} {a}.{b}.{c}{family}")
 }
 
-fn within<'a>(namespaces: &'a Namespaces, view: &'a ClusterView) -> Vec<&'a str> {
+fn namespaces_in_scope<'a>(
+    namespaces: &'a NamespaceScope,
+    cache: &'a ClusterCache,
+) -> Vec<&'a str> {
     match namespaces {
-        Namespaces::Only(name) => vec![name],
-        Namespaces::With(selector) => {
-            let matching = view.namespaces().iter().filter(|it| selector.matches(&it.meta.labels));
+        NamespaceScope::Only(name) => vec![name],
+        NamespaceScope::With(selector) => {
+            let matching = cache.namespaces().iter().filter(|it| selector.matches(&it.meta.labels));
             matching.map(|it| it.meta.name()).collect()
         }
     }
 }
 
-fn is_within(namespace: &str, namespaces: &Namespaces, view: &ClusterView) -> bool {
+fn is_in_scope(namespace: &str, namespaces: &NamespaceScope, cache: &ClusterCache) -> bool {
     match namespaces {
-        Namespaces::Only(name) => name == namespace,
-        Namespaces::With(selector) => {
+        NamespaceScope::Only(name) => name == namespace,
+        NamespaceScope::With(selector) => {
             let key = Key::new("", "namespaces", "", namespace).ok();
-            let found = key.and_then(|it| view.namespaces().get(&it));
-            found.is_some_and(|it| selector.matches(&it.meta.labels))
+            let object = key.and_then(|it| cache.namespaces().get(&it));
+            object.is_some_and(|it| selector.matches(&it.meta.labels))
         }
     }
 }
 
-fn encoded(sheet: &Sheet) -> Bytes {
-    serde_json::to_vec(sheet).expect("texts, numbers and addresses have a JSON form").into()
+fn encode_chunk(chunk: &PolicyChunk) -> Bytes {
+    serde_json::to_vec(chunk).expect("a policy chunk serializes to JSON").into()
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! The session of one node on a control host: requests in, feeds out, heartbeats into the host's pulses.
+//! The session of one node on a control host: it executes the node's requests, serves its watches, and records its
+//! heartbeats.
 //!
-//! It decides nothing: `call` makes requests, `feed` makes batches. A node is who its host's certificate says: what
-//! comes from another host than the node's own is refused, whatever it says. Every request runs beside the others.
+//! The session makes no decisions: `call` builds the requests, and `node_watch` the batches. A node's identity is its
+//! host's certificate, so messages from any other host are rejected, whatever they claim. Requests run concurrently.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -9,78 +10,80 @@ use std::time::Duration;
 
 use kactor_api::Api;
 use kactor_protocol::node::{
-    ApiReply, CallApi, CallError, Feed, Follow, Following, Heartbeat, ObjectsChanged,
+    ApiReply, CallApi, CallApiError, Heartbeat, NodeWatchKind, ObjectsChanged, StartNodeWatch,
+    StartNodeWatchReply,
 };
 use kactor_protocol::time::Timestamp;
-use kactor_runtime::Origin;
-use kactor_runtime::env::Lane;
+use kactor_runtime::MessageOrigin;
+use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use serde_json::{Value, json};
 
 use crate::call;
-use crate::feed::{FeedTask, epoch};
-use crate::neighbours::Neighbours;
-use crate::policies_feed::Policies;
-use crate::pulses::Pulses;
+use crate::heartbeats::HeartbeatTracker;
+use crate::node_cache::NodeCache;
+use crate::node_watch::{NodeWatchTask, restore_epoch};
+use crate::policy_watch::PolicyPublisher;
 
-/// How long a request of a node may take.
-const CALL_MAX: Duration = Duration::from_secs(30);
+/// Timeout for a node's request.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where a node's feeds go; set once the node's agent is there.
-pub type AgentLink = Arc<OnceLock<Asker<ObjectsChanged>>>;
+/// The recipient of a node's watch batches, set once the node's agent has started.
+pub type AgentSlot = Arc<OnceLock<RequestSender<ObjectsChanged>>>;
 
 /// What all sessions of a control host share.
 #[derive(Clone)]
 pub struct SessionContext {
     pub api: Api,
-    pub pulses: Pulses,
-    pub neighbours: Neighbours,
-    pub policies: Policies,
+    pub heartbeats: HeartbeatTracker,
+    pub node_cache: NodeCache,
+    pub policies: PolicyPublisher,
 }
 
 pub struct SessionActor {
     context: SessionContext,
     node: String,
-    agent: AgentLink,
-    follows: BTreeMap<Feed, SpawnHandle>,
-    last_beat: Option<Timestamp>,
+    agent: AgentSlot,
+    watches: BTreeMap<NodeWatchKind, SpawnHandle>,
+    last_heartbeat: Option<Timestamp>,
     n_calls: u64,
-    n_refused: u64,
-    last_refusal: Option<String>,
+    n_rejected: u64,
+    last_rejection: Option<String>,
 }
 
 impl SessionActor {
-    pub fn new(context: SessionContext, node: String, agent: AgentLink) -> Self {
+    pub fn new(context: SessionContext, node: String, agent: AgentSlot) -> Self {
         Self {
             context,
             node,
             agent,
-            follows: BTreeMap::new(),
-            last_beat: None,
+            watches: BTreeMap::new(),
+            last_heartbeat: None,
             n_calls: 0,
-            n_refused: 0,
-            last_refusal: None,
+            n_rejected: 0,
+            last_rejection: None,
         }
     }
 
-    /// Whether the node itself says it. Actors of this host are trusted, another host speaks for its own node alone.
-    fn is_from_node(&self, trail: &Trail) -> bool {
-        match &trail.from {
-            Origin::Local(_) => true,
-            Origin::Peer { host, .. } => host.as_str() == self.node,
+    /// Whether a message comes from the node itself. Actors on this host are trusted; another host may act only for its
+    /// own node.
+    fn is_from_node(&self, trace_context: &TraceContext) -> bool {
+        match &trace_context.from {
+            MessageOrigin::Local(_) => true,
+            MessageOrigin::Peer { host, .. } => host.as_str() == self.node,
         }
     }
 
-    fn not_permitted(&self, message: &str) -> Refusal {
-        let permitted = format!("the host of node {} alone", self.node);
-        Refusal::NotPermitted { message: message.to_owned(), permitted }
+    fn not_permitted(&self, message: &str) -> Rejection {
+        let permitted = format!("only the host of node {}", self.node);
+        Rejection::NotPermitted { message: message.to_owned(), permitted }
     }
 
-    fn answered(&mut self, reply: &ApiReply, what: String) {
+    fn record_reply(&mut self, reply: &ApiReply, description: String) {
         self.n_calls += 1;
         if reply.code >= 400 {
-            self.n_refused += 1;
-            self.last_refusal = Some(format!("{what}: {}", reply.code));
+            self.n_rejected += 1;
+            self.last_rejection = Some(format!("{description}: {}", reply.code));
         }
     }
 }
@@ -96,11 +99,13 @@ impl Inspect for SessionActor {
         json!({
             "node": self.node,
             "connected": self.agent.get().is_some(),
-            "feeds": self.follows.keys().map(|it| format!("{it:?}")).collect::<Vec<_>>(),
-            "last_heartbeat": self.last_beat.map(|it| it.to_string()),
+            // The open watches.
+            "feeds": self.watches.keys().map(|it| format!("{it:?}")).collect::<Vec<_>>(),
+            "last_heartbeat": self.last_heartbeat.map(|it| it.to_string()),
             "calls": self.n_calls,
-            "refused": self.n_refused,
-            "last_refusal": self.last_refusal,
+            // The number of rejected calls, and the last rejection.
+            "refused": self.n_rejected,
+            "last_refusal": self.last_rejection,
         })
     }
 }
@@ -109,69 +114,82 @@ impl Handler<Ask<CallApi>> for SessionActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<CallApi>, ctx: &mut Context<Self>) {
-        if !self.is_from_node(&ask.trail) {
-            return ask.reply.refuse(self.not_permitted(CallApi::NAME));
+        if !self.is_from_node(&ask.trace_context) {
+            return ask.reply.reject(self.not_permitted(CallApi::NAME));
         }
         let target = &ask.body.target;
         let name = target.name.as_deref().unwrap_or_default();
-        let sub = target.subresource.as_deref().map(|it| format!("/{it}")).unwrap_or_default();
-        let what = format!("{:?} {} {name}{sub}", ask.body.verb, target.resource);
-        remark(&what);
-        let reply_by = ask.deadline.min(self.deadline_of_calls());
-        let request = call::request(&self.node, ask.body, ask.trail.trace, reply_by);
+        let subresource =
+            target.subresource.as_deref().map(|it| format!("/{it}")).unwrap_or_default();
+        let description = format!("{:?} {} {name}{subresource}", ask.body.verb, target.resource);
+        annotate(&description);
+        let reply_by = ask.deadline.min(self.call_deadline());
+        let request = call::to_api_request(&self.node, ask.body, ask.trace_context.trace, reply_by);
         let api = self.context.api.clone();
         let env = api.env().clone();
-        let handled = ask.trail.follow(async move { call::reply(api.handle(request).await) });
-        let work = async move { env.on(Lane::Api, handled).await };
-        let token = ask.reply;
+        let handled = ask.trace_context.propagate(async move { call::handle(&api, request).await });
+        let work = async move { env.run_on(Executor::Api, handled).await };
+        let responder = ask.reply;
         ctx.spawn(work.into_actor(self).map(move |reply, actor, _| {
-            actor.answered(&reply, what);
-            let answer: Result<ApiReply, CallError> = Ok(reply);
-            token.reply(answer);
+            actor.record_reply(&reply, description);
+            let result: Result<ApiReply, CallApiError> = Ok(reply);
+            responder.reply(result);
         }));
     }
 }
 
 impl SessionActor {
-    fn deadline_of_calls(&self) -> kactor_protocol::time::Deadline {
-        kactor_protocol::time::Deadline::after(self.context.api.env().monotonic(), CALL_MAX)
+    fn call_deadline(&self) -> kactor_protocol::time::Deadline {
+        kactor_protocol::time::Deadline::after(self.context.api.env().monotonic(), CALL_TIMEOUT)
     }
 }
 
-impl Handler<Ask<Follow>> for SessionActor {
+impl Handler<Ask<StartNodeWatch>> for SessionActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<Follow>, ctx: &mut Context<Self>) {
-        if !self.is_from_node(&ask.trail) {
-            return ask.reply.refuse(self.not_permitted(Follow::NAME));
+    fn handle(&mut self, ask: Ask<StartNodeWatch>, ctx: &mut Context<Self>) {
+        if !self.is_from_node(&ask.trace_context) {
+            return ask.reply.reject(self.not_permitted(StartNodeWatch::NAME));
         }
-        let Follow { feed, resume } = ask.body;
-        remark(format!("{feed:?} from {resume:?}"));
-        let Some(to) = self.agent.get().cloned() else {
-            return ask.reply.reply(Following::Unavailable {
-                why: "the node's agent is not linked yet".to_owned(),
+        let StartNodeWatch { watch: watch_kind, resume } = ask.body;
+        annotate(format!("{watch_kind:?} from {resume:?}"));
+        let Some(agent) = self.agent.get().cloned() else {
+            return ask.reply.reply(StartNodeWatchReply::Unavailable {
+                reason: "the node's agent has not started yet".to_owned(),
             });
         };
-        let epoch = epoch(&self.context.api);
-        let position = resume.filter(|it| it.incarnation == epoch);
+        let current_epoch = restore_epoch(&self.context.api);
+        let position = resume.filter(|it| it.restore_epoch == current_epoch);
         let (api, node) = (self.context.api.clone(), self.node.clone());
-        let running = match feed {
-            Feed::Nodes => {
-                let neighbours = self.context.neighbours.clone();
-                ctx.spawn(neighbours.feed(api.env().clone(), node, position, to).into_actor(self))
+        let task = match watch_kind {
+            NodeWatchKind::Nodes => {
+                let node_cache = self.context.node_cache.clone();
+                ctx.spawn(
+                    node_cache
+                        .serve_watch(api.env().clone(), node, position, agent)
+                        .into_actor(self),
+                )
             }
-            Feed::Policies => {
+            NodeWatchKind::Policies => {
                 let policies = self.context.policies.clone();
-                ctx.spawn(policies.feed(api, node, position, to).into_actor(self))
+                ctx.spawn(policies.serve_watch(api, node, position, agent).into_actor(self))
             }
-            _ => ctx.spawn(FeedTask { api, node, feed, position, to }.run().into_actor(self)),
+            _ => ctx.spawn(
+                NodeWatchTask { api, node, watch_kind, position, sink: agent }
+                    .run()
+                    .into_actor(self),
+            ),
         };
-        // A node that follows again has lost the feed before: that one ends.
-        if let Some(before) = self.follows.insert(feed, running) {
-            ctx.cancel_future(before);
+        // A node that restarts a watch has lost the previous one, so cancel the previous task.
+        if let Some(previous) = self.watches.insert(watch_kind, task) {
+            ctx.cancel_future(previous);
         }
-        let resumes = position.is_some() && feed != Feed::Policies;
-        ask.reply.reply(if resumes { Following::Resumed } else { Following::Anew });
+        let resumes = position.is_some() && watch_kind != NodeWatchKind::Policies;
+        ask.reply.reply(if resumes {
+            StartNodeWatchReply::Resumed
+        } else {
+            StartNodeWatchReply::Relist
+        });
     }
 }
 
@@ -179,11 +197,11 @@ impl Handler<Tell<Heartbeat>> for SessionActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<Heartbeat>, _: &mut Context<Self>) {
-        if !self.is_from_node(&tell.trail) {
+        if !self.is_from_node(&tell.trace_context) {
             return;
         }
-        self.last_beat = Some(tell.body.at);
-        // By this host's clock: the node's own may be wrong.
-        self.context.pulses.beat(&self.node, self.context.api.env().monotonic());
+        self.last_heartbeat = Some(tell.body.at);
+        // Use this host's clock, because the node's may be wrong.
+        self.context.heartbeats.record(&self.node, self.context.api.env().monotonic());
     }
 }

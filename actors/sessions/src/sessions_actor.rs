@@ -1,54 +1,55 @@
-//! Opens the sessions of nodes on other hosts, and ends those that nobody wants any more.
+//! Opens sessions for nodes on other hosts, and closes unused ones.
 //!
-//! A worker asks again and again; each answer says that its session lives. A session ends when its host is lost, when
-//! the node's process began another life, or when nobody asked for it for a while: the node has another control host
-//! then, whose feeds it follows. Ending loses nothing, a node follows again from where it stands.
+//! A worker repeats `OpenSession` periodically, and each reply confirms that its session is alive. A session is closed
+//! when its host goes down, when the node's process restarts, or when it has not been requested for a while because the
+//! node has moved to another control host. Closing loses nothing: a node resumes its watches from its position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kactor_protocol::node::{
-    CallApi, Follow, Heartbeat, ObjectsChanged, OpenSession, SessionOpened, SessionRefused,
+    CallApi, Heartbeat, ObjectsChanged, OpenSession, OpenSessionError, SessionOpened,
+    StartNodeWatch,
 };
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
-use kactor_runtime::env::Lane;
+use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use kactor_runtime::{Origin, PeerDown};
+use kactor_runtime::{MessageOrigin, PeerDown};
 use serde_json::{Value, json};
 
 use crate::session_actor::{SessionActor, SessionContext};
 
 /// The actor's name on every control host.
 pub const NAME: &str = "sessions";
-/// Room for requests of a node's pods, which come all at once after a restart.
-pub const SESSION_MAILBOX: u32 = 1024;
-/// Sessions of one control host; a node that is refused asks the next one.
+/// Large enough for the burst of requests from a node's pods after a restart.
+pub const SESSION_MAILBOX_CAPACITY: u32 = 1024;
+/// Maximum number of sessions on one control host. A rejected node tries the next host.
 pub const SESSIONS_LEN_MAX: usize = 8192;
-/// A session that nobody asked for in this time is over.
-const IDLE_MAX: Duration = Duration::from_secs(15);
-const SWEEP_EVERY: Duration = Duration::from_secs(5);
+/// A session that has not been requested for this long is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct SessionsActor {
     system: ActorSystem,
     context: SessionContext,
-    /// By node.
-    open: BTreeMap<String, Open>,
-    /// Nodes whose session is being exchanged for another one.
-    changing: BTreeSet<String>,
-    /// Hosts whose loss we will be told of.
+    /// By node name.
+    open: BTreeMap<String, SessionEntry>,
+    /// Nodes whose old session is being stopped.
+    closing: BTreeSet<String>,
+    /// Hosts for which a `PeerDown` will be delivered.
     watched: BTreeSet<HostId>,
     n_opened: u64,
-    n_lost: u64,
+    n_closed_by_peer_down: u64,
 }
 
-struct Open {
-    /// Of the node's process.
-    life: Incarnation,
-    /// Of the session's actor.
+struct SessionEntry {
+    /// Identifies the run of the node's process that opened the session.
+    incarnation: Incarnation,
+    /// The incarnation of the session actor.
     session: Incarnation,
-    /// On the monotonic clock.
-    asked_at: Duration,
+    /// Monotonic time of the last `OpenSession`.
+    last_ping: Duration,
 }
 
 impl SessionsActor {
@@ -57,63 +58,74 @@ impl SessionsActor {
             system,
             context,
             open: BTreeMap::new(),
-            changing: BTreeSet::new(),
+            closing: BTreeSet::new(),
             watched: BTreeSet::new(),
             n_opened: 0,
-            n_lost: 0,
+            n_closed_by_peer_down: 0,
         }
     }
 
-    /// What stands against a session here; `Ok` with the node's host.
-    fn admit(&self, request: &OpenSession, from: &Origin) -> Result<HostId, SessionRefused> {
-        let host = match from {
-            Origin::Peer { host, .. } => host.clone(),
-            Origin::Local(_) => self.system.host().clone(),
+    /// Checks whether this host can serve the session, and returns the node's host.
+    fn check_can_serve(
+        &self,
+        request: &OpenSession,
+        origin: &MessageOrigin,
+    ) -> Result<HostId, OpenSessionError> {
+        let host = match origin {
+            MessageOrigin::Peer { host, .. } => host.clone(),
+            MessageOrigin::Local(_) => self.system.host().clone(),
         };
-        // This host's own node has its session from the start and needs no other.
+        // This host's own node gets its session at startup and needs no other.
         if host.as_str() != request.node || host == *self.system.host() {
             let (host, node) = (host.to_string(), request.node.clone());
-            return Err(SessionRefused::OtherNode { host, node });
+            return Err(OpenSessionError::OtherNode { host, node });
         }
-        let not_serving = |why: &str| Err(SessionRefused::NotServing { why: why.to_owned() });
+        let not_serving =
+            |reason: &str| Err(OpenSessionError::NotServing { reason: reason.to_owned() });
         let store = self.context.api.store();
         let leadership = store.leadership().current();
         match leadership.leader {
-            None => return not_serving("it knows no leader"),
-            Some(leader) if leadership.ours.is_none() && leader == store.status().replica => {
-                return not_serving("it leads, and no quorum answers it");
+            None => return not_serving("there is no known leader"),
+            Some(leader)
+                if leadership.local_epoch.is_none() && leader == store.status().replica =>
+            {
+                return not_serving("the host is the leader but has no quorum");
             }
             Some(_) => {}
         }
-        if self.changing.contains(&request.node) {
-            return not_serving("the node's session before is ending");
+        if self.closing.contains(&request.node) {
+            return not_serving("the node's previous session is still closing");
         }
         let is_new = !self.open.contains_key(&request.node);
-        if is_new && self.open.len() + self.changing.len() >= SESSIONS_LEN_MAX {
-            return Err(SessionRefused::Full { limit: SESSIONS_LEN_MAX as u32 });
+        if is_new && self.open.len() + self.closing.len() >= SESSIONS_LEN_MAX {
+            return Err(OpenSessionError::Full { limit: SESSIONS_LEN_MAX as u32 });
         }
         Ok(host)
     }
 
-    /// The session that this life of the node has, if it still runs.
-    fn running(&mut self, request: &OpenSession) -> Option<SessionOpened> {
+    /// Returns the session that is open for this run of the node's process, if any.
+    fn existing_session(&mut self, request: &OpenSession) -> Option<SessionOpened> {
         let open = self.open.get_mut(&request.node)?;
-        let session = self.system.find::<SessionActor>(&name_of(&request.node))?;
-        let is_same =
-            open.life == request.incarnation && open.session == session.address().incarnation;
+        let session = self.system.find::<SessionActor>(&session_name(&request.node))?;
+        let is_same = open.incarnation == request.incarnation
+            && open.session == session.address().incarnation;
         if !is_same {
             return None;
         }
-        open.asked_at = self.system.env().monotonic();
+        open.last_ping = self.system.env().monotonic();
         Some(SessionOpened { session: open.session })
     }
 
-    fn start(&mut self, host: &HostId, life: Incarnation) -> Result<SessionOpened, SessionRefused> {
-        let not_serving = |why: String| SessionRefused::NotServing { why };
-        let own = self.system.find::<SessionsActor>(NAME);
-        let own = own.ok_or_else(|| not_serving("it is stopping".to_owned()))?;
+    fn start(
+        &mut self,
+        host: &HostId,
+        incarnation: Incarnation,
+    ) -> Result<SessionOpened, OpenSessionError> {
+        let not_serving = |reason: String| OpenSessionError::NotServing { reason };
+        let self_ref = self.system.find::<SessionsActor>(NAME);
+        let self_ref = self_ref.ok_or_else(|| not_serving("the host is stopping".to_owned()))?;
         if !self.watched.contains(host) {
-            let watched = self.system.watch_peer(host.clone(), own.tells::<PeerDown>());
+            let watched = self.system.watch_peer(host.clone(), self_ref.recipient::<PeerDown>());
             watched.map_err(|it| not_serving(it.to_string()))?;
             self.watched.insert(host.clone());
         }
@@ -122,52 +134,62 @@ impl SessionsActor {
             name: ActorName::new("agent").expect("the name is a constant"),
             incarnation: Incarnation::default(),
         };
-        let link = Arc::new(OnceLock::from(self.system.remote_asks::<ObjectsChanged>(agent)));
+        let agent_slot =
+            Arc::new(OnceLock::from(self.system.remote_request_sender::<ObjectsChanged>(agent)));
         let (context, node) = (self.context.clone(), host.to_string());
-        let row = Child::new(name_of(&node), Lane::Control)
-            .under(NAME)
-            .mailbox(SESSION_MAILBOX)
-            .restart(Restart::THEN_GIVE_UP);
-        let make = move || SessionActor::new(context.clone(), node.clone(), link.clone());
-        let session = self.system.start(row, make).map_err(|it| not_serving(it.to_string()))?;
-        session.open_to_asks::<CallApi>().open_to_asks::<Follow>().open_to_tells::<Heartbeat>();
+        let child = ChildSpec::new(session_name(&node), Executor::Control)
+            .with_parent(NAME)
+            .with_mailbox_capacity(SESSION_MAILBOX_CAPACITY)
+            .restart(RestartPolicy::NON_ESSENTIAL);
+        let factory = move || SessionActor::new(context.clone(), node.clone(), agent_slot.clone());
+        let session =
+            self.system.start(child, factory).map_err(|it| not_serving(it.to_string()))?;
+        session
+            .accept_remote_asks::<CallApi>()
+            .accept_remote_asks::<StartNodeWatch>()
+            .accept_remote_tells::<Heartbeat>();
         let session = session.address().incarnation;
-        let asked_at = self.system.env().monotonic();
-        self.open.insert(host.to_string(), Open { life, session, asked_at });
+        let last_ping = self.system.env().monotonic();
+        self.open.insert(host.to_string(), SessionEntry { incarnation, session, last_ping });
         self.n_opened += 1;
         Ok(SessionOpened { session })
     }
 
-    /// Stops the node's session, then does what follows from it.
-    fn end(&mut self, node: &str, ctx: &mut Context<Self>, then: impl FnOnce(&mut Self) + 'static) {
+    /// Stops the node's session, then runs `then`.
+    fn close(
+        &mut self,
+        node: &str,
+        ctx: &mut Context<Self>,
+        then: impl FnOnce(&mut Self) + 'static,
+    ) {
         self.open.remove(node);
-        self.changing.insert(node.to_owned());
+        self.closing.insert(node.to_owned());
         let (system, node) = (self.system.clone(), node.to_owned());
         let stopped = async move {
-            if let Ok(name) = ActorName::new(name_of(&node)) {
+            if let Ok(name) = ActorName::new(session_name(&node)) {
                 system.stop(&name).await;
             }
             node
         };
         ctx.spawn(stopped.into_actor(self).map(|node, actor, _| {
-            actor.changing.remove(&node);
+            actor.closing.remove(&node);
             then(actor);
         }));
     }
 
     fn sweep(&mut self, ctx: &mut Context<Self>) {
         let now = self.system.env().monotonic();
-        let is_idle = |it: &Open| now.saturating_sub(it.asked_at) > IDLE_MAX;
+        let is_idle = |it: &SessionEntry| now.saturating_sub(it.last_ping) > IDLE_TIMEOUT;
         let idle: Vec<String> =
             self.open.iter().filter(|(_, it)| is_idle(it)).map(|(node, _)| node.clone()).collect();
         for node in idle {
-            tracing::debug!(node, "a session that nobody asked for ends");
-            self.end(&node, ctx, |_| {});
+            tracing::debug!(node, "closing idle session");
+            self.close(&node, ctx, |_| {});
         }
     }
 }
 
-fn name_of(node: &str) -> String {
+fn session_name(node: &str) -> String {
     format!("session/{node}")
 }
 
@@ -175,7 +197,7 @@ impl Actor for SessionsActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        ctx.run_interval(SWEEP_EVERY, Self::sweep);
+        ctx.run_interval(SWEEP_INTERVAL, Self::sweep);
     }
 }
 
@@ -186,7 +208,8 @@ impl Inspect for SessionsActor {
         json!({
             "open": self.open.keys().collect::<Vec<_>>(),
             "opened": self.n_opened,
-            "lost": self.n_lost,
+            // Sessions closed because the node's host became unreachable.
+            "lost": self.n_closed_by_peer_down,
         })
     }
 }
@@ -196,15 +219,15 @@ impl Handler<Ask<OpenSession>> for SessionsActor {
 
     fn handle(&mut self, ask: Ask<OpenSession>, ctx: &mut Context<Self>) {
         let (request, reply) = (ask.body, ask.reply);
-        let host = match self.admit(&request, &ask.trail.from) {
+        let host = match self.check_can_serve(&request, &ask.trace_context.from) {
             Ok(host) => host,
-            Err(refused) => return reply.reply(Err(refused)),
+            Err(rejection) => return reply.reply(Err(rejection)),
         };
-        if let Some(opened) = self.running(&request) {
+        if let Some(opened) = self.existing_session(&request) {
             return reply.reply(Ok(opened));
         }
-        remark(format!("{} life {}", request.node, request.incarnation));
-        self.end(&request.node, ctx, move |actor| {
+        annotate(format!("{} incarnation {}", request.node, request.incarnation));
+        self.close(&request.node, ctx, move |actor| {
             reply.reply(actor.start(&host, request.incarnation));
         });
     }
@@ -215,11 +238,11 @@ impl Handler<Tell<PeerDown>> for SessionsActor {
 
     fn handle(&mut self, tell: Tell<PeerDown>, ctx: &mut Context<Self>) {
         let PeerDown { host, reason } = tell.body;
-        remark(format!("{host}: {reason}"));
+        annotate(format!("{host}: {reason}"));
         self.watched.remove(&host);
         if self.open.contains_key(host.as_str()) {
-            self.n_lost += 1;
-            self.end(host.as_str(), ctx, |_| {});
+            self.n_closed_by_peer_down += 1;
+            self.close(host.as_str(), ctx, |_| {});
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Exec, attach, logs and port-forward to a node, by messages: what the gateway calls.
+//! Exec, attach, logs and port-forward to a node over actor messages, as called by the API server.
 //!
-//! Each stream has pumps: bytes to the node wait for its credit, bytes from the node are passed on before new credit
-//! is granted. Whoever goes away first ends both sides: a client that drops its end cancels the stream on the node, a
-//! node that ends it (or is lost) ends the client's. A node on another host is reached from any control host, with or
-//! without a session here.
+//! Each stream has its own copy tasks. Bytes to the node wait for flow control credit from the node, and bytes from the
+//! node are forwarded before new credit is granted. Either side can end the stream for both: a client that drops its
+//! side cancels the stream on the node, and a node that ends the stream (or goes down) ends the client's side. Any
+//! control host can reach a node on another host, with or without a session.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -13,42 +13,43 @@ use bytes::Bytes;
 use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, select};
 use futures::{FutureExt, SinkExt, StreamExt};
+use kactor_protocol::frame::Rejection;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::node::{
     Channels, LogOptions, OpenStream, OpenStreamError, STREAM_CHUNK_BYTES_MAX, StreamChannel,
     StreamCredit, StreamData, StreamEnd, StreamEnded, StreamId, StreamPurpose, StreamResize,
 };
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation, Timestamp};
-use kactor_runtime::env::Lane;
-use kactor_runtime::window::{CHUNKS_MAX, Window, cost};
-use kactor_runtime::{ActorSystem, Asker, Origin, PeerDown, Recipient};
+use kactor_runtime::env::Executor;
+use kactor_runtime::window::{CHUNKS_MAX, SendWindow, chunk_cost};
+use kactor_runtime::{ActorSystem, MessageOrigin, PeerDown, Recipient, RequestSender};
 use kactor_streams::node_streams::{
-    AttachRequest, BoxFuture, ContainerEnd, ContainerStreams, ExecRequest, LogRequest, NodeStreams,
-    Outcome, Output, PodTarget, PortConnection, PortEnd, PortForwardRequest, StdStreams,
-    StreamError, TerminalSize,
+    AttachRequest, BoxFuture, CommandOutcome, ContainerOutput, ContainerSideStreams,
+    ContainerStreams, DialRequest, ExecRequest, LogRequest, NodeStreams, PodTarget, PortConnection,
+    PortForwardRequest, PortSideStreams, StdStreams, StreamError, TerminalSize,
 };
 
 /// How long a node may take to open a stream.
-const OPEN_MAX: Duration = Duration::from_secs(30);
-/// Streams that one control host carries at once.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of concurrent streams on one control host.
 pub const STREAMS_LEN_MAX: usize = 1024;
 
-/// Letters that nodes may have under way by the credit that they were granted: a mailbox of this length refuses none of
-/// theirs, and a refused one would be a hole in a stream.
-pub const STREAMS_MAILBOX: u32 = (STREAMS_LEN_MAX * (3 * CHUNKS_MAX + 2)) as u32;
+/// Large enough for all messages that nodes may send within their credit. A rejected message would leave a gap in a
+/// stream.
+pub const STREAMS_MAILBOX_CAPACITY: u32 = (STREAMS_LEN_MAX * (3 * CHUNKS_MAX + 2)) as u32;
 
-/// The stream actor of one node.
+/// The recipients of one node's streams actor.
 #[derive(Clone)]
-pub struct NodeLink {
-    pub open: Asker<OpenStream>,
+pub struct NodeRecipients {
+    pub open: RequestSender<OpenStream>,
     pub data: Recipient<StreamData>,
     pub credit: Recipient<StreamCredit>,
     pub resize: Recipient<StreamResize>,
     pub ended: Recipient<StreamEnded>,
 }
 
-impl NodeLink {
-    /// Of a node on another host.
+impl NodeRecipients {
+    /// Returns the recipients of a node on another host.
     pub fn remote(system: &ActorSystem, host: &HostId) -> Self {
         let address = ActorAddress {
             host: host.clone(),
@@ -56,132 +57,140 @@ impl NodeLink {
             incarnation: Incarnation::default(),
         };
         Self {
-            open: system.remote_asks(address.clone()),
-            data: system.remote_tells(address.clone()),
-            credit: system.remote_tells(address.clone()),
-            resize: system.remote_tells(address.clone()),
-            ended: system.remote_tells(address),
+            open: system.remote_request_sender(address.clone()),
+            data: system.remote_recipient(address.clone()),
+            credit: system.remote_recipient(address.clone()),
+            resize: system.remote_recipient(address.clone()),
+            ended: system.remote_recipient(address),
         }
     }
 }
 
-/// What comes from the node for one stream.
+/// A message from the node for one stream.
 #[derive(Debug)]
-pub(crate) enum Inbound {
+pub(crate) enum InboundStreamMessage {
     Data(StreamChannel, Bytes),
     Ended(StreamEnd),
 }
 
 /// The control host's side of one open stream.
-pub(crate) struct OpenEnd {
-    /// The node's host; `None` when it is this one.
+pub(crate) struct StreamEntry {
+    /// The node's host; `None` for this host.
     host: Option<HostId>,
-    pub inbound: tokio::sync::mpsc::Sender<Inbound>,
-    /// Of the bytes that go to the node.
-    pub stdin: Window,
+    pub inbound: tokio::sync::mpsc::Sender<InboundStreamMessage>,
+    /// The flow control window for bytes sent to the node.
+    pub stdin: SendWindow,
 }
 
-/// Open streams and linked nodes of this control host; shared with `StreamsActor`, which fills in what arrives.
+/// The open streams and local nodes of this control host. Shared with `StreamsActor`, which delivers incoming messages.
 #[derive(Clone)]
 pub struct SessionStreams {
     system: ActorSystem,
-    table: Arc<Mutex<Table>>,
-    /// Who hears that a host is lost: `StreamsActor`.
-    watcher: Arc<OnceLock<Recipient<PeerDown>>>,
+    table: Arc<Mutex<StreamTable>>,
+    /// The recipient of `PeerDown` messages, which is `StreamsActor`.
+    peer_down_recipient: Arc<OnceLock<Recipient<PeerDown>>>,
 }
 
 #[derive(Default)]
-struct Table {
-    /// The nodes of this host.
-    nodes: BTreeMap<String, NodeLink>,
-    open: BTreeMap<StreamId, OpenEnd>,
-    /// Hosts whose loss we will be told of.
+struct StreamTable {
+    /// The nodes on this host.
+    nodes: BTreeMap<String, NodeRecipients>,
+    open: BTreeMap<StreamId, StreamEntry>,
+    /// Hosts for which a `PeerDown` will be delivered.
     watched: BTreeSet<HostId>,
 }
 
-/// Whether a letter of `from` may be about a stream to `host`.
-fn is_of(host: Option<&HostId>, from: &Origin) -> bool {
-    match from {
-        Origin::Local(_) => host.is_none(),
-        Origin::Peer { host: peer, .. } => host == Some(peer),
+/// Whether a message from `origin` may refer to a stream to `host`.
+fn is_from_stream_host(host: Option<&HostId>, origin: &MessageOrigin) -> bool {
+    match origin {
+        MessageOrigin::Local(_) => host.is_none(),
+        MessageOrigin::Peer { host: peer, .. } => host == Some(peer),
     }
 }
 
 impl SessionStreams {
     pub fn new(system: ActorSystem) -> Self {
-        Self { system, table: Arc::default(), watcher: Arc::default() }
+        Self { system, table: Arc::default(), peer_down_recipient: Arc::default() }
     }
 
-    /// From now on this node of this host can be reached.
-    pub fn link(&self, node: &str, link: NodeLink) {
-        self.table().nodes.insert(node.to_owned(), link);
+    /// Registers a node on this host.
+    pub fn register_local_node(&self, node: &str, recipients: NodeRecipients) {
+        self.table().nodes.insert(node.to_owned(), recipients);
     }
 
     pub(crate) fn system(&self) -> &ActorSystem {
         &self.system
     }
 
-    pub(crate) fn set_watcher(&self, watcher: Recipient<PeerDown>) {
-        let _ = self.watcher.set(watcher); // A later life has the same mailbox.
+    pub(crate) fn set_peer_down_recipient(&self, recipient: Recipient<PeerDown>) {
+        let _ = self.peer_down_recipient.set(recipient); // This fails after an actor restart, which is harmless because the actor keeps its mailbox.
     }
 
-    /// The host is gone: its streams end, for nobody knows what became of them.
-    pub(crate) fn lost(&self, host: &HostId, reason: &str) {
+    /// Fails all streams to a host that went down, because their state is unknown.
+    pub(crate) fn host_down(&self, host: &HostId, reason: &str) {
         let mut table = self.table();
         table.watched.remove(host);
-        table.open.retain(|_, end| {
-            let is_lost = end.host.as_ref() == Some(host);
-            if is_lost {
-                let why = format!("the link to node {host} was lost: {reason}");
-                // A queue without room has more than its window: not to be trusted either way.
-                let _ = end.inbound.try_send(Inbound::Ended(StreamEnd::Failed(why)));
-                end.stdin.close();
+        table.open.retain(|_, entry| {
+            let is_affected = entry.host.as_ref() == Some(host);
+            if is_affected {
+                let reason = format!("the connection to node {host} was lost: {reason}");
+                // If the queue is full, the node has exceeded its flow control window, so the stream is broken either
+                // way.
+                let _ =
+                    entry.inbound.try_send(InboundStreamMessage::Ended(StreamEnd::Failed(reason)));
+                entry.stdin.close();
             }
-            !is_lost
+            !is_affected
         });
     }
 
-    /// The way to a node, and its host when that is another one.
-    fn way_to(&self, node: &str) -> Result<(NodeLink, Option<HostId>), String> {
-        if let Some(link) = self.table().nodes.get(node) {
-            return Ok((link.clone(), None));
+    /// Returns the recipients of a node, and the node's host if that is not this one.
+    fn route_to(&self, node: &str) -> Result<(NodeRecipients, Option<HostId>), String> {
+        if let Some(recipients) = self.table().nodes.get(node) {
+            return Ok((recipients.clone(), None));
         }
         let host = HostId::new(node).map_err(|it| it.to_string())?;
         if host == *self.system.host() {
             return Err("no node runs on this host, or it is still starting".to_owned());
         }
         let is_watched = self.table().watched.contains(&host);
-        if !is_watched && let Some(watcher) = self.watcher.get() {
+        if !is_watched && let Some(watcher) = self.peer_down_recipient.get() {
             let watched = self.system.watch_peer(host.clone(), watcher.clone());
             watched.map_err(|it| it.to_string())?;
             self.table().watched.insert(host.clone());
         }
-        Ok((NodeLink::remote(&self.system, &host), Some(host)))
+        Ok((NodeRecipients::remote(&self.system, &host), Some(host)))
     }
 
-    fn table(&self) -> std::sync::MutexGuard<'_, Table> {
+    fn table(&self) -> std::sync::MutexGuard<'_, StreamTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// (open streams, nodes of this host)
+    /// Returns the number of open streams and the number of nodes on this host.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let table = self.table();
         (table.open.len(), table.nodes.len())
     }
 
-    /// Takes what a node sent. What comes for a stream that is over here ends the node's side of it.
-    pub(crate) fn arrived(&self, from: &Origin, stream: StreamId, inbound: Inbound) {
-        let is_end = matches!(inbound, Inbound::Ended(_));
+    /// Delivers a message from a node. A message for a stream that is closed here cancels the node's side.
+    pub(crate) fn deliver(
+        &self,
+        origin: &MessageOrigin,
+        stream: StreamId,
+        inbound: InboundStreamMessage,
+    ) {
+        let is_end = matches!(inbound, InboundStreamMessage::Ended(_));
         let mut table = self.table();
-        let open = table.open.get(&stream).filter(|it| is_of(it.host.as_ref(), from));
+        let open =
+            table.open.get(&stream).filter(|it| is_from_stream_host(it.host.as_ref(), origin));
         match open.map(|it| it.inbound.try_send(inbound)) {
             Some(Ok(())) => {}
-            // A full queue means that the node sends beyond its window: the stream is not to be trusted any more.
+            // A full queue means that the node exceeded its window, so the stream is closed.
             Some(Err(_)) => drop(table.open.remove(&stream)),
             None => {
                 drop(table);
-                if let (Origin::Peer { host, .. }, false) = (from, is_end) {
-                    let ended = NodeLink::remote(&self.system, host).ended;
+                if let (MessageOrigin::Peer { host, .. }, false) = (origin, is_end) {
+                    let ended = NodeRecipients::remote(&self.system, host).ended;
                     let end = StreamEnded { stream, end: StreamEnd::Cancelled };
                     self.spawn(ended.tell(end).map(drop));
                 }
@@ -189,35 +198,47 @@ impl SessionStreams {
         }
     }
 
-    pub(crate) fn granted(&self, from: &Origin, stream: StreamId, bytes: u32) {
+    pub(crate) fn add_credit(&self, origin: &MessageOrigin, stream: StreamId, bytes: u32) {
         let table = self.table();
-        let open = table.open.get(&stream).filter(|it| is_of(it.host.as_ref(), from));
-        if let Some(end) = open {
-            end.stdin.grant(bytes);
+        let open =
+            table.open.get(&stream).filter(|it| is_from_stream_host(it.host.as_ref(), origin));
+        if let Some(entry) = open {
+            entry.stdin.grant(bytes);
         }
     }
 
-    /// Opens a stream on the node; what arrives for it comes out of the receiver.
+    /// Opens a stream on the node.
     async fn open(
         &self,
         target: &PodTarget,
         purpose: StreamPurpose,
-    ) -> Result<Opened, StreamError> {
+    ) -> Result<OpenedStream, StreamError> {
+        self.open_with_fallback(target, purpose, None).await
+    }
+
+    /// Like `open`, but requests `fallback` from a node that is too old to decode `purpose`.
+    async fn open_with_fallback(
+        &self,
+        target: &PodTarget,
+        purpose: StreamPurpose,
+        fallback: Option<StreamPurpose>,
+    ) -> Result<OpenedStream, StreamError> {
         let stream = StreamId(self.system.env().random_u64());
-        let (inbound, arrivals) = tokio::sync::mpsc::channel(2 * CHUNKS_MAX + 4);
-        let stdin = Window::default();
-        let unreachable = |why| StreamError::NodeUnreachable { node: target.node.clone(), why };
-        let (link, host) = self.way_to(&target.node).map_err(unreachable)?;
+        let (inbound, inbound_rx) = tokio::sync::mpsc::channel(2 * CHUNKS_MAX + 4);
+        let stdin = SendWindow::default();
+        let unreachable =
+            |reason| StreamError::NodeUnreachable { node: target.node.clone(), reason };
+        let (recipients, host) = self.route_to(&target.node).map_err(unreachable)?;
         {
             let mut table = self.table();
             if table.open.len() >= STREAMS_LEN_MAX {
-                let why =
+                let reason =
                     format!("{STREAMS_LEN_MAX} streams are open on this host; try again later");
-                return Err(StreamError::Failed(why));
+                return Err(StreamError::Failed(reason));
             }
-            table.open.insert(stream, OpenEnd { host, inbound, stdin: stdin.clone() });
+            table.open.insert(stream, StreamEntry { host, inbound, stdin: stdin.clone() });
         }
-        let opened = Opened { stream, link, arrivals, stdin, streams: self.clone() };
+        let opened = OpenedStream { stream, recipients, inbound_rx, stdin, streams: self.clone() };
         let request = OpenStream {
             stream,
             namespace: target.namespace.clone(),
@@ -225,25 +246,31 @@ impl SessionStreams {
             uid: (!target.uid.is_empty()).then(|| Uid::from(target.uid.as_str())),
             purpose,
         };
-        match opened.link.open.ask(request, self.system.deadline(OPEN_MAX)).await {
+        let fallback = fallback.map(|purpose| OpenStream { purpose, ..request.clone() });
+        let mut reply =
+            opened.recipients.open.ask(request, self.system.deadline(OPEN_TIMEOUT)).await;
+        if let (Err(Rejection::Malformed { .. }), Some(request)) = (&reply, fallback) {
+            reply = opened.recipients.open.ask(request, self.system.deadline(OPEN_TIMEOUT)).await;
+        }
+        match reply {
             Ok(Ok(())) => Ok(opened),
-            Ok(Err(error)) => Err(refused(target, error)),
-            Err(refusal) => Err(unreachable(refusal.to_string())),
+            Ok(Err(error)) => Err(to_stream_error(target, error)),
+            Err(rejection) => Err(unreachable(rejection.to_string())),
         }
     }
 
-    fn spawn(&self, pump: impl Future<Output = ()> + Send + 'static) {
-        // The pump ends with its stream, so nobody needs its handle.
-        let _ = self.system.env().spawn(Lane::Control, pump);
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // The task ends with its stream, so its handle is not needed.
+        let _ = self.system.env().spawn(Executor::Control, task);
     }
 }
 
-fn refused(target: &PodTarget, error: OpenStreamError) -> StreamError {
+fn to_stream_error(target: &PodTarget, error: OpenStreamError) -> StreamError {
     match error {
         OpenStreamError::NoPod { .. } => {
-            StreamError::NotFound { what: format!("pod {}", target.pod), why: error.to_string() }
+            StreamError::NotFound { what: format!("pod {}", target.pod), reason: error.to_string() }
         }
-        // In the kubelet's words, which people search for.
+        // The kubelet's wording, which users search for.
         OpenStreamError::NotStarted { pod, container, reason } => StreamError::BadRequest(format!(
             "container {container:?} in pod {pod:?} is waiting to start: {reason}"
         )),
@@ -258,21 +285,21 @@ fn refused(target: &PodTarget, error: OpenStreamError) -> StreamError {
 }
 
 /// A stream that is open on both sides. Dropping it closes the node's side.
-struct Opened {
+struct OpenedStream {
     stream: StreamId,
-    link: NodeLink,
-    arrivals: tokio::sync::mpsc::Receiver<Inbound>,
-    stdin: Window,
+    recipients: NodeRecipients,
+    inbound_rx: tokio::sync::mpsc::Receiver<InboundStreamMessage>,
+    stdin: SendWindow,
     streams: SessionStreams,
 }
 
-impl Drop for Opened {
+impl Drop for OpenedStream {
     fn drop(&mut self) {
         let was_open = self.streams.table().open.remove(&self.stream).is_some();
         self.stdin.close();
         if was_open {
             let ended = self
-                .link
+                .recipients
                 .ended
                 .tell(StreamEnded { stream: self.stream, end: StreamEnd::Cancelled });
             self.streams.spawn(ended.map(drop));
@@ -280,27 +307,27 @@ impl Drop for Opened {
     }
 }
 
-impl Opened {
-    /// The next thing from the node; `Ended` once, then `None`.
-    async fn next(&mut self) -> Option<Inbound> {
-        let next = self.arrivals.recv().await;
-        if matches!(next, None | Some(Inbound::Ended(_))) {
-            // Over on the node's side already: nothing to cancel.
+impl OpenedStream {
+    /// Returns the next message from the node: `Ended` once, then `None`.
+    async fn next(&mut self) -> Option<InboundStreamMessage> {
+        let next = self.inbound_rx.recv().await;
+        if matches!(next, None | Some(InboundStreamMessage::Ended(_))) {
+            // The node's side is already closed, so there is nothing to cancel.
             self.streams.table().open.remove(&self.stream);
         }
         next
     }
 
-    async fn grant(&self, channel: StreamChannel, bytes: usize) {
-        let credit = StreamCredit { stream: self.stream, channel, bytes: cost(bytes) };
-        let _ = self.link.credit.tell(credit).await; // A lost node ends the stream by itself.
+    async fn grant_credit(&self, channel: StreamChannel, bytes: usize) {
+        let credit = StreamCredit { stream: self.stream, channel, bytes: chunk_cost(bytes) };
+        let _ = self.recipients.credit.tell(credit).await; // If the node is down, the stream fails anyway.
     }
 
-    /// Sends bytes to the node, in chunks, within its window; an empty chunk at the end closes the channel.
+    /// Returns a sender that writes chunks to the node within its window. A final empty chunk closes the channel.
     fn sender(&self) -> StdinSender {
         StdinSender {
             stream: self.stream,
-            data: self.link.data.clone(),
+            data: self.recipients.data.clone(),
             window: self.stdin.clone(),
         }
     }
@@ -309,15 +336,15 @@ impl Opened {
 struct StdinSender {
     stream: StreamId,
     data: Recipient<StreamData>,
-    window: Window,
+    window: SendWindow,
 }
 
 impl StdinSender {
-    async fn pump(self, mut from: mpsc::Receiver<Bytes>) {
-        while let Some(mut bytes) = from.next().await {
+    async fn copy_from(self, mut input: mpsc::Receiver<Bytes>) {
+        while let Some(mut bytes) = input.next().await {
             while !bytes.is_empty() {
                 let chunk = bytes.split_to(bytes.len().min(STREAM_CHUNK_BYTES_MAX));
-                if self.window.take(chunk.len()).await.is_err() || !self.send(chunk).await {
+                if self.window.acquire(chunk.len()).await.is_err() || !self.send(chunk).await {
                     return;
                 }
             }
@@ -341,101 +368,103 @@ fn channels(streams: StdStreams) -> Channels {
 }
 
 impl SessionStreams {
-    async fn connection(
-        &self,
-        target: &PodTarget,
-        purpose: StreamPurpose,
-    ) -> Result<PortConnection, StreamError> {
-        let opened = self.open(target, purpose).await?;
-        let (client, PortEnd { from_client, to_client }) = PortConnection::pair();
-        self.spawn(opened.sender().pump(from_client));
-        self.spawn(pump_bytes(opened, to_client));
-        Ok(client)
+    fn start_connection_copy(&self, opened: OpenedStream) -> PortConnection {
+        let (client, PortSideStreams { from_client, to_client }) = PortConnection::pair();
+        self.spawn(opened.sender().copy_from(from_client));
+        self.spawn(copy_bytes(opened, to_client));
+        client
     }
 
-    fn container(&self, opened: Opened) -> ContainerStreams {
-        let (client, end) = ContainerStreams::pair();
-        let ContainerEnd { stdin, resize, output, outcome } = end;
-        self.spawn(opened.sender().pump(stdin));
-        self.spawn(pump_resize(opened.stream, opened.link.resize.clone(), resize));
-        self.spawn(pump_output(opened, output, outcome));
+    fn start_container_copy(&self, opened: OpenedStream) -> ContainerStreams {
+        let (client, container_side) = ContainerStreams::pair();
+        let ContainerSideStreams { stdin, resize, output, outcome } = container_side;
+        self.spawn(opened.sender().copy_from(stdin));
+        self.spawn(forward_resizes(opened.stream, opened.recipients.resize.clone(), resize));
+        self.spawn(copy_output(opened, output, outcome));
         client
     }
 }
 
-async fn pump_resize(
+async fn forward_resizes(
     stream: StreamId,
-    to: Recipient<StreamResize>,
-    mut from: mpsc::Receiver<TerminalSize>,
+    recipient: Recipient<StreamResize>,
+    mut sizes: mpsc::Receiver<TerminalSize>,
 ) {
-    while let Some(size) = from.next().await {
+    while let Some(size) = sizes.next().await {
         let resize = StreamResize { stream, columns: size.width, rows: size.height };
-        if to.tell(resize).await.is_err() {
+        if recipient.tell(resize).await.is_err() {
             return;
         }
     }
 }
 
-async fn pump_output(
-    mut opened: Opened,
-    mut output: mpsc::Sender<Output>,
-    outcome: oneshot::Sender<Outcome>,
+async fn copy_output(
+    mut opened: OpenedStream,
+    mut output: mpsc::Sender<ContainerOutput>,
+    outcome: oneshot::Sender<CommandOutcome>,
 ) {
     loop {
         let next = opened.next();
-        // A client that went away is noticed although the container is silent.
-        let gone = futures::future::poll_fn(|cx| match output.poll_ready(cx) {
+        // Detect a disconnected client even if the container writes nothing.
+        let disconnected = futures::future::poll_fn(|cx| match output.poll_ready(cx) {
             std::task::Poll::Ready(Err(_)) => std::task::Poll::Ready(()),
             _ => std::task::Poll::Pending,
         });
-        let arrived = match select(Box::pin(next), Box::pin(gone)).await {
-            Either::Left((arrived, _)) => arrived,
+        let message = match select(Box::pin(next), Box::pin(disconnected)).await {
+            Either::Left((message, _)) => message,
             Either::Right(_) => return,
         };
-        match arrived {
-            Some(Inbound::Data(channel, bytes)) => {
+        match message {
+            Some(InboundStreamMessage::Data(channel, bytes)) => {
                 let length = bytes.len();
-                let piece = match channel {
-                    StreamChannel::Stderr => Output::Stderr(bytes),
-                    _ => Output::Stdout(bytes),
+                let chunk = match channel {
+                    StreamChannel::Stderr => ContainerOutput::Stderr(bytes),
+                    _ => ContainerOutput::Stdout(bytes),
                 };
-                if length > 0 && output.send(piece).await.is_err() {
+                if length > 0 && output.send(chunk).await.is_err() {
                     return;
                 }
-                opened.grant(channel, length).await;
+                opened.grant_credit(channel, length).await;
             }
-            Some(Inbound::Ended(end)) => {
+            Some(InboundStreamMessage::Ended(end)) => {
                 drop(output);
                 let _ = outcome.send(match end {
-                    StreamEnd::Exit(code) => Outcome::Exited(code),
-                    StreamEnd::Failed(why) => Outcome::Failed(why),
-                    StreamEnd::Cancelled => Outcome::Failed("the node ended the stream".to_owned()),
+                    StreamEnd::Exit(code) => CommandOutcome::Exited(code),
+                    StreamEnd::Failed(reason) => CommandOutcome::Failed(reason),
+                    StreamEnd::Cancelled => {
+                        CommandOutcome::Failed("the node ended the stream".to_owned())
+                    }
                 });
                 return;
             }
             None => {
-                let _ = outcome.send(Outcome::Failed("the stream to the node broke".to_owned()));
+                let _ = outcome.send(CommandOutcome::Failed(
+                    "the stream to the node was closed unexpectedly".to_owned(),
+                ));
                 return;
             }
         }
     }
 }
 
-async fn pump_bytes(mut opened: Opened, mut to: mpsc::Sender<Result<Bytes, StreamError>>) {
+async fn copy_bytes(
+    mut opened: OpenedStream,
+    mut sender: mpsc::Sender<Result<Bytes, StreamError>>,
+) {
     loop {
         match opened.next().await {
-            Some(Inbound::Data(channel, bytes)) => {
+            Some(InboundStreamMessage::Data(channel, bytes)) => {
                 let length = bytes.len();
-                if length > 0 && to.send(Ok(bytes)).await.is_err() {
+                if length > 0 && sender.send(Ok(bytes)).await.is_err() {
                     return;
                 }
-                opened.grant(channel, length).await;
+                opened.grant_credit(channel, length).await;
             }
-            Some(Inbound::Ended(StreamEnd::Failed(why))) => {
-                let _ = to.send(Err(StreamError::Failed(why))).await;
+            Some(InboundStreamMessage::Ended(StreamEnd::Failed(reason))) => {
+                let _ = sender.send(Err(StreamError::Failed(reason))).await;
                 return;
             }
-            Some(Inbound::Ended(_)) | None => return,
+            Some(InboundStreamMessage::Ended(_)) | None => return,
         }
     }
 }
@@ -450,7 +479,9 @@ impl NodeStreams for SessionStreams {
             command: request.command.clone(),
             channels: channels(request.streams),
         };
-        Box::pin(async move { Ok(self.container(self.open(&request.target.pod, purpose).await?)) })
+        Box::pin(async move {
+            Ok(self.start_container_copy(self.open(&request.target.pod, purpose).await?))
+        })
     }
 
     fn open_attach(
@@ -459,7 +490,9 @@ impl NodeStreams for SessionStreams {
     ) -> BoxFuture<'_, Result<ContainerStreams, StreamError>> {
         let container = request.target.container.clone();
         let purpose = StreamPurpose::Attach { container, channels: channels(request.streams) };
-        Box::pin(async move { Ok(self.container(self.open(&request.target.pod, purpose).await?)) })
+        Box::pin(async move {
+            Ok(self.start_container_copy(self.open(&request.target.pod, purpose).await?))
+        })
     }
 
     fn open_port_forward(
@@ -467,7 +500,22 @@ impl NodeStreams for SessionStreams {
         request: PortForwardRequest,
     ) -> BoxFuture<'_, Result<PortConnection, StreamError>> {
         let purpose = StreamPurpose::Connect { port: request.port };
-        Box::pin(async move { self.connection(&request.target, purpose).await })
+        Box::pin(async move {
+            Ok(self.start_connection_copy(self.open(&request.target, purpose).await?))
+        })
+    }
+
+    fn open_dial(
+        &self,
+        request: DialRequest,
+    ) -> BoxFuture<'_, Result<PortConnection, StreamError>> {
+        let DialRequest { target, address, may_fall_back } = request;
+        let purpose = StreamPurpose::Dial { address };
+        let fallback = may_fall_back.then_some(StreamPurpose::Connect { port: address.port() });
+        Box::pin(async move {
+            Ok(self
+                .start_connection_copy(self.open_with_fallback(&target, purpose, fallback).await?))
+        })
     }
 
     fn open_logs(
@@ -485,16 +533,19 @@ impl NodeStreams for SessionStreams {
         let purpose = StreamPurpose::Logs { container: request.target.container.clone(), options };
         Box::pin(async move {
             let opened = self.open(&request.target.pod, purpose).await?;
-            let (to, from) = mpsc::channel(kactor_streams::node_streams::CHANNEL_CHUNKS_MAX);
-            self.spawn(pump_bytes(opened, to));
-            Ok(from)
+            let (sender, receiver) =
+                mpsc::channel(kactor_streams::node_streams::CHANNEL_CHUNKS_MAX);
+            self.spawn(copy_bytes(opened, sender));
+            Ok(receiver)
         })
     }
 
     fn open_kubelet(&self, node: String) -> BoxFuture<'_, Result<PortConnection, StreamError>> {
-        let nothing = String::new;
-        let target = PodTarget { node, namespace: nothing(), pod: nothing(), uid: nothing() };
-        Box::pin(async move { self.connection(&target, StreamPurpose::Kubelet).await })
+        let empty = String::new;
+        let target = PodTarget { node, namespace: empty(), pod: empty(), uid: empty() };
+        Box::pin(async move {
+            Ok(self.start_connection_copy(self.open(&target, StreamPurpose::Kubelet).await?))
+        })
     }
 }
 
@@ -503,14 +554,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_host_that_a_stream_goes_to_has_a_say_in_it() {
-        let host = |name| HostId::new(name).expect("a name");
+    fn accepts_messages_only_from_stream_host() {
+        let host = |name| HostId::new(name).expect("the host name is valid");
         let (w1, w2) = (host("w1"), host("w2"));
-        let from = |host: &HostId| Origin::Peer { host: host.clone(), actor: None };
-        assert!(is_of(Some(&w1), &from(&w1)));
-        assert!(!is_of(Some(&w1), &from(&w2)), "another worker");
-        assert!(!is_of(None, &from(&w2)), "a stream of this host");
-        assert!(!is_of(Some(&w1), &Origin::Local(None)));
-        assert!(is_of(None, &Origin::Local(None)));
+        let from = |host: &HostId| MessageOrigin::Peer { host: host.clone(), actor: None };
+        assert!(is_from_stream_host(Some(&w1), &from(&w1)));
+        assert!(!is_from_stream_host(Some(&w1), &from(&w2)), "another worker must be rejected");
+        assert!(!is_from_stream_host(None, &from(&w2)), "a peer must not refer to a local stream");
+        assert!(!is_from_stream_host(Some(&w1), &MessageOrigin::Local(None)));
+        assert!(is_from_stream_host(None, &MessageOrigin::Local(None)));
     }
 }

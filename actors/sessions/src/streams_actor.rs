@@ -1,11 +1,11 @@
-//! Takes what nodes send for open streams and puts it where the stream's pump finds it.
+//! Receives the messages that nodes send for open streams and delivers them to each stream's copy task.
 
 use kactor_protocol::node::{StreamCredit, StreamData, StreamEnded};
 use kactor_runtime::PeerDown;
 use kactor_runtime::prelude::*;
 use serde_json::{Value, json};
 
-use crate::streams::{Inbound, SessionStreams};
+use crate::streams::{InboundStreamMessage, SessionStreams};
 
 /// The actor's name on every control host.
 pub const NAME: &str = "streams";
@@ -24,8 +24,8 @@ impl Actor for StreamsActor {
     type Context = Context<Self>;
 
     fn started(&mut self, _: &mut Context<Self>) {
-        if let Some(own) = self.streams.system().find::<Self>(NAME) {
-            self.streams.set_watcher(own.tells::<PeerDown>());
+        if let Some(self_ref) = self.streams.system().find::<Self>(NAME) {
+            self.streams.set_peer_down_recipient(self_ref.recipient::<PeerDown>());
         }
     }
 }
@@ -44,7 +44,11 @@ impl Handler<Tell<StreamData>> for StreamsActor {
 
     fn handle(&mut self, tell: Tell<StreamData>, _: &mut Context<Self>) {
         let StreamData { stream, channel, data } = tell.body;
-        self.streams.arrived(&tell.trail.from, stream, Inbound::Data(channel, data));
+        self.streams.deliver(
+            &tell.trace_context.from,
+            stream,
+            InboundStreamMessage::Data(channel, data),
+        );
     }
 }
 
@@ -52,7 +56,7 @@ impl Handler<Tell<StreamCredit>> for StreamsActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<StreamCredit>, _: &mut Context<Self>) {
-        self.streams.granted(&tell.trail.from, tell.body.stream, tell.body.bytes);
+        self.streams.add_credit(&tell.trace_context.from, tell.body.stream, tell.body.bytes);
     }
 }
 
@@ -61,7 +65,7 @@ impl Handler<Tell<StreamEnded>> for StreamsActor {
 
     fn handle(&mut self, tell: Tell<StreamEnded>, _: &mut Context<Self>) {
         let StreamEnded { stream, end } = tell.body;
-        self.streams.arrived(&tell.trail.from, stream, Inbound::Ended(end));
+        self.streams.deliver(&tell.trace_context.from, stream, InboundStreamMessage::Ended(end));
     }
 }
 
@@ -69,6 +73,6 @@ impl Handler<Tell<PeerDown>> for StreamsActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<PeerDown>, _: &mut Context<Self>) {
-        self.streams.lost(&tell.body.host, &tell.body.reason);
+        self.streams.host_down(&tell.body.host, &tell.body.reason);
     }
 }

@@ -1,4 +1,4 @@
-//! APIServices: which versions of groups others serve, behind which Services.
+//! APIService projection: the group version and the Service of the aggregated API server.
 
 use std::sync::Arc;
 
@@ -8,19 +8,22 @@ use crate::json;
 use crate::meta::{Condition, Meta};
 use crate::table::Projected;
 
+#[allow(deprecated)]
+pub use crate::deprecated::ServerPlace;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiService {
     pub meta: Arc<Meta>,
-    /// As it stands, to be compared with what it should be.
+    /// The raw `spec`, for comparison with the desired one.
     pub spec: Value,
-    /// `None`: the API serves the version itself.
-    pub server: Option<ServerPlace>,
+    /// `spec.service`; `None` if the version is served locally.
+    pub server: Option<ServiceReference>,
     pub conditions: Vec<Condition>,
 }
 
-/// A port of a Service.
+/// The Service and port of an aggregated API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerPlace {
+pub struct ServiceReference {
     pub namespace: String,
     pub name: String,
     pub port: i64,
@@ -29,7 +32,7 @@ pub struct ServerPlace {
 impl ApiService {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
         let service = json::find(body, "/spec/service").filter(|it| it.is_object());
-        let server = service.map(|it| ServerPlace {
+        let server = service.map(|it| ServiceReference {
             namespace: json::text(it, "/namespace").to_owned(),
             name: json::text(it, "/name").to_owned(),
             port: json::int(it, "/port").unwrap_or(443),
@@ -42,8 +45,8 @@ impl ApiService {
         }
     }
 
-    /// Whether it is behind this Service.
-    pub fn is_behind(&self, namespace: &str, service: &str) -> bool {
+    /// Whether the APIService is backed by this Service.
+    pub fn is_backed_by(&self, namespace: &str, service: &str) -> bool {
         self.server.as_ref().is_some_and(|it| it.namespace == namespace && it.name == service)
     }
 }

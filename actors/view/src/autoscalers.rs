@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscaler: what it scales, between which bounds, by which metrics.
+//! HorizontalPodAutoscaler projection: scale target, replica limits and metrics.
 
 use std::sync::Arc;
 
@@ -12,20 +12,20 @@ use crate::table::Projected;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HorizontalPodAutoscaler {
     pub meta: Arc<Meta>,
-    /// `spec.scaleTargetRef`, as a reference without a uid.
+    /// `spec.scaleTargetRef`, as a reference without a UID.
     pub target: OwnerRef,
     pub min_replicas: i64,
     pub max_replicas: i64,
-    /// `spec.metrics` as they stand: what they say of themselves is repeated in the status.
+    /// The raw `spec.metrics`; their identifying fields are copied into the status.
     pub metrics: Vec<Value>,
-    /// `spec.behavior`; null when nothing is said of it.
+    /// `spec.behavior`; null if unset.
     pub behavior: Value,
     pub status: Value,
 }
 
 impl HorizontalPodAutoscaler {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
-        let text = |at| json::text(body, at).to_owned();
+        let text = |pointer| json::text(body, pointer).to_owned();
         Self {
             meta,
             target: OwnerRef {

@@ -1,4 +1,4 @@
-//! CertificateSigningRequests: who asks for which certificate, and what became of it.
+//! CertificateSigningRequest projection.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use crate::table::Projected;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateRequest {
     pub meta: Arc<Meta>,
-    /// As it stands: it never changes.
+    /// The raw `spec`, which is immutable.
     pub spec: Value,
     pub conditions: Vec<Condition>,
-    /// PEM in base64; empty until it is issued.
+    /// Base64-encoded PEM; empty until the certificate is issued.
     pub certificate: String,
 }
 
@@ -32,8 +32,8 @@ impl CertificateRequest {
         json::text(&self.spec, "/signerName")
     }
 
-    /// Whether the condition stands and is true.
-    pub fn is(&self, condition: &str) -> bool {
+    /// Whether the condition is present and `True`.
+    pub fn has_condition(&self, condition: &str) -> bool {
         Condition::find(&self.conditions, condition).is_some_and(Condition::is_true)
     }
 }

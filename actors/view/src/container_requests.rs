@@ -1,11 +1,12 @@
-//! What each container of a Pod asks for: autoscalers compare its use with that.
+//! Per-container resource requests, from which the HPA computes utilization.
 
+use kactor_model::pod_resources::{self, ContainerRole};
 use serde_json::Value;
 
 use crate::json;
 use crate::quantity::Resources;
 
-/// Of a container that runs as long as its Pod.
+/// The requests of a regular or sidecar container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerRequests {
     pub name: String,
@@ -13,11 +14,10 @@ pub struct ContainerRequests {
 }
 
 impl ContainerRequests {
-    /// Of all containers and sidecars.
+    /// Parses the requests of all regular and sidecar containers.
     pub fn parse_all(pod: &Value) -> Vec<Self> {
-        let sidecars = json::list(pod, "/spec/initContainers").iter();
-        let sidecars = sidecars.filter(|it| json::text(it, "/restartPolicy") == "Always");
-        let containers = json::list(pod, "/spec/containers").iter().chain(sidecars);
+        let all_containers = pod_resources::containers(&pod["spec"]);
+        let containers = all_containers.filter(|it| it.0 != ContainerRole::Init).map(|it| it.1);
         let parse = |it: &Value| Self {
             name: json::text(it, "/name").to_owned(),
             requests: Resources::parse(json::find(it, "/resources/requests")),

@@ -1,4 +1,4 @@
-//! ControllerRevision: one template that a StatefulSet or a DaemonSet has had.
+//! ControllerRevision projection: one version of the pod template of a StatefulSet or DaemonSet.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::workloads::PodTemplate;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControllerRevision {
     pub meta: Arc<Meta>,
-    /// `revision`: the highest is the latest.
+    /// The `revision` field. The latest ControllerRevision has the highest number.
     pub number: i64,
     pub template: PodTemplate,
 }
@@ -22,7 +22,7 @@ impl ControllerRevision {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
         let mut template = json::find(body, "/data/spec/template").cloned().unwrap_or_default();
         if let Value::Object(fields) = &mut template {
-            // `data` is a patch: this word makes it replace a template whole.
+            // `data` is a strategic merge patch; its `$patch: replace` directive is not part of the template.
             fields.remove("$patch");
         }
         Self {
@@ -32,7 +32,7 @@ impl ControllerRevision {
         }
     }
 
-    /// Oldest first.
+    /// Sort key that orders revisions from oldest to newest.
     pub fn age_order(&self) -> (i64, Timestamp, &str) {
         (self.number, self.meta.created, self.meta.name())
     }

@@ -1,4 +1,4 @@
-//! CronJob: when it makes Jobs, how many at once, and which it keeps.
+//! CronJob projection: schedule, concurrency policy and history limits.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::json;
 use crate::meta::Meta;
 use crate::table::Projected;
 
-/// What happens when a Job is due while another one still runs.
+/// `spec.concurrencyPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Concurrency {
     Allow,
@@ -22,7 +22,7 @@ pub enum Concurrency {
 pub struct ActiveJob {
     pub name: String,
     pub uid: Uid,
-    /// Its `resourceVersion` when it was put there.
+    /// The Job's `resourceVersion` when it was added to the list.
     pub revision: String,
 }
 
@@ -37,16 +37,17 @@ pub struct CronJobStatus {
 pub struct CronJob {
     pub meta: Arc<Meta>,
     pub schedule: String,
-    /// `None`: UTC.
+    /// `spec.timeZone`; `None` means UTC.
     pub time_zone: Option<String>,
-    /// How late a Job may still be made.
+    /// How long after its scheduled time a Job may still be started.
     pub starting_deadline_seconds: Option<i64>,
     pub concurrency: Concurrency,
     pub is_suspended: bool,
-    /// Finished Jobs that are kept; `None` keeps all.
+    /// `successfulJobsHistoryLimit`; `None` means no limit.
     pub successful_kept: Option<i64>,
+    /// `failedJobsHistoryLimit`; `None` means no limit.
     pub failed_kept: Option<i64>,
-    /// `spec.jobTemplate`, to be made into Jobs.
+    /// The raw `spec.jobTemplate`.
     pub job_template: Value,
     pub status: CronJobStatus,
 }

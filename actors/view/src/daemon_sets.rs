@@ -1,7 +1,8 @@
-//! DaemonSet: one Pod on each node that its template fits.
+//! DaemonSet projection, and the tolerations that every daemon pod gets.
 
 use std::sync::Arc;
 
+use kactor_model::well_known;
 use serde_json::{Value, json};
 
 use crate::json;
@@ -11,18 +12,17 @@ use crate::selector::Selector;
 use crate::table::Projected;
 use crate::workloads::{IntOrPercent, PodTemplate};
 
-/// Troubles of a node that daemons live with (kubernetes pkg/controller/daemon/util, AddOrUpdateDaemonPodTolerations).
-const TOLERATED: &[(&str, &str)] = &[
-    ("node.kubernetes.io/not-ready", "NoExecute"),
-    ("node.kubernetes.io/unreachable", "NoExecute"),
-    ("node.kubernetes.io/disk-pressure", "NoSchedule"),
-    ("node.kubernetes.io/memory-pressure", "NoSchedule"),
-    ("node.kubernetes.io/pid-pressure", "NoSchedule"),
-    ("node.kubernetes.io/unschedulable", "NoSchedule"),
+/// Taints that every daemon pod tolerates (Kubernetes: pkg/controller/daemon/util, AddOrUpdateDaemonPodTolerations).
+const DEFAULT_TOLERATIONS: &[(&str, &str)] = &[
+    (well_known::NOT_READY_TAINT, "NoExecute"),
+    (well_known::UNREACHABLE_TAINT, "NoExecute"),
+    (well_known::DISK_PRESSURE_TAINT, "NoSchedule"),
+    (well_known::MEMORY_PRESSURE_TAINT, "NoSchedule"),
+    (well_known::PID_PRESSURE_TAINT, "NoSchedule"),
+    (well_known::UNSCHEDULABLE_TAINT, "NoSchedule"),
 ];
-/// Only what uses the host's network can run before there is another.
-const TOLERATED_ON_HOST_NETWORK: (&str, &str) =
-    ("node.kubernetes.io/network-unavailable", "NoSchedule");
+/// Only `hostNetwork` pods can run before the pod network is available.
+const HOST_NETWORK_TOLERATION: (&str, &str) = (well_known::NETWORK_UNAVAILABLE_TAINT, "NoSchedule");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DaemonUpdate {
@@ -33,11 +33,11 @@ pub enum DaemonUpdate {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DaemonSetStatus {
     pub observed_generation: i64,
-    /// Nodes that should have a Pod.
+    /// Number of nodes that should run a daemon pod.
     pub desired: i64,
-    /// Of those, the ones that have one.
+    /// Number of nodes that should run a daemon pod and do.
     pub current: i64,
-    /// Nodes that have one and should not.
+    /// Number of nodes that run a daemon pod but should not.
     pub misscheduled: i64,
     pub updated: i64,
     pub ready: i64,
@@ -52,9 +52,9 @@ pub struct DaemonSet {
     pub meta: Arc<Meta>,
     pub selector: Selector,
     pub template: PodTemplate,
-    /// What its Pods ask of a node.
+    /// The scheduling constraints of the daemon pods, including the default tolerations.
     pub pod: PodSpec,
-    /// The template's `nodeName`; empty: any node.
+    /// The template's `nodeName`; empty means any node.
     pub node_name: String,
     pub update: DaemonUpdate,
     pub min_ready_seconds: i64,
@@ -73,51 +73,53 @@ impl DaemonSet {
             node_name: json::text(&pod, "/spec/nodeName").to_owned(),
             meta,
             template,
-            update: update(body),
+            update: parse_update_strategy(body),
             min_ready_seconds: json::int(body, "/spec/minReadySeconds").unwrap_or(0),
             revision_history_limit: json::int(body, "/spec/revisionHistoryLimit").unwrap_or(10),
-            status: status(body),
+            status: parse_status(body),
         }
     }
 }
 
-/// Adds to a daemon's Pod what it tolerates beside what its template says.
+/// Adds the default DaemonSet tolerations to a pod.
 pub fn add_tolerations(pod: &mut Value) {
     let Some(Value::Object(spec)) = pod.get_mut("spec") else { return };
     let is_on_host_network = spec.get("hostNetwork") == Some(&Value::Bool(true));
     let mut tolerations = match spec.remove("tolerations") {
-        Some(Value::Array(stated)) => stated,
+        Some(Value::Array(existing)) => existing,
         _ => Vec::new(),
     };
-    let more = is_on_host_network.then_some(TOLERATED_ON_HOST_NETWORK);
-    for (key, effect) in TOLERATED.iter().copied().chain(more) {
-        let added = json!({"key": key, "operator": "Exists", "effect": effect});
-        // The same one for a limited time gives way: a daemon stays.
-        let same = tolerations.iter().position(|it| {
-            ["key", "operator", "effect", "value"].iter().all(|field| it[*field] == added[*field])
+    let host_network = is_on_host_network.then_some(HOST_NETWORK_TOLERATION);
+    for (key, effect) in DEFAULT_TOLERATIONS.iter().copied().chain(host_network) {
+        let toleration = json!({"key": key, "operator": "Exists", "effect": effect});
+        // Replace a matching toleration that has `tolerationSeconds`: daemon pods are never evicted for these taints.
+        let existing_index = tolerations.iter().position(|it| {
+            ["key", "operator", "effect", "value"]
+                .iter()
+                .all(|field| it[*field] == toleration[*field])
         });
-        match same {
-            Some(at) => tolerations[at] = added,
-            None => tolerations.push(added),
+        match existing_index {
+            Some(index) => tolerations[index] = toleration,
+            None => tolerations.push(toleration),
         }
     }
     spec.insert("tolerations".to_owned(), Value::Array(tolerations));
 }
 
-fn update(body: &Value) -> DaemonUpdate {
+fn parse_update_strategy(body: &Value) -> DaemonUpdate {
     if json::text(body, "/spec/updateStrategy/type") == "OnDelete" {
         return DaemonUpdate::OnDelete;
     }
-    let at = |pointer, default| {
+    let parse_field = |pointer, default| {
         IntOrPercent::parse(json::find(body, pointer)).unwrap_or(IntOrPercent::Int(default))
     };
     DaemonUpdate::RollingUpdate {
-        max_surge: at("/spec/updateStrategy/rollingUpdate/maxSurge", 0),
-        max_unavailable: at("/spec/updateStrategy/rollingUpdate/maxUnavailable", 1),
+        max_surge: parse_field("/spec/updateStrategy/rollingUpdate/maxSurge", 0),
+        max_unavailable: parse_field("/spec/updateStrategy/rollingUpdate/maxUnavailable", 1),
     }
 }
 
-fn status(body: &Value) -> DaemonSetStatus {
+fn parse_status(body: &Value) -> DaemonSetStatus {
     let count = |pointer| json::int(body, pointer).unwrap_or(0);
     DaemonSetStatus {
         observed_generation: count("/status/observedGeneration"),
@@ -144,20 +146,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn daemons_tolerate_what_nodes_suffer_and_keep_their_own_tolerations() {
-        let limited = json!({"key": "node.kubernetes.io/not-ready", "operator": "Exists",
+    fn adds_default_tolerations_and_keeps_existing_ones() {
+        let with_seconds = json!({"key": "node.kubernetes.io/not-ready", "operator": "Exists",
             "effect": "NoExecute", "tolerationSeconds": 5});
-        let own = json!({"key": "dedicated", "operator": "Equal", "value": "db"});
-        let mut pod = json!({"spec": {"tolerations": [limited, own]}});
+        let user_defined = json!({"key": "dedicated", "operator": "Equal", "value": "db"});
+        let mut pod = json!({"spec": {"tolerations": [with_seconds, user_defined]}});
         add_tolerations(&mut pod);
         let tolerations = json::list(&pod, "/spec/tolerations");
         assert_eq!(tolerations.len(), 7, "{tolerations:?}");
         assert!(tolerations[0].get("tolerationSeconds").is_none());
         assert_eq!(tolerations[1]["key"], "dedicated");
 
-        let mut on_host = json!({"spec": {"hostNetwork": true}});
-        add_tolerations(&mut on_host);
-        let last = json::list(&on_host, "/spec/tolerations").last().unwrap();
+        let mut host_network_pod = json!({"spec": {"hostNetwork": true}});
+        add_tolerations(&mut host_network_pod);
+        let last = json::list(&host_network_pod, "/spec/tolerations").last().unwrap();
         assert_eq!(last["key"], "node.kubernetes.io/network-unavailable");
     }
 }

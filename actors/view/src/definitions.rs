@@ -1,4 +1,4 @@
-//! CustomResourceDefinitions: which names a kind asks for and has, and which of its versions are served.
+//! CustomResourceDefinition (CRD) projection: requested and accepted names, and served versions.
 
 use std::sync::Arc;
 
@@ -9,22 +9,25 @@ use crate::json;
 use crate::meta::{Condition, Meta};
 use crate::table::Projected;
 
+#[allow(deprecated)]
+pub use crate::deprecated::Names;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Definition {
     pub meta: Arc<Meta>,
     pub group: String,
     pub is_namespaced: bool,
-    /// Versions that requests may name, in the definition's order.
+    /// The served versions, in the order of `spec.versions`.
     pub served: Vec<String>,
-    pub names: Names,
-    /// Names that nobody else had.
-    pub accepted: Names,
+    pub names: CrdNames,
+    /// `status.acceptedNames`: the names that do not conflict with another CRD.
+    pub accepted: CrdNames,
     pub conditions: Vec<Condition>,
 }
 
-/// What a kind is called.
+/// The names of a custom resource (`spec.names` or `status.acceptedNames`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Names {
+pub struct CrdNames {
     pub plural: String,
     pub singular: String,
     pub kind: String,
@@ -33,10 +36,10 @@ pub struct Names {
     pub categories: Vec<String>,
 }
 
-impl Names {
+impl CrdNames {
     fn parse(names: Option<&Value>) -> Self {
         let names = names.unwrap_or(&Value::Null);
-        let text = |at| json::text(names, at).to_owned();
+        let text = |pointer| json::text(names, pointer).to_owned();
         Self {
             plural: text("/plural"),
             singular: text("/singular"),
@@ -59,8 +62,8 @@ impl Definition {
                 .filter(|it| json::is_true(it, "/served"))
                 .map(|it| json::text(it, "/name").to_owned())
                 .collect(),
-            names: Names::parse(json::find(body, "/spec/names")),
-            accepted: Names::parse(json::find(body, "/status/acceptedNames")),
+            names: CrdNames::parse(json::find(body, "/spec/names")),
+            accepted: CrdNames::parse(json::find(body, "/status/acceptedNames")),
             conditions: Condition::parse_all(body, "/status/conditions"),
         }
     }
@@ -72,7 +75,7 @@ impl Projected for Definition {
     }
 }
 
-/// Where the definition of a resource stands, if there is one.
+/// Returns the key that the CRD of this resource would have.
 pub fn key_of(group: &str, resource: &str) -> Option<Key> {
     let name = format!("{resource}.{group}");
     Key::new("apiextensions.k8s.io", "customresourcedefinitions", "", &name).ok()

@@ -1,4 +1,4 @@
-//! Devices of dynamic resources: what drivers offer, in which classes, and who claims them.
+//! Dynamic resource allocation (DRA) projections: ResourceClaim, ResourceClaimTemplate, DeviceClass and ResourceSlice.
 
 use std::sync::Arc;
 
@@ -9,12 +9,17 @@ use crate::meta::{Labels, Meta};
 use crate::scheduling::NodeTerm;
 use crate::table::Projected;
 
-/// On a claim that was made of a template: what the Pod calls it.
+pub use kactor_model::taints::tolerates;
+
+#[allow(deprecated)]
+pub use crate::deprecated::Reach;
+
+/// Annotation on a ResourceClaim generated from a template: the name of its entry in the pod's `spec.resourceClaims`.
 pub const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
-/// On a claim that has devices.
+/// Finalizer on an allocated ResourceClaim.
 pub const CLAIM_FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
-/// One device in the cluster.
+/// Identifies a device in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeviceId {
     pub driver: String,
@@ -25,25 +30,25 @@ pub struct DeviceId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceClaim {
     pub meta: Arc<Meta>,
-    /// `spec.devices`
+    /// `spec.devices`: the device requests and constraints. The field's name is part of the scheduler plugin API.
     pub wishes: Value,
-    /// `status.allocation`; null until it has devices.
+    /// `status.allocation`; null until the claim is allocated.
     pub allocation: Value,
     /// `status.reservedFor`
     pub reserved: Vec<Value>,
-    /// The nodes that reach what it has. Empty: all.
-    nodes: Vec<NodeTerm>,
+    /// The allocation's node selector terms; empty means all nodes.
+    node_terms: Vec<NodeTerm>,
 }
 
 impl ResourceClaim {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
-        let part = |at: &str| json::find(body, at).cloned().unwrap_or_default();
+        let field = |pointer: &str| json::find(body, pointer).cloned().unwrap_or_default();
         Self {
             meta,
-            wishes: part("/spec/devices"),
-            allocation: part("/status/allocation"),
+            wishes: field("/spec/devices"),
+            allocation: field("/status/allocation"),
             reserved: json::list(body, "/status/reservedFor").to_vec(),
-            nodes: terms(body, "/status/allocation/nodeSelector"),
+            node_terms: parse_node_terms(body, "/status/allocation/nodeSelector"),
         }
     }
 
@@ -55,12 +60,12 @@ impl ResourceClaim {
         self.reserved.iter().any(|it| json::text(it, "/uid") == uid)
     }
 
-    /// Whether Pods on the node can use what it has.
-    pub fn is_reached_from(&self, node: &str, labels: &Labels) -> bool {
-        self.nodes.is_empty() || self.nodes.iter().any(|it| it.matches(node, labels))
+    /// Whether the allocated devices are available on the node.
+    pub fn is_available_on(&self, node: &str, labels: &Labels) -> bool {
+        self.node_terms.is_empty() || self.node_terms.iter().any(|it| it.matches(node, labels))
     }
 
-    /// The devices that nobody else gets meanwhile.
+    /// The exclusively allocated devices, that is, all except those with admin access.
     pub fn devices(&self) -> impl Iterator<Item = DeviceId> {
         let results = json::list(&self.allocation, "/devices/results").iter();
         results.filter(|it| !json::is_true(it, "/adminAccess")).map(|it| DeviceId {
@@ -71,11 +76,11 @@ impl ResourceClaim {
     }
 }
 
-/// Such claims are made for Pods that name it.
+/// The template from which a ResourceClaim is generated for each pod that references it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceClaimTemplate {
     pub meta: Arc<Meta>,
-    /// `spec`: the claims' metadata and spec.
+    /// The template's `spec`: the metadata and spec of the generated claims.
     pub body: Value,
 }
 
@@ -97,30 +102,30 @@ impl DeviceClass {
     }
 }
 
-/// From where devices are reached.
+/// The nodes on which a device is available.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reach {
+pub enum DeviceAvailability {
     Everywhere,
     Node(String),
     Nodes(Vec<NodeTerm>),
     Nowhere,
 }
 
-impl Reach {
-    fn parse(of: &Value) -> Self {
-        if json::is_true(of, "/allNodes") {
+impl DeviceAvailability {
+    fn parse(value: &Value) -> Self {
+        if json::is_true(value, "/allNodes") {
             return Self::Everywhere;
         }
-        if let Some(node) = json::opt_text(of, "/nodeName") {
+        if let Some(node) = json::opt_text(value, "/nodeName") {
             return Self::Node(node.to_owned());
         }
-        match terms(of, "/nodeSelector") {
+        match parse_node_terms(value, "/nodeSelector") {
             terms if terms.is_empty() => Self::Nowhere,
             terms => Self::Nodes(terms),
         }
     }
 
-    pub fn has(&self, node: &str, labels: &Labels) -> bool {
+    pub fn includes_node(&self, node: &str, labels: &Labels) -> bool {
         match self {
             Self::Everywhere => true,
             Self::Node(name) => name == node,
@@ -130,30 +135,34 @@ impl Reach {
     }
 }
 
-/// Devices of one driver's pool, which may have several slices.
+/// Devices of one driver's pool. A pool may consist of several slices.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceSlice {
     pub meta: Arc<Meta>,
     pub driver: String,
     pub pool: String,
-    /// Slices of an older one than others of the pool do not count.
+    /// The pool generation. Only the slices with the pool's highest generation are valid.
     pub generation: i64,
-    /// How many slices of this generation the pool has.
+    /// `spec.pool.resourceSliceCount`: the number of slices in this generation of the pool.
     pub n_slices: i64,
     /// `spec.nodeSelector`
     pub selector: Value,
-    /// Each with from where it is reached.
-    pub devices: Vec<(Reach, Value)>,
+    /// Each device, with the nodes on which it is available.
+    pub devices: Vec<(DeviceAvailability, Value)>,
 }
 
 impl ResourceSlice {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
         let spec = body.get("spec").unwrap_or(&Value::Null);
-        let all = Reach::parse(spec);
-        let each = json::is_true(spec, "/perDeviceNodeSelection");
+        let slice_availability = DeviceAvailability::parse(spec);
+        let is_per_device = json::is_true(spec, "/perDeviceNodeSelection");
         let device = |it: &Value| {
-            let reach = if each { Reach::parse(it) } else { all.clone() };
-            (reach, it.clone())
+            let availability = if is_per_device {
+                DeviceAvailability::parse(it)
+            } else {
+                slice_availability.clone()
+            };
+            (availability, it.clone())
         };
         Self {
             meta,
@@ -167,17 +176,8 @@ impl ResourceSlice {
     }
 }
 
-/// Whether a request's toleration is one for this taint of a device.
-pub fn tolerates(toleration: &Value, taint: &Value) -> bool {
-    let said = |field: &str| json::text(toleration, field);
-    let is_same = |field: &str| said(field) == json::text(taint, field);
-    (said("/key").is_empty() || is_same("/key"))
-        && (said("/effect").is_empty() || is_same("/effect"))
-        && (said("/operator") == "Exists" || is_same("/value"))
-}
-
-fn terms(of: &Value, at: &str) -> Vec<NodeTerm> {
-    let selector = json::find(of, at).unwrap_or(&Value::Null);
+fn parse_node_terms(value: &Value, pointer: &str) -> Vec<NodeTerm> {
+    let selector = json::find(value, pointer).unwrap_or(&Value::Null);
     json::list(selector, "/nodeSelectorTerms").iter().map(|it| NodeTerm::parse(it, 0)).collect()
 }
 
@@ -208,24 +208,24 @@ impl Projected for ResourceClaim {
         &self.meta
     }
 
-    /// The uids of those that it is reserved for.
+    /// Indexes the claim by the UIDs in `status.reservedFor`.
     fn uses(&self) -> Vec<&str> {
         self.reserved.iter().map(|it| json::text(it, "/uid")).collect()
     }
 }
 
-/// One of a Pod's claims.
+/// An entry of a pod's `spec.resourceClaims`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceClaim {
-    /// What the Pod calls it.
+    /// The entry's name within the pod.
     pub alias: String,
-    /// The claim, unless one is made of a template.
+    /// `resourceClaimName`; `None` if the claim is generated from a template.
     pub name: Option<String>,
     pub template: Option<String>,
 }
 
-pub(crate) fn of_pod(body: &Value) -> Vec<DeviceClaim> {
-    let text = |it: &Value, at: &str| json::opt_text(it, at).map(str::to_owned);
+pub(crate) fn parse_pod_claims(body: &Value) -> Vec<DeviceClaim> {
+    let text = |it: &Value, pointer: &str| json::opt_text(it, pointer).map(str::to_owned);
     let claim = |it: &Value| DeviceClaim {
         alias: json::text(it, "/name").to_owned(),
         name: text(it, "/resourceClaimName"),

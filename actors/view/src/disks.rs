@@ -1,4 +1,4 @@
-//! Disks that a Pod names itself, without a claim: on one node they have one writer or many readers.
+//! Inline disk volumes of a pod. On one node, a disk can have one writer or many readers.
 
 use serde_json::Value;
 
@@ -6,31 +6,32 @@ use crate::json;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
-    /// With its type in front.
+    /// The disk's identifier, prefixed with its volume type.
     name: String,
     is_read_only: bool,
 }
 
 impl Disk {
-    /// Whether two Pods with these cannot be on one node (kube-scheduler, VolumeRestrictions).
-    pub fn excludes(&self, other: &Self) -> bool {
+    /// Whether pods that use these two disks cannot share a node (kube-scheduler's VolumeRestrictions).
+    pub fn conflicts_with(&self, other: &Self) -> bool {
         self.name == other.name && !(self.is_read_only && other.is_read_only)
     }
 }
 
-pub(crate) fn of_pod(body: &Value) -> Vec<Disk> {
+pub(crate) fn parse_pod_disks(body: &Value) -> Vec<Disk> {
     let mut disks = Vec::new();
     for volume in json::list(body, "/spec/volumes").iter().filter_map(Value::as_object) {
         for (kind, source) in volume {
-            let field = |at| json::text(source, at);
+            let field = |disk_name| json::text(source, disk_name);
             let names = match kind.as_str() {
                 "iscsi" => vec![field("/iqn").to_owned()],
                 "gcePersistentDisk" => vec![field("/pdName").to_owned()],
                 "awsElasticBlockStore" => vec![field("/volumeID").to_owned()],
-                // One monitor in common makes it the same cluster.
+                // Two RBD volumes are in the same Ceph cluster if they share a monitor.
                 "rbd" => {
-                    let at = |monitor| format!("{monitor} {}/{}", field("/pool"), field("/image"));
-                    json::texts(source, "/monitors").into_iter().map(at).collect()
+                    let disk_name =
+                        |monitor| format!("{monitor} {}/{}", field("/pool"), field("/image"));
+                    json::texts(source, "/monitors").into_iter().map(disk_name).collect()
                 }
                 _ => continue,
             };

@@ -1,10 +1,11 @@
-//! Notes become Kubernetes Events: repeated ones count up, similar ones are gathered, and no object may flood the store.
+//! Turns `ObjectEvent`s into Kubernetes Events, with deduplication, aggregation and rate limiting.
 //!
-//! Pure: it says which request to send. Follows client-go tools/record: equal events within ten minutes are one with a
-//! count; more than ten that differ only in their message become one "(combined from similar events)"; each object has a
-//! budget of 25, refilled one in five minutes. What is remembered is bounded; forgetting costs a new Event.
+//! This module does no IO: it returns the request to send. It follows client-go's tools/record. Identical events within
+//! ten minutes become one Event with a count. More than ten that differ only in their message become one "(combined
+//! from similar events)" Event. Each object has a token bucket of 25 events, refilled at one per five minutes. The
+//! caches are bounded; evicting an entry only causes a new Event to be created.
 
-#[cfg(feature = "feed")]
+#[cfg(feature = "reflector")]
 pub mod writer;
 
 use std::collections::BTreeMap;
@@ -14,97 +15,97 @@ use kactor_protocol::store::Key;
 use kactor_protocol::{Timestamp, Uid};
 use serde_json::{Value, json};
 
-/// How bad a note is; all but `Trace` become Events.
+/// The severity of an `ObjectEvent`. All except `Trace` become Kubernetes Events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Severity {
-    /// Recorded for `kactor why` alone.
+pub enum EventSeverity {
+    /// Only recorded for `kactor why`.
     Trace,
     Normal,
     Warning,
 }
 
-/// Why something is (not) done, about one object.
+/// Explains why something was or was not done to an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Note {
-    pub about: Key,
-    pub severity: Severity,
+pub struct ObjectEvent {
+    pub object: Key,
+    pub severity: EventSeverity,
     /// CamelCase, as in Kubernetes' Events.
     pub reason: &'static str,
     pub message: String,
 }
 
-impl Note {
+impl ObjectEvent {
     pub fn new(
-        about: &Key,
-        severity: Severity,
+        object: &Key,
+        severity: EventSeverity,
         reason: &'static str,
         message: impl Into<String>,
     ) -> Self {
-        Self { about: about.clone(), severity, reason, message: message.into() }
+        Self { object: object.clone(), severity, reason, message: message.into() }
     }
 }
 
-const REMEMBERED_MAX: usize = 4096;
-const SIMILAR_WINDOW: Duration = Duration::from_secs(600);
-const SIMILAR_MAX: usize = 10;
-const BUDGET: f64 = 25.0;
-const BUDGET_REFILL: Duration = Duration::from_secs(300);
-/// An Event's message is cut to this (apiserver, validateEvent).
+const CACHE_ENTRIES_MAX: usize = 4096;
+const AGGREGATION_WINDOW: Duration = Duration::from_secs(600);
+const SIMILAR_EVENTS_MAX: usize = 10;
+const RATE_LIMIT_BURST: f64 = 25.0;
+const REFILL_INTERVAL: Duration = Duration::from_secs(300);
+/// Event messages are truncated to this length (kube-apiserver's validateEvent).
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// (about, uid, reporter, reason): what similar events share.
-type Group = (Key, Uid, String, &'static str);
+/// The key that similar events share: (object, UID, reporter, reason).
+type AggregateKey = (Key, Uid, String, &'static str);
 
-/// `warning pod/web FailedCreate: …`
-impl std::fmt::Display for Note {
+/// Formats as `warning pod/web FailedCreate: …`. A `Trace` event has the prefix `note`.
+impl std::fmt::Display for ObjectEvent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let severity = match self.severity {
-            Severity::Trace => "note",
-            Severity::Normal => "event",
-            Severity::Warning => "warning",
+            EventSeverity::Trace => "note",
+            EventSeverity::Normal => "event",
+            EventSeverity::Warning => "warning",
         };
-        let about = crate::fixture::short(&self.about);
-        write!(f, "{severity} {about} {}: {}", self.reason, self.message)
+        let object = crate::fixture::short(&self.object);
+        write!(f, "{severity} {object} {}: {}", self.reason, self.message)
     }
 }
 
 #[derive(Debug)]
-struct Said {
+struct RecordedEvent {
     key: Key,
     count: i64,
-    first: Timestamp,
-    last: Timestamp,
+    first_seen: Timestamp,
+    last_seen: Timestamp,
 }
 
 #[derive(Debug, Default)]
-struct Similar {
-    by_message: BTreeMap<String, Said>,
-    last: Timestamp,
+struct SimilarEvents {
+    by_message: BTreeMap<String, RecordedEvent>,
+    last_seen: Timestamp,
 }
 
 #[derive(Debug)]
-struct Budget {
-    left: f64,
-    at: Timestamp,
+struct TokenBucket {
+    tokens: f64,
+    refilled_at: Timestamp,
 }
 
-/// What the API is asked.
+/// The API request that records an event.
 #[derive(Debug, Clone, PartialEq)]
 pub enum EventWrite {
     Create {
         key: Key,
         body: Value,
     },
-    /// A merge patch.
-    CountUp {
+    /// Increments the count of an existing Event with a merge patch.
+    Increment {
         key: Key,
         patch: Value,
     },
 }
 
-/// The object that a note is about, as an Event names it.
+/// The Event's `involvedObject`.
 #[derive(Debug, Clone)]
-pub struct Regarding {
+pub struct InvolvedObject {
     pub api_version: String,
     pub kind: String,
     pub uid: Uid,
@@ -112,64 +113,67 @@ pub struct Regarding {
 }
 
 #[derive(Debug, Default)]
-pub struct EventLog {
-    groups: BTreeMap<Group, Similar>,
-    budgets: BTreeMap<Key, Budget>,
+pub struct EventCorrelator {
+    groups: BTreeMap<AggregateKey, SimilarEvents>,
+    buckets: BTreeMap<Key, TokenBucket>,
     n_dropped: u64,
-    serial: u64,
+    sequence: u64,
 }
 
-impl EventLog {
-    /// What to write for a note; nothing for traces and for what is over budget.
+impl EventCorrelator {
+    /// Returns the API request for an event, or `None` if its severity is `Trace` or it is rate limited.
     pub fn record(
         &mut self,
         reporter: &str,
-        note: &Note,
-        regarding: &Regarding,
+        event: &ObjectEvent,
+        regarding: &InvolvedObject,
         now: Timestamp,
     ) -> Option<EventWrite> {
-        if note.severity == Severity::Trace {
+        if event.severity == EventSeverity::Trace {
             return None;
         }
-        if !self.spend(&note.about, now) {
+        if !self.take_token(&event.object, now) {
             self.n_dropped += 1;
             return None;
         }
-        self.forget(now);
-        self.serial += 1;
-        let serial = self.serial;
-        let group = (note.about.clone(), regarding.uid.clone(), reporter.to_owned(), note.reason);
+        self.evict_old_entries(now);
+        self.sequence += 1;
+        let sequence = self.sequence;
+        let group =
+            (event.object.clone(), regarding.uid.clone(), reporter.to_owned(), event.reason);
         let similar = self.groups.entry(group).or_default();
-        if now.since(similar.last) > SIMILAR_WINDOW {
+        if now.since(similar.last_seen) > AGGREGATION_WINDOW {
             similar.by_message.clear();
         }
-        similar.last = now;
-        let mut message = cut(&note.message);
-        if !similar.by_message.contains_key(&message) && similar.by_message.len() >= SIMILAR_MAX {
+        similar.last_seen = now;
+        let mut message = truncate_message(&event.message);
+        if !similar.by_message.contains_key(&message)
+            && similar.by_message.len() >= SIMILAR_EVENTS_MAX
+        {
             message = format!("(combined from similar events): {message}");
             let combined =
                 similar.by_message.keys().find(|it| it.starts_with("(combined")).cloned();
-            if let Some(said) = combined.and_then(|it| similar.by_message.remove(&it)) {
-                similar.by_message.insert(message.clone(), said);
+            if let Some(recorded) = combined.and_then(|it| similar.by_message.remove(&it)) {
+                similar.by_message.insert(message.clone(), recorded);
             }
         }
-        if let Some(said) = similar.by_message.get_mut(&message) {
-            said.count += 1;
-            said.last = now;
-            let patch =
-                json!({"count": said.count, "lastTimestamp": now.to_string(), "message": message});
-            return Some(EventWrite::CountUp { key: said.key.clone(), patch });
+        if let Some(recorded) = similar.by_message.get_mut(&message) {
+            recorded.count += 1;
+            recorded.last_seen = now;
+            let patch = json!({"count": recorded.count, "lastTimestamp": now.to_string(), "message": message});
+            return Some(EventWrite::Increment { key: recorded.key.clone(), patch });
         }
-        let key = event_key(&note.about, now, serial);
-        let said = Said { key: key.clone(), count: 1, first: now, last: now };
-        debug_assert!(said.first <= said.last);
-        similar.by_message.insert(message.clone(), said);
-        let body = body(&key, reporter, note, regarding, (&message, now));
+        let key = event_key(&event.object, now, sequence);
+        let recorded =
+            RecordedEvent { key: key.clone(), count: 1, first_seen: now, last_seen: now };
+        debug_assert!(recorded.first_seen <= recorded.last_seen);
+        similar.by_message.insert(message.clone(), recorded);
+        let body = event_body(&key, reporter, event, regarding, (&message, now));
         Some(EventWrite::Create { key, body })
     }
 
-    /// The Event is gone (it expired): the next one is made anew.
-    pub fn lost(&mut self, key: &Key) {
+    /// Forgets an Event that no longer exists, so that the next occurrence creates a new one.
+    pub fn forget_event(&mut self, key: &Key) {
         for similar in self.groups.values_mut() {
             similar.by_message.retain(|_, it| it.key != *key);
         }
@@ -179,77 +183,78 @@ impl EventLog {
         self.n_dropped
     }
 
-    fn spend(&mut self, about: &Key, now: Timestamp) -> bool {
-        let full = Budget { left: BUDGET, at: now };
-        let budget = self.budgets.entry(about.clone()).or_insert(full);
-        let refill = now.since(budget.at).as_secs_f64() / BUDGET_REFILL.as_secs_f64();
-        budget.left = (budget.left + refill).min(BUDGET);
-        budget.at = now;
-        let has_any = budget.left >= 1.0;
-        if has_any {
-            budget.left -= 1.0;
+    fn take_token(&mut self, object: &Key, now: Timestamp) -> bool {
+        let full = TokenBucket { tokens: RATE_LIMIT_BURST, refilled_at: now };
+        let bucket = self.buckets.entry(object.clone()).or_insert(full);
+        let refill = now.since(bucket.refilled_at).as_secs_f64() / REFILL_INTERVAL.as_secs_f64();
+        bucket.tokens = (bucket.tokens + refill).min(RATE_LIMIT_BURST);
+        bucket.refilled_at = now;
+        let has_token = bucket.tokens >= 1.0;
+        if has_token {
+            bucket.tokens -= 1.0;
         }
-        has_any
+        has_token
     }
 
-    fn forget(&mut self, now: Timestamp) {
-        if self.groups.len() >= REMEMBERED_MAX {
-            self.groups.retain(|_, it| now.since(it.last) <= SIMILAR_WINDOW);
+    fn evict_old_entries(&mut self, now: Timestamp) {
+        if self.groups.len() >= CACHE_ENTRIES_MAX {
+            self.groups.retain(|_, it| now.since(it.last_seen) <= AGGREGATION_WINDOW);
         }
-        while self.groups.len() >= REMEMBERED_MAX {
+        while self.groups.len() >= CACHE_ENTRIES_MAX {
             self.groups.pop_first();
         }
-        while self.budgets.len() >= REMEMBERED_MAX {
-            self.budgets.pop_first();
+        while self.buckets.len() >= CACHE_ENTRIES_MAX {
+            self.buckets.pop_first();
         }
     }
 }
 
-fn cut(message: &str) -> String {
-    let mut end = message.len().min(MESSAGE_BYTES_MAX - "(combined from similar events): ".len());
-    while !message.is_char_boundary(end) {
-        end -= 1;
+fn truncate_message(message: &str) -> String {
+    let mut len = message.len().min(MESSAGE_BYTES_MAX - "(combined from similar events): ".len());
+    while !message.is_char_boundary(len) {
+        len -= 1;
     }
-    message[..end].to_owned()
+    message[..len].to_owned()
 }
 
-/// `web.17a3f…`: the object's name and a number that grows. Cluster-scoped objects' Events lie in `default`.
-fn event_key(about: &Key, now: Timestamp, serial: u64) -> Key {
-    let namespace = if about.namespace().is_empty() { "default" } else { about.namespace() };
-    let mut base = about.name();
+/// Builds a key such as `web.17a3f…` from the object's name and an increasing number. Events of cluster-scoped objects
+/// go into `default`.
+fn event_key(object: &Key, now: Timestamp, sequence: u64) -> Key {
+    let namespace = if object.namespace().is_empty() { "default" } else { object.namespace() };
+    let mut base = object.name();
     base = &base[..base.len().min(200)]; // names are ASCII
-    let name = format!("{base}.{:x}{serial:04x}", now.0);
-    Key::new("", "events", namespace, &name).expect("made from names that are stored")
+    let name = format!("{base}.{:x}{sequence:04x}", now.0);
+    Key::new("", "events", namespace, &name).expect("built from valid stored names")
 }
 
-fn body(
+fn event_body(
     key: &Key,
     reporter: &str,
-    note: &Note,
-    regarding: &Regarding,
+    event: &ObjectEvent,
+    regarding: &InvolvedObject,
     (message, now): (&str, Timestamp),
 ) -> Value {
-    let kind = match note.severity {
-        Severity::Warning => "Warning",
+    let event_type = match event.severity {
+        EventSeverity::Warning => "Warning",
         _ => "Normal",
     };
     let mut involved = json!({
         "apiVersion": regarding.api_version,
         "kind": regarding.kind,
-        "name": note.about.name(),
+        "name": event.object.name(),
         "uid": regarding.uid.as_str(),
         "resourceVersion": regarding.resource_version,
     });
-    if !note.about.namespace().is_empty() {
-        involved["namespace"] = note.about.namespace().into();
+    if !event.object.namespace().is_empty() {
+        involved["namespace"] = event.object.namespace().into();
     }
     json!({
         "apiVersion": "v1",
         "kind": "Event",
         "metadata": {"name": key.name(), "namespace": key.namespace()},
         "involvedObject": involved,
-        "type": kind,
-        "reason": note.reason,
+        "type": event_type,
+        "reason": event.reason,
         "message": message,
         "source": {"component": reporter},
         "reportingComponent": reporter,
@@ -265,8 +270,8 @@ mod tests {
     use super::*;
     use crate::fixture::key_of;
 
-    fn regarding() -> Regarding {
-        Regarding {
+    fn involved_object() -> InvolvedObject {
+        InvolvedObject {
             api_version: "v1".into(),
             kind: "Pod".into(),
             uid: "u".into(),
@@ -274,48 +279,62 @@ mod tests {
         }
     }
 
-    fn say(log: &mut EventLog, message: &str, seconds: u64) -> Option<EventWrite> {
-        let note = Note::new(&key_of("pod/a"), Severity::Normal, "Pulled", message);
-        log.record("me", &note, &regarding(), Timestamp::from_seconds(seconds))
+    fn record(correlator: &mut EventCorrelator, message: &str, seconds: u64) -> Option<EventWrite> {
+        let event = ObjectEvent::new(&key_of("pod/a"), EventSeverity::Normal, "Pulled", message);
+        correlator.record("me", &event, &involved_object(), Timestamp::from_seconds(seconds))
     }
 
     #[test]
-    fn the_same_note_counts_up() {
-        let mut log = EventLog::default();
-        let Some(EventWrite::Create { key, body }) = say(&mut log, "x", 1) else { panic!() };
-        assert_eq!((&body["count"], &body["involvedObject"]["name"]), (&json!(1), &json!("a")));
-        let Some(EventWrite::CountUp { key: same, patch }) = say(&mut log, "x", 2) else {
+    fn repeated_event_increments_count() {
+        let mut correlator = EventCorrelator::default();
+        let Some(EventWrite::Create { key, body }) = record(&mut correlator, "x", 1) else {
             panic!()
         };
-        assert_eq!((same, &patch["count"]), (key.clone(), &json!(2)));
-        log.lost(&key);
-        assert!(matches!(say(&mut log, "x", 3), Some(EventWrite::Create { .. })));
+        assert_eq!((&body["count"], &body["involvedObject"]["name"]), (&json!(1), &json!("a")));
+        let Some(EventWrite::Increment { key: incremented_key, patch }) =
+            record(&mut correlator, "x", 2)
+        else {
+            panic!()
+        };
+        assert_eq!((incremented_key, &patch["count"]), (key.clone(), &json!(2)));
+        correlator.forget_event(&key);
+        assert!(matches!(record(&mut correlator, "x", 3), Some(EventWrite::Create { .. })));
     }
 
     #[test]
-    fn many_similar_notes_become_one() {
-        let mut log = EventLog::default();
-        for n in 0..SIMILAR_MAX {
-            assert!(matches!(say(&mut log, &format!("m{n}"), 1), Some(EventWrite::Create { .. })));
+    fn combines_similar_events() {
+        let mut correlator = EventCorrelator::default();
+        for n in 0..SIMILAR_EVENTS_MAX {
+            assert!(matches!(
+                record(&mut correlator, &format!("m{n}"), 1),
+                Some(EventWrite::Create { .. })
+            ));
         }
-        let Some(EventWrite::Create { body, .. }) = say(&mut log, "m10", 1) else { panic!() };
+        let Some(EventWrite::Create { body, .. }) = record(&mut correlator, "m10", 1) else {
+            panic!()
+        };
         assert_eq!(body["message"], "(combined from similar events): m10");
-        let Some(EventWrite::CountUp { patch, .. }) = say(&mut log, "m11", 1) else { panic!() };
+        let Some(EventWrite::Increment { patch, .. }) = record(&mut correlator, "m11", 1) else {
+            panic!()
+        };
         assert_eq!(patch["message"], "(combined from similar events): m11");
     }
 
     #[test]
-    fn an_object_has_a_budget_that_refills() {
-        let mut log = EventLog::default();
-        let n_written = (0..100).filter(|_| say(&mut log, "x", 1).is_some()).count();
-        assert_eq!((n_written, log.n_dropped()), (25, 75));
-        assert!(say(&mut log, "x", 301).is_some());
-        assert!(say(&mut log, "x", 301).is_none());
+    fn rate_limits_per_object() {
+        let mut correlator = EventCorrelator::default();
+        let n_written = (0..100).filter(|_| record(&mut correlator, "x", 1).is_some()).count();
+        assert_eq!((n_written, correlator.n_dropped()), (25, 75));
+        assert!(record(&mut correlator, "x", 301).is_some());
+        assert!(record(&mut correlator, "x", 301).is_none());
     }
 
     #[test]
-    fn traces_are_no_events() {
-        let note = Note::new(&key_of("pod/a"), Severity::Trace, "Because", "x");
-        assert_eq!(EventLog::default().record("me", &note, &regarding(), Timestamp(0)), None);
+    fn trace_events_are_not_written() {
+        let event = ObjectEvent::new(&key_of("pod/a"), EventSeverity::Trace, "TestReason", "x");
+        assert_eq!(
+            EventCorrelator::default().record("me", &event, &involved_object(), Timestamp(0)),
+            None
+        );
     }
 }

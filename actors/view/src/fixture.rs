@@ -1,9 +1,9 @@
-//! A small language for clusters, so that tests speak of Pods and not of JSON.
+//! A compact text format for test clusters, so that tests need no JSON.
 //!
-//! One object a line: `kind/name` (or `kind/namespace/name`; namespace `default` otherwise) and words. A word is
-//! `key=value`, a flag, or `.path.to.field=json`, which sets any field. `<- subject` marks what a test asks about.
-//! Times are seconds since 1970. See `fixture/words.rs` for the words of each kind. A word that is not known panics:
-//! a fixture that says something else than it seems to is worse than none.
+//! Each line is one object: `kind/name` (in namespace `default`) or `kind/namespace/name`, followed by attributes. An
+//! attribute is `key=value`, a flag, or `.path.to.field=json`, which sets any field. `<- subject` marks the object
+//! under test. Times are seconds since the Unix epoch. See `fixture/attributes.rs` for the attributes of each kind. An
+//! unknown attribute panics, so that a typo cannot silently change a test.
 //!
 //! ```text
 //! rs/web     replicas=3                              <- subject
@@ -11,7 +11,7 @@
 //! node/n1    cpu=4 memory=8Gi taint=dedicated=db:NoSchedule
 //! ```
 
-mod words;
+mod attributes;
 
 use std::collections::BTreeMap;
 
@@ -19,56 +19,58 @@ use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
 use serde_json::{Value, json};
 
+use crate::cluster_cache::{ClusterCache, CurrentValue, ObjectChange};
 use crate::kinds;
-use crate::view::{Changed, ClusterView, Current};
 
-/// A cluster made from text; each object takes the next revision.
+/// A test cluster parsed from text. Each object gets the next revision.
 #[derive(Default)]
-pub struct World {
-    view: ClusterView,
+pub struct ClusterFixture {
+    cache: ClusterCache,
     bodies: BTreeMap<Key, Value>,
     subject: Option<Key>,
 }
 
-/// Reads a cluster.
+/// Parses a test cluster.
 ///
 /// # Panics
-/// At a line that it does not understand, with the line.
-pub fn parse(text: &str) -> World {
-    let mut world = World::default();
+/// If a line is invalid.
+pub fn parse(text: &str) -> ClusterFixture {
+    let mut fixture = ClusterFixture::default();
     for line in text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#')) {
-        world.line(line);
+        fixture.apply_line(line);
     }
-    world
+    fixture
 }
 
-impl World {
-    pub fn view(&self) -> &ClusterView {
-        &self.view
+impl ClusterFixture {
+    pub fn cache(&self) -> &ClusterCache {
+        &self.cache
     }
 
     /// The key of the line marked with `<- subject`.
     pub fn subject(&self) -> &Key {
-        self.subject.as_ref().expect("the fixture marks a subject")
+        self.subject.as_ref().expect("the fixture has no line marked `<- subject`")
     }
 
     pub fn body(&self, key: &Key) -> Option<&Value> {
         self.bodies.get(key)
     }
 
-    /// Adds or replaces the object of one line.
-    pub fn line(&mut self, line: &str) -> Changed {
-        let (words, is_subject) = match line.split_once("<-") {
-            Some((words, mark)) => (words, mark.trim() == "subject"),
+    /// Adds or replaces the object that one fixture line describes.
+    pub fn apply_line(&mut self, line: &str) -> ObjectChange {
+        let (attributes, is_subject) = match line.split_once("<-") {
+            Some((attributes, mark)) => (attributes, mark.trim() == "subject"),
             None => (line, false),
         };
-        let mut words = split(words).into_iter();
-        let head = words.next().unwrap_or_else(|| panic!("a line names an object: {line:?}"));
-        let (key, mut body) = head_of(&head);
-        let words: Vec<String> = words.collect();
-        words::shape(&key, &mut body, &words);
-        for word in &words {
-            words::say(&key, &mut body, word);
+        let mut attributes = split_attributes(attributes).into_iter();
+        let object_ref = attributes
+            .next()
+            .unwrap_or_else(|| panic!("fixture line does not name an object: {line:?}"));
+        let (key, mut body) = parse_object_ref(&object_ref);
+        let attributes: Vec<String> = attributes.collect();
+        attributes::apply_defaults(&key, &mut body, &attributes);
+        for attribute in &attributes {
+            attributes::apply(&key, &mut body, attribute);
         }
         if is_subject {
             self.subject = Some(key.clone());
@@ -77,29 +79,29 @@ impl World {
     }
 
     /// Stores a body under the key.
-    pub fn put(&mut self, key: &Key, body: Value) -> Changed {
-        let revision = Revision(self.view.revision().0 + 1);
+    pub fn put(&mut self, key: &Key, body: Value) -> ObjectChange {
+        let revision = Revision(self.cache.revision().0 + 1);
         let uid = Uid::from(body.pointer("/metadata/uid").and_then(Value::as_str).unwrap_or(""));
-        let current = Current { uid: &uid, modified: revision, body: &body };
-        let changed = self.view.apply(revision, key, Some(current));
+        let current = CurrentValue { uid: &uid, modified: revision, body: &body };
+        let change = self.cache.apply(revision, key, Some(current));
         self.bodies.insert(key.clone(), body);
-        changed
+        change
     }
 
-    pub fn delete(&mut self, key: &Key) -> Changed {
+    pub fn delete(&mut self, key: &Key) -> ObjectChange {
         self.bodies.remove(key);
-        self.view.apply(Revision(self.view.revision().0 + 1), key, None)
+        self.cache.apply(Revision(self.cache.revision().0 + 1), key, None)
     }
 }
 
-/// `rs/web` or `rs/shop/web` → the key in the store.
-pub fn key_of(head: &str) -> Key {
-    head_of(head).0
+/// Converts `rs/web` or `rs/shop/web` to the key in the store.
+pub fn key_of(object_ref: &str) -> Key {
+    parse_object_ref(object_ref).0
 }
 
-/// How tests print a key: `rs/web`, `pod/shop/web-a` (the namespace `default` is left out).
+/// Formats a key as `rs/web` or `pod/shop/web-a`. The namespace `default` is omitted.
 pub fn short(key: &Key) -> String {
-    let kind = words::KINDS
+    let kind = attributes::KINDS
         .iter()
         .find(|(_, group, resource)| *group == key.group() && *resource == key.resource())
         .map_or(key.resource(), |it| it.0);
@@ -109,25 +111,25 @@ pub fn short(key: &Key) -> String {
     }
 }
 
-fn head_of(head: &str) -> (Key, Value) {
-    let parts: Vec<&str> = head.split('/').collect();
+fn parse_object_ref(object_ref: &str) -> (Key, Value) {
+    let parts: Vec<&str> = object_ref.split('/').collect();
     let (kind, namespace, name) = match parts[..] {
         [kind, name] => (kind, "default", name),
         [kind, namespace, name] => (kind, namespace, name),
-        _ => panic!("{head:?} is neither kind/name nor kind/namespace/name"),
+        _ => panic!("{object_ref:?} is neither kind/name nor kind/namespace/name"),
     };
-    let (_, group, resource) = words::KINDS
+    let (_, group, resource) = attributes::KINDS
         .iter()
         .find(|it| it.0 == kind)
-        .unwrap_or_else(|| panic!("the fixture language has no kind {kind:?}"));
-    let row = kinds::by_resource(group, resource);
-    let namespaced = row.is_none_or(|it| it.namespaced);
+        .unwrap_or_else(|| panic!("unknown fixture kind {kind:?}"));
+    let mapping = kinds::by_resource(group, resource);
+    let namespaced = mapping.is_none_or(|it| it.namespaced);
     let key = Key::new(group, resource, if namespaced { namespace } else { "" }, name)
-        .expect("fixtures name objects as Kubernetes does");
-    let version = row.map_or("v1", |it| it.version);
+        .expect("invalid object name in fixture");
+    let version = mapping.map_or("v1", |it| it.version);
     let mut body = json!({
         "apiVersion": if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") },
-        "kind": row.map_or("Widget", |it| it.kind),
+        "kind": mapping.map_or("Widget", |it| it.kind),
         "metadata": {
             "name": name,
             "uid": format!("uid-{kind}-{name}"),
@@ -141,9 +143,10 @@ fn head_of(head: &str) -> (Key, Value) {
     (key, body)
 }
 
-/// At white space outside of brackets and quotes.
-fn split(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut depth, mut quoted) = (Vec::new(), String::new(), 0_i32, false);
+/// Splits a line at whitespace outside of brackets and quotes.
+fn split_attributes(line: &str) -> Vec<String> {
+    let (mut attributes, mut word, mut depth, mut quoted) =
+        (Vec::new(), String::new(), 0_i32, false);
     for c in line.chars() {
         match c {
             '"' => quoted = !quoted,
@@ -152,12 +155,15 @@ fn split(line: &str) -> Vec<String> {
             _ => {}
         }
         if c.is_whitespace() && depth == 0 && !quoted {
-            words.push(std::mem::take(&mut word));
+            attributes.push(std::mem::take(&mut word));
         } else {
             word.push(c);
         }
     }
-    words.push(word);
-    words.retain(|it| !it.is_empty());
-    words
+    attributes.push(word);
+    attributes.retain(|it| !it.is_empty());
+    attributes
 }
+
+#[deprecated(note = "renamed to `ClusterFixture`")]
+pub type World = ClusterFixture;

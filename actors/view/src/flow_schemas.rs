@@ -1,4 +1,4 @@
-//! FlowSchemas: which priority level each gives its requests to.
+//! FlowSchema projection.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::table::Projected;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlowSchema {
     pub meta: Arc<Meta>,
-    /// The level's name.
+    /// The name of its PriorityLevelConfiguration.
     pub level: String,
     pub conditions: Vec<Condition>,
 }

@@ -1,4 +1,4 @@
-//! Job: what decides about its Pods and its end.
+//! Job projection.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use crate::selector::Selector;
 use crate::table::Projected;
 use crate::workloads::PodTemplate;
 
-/// A Pod of a Job has this finalizer until the Job's status tells how it ended.
+/// A Job's pod has this finalizer until its outcome is recorded in the Job's status.
 pub const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
-/// `spec.managedBy` of Jobs that are not left to others.
-const OURS: &str = "kubernetes.io/job-controller";
+/// The `spec.managedBy` value of Jobs that the built-in controller manages.
+const BUILT_IN_MANAGER: &str = "kubernetes.io/job-controller";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureAction {
@@ -24,12 +24,13 @@ pub enum FailureAction {
     Count,
 }
 
-/// What a rule of `spec.podFailurePolicy` asks of a failed Pod.
+/// The condition that a `spec.podFailurePolicy` rule matches on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FailureCause {
-    /// A container (any, if none is named) ended with a code that is listed, or with one that is not.
+    /// `onExitCodes`: the container (any container, if `None`) exited with a matching code. `is_listed` is true for the
+    /// operator `In`, and false for `NotIn`.
     Exit { container: Option<String>, is_listed: bool, codes: Vec<i64> },
-    /// One of these conditions, as type and status.
+    /// `onPodConditions`: the pod has one of these (type, status) conditions.
     Conditions(Vec<(String, String)>),
 }
 
@@ -39,7 +40,7 @@ pub struct FailureRule {
     pub cause: FailureCause,
 }
 
-/// A rule of `spec.successPolicy`: all of these indexes, or this many (of them).
+/// A `spec.successPolicy` rule: all of `indexes` must succeed, or `count` of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuccessRule {
     pub indexes: Option<String>,
@@ -55,10 +56,10 @@ pub struct JobStatus {
     pub terminating: i64,
     pub succeeded: i64,
     pub failed: i64,
-    /// As `1,3-5,7`.
+    /// In the form `1,3-5,7`.
     pub completed_indexes: String,
     pub failed_indexes: String,
-    /// Pods that have ended and are in no counter yet.
+    /// `status.uncountedTerminatedPods`: finished pods that are not yet in the counters.
     pub uncounted_succeeded: Vec<Uid>,
     pub uncounted_failed: Vec<Uid>,
     pub conditions: Vec<Condition>,
@@ -70,7 +71,7 @@ pub struct Job {
     pub selector: Selector,
     pub template: PodTemplate,
     pub parallelism: i64,
-    /// `None`: one success is enough, and ends the making of Pods.
+    /// `spec.completions`. If `None`, one successful pod is enough, and no more pods are created after a pod succeeds.
     pub completions: Option<i64>,
     pub is_indexed: bool,
     pub backoff_limit: i64,
@@ -79,13 +80,14 @@ pub struct Job {
     pub active_deadline_seconds: Option<i64>,
     pub ttl_seconds_after_finished: Option<i64>,
     pub is_suspended: bool,
-    /// Whether a Pod that was told to end is replaced only once it has ended.
+    /// Whether a terminating pod is replaced only after it has terminated (`podReplacementPolicy: Failed`). The field's
+    /// name is part of the scheduler plugin API.
     pub waits_for_the_end: bool,
-    /// Whether failed containers are restarted in their Pod.
+    /// Whether the pods have `restartPolicy: OnFailure`.
     pub restarts_on_failure: bool,
     pub failure_rules: Vec<FailureRule>,
     pub success_rules: Vec<SuccessRule>,
-    /// Whether another controller cares for it.
+    /// Whether `spec.managedBy` names an external controller.
     pub is_managed_elsewhere: bool,
     pub status: JobStatus,
 }
@@ -110,14 +112,14 @@ impl Job {
                 || json::find(body, "/spec/podFailurePolicy").is_some_and(Value::is_object),
             restarts_on_failure: json::text(body, "/spec/template/spec/restartPolicy")
                 == "OnFailure",
-            failure_rules: failure_rules.iter().map(failure_rule).collect(),
+            failure_rules: failure_rules.iter().map(parse_failure_rule).collect(),
             success_rules: json::list(body, "/spec/successPolicy/rules")
                 .iter()
-                .map(success_rule)
+                .map(parse_success_rule)
                 .collect(),
             is_managed_elsewhere: json::opt_text(body, "/spec/managedBy")
-                .is_some_and(|it| it != OURS),
-            status: status(body),
+                .is_some_and(|it| it != BUILT_IN_MANAGER),
+            status: parse_status(body),
         }
     }
 
@@ -125,15 +127,15 @@ impl Job {
         Condition::find(&self.status.conditions, kind)
     }
 
-    /// The condition that says that it is over: `Complete` or `Failed`.
+    /// The terminal condition, `Complete` or `Failed`, if the Job has finished.
     pub fn finished(&self) -> Option<&Condition> {
         ["Complete", "Failed"]
             .into_iter()
-            .find_map(|it| self.condition(it).filter(|found| found.is_true()))
+            .find_map(|it| self.condition(it).filter(|condition| condition.is_true()))
     }
 }
 
-fn failure_rule(rule: &Value) -> FailureRule {
+fn parse_failure_rule(rule: &Value) -> FailureRule {
     let action = match json::text(rule, "/action") {
         "FailJob" => FailureAction::FailJob,
         "FailIndex" => FailureAction::FailIndex,
@@ -157,14 +159,14 @@ fn failure_rule(rule: &Value) -> FailureRule {
     FailureRule { action, cause }
 }
 
-fn success_rule(rule: &Value) -> SuccessRule {
+fn parse_success_rule(rule: &Value) -> SuccessRule {
     SuccessRule {
         indexes: json::opt_text(rule, "/succeededIndexes").map(str::to_owned),
         count: json::int(rule, "/succeededCount"),
     }
 }
 
-fn status(body: &Value) -> JobStatus {
+fn parse_status(body: &Value) -> JobStatus {
     let count = |pointer| json::int(body, pointer).unwrap_or(0);
     let uids = |pointer| json::texts(body, pointer).into_iter().map(Uid::from).collect();
     JobStatus {

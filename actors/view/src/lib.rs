@@ -1,9 +1,10 @@
-//! The typed view of the cluster that controllers and the scheduler decide on.
+//! The typed cache of the cluster that controllers and the scheduler read, like client-go's shared informers.
 //!
-//! One `ClusterView` per control host: small structs, parsed once from each object's JSON and shared as `Arc`s,
-//! in tables indexed by owner, node, namespace and label, consistent at one revision. It holds what decisions
-//! read and no more; whole bodies stay in the store. Pure: no clock, no IO. Only the feature `feed` knows the
-//! store and waits for it.
+//! Each control host has one `ClusterCache`. It holds small structs (projections) that are parsed once from each
+//! object's JSON and shared as `Arc`s. Each kind has a `Table` (like a client-go Indexer) that is indexed by owner,
+//! node, namespace and label, and all tables are at the same revision. Projections contain only the fields that
+//! controllers need; complete objects stay in the store. The crate uses no clock and no IO, except for the `reflector`
+//! and `leader` modules, which watch the store.
 
 pub mod api_services;
 pub mod autoscalers;
@@ -13,18 +14,21 @@ pub mod controller_revisions;
 pub mod cron_jobs;
 pub mod daemon_sets;
 pub mod definitions;
+mod deprecated;
 pub mod devices;
 pub mod disks;
-pub mod ending;
 pub mod events;
-#[cfg(feature = "feed")]
-pub mod feed;
 pub mod fixture;
 pub mod flow_schemas;
-pub mod histogram;
+#[cfg(feature = "reflector")]
+pub mod reflector;
+
+mod cluster_cache;
 pub mod jobs;
 pub mod json;
 pub mod kinds;
+#[cfg(feature = "reflector")]
+pub mod leader;
 pub mod meta;
 pub mod namespaces;
 pub mod network_policies;
@@ -33,21 +37,24 @@ pub mod persistent_volume_claims;
 pub mod persistent_volumes;
 pub mod pods;
 pub mod policies;
-pub mod quantity;
 pub mod resource_quotas;
 pub mod scheduling;
 pub mod selector;
+pub mod service_cidrs;
 pub mod services;
 pub mod stateful_sets;
 pub mod storage_classes;
 pub mod storage_drivers;
 pub mod table;
-mod view;
+pub mod termination;
+pub mod watches;
 pub mod workloads;
 
 pub use api_services::ApiService;
 pub use autoscalers::HorizontalPodAutoscaler;
 pub use certificate_requests::CertificateRequest;
+pub use cluster_cache::CurrentValue;
+pub use cluster_cache::{ClusterCache, Object, ObjectChange};
 pub use controller_revisions::ControllerRevision;
 pub use cron_jobs::CronJob;
 pub use daemon_sets::DaemonSet;
@@ -55,8 +62,9 @@ pub use definitions::Definition;
 pub use devices::{DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice};
 pub use flow_schemas::FlowSchema;
 pub use jobs::Job;
+pub use kactor_model::resources as quantity;
 pub use kactor_protocol::store::Key;
-pub use kactor_protocol::{Reign, Revision, Timestamp, Uid};
+pub use kactor_protocol::{LeaderEpoch, Revision, Timestamp, Uid};
 pub use meta::{Condition, Labels, Meta, OwnerRef};
 pub use namespaces::{ConfigMap, Lease, Namespace};
 pub use network_policies::NetworkPolicy;
@@ -68,12 +76,17 @@ pub use policies::{ClusterRole, DisruptionBudget};
 pub use quantity::Resources;
 pub use resource_quotas::ResourceQuota;
 pub use selector::Selector;
+pub use service_cidrs::ServiceCidr;
 pub use services::{EndpointSlice, Endpoints, Service, ServicePort};
 pub use stateful_sets::StatefulSet;
 pub use storage_classes::StorageClass;
 pub use storage_drivers::{CsiNode, StorageCapacity, StorageDriver, VolumeAttachment};
 pub use table::{Projected, Table};
-pub use view::Current;
-pub use view::{Changed, ClusterView, Object};
 pub use workloads::ReplicationController;
 pub use workloads::{Deployment, PodTemplate, ReplicaSet};
+
+#[allow(deprecated)]
+pub use crate::deprecated::{Changed, Current, Reign, ending};
+
+#[deprecated(note = "renamed to `ClusterCache`")]
+pub type ClusterView = ClusterCache;

@@ -1,6 +1,4 @@
-//! `metadata` of any object, parsed once: the part of every kind that the garbage collector and the shells read.
-
-use std::collections::BTreeMap;
+//! The parsed `metadata` of an object, and status conditions.
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Timestamp, Uid};
@@ -8,8 +6,7 @@ use serde_json::Value;
 
 use crate::json;
 
-/// Labels or annotations, sorted.
-pub type Labels = BTreeMap<String, String>;
+pub use kactor_model::Labels;
 
 /// One entry of `metadata.ownerReferences`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,11 +19,11 @@ pub struct OwnerRef {
     pub blocks_deletion: bool,
 }
 
-/// What every object has.
+/// An object's type and `metadata`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Meta {
     pub key: Key,
-    /// As the body says it; empty when the body could not be read.
+    /// The stored `apiVersion`; empty if the object could not be decoded.
     pub api_version: String,
     pub kind: String,
     pub uid: Uid,
@@ -34,19 +31,19 @@ pub struct Meta {
     pub revision: Revision,
     pub generation: i64,
     pub created: Timestamp,
-    /// `deletionTimestamp`: by when it should be gone.
+    /// `deletionTimestamp`.
     pub deleting: Option<Timestamp>,
     pub labels: Labels,
     pub annotations: Labels,
     pub owners: Vec<OwnerRef>,
     pub finalizers: Vec<String>,
-    /// Whether `generateName` made the name.
+    /// `generateName`; empty if unset.
     pub generate_name: String,
 }
 
 impl Meta {
     pub fn parse(key: Key, uid: Uid, revision: Revision, body: &Value) -> Self {
-        let at = |pointer| json::time(body, pointer);
+        let time_at = |pointer| json::time(body, pointer);
         Self {
             key,
             api_version: json::text(body, "/apiVersion").to_owned(),
@@ -54,11 +51,14 @@ impl Meta {
             uid,
             revision,
             generation: json::int(body, "/metadata/generation").unwrap_or(0),
-            created: at("/metadata/creationTimestamp").unwrap_or(Timestamp::EPOCH),
-            deleting: at("/metadata/deletionTimestamp"),
+            created: time_at("/metadata/creationTimestamp").unwrap_or(Timestamp::EPOCH),
+            deleting: time_at("/metadata/deletionTimestamp"),
             labels: json::text_map(body, "/metadata/labels"),
             annotations: json::text_map(body, "/metadata/annotations"),
-            owners: json::list(body, "/metadata/ownerReferences").iter().map(owner_ref).collect(),
+            owners: json::list(body, "/metadata/ownerReferences")
+                .iter()
+                .map(parse_owner_ref)
+                .collect(),
             finalizers: json::texts(body, "/metadata/finalizers"),
             generate_name: json::text(body, "/metadata/generateName").to_owned(),
         }
@@ -76,7 +76,7 @@ impl Meta {
         self.deleting.is_some()
     }
 
-    /// The one owner that manages it.
+    /// The owner reference with `controller: true`.
     pub fn controller(&self) -> Option<&OwnerRef> {
         self.owners.iter().find(|it| it.is_controller)
     }
@@ -94,7 +94,7 @@ impl Meta {
     }
 }
 
-fn owner_ref(entry: &Value) -> OwnerRef {
+fn parse_owner_ref(entry: &Value) -> OwnerRef {
     OwnerRef {
         api_version: json::text(entry, "/apiVersion").to_owned(),
         kind: json::text(entry, "/kind").to_owned(),
@@ -105,9 +105,10 @@ fn owner_ref(entry: &Value) -> OwnerRef {
     }
 }
 
-/// One entry of a status' `conditions`.
+/// An entry of `status.conditions`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Condition {
+    /// The condition's `type`.
     pub kind: String,
     pub status: String,
     pub reason: String,
@@ -115,7 +116,7 @@ pub struct Condition {
     pub last_transition: Option<Timestamp>,
     pub last_update: Option<Timestamp>,
     pub last_heartbeat: Option<Timestamp>,
-    /// Of which generation of its object it speaks, where it says so.
+    /// `observedGeneration`, if set.
     pub observed_generation: Option<i64>,
 }
 
@@ -124,9 +125,9 @@ impl Condition {
         self.status == "True"
     }
 
-    /// All entries of the list at `at`.
-    pub fn parse_all(body: &Value, at: &str) -> Vec<Condition> {
-        json::list(body, at).iter().map(Condition::parse).collect()
+    /// Parses the list of conditions at the JSON pointer.
+    pub fn parse_all(body: &Value, pointer: &str) -> Vec<Condition> {
+        json::list(body, pointer).iter().map(Condition::parse).collect()
     }
 
     fn parse(entry: &Value) -> Condition {
@@ -142,7 +143,7 @@ impl Condition {
         }
     }
 
-    pub fn find<'a>(all: &'a [Condition], kind: &str) -> Option<&'a Condition> {
-        all.iter().find(|it| it.kind == kind)
+    pub fn find<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition> {
+        conditions.iter().find(|it| it.kind == kind)
     }
 }

@@ -1,4 +1,4 @@
-//! The small kinds of a namespace's life: Namespace, ConfigMap (its metadata and a fingerprint), Lease.
+//! Projections of Namespace, ConfigMap (metadata and a content hash) and Lease.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::table::Projected;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Namespace {
     pub meta: Arc<Meta>,
-    /// `spec.finalizers`: a Namespace is gone when they and the metadata's are empty.
+    /// `spec.finalizers`. A Namespace is removed once these and `metadata.finalizers` are empty.
     pub spec_finalizers: Vec<String>,
     pub phase: String,
     pub conditions: Vec<Condition>,
@@ -32,7 +32,7 @@ impl Namespace {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigMap {
     pub meta: Arc<Meta>,
-    /// Of the canonical bytes of `data`; the data itself stays in the store.
+    /// Hash of the canonical encoding of `data`; the data itself stays in the store.
     pub content: u64,
 }
 
@@ -46,7 +46,9 @@ impl ConfigMap {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
     pub meta: Arc<Meta>,
+    /// `spec.holderIdentity`
     pub holder: String,
+    /// `spec.renewTime`
     pub renewed: Option<Timestamp>,
 }
 

@@ -1,9 +1,9 @@
-//! NetworkPolicy: the pods that it is for, and what it lets through, in the form that nodes are told.
+//! NetworkPolicy projection: the selected pods, and the rules in the form sent to nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_protocol::policies::{Peer, Policy, Port, Rule};
+use kactor_protocol::policies::{ResolvedPeer, ResolvedPolicy, ResolvedPort, ResolvedRule};
 use serde_json::{Value, json};
 
 use crate::json;
@@ -11,26 +11,29 @@ use crate::meta::Meta;
 use crate::selector::Selector;
 use crate::table::Projected;
 
+#[allow(deprecated)]
+pub use crate::deprecated::{Group, Groups, Namespaces};
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkPolicy {
     pub meta: Arc<Meta>,
-    /// Of its own namespace; an empty one matches all.
+    /// `spec.podSelector`, within the policy's namespace. An empty selector matches all pods.
     pub pods: Selector,
-    pub policy: Policy,
-    /// What its rules name as groups. Equal selectors of several policies make one group.
-    pub groups: Groups,
+    pub policy: ResolvedPolicy,
+    /// The address groups that the rules refer to. Policies with equal selectors share a group.
+    pub groups: AddressGroups,
 }
 
-pub type Groups = BTreeMap<String, Group>;
+pub type AddressGroups = BTreeMap<String, AddressGroup>;
 
-/// What a node is told in addresses.
+/// A set of pods or named ports, which is resolved to addresses before it is sent to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Group {
+pub enum AddressGroup {
     Pods {
-        namespaces: Namespaces,
+        namespaces: NamespaceScope,
         pods: Selector,
     },
-    /// Whatever pods call so.
+    /// A named port, on every pod that defines it.
     Port {
         protocol: String,
         name: String,
@@ -38,100 +41,106 @@ pub enum Group {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Namespaces {
+pub enum NamespaceScope {
+    /// The namespace with this name.
     Only(String),
+    /// The namespaces whose labels match the selector.
     With(Selector),
 }
 
 impl NetworkPolicy {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
-        let (mut groups, types) = (Groups::new(), json::texts(body, "/spec/policyTypes"));
-        let has = |way: &str| types.iter().any(|it| it == way);
-        let (incoming, outgoing) =
+        let (mut groups, types) = (AddressGroups::new(), json::texts(body, "/spec/policyTypes"));
+        let has_type = |direction: &str| types.iter().any(|it| it == direction);
+        let (ingress_rules, egress_rules) =
             (json::list(body, "/spec/ingress"), json::list(body, "/spec/egress"));
-        // The API fills the types in; what an older version stored may lack them.
-        let is_ingress = types.is_empty() || has("Ingress");
-        let is_egress = has("Egress") || (types.is_empty() && !outgoing.is_empty());
+        // The API defaults `policyTypes`, but objects stored by an older version may lack it.
+        let is_ingress = types.is_empty() || has_type("Ingress");
+        let is_egress = has_type("Egress") || (types.is_empty() && !egress_rules.is_empty());
         let namespace = meta.namespace().to_owned();
         let ingress = is_ingress.then(|| {
-            let rule = |it: &Value| Rule {
-                peers: peers(&namespace, json::list(it, "/from"), &mut groups),
-                ports: some(json::list(it, "/ports").iter().map(port).collect()),
+            let rule = |it: &Value| ResolvedRule {
+                peers: parse_peers(&namespace, json::list(it, "/from"), &mut groups),
+                ports: non_empty(json::list(it, "/ports").iter().map(port).collect()),
             };
-            incoming.iter().map(rule).collect()
+            ingress_rules.iter().map(rule).collect()
         });
         let egress = is_egress.then(|| {
-            let rule = |it: &Value| Rule {
-                peers: peers(&namespace, json::list(it, "/to"), &mut groups),
-                ports: some(
+            let rule = |it: &Value| ResolvedRule {
+                peers: parse_peers(&namespace, json::list(it, "/to"), &mut groups),
+                ports: non_empty(
                     json::list(it, "/ports")
                         .iter()
-                        .map(|it| elsewhere(port(it), &mut groups))
+                        .map(|it| resolve_egress_port(port(it), &mut groups))
                         .collect(),
                 ),
             };
-            outgoing.iter().map(rule).collect()
+            egress_rules.iter().map(rule).collect()
         });
         let (name, uid) = (meta.name().to_owned(), meta.uid.as_str().to_owned());
         Self {
             pods: selector(json::find(body, "/spec/podSelector").filter(|it| it.is_object())),
-            policy: Policy { namespace, name, uid, ingress, egress },
+            policy: ResolvedPolicy { namespace, name, uid, ingress, egress },
             groups,
             meta,
         }
     }
 }
 
-/// An absent one demands nothing here.
+/// Parses a selector. Unlike with `Selector::parse`, a missing one matches everything.
 fn selector(selector: Option<&Value>) -> Selector {
     selector.map_or_else(Selector::default, |it| Selector::parse(Some(it)))
 }
 
-/// An empty list restricts nothing.
-fn some<T>(list: Vec<T>) -> Option<Vec<T>> {
+/// Maps an empty list to `None`, which means unrestricted.
+fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
-fn peers(namespace: &str, list: &[Value], groups: &mut Groups) -> Option<Vec<Peer>> {
-    some(list.iter().map(|it| peer(namespace, it, groups)).collect())
+fn parse_peers(
+    namespace: &str,
+    list: &[Value],
+    groups: &mut AddressGroups,
+) -> Option<Vec<ResolvedPeer>> {
+    non_empty(list.iter().map(|it| peer(namespace, it, groups)).collect())
 }
 
-fn peer(namespace: &str, peer: &Value, groups: &mut Groups) -> Peer {
+fn peer(namespace: &str, peer: &Value, groups: &mut AddressGroups) -> ResolvedPeer {
     let field = |name: &str| peer.get(name).filter(|it| it.is_object());
     if let Some(block) = field("ipBlock") {
         let cidr = json::text(block, "/cidr").to_owned();
-        return Peer::Block { cidr, except: json::texts(block, "/except") };
+        return ResolvedPeer::Block { cidr, except: json::texts(block, "/except") };
     }
     let pods = field("podSelector");
-    let (within, namespaces) = match field("namespaceSelector") {
-        Some(selector) => (selector.clone(), Namespaces::With(Selector::parse(Some(selector)))),
-        None => (namespace.into(), Namespaces::Only(namespace.to_owned())),
+    let (namespace_key, namespaces) = match field("namespaceSelector") {
+        Some(selector) => (selector.clone(), NamespaceScope::With(Selector::parse(Some(selector)))),
+        None => (namespace.into(), NamespaceScope::Only(namespace.to_owned())),
     };
-    let group = json!([within, pods]).to_string();
-    groups.insert(group.clone(), Group::Pods { namespaces, pods: selector(pods) });
-    Peer::Pods(group)
+    let group = json!([namespace_key, pods]).to_string();
+    groups.insert(group.clone(), AddressGroup::Pods { namespaces, pods: selector(pods) });
+    ResolvedPeer::Pods(group)
 }
 
-fn port(port: &Value) -> Port {
+fn port(port: &Value) -> ResolvedPort {
     let protocol = json::opt_text(port, "/protocol").unwrap_or("TCP").to_owned();
     let number = |it: i64| u16::try_from(it).unwrap_or_default();
     match port.get("port") {
-        Some(Value::String(name)) => Port::Named { protocol, name: name.clone() },
+        Some(Value::String(name)) => ResolvedPort::Named { protocol, name: name.clone() },
         Some(Value::Number(first)) => {
             let first = number(first.as_i64().unwrap_or_default());
             let last = json::int(port, "/endPort").map_or(first, number);
-            Port::Numbers { protocol, first, last }
+            ResolvedPort::Numbers { protocol, first, last }
         }
-        _ => Port::Numbers { protocol, first: 0, last: u16::MAX },
+        _ => ResolvedPort::Numbers { protocol, first: 0, last: u16::MAX },
     }
 }
 
-/// A name that is not the subject's own.
-fn elsewhere(port: Port, groups: &mut Groups) -> Port {
-    let Port::Named { protocol, name } = port else { return port };
+/// Turns a named egress port into an address group, because the name refers to the destination pods' ports.
+fn resolve_egress_port(port: ResolvedPort, groups: &mut AddressGroups) -> ResolvedPort {
+    let ResolvedPort::Named { protocol, name } = port else { return port };
     let group = format!("{protocol} {name}");
-    groups.insert(group.clone(), Group::Port { protocol, name });
-    Port::Sockets(group)
+    groups.insert(group.clone(), AddressGroup::Port { protocol, name });
+    ResolvedPort::Sockets(group)
 }
 
 impl Projected for NetworkPolicy {
@@ -145,14 +154,14 @@ mod tests {
     use super::*;
     use crate::fixture;
 
-    fn of(spec: &str) -> NetworkPolicy {
-        let world = fixture::parse(&format!("netpol/a .spec={spec}"));
-        let all: Vec<_> = world.view().network_policies().iter().cloned().collect();
-        (*all[0]).clone()
+    fn parse_policy(spec: &str) -> NetworkPolicy {
+        let fixture = fixture::parse(&format!("netpol/a .spec={spec}"));
+        let policies: Vec<_> = fixture.cache().network_policies().iter().cloned().collect();
+        (*policies[0]).clone()
     }
 
     #[test]
-    fn absent_types_follow_from_the_rules_and_an_empty_list_lets_nothing_through() {
+    fn defaults_policy_types_and_empty_rules_deny_all() {
         for (spec, ingress, egress) in [
             (r#"{"podSelector":{}}"#, Some(0), None),
             (r#"{"podSelector":{},"egress":[]}"#, Some(0), None),
@@ -160,9 +169,10 @@ mod tests {
             (r#"{"podSelector":{},"policyTypes":["Egress"]}"#, None, Some(0)),
             (r#"{"podSelector":{},"ingress":[{}],"policyTypes":["Ingress"]}"#, Some(1), None),
         ] {
-            let Policy { ingress: into, egress: out, .. } = of(spec).policy;
+            let ResolvedPolicy { ingress: actual_ingress, egress: actual_egress, .. } =
+                parse_policy(spec).policy;
             assert_eq!(
-                (into.map(|it| it.len()), out.map(|it| it.len())),
+                (actual_ingress.map(|it| it.len()), actual_egress.map(|it| it.len())),
                 (ingress, egress),
                 "{spec}"
             );
@@ -170,19 +180,21 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_one_a_range_a_name_or_all() {
-        let numbers = |protocol: &str, first, last| Port::Numbers {
+    fn parses_single_ports_ranges_and_wildcards() {
+        let numbers = |protocol: &str, first, last| ResolvedPort::Numbers {
             protocol: protocol.to_owned(),
             first,
             last,
         };
         let ports =
             r#"[{"port":80},{"port":80,"endPort":90,"protocol":"UDP"},{"protocol":"SCTP"}]"#;
-        let rules =
-            of(&format!(r#"{{"ingress":[{{"ports":{ports}}},{{}}]}}"#)).policy.ingress.unwrap();
+        let rules = parse_policy(&format!(r#"{{"ingress":[{{"ports":{ports}}},{{}}]}}"#))
+            .policy
+            .ingress
+            .unwrap();
         let expected =
             vec![numbers("TCP", 80, 80), numbers("UDP", 80, 90), numbers("SCTP", 0, 65535)];
-        assert_eq!(rules[0], Rule { peers: None, ports: Some(expected) });
-        assert_eq!(rules[1], Rule { peers: None, ports: None });
+        assert_eq!(rules[0], ResolvedRule { peers: None, ports: Some(expected) });
+        assert_eq!(rules[1], ResolvedRule { peers: None, ports: None });
     }
 }

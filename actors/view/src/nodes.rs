@@ -1,10 +1,9 @@
-//! Node, as the scheduler and the node controllers read it.
+//! Node projection, for the scheduler and the node controllers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::node::FOLDERS_ANNOTATION;
+use kactor_protocol::node::LOCAL_PV_ROOT_ANNOTATION;
 use serde_json::Value;
 
 use crate::json;
@@ -12,39 +11,7 @@ use crate::meta::{Condition, Meta};
 use crate::quantity::Resources;
 use crate::table::Projected;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TaintEffect {
-    NoSchedule,
-    PreferNoSchedule,
-    NoExecute,
-}
-
-impl TaintEffect {
-    pub fn parse(text: &str) -> Option<Self> {
-        match text {
-            "NoSchedule" => Some(Self::NoSchedule),
-            "PreferNoSchedule" => Some(Self::PreferNoSchedule),
-            "NoExecute" => Some(Self::NoExecute),
-            _ => None,
-        }
-    }
-
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::NoSchedule => "NoSchedule",
-            Self::PreferNoSchedule => "PreferNoSchedule",
-            Self::NoExecute => "NoExecute",
-        }
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Taint {
-    pub key: String,
-    pub value: String,
-    pub effect: TaintEffect,
-    pub added: Option<Timestamp>,
-}
+pub use kactor_model::{Taint, TaintEffect};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
@@ -54,16 +21,16 @@ pub struct Node {
     pub pod_cidr: Option<String>,
     /// The second of `podCIDRs`, in a dual-stack cluster.
     pub pod_cidr6: Option<String>,
-    /// What other hosts reach it by (`InternalIP`).
+    /// The node's `InternalIP` addresses.
     pub addresses: Vec<String>,
     pub allocatable: Resources,
     pub conditions: Vec<Condition>,
     /// `status.declaredFeatures`
     pub features: Vec<String>,
-    /// Unique names of the volumes that the node has mounted, and of those that it is told are attached.
+    /// `status.volumesInUse` and `status.volumesAttached`, as unique volume names.
     pub volumes_in_use: Vec<String>,
     pub volumes_attached: Vec<String>,
-    /// Bytes by the fingerprint of each name: a node says up to 250 names.
+    /// Image sizes in bytes, keyed by the hash of the image name. A node reports up to 250 names.
     pub images: Arc<BTreeMap<u64, i64>>,
 }
 
@@ -74,7 +41,7 @@ impl Node {
         Self {
             meta,
             is_unschedulable: json::is_true(body, "/spec/unschedulable"),
-            taints: json::list(body, "/spec/taints").iter().filter_map(taint).collect(),
+            taints: json::list(body, "/spec/taints").iter().filter_map(Taint::parse).collect(),
             pod_cidr: json::opt_text(body, "/spec/podCIDR").map(str::to_owned),
             pod_cidr6: json::texts(body, "/spec/podCIDRs").into_iter().nth(1),
             addresses: json::list(body, "/status/addresses")
@@ -98,9 +65,9 @@ impl Node {
         self.meta.name()
     }
 
-    /// Whether it has a place for volumes that are folders.
-    pub fn keeps_folders(&self) -> bool {
-        self.meta.annotation(FOLDERS_ANNOTATION).is_some()
+    /// Whether the node has a directory for local-path volumes.
+    pub fn supports_local_volumes(&self) -> bool {
+        self.meta.annotation(LOCAL_PV_ROOT_ANNOTATION).is_some()
     }
 
     pub fn ready(&self) -> Option<&Condition> {
@@ -108,10 +75,10 @@ impl Node {
     }
 }
 
-/// Of an image's name; without a tag or digest it means `latest`.
+/// Hashes an image name. A name without tag or digest means `latest`.
 pub(crate) fn image_fingerprint(name: &str) -> u64 {
-    let last = name.rsplit('/').next().unwrap_or_default();
-    match last.contains(':') {
+    let last_segment = name.rsplit('/').next().unwrap_or_default();
+    match last_segment.contains(':') {
         true => json::fingerprint(name.as_bytes()),
         false => json::fingerprint(format!("{name}:latest").as_bytes()),
     }
@@ -126,15 +93,6 @@ fn images(body: &Value) -> BTreeMap<u64, i64> {
         }
     }
     images
-}
-
-fn taint(entry: &Value) -> Option<Taint> {
-    Some(Taint {
-        key: json::text(entry, "/key").to_owned(),
-        value: json::text(entry, "/value").to_owned(),
-        effect: TaintEffect::parse(json::text(entry, "/effect"))?,
-        added: json::time(entry, "/timeAdded"),
-    })
 }
 
 impl Projected for Node {

@@ -1,7 +1,9 @@
-//! PersistentVolumeClaim: what asks for a volume, and which it got.
+//! PersistentVolumeClaim (PVC) projection.
 
 use std::sync::Arc;
 
+pub use kactor_model::well_known::SELECTED_NODE_ANNOTATION as SELECTED_NODE;
+use kactor_model::well_known::STORAGE_CLASS_ANNOTATION;
 use serde_json::Value;
 
 use crate::json;
@@ -11,15 +13,11 @@ use crate::selector::Selector;
 use crate::stateful_sets::ClaimTemplate;
 use crate::table::Projected;
 
-/// On a claim: binding is through. Without its volume it is lost from then on.
+/// PVC annotation: binding is complete. If the volume disappears afterward, the PVC becomes `Lost`.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// On a claim or a volume: a controller chose the other side, nobody asked for it by name.
+/// PVC or PV annotation: the controller chose the binding; the user did not pre-bind it.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// On a claim: the node of its first Pod, where its volume must be.
-pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// Named the class before there was `storageClassName`, and still counts.
-const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-const HELD_ATTRIBUTES_CLASSES: [&str; 2] = [
+const STATUS_ATTRIBUTES_CLASS_PATHS: [&str; 2] = [
     "/status/currentVolumeAttributesClassName",
     "/status/modifyVolumeStatus/targetVolumeAttributesClassName",
 ];
@@ -27,32 +25,32 @@ const HELD_ATTRIBUTES_CLASSES: [&str; 2] = [
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PersistentVolumeClaim {
     pub meta: Arc<Meta>,
-    /// `None`: the default class; empty: none.
+    /// `None` means the default class; empty means no class.
     pub storage_class: Option<String>,
-    /// `spec.volumeName`: the PersistentVolume that it is or should be bound to.
+    /// `spec.volumeName`: the PersistentVolume that the PVC is or should be bound to.
     pub volume: Option<String>,
     pub access_modes: Vec<String>,
-    /// How much it asks for, as it is written and in bytes.
+    /// The requested size, as written and in bytes.
     pub requested: String,
     pub requested_bytes: i64,
-    /// `None`: whatever its labels are.
+    /// `spec.selector`; `None` accepts a PV with any labels.
     pub selector: Option<Selector>,
-    /// It wants a device instead of files.
+    /// Whether `volumeMode` is `Block`.
     pub is_block: bool,
     pub attributes_class: Option<String>,
-    /// It wants a copy of another volume or of a snapshot.
+    /// Whether `dataSource` or `dataSourceRef` is set.
     pub has_source: bool,
     pub phase: String,
-    /// What its status says of who may mount the volume.
+    /// `status.accessModes`: the access modes of the bound volume.
     pub held_modes: Vec<String>,
-    /// The classes of attributes that its status says the volume has, or is being given.
+    /// The current and target VolumeAttributesClass names in the status.
     pub held_attributes_classes: Vec<String>,
 }
 
 impl PersistentVolumeClaim {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
         let class = meta
-            .annotation(CLASS_ANNOTATION)
+            .annotation(STORAGE_CLASS_ANNOTATION)
             .or_else(|| json::find(body, "/spec/storageClassName").and_then(Value::as_str));
         let requests = json::find(body, "/spec/resources/requests");
         let selector = json::find(body, "/spec/selector").filter(|it| it.is_object());
@@ -71,7 +69,7 @@ impl PersistentVolumeClaim {
                 .any(|it| json::find(body, it).is_some_and(Value::is_object)),
             phase: json::text(body, "/status/phase").to_owned(),
             held_modes: json::texts(body, "/status/accessModes"),
-            held_attributes_classes: HELD_ATTRIBUTES_CLASSES
+            held_attributes_classes: STATUS_ATTRIBUTES_CLASS_PATHS
                 .iter()
                 .filter_map(|it| json::opt_text(body, it).map(str::to_owned))
                 .collect(),
@@ -79,12 +77,12 @@ impl PersistentVolumeClaim {
         }
     }
 
-    /// The name of its class, empty for none.
+    /// The StorageClass name; empty if it has none.
     pub fn class(&self) -> &str {
         self.storage_class.as_deref().unwrap_or_default()
     }
 
-    /// It has its volume, and both sides know.
+    /// Whether the binding is complete on both the PVC and the PV.
     pub fn is_bound(&self) -> bool {
         self.volume.is_some() && self.meta.annotation(BIND_COMPLETED).is_some()
     }
@@ -100,16 +98,16 @@ impl Projected for PersistentVolumeClaim {
     }
 }
 
-/// A claim that a Pod's volumes name.
+/// A PVC referenced by a pod's volumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodClaim {
     pub name: String,
-    /// Made for this Pod alone, by the template in its volume.
+    /// Whether it is a generic ephemeral volume, created for this pod from a template.
     pub is_ephemeral: bool,
 }
 
-/// The claims of a Pod's volumes.
-pub(crate) fn of_pod(body: &Value) -> Vec<PodClaim> {
+/// Returns the PVCs that a pod's volumes reference.
+pub(crate) fn parse_pod_claims(body: &Value) -> Vec<PodClaim> {
     let pod = json::text(body, "/metadata/name");
     let claim = |volume: &Value| {
         if let Some(name) = json::opt_text(volume, "/persistentVolumeClaim/claimName") {
@@ -122,8 +120,8 @@ pub(crate) fn of_pod(body: &Value) -> Vec<PodClaim> {
     json::list(body, "/spec/volumes").iter().filter_map(claim).collect()
 }
 
-/// The templates in a Pod's volumes, under the names that their claims get.
-pub(crate) fn templates_of_pod(body: &Value) -> Vec<ClaimTemplate> {
+/// Returns the templates of a pod's generic ephemeral volumes, with the names of the resulting PVCs.
+pub(crate) fn parse_ephemeral_templates(body: &Value) -> Vec<ClaimTemplate> {
     let pod = json::text(body, "/metadata/name");
     let template = |volume: &Value| {
         let template = json::find(volume, "/ephemeral/volumeClaimTemplate")?;

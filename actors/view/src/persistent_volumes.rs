@@ -1,10 +1,11 @@
-//! PersistentVolume: a piece of storage, who has it, and which one a claim should get.
+//! PersistentVolume (PV) projection, and matching of PVs to PVCs.
 //!
-//! Follows kubernetes component-helpers `FindMatchingVolume`: the binder asks it for claims that wait for nothing, the
-//! scheduler for those that wait for their first Pod.
+//! Follows `FindMatchingVolume` in Kubernetes' component-helpers. The PV binder uses it for `Immediate` binding, and
+//! the scheduler for `WaitForFirstConsumer`.
 
 use std::sync::Arc;
 
+pub use kactor_model::well_known::PROVISIONED_BY_ANNOTATION as PROVISIONED_BY;
 use serde_json::Value;
 
 use crate::json;
@@ -14,32 +15,33 @@ use crate::quantity::Resources;
 use crate::scheduling::NodeTerm;
 use crate::table::Projected;
 
-/// On a volume: the provisioner that made it, and that takes it away.
-pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+#[allow(deprecated)]
+pub use crate::deprecated::{DrivenBy, Holder, Place, Reclaim};
 
-/// Stands for the driver of `iscsi` volumes, which nodes attach by themselves (`kactor-volumes`, `iscsi`).
+/// The CSI driver name that stands in for `iscsi` volumes, which nodes attach themselves (see `iscsi` in
+/// `kactor-volumes`).
 pub const ISCSI_ATTACHER: &str = "iscsi.kactor.dev";
 
 /// `spec.claimRef`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Holder {
+pub struct ClaimRef {
     pub namespace: String,
     pub name: String,
-    /// Empty while somebody only keeps the volume for a claim of this name.
+    /// Empty if the volume is only pre-bound to a PVC by name.
     pub uid: String,
 }
 
 /// `spec.csi`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DrivenBy {
+pub struct CsiVolumeSource {
     pub driver: String,
-    /// What the driver calls the volume.
+    /// `volumeHandle`.
     pub handle: String,
 }
 
-/// What becomes of a volume whose claim is gone.
+/// `spec.persistentVolumeReclaimPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reclaim {
+pub enum ReclaimPolicy {
     Retain,
     Delete,
     Recycle,
@@ -48,31 +50,32 @@ pub enum Reclaim {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PersistentVolume {
     pub meta: Arc<Meta>,
-    /// Empty for none.
+    /// Empty if the volume has no class.
     pub storage_class: String,
     pub access_modes: Vec<String>,
-    /// How much it holds, as it is written and in bytes.
+    /// The capacity, as written and in bytes.
     pub capacity: String,
     pub capacity_bytes: i64,
-    /// A device instead of files.
+    /// Whether `volumeMode` is `Block`.
     pub is_block: bool,
     pub attributes_class: Option<String>,
-    pub holder: Option<Holder>,
-    pub reclaim: Reclaim,
+    /// `spec.claimRef`: the PVC to which the volume is bound or pre-bound.
+    pub holder: Option<ClaimRef>,
+    pub reclaim: ReclaimPolicy,
     pub phase: String,
-    /// The storage driver that has it, if one has.
-    pub driven: Option<DrivenBy>,
-    /// From where it is reached, any one must match; `None`: from everywhere.
-    nodes: Option<Vec<NodeTerm>>,
+    /// The CSI driver and volume handle, for CSI and iSCSI volumes.
+    pub driven: Option<CsiVolumeSource>,
+    /// The required node affinity, of which one term must match; `None` means all nodes.
+    node_terms: Option<Vec<NodeTerm>>,
 }
 
 impl PersistentVolume {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
         let capacity = json::find(body, "/spec/capacity");
-        let holder = json::find(body, "/spec/claimRef").filter(|it| it.is_object());
+        let claim_ref = json::find(body, "/spec/claimRef").filter(|it| it.is_object());
         let required = json::find(body, "/spec/nodeAffinity/required");
         let iscsi = json::find(body, "/spec/iscsi").filter(|it| it.is_object());
-        let iscsi = iscsi.map(|_| DrivenBy {
+        let iscsi = iscsi.map(|_| CsiVolumeSource {
             driver: ISCSI_ATTACHER.to_owned(),
             handle: meta.name().to_owned(),
         });
@@ -85,24 +88,24 @@ impl PersistentVolume {
             is_block: json::text(body, "/spec/volumeMode") == "Block",
             attributes_class: json::opt_text(body, "/spec/volumeAttributesClassName")
                 .map(str::to_owned),
-            holder: holder.map(|it| Holder {
+            holder: claim_ref.map(|it| ClaimRef {
                 namespace: json::text(it, "/namespace").to_owned(),
                 name: json::text(it, "/name").to_owned(),
                 uid: json::text(it, "/uid").to_owned(),
             }),
             reclaim: match json::text(body, "/spec/persistentVolumeReclaimPolicy") {
-                "Delete" => Reclaim::Delete,
-                "Recycle" => Reclaim::Recycle,
-                _ => Reclaim::Retain,
+                "Delete" => ReclaimPolicy::Delete,
+                "Recycle" => ReclaimPolicy::Recycle,
+                _ => ReclaimPolicy::Retain,
             },
             phase: json::text(body, "/status/phase").to_owned(),
             driven: json::opt_text(body, "/spec/csi/driver")
-                .map(|driver| DrivenBy {
+                .map(|driver| CsiVolumeSource {
                     driver: driver.to_owned(),
                     handle: json::text(body, "/spec/csi/volumeHandle").to_owned(),
                 })
                 .or(iscsi),
-            nodes: required.map(|it| {
+            node_terms: required.map(|it| {
                 let terms = json::list(it, "/nodeSelectorTerms");
                 terms.iter().map(|it| NodeTerm::parse(it, 0)).collect()
             }),
@@ -117,12 +120,12 @@ impl PersistentVolume {
         self.meta.annotation(PROVISIONED_BY)
     }
 
-    pub fn is_reached_from(&self, node: &str, labels: &Labels) -> bool {
-        self.nodes.as_ref().is_none_or(|all| all.iter().any(|it| it.matches(node, labels)))
+    pub fn is_accessible_from(&self, node: &str, labels: &Labels) -> bool {
+        self.node_terms.as_ref().is_none_or(|terms| terms.iter().any(|it| it.matches(node, labels)))
     }
 
-    /// Whether this claim has it, or it is kept for a claim of this name.
-    pub fn is_held_by(&self, claim: &Meta) -> bool {
+    /// Whether the volume is bound or pre-bound to this PVC.
+    pub fn is_bound_to(&self, claim: &Meta) -> bool {
         self.holder.as_ref().is_some_and(|it| {
             it.namespace == claim.namespace()
                 && it.name == claim.name()
@@ -130,9 +133,9 @@ impl PersistentVolume {
         })
     }
 
-    /// Why a claim that asks for this very volume cannot have it (kubernetes pv_controller, checkVolumeSatisfyClaim).
+    /// Returns why this volume cannot satisfy the PVC (Kubernetes: pv_controller, checkVolumeSatisfyClaim).
     pub fn mismatch(&self, claim: &PersistentVolumeClaim) -> Option<&'static str> {
-        let rows = [
+        let checks = [
             (self.capacity_bytes >= claim.requested_bytes, "requested PV is too small"),
             (self.storage_class == claim.class(), "storageClassName does not match"),
             (
@@ -140,12 +143,12 @@ impl PersistentVolume {
                 "volumeAttributesClassName does not match",
             ),
             (self.is_block == claim.is_block, "incompatible volumeMode"),
-            (self.offers(&claim.access_modes), "incompatible accessMode"),
+            (self.supports_modes(&claim.access_modes), "incompatible accessMode"),
         ];
-        rows.into_iter().find(|(fits, _)| !fits).map(|it| it.1)
+        checks.into_iter().find(|(fits, _)| !fits).map(|it| it.1)
     }
 
-    fn offers(&self, modes: &[String]) -> bool {
+    fn supports_modes(&self, modes: &[String]) -> bool {
         modes.iter().all(|it| self.access_modes.contains(it))
     }
 }
@@ -156,52 +159,51 @@ impl Projected for PersistentVolume {
     }
 }
 
-/// From where a claim's volume must be reached.
+/// Where a PVC's volume must be accessible from.
 #[derive(Debug, Clone, Copy)]
-pub enum Place<'a> {
+pub enum VolumeTopology<'a> {
     Anywhere,
-    /// Not known before its first Pod has a node: only a volume that is kept for the claim will do.
+    /// The PVC's first pod has no node yet, so only a pre-bound volume matches.
     Undecided,
     /// A node's name and labels.
     Node(&'a str, &'a Labels),
 }
 
-/// The volume that is kept for the claim, else the one that fits it most closely: the fewest access modes, then the least
-/// room.
+/// Returns the volume pre-bound to the PVC, or else the closest fit: fewest access modes, then smallest capacity.
 pub fn find_match<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl Iterator<Item = &'a Arc<PersistentVolume>>,
-    place: Place<'_>,
+    topology: VolumeTopology<'_>,
 ) -> Option<&'a Arc<PersistentVolume>> {
     let mut best: Option<&'a Arc<PersistentVolume>> = None;
     for volume in volumes {
-        let is_near = match place {
-            Place::Node(name, labels) => volume.is_reached_from(name, labels),
-            Place::Anywhere | Place::Undecided => true,
+        let is_accessible = match topology {
+            VolumeTopology::Node(name, labels) => volume.is_accessible_from(name, labels),
+            VolumeTopology::Anywhere | VolumeTopology::Undecided => true,
         };
         let is_usable = !volume.meta.is_terminating()
             && volume.capacity_bytes >= claim.requested_bytes
             && volume.is_block == claim.is_block
             && volume.attributes_class == claim.attributes_class;
-        if !is_near || !is_usable {
+        if !is_accessible || !is_usable {
             continue;
         }
-        if volume.is_held_by(&claim.meta) {
+        if volume.is_bound_to(&claim.meta) {
             return Some(volume);
         }
         let is_free = volume.holder.is_none()
             && volume.phase == "Available"
-            && !matches!(place, Place::Undecided)
+            && !matches!(topology, VolumeTopology::Undecided)
             && volume.mismatch(claim).is_none()
             && claim.selector.as_ref().is_none_or(|it| it.matches(&volume.meta.labels));
-        if is_free && best.is_none_or(|it| room(volume) < room(it)) {
+        if is_free && best.is_none_or(|it| fit_rank(volume) < fit_rank(it)) {
             best = Some(volume);
         }
     }
     best
 }
 
-fn room(volume: &PersistentVolume) -> (usize, i64, &str) {
+fn fit_rank(volume: &PersistentVolume) -> (usize, i64, &str) {
     (volume.access_modes.len(), volume.capacity_bytes, volume.name())
 }
 
@@ -214,22 +216,22 @@ mod tests {
 pv/big      size=9Gi mode=ReadWriteOnce phase=Available
 pv/fits     size=2Gi mode=ReadWriteOnce phase=Available label=disk:ssd
 pv/shared   size=1Gi mode=ReadWriteOnce mode=ReadOnlyMany phase=Available
-pv/fast     size=1Gi mode=ReadWriteOnce phase=Available class=fast on=n1
+pv/fast     size=1Gi mode=ReadWriteOnce phase=Available class=fast node=n1
 pv/new      size=1Gi mode=ReadWriteOnce phase=Pending
-pv/going    size=1Gi mode=ReadWriteOnce phase=Available deleting=5
+pv/deleted   size=1Gi mode=ReadWriteOnce phase=Available deleting=5
 pv/taken    size=1Gi mode=ReadWriteOnce phase=Available claim=default/other
 pv/device   size=1Gi mode=ReadWriteOnce phase=Available .spec.volumeMode=Block
 ";
 
-    fn chosen(claim: &str, more: &str, place: Place<'_>) -> String {
-        let world = fixture::parse(&format!("{VOLUMES}{more}\npvc/c {claim}"));
-        let claim = world.view().persistent_volume_claims().get(&key_of("pvc/c")).unwrap();
-        let found = find_match(claim, world.view().persistent_volumes().iter(), place);
-        found.map_or("none", |it| it.name()).to_owned()
+    fn matching_volume(claim: &str, extra_volumes: &str, topology: VolumeTopology<'_>) -> String {
+        let fixture = fixture::parse(&format!("{VOLUMES}{extra_volumes}\npvc/c {claim}"));
+        let claim = fixture.cache().persistent_volume_claims().get(&key_of("pvc/c")).unwrap();
+        let volume = find_match(claim, fixture.cache().persistent_volumes().iter(), topology);
+        volume.map_or("none", |it| it.name()).to_owned()
     }
 
     #[test]
-    fn a_claim_gets_the_volume_that_fits_most_closely() {
+    fn picks_closest_fitting_volume() {
         for (claim, expected) in [
             ("size=1Gi mode=ReadWriteOnce", "fits"),
             ("size=3Gi mode=ReadWriteOnce", "big"),
@@ -241,27 +243,35 @@ pv/device   size=1Gi mode=ReadWriteOnce phase=Available .spec.volumeMode=Block
             (r#"size=1Gi .spec.selector={"matchLabels":{"disk":"hdd"}}"#, "none"),
             (r#"size=1Gi .spec.selector={"matchLabels":{"disk":"ssd"}}"#, "fits"),
         ] {
-            assert_eq!(chosen(claim, "", Place::Anywhere), expected, "{claim}");
+            assert_eq!(matching_volume(claim, "", VolumeTopology::Anywhere), expected, "{claim}");
         }
     }
 
     #[test]
-    fn a_volume_that_is_kept_for_the_claim_comes_first() {
-        let kept = "pv/kept size=5Gi claim=default/c";
+    fn prefers_pre_bound_volume() {
+        let pre_bound = "pv/pre-bound size=5Gi claim=default/c";
         let claim = "size=1Gi mode=ReadWriteOnce";
-        for place in [Place::Anywhere, Place::Undecided] {
-            assert_eq!(chosen(claim, kept, place), "kept");
+        for topology in [VolumeTopology::Anywhere, VolumeTopology::Undecided] {
+            assert_eq!(matching_volume(claim, pre_bound, topology), "pre-bound");
         }
-        assert_eq!(chosen(claim, "", Place::Undecided), "none");
-        assert_eq!(chosen("size=6Gi", kept, Place::Undecided), "none", "it is too small");
+        assert_eq!(matching_volume(claim, "", VolumeTopology::Undecided), "none");
+        assert_eq!(
+            matching_volume("size=6Gi", pre_bound, VolumeTopology::Undecided),
+            "none",
+            "the pre-bound volume is too small"
+        );
     }
 
     #[test]
-    fn a_node_reaches_only_what_its_labels_allow() {
+    fn respects_volume_node_affinity() {
         let claim = "size=1Gi mode=ReadWriteOnce class=fast";
         for (node, expected) in [("n1", "fast"), ("n2", "none")] {
             let labels = Labels::from([("kubernetes.io/hostname".to_owned(), node.to_owned())]);
-            assert_eq!(chosen(claim, "", Place::Node(node, &labels)), expected, "{node}");
+            assert_eq!(
+                matching_volume(claim, "", VolumeTopology::Node(node, &labels)),
+                expected,
+                "{node}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Pod: what decides about it. The scheduler's part is `PodSpec` (shared by all Pods of one template), the rest is status.
+//! Pod projection. The fields that affect scheduling are in `PodSpec`.
 
 use std::sync::Arc;
 
@@ -6,7 +6,6 @@ use kactor_protocol::Timestamp;
 use serde_json::Value;
 
 use crate::container_requests::ContainerRequests;
-use crate::ending::Ending;
 use crate::json;
 use crate::meta::{Condition, Meta};
 use crate::persistent_volume_claims;
@@ -14,6 +13,7 @@ use crate::quantity::Resources;
 pub use crate::scheduling::PodSpec;
 use crate::stateful_sets::ClaimTemplate;
 use crate::table::Projected;
+use crate::termination::PodTermination;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
@@ -48,9 +48,9 @@ pub struct ContainerPort {
 pub struct Pod {
     pub meta: Arc<Meta>,
     pub spec: Arc<PodSpec>,
-    /// `spec.nodeName`: where it is bound.
+    /// `spec.nodeName`.
     pub node: Option<Arc<str>>,
-    /// `status.nominatedNodeName`: where others make room for it.
+    /// `status.nominatedNodeName`: the node on which pods are being preempted for this one.
     pub nominated: Option<Arc<str>>,
     pub hostname: String,
     pub subdomain: String,
@@ -58,15 +58,17 @@ pub struct Pod {
     pub phase: Phase,
     pub conditions: Vec<Condition>,
     pub ips: Vec<String>,
+    /// `status.startTime`
     pub started: Option<Timestamp>,
     pub restarts: i64,
-    pub ending: Ending,
-    /// Claims that are made for this Pod alone.
+    /// How the pod's containers terminated.
+    pub ending: PodTermination,
+    /// The PVC templates of the pod's generic ephemeral volumes.
     pub claim_templates: Vec<ClaimTemplate>,
-    /// `status.resourceClaimStatuses`: which claims were made for it.
+    /// `status.resourceClaimStatuses`: the ResourceClaims generated for this pod.
     pub made_claims: Vec<Value>,
     pub container_requests: Vec<ContainerRequests>,
-    /// `spec.resources.requests`, of all containers together.
+    /// The pod-level `spec.resources.requests`.
     pub own_requests: Resources,
 }
 
@@ -75,10 +77,10 @@ impl Pod {
         let ports = json::list(body, "/spec/containers")
             .iter()
             .chain(json::list(body, "/spec/initContainers").iter().filter(|it| {
-                json::text(it, "/restartPolicy") == "Always" // sidecars serve too
+                json::text(it, "/restartPolicy") == "Always" // sidecars can expose ports too
             }))
             .flat_map(|it| json::list(it, "/ports"))
-            .map(container_port)
+            .map(parse_container_port)
             .collect();
         Self {
             spec: Arc::new(PodSpec::parse(meta.namespace(), &meta.labels, body)),
@@ -97,8 +99,8 @@ impl Pod {
                 .filter_map(|it| json::int(it, "/restartCount"))
                 .max()
                 .unwrap_or(0),
-            ending: Ending::parse(body),
-            claim_templates: persistent_volume_claims::templates_of_pod(body),
+            ending: PodTermination::parse(body),
+            claim_templates: persistent_volume_claims::parse_ephemeral_templates(body),
             made_claims: json::list(body, "/status/resourceClaimStatuses").to_vec(),
             container_requests: ContainerRequests::parse_all(body),
             own_requests: Resources::parse(json::find(body, "/spec/resources/requests")),
@@ -113,7 +115,7 @@ impl Pod {
         matches!(self.phase, Phase::Succeeded | Phase::Failed)
     }
 
-    /// Neither ended nor told to end.
+    /// Whether the pod is neither terminal nor terminating.
     pub fn is_active(&self) -> bool {
         !self.is_terminal() && !self.meta.is_terminating()
     }
@@ -126,17 +128,17 @@ impl Pod {
         self.condition("Ready").is_some_and(Condition::is_true)
     }
 
-    /// When it became ready, if it is.
+    /// When the pod became ready, or `None` if it is not ready.
     pub fn ready_since(&self) -> Option<Timestamp> {
         self.condition("Ready").filter(|it| it.is_true())?.last_transition
     }
 
-    /// Ready for `min_ready_seconds` at `now`.
+    /// Whether the pod has been ready for `min_ready_seconds` at `now`.
     pub fn is_available(&self, min_ready_seconds: i64, now: Timestamp) -> bool {
         self.is_ready() && self.available_at(min_ready_seconds).is_some_and(|it| it <= now)
     }
 
-    /// When it becomes available if it stays ready.
+    /// When the pod becomes available, provided that it stays ready.
     pub fn available_at(&self, min_ready_seconds: i64) -> Option<Timestamp> {
         if !self.is_ready() {
             return None;
@@ -148,7 +150,7 @@ impl Pod {
     }
 }
 
-fn container_port(entry: &Value) -> ContainerPort {
+fn parse_container_port(entry: &Value) -> ContainerPort {
     ContainerPort {
         name: json::text(entry, "/name").to_owned(),
         port: json::int(entry, "/containerPort").unwrap_or(0),
@@ -183,7 +185,7 @@ impl Projected for Pod {
         self.is_terminal()
     }
 
-    /// The claims of its volumes, and the templates of its devices' claims.
+    /// Indexes the pod by the names of its PVCs and ResourceClaimTemplates.
     fn uses(&self) -> Vec<&str> {
         let claims = self.spec.claims.iter().map(|it| it.name.as_str());
         let templates = self.spec.device_claims.iter().filter_map(|it| it.template.as_deref());

@@ -1,4 +1,4 @@
-//! What rules over others: aggregating ClusterRoles and PodDisruptionBudgets.
+//! Projections of ClusterRole (for aggregation) and PodDisruptionBudget.
 
 use std::sync::Arc;
 
@@ -13,17 +13,17 @@ use crate::workloads::IntOrPercent;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterRole {
     pub meta: Arc<Meta>,
-    /// `None`: its rules are its own. Else they are those of all roles that one of these matches.
+    /// The selectors of `aggregationRule`; `None` if the role is not aggregated.
     pub gathers: Option<Vec<Selector>>,
-    /// As they stand, to be compared with what they should be.
+    /// The raw rules, for comparison with the desired ones.
     pub rules: Vec<Value>,
 }
 
 impl ClusterRole {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
         let selectors = |rule: &Value| {
-            let all = json::list(rule, "/clusterRoleSelectors").iter();
-            all.map(|it| Selector::parse(Some(it))).collect()
+            let selectors = json::list(rule, "/clusterRoleSelectors").iter();
+            selectors.map(|it| Selector::parse(Some(it))).collect()
         };
         Self {
             meta,
@@ -46,7 +46,7 @@ pub struct DisruptionBudgetStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DisruptionBudget {
     pub meta: Arc<Meta>,
-    /// Absent matches no Pod, empty all.
+    /// A missing selector matches no pods; an empty one matches all.
     pub selector: Selector,
     pub min_available: Option<IntOrPercent>,
     pub max_unavailable: Option<IntOrPercent>,

@@ -1,4 +1,4 @@
-//! ResourceQuota: what it bounds, and what its status counts.
+//! ResourceQuota projection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,17 +9,17 @@ use crate::json;
 use crate::meta::Meta;
 use crate::table::Projected;
 
-/// Amounts as they stand, by resource name.
-type Printed = BTreeMap<String, String>;
+/// Unparsed quantities by resource name.
+type QuantityStrings = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceQuota {
     pub meta: Arc<Meta>,
     /// `spec.hard`
-    pub bounds: Printed,
-    /// `status.hard`: the bounds that writes are held to.
-    pub enforced: Printed,
-    pub used: Printed,
+    pub bounds: QuantityStrings,
+    /// `status.hard`: the limits that admission enforces.
+    pub enforced: QuantityStrings,
+    pub used: QuantityStrings,
 }
 
 impl ResourceQuota {
@@ -32,8 +32,8 @@ impl ResourceQuota {
         }
     }
 
-    /// Whether its status counts all that it bounds, and nothing else.
-    pub fn is_counted(&self) -> bool {
+    /// Whether the status reports limits and usage for exactly the resources in `spec.hard`.
+    pub fn is_status_current(&self) -> bool {
         self.enforced == self.bounds && self.bounds.keys().eq(self.used.keys())
     }
 }

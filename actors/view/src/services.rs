@@ -1,4 +1,4 @@
-//! Service and what tells where its Pods are: EndpointSlice and Endpoints.
+//! Projections of Service, EndpointSlice and Endpoints.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::meta::{Labels, Meta};
 use crate::selector::Selector;
 use crate::table::{Projected, Table};
 
-/// A port by number, or by the name that a container gives it.
+/// A `targetPort`: a number, or the name of a container port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TargetPort {
     Number(i64),
@@ -28,22 +28,24 @@ pub struct ServicePort {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     pub meta: Arc<Meta>,
-    /// `None`: endpoints are somebody else's business.
+    /// `None` if the Service has no selector, so its endpoints are managed externally.
     pub selector: Option<Selector>,
+    /// `spec.type`
     pub kind: String,
     pub cluster_ip: String,
     pub ip_families: Vec<String>,
     pub ports: Vec<ServicePort>,
+    /// `spec.publishNotReadyAddresses`
     pub publishes_not_ready: bool,
-    /// Which endpoints its traffic prefers; empty: none.
+    /// `spec.trafficDistribution`; empty if unset.
     pub traffic_distribution: String,
-    /// Whose business its load balancer is; empty: the cluster's own.
+    /// `spec.loadBalancerClass`; empty selects the built-in load balancer.
     pub load_balancer_class: String,
-    /// The address that it asks for; empty: any.
+    /// The requested `spec.loadBalancerIP`; empty if unset.
     pub load_balancer_ip: String,
-    /// Whether traffic from outside goes to endpoints of the node alone that it comes to.
+    /// Whether `externalTrafficPolicy` is `Local`.
     pub is_external_local: bool,
-    /// `status.loadBalancer.ingress` as it stands, to be compared with what it should be.
+    /// The raw `status.loadBalancer.ingress`, for comparison with the desired value.
     pub ingress: Vec<Value>,
 }
 
@@ -58,7 +60,7 @@ impl Service {
             cluster_ip: if is_headless { "None" } else { json::text(body, "/spec/clusterIP") }
                 .to_owned(),
             ip_families: json::texts(body, "/spec/ipFamilies"),
-            ports: json::list(body, "/spec/ports").iter().map(service_port).collect(),
+            ports: json::list(body, "/spec/ports").iter().map(parse_service_port).collect(),
             publishes_not_ready: json::is_true(body, "/spec/publishNotReadyAddresses"),
             traffic_distribution: json::text(body, "/spec/trafficDistribution").to_owned(),
             load_balancer_class: json::text(body, "/spec/loadBalancerClass").to_owned(),
@@ -73,14 +75,14 @@ impl Service {
     }
 }
 
-fn service_port(entry: &Value) -> ServicePort {
+fn parse_service_port(entry: &Value) -> ServicePort {
     let port = json::int(entry, "/port").unwrap_or(0);
     let target = match entry.get("targetPort") {
         Some(Value::Number(number)) => TargetPort::Number(number.as_i64().unwrap_or(port)),
         Some(Value::String(name)) if !name.is_empty() => TargetPort::Name(name.clone()),
         _ => TargetPort::Number(port),
     };
-    // `targetPort: 0` is how an absent one is stored by some clients.
+    // Some clients store an unset `targetPort` as 0.
     let target = if target == TargetPort::Number(0) { TargetPort::Number(port) } else { target };
     ServicePort {
         name: json::text(entry, "/name").to_owned(),
@@ -95,7 +97,7 @@ fn service_port(entry: &Value) -> ServicePort {
 pub struct EndpointSlice {
     pub meta: Arc<Meta>,
     pub address_type: String,
-    /// As they stand, to be compared with what they should be.
+    /// The raw endpoints and ports, for comparison with the desired ones.
     pub endpoints: Vec<Value>,
     pub ports: Value,
 }
@@ -110,7 +112,7 @@ impl EndpointSlice {
         }
     }
 
-    /// The Service that it belongs to.
+    /// The name of the Service that the slice belongs to.
     pub fn service(&self) -> Option<&str> {
         let name = self.meta.labels.get("kubernetes.io/service-name").map(String::as_str);
         name.filter(|it| !it.is_empty())
@@ -120,7 +122,7 @@ impl EndpointSlice {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoints {
     pub meta: Arc<Meta>,
-    /// As they stand, to be compared with what they should be.
+    /// The raw subsets, for comparison with the desired ones.
     pub subsets: Value,
 }
 
@@ -135,7 +137,7 @@ impl Projected for Service {
         &self.meta
     }
 
-    /// Each Pod that it selects has all these values, so one of them is enough to find it by.
+    /// Every selected pod has all of the selector's label values, so it is enough to index the Service by one of them.
     fn uses(&self) -> Vec<&str> {
         let values = self.selector.iter().flat_map(|it| it.equalities().values());
         values.take(1).map(String::as_str).collect()
@@ -143,19 +145,19 @@ impl Projected for Service {
 }
 
 impl Table<Service> {
-    /// Those that select an object with this metadata, by name.
+    /// Returns the Services that select the pod, sorted by name.
     pub fn selecting<'a>(&'a self, pod: &'a Meta) -> Vec<&'a Arc<Service>> {
-        let candidates = pod.labels.values().flat_map(|it| self.using(pod.namespace(), it));
-        let mut found: Vec<_> = candidates
+        let candidates = pod.labels.values().flat_map(|it| self.referring_to(pod.namespace(), it));
+        let mut services: Vec<_> = candidates
             .filter(|it| it.selector.as_ref().is_some_and(|it| it.matches(&pod.labels)))
             .collect();
-        found.sort_by_key(|it| it.meta.name());
-        found.dedup_by_key(|it| it.meta.name());
-        found
+        services.sort_by_key(|it| it.meta.name());
+        services.dedup_by_key(|it| it.meta.name());
+        services
     }
 }
 
-/// `using` finds the slices of a Service by its name.
+/// Indexed by Service name, for `Table::referring_to`.
 impl Projected for EndpointSlice {
     fn meta(&self) -> &Arc<Meta> {
         &self.meta
@@ -177,8 +179,8 @@ mod tests {
     use crate::fixture::{self, key_of};
 
     #[test]
-    fn a_pod_is_selected_once_by_each_service_whose_labels_it_has() {
-        let world = fixture::parse(
+    fn selecting_returns_each_matching_service_once() {
+        let fixture = fixture::parse(
             r#"svc/web .spec.selector={"app":"web"}
             svc/both .spec.selector={"app":"web","tier":"web"}
             svc/other-label .spec.selector={"name":"web"}
@@ -186,17 +188,17 @@ mod tests {
             svc/none .spec.selector={}
             pod/p .metadata.labels={"app":"web","tier":"web"}"#,
         );
-        let view = world.view();
-        let found = view.services().selecting(view.meta(&key_of("pod/p")).unwrap());
-        assert_eq!(found.iter().map(|it| it.meta.name()).collect::<Vec<_>>(), ["both", "web"]);
+        let cache = fixture.cache();
+        let services = cache.services().selecting(cache.meta(&key_of("pod/p")).unwrap());
+        assert_eq!(services.iter().map(|it| it.meta.name()).collect::<Vec<_>>(), ["both", "web"]);
     }
 
     #[test]
-    fn an_empty_label_names_no_service() {
+    fn empty_service_name_label_means_no_service() {
         for (name, expected) in [("", None), ("web", Some("web"))] {
             let labels = format!(r#"{{"kubernetes.io/service-name":"{name}"}}"#);
-            let world = fixture::parse(&format!("slice/a .metadata.labels={labels}"));
-            let slice = world.view().endpoint_slices().get(&key_of("slice/a")).unwrap();
+            let fixture = fixture::parse(&format!("slice/a .metadata.labels={labels}"));
+            let slice = fixture.cache().endpoint_slices().get(&key_of("slice/a")).unwrap();
             assert_eq!(slice.service(), expected);
         }
     }

@@ -1,4 +1,4 @@
-//! StatefulSet: Pods that keep their names, and claims that outlive them.
+//! StatefulSet projection, and the naming of its pods and PVCs.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::selector::Selector;
 use crate::table::Projected;
 use crate::workloads::{IntOrPercent, PodTemplate};
 
-/// What becomes of claims when their Pod or their set goes.
+/// A value of `persistentVolumeClaimRetentionPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retention {
     Retain,
@@ -21,7 +21,7 @@ pub enum Retention {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatefulUpdate {
     OnDelete,
-    /// Pods below `partition`, counted from the first ordinal, stay as they are.
+    /// Pods below `partition`, counted from the first ordinal, are not updated.
     RollingUpdate {
         partition: i64,
         max_unavailable: IntOrPercent,
@@ -41,9 +41,9 @@ pub struct StatefulSetStatus {
     pub replicas: i64,
     pub ready: i64,
     pub available: i64,
-    /// Made from `current_revision`.
+    /// Number of pods at `current_revision`.
     pub current: i64,
-    /// Made from `update_revision`.
+    /// Number of pods at `update_revision`.
     pub updated: i64,
     pub current_revision: String,
     pub update_revision: String,
@@ -59,7 +59,7 @@ pub struct StatefulSet {
     pub service_name: String,
     pub template: PodTemplate,
     pub claim_templates: Vec<ClaimTemplate>,
-    /// Pods do not wait for each other.
+    /// Whether `podManagementPolicy` is `Parallel`.
     pub is_parallel: bool,
     pub update: StatefulUpdate,
     pub min_ready_seconds: i64,
@@ -90,16 +90,16 @@ impl StatefulSet {
                 })
                 .collect(),
             is_parallel: json::text(body, "/spec/podManagementPolicy") == "Parallel",
-            update: update(body),
+            update: parse_update_strategy(body),
             min_ready_seconds: json::int(body, "/spec/minReadySeconds").unwrap_or(0),
             revision_history_limit: json::int(body, "/spec/revisionHistoryLimit").unwrap_or(10),
             when_deleted: retention("/spec/persistentVolumeClaimRetentionPolicy/whenDeleted"),
             when_scaled: retention("/spec/persistentVolumeClaimRetentionPolicy/whenScaled"),
-            status: status(body),
+            status: parse_status(body),
         }
     }
 
-    /// Those that should have a Pod.
+    /// The ordinals that should have a pod.
     pub fn ordinals(&self) -> Range<i64> {
         self.first_ordinal..self.first_ordinal.saturating_add(self.replicas.max(0))
     }
@@ -108,20 +108,20 @@ impl StatefulSet {
         format!("{}-{ordinal}", self.meta.name())
     }
 
-    /// The ordinal that a Pod's name says, if the name is one that this set gives.
+    /// Returns the ordinal in a pod name, if the name belongs to this StatefulSet.
     pub fn ordinal_of(&self, pod: &str) -> Option<i64> {
         let ordinal = pod.strip_prefix(self.meta.name())?.strip_prefix('-')?;
         let number: u32 = ordinal.parse().ok()?;
         (number.to_string() == ordinal).then_some(i64::from(number))
     }
 
-    /// The claim that a Pod has by this template.
+    /// The name of the PVC for this template and ordinal.
     pub fn claim_name(&self, template: &ClaimTemplate, ordinal: i64) -> String {
         format!("{}-{}", template.name, self.pod_name(ordinal))
     }
 
-    /// Whether this set gives claims such names.
-    pub fn names_claim(&self, claim: &str) -> bool {
+    /// Whether the PVC name belongs to this StatefulSet.
+    pub fn owns_claim_name(&self, claim: &str) -> bool {
         self.claim_templates.iter().any(|it| {
             let pod = claim.strip_prefix(it.name.as_str()).and_then(|it| it.strip_prefix('-'));
             pod.is_some_and(|it| self.ordinal_of(it).is_some())
@@ -129,7 +129,7 @@ impl StatefulSet {
     }
 }
 
-fn update(body: &Value) -> StatefulUpdate {
+fn parse_update_strategy(body: &Value) -> StatefulUpdate {
     if json::text(body, "/spec/updateStrategy/type") == "OnDelete" {
         return StatefulUpdate::OnDelete;
     }
@@ -140,7 +140,7 @@ fn update(body: &Value) -> StatefulUpdate {
     }
 }
 
-fn status(body: &Value) -> StatefulSetStatus {
+fn parse_status(body: &Value) -> StatefulSetStatus {
     let count = |pointer| json::int(body, pointer).unwrap_or(0);
     StatefulSetStatus {
         observed_generation: count("/status/observedGeneration"),
@@ -166,16 +166,16 @@ mod tests {
     use crate::fixture::{self, key_of};
 
     #[test]
-    fn names_say_whose_pods_and_claims_they_are() {
-        let world = fixture::parse("sts/web start=2 replicas=3 claim=data");
-        let set = world.view().stateful_sets().get(&key_of("sts/web")).unwrap();
+    fn recognizes_own_pod_and_pvc_names() {
+        let fixture = fixture::parse("sts/web start=2 replicas=3 claim=data");
+        let set = fixture.cache().stateful_sets().get(&key_of("sts/web")).unwrap();
         assert_eq!(set.ordinals(), 2..5);
         assert_eq!(set.ordinal_of(&set.pod_name(4)), Some(4));
         assert_eq!(set.claim_name(&set.claim_templates[0], 4), "data-web-4");
-        for stranger in ["web", "web-", "web-x", "web-04", "web-+4", "web-a-4", "db-4"] {
-            assert_eq!(set.ordinal_of(stranger), None, "{stranger}");
+        for foreign in ["web", "web-", "web-x", "web-04", "web-+4", "web-a-4", "db-4"] {
+            assert_eq!(set.ordinal_of(foreign), None, "{foreign}");
         }
-        assert!(set.names_claim("data-web-4"));
-        assert!(!set.names_claim("data-db-4") && !set.names_claim("logs-web-4"));
+        assert!(set.owns_claim_name("data-web-4"));
+        assert!(!set.owns_claim_name("data-db-4") && !set.owns_claim_name("logs-web-4"));
     }
 }

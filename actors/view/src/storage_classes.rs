@@ -1,4 +1,4 @@
-//! StorageClass: who makes the volumes of claims, and when.
+//! StorageClass projection.
 
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use crate::json;
 use crate::meta::{Labels, Meta};
 use crate::table::{Projected, Table};
 
-/// Of classes whose volumes people make.
+/// The provisioner of classes whose volumes are created manually.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
-const IS_DEFAULT: [&str; 2] = [
+const DEFAULT_CLASS_ANNOTATIONS: [&str; 2] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",
 ];
@@ -21,11 +21,11 @@ pub struct StorageClass {
     pub provisioner: String,
     pub parameters: Labels,
     pub mount_options: Vec<String>,
-    /// What its volumes' reclaim policy is.
+    /// The reclaim policy of provisioned volumes.
     pub reclaim: String,
-    /// A claim waits for its first Pod, and its volume is where that runs.
+    /// Whether `volumeBindingMode` is `WaitForFirstConsumer`.
     pub is_delayed: bool,
-    /// One must match, with all its labels: (label, values).
+    /// `allowedTopologies`. One term must match on all of its (label, values) pairs.
     topologies: Vec<Vec<(String, Vec<String>)>>,
 }
 
@@ -47,16 +47,16 @@ impl StorageClass {
     }
 
     pub fn is_default(&self) -> bool {
-        IS_DEFAULT.iter().any(|it| self.meta.annotation(it) == Some("true"))
+        DEFAULT_CLASS_ANNOTATIONS.iter().any(|it| self.meta.annotation(it) == Some("true"))
     }
 
-    /// Whether it can have a volume made that nodes with these labels reach.
+    /// Whether the class can provision a volume for a node with these labels.
     pub fn provisions_for(&self, labels: &Labels) -> bool {
-        let holds = |(label, values): &(String, Vec<String>)| {
+        let matches_label = |(label, values): &(String, Vec<String>)| {
             labels.get(label).is_some_and(|it| values.contains(it))
         };
-        let is_allowed =
-            self.topologies.is_empty() || self.topologies.iter().any(|it| it.iter().all(holds));
+        let is_allowed = self.topologies.is_empty()
+            || self.topologies.iter().any(|it| it.iter().all(matches_label));
         !self.provisioner.is_empty() && self.provisioner != NO_PROVISIONER && is_allowed
     }
 }
@@ -67,10 +67,10 @@ impl Projected for StorageClass {
     }
 }
 
-/// The class of claims that name none: the youngest of those that are said to be it.
+/// Returns the default StorageClass: the newest of those annotated as default.
 pub fn default_class(classes: &Table<StorageClass>) -> Option<&Arc<StorageClass>> {
     let defaults = classes.iter().filter(|it| it.is_default());
-    // By name among equals: the first one.
+    // On a tie, the name that sorts first wins.
     defaults.min_by(|a, b| {
         b.meta.created.cmp(&a.meta.created).then_with(|| a.meta.name().cmp(b.meta.name()))
     })
@@ -82,27 +82,27 @@ mod tests {
     use crate::fixture::{self, key_of};
 
     #[test]
-    fn the_youngest_default_is_the_default() {
-        let world = fixture::parse("sc/a default created=5\nsc/b default created=9\nsc/c");
-        let found = default_class(world.view().storage_classes()).unwrap();
-        assert_eq!(found.meta.name(), "b");
-        assert!(default_class(fixture::parse("sc/c").view().storage_classes()).is_none());
+    fn newest_default_class_wins() {
+        let fixture = fixture::parse("sc/a default created=5\nsc/b default created=9\nsc/c");
+        let class = default_class(fixture.cache().storage_classes()).unwrap();
+        assert_eq!(class.meta.name(), "b");
+        assert!(default_class(fixture::parse("sc/c").cache().storage_classes()).is_none());
     }
 
     #[test]
-    fn a_class_provides_where_its_topologies_allow() {
+    fn provisions_only_in_allowed_topologies() {
         let zones =
             r#".allowedTopologies=[{"matchLabelExpressions":[{"key":"zone","values":["a","b"]}]}]"#;
-        for (words, zone, expected) in [
-            ("by=x/y", "c", true),
-            ("by=kubernetes.io/no-provisioner", "a", false),
-            (&*format!("by=x/y {zones}"), "b", true),
-            (&*format!("by=x/y {zones}"), "c", false),
+        for (attributes, zone, expected) in [
+            ("provisioner=x/y", "c", true),
+            ("provisioner=kubernetes.io/no-provisioner", "a", false),
+            (&*format!("provisioner=x/y {zones}"), "b", true),
+            (&*format!("provisioner=x/y {zones}"), "c", false),
         ] {
-            let world = fixture::parse(&format!("sc/s {words}"));
-            let class = world.view().storage_classes().get(&key_of("sc/s")).unwrap();
+            let fixture = fixture::parse(&format!("sc/s {attributes}"));
+            let class = fixture.cache().storage_classes().get(&key_of("sc/s")).unwrap();
             let labels = Labels::from([("zone".to_owned(), zone.to_owned())]);
-            assert_eq!(class.provisions_for(&labels), expected, "{words} {zone}");
+            assert_eq!(class.provisions_for(&labels), expected, "{attributes} {zone}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Storage drivers (CSI): what they are, on which nodes they run, what room they have, and which volumes are attached where.
+//! CSI projections: CSIDriver, CSIStorageCapacity, CSINode and VolumeAttachment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use crate::table::Projected;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StorageDriver {
     pub meta: Arc<Meta>,
-    /// Its volumes are attached to a node before that mounts them.
+    /// `spec.attachRequired`: whether the driver's volumes need a VolumeAttachment.
     pub is_attached: bool,
-    /// It makes volumes only where a `StorageCapacity` says that there is room.
+    /// `spec.storageCapacity`: volumes are provisioned only where a CSIStorageCapacity reports enough space.
     pub tells_capacity: bool,
 }
 
@@ -34,20 +34,20 @@ impl Projected for StorageDriver {
     }
 }
 
-/// CSIStorageCapacity: the room that a class has for some nodes.
+/// CSIStorageCapacity: the capacity of a StorageClass in one topology segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StorageCapacity {
     pub meta: Arc<Meta>,
     pub class: String,
-    /// The nodes that reach it. Absent matches none, empty all.
+    /// `nodeTopology`. A missing selector matches no nodes; an empty one matches all.
     pub topology: Selector,
-    /// The largest volume that can be made; `None`: no volume.
+    /// The size of the largest volume that can be provisioned; `None` if none can.
     pub volume_bytes_max: Option<i64>,
 }
 
 impl StorageCapacity {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
-        let bytes = |at: &str| match json::find(body, at)? {
+        let bytes = |pointer: &str| match json::find(body, pointer)? {
             Value::String(text) => quantity::parse(text, 1),
             other => other.as_i64(),
         };
@@ -55,7 +55,7 @@ impl StorageCapacity {
             meta,
             class: json::text(body, "/storageClassName").to_owned(),
             topology: Selector::parse(body.get("nodeTopology")),
-            // What is free may lie in pieces.
+            // Prefer `maximumVolumeSize`, because the free capacity may be fragmented.
             volume_bytes_max: bytes("/maximumVolumeSize").or_else(|| bytes("/capacity")),
         }
     }
@@ -67,11 +67,11 @@ impl Projected for StorageCapacity {
     }
 }
 
-/// The drivers of one node.
+/// CSINode: the CSI drivers on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CsiNode {
     pub meta: Arc<Meta>,
-    /// Most volumes of each driver that sets a limit.
+    /// The maximum number of volumes, for each driver that has a limit.
     pub volumes_max: BTreeMap<String, i64>,
 }
 
@@ -95,7 +95,7 @@ impl Projected for CsiNode {
 pub struct VolumeAttachment {
     pub meta: Arc<Meta>,
     pub node: String,
-    /// The PersistentVolume; empty for a volume that has none.
+    /// The PersistentVolume's name; empty for an inline volume.
     pub volume: String,
     pub is_attached: bool,
 }

@@ -1,7 +1,8 @@
-//! One kind's objects with their indexes: by key (so by namespace), owner, node, label, what they use, and whether they have ended.
+//! `Table`: the cached objects of one kind, like a client-go Indexer. They are indexed by key (and so by namespace),
+//! owner, node, label, referenced names and terminal state.
 //!
-//! Everything is ordered, so that a plan made from it is the same on every host. Indexes hold the objects themselves: who goes
-//! through the Pods of one owner does not search each among those of all.
+//! All indexes are ordered, so that controllers make the same decisions on every host. The indexes hold the objects
+//! themselves, so iterating over one owner's pods needs no further lookups.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,24 +14,25 @@ use kactor_protocol::{Timestamp, Uid};
 use crate::meta::Meta;
 use crate::selector::Selector;
 
-/// What a table keeps.
+/// A projection (the cached fields of an object) that can be stored in a `Table`.
 pub trait Projected {
-    /// Whether `selected` may use an index; it costs memory per label.
+    /// Whether to keep a label index for `selected`. It costs memory for each label.
     const INDEXES_LABELS: bool = false;
 
     fn meta(&self) -> &Arc<Meta>;
 
-    /// The node that it is bound to.
+    /// The node that the object is bound to.
     fn node(&self) -> Option<&str> {
         None
     }
 
-    /// Names, uids or label values of others in its namespace that it uses, whatever their kinds: `using` finds it by them.
+    /// The object's references: the names, UIDs or label values by which it refers to objects of any kind in its
+    /// namespace. `Table::referring_to` looks the object up by these.
     fn uses(&self) -> Vec<&str> {
         Vec::new()
     }
 
-    /// Whether `ended` finds it.
+    /// Whether the object is terminal (a succeeded or failed pod), and so listed by `Table::terminal`.
     fn has_ended(&self) -> bool {
         false
     }
@@ -38,18 +40,18 @@ pub trait Projected {
 
 type ByKey<T> = BTreeMap<Key, Arc<T>>;
 /// (namespace, label, value)
-type LabelAt = (Box<str>, Box<str>, Box<str>);
-/// (namespace, name or uid)
-type UsedAt = (Box<str>, Box<str>);
+type LabelIndexKey = (Box<str>, Box<str>, Box<str>);
+/// (namespace, name or UID)
+type ReferenceIndexKey = (Box<str>, Box<str>);
 
 #[derive(Debug, Clone)]
 pub struct Table<T> {
     by_key: ByKey<T>,
     by_owner: BTreeMap<Uid, ByKey<T>>,
     by_node: BTreeMap<Box<str>, ByKey<T>>,
-    by_label: BTreeMap<LabelAt, ByKey<T>>,
-    by_used: BTreeMap<UsedAt, ByKey<T>>,
-    ended: BTreeMap<(Timestamp, Key), Arc<T>>,
+    by_label: BTreeMap<LabelIndexKey, ByKey<T>>,
+    by_referent: BTreeMap<ReferenceIndexKey, ByKey<T>>,
+    terminal: BTreeMap<(Timestamp, Key), Arc<T>>,
 }
 
 impl<T> Default for Table<T> {
@@ -59,8 +61,8 @@ impl<T> Default for Table<T> {
             by_owner: BTreeMap::new(),
             by_node: BTreeMap::new(),
             by_label: BTreeMap::new(),
-            by_used: BTreeMap::new(),
-            ended: BTreeMap::new(),
+            by_referent: BTreeMap::new(),
+            terminal: BTreeMap::new(),
         }
     }
 }
@@ -82,9 +84,9 @@ impl<T: Projected> Table<T> {
         self.by_key.values()
     }
 
-    /// Those of one namespace, by name.
+    /// The objects in a namespace, sorted by name.
     pub fn in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<T>> {
-        // A table holds one resource, so its first key tells every key's prefix.
+        // A table holds a single resource, so the first key has the prefix of all keys.
         let start = self.by_key.keys().next().map_or_else(String::new, |first| {
             Key::namespace_prefix(first.group(), first.resource(), namespace)
         });
@@ -94,33 +96,34 @@ impl<T: Projected> Table<T> {
             .take_while(move |it| it.meta().namespace() == namespace)
     }
 
-    /// Those of the owner's namespace with an owner reference (of a controller or not) to `uid`. Anybody may write such a
-    /// reference elsewhere; it means nothing there.
+    /// The objects in `namespace` with an owner reference (controller or not) to `uid`. Objects in other namespaces are
+    /// ignored, because any user could give them such a reference.
     pub fn owned_by(&self, namespace: &str, uid: &Uid) -> impl Iterator<Item = &Arc<T>> {
-        all_of(self.by_owner.get(uid)).filter(move |it| it.meta().namespace() == namespace)
+        index_values(self.by_owner.get(uid)).filter(move |it| it.meta().namespace() == namespace)
     }
 
     pub fn on_node(&self, node: &str) -> impl Iterator<Item = &Arc<T>> {
-        all_of(self.by_node.get(node))
+        index_values(self.by_node.get(node))
     }
 
-    /// Those of one namespace that name this, by name, uid or label value. Objects of several kinds may be called so.
-    pub fn using(&self, namespace: &str, used: &str) -> impl Iterator<Item = &Arc<T>> {
-        let at: UsedAt = (namespace.into(), used.into());
-        all_of(self.by_used.get(&at))
+    /// The objects in `namespace` that refer to this name, UID or label value. The referenced object may be of any
+    /// kind.
+    pub fn referring_to(&self, namespace: &str, referent: &str) -> impl Iterator<Item = &Arc<T>> {
+        let index_key: ReferenceIndexKey = (namespace.into(), referent.into());
+        index_values(self.by_referent.get(&index_key))
     }
 
-    /// Those that have ended, the first made first.
-    pub fn ended(&self) -> impl ExactSizeIterator<Item = &Arc<T>> {
-        self.ended.values()
+    /// The terminal objects, oldest first.
+    pub fn terminal(&self) -> impl ExactSizeIterator<Item = &Arc<T>> {
+        self.terminal.values()
     }
 
-    /// Names of nodes that something is bound to, whether or not the Node exists.
+    /// The names of the nodes that objects are bound to, whether or not the Node exists.
     pub fn bound_nodes(&self) -> impl Iterator<Item = &str> {
         self.by_node.keys().map(AsRef::as_ref)
     }
 
-    /// Those of one namespace that the selector matches, by name.
+    /// The objects in `namespace` that match the selector, sorted by name.
     pub fn selected<'a>(&'a self, namespace: &'a str, selector: &'a Selector) -> Vec<&'a Arc<T>> {
         if selector.is_nothing() {
             return Vec::new();
@@ -133,15 +136,15 @@ impl<T: Projected> Table<T> {
             self.by_label.get(&(namespace.into(), label.as_str().into(), value.as_str().into()))
         });
         let rarest = with_label.min_by_key(|it| it.map_or(0, BTreeMap::len)).flatten();
-        all_of(rarest).filter(matches).collect()
+        index_values(rarest).filter(matches).collect()
     }
 
-    /// Puts the object in place of what stood under its key.
+    /// Inserts the object and returns the one it replaces.
     pub fn insert(&mut self, object: Arc<T>) -> Option<Arc<T>> {
         let key = object.meta().key.clone();
         let before = match self.by_key.get(&key) {
-            // Most changes are of a status: it takes the other's places.
-            Some(it) if has_same_places(&**it, &*object) => Some(it.clone()),
+            // Most changes only affect the status, so the index entries can be overwritten in place.
+            Some(it) if has_same_index_keys(&**it, &*object) => Some(it.clone()),
             _ => self.remove(&key),
         };
         for owner in &object.meta().owners {
@@ -150,14 +153,14 @@ impl<T: Projected> Table<T> {
         if let Some(node) = object.node() {
             self.by_node.entry(node.into()).or_default().insert(key.clone(), object.clone());
         }
-        for at in label_keys(&*object) {
-            self.by_label.entry(at).or_default().insert(key.clone(), object.clone());
+        for index_key in label_keys(&*object) {
+            self.by_label.entry(index_key).or_default().insert(key.clone(), object.clone());
         }
-        for at in used_keys(&*object) {
-            self.by_used.entry(at).or_default().insert(key.clone(), object.clone());
+        for index_key in referent_keys(&*object) {
+            self.by_referent.entry(index_key).or_default().insert(key.clone(), object.clone());
         }
         if object.has_ended() {
-            self.ended.insert((object.meta().created, key.clone()), object.clone());
+            self.terminal.insert((object.meta().created, key.clone()), object.clone());
         }
         self.by_key.insert(key, object);
         before
@@ -171,48 +174,49 @@ impl<T: Projected> Table<T> {
         if let Some(node) = object.node() {
             unindex(&mut self.by_node, &node.into(), key);
         }
-        for at in label_keys(&*object) {
-            unindex(&mut self.by_label, &at, key);
+        for index_key in label_keys(&*object) {
+            unindex(&mut self.by_label, &index_key, key);
         }
-        for at in used_keys(&*object) {
-            unindex(&mut self.by_used, &at, key);
+        for index_key in referent_keys(&*object) {
+            unindex(&mut self.by_referent, &index_key, key);
         }
-        self.ended.remove(&(object.meta().created, key.clone()));
+        self.terminal.remove(&(object.meta().created, key.clone()));
         Some(object)
     }
 }
 
-fn all_of<T>(objects: Option<&ByKey<T>>) -> impl Iterator<Item = &Arc<T>> {
+fn index_values<T>(objects: Option<&ByKey<T>>) -> impl Iterator<Item = &Arc<T>> {
     objects.into_iter().flat_map(BTreeMap::values)
 }
 
-fn has_same_places<T: Projected>(a: &T, b: &T) -> bool {
-    let (of_a, of_b) = (a.meta(), b.meta());
-    (&of_a.owners, &of_a.labels, of_a.created) == (&of_b.owners, &of_b.labels, of_b.created)
+fn has_same_index_keys<T: Projected>(a: &T, b: &T) -> bool {
+    let (meta_a, meta_b) = (a.meta(), b.meta());
+    (&meta_a.owners, &meta_a.labels, meta_a.created)
+        == (&meta_b.owners, &meta_b.labels, meta_b.created)
         && (a.node(), a.has_ended(), a.uses()) == (b.node(), b.has_ended(), b.uses())
 }
 
-fn label_keys<T: Projected>(object: &T) -> Vec<LabelAt> {
+fn label_keys<T: Projected>(object: &T) -> Vec<LabelIndexKey> {
     if !T::INDEXES_LABELS {
         return Vec::new();
     }
     let meta = object.meta();
-    let at = |(label, value): (&String, &String)| {
+    let index_key = |(label, value): (&String, &String)| {
         (meta.namespace().into(), label.as_str().into(), value.as_str().into())
     };
-    meta.labels.iter().map(at).collect()
+    meta.labels.iter().map(index_key).collect()
 }
 
-fn used_keys<T: Projected>(object: &T) -> Vec<UsedAt> {
+fn referent_keys<T: Projected>(object: &T) -> Vec<ReferenceIndexKey> {
     let namespace = object.meta().namespace();
     object.uses().into_iter().map(|it| (namespace.into(), it.into())).collect()
 }
 
-fn unindex<K: Ord, T>(index: &mut BTreeMap<K, ByKey<T>>, at: &K, key: &Key) {
-    if let Some(keys) = index.get_mut(at) {
+fn unindex<K: Ord, T>(index: &mut BTreeMap<K, ByKey<T>>, index_key: &K, key: &Key) {
+    if let Some(keys) = index.get_mut(index_key) {
         keys.remove(key);
         if keys.is_empty() {
-            index.remove(at);
+            index.remove(index_key);
         }
     }
 }

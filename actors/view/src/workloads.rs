@@ -1,8 +1,9 @@
-//! Deployment and ReplicaSet. A template stays raw JSON: controllers copy it into Pods, they never look inside.
+//! Projections of Deployment and ReplicaSet. Pod templates stay raw JSON, because controllers only copy them into pods.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+pub use kactor_model::well_known::POD_TEMPLATE_HASH_LABEL as POD_TEMPLATE_HASH;
 use kactor_protocol::Timestamp;
 use kactor_schema::Schema;
 use serde_json::Value;
@@ -12,15 +13,16 @@ use crate::meta::{Condition, Labels, Meta};
 use crate::selector::Selector;
 use crate::table::Projected;
 
-/// The label by which a Deployment tells its ReplicaSets' Pods apart.
-pub const POD_TEMPLATE_HASH: &str = "pod-template-hash";
+#[allow(deprecated)]
+pub use crate::deprecated::Strategy;
 
 /// `spec.template`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodTemplate {
-    /// With `pod-template-hash`, where it has one.
+    /// The template's labels, including `pod-template-hash` if present.
     pub labels: Labels,
-    /// Canonical JSON of `{metadata, spec}` without the label `pod-template-hash`: equal bytes are equal templates.
+    /// Canonical JSON of `{metadata, spec}` without the `pod-template-hash` label, so that templates can be compared as
+    /// bytes.
     pub json: Bytes,
 }
 
@@ -31,21 +33,21 @@ impl PodTemplate {
         if let Some(Value::Object(map)) = template.pointer_mut("/metadata/labels") {
             map.remove(POD_TEMPLATE_HASH);
         }
-        // Older releases stored the zero values that some clients send: a Deployment's template that is written again
-        // loses them, those of its ReplicaSets don't.
+        // Older releases stored the zero values that some clients send. A Deployment's template loses them when it is
+        // rewritten, but its ReplicaSets' templates do not, so drop them before comparing.
         if let Some(fields) = Schema::of("", "v1", "PodTemplate").and_then(|it| it.at("template")) {
             kactor_schema::drop_zeros(fields, &mut template);
         }
-        // The API stores `creationTimestamp: null` for some clients and not for others; it means nothing here.
+        // Only some clients send `creationTimestamp: null`; it must not affect the comparison.
         if let Some(Value::Object(metadata)) = template.pointer_mut("/metadata") {
             metadata.remove("creationTimestamp");
         }
         Self { labels, json: json::canonical(&template).into() }
     }
 
-    /// The tree, to be made into a Pod or a ReplicaSet.
+    /// Returns the template as JSON, for building a pod or ReplicaSet.
     pub fn to_value(&self) -> Value {
-        serde_json::from_slice(&self.json).expect("these bytes were encoded from a tree")
+        serde_json::from_slice(&self.json).expect("the template was serialized from valid JSON")
     }
 }
 
@@ -68,23 +70,25 @@ impl IntOrPercent {
         }
     }
 
-    pub fn round_up(self, of: i64) -> i64 {
+    pub fn round_up(self, total: i64) -> i64 {
         match self {
             Self::Int(count) => count,
-            Self::Percent(percent) => percent.saturating_mul(of).saturating_add(99).div_euclid(100),
+            Self::Percent(percent) => {
+                percent.saturating_mul(total).saturating_add(99).div_euclid(100)
+            }
         }
     }
 
-    pub fn round_down(self, of: i64) -> i64 {
+    pub fn round_down(self, total: i64) -> i64 {
         match self {
             Self::Int(count) => count,
-            Self::Percent(percent) => percent.saturating_mul(of).div_euclid(100),
+            Self::Percent(percent) => percent.saturating_mul(total).div_euclid(100),
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Strategy {
+pub enum DeploymentStrategy {
     Recreate,
     RollingUpdate { max_surge: IntOrPercent, max_unavailable: IntOrPercent },
 }
@@ -108,14 +112,14 @@ pub struct Deployment {
     pub replicas: i64,
     pub selector: Selector,
     pub template: PodTemplate,
-    pub strategy: Strategy,
+    pub strategy: DeploymentStrategy,
     pub min_ready_seconds: i64,
-    /// `None`: no deadline.
+    /// `spec.progressDeadlineSeconds`; `None` means no deadline.
     pub progress_deadline_seconds: Option<i64>,
     pub revision_history_limit: Option<i64>,
     pub is_paused: bool,
     pub status: DeploymentStatus,
-    /// `spec.selector` as it stands, for the ReplicaSets made from it.
+    /// The raw `spec.selector`, which is copied into new ReplicaSets.
     pub selector_json: Value,
 }
 
@@ -131,25 +135,26 @@ impl Deployment {
             progress_deadline_seconds: json::int(body, "/spec/progressDeadlineSeconds"),
             revision_history_limit: json::int(body, "/spec/revisionHistoryLimit"),
             is_paused: json::is_true(body, "/spec/paused"),
-            status: deployment_status(body),
+            status: parse_deployment_status(body),
             selector_json: json::find(body, "/spec/selector").cloned().unwrap_or_default(),
         }
     }
 }
 
-fn strategy(body: &Value) -> Strategy {
+fn strategy(body: &Value) -> DeploymentStrategy {
     if json::text(body, "/spec/strategy/type") == "Recreate" {
-        return Strategy::Recreate;
+        return DeploymentStrategy::Recreate;
     }
-    let quarter = IntOrPercent::Percent(25);
-    let at = |pointer| IntOrPercent::parse(json::find(body, pointer)).unwrap_or(quarter);
-    Strategy::RollingUpdate {
-        max_surge: at("/spec/strategy/rollingUpdate/maxSurge"),
-        max_unavailable: at("/spec/strategy/rollingUpdate/maxUnavailable"),
+    let default_limit = IntOrPercent::Percent(25);
+    let parse_field =
+        |pointer| IntOrPercent::parse(json::find(body, pointer)).unwrap_or(default_limit);
+    DeploymentStrategy::RollingUpdate {
+        max_surge: parse_field("/spec/strategy/rollingUpdate/maxSurge"),
+        max_unavailable: parse_field("/spec/strategy/rollingUpdate/maxUnavailable"),
     }
 }
 
-fn deployment_status(body: &Value) -> DeploymentStatus {
+fn parse_deployment_status(body: &Value) -> DeploymentStatus {
     let count = |pointer| json::int(body, pointer).unwrap_or(0);
     DeploymentStatus {
         observed_generation: count("/status/observedGeneration"),
@@ -175,7 +180,7 @@ pub struct ReplicaSetStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// Reads as a ReplicaSet does; only its selector is written otherwise.
+/// A ReplicationController has the same projection as a ReplicaSet; only the selector syntax differs.
 pub type ReplicationController = ReplicaSet;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -213,7 +218,7 @@ impl ReplicaSet {
         }
     }
 
-    /// `metadata.creationTimestamp`, then name: the order in which a Deployment reads its ReplicaSets.
+    /// Sort key for a Deployment's ReplicaSets: creation time, then name.
     pub fn age_order(&self) -> (Timestamp, &str) {
         (self.meta.created, self.meta.name())
     }

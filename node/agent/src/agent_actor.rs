@@ -1,147 +1,158 @@
-//! The node's agent: registers the node, follows its pods, and keeps one actor per pod.
+//! The node agent actor: registers the node, watches its pods, and runs one actor per pod.
 //!
-//! It decides which pods have an actor and nothing else of them. A feed that begins anew names everything that
-//! exists; what this node runs beyond that, once the feed is complete, is removed. Until a feed is complete nothing
-//! is ended for being absent. Feeds never go back: a position below the one held is refused, and only the control host
-//! that the session is with is listened to.
+//! It decides only which pods have an actor. A watch that cannot resume relists every existing object. Once that list
+//! is complete, every local pod that is not in it is removed; before then, no pod is terminated for being absent. A
+//! watch never goes backward: a batch older than the current position is rejected, and only batches from the control
+//! host of the current session are accepted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kactor_drivers::event::DriverEvent;
+use kactor_pod::admission::placement::NodeConstraints;
+use kactor_pod::admission::{admit, is_terminal, rejection_event};
+use kactor_pod::spec::{self, Metadata, Pod};
+use kactor_pod::termination::{TerminationReason, shutdown_rejection};
+use kactor_ports::{NetworkWatchSink, NoResponseError, SessionClient};
+use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{
-    ApiReply, ApiTarget, ApiVerb, CallApi, Feed, Follow, Following, Heartbeat, ObjectChange,
-    ObjectsChanged,
+    ApiReply, ApiTarget, ApiVerb, CallApi, Heartbeat, NodeWatchKind, ObjectChange, ObjectsChanged,
+    StartNodeWatch, StartNodeWatchReply,
 };
-use kactor_runtime::Origin;
-use kactor_runtime::env::Lane;
+use kactor_runtime::MessageOrigin;
+use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use serde_json::{Value, json};
 
-use crate::admission::{admit, has_ended, refusal_event};
-use crate::feeds::{FeedState, Step};
-use crate::folders;
-use crate::machine::Doom;
-use crate::node_object::{self, Health, Machine};
-use crate::perform::{Host, refusal};
-use crate::placement::Place;
-use crate::pod_actor::{LookAgain, PodActor, PodEnded, PodWanted};
-use crate::pod_logs::PodLogs;
-use crate::ports::{NetworkFeed, Session, Unanswered};
-use crate::spec::{self, Metadata, Pod};
-use crate::upkeep::Upkeep;
+use crate::agent_actor::housekeeping::Housekeeping;
+use crate::agent_actor::runtime_events::RuntimeEvent;
+use crate::agent_actor::watch_state::{BatchOutcome, NodeWatchState};
+use crate::api::ApiCallError;
+use crate::dependencies::AgentDependencies;
+use crate::node::node_object::{self, MachineInfo, NodeState};
+use crate::pod_actor::{PodActor, PodFinished, SyncPod, UpdatePod};
+use crate::volumes::local_volumes;
 
-mod amounts;
-mod doubts;
-mod driver_look;
-pub mod going_down;
-mod host_look;
+mod device_capacity;
+mod eviction_manager;
+mod housekeeping;
 mod inspection;
-mod manifests;
-mod network_look;
-mod notify_gone;
+pub(crate) mod network_client;
+mod network_status;
+pub mod node_shutdown;
+mod node_status;
+mod notify_deleted;
 mod orphans;
-mod own_status;
-mod plugged;
-pub(crate) mod residents;
-pub(crate) mod voice;
+mod pending_admission;
+pub(crate) mod pod_resources;
+mod resource_allocation;
+mod runtime_events;
+mod runtime_poll;
+mod static_pod_sync;
+mod watch_state;
 
-/// How often a node says that it lives.
-const HEARTBEAT_EVERY: Duration = Duration::from_secs(5);
-/// Wait before the control plane is asked again.
-const AGAIN: Duration = Duration::from_millis(500);
-/// How often the node's own status is compared with what the API has (kubelet nodeStatusReportFrequency).
-const STATUS_EVERY: Duration = Duration::from_secs(300);
-/// How often the driver is asked for its images and features (kubelet imageCache).
-const IMAGES_EVERY: Duration = Duration::from_secs(30);
-/// Letters that one pod's actor may hold: each kind is coalesced.
-const POD_MAILBOX: u32 = 16;
+/// Interval between node heartbeats.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// Delay before a failed control plane request is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How often the node status is compared with what was last reported (kubelet nodeStatusReportFrequency).
+const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(300);
+/// How often the container runtime is polled for its images and features (kubelet imageCache).
+const RUNTIME_POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// Mailbox capacity of a pod actor. Messages of the same type are coalesced.
+const POD_MAILBOX_CAPACITY: u32 = 16;
 
 pub struct AgentActor {
-    host: Host,
+    deps: AgentDependencies,
     system: ActorSystem,
     name: String,
-    session: Arc<dyn Session>,
-    network: Arc<dyn NetworkFeed>,
-    machine: Arc<Machine>,
-    health: Health,
-    upkeep: Upkeep,
-    /// By uid.
-    pods: BTreeMap<String, Running>,
-    /// Pods whose name is still taken by one before them, by (namespace, name).
-    queued: BTreeMap<(String, String), ObjectChange>,
-    doubts: doubts::Doubts,
-    /// Every pod of this node as the API last sent it, by uid: what the kubelet's API lists.
-    objects: BTreeMap<String, Bytes>,
-    feeds: BTreeMap<Feed, FeedState>,
+    session: Arc<dyn SessionClient>,
+    network: Arc<dyn NetworkWatchSink>,
+    machine_info: Arc<MachineInfo>,
+    node_state: NodeState,
+    housekeeping: Housekeeping,
+    /// Pods that have an actor, by UID.
+    pods: BTreeMap<String, PodEntry>,
+    /// Pods that wait for an older pod with the same name to be removed, by (namespace, name).
+    waiting_for_name: BTreeMap<(String, String), ObjectChange>,
+    pending_admission: pending_admission::PendingAdmission,
+    /// The latest JSON of every pod on this node, by UID. The kubelet API lists these.
+    pod_objects: BTreeMap<String, Bytes>,
+    watches: BTreeMap<NodeWatchKind, NodeWatchState>,
     registered: bool,
-    /// Why it is not, when that was tried last.
-    unregistered: Option<String>,
-    /// What the API took last.
-    node_status: Value,
-    is_publishing: bool,
-    /// The API may hold another status than that.
-    is_overwritten: bool,
-    /// Of the node's object, as its feed last had it.
+    /// Why the last registration attempt failed.
+    registration_error: Option<String>,
+    /// The last node status that the API server accepted.
+    reported_status: Value,
+    is_status_write_in_flight: bool,
+    /// Whether the API server may hold a different status than `reported_status`.
+    needs_status_resend: bool,
+    /// The UID of the Node object, as last seen in the Node watch.
     node_uid: String,
-    /// When the API was told last that this node is not lost; and whether it must be told again.
-    said_alive: Option<Duration>,
-    is_given_up: bool,
-    beats: u64,
-    own: Option<ActorRef<AgentActor>>,
+    /// When the status was last re-sent because the node was marked Unknown, and whether another such report is due.
+    last_ready_report: Option<Duration>,
+    needs_ready_report: bool,
+    heartbeat_count: u64,
+    self_ref: Option<ActorRef<AgentActor>>,
 }
 
-struct Running {
+struct PodEntry {
     key: (String, String),
     actor: ActorRef<PodActor>,
     pod: Arc<Pod>,
     status: Value,
 }
 
-/// The feeds of a node. Pods wait for their policies, so these come first; the others only serve pods.
-const FEEDS: [Feed; 6] =
-    [Feed::Policies, Feed::Pods, Feed::Services, Feed::EndpointSlices, Feed::Nodes, Feed::Volumes];
+/// The watches that a node keeps open. NetworkPolicies come first because pods wait for them. The watches after Pods
+/// only provide supporting data for running pods.
+const WATCH_KINDS: [NodeWatchKind; 6] = [
+    NodeWatchKind::Policies,
+    NodeWatchKind::Pods,
+    NodeWatchKind::Services,
+    NodeWatchKind::EndpointSlices,
+    NodeWatchKind::Nodes,
+    NodeWatchKind::Volumes,
+];
 
 impl AgentActor {
-    /// `name` is the actor's own.
+    /// `name` is the actor's name.
     pub fn new(
-        host: Host,
+        deps: AgentDependencies,
         (system, name): (ActorSystem, String),
-        session: Arc<dyn Session>,
-        network: Arc<dyn NetworkFeed>,
-        machine: Arc<Machine>,
+        session: Arc<dyn SessionClient>,
+        network: Arc<dyn NetworkWatchSink>,
+        machine_info: Arc<MachineInfo>,
     ) -> Self {
-        let n_reserved_cpus = host.care.n_reserved_cpus();
+        let n_reserved_cpus = deps.kubelet_config.n_reserved_cpus();
         Self {
-            host,
+            deps,
             system,
             name,
             session,
             network,
-            machine,
-            health: Health {
-                not_ready: Some("the pod network is not set up yet".to_owned()),
+            machine_info,
+            node_state: NodeState {
+                not_ready_reason: Some("the pod network is not set up yet".to_owned()),
                 n_reserved_cpus,
-                ..Health::default()
+                ..NodeState::default()
             },
-            upkeep: Upkeep::default(),
+            housekeeping: Housekeeping::default(),
             pods: BTreeMap::new(),
-            queued: BTreeMap::new(),
-            doubts: doubts::Doubts::default(),
-            objects: BTreeMap::new(),
-            feeds: BTreeMap::new(),
+            waiting_for_name: BTreeMap::new(),
+            pending_admission: pending_admission::PendingAdmission::default(),
+            pod_objects: BTreeMap::new(),
+            watches: BTreeMap::new(),
             registered: false,
-            unregistered: None,
-            node_status: Value::Null,
-            is_publishing: false,
-            is_overwritten: false,
+            registration_error: None,
+            reported_status: Value::Null,
+            is_status_write_in_flight: false,
+            needs_status_resend: false,
             node_uid: String::new(),
-            said_alive: None,
-            is_given_up: false,
-            beats: 0,
-            own: None,
+            last_ready_report: None,
+            needs_ready_report: false,
+            heartbeat_count: 0,
+            self_ref: None,
         }
     }
 
@@ -156,137 +167,154 @@ impl AgentActor {
         }
     }
 
-    fn call(
+    fn call_api(
         &self,
         verb: ApiVerb,
         target: ApiTarget,
         body: &Value,
-    ) -> impl Future<Output = Result<ApiReply, Unanswered>> + use<> {
+    ) -> impl Future<Output = Result<ApiReply, NoResponseError>> + use<> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let call = CallApi { verb, target, options: vec![], body: body.into() };
-        let control = self.host.control.clone();
-        async move { control.call(call).await }
+        let request = CallApi { verb, target, options: vec![], body: body.into() };
+        let control_plane = self.deps.control_plane.clone();
+        async move { control_plane.call(request).await }
     }
 
-    /// Creates the Node object, or finds it; then its status is sent and the feeds begin.
+    /// Creates the Node object unless it exists, then reports its status and starts the watches.
     fn register(&mut self, ctx: &mut Context<Self>) {
-        let name = self.host.config.node_name.clone();
-        let object = node_object::node(&name, &self.machine, &self.health, self.host.env.wall());
-        let created = self.call(ApiVerb::Create, self.node_target(None, None), &object);
+        let name = self.deps.config.node_name.clone();
+        let object = node_object::initial_node(
+            &name,
+            &self.machine_info,
+            &self.node_state,
+            self.deps.env.wall(),
+        );
+        let created = self.call_api(ApiVerb::Create, self.node_target(None, None), &object);
         ctx.spawn(created.into_actor(self).map(|reply, actor, ctx| match reply {
             Ok(reply) if reply.code < 300 || reply.code == 409 => {
-                (actor.registered, actor.unregistered) = (true, None);
-                actor.beat(ctx);
-                actor.relabel(ctx);
-                actor.follow_all(ctx);
+                (actor.registered, actor.registration_error) = (true, None);
+                actor.send_heartbeat(ctx);
+                actor.update_node_metadata(ctx);
+                actor.start_all_watches(ctx);
             }
             other => {
-                let why = match other {
-                    Ok(reply) => refusal(reply.code, &reply.body),
+                let reason = match other {
+                    Ok(reply) => ApiCallError::rejected(reply.code, &reply.body).to_string(),
                     Err(error) => error.to_string(),
                 };
-                if actor.unregistered.as_ref() != Some(&why) {
-                    tracing::warn!(why, "the node could not be registered yet; tried again");
+                if actor.registration_error.as_ref() != Some(&reason) {
+                    tracing::warn!(reason, "failed to register the node; will retry");
                 }
-                actor.unregistered = Some(why);
-                ctx.run_later(AGAIN, |actor, ctx| actor.register(ctx));
+                actor.registration_error = Some(reason);
+                ctx.run_later(RETRY_DELAY, |actor, ctx| actor.register(ctx));
             }
         }));
     }
 
-    fn beat(&mut self, ctx: &mut Context<Self>) {
-        self.beats += 1;
-        let beat = Heartbeat { at: self.host.env.wall(), sequence: self.beats };
+    fn send_heartbeat(&mut self, ctx: &mut Context<Self>) {
+        self.heartbeat_count += 1;
+        let heartbeat = Heartbeat { at: self.deps.env.wall(), sequence: self.heartbeat_count };
         let session = self.session.clone();
-        let sent = async move { session.beat(beat).await };
+        let sent = async move { session.send_heartbeat(heartbeat).await };
         ctx.spawn(sent.into_actor(self));
     }
 
-    /// A node that was here before may have another kernel or host name now.
-    fn relabel(&mut self, ctx: &mut Context<Self>) {
-        let name = self.host.config.node_name.clone();
-        let metadata = node_object::renewed(&self.machine, &self.host.volumes.folders());
+    /// Updates the node's labels and annotations, because its kernel or hostname may have changed since it was
+    /// registered.
+    fn update_node_metadata(&mut self, ctx: &mut Context<Self>) {
+        let name = self.deps.config.node_name.clone();
+        let metadata =
+            node_object::metadata_patch(&self.machine_info, &self.deps.volumes.local_volumes_dir());
         let patch = json!({ "metadata": metadata });
         let patched =
-            self.call(ApiVerb::StrategicPatch, self.node_target(None, Some(&name)), &patch);
+            self.call_api(ApiVerb::StrategicPatch, self.node_target(None, Some(&name)), &patch);
         ctx.spawn(patched.into_actor(self).map(|reply, actor, ctx| {
-            // Without it nobody knows where its folders are, and no claim gets one here.
+            // Without this patch the node's local volume directory is unknown, and no PVC can be provisioned here.
             if !reply.is_ok_and(|it| it.code < 500 && it.code != 409) {
-                ctx.run_later(AGAIN, |actor, ctx| actor.relabel(ctx));
+                ctx.run_later(RETRY_DELAY, |actor, ctx| actor.update_node_metadata(ctx));
             }
-            actor.publish(ctx);
+            actor.report_node_status(ctx);
         }));
     }
 
-    /// What carries this host's address follows when that is another one.
-    fn look_at_addresses(&mut self, ctx: &mut Context<Self>) {
-        if !self.host.addresses.look_again() {
+    /// Updates the node status and the pods if this host's addresses have changed.
+    fn sync_node_addresses(&mut self, ctx: &mut Context<Self>) {
+        if !self.deps.addresses.refresh() {
             return;
         }
-        let addresses = self.host.addresses.now();
-        tracing::info!(?addresses, "this host is known by other addresses than before");
-        self.machine = Arc::new(Machine { addresses, ..(*self.machine).clone() });
-        self.publish(ctx);
+        let addresses = self.deps.addresses.get();
+        tracing::info!(?addresses, "the host's addresses changed");
+        self.machine_info = Arc::new(MachineInfo { addresses, ..(*self.machine_info).clone() });
+        self.report_node_status(ctx);
         let pods: Vec<ActorRef<PodActor>> = self.pods.values().map(|it| it.actor.clone()).collect();
         for actor in pods {
-            actor.tell_from(self, ctx, LookAgain);
+            actor.tell_from(self, ctx, SyncPod);
         }
     }
 
-    fn follow(&mut self, feed: Feed, ctx: &mut Context<Self>) {
-        let now = self.host.env.monotonic();
-        let (nth, resume) = self.feeds.entry(feed).or_default().ask(now);
+    fn start_watch(&mut self, watch_kind: NodeWatchKind, ctx: &mut Context<Self>) {
+        let now = self.deps.env.monotonic();
+        let (request_id, resume) = self.watches.entry(watch_kind).or_default().begin_request(now);
         let session = self.session.clone();
-        let asked = async move { session.follow(Follow { feed, resume }).await };
-        ctx.spawn(asked.into_actor(self).map(move |answer, _, ctx| {
-            if matches!(answer, Ok(Following::Resumed | Following::Anew)) {
+        let request =
+            async move { session.start_watch(StartNodeWatch { watch: watch_kind, resume }).await };
+        ctx.spawn(request.into_actor(self).map(move |response, _, ctx| {
+            if matches!(response, Ok(StartNodeWatchReply::Resumed | StartNodeWatchReply::Relist)) {
                 return;
             }
-            ctx.run_later(AGAIN, move |actor, ctx| {
-                if actor.feeds.get(&feed).is_some_and(|it| it.is_latest(nth)) {
-                    actor.follow(feed, ctx);
+            ctx.run_later(RETRY_DELAY, move |actor, ctx| {
+                if actor.watches.get(&watch_kind).is_some_and(|it| it.is_latest(request_id)) {
+                    actor.start_watch(watch_kind, ctx);
                 }
             });
         }));
     }
 
-    fn follow_all(&mut self, ctx: &mut Context<Self>) {
-        for feed in FEEDS {
-            self.follow(feed, ctx);
+    fn start_all_watches(&mut self, ctx: &mut Context<Self>) {
+        for watch_kind in WATCH_KINDS {
+            self.start_watch(watch_kind, ctx);
         }
     }
 
-    /// Whoever broke off a feed may not have been able to say so.
-    fn follow_silent(&mut self, ctx: &mut Context<Self>) {
-        let now = self.host.env.monotonic();
-        let silent: Vec<Feed> =
-            self.feeds.iter().filter(|(_, it)| it.is_silent(now)).map(|(feed, _)| *feed).collect();
-        for feed in silent {
-            self.follow(feed, ctx);
+    /// Restarts idle watches, because a watch can break without notice.
+    fn restart_idle_watches(&mut self, ctx: &mut Context<Self>) {
+        let now = self.deps.env.monotonic();
+        let idle: Vec<NodeWatchKind> = self
+            .watches
+            .iter()
+            .filter(|(_, it)| it.is_idle(now))
+            .map(|(watch_kind, _)| *watch_kind)
+            .collect();
+        for watch_kind in idle {
+            self.start_watch(watch_kind, ctx);
         }
     }
 
     fn pod_changed(&mut self, change: ObjectChange, ctx: &mut Context<Self>) {
         let uid = change.uid.as_str().to_owned();
         let Some(json) = &change.object else {
-            self.objects.remove(&uid);
-            return self.pod_gone(&change, ctx);
+            self.pod_objects.remove(&uid);
+            return self.pod_deleted(&change, ctx);
         };
-        self.objects.insert(uid.clone(), json.clone());
+        self.pod_objects.insert(uid.clone(), json.clone());
         let status = status_of(json);
         match spec::parse(json) {
-            Ok(pod) => self.pod_wanted(change.clone(), Arc::new(pod), status, ctx),
-            Err(why) if !self.pods.contains_key(&uid) => {
-                let doom =
-                    Doom { reason: "PodFeatureUnsupported".to_owned(), message: why.to_string() };
-                self.refuse(&change, &status, &doom, ctx);
+            Ok(pod) => self.add_or_update_pod(change.clone(), Arc::new(pod), status, ctx),
+            Err(reason) if !self.pods.contains_key(&uid) => {
+                let rejection = TerminationReason {
+                    reason: "PodFeatureUnsupported".to_owned(),
+                    message: reason.to_string(),
+                };
+                self.reject_pod(&change, &status, &rejection, ctx);
             }
-            // A running pod whose spec became unreadable goes on as it is.
-            Err(why) => self.system.note(key_of(&change), format!("an update is ignored: {why}")),
+            // A running pod whose spec can no longer be parsed keeps running unchanged.
+            Err(reason) => self.system.record_trace_event(
+                pod_trace_key(&change),
+                format!("ignoring invalid pod update: {reason}"),
+            ),
         }
     }
 
-    fn pod_wanted(
+    fn add_or_update_pod(
         &mut self,
         change: ObjectChange,
         pod: Arc<Pod>,
@@ -295,95 +323,105 @@ impl AgentActor {
     ) {
         let uid = pod.metadata.uid.clone();
         if self.pods.contains_key(&uid) {
-            let pod = self.allocated(pod, &status);
-            if let Some(running) = self.pods.get_mut(&uid) {
-                (running.pod, running.status) = (pod.clone(), status.clone());
-                running.actor.clone().tell_from(self, ctx, PodWanted { pod, status });
+            let pod = self.with_allocated_resources(pod, &status);
+            if let Some(entry) = self.pods.get_mut(&uid) {
+                (entry.pod, entry.status) = (pod.clone(), status.clone());
+                entry.actor.clone().tell_from(self, ctx, UpdatePod { pod, status });
             }
-            return self.allocate_again(ctx);
+            return self.retry_pending_resizes(ctx);
         }
-        if has_ended(&status) && pod.metadata.deletion_timestamp.is_none() {
-            return; // Ended before this agent began, or refused; only its deletion concerns us.
+        if is_terminal(&status) && pod.metadata.deletion_timestamp.is_none() {
+            return; // The pod was rejected or terminated before this agent started; only its deletion matters.
         }
         let key = (change.namespace.clone(), change.name.clone());
         if self.pods.values().any(|it| it.key == key) {
-            self.queued.insert(key, change);
+            self.waiting_for_name.insert(key, change);
             return;
         }
         let started = status["startTime"].is_string();
-        let is_bearable = match self.upkeep.manifests.has(&pod) {
-            _ if self.upkeep.is_going_down => Err(crate::shutdown::not_admitted()),
+        let node_admission = match self.housekeeping.static_pods.contains(&pod) {
+            _ if self.housekeeping.is_shutting_down => Err(shutdown_rejection()),
             true => Ok(()),
-            false => self.upkeep.pressure.admit(&pod),
+            false => self.housekeeping.pressure.admit(&pod),
         };
-        // A pod that was taken once is not refused by a later life of this agent.
-        let admitted =
-            is_bearable.and_then(|()| admit(&pod, &self.others(&uid), self.allocatable()));
-        if !started && let Err(doom) = admitted {
-            return self.refuse(&change, &status, &doom, ctx);
+        // A pod that was admitted once is not rejected after an agent restart.
+        let admitted = node_admission
+            .and_then(|()| admit(&pod, &self.other_active_pods(&uid), self.allocatable()))
+            .and_then(|()| {
+                kactor_pod::apparmor::admit(&pod, || self.deps.driver.enforces_apparmor())
+            });
+        if !started && let Err(rejection) = admitted {
+            return self.reject_pod(&change, &status, &rejection, ctx);
         }
-        if !started && pod.metadata.deletion_timestamp.is_none() && self.doubts(&change, ctx) {
+        if !started
+            && pod.metadata.deletion_timestamp.is_none()
+            && self.defer_admission(&change, ctx)
+        {
             return;
         }
-        let pod = if started { self.allocated(pod, &status) } else { pod };
-        self.start(key, pod, status);
+        let pod = if started { self.with_allocated_resources(pod, &status) } else { pod };
+        self.start_pod_actor(key, pod, status);
     }
 
-    fn start(&mut self, key: (String, String), pod: Arc<Pod>, status: Value) {
-        let Some(own) = self.own.clone() else { return };
+    fn start_pod_actor(&mut self, key: (String, String), pod: Arc<Pod>, status: Value) {
+        let Some(self_ref) = self.self_ref.clone() else { return };
         let uid = pod.metadata.uid.clone();
-        let (host, system) = (self.host.clone(), self.system.clone());
-        let ended = own.tells::<PodEnded>();
-        let wanted = PodWanted { pod: pod.clone(), status: status.clone() };
-        let row = Child::new(format!("pod/{}/{}", key.0, key.1), Lane::Node)
-            .under(own.address().name.as_str().to_owned())
-            .mailbox(POD_MAILBOX)
-            .restart(Restart::THEN_GIVE_UP);
-        let make =
-            move || PodActor::new(host.clone(), system.clone(), ended.clone(), wanted.clone());
-        match self.system.start(row, make) {
-            Ok(actor) => drop(self.pods.insert(uid, Running { key, actor, pod, status })),
+        let (deps, system) = (self.deps.clone(), self.system.clone());
+        let on_finished = self_ref.recipient::<PodFinished>();
+        let update = UpdatePod { pod: pod.clone(), status: status.clone() };
+        let child = ChildSpec::new(format!("pod/{}/{}", key.0, key.1), Executor::Node)
+            .with_parent(self_ref.address().name.as_str().to_owned())
+            .with_mailbox_capacity(POD_MAILBOX_CAPACITY)
+            .restart(RestartPolicy::NON_ESSENTIAL);
+        let factory = move || {
+            PodActor::new(deps.clone(), system.clone(), on_finished.clone(), update.clone())
+        };
+        match self.system.start(child, factory) {
+            Ok(actor) => drop(self.pods.insert(uid, PodEntry { key, actor, pod, status })),
             Err(error) => {
-                tracing::error!(%error, "a pod's actor could not be started; tried again with its next change")
+                tracing::error!(
+                    error = %ErrorChain(&error),
+                    "failed to start pod actor; will retry when the pod next changes"
+                )
             }
         }
     }
 
-    /// The object is gone although this node did not give it up: what runs of it ends at once.
-    fn pod_gone(&mut self, change: &ObjectChange, ctx: &mut Context<Self>) {
+    /// The pod was deleted without this node's confirmation, so its containers are killed immediately.
+    fn pod_deleted(&mut self, change: &ObjectChange, ctx: &mut Context<Self>) {
         let key = (change.namespace.clone(), change.name.clone());
-        if self.queued.get(&key).is_some_and(|it| it.uid == change.uid) {
-            self.queued.remove(&key);
+        if self.waiting_for_name.get(&key).is_some_and(|it| it.uid == change.uid) {
+            self.waiting_for_name.remove(&key);
         }
-        if let Some(running) = self.pods.get(change.uid.as_str()) {
-            let mut pod = (*running.pod).clone();
-            pod.metadata.deletion_timestamp = Some(self.host.env.wall().to_string());
+        if let Some(entry) = self.pods.get(change.uid.as_str()) {
+            let mut pod = (*entry.pod).clone();
+            pod.metadata.deletion_timestamp = Some(self.deps.env.wall().to_string());
             pod.metadata.deletion_grace_period_seconds = Some(0);
-            let letter = PodWanted { pod: Arc::new(pod), status: running.status.clone() };
-            running.actor.clone().tell_from(self, ctx, letter);
+            let update = UpdatePod { pod: Arc::new(pod), status: entry.status.clone() };
+            entry.actor.clone().tell_from(self, ctx, update);
         } else {
-            // A pod that had ended before this agent began has nothing else here.
+            // Only the logs remain of a pod that terminated before this agent started.
             let pod = Metadata {
                 namespace: change.namespace.clone(),
                 name: change.name.clone(),
                 uid: change.uid.as_str().to_owned(),
                 ..Metadata::default()
             };
-            let logs = PodLogs::of(&self.host);
-            ctx.spawn(async move { logs.forget(&pod).await }.into_actor(self));
+            let logs = self.deps.logs();
+            ctx.spawn(async move { logs.remove_pod(&pod).await }.into_actor(self));
         }
     }
 
-    fn refuse(
+    fn reject_pod(
         &mut self,
         change: &ObjectChange,
         status: &Value,
-        doom: &Doom,
+        rejection: &TerminationReason,
         ctx: &mut Context<Self>,
     ) {
-        self.system.note(
-            key_of(change),
-            format!("refused by the node: {}: {}", doom.reason, doom.message),
+        self.system.record_trace_event(
+            pod_trace_key(change),
+            format!("rejected by the node: {}: {}", rejection.reason, rejection.message),
         );
         if status["phase"] == "Failed" {
             return;
@@ -395,68 +433,74 @@ impl AgentActor {
         };
         let object: Option<Value> =
             change.object.as_deref().and_then(|it| serde_json::from_slice(it).ok());
-        let generation = object.as_ref().map_or(0, kactor_objects::meta::generation);
+        let generation = object.as_ref().map_or(0, kactor_model::meta::generation);
         let body = json!({
             "metadata": { "uid": change.uid.as_str() },
             "status": {
-                "phase": "Failed", "reason": doom.reason, "message": doom.message,
+                "phase": "Failed", "reason": rejection.reason, "message": rejection.message,
                 "observedGeneration": generation,
-                "startTime": self.host.env.wall().to_string(),
+                "startTime": self.deps.env.wall().to_string(),
             },
         });
-        let sent = self.call(ApiVerb::StrategicPatch, target, &body);
-        let env = &self.host.env;
-        let said = (env.wall(), env.random_u64());
-        let event = refusal_event(change, doom, &self.host.config.node_name, said);
+        let status_patched = self.call_api(ApiVerb::StrategicPatch, target, &body);
+        let env = &self.deps.env;
+        let time_and_suffix = (env.wall(), env.random_u64());
+        let event =
+            rejection_event(change, rejection, &self.deps.config.node_name, time_and_suffix);
         let target = ApiTarget {
             resource: "events".to_owned(),
             namespace: Some(change.namespace.clone()),
             ..self.node_target(None, None)
         };
-        let told = self.call(ApiVerb::Create, target, &event);
-        ctx.spawn(async move { (sent.await, told.await) }.into_actor(self).map(|_, _, _| ()));
+        let event_created = self.call_api(ApiVerb::Create, target, &event);
+        ctx.spawn(
+            async move { (status_patched.await, event_created.await) }
+                .into_actor(self)
+                .map(|_, _, _| ()),
+        );
     }
 
-    /// The API holds this node for lost: it is told otherwise, at once but not more often than the node speaks anyway, or a
-    /// control plane that sees it otherwise would be answered in a circle.
-    fn say_alive(&mut self) {
-        let now = self.host.env.monotonic();
-        if self.said_alive.is_none_or(|it| now >= it + HEARTBEAT_EVERY) {
-            (self.said_alive, self.is_given_up) = (Some(now), false);
-            (self.node_status, self.is_overwritten) = (Value::Null, true);
+    /// Re-sends the status because the node has been marked Unknown. The status is sent immediately, but at most once
+    /// per heartbeat interval, to avoid a write loop with a control plane that keeps marking the node.
+    fn force_status_report(&mut self) {
+        let now = self.deps.env.monotonic();
+        if self.last_ready_report.is_none_or(|it| now >= it + HEARTBEAT_INTERVAL) {
+            (self.last_ready_report, self.needs_ready_report) = (Some(now), false);
+            (self.reported_status, self.needs_status_resend) = (Value::Null, true);
         } else {
-            self.is_given_up = true;
+            self.needs_ready_report = true;
         }
     }
 
-    fn object_changed(&mut self, feed: Feed, change: &ObjectChange) {
+    fn object_changed(&mut self, watch_kind: NodeWatchKind, change: &ObjectChange) {
         let object: Option<Value> =
             change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
-        let is_own = feed == Feed::Nodes && change.name == self.host.config.node_name;
-        if let (true, Some(node)) = (is_own, &object) {
-            self.doubts.place = Some(Place::of(node));
+        let is_this_node =
+            watch_kind == NodeWatchKind::Nodes && change.name == self.deps.config.node_name;
+        if let (true, Some(node)) = (is_this_node, &object) {
+            self.pending_admission.constraints = Some(NodeConstraints::from_node(node));
             if let Some(cidrs) = node_object::pod_cidrs(node) {
                 self.set_up_network(&cidrs);
             }
             if self.node_uid != change.uid.as_str() {
                 self.node_uid = change.uid.as_str().to_owned();
-                // What went with the object before it is missed at once.
-                if let Some(storage) = self.host.volumes.storage() {
-                    storage.show_again();
+                // Objects owned by the previous Node were deleted with it, so republish them immediately.
+                if let Some(storage) = self.deps.volumes.csi() {
+                    storage.republish_state();
                 }
             }
-            if node_object::is_given_up(node) {
-                self.say_alive();
+            if node_object::is_marked_unknown(node) {
+                self.force_status_report();
             }
-            if node_object::is_blanked(node, &self.machine) {
-                self.is_overwritten = true;
+            if node_object::is_node_info_cleared(node, &self.machine_info) {
+                self.needs_status_resend = true;
             }
         }
-        self.network.changed(feed, &change.namespace, &change.name, object.as_ref());
+        self.network.object_changed(watch_kind, &change.namespace, &change.name, object.as_ref());
     }
 }
 
-fn key_of(change: &ObjectChange) -> String {
+fn pod_trace_key(change: &ObjectChange) -> String {
     format!("//pods/{}/{}", change.namespace, change.name)
 }
 
@@ -469,65 +513,37 @@ impl Actor for AgentActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.own = self.system.find::<AgentActor>(&self.name);
-        self.follow_devices(ctx);
+        self.self_ref = self.system.find::<AgentActor>(&self.name);
+        self.watch_devices(ctx);
         self.register(ctx);
-        ctx.run_interval(HEARTBEAT_EVERY, |actor, ctx| {
-            actor.look_at_addresses(ctx);
-            actor.look_at_network(ctx);
-            actor.share_processors(ctx);
+        ctx.run_interval(HEARTBEAT_INTERVAL, |actor, ctx| {
+            actor.sync_node_addresses(ctx);
+            actor.check_network(ctx);
+            actor.reconcile_cpusets(ctx);
+            actor.update_qos_cgroups(ctx);
             if actor.registered {
-                actor.beat(ctx);
-                actor.follow_silent(ctx);
+                actor.send_heartbeat(ctx);
+                actor.restart_idle_watches(ctx);
             }
-            if std::mem::take(&mut actor.is_given_up) {
-                actor.say_alive();
-                actor.publish(ctx);
+            if std::mem::take(&mut actor.needs_ready_report) {
+                actor.force_status_report();
+                actor.report_node_status(ctx);
             }
         });
-        ctx.run_interval(STATUS_EVERY, |actor, ctx| actor.publish(ctx));
-        self.look_at_host(ctx);
-        self.look_at_driver(ctx);
-        ctx.run_interval(IMAGES_EVERY, |actor, ctx| actor.look_at_driver(ctx));
-        let mut events = self.host.driver.events();
-        let own = self.own.clone();
-        let forward = async move {
-            while let (Some(event), Some(own)) = (events.next().await, &own) {
-                if own.tell(DriverNews(event)).await.is_err() {
+        ctx.run_interval(STATUS_REPORT_INTERVAL, |actor, ctx| actor.report_node_status(ctx));
+        self.check_pressure(ctx);
+        self.poll_runtime(ctx);
+        ctx.run_interval(RUNTIME_POLL_INTERVAL, |actor, ctx| actor.poll_runtime(ctx));
+        let mut events = self.deps.driver.events();
+        let self_ref = self.self_ref.clone();
+        let forward_events = async move {
+            while let (Some(event), Some(self_ref)) = (events.next().await, &self_ref) {
+                if self_ref.tell(RuntimeEvent(event)).await.is_err() {
                     return;
                 }
             }
         };
-        ctx.spawn(forward.into_actor(self));
-    }
-}
-
-/// The driver's event, as a letter.
-struct DriverNews(DriverEvent);
-
-impl Letter for DriverNews {
-    type Reply = ();
-    const NAME: &'static str = "DriverNews";
-}
-
-impl Handler<Tell<DriverNews>> for AgentActor {
-    type Result = ();
-
-    fn handle(&mut self, tell: Tell<DriverNews>, ctx: &mut Context<Self>) {
-        let of = match tell.body.0 {
-            DriverEvent::ContainerStarted(id) | DriverEvent::ContainerExited(id) => {
-                Some(id.sandbox)
-            }
-            DriverEvent::SandboxLost(id) => Some(id),
-            DriverEvent::Resync => None,
-        };
-        let wake: Vec<ActorRef<PodActor>> = match of {
-            Some(id) => self.pods.get(&id.0).map(|it| it.actor.clone()).into_iter().collect(),
-            None => self.pods.values().map(|it| it.actor.clone()).collect(),
-        };
-        for actor in wake {
-            actor.tell_from(self, ctx, LookAgain);
-        }
+        ctx.spawn(forward_events.into_actor(self));
     }
 }
 
@@ -535,105 +551,119 @@ impl Handler<Ask<ObjectsChanged>> for AgentActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<ObjectsChanged>, ctx: &mut Context<Self>) {
-        let from = match &ask.trail.from {
-            Origin::Local(_) => None,
-            Origin::Peer { host, .. } => Some(host),
+        let sender_host = match &ask.trace_context.from {
+            MessageOrigin::Local(_) => None,
+            MessageOrigin::Peer { host, .. } => Some(host),
         };
-        if from != self.session.host().as_ref() {
-            return; // A session that this node left: unanswered, its feed ends.
+        if sender_host != self.session.host().as_ref() {
+            return; // The batch is from a previous session. Dropping the request without a reply makes the sender stop that watch.
         }
         let batch = ask.body;
-        remark(format!("{:?} {:?}: {} changes", batch.feed, batch.begin, batch.changes.len()));
-        self.feed_went_on(batch, ctx);
+        annotate(format!("{:?} {:?}: {} changes", batch.watch, batch.kind, batch.changes.len()));
+        self.apply_watch_batch(batch, ctx);
         ask.reply.reply(());
     }
 }
 
 impl AgentActor {
-    fn feed_went_on(&mut self, batch: ObjectsChanged, ctx: &mut Context<Self>) {
-        let step =
-            self.feeds.entry(batch.feed).or_default().take(&batch, self.host.env.monotonic());
-        let ObjectsChanged { feed, changes, .. } = batch;
-        match &step {
-            Step::Refused => {
-                tracing::debug!(?feed, "a change older than what this node holds was refused");
+    fn apply_watch_batch(&mut self, batch: ObjectsChanged, ctx: &mut Context<Self>) {
+        let outcome =
+            self.watches.entry(batch.watch).or_default().apply(&batch, self.deps.env.monotonic());
+        let ObjectsChanged { watch: watch_kind, changes, .. } = batch;
+        match &outcome {
+            BatchOutcome::Rejected => {
+                tracing::debug!(
+                    ?watch_kind,
+                    "rejected a watch batch older than the node's current position"
+                );
                 return;
             }
-            Step::Stale => {
-                tracing::warn!(?feed, "a feed began at a state older than what this node holds");
-                return self.follow(feed, ctx);
+            BatchOutcome::StaleList => {
+                tracing::warn!(
+                    ?watch_kind,
+                    "watch relisted at a revision older than the node's current position; restarting the watch"
+                );
+                return self.start_watch(watch_kind, ctx);
             }
-            Step::Taken { begins: true } if feed != Feed::Pods => self.network.begin(feed),
+            BatchOutcome::Accepted { starts_relist: true } if watch_kind != NodeWatchKind::Pods => {
+                self.network.begin_relist(watch_kind)
+            }
             _ => {}
         }
-        let is_own = |it: &ObjectChange| it.name == self.host.config.node_name;
-        let concerns_itself = feed == Feed::Nodes
-            && (matches!(step, Step::Complete { .. }) || changes.iter().any(is_own));
+        let is_this_node = |it: &ObjectChange| it.name == self.deps.config.node_name;
+        let affects_this_node = watch_kind == NodeWatchKind::Nodes
+            && (matches!(outcome, BatchOutcome::Complete { .. })
+                || changes.iter().any(is_this_node));
         for change in changes {
-            match feed {
-                Feed::Pods => self.pod_changed(change, ctx),
-                Feed::Volumes => {
-                    ctx.spawn(folders::follow(self.host.clone(), change).into_actor(self));
+            match watch_kind {
+                NodeWatchKind::Pods => self.pod_changed(change, ctx),
+                NodeWatchKind::Volumes => {
+                    ctx.spawn(
+                        local_volumes::handle_volume_change(self.deps.volume_context(), change)
+                            .into_actor(self),
+                    );
                 }
                 other => self.object_changed(other, &change),
             }
         }
-        match (feed, step) {
-            (Feed::Pods, Step::Complete { named }) => self.remove_orphans(named, ctx),
-            (other, Step::Complete { .. }) => self.network.complete(other),
+        match (watch_kind, outcome) {
+            (NodeWatchKind::Pods, BatchOutcome::Complete { listed }) => {
+                self.remove_orphans(listed, ctx)
+            }
+            (other, BatchOutcome::Complete { .. }) => self.network.complete_relist(other),
             _ => {}
         }
-        if feed == Feed::Pods {
-            self.share_processors(ctx);
+        if watch_kind == NodeWatchKind::Pods {
+            self.reconcile_cpusets(ctx);
         }
-        if concerns_itself {
-            self.publish(ctx);
+        if affects_this_node {
+            self.report_node_status(ctx);
         }
     }
 }
 
-impl Handler<Tell<PodEnded>> for AgentActor {
+impl Handler<Tell<PodFinished>> for AgentActor {
     type Result = ();
 
-    fn handle(&mut self, tell: Tell<PodEnded>, ctx: &mut Context<Self>) {
-        let Some(ended) = self.pods.remove(&tell.body.uid) else { return };
-        self.allocate_again(ctx);
-        if let Some(change) = self.queued.remove(&ended.key) {
-            // The name is free once the old actor has stopped.
+    fn handle(&mut self, tell: Tell<PodFinished>, ctx: &mut Context<Self>) {
+        let Some(finished) = self.pods.remove(&tell.body.uid) else { return };
+        self.retry_pending_resizes(ctx);
+        if let Some(change) = self.waiting_for_name.remove(&finished.key) {
+            // The actor name becomes free once the old actor has stopped.
             ctx.run_later(Duration::from_millis(20), move |actor, ctx| {
                 actor.pod_changed(change, ctx);
-                actor.share_processors(ctx);
+                actor.reconcile_cpusets(ctx);
             });
         }
     }
 }
 
-/// Which pods are this node's, as JSON?
+/// Requests the JSON of this node's pods.
 #[derive(Debug, Clone, Copy)]
 pub struct ListPods;
 
-impl Letter for ListPods {
+impl ActorMessage for ListPods {
     type Reply = Vec<Bytes>;
     const NAME: &'static str = "ListPods";
-    const OVERLOAD: Overload = Overload::Shed;
+    const OVERLOAD: OverloadPolicy = OverloadPolicy::Shed;
 }
 
 impl Handler<Ask<ListPods>> for AgentActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<ListPods>, _: &mut Context<Self>) {
-        ask.reply.reply(self.objects.values().cloned().collect());
+        ask.reply.reply(self.pod_objects.values().cloned().collect());
     }
 }
 
-/// The session has another end now (it restarted, or another host has it): every feed is followed again.
+/// The session has a new peer (it restarted or moved to another host), so every watch must be restarted.
 #[derive(Debug, Clone, Copy)]
 pub struct SessionRenewed;
 
-impl Letter for SessionRenewed {
+impl ActorMessage for SessionRenewed {
     type Reply = ();
     const NAME: &'static str = "SessionRenewed";
-    const OVERLOAD: Overload = Overload::Coalesce;
+    const OVERLOAD: OverloadPolicy = OverloadPolicy::Coalesce;
 }
 
 impl Handler<Tell<SessionRenewed>> for AgentActor {
@@ -641,8 +671,8 @@ impl Handler<Tell<SessionRenewed>> for AgentActor {
 
     fn handle(&mut self, _: Tell<SessionRenewed>, ctx: &mut Context<Self>) {
         if self.registered {
-            self.beat(ctx);
-            self.follow_all(ctx);
+            self.send_heartbeat(ctx);
+            self.start_all_watches(ctx);
         }
     }
 }

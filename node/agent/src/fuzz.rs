@@ -1,35 +1,35 @@
-//! What holds for any log and any thresholds: property tests draw some, cargo-fuzz searches for others (`fuzz/`).
+//! Invariants of log printing and eviction threshold parsing, shared by the property tests and cargo-fuzz (`fuzz/`).
 
-use crate::logs::{Printer, Wanted, tail_offset};
-use crate::thresholds::{Amount, hard, reclaim, soft};
+use crate::eviction::thresholds::{ThresholdValue, apply_minimum_reclaim, parse_hard, parse_soft};
+use crate::logs::format::{LogFilter, LogPrinter, tail_offset};
 
-/// A log shows the same however it is cut, and its tail is its end.
+/// Checks that a log prints the same however it is split into chunks, and that its tail is a suffix of the full output.
 pub fn log(data: &[u8]) {
     let (front, back) = data.split_at(data.len() / 2);
-    let whole = shown(&[data]);
-    assert_eq!(shown(&[front, back]), whole);
+    let full = print_chunks(&[data]);
+    assert_eq!(print_chunks(&[front, back]), full);
     for n_lines in [0, 1, 3] {
-        let from = tail_offset(data, n_lines);
-        assert!(whole.ends_with(&shown(&[&data[from..]])), "the last {n_lines} of {data:?}");
+        let start = tail_offset(data, n_lines);
+        assert!(full.ends_with(&print_chunks(&[&data[start..]])), "the last {n_lines} of {data:?}");
     }
 }
 
-fn shown(pieces: &[&[u8]]) -> Vec<u8> {
-    let mut printer = Printer::new(Wanted::default(), None);
-    pieces.iter().flat_map(|it| printer.push(it)).collect()
+fn print_chunks(chunks: &[&[u8]]) -> Vec<u8> {
+    let mut printer = LogPrinter::new(LogFilter::default(), None);
+    chunks.iter().flat_map(|it| printer.push(it)).collect()
 }
 
-/// Thresholds are refused, or each of them can be passed.
+/// Checks that parsing either fails or yields thresholds that can be crossed.
 pub fn thresholds(text: &str) {
-    for it in hard(text).unwrap_or_default() {
-        let can_be_passed = match it.amount {
-            Amount::Units(units) => units > 0,
-            Amount::Percent(percent) => percent > 0.0 && percent < 100.0,
+    for it in parse_hard(text).unwrap_or_default() {
+        let can_be_crossed = match it.amount {
+            ThresholdValue::Units(units) => units > 0,
+            ThresholdValue::Percent(percent) => percent > 0.0 && percent < 100.0,
         };
-        assert!(can_be_passed, "{text}: {it:?}");
+        assert!(can_be_crossed, "{text}: {it:?}");
     }
-    let _ = soft(text, text);
-    let _ = reclaim(&mut [], text);
+    let _ = parse_soft(text, text);
+    let _ = apply_minimum_reclaim(&mut [], text);
 }
 
 #[cfg(test)]
@@ -42,22 +42,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn logs_show_the_same_however_they_are_cut(lines in proptest::collection::vec(LINE, 0..8)) {
+        fn log_output_is_independent_of_chunking(lines in proptest::collection::vec(LINE, 0..8)) {
             super::log(lines.concat().as_bytes());
         }
 
         #[test]
-        fn any_bytes_are_a_log(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn log_accepts_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             super::log(&bytes);
         }
 
         #[test]
-        fn thresholds_are_refused_or_can_be_passed(terms in proptest::collection::vec(THRESHOLD, 0..4)) {
+        fn thresholds_are_rejected_or_can_be_crossed(terms in proptest::collection::vec(THRESHOLD, 0..4)) {
             super::thresholds(&terms.join(","));
         }
 
         #[test]
-        fn any_text_is_thresholds_or_refused(text in "\\PC{0,60}") {
+        fn thresholds_accept_arbitrary_text(text in "\\PC{0,60}") {
             super::thresholds(&text);
         }
     }

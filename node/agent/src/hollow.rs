@@ -1,7 +1,7 @@
-//! A hollow node's ports: no network, no volumes, probes that always succeed.
+//! The backends of a hollow node: no network, no volumes, and probes that always succeed.
 //!
-//! With the hollow driver they make a node whose pods pretend. The pod CIDR goes to the driver, which gives the
-//! pretended addresses.
+//! Together with the hollow driver they form a node with simulated pods. The pod CIDR is passed to the driver, which
+//! assigns the simulated addresses.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,43 +11,43 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::spec::ContainerId;
-use kactor_protocol::node::Feed;
-use kactor_volumes::content::Files;
-use kactor_volumes::plan::Volume;
+use kactor_pod::environment::LinkedService;
+use kactor_pod::probes::ProbeOutcome;
+use kactor_pod::spec::{Container, HttpGetAction, Pod, Probe};
+use kactor_ports::{
+    Duplex, NetworkWatchSink, PodDialer, PodNetworkBackend, PodNetworkError, PortMapping, Prober,
+    ServiceLinkProvider,
+};
+use kactor_protocol::node::NodeWatchKind;
+use kactor_volumes::content::Payload;
+use kactor_volumes::volume_spec::Volume;
 use serde_json::Value;
 
-use crate::environment::LinkedService;
-use crate::perform::LinkedServices;
-use crate::ports::{
-    Duplex, HostPort, NetworkFeed, Plumbing, PlumbingError, PodDialer, Prober, VolumeFailure,
-    VolumeHost,
-};
-use crate::probes::ProbeOutcome;
-use crate::spec::{Container, HttpGetAction, Pod, Probe};
+use crate::volumes::backend::{VolumeBackend, VolumeBackendError};
 
-/// Everything that a hollow node does not have.
-pub struct HollowPorts {
+/// No-op implementations of the network, volume, probe and port-forward traits for a hollow node.
+pub struct HollowBackends {
     driver: Arc<HollowDriver>,
 }
 
-impl HollowPorts {
+impl HollowBackends {
     pub fn new(driver: Arc<HollowDriver>) -> Self {
         Self { driver }
     }
 }
 
 #[async_trait]
-impl Plumbing for HollowPorts {
+impl PodNetworkBackend for HollowBackends {
     async fn attach(
         &self,
         _: &str,
         _: &Path,
-        _: &[HostPort],
-    ) -> Result<Vec<IpAddr>, PlumbingError> {
-        Ok(Vec::new()) // Never asked: hollow sandboxes have no namespace.
+        _: &[PortMapping],
+    ) -> Result<Vec<IpAddr>, PodNetworkError> {
+        Ok(Vec::new()) // Never called: hollow sandboxes have no network namespace.
     }
 
-    async fn detach(&self, _: &str) -> Result<(), PlumbingError> {
+    async fn detach(&self, _: &str) -> Result<(), PodNetworkError> {
         Ok(())
     }
 
@@ -57,25 +57,30 @@ impl Plumbing for HollowPorts {
 }
 
 #[async_trait]
-impl VolumeHost for HollowPorts {
+impl VolumeBackend for HollowBackends {
     async fn mount(
         &self,
         _: &Pod,
         volumes: &[Volume],
-        _: BTreeMap<String, Files>,
+        _: BTreeMap<String, Payload>,
         _: &str,
-    ) -> Result<BTreeMap<String, PathBuf>, VolumeFailure> {
+    ) -> Result<BTreeMap<String, PathBuf>, VolumeBackendError> {
         Ok(volumes
             .iter()
             .map(|it| (it.name.clone(), PathBuf::from("/hollow").join(&it.name)))
             .collect())
     }
 
-    async fn unmount(&self, _: &str) -> Result<(), VolumeFailure> {
+    async fn unmount(&self, _: &str) -> Result<(), VolumeBackendError> {
         Ok(())
     }
 
-    async fn write_file(&self, _: &str, name: &str, _: Vec<u8>) -> Result<PathBuf, VolumeFailure> {
+    async fn write_file(
+        &self,
+        _: &str,
+        name: &str,
+        _: Vec<u8>,
+    ) -> Result<PathBuf, VolumeBackendError> {
         Ok(PathBuf::from("/hollow").join(name))
     }
 
@@ -83,23 +88,23 @@ impl VolumeHost for HollowPorts {
         Vec::new()
     }
 
-    fn folders(&self) -> PathBuf {
+    fn local_volumes_dir(&self) -> PathBuf {
         PathBuf::from("/hollow/volumes")
     }
 }
 
-impl NetworkFeed for HollowPorts {
+impl NetworkWatchSink for HollowBackends {
     fn configure(&self, pod_cidr: &str) -> Result<(), String> {
         self.driver.set_pod_cidr(pod_cidr).map_err(|it| it.to_string())
     }
 
-    fn changed(&self, _: Feed, _: &str, _: &str, _: Option<&Value>) {}
+    fn object_changed(&self, _: NodeWatchKind, _: &str, _: &str, _: Option<&Value>) {}
 
-    fn complete(&self, _: Feed) {}
+    fn complete_relist(&self, _: NodeWatchKind) {}
 }
 
 #[async_trait]
-impl Prober for HollowPorts {
+impl Prober for HollowBackends {
     async fn probe(
         &self,
         _: &ContainerId,
@@ -110,22 +115,27 @@ impl Prober for HollowPorts {
         ProbeOutcome::Success
     }
 
-    async fn hook(&self, _: &Container, _: &HttpGetAction, _: Option<&str>) -> Result<(), String> {
+    async fn run_http_hook(
+        &self,
+        _: &Container,
+        _: &HttpGetAction,
+        _: Option<&str>,
+    ) -> Result<(), String> {
         Ok(())
     }
 }
 
-impl LinkedServices for HollowPorts {
-    fn of(&self, _: &str) -> Vec<LinkedService> {
+impl ServiceLinkProvider for HollowBackends {
+    fn for_namespace(&self, _: &str) -> Vec<LinkedService> {
         Vec::new()
     }
 }
 
 #[async_trait]
-impl PodDialer for HollowPorts {
+impl PodDialer for HollowBackends {
     async fn connect(&self, _: Option<&Path>, port: u16) -> Result<Box<dyn Duplex>, String> {
         Err(format!(
-            "port {port}: the pods of a hollow node only pretend to run and listen nowhere"
+            "port {port}: the pods of a hollow node are simulated and do not listen on any port"
         ))
     }
 }

@@ -1,76 +1,41 @@
-//! The node agent: one state machine per pod, probes, status, the kubelet's API.
+//! The node agent, kactor's kubelet: it registers the node and runs one actor per pod.
 //!
-//! Pure parts first (`spec`, `machine`, `probes`, `environment`, `status`); the shells are `*_actor.rs`.
+//! The decisions about a pod are in `kactor-pod`, and the traits through which the agent reaches the control plane and
+//! the network are in `kactor-ports`. The README shows how the modules depend on each other.
 
-pub mod admission;
+pub mod action;
 pub mod agent_actor;
-pub mod allocation;
-pub mod care;
-pub mod claims;
-pub mod container_spec;
-pub mod cpu_policy;
-pub mod downward;
-pub mod effect;
-mod env_files;
-pub mod environment;
-pub mod event;
-pub mod eviction;
-pub mod feeds;
-pub mod folder_sizes;
-pub mod folders;
+mod api;
+mod dependencies;
+mod eviction;
 pub mod fuzz;
 pub mod hollow;
-mod hooks;
-pub mod host_addresses;
-pub mod host_volumes;
-mod huge_pages;
-mod image_access;
-pub mod image_gc;
-mod image_volumes;
-pub mod limits;
-pub mod log_reader;
-pub mod logs;
-pub mod look;
-pub mod machine;
-pub mod node_object;
-pub mod observe;
-pub mod open_stream;
-pub mod own_conditions;
-pub mod perform;
-mod placement;
+mod images;
+pub mod kubelet_config;
+pub mod lifecycle;
+mod logs;
+mod node;
+pub mod pod_actions;
 pub mod pod_actor;
-pub mod pod_files;
-pub mod pod_link;
-pub mod pod_logs;
-pub mod ports;
-pub mod pressure;
-pub mod probe_counts;
-pub mod probes;
-pub mod processors;
-mod read_only_below;
-pub mod recall;
-mod redefined;
-pub mod references;
-mod resize;
-mod runtime_class;
-pub mod scarce;
+mod prepare_error;
+mod reference_fetcher;
+mod resources;
+pub mod session_client;
 pub mod shutdown;
-pub mod spec;
 pub mod start;
-pub mod static_pods;
-pub mod status;
-pub mod status_patch;
-pub mod stop;
-mod storage_news;
-pub mod streams_actor;
-pub mod sub_paths;
-pub mod sysctls;
-pub mod thresholds;
-pub mod token_cache;
-pub mod told;
-pub mod unenforced;
-pub mod upkeep;
-pub mod uplink;
-pub mod uplink_actor;
+mod streams;
+mod token_cache;
+mod volumes;
 
-pub use kactor_csi::{Amounts, Usage, VolumeUse};
+// The items that a binary or the simulator needs to configure and start a node.
+pub use kactor_pod::{downward, pod_files};
+pub use kactor_ports as ports;
+
+pub use self::dependencies::AgentDependencies;
+pub use self::eviction::{eviction_resource, thresholds};
+pub use self::images::image_gc;
+pub use self::node::node_config::NodeConfig;
+pub use self::node::{host_addresses, node_object};
+pub use self::resources::{cpu_policy, qos_cgroups};
+pub use self::streams::streams_actor;
+pub use self::volumes::host_volumes;

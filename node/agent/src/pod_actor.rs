@@ -1,9 +1,10 @@
-//! One pod's actor: it keeps the picture, asks `machine` what to do, has it performed, and tells the API.
+//! The pod actor, equivalent to the kubelet's pod worker: it holds the observed state, gets actions from the state
+//! machine, runs them, and reports the status.
 //!
-//! Everything that happens — a new spec, an action's end, the driver's hint, a probe, a timer — leads to one step:
-//! look at the driver, take the ended actions in, decide. An ended action frees its subject only together with a
-//! look that began after it, so nothing is begun twice. A new life of this actor starts from the driver's picture, and
-//! from the pod's status where the driver knows nothing any more.
+//! Every trigger (a new spec, a finished action, a runtime event, a probe, a timer) leads to one sync: read the
+//! container runtime's state, apply the outcomes of finished actions, and compute the next actions. A finished action
+//! still counts as in flight until a read that started after it has completed, so no action is started twice. After a
+//! restart, the actor recovers from the runtime's state, and from the pod's status where the runtime has none.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,592 +15,524 @@ use futures::channel::mpsc;
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::ContainerId;
 use kactor_drivers::status::SandboxStatus;
-use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
+use kactor_pod::action_outcome::{ActionOutcome, apply};
+use kactor_pod::event::{EventCorrelator, PodEvent, normal};
+use kactor_pod::image_update::delay_image_restarts;
+use kactor_pod::observe;
+use kactor_pod::probes::ContainerProbes;
+use kactor_pod::references::has_projected_metadata_changed;
+use kactor_pod::spec::Pod;
+use kactor_pod::state_machine::{
+    ActionTarget, ActionUpdate, AttemptState, LifecycleStage, ObservedPod, ObservedSandbox,
+    PodSyncAction, SetupState, compute_pod_actions, is_awaiting_post_start, is_past_deadline,
+    lifecycle_stage,
+};
+use kactor_pod::status::adopt_reason_and_message;
+use kactor_pod::status::conditions::merge_foreign_conditions;
+use kactor_pod::status::recovery::{recover_containers, start_time};
+use kactor_pod::termination::TerminationReason;
+use kactor_protocol::ErrorChain;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
-
-use crate::admission::has_ended;
-use crate::effect::{Effect, apply};
-use crate::event::{EventLog, Send as SendEvent};
-use crate::look::{Looked, look_at};
-use crate::machine::{
-    Action, Correction, Course, Doom, Observed, Progress, Run, Sandbox, Subject, awaits_hook,
-    course, is_past_deadline, next,
-};
-use crate::observe;
-use crate::own_conditions::{merge_foreign_conditions, overwritten};
-use crate::perform::{Happened, Host, Task, normal, perform, refresh};
-use crate::probes::Probes;
-use crate::recall::{recall, taken_on};
-use crate::redefined::leave_alone;
-use crate::references::is_shown_otherwise;
-use crate::spec::Pod;
-use crate::status::{HostFacts, is_of, status, take_over_why};
-use crate::status_patch::status_patch;
-use crate::stop::KillAt;
-use crate::told::Told;
+use serde_json::Value;
+use tracing::{Instrument as _, Span};
 
 use self::evict::Evict;
+use self::reporting::FinalStatus;
+use crate::action::{ActionEventSender, ActionTask, KillDeadline};
+use crate::dependencies::AgentDependencies;
+use crate::eviction::storage_eviction;
+use crate::pod_actions::perform_action;
+use crate::pod_actor::runtime_status::{RuntimeStatus, read_runtime_status};
+use crate::volumes::setup::refresh_volumes;
 
 pub mod evict;
 mod inspection;
+pub mod node_shutdown;
 mod probing;
-pub mod wind_up;
+mod quarantine;
+mod reporting;
+mod runtime_status;
 
-/// How often projected volumes are compared with their objects (kubelet syncFrequency).
-const VOLUMES_AGAIN: Duration = Duration::from_secs(60);
-/// Wait before a status that the API did not take is sent again.
-const STATUS_AGAIN: Duration = Duration::from_secs(2);
-/// After this time a condition of ours that somebody else wrote is written again, if it still stands (the kubelet's status
-/// manager looks every 10 s).
-const RECONCILE_AFTER: Duration = Duration::from_secs(2);
-/// A driver that does not answer is asked again after this time.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+/// How often projected volumes are refreshed (kubelet syncFrequency).
+const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay before retrying after the container runtime failed to respond.
+const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// What the API wants of this pod now. Of several that wait, the newest counts.
+/// The pod's latest spec and status from the API server. Queued updates are coalesced to the newest.
 #[derive(Debug, Clone)]
-pub struct PodWanted {
+pub struct UpdatePod {
     pub pod: Arc<Pod>,
-    /// The object's present `status`.
+    /// The object's current `status`.
     pub status: Value,
 }
 
-impl Letter for PodWanted {
+impl ActorMessage for UpdatePod {
     type Reply = ();
-    const NAME: &'static str = "PodWanted";
-    const OVERLOAD: Overload = Overload::Coalesce;
+    const NAME: &'static str = "UpdatePod";
+    const OVERLOAD: OverloadPolicy = OverloadPolicy::Coalesce;
 }
 
-/// The driver has news of this pod.
+/// Triggers a sync, for example after a container runtime event for this pod.
 #[derive(Debug, Clone, Copy)]
-pub struct LookAgain;
+pub struct SyncPod;
 
-impl Letter for LookAgain {
+impl ActorMessage for SyncPod {
     type Reply = ();
-    const NAME: &'static str = "LookAgain";
-    const OVERLOAD: Overload = Overload::Coalesce;
+    const NAME: &'static str = "SyncPod";
+    const OVERLOAD: OverloadPolicy = OverloadPolicy::Coalesce;
 }
 
-/// Nothing of the pod is left on this node, and the API knows.
+/// The pod has been cleaned up on this node and deleted from the API server.
 #[derive(Debug, Clone)]
-pub struct PodEnded {
+pub struct PodFinished {
     pub uid: String,
 }
 
-impl Letter for PodEnded {
+impl ActorMessage for PodFinished {
     type Reply = ();
-    const NAME: &'static str = "PodEnded";
+    const NAME: &'static str = "PodFinished";
 }
 
 pub struct PodActor {
-    host: Host,
+    deps: AgentDependencies,
     system: ActorSystem,
-    agent: Recipient<PodEnded>,
-    wanted: Option<PodWanted>,
-    seen: Observed,
-    /// By container: the run that the probes belong to, and their state.
-    probes: BTreeMap<String, (ContainerId, Probes)>,
-    /// Actions under way.
-    working: BTreeMap<Subject, SpawnHandle>,
-    /// By container that is being stopped.
-    stops: BTreeMap<String, KillAt>,
-    /// Ended actions that wait for a look.
-    ended: Vec<Effect>,
-    look: Look,
+    agent: Recipient<PodFinished>,
+    desired: Option<UpdatePod>,
+    observed: ObservedPod,
+    /// By container: the attempt that is being probed, and its probe state.
+    probes: BTreeMap<String, (ContainerId, ContainerProbes)>,
+    /// The tasks of the actions in flight.
+    action_tasks: BTreeMap<ActionTarget, SpawnHandle>,
+    /// The kill deadline of each container that is being stopped.
+    kill_deadlines: BTreeMap<String, KillDeadline>,
+    /// Outcomes that wait for the next read of the runtime's state.
+    pending_outcomes: Vec<ActionOutcome>,
+    sync_state: SyncState,
     timer: Option<SpawnHandle>,
-    /// The status that the API has, as far as this actor knows.
-    published: Value,
-    publishing: bool,
-    last_word: LastWord,
-    /// Conditions of ours as somebody else wrote them, when the API said so last.
-    overwritten: Vec<Value>,
-    reconciling: bool,
-    /// Looks at what its volumes should hold that are under way.
-    n_refreshing: u32,
-    events: EventLog,
+    /// The status that the API server has, as far as this actor knows.
+    published_status: Value,
+    is_status_write_in_flight: bool,
+    final_status: FinalStatus,
+    /// Kubelet-owned conditions that another client overwrote, as of the last update.
+    overwritten_conditions: Vec<Value>,
+    is_condition_reconcile_scheduled: bool,
+    /// Number of volume refreshes in flight.
+    n_volume_refreshes: u32,
+    events: EventCorrelator,
     sandbox: Option<SandboxStatus>,
+    has_reported_quarantine: bool,
 }
 
-/// How the pod ended, in its status, before its object is given up: whoever holds the object back by a finalizer waits for
-/// that (kubelet `canBeDeleted`).
+/// At most one read of the runtime's state is in flight, and one more can be queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LastWord {
-    Unsaid,
-    UnderWay,
-    Said,
-}
-
-/// At most one look at the driver is under way; one more may be asked for meanwhile.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Look {
+enum SyncState {
     Idle,
-    UnderWay,
-    WantedAgain,
+    InFlight,
+    Queued,
 }
 
 impl PodActor {
     pub fn new(
-        host: Host,
+        deps: AgentDependencies,
         system: ActorSystem,
-        agent: Recipient<PodEnded>,
-        wanted: PodWanted,
+        agent: Recipient<PodFinished>,
+        desired: UpdatePod,
     ) -> Self {
-        let containers = match host.driver.forgets() {
+        let containers = match deps.driver.is_ephemeral() {
             true => BTreeMap::new(),
-            false => recall(&wanted.pod, &wanted.status),
+            false => recover_containers(&desired.pod, &desired.status),
         };
-        let started = taken_on(&wanted.status).unwrap_or_else(|| host.env.wall());
-        let uid = &wanted.pod.metadata.uid;
-        // Claims that were prepared before are prepared anew, or taken back if the pod is over.
-        let volumes = match &host.devices {
-            Some(devices) if devices.claims.pods().contains(uid) => Progress::Failed {
-                message: "the node has begun anew".to_owned(),
+        let started = start_time(&desired.status).unwrap_or_else(|| deps.env.wall());
+        let uid = &desired.pod.metadata.uid;
+        // If ResourceClaims were prepared before the restart, start in the failed state with no backoff. The claims are
+        // then prepared again, or unprepared if the pod has terminated.
+        let volumes = match &deps.devices {
+            Some(devices) if devices.claims.pods().contains(uid) => SetupState::Failed {
+                message: "the node agent restarted".to_owned(),
                 retry_at: Timestamp::EPOCH,
                 attempts: 0,
             },
-            _ => Progress::Absent,
+            _ => SetupState::Absent,
         };
         Self {
-            host,
+            deps,
             system,
             agent,
-            published: wanted.status.clone(),
-            wanted: Some(wanted),
-            seen: Observed { volumes, containers, started: Some(started), ..Observed::default() },
+            published_status: desired.status.clone(),
+            desired: Some(desired),
+            observed: ObservedPod {
+                volumes,
+                containers,
+                started: Some(started),
+                ..ObservedPod::default()
+            },
             probes: BTreeMap::new(),
-            working: BTreeMap::new(),
-            stops: BTreeMap::new(),
-            ended: Vec::new(),
-            look: Look::Idle,
+            action_tasks: BTreeMap::new(),
+            kill_deadlines: BTreeMap::new(),
+            pending_outcomes: Vec::new(),
+            sync_state: SyncState::Idle,
             timer: None,
-            publishing: false,
-            last_word: LastWord::Unsaid,
-            overwritten: Vec::new(),
-            reconciling: false,
-            n_refreshing: 0,
-            events: EventLog::default(),
+            is_status_write_in_flight: false,
+            final_status: FinalStatus::NotSent,
+            overwritten_conditions: Vec::new(),
+            is_condition_reconcile_scheduled: false,
+            n_volume_refreshes: 0,
+            events: EventCorrelator::default(),
             sandbox: None,
+            has_reported_quarantine: false,
         }
     }
 
     fn pod(&self) -> Option<Arc<Pod>> {
-        self.wanted.as_ref().map(|it| it.pod.clone())
+        self.desired.as_ref().map(|it| it.pod.clone())
     }
 
-    /// Looks at the driver; the rest of the step follows when it has answered.
-    fn step(&mut self, ctx: &mut Context<Self>) {
-        if self.look != Look::Idle {
-            self.look = Look::WantedAgain;
+    /// Starts a sync by reading the container runtime's state. `finish_sync` does the rest.
+    fn sync(&mut self, ctx: &mut Context<Self>) {
+        if self.sync_state != SyncState::Idle {
+            self.sync_state = SyncState::Queued;
             return;
         }
         let Some(pod) = self.pod() else { return };
-        self.look = Look::UnderWay;
-        let ended = std::mem::take(&mut self.ended);
-        let (host, seen) = (self.host.clone(), self.seen.clone());
-        let look = async move { look_at(&host, &pod, &seen).await };
-        ctx.spawn(
-            look.into_actor(self).map(move |seen, actor, ctx| actor.looked(ended, seen, ctx)),
-        );
+        if self.report_if_quarantined(&pod, ctx) {
+            return;
+        }
+        self.sync_state = SyncState::InFlight;
+        let outcomes = std::mem::take(&mut self.pending_outcomes);
+        let (deps, observed) = (self.deps.clone(), self.observed.clone());
+        let span = sync_span(&pod);
+        let read = self.track_for_quarantine(&pod.clone(), async move {
+            read_runtime_status(&deps, &pod, &observed).await
+        });
+        let read = read.instrument(span.clone());
+        ctx.spawn(read.into_actor(self).map(move |status, actor, ctx| {
+            span.in_scope(|| actor.finish_sync(outcomes, status, ctx));
+        }));
     }
 
-    fn looked(
+    fn finish_sync(
         &mut self,
-        ended: Vec<Effect>,
-        looked: Result<Looked, DriverError>,
+        outcomes: Vec<ActionOutcome>,
+        status: Result<RuntimeStatus, DriverError>,
         ctx: &mut Context<Self>,
     ) {
-        let again = std::mem::replace(&mut self.look, Look::Idle) == Look::WantedAgain;
+        let is_queued =
+            std::mem::replace(&mut self.sync_state, SyncState::Idle) == SyncState::Queued;
         let Some(pod) = self.pod() else { return };
-        match looked {
+        match status {
             Ok(it) => {
-                let now = self.host.env.wall();
-                observe::merge(&pod, &mut self.seen, it.sandbox.as_ref());
-                for effect in &ended {
-                    apply(&mut self.seen, effect, now);
-                    if *effect == Effect::ObjectGivenUp {
+                let now = self.deps.env.wall();
+                let previous = self.observed.clone();
+                observe::merge(&pod, &mut self.observed, it.sandbox.as_ref());
+                self.deps.termination_counts.count_new(&pod, &previous, &self.observed);
+                for outcome in &outcomes {
+                    apply(&mut self.observed, outcome, now);
+                    if *outcome == ActionOutcome::PodDeleted {
                         return self.finish(&pod, ctx);
                     }
                 }
-                self.take_in(it);
-                self.follow_runs(&pod);
-                self.decide(&pod, ctx);
+                self.apply_runtime_status(it);
+                self.sync_probes(&pod);
+                self.run_state_machine(&pod, ctx);
             }
             Err(error) => {
-                tracing::warn!(pod = pod.metadata.name, %error, "the driver does not answer; asked again");
-                self.ended.extend(ended);
-                ctx.run_later(LOOK_AGAIN, |actor, ctx| actor.step(ctx));
+                tracing::warn!(
+                    error = %ErrorChain(&error),
+                "failed to get the pod's status from the container runtime; will retry"
+                );
+                self.pending_outcomes.extend(outcomes);
+                ctx.run_later(SYNC_RETRY_DELAY, |actor, ctx| actor.sync(ctx));
             }
         }
-        if again {
-            self.step(ctx);
+        if is_queued {
+            self.sync(ctx);
         }
     }
 
-    fn take_in(&mut self, looked: Looked) {
-        if let (Some(found), Sandbox::Ready { addresses, .. }) =
-            (looked.addresses, &mut self.seen.sandbox)
+    fn apply_runtime_status(&mut self, runtime: RuntimeStatus) {
+        if let (Some(recovered), ObservedSandbox::Ready { addresses, .. }) =
+            (runtime.addresses, &mut self.observed.sandbox)
         {
-            *addresses = found;
+            *addresses = recovered;
         }
-        for (name, message) in looked.last_words {
-            if let Some(Run::Ended(end)) = self.seen.containers.get_mut(&name).map(|it| &mut it.run)
+        for (name, message) in runtime.termination_messages {
+            if let Some(AttemptState::Terminated(terminated)) =
+                self.observed.containers.get_mut(&name).map(|it| &mut it.attempt)
             {
-                end.message = message;
+                terminated.message = message;
             }
         }
-        self.sandbox = looked.sandbox;
+        self.sandbox = runtime.sandbox;
     }
 
-    /// Nothing is left to do, here or in the API.
+    /// Stops the actor after the pod has been cleaned up and deleted.
     fn finish(&mut self, pod: &Pod, ctx: &mut Context<Self>) {
         let uid = pod.metadata.uid.clone();
-        self.host.tokens.forget(&uid);
-        self.wanted = None;
-        let told = self.agent.tell(PodEnded { uid });
-        ctx.spawn(told.into_actor(self).map(|_, _, ctx: &mut Context<Self>| ctx.stop()));
+        self.deps.tokens.remove_pod(&uid);
+        self.desired = None;
+        let sent = self.agent.tell(PodFinished { uid });
+        ctx.spawn(sent.into_actor(self).map(|_, _, ctx: &mut Context<Self>| ctx.stop()));
     }
 
-    fn decide(&mut self, pod: &Arc<Pod>, ctx: &mut Context<Self>) {
-        let now = self.host.env.wall();
-        if course(pod, &self.seen) == Course::Alive && is_past_deadline(pod, &self.seen, now) {
+    fn run_state_machine(&mut self, pod: &Arc<Pod>, ctx: &mut Context<Self>) {
+        let now = self.deps.env.wall();
+        if lifecycle_stage(pod, &self.observed) == LifecycleStage::Active
+            && is_past_deadline(pod, &self.observed, now)
+        {
             let message = "Pod was active on the node longer than the specified deadline";
-            self.tell_people(pod, normal("DeadlineExceeded", message.to_owned()), ctx);
+            self.record_event(pod, normal("DeadlineExceeded", message.to_owned()), ctx);
             let (reason, message) = ("DeadlineExceeded".to_owned(), message.to_owned());
-            self.seen.doomed = Some(Doom { reason, message });
+            self.observed.termination = Some(TerminationReason { reason, message });
         }
-        let next = next(pod, &self.seen, now);
-        for correction in next.corrections {
-            self.correct(pod, correction, ctx);
+        let plan = compute_pod_actions(pod, &self.observed, now);
+        for update in plan.updates {
+            self.update_action(pod, update, ctx);
         }
-        for action in next.actions {
-            if action != Action::GiveUpObject || self.has_said_last_word(ctx) {
-                self.begin(pod, action, ctx);
+        for action in plan.actions {
+            let may_start = match action {
+                PodSyncAction::DeletePod => self.flush_final_status(ctx),
+                PodSyncAction::RemoveSandbox => !self.has_unreported_exits(pod),
+                _ => true,
+            };
+            if may_start {
+                self.start_action(pod, action, ctx);
             }
         }
-        for it in self.events.news(pod, &self.seen) {
-            self.tell_people(pod, it, ctx);
+        for it in self.events.state_events(pod, &self.observed) {
+            self.record_event(pod, it, ctx);
         }
-        self.probe(pod, ctx);
-        let look_again = next.look_again.map(|it| it.since(now).max(Duration::from_millis(1)));
-        let probed = pod.spec.all_containers().filter(|it| !awaits_hook(it, &self.seen));
-        let due = probed.filter_map(|it| self.probes.get(&it.name)?.1.next_due()).min();
-        let due = due
-            .map(|it| it.saturating_sub(self.host.env.monotonic()).max(Duration::from_millis(1)));
-        self.arm([look_again, due].into_iter().flatten().min(), ctx);
-        self.publish(ctx);
+        self.run_due_probes(pod, ctx);
+        let resync_in = plan.resync_at.map(|it| it.since(now).max(Duration::from_millis(1)));
+        let probed =
+            pod.spec.all_containers().filter(|it| !is_awaiting_post_start(it, &self.observed));
+        let next_probe_in = probed.filter_map(|it| self.probes.get(&it.name)?.1.next_due()).min();
+        let next_probe_in = next_probe_in
+            .map(|it| it.saturating_sub(self.deps.env.monotonic()).max(Duration::from_millis(1)));
+        self.set_timer([resync_in, next_probe_in].into_iter().flatten().min(), ctx);
+        self.report_status(ctx);
     }
 
-    fn arm(&mut self, after: Option<Duration>, ctx: &mut Context<Self>) {
+    fn set_timer(&mut self, delay: Option<Duration>, ctx: &mut Context<Self>) {
         if let Some(timer) = self.timer.take() {
             ctx.cancel_future(timer);
         }
-        self.timer = after.map(|it| ctx.run_later(it, |actor, ctx| actor.step(ctx)));
+        self.timer = delay.map(|it| ctx.run_later(it, |actor, ctx| actor.sync(ctx)));
     }
 
-    fn begin(&mut self, pod: &Arc<Pod>, action: Action, ctx: &mut Context<Self>) {
-        let subject = action.subject();
-        self.seen.busy.insert(subject.clone());
-        self.note(pod, &format!("begins: {action}"));
+    fn start_action(&mut self, pod: &Arc<Pod>, action: PodSyncAction, ctx: &mut Context<Self>) {
+        let target = action.target();
+        self.observed.actions_in_flight.insert(target.clone());
+        self.trace_pod(pod, &format!("started: {action}"));
         let kill_at = match &action {
-            Action::Stop { container, grace, .. } => Some(self.begin_stop(container, *grace, ctx)),
+            PodSyncAction::Stop { container, grace, .. } => {
+                Some(self.begin_stop(container, *grace, ctx))
+            }
             _ => None,
         };
-        let task = Task { pod: pod.clone(), seen: self.seen.clone(), action, kill_at };
-        let host = self.host.clone();
-        let (told, news) = Told::of(&subject);
-        self.hear(news, ctx);
-        let work = async move { perform(&host, &task, told).await };
-        let of = subject.clone();
-        let work = ctx.spawn(work.into_actor(self).map(move |effect, actor, ctx| {
-            actor.working.remove(&of);
-            if let Subject::Container(name) = &of {
-                actor.stops.remove(name);
+        let task =
+            ActionTask { pod: pod.clone(), observed: self.observed.clone(), action, kill_at };
+        let deps = self.deps.clone();
+        let (events, receiver) = ActionEventSender::channel(&target);
+        self.forward_events(receiver, ctx);
+        let work = self
+            .track_for_quarantine(pod, async move { perform_action(&deps, &task, events).await });
+        let work = work.instrument(sync_span(pod));
+        let key = target.clone();
+        let work = ctx.spawn(work.into_actor(self).map(move |outcome, actor, ctx| {
+            actor.action_tasks.remove(&key);
+            if let ActionTarget::Container(name) = &key {
+                actor.kill_deadlines.remove(name);
             }
             if let Some(pod) = actor.pod() {
-                actor.note_effect(&pod, &effect);
+                actor.trace_outcome(&pod, &outcome);
             }
-            actor.ended.push(effect);
-            actor.step(ctx);
+            actor.pending_outcomes.push(outcome);
+            actor.sync(ctx);
         }));
-        self.working.insert(subject, work);
+        self.action_tasks.insert(target, work);
     }
 
-    /// Sends on what an action tells, until it has ended.
-    fn hear(&mut self, news: mpsc::Receiver<Happened>, ctx: &mut Context<Self>) {
-        let next = news.into_future().into_actor(self);
-        ctx.spawn(next.map(|(it, news), actor, ctx| {
+    /// Records the Events that an action emits until it finishes.
+    fn forward_events(&mut self, receiver: mpsc::Receiver<PodEvent>, ctx: &mut Context<Self>) {
+        let next = receiver.into_future().into_actor(self);
+        ctx.spawn(next.map(|(it, receiver), actor, ctx| {
             let Some(it) = it else { return };
             if let Some(pod) = actor.pod() {
-                actor.tell_people(&pod, it, ctx);
+                actor.record_event(&pod, it, ctx);
             }
-            actor.hear(news, ctx);
+            actor.forward_events(receiver, ctx);
         }));
     }
 
-    /// Whatever else is under way for the container gives way: a start may still wait for its hook.
-    fn begin_stop(&mut self, name: &str, grace: Duration, ctx: &mut Context<Self>) -> KillAt {
-        self.break_off(&Subject::Container(name.to_owned()), ctx);
-        self.seen.stopping.insert(name.to_owned(), self.host.env.wall().plus(grace));
-        let kill_at = KillAt::after(self.host.env.monotonic(), grace);
-        self.stops.insert(name.to_owned(), kill_at.clone());
+    /// Cancels any other action on the container, such as a start that is waiting for its postStart hook.
+    fn begin_stop(&mut self, name: &str, grace: Duration, ctx: &mut Context<Self>) -> KillDeadline {
+        self.cancel_action(&ActionTarget::Container(name.to_owned()), ctx);
+        self.observed.stopping.insert(name.to_owned(), self.deps.env.wall().plus(grace));
+        let kill_at = KillDeadline::after(self.deps.env.monotonic(), grace);
+        self.kill_deadlines.insert(name.to_owned(), kill_at.clone());
         kill_at
     }
 
-    fn break_off(&mut self, subject: &Subject, ctx: &mut Context<Self>) {
-        if let Some(work) = self.working.remove(subject) {
+    fn cancel_action(&mut self, target: &ActionTarget, ctx: &mut Context<Self>) {
+        if let Some(work) = self.action_tasks.remove(target) {
             ctx.cancel_future(work);
         }
-        self.ended.retain(|it| it.subject() != *subject);
+        self.pending_outcomes.retain(|it| it.target() != *target);
     }
 
-    fn correct(&mut self, pod: &Pod, correction: Correction, ctx: &mut Context<Self>) {
-        self.note(pod, &correction.to_string());
-        match correction {
-            Correction::Hurry { container, grace, .. } => {
-                if let Some(kill_at) = self.stops.get(&container) {
-                    kill_at.hurry(self.host.env.monotonic(), grace);
+    fn update_action(&mut self, pod: &Pod, update: ActionUpdate, ctx: &mut Context<Self>) {
+        self.trace_pod(pod, &update.to_string());
+        match update {
+            ActionUpdate::ShortenGrace { container, grace, .. } => {
+                if let Some(kill_at) = self.kill_deadlines.get(&container) {
+                    kill_at.shorten(self.deps.env.monotonic(), grace);
                 }
-                self.seen.stopping.insert(container, self.host.env.wall().plus(grace));
+                self.observed.stopping.insert(container, self.deps.env.wall().plus(grace));
             }
-            Correction::GiveUpImage { container } => {
-                let subject = Subject::Container(container);
-                self.break_off(&subject, ctx);
-                self.seen.busy.remove(&subject);
-                self.step(ctx); // It was all that was waited for.
+            ActionUpdate::CancelPull { container } => {
+                let target = ActionTarget::Container(container);
+                self.cancel_action(&target, ctx);
+                self.observed.actions_in_flight.remove(&target);
+                self.sync(ctx); // The pull was the only thing that the pod was waiting for.
             }
         }
     }
 
-    fn note(&self, pod: &Pod, text: &str) {
+    fn trace_pod(&self, pod: &Pod, text: &str) {
         let meta = &pod.metadata;
-        self.system.note(format!("//pods/{}/{}", meta.namespace, meta.name), text);
+        self.system.record_trace_event(format!("//pods/{}/{}", meta.namespace, meta.name), text);
     }
 
-    fn note_effect(&self, pod: &Pod, effect: &Effect) {
-        match effect {
-            Effect::VolumesFailed { message }
-            | Effect::SandboxFailed { message }
-            | Effect::ImageFailed { message, .. }
-            | Effect::ContainerRefused { message, .. }
-            | Effect::ContainerStuck { message, .. }
-            | Effect::ResizeFailed { message, .. }
-            | Effect::ObjectKept { message } => self.note(pod, &format!("failed: {message}")),
-            Effect::Rejected { doom } => self.note(pod, &format!("failed: {}", doom.message)),
-            other => self.note(pod, &format!("done: {other}")),
-        }
-    }
-
-    fn tell_people(&mut self, pod: &Pod, it: Happened, ctx: &mut Context<Self>) {
-        let env = &self.host.env;
-        let said =
-            self.events.say(pod, &self.host.config.node_name, &it, env.wall(), env.random_u64());
-        let target = |name: Option<String>| ApiTarget {
-            group: String::new(),
-            version: "v1".to_owned(),
-            resource: "events".to_owned(),
-            subresource: None,
-            namespace: Some(pod.metadata.namespace.clone()),
-            name,
-        };
-        let (verb, target, body) = match said {
-            SendEvent::Create(body) => (ApiVerb::Create, target(None), body),
-            SendEvent::Patch(name, body) => (ApiVerb::MergePatch, target(Some(name)), body),
-            SendEvent::Nothing => return,
-        };
-        let call = CallApi { verb, target, options: vec![], body: body.to_string().into() };
-        let control = self.host.control.clone();
-        // An Event that is lost is lost: it is a sentence for people, the status holds the facts.
-        let sent = async move { control.call(call).await };
-        ctx.spawn(sent.into_actor(self).map(|_, _, _| ()));
-    }
-
-    /// Whether its spec is newer than what was seen of it: the look that is under way decides at its end.
-    fn is_looked_at_anew(&self, pod: &Pod) -> bool {
-        self.look != Look::Idle && !is_of(&self.published, pod)
-    }
-
-    /// Sends the status if it differs from what the API has; one at a time.
-    fn publish(&mut self, ctx: &mut Context<Self>) {
-        let Some(pod) = self.pod().filter(|_| !self.publishing) else { return };
-        if self.is_looked_at_anew(&pod) {
-            return;
-        }
-        let facts = HostFacts {
-            addresses: self.host.addresses.now(),
-            driver: self.host.driver.name().to_owned(),
-        };
-        let fresh = status(&pod, &self.seen, &self.published, &facts, self.host.env.wall());
-        if fresh == self.published {
-            return;
-        }
-        if let (true, Some(devices)) = (has_ended(&fresh), &self.host.devices) {
-            // Whoever hears of it may send another pod for them at once.
-            devices.stock.let_go(&pod.metadata.uid);
-        }
-        self.publishing = true;
-        let mut patch = status_patch(&self.published, &fresh);
-        if let Some(sent) = patch.as_object_mut() {
-            sent.remove("resourceClaimStatuses"); // The control plane's word, which may be newer.
-        }
-        let body = json!({ "metadata": { "uid": pod.metadata.uid }, "status": patch });
-        let target = ApiTarget {
-            group: String::new(),
-            version: "v1".to_owned(),
-            resource: "pods".to_owned(),
-            subresource: Some("status".to_owned()),
-            namespace: Some(pod.metadata.namespace.clone()),
-            name: Some(pod.metadata.name.clone()),
-        };
-        let verb = ApiVerb::StrategicPatch;
-        let call = CallApi { verb, target, options: vec![], body: body.to_string().into() };
-        let control = self.host.control.clone();
-        let sent = async move { control.call(call).await };
-        ctx.spawn(sent.into_actor(self).map(move |reply, actor, ctx| {
-            actor.publishing = false;
-            match reply {
-                Ok(reply) if reply.code < 300 => {
-                    actor.published = fresh;
-                    actor.publish(ctx);
-                }
-                // The object is gone or is another one: the feed says so too.
-                Ok(reply) if reply.code == 404 || reply.code == 409 => {}
-                _ => drop(ctx.run_later(STATUS_AGAIN, |actor, ctx| actor.publish(ctx))),
+    fn trace_outcome(&self, pod: &Pod, outcome: &ActionOutcome) {
+        match outcome {
+            ActionOutcome::VolumesFailed { message }
+            | ActionOutcome::SandboxFailed { message }
+            | ActionOutcome::ImageFailed { message, .. }
+            | ActionOutcome::ContainerCreateFailed { message, .. }
+            | ActionOutcome::ContainerStopFailed { message, .. }
+            | ActionOutcome::ResizeFailed { message, .. }
+            | ActionOutcome::SandboxResizeFailed { message }
+            | ActionOutcome::PodDeleteFailed { message } => {
+                self.trace_pod(pod, &format!("failed: {message}"))
             }
-            if actor.last_word == LastWord::UnderWay && !actor.publishing {
-                actor.last_word = LastWord::Said;
-                actor.step(ctx);
+            ActionOutcome::Rejected { reason } => {
+                self.trace_pod(pod, &format!("failed: {}", reason.message))
             }
-        }));
-    }
-
-    /// Says it once; an API that does not take it keeps no object for that.
-    fn has_said_last_word(&mut self, ctx: &mut Context<Self>) -> bool {
-        if self.last_word == LastWord::Unsaid {
-            self.publish(ctx);
-            self.last_word = if self.publishing { LastWord::UnderWay } else { LastWord::Said };
+            other => self.trace_pod(pod, &format!("done: {other}")),
         }
-        self.last_word == LastWord::Said
     }
 
-    /// Somebody wrote our own conditions: node lifecycle says that pods of a silent node are not ready, and leaves it to the
-    /// node to take that back (kubelet, status manager's `needsReconcile`). In a while, so that two who see it differently
-    /// don't answer each other in a circle; what was only late is what we published by then.
-    fn reconcile(&mut self, theirs: &Value, ctx: &mut Context<Self>) {
-        self.overwritten = overwritten(&self.published["conditions"], theirs);
-        if self.overwritten.is_empty() || self.reconciling {
-            return;
-        }
-        self.reconciling = true;
-        ctx.run_later(RECONCILE_AFTER, |actor, ctx| {
-            actor.reconciling = false;
-            let theirs = std::mem::take(&mut actor.overwritten);
-            if let Some(ours) = actor.published["conditions"].as_array_mut() {
-                for it in theirs {
-                    ours.retain(|known| known["type"] != it["type"]);
-                    ours.push(it);
-                }
-            }
-            actor.publish(ctx);
-        });
-    }
-
-    /// Ends the pod when it has passed a limit of local storage that it names itself.
-    fn look_at_storage(&mut self, after: Duration, ctx: &mut Context<Self>) {
-        ctx.run_later(after, |actor, ctx| {
+    /// Evicts the pod if it exceeds one of its own local storage limits.
+    fn check_storage_limits(&mut self, interval: Duration, ctx: &mut Context<Self>) {
+        ctx.run_later(interval, move |actor, ctx| {
             let Some(pod) = actor.pod() else { return };
-            let host = actor.host.clone();
-            let look = async move { crate::eviction::look(&host, &pod).await };
-            ctx.spawn(look.into_actor(actor).map(|(doom, again), actor, ctx| match doom {
-                None => actor.look_at_storage(again, ctx),
-                Some(doom) => actor.evict(Evict::at_once(doom), ctx),
+            let deps = actor.deps.clone();
+            if actor.is_quarantined(&pod) {
+                return actor.check_storage_limits(interval, ctx);
+            }
+            let check = actor.track_for_quarantine(&pod.clone(), async move {
+                storage_eviction::check(&deps.eviction_context(), &pod).await
+            });
+            ctx.spawn(check.into_actor(actor).map(|(reason, delay), actor, ctx| match reason {
+                None => actor.check_storage_limits(delay, ctx),
+                Some(reason) => actor.evict(Evict::immediate(reason), ctx),
             }));
         });
     }
 
-    fn evict(&mut self, Evict { doom, grace_seconds }: Evict, ctx: &mut Context<Self>) {
-        let Some(wanted) = &mut self.wanted else { return };
-        if crate::machine::course(&wanted.pod, &self.seen) != crate::machine::Course::Alive {
-            return; // It ends anyway.
+    fn evict(&mut self, Evict { reason, grace_seconds }: Evict, ctx: &mut Context<Self>) {
+        let Some(desired) = &mut self.desired else { return };
+        if lifecycle_stage(&desired.pod, &self.observed) != LifecycleStage::Active {
+            return; // The pod is already terminating.
         }
-        // What it has by itself would let it write on.
-        let pod = Arc::make_mut(&mut wanted.pod);
+        // Override the pod's own grace period, which would let it keep consuming the resource.
+        let pod = Arc::make_mut(&mut desired.pod);
         pod.metadata.deletion_grace_period_seconds = Some(grace_seconds);
-        let pod = wanted.pod.clone();
-        self.note(&pod, &format!("evicted by the node: {}", doom.message));
-        self.tell_people(&pod, crate::eviction::told(&doom), ctx);
-        self.seen.doomed = Some(doom);
-        self.decide(&pod, ctx);
+        let pod = desired.pod.clone();
+        self.trace_pod(&pod, &format!("evicted by the node: {}", reason.message));
+        self.record_event(&pod, storage_eviction::eviction_event(&reason), ctx);
+        self.observed.termination = Some(reason);
+        self.run_state_machine(&pod, ctx);
     }
 
-    /// Compares projected volumes with their objects from time to time.
+    /// Refreshes the pod's volumes from their API objects.
     fn refresh_volumes(&mut self, ctx: &mut Context<Self>) {
         let Some(pod) = self.pod() else { return };
-        let is_up = self.seen.volumes == Progress::Ready;
-        if !is_up || pod.metadata.deletion_timestamp.is_some() || pod.spec.volumes.is_empty() {
+        let is_mounted = self.observed.volumes == SetupState::Ready;
+        if !is_mounted || pod.metadata.deletion_timestamp.is_some() || pod.spec.volumes.is_empty() {
             return;
         }
-        let (host, seen) = (self.host.clone(), self.seen.clone());
-        self.n_refreshing += 1;
-        let work = async move { refresh(&host, &pod, &seen).await };
+        let (deps, observed) = (self.deps.clone(), self.observed.clone());
+        self.n_volume_refreshes += 1;
+        let work = self.track_for_quarantine(&pod.clone(), async move {
+            refresh_volumes(&deps.volume_context(), &pod, &observed).await
+        });
         ctx.spawn(work.into_actor(self).map(|result, actor, _| {
-            actor.n_refreshing -= 1;
-            if let (Err(why), Some(pod)) = (result, actor.pod()) {
-                actor.note(
+            actor.n_volume_refreshes -= 1;
+            if let (Err(error), Some(pod)) = (result, actor.pod()) {
+                let reason = ErrorChain(&error);
+                actor.trace_pod(
                     &pod,
-                    &format!("volumes could not be brought up to date, the old files stay: {why}"),
+                    &format!("failed to refresh volumes; keeping the old files: {reason}"),
                 );
             }
         }));
     }
 }
 
+/// The span of a sync and of the actions that it starts. It has no parent, because a sync may start the next one.
+fn sync_span(pod: &Pod) -> Span {
+    let meta = &pod.metadata;
+    tracing::info_span!(parent: None, "sync_pod", namespace = %meta.namespace, pod = %meta.name, uid = %meta.uid)
+}
+
 impl Actor for PodActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.step(ctx);
-        ctx.run_interval(VOLUMES_AGAIN, |actor, ctx| {
-            // A storage driver that hangs is not asked again and again meanwhile.
-            if actor.n_refreshing == 0 {
+        self.sync(ctx);
+        ctx.run_interval(VOLUME_REFRESH_INTERVAL, |actor, ctx| {
+            // Do not pile up calls to a hung CSI driver.
+            if actor.n_volume_refreshes == 0 {
                 actor.refresh_volumes(ctx);
             }
         });
-        if self.pod().is_some_and(|it| crate::eviction::is_limited(&it)) {
-            self.look_at_storage(crate::eviction::LOOK_EVERY, ctx);
+        if self.pod().is_some_and(|it| storage_eviction::has_storage_limit(&it)) {
+            self.check_storage_limits(storage_eviction::MONITORING_PERIOD, ctx);
         }
     }
 }
 
-impl Handler<Tell<PodWanted>> for PodActor {
+impl Handler<Tell<UpdatePod>> for PodActor {
     type Result = ();
 
-    fn handle(&mut self, tell: Tell<PodWanted>, ctx: &mut Context<Self>) {
-        if self.wanted.is_none() {
-            return; // Given up already; the agent starts another actor for another life of the pod.
+    fn handle(&mut self, tell: Tell<UpdatePod>, ctx: &mut Context<Self>) {
+        if self.desired.is_none() {
+            return; // The pod was already deleted. The agent starts a new actor for a new pod with this name.
         }
-        // Conditions that others own are taken over; our own part is what we publish.
+        // Adopt the conditions that other components own. The kubelet's own conditions keep their published values.
         if let Some(conditions) = tell.body.status.get("conditions") {
-            merge_foreign_conditions(&mut self.published, conditions);
-            take_over_why(&mut self.published, &tell.body.status);
-            self.reconcile(conditions, ctx);
+            merge_foreign_conditions(&mut self.published_status, conditions);
+            adopt_reason_and_message(&mut self.published_status, &tell.body.status);
+            self.reconcile_conditions(conditions, ctx);
         }
-        let before = self.pod();
-        self.wanted = Some(tell.body);
-        if let (Some(old), Some(new)) = (before, self.pod()) {
-            leave_alone(&mut self.seen, &old, &new, self.host.env.wall());
-            if is_shown_otherwise(&old, &new) {
+        let previous = self.pod();
+        self.desired = Some(tell.body);
+        if let (Some(old), Some(new)) = (previous, self.pod()) {
+            delay_image_restarts(&mut self.observed, &old, &new, self.deps.env.wall());
+            if has_projected_metadata_changed(&old, &new) {
                 self.refresh_volumes(ctx);
             }
         }
-        self.step(ctx);
+        self.sync(ctx);
     }
 }
 
-impl Handler<Tell<LookAgain>> for PodActor {
+impl Handler<Tell<SyncPod>> for PodActor {
     type Result = ();
 
-    fn handle(&mut self, _: Tell<LookAgain>, ctx: &mut Context<Self>) {
-        self.step(ctx);
+    fn handle(&mut self, _: Tell<SyncPod>, ctx: &mut Context<Self>) {
+        self.sync(ctx);
     }
 }

@@ -1,117 +1,130 @@
-//! Starting a node: its agent, the actor of its streams, and on a worker its way to the control plane.
+//! Starts a node's actors: the agent, the streams actor, and on a worker the session client that connects to the
+//! control plane.
 //!
-//! What the node is made of (its ports) is given, so real, hollow and simulated nodes start alike.
+//! The node's backends are passed in, so real, hollow and simulated nodes start the same way.
 
 use std::sync::Arc;
 
-use kactor_devices::Devices;
+use kactor_devices::NodeDevices;
 use kactor_drivers::driver::Driver;
 use kactor_drivers::hollow::HollowDriver;
-use kactor_images::Pulled;
+use kactor_images::PullRecords;
+use kactor_ports::{
+    ControlPlaneClient, HostNetwork, KubeletConnector, NetworkWatchSink, PodDialer,
+    PodNetworkBackend, Prober, ServiceLinkProvider, SessionClient,
+};
 use kactor_protocol::node::{
     ObjectsChanged, OpenStream, StreamCredit, StreamData, StreamEnded, StreamResize,
 };
 use kactor_protocol::{HostId, Incarnation};
-use kactor_runtime::env::{Env, Lane};
-use kactor_runtime::watch;
-use kactor_runtime::{ActorRef, ActorSystem, Child, StartError};
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::{ActorRef, ActorStartError, ActorSystem, ChildSpec, watch};
 
-use crate::agent_actor::residents::tell_pod_resources;
-use crate::agent_actor::{AgentActor, voice};
-use crate::hollow::HollowPorts;
-use crate::host_addresses::HostAddresses;
-use crate::node_object::Machine;
-use crate::perform::{Host, LinkedServices, NodeConfig};
-use crate::ports::{
-    ControlPlane, KubeletDoor, NetworkFeed, Plumbing, PodDialer, Prober, Session, VolumeHost,
-};
-use crate::storage_news;
-use crate::streams_actor::{self, StreamsActor, Ways};
+use crate::agent_actor::pod_resources::serve_pod_resources;
+use crate::agent_actor::{AgentActor, network_client};
+use crate::dependencies::AgentDependencies;
+use crate::hollow::HollowBackends;
+use crate::node::host_addresses::HostAddresses;
+use crate::node::node_config::NodeConfig;
+use crate::node::node_object::MachineInfo;
+use crate::node::unenforced_policies;
+use crate::session_client::RemoteSessionClient;
+use crate::session_client::session_client_actor::{self, SessionClientActor};
+use crate::streams::streams_actor::{self, StreamRoutes, StreamsActor};
 use crate::token_cache::TokenCache;
-use crate::unenforced;
-use crate::uplink::Uplink;
-use crate::uplink_actor::{self, UplinkActor};
+use crate::volumes::backend::VolumeBackend;
+use crate::volumes::csi_node_info;
 
-/// The agent's name on a host's own node.
+/// The actor name of the agent of a host's own node.
 pub const AGENT: &str = "agent";
-/// Letters to the agent that wait; a session has one batch under way, so this leaves room for the agent's own.
-const AGENT_MAILBOX: u32 = 1024;
+/// The agent's mailbox capacity. A session has one batch in flight, so this leaves room for the agent's own messages.
+const AGENT_MAILBOX_CAPACITY: u32 = 1024;
 
-/// The ports of a node's agent.
+/// The implementations of the container runtime, network and volume traits that a node's agent uses.
 #[derive(Clone)]
-pub struct NodeParts {
+pub struct NodeBackends {
     pub driver: Arc<dyn Driver>,
-    pub plumbing: Arc<dyn Plumbing>,
-    pub volumes: Arc<dyn VolumeHost>,
-    pub services: Arc<dyn LinkedServices>,
+    pub pod_network: Arc<dyn PodNetworkBackend>,
+    pub volumes: Arc<dyn VolumeBackend>,
+    pub host_network: Option<Arc<dyn HostNetwork>>,
+    pub services: Arc<dyn ServiceLinkProvider>,
     pub prober: Arc<dyn Prober>,
-    pub network: Arc<dyn NetworkFeed>,
+    pub network: Arc<dyn NetworkWatchSink>,
     pub dialer: Arc<dyn PodDialer>,
-    pub pulled: Arc<Pulled>,
-    pub devices: Option<Arc<Devices>>,
+    pub pull_records: Arc<PullRecords>,
+    pub devices: Option<Arc<NodeDevices>>,
 }
 
-impl NodeParts {
-    /// Pods that pretend.
+impl NodeBackends {
+    /// Returns the backends of a node with simulated pods.
     pub fn hollow(env: &Env) -> Self {
-        Self::pretending(Arc::new(HollowDriver::new(env.clone())))
+        Self::with_hollow_driver(Arc::new(HollowDriver::new(env.clone())))
     }
 
-    /// Pods that this driver pretends.
-    pub fn pretending(driver: Arc<HollowDriver>) -> Self {
-        let ports = Arc::new(HollowPorts::new(driver.clone()));
+    /// Like `hollow`, with an existing driver.
+    pub fn with_hollow_driver(driver: Arc<HollowDriver>) -> Self {
+        let backends = Arc::new(HollowBackends::new(driver.clone()));
         Self {
             driver,
-            plumbing: ports.clone(),
-            volumes: ports.clone(),
-            services: ports.clone(),
-            prober: ports.clone(),
-            network: ports.clone(),
-            dialer: ports,
-            pulled: Arc::default(),
+            pod_network: backends.clone(),
+            volumes: backends.clone(),
+            host_network: None,
+            services: backends.clone(),
+            prober: backends.clone(),
+            network: backends.clone(),
+            dialer: backends,
+            pull_records: Arc::default(),
             devices: None,
         }
     }
 
-    /// What the node's actors work with, on a host that keeps its addresses.
-    pub fn host(&self, env: &Env, control: Arc<dyn ControlPlane>, config: NodeConfig) -> Host {
-        Host {
-            addresses: HostAddresses::fixed(config.facts.host_addresses.clone()),
+    /// Builds the `AgentDependencies` for a host whose addresses never change.
+    pub fn agent_dependencies(
+        &self,
+        env: &Env,
+        control_plane: Arc<dyn ControlPlaneClient>,
+        config: NodeConfig,
+    ) -> AgentDependencies {
+        AgentDependencies {
+            addresses: HostAddresses::fixed(config.node_values.host_addresses.clone()),
             env: env.clone(),
             driver: self.driver.clone(),
-            control,
-            plumbing: self.plumbing.clone(),
+            control_plane,
+            pod_network: self.pod_network.clone(),
             volumes: self.volumes.clone(),
             config: Arc::new(config),
+            host_network: self.host_network.clone(),
             services: self.services.clone(),
             prober: self.prober.clone(),
             tokens: Arc::new(TokenCache::default()),
             probe_counts: Arc::default(),
-            ending: Arc::default(),
-            sizes: Arc::default(),
+            termination_counts: Arc::default(),
+            reclaims: Arc::default(),
+            quotas: Arc::default(),
             system: None,
-            pulled: self.pulled.clone(),
+            pull_records: self.pull_records.clone(),
             devices: self.devices.clone(),
-            taking_back: Arc::default(),
-            processors: Arc::default(),
-            gauge: None,
-            care: Arc::default(),
-            manifests: None,
+            device_cleanup: Arc::default(),
+            cpu_manager: Arc::default(),
+            stats_provider: None,
+            kubelet_config: Arc::default(),
+            qos_cgroups: None,
+            static_pod_source: None,
         }
     }
 }
 
-/// What a node's actors are told.
+/// The inputs for starting a node's actors.
 pub struct NodeSetup {
-    /// Follows the actors' names where a host has several nodes: `agent/NODE`.
-    pub beside: Option<String>,
-    pub host: Host,
-    pub machine: Arc<Machine>,
-    pub network: Arc<dyn NetworkFeed>,
+    /// Appended to the actor names if a host runs several nodes: `agent/NODE`.
+    pub name_suffix: Option<String>,
+    pub deps: AgentDependencies,
+    pub machine_info: Arc<MachineInfo>,
+    pub network: Arc<dyn NetworkWatchSink>,
     pub dialer: Arc<dyn PodDialer>,
-    pub door: Arc<dyn KubeletDoor>,
-    pub session: Arc<dyn Session>,
-    pub ways: Ways,
+    pub kubelet: Arc<dyn KubeletConnector>,
+    pub session: Arc<dyn SessionClient>,
+    pub routes: StreamRoutes,
 }
 
 /// A node's actors.
@@ -120,65 +133,85 @@ pub struct NodeActors {
     pub streams: ActorRef<StreamsActor>,
 }
 
-/// What an actor of a node is called.
-pub fn actor_name(base: &str, beside: Option<&str>) -> String {
-    beside.map_or_else(|| base.to_owned(), |node| format!("{base}/{node}"))
+/// Returns the name of one of a node's actors.
+pub fn actor_name(base: &str, name_suffix: Option<&str>) -> String {
+    name_suffix.map_or_else(|| base.to_owned(), |node| format!("{base}/{node}"))
 }
 
-/// Starts the streams' actor, then the agent.
-pub fn start_node(system: &ActorSystem, setup: NodeSetup) -> Result<NodeActors, StartError> {
-    let NodeSetup { beside, host, machine, network, dialer, door, session, ways } = setup;
-    let host = Host { system: Some(system.clone()), ..host };
+/// Starts the streams actor, then the agent.
+pub fn start_node(system: &ActorSystem, setup: NodeSetup) -> Result<NodeActors, ActorStartError> {
+    let NodeSetup { name_suffix, deps, machine_info, network, dialer, kubelet, session, routes } =
+        setup;
+    let deps = AgentDependencies { system: Some(system.clone()), ..deps };
     let streams = {
-        let host = host.clone();
-        let name = actor_name(streams_actor::NAME, beside.as_deref());
-        let row = Child::new(name, Lane::Node).mailbox(streams_actor::STREAMS_MAILBOX);
-        system.start(row, move || {
-            StreamsActor::new(host.clone(), dialer.clone(), door.clone(), ways.clone())
+        let pod_streams = deps.pod_streams(dialer);
+        let name = actor_name(streams_actor::NAME, name_suffix.as_deref());
+        let child = ChildSpec::new(name, Executor::Node)
+            .with_mailbox_capacity(streams_actor::STREAMS_MAILBOX_CAPACITY);
+        system.start(child, move || {
+            StreamsActor::new(pod_streams.clone(), kubelet.clone(), routes.clone())
         })?
     };
     streams
-        .open_to_asks::<OpenStream>()
-        .open_to_tells::<StreamData>()
-        .open_to_tells::<StreamCredit>()
-        .open_to_tells::<StreamResize>()
-        .open_to_tells::<StreamEnded>();
-    network.give_voice(voice::of(&host, system));
-    if let Some(refused) = network.unenforced() {
-        system.env().spawn(Lane::Node, unenforced::tell(host.clone(), system.clone(), refused));
+        .accept_remote_asks::<OpenStream>()
+        .accept_remote_tells::<StreamData>()
+        .accept_remote_tells::<StreamCredit>()
+        .accept_remote_tells::<StreamResize>()
+        .accept_remote_tells::<StreamEnded>();
+    network.set_node_client(network_client::new_network_client(&deps, system));
+    if let Some(unenforced_policies) = network.unenforced() {
+        system.env().spawn(
+            Executor::Node,
+            unenforced_policies::run_reporter(
+                deps.config.node_name.clone(),
+                deps.control_plane.clone(),
+                system.clone(),
+                unenforced_policies,
+            ),
+        );
     }
-    if let Some(storage) = host.volumes.storage() {
-        system.env().spawn(Lane::Node, storage_news::tell(host.clone(), storage.shown()));
+    if let Some(storage) = deps.volumes.csi() {
+        system.env().spawn(
+            Executor::Node,
+            csi_node_info::run_publisher(deps.volume_context(), storage.subscribe()),
+        );
     }
     let agent = {
-        let name = actor_name(AGENT, beside.as_deref());
-        tell_pod_resources(system, &name, &host);
-        let of = system.clone();
-        let row = Child::new(name.clone(), Lane::Node).mailbox(AGENT_MAILBOX);
-        system.start(row, move || {
+        let name = actor_name(AGENT, name_suffix.as_deref());
+        serve_pod_resources(system, &name, &deps);
+        let actor_system = system.clone();
+        let child = ChildSpec::new(name.clone(), Executor::Node)
+            .with_mailbox_capacity(AGENT_MAILBOX_CAPACITY);
+        system.start(child, move || {
             AgentActor::new(
-                host.clone(),
-                (of.clone(), name.clone()),
+                deps.clone(),
+                (actor_system.clone(), name.clone()),
                 session.clone(),
                 network.clone(),
-                machine.clone(),
+                machine_info.clone(),
             )
         })?
     };
-    agent.open_to_asks::<ObjectsChanged>();
+    agent.accept_remote_asks::<ObjectsChanged>();
     Ok(NodeActors { agent, streams })
 }
 
-/// Starts a worker's way to the control plane, in the `life` of its host.
-pub fn start_uplink(
+/// Starts a worker's client for its control plane session. `incarnation` identifies the current run of this host.
+pub fn start_session_client(
     system: &ActorSystem,
-    life: Incarnation,
+    incarnation: Incarnation,
     hosts: watch::Receiver<Vec<HostId>>,
-) -> Result<Arc<Uplink>, StartError> {
-    let (seats, held) = watch::channel(None);
-    let of = system.clone();
-    let row = Child::new(uplink_actor::NAME, Lane::Node);
-    let uplink = system
-        .start(row, move || UplinkActor::new(of.clone(), life, hosts.clone(), seats.clone()))?;
-    Ok(Arc::new(Uplink::new(system.clone(), held, &uplink)))
+) -> Result<Arc<RemoteSessionClient>, ActorStartError> {
+    let (session_tx, session_rx) = watch::channel(None);
+    let actor_system = system.clone();
+    let child = ChildSpec::new(session_client_actor::NAME, Executor::Node);
+    let actor = system.start(child, move || {
+        SessionClientActor::new(
+            actor_system.clone(),
+            incarnation,
+            hosts.clone(),
+            session_tx.clone(),
+        )
+    })?;
+    Ok(Arc::new(RemoteSessionClient::new(system.clone(), session_rx, &actor)))
 }

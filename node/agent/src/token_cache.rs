@@ -1,47 +1,102 @@
-//! Service-account tokens that pods hold, kept until four fifths of their life have passed.
+//! Caches pods' service account tokens until 80% of their lifetime has passed.
 //!
-//! Without it each look at a pod's volumes would ask for a new token and rewrite its file. Upstream: kubelet
-//! token manager (refresh at 80 % of the lifetime, or after 24 hours).
+//! Without the cache, each refresh of a pod's volumes would request a new token and rewrite its file. The API server
+//! validates a token against the wall clock, which can jump, while the monotonic clock stops during suspend. A token is
+//! therefore renewed as soon as it is due by either clock. Upstream: the kubelet's token manager (refresh at 80% of the
+//! lifetime, or after 24 hours).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::references::TokenWanted;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kactor_pod::references::TokenSpec;
+use kactor_protocol::time::Timestamp;
+use kactor_runtime::env::Env;
+use serde_json::Value;
 
-const KEPT_MAX: Duration = Duration::from_secs(24 * 3600);
-/// More tokens than this are never kept; a node has 110 pods.
+const CACHE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Maximum number of cached tokens; a node has at most 110 pods.
 const TOKENS_LEN_MAX: usize = 4096;
+
+/// A reading of both clocks.
+#[derive(Debug, Clone, Copy)]
+pub struct ClockReading {
+    monotonic: Duration,
+    wall: Timestamp,
+}
+
+impl ClockReading {
+    pub fn now(env: &Env) -> Self {
+        Self { monotonic: env.monotonic(), wall: env.wall() }
+    }
+}
+
+#[derive(Debug)]
+struct CachedToken {
+    token: String,
+    monotonic_deadline: Duration,
+    /// The wall clock range in which the token is used. It starts at the time of the request, because the token is not
+    /// valid yet if the clock is set back before that.
+    wall_range: Range<Timestamp>,
+}
+
+impl CachedToken {
+    fn is_fresh(&self, now: ClockReading) -> bool {
+        now.monotonic < self.monotonic_deadline && self.wall_range.contains(&now.wall)
+    }
+}
 
 #[derive(Debug, Default)]
 pub struct TokenCache {
-    /// By pod uid and what was wanted: the token, and until when it is given out.
-    tokens: Mutex<BTreeMap<(String, TokenWanted), (String, Duration)>>,
+    /// By pod UID and request.
+    tokens: Mutex<BTreeMap<(String, TokenSpec), CachedToken>>,
 }
 
 impl TokenCache {
-    pub fn get(&self, uid: &str, wanted: &TokenWanted, now: Duration) -> Option<String> {
+    pub fn get(&self, uid: &str, spec: &TokenSpec, now: ClockReading) -> Option<String> {
         let tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
-        let (token, until) = tokens.get(&(uid.to_owned(), wanted.clone()))?;
-        (now < *until).then(|| token.clone())
+        let cached = tokens.get(&(uid.to_owned(), spec.clone()))?;
+        cached.is_fresh(now).then(|| cached.token.clone())
     }
 
-    pub fn put(&self, uid: &str, wanted: &TokenWanted, token: String, now: Duration) {
-        let life = Duration::from_secs(wanted.expiration_seconds.saturating_mul(4) / 5);
+    pub fn put(&self, uid: &str, spec: &TokenSpec, token: String, now: ClockReading) {
+        let lifetime =
+            Duration::from_secs(spec.expiration_seconds.saturating_mul(4) / 5).min(CACHE_AGE_MAX);
+        let mut wall_end = now.wall.plus(lifetime);
+        // The issuer's clock may have been behind, or it may have granted less than was requested.
+        if let Some(expiry) = expiry(&token) {
+            let margin_ms = u64::try_from(lifetime.as_millis() / 4).unwrap_or(u64::MAX);
+            wall_end = wall_end.min(Timestamp(expiry.0.saturating_sub(margin_ms)));
+        }
+        let cached = CachedToken {
+            token,
+            monotonic_deadline: now.monotonic + lifetime,
+            wall_range: now.wall..wall_end,
+        };
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
         if tokens.len() >= TOKENS_LEN_MAX {
-            tokens.retain(|_, (_, until)| now < *until);
+            tokens.retain(|_, it| it.is_fresh(now));
         }
         if tokens.len() < TOKENS_LEN_MAX {
-            tokens.insert((uid.to_owned(), wanted.clone()), (token, now + life.min(KEPT_MAX)));
+            tokens.insert((uid.to_owned(), spec.clone()), cached);
         }
     }
 
-    /// The pod is gone.
-    pub fn forget(&self, uid: &str) {
+    /// Drops the tokens of a deleted pod.
+    pub fn remove_pod(&self, uid: &str) {
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
-        tokens.retain(|(of, _), _| of != uid);
+        tokens.retain(|(pod_uid, _), _| pod_uid != uid);
     }
+}
+
+/// The token's `exp` claim.
+pub(crate) fn expiry(token: &str) -> Option<Timestamp> {
+    let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: Value = serde_json::from_slice(&claims).ok()?;
+    Some(Timestamp::from_seconds(claims["exp"].as_u64()?))
 }
 
 #[cfg(test)]
@@ -49,15 +104,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_given_out_for_four_fifths_of_its_life() {
-        let cache = TokenCache::default();
-        let wanted = TokenWanted { audience: None, expiration_seconds: 3600 };
-        let at = Duration::from_secs;
-        cache.put("u", &wanted, "t".to_owned(), at(100));
-        assert_eq!(cache.get("u", &wanted, at(100 + 2879)).as_deref(), Some("t"));
-        assert_eq!(cache.get("u", &wanted, at(100 + 2880)), None);
-        assert_eq!(cache.get("v", &wanted, at(100)), None);
-        cache.forget("u");
-        assert_eq!(cache.get("u", &wanted, at(100)), None);
+    fn renews_when_either_clock_or_expiry_is_due() {
+        const START: u64 = 1_000_000;
+        let spec = TokenSpec { audience: None, expiration_seconds: 3600 };
+        let clocks_at = |monotonic, wall| ClockReading {
+            monotonic: Duration::from_secs(monotonic),
+            wall: Timestamp::from_seconds(wall),
+        };
+        for (case, exp, now, is_cached) in [
+            ("before 80% of the lifetime", START + 3600, clocks_at(2879, START + 2879), true),
+            ("at 80% of the lifetime", START + 3600, clocks_at(2880, START + 2880), false),
+            ("the wall clock stood still", START + 3600, clocks_at(2880, START), false),
+            ("the wall clock jumped ahead", START + 3600, clocks_at(60, START + 86_400), false),
+            ("the wall clock was set back", START + 3600, clocks_at(60, START - 86_400), false),
+            ("the issuer's clock was behind", START - 86_400, clocks_at(60, START + 60), false),
+            ("the issuer extended the lifetime", START * 99, clocks_at(60, START + 2880), false),
+        ] {
+            let cache = TokenCache::default();
+            let token = format!("h.{}.s", URL_SAFE_NO_PAD.encode(format!(r#"{{"exp":{exp}}}"#)));
+            cache.put("u", &spec, token.clone(), clocks_at(0, START));
+            assert_eq!(cache.get("u", &spec, now), is_cached.then_some(token), "{case}");
+            assert_eq!(cache.get("other", &spec, now), None);
+            cache.remove_pod("u");
+            assert_eq!(cache.get("u", &spec, now), None);
+        }
     }
 }

@@ -1,7 +1,7 @@
-//! Messages of the Container Runtime Interface, version 1: the fields that kactor writes or reads.
+//! Container Runtime Interface v1 messages, with only the fields that kactor uses.
 //!
-//! Several requests have the same shape and are one struct here (`ById`, `StatusOf`); what a runtime answers beside these
-//! fields is skipped. Reference: kubernetes cri-api, runtime/v1.
+//! Requests with the same shape share one struct (`IdMessage`, `StatusByIdRequest`). Unknown response fields are
+//! ignored. See Kubernetes' cri-api, runtime/v1.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ pub mod propagation {
     pub const BIDIRECTIONAL: i32 = 2;
 }
 
-/// `PodSandboxState`: all but this one is not ready.
+/// `PodSandboxState`. Every other value means not ready.
 pub const SANDBOX_READY: i32 = 0;
 
 /// `ContainerState`.
@@ -53,24 +53,24 @@ pub mod container {
     pub const EXITED: i32 = 2;
 }
 
-/// Of a sandbox or container, which the method tells.
+/// A message with just a sandbox or container ID, depending on the method.
 #[derive(Clone, PartialEq, Message)]
-pub struct ById {
+pub struct IdMessage {
     #[prost(string, tag = "1")]
     pub id: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct StatusOf {
+pub struct StatusByIdRequest {
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(bool, tag = "2")]
     pub verbose: bool,
 }
 
-/// A number that may be absent.
+/// An optional number.
 #[derive(Clone, PartialEq, Message)]
-pub struct Number {
+pub struct Int64Value {
     #[prost(int64, tag = "1")]
     pub value: i64,
 }
@@ -101,7 +101,7 @@ pub struct StatusResponse {
     pub features: Option<RuntimeFeatures>,
 }
 
-/// Without a name it is the default one.
+/// The default handler has an empty name.
 #[derive(Clone, PartialEq, Message)]
 pub struct RuntimeHandler {
     #[prost(string, tag = "1")]
@@ -144,6 +144,9 @@ pub struct RuntimeCondition {
 pub struct RunPodSandboxRequest {
     #[prost(message, optional, tag = "1")]
     pub config: Option<PodSandboxConfig>,
+    /// Empty selects the runtime's default handler.
+    #[prost(string, tag = "2")]
+    pub runtime_handler: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -198,10 +201,10 @@ pub struct NamespaceOption {
     pub pid: i32,
     #[prost(int32, tag = "3")]
     pub ipc: i32,
-    /// The container whose processes are shared, with `namespace::TARGET`.
+    /// With `namespace::TARGET`, the container whose PID namespace is joined.
     #[prost(string, tag = "4")]
     pub target_id: String,
-    /// Absent, its users are the host's.
+    /// If absent, the host's user namespace is used.
     #[prost(message, optional, tag = "5")]
     pub userns_options: Option<UserNamespace>,
 }

@@ -1,52 +1,54 @@
-//! From specs to what a runtime is asked to make: pure, so that it is tested by tables.
+//! Translates pod and container specs to CRI requests. No IO, so it can be table-tested.
 //!
-//! Every field of a spec is translated or refused by name. What the interface has no field for is done beside it: limits of
-//! processes under cgroup v1 and stop signals by the driver, folders of memory by `memory`.
+//! Every spec field is either translated or rejected by name. What CRI has no field for is handled elsewhere: PID
+//! limits under cgroup v1 and stop signals by the driver, and tmpfs mounts by `tmpfs`.
 
 use std::path::{Path, PathBuf};
 
-use kactor_drivers::spec::{MASKED_PATHS, READ_ONLY_PATHS};
+use kactor_drivers::spec::{MASKED_PATHS, OOM_GROUP_FILE, READ_ONLY_PATHS};
 use kactor_drivers::{
-    ContainerSpec, DeviceNode, DriverError, Image, IpcMode, Mount, MountSource, NetworkMode,
-    PidMode, Propagation, Resources, SandboxSpec, Seccomp, Security, Stdin, Terminal, checks,
+    AppArmorProfile, ContainerSpec, DeviceNode, DriverError, Image, IpcMode, Mount, MountSource,
+    NetworkMode, PidMode, Propagation, Resources, SandboxSpec, Seccomp, Security, Stdin, Terminal,
+    validation,
 };
-use kactor_images::store::public_id;
+use kactor_images::store::reported_image_id;
 
 use crate::api::{self, groups, namespace, profile, propagation};
 use crate::labels;
-use crate::users::USERS;
+use crate::user_namespace::IDS_PER_POD;
 
-pub const DRIVER: &str = "cri";
+pub const RUNTIME_NAME: &str = "cri";
 
-/// Containers' logs are anywhere: each names its whole path below this.
+/// The log directory is the root, so that each container can log to any absolute path.
 const LOG_ROOT: &str = "/";
 
-/// `first_user` is the host's user that is root in the pod; `None` where its users are the host's.
-pub fn sandbox(
-    instance: &str,
+/// Builds a sandbox config. `userns_host_id_base` is the host ID of the pod's root user, or `None` without a user
+/// namespace.
+pub fn sandbox_config(
+    node_id: &str,
     spec: &SandboxSpec,
     cgroup_parent: &str,
-    first_user: Option<u32>,
+    userns_host_id_base: Option<u32>,
 ) -> Result<api::PodSandboxConfig, DriverError> {
-    let annotations = [(labels::SPEC.to_owned(), labels::json(spec)?)];
+    let annotations = [(labels::SPEC.to_owned(), labels::to_annotation(spec)?)];
     Ok(api::PodSandboxConfig {
         metadata: Some(api::PodSandboxMetadata {
             name: spec.name.clone(),
             uid: spec.id.0.clone(),
             namespace: spec.namespace.clone(),
         }),
-        // The host's own cannot be set.
+        // A `hostNetwork` pod cannot set its hostname.
         hostname: match spec.network {
             NetworkMode::Pod => spec.hostname.clone(),
             NetworkMode::Host => String::new(),
         },
         log_directory: LOG_ROOT.to_owned(),
-        labels: labels::of_sandbox(instance, spec),
+        labels: labels::for_sandbox(node_id, spec),
         annotations: annotations.into(),
         linux: Some(api::LinuxPodSandboxConfig {
             cgroup_parent: cgroup_parent.to_owned(),
             security_context: Some(api::LinuxSandboxSecurityContext {
-                namespace_options: Some(namespaces(spec, first_user)),
+                namespace_options: Some(namespaces(spec, userns_host_id_base)),
                 privileged: false,
             }),
             sysctls: spec.sysctls.clone(),
@@ -54,7 +56,7 @@ pub fn sandbox(
     })
 }
 
-fn namespaces(pod: &SandboxSpec, first_user: Option<u32>) -> api::NamespaceOption {
+fn namespaces(pod: &SandboxSpec, userns_host_id_base: Option<u32>) -> api::NamespaceOption {
     api::NamespaceOption {
         network: match pod.network {
             NetworkMode::Pod => namespace::POD,
@@ -70,66 +72,69 @@ fn namespaces(pod: &SandboxSpec, first_user: Option<u32>) -> api::NamespaceOptio
             IpcMode::Host => namespace::NODE,
         },
         target_id: String::new(),
-        userns_options: first_user.map(|_| api::UserNamespace {
+        userns_options: userns_host_id_base.map(|_| api::UserNamespace {
             mode: namespace::POD,
-            uids: mapping(first_user),
-            gids: mapping(first_user),
+            uids: id_mapping(userns_host_id_base),
+            gids: id_mapping(userns_host_id_base),
         }),
     }
 }
 
-/// The same for users and groups.
-fn mapping(first_user: Option<u32>) -> Vec<api::IdMapping> {
-    let range = |host_id| api::IdMapping { host_id, container_id: 0, length: USERS };
-    first_user.map(range).into_iter().collect()
+/// Returns the ID mapping, which is the same for users and groups.
+fn id_mapping(userns_host_id_base: Option<u32>) -> Vec<api::IdMapping> {
+    let range = |host_id| api::IdMapping { host_id, container_id: 0, length: IDS_PER_POD };
+    userns_host_id_base.map(range).into_iter().collect()
 }
 
-/// What a container is made with beside its spec.
-pub struct Surroundings<'a> {
-    pub instance: &'a str,
+/// The inputs for creating a container, in addition to its spec.
+pub struct CriContainerContext<'a> {
+    pub node_id: &'a str,
     pub pod: &'a SandboxSpec,
     pub cgroup_parent: &'a str,
-    /// As for its sandbox.
-    pub first_user: Option<u32>,
+    /// The host ID of the pod's root user, as in the sandbox config.
+    pub userns_host_id_base: Option<u32>,
     pub image: &'a Image,
-    /// The runtime's id of the container whose processes are shared.
-    pub target: Option<&'a str>,
-    /// Where the folders of memory of this container are.
-    pub memory: &'a Path,
-    pub counted: Counted,
+    /// The CRI ID of the container whose PID namespace is joined.
+    pub pid_target: Option<&'a str>,
+    /// The directory of this container's tmpfs mounts.
+    pub tmpfs_root: &'a Path,
+    pub cgroup_features: CgroupFeatures,
 }
 
-/// What this machine's cgroups can do.
+/// What this host's cgroups support.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counted {
-    /// Swap is counted, so that there can be none.
-    pub swap: bool,
-    /// There is one tree (v2), whose files a runtime is told by name.
-    pub unified: bool,
-    pub huge_pages: bool,
+pub struct CgroupFeatures {
+    /// Swap accounting is on, so swap can be disabled.
+    pub has_swap_accounting: bool,
+    /// cgroup v2, whose files can be set through `unified`.
+    pub is_v2: bool,
+    pub has_hugetlb: bool,
 }
 
-/// The container, and its sandbox as the runtime is told it once more.
-pub fn container(
+/// Builds a container's config, and the sandbox config that CRI requires with it.
+pub fn container_config(
     spec: &ContainerSpec,
-    around: &Surroundings<'_>,
+    context: &CriContainerContext<'_>,
 ) -> Result<(api::ContainerConfig, api::PodSandboxConfig), DriverError> {
-    checks::program(spec, &around.image.config)?;
+    validation::validate_command(spec, &context.image.config)?;
     let annotations = [
-        (labels::SPEC.to_owned(), labels::json(spec)?),
-        (labels::IMAGE.to_owned(), public_id(around.image).to_owned()),
+        (labels::SPEC.to_owned(), labels::to_annotation(spec)?),
+        (labels::IMAGE.to_owned(), reported_image_id(context.image).to_owned()),
     ];
     let env = |(name, value): &(String, String)| api::KeyValue {
         key: name.clone(),
         value: value.clone(),
     };
     let mounts = spec.mounts.iter().enumerate();
-    let mut limits = resources(&spec.resources, around.counted);
+    let mut limits = resources(&spec.resources, context.cgroup_features);
     limits.cpuset_cpus = spec.cpus.as_ref().map(ToString::to_string).unwrap_or_default();
-    if let Some(most) = spec.resources.pids_max.filter(|_| around.counted.unified) {
-        limits.unified.insert("pids.max".to_owned(), most.to_string());
+    if let Some(limit) = spec.resources.pids_max.filter(|_| context.cgroup_features.is_v2) {
+        limits.unified.insert("pids.max".to_owned(), limit.to_string());
     }
-    let pages = spec.huge_page_limits.iter().filter(|_| around.counted.huge_pages);
+    if context.cgroup_features.is_v2 {
+        limits.unified.insert(OOM_GROUP_FILE.to_owned(), "1".to_owned());
+    }
+    let pages = spec.huge_page_limits.iter().filter(|_| context.cgroup_features.has_hugetlb);
     limits.hugepage_limits = pages
         .map(|(page, limit)| api::HugepageLimit {
             page_size: page.clone(),
@@ -141,16 +146,18 @@ pub fn container(
             name: spec.id.name.clone(),
             attempt: spec.id.attempt,
         }),
-        image: Some(api::ImageSpec { image: around.image.id.clone() }),
+        image: Some(api::ImageSpec { image: context.image.id.clone() }),
         command: spec.command.clone(),
         args: spec.args.clone(),
         working_dir: working_dir(spec)?,
         envs: spec.env.iter().map(env).collect(),
         mounts: mounts
-            .map(|(index, it)| mount(it, &memory_folder(around.memory, index), around.first_user))
+            .map(|(index, it)| {
+                mount(it, &tmpfs_dir(context.tmpfs_root, index), context.userns_host_id_base)
+            })
             .collect::<Result<_, _>>()?,
         devices: spec.devices.iter().map(device).collect(),
-        labels: labels::of_container(around.instance, around.pod, &spec.id),
+        labels: labels::for_container(context.node_id, context.pod, &spec.id),
         annotations: annotations.into(),
         log_path: spec.log_path.display().to_string().trim_start_matches(LOG_ROOT).to_owned(),
         stdin: spec.stdin != Stdin::Closed,
@@ -158,7 +165,7 @@ pub fn container(
         tty: spec.terminal == Terminal::Tty,
         linux: Some(api::LinuxContainerConfig {
             resources: Some(limits),
-            security_context: Some(security(&spec.security, around)?),
+            security_context: Some(security(spec, context)?),
         }),
         cdi_devices: spec
             .cdi_devices
@@ -166,8 +173,13 @@ pub fn container(
             .map(|it| api::CdiDevice { name: it.clone() })
             .collect(),
     };
-    let mut pod = sandbox(around.instance, around.pod, around.cgroup_parent, around.first_user)?;
-    // Only in a privileged sandbox is a container let be so.
+    let mut pod = sandbox_config(
+        context.node_id,
+        context.pod,
+        context.cgroup_parent,
+        context.userns_host_id_base,
+    )?;
+    // A privileged container requires a privileged sandbox config.
     if let Some(context) = pod.linux.as_mut().and_then(|it| it.security_context.as_mut()) {
         context.privileged = spec.security.privileged;
     }
@@ -182,22 +194,25 @@ fn device(it: &DeviceNode) -> api::Device {
     }
 }
 
-/// What is `None` is left as it is.
-pub fn resources(limits: &Resources, counted: Counted) -> api::LinuxContainerResources {
-    let small = |it: u64| i64::try_from(it).unwrap_or(i64::MAX);
+/// Converts resource limits. Limits that are `None` stay unchanged.
+pub fn resources(
+    limits: &Resources,
+    cgroup_features: CgroupFeatures,
+) -> api::LinuxContainerResources {
+    let to_i64 = |it: u64| i64::try_from(it).unwrap_or(i64::MAX);
     let period = limits.cpu_quota_us.map(|_| limits.cpu_period_us.unwrap_or(100_000));
     let memory = limits.memory_limit_bytes.unwrap_or_default();
     api::LinuxContainerResources {
-        cpu_period: period.map(small).unwrap_or_default(),
+        cpu_period: period.map(to_i64).unwrap_or_default(),
         cpu_quota: limits.cpu_quota_us.unwrap_or_default(),
-        cpu_shares: limits.cpu_shares.map(|it| small(it.clamp(2, 262_144))).unwrap_or_default(),
+        cpu_shares: limits.cpu_shares.map(|it| to_i64(it.clamp(2, 262_144))).unwrap_or_default(),
         memory_limit_in_bytes: memory,
         oom_score_adj: limits.oom_score_adj.map(i64::from).unwrap_or_default(),
         cpuset_cpus: String::new(),
         hugepage_limits: Vec::new(),
-        unified: labels::Texts::new(),
-        // Equal: no swap, as Kubernetes without swap support.
-        memory_swap_limit_in_bytes: if counted.swap { memory } else { 0 },
+        unified: labels::StringMap::new(),
+        // Equal limits disable swap, as in Kubernetes without swap support.
+        memory_swap_limit_in_bytes: if cgroup_features.has_swap_accounting { memory } else { 0 },
     }
 }
 
@@ -207,108 +222,115 @@ fn working_dir(spec: &ContainerSpec) -> Result<String, DriverError> {
         true => Ok(dir),
         false => Err(DriverError::Invalid {
             field: "containers[].workingDir",
-            why: format!("{dir:?} is not absolute"),
+            reason: format!("{dir:?} is not absolute"),
         }),
     }
 }
 
-/// Where the nth mount of a container is, if it is one of memory.
-pub fn memory_folder(of_container: &Path, index: usize) -> PathBuf {
-    of_container.join(index.to_string())
+/// Returns the directory of a container's tmpfs mount at `index`.
+pub fn tmpfs_dir(container_dir: &Path, index: usize) -> PathBuf {
+    container_dir.join(index.to_string())
 }
 
-fn mount(asked: &Mount, memory: &Path, first_user: Option<u32>) -> Result<api::Mount, DriverError> {
-    let target = Path::new(&asked.target);
+fn mount(
+    volume: &Mount,
+    tmpfs_path: &Path,
+    userns_host_id_base: Option<u32>,
+) -> Result<api::Mount, DriverError> {
+    let target = Path::new(&volume.target);
     if !target.is_absolute() || target.components().any(|it| it.as_os_str() == "..") {
-        let why = format!("{:?} is no absolute path without ..", asked.target);
-        return Err(DriverError::Invalid { field: "volumeMounts[].mountPath", why });
+        let reason = format!("{:?} must be an absolute path without ..", volume.target);
+        return Err(DriverError::Invalid { field: "volumeMounts[].mountPath", reason });
     }
-    if asked.no_exec {
-        let why = "a runtime cannot be told that nothing in a volume can be run".to_owned();
-        return Err(DriverError::Unsupported { driver: DRIVER, field: "volumes[].image", why });
+    if volume.no_exec {
+        let reason = "CRI has no way to mount a volume with noexec".to_owned();
+        return Err(DriverError::Unsupported {
+            driver: RUNTIME_NAME,
+            field: "volumes[].image",
+            reason,
+        });
     }
-    let source = match &asked.source {
+    let source = match &volume.source {
         MountSource::Host(path) => path,
-        MountSource::Memory { .. } => memory,
+        MountSource::Memory { .. } => tmpfs_path,
     };
     Ok(api::Mount {
-        container_path: asked.target.clone(),
+        container_path: volume.target.clone(),
         host_path: source.display().to_string(),
-        readonly: asked.read_only,
-        recursive_read_only: asked.recursive_read_only,
-        propagation: match asked.propagation {
+        readonly: volume.read_only,
+        recursive_read_only: volume.recursive_read_only,
+        propagation: match volume.propagation {
             Propagation::Private => propagation::PRIVATE,
             Propagation::HostToContainer => propagation::HOST_TO_CONTAINER,
             Propagation::Bidirectional => propagation::BIDIRECTIONAL,
         },
-        // The pod's users find their files under their own numbers.
-        uid_mappings: mapping(first_user),
-        gid_mappings: mapping(first_user),
+        // Idmapped, so that the pod's users see files under their own IDs.
+        uid_mappings: id_mapping(userns_host_id_base),
+        gid_mappings: id_mapping(userns_host_id_base),
     })
 }
 
-/// As whom a container runs; all empty leaves it to the image.
+/// The user that a container runs as. If all fields are empty, the image's user applies.
 #[derive(Debug, Default, PartialEq)]
-struct User {
-    uid: Option<api::Number>,
+struct CriRunAs {
+    uid: Option<api::Int64Value>,
     name: String,
-    gid: Option<api::Number>,
+    gid: Option<api::Int64Value>,
 }
 
-/// As in Kubernetes, a user known by name only cannot be shown not to be root.
-fn user(security: &Security, image: &str) -> Result<User, DriverError> {
-    let number = |it: u32| api::Number { value: i64::from(it) };
-    let of_image = image.split(':').next().unwrap_or_default();
-    let of_image = if of_image.is_empty() { "0" } else { of_image };
-    let uid = security.run_as_user.or_else(|| of_image.parse().ok());
-    if security.run_as_non_root {
-        let why = match uid {
-            Some(0) => Some("the container would run as root".to_owned()),
-            Some(_) => None,
-            None => Some(format!(
-                "the image's user {of_image:?} is a name, so it cannot be shown not to be root; set runAsUser"
-            )),
-        };
-        if let Some(why) = why {
-            return Err(DriverError::Invalid { field: "securityContext.runAsNonRoot", why });
+fn user(security: &Security, image_user_spec: &str) -> Result<CriRunAs, DriverError> {
+    let number = |it: u32| api::Int64Value { value: i64::from(it) };
+    let image_user = image_user_spec.split(':').next().unwrap_or_default();
+    let image_user = if image_user.is_empty() { "0" } else { image_user };
+    let uid = security.run_as_user.or_else(|| image_user.parse().ok());
+    validation::validate_run_as_non_root(security, image_user_spec)?;
+    // A pod that sets `runAsUser` does not get the image's group.
+    let image_group = image_user_spec.split_once(':').map(|it| it.1).filter(|it| !it.is_empty());
+    let image_group = image_group.filter(|_| security.run_as_user.is_none());
+    let gid = match (security.run_as_group, image_group.map(str::parse::<u32>)) {
+        (Some(gid), _) | (None, Some(Ok(gid))) => Some(gid),
+        (None, None) if image_user_spec.is_empty() && security.run_as_user.is_none() => {
+            return Ok(CriRunAs::default());
         }
-    }
-    if security.run_as_user.is_none() && security.run_as_group.is_none() {
-        return Ok(User::default());
-    }
-    // A group alone is refused by runtimes: the image's user is named with it.
-    Ok(User {
+        (None, None) => None,
+        // CRI has no field for a group's name.
+        (None, Some(Err(_))) => return Ok(CriRunAs::default()),
+    };
+    // Pass the image's user explicitly, as the kubelet does. Otherwise containerd 1.6 adds root's groups.
+    Ok(CriRunAs {
         uid: uid.map(number),
-        name: if uid.is_none() { of_image.to_owned() } else { String::new() },
-        gid: security.run_as_group.map(number),
+        name: if uid.is_none() { image_user.to_owned() } else { String::new() },
+        gid: gid.map(number),
     })
 }
 
 fn security(
-    asked: &Security,
-    around: &Surroundings<'_>,
+    spec: &ContainerSpec,
+    context: &CriContainerContext<'_>,
 ) -> Result<api::LinuxContainerSecurityContext, DriverError> {
-    let user = user(asked, &around.image.config.user)?;
-    let mut namespaces = namespaces(around.pod, around.first_user);
-    // Where the pod's containers share theirs, it sees them anyway.
-    if let Some(target) = around.target.filter(|_| around.pod.pid == PidMode::Container) {
+    let requested = &spec.security;
+    let user = user(requested, &context.image.config.user)?;
+    let mut namespaces = namespaces(context.pod, context.userns_host_id_base);
+    // If the pod already shares a PID namespace, keep that.
+    if let Some(target) = context.pid_target.filter(|_| context.pod.pid == PidMode::Container) {
         namespaces.pid = namespace::TARGET;
         target.clone_into(&mut namespaces.target_id);
     }
-    let unmasked = asked.privileged || asked.unmasked_proc;
+    let unmasked = requested.privileged || requested.unmasked_proc;
     let paths = |it: &[&str]| match unmasked {
         true => Vec::new(),
         false => it.iter().map(|it| (*it).to_owned()).collect(),
     };
-    let plain = |kind| api::SecurityProfile { profile_type: kind, localhost_ref: String::new() };
+    let builtin_profile =
+        |kind| api::SecurityProfile { profile_type: kind, localhost_ref: String::new() };
     Ok(api::LinuxContainerSecurityContext {
         capabilities: Some(api::Capability {
-            add_capabilities: asked.capabilities.add.clone(),
-            drop_capabilities: asked.capabilities.drop.clone(),
+            add_capabilities: requested.capabilities.add.clone(),
+            drop_capabilities: requested.capabilities.drop.clone(),
         }),
-        privileged: asked.privileged,
+        privileged: requested.privileged,
         namespace_options: Some(namespaces),
-        selinux_options: asked.selinux.as_ref().map(|it| api::SelinuxOption {
+        selinux_options: requested.selinux.as_ref().map(|it| api::SelinuxOption {
             user: it.user.clone(),
             role: it.role.clone(),
             kind: it.kind.clone(),
@@ -316,22 +338,35 @@ fn security(
         }),
         run_as_user: user.uid,
         run_as_username: user.name,
-        readonly_rootfs: asked.read_only_root,
-        supplemental_groups: asked.supplemental_groups.iter().map(|it| i64::from(*it)).collect(),
-        no_new_privs: asked.no_new_privileges,
+        readonly_rootfs: requested.read_only_root,
+        supplemental_groups: requested
+            .supplemental_groups
+            .iter()
+            .map(|it| i64::from(*it))
+            .collect(),
+        no_new_privs: requested.no_new_privileges,
         run_as_group: user.gid,
         masked_paths: paths(MASKED_PATHS),
         readonly_paths: paths(READ_ONLY_PATHS),
-        seccomp: Some(match &asked.seccomp {
-            Seccomp::Unconfined => plain(profile::UNCONFINED),
-            Seccomp::RuntimeDefault => plain(profile::RUNTIME_DEFAULT),
+        seccomp: Some(match &requested.seccomp {
+            Seccomp::Unconfined => builtin_profile(profile::UNCONFINED),
+            Seccomp::RuntimeDefault => builtin_profile(profile::RUNTIME_DEFAULT),
             Seccomp::Localhost(path) => api::SecurityProfile {
                 profile_type: profile::LOCALHOST,
                 localhost_ref: path.display().to_string(),
             },
         }),
-        apparmor: asked.without_apparmor.then(|| plain(profile::UNCONFINED)),
-        supplemental_groups_policy: match asked.without_image_groups {
+        apparmor: match &spec.apparmor_profile {
+            None => requested.without_apparmor.then(|| builtin_profile(profile::UNCONFINED)),
+            Some(AppArmorProfile::RuntimeDefault) => {
+                Some(builtin_profile(profile::RUNTIME_DEFAULT))
+            }
+            Some(AppArmorProfile::Localhost(name)) => Some(api::SecurityProfile {
+                profile_type: profile::LOCALHOST,
+                localhost_ref: name.clone(),
+            }),
+        },
+        supplemental_groups_policy: match requested.without_image_groups {
             true => groups::STRICT,
             false => groups::MERGE,
         },

@@ -1,4 +1,4 @@
-//! The driver in the node agent. It holds no truth: everything is asked of the runtime, every time.
+//! The CRI driver in the node agent. It keeps no state of its own and queries the runtime every time.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -7,201 +7,221 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kactor_drivers::cgroups::{Hierarchy, pod_path};
-use kactor_drivers::cri_log::{CriLog, numbered};
+use kactor_drivers::cri_log::{CriLog, rotated_path};
 use kactor_drivers::features::{Features, wants_recursive_read_only};
 use kactor_drivers::{
     AttachSpec, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet, Driver,
-    DriverError, DriverEvent, EventFeed, Events, ExecSession, ExecSpec, ExitReason, Image,
-    RegistryAuth, Resources, SandboxId, SandboxSpec, SandboxStatus, WhenDropped, checks,
+    DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession, ExecSpec,
+    ExitReason, Image, OnDrop, RegistryAuth, Resources, SandboxId, SandboxSpec, SandboxStatus,
+    validation,
 };
-use kactor_plugins::CallError;
-use kactor_runtime::env::{Env, Lane};
+use kactor_plugins::GrpcCallError;
+use kactor_runtime::env::{Env, Executor};
 
-use crate::abilities;
 use crate::api::{self, container};
-use crate::config::{self, Counted, DRIVER, Surroundings};
+use crate::config::{self, CgroupFeatures, CriContainerContext, RUNTIME_NAME};
 use crate::limits;
-use crate::memory;
-use crate::notes;
-use crate::pod_network::{Places, until_ready};
-use crate::runtime::{LATER, Runtime, SOON, or_gone};
+use crate::pod_network::{CniDirs, wait_until_ready};
+use crate::relist;
+use crate::runtime::{CriRuntime, OPERATION_TIMEOUT, QUERY_TIMEOUT, ignore_not_found};
+use crate::runtime_features;
 use crate::signal;
-use crate::status::{FoundContainer, FoundPod, running_pid};
-use crate::users;
-use crate::watch;
+use crate::state_version;
+use crate::status::{CriContainer, CriSandbox, running_pid};
+use crate::tmpfs;
+use crate::user_namespace;
 
-/// Between looks whether a container that was signalled has ended.
-const END_PAUSE: Duration = Duration::from_millis(50);
-const SOCKET_NOTE: &str = "socket";
+/// Poll interval while waiting for a signaled container to exit.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const SOCKET_FILE: &str = "socket";
 
 pub struct CriConfig {
-    /// In the labels of everything that is made.
-    pub instance: String,
-    /// Our own notes: where the runtime is, limits that were changed, folders of memory.
+    /// Identifies this node on a host that runs several. It is part of the labels of everything that the driver
+    /// creates.
+    pub node_id: String,
+    /// Directory for the driver's own state: the runtime's socket path, resized limits and tmpfs mounts.
     pub state_dir: PathBuf,
     pub socket: PathBuf,
 }
 
 #[derive(Clone)]
 pub struct CriDriver {
-    inner: Arc<Inner>,
+    inner: Arc<CriDriverInner>,
 }
 
-pub(crate) struct Inner {
-    pub instance: String,
+pub(crate) struct CriDriverInner {
+    pub node_id: String,
     pub state_dir: PathBuf,
-    pub runtime: Runtime,
+    pub runtime: CriRuntime,
     pub env: Env,
-    pub events: EventFeed,
+    pub events: DriverEventPublisher,
     pub hierarchy: Hierarchy,
 }
 
-/// The runtime that has this instance's pods, as its notes say; `None` if there never was one.
-pub fn noted_socket(state_dir: &Path) -> Result<Option<PathBuf>, DriverError> {
-    notes::refuse_later(state_dir)?;
-    let note = state_dir.join(SOCKET_NOTE);
-    match std::fs::read_to_string(&note) {
+/// Returns the recorded socket of the runtime that runs this node's pods, or `None` if the node never used a CRI
+/// runtime.
+pub fn recorded_socket(state_dir: &Path) -> Result<Option<PathBuf>, DriverError> {
+    state_version::check(state_dir)?;
+    let path = state_dir.join(SOCKET_FILE);
+    match std::fs::read_to_string(&path) {
         Ok(socket) => Ok(Some(PathBuf::from(socket.trim()))),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(DriverError::io(format!("reading {}", note.display()), error)),
+        Err(error) => Err(DriverError::io(format!("reading {}", path.display()), error)),
     }
 }
 
-fn make_state_dir(config: &CriConfig) -> Result<(), DriverError> {
-    notes::begin(&config.state_dir)?;
-    let doing = |it| DriverError::io(format!("writing to {}", config.state_dir.display()), it);
-    std::fs::create_dir_all(limits::folder(&config.state_dir)).map_err(doing)?;
+fn init_state_dir(config: &CriConfig) -> Result<(), DriverError> {
+    state_version::init(&config.state_dir)?;
+    let write_error =
+        |it| DriverError::io(format!("writing to {}", config.state_dir.display()), it);
+    std::fs::create_dir_all(limits::limits_dir(&config.state_dir)).map_err(write_error)?;
     let socket = config.socket.display().to_string();
-    std::fs::write(config.state_dir.join(SOCKET_NOTE), socket).map_err(doing)
+    std::fs::write(config.state_dir.join(SOCKET_FILE), socket).map_err(write_error)
 }
 
 impl CriDriver {
-    /// Needs root and a runtime that answers; says in one sentence what is missing. Goes on with what is there.
+    /// Starts the driver and adopts the existing pods. Fails with an explanation without root or a responding runtime.
     pub async fn start(config: CriConfig, env: Env) -> Result<Self, DriverError> {
-        let starting =
-            |why: &str| DriverError::Runtime { doing: "starting".to_owned(), why: why.to_owned() };
+        let start_error = |reason: &str| DriverError::Runtime {
+            operation: "starting the CRI runtime driver".to_owned(),
+            reason: reason.to_owned(),
+        };
         if !nix::unistd::geteuid().is_root() {
-            return Err(starting(
-                "the CRI driver needs root: start kactor as root, or with --runtime hollow",
+            return Err(start_error(
+                "--runtime cri needs root: start kactor as root, or with --runtime hollow",
             ));
         }
         let hierarchy =
-            Hierarchy::detect().map_err(|it| DriverError::io("looking for cgroups", it))?;
+            Hierarchy::detect().map_err(|it| DriverError::io("detecting cgroups", it))?;
         let hierarchy = hierarchy.ok_or_else(|| {
-            starting("no cgroups are mounted at /sys/fs/cgroup: mount cgroup2 there")
+            start_error("no cgroups are mounted at /sys/fs/cgroup: mount cgroup2 there")
         })?;
-        let runtime = Runtime::connect(&config.socket, &env).await?;
-        let (_, told) = runtime.status().await?;
-        let of_runc = &told["containerd"]["runtimes"]["runc"]["options"]["SystemdCgroup"];
-        if of_runc.as_bool() == Some(true) {
-            return Err(starting(
-                "containerd gives its cgroups to systemd, and kactor makes its own: set SystemdCgroup = false in /etc/containerd/config.toml",
+        let runtime = CriRuntime::connect(&config.socket, &env).await?;
+        let (_, runtime_config) = runtime.status().await?;
+        let systemd_cgroup =
+            &runtime_config["containerd"]["runtimes"]["runc"]["options"]["SystemdCgroup"];
+        if systemd_cgroup.as_bool() == Some(true) {
+            return Err(start_error(
+                "containerd uses the systemd cgroup driver, but kactor manages cgroups directly; set \
+                     SystemdCgroup = false in /etc/containerd/config.toml",
             ));
         }
-        Places::of(&told).install()?;
-        until_ready(&runtime, &env).await?;
-        make_state_dir(&config)?;
-        let CriConfig { instance, state_dir, .. } = config;
-        let events = EventFeed::default();
-        let inner =
-            Arc::new(Inner { instance, state_dir, runtime, env: env.clone(), events, hierarchy });
-        env.spawn(Lane::Node, watch::run(inner.clone()));
+        CniDirs::from_runtime_config(&runtime_config).install()?;
+        wait_until_ready(&runtime, &env).await?;
+        init_state_dir(&config)?;
+        let CriConfig { node_id, state_dir, .. } = config;
+        let events = DriverEventPublisher::default();
+        let inner = Arc::new(CriDriverInner {
+            node_id,
+            state_dir,
+            runtime,
+            env: env.clone(),
+            events,
+            hierarchy,
+        });
+        env.spawn(Executor::Node, relist::run(inner.clone()));
         Ok(Self { inner })
     }
 }
 
-impl Inner {
+impl CriDriverInner {
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, DriverError> {
-        checks::sandbox(DRIVER, spec)?;
-        if !self.pods(Some(&spec.id)).await?.is_empty() {
-            return Err(DriverError::Exists { what: format!("sandbox {}", spec.id) });
+        validation::validate_sandbox(RUNTIME_NAME, spec)?;
+        if !self.list_pods(Some(&spec.id)).await?.is_empty() {
+            return Err(DriverError::AlreadyExists { what: format!("sandbox {}", spec.id) });
         }
-        if spec.own_users {
-            abilities::user_namespaces(&self.runtime.status().await?.0)?;
+        if spec.user_namespace {
+            runtime_features::require_user_namespaces(&self.runtime.status().await?.0)?;
         }
-        if let Err(error) = self.make_sandbox(spec).await {
-            // The first error is the one to tell; what is left is listed as lost.
+        if let Err(error) = self.run_sandbox(spec).await {
+            // Report the first error. `list` reports any leftovers as `Lost`.
             let _ = self.remove_pod(&spec.id).await;
             return Err(error);
         }
-        self.one_sandbox(&spec.id).await
+        self.sandbox_status(&spec.id).await
     }
 
-    async fn make_sandbox(&self, spec: &SandboxSpec) -> Result<(), DriverError> {
-        let group = pod_path(&self.instance, spec.qos, &spec.id);
-        let first_user = users::take(&self.state_dir, spec)?;
-        let config = Some(config::sandbox(&self.instance, spec, &group, first_user)?);
-        let made = self.hierarchy.create(&group, &spec.resources);
-        made.map_err(|it| DriverError::io("making the Pod's cgroup", it))?;
-        let asked = api::RunPodSandboxRequest { config };
-        let made: Result<api::ById, CallError> =
-            self.runtime.ask("RunPodSandbox", &asked, LATER).await;
-        made.map(drop).map_err(|it| self.runtime.error(format!("making sandbox {}", spec.id), it))
+    async fn run_sandbox(&self, spec: &SandboxSpec) -> Result<(), DriverError> {
+        let cgroup = pod_path(&self.node_id, spec.qos, &spec.id);
+        let userns_host_id_base = user_namespace::allocate(&self.state_dir, spec)?;
+        let config =
+            Some(config::sandbox_config(&self.node_id, spec, &cgroup, userns_host_id_base)?);
+        let created = self.hierarchy.create(&cgroup, &spec.resources);
+        created.map_err(|it| DriverError::io("creating the pod's cgroup", it))?;
+        let runtime_handler = spec.runtime_handler.clone().unwrap_or_default();
+        let request = api::RunPodSandboxRequest { config, runtime_handler };
+        let created: Result<api::IdMessage, GrpcCallError> =
+            self.runtime.call("RunPodSandbox", &request, OPERATION_TIMEOUT).await;
+        created
+            .map(drop)
+            .map_err(|it| self.runtime.convert_error(format!("creating sandbox {}", spec.id), it))
     }
 
     async fn create_container(&self, spec: &ContainerSpec) -> Result<(), DriverError> {
-        checks::container(spec)?;
+        validation::validate_container(spec)?;
         let pod = self.pod(&spec.id.sandbox).await?;
         if !pod.is_ready {
             let what = format!("sandbox {}", spec.id.sandbox);
             return Err(DriverError::WrongState { what, state: "lost", wanted: "ready" });
         }
-        if self.find(&spec.id).await?.is_some() {
-            return Err(DriverError::Exists { what: format!("container {}", spec.id) });
+        if self.find_container(&spec.id).await?.is_some() {
+            return Err(DriverError::AlreadyExists { what: format!("container {}", spec.id) });
         }
-        let no_image = || DriverError::NoImage { reference: spec.image.clone() };
+        let no_image = || DriverError::ImageNotFound { reference: spec.image.clone() };
         let image = self.image(&spec.image).await?.ok_or_else(no_image)?;
-        let target = match &spec.pid_target {
-            Some(id) => Some(self.need_running(id).await?.cri_id),
+        let pid_target = match &spec.pid_target {
+            Some(id) => Some(self.require_running(id).await?.cri_id),
             None => None,
         };
-        signal::of(spec)?;
+        signal::stop_signal(spec)?;
         if spec.security.without_image_groups {
-            abilities::strict_groups(&self.runtime.status().await?.0)?;
+            runtime_features::require_strict_groups(&self.runtime.status().await?.0)?;
         }
         if wants_recursive_read_only(spec) {
-            let needs = "a runtime that says that it can; containerd 2.0 on Linux 5.12 does";
-            let features = abilities::features(&self.runtime.status().await?.0);
-            features.check_mounts(DRIVER, spec, needs)?;
+            let requirement =
+                "a runtime that reports support for it, such as containerd 2.0 on Linux 5.12";
+            let features = runtime_features::features(&self.runtime.status().await?.0);
+            features.check_mounts(RUNTIME_NAME, spec, requirement)?;
         }
-        let asked = self.asked(spec, &pod, &image, target.as_deref())?;
-        if let Some(folder) = spec.log_path.parent() {
-            std::fs::create_dir_all(folder)
-                .map_err(|it| DriverError::io(format!("making {}", folder.display()), it))?;
+        let request = self.create_request(spec, &pod, &image, pid_target.as_deref())?;
+        if let Some(dir) = spec.log_path.parent() {
+            std::fs::create_dir_all(dir)
+                .map_err(|it| DriverError::io(format!("creating {}", dir.display()), it))?;
         }
-        let mut done = memory::make(&self.state_dir, spec);
-        if done.is_ok() {
-            let made: Result<api::ById, CallError> =
-                self.runtime.ask("CreateContainer", &asked, LATER).await;
-            done =
-                made.map(drop).map_err(|it| self.runtime.error(format!("making {}", spec.id), it));
+        let mut result = tmpfs::mount_all(&self.state_dir, spec);
+        if result.is_ok() {
+            let created: Result<api::IdMessage, GrpcCallError> =
+                self.runtime.call("CreateContainer", &request, OPERATION_TIMEOUT).await;
+            result = created
+                .map(drop)
+                .map_err(|it| self.runtime.convert_error(format!("creating {}", spec.id), it));
         }
-        if done.is_err() {
-            // The first error is the one to tell; the rest goes with the pod.
-            let _ = memory::remove_container(&self.state_dir, &spec.id);
+        if result.is_err() {
+            // Report the first error. Any leftovers are removed with the pod.
+            let _ = tmpfs::remove_container(&self.state_dir, &spec.id);
         }
-        done
+        result
     }
 
-    fn asked(
+    fn create_request(
         &self,
         spec: &ContainerSpec,
-        pod: &FoundPod,
+        pod: &CriSandbox,
         image: &Image,
-        target: Option<&str>,
+        pid_target: Option<&str>,
     ) -> Result<api::CreateContainerRequest, DriverError> {
-        let group = self.group_of(pod);
-        let around = Surroundings {
-            instance: &self.instance,
+        let cgroup = self.pod_cgroup(pod);
+        let context = CriContainerContext {
+            node_id: &self.node_id,
             pod: &pod.spec,
-            cgroup_parent: &group,
-            first_user: users::of(&self.state_dir, &pod.spec)?,
+            cgroup_parent: &cgroup,
+            userns_host_id_base: user_namespace::first_host_id(&self.state_dir, &pod.spec)?,
             image,
-            target,
-            memory: &memory::of_container(&self.state_dir, &spec.id),
-            counted: self.counted(&group),
+            pid_target,
+            tmpfs_root: &tmpfs::container_dir(&self.state_dir, &spec.id),
+            cgroup_features: self.cgroup_features(&cgroup),
         };
-        let (config, sandbox_config) = config::container(spec, &around)?;
+        let (config, sandbox_config) = config::container_config(spec, &context)?;
         Ok(api::CreateContainerRequest {
             pod_sandbox_id: pod.cri_id.clone(),
             config: Some(config),
@@ -209,132 +229,141 @@ impl Inner {
         })
     }
 
-    pub fn group_of(&self, pod: &FoundPod) -> String {
-        pod_path(&self.instance, pod.spec.qos, &pod.spec.id)
+    pub fn pod_cgroup(&self, pod: &CriSandbox) -> String {
+        pod_path(&self.node_id, pod.spec.qos, &pod.spec.id)
     }
 
-    pub fn counted(&self, group: &str) -> Counted {
-        Counted {
-            swap: self.hierarchy.swap(group).is_some(),
-            unified: matches!(self.hierarchy, Hierarchy::V2(_)),
-            huge_pages: self.hierarchy.counts_huge_pages(),
+    pub fn cgroup_features(&self, cgroup: &str) -> CgroupFeatures {
+        CgroupFeatures {
+            has_swap_accounting: self.hierarchy.swap_accounting(cgroup).is_some(),
+            is_v2: matches!(self.hierarchy, Hierarchy::V2(_)),
+            has_hugetlb: self.hierarchy.has_hugetlb(),
         }
     }
 
     async fn start_container(&self, id: &ContainerId) -> Result<(), DriverError> {
-        let found = self.need(id).await?;
-        if found.state != container::CREATED {
-            let state = if found.is_running() { "started already" } else { "ended" };
+        let cri_container = self.require_container(id).await?;
+        if cri_container.state != container::CREATED {
+            let state = if cri_container.is_running() { "already started" } else { "exited" };
             let what = format!("container {id}");
             return Err(DriverError::WrongState { what, state, wanted: "created" });
         }
-        self.bound_processes(&found).await?;
-        let asked = api::ById { id: found.cri_id.clone() };
-        let started: Result<(), CallError> =
-            self.runtime.ask("StartContainer", &asked, LATER).await;
+        self.set_pids_limit(&cri_container).await?;
+        let request = api::IdMessage { id: cri_container.cri_id.clone() };
+        let started: Result<(), GrpcCallError> =
+            self.runtime.call("StartContainer", &request, OPERATION_TIMEOUT).await;
         let Err(error) = started else {
             self.events.publish(DriverEvent::ContainerStarted(id.clone()));
             return Ok(());
         };
-        match self.state_of(&found.cri_id).await? {
+        match self.state_of(&cri_container.cri_id).await? {
             Some(ContainerState::Exited { reason: ExitReason::StartFailed, message, .. }) => {
-                Err(DriverError::Start { what: id.to_string(), why: message })
+                Err(DriverError::Start { what: id.to_string(), reason: message })
             }
-            _ => Err(self.runtime.error(format!("starting {id}"), error)),
+            _ => Err(self.runtime.convert_error(format!("starting {id}"), error)),
         }
     }
 
-    /// The interface has no such limit, so under v1 it is in the container's cgroup before the runtime is.
-    async fn bound_processes(&self, found: &FoundContainer) -> Result<(), DriverError> {
-        let (Some(most), Hierarchy::V1(_)) = (found.spec.resources.pids_max, &self.hierarchy)
+    /// Sets the container's PID limit under cgroup v1. CRI has no field for it, so it is written to the container's
+    /// cgroup before the runtime starts the container.
+    async fn set_pids_limit(&self, cri_container: &CriContainer) -> Result<(), DriverError> {
+        let (Some(limit), Hierarchy::V1(_)) =
+            (cri_container.spec.resources.pids_max, &self.hierarchy)
         else {
             return Ok(());
         };
-        let pod = self.pod(&found.id.sandbox).await?;
-        let group = self.container_group(&self.group_of(&pod), &found.cri_id);
-        let Some(folder) = self.hierarchy.dir("pids", &group) else { return Ok(()) };
-        let written = std::fs::create_dir_all(&folder)
-            .and_then(|()| std::fs::write(folder.join("pids.max"), most.to_string()));
-        written.map_err(|it| DriverError::io(format!("setting {}/pids.max", folder.display()), it))
+        let pod = self.pod(&cri_container.id.sandbox).await?;
+        let cgroup = self.container_cgroup(&self.pod_cgroup(&pod), &cri_container.cri_id);
+        let Some(dir) = self.hierarchy.dir("pids", &cgroup) else { return Ok(()) };
+        let written = std::fs::create_dir_all(&dir)
+            .and_then(|()| std::fs::write(dir.join("pids.max"), limit.to_string()));
+        written.map_err(|it| DriverError::io(format!("setting {}/pids.max", dir.display()), it))
     }
 
     async fn stop(&self, id: &ContainerId, mut grace: Duration) -> Result<(), DriverError> {
-        let Some(found) = self.find(id).await? else { return Ok(()) };
-        if found.state == container::CREATED || found.state == container::EXITED {
+        let Some(cri_container) = self.find_container(id).await? else { return Ok(()) };
+        if cri_container.state == container::CREATED || cri_container.state == container::EXITED {
             return Ok(());
         }
-        // Runtimes know only the image's signal.
-        if let (Some(wanted), false) = (signal::of(&found.spec)?, grace.is_zero()) {
-            let state = self.state_of(&found.cri_id).await?;
+        // Runtimes send only the image's stop signal, so send a custom one directly.
+        if let (Some(stop_signal), false) =
+            (signal::stop_signal(&cri_container.spec)?, grace.is_zero())
+        {
+            let state = self.state_of(&cri_container.cri_id).await?;
             if let Some(pid) = state.as_ref().and_then(running_pid) {
-                signal::send(pid, wanted);
-                if self.has_ended_within(&found.cri_id, grace).await? {
+                signal::send(pid, stop_signal);
+                if self.wait_for_exit(&cri_container.cri_id, grace).await? {
                     return Ok(());
                 }
                 grace = Duration::ZERO;
             }
         }
         let seconds = grace.as_secs() + u64::from(grace.subsec_nanos() > 0);
-        let asked = api::StopContainerRequest {
-            container_id: found.cri_id,
+        let request = api::StopContainerRequest {
+            container_id: cri_container.cri_id,
             timeout: i64::try_from(seconds).unwrap_or(i64::MAX),
         };
-        let stopped = self.runtime.ask("StopContainer", &asked, grace.saturating_add(LATER)).await;
-        or_gone(stopped).map_err(|it| self.runtime.error(format!("stopping {id}"), it))
+        let stopped = self
+            .runtime
+            .call("StopContainer", &request, grace.saturating_add(OPERATION_TIMEOUT))
+            .await;
+        ignore_not_found(stopped)
+            .map_err(|it| self.runtime.convert_error(format!("stopping {id}"), it))
     }
 
-    async fn has_ended_within(&self, cri_id: &str, grace: Duration) -> Result<bool, DriverError> {
-        let until = self.env.monotonic().saturating_add(grace);
+    async fn wait_for_exit(&self, cri_id: &str, grace: Duration) -> Result<bool, DriverError> {
+        let deadline = self.env.monotonic().saturating_add(grace);
         loop {
             match self.state_of(cri_id).await? {
                 Some(ContainerState::Running { .. }) => {}
                 _ => return Ok(true),
             }
-            let left = until.saturating_sub(self.env.monotonic());
-            if left.is_zero() {
+            let remaining = deadline.saturating_sub(self.env.monotonic());
+            if remaining.is_zero() {
                 return Ok(false);
             }
-            self.env.sleep(left.min(END_PAUSE)).await;
+            self.env.sleep(remaining.min(EXIT_POLL_INTERVAL)).await;
         }
     }
 
     async fn stats(&self, id: &ContainerId) -> Result<ContainerStats, DriverError> {
-        let found = self.need(id).await?;
+        let cri_container = self.require_container(id).await?;
         let pod = self.pod(&id.sandbox).await?;
-        let group = self.container_group(&self.group_of(&pod), &found.cri_id);
-        Ok(self.hierarchy.stats(&group))
+        let cgroup = self.container_cgroup(&self.pod_cgroup(&pod), &cri_container.cri_id);
+        Ok(self.hierarchy.stats(&cgroup))
     }
 
-    async fn written_bytes(&self, id: &ContainerId) -> Result<u64, DriverError> {
-        let asked = api::ById { id: self.need(id).await?.cri_id };
-        let answer = self.runtime.ask("ContainerStats", &asked, SOON).await;
-        let answer: api::ContainerStatsResponse =
-            answer.map_err(|it| self.runtime.error(format!("measuring {id}"), it))?;
-        let layer = answer.stats.and_then(|it| it.writable_layer);
+    async fn writable_layer_bytes(&self, id: &ContainerId) -> Result<u64, DriverError> {
+        let request = api::IdMessage { id: self.require_container(id).await?.cri_id };
+        let response = self.runtime.call("ContainerStats", &request, QUERY_TIMEOUT).await;
+        let response: api::ContainerStatsResponse =
+            response.map_err(|it| self.runtime.convert_error(format!("measuring {id}"), it))?;
+        let layer = response.stats.and_then(|it| it.writable_layer);
         let used = layer.and_then(|it| it.used_bytes).map(|it| it.value);
         Ok(used.and_then(|it| u64::try_from(it).ok()).unwrap_or_default())
     }
 
-    /// The files are ours to rename; the runtime goes on in the one that has the old name.
-    pub async fn rotate(&self, found: &FoundContainer) -> Result<(), DriverError> {
-        let (id, spec) = (&found.id, &found.spec);
+    /// Rotates a container's log: renames the files, then requests that the runtime reopen the log path.
+    pub async fn rotate_log(&self, cri_container: &CriContainer) -> Result<(), DriverError> {
+        let (id, spec) = (&cri_container.id, &cri_container.spec);
         let rotated = CriLog::open(&spec.log_path, spec.log_bytes_max, spec.log_files_max)
             .and_then(|mut it| it.rotate());
         rotated.map_err(|it| DriverError::io(format!("rotating the log of {id}"), it))?;
-        if !found.is_running() {
+        if !cri_container.is_running() {
             return Ok(());
         }
-        let asked = api::ById { id: found.cri_id.clone() };
-        let reopened: Result<(), CallError> =
-            self.runtime.ask("ReopenContainerLog", &asked, SOON).await;
+        let request = api::IdMessage { id: cri_container.cri_id.clone() };
+        let reopened: Result<(), GrpcCallError> =
+            self.runtime.call("ReopenContainerLog", &request, QUERY_TIMEOUT).await;
         let Err(error) = reopened else { return Ok(()) };
-        if error.is_final() && spec.log_files_max > 0 {
-            // The runtime writes on into the file that was moved: moved back, it is read, and bounded at the next look.
-            let _ = std::fs::rename(numbered(&spec.log_path, 1), &spec.log_path);
+        if error.is_outcome_known() && spec.log_files_max > 0 {
+            // The runtime keeps writing to the renamed file. Move it back so that it stays readable, and rotate it at
+            // the next check.
+            let _ = std::fs::rename(rotated_path(&spec.log_path, 1), &spec.log_path);
         }
-        match self.need(id).await?.is_running() {
-            true => Err(self.runtime.error(format!("rotating the log of {id}"), error)),
-            false => Ok(()), // It ended meanwhile.
+        match self.require_container(id).await?.is_running() {
+            true => Err(self.runtime.convert_error(format!("rotating the log of {id}"), error)),
+            false => Ok(()), // The container exited in the meantime.
         }
     }
 }
@@ -342,18 +371,26 @@ impl Inner {
 #[async_trait]
 impl Driver for CriDriver {
     fn name(&self) -> &'static str {
-        DRIVER
+        RUNTIME_NAME
     }
 
     fn version(&self) -> String {
-        format!("{}://{}", self.inner.runtime.make.scheme(), self.inner.runtime.version)
+        format!("{}://{}", self.inner.runtime.kind.scheme(), self.inner.runtime.version)
     }
 
     async fn features(&self) -> Result<Option<Features>, DriverError> {
-        Ok(Some(abilities::features(&self.inner.runtime.status().await?.0)))
+        Ok(Some(runtime_features::features(&self.inner.runtime.status().await?.0)))
     }
 
-    fn events(&self) -> Events {
+    fn has_runtime_handlers(&self) -> bool {
+        true
+    }
+
+    fn enforces_apparmor(&self) -> bool {
+        kactor_drivers::features::has_apparmor()
+    }
+
+    fn events(&self) -> DriverEventReceiver {
         self.inner.events.subscribe()
     }
 
@@ -362,11 +399,11 @@ impl Driver for CriDriver {
     }
 
     async fn pull_image(&self, reference: &str, auth: &RegistryAuth) -> Result<Image, DriverError> {
-        self.inner.pull(reference, auth).await
+        self.inner.pull_image(reference, auth).await
     }
 
     async fn import_images(&self, tarball: &Path) -> Result<Vec<Image>, DriverError> {
-        self.inner.import(tarball).await
+        self.inner.import_images(tarball).await
     }
 
     async fn images(&self) -> Result<Vec<Image>, DriverError> {
@@ -382,7 +419,7 @@ impl Driver for CriDriver {
     }
 
     async fn remove_sandbox(&self, id: &SandboxId) -> Result<(), DriverError> {
-        checks::names(id, None)?;
+        validation::validate_ids(id, None)?;
         self.inner.remove_pod(id).await
     }
 
@@ -391,12 +428,12 @@ impl Driver for CriDriver {
     }
 
     async fn sandbox(&self, id: &SandboxId) -> Result<SandboxStatus, DriverError> {
-        checks::names(id, None)?;
-        self.inner.one_sandbox(id).await
+        validation::validate_ids(id, None)?;
+        self.inner.sandbox_status(id).await
     }
 
     async fn resize_sandbox(&self, id: &SandboxId, limits: &Resources) -> Result<(), DriverError> {
-        checks::names(id, None)?;
+        validation::validate_ids(id, None)?;
         self.inner.resize_pod(id, limits).await
     }
 
@@ -405,17 +442,17 @@ impl Driver for CriDriver {
     }
 
     async fn start_container(&self, id: &ContainerId) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         self.inner.start_container(id).await
     }
 
     async fn stop_container(&self, id: &ContainerId, grace: Duration) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         self.inner.stop(id, grace).await
     }
 
     async fn remove_container(&self, id: &ContainerId) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         self.inner.stop(id, Duration::ZERO).await?;
         self.inner.remove_container(id).await
     }
@@ -425,36 +462,40 @@ impl Driver for CriDriver {
         id: &ContainerId,
         limits: &Resources,
     ) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
-        self.inner.resize(id, limits).await
+        validation::validate_ids(&id.sandbox, Some(id))?;
+        self.inner.resize_container(id, limits).await
     }
 
-    async fn confine_container(&self, id: &ContainerId, cpus: &CpuSet) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
-        self.inner.confine(id, cpus).await
+    async fn set_container_cpuset(
+        &self,
+        id: &ContainerId,
+        cpus: &CpuSet,
+    ) -> Result<(), DriverError> {
+        validation::validate_ids(&id.sandbox, Some(id))?;
+        self.inner.set_cpuset(id, cpus).await
     }
 
     async fn stats(&self, id: &ContainerId) -> Result<ContainerStats, DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         self.inner.stats(id).await
     }
 
-    async fn written_bytes(&self, id: &ContainerId) -> Result<u64, DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
-        self.inner.written_bytes(id).await
+    async fn writable_layer_bytes(&self, id: &ContainerId) -> Result<u64, DriverError> {
+        validation::validate_ids(&id.sandbox, Some(id))?;
+        self.inner.writable_layer_bytes(id).await
     }
 
     async fn rotate_log(&self, id: &ContainerId) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
-        let found = self.inner.need(id).await?;
-        self.inner.rotate(&found).await
+        validation::validate_ids(&id.sandbox, Some(id))?;
+        let cri_container = self.inner.require_container(id).await?;
+        self.inner.rotate_log(&cri_container).await
     }
 
     async fn exec(&self, id: &ContainerId, spec: &ExecSpec) -> Result<ExecSession, DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
-        match spec.when_dropped {
-            WhenDropped::GoesOn => self.inner.exec(id, spec).await,
-            WhenDropped::Killed => self.inner.exec_to_end(id, spec).await,
+        validation::validate_ids(&id.sandbox, Some(id))?;
+        match spec.on_drop {
+            OnDrop::Detach => self.inner.exec(id, spec).await,
+            OnDrop::Kill => self.inner.exec_sync(id, spec).await,
         }
     }
 
@@ -463,7 +504,7 @@ impl Driver for CriDriver {
         id: &ContainerId,
         spec: &AttachSpec,
     ) -> Result<ExecSession, DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         self.inner.attach(id, spec).await
     }
 

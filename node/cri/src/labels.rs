@@ -1,48 +1,48 @@
-//! What kactor writes on sandboxes and containers: whose they are, as labels, and all that must be known of them, as
-//! annotations, which are not bounded in length.
+//! Labels and annotations that kactor sets on sandboxes and containers. Labels identify the owner; annotations, which
+//! have no length limit, hold the full spec.
 //!
-//! A name that shipped keeps its meaning: the next kactor reads what this one wrote.
+//! A released key must keep its meaning, because later kactor versions read it.
 
 use std::collections::BTreeMap;
 
 use kactor_drivers::{ContainerId, ContainerSpec, DriverError, SandboxId, SandboxSpec};
 use serde::Serialize;
 
-pub const INSTANCE: &str = "io.kactor.instance";
-const POD: &str = "io.kactor.pod.uid";
+pub const NODE_ID: &str = "io.kactor.instance";
+const POD_UID: &str = "io.kactor.pod.uid";
 const NAME: &str = "io.kactor.container.name";
 const ATTEMPT: &str = "io.kactor.container.attempt";
 
-/// The spec as JSON.
+/// Annotation with the spec as JSON.
 pub const SPEC: &str = "io.kactor.spec";
-/// What the API shows as the image's id.
+/// Annotation with the `imageID` that the API reports.
 pub const IMAGE: &str = "io.kactor.image";
 
-pub type Texts = BTreeMap<String, String>;
+pub type StringMap = BTreeMap<String, String>;
 
-fn owned<const N: usize>(pairs: [(&str, &str); N]) -> Texts {
+fn string_map<const N: usize>(pairs: [(&str, &str); N]) -> StringMap {
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
 }
 
-/// Finds all of an instance, or what belongs to one pod.
-pub fn selector(instance: &str, pod: Option<&SandboxId>) -> Texts {
-    let mut labels = owned([(INSTANCE, instance)]);
-    labels.extend(pod.map(|it| (POD.to_owned(), it.0.clone())));
+/// Returns the label selector for everything of this node, or of one of its pods.
+pub fn selector(node_id: &str, pod: Option<&SandboxId>) -> StringMap {
+    let mut labels = string_map([(NODE_ID, node_id)]);
+    labels.extend(pod.map(|it| (POD_UID.to_owned(), it.0.clone())));
     labels
 }
 
-/// Finds one container.
-pub fn selector_of(instance: &str, id: &ContainerId) -> Texts {
-    let mut labels = selector(instance, Some(&id.sandbox));
+/// Selects one container.
+pub fn container_selector(node_id: &str, id: &ContainerId) -> StringMap {
+    let mut labels = selector(node_id, Some(&id.sandbox));
     labels.insert(NAME.to_owned(), id.name.clone());
     labels.insert(ATTEMPT.to_owned(), id.attempt.to_string());
     labels
 }
 
-/// With the names that `crictl` and log collectors know.
-pub fn of_sandbox(instance: &str, spec: &SandboxSpec) -> Texts {
-    let mut labels = selector(instance, Some(&spec.id));
-    labels.extend(owned([
+/// A sandbox's labels, including the kubelet labels that `crictl` and log collectors expect.
+pub fn for_sandbox(node_id: &str, spec: &SandboxSpec) -> StringMap {
+    let mut labels = selector(node_id, Some(&spec.id));
+    labels.extend(string_map([
         ("io.kubernetes.pod.namespace", spec.namespace.as_str()),
         ("io.kubernetes.pod.name", spec.name.as_str()),
         ("io.kubernetes.pod.uid", spec.id.0.as_str()),
@@ -50,36 +50,36 @@ pub fn of_sandbox(instance: &str, spec: &SandboxSpec) -> Texts {
     labels
 }
 
-pub fn of_container(instance: &str, pod: &SandboxSpec, id: &ContainerId) -> Texts {
-    let mut labels = of_sandbox(instance, pod);
-    labels.extend(selector_of(instance, id));
+pub fn for_container(node_id: &str, pod: &SandboxSpec, id: &ContainerId) -> StringMap {
+    let mut labels = for_sandbox(node_id, pod);
+    labels.extend(container_selector(node_id, id));
     labels.insert("io.kubernetes.container.name".to_owned(), id.name.clone());
     labels
 }
 
-/// Which pod's it is, and which container's, if it is one.
-pub fn sandbox_id(labels: &Texts) -> Option<SandboxId> {
-    labels.get(POD).cloned().map(SandboxId)
+/// The pod that a labeled sandbox or container belongs to.
+pub fn sandbox_id(labels: &StringMap) -> Option<SandboxId> {
+    labels.get(POD_UID).cloned().map(SandboxId)
 }
 
-pub fn container_id(labels: &Texts) -> Option<ContainerId> {
+pub fn container_id(labels: &StringMap) -> Option<ContainerId> {
     let (sandbox, name) = (sandbox_id(labels)?, labels.get(NAME)?.clone());
     Some(ContainerId { sandbox, name, attempt: labels.get(ATTEMPT)?.parse().ok()? })
 }
 
-pub fn json<T: Serialize>(value: &T) -> Result<String, DriverError> {
+pub fn to_annotation<T: Serialize>(value: &T) -> Result<String, DriverError> {
     serde_json::to_string(value).map_err(|it| DriverError::Runtime {
-        doing: "writing a container's annotations".to_owned(),
-        why: it.to_string(),
+        operation: "writing a container's annotations".to_owned(),
+        reason: it.to_string(),
     })
 }
 
-/// The spec that an annotation holds; `None` where somebody else made it.
-pub fn sandbox_spec(annotations: &Texts) -> Option<SandboxSpec> {
+/// Parses the spec annotation; `None` if kactor did not create the sandbox.
+pub fn sandbox_spec(annotations: &StringMap) -> Option<SandboxSpec> {
     serde_json::from_str(annotations.get(SPEC)?).ok()
 }
 
-pub fn container_spec(annotations: &Texts) -> Option<ContainerSpec> {
+pub fn container_spec(annotations: &StringMap) -> Option<ContainerSpec> {
     serde_json::from_str(annotations.get(SPEC)?).ok()
 }
 
@@ -88,16 +88,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_say_whose_it_is_and_are_found_by_their_selectors() {
+    fn labels_identify_owner_and_match_selectors() {
         let pod = SandboxSpec::new("u-1", "default", "web");
         let id = ContainerId { sandbox: pod.id.clone(), name: "main".to_owned(), attempt: 3 };
-        let labels = of_container("i", &pod, &id);
+        let labels = for_container("i", &pod, &id);
         assert_eq!(container_id(&labels), Some(id.clone()));
-        let fits = |wanted: Texts| wanted.iter().all(|(name, it)| labels.get(name) == Some(it));
-        assert!(fits(selector("i", None)) && fits(selector("i", Some(&pod.id))));
-        assert!(fits(selector_of("i", &id)));
-        assert!(!fits(selector("another", None)));
-        let of_pod = of_sandbox("i", &pod);
-        assert_eq!((sandbox_id(&of_pod), container_id(&of_pod)), (Some(pod.id), None));
+        let matches_selector =
+            |required: StringMap| required.iter().all(|(name, it)| labels.get(name) == Some(it));
+        assert!(
+            matches_selector(selector("i", None)) && matches_selector(selector("i", Some(&pod.id)))
+        );
+        assert!(matches_selector(container_selector("i", &id)));
+        assert!(!matches_selector(selector("another", None)));
+        let pod_labels = for_sandbox("i", &pod);
+        assert_eq!((sandbox_id(&pod_labels), container_id(&pod_labels)), (Some(pod.id), None));
     }
 }

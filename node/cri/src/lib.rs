@@ -1,29 +1,30 @@
-//! The CRI driver: pods in containerd or another runtime of this machine that speaks the Container Runtime Interface.
+//! The CRI runtime driver: runs pods in containerd or another local runtime that implements the Container Runtime
+//! Interface.
 //!
-//! The interface leaves open what kactor decides itself (networks, limits of processes, rotation of logs, stop signals): as
-//! everything is on one machine, the driver does it beside the runtime. All that must be known of a pod is in its
-//! sandbox's and containers' annotations, so that a new agent finds it by asking.
+//! CRI does not cover some things that kactor manages (networking, PID limits, log rotation, stop signals). Since
+//! everything is on one host, the driver handles these itself. All pod state is stored in sandbox and container
+//! annotations, so a new agent recovers it from the runtime.
 
-mod abilities;
 mod api;
 mod config;
 mod driver;
 mod images;
 mod labels;
 mod limits;
-mod memory;
-mod notes;
 mod orphans;
 mod pod_network;
+mod relist;
 mod remove;
 mod runtime;
+mod runtime_features;
 mod sessions;
 mod signal;
+mod state_version;
 mod status;
 mod stream;
-mod users;
-mod watch;
+mod tmpfs;
+mod user_namespace;
 
-pub use driver::{CriConfig, CriDriver, noted_socket};
-pub use remove::purge_instance;
-pub use runtime::{ENDPOINT, Make, Runtime, socket_path};
+pub use driver::{CriConfig, CriDriver, recorded_socket};
+pub use remove::purge_node;
+pub use runtime::{CriRuntime, ENDPOINT, RuntimeKind, socket_path};

@@ -1,65 +1,66 @@
-//! Commands that are over their time: a runtime kills the one process that it started and leaves what that had started.
+//! Kills the child processes of timed-out exec commands. A runtime kills only the process that it started.
 //!
-//! Each command is a session of processes whose leader the runtime kills. So what is left of a session that began with
-//! the command and lost its leader after it was given up is killed here.
+//! Each command is the leader of a new session. When the call is canceled, this module waits for the runtime to kill
+//! that leader and then kills the rest of the session.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use kactor_runtime::env::Lane;
+use kactor_runtime::env::Executor;
 use nix::sys::signal::Signal;
 
-use crate::driver::Inner;
+use crate::driver::CriDriverInner;
 use crate::signal;
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-const LOOKS_MAX: u32 = 100;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLLS_MAX: u32 = 100;
 
-/// A call that runs a command in a container; dropped before its answer, it takes all of the command's processes along.
-pub struct Command<'a, T> {
+/// A pending `ExecSync` call. Dropping it before the response arrives kills all of the command's processes.
+pub struct ExecSyncGuard<'a, T> {
     call: Option<BoxFuture<'a, T>>,
-    inner: Arc<Inner>,
+    inner: Arc<CriDriverInner>,
     /// The container's cgroup.
-    group: String,
-    /// Leaders of sessions that were there before.
-    before: BTreeSet<i32>,
+    cgroup: String,
+    /// Session leaders that existed before the call.
+    existing_leaders: BTreeSet<i32>,
 }
 
-impl<'a, T> Command<'a, T> {
-    pub fn new(inner: &Arc<Inner>, group: String, call: BoxFuture<'a, T>) -> Self {
-        let before = leaders(inner, &group);
-        Self { call: Some(call), inner: inner.clone(), group, before }
+impl<'a, T> ExecSyncGuard<'a, T> {
+    pub fn new(inner: &Arc<CriDriverInner>, cgroup: String, call: BoxFuture<'a, T>) -> Self {
+        let existing_leaders = session_leaders(inner, &cgroup);
+        Self { call: Some(call), inner: inner.clone(), cgroup, existing_leaders }
     }
 
-    pub async fn answer(mut self) -> T {
-        let call = self.call.as_mut().expect("only the answer ends it");
-        let answer = call.await;
+    pub async fn wait(mut self) -> T {
+        let call = self.call.as_mut().expect("the call is cleared only after it completes");
+        let result = call.await;
         self.call = None;
-        answer
+        result
     }
 }
 
-impl<T> Drop for Command<'_, T> {
+impl<T> Drop for ExecSyncGuard<'_, T> {
     fn drop(&mut self) {
         let Some(call) = self.call.take() else { return };
-        let begun = leaders(&self.inner, &self.group);
-        drop(call); // The runtime hears of it and kills the leader.
-        let (inner, group) = (self.inner.clone(), std::mem::take(&mut self.group));
-        let before = std::mem::take(&mut self.before);
-        self.inner.env.spawn(Lane::Node, async move {
-            let mut ours: BTreeSet<i32> = begun.difference(&before).copied().collect();
-            for _ in 0..LOOKS_MAX {
-                inner.env.sleep(LOOK_EVERY).await;
-                let there = leaders(&inner, &group);
-                if ours.is_empty() {
-                    ours.extend(there.difference(&before)); // It was only just being started.
+        let leaders_at_cancel = session_leaders(&self.inner, &self.cgroup);
+        drop(call); // Cancels the RPC, so the runtime kills the leader.
+        let (inner, cgroup) = (self.inner.clone(), std::mem::take(&mut self.cgroup));
+        let existing_leaders = std::mem::take(&mut self.existing_leaders);
+        self.inner.env.spawn(Executor::Node, async move {
+            let mut new_leaders: BTreeSet<i32> =
+                leaders_at_cancel.difference(&existing_leaders).copied().collect();
+            for _ in 0..POLLS_MAX {
+                inner.env.sleep(POLL_INTERVAL).await;
+                let current = session_leaders(&inner, &cgroup);
+                if new_leaders.is_empty() {
+                    new_leaders.extend(current.difference(&existing_leaders)); // The command had not started yet at cancellation.
                     continue;
                 }
-                ours.difference(&there).for_each(|it| kill_rest(&inner, &group, *it));
-                ours.retain(|it| there.contains(it));
-                if ours.is_empty() {
+                new_leaders.difference(&current).for_each(|it| kill_session(&inner, &cgroup, *it));
+                new_leaders.retain(|it| current.contains(it));
+                if new_leaders.is_empty() {
                     return;
                 }
             }
@@ -67,13 +68,13 @@ impl<T> Drop for Command<'_, T> {
     }
 }
 
-fn leaders(inner: &Inner, group: &str) -> BTreeSet<i32> {
-    let pids = inner.hierarchy.pids(group);
+fn session_leaders(inner: &CriDriverInner, cgroup: &str) -> BTreeSet<i32> {
+    let pids = inner.hierarchy.pids(cgroup);
     pids.into_iter().filter(|it| session_of(*it) == Some(*it)).collect()
 }
 
-fn kill_rest(inner: &Inner, group: &str, session: i32) {
-    for pid in inner.hierarchy.pids(group) {
+fn kill_session(inner: &CriDriverInner, cgroup: &str, session: i32) {
+    for pid in inner.hierarchy.pids(cgroup) {
         if session_of(pid) == Some(session) {
             signal::send(pid, Signal::SIGKILL);
         }
@@ -81,11 +82,12 @@ fn kill_rest(inner: &Inner, group: &str, session: i32) {
 }
 
 fn session_of(pid: i32) -> Option<i32> {
-    session_in(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+    parse_session_id(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-/// Behind the program's name, which may hold anything: state, parent, process group, session.
-fn session_in(stat: &str) -> Option<i32> {
+/// Parses `/proc/<pid>/stat`. The command name may contain anything; after it come state, parent, process group and
+/// session.
+fn parse_session_id(stat: &str) -> Option<i32> {
     stat.rsplit_once(')')?.1.split_whitespace().nth(3)?.parse().ok()
 }
 
@@ -94,9 +96,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_names_its_session() {
-        assert_eq!(session_in("1373 (sleep) S 1315 1367 1366 0 -1"), Some(1366));
-        assert_eq!(session_in("7 (a) b (c) R 1 2 3 4"), Some(3));
-        assert_eq!(session_in(""), None);
+    fn parses_session_id_from_proc_stat() {
+        assert_eq!(parse_session_id("1373 (sleep) S 1315 1367 1366 0 -1"), Some(1366));
+        assert_eq!(parse_session_id("7 (a) b (c) R 1 2 3 4"), Some(3));
+        assert_eq!(parse_session_id(""), None);
     }
 }

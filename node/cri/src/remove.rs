@@ -1,120 +1,138 @@
-//! Removing: containers, pods with all that was made beside them, and everything of an instance.
+//! Removal of containers, of pods with their cgroups and mounts, and of everything that a node created.
 
 use std::path::Path;
 use std::time::Duration;
 
 use kactor_drivers::cgroups::{self, instance_path, pod_path};
 use kactor_drivers::{ContainerId, DriverError, QosClass, SandboxId};
-use kactor_plugins::CallError;
+use kactor_plugins::GrpcCallError;
 use kactor_runtime::env::Env;
 
 use crate::api;
-use crate::driver::{Inner, noted_socket};
-use crate::labels::{self, INSTANCE, Texts};
-use crate::memory;
-use crate::pod_network::Places;
-use crate::runtime::{LATER, Runtime, SOON, or_gone};
-use crate::users;
+use crate::driver::{CriDriverInner, recorded_socket};
+use crate::labels::{self, NODE_ID, StringMap};
+use crate::pod_network::CniDirs;
+use crate::runtime::{CriRuntime, OPERATION_TIMEOUT, QUERY_TIMEOUT, ignore_not_found};
+use crate::tmpfs;
+use crate::user_namespace;
 
-const CLASSES: [QosClass; 3] = [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
-/// A cgroup is busy for a moment after its last process.
-const PAUSE: Duration = Duration::from_millis(100);
-const TRIES: u32 = 100;
+const QOS_CLASSES: [QosClass; 3] =
+    [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
+/// A cgroup stays busy briefly after its last process exits.
+const CGROUP_RETRY_DELAY: Duration = Duration::from_millis(100);
+const CGROUP_RETRIES: u32 = 100;
+const PURGE_RETRIES: u32 = 3;
+const PURGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-impl Inner {
-    /// One that has ended. Its log stays.
+impl CriDriverInner {
+    /// Removes an exited container but not its log.
     pub async fn remove_container(&self, id: &ContainerId) -> Result<(), DriverError> {
-        for found in self.containers(labels::selector_of(&self.instance, id)).await? {
-            let asked = api::ById { id: found.cri_id.clone() };
-            let removed: Result<(), CallError> =
-                self.runtime.ask("RemoveContainer", &asked, LATER).await;
-            or_gone(removed).map_err(|it| self.runtime.error(format!("removing {id}"), it))?;
-            self.forget_limits(&found.cri_id);
+        for container in self.list_containers(labels::container_selector(&self.node_id, id)).await?
+        {
+            let request = api::IdMessage { id: container.cri_id.clone() };
+            let removed: Result<(), GrpcCallError> =
+                self.runtime.call("RemoveContainer", &request, OPERATION_TIMEOUT).await;
+            ignore_not_found(removed)
+                .map_err(|it| self.runtime.convert_error(format!("removing {id}"), it))?;
+            self.delete_limits(&container.cri_id);
         }
-        memory::remove_container(&self.state_dir, id)
+        tmpfs::remove_container(&self.state_dir, id)
     }
 
-    /// Its containers go with its sandbox.
+    /// Removes a pod. Removing its sandbox also removes its containers.
     pub async fn remove_pod(&self, id: &SandboxId) -> Result<(), DriverError> {
-        let pods = self.pods(Some(id)).await?;
-        let containers = self.containers(labels::selector(&self.instance, Some(id))).await?;
-        remove_sandboxes(&self.runtime, labels::selector(&self.instance, Some(id))).await?;
+        let pods = self.list_pods(Some(id)).await?;
+        let containers = self.list_containers(labels::selector(&self.node_id, Some(id))).await?;
+        remove_sandboxes(&self.runtime, labels::selector(&self.node_id, Some(id))).await?;
         let ids = pods.iter().map(|it| &it.cri_id).chain(containers.iter().map(|it| &it.cri_id));
-        ids.for_each(|it| self.forget_limits(it));
-        memory::remove_pod(&self.state_dir, id)?;
-        for class in CLASSES {
-            remove_cgroup(&self.env, &pod_path(&self.instance, class, id)).await?;
+        ids.for_each(|it| self.delete_limits(it));
+        tmpfs::remove_pod(&self.state_dir, id)?;
+        for class in QOS_CLASSES {
+            remove_cgroup(&self.env, &pod_path(&self.node_id, class, id)).await?;
         }
-        users::free(&self.state_dir, id)
+        user_namespace::release(&self.state_dir, id)
     }
 
     pub async fn purge(&self) -> Result<(), DriverError> {
-        purge(&self.runtime, &self.env, &self.instance, &self.state_dir).await
+        purge(&self.runtime, &self.env, &self.node_id, &self.state_dir).await
     }
 }
 
 async fn list_sandboxes(
-    runtime: &Runtime,
-    label_selector: Texts,
+    runtime: &CriRuntime,
+    label_selector: StringMap,
 ) -> Result<Vec<api::PodSandbox>, DriverError> {
     let filter = Some(api::PodSandboxFilter { label_selector });
-    let asked = api::ListPodSandboxRequest { filter };
-    let listed = runtime.ask("ListPodSandbox", &asked, SOON).await;
+    let request = api::ListPodSandboxRequest { filter };
+    let listed = runtime.call("ListPodSandbox", &request, QUERY_TIMEOUT).await;
     let listed: api::ListPodSandboxResponse =
-        listed.map_err(|it| runtime.error("listing sandboxes", it))?;
+        listed.map_err(|it| runtime.convert_error("listing sandboxes", it))?;
     Ok(listed.items)
 }
 
-async fn remove_sandboxes(runtime: &Runtime, wanted: Texts) -> Result<(), DriverError> {
-    for it in list_sandboxes(runtime, wanted).await? {
-        let asked = api::ById { id: it.id };
+async fn remove_sandboxes(runtime: &CriRuntime, selector: StringMap) -> Result<(), DriverError> {
+    for it in list_sandboxes(runtime, selector).await? {
+        let request = api::IdMessage { id: it.id };
         for method in ["StopPodSandbox", "RemovePodSandbox"] {
-            let done: Result<(), CallError> = runtime.ask(method, &asked, LATER).await;
-            or_gone(done)
-                .map_err(|it| runtime.error(format!("removing sandbox {}", asked.id), it))?;
+            let result: Result<(), GrpcCallError> =
+                runtime.call(method, &request, OPERATION_TIMEOUT).await;
+            ignore_not_found(result).map_err(|it| {
+                runtime.convert_error(format!("removing sandbox {}", request.id), it)
+            })?;
         }
     }
     Ok(())
 }
 
-/// In every tree, those that only the runtime uses too.
+/// Removes the cgroup from every hierarchy, including those that only the runtime uses.
 async fn remove_cgroup(env: &Env, path: &str) -> Result<(), DriverError> {
-    let doing = || format!("removing cgroup {path}");
-    let trees = cgroups::mount_points().map_err(|it| DriverError::io(doing(), it))?;
+    let context = || format!("removing cgroup {path}");
+    let hierarchies = cgroups::mount_points().map_err(|it| DriverError::io(context(), it))?;
     let remove = || {
-        let mut groups = trees.iter().map(|it| it.join(path.trim_start_matches('/')));
-        groups.try_for_each(|it| cgroups::remove_tree(&it))
+        let mut cgroups_to_remove =
+            hierarchies.iter().map(|it| it.join(path.trim_start_matches('/')));
+        cgroups_to_remove.try_for_each(|it| cgroups::remove_tree(&it))
     };
-    let mut done = remove();
-    for _ in 0..TRIES {
-        if done.is_ok() {
+    let mut result = remove();
+    for _ in 0..CGROUP_RETRIES {
+        if result.is_ok() {
             break;
         }
-        env.sleep(PAUSE).await;
-        done = remove();
+        env.sleep(CGROUP_RETRY_DELAY).await;
+        result = remove();
     }
-    done.map_err(|it| DriverError::io(doing(), it))
+    result.map_err(|it| DriverError::io(context(), it))
 }
 
 async fn purge(
-    runtime: &Runtime,
+    runtime: &CriRuntime,
     env: &Env,
-    instance: &str,
+    node_id: &str,
     state_dir: &Path,
 ) -> Result<(), DriverError> {
-    remove_sandboxes(runtime, labels::selector(instance, None)).await?;
+    let mut removed = remove_sandboxes(runtime, labels::selector(node_id, None)).await;
+    // A busy containerd may still report a stopped container as running. Retry here, because nothing retries a failed
+    // purge later.
+    for _ in 0..PURGE_RETRIES {
+        if removed.is_ok() {
+            break;
+        }
+        env.sleep(PURGE_RETRY_DELAY).await;
+        removed = remove_sandboxes(runtime, labels::selector(node_id, None)).await;
+    }
+    removed?;
     for pod in std::fs::read_dir(state_dir.join("memory")).into_iter().flatten().flatten() {
         let id = SandboxId(pod.file_name().to_string_lossy().into_owned());
-        memory::remove_pod(state_dir, &id)?;
+        tmpfs::remove_pod(state_dir, &id)?;
     }
-    remove_cgroup(env, &instance_path(instance)).await?;
-    let left = list_sandboxes(runtime, Texts::new()).await?;
-    // The network serves every kactor of this machine.
-    if !left.iter().any(|it| it.labels.contains_key(INSTANCE)) {
-        let (_, told) = runtime.status().await?;
-        Places::of(&told).remove()?;
+    remove_cgroup(env, &instance_path(node_id)).await?;
+    let remaining = list_sandboxes(runtime, StringMap::new()).await?;
+    // All kactor nodes on this host share the CNI configuration.
+    if !remaining.iter().any(|it| it.labels.contains_key(NODE_ID)) {
+        let (_, runtime_config) = runtime.status().await?;
+        CniDirs::from_runtime_config(&runtime_config).remove()?;
     }
-    match std::fs::remove_dir_all(state_dir) {
+    match kactor_runtime::env::tree::remove(state_dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(DriverError::io(format!("removing {}", state_dir.display()), error))
         }
@@ -122,14 +140,10 @@ async fn purge(
     }
 }
 
-/// `down --purge` without a running kactor. `state_dir` is there if this instance ever used a runtime; then that must
-/// answer, or its containers would stay for ever.
-pub async fn purge_instance(
-    instance: &str,
-    state_dir: &Path,
-    env: &Env,
-) -> Result<(), DriverError> {
-    let Some(socket) = noted_socket(state_dir)? else { return Ok(()) };
-    let runtime = Runtime::connect(&socket, env).await?;
-    purge(&runtime, env, instance, state_dir).await
+/// Implements `kactor down --purge` when kactor is not running. If `state_dir` shows that this node used a CRI runtime,
+/// that runtime must be reachable, or its containers would be leaked.
+pub async fn purge_node(node_id: &str, state_dir: &Path, env: &Env) -> Result<(), DriverError> {
+    let Some(socket) = recorded_socket(state_dir)? else { return Ok(()) };
+    let runtime = CriRuntime::connect(&socket, env).await?;
+    purge(&runtime, env, node_id, state_dir).await
 }

@@ -1,153 +1,165 @@
-//! The way to a runtime: its socket, its facts, its answers, and its errors in the words of drivers.
+//! The gRPC client for a CRI runtime, and the mapping of its errors to `DriverError`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kactor_drivers::DriverError;
-use kactor_plugins::{CallError, Code, Plugin};
+use kactor_plugins::{GrpcCallError, GrpcCode, PluginClient};
 use kactor_runtime::env::Env;
 use prost::Message;
 use serde_json::Value;
 
 use crate::api::{StatusRequest, StatusResponse, VersionResponse};
 
-/// containerd's own default.
+/// containerd's default endpoint.
 pub const ENDPOINT: &str = "unix:///run/containerd/containerd.sock";
-/// For what a runtime answers out of its memory, or nearly so.
-pub const SOON: Duration = Duration::from_secs(30);
-/// For what makes or ends processes.
-pub const LATER: Duration = Duration::from_secs(240);
+/// Timeout for calls that the runtime serves mostly from memory.
+pub const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for calls that start or stop processes.
+pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// The socket that an endpoint names. Other ways to a runtime are refused: the pods' network and volumes are made here.
+/// Parses an endpoint. Only local Unix sockets are accepted, because pod networks and volumes are set up on this host.
 pub fn socket_path(endpoint: &str) -> Result<PathBuf, DriverError> {
     match endpoint.strip_prefix("unix://") {
         Some(path) if path.starts_with('/') => Ok(PathBuf::from(path)),
         _ => Err(DriverError::Invalid {
             field: "--cri-endpoint",
-            why: format!("{endpoint:?} is no unix socket of this machine, as {ENDPOINT} is"),
+            reason: format!(
+                "{endpoint:?} is not a local Unix socket; expected an endpoint such as {ENDPOINT}"
+            ),
         }),
     }
 }
 
-/// Whose runtime it is; they differ in small things that the interface leaves open.
+/// The runtime implementation. Runtimes differ in details that CRI leaves unspecified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Make {
+pub enum RuntimeKind {
     Containerd,
     CriO,
     Other,
 }
 
-impl Make {
-    fn of(name: &str) -> Self {
+impl RuntimeKind {
+    fn from_name(name: &str) -> Self {
         match name {
-            "containerd" => Make::Containerd,
-            "cri-o" => Make::CriO,
-            _ => Make::Other,
+            "containerd" => RuntimeKind::Containerd,
+            "cri-o" => RuntimeKind::CriO,
+            _ => RuntimeKind::Other,
         }
     }
 
-    /// The scheme of its containers' ids.
+    /// Returns the scheme of this runtime's container IDs, as in `containerd://ID`.
     pub fn scheme(self) -> &'static str {
         match self {
-            Make::Containerd => "containerd",
-            Make::CriO => "cri-o",
-            Make::Other => "cri",
+            RuntimeKind::Containerd => "containerd",
+            RuntimeKind::CriO => "cri-o",
+            RuntimeKind::Other => "cri",
         }
     }
 }
 
-/// One runtime that answers.
-pub struct Runtime {
-    plugin: Plugin,
-    pub make: Make,
+/// A connected CRI runtime.
+pub struct CriRuntime {
+    client: PluginClient,
+    pub kind: RuntimeKind,
     pub version: String,
 }
 
-impl Runtime {
-    /// Asks for the version; says in one sentence what is missing.
+impl CriRuntime {
+    /// Connects and requests the runtime's version.
     pub async fn connect(socket: &Path, env: &Env) -> Result<Self, DriverError> {
-        let plugin = Plugin::new(env.clone(), socket);
-        let asked = plugin.call("/runtime.v1.RuntimeService/Version", &(), SOON).await;
-        let asked: VersionResponse = asked.map_err(|error| match error {
-            CallError::Refused { code: Code::UNIMPLEMENTED, .. } => DriverError::Runtime {
-                doing: format!("using the runtime at {}", socket.display()),
-                why: "it does not speak version 1 of CRI: containerd does from 1.6 on, unless its `cri` plugin is disabled in /etc/containerd/config.toml".to_owned(),
+        let client = PluginClient::new(env.clone(), socket);
+        let response = client.call("/runtime.v1.RuntimeService/Version", &(), QUERY_TIMEOUT).await;
+        let response: VersionResponse = response.map_err(|error| match error {
+            GrpcCallError::Status { code: GrpcCode::UNIMPLEMENTED, .. } => DriverError::Runtime {
+                operation: format!("using the runtime at {}", socket.display()),
+                reason: "CRI v1 is not supported; use containerd 1.6 or later and check that its `cri` plugin is \
+                     not disabled in /etc/containerd/config.toml".to_owned(),
             },
-            other => failure(socket, "asking for its version", other),
+            other => to_driver_error(socket, "requesting the runtime version", other),
         })?;
-        let make = Make::of(&asked.runtime_name);
-        Ok(Self { plugin, make, version: asked.runtime_version })
+        let kind = RuntimeKind::from_name(&response.runtime_name);
+        Ok(Self { client, kind, version: response.runtime_version })
     }
 
     pub fn socket(&self) -> &Path {
-        self.plugin.socket()
+        self.client.socket()
     }
 
-    /// Asks the service that runs containers.
-    pub async fn ask<A: Message + Default>(
+    /// Calls a method of `RuntimeService`.
+    pub async fn call<A: Message + Default>(
         &self,
         method: &str,
         request: &impl Message,
-        within: Duration,
-    ) -> Result<A, CallError> {
+        timeout: Duration,
+    ) -> Result<A, GrpcCallError> {
         let method = format!("/runtime.v1.RuntimeService/{method}");
-        self.plugin.call(&method, request, within).await
+        self.client.call(&method, request, timeout).await
     }
 
-    /// Asks the service that keeps images.
-    pub async fn ask_images<A: Message + Default>(
+    /// Calls a method of `ImageService`.
+    pub async fn call_images<A: Message + Default>(
         &self,
         method: &str,
         request: &impl Message,
-        within: Duration,
-    ) -> Result<A, CallError> {
+        timeout: Duration,
+    ) -> Result<A, GrpcCallError> {
         let method = format!("/runtime.v1.ImageService/{method}");
-        self.plugin.call(&method, request, within).await
+        self.client.call(&method, request, timeout).await
     }
 
-    pub fn error(&self, doing: impl Into<String>, error: CallError) -> DriverError {
-        failure(self.socket(), doing, error)
+    pub fn convert_error(
+        &self,
+        context: impl Into<String>,
+        convert_error: GrpcCallError,
+    ) -> DriverError {
+        to_driver_error(self.socket(), context, convert_error)
     }
 
-    /// How it is, and what it says of its configuration.
+    /// The runtime's status and its configuration.
     pub async fn status(&self) -> Result<(StatusResponse, Value), DriverError> {
-        let status = self.ask("Status", &StatusRequest { verbose: true }, SOON).await;
-        let status: StatusResponse = status.map_err(|it| self.error("asking how it is", it))?;
-        let config = told(status.info.get("config"));
+        let status = self.call("Status", &StatusRequest { verbose: true }, QUERY_TIMEOUT).await;
+        let status: StatusResponse =
+            status.map_err(|it| self.convert_error("requesting the runtime status", it))?;
+        let config = parse_info(status.info.get("config"));
         Ok((status, config))
     }
 }
 
-/// What a runtime tells beside the interface, as JSON; null if it does not.
-pub fn told(info: Option<&String>) -> Value {
+/// Parses a runtime-specific JSON entry of a verbose `info` map; null if it is missing or invalid.
+pub fn parse_info(info: Option<&String>) -> Value {
     info.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default()
 }
 
-/// Removing or stopping what is gone is fine.
-pub fn or_gone(done: Result<(), CallError>) -> Result<(), CallError> {
-    match done {
-        Err(error) if error.is(Code::NOT_FOUND) => Ok(()),
+/// Treats `NOT_FOUND` as success, for idempotent stop and remove calls.
+pub fn ignore_not_found(result: Result<(), GrpcCallError>) -> Result<(), GrpcCallError> {
+    match result {
+        Err(error) if error.has_code(GrpcCode::NOT_FOUND) => Ok(()),
         other => other,
     }
 }
 
-fn failure(socket: &Path, doing: impl Into<String>, error: CallError) -> DriverError {
-    let doing = doing.into();
-    let whom = || format!("the runtime at {}", socket.display());
+fn to_driver_error(socket: &Path, context: impl Into<String>, error: GrpcCallError) -> DriverError {
+    let context = context.into();
+    let runtime_name = || format!("the runtime at {}", socket.display());
     match error {
-        CallError::Refused { message, .. } if message.contains("no space left on device") => {
-            DriverError::DiskFull { doing: format!("{doing}: {message}") }
+        GrpcCallError::Status { message, .. } if message.contains("no space left on device") => {
+            DriverError::DiskFull { operation: format!("{context}: {message}") }
         }
-        CallError::Refused { message, .. } => DriverError::Runtime { doing, why: message },
-        CallError::Late { within, .. } => DriverError::Timeout {
-            doing: format!("{}, {doing},", whom()),
-            limit_ms: u64::try_from(within.as_millis()).unwrap_or(u64::MAX),
+        GrpcCallError::Status { message, .. } => {
+            DriverError::Runtime { operation: context, reason: message }
+        }
+        GrpcCallError::Timeout { timeout, .. } => DriverError::Timeout {
+            operation: format!("{context} ({})", runtime_name()),
+            limit_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         },
-        CallError::Unreached { why, .. } => DriverError::Unreachable {
-            whom: whom(),
-            why: format!("{why}; is it running? (`systemctl start containerd`)"),
+        GrpcCallError::Unreachable { reason, .. } => DriverError::Unreachable {
+            service: runtime_name(),
+            reason: format!("{reason}; is it running? (`systemctl start containerd`)"),
         },
-        CallError::Broken { why, .. } => DriverError::Unreachable { whom: whom(), why },
+        GrpcCallError::Transport { reason, .. } => {
+            DriverError::Unreachable { service: runtime_name(), reason }
+        }
     }
 }
 
@@ -156,28 +168,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_socket_of_this_machine_is_a_way_to_a_runtime() {
+    fn accepts_only_local_unix_socket_endpoints() {
         let default = Path::new("/run/containerd/containerd.sock");
         assert_eq!(socket_path(ENDPOINT).unwrap(), default);
         for bad in ["", "tcp://10.0.0.1:1", "unix://relative", "/plain"] {
-            let refused = socket_path(bad).unwrap_err().to_string();
-            assert!(refused.contains(&format!("{bad:?}")), "{refused}");
+            let error = socket_path(bad).unwrap_err().to_string();
+            assert!(error.contains(&format!("{bad:?}")), "{error}");
         }
     }
 
     #[test]
-    fn what_a_runtime_says_is_told_with_what_to_do() {
+    fn maps_call_errors_to_actionable_driver_errors() {
         let socket = PathBuf::from("/c.sock");
-        let refused =
-            |message: &str| CallError::Refused { code: Code::UNKNOWN, message: message.to_owned() };
-        let unreached = CallError::Unreached { socket: socket.clone(), why: "gone".to_owned() };
-        for (error, wanted) in [
-            (refused("no such thing"), "making it: no such thing"),
-            (refused("write: no space left on device"), "the disk is full: making it"),
-            (unreached, "the runtime at /c.sock does not answer: gone; is it running?"),
+        let rejected = |message: &str| GrpcCallError::Status {
+            code: GrpcCode::UNKNOWN,
+            message: message.to_owned(),
+        };
+        let unreachable =
+            GrpcCallError::Unreachable { socket: socket.clone(), reason: "gone".to_owned() };
+        for (error, expected) in [
+            (rejected("invalid config"), "creating a pod: invalid config"),
+            (rejected("write: no space left on device"), "the disk is full: creating a pod"),
+            (unreachable, "the runtime at /c.sock is not responding: gone; is it running?"),
         ] {
-            let said = failure(&socket, "making it", error).to_string();
-            assert!(said.starts_with(wanted), "{said}");
+            let message = to_driver_error(&socket, "creating a pod", error).to_string();
+            assert!(message.starts_with(expected), "{message}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Exec and attach: streams for people, one call for the node's own commands (probes and hooks).
+//! Exec and attach. Interactive sessions use the streaming server; probes and hooks use `ExecSync`.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -10,100 +10,103 @@ use kactor_drivers::{
     AttachSpec, ContainerId, ContainerState, DriverError, ExecExit, ExecSession, ExecSpec, Stdin,
     Terminal,
 };
-use kactor_plugins::CallError;
+use kactor_plugins::GrpcCallError;
 
 use crate::api;
-use crate::config::DRIVER;
-use crate::driver::Inner;
-use crate::orphans::Command;
-use crate::runtime::SOON;
-use crate::stream::{self, Wanted};
+use crate::config::RUNTIME_NAME;
+use crate::driver::CriDriverInner;
+use crate::orphans::ExecSyncGuard;
+use crate::runtime::QUERY_TIMEOUT;
+use crate::stream::{self, StreamOptions};
 
-/// The caller bounds the time of a command.
-const COMMAND_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Between a container's last word and its end.
-const END_PAUSE: Duration = Duration::from_millis(100);
-const END_LOOKS_MAX: u32 = 300;
+/// Effectively unlimited: the caller enforces the command's timeout.
+const EXEC_SYNC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Poll interval between the end of a container's output and its exit.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const EXIT_POLLS_MAX: u32 = 300;
 
-fn program(spec: &ExecSpec) -> Result<&str, DriverError> {
+fn executable(spec: &ExecSpec) -> Result<&str, DriverError> {
     let first = spec.command.first().map(String::as_str);
     first.ok_or_else(|| DriverError::Invalid {
         field: "command",
-        why: "it names no program".to_owned(),
+        reason: "must not be empty".to_owned(),
     })
 }
 
-/// A program that cannot be executed, told from all else that may go wrong.
-fn failed(doing: String, why: String) -> DriverError {
-    let has_not_started = ["unable to start container process", "failed to start exec"];
-    match has_not_started.iter().any(|it| why.contains(it)) {
-        true => DriverError::Start { what: doing, why },
-        false => DriverError::Runtime { doing, why },
+/// Distinguishes a command that could not be started from other runtime errors.
+fn exec_error(context: String, reason: String) -> DriverError {
+    let start_errors = ["unable to start container process", "failed to start exec"];
+    match start_errors.iter().any(|it| reason.contains(it)) {
+        true => DriverError::Start { what: context, reason },
+        false => DriverError::Runtime { operation: context, reason },
     }
 }
 
-impl Inner {
+impl CriDriverInner {
     pub async fn exec(
         &self,
         id: &ContainerId,
         spec: &ExecSpec,
     ) -> Result<ExecSession, DriverError> {
-        let doing = format!("{} in {id}", program(spec)?);
+        let context = format!("{} in {id}", executable(spec)?);
         let (stdin, tty) = (spec.stdin != Stdin::Closed, spec.terminal == Terminal::Tty);
-        let asked = api::ExecRequest {
-            container_id: self.need_running(id).await?.cri_id,
+        let request = api::ExecRequest {
+            container_id: self.require_running(id).await?.cri_id,
             cmd: spec.command.clone(),
             tty,
             stdin,
             stdout: true,
             stderr: !tty,
         };
-        let at = self.runtime.ask("Exec", &asked, SOON).await;
-        let at: api::StreamsAt = at.map_err(|it| self.runtime.error(doing.clone(), it))?;
-        let wanted = Wanted { stdin, terminal: spec.terminal, size: spec.size };
-        let (mut session, ended) = stream::open(&self.env, &at.url, &wanted).await?;
+        let response = self.runtime.call("Exec", &request, QUERY_TIMEOUT).await;
+        let response: api::StreamingUrlResponse =
+            response.map_err(|it| self.runtime.convert_error(context.clone(), it))?;
+        let options = StreamOptions { stdin, terminal: spec.terminal, size: spec.size };
+        let (mut session, result) = stream::open(&self.env, &response.url, &options).await?;
         session.exit = async move {
-            match ended.await {
+            match result.await {
                 Ok(Ok(code)) => Ok(ExecExit { code }),
-                Ok(Err(why)) => Err(failed(doing, why)),
-                Err(_) => Err(failed(doing, "the session was cut off".to_owned())),
+                Ok(Err(reason)) => Err(exec_error(context, reason)),
+                Err(_) => Err(exec_error(context, "the session was interrupted".to_owned())),
             }
         }
         .boxed();
         Ok(session)
     }
 
-    /// Returns when the command has ended; given up before, it is killed.
-    pub async fn exec_to_end(
+    /// Runs a command to completion. Dropping the future kills the command.
+    pub async fn exec_sync(
         self: &Arc<Self>,
         id: &ContainerId,
         spec: &ExecSpec,
     ) -> Result<ExecSession, DriverError> {
-        let doing = format!("{} in {id}", program(spec)?);
+        let context = format!("{} in {id}", executable(spec)?);
         if spec.stdin != Stdin::Closed || spec.terminal == Terminal::Tty {
             return Err(DriverError::Unsupported {
-                driver: DRIVER,
+                driver: RUNTIME_NAME,
                 field: "exec",
-                why: "a command that shall not outlive its session has neither input nor terminal"
+                reason: "a command that is killed with its session cannot have stdin or a TTY"
                     .to_owned(),
             });
         }
-        let found = self.need_running(id).await?;
+        let container = self.require_running(id).await?;
         let pod = self.pod(&id.sandbox).await?.spec;
-        let group = pod_path(&self.instance, pod.qos, &pod.id);
-        let group = self.container_group(&group, &found.cri_id);
-        let asked = api::ExecSyncRequest { container_id: found.cri_id, cmd: spec.command.clone() };
-        let call = self.runtime.ask::<api::ExecSyncResponse>("ExecSync", &asked, COMMAND_MAX);
-        let answer = Command::new(self, group, call.boxed()).answer().await;
-        let answer = answer.map_err(|it| match it {
-            CallError::Refused { message, .. } => failed(doing, message),
-            other => self.runtime.error(doing, other),
+        let cgroup = pod_path(&self.node_id, pod.qos, &pod.id);
+        let cgroup = self.container_cgroup(&cgroup, &container.cri_id);
+        let request =
+            api::ExecSyncRequest { container_id: container.cri_id, cmd: spec.command.clone() };
+        let call =
+            self.runtime.call::<api::ExecSyncResponse>("ExecSync", &request, EXEC_SYNC_TIMEOUT);
+        let response = ExecSyncGuard::new(self, cgroup, call.boxed()).wait().await;
+        let response = response.map_err(|it| match it {
+            GrpcCallError::Status { message, .. } => exec_error(context, message),
+            other => self.runtime.convert_error(context, other),
         })?;
-        let exit = Ok(ExecExit { code: answer.exit_code });
+        let exit = Ok(ExecExit { code: response.exit_code });
         Ok(ExecSession {
             stdin: None,
-            stdout: Some(Box::new(Cursor::new(answer.stdout))),
-            stderr: Some(Box::new(Cursor::new(answer.stderr))),
+            stdout: Some(Box::new(Cursor::new(response.stdout))),
+            stderr: Some(Box::new(Cursor::new(response.stderr))),
             window: None,
             exit: futures::future::ready(exit).boxed(),
         })
@@ -114,41 +117,42 @@ impl Inner {
         id: &ContainerId,
         spec: &AttachSpec,
     ) -> Result<ExecSession, DriverError> {
-        let found = self.need_running(id).await?;
-        let (stdin, terminal) = (spec.stdin != Stdin::Closed, found.spec.terminal);
+        let container = self.require_running(id).await?;
+        let (stdin, terminal) = (spec.stdin != Stdin::Closed, container.spec.terminal);
         let tty = terminal == Terminal::Tty;
-        let asked = api::AttachRequest {
-            container_id: found.cri_id.clone(),
+        let request = api::AttachRequest {
+            container_id: container.cri_id.clone(),
             stdin,
             tty,
             stdout: true,
             stderr: !tty,
         };
-        let at = self.runtime.ask("Attach", &asked, SOON).await;
-        let at: api::StreamsAt =
-            at.map_err(|it| self.runtime.error(format!("attaching to {id}"), it))?;
-        let wanted = Wanted { stdin, terminal, size: None };
-        let (mut session, ended) = stream::open(&self.env, &at.url, &wanted).await?;
+        let response = self.runtime.call("Attach", &request, QUERY_TIMEOUT).await;
+        let response: api::StreamingUrlResponse =
+            response.map_err(|it| self.runtime.convert_error(format!("attaching to {id}"), it))?;
+        let options = StreamOptions { stdin, terminal, size: None };
+        let (mut session, result) = stream::open(&self.env, &response.url, &options).await?;
         let (inner, id) = (self.clone(), id.clone());
         session.exit = async move {
-            let _ = ended.await; // The container says how it ended.
-            inner.container_exit(id, &found.cri_id).await
+            let _ = result.await; // The exit code comes from the container status.
+            inner.container_exit(id, &container.cri_id).await
         }
         .boxed();
         Ok(session)
     }
 
     async fn container_exit(&self, id: ContainerId, cri_id: &str) -> Result<ExecExit, DriverError> {
-        for _ in 0..END_LOOKS_MAX {
+        for _ in 0..EXIT_POLLS_MAX {
             match self.state_of(cri_id).await? {
                 Some(ContainerState::Exited { exit_code, .. }) => {
                     return Ok(ExecExit { code: exit_code });
                 }
-                Some(_) => self.env.sleep(END_PAUSE).await,
-                None => return Err(DriverError::NoContainer(id)),
+                Some(_) => self.env.sleep(EXIT_POLL_INTERVAL).await,
+                None => return Err(DriverError::ContainerNotFound(id)),
             }
         }
-        let why = "the runtime closed the session, and the container runs on".to_owned();
-        Err(DriverError::Runtime { doing: format!("attaching to {id}"), why })
+        let reason =
+            "the runtime closed the session, but the container is still running".to_owned();
+        Err(DriverError::Runtime { operation: format!("attaching to {id}"), reason })
     }
 }

@@ -1,27 +1,27 @@
-//! Stop signals of specs: runtimes send only the image's, so these are sent here.
+//! Sends the stop signal of a container spec. Runtimes send only the image's stop signal.
 
 use kactor_drivers::{ContainerSpec, DriverError};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// The container's own; `None` leaves it to its image.
-pub fn of(spec: &ContainerSpec) -> Result<Option<Signal>, DriverError> {
-    spec.stop_signal.as_deref().filter(|it| !it.is_empty()).map(named).transpose()
+/// The spec's stop signal; `None` means that the image's applies.
+pub fn stop_signal(spec: &ContainerSpec) -> Result<Option<Signal>, DriverError> {
+    spec.stop_signal.as_deref().filter(|it| !it.is_empty()).map(parse_signal).transpose()
 }
 
-/// `SIGTERM`, `TERM` or a number.
-fn named(name: &str) -> Result<Signal, DriverError> {
+/// Parses `SIGTERM`, `TERM` or a number.
+fn parse_signal(name: &str) -> Result<Signal, DriverError> {
     let upper = name.to_ascii_uppercase();
     let full = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
     let by_number = || name.parse::<i32>().ok().and_then(|it| Signal::try_from(it).ok());
     let by_name = full.parse::<Signal>().ok();
     by_name.or_else(by_number).ok_or_else(|| DriverError::Invalid {
         field: "lifecycle.stopSignal",
-        why: format!("{name:?} is no signal that can be sent under --runtime cri"),
+        reason: format!("{name:?} is not a signal that can be sent with --runtime cri"),
     })
 }
 
-/// To a container's first process, which may have ended by now.
+/// Sends a signal, ignoring errors because the process may already have exited.
 pub fn send(pid: i32, signal: Signal) {
     let _ = kill(Pid::from_raw(pid), signal);
 }
@@ -31,15 +31,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_have_names_and_numbers() {
-        for (name, wanted) in
+    fn parses_signal_names_and_numbers() {
+        for (name, expected) in
             [("SIGTERM", Signal::SIGTERM), ("quit", Signal::SIGQUIT), ("10", Signal::SIGUSR1)]
         {
-            assert_eq!(named(name).unwrap(), wanted);
+            assert_eq!(parse_signal(name).unwrap(), expected);
         }
         for bad in ["", "SIGNONE", "99", "SIGRTMIN+3"] {
-            let refused = named(bad).unwrap_err().to_string();
-            assert!(refused.contains(&format!("{bad:?}")), "{refused}");
+            let error = parse_signal(bad).unwrap_err().to_string();
+            assert!(error.contains(&format!("{bad:?}")), "{error}");
         }
     }
 }

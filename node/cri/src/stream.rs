@@ -1,7 +1,7 @@
-//! A session's streams: SPDY on a connection of its own to the server that the runtime names.
+//! Exec and attach streams: one SPDY connection per session to the runtime's streaming server.
 //!
-//! One loop moves bytes both ways, so a slow reader slows the program. A session is given up by dropping its exit: the
-//! connection then closes, and the program sees its pipes close.
+//! One loop copies both directions, so a slow reader applies backpressure to the process. Dropping the session's exit
+//! future cancels it: the connection closes and the process sees its pipes close.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -13,158 +13,157 @@ use http_body_util::Full;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kactor_drivers::{DriverError, ExecSession, SessionWindow, Terminal, WindowSize};
-use kactor_runtime::env::{BoxFuture, Env, Lane};
+use kactor_runtime::env::{BoxFuture, Env, Executor};
 use kactor_runtime::watch;
-use kactor_streams::spdy::{Event, Headers, Spdy, SpdyError, StreamId};
+use kactor_streams::spdy::{Spdy, SpdyError, SpdyEvent, SpdyHeaders, StreamId};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
-/// What waits between the runtime and a slow client.
+/// Buffer size between the runtime and a slow client.
 const BUFFER_BYTES: usize = 64 * 1024;
-const PIECE_BYTES: usize = 16 * 1024;
-/// Most that is kept of how a session ended.
-const SAID_BYTES_MAX: usize = 64 * 1024;
-/// Input waits so long after a new size, which travels beside it and is never acknowledged.
-const RESIZE_SETTLES: Duration = Duration::from_millis(100);
+const CHUNK_BYTES: usize = 16 * 1024;
+/// Maximum size of the `Status` read from the error stream.
+const STATUS_BYTES_MAX: usize = 64 * 1024;
+/// How long stdin is held back after a resize, which uses a separate stream and is never acknowledged.
+const STDIN_DELAY_AFTER_RESIZE: Duration = Duration::from_millis(100);
 
-type Duplex = TokioIo<hyper::upgrade::Upgraded>;
-/// An exit code, or why there is none.
-pub type Said = Result<i32, String>;
+type UpgradedConnection = TokioIo<hyper::upgrade::Upgraded>;
+/// An exit code, or the runtime's error message.
+pub type StreamResult = Result<i32, String>;
 
-pub struct Wanted {
+pub struct StreamOptions {
     pub stdin: bool,
     pub terminal: Terminal,
     pub size: Option<WindowSize>,
 }
 
-struct Window {
+struct ResizeSender {
     size: watch::Sender<Option<WindowSize>>,
 }
 
-impl SessionWindow for Window {
+impl SessionWindow for ResizeSender {
     fn resize(&self, size: WindowSize) -> Result<(), DriverError> {
         self.size.send_replace(Some(size)); // The session may have ended.
         Ok(())
     }
 }
 
-/// The session without its exit, and what is said at its end.
+/// Opens a session. Returns it with a placeholder exit future, and a receiver for its result.
 pub async fn open(
     env: &Env,
     url: &str,
-    wanted: &Wanted,
-) -> Result<(ExecSession, oneshot::Receiver<Said>), DriverError> {
+    options: &StreamOptions,
+) -> Result<(ExecSession, oneshot::Receiver<StreamResult>), DriverError> {
     let stream = connect(env, url).await?;
-    let is_tty = wanted.terminal == Terminal::Tty;
-    let (stdin, our_stdin) = duplex(BUFFER_BYTES);
-    let (stdout, our_stdout) = duplex(BUFFER_BYTES);
-    let (stderr, our_stderr) = duplex(BUFFER_BYTES);
+    let is_tty = options.terminal == Terminal::Tty;
+    let (stdin, stdin_reader) = duplex(BUFFER_BYTES);
+    let (stdout, stdout_writer) = duplex(BUFFER_BYTES);
+    let (stderr, stderr_writer) = duplex(BUFFER_BYTES);
     let (size, sizes) = watch::channel(None);
-    let (end, ended) = oneshot::channel();
-    let ends = Ends {
-        stdin: wanted.stdin.then_some(our_stdin),
-        stdout: Some(our_stdout),
-        stderr: (!is_tty).then_some(our_stderr),
+    let (result_tx, result_rx) = oneshot::channel();
+    let pipes = SessionPipes {
+        stdin: options.stdin.then_some(stdin_reader),
+        stdout: Some(stdout_writer),
+        stderr: (!is_tty).then_some(stderr_writer),
         sizes: is_tty.then_some(sizes),
     };
-    env.spawn(Lane::Node, Talk::new(wanted).run(env.clone(), stream, ends, end));
+    env.spawn(Executor::Node, SpdySession::new(options).run(env.clone(), stream, pipes, result_tx));
     let session = ExecSession {
-        stdin: wanted.stdin.then(|| Box::new(stdin) as _),
+        stdin: options.stdin.then(|| Box::new(stdin) as _),
         stdout: Some(Box::new(stdout)),
         stderr: (!is_tty).then(|| Box::new(stderr) as _),
-        window: is_tty.then(|| Box::new(Window { size }) as _),
+        window: is_tty.then(|| Box::new(ResizeSender { size }) as _),
         exit: futures::future::pending().boxed(),
     };
-    Ok((session, ended))
+    Ok((session, result_rx))
 }
 
-/// Where a runtime serves streams: only on this machine, as nothing guards them but their names.
-fn address(url: &str) -> Result<(SocketAddr, String), DriverError> {
-    let refused = |why: &str| DriverError::Runtime {
-        doing: "opening a session".to_owned(),
-        why: format!("the runtime serves its streams at {url:?}: {why}"),
+/// Parses a streaming URL. Only loopback addresses are accepted, because only the token in the URL protects a stream.
+fn parse_streaming_url(url: &str) -> Result<(SocketAddr, String), DriverError> {
+    let invalid = |reason: &str| DriverError::Runtime {
+        operation: "opening a session".to_owned(),
+        reason: format!("unsupported streaming URL {url:?}: {reason}"),
     };
-    let uri: Uri = url.parse().map_err(|_| refused("that is no URL"))?;
+    let uri: Uri = url.parse().map_err(|_| invalid("not a valid URL"))?;
     if uri.scheme_str() != Some("http") {
-        return Err(refused("only HTTP is spoken there; set enable_tls_streaming = false"));
+        return Err(invalid("only HTTP is supported; set enable_tls_streaming = false"));
     }
     let ip = match uri.host().unwrap_or_default().trim_matches(['[', ']']) {
         "localhost" => Some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
         host => host.parse().ok(),
     };
     let Some(ip) = ip.filter(IpAddr::is_loopback) else {
-        return Err(refused(
-            "that is not this machine's loopback; set stream_server_address = \"127.0.0.1\"",
-        ));
+        return Err(invalid("not a loopback address; set stream_server_address = \"127.0.0.1\""));
     };
     let path = uri.path_and_query().map_or("/", |it| it.as_str()).to_owned();
     Ok((SocketAddr::new(ip, uri.port_u16().unwrap_or(80)), path))
 }
 
-async fn connect(env: &Env, url: &str) -> Result<Duplex, DriverError> {
-    let (at, path) = address(url)?;
-    let lost = |it: &dyn std::fmt::Display| DriverError::Unreachable {
-        whom: format!("the runtime's server of streams at {at}"),
-        why: it.to_string(),
+async fn connect(env: &Env, url: &str) -> Result<UpgradedConnection, DriverError> {
+    let (addr, path) = parse_streaming_url(url)?;
+    let unreachable = |it: &dyn std::fmt::Display| DriverError::Unreachable {
+        service: format!("the runtime's streaming server at {addr}"),
+        reason: it.to_string(),
     };
-    let socket = TcpStream::connect(at).await.map_err(|it| lost(&it))?;
+    let socket = TcpStream::connect(addr).await.map_err(|it| unreachable(&it))?;
     let (mut sender, connection) =
-        http1::handshake(TokioIo::new(socket)).await.map_err(|it| lost(&it))?;
-    env.spawn(Lane::Node, async move {
-        let _ = connection.with_upgrades().await; // Its end is seen by whoever reads the stream.
+        http1::handshake(TokioIo::new(socket)).await.map_err(|it| unreachable(&it))?;
+    env.spawn(Executor::Node, async move {
+        let _ = connection.with_upgrades().await; // The reader of the stream sees any connection error.
     });
     let request = Request::builder()
         .method(Method::POST)
         .uri(path)
-        .header("Host", at.to_string())
+        .header("Host", addr.to_string())
         .header("Connection", "Upgrade")
         .header("Upgrade", "SPDY/3.1")
         .header("X-Stream-Protocol-Version", "v4.channel.k8s.io")
         .body(Full::new(Bytes::new()))
-        .map_err(|it| lost(&it))?;
-    let response = sender.send_request(request).await.map_err(|it| lost(&it))?;
+        .map_err(|it| unreachable(&it))?;
+    let response = sender.send_request(request).await.map_err(|it| unreachable(&it))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return Err(lost(&format!("it answered {}", response.status())));
+        return Err(unreachable(&format!("unexpected response status {}", response.status())));
     }
-    hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|it| lost(&it))
+    hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|it| unreachable(&it))
 }
 
-/// Our ends of the session.
-struct Ends {
+/// The driver's ends of the session's pipes.
+struct SessionPipes {
     stdin: Option<DuplexStream>,
     stdout: Option<DuplexStream>,
     stderr: Option<DuplexStream>,
     sizes: Option<watch::Receiver<Option<WindowSize>>>,
 }
 
-struct Talk {
+struct SpdySession {
     spdy: Spdy,
-    error: StreamId,
+    error_stream: StreamId,
     stdin: Option<StreamId>,
     stdout: StreamId,
     stderr: Option<StreamId>,
     resize: Option<StreamId>,
-    /// By the error stream, at the end.
-    said: Vec<u8>,
+    /// The `Status` received on the error stream.
+    status_bytes: Vec<u8>,
 }
 
-impl Talk {
-    fn new(wanted: &Wanted) -> Self {
-        let is_tty = wanted.terminal == Terminal::Tty;
+impl SpdySession {
+    fn new(options: &StreamOptions) -> Self {
+        let is_tty = options.terminal == Terminal::Tty;
         let mut spdy = Spdy::client();
-        let mut open = |kind: &str| spdy.open(&Headers::new(&[("streamtype", kind)]));
-        let error = open("error");
-        let stdin = if wanted.stdin { Some(open("stdin")) } else { None };
+        let mut open = |kind: &str| spdy.open(&SpdyHeaders::new(&[("streamtype", kind)]));
+        let error_stream = open("error");
+        let stdin = if options.stdin { Some(open("stdin")) } else { None };
         let stdout = open("stdout");
         let stderr = if is_tty { None } else { Some(open("stderr")) };
         let resize = if is_tty { Some(open("resize")) } else { None };
-        let mut talk = Self { spdy, error, stdin, stdout, stderr, resize, said: Vec::new() };
-        if let Some(size) = wanted.size {
-            talk.set_size(size);
+        let mut session =
+            Self { spdy, error_stream, stdin, stdout, stderr, resize, status_bytes: Vec::new() };
+        if let Some(size) = options.size {
+            session.set_size(size);
         }
-        talk
+        session
     }
 
     fn set_size(&mut self, size: WindowSize) {
@@ -174,48 +173,48 @@ impl Talk {
         }
     }
 
-    /// Until the runtime closes the connection, or nobody waits for the end any more.
+    /// Runs until the runtime closes the connection or the result receiver is dropped.
     async fn run(
         mut self,
         env: Env,
-        stream: Duplex,
-        mut ends: Ends,
-        mut end: oneshot::Sender<Said>,
+        stream: UpgradedConnection,
+        mut pipes: SessionPipes,
+        mut result_tx: oneshot::Sender<StreamResult>,
     ) {
-        let (mut from, mut to) = split(stream);
-        let (mut input, mut output) = (vec![0_u8; PIECE_BYTES], vec![0_u8; PIECE_BYTES]);
-        let (mut waiting, mut settling) = (Bytes::new(), None);
+        let (mut reader, mut writer) = split(stream);
+        let (mut input, mut output) = (vec![0_u8; CHUNK_BYTES], vec![0_u8; CHUNK_BYTES]);
+        let (mut unsent, mut resize_delay) = (Bytes::new(), None);
         loop {
-            if waiting.is_empty() {
-                waiting = self.spdy.take_output();
+            if unsent.is_empty() {
+                unsent = self.spdy.take_output();
             }
-            let takes_input = waiting.is_empty() && settling.is_none() && self.spdy.takes_data();
+            let accepts_input = unsent.is_empty() && resize_delay.is_none() && self.spdy.can_send();
             tokio::select! {
                 biased;
-                () = end.closed() => return,
-                wrote = to.write(&waiting), if !waiting.is_empty() => match wrote {
-                    Ok(n @ 1..) => waiting.advance(n),
+                () = result_tx.closed() => return,
+                written = writer.write(&unsent), if !unsent.is_empty() => match written {
+                    Ok(n @ 1..) => unsent.advance(n),
                     _ => break,
                 },
-                size = next_size(&mut ends.sizes) => match size {
+                size = next_size(&mut pipes.sizes) => match size {
                     Some(size) => {
                         self.set_size(size);
-                        settling = Some(env.sleep(RESIZE_SETTLES));
+                        resize_delay = Some(env.sleep(STDIN_DELAY_AFTER_RESIZE));
                     }
-                    None => ends.sizes = None,
+                    None => pipes.sizes = None,
                 },
-                () = settled(&mut settling) => settling = None,
-                read = read_some(&mut ends.stdin, &mut input), if takes_input => {
+                () = wait_for_delay(&mut resize_delay) => resize_delay = None,
+                read = read_some(&mut pipes.stdin, &mut input), if accepts_input => {
                     let n = read.unwrap_or_default();
-                    self.put_in(&input[..n]);
+                    self.send_stdin(&input[..n]);
                     if n == 0 {
-                        ends.stdin = None;
+                        pipes.stdin = None;
                     }
                 }
-                read = from.read(&mut output) => match read {
+                read = reader.read(&mut output) => match read {
                     Ok(n @ 1..) => {
-                        if let Err(error) = self.take(&output[..n], &mut ends).await {
-                            tracing::warn!(%error, "a session ends");
+                        if let Err(error) = self.receive(&output[..n], &mut pipes).await {
+                            tracing::warn!(%error, "closing exec session after a SPDY protocol error");
                             break;
                         }
                     }
@@ -223,12 +222,12 @@ impl Talk {
                 },
             }
         }
-        drop(ends); // Readers see the end before who waits for the exit.
-        let _ = end.send(outcome(&self.said)); // Who waited may have gone.
+        drop(pipes); // Readers must see EOF before the exit is reported.
+        let _ = result_tx.send(parse_exit_status(&self.status_bytes)); // The receiver may have been dropped.
     }
 
-    /// Nothing is the end of the input.
-    fn put_in(&mut self, bytes: &[u8]) {
+    /// Sends bytes on stdin. An empty slice closes it.
+    fn send_stdin(&mut self, bytes: &[u8]) {
         match self.stdin {
             Some(stream) if bytes.is_empty() => self.spdy.finish(stream),
             Some(stream) => self.spdy.send(stream, Bytes::copy_from_slice(bytes)),
@@ -236,22 +235,24 @@ impl Talk {
         }
     }
 
-    async fn take(&mut self, bytes: &[u8], ends: &mut Ends) -> Result<(), SpdyError> {
+    async fn receive(&mut self, bytes: &[u8], pipes: &mut SessionPipes) -> Result<(), SpdyError> {
         self.spdy.receive(bytes)?;
         while let Some(event) = self.spdy.next_event() {
             match event {
-                Event::Data { stream, bytes } if stream == self.error => {
-                    let room = SAID_BYTES_MAX - self.said.len();
-                    self.said.extend_from_slice(&bytes[..bytes.len().min(room)]);
+                SpdyEvent::Data { stream, bytes } if stream == self.error_stream => {
+                    let remaining = STATUS_BYTES_MAX - self.status_bytes.len();
+                    self.status_bytes.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
                 }
-                Event::Data { stream, bytes } if stream == self.stdout => {
-                    give(&mut ends.stdout, &bytes).await;
+                SpdyEvent::Data { stream, bytes } if stream == self.stdout => {
+                    write_or_close(&mut pipes.stdout, &bytes).await;
                 }
-                Event::Data { stream, bytes } if Some(stream) == self.stderr => {
-                    give(&mut ends.stderr, &bytes).await;
+                SpdyEvent::Data { stream, bytes } if Some(stream) == self.stderr => {
+                    write_or_close(&mut pipes.stderr, &bytes).await;
                 }
-                Event::Finished { stream } if stream == self.stdout => ends.stdout = None,
-                Event::Finished { stream } if Some(stream) == self.stderr => ends.stderr = None,
+                SpdyEvent::Finished { stream } if stream == self.stdout => pipes.stdout = None,
+                SpdyEvent::Finished { stream } if Some(stream) == self.stderr => {
+                    pipes.stderr = None
+                }
                 _ => {}
             }
         }
@@ -259,16 +260,16 @@ impl Talk {
     }
 }
 
-/// A reader that has gone is no reason to stop: the program must be able to go on.
-async fn give(to: &mut Option<DuplexStream>, bytes: &[u8]) {
-    if let Some(stream) = to
+/// Discards output once the reader is gone, so that the process can continue.
+async fn write_or_close(writer: &mut Option<DuplexStream>, bytes: &[u8]) {
+    if let Some(stream) = writer
         && stream.write_all(bytes).await.is_err()
     {
-        *to = None;
+        *writer = None;
     }
 }
 
-/// Never, without a terminal; `None` when the window has gone.
+/// Waits for a resize, forever if there is no TTY. `None` once the sender is dropped.
 async fn next_size(sizes: &mut Option<watch::Receiver<Option<WindowSize>>>) -> Option<WindowSize> {
     match sizes {
         Some(sizes) => sizes.changed().await.ok().and_then(|()| *sizes.borrow_and_update()),
@@ -276,24 +277,24 @@ async fn next_size(sizes: &mut Option<watch::Receiver<Option<WindowSize>>>) -> O
     }
 }
 
-async fn settled(settling: &mut Option<BoxFuture<()>>) {
-    match settling {
-        Some(pause) => pause.await,
+async fn wait_for_delay(resize_delay: &mut Option<BoxFuture<()>>) {
+    match resize_delay {
+        Some(delay) => delay.await,
         None => std::future::pending().await,
     }
 }
 
-async fn read_some(from: &mut Option<DuplexStream>, buffer: &mut [u8]) -> std::io::Result<usize> {
-    match from {
-        Some(from) => from.read(buffer).await,
+async fn read_some(reader: &mut Option<DuplexStream>, buffer: &mut [u8]) -> std::io::Result<usize> {
+    match reader {
+        Some(reader) => reader.read(buffer).await,
         None => std::future::pending().await,
     }
 }
 
-/// What the error stream's `Status` says.
-fn outcome(said: &[u8]) -> Said {
-    let Ok(status) = serde_json::from_slice::<Value>(said) else {
-        return Err("the runtime closed the session without a word".to_owned());
+/// Extracts the exit code from the error stream's `Status`.
+fn parse_exit_status(status_bytes: &[u8]) -> StreamResult {
+    let Ok(status) = serde_json::from_slice::<Value>(status_bytes) else {
+        return Err("the runtime closed the session without a status".to_owned());
     };
     if status["status"] == "Success" {
         return Ok(0);
@@ -301,7 +302,7 @@ fn outcome(said: &[u8]) -> Said {
     let mut causes = status["details"]["causes"].as_array().into_iter().flatten();
     let code = causes.find(|it| it["reason"] == "ExitCode").and_then(|it| it["message"].as_str());
     code.and_then(|it| it.parse().ok())
-        .ok_or_else(|| status["message"].as_str().unwrap_or("it gave no reason").to_owned())
+        .ok_or_else(|| status["message"].as_str().unwrap_or("no error message").to_owned())
 }
 
 #[cfg(test)]
@@ -309,32 +310,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_are_fetched_on_this_machine_alone() {
-        let (at, path) = address("http://127.0.0.1:44981/exec/kj8A").unwrap();
-        assert_eq!((at.to_string().as_str(), path.as_str()), ("127.0.0.1:44981", "/exec/kj8A"));
-        assert_eq!(address("http://[::1]:80/x").unwrap().0.to_string(), "[::1]:80");
-        for (url, why) in [
+    fn accepts_only_loopback_http_streaming_urls() {
+        let (addr, path) = parse_streaming_url("http://127.0.0.1:44981/exec/kj8A").unwrap();
+        assert_eq!((addr.to_string().as_str(), path.as_str()), ("127.0.0.1:44981", "/exec/kj8A"));
+        assert_eq!(parse_streaming_url("http://[::1]:80/x").unwrap().0.to_string(), "[::1]:80");
+        for (url, expected) in [
             ("http://10.0.0.1:1/exec/a", "loopback"),
             ("http://runtime.example/exec/a", "loopback"),
             ("https://127.0.0.1:1/exec/a", "only HTTP"),
-            ("no url", "no URL"),
+            ("no url", "not a valid URL"),
         ] {
-            let refused = address(url).unwrap_err().to_string();
-            assert!(refused.contains(why), "{refused}");
+            let error = parse_streaming_url(url).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn the_last_words_are_an_exit_code_or_a_reason() {
-        let nine = r#"{"status":"Failure","message":"m","reason":"NonZeroExitCode",
+    fn parses_exit_code_or_error_from_status() {
+        let exit_code_9 = r#"{"status":"Failure","message":"m","reason":"NonZeroExitCode",
             "details":{"causes":[{"reason":"ExitCode","message":"9"}]}}"#;
-        for (said, wanted) in [
+        for (status, expected) in [
             (r#"{"metadata":{},"status":"Success"}"#, Ok(0)),
-            (nine, Ok(9)),
+            (exit_code_9, Ok(9)),
             (r#"{"status":"Failure","message":"no such file"}"#, Err("no such file")),
-            ("", Err("the runtime closed the session without a word")),
+            ("", Err("the runtime closed the session without a status")),
         ] {
-            assert_eq!(outcome(said.as_bytes()), wanted.map_err(str::to_owned));
+            assert_eq!(parse_exit_status(status.as_bytes()), expected.map_err(str::to_owned));
         }
     }
 }

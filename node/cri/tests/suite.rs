@@ -1,4 +1,4 @@
-//! The CRI driver through the suite of all drivers, with a containerd of its own.
+//! Runs the shared runtime driver test suite against the CRI driver and a private containerd.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use kactor_cri::{CriConfig, CriDriver};
 use kactor_drivers::cgroups::Hierarchy;
-use kactor_drivers::suite::{self, BUSYBOX_IMAGE, Subject, leftovers};
+use kactor_drivers::suite::{self, BUSYBOX_IMAGE, DriverFixture, find_leftovers};
 use kactor_drivers::{Driver, ImageConfig, Resources, SandboxSpec, SandboxState};
 use kactor_images::build::tarball_from_files;
 use kactor_images::busybox;
-use kactor_runtime::env::Machine;
+use kactor_runtime::env::HostRuntime;
 
 use containerd::{Containerd, PAUSE_IMAGE};
 
@@ -27,31 +27,33 @@ fn tarball(dir: &Path, name: &str, entrypoint: &[&str]) -> PathBuf {
     path
 }
 
-fn pretended() -> BTreeMap<&'static str, &'static str> {
-    let mut rows = BTreeMap::from([("image as a volume", "refused by name")]);
+fn unsupported_cases() -> BTreeMap<&'static str, &'static str> {
+    let mut cases =
+        BTreeMap::from([("image volume", "rejected with an error that names the field")]);
     if matches!(Hierarchy::detect().unwrap(), Some(Hierarchy::V1(_))) {
-        rows.insert("own frame read-only", "containerd hides groups' names under cgroup v2 only");
+        cases
+            .insert("cgroup is read-only", "containerd uses cgroup namespaces only with cgroup v2");
     }
-    rows
+    cases
 }
 
 #[test]
-fn the_cri_driver_passes_the_suite() {
+fn cri_driver_passes_driver_suite() {
     let Some(containerd) = Containerd::start_or_skip() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let instance = format!("suite-cri-{}", std::process::id());
-    let machine = Machine::start();
-    let env = machine.env().clone();
+    let node_id = format!("suite-cri-{}", std::process::id());
+    let runtime = HostRuntime::start();
+    let env = runtime.env().clone();
     let config = {
-        let (instance, state_dir) = (instance.clone(), dir.path().join("cri"));
+        let (node_id, state_dir) = (node_id.clone(), dir.path().join("cri"));
         let socket = containerd.socket();
         move || CriConfig {
-            instance: instance.clone(),
+            node_id: node_id.clone(),
             state_dir: state_dir.clone(),
             socket: socket.clone(),
         }
     };
-    let report = machine
+    let report = runtime
         .block_on(async {
             let driver = CriDriver::start(config(), env.clone()).await.unwrap();
             for (name, entrypoint) in
@@ -60,22 +62,22 @@ fn the_cri_driver_passes_the_suite() {
                 let imported = driver.import_images(&tarball(dir.path(), name, entrypoint)).await;
                 assert_eq!(imported.unwrap()[0].tags, [name]);
             }
-            let another = env.clone();
-            let restart: suite::Restart = Box::new(move || {
-                let started = CriDriver::start(config(), another.clone());
+            let restart_env = env.clone();
+            let restart: suite::RestartFn = Box::new(move || {
+                let started = CriDriver::start(config(), restart_env.clone());
                 Box::pin(async { Arc::new(started.await.unwrap()) as Arc<dyn Driver> })
             });
-            let subject = Subject {
+            let fixture = DriverFixture {
                 driver: Arc::new(driver.clone()),
                 env: env.clone(),
                 dir: dir.path().to_owned(),
                 restart,
-                leftovers: Box::new(leftovers),
-                pretends: pretended(),
+                leftovers: Box::new(find_leftovers),
+                skipped: unsupported_cases(),
             };
-            let report = suite::run(&subject).await;
-            a_dead_pause_container_is_a_lost_sandbox(&driver).await;
-            a_pod_that_runs_gets_other_limits(&driver).await;
+            let report = suite::run(&fixture).await;
+            assert_sandbox_is_lost_when_pause_container_dies(&driver).await;
+            assert_running_pod_can_be_resized(&driver).await;
             driver.remove_image(BUSYBOX_IMAGE).await.unwrap();
             assert!(driver.image(BUSYBOX_IMAGE).await.unwrap().is_none());
             driver.purge().await.unwrap();
@@ -84,17 +86,18 @@ fn the_cri_driver_passes_the_suite() {
         })
         .unwrap();
     eprintln!("{report}");
-    assert_eq!(report.failures(), 0, "{report}");
-    assert!(!dir.path().join("cri").exists(), "purge left its folder");
-    let left = leftovers(&instance);
-    assert!(left.is_empty(), "purge left {left:?}");
+    assert_eq!(report.failure_count(), 0, "{report}");
+    assert!(!dir.path().join("cri").exists(), "purge left the state directory");
+    let remaining = find_leftovers(&node_id);
+    assert!(remaining.is_empty(), "purge left {remaining:?}");
 }
 
-/// The agent then removes it and makes it anew, under the same name, with another namespace to plumb.
-async fn a_dead_pause_container_is_a_lost_sandbox(driver: &CriDriver) {
+/// Checks that a sandbox becomes `Lost` when its pause container dies, and that it can then be removed and recreated
+/// under the same name, with a new network namespace.
+async fn assert_sandbox_is_lost_when_pause_container_dies(driver: &CriDriver) {
     let spec = SandboxSpec::new("lost-1", "default", "lost");
-    let made = driver.create_sandbox(&spec).await.unwrap();
-    let netns = made.netns.expect("a pod of its own network has a namespace");
+    let created = driver.create_sandbox(&spec).await.unwrap();
+    let netns = created.netns.expect("a pod without hostNetwork has a namespace");
     let pid: i32 = netns.iter().nth(2).unwrap().to_str().unwrap().parse().unwrap();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).unwrap();
     let mut events = driver.events();
@@ -102,13 +105,13 @@ async fn a_dead_pause_container_is_a_lost_sandbox(driver: &CriDriver) {
         events.next().await;
     }
     driver.remove_sandbox(&spec.id).await.unwrap();
-    let again = driver.create_sandbox(&spec).await.unwrap();
-    assert_eq!(again.state, SandboxState::Ready);
-    assert!(again.netns.expect("plumbed anew").exists());
+    let recreated = driver.create_sandbox(&spec).await.unwrap();
+    assert_eq!(recreated.state, SandboxState::Ready);
+    assert!(recreated.netns.expect("the new sandbox has a namespace").exists());
     driver.remove_sandbox(&spec.id).await.unwrap();
 }
 
-async fn a_pod_that_runs_gets_other_limits(driver: &CriDriver) {
+async fn assert_running_pod_can_be_resized(driver: &CriDriver) {
     let mut spec = SandboxSpec::new("resized-1", "default", "resized");
     spec.resources.cpu_shares = Some(512);
     driver.create_sandbox(&spec).await.unwrap();

@@ -1,86 +1,90 @@
-//! A storage driver of this node: what it says of itself, and calls of its node service.
+//! A CSI driver on this node: its node information and capabilities, and calls to its Node service.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kactor_plugins::{CallError, Plugin};
+use kactor_plugins::{GrpcCallError, PluginClient};
 use prost::Message;
 
 use crate::messages::{Empty, NodeGetCapabilitiesResponse, NodeGetInfoResponse, NodeRpc};
 
-/// What a driver says of itself and of this node.
+/// What a driver reports about itself and this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct About {
+pub struct CsiDriverInfo {
     pub name: String,
-    /// What it calls this node.
+    /// The driver's ID for this node.
     pub node_id: String,
-    /// `None`: as many as there are.
+    /// The maximum number of volumes; `None` means unlimited.
     pub volumes_max: Option<i64>,
-    /// From where its volumes are reached here: labels of the node.
+    /// The node's topology segments, which become node labels.
     pub topology: BTreeMap<String, String>,
-    pub skills: Skills,
+    pub capabilities: NodeCapabilities,
 }
 
-/// What a driver can do beside publishing volumes.
+/// A driver's optional Node service capabilities.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Skills {
-    /// A volume is staged once for the node before pods get it.
-    pub stages: bool,
-    pub expands: bool,
-    /// It tells one pod of a node from several.
-    pub counts_writers: bool,
-    /// It gives files to a pod's group itself.
-    pub gives_to_group: bool,
-    /// It says how full a volume is.
-    pub measures: bool,
+pub struct NodeCapabilities {
+    /// STAGE_UNSTAGE_VOLUME: a volume is staged once per node before it is published to pods.
+    pub stage_unstage: bool,
+    pub expand_volume: bool,
+    /// SINGLE_NODE_MULTI_WRITER: the driver distinguishes one writer on a node from several.
+    pub single_node_multi_writer: bool,
+    /// VOLUME_MOUNT_GROUP: the driver applies the pod's fsGroup itself.
+    pub volume_mount_group: bool,
+    /// GET_VOLUME_STATS: the driver reports volume usage.
+    pub volume_stats: bool,
 }
 
-impl Skills {
-    fn of(answer: &NodeGetCapabilitiesResponse) -> Self {
-        let can = |kind: i32| {
-            answer.capabilities.iter().any(|it| it.rpc.as_ref().is_some_and(|it| it.kind == kind))
+impl NodeCapabilities {
+    fn from_response(response: &NodeGetCapabilitiesResponse) -> Self {
+        let has = |kind: i32| {
+            response.capabilities.iter().any(|it| it.rpc.as_ref().is_some_and(|it| it.kind == kind))
         };
         Self {
-            stages: can(NodeRpc::STAGE_UNSTAGE_VOLUME),
-            expands: can(NodeRpc::EXPAND_VOLUME),
-            counts_writers: can(NodeRpc::SINGLE_NODE_MULTI_WRITER),
-            gives_to_group: can(NodeRpc::VOLUME_MOUNT_GROUP),
-            measures: can(NodeRpc::GET_VOLUME_STATS),
+            stage_unstage: has(NodeRpc::STAGE_UNSTAGE_VOLUME),
+            expand_volume: has(NodeRpc::EXPAND_VOLUME),
+            single_node_multi_writer: has(NodeRpc::SINGLE_NODE_MULTI_WRITER),
+            volume_mount_group: has(NodeRpc::VOLUME_MOUNT_GROUP),
+            volume_stats: has(NodeRpc::GET_VOLUME_STATS),
         }
     }
 }
 
-/// A driver that has introduced itself.
+/// A registered CSI driver.
 #[derive(Clone)]
-pub(crate) struct Driver {
-    plugin: Plugin,
-    pub about: About,
+pub(crate) struct CsiDriver {
+    plugin: PluginClient,
+    pub info: CsiDriverInfo,
 }
 
-impl Driver {
-    /// Asks it for this node and for its skills.
-    pub async fn meet(plugin: Plugin, name: String, within: Duration) -> Result<Self, CallError> {
+impl CsiDriver {
+    /// Queries the driver's node information and capabilities.
+    pub async fn connect(
+        plugin: PluginClient,
+        name: String,
+        timeout: Duration,
+    ) -> Result<Self, GrpcCallError> {
         let node: NodeGetInfoResponse =
-            plugin.call("/csi.v1.Node/NodeGetInfo", &Empty {}, within).await?;
-        let skills: NodeGetCapabilitiesResponse =
-            plugin.call("/csi.v1.Node/NodeGetCapabilities", &Empty {}, within).await?;
-        let about = About {
+            plugin.call("/csi.v1.Node/NodeGetInfo", &Empty {}, timeout).await?;
+        let capabilities: NodeGetCapabilitiesResponse =
+            plugin.call("/csi.v1.Node/NodeGetCapabilities", &Empty {}, timeout).await?;
+        let info = CsiDriverInfo {
             name,
             node_id: node.node_id,
             volumes_max: Some(node.max_volumes_per_node).filter(|it| *it > 0),
             topology: node.accessible_topology.map(|it| it.segments).unwrap_or_default(),
-            skills: Skills::of(&skills),
+            capabilities: NodeCapabilities::from_response(&capabilities),
         };
-        Ok(Self { plugin, about })
+        Ok(Self { plugin, info })
     }
 
-    /// Calls its node service.
+    /// Calls a method of the driver's Node service.
     pub async fn call<A: Message + Default>(
         &self,
         method: &str,
         request: &impl Message,
-        within: Duration,
-    ) -> Result<A, CallError> {
-        self.plugin.call(&format!("/csi.v1.Node/{method}"), request, within).await
+        timeout: Duration,
+    ) -> Result<A, GrpcCallError> {
+        self.plugin.call(&format!("/csi.v1.Node/{method}"), request, timeout).await
     }
 }

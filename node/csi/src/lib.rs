@@ -1,17 +1,17 @@
-//! Storage drivers of a node, by the Container Storage Interface: found, asked in the specification's order, and remembered.
+//! A node's CSI drivers: discovery, calls in the order that the specification requires, and persistent mount state.
 //!
-//! `registry` finds drivers at their sockets, as the kubelet does; `storage` stages and publishes volumes for pods and takes
-//! them back; `ledger` is what of that stands, on disk, so that the next start takes it up. Who needs which volume, and
-//! what the API says of it, is the agent's business.
+//! `registry` discovers drivers through their sockets, as the kubelet does. `manager` stages and publishes volumes for
+//! pods and reverses that. `state` records what is staged and published, on disk, so that it survives a restart. Which
+//! pod needs which volume, and the related API objects, are the agent's concern.
 
-mod book;
+mod checkpoint;
 mod driver;
-mod ledger;
+mod manager;
 pub mod messages;
 mod registry;
-mod storage;
+mod state;
 
-pub use book::places;
-pub use driver::{About, Skills};
-pub use storage::usage::{Amounts, Usage, VolumeUse};
-pub use storage::{Mount, Mounted, Shown, Storage, StorageError};
+pub use checkpoint::recorded_mounts;
+pub use driver::{CsiDriverInfo, NodeCapabilities};
+pub use manager::usage::{PodVolumeStats, UsageCounts, VolumeStats};
+pub use manager::{CsiError, CsiManager, CsiMountRequest, CsiNodeState, PublishedVolume};

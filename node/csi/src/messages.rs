@@ -1,6 +1,7 @@
-//! Messages of the Container Storage Interface (csi.v1) and of the registration of plugins, numbered as there.
+//! Messages of the Container Storage Interface (csi.v1) and of plugin registration, with the upstream field numbers.
 //!
-//! Only what a node says and hears. A `oneof` is a field for each of its ways, which looks the same on the wire.
+//! Only those that a node sends and receives. A `oneof` is modeled as one field per variant, which is the same on the
+//! wire.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +53,7 @@ impl NodeRpc {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeCapability {
-    /// A raw device.
+    /// A raw block device.
     #[prost(message, optional, tag = "1")]
     pub block: Option<Empty>,
     #[prost(message, optional, tag = "2")]

@@ -1,42 +1,44 @@
-//! Storage drivers among the plugins that introduce themselves.
+//! Registers CSI drivers found by the plugin registry.
 
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use kactor_plugins::Plugin;
-use kactor_plugins::registry::{ANSWER_MAX, PluginInfo, Registry, Taker};
+use kactor_plugins::PluginClient;
+use kactor_plugins::registry::{PluginHandler, PluginInfo, PluginRegistry, REGISTRATION_TIMEOUT};
 
-use crate::driver::Driver;
+use crate::driver::CsiDriver;
 
-pub(crate) struct Drivers;
+pub(crate) struct CsiPluginHandler;
 
 #[async_trait]
-impl Taker for Drivers {
-    type Taken = Driver;
+impl PluginHandler for CsiPluginHandler {
+    type Registered = CsiDriver;
     const KIND: &'static str = "CSIPlugin";
 
-    async fn meet(&self, plugin: Plugin, info: &PluginInfo) -> Result<Driver, String> {
-        check(info)?;
-        let driver = Driver::meet(plugin, info.name.clone(), ANSWER_MAX).await;
+    async fn register(&self, plugin: PluginClient, info: &PluginInfo) -> Result<CsiDriver, String> {
+        check_version(info)?;
+        let driver = CsiDriver::connect(plugin, info.name.clone(), REGISTRATION_TIMEOUT).await;
         let driver = driver.map_err(|it| it.to_string())?;
-        match driver.about.node_id.is_empty() {
-            true => Err("NodeGetInfo names no node_id".to_owned()),
+        match driver.info.node_id.is_empty() {
+            true => Err("NodeGetInfo returned no node_id".to_owned()),
             false => Ok(driver),
         }
     }
 }
 
-pub(crate) fn by_name(registry: &Registry<Drivers>) -> BTreeMap<String, Driver> {
-    registry.taken().into_iter().map(|it| (it.about.name.clone(), it.clone())).collect()
+pub(crate) fn drivers_by_name(
+    registry: &PluginRegistry<CsiPluginHandler>,
+) -> BTreeMap<String, CsiDriver> {
+    registry.registered().into_iter().map(|it| (it.info.name.clone(), it.clone())).collect()
 }
 
-fn check(info: &PluginInfo) -> Result<(), String> {
-    let is_first = |it: &String| it.trim_start_matches('v').split('.').next() == Some("1");
-    if info.supported_versions.iter().any(is_first) {
+fn check_version(info: &PluginInfo) -> Result<(), String> {
+    let is_v1 = |it: &String| it.trim_start_matches('v').split('.').next() == Some("1");
+    if info.supported_versions.iter().any(is_v1) {
         return Ok(());
     }
     let versions = info.supported_versions.join(", ");
-    Err(format!("versions {versions:?} of the interface are not known here; 1.x is"))
+    Err(format!("unsupported CSI versions {versions:?}; 1.x is required"))
 }
 
 #[cfg(test)]
@@ -44,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drivers_of_the_first_version_are_taken() {
+    fn accepts_only_csi_v1_drivers() {
         for (versions, expected) in [
             (&["1.0.0"][..], true),
             (&["0.3.0", "v1"], true),
@@ -54,7 +56,7 @@ mod tests {
         ] {
             let supported_versions = versions.iter().map(|it| (*it).to_owned()).collect();
             let info = PluginInfo { supported_versions, ..PluginInfo::default() };
-            assert_eq!(check(&info).is_ok(), expected, "{versions:?}");
+            assert_eq!(check_version(&info).is_ok(), expected, "{versions:?}");
         }
     }
 }

@@ -1,17 +1,19 @@
-//! Devices of a node, as the kubelet has them: extended resources that device plugins offer, and claims that drivers prepare.
+//! A node's devices, as in the kubelet: extended resources from device plugins, and ResourceClaims that DRA drivers
+//! prepare.
 //!
-//! `stock` follows plugins and gives their devices to containers; `claims` has the drivers of dynamic resources prepare what the
-//! scheduler allocated. Both write down what pods have, so that the next start takes it up (`ledger`). What the API says of
-//! pods and claims is the agent's business, and so is what becomes of a container's `Equipment`. `pod_resources` tells other
-//! programs who has what.
+//! `device_manager` watches device plugins and allocates their devices to containers. `dra_manager` calls DRA drivers
+//! to prepare the claims that the scheduler allocated. Both checkpoint which devices each pod has, so that the
+//! allocations survive a restart (`state`). The agent handles the API objects and applies a container's
+//! `ContainerRunOptions`. `pod_resources` serves the PodResources API.
 
-mod claims;
-mod equipment;
-mod ledger;
+mod device_manager;
+mod device_pool;
+mod dra_manager;
+mod error;
 pub mod messages;
 pub mod pod_resources;
-mod shelf;
-mod stock;
+mod run_options;
+mod state;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,43 +22,56 @@ use std::time::Duration;
 
 use kactor_runtime::env::Env;
 
-pub use claims::{Claim, Claims};
-pub use equipment::Equipment;
-pub use ledger::Need;
-pub use shelf::{Count, Counts};
-pub use stock::Stock;
+pub use device_manager::DevicePluginManager;
+pub use device_pool::{DeviceCount, DeviceCounts};
+pub use dra_manager::{DraManager, PodClaim};
+pub use error::{DevicePluginError, DraError};
+pub use run_options::ContainerRunOptions;
+pub use state::ContainerDeviceRequest;
 
-/// How long plugins may take.
+/// Timeouts for plugins.
 #[derive(Debug, Clone, Copy)]
-pub struct Times {
-    /// For each call.
-    pub call_max: Duration,
-    /// After this time a plugin that went is not expected back: the node has none of its devices (the kubelet's
-    /// endpointStopGracePeriod).
-    pub gone_after: Duration,
+pub struct PluginTimeouts {
+    /// Timeout for each call.
+    pub call_timeout: Duration,
+    /// How long a disconnected plugin's devices stay in the node's capacity (the kubelet's endpointStopGracePeriod).
+    pub stop_grace_period: Duration,
 }
 
-impl Default for Times {
+impl Default for PluginTimeouts {
     fn default() -> Self {
-        Self { call_max: Duration::from_secs(60), gone_after: Duration::from_secs(300) }
+        Self { call_timeout: Duration::from_secs(60), stop_grace_period: Duration::from_secs(300) }
     }
 }
 
-pub struct Devices {
-    pub stock: Arc<Stock>,
-    pub claims: Arc<Claims>,
-    /// The folder where others ask who has what.
-    pod_resources: PathBuf,
+pub struct NodeDevices {
+    pub device_plugins: Arc<DevicePluginManager>,
+    pub claims: Arc<DraManager>,
+    /// The directory of the PodResources API socket.
+    pod_resources_dir: PathBuf,
 }
 
-impl Devices {
-    /// Takes up what stands in the folder `own`, and looks for plugins below `root`, which is what `/var/lib/kubelet` is on an
-    /// ordinary host, as long as the node lives.
-    pub fn start(env: &Env, root: &Path, own: &Path, times: Times) -> io::Result<Self> {
-        let stock =
-            Stock::start(env, &root.join("device-plugins"), &own.join("devices.json"), times)?;
-        let claims =
-            Claims::start(env, &root.join("plugins_registry"), &own.join("claims.json"), times)?;
-        Ok(Self { stock, claims, pod_resources: root.join(pod_resources::FOLDER) })
+impl NodeDevices {
+    /// Loads the state from `state_dir`, and watches for plugins under `root` (the equivalent of `/var/lib/kubelet`)
+    /// for as long as the node runs.
+    pub fn start(
+        env: &Env,
+        root: &Path,
+        state_dir: &Path,
+        timeouts: PluginTimeouts,
+    ) -> io::Result<Self> {
+        let device_plugins = DevicePluginManager::start(
+            env,
+            &root.join("device-plugins"),
+            &state_dir.join("devices.json"),
+            timeouts,
+        )?;
+        let claims = DraManager::start(
+            env,
+            &root.join("plugins_registry"),
+            &state_dir.join("claims.json"),
+            timeouts,
+        )?;
+        Ok(Self { device_plugins, claims, pod_resources_dir: root.join(pod_resources::DIRECTORY) })
     }
 }

@@ -1,4 +1,4 @@
-//! Messages of device plugins (v1beta1) and of drivers of dynamic resources (dra v1), numbered as there.
+//! Messages of the device plugin API (v1beta1) and the DRA API (v1), with upstream's field numbers.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub struct DevicePluginOptions {
 pub struct RegisterRequest {
     #[prost(string, tag = "1")]
     pub version: String,
-    /// Its socket's name in the folder where it registers.
+    /// The name of the plugin's socket in the registration directory.
     #[prost(string, tag = "2")]
     pub endpoint: String,
     #[prost(string, tag = "3")]
@@ -37,7 +37,7 @@ pub struct ListAndWatchResponse {
 pub struct PluginDevice {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// `Healthy`, else it is not.
+    /// Anything but `Healthy` means unhealthy.
     #[prost(string, tag = "2")]
     pub health: String,
 }
@@ -64,7 +64,7 @@ pub struct PreferredAllocationResponse {
     pub container_responses: Vec<DeviceIds>,
 }
 
-/// Devices of one container, in whichever message.
+/// The device IDs of one container. Stands in for several upstream messages of the same shape.
 #[derive(Clone, PartialEq, Message)]
 pub struct DeviceIds {
     #[prost(string, repeated, tag = "1")]
@@ -128,12 +128,12 @@ pub struct CdiDevice {
 #[derive(Clone, PartialEq, Message)]
 pub struct ClaimsRequest {
     #[prost(message, repeated, tag = "1")]
-    pub claims: Vec<ClaimName>,
+    pub claims: Vec<ClaimRef>,
 }
 
 /// `dra.v1.Claim`
 #[derive(Clone, PartialEq, Message)]
-pub struct ClaimName {
+pub struct ClaimRef {
     #[prost(string, tag = "1")]
     pub namespace: String,
     #[prost(string, tag = "2")]
@@ -142,7 +142,7 @@ pub struct ClaimName {
     pub name: String,
 }
 
-/// By the claims' uids.
+/// Keyed by claim UID.
 #[derive(Clone, PartialEq, Message)]
 pub struct NodePrepareResourcesResponse {
     #[prost(btree_map = "string, message", tag = "1")]
@@ -153,7 +153,7 @@ pub struct NodePrepareResourcesResponse {
 pub struct NodePrepareResourceResponse {
     #[prost(message, repeated, tag = "1")]
     pub devices: Vec<PreparedDevice>,
-    /// Empty: all went well.
+    /// Empty on success.
     #[prost(string, tag = "2")]
     pub error: String,
 }
@@ -161,7 +161,7 @@ pub struct NodePrepareResourceResponse {
 /// `dra.v1.Device`
 #[derive(Clone, PartialEq, Message)]
 pub struct PreparedDevice {
-    /// Empty: it is for all requests of the claim.
+    /// Empty means all requests of the claim.
     #[prost(string, repeated, tag = "1")]
     pub request_names: Vec<String>,
     #[prost(string, tag = "2")]
@@ -172,7 +172,7 @@ pub struct PreparedDevice {
     pub cdi_device_ids: Vec<String>,
 }
 
-/// By the claims' uids.
+/// Keyed by claim UID.
 #[derive(Clone, PartialEq, Message)]
 pub struct NodeUnprepareResourcesResponse {
     #[prost(btree_map = "string, message", tag = "1")]

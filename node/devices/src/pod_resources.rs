@@ -1,5 +1,5 @@
-//! The kubelet's socket for pod resources (`v1.PodResourcesLister`): who has which devices and processors, for exporters of
-//! metrics and for network plugins.
+//! The kubelet's pod resources API (`v1.PodResourcesLister`), which reports each container's devices and CPUs to
+//! metrics exporters and network plugins.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,127 +8,136 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use kactor_drivers::CpuSet;
-use kactor_plugins::{Answered, Code, listen_anew, serve_later};
+use kactor_plugins::{GrpcCode, GrpcResponse, clear_sockets_and_bind, serve_async};
 use kactor_runtime::env::Env;
 
 use self::messages::{
     AllocatableResourcesResponse, ContainerDevices, ContainerResources, GetPodResourcesRequest,
     GetPodResourcesResponse, ListPodResourcesResponse, PodResources,
 };
-use crate::Devices;
+use crate::NodeDevices;
 use crate::messages::Empty;
 
 pub mod messages;
 
-pub(crate) const FOLDER: &str = "pod-resources";
+pub(crate) const DIRECTORY: &str = "pod-resources";
 const SOCKET: &str = "kubelet.sock";
-/// Wait before the folder is tried again.
-const FOLDER_AGAIN: Duration = Duration::from_secs(60);
+/// Delay before retrying to bind the socket.
+const LISTEN_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What only the node's agent knows.
+/// The information that comes from the node agent.
 #[async_trait]
-pub trait Roster: Send + Sync {
-    /// The node's pods that have not ended, or why they are not known.
-    async fn pods(&self) -> Result<Vec<Resident>, String>;
-    /// Those that containers can get for themselves, also the ones that are taken.
+pub trait PodsProvider: Send + Sync {
+    /// Returns the node's pods that have not terminated.
+    async fn pods(&self) -> Result<Vec<ActivePod>, String>;
+    /// Returns the CPUs available for exclusive allocation, including those already allocated.
     fn cpus(&self) -> CpuSet;
 }
 
-/// A pod of the node.
+/// A pod on this node that has not terminated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Resident {
+pub struct ActivePod {
     pub uid: String,
     pub namespace: String,
     pub name: String,
-    /// Sidecars, then the others: init containers that end have passed on what they had.
-    pub containers: Vec<ResidentContainer>,
+    /// Sidecars, then regular containers. Other init containers are omitted because their resources are reused.
+    pub containers: Vec<ActiveContainer>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ResidentContainer {
+pub struct ActiveContainer {
     pub name: String,
-    /// Its own ones.
+    /// The container's exclusive CPUs.
     pub cpus: CpuSet,
-    /// As its pod calls them.
+    /// The names that the pod spec gives the container's claims.
     pub claims: BTreeSet<String>,
 }
 
-impl Devices {
-    /// Answers at `pod-resources/kubelet.sock` until it is dropped. Where a kubelet does that already, it waits for its turn.
-    pub async fn tell_pod_resources(self: Arc<Self>, env: Env, roster: Arc<dyn Roster>) {
-        let mut told = String::new();
+impl NodeDevices {
+    /// Serves `pod-resources/kubelet.sock` until the future is dropped. If a kubelet already serves it, waits until the
+    /// socket is free.
+    pub async fn serve_pod_resources(self: Arc<Self>, env: Env, provider: Arc<dyn PodsProvider>) {
+        let mut last_error = String::new();
         loop {
-            match listen_anew(&self.pod_resources, SOCKET).await {
+            match clear_sockets_and_bind(&self.pod_resources_dir, SOCKET).await {
                 Ok(listener) => {
-                    let (devices, roster) = (self.clone(), roster.clone());
-                    let answer = move |method: String, request| {
-                        let (devices, roster) = (devices.clone(), roster.clone());
-                        async move { devices.answer(&*roster, &method, request).await }
+                    let (devices, provider) = (self.clone(), provider.clone());
+                    let handler = move |method: String, request| {
+                        let (devices, provider) = (devices.clone(), provider.clone());
+                        async move { devices.handle_request(&*provider, &method, request).await }
                     };
-                    serve_later(env.clone(), listener, answer).await;
+                    serve_async(env.clone(), listener, handler).await;
                 }
                 Err(error) => {
-                    let (folder, why) = (self.pod_resources.display(), error.to_string());
-                    if told != why {
-                        tracing::warn!(%folder, why, "nobody can ask for pod resources; tried again");
+                    let (dir, cause) = (self.pod_resources_dir.display(), error.to_string());
+                    if last_error != cause {
+                        tracing::warn!(%dir, cause, "failed to serve the pod resources API; will retry");
                     }
-                    told = why;
+                    last_error = cause;
                 }
             }
-            env.sleep(FOLDER_AGAIN).await;
+            env.sleep(LISTEN_RETRY_INTERVAL).await;
         }
     }
 
-    async fn answer(&self, roster: &dyn Roster, method: &str, request: Bytes) -> Answered {
-        let pods = async || roster.pods().await.map_err(|why| (Code::UNAVAILABLE, why));
+    async fn handle_request(
+        &self,
+        provider: &dyn PodsProvider,
+        method: &str,
+        request: Bytes,
+    ) -> GrpcResponse {
+        let pods = async || provider.pods().await.map_err(|error| (GrpcCode::UNAVAILABLE, error));
         match method {
             "/v1.PodResourcesLister/List" => {
                 let pods = pods().await;
-                Answered::with(request, |_: Empty| {
-                    let pod_resources = pods?.iter().map(|it| self.of_pod(it)).collect();
+                GrpcResponse::unary(request, |_: Empty| {
+                    let pod_resources = pods?.iter().map(|it| self.resources_of_pod(it)).collect();
                     Ok(ListPodResourcesResponse { pod_resources })
                 })
             }
             "/v1.PodResourcesLister/Get" => {
                 let pods = pods().await;
-                Answered::with(request, |asked: GetPodResourcesRequest| {
-                    let (name, namespace) = (&asked.pod_name, &asked.pod_namespace);
+                GrpcResponse::unary(request, |get_request: GetPodResourcesRequest| {
+                    let (name, namespace) = (&get_request.pod_name, &get_request.pod_namespace);
                     let mut pods = pods?.into_iter();
-                    let found = pods.find(|it| it.name == *name && it.namespace == *namespace);
-                    let found = found.ok_or_else(|| {
-                        (Code::UNKNOWN, format!("pod {name} in namespace {namespace} not found"))
+                    let pod = pods.find(|it| it.name == *name && it.namespace == *namespace);
+                    let pod = pod.ok_or_else(|| {
+                        (
+                            GrpcCode::UNKNOWN,
+                            format!("pod {name} in namespace {namespace} not found"),
+                        )
                     })?;
-                    Ok(GetPodResourcesResponse { pod_resources: Some(self.of_pod(&found)) })
+                    Ok(GetPodResourcesResponse { pod_resources: Some(self.resources_of_pod(&pod)) })
                 })
             }
             "/v1.PodResourcesLister/GetAllocatableResources" => {
-                Answered::with(request, |_: Empty| {
-                    let devices = one_by_one(self.stock.healthy());
-                    Ok(AllocatableResourcesResponse { devices, cpu_ids: numbers(&roster.cpus()) })
+                GrpcResponse::unary(request, |_: Empty| {
+                    let devices = entry_per_device(self.device_plugins.healthy_devices());
+                    Ok(AllocatableResourcesResponse { devices, cpu_ids: cpu_ids(&provider.cpus()) })
                 })
             }
-            other => Answered::unknown(other),
+            other => GrpcResponse::unimplemented(other),
         }
     }
 
-    fn of_pod(&self, pod: &Resident) -> PodResources {
+    fn resources_of_pod(&self, pod: &ActivePod) -> PodResources {
         let containers = pod.containers.iter().map(|it| ContainerResources {
             name: it.name.clone(),
-            devices: one_by_one(self.stock.of(&pod.uid, &it.name)),
-            cpu_ids: numbers(&it.cpus),
-            dynamic_resources: self.claims.prepared(&pod.uid, &it.claims),
+            devices: entry_per_device(self.device_plugins.container_devices(&pod.uid, &it.name)),
+            cpu_ids: cpu_ids(&it.cpus),
+            dynamic_resources: self.claims.dynamic_resources(&pod.uid, &it.claims),
         });
         let (name, namespace) = (pod.name.clone(), pod.namespace.clone());
         PodResources { name, namespace, containers: containers.collect() }
     }
 }
 
-/// The kubelet has an entry for each device too, and readers count on it.
-fn one_by_one(devices: Vec<(String, String)>) -> Vec<ContainerDevices> {
+/// Builds one entry per device, as the kubelet does, because clients rely on that.
+fn entry_per_device(devices: Vec<(String, String)>) -> Vec<ContainerDevices> {
     let entry = |(resource_name, id)| ContainerDevices { resource_name, device_ids: vec![id] };
     devices.into_iter().map(entry).collect()
 }
 
-fn numbers(cpus: &CpuSet) -> Vec<i64> {
+fn cpu_ids(cpus: &CpuSet) -> Vec<i64> {
     cpus.iter().map(i64::from).collect()
 }

@@ -1,7 +1,7 @@
-//! From specs to what dockerd is asked to create: pure, so that it is tested by its text.
+//! Translates pod and container specs to Docker create requests. No IO, so tests can check the JSON directly.
 //!
-//! Every field of a spec is translated or refused by name. What Docker would add by itself (health checks of images,
-//! restarts, a default network) is switched off: kactor does these.
+//! Every spec field is either translated or rejected by name. Docker's own health checks, restarts and default network
+//! are disabled, because kactor handles these.
 
 use std::path::Path;
 
@@ -13,17 +13,18 @@ use bollard::models::{
 };
 use kactor_drivers::cgroups::pod_path;
 use kactor_drivers::{
-    ContainerSpec, DeviceNode, DriverError, Image, IpcMode, Mount, MountSource, NetworkMode,
-    PidMode, Propagation, QosClass, SandboxId, SandboxSpec, Seccomp, Stdin, Terminal, checks,
+    AppArmorProfile, ContainerSpec, DeviceNode, DriverError, Image, IpcMode, Mount, MountSource,
+    NetworkMode, PidMode, Propagation, QosClass, SandboxId, SandboxSpec, Seccomp, Stdin, Terminal,
+    validation,
 };
-use kactor_images::store::public_id;
+use kactor_images::store::reported_image_id;
 
 use crate::engine::CgroupDriver;
 use crate::labels;
 
-pub const DRIVER: &str = "docker";
+pub const RUNTIME_NAME: &str = "docker";
 
-/// A pod's cgroup as dockerd is told it, and its folder in each tree.
+/// A pod's cgroup: the parent to pass to dockerd, and its path in each hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodCgroup {
     pub parent: String,
@@ -31,21 +32,21 @@ pub struct PodCgroup {
 }
 
 pub fn pod_cgroup(
-    driver: CgroupDriver,
-    instance: &str,
+    cgroup_driver: CgroupDriver,
+    node_id: &str,
     qos: QosClass,
     id: &SandboxId,
 ) -> PodCgroup {
-    match driver {
+    match cgroup_driver {
         CgroupDriver::Cgroupfs => {
-            let path = pod_path(instance, qos, id);
+            let path = pod_path(node_id, qos, id);
             PodCgroup { parent: path.clone(), path }
         }
         CgroupDriver::Systemd => {
-            // In a slice's name each dash is a level.
-            let flat = |it: &str| it.replace('-', "_");
+            // Each dash in a slice name adds a level.
+            let escape_dashes = |it: &str| it.replace('-', "_");
             let qos = format!("{qos:?}").to_lowercase();
-            let levels = [flat(instance), qos, format!("pod{}", flat(&id.0))];
+            let levels = [escape_dashes(node_id), qos, format!("pod{}", escape_dashes(&id.0))];
             let mut slice = "kactor".to_owned();
             let mut path = format!("/{slice}.slice");
             for level in levels {
@@ -57,26 +58,30 @@ pub fn pod_cgroup(
     }
 }
 
-/// The pause container of a pod.
-pub fn sandbox(
-    instance: &str,
+/// Builds the create request for a pod's pause container.
+pub fn sandbox_request(
+    node_id: &str,
     spec: &SandboxSpec,
     image: &str,
     cgroup_parent: &str,
 ) -> Result<ContainerCreateBody, DriverError> {
-    if spec.own_users {
-        let why = "dockerd has one range of users for all containers".to_owned();
-        return Err(DriverError::Unsupported { driver: DRIVER, field: "spec.hostUsers", why });
+    if spec.user_namespace {
+        let reason = "dockerd supports only one user ID range for all containers".to_owned();
+        return Err(DriverError::Unsupported {
+            driver: RUNTIME_NAME,
+            field: "spec.hostUsers",
+            reason,
+        });
     }
-    let own_network = spec.network == NetworkMode::Pod;
+    let has_pod_network = spec.network == NetworkMode::Pod;
     Ok(ContainerCreateBody {
-        hostname: own_network.then(|| spec.hostname.clone()),
+        hostname: has_pod_network.then(|| spec.hostname.clone()),
         image: Some(image.to_owned()),
-        labels: Some(labels::of_sandbox(instance, spec)?.into_iter().collect()),
+        labels: Some(labels::for_sandbox(node_id, spec)?.into_iter().collect()),
         healthcheck: Some(no_health_check()),
         host_config: Some(HostConfig {
-            network_mode: Some(if own_network { "none" } else { "host" }.to_owned()),
-            uts_mode: (!own_network).then(|| "host".to_owned()),
+            network_mode: Some(if has_pod_network { "none" } else { "host" }.to_owned()),
+            uts_mode: (!has_pod_network).then(|| "host".to_owned()),
             ipc_mode: Some(match spec.ipc {
                 IpcMode::Pod => "shareable".to_owned(),
                 IpcMode::Host => "host".to_owned(),
@@ -94,81 +99,84 @@ pub fn sandbox(
     })
 }
 
-/// What a container is made with beside its spec.
-pub struct Surroundings<'a> {
-    pub instance: &'a str,
+/// The inputs for creating a container, in addition to its spec.
+pub struct DockerContainerContext<'a> {
+    pub node_id: &'a str,
     pub pod: &'a SandboxSpec,
-    /// Docker's id of the pause container.
-    pub pause: &'a str,
+    /// The Docker ID of the pause container.
+    pub pause_id: &'a str,
     pub image: &'a Image,
     pub cgroup_parent: &'a str,
-    /// The content of a seccomp profile of the host.
+    /// The contents of a `Localhost` seccomp profile.
     pub seccomp_profile: Option<String>,
-    pub left_out: &'a LeftOut,
+    pub fallbacks: &'a StartFallbacks,
 }
 
-/// What this machine does not let dockerd do: found out when a start fails by it.
+/// Workarounds for settings that this host does not let dockerd apply, discovered when a start fails.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LeftOut {
-    oom_score: bool,
-    /// Privileged is put together of what can be had: these capabilities and devices.
-    privileged: Option<Privileges>,
-    /// In sentences, for the container's status.
+pub struct StartFallbacks {
+    skips_oom_score: bool,
+    /// If set, privileged mode is emulated with these capabilities and devices.
+    privileged: Option<HostPrivileges>,
+    /// Messages for the container's status.
     pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Privileges {
-    /// With `CAP_`.
+pub struct HostPrivileges {
+    /// With the `CAP_` prefix.
     pub capabilities: Vec<String>,
     /// Paths of device nodes.
     pub devices: Vec<String>,
 }
 
-impl LeftOut {
-    /// What more to leave out after runc has said why a start failed; `None` if that is another reason.
-    pub fn after(
+impl StartFallbacks {
+    /// Returns the fallbacks for the next attempt, given runc's error message. `None` if no fallback applies.
+    pub fn after_error(
         &self,
         spec: &ContainerSpec,
-        said: &str,
-        have: impl FnOnce() -> Privileges,
+        error: &str,
+        available: impl FnOnce() -> HostPrivileges,
     ) -> Option<Self> {
-        let mut more = self.clone();
+        let mut next = self.clone();
         match spec.resources.oom_score_adj {
-            Some(score) if said.contains("oom_score_adj") && !self.oom_score => {
-                more.oom_score = true;
-                let warning = format!("oom_score_adj {score}: this machine refuses to lower it");
-                more.warnings.push(warning);
-                return Some(more);
+            Some(score) if error.contains("oom_score_adj") && !self.skips_oom_score => {
+                next.skips_oom_score = true;
+                let warning = format!(
+                    "oom_score_adj {score} was not applied: this host does not allow lowering it"
+                );
+                next.warnings.push(warning);
+                return Some(next);
             }
             _ => {}
         }
-        let is_refused = said.contains("apply caps") || said.contains("bounding set");
-        if spec.security.privileged && is_refused && self.privileged.is_none() {
-            more.privileged = Some(have());
-            more.warnings.push(
-                "privileged: without the capabilities that this machine withholds from Docker, and with /sys read-only".to_owned(),
+        let lacks_capabilities = error.contains("apply caps") || error.contains("bounding set");
+        if spec.security.privileged && lacks_capabilities && self.privileged.is_none() {
+            next.privileged = Some(available());
+            next.warnings.push(
+                "privileged mode is limited: it lacks the capabilities that Docker does not have on this \
+                     host, and /sys is read-only".to_owned(),
             );
-            return Some(more);
+            return Some(next);
         }
         None
     }
 }
 
-pub fn container(
+pub fn container_request(
     spec: &ContainerSpec,
-    around: &Surroundings<'_>,
+    context: &DockerContainerContext<'_>,
 ) -> Result<ContainerCreateBody, DriverError> {
     let mut labels =
-        labels::of_container(around.instance, around.pod, spec, &around.left_out.warnings)?;
-    labels.insert(labels::IMAGE.to_owned(), public_id(around.image).to_owned());
-    let image = &around.image.config;
-    checks::program(spec, image)?;
-    let some = |it: &[String]| (!it.is_empty()).then(|| it.to_vec());
+        labels::for_container(context.node_id, context.pod, spec, &context.fallbacks.warnings)?;
+    labels.insert(labels::IMAGE.to_owned(), reported_image_id(context.image).to_owned());
+    let image = &context.image.config;
+    validation::validate_command(spec, image)?;
+    let non_empty = |it: &[String]| (!it.is_empty()).then(|| it.to_vec());
     Ok(ContainerCreateBody {
-        image: Some(around.image.id.clone()),
-        entrypoint: some(&spec.command),
-        cmd: some(&spec.args),
+        image: Some(context.image.id.clone()),
+        entrypoint: non_empty(&spec.command),
+        cmd: non_empty(&spec.args),
         env: Some(spec.env.iter().map(|(name, value)| format!("{name}={value}")).collect()),
         working_dir: working_dir(spec)?,
         user: user(spec, &image.user)?,
@@ -178,7 +186,7 @@ pub fn container(
         stop_signal: spec.stop_signal.clone().filter(|it| !it.is_empty()),
         labels: Some(labels.into_iter().collect()),
         healthcheck: Some(no_health_check()),
-        host_config: Some(host_config(spec, around)?),
+        host_config: Some(host_config(spec, context)?),
         ..ContainerCreateBody::default()
     })
 }
@@ -195,36 +203,25 @@ fn working_dir(spec: &ContainerSpec) -> Result<Option<String>, DriverError> {
     match spec.working_dir.as_deref().filter(|it| !it.is_empty()) {
         Some(dir) if !dir.starts_with('/') => Err(DriverError::Invalid {
             field: "containers[].workingDir",
-            why: format!("{dir:?} is not absolute"),
+            reason: format!("{dir:?} is not absolute"),
         }),
         dir => Ok(dir.map(str::to_owned)),
     }
 }
 
-/// `uid[:gid]`; `None` leaves the image's. As in Kubernetes, a user known by name only cannot be shown not to be root.
-fn user(spec: &ContainerSpec, image: &str) -> Result<Option<String>, DriverError> {
+/// Returns the user to run as, in the form `user[:group]`.
+fn user(spec: &ContainerSpec, image_user_spec: &str) -> Result<Option<String>, DriverError> {
     let security = &spec.security;
-    let (image_user, image_group) = match image.split_once(':') {
+    let (image_user, image_group) = match image_user_spec.split_once(':') {
         Some((user, group)) => (user, Some(group)),
-        None => (image, None),
+        None => (image_user_spec, None),
     };
     let user = match security.run_as_user {
         Some(uid) => uid.to_string(),
         None if image_user.is_empty() => "0".to_owned(),
         None => image_user.to_owned(),
     };
-    if security.run_as_non_root {
-        let why = match user.parse::<u32>() {
-            Ok(0) => Some("the container would run as root".to_owned()),
-            Ok(_) => None,
-            Err(_) => Some(format!(
-                "the image's user {user:?} is a name, so it cannot be shown not to be root; set runAsUser"
-            )),
-        };
-        if let Some(why) = why {
-            return Err(DriverError::Invalid { field: "securityContext.runAsNonRoot", why });
-        }
-    }
+    validation::validate_run_as_non_root(security, image_user_spec)?;
     let group = match (security.run_as_group, security.run_as_user) {
         (Some(gid), _) => Some(gid.to_string()),
         (None, None) => image_group.map(str::to_owned),
@@ -236,33 +233,36 @@ fn user(spec: &ContainerSpec, image: &str) -> Result<Option<String>, DriverError
     }))
 }
 
-fn host_config(spec: &ContainerSpec, around: &Surroundings<'_>) -> Result<HostConfig, DriverError> {
+fn host_config(
+    spec: &ContainerSpec,
+    context: &DockerContainerContext<'_>,
+) -> Result<HostConfig, DriverError> {
     let (limits, security) = (&spec.resources, &spec.security);
-    let joined = || format!("container:{}", around.pause);
+    let join_pause = || format!("container:{}", context.pause_id);
     let host = || "host".to_owned();
-    let host_network = around.pod.network == NetworkMode::Host;
+    let host_network = context.pod.network == NetworkMode::Host;
     let unmasked = security.unmasked_proc && !security.privileged;
     if security.without_image_groups {
         return Err(DriverError::Unsupported {
-            driver: DRIVER,
+            driver: RUNTIME_NAME,
             field: "securityContext.supplementalGroupsPolicy",
-            why: "dockerd always adds the image's groups".to_owned(),
+            reason: "dockerd always adds the image's groups".to_owned(),
         });
     }
     let mut config = HostConfig {
-        network_mode: Some(if host_network { host() } else { joined() }),
+        network_mode: Some(if host_network { host() } else { join_pause() }),
         uts_mode: host_network.then(host),
-        ipc_mode: Some(match around.pod.ipc {
-            IpcMode::Pod => joined(),
+        ipc_mode: Some(match context.pod.ipc {
+            IpcMode::Pod => join_pause(),
             IpcMode::Host => host(),
         }),
-        pid_mode: match around.pod.pid {
+        pid_mode: match context.pod.pid {
             PidMode::Container => None,
-            PidMode::Pod => Some(joined()),
+            PidMode::Pod => Some(join_pause()),
             PidMode::Host => Some(host()),
         },
-        cgroup_parent: Some(around.cgroup_parent.to_owned()),
-        // Privileged containers manage the host's groups, as under containerd.
+        cgroup_parent: Some(context.cgroup_parent.to_owned()),
+        // As in containerd, privileged containers see the host's cgroups.
         cgroupns_mode: Some(match security.privileged {
             true => HostConfigCgroupnsModeEnum::HOST,
             false => HostConfigCgroupnsModeEnum::PRIVATE,
@@ -275,7 +275,7 @@ fn host_config(spec: &ContainerSpec, around: &Surroundings<'_>) -> Result<HostCo
         cap_add: Some(security.capabilities.add.clone()),
         cap_drop: Some(security.capabilities.drop.clone()),
         group_add: Some(security.supplemental_groups.iter().map(ToString::to_string).collect()),
-        security_opt: Some(security_options(spec, around)),
+        security_opt: Some(security_options(spec, context)),
         masked_paths: unmasked.then(Vec::new),
         readonly_paths: unmasked.then(Vec::new),
         oom_score_adj: limits.oom_score_adj.map(i64::from),
@@ -289,10 +289,10 @@ fn host_config(spec: &ContainerSpec, around: &Surroundings<'_>) -> Result<HostCo
     config.cpu_period = limits.cpu_quota_us.map(|_| i64::try_from(period).unwrap_or(100_000));
     config.cpuset_cpus = spec.cpus.as_ref().map(ToString::to_string);
     config.memory = limits.memory_limit_bytes;
-    // Equal: no swap, as Kubernetes without swap support.
+    // Equal limits disable swap, as in Kubernetes without swap support.
     config.memory_swap = limits.memory_limit_bytes;
     if !spec.devices.is_empty() {
-        config.devices = Some(spec.devices.iter().map(given_device).collect());
+        config.devices = Some(spec.devices.iter().map(device_mapping).collect());
     }
     if !spec.cdi_devices.is_empty() {
         config.device_requests = Some(vec![DeviceRequest {
@@ -301,22 +301,22 @@ fn host_config(spec: &ContainerSpec, around: &Surroundings<'_>) -> Result<HostCo
             ..DeviceRequest::default()
         }]);
     }
-    if around.left_out.oom_score {
+    if context.fallbacks.skips_oom_score {
         config.oom_score_adj = None;
     }
-    if let Some(have) = &around.left_out.privileged {
-        put_together(&mut config, have);
+    if let Some(available) = &context.fallbacks.privileged {
+        emulate_privileged(&mut config, available);
     }
     Ok(config)
 }
 
-/// Privileged by its parts.
-fn put_together(config: &mut HostConfig, have: &Privileges) {
+/// Emulates privileged mode with individual settings.
+fn emulate_privileged(config: &mut HostConfig, available: &HostPrivileges) {
     config.privileged = Some(false);
-    // Docker 20.10 refuses names that came with Linux 5.8 and 5.9; what they allow, SYS_ADMIN allows too.
+    // Docker 20.10 rejects the capabilities added in Linux 5.8 and 5.9. SYS_ADMIN covers what they allow.
     let is_new = |it: &str| matches!(it, "CAP_PERFMON" | "CAP_BPF" | "CAP_CHECKPOINT_RESTORE");
-    let known = have.capabilities.iter().filter(|it| !is_new(it)).cloned();
-    config.cap_add = Some(known.collect());
+    let supported = available.capabilities.iter().filter(|it| !is_new(it)).cloned();
+    config.cap_add = Some(supported.collect());
     config.cap_drop = None;
     config.masked_paths = Some(Vec::new());
     config.readonly_paths = Some(Vec::new());
@@ -328,16 +328,16 @@ fn put_together(config: &mut HostConfig, have: &Privileges) {
         path_in_container: Some(path.clone()),
         cgroup_permissions: Some("rwm".to_owned()),
     };
-    let mut devices: Vec<DeviceMapping> = have.devices.iter().map(device).collect();
-    let is_among = |it: &DeviceMapping| {
-        have.devices.iter().any(|path| it.path_in_container.as_ref() == Some(path))
+    let mut devices: Vec<DeviceMapping> = available.devices.iter().map(device).collect();
+    let is_host_device = |it: &DeviceMapping| {
+        available.devices.iter().any(|path| it.path_in_container.as_ref() == Some(path))
     };
-    let given = config.devices.take().unwrap_or_default();
-    devices.extend(given.into_iter().filter(|it| !is_among(it)));
+    let assigned = config.devices.take().unwrap_or_default();
+    devices.extend(assigned.into_iter().filter(|it| !is_host_device(it)));
     config.devices = Some(devices);
 }
 
-fn given_device(it: &DeviceNode) -> DeviceMapping {
+fn device_mapping(it: &DeviceNode) -> DeviceMapping {
     DeviceMapping {
         path_on_host: Some(it.source.display().to_string()),
         path_in_container: Some(it.target.clone()),
@@ -345,7 +345,7 @@ fn given_device(it: &DeviceNode) -> DeviceMapping {
     }
 }
 
-/// dockerd keeps at least what Kubernetes would, so that a kactor that was away finds it.
+/// Makes dockerd keep at least as much output as Kubernetes would, so that kactor can catch up after downtime.
 fn log_config(spec: &ContainerSpec) -> HostConfigLogConfig {
     let bytes_max = spec.log_bytes_max.max(1 << 20);
     let options = [
@@ -358,27 +358,29 @@ fn log_config(spec: &ContainerSpec) -> HostConfigLogConfig {
     }
 }
 
-fn security_options(spec: &ContainerSpec, around: &Surroundings<'_>) -> Vec<String> {
+fn security_options(spec: &ContainerSpec, context: &DockerContainerContext<'_>) -> Vec<String> {
     let mut options = Vec::new();
     if spec.security.no_new_privileges {
         options.push("no-new-privileges".to_owned());
     }
     if let Some(label) = &spec.security.selinux {
-        let parts = [
+        let fields = [
             ("user", &label.user),
             ("role", &label.role),
             ("type", &label.kind),
             ("level", &label.level),
         ];
-        let named = parts.into_iter().filter(|(_, it)| !it.is_empty());
-        options.extend(named.map(|(part, it)| format!("label={part}:{it}")));
+        let non_empty = fields.into_iter().filter(|(_, it)| !it.is_empty());
+        options.extend(non_empty.map(|(field, it)| format!("label={field}:{it}")));
     }
-    if spec.security.without_apparmor {
-        options.push("apparmor=unconfined".to_owned());
+    match &spec.apparmor_profile {
+        Some(AppArmorProfile::Localhost(name)) => options.push(format!("apparmor={name}")),
+        None if spec.security.without_apparmor => options.push("apparmor=unconfined".to_owned()),
+        Some(AppArmorProfile::RuntimeDefault) | None => {} // dockerd applies docker-default.
     }
-    match (&spec.security.seccomp, &around.seccomp_profile) {
+    match (&spec.security.seccomp, &context.seccomp_profile) {
         (Seccomp::Unconfined, _) => options.push("seccomp=unconfined".to_owned()),
-        (Seccomp::RuntimeDefault, _) => {} // Docker's own.
+        (Seccomp::RuntimeDefault, _) => {} // dockerd applies its default profile.
         (Seccomp::Localhost(_), profile) => {
             options.push(format!("seccomp={}", profile.as_deref().unwrap_or_default()));
         }
@@ -386,37 +388,37 @@ fn security_options(spec: &ContainerSpec, around: &Surroundings<'_>) -> Vec<Stri
     options
 }
 
-fn mount(asked: &Mount) -> Result<DockerMount, DriverError> {
-    let target = Path::new(&asked.target);
+fn mount(volume: &Mount) -> Result<DockerMount, DriverError> {
+    let target = Path::new(&volume.target);
     if !target.is_absolute() || target.components().any(|it| it.as_os_str() == "..") {
-        let why = format!("{:?} is no absolute path without ..", asked.target);
-        return Err(DriverError::Invalid { field: "volumeMounts[].mountPath", why });
+        let reason = format!("{:?} must be an absolute path without ..", volume.target);
+        return Err(DriverError::Invalid { field: "volumeMounts[].mountPath", reason });
     }
     let mut mount = DockerMount {
-        target: Some(asked.target.clone()),
-        read_only: Some(asked.read_only),
+        target: Some(volume.target.clone()),
+        read_only: Some(volume.read_only),
         ..DockerMount::default()
     };
-    match &asked.source {
+    match &volume.source {
         MountSource::Host(path) => {
             mount.typ = Some(MountType::BIND);
             mount.source = Some(path.display().to_string());
             mount.bind_options = Some(MountBindOptions {
-                propagation: Some(match asked.propagation {
+                propagation: Some(match volume.propagation {
                     Propagation::Private => MountBindOptionsPropagationEnum::RPRIVATE,
                     Propagation::HostToContainer => MountBindOptionsPropagationEnum::RSLAVE,
                     Propagation::Bidirectional => MountBindOptionsPropagationEnum::RSHARED,
                 }),
-                read_only_force_recursive: asked.recursive_read_only.then_some(true),
+                read_only_force_recursive: volume.recursive_read_only.then_some(true),
                 ..MountBindOptions::default()
             });
         }
         MountSource::Memory { bytes_max } => {
-            const EVERYBODYS: i64 = 0o1777;
+            const WORLD_WRITABLE_STICKY: i64 = 0o1777;
             mount.typ = Some(MountType::TMPFS);
             mount.tmpfs_options = Some(MountTmpfsOptions {
                 size_bytes: bytes_max.map(|it| i64::try_from(it).unwrap_or(i64::MAX)),
-                mode: Some(EVERYBODYS),
+                mode: Some(WORLD_WRITABLE_STICKY),
                 options: None,
             });
         }

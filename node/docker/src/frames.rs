@@ -1,46 +1,46 @@
-//! Docker's framing of two streams on one: 8 bytes of header (stream, length), then the bytes. Pure.
+//! Decodes Docker's multiplexed stream format: an 8-byte header (stream, length), then the payload. No IO.
 //!
-//! Reference: Docker Engine API, "Attach to a container", stream format.
+//! See "Attach to a container" in the Docker Engine API reference.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// dockerd writes at most what one read gave it (32 KiB) and a timestamp.
+/// dockerd's frames hold at most one read (32 KiB) and a timestamp.
 const FRAME_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stream {
+pub enum DockerStream {
     Stdout,
     Stderr,
 }
 
-impl Stream {
+impl DockerStream {
     pub fn name(self) -> &'static str {
         match self {
-            Stream::Stdout => "stdout",
-            Stream::Stderr => "stderr",
+            DockerStream::Stdout => "stdout",
+            DockerStream::Stderr => "stderr",
         }
     }
 }
 
-/// Whole frames out of bytes as they come.
+/// Reassembles frames from a byte stream.
 #[derive(Debug, Default)]
-pub struct Frames {
+pub struct DockerFrameDecoder {
     bytes: BytesMut,
 }
 
-impl Frames {
+impl DockerFrameDecoder {
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next frame that is all here; an error if these are no frames.
-    pub fn next(&mut self) -> Result<Option<(Stream, Bytes)>, String> {
+    /// Returns the next complete frame, or an error if the data is not framed.
+    pub fn next_frame(&mut self) -> Result<Option<(DockerStream, Bytes)>, String> {
         if self.bytes.len() < 8 {
             return Ok(None);
         }
         let stream = match self.bytes[0] {
-            0 | 1 => Stream::Stdout,
-            2 => Stream::Stderr,
+            0 | 1 => DockerStream::Stdout,
+            2 => DockerStream::Stderr,
             other => return Err(format!("dockerd sent a frame of unknown stream {other}")),
         };
         let length =
@@ -48,7 +48,7 @@ impl Frames {
         let length = length as usize;
         if length > FRAME_BYTES_MAX {
             return Err(format!(
-                "dockerd sent a frame of {length} bytes; at most {FRAME_BYTES_MAX} are read"
+                "dockerd sent a frame of {length} bytes, over the limit of {FRAME_BYTES_MAX}"
             ));
         }
         if self.bytes.len() < 8 + length {
@@ -71,32 +71,32 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_whole_however_they_are_cut() {
-        let all = [frame(1, b"out"), frame(2, b""), frame(2, b"err\n")].concat();
-        for cut in 1..all.len() {
-            let mut frames = Frames::default();
-            let mut found = Vec::new();
-            for piece in all.chunks(cut) {
-                frames.push(piece);
-                while let Some((stream, bytes)) = frames.next().unwrap() {
-                    found.push((stream, bytes.to_vec()));
+    fn reassembles_frames_from_any_chunking() {
+        let encoded = [frame(1, b"out"), frame(2, b""), frame(2, b"err\n")].concat();
+        for chunk_len in 1..encoded.len() {
+            let mut frames = DockerFrameDecoder::default();
+            let mut decoded = Vec::new();
+            for chunk in encoded.chunks(chunk_len) {
+                frames.push(chunk);
+                while let Some((stream, bytes)) = frames.next_frame().unwrap() {
+                    decoded.push((stream, bytes.to_vec()));
                 }
             }
-            let wanted = [
-                (Stream::Stdout, b"out".to_vec()),
-                (Stream::Stderr, Vec::new()),
-                (Stream::Stderr, b"err\n".to_vec()),
+            let expected = [
+                (DockerStream::Stdout, b"out".to_vec()),
+                (DockerStream::Stderr, Vec::new()),
+                (DockerStream::Stderr, b"err\n".to_vec()),
             ];
-            assert_eq!(found, wanted, "cut every {cut}");
+            assert_eq!(decoded, expected, "chunks of {chunk_len} bytes");
         }
     }
 
     #[test]
-    fn what_is_no_frame_is_refused_before_it_is_kept() {
+    fn rejects_invalid_header_before_buffering() {
         for bad in [vec![9; 8], vec![1, 0, 0, 0, 0xff, 0xff, 0xff, 0xff]] {
-            let mut frames = Frames::default();
+            let mut frames = DockerFrameDecoder::default();
             frames.push(&bad);
-            assert!(frames.next().is_err());
+            assert!(frames.next_frame().is_err());
         }
     }
 }

@@ -1,9 +1,9 @@
-//! One copier per container: from dockerd's log to the CRI file, without loss over a crash of either side.
+//! Copies each container's output from dockerd's log to its CRI log file, without loss if either side crashes.
 //!
-//! dockerd keeps the output (json-file). A copier follows it; when the stream breaks, or kactor was away, it reads
-//! again from a little before the last entry of the file and skips what is there (`cri`). When the container has
-//! ended it reads once more to the end and is done: only then is the container reported as ended, so that nobody
-//! finds half a log. A lock per container keeps two kactors from copying the same.
+//! dockerd stores the output (json-file), and one copier per container follows it. After a broken stream or a restart
+//! of kactor, the copier rereads from shortly before the file's last entry and skips duplicates (see `log_entries`).
+//! When the container exits, the copier reads once more to the end. Only then is the container reported as exited, so
+//! that readers never see an incomplete log. A per-container lock keeps two kactor processes from copying the same log.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,198 +15,203 @@ use bytes::BytesMut;
 use http_body_util::BodyExt;
 use kactor_drivers::cri_log::CriLog;
 use kactor_drivers::{ContainerSpec, DriverError, Terminal};
-use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::cri::{Cutter, Seen};
-use crate::engine::{Engine, code};
-use crate::frames::Frames;
-use crate::raw::{self, Refusal};
+use crate::engine::{DockerEngine, status_code};
+use crate::frames::DockerFrameDecoder;
+use crate::log_entries::{LogResumeState, LogSplitter};
+use crate::raw_streams::{self, DockerStreamError};
 
-/// Between looks at a lock that another kactor holds, and between attempts.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long the end of a container waits for its log.
-const SETTLE_MAX: Duration = Duration::from_secs(10);
-/// Most requests to rotate that wait.
-const ROTATIONS_MAX: usize = 4;
+/// Delay between attempts, and between checks of a lock that another kactor process holds.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long reporting a container's exit may wait for its log.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of queued rotation requests.
+const ROTATION_REQUESTS_MAX: usize = 4;
 
-type Rotate = oneshot::Sender<std::io::Result<()>>;
+type RotateReply = oneshot::Sender<std::io::Result<()>>;
 
-struct Copier {
+struct LogCopierHandle {
     done: watch::Receiver<bool>,
-    /// It was waited for in vain once; nobody waits for it again.
-    is_late: bool,
-    rotate: mpsc::Sender<Rotate>,
+    /// Waiting for this copier has timed out once, so it is not waited for again.
+    has_timed_out: bool,
+    rotate: mpsc::Sender<RotateReply>,
 }
 
-/// All copiers of a driver, by docker's id of the container.
-pub struct Copiers {
-    engine: Arc<Engine>,
+/// A driver's log copiers, by Docker container ID.
+pub struct LogCopiers {
+    engine: Arc<DockerEngine>,
     env: Env,
     dir: PathBuf,
-    copiers: Mutex<BTreeMap<String, Copier>>,
+    copiers: Mutex<BTreeMap<String, LogCopierHandle>>,
 }
 
-impl Copiers {
-    /// Locks lie in `dir`.
-    pub fn new(engine: Arc<Engine>, env: Env, dir: PathBuf) -> Self {
+impl LogCopiers {
+    /// `dir` holds the lock files.
+    pub fn new(engine: Arc<DockerEngine>, env: Env, dir: PathBuf) -> Self {
         Self { engine, env, dir, copiers: Mutex::new(BTreeMap::new()) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Copier>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, LogCopierHandle>> {
         self.copiers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Copies this container's log from now on; again does nothing.
+    /// Starts copying a container's log, unless that is already running.
     pub fn start(&self, docker_id: &str, spec: &ContainerSpec) {
         let mut copiers = self.lock();
         if copiers.contains_key(docker_id) {
             return;
         }
         let (finished, done) = watch::channel(false);
-        let (rotate, rotations) = mpsc::channel(ROTATIONS_MAX);
-        copiers.insert(docker_id.to_owned(), Copier { done, is_late: false, rotate });
+        let (rotate, rotations) = mpsc::channel(ROTATION_REQUESTS_MAX);
+        copiers
+            .insert(docker_id.to_owned(), LogCopierHandle { done, has_timed_out: false, rotate });
         drop(copiers);
-        let copying = Copying {
+        let copier = LogCopier {
             engine: self.engine.clone(),
             env: self.env.clone(),
             docker_id: docker_id.to_owned(),
             spec: spec.clone(),
-            lock: self.dir.join(format!("{docker_id}.lock")),
+            lock_path: self.dir.join(format!("{docker_id}.lock")),
             rotations,
         };
-        self.env.spawn(Lane::Node, async move {
-            copying.run().await;
-            let _ = finished.send(true); // Nobody need wait for it.
+        self.env.spawn(Executor::Node, async move {
+            copier.run().await;
+            let _ = finished.send(true); // There may be no receiver.
         });
     }
 
-    /// Waits until the log of an ended container is whole; not for ever, a full disk must not hide an end.
-    pub async fn settle(&self, docker_id: &str) {
-        let done = self.lock().get(docker_id).filter(|it| !it.is_late).map(|it| it.done.clone());
+    /// Waits until an exited container's log is complete. Times out, so that a full disk does not hide the exit.
+    pub async fn wait_until_copied(&self, docker_id: &str) {
+        let done =
+            self.lock().get(docker_id).filter(|it| !it.has_timed_out).map(|it| it.done.clone());
         if let Some(mut done) = done {
             tokio::select! {
                 biased;
                 _ = done.wait_for(|it| *it) => {}
-                () = self.env.sleep(SETTLE_MAX) => {
-                    tracing::warn!(container = docker_id, "its log is not whole yet");
+                () = self.env.sleep(FLUSH_TIMEOUT) => {
+                    tracing::warn!(container = docker_id, "timed out copying an exited container's log; it may be incomplete");
                     if let Some(copier) = self.lock().get_mut(docker_id) {
-                        copier.is_late = true;
+                        copier.has_timed_out = true;
                     }
                 }
             }
         }
     }
 
-    pub fn forget(&self, docker_id: &str) {
+    pub fn remove(&self, docker_id: &str) {
         self.lock().remove(docker_id);
-        let _ = std::fs::remove_file(self.dir.join(format!("{docker_id}.lock"))); // It need not be there.
+        let _ = std::fs::remove_file(self.dir.join(format!("{docker_id}.lock"))); // The file may not exist.
     }
 
     pub async fn rotate(&self, docker_id: &str, spec: &ContainerSpec) -> Result<(), DriverError> {
-        let io = |it| DriverError::io(format!("rotating the log of {}", spec.id), it);
+        let io_error = |it| DriverError::io(format!("rotating the log of {}", spec.id), it);
         let rotate = self.lock().get(docker_id).map(|it| it.rotate.clone());
-        let (answer, answered) = oneshot::channel();
+        let (reply, reply_receiver) = oneshot::channel();
         if let Some(rotate) = rotate
-            && rotate.send(answer).await.is_ok()
-            && let Ok(done) = answered.await
+            && rotate.send(reply).await.is_ok()
+            && let Ok(result) = reply_receiver.await
         {
-            return done.map_err(io);
+            return result.map_err(io_error);
         }
-        // Nobody writes it any more.
+        // No copier is running, so rotate the file directly.
         let log = CriLog::open(&spec.log_path, spec.log_bytes_max, spec.log_files_max);
-        log.and_then(|mut it| it.rotate()).map_err(io)
+        log.and_then(|mut it| it.rotate()).map_err(io_error)
     }
 }
 
-struct Copying {
-    engine: Arc<Engine>,
+struct LogCopier {
+    engine: Arc<DockerEngine>,
     env: Env,
     docker_id: String,
     spec: ContainerSpec,
-    lock: PathBuf,
-    rotations: mpsc::Receiver<Rotate>,
+    lock_path: PathBuf,
+    rotations: mpsc::Receiver<RotateReply>,
 }
 
-/// Why a pass over the log ended.
-enum Pass {
-    /// dockerd has no more to say for now.
-    Ended,
-    /// The container is not there any more.
+/// How one attempt to copy the log ended.
+enum CopyOutcome {
+    /// dockerd closed the stream.
+    EndOfStream,
+    /// The container no longer exists.
     Gone,
     Failed(String),
 }
 
-impl Copying {
+impl LogCopier {
     async fn run(mut self) {
-        let Some(_lock) = self.take_lock().await else { return };
-        let mut said = String::new();
+        let Some(_lock) = self.acquire_lock().await else { return };
+        let mut last_error = String::new();
         loop {
-            let ended = self.has_ended().await;
-            match self.pass(ended != Some(true)).await {
-                Pass::Gone => return,
-                // It had ended before this pass began, so this was all.
-                Pass::Ended if ended == Some(true) => return,
-                Pass::Ended if self.has_ended().await == Some(true) => continue,
-                Pass::Ended => {}
-                Pass::Failed(why) if why != said => {
-                    tracing::warn!(container = %self.spec.id, "copying its log, again soon: {why}");
-                    said = why;
+            let exited = self.has_exited().await;
+            match self.copy_once(exited != Some(true)).await {
+                CopyOutcome::Gone => return,
+                // The container had exited before this attempt began, so the log is complete.
+                CopyOutcome::EndOfStream if exited == Some(true) => return,
+                CopyOutcome::EndOfStream if self.has_exited().await == Some(true) => continue,
+                CopyOutcome::EndOfStream => {}
+                CopyOutcome::Failed(reason) if reason != last_error => {
+                    tracing::warn!(container = %self.spec.id, "failed to copy the container's log; will retry: {reason}");
+                    last_error = reason;
                 }
-                Pass::Failed(_) => {}
+                CopyOutcome::Failed(_) => {}
             }
-            self.env.sleep(RETRY_PAUSE).await;
+            self.env.sleep(RETRY_DELAY).await;
         }
     }
 
-    /// `None` when the container went meanwhile.
-    async fn take_lock(&self) -> Option<File> {
+    /// Waits for the container's lock. Returns `None` if the lock file cannot be opened.
+    async fn acquire_lock(&self) -> Option<File> {
         loop {
-            let opened = File::options().create(true).append(true).open(&self.lock);
+            let opened = File::options().create(true).append(true).open(&self.lock_path);
             match opened.map(|it| it.try_lock().map(|()| it)) {
                 Ok(Ok(file)) => return Some(file),
-                Ok(Err(_)) => {} // Another kactor copies it: this one takes over when that one ends.
+                Ok(Err(_)) => {} // Another kactor process is copying this log. Take over when that process exits.
                 Err(error) => {
-                    tracing::warn!("{}: {error}", self.lock.display());
+                    tracing::warn!(
+                        "failed to open the log's lock file {}: {error}",
+                        self.lock_path.display()
+                    );
                     return None;
                 }
             }
-            self.env.sleep(RETRY_PAUSE).await;
+            self.env.sleep(RETRY_DELAY).await;
         }
     }
 
-    /// `None` if dockerd does not say.
-    async fn has_ended(&self) -> Option<bool> {
+    /// Returns whether the container has exited, or `None` if dockerd does not report it.
+    async fn has_exited(&self) -> Option<bool> {
         match self.engine.docker.inspect_container(&self.docker_id, None).await {
             Ok(it) => it.state.and_then(|it| it.running).map(|it| !it),
-            Err(error) => (code(&error) == Some(404)).then_some(true),
+            Err(error) => (status_code(&error) == Some(404)).then_some(true),
         }
     }
 
-    async fn pass(&mut self, follow: bool) -> Pass {
+    async fn copy_once(&mut self, follow: bool) -> CopyOutcome {
         let spec = &self.spec;
-        let failed =
-            |it: std::io::Error| Pass::Failed(format!("{}: {it}", spec.log_path.display()));
-        let seen = match Seen::read(&spec.log_path, spec.log_files_max) {
-            Ok(seen) => seen,
-            Err(error) => return failed(error),
+        let io_failure =
+            |it: std::io::Error| CopyOutcome::Failed(format!("{}: {it}", spec.log_path.display()));
+        let resume = match LogResumeState::read(&spec.log_path, spec.log_files_max) {
+            Ok(resume) => resume,
+            Err(error) => return io_failure(error),
         };
         let log = match CriLog::open(&spec.log_path, spec.log_bytes_max, spec.log_files_max) {
             Ok(log) => log,
-            Err(error) => return failed(error),
+            Err(error) => return io_failure(error),
         };
         let path = format!(
             "/containers/{}/logs?stdout=1&stderr=1&timestamps=1&follow={}&since={}",
             self.docker_id,
             u8::from(follow),
-            seen.since_s
+            resume.since_s
         );
-        match raw::body(&self.engine, &self.env, &path).await {
-            Ok(body) => self.copy(body, log, seen).await,
-            Err(Refusal::Answered(404, _)) => Pass::Gone,
-            Err(Refusal::Answered(_, why)) => Pass::Failed(why),
-            Err(Refusal::Unreachable(error)) => Pass::Failed(error.to_string()),
+        match raw_streams::get_stream(&self.engine, &self.env, &path).await {
+            Ok(body) => self.copy(body, log, resume).await,
+            Err(DockerStreamError::Status(404, _)) => CopyOutcome::Gone,
+            Err(DockerStreamError::Status(_, reason)) => CopyOutcome::Failed(reason),
+            Err(DockerStreamError::Unreachable(error)) => CopyOutcome::Failed(error.to_string()),
         }
     }
 
@@ -214,57 +219,57 @@ impl Copying {
         &mut self,
         mut body: hyper::body::Incoming,
         mut log: CriLog,
-        mut seen: Seen,
-    ) -> Pass {
-        let mut cutter = match self.spec.terminal {
-            Terminal::None => Cutter::Framed(Frames::default()),
-            Terminal::Tty => Cutter::Terminal(BytesMut::new()),
+        mut resume: LogResumeState,
+    ) -> CopyOutcome {
+        let mut splitter = match self.spec.terminal {
+            Terminal::None => LogSplitter::Framed(DockerFrameDecoder::default()),
+            Terminal::Tty => LogSplitter::Terminal(BytesMut::new()),
         };
         loop {
             let frame = tokio::select! {
                 biased;
-                Some(answer) = self.rotations.recv() => {
-                    let _ = answer.send(log.rotate()); // Who asked may have gone.
+                Some(reply) = self.rotations.recv() => {
+                    let _ = reply.send(log.rotate()); // The caller may be gone.
                     continue;
                 }
                 frame = body.frame() => frame,
             };
-            let ended = frame.is_none();
+            let is_eof = frame.is_none();
             match frame {
                 Some(Ok(frame)) => {
                     if let Some(bytes) = frame.data_ref() {
-                        cutter.push(bytes);
+                        splitter.push(bytes);
                     }
                 }
-                Some(Err(error)) => return Pass::Failed(error.to_string()),
+                Some(Err(error)) => return CopyOutcome::Failed(error.to_string()),
                 None => {}
             }
-            if let Err(why) = drain(&mut cutter, ended, &mut log, &mut seen) {
-                return Pass::Failed(why);
+            if let Err(reason) = drain(&mut splitter, is_eof, &mut log, &mut resume) {
+                return CopyOutcome::Failed(reason);
             }
-            if ended {
-                return Pass::Ended;
+            if is_eof {
+                return CopyOutcome::EndOfStream;
             }
         }
     }
 }
 
 fn drain(
-    cutter: &mut Cutter,
-    ended: bool,
+    splitter: &mut LogSplitter,
+    is_eof: bool,
     log: &mut CriLog,
-    seen: &mut Seen,
+    resume: &mut LogResumeState,
 ) -> Result<(), String> {
     loop {
-        let entry = match cutter.next()? {
+        let entry = match splitter.next_entry()? {
             Some(entry) => entry,
-            None if ended => match cutter.finish()? {
+            None if is_eof => match splitter.finish()? {
                 Some(entry) => entry,
                 None => return Ok(()),
             },
             None => return Ok(()),
         };
-        if !seen.take(&entry) {
+        if !resume.take_duplicate(&entry) {
             log.write(&entry.time, entry.stream.name(), entry.tag, &entry.text)
                 .map_err(|it| it.to_string())?;
         }

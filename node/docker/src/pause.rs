@@ -1,6 +1,7 @@
-//! `kactor pause`: what runs in a pod's pause container. It holds the namespaces, reaps orphans, and does nothing else.
+//! `kactor pause`: the process in a pod's pause container. It holds the namespaces and reaps orphans.
 //!
-//! Called before any thread is made. As process 1 of its namespace it gets only the signals that it waits for.
+//! Must be called before any thread is created. As PID 1 of its namespace, it receives only the signals that it waits
+//! for.
 
 use std::process::ExitCode;
 
@@ -8,14 +9,14 @@ use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 
-/// Returns at SIGTERM or SIGINT.
+/// Runs until SIGTERM or SIGINT.
 pub fn pause_main() -> ExitCode {
     let mut set = SigSet::empty();
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD] {
         set.add(signal);
     }
     if let Err(error) = set.thread_block() {
-        eprintln!("kactor pause: blocking signals: {error}");
+        eprintln!("kactor pause: failed to block signals: {error}");
         return ExitCode::FAILURE;
     }
     loop {
@@ -24,14 +25,14 @@ pub fn pause_main() -> ExitCode {
             Ok(_) => return ExitCode::SUCCESS,
             Err(Errno::EINTR) => {}
             Err(error) => {
-                eprintln!("kactor pause: waiting for a signal: {error}");
+                eprintln!("kactor pause: failed to wait for a signal: {error}");
                 return ExitCode::FAILURE;
             }
         }
     }
 }
 
-/// One SIGCHLD may stand for many ends.
+/// Reaps all exited children. One SIGCHLD may stand for several.
 fn reap() {
     while let Ok(status) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {
         if status == WaitStatus::StillAlive {

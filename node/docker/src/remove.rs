@@ -1,4 +1,4 @@
-//! Taking things away, to the last: containers, their cgroups, the pause image, our folders. Everything may be repeated.
+//! Removes containers, their cgroups, the pause image and the state directory. All operations are idempotent.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,117 +13,122 @@ use kactor_drivers::{DriverError, SandboxId};
 use kactor_runtime::env::Env;
 
 use crate::config::pod_cgroup;
-use crate::driver::{CLASSES, Inner};
-use crate::engine::{CgroupDriver, Engine, code};
+use crate::driver::{DockerDriverInner, QOS_CLASSES};
+use crate::engine::{CgroupDriver, DockerEngine, status_code};
 use crate::labels;
 
-/// A container that dockerd is removing already, or a cgroup that its last process is leaving.
-const TRIES: u32 = 400;
-const PAUSE: Duration = Duration::from_millis(25);
+/// Retries for a container that dockerd is already removing, or a cgroup whose last process is still exiting.
+const ATTEMPTS_MAX: u32 = 400;
+const RETRY_DELAY: Duration = Duration::from_millis(25);
 
-impl Inner {
+impl DockerDriverInner {
     pub async fn remove_pod(&self, id: &SandboxId) -> Result<(), DriverError> {
-        let found = self.found(Some(id)).await?;
-        // The pause container last: while it is there, the pod is listed and removed again after a crash.
-        let is_pause = |it: &&crate::status::Found| matches!(it.whose, labels::Whose::Sandbox(_));
-        let (pauses, containers): (Vec<_>, Vec<_>) = found.iter().partition(is_pause);
+        let pod_containers = self.list_containers(Some(id)).await?;
+        // Remove the pause container last: as long as it exists, the pod is listed, so removal resumes after a crash.
+        let is_pause = |it: &&crate::status::DockerContainer| {
+            matches!(it.identity, labels::ContainerIdentity::Sandbox(_))
+        };
+        let (pauses, containers): (Vec<_>, Vec<_>) = pod_containers.iter().partition(is_pause);
         for it in &containers {
             if it.is_running() {
-                self.end(&it.docker_id).await?;
+                self.kill_and_wait(&it.docker_id).await?;
             }
-            self.copiers.settle(&it.docker_id).await; // The logs stay, whole.
+            self.log_copiers.wait_until_copied(&it.docker_id).await; // The log files outlive the containers, so wait until the copies are complete.
         }
         for it in containers.into_iter().chain(pauses) {
             remove_container(&self.engine, &self.env, &it.docker_id).await?;
-            self.copiers.forget(&it.docker_id);
+            self.log_copiers.remove(&it.docker_id);
         }
-        for class in CLASSES {
-            let path = pod_cgroup(self.engine.cgroups, &self.instance, class, id).path;
+        for class in QOS_CLASSES {
+            let path = pod_cgroup(self.engine.cgroup_driver, &self.node_id, class, id).path;
             remove_cgroup(&self.env, &path).await?;
         }
         Ok(())
     }
 
     pub async fn purge(&self) -> Result<(), DriverError> {
-        purge(&self.engine, &self.env, &self.instance).await?;
+        purge(&self.engine, &self.env, &self.node_id).await?;
         remove_dir(&self.state_dir)
     }
 }
 
-/// Kills it if it runs, and takes its anonymous volumes along.
+/// Removes a container and its anonymous volumes, killing it if it is running.
 pub async fn remove_container(
-    engine: &Engine,
+    engine: &DockerEngine,
     env: &Env,
     docker_id: &str,
 ) -> Result<(), DriverError> {
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         let options = RemoveContainerOptions { v: true, force: true, link: false };
         match engine.docker.remove_container(docker_id, Some(options)).await {
             Ok(()) => return Ok(()),
-            Err(error) if code(&error) == Some(404) => return Ok(()),
-            // "removal of container … is already in progress"
-            Err(error) if code(&error) == Some(409) => env.sleep(PAUSE).await,
+            Err(error) if status_code(&error) == Some(404) => return Ok(()),
+            // dockerd returns 409 with "removal of container … is already in progress".
+            Err(error) if status_code(&error) == Some(409) => env.sleep(RETRY_DELAY).await,
             Err(error) => {
-                return Err(engine.error(format!("removing container {docker_id}"), error));
+                return Err(engine.convert_error(format!("removing container {docker_id}"), error));
             }
         }
     }
-    let limit_ms = (PAUSE * TRIES).as_millis() as u64;
-    Err(DriverError::Timeout { doing: format!("removing container {docker_id}"), limit_ms })
+    let limit_ms = (RETRY_DELAY * ATTEMPTS_MAX).as_millis() as u64;
+    Err(DriverError::Timeout { operation: format!("removing container {docker_id}"), limit_ms })
 }
 
-/// In every tree, those that only Docker uses too.
+/// Removes a cgroup from every hierarchy, including those that only Docker uses.
 async fn remove_cgroup(env: &Env, path: &str) -> Result<(), DriverError> {
-    let doing = || format!("removing cgroup {path}");
-    let trees = cgroups::mount_points().map_err(|it| DriverError::io(doing(), it))?;
-    let mut last = None;
-    for _ in 0..TRIES {
-        let done = trees
+    let context = || format!("removing cgroup {path}");
+    let hierarchy_roots = cgroups::mount_points().map_err(|it| DriverError::io(context(), it))?;
+    let mut last_error = None;
+    for _ in 0..ATTEMPTS_MAX {
+        let result = hierarchy_roots
             .iter()
             .try_for_each(|it| cgroups::remove_tree(&it.join(path.trim_start_matches('/'))));
-        match done {
+        match result {
             Ok(()) => return Ok(()),
-            Err(error) => last = Some(error),
+            Err(error) => last_error = Some(error),
         }
-        env.sleep(PAUSE).await;
+        env.sleep(RETRY_DELAY).await;
     }
-    Err(DriverError::io(doing(), last.unwrap_or_else(|| std::io::Error::other("it is busy"))))
+    Err(DriverError::io(
+        context(),
+        last_error.unwrap_or_else(|| std::io::Error::other("the cgroup is busy")),
+    ))
 }
 
-async fn purge(engine: &Engine, env: &Env, instance: &str) -> Result<(), DriverError> {
-    let mine = || {
-        let label = vec![format!("{}={instance}", labels::INSTANCE)];
+async fn purge(engine: &DockerEngine, env: &Env, node_id: &str) -> Result<(), DriverError> {
+    let node_filter = || {
+        let label = vec![format!("{}={node_id}", labels::NODE_ID)];
         Some([("label".to_owned(), label)].into_iter().collect())
     };
-    let failed = |doing: &str, it: Error| engine.error(doing, it);
-    let options = ListContainersOptions { all: true, filters: mine(), ..Default::default() };
+    let engine_error = |context: &str, it: Error| engine.convert_error(context, it);
+    let options = ListContainersOptions { all: true, filters: node_filter(), ..Default::default() };
     let containers = engine.docker.list_containers(Some(options)).await;
-    let containers = containers.map_err(|it| failed("listing containers", it))?;
+    let containers = containers.map_err(|it| engine_error("listing containers", it))?;
     for id in containers.iter().filter_map(|it| it.id.as_deref()) {
         remove_container(engine, env, id).await?;
     }
-    // Only the pause image bears our label: what users imported is theirs.
-    let options = ListImagesOptions { all: false, filters: mine(), ..Default::default() };
+    // Only the pause image has this node's label. Images that users imported are kept.
+    let options = ListImagesOptions { all: false, filters: node_filter(), ..Default::default() };
     let images = engine.docker.list_images(Some(options)).await;
-    for image in images.map_err(|it| failed("listing images", it))? {
-        for tag in image.repo_tags.iter().filter(|it| it.ends_with(&format!("-{instance}"))) {
+    for image in images.map_err(|it| engine_error("listing images", it))? {
+        for tag in image.repo_tags.iter().filter(|it| it.ends_with(&format!("-{node_id}"))) {
             match engine.docker.remove_image(tag, None::<RemoveImageOptions>, None).await {
                 Ok(_) => {}
-                Err(error) if code(&error) == Some(404) => {}
-                Err(error) => return Err(failed("removing the pause image", error)),
+                Err(error) if status_code(&error) == Some(404) => {}
+                Err(error) => return Err(engine_error("removing the pause image", error)),
             }
         }
     }
-    let top = match engine.cgroups {
-        CgroupDriver::Cgroupfs => instance_path(instance),
-        // systemd takes empty slices away by itself.
+    let root_cgroup = match engine.cgroup_driver {
+        CgroupDriver::Cgroupfs => instance_path(node_id),
+        // systemd removes empty slices itself.
         CgroupDriver::Systemd => return Ok(()),
     };
-    remove_cgroup(env, &top).await
+    remove_cgroup(env, &root_cgroup).await
 }
 
 fn remove_dir(dir: &Path) -> Result<(), DriverError> {
-    match std::fs::remove_dir_all(dir) {
+    match kactor_runtime::env::tree::remove(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(DriverError::io(format!("removing {}", dir.display()), error))
         }
@@ -131,10 +136,10 @@ fn remove_dir(dir: &Path) -> Result<(), DriverError> {
     }
 }
 
-/// `down --purge` without a running kactor. `state_dir` is there if this instance ever used Docker; then dockerd must
-/// answer, or its containers would stay for ever.
-pub async fn purge_instance(
-    instance: &str,
+/// Removes a node's containers, for `kactor down --purge` when kactor is not running. `state_dir` exists if the node
+/// ever used Docker, and dockerd must then be reachable, or the containers would be left behind.
+pub async fn purge_node(
+    node_id: &str,
     state_dir: &Path,
     socket: &Path,
     env: &Env,
@@ -142,7 +147,7 @@ pub async fn purge_instance(
     if !state_dir.exists() {
         return Ok(());
     }
-    let engine = Arc::new(Engine::connect(socket).await?);
-    purge(&engine, env, instance).await?;
+    let engine = Arc::new(DockerEngine::connect(socket).await?);
+    purge(&engine, env, node_id).await?;
     remove_dir(state_dir)
 }

@@ -1,8 +1,8 @@
-//! Exec and attach: one connection to dockerd becomes stdin, stdout and stderr, with bounds.
+//! Exec and attach sessions: maps one connection to dockerd onto stdin, stdout and stderr, with bounded buffers.
 //!
-//! Two tasks per session: one cuts what comes into the two outputs, one writes input and carries resizes. A resize
-//! is taken before input that came after it, as at a real terminal. dockerd's streams share one connection, so who
-//! reads one output must read or drop the other.
+//! Each session has two tasks: one demultiplexes the output, and one writes input and resizes. A resize is applied
+//! before any later input, as on a real terminal. The output streams share one connection, so a caller that reads one
+//! must read or drop the other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,60 +12,61 @@ use bollard::models::ExecConfig;
 use bollard::query_parameters::{ResizeContainerTTYOptions, WaitContainerOptions};
 use futures::{FutureExt, StreamExt};
 use kactor_drivers::{
-    AttachSpec, ContainerId, DriverError, ExecExit, ExecSession, ExecSpec, SessionWindow, Stdin,
-    Terminal, WhenDropped, WindowSize,
+    AttachSpec, ContainerId, DriverError, ExecExit, ExecSession, ExecSpec, OnDrop, SessionWindow,
+    Stdin, Terminal, WindowSize,
 };
-use kactor_runtime::env::Lane;
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::Executor;
 use kactor_runtime::watch;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 
-use crate::driver::Inner;
-use crate::engine::{code, message};
-use crate::frames::{Frames, Stream};
-use crate::raw::{self, Duplex, Refusal};
+use crate::driver::DockerDriverInner;
+use crate::engine::{error_message, status_code};
+use crate::frames::{DockerFrameDecoder, DockerStream};
+use crate::raw_streams::{self, DockerStreamError, UpgradedStream};
 
-/// What waits between dockerd and a slow client.
+/// Size of each buffer between dockerd and a slow client.
 const BUFFER_BYTES: usize = 64 * 1024;
-/// Between looks whether an exec has started, and how many.
-const START_PAUSE: Duration = Duration::from_millis(5);
-const START_LOOKS_MAX: u32 = 24_000;
-/// Between looks whether an exec has ended whose output is still held open by others.
-const END_PAUSE: Duration = Duration::from_secs(2);
-/// What dockerd says of an exec that could not start.
-const SAID_BYTES_MAX: usize = 4096;
+/// Poll interval and poll limit while waiting for an exec to start.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const START_POLLS_MAX: u32 = 24_000;
+/// Poll interval for an exec's exit while other processes keep its output open.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum length of dockerd's error for an exec that failed to start.
+const START_ERROR_BYTES_MAX: usize = 4096;
 
-/// What a terminal belongs to.
+/// The exec or container that owns a terminal.
 #[derive(Clone)]
-enum Target {
+enum TerminalOwner {
     Exec(String),
     Container(String),
 }
 
-struct Window {
+struct WindowResizer {
     size: watch::Sender<Option<WindowSize>>,
 }
 
-impl SessionWindow for Window {
+impl SessionWindow for WindowResizer {
     fn resize(&self, size: WindowSize) -> Result<(), DriverError> {
         self.size.send_replace(Some(size)); // The session may have ended.
         Ok(())
     }
 }
 
-impl Inner {
+impl DockerDriverInner {
     pub async fn exec(
         self: &Arc<Self>,
         id: &ContainerId,
         spec: &ExecSpec,
     ) -> Result<ExecSession, DriverError> {
         let Some(program) = spec.command.first() else {
-            let why = "it names no program".to_owned();
-            return Err(DriverError::Invalid { field: "command", why });
+            let reason = "must not be empty".to_owned();
+            return Err(DriverError::Invalid { field: "command", reason });
         };
-        let docker_id = self.need_running(id).await?;
+        let docker_id = self.require_running(id).await?;
         let (stdin, tty) = (spec.stdin != Stdin::Closed, spec.terminal == Terminal::Tty);
         let config = ExecConfig {
             attach_stdin: Some(stdin),
@@ -75,31 +76,35 @@ impl Inner {
             cmd: Some(spec.command.clone()),
             ..ExecConfig::default()
         };
-        let doing = format!("{program} in {id}");
+        let context = format!("{program} in {id}");
         let created = self.engine.docker.create_exec(&docker_id, config).await;
-        let exec =
-            created.map_err(|it| self.session_error(id, &doing, code(&it), message(&it)))?.id;
-        let guard = (spec.when_dropped == WhenDropped::Killed)
-            .then(|| KillWhenDropped::new(self, &exec, &docker_id));
+        let exec_id = created
+            .map_err(|it| self.session_error(id, &context, status_code(&it), error_message(&it)))?
+            .id;
+        let guard =
+            (spec.on_drop == OnDrop::Kill).then(|| ExecKillGuard::new(self, &exec_id, &docker_id));
         let start = json!({ "Detach": false, "Tty": tty });
-        let path = format!("/exec/{exec}/start");
-        let opened = raw::upgrade(&self.engine, &self.env, &path, Some(start)).await;
-        let mut stream = opened.map_err(|it| self.refused(id, &doing, it))?;
-        if let Err(code) = self.started(&exec).await? {
-            let said = first_words(&mut stream, tty).await;
-            let why = if said.is_empty() { format!("exit code {code}") } else { said };
-            return Err(DriverError::Start { what: doing, why });
+        let path = format!("/exec/{exec_id}/start");
+        let opened = raw_streams::upgrade(&self.engine, &self.env, &path, Some(start)).await;
+        let mut stream = opened.map_err(|it| self.stream_error(id, &context, it))?;
+        if let Err(code) = self.wait_for_exec_start(&exec_id).await? {
+            let output = read_start_error(&mut stream, tty).await;
+            let reason = if output.is_empty() { format!("exit code {code}") } else { output };
+            return Err(DriverError::Start { what: context, reason });
         }
         if let Some(size) = spec.size {
-            self.resize(&Target::Exec(exec.clone()), size).await;
+            self.resize_terminal(&TerminalOwner::Exec(exec_id.clone()), size).await;
         }
-        let (mut session, ended) =
-            self.session(stream, (stdin, spec.terminal), Target::Exec(exec.clone()));
+        let (mut session, output_done) = self.start_session(
+            stream,
+            (stdin, spec.terminal),
+            TerminalOwner::Exec(exec_id.clone()),
+        );
         let inner = self.clone();
         session.exit = async move {
-            let exit = inner.exec_exit(&exec, ended).await;
+            let exit = inner.exec_exit(&exec_id, output_done).await;
             if exit.is_ok() {
-                guard.into_iter().for_each(KillWhenDropped::has_ended);
+                guard.into_iter().for_each(ExecKillGuard::disarm);
             }
             exit
         }
@@ -112,28 +117,28 @@ impl Inner {
         id: &ContainerId,
         spec: &AttachSpec,
     ) -> Result<ExecSession, DriverError> {
-        let docker_id = self.need_running(id).await?;
-        let status = self.need(id).await?.container();
+        let docker_id = self.require_running(id).await?;
+        let status = self.require_container(id).await?.container_status();
         let terminal = status.map_or(Terminal::None, |it| it.spec.terminal);
         let stdin = spec.stdin != Stdin::Closed;
         let path = format!(
             "/containers/{docker_id}/attach?stream=1&stdout=1&stderr=1&stdin={}",
             u8::from(stdin)
         );
-        let doing = format!("attaching to {id}");
-        let stream = raw::upgrade(&self.engine, &self.env, &path, None).await;
-        let stream = stream.map_err(|it| self.refused(id, &doing, it))?;
-        let target = Target::Container(docker_id.clone());
-        let (mut session, ended) = self.session(stream, (stdin, terminal), target);
+        let context = format!("attaching to {id}");
+        let stream = raw_streams::upgrade(&self.engine, &self.env, &path, None).await;
+        let stream = stream.map_err(|it| self.stream_error(id, &context, it))?;
+        let target = TerminalOwner::Container(docker_id.clone());
+        let (mut session, output_done) = self.start_session(stream, (stdin, terminal), target);
         let inner = self.clone();
-        session.exit = async move { inner.container_exit(&docker_id, ended).await }.boxed();
+        session.exit = async move { inner.container_exit(&docker_id, output_done).await }.boxed();
         Ok(session)
     }
 
-    async fn need_running(&self, id: &ContainerId) -> Result<String, DriverError> {
-        let found = self.need(id).await?;
-        match found.is_running() {
-            true => Ok(found.docker_id),
+    async fn require_running(&self, id: &ContainerId) -> Result<String, DriverError> {
+        let container = self.require_container(id).await?;
+        match container.is_running() {
+            true => Ok(container.docker_id),
             false => Err(DriverError::WrongState {
                 what: id.to_string(),
                 state: "not running",
@@ -145,133 +150,144 @@ impl Inner {
     fn session_error(
         &self,
         id: &ContainerId,
-        doing: &str,
+        context: &str,
         code: Option<u16>,
-        why: String,
+        reason: String,
     ) -> DriverError {
         match code {
-            Some(404) => DriverError::NoContainer(id.clone()),
-            // It ended meanwhile, or somebody paused it.
+            Some(404) => DriverError::ContainerNotFound(id.clone()),
+            // The container has exited in the meantime, or was paused.
             Some(409) => DriverError::WrongState {
                 what: id.to_string(),
                 state: "not running",
                 wanted: "running",
             },
-            Some(_) => DriverError::Runtime { doing: doing.to_owned(), why },
-            None => self.engine.unreachable(why),
+            Some(_) => DriverError::Runtime { operation: context.to_owned(), reason },
+            None => self.engine.unreachable_error(reason),
         }
     }
 
-    fn refused(&self, id: &ContainerId, doing: &str, refusal: Refusal) -> DriverError {
-        match refusal {
-            Refusal::Answered(code, why) => self.session_error(id, doing, Some(code), why),
-            Refusal::Unreachable(error) => error,
+    fn stream_error(
+        &self,
+        id: &ContainerId,
+        context: &str,
+        failure: DockerStreamError,
+    ) -> DriverError {
+        match failure {
+            DockerStreamError::Status(code, reason) => {
+                self.session_error(id, context, Some(code), reason)
+            }
+            DockerStreamError::Unreachable(error) => error,
         }
     }
 
-    /// `Err` with the exit code if the program could not be executed: dockerd tells so only by there being no process.
-    async fn started(&self, exec: &str) -> Result<Result<(), i64>, DriverError> {
-        for _ in 0..START_LOOKS_MAX {
-            let it = self.engine.docker.inspect_exec(exec).await;
-            let it = it.map_err(|it| self.engine.error("looking at an exec", it))?;
+    /// Waits for an exec to start. Returns `Err` with the exit code if the command could not be executed, which dockerd
+    /// shows only by a missing PID.
+    async fn wait_for_exec_start(&self, exec_id: &str) -> Result<Result<(), i64>, DriverError> {
+        for _ in 0..START_POLLS_MAX {
+            let it = self.engine.docker.inspect_exec(exec_id).await;
+            let it = it.map_err(|it| self.engine.convert_error("inspecting an exec", it))?;
             let has_process = it.pid.unwrap_or_default() > 0;
             match it.exit_code {
                 _ if has_process => return Ok(Ok(())),
                 Some(code) if it.running != Some(true) => return Ok(Err(code)),
-                _ => self.env.sleep(START_PAUSE).await,
+                _ => self.env.sleep(START_POLL_INTERVAL).await,
             }
         }
-        let limit_ms = (START_PAUSE * START_LOOKS_MAX).as_millis() as u64;
-        Err(DriverError::Timeout { doing: "starting an exec".to_owned(), limit_ms })
+        let limit_ms = (START_POLL_INTERVAL * START_POLLS_MAX).as_millis() as u64;
+        Err(DriverError::Timeout { operation: "starting an exec".to_owned(), limit_ms })
     }
 
-    /// dockerd has no request for it: its process is killed as any of this machine. One that is just being started
-    /// is waited for.
-    async fn kill_exec(&self, exec: &str, docker_id: &str) -> Result<(), DriverError> {
-        if self.started(exec).await?.is_err() {
-            return Ok(()); // It never ran.
+    /// Kills an exec's process directly, since dockerd has no API for that. Waits for it to start first.
+    async fn kill_exec(&self, exec_id: &str, docker_id: &str) -> Result<(), DriverError> {
+        if self.wait_for_exec_start(exec_id).await?.is_err() {
+            return Ok(()); // The process never started.
         }
-        let it = self.engine.docker.inspect_exec(exec).await;
-        let it = it.map_err(|it| self.engine.error("looking at an exec", it))?;
+        let it = self.engine.docker.inspect_exec(exec_id).await;
+        let it = it.map_err(|it| self.engine.convert_error("inspecting an exec", it))?;
         let pid = it.pid.and_then(|it| i32::try_from(it).ok()).filter(|it| *it > 1);
         if let (Some(true), Some(pid)) = (it.running, pid)
-            && is_of_container(pid, docker_id)
+            && belongs_to_container(pid, docker_id)
         {
-            // runc gives it a session: the group is what it started. Either may have ended by now.
+            // runc gives the process its own session, so its process group contains everything that it started. The
+            // process or the group may have exited by now.
             let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
         Ok(())
     }
 
-    async fn resize(&self, target: &Target, size: WindowSize) {
+    async fn resize_terminal(&self, target: &TerminalOwner, size: WindowSize) {
         let (height, width) = (size.rows, size.columns);
-        let done = match target {
-            Target::Exec(id) => {
+        let result = match target {
+            TerminalOwner::Exec(id) => {
                 self.engine.docker.resize_exec(id, ResizeExecOptions { height, width }).await
             }
-            Target::Container(id) => {
+            TerminalOwner::Container(id) => {
                 let options = ResizeContainerTTYOptions { h: height.into(), w: width.into() };
                 self.engine.docker.resize_container_tty(id, options).await
             }
         };
-        if let Err(error) = done {
-            tracing::debug!("resizing a terminal: {error}"); // It ended, mostly.
+        if let Err(error) = result {
+            tracing::debug!("failed to resize a terminal: {error}"); // Usually the process has exited.
         }
     }
 
-    /// The session without its exit, and the sign that its output has ended.
-    fn session(
+    /// Starts the session's tasks. Returns the session with a placeholder for its exit, and a receiver that becomes
+    /// true at the end of its output.
+    fn start_session(
         self: &Arc<Self>,
-        stream: Duplex,
+        stream: UpgradedStream,
         (wants_stdin, terminal): (bool, Terminal),
-        target: Target,
+        target: TerminalOwner,
     ) -> (ExecSession, watch::Receiver<bool>) {
         let (from_docker, to_docker) = split(stream);
-        let (finished, ended) = watch::channel(false);
-        let (stdout, our_stdout) = duplex(BUFFER_BYTES);
-        let (stderr, our_stderr) = duplex(BUFFER_BYTES);
-        let (is_tty, out) = (terminal == Terminal::Tty, [our_stdout, our_stderr].map(Some));
-        self.env.spawn(Lane::Node, async move {
-            copy_out(from_docker, is_tty, out).await;
-            let _ = finished.send(true); // Nobody need wait for it.
+        let (finished, output_done) = watch::channel(false);
+        let (stdout, stdout_writer) = duplex(BUFFER_BYTES);
+        let (stderr, stderr_writer) = duplex(BUFFER_BYTES);
+        let (is_tty, outputs) =
+            (terminal == Terminal::Tty, [stdout_writer, stderr_writer].map(Some));
+        self.env.spawn(Executor::Node, async move {
+            copy_output(from_docker, is_tty, outputs).await;
+            let _ = finished.send(true); // There may be no receiver.
         });
-        let (stdin, our_stdin) = duplex(BUFFER_BYTES);
+        let (stdin, stdin_reader) = duplex(BUFFER_BYTES);
         let (size, sizes) = watch::channel(None);
-        let input = Input {
+        let input = SessionInput {
             inner: self.clone(),
             target,
-            from: wants_stdin.then_some(our_stdin),
-            to: to_docker,
+            reader: wants_stdin.then_some(stdin_reader),
+            writer: to_docker,
             sizes: is_tty.then_some(sizes),
-            ended: ended.clone(),
+            output_done: output_done.clone(),
         };
-        self.env.spawn(Lane::Node, input.run());
+        self.env.spawn(Executor::Node, input.run());
         let session = ExecSession {
             stdin: wants_stdin.then(|| Box::new(stdin) as _),
             stdout: Some(Box::new(stdout)),
             stderr: (!is_tty).then(|| Box::new(stderr) as _),
-            window: is_tty.then(|| Box::new(Window { size }) as _),
+            window: is_tty.then(|| Box::new(WindowResizer { size }) as _),
             exit: futures::future::pending().boxed(),
         };
-        (session, ended)
+        (session, output_done)
     }
 
-    /// When its output has ended; or when it has and others hold its output open.
+    /// Waits for the exec to exit, whether or not other processes keep its output open.
     async fn exec_exit(
         &self,
-        exec: &str,
-        mut ended: watch::Receiver<bool>,
+        exec_id: &str,
+        mut output_done: watch::Receiver<bool>,
     ) -> Result<ExecExit, DriverError> {
         loop {
-            let pause = if *ended.borrow() { START_PAUSE } else { END_PAUSE };
+            let interval =
+                if *output_done.borrow() { START_POLL_INTERVAL } else { EXIT_POLL_INTERVAL };
             tokio::select! {
                 biased;
-                () = when(&mut ended), if pause == END_PAUSE => {}
-                () = self.env.sleep(pause) => {}
+                () = wait_until_set(&mut output_done), if interval == EXIT_POLL_INTERVAL => {}
+                () = self.env.sleep(interval) => {}
             }
-            let it = self.engine.docker.inspect_exec(exec).await;
-            let it = it.map_err(|it| self.engine.error("looking at an exec", it))?;
+            let it = self.engine.docker.inspect_exec(exec_id).await;
+            let it = it.map_err(|it| self.engine.convert_error("inspecting an exec", it))?;
             if let (false, Some(code)) = (it.running == Some(true), it.exit_code) {
                 return Ok(ExecExit { code: i32::try_from(code).unwrap_or(255) });
             }
@@ -281,7 +297,7 @@ impl Inner {
     async fn container_exit(
         &self,
         docker_id: &str,
-        mut ended: watch::Receiver<bool>,
+        mut output_done: watch::Receiver<bool>,
     ) -> Result<ExecExit, DriverError> {
         let condition = "not-running".to_owned();
         let options = Some(WaitContainerOptions { condition });
@@ -289,102 +305,115 @@ impl Inner {
         let code = match waiting.next().await {
             Some(Ok(it)) => it.status_code,
             Some(Err(bollard::errors::Error::DockerContainerWaitError { code, .. })) => code,
-            Some(Err(error)) => return Err(self.engine.error("waiting for a container", error)),
-            None => return Err(self.engine.unreachable("it stopped telling of a container")),
+            Some(Err(error)) => {
+                return Err(self.engine.convert_error("waiting for a container", error));
+            }
+            None => {
+                return Err(self.engine.unreachable_error("the wait stream ended unexpectedly"));
+            }
         };
-        tokio::select! { // Its last words are read first.
+        tokio::select! { // Let the remaining output be read first.
             biased;
-            () = when(&mut ended) => {}
-            () = self.env.sleep(END_PAUSE) => {}
+            () = wait_until_set(&mut output_done) => {}
+            () = self.env.sleep(EXIT_POLL_INTERVAL) => {}
         }
         Ok(ExecExit { code: i32::try_from(code).unwrap_or(255) })
     }
 }
 
-/// A number that the kernel has given out again is another process's.
-fn is_of_container(pid: i32, docker_id: &str) -> bool {
+/// Checks that the PID still belongs to the container and has not been reused.
+fn belongs_to_container(pid: i32, docker_id: &str) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|it| it.contains(docker_id))
 }
 
-/// Kills an exec's process unless that has ended: for sessions that are given up.
-struct KillWhenDropped {
-    inner: Arc<Inner>,
-    exec: String,
+/// Kills an exec's process when its session is abandoned, unless it has exited.
+struct ExecKillGuard {
+    inner: Arc<DockerDriverInner>,
+    exec_id: String,
     docker_id: String,
-    has_ended: bool,
+    has_exited: bool,
 }
 
-impl KillWhenDropped {
-    fn new(inner: &Arc<Inner>, exec: &str, docker_id: &str) -> Self {
-        let (exec, docker_id) = (exec.to_owned(), docker_id.to_owned());
-        Self { inner: inner.clone(), exec, docker_id, has_ended: false }
+impl ExecKillGuard {
+    fn new(inner: &Arc<DockerDriverInner>, exec_id: &str, docker_id: &str) -> Self {
+        let (exec_id, docker_id) = (exec_id.to_owned(), docker_id.to_owned());
+        Self { inner: inner.clone(), exec_id, docker_id, has_exited: false }
     }
 
-    fn has_ended(mut self) {
-        self.has_ended = true;
+    fn disarm(mut self) {
+        self.has_exited = true;
     }
 }
 
-impl Drop for KillWhenDropped {
+impl Drop for ExecKillGuard {
     fn drop(&mut self) {
-        if self.has_ended {
+        if self.has_exited {
             return;
         }
-        let (inner, exec) = (self.inner.clone(), std::mem::take(&mut self.exec));
+        let (inner, exec_id) = (self.inner.clone(), std::mem::take(&mut self.exec_id));
         let docker_id = std::mem::take(&mut self.docker_id);
-        self.inner.env.spawn(Lane::Node, async move {
-            if let Err(error) = inner.kill_exec(&exec, &docker_id).await {
-                tracing::warn!(%error, "a command that was over its time may still run");
+        self.inner.env.spawn(Executor::Node, async move {
+            if let Err(error) = inner.kill_exec(&exec_id, &docker_id).await {
+                tracing::warn!(error = %ErrorChain(&error), "failed to kill an abandoned exec process; it may still be running");
             }
         });
     }
 }
 
-/// Also when nobody can say it any more.
-async fn when(sign: &mut watch::Receiver<bool>) {
-    let _ = sign.wait_for(|it| *it).await;
+/// Waits until the flag becomes true or its sender is dropped.
+async fn wait_until_set(flag: &mut watch::Receiver<bool>) {
+    let _ = flag.wait_for(|it| *it).await;
 }
 
-/// What dockerd wrote in place of output.
-async fn first_words(stream: &mut Duplex, is_tty: bool) -> String {
-    let (mut frames, mut said, mut buffer) = (Frames::default(), Vec::new(), [0_u8; 1024]);
-    while said.len() < SAID_BYTES_MAX {
+/// Reads the error message that dockerd writes in place of output.
+async fn read_start_error(stream: &mut UpgradedStream, is_tty: bool) -> String {
+    let (mut frames, mut output, mut buffer) =
+        (DockerFrameDecoder::default(), Vec::new(), [0_u8; 1024]);
+    while output.len() < START_ERROR_BYTES_MAX {
         let n = match stream.read(&mut buffer).await {
             Ok(n @ 1..) => n,
             _ => break,
         };
         if is_tty {
-            said.extend_from_slice(&buffer[..n]);
+            output.extend_from_slice(&buffer[..n]);
             continue;
         }
         frames.push(&buffer[..n]);
-        while let Ok(Some((_, bytes))) = frames.next() {
-            said.extend_from_slice(&bytes);
+        while let Ok(Some((_, bytes))) = frames.next_frame() {
+            output.extend_from_slice(&bytes);
         }
     }
-    String::from_utf8_lossy(&said).trim().to_owned()
+    String::from_utf8_lossy(&output).trim().to_owned()
 }
 
-/// Until dockerd has no more. A reader that has gone is no reason to stop: the program must be able to go on.
-async fn copy_out(mut from: ReadHalf<Duplex>, is_tty: bool, mut out: [Option<DuplexStream>; 2]) {
-    let (mut frames, mut buffer) = (Frames::default(), vec![0_u8; 16 * 1024]);
+/// Copies output until dockerd closes the stream. Continues if a reader is gone, so that the process does not block.
+async fn copy_output(
+    mut reader: ReadHalf<UpgradedStream>,
+    is_tty: bool,
+    mut outputs: [Option<DuplexStream>; 2],
+) {
+    let (mut frames, mut buffer) = (DockerFrameDecoder::default(), vec![0_u8; 16 * 1024]);
     loop {
-        let n = match from.read(&mut buffer).await {
+        let n = match reader.read(&mut buffer).await {
             Ok(n @ 1..) => n,
             _ => return,
         };
         if is_tty {
-            give(&mut out[0], &buffer[..n]).await;
+            write_or_close(&mut outputs[0], &buffer[..n]).await;
             continue;
         }
         frames.push(&buffer[..n]);
         loop {
-            match frames.next() {
-                Ok(Some((Stream::Stdout, bytes))) => give(&mut out[0], &bytes).await,
-                Ok(Some((Stream::Stderr, bytes))) => give(&mut out[1], &bytes).await,
+            match frames.next_frame() {
+                Ok(Some((DockerStream::Stdout, bytes))) => {
+                    write_or_close(&mut outputs[0], &bytes).await
+                }
+                Ok(Some((DockerStream::Stderr, bytes))) => {
+                    write_or_close(&mut outputs[1], &bytes).await
+                }
                 Ok(None) => break,
-                Err(why) => {
-                    tracing::warn!("a session ends: {why}");
+                Err(reason) => {
+                    tracing::warn!("closing a session after an invalid frame: {reason}");
                     return;
                 }
             }
@@ -392,43 +421,43 @@ async fn copy_out(mut from: ReadHalf<Duplex>, is_tty: bool, mut out: [Option<Dup
     }
 }
 
-async fn give(to: &mut Option<DuplexStream>, bytes: &[u8]) {
-    if let Some(stream) = to
+async fn write_or_close(writer: &mut Option<DuplexStream>, bytes: &[u8]) {
+    if let Some(stream) = writer
         && stream.write_all(bytes).await.is_err()
     {
-        *to = None;
+        *writer = None;
     }
 }
 
-struct Input {
-    inner: Arc<Inner>,
-    target: Target,
-    from: Option<DuplexStream>,
-    to: WriteHalf<Duplex>,
+struct SessionInput {
+    inner: Arc<DockerDriverInner>,
+    target: TerminalOwner,
+    reader: Option<DuplexStream>,
+    writer: WriteHalf<UpgradedStream>,
     sizes: Option<watch::Receiver<Option<WindowSize>>>,
-    ended: watch::Receiver<bool>,
+    output_done: watch::Receiver<bool>,
 }
 
-impl Input {
+impl SessionInput {
     async fn run(mut self) {
         let mut buffer = vec![0_u8; 16 * 1024];
-        while self.from.is_some() || self.sizes.is_some() {
-            let (from, sizes) = (&mut self.from, &mut self.sizes);
+        while self.reader.is_some() || self.sizes.is_some() {
+            let (reader, sizes) = (&mut self.reader, &mut self.sizes);
             tokio::select! {
                 biased;
-                () = when(&mut self.ended) => return,
+                () = wait_until_set(&mut self.output_done) => return,
                 size = next_size(sizes) => match size {
-                    Some(size) => self.inner.resize(&self.target, size).await,
+                    Some(size) => self.inner.resize_terminal(&self.target, size).await,
                     None => self.sizes = None,
                 },
-                read = read_some(from, &mut buffer) => {
+                read = read_some(reader, &mut buffer) => {
                     let n = read.unwrap_or_default();
-                    let done = match n {
-                        0 => self.to.shutdown().await,
-                        n => self.to.write_all(&buffer[..n]).await,
+                    let result = match n {
+                        0 => self.writer.shutdown().await,
+                        n => self.writer.write_all(&buffer[..n]).await,
                     };
-                    if n == 0 || done.is_err() {
-                        self.from = None;
+                    if n == 0 || result.is_err() {
+                        self.reader = None;
                     }
                 }
             }
@@ -436,7 +465,7 @@ impl Input {
     }
 }
 
-/// Never, without a terminal; `None` when the window has gone.
+/// Waits for the next window size. Never completes without a terminal, and returns `None` once the resizer is dropped.
 async fn next_size(sizes: &mut Option<watch::Receiver<Option<WindowSize>>>) -> Option<WindowSize> {
     match sizes {
         Some(sizes) => sizes.changed().await.ok().and_then(|()| *sizes.borrow_and_update()),
@@ -444,9 +473,9 @@ async fn next_size(sizes: &mut Option<watch::Receiver<Option<WindowSize>>>) -> O
     }
 }
 
-async fn read_some(from: &mut Option<DuplexStream>, buffer: &mut [u8]) -> std::io::Result<usize> {
-    match from {
-        Some(from) => from.read(buffer).await,
+async fn read_some(reader: &mut Option<DuplexStream>, buffer: &mut [u8]) -> std::io::Result<usize> {
+    match reader {
+        Some(reader) => reader.read(buffer).await,
         None => std::future::pending().await,
     }
 }

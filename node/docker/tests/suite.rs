@@ -1,4 +1,4 @@
-//! The docker driver through the suite of all drivers, with a dockerd of the machine or of its own.
+//! Runs the shared runtime driver test suite against the Docker driver, using the host's dockerd.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kactor_docker::{DockerConfig, DockerDriver, PauseProgram};
-use kactor_drivers::suite::{self, BUSYBOX_IMAGE, Subject, leftovers};
+use kactor_drivers::suite::{self, BUSYBOX_IMAGE, DriverFixture, find_leftovers};
 use kactor_drivers::{Driver, ImageConfig, SandboxSpec, SandboxState};
 use kactor_images::build::image_from_files;
-use kactor_images::{ImageStore, Limits, busybox, export};
-use kactor_runtime::env::Machine;
+use kactor_images::{ImageStore, ImageStoreLimits, busybox, export};
+use kactor_runtime::env::HostRuntime;
 
 use dockerd::Dockerd;
 
@@ -19,28 +19,28 @@ use dockerd::Dockerd;
 mod dockerd;
 
 fn busybox_tarball(dir: &Path) -> PathBuf {
-    let store = ImageStore::open(&dir.join("store"), Limits::default()).unwrap();
+    let store = ImageStore::open(&dir.join("store"), ImageStoreLimits::default()).unwrap();
     let image =
         image_from_files(&store, BUSYBOX_IMAGE, &busybox::entries(), &ImageConfig::default());
-    let image = image.expect("busybox is packed");
+    let image = image.expect("the busybox image builds");
     let tarball = dir.join("busybox.tar");
     let file = std::fs::File::create(&tarball).unwrap();
-    export::docker_archive(&store, &[(image.id, image.tags)], file).unwrap();
+    export::write_docker_archive(&store, &[(image.id, image.tags)], file).unwrap();
     tarball
 }
 
 #[test]
-fn the_docker_driver_passes_the_suite() {
+fn docker_driver_passes_suite() {
     let Some(dockerd) = Dockerd::find_or_skip() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let instance = format!("suite-{}", std::process::id());
-    let machine = Machine::start();
-    let env = machine.env().clone();
+    let node_id = format!("suite-{}", std::process::id());
+    let runtime = HostRuntime::start();
+    let env = runtime.env().clone();
     let config = {
-        let (instance, state_dir) = (instance.clone(), dir.path().join("docker"));
+        let (node_id, state_dir) = (node_id.clone(), dir.path().join("docker"));
         let socket = dockerd.socket().to_owned();
         move || DockerConfig {
-            instance: instance.clone(),
+            node_id: node_id.clone(),
             state_dir: state_dir.clone(),
             socket: socket.clone(),
             pause: PauseProgram {
@@ -49,46 +49,51 @@ fn the_docker_driver_passes_the_suite() {
             },
         }
     };
-    let report = machine
+    let report = runtime
         .block_on(async {
             let driver = DockerDriver::start(config(), env.clone()).await.unwrap();
             driver.import_images(&busybox_tarball(dir.path())).await.unwrap();
-            let another = env.clone();
-            let restart: suite::Restart = Box::new(move || {
-                let started = DockerDriver::start(config(), another.clone());
+            let restart_env = env.clone();
+            let restart: suite::RestartFn = Box::new(move || {
+                let started = DockerDriver::start(config(), restart_env.clone());
                 Box::pin(async { Arc::new(started.await.unwrap()) as Arc<dyn Driver> })
             });
-            let subject = Subject {
+            let fixture = DriverFixture {
                 driver: Arc::new(driver.clone()),
                 env: env.clone(),
                 dir: dir.path().to_owned(),
                 restart,
-                leftovers: Box::new(leftovers),
-                pretends: BTreeMap::from([("image as a volume", "refused by name")]),
+                leftovers: Box::new(find_leftovers),
+                skipped: BTreeMap::from([(
+                    "image volume",
+                    "rejected with an error that names the field",
+                )]),
             };
-            let report = suite::run(&subject).await;
-            a_dead_pause_container_is_a_lost_sandbox(&driver).await;
+            let report = suite::run(&fixture).await;
+            assert_sandbox_is_lost_when_pause_container_dies(&driver).await;
             driver.remove_image(BUSYBOX_IMAGE).await.unwrap();
             driver.purge().await.unwrap();
             assert!(driver.list().await.unwrap().is_empty());
             let images = driver.images().await.unwrap();
-            let ours = images.iter().flat_map(|it| &it.tags).filter(|it| it.contains(&instance));
-            assert_eq!(ours.count(), 0, "purge left the pause image: {images:?}");
+            let pause_tags =
+                images.iter().flat_map(|it| &it.tags).filter(|it| it.contains(&node_id));
+            assert_eq!(pause_tags.count(), 0, "purge left the pause image: {images:?}");
             report
         })
         .unwrap();
     eprintln!("{report}");
-    assert_eq!(report.failures(), 0, "{report}");
-    assert!(!dir.path().join("docker").exists(), "purge left its folder");
-    let left = leftovers(&instance);
-    assert!(left.is_empty(), "purge left {left:?}");
+    assert_eq!(report.failure_count(), 0, "{report}");
+    assert!(!dir.path().join("docker").exists(), "purge left the state directory");
+    let remaining = find_leftovers(&node_id);
+    assert!(remaining.is_empty(), "purge left {remaining:?}");
 }
 
-/// The agent then removes it and makes it anew, under the same name, with another namespace to plumb.
-async fn a_dead_pause_container_is_a_lost_sandbox(driver: &DockerDriver) {
+/// Checks that a sandbox becomes `Lost` when its pause container dies, and that it can then be removed and recreated
+/// under the same name, with a new network namespace.
+async fn assert_sandbox_is_lost_when_pause_container_dies(driver: &DockerDriver) {
     let spec = SandboxSpec::new("lost-1", "default", "lost");
-    let made = driver.create_sandbox(&spec).await.unwrap();
-    let netns = made.netns.expect("a pod of its own network has a namespace");
+    let created = driver.create_sandbox(&spec).await.unwrap();
+    let netns = created.netns.expect("a pod without hostNetwork has a namespace");
     let pid: i32 = netns.iter().nth(2).unwrap().to_str().unwrap().parse().unwrap();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).unwrap();
     let mut events = driver.events();
@@ -96,8 +101,8 @@ async fn a_dead_pause_container_is_a_lost_sandbox(driver: &DockerDriver) {
         events.next().await;
     }
     driver.remove_sandbox(&spec.id).await.unwrap();
-    let again = driver.create_sandbox(&spec).await.unwrap();
-    assert_eq!(again.state, SandboxState::Ready);
-    assert!(again.netns.expect("plumbed anew").exists());
+    let recreated = driver.create_sandbox(&spec).await.unwrap();
+    assert_eq!(recreated.state, SandboxState::Ready);
+    assert!(recreated.netns.expect("the new sandbox has a namespace").exists());
     driver.remove_sandbox(&spec.id).await.unwrap();
 }

@@ -1,11 +1,11 @@
-//! The capabilities that this machine lets us hand out: where some are withheld from us, no container can have them.
+//! The Linux capabilities available on this host. A container cannot have a capability that this process lacks.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 
-/// Names with `CAP_` that this process has in its bounding set.
-pub fn bounding() -> io::Result<BTreeSet<String>> {
+/// Returns the capabilities in this process's bounding set, with the `CAP_` prefix.
+pub fn bounding_set() -> io::Result<BTreeSet<String>> {
     const NAMES: [&str; 41] = [
         "CHOWN",
         "DAC_OVERRIDE",
@@ -53,8 +53,8 @@ pub fn bounding() -> io::Result<BTreeSet<String>> {
     let line = status.lines().find_map(|it| it.strip_prefix("CapBnd:"));
     let bits = line.and_then(|it| u64::from_str_radix(it.trim(), 16).ok());
     let bits = bits.ok_or_else(|| io::Error::other("/proc/self/status has no CapBnd"))?;
-    let held = NAMES.iter().enumerate().filter(|(bit, _)| bits & (1 << bit) != 0);
-    Ok(held.map(|(_, name)| format!("CAP_{name}")).collect())
+    let capabilities = NAMES.iter().enumerate().filter(|(bit, _)| bits & (1 << bit) != 0);
+    Ok(capabilities.map(|(_, name)| format!("CAP_{name}")).collect())
 }
 
 #[cfg(test)]
@@ -62,8 +62,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn our_own_capabilities_are_named() {
-        let held = bounding().unwrap();
-        assert!(held.iter().all(|it| it.starts_with("CAP_")));
+    fn bounding_set_names_have_cap_prefix() {
+        let capabilities = bounding_set().unwrap();
+        assert!(capabilities.iter().all(|it| it.starts_with("CAP_")));
     }
 }

@@ -1,14 +1,14 @@
-//! A container's log file in CRI's format: `<RFC 3339 with nanoseconds> <stream> <P|F> <text>`.
+//! A container log file in the CRI format: `<RFC 3339 with nanoseconds> <stream> <P|F> <text>`.
 //!
-//! One file grows to its bound and then becomes `.1`; older ones move up and the last goes. Who writes gives the
-//! time: the shim its own, the docker driver the one that dockerd noted. Format reference: kubernetes
-//! design-proposals, "CRI logging".
+//! When the file reaches its size limit it is rotated to `.1`; older files are renumbered and the oldest is deleted.
+//! The caller supplies the timestamp: the shim uses its own clock, the Docker driver uses dockerd's timestamp. Format
+//! reference: kubernetes design-proposals, "CRI logging".
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// A longer line is written in parts marked `P`.
+/// Longer lines are split into partial entries tagged `P`.
 pub const LINE_BYTES_MAX: usize = 16 * 1024;
 
 pub struct CriLog {
@@ -20,7 +20,7 @@ pub struct CriLog {
 }
 
 impl CriLog {
-    /// Appends to what is there: a restarted attempt has a file of its own name.
+    /// Opens the file for appending. Each restart attempt has its own file.
     pub fn open(path: &Path, bytes_max: u64, files_max: u32) -> io::Result<Self> {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
@@ -31,13 +31,13 @@ impl CriLog {
         Ok(Self { path: path.to_owned(), file, n_bytes, bytes_max, files_max })
     }
 
-    /// One entry, whole in one write.
+    /// Writes one entry with a single write call.
     pub fn write(&mut self, time: &str, stream: &str, tag: char, text: &[u8]) -> io::Result<()> {
         let mut bytes = format!("{time} {stream} {tag} ").into_bytes();
         bytes.extend_from_slice(text);
         bytes.push(b'\n');
         if self.n_bytes + bytes.len() as u64 > self.bytes_max {
-            let _ = self.rotate(); // If it cannot be renamed, it goes on growing rather than losing lines.
+            let _ = self.rotate(); // If rotation fails, the file keeps growing rather than losing lines.
         }
         self.file.write_all(&bytes)?;
         self.n_bytes += bytes.len() as u64;
@@ -49,10 +49,10 @@ impl CriLog {
             fs::remove_file(&self.path)?;
         } else {
             for n in (1..self.files_max).rev() {
-                // It need not be there yet.
-                let _ = fs::rename(numbered(&self.path, n), numbered(&self.path, n + 1));
+                // The file may not exist yet.
+                let _ = fs::rename(rotated_path(&self.path, n), rotated_path(&self.path, n + 1));
             }
-            fs::rename(&self.path, numbered(&self.path, 1))?;
+            fs::rename(&self.path, rotated_path(&self.path, 1))?;
         }
         self.file = OpenOptions::new().create(true).append(true).open(&self.path)?;
         self.n_bytes = 0;
@@ -60,8 +60,8 @@ impl CriLog {
     }
 }
 
-/// The name of a rotated file: 1 is the youngest.
-pub fn numbered(path: &Path, n: u32) -> PathBuf {
+/// Returns the path of a rotated file; 1 is the newest.
+pub fn rotated_path(path: &Path, n: u32) -> PathBuf {
     let mut name = path.to_owned().into_os_string();
     name.push(format!(".{n}"));
     PathBuf::from(name)

@@ -1,9 +1,10 @@
-//! `Driver`: how the node agent asks for sandboxes, containers, images and sessions.
+//! `Driver`: the node agent's interface to a container runtime: sandboxes, containers, images and exec sessions.
 //!
-//! The order of a Pod's life: `create_sandbox`, (the caller plumbs `SandboxStatus::netns`), then per container
-//! `create_container`, `start_container`, …, `stop_container`, `remove_container`; at last `remove_sandbox`.
-//! Each request is safe to repeat after a crash: creating what exists answers `Exists`, stopping and removing
-//! what is gone succeeds. Drivers hold no truth in memory: `list` after a restart says what it said before.
+//! A pod's lifecycle is `create_sandbox` (after which the caller sets up `SandboxStatus::netns`), then for each
+//! container `create_container`, `start_container`, …, `stop_container`, `remove_container`, and finally
+//! `remove_sandbox`. Every call is safe to repeat after a crash: creating something that exists returns
+//! `AlreadyExists`, and stopping or removing something that is gone succeeds. Drivers keep no authoritative state in
+//! memory, so `list` returns the same result after a restart.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,68 +14,85 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::cpu_set::CpuSet;
 use crate::error::DriverError;
-use crate::event::Events;
+use crate::event::DriverEventReceiver;
 use crate::features::Features;
 use crate::image::{Image, RegistryAuth};
 use crate::session::{
-    AttachSpec, EXEC_OUTPUT_BYTES_MAX, ExecOutput, ExecSession, ExecSpec, WhenDropped,
+    AttachSpec, EXEC_OUTPUT_BYTES_MAX, ExecOutput, ExecSession, ExecSpec, OnDrop,
 };
 use crate::spec::{ContainerId, ContainerSpec, Resources, SandboxId, SandboxSpec, Stdin, Terminal};
 use crate::status::{ContainerStats, SandboxStatus};
 
-/// A container runtime of this machine. Object safe: the agent holds `Arc<dyn Driver>`.
+/// A container runtime on this host. Object safe: the agent holds an `Arc<dyn Driver>`.
 #[async_trait]
 pub trait Driver: Send + Sync {
-    /// `embedded`, `docker`, `hollow`: the scheme of `containerID`s and the name in messages.
+    /// Returns the driver's name, such as `embedded`, `docker` or `hollow`. It is used as the scheme of `containerID`s
+    /// and in messages.
     fn name(&self) -> &'static str;
 
     /// Name and version for `status.nodeInfo.containerRuntimeVersion`: `embedded://0.1.0`.
     fn version(&self) -> String;
 
-    /// Whether its containers end with this process: then nobody asks how they ended.
-    fn forgets(&self) -> bool {
+    /// Whether its containers disappear when this process exits, so that their exit status is never available.
+    fn is_ephemeral(&self) -> bool {
         false
     }
 
-    /// What it can by now; a runtime may be renewed while kactor runs. `None` of one whose containers pretend.
+    /// Returns the currently supported features; the runtime may be upgraded while kactor runs. Returns `None` if
+    /// containers are simulated.
     async fn features(&self) -> Result<Option<Features>, DriverError> {
         Ok(None)
     }
 
-    /// Exits and losses from now on. A hint to `list`, see `event`.
-    fn events(&self) -> Events;
+    /// Whether the runtime itself resolves RuntimeClass handlers (`SandboxSpec::runtime_handler`).
+    fn has_runtime_handlers(&self) -> bool {
+        false
+    }
+
+    /// Whether its containers can be confined by AppArmor on this host.
+    fn enforces_apparmor(&self) -> bool {
+        false
+    }
+
+    /// Subscribes to future container exits and sandbox failures. An event only signals that the caller should call
+    /// `list`; see the `event` module.
+    fn events(&self) -> DriverEventReceiver;
 
     // --- images
 
-    /// Whether images are here for this node's pods alone, so that unused ones may go when the disk fills up.
+    /// Whether only this node's pods use the image store, so that unused images can be garbage-collected when the disk
+    /// fills up.
     fn owns_images(&self) -> bool {
         false
     }
 
-    /// The image behind a reference or id, if it is here.
+    /// Looks up a local image by reference or ID.
     async fn image(&self, reference: &str) -> Result<Option<Image>, DriverError>;
-    /// Fetches from its registry, which is asked in any case: only so these credentials are seen to lead to the image.
+    /// Pulls an image. Always contacts the registry, because only that proves that these credentials grant access to
+    /// the image.
     async fn pull_image(&self, reference: &str, auth: &RegistryAuth) -> Result<Image, DriverError>;
-    /// Takes the images of a `docker save` or OCI layout tarball. All or none.
+    /// Atomically imports the images of a `docker save` or OCI layout tarball.
     async fn import_images(&self, tarball: &Path) -> Result<Vec<Image>, DriverError>;
-    /// Sorted by id.
+    /// Lists local images, sorted by ID.
     async fn images(&self) -> Result<Vec<Image>, DriverError>;
-    /// Untags a reference; the last one takes the content with it. `ImageInUse` while a container has it.
+    /// Untags a reference; removing the last tag also deletes the content. Returns `ImageInUse` while a container uses
+    /// the image.
     async fn remove_image(&self, reference: &str) -> Result<(), DriverError>;
 
     // --- sandboxes
 
-    /// Makes namespaces and cgroup. `Exists` if there is one for this Pod, `Lost` ones included.
+    /// Creates the namespaces and the cgroup. Returns `AlreadyExists` if the pod already has a sandbox, even a `Lost`
+    /// one.
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, DriverError>;
-    /// Kills what still runs and removes every trace but the logs. Absent is fine.
+    /// Kills any remaining processes and removes everything except the logs. Succeeds if the sandbox does not exist.
     async fn remove_sandbox(&self, id: &SandboxId) -> Result<(), DriverError>;
-    /// Everything of this driver's instance that is on the machine, sorted by id.
+    /// Lists all sandboxes that belong to this node, sorted by ID.
     async fn list(&self) -> Result<Vec<SandboxStatus>, DriverError>;
-    /// One sandbox with its containers; `NoSandbox` if absent.
+    /// Returns one sandbox with its containers, or `SandboxNotFound`.
     async fn sandbox(&self, id: &SandboxId) -> Result<SandboxStatus, DriverError>;
 
-    /// Gives the frame of a running Pod other limits; its status shows them from then on. What is `None` stays as it is. A
-    /// driver whose Pods have no frame of their own need not do anything.
+    /// Updates the pod-level limits of a running sandbox; its status then reports the new limits. Fields that are
+    /// `None` are unchanged. A driver without pod-level cgroups may do nothing.
     async fn resize_sandbox(
         &self,
         _id: &SandboxId,
@@ -83,7 +101,8 @@ pub trait Driver: Send + Sync {
         Ok(())
     }
 
-    /// Shows what an image holds in a folder, for a volume of the sandbox's pod, and says where. It goes with the sandbox.
+    /// Mounts an image as a volume of the sandbox's pod and returns the directory. The mount is removed with the
+    /// sandbox.
     async fn mount_image(
         &self,
         _id: &SandboxId,
@@ -93,29 +112,33 @@ pub trait Driver: Send + Sync {
         Err(DriverError::Unsupported {
             driver: self.name(),
             field: "volumes[].image",
-            why: "it mounts images as containers only".to_owned(),
+            reason: "image volumes are not implemented".to_owned(),
         })
     }
 
     // --- containers
 
-    /// Prepares the container; nothing of it runs yet.
+    /// Creates the container without starting it.
     async fn create_container(&self, spec: &ContainerSpec) -> Result<(), DriverError>;
-    /// `Start` if the program cannot be executed: the container is then `Exited` with `StartFailed`.
+    /// Starts a created container. Returns `DriverError::Start` if the command cannot be executed; the container is
+    /// then `Exited` with `StartFailed`.
     async fn start_container(&self, id: &ContainerId) -> Result<(), DriverError>;
-    /// Sends the stop signal, waits up to `grace`, then kills; returns when the container has ended. Zero grace
-    /// kills at once. Ended or absent is fine. A second call with a shorter grace shortens the first.
+    /// Sends the stop signal, waits up to `grace`, then kills the container. Returns when the container has exited. A
+    /// zero grace period kills immediately. Succeeds if the container has exited or does not exist. A second call with
+    /// a shorter grace period also shortens the wait of the first call.
     async fn stop_container(&self, id: &ContainerId, grace: Duration) -> Result<(), DriverError>;
-    /// Kills it if it runs; removes every trace but the log. Absent is fine.
+    /// Kills the container if it is running and removes everything except its log. Succeeds if it does not exist.
     async fn remove_container(&self, id: &ContainerId) -> Result<(), DriverError>;
-    /// Gives a running container other limits; its status shows them from then on. What is `None` stays as it is.
+    /// Updates the limits of a running container; its status then reports the new limits. Fields that are `None` are
+    /// unchanged.
     async fn resize_container(
         &self,
         id: &ContainerId,
         limits: &Resources,
     ) -> Result<(), DriverError>;
-    /// Moves a running container to these processors, and changes nothing else. Its status need not show them.
-    async fn confine_container(
+    /// Pins a running container to these CPUs and changes nothing else. The container's status need not report the new
+    /// cpuset.
+    async fn set_container_cpuset(
         &self,
         _id: &ContainerId,
         _cpus: &CpuSet,
@@ -123,34 +146,35 @@ pub trait Driver: Send + Sync {
         Err(DriverError::Unsupported {
             driver: self.name(),
             field: "--cpu-manager-policy",
-            why: "its containers run on all processors".to_owned(),
+            reason: "CPU pinning is not implemented".to_owned(),
         })
     }
     async fn stats(&self, id: &ContainerId) -> Result<ContainerStats, DriverError>;
-    /// Bytes on disk of what the container wrote into its root file system; it may take as long as `du`. A driver
-    /// whose containers write nothing need not say so.
-    async fn written_bytes(&self, _id: &ContainerId) -> Result<u64, DriverError> {
+    /// Returns the disk usage of the container's writable layer. May take as long as `du`. A driver whose containers
+    /// write nothing can keep the default.
+    async fn writable_layer_bytes(&self, _id: &ContainerId) -> Result<u64, DriverError> {
         Ok(0)
     }
-    /// Starts a fresh log file now; the old ones move up by one number.
+    /// Rotates the container's log file now.
     async fn rotate_log(&self, id: &ContainerId) -> Result<(), DriverError>;
 
     // --- sessions
 
-    /// Starts a process in a running container: its namespaces, user, environment and cgroup.
-    /// `Start` if the program cannot be executed. Dropping this future counts as dropping the session.
+    /// Starts a process in a running container, with its namespaces, user, environment and cgroup. Returns
+    /// `DriverError::Start` if the command cannot be executed. Dropping this future is equivalent to dropping the
+    /// session.
     async fn exec(&self, id: &ContainerId, spec: &ExecSpec) -> Result<ExecSession, DriverError>;
-    /// Joins the streams of the container's first process; output from now on.
+    /// Attaches to the streams of the container's main process. Only new output is delivered.
     async fn attach(&self, id: &ContainerId, spec: &AttachSpec)
     -> Result<ExecSession, DriverError>;
 
-    /// Kills and removes everything that this instance made on the machine, images' content included.
+    /// Kills and removes everything that this driver created for this node, including image content.
     async fn purge(&self) -> Result<(), DriverError>;
 }
 
-/// Runs a command to its end and collects what it said, each stream cut at `EXEC_OUTPUT_BYTES_MAX`: for exec
-/// probes and hooks. The caller bounds the time: when this future is dropped, the process is killed.
-pub async fn exec_to_end(
+/// Runs a command to completion for an exec probe or hook and collects its output, truncating each stream at
+/// `EXEC_OUTPUT_BYTES_MAX`. The caller enforces the timeout: dropping this future kills the process.
+pub async fn exec_sync(
     driver: &dyn Driver,
     id: &ContainerId,
     command: Vec<String>,
@@ -160,7 +184,7 @@ pub async fn exec_to_end(
         stdin: Stdin::Closed,
         terminal: Terminal::None,
         size: None,
-        when_dropped: WhenDropped::Killed,
+        on_drop: OnDrop::Kill,
     };
     let mut session = driver.exec(id, &spec).await?;
     let (stdout, stderr) = (session.stdout.take(), session.stderr.take());
@@ -169,19 +193,19 @@ pub async fn exec_to_end(
     Ok(ExecOutput { stdout, stderr, code: exit?.code })
 }
 
-/// Reads to the end, keeps the beginning: the rest is read and dropped so that the process can go on.
+/// Reads to EOF but keeps only the first bytes. The rest is discarded so that the process does not block.
 async fn read_bounded(stream: Option<Box<dyn AsyncRead + Send + Unpin>>) -> Vec<u8> {
-    let mut kept = Vec::new();
+    let mut output = Vec::new();
     let Some(mut stream) = stream else {
-        return kept;
+        return output;
     };
     let mut buffer = [0_u8; 4096];
     loop {
         match stream.read(&mut buffer).await {
-            Ok(0) | Err(_) => return kept, // A terminal ends with EIO.
+            Ok(0) | Err(_) => return output, // A closed terminal returns EIO.
             Ok(n) => {
-                let room = EXEC_OUTPUT_BYTES_MAX - kept.len();
-                kept.extend_from_slice(&buffer[..n.min(room)]);
+                let remaining = EXEC_OUTPUT_BYTES_MAX - output.len();
+                output.extend_from_slice(&buffer[..n.min(remaining)]);
             }
         }
     }

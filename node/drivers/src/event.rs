@@ -1,12 +1,12 @@
-//! What happened to containers without being asked: a hint to look again, never the state itself.
+//! Container lifecycle events. An event is a hint to re-read the state, never the state itself.
 //!
-//! The feed is bounded; who falls behind is told `Resync` and lists. Events may repeat.
+//! The channel is bounded: a lagging subscriber receives `Resync` and relists. Events may be duplicated.
 
 use tokio::sync::broadcast;
 
 use crate::spec::{ContainerId, SandboxId};
 
-/// Most events that wait for a slow reader before it is told to resync.
+/// Maximum number of events buffered for a slow subscriber before it receives `Resync`.
 pub const EVENTS_MAX: usize = 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,38 +14,38 @@ pub enum DriverEvent {
     ContainerStarted(ContainerId),
     ContainerExited(ContainerId),
     SandboxLost(SandboxId),
-    /// Events were lost: `list` tells the truth.
+    /// Events were lost; call `list` to get the current state.
     Resync,
 }
 
-/// The driver's end.
+/// The publishing side, held by the driver.
 #[derive(Debug, Clone)]
-pub struct EventFeed {
+pub struct DriverEventPublisher {
     sender: broadcast::Sender<DriverEvent>,
 }
 
-/// A reader's end, from the moment it was made.
-pub struct Events {
+/// A subscription to the events published after its creation.
+pub struct DriverEventReceiver {
     receiver: broadcast::Receiver<DriverEvent>,
 }
 
-impl Default for EventFeed {
+impl Default for DriverEventPublisher {
     fn default() -> Self {
         Self { sender: broadcast::Sender::new(EVENTS_MAX) }
     }
 }
 
-impl EventFeed {
+impl DriverEventPublisher {
     pub fn publish(&self, event: DriverEvent) {
-        let _ = self.sender.send(event); // Nobody listens: nothing to tell.
+        let _ = self.sender.send(event); // Fails only if there are no subscribers.
     }
 
-    pub fn subscribe(&self) -> Events {
-        Events { receiver: self.sender.subscribe() }
+    pub fn subscribe(&self) -> DriverEventReceiver {
+        DriverEventReceiver { receiver: self.sender.subscribe() }
     }
 }
 
-impl Events {
+impl DriverEventReceiver {
     /// Waits for the next event; `None` once the driver is gone. Cancel safe.
     pub async fn next(&mut self) -> Option<DriverEvent> {
         match self.receiver.recv().await {

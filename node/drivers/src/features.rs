@@ -1,35 +1,35 @@
-//! What a driver can do on this machine that not every one can: what a node says in `runtimeHandlers` and `features`.
+//! Optional driver features on this host, which a node reports in `runtimeHandlers` and `features`.
 
 use crate::error::DriverError;
 use crate::spec::ContainerSpec;
 
-/// The first Linux with `mount_setattr`, which makes a whole tree of mounts read-only.
+/// The first Linux version with `mount_setattr`, which makes a mount tree recursively read-only.
 pub const LINUX_RECURSIVE_READ_ONLY: (u32, u32) = (5, 12);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Features {
-    /// `Mount::recursive_read_only`.
+    /// Whether `Mount::recursive_read_only` is supported.
     pub recursive_read_only: bool,
-    /// `SandboxSpec::own_users`.
-    pub own_users: bool,
-    /// `Security::without_image_groups`.
+    /// Whether `SandboxSpec::user_namespace` is supported.
+    pub user_namespaces: bool,
+    /// Whether `Security::without_image_groups` (`supplementalGroupsPolicy: Strict`) is supported.
     pub strict_groups: bool,
 }
 
 impl Features {
-    /// Refuses mounts that would be less read-only than they ask for; `needs` says what it would take.
+    /// Rejects recursive read-only mounts if they are unsupported. `requirement` names what is missing.
     pub fn check_mounts(
         self,
         driver: &'static str,
         spec: &ContainerSpec,
-        needs: &str,
+        requirement: &str,
     ) -> Result<(), DriverError> {
         match wants_recursive_read_only(spec) && !self.recursive_read_only {
             false => Ok(()),
             true => Err(DriverError::Unsupported {
                 driver,
                 field: "volumeMounts[].recursiveReadOnly",
-                why: format!("it needs {needs}"),
+                reason: format!("it requires {requirement}"),
             }),
         }
     }
@@ -39,12 +39,19 @@ pub fn wants_recursive_read_only(spec: &ContainerSpec) -> bool {
     spec.mounts.iter().any(|it| it.recursive_read_only)
 }
 
-/// The first two numbers of this machine's Linux; zeroes if it does not say.
-pub fn linux() -> (u32, u32) {
-    version(&std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default())
+/// Whether the kernel runs AppArmor and its control files are mounted, which is what the kubelet checks.
+pub fn has_apparmor() -> bool {
+    let enabled = std::fs::read("/sys/module/apparmor/parameters/enabled");
+    std::path::Path::new("/sys/kernel/security/apparmor").exists()
+        && enabled.is_ok_and(|it| it.starts_with(b"Y"))
 }
 
-fn version(release: &str) -> (u32, u32) {
+/// Returns the kernel's major and minor version, or zeros if unknown.
+pub fn kernel_version() -> (u32, u32) {
+    parse_kernel_version(&std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default())
+}
+
+fn parse_kernel_version(release: &str) -> (u32, u32) {
     let mut numbers = release.split(|it: char| !it.is_ascii_digit()).map(|it| it.parse().ok());
     let mut next = || numbers.next().flatten().unwrap_or(0);
     (next(), next())
@@ -55,15 +62,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_of_linux_are_compared_by_their_numbers() {
-        for (release, can) in [
+    fn compares_kernel_releases_numerically() {
+        for (release, supported) in [
             ("5.12.0-1-amd64\n", true),
             ("6.1-rc2", true),
             ("5.4.270", false),
             ("4.18.0-553.el8", false),
             ("", false),
         ] {
-            assert_eq!(version(release) >= LINUX_RECURSIVE_READ_ONLY, can, "{release}");
+            assert_eq!(
+                parse_kernel_version(release) >= LINUX_RECURSIVE_READ_ONLY,
+                supported,
+                "{release}"
+            );
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// An image that is present on this machine.
+/// An image that is present on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
     /// Digest of its config: `sha256:…`.
@@ -17,7 +17,7 @@ pub struct Image {
     pub config: ImageConfig,
 }
 
-/// What an image says about how to run it.
+/// The image's default run configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageConfig {
     pub entrypoint: Vec<String>,
@@ -31,7 +31,7 @@ pub struct ImageConfig {
     pub labels: BTreeMap<String, String>,
 }
 
-/// How to log in to a registry. `Debug` never prints it.
+/// Registry credentials. `Debug` redacts them.
 #[derive(Clone, PartialEq, Eq)]
 pub enum RegistryAuth {
     Anonymous,

@@ -1,12 +1,12 @@
-//! The driver trait, its conformance suite, and the hollow driver.
+//! The `Driver` trait for container runtimes, its conformance suite, and the hollow driver.
 //!
-//! A driver runs containers on this machine and knows nothing of Pods' objects, volumes or networks: the node
-//! agent hands it finished specs (`spec`), plumbs the sandbox's network namespace itself, and reads back
-//! `status`. Every driver passes `suite`; what it cannot do it refuses by name, it never ignores a field.
+//! A runtime driver runs containers on this host and knows nothing about Pod objects, volumes or networks. The node
+//! agent passes it fully resolved specs (`spec`), sets up the sandbox's network namespace itself, and reads back
+//! `status`. Every driver passes the conformance tests in `suite`. A driver never ignores an unsupported field: it
+//! returns an error that names the field.
 
 pub mod capabilities;
 pub mod cgroups;
-pub mod checks;
 pub mod cpu_set;
 pub mod cri_log;
 pub mod devices;
@@ -21,20 +21,21 @@ pub mod spec;
 pub mod status;
 pub mod suite;
 pub mod topology;
+pub mod validation;
 
 pub use cpu_set::CpuSet;
 pub use driver::Driver;
 pub use error::DriverError;
-pub use event::{DriverEvent, EventFeed, Events};
+pub use event::{DriverEvent, DriverEventPublisher, DriverEventReceiver};
 pub use features::Features;
 pub use image::{Image, ImageConfig, RegistryAuth};
 pub use session::{
-    AttachSpec, ExecExit, ExecOutput, ExecSession, ExecSpec, SessionWindow, WhenDropped, WindowSize,
+    AttachSpec, ExecExit, ExecOutput, ExecSession, ExecSpec, OnDrop, SessionWindow, WindowSize,
 };
 pub use spec::{
-    Capabilities, ContainerId, ContainerSpec, DeviceNode, IpcMode, Mount, MountSource, NetworkMode,
-    PidMode, Propagation, QosClass, Resources, SandboxId, SandboxSpec, Seccomp, Security,
-    SelinuxLabel, Stdin, Terminal,
+    AppArmorProfile, Capabilities, ContainerId, ContainerSpec, DeviceNode, IpcMode, Mount,
+    MountSource, NetworkMode, PidMode, Propagation, QosClass, Resources, SandboxId, SandboxSpec,
+    Seccomp, Security, SelinuxLabel, Stdin, Terminal,
 };
 pub use status::{
     ContainerState, ContainerStats, ContainerStatus, ContainerUser, ExitReason, SandboxState,

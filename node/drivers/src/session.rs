@@ -1,8 +1,8 @@
 //! Exec and attach: live streams into a container.
 //!
-//! Streams are the kernel's own pipes or the terminal's master where a driver can give them, so their bounds
-//! are the kernel's and a slow reader slows the writer. Dropping a session closes its streams; what becomes of a
-//! process that exec started is its spec's word (`WhenDropped`).
+//! Where possible, the streams are kernel pipes or the terminal's master, so the kernel bounds the buffers and a slow
+//! reader applies backpressure. Dropping a session closes its streams; `OnDrop` in the spec decides what happens to an
+//! exec process.
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -12,30 +12,30 @@ use crate::spec::{Stdin, Terminal};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecSpec {
-    /// The program and its arguments, not a shell line; must not be empty.
+    /// The executable and its arguments, not a shell command line. Must not be empty.
     pub command: Vec<String>,
     pub stdin: Stdin,
-    /// With a terminal there is no stderr of its own.
+    /// With a terminal, stderr is merged into stdout.
     pub terminal: Terminal,
     /// Set before the process starts.
     pub size: Option<WindowSize>,
-    pub when_dropped: WhenDropped,
+    pub on_drop: OnDrop,
 }
 
-/// What becomes of a process whose session is dropped before it has ended.
+/// What happens to a running process when its session is dropped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum WhenDropped {
-    /// It sees its pipes close, as with `kubectl exec`.
+pub enum OnDrop {
+    /// The process keeps running and sees its pipes close, as with `kubectl exec`.
     #[default]
-    GoesOn,
-    /// SIGKILL, for it and what it started in its process group. The node's own commands (probes, hooks) are run so:
-    /// their time is over when their session is dropped, however that comes about.
-    Killed,
+    Detach,
+    /// The process and its process group get SIGKILL. Used for the node's own commands (probes, hooks), which must not
+    /// outlive their session.
+    Kill,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AttachSpec {
-    /// Anything but `Closed` asks for the container's stdin.
+    /// Any value but `Closed` attaches to the container's stdin.
     pub stdin: Stdin,
 }
 
@@ -45,10 +45,10 @@ pub struct WindowSize {
     pub rows: u16,
 }
 
-/// A live session. Take the streams out; `exit` completes when the process has ended (exec) or the container
-/// has (attach).
+/// A live session. Take the streams out of it; `exit` completes when the process (exec) or the container (attach) has
+/// exited.
 pub struct ExecSession {
-    /// Dropping it is end of file for the process.
+    /// Dropping it sends EOF to the process.
     pub stdin: Option<Box<dyn AsyncWrite + Send + Unpin>>,
     pub stdout: Option<Box<dyn AsyncRead + Send + Unpin>>,
     pub stderr: Option<Box<dyn AsyncRead + Send + Unpin>>,
@@ -57,18 +57,18 @@ pub struct ExecSession {
     pub exit: BoxFuture<'static, Result<ExecExit, DriverError>>,
 }
 
-/// The terminal's size, changed while the session lives.
+/// Resizes the terminal of a live session.
 pub trait SessionWindow: Send + Sync {
     fn resize(&self, size: WindowSize) -> Result<(), DriverError>;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExecExit {
-    /// 128 + signal when a signal ended it.
+    /// 128 + the signal number if a signal terminated the process.
     pub code: i32,
 }
 
-/// What `exec_sync` collected; each stream is cut at `EXEC_OUTPUT_BYTES_MAX`.
+/// The result of `exec_sync`. Each stream is truncated at `EXEC_OUTPUT_BYTES_MAX`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecOutput {
     pub stdout: Vec<u8>,
@@ -76,5 +76,5 @@ pub struct ExecOutput {
     pub code: i32,
 }
 
-/// Most output that a probe or hook may leave in our memory.
+/// Maximum output per stream that is kept from a probe or hook.
 pub const EXEC_OUTPUT_BYTES_MAX: usize = 16 * 1024;

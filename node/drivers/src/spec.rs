@@ -1,8 +1,8 @@
-//! What a driver is asked to make: plain data, finished by the node agent, storable as JSON.
+//! Sandbox and container specs: plain data, resolved by the node agent and storable as JSON.
 //!
-//! Everything is decided before it comes here: environment expanded, volumes mounted on the host and given as
-//! paths, quantities turned into kernel numbers. A driver honours each field or answers
-//! `DriverError::Unsupported` with the field's name.
+//! Everything is resolved beforehand: the environment is expanded, volumes are mounted on the host and passed as paths,
+//! and quantities are converted to cgroup values. A driver either honors a field or returns `DriverError::Unsupported`
+//! with its name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::cpu_set::CpuSet;
 
-/// A sandbox is named by its Pod's uid: one at a time per Pod.
+/// A sandbox is identified by its pod's UID, so a pod has at most one at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SandboxId(pub String);
 
-/// A container: its Pod, its name in the Pod, and which start of it this is (0 is the first).
+/// Identifies a container by its pod, its name and its start attempt (0 is the first).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ContainerId {
     pub sandbox: SandboxId,
@@ -37,44 +37,49 @@ impl fmt::Display for ContainerId {
     }
 }
 
-/// The frame that a Pod's containers share: namespaces, a cgroup and limits for all of them together.
+/// What a pod's containers share: namespaces, a cgroup and pod-level limits.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SandboxSpec {
     pub id: SandboxId,
     pub namespace: String,
     pub name: String,
-    /// Of the UTS namespace; ignored with `NetworkMode::Host`, which shares the host's.
+    /// The hostname in the UTS namespace. Ignored with `NetworkMode::Host`, which shares the host's.
     pub hostname: String,
     pub network: NetworkMode,
     pub pid: PidMode,
     pub ipc: IpcMode,
     pub qos: QosClass,
-    /// Its users are others on the host (`hostUsers: false`).
+    /// Runs the pod in its own user namespace (`hostUsers: false`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub own_users: bool,
-    /// Limits of all containers together; absent numbers leave the Pod's cgroup unlimited.
+    #[serde(rename = "own_users")]
+    pub user_namespace: bool,
+    /// The handler of the pod's RuntimeClass. Set only if `Driver::has_runtime_handlers` returns true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime_handler: Option<String>,
+    /// The pod-level limits, which apply to all containers together. A limit that is `None` leaves the pod cgroup
+    /// unlimited.
     pub resources: Resources,
     /// Namespaced kernel settings (`net.ipv4.ip_unprivileged_port_start` …), set before any container starts.
     pub sysctls: BTreeMap<String, String>,
-    /// Kept and given back by `list`; meant for the agent's own notes. At most 64 KiB in all.
+    /// Stored and returned by `list`, for the agent's own use. At most 64 KiB in total.
     pub annotations: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkMode {
-    /// A network namespace of the Pod's own; the caller plumbs it before it creates containers.
+    /// The pod has its own network namespace, which the caller sets up before it creates containers.
     Pod,
-    /// The host's (`hostNetwork`), with the host's UTS namespace.
+    /// The host's network and UTS namespaces (`hostNetwork`).
     Host,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PidMode {
-    /// One per container: its first process is pid 1.
+    /// One PID namespace per container, whose main process is PID 1.
     Container,
-    /// One for the Pod (`shareProcessNamespace`): a pause process is pid 1 and reaps.
+    /// One PID namespace for the pod (`shareProcessNamespace`). A pause process is PID 1 and reaps orphans.
     Pod,
-    /// The host's (`hostPID`).
+    /// The host's PID namespace (`hostPID`).
     Host,
 }
 
@@ -84,7 +89,7 @@ pub enum IpcMode {
     Host,
 }
 
-/// Picks the branch of the cgroup tree, as Kubernetes' QoS classes do.
+/// The Kubernetes QoS class, which selects the branch of the cgroup tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum QosClass {
     Guaranteed,
@@ -92,77 +97,85 @@ pub enum QosClass {
     BestEffort,
 }
 
-/// Kernel numbers. `None` means: not set.
+/// Resource limits as cgroup values. `None` means unset.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
     /// 2 to 262144; from requests.cpu, 1024 per core.
     pub cpu_shares: Option<u64>,
-    /// Microseconds of CPU per `cpu_period_us`; from limits.cpu. `NO_QUOTA` says that there is none on purpose.
+    /// Microseconds of CPU per `cpu_period_us`; from limits.cpu. `NO_QUOTA` means explicitly unlimited.
     pub cpu_quota_us: Option<i64>,
     /// Default 100000.
     pub cpu_period_us: Option<u64>,
     pub memory_limit_bytes: Option<i64>,
     pub pids_max: Option<i64>,
-    /// -1000 to 1000; lowering it needs CAP_SYS_RESOURCE and is left out with a warning when refused.
+    /// -1000 to 1000. Lowering it requires CAP_SYS_RESOURCE; if that fails, it is skipped with a warning.
     pub oom_score_adj: Option<i32>,
 }
 
-/// As `cpu_quota_us`: the kernel's word for no bound.
+/// The cgroup v2 file that makes the kernel kill all processes of a container together when it runs out of memory.
+/// Every container has it set, as under the kubelet.
+pub const OOM_GROUP_FILE: &str = "memory.oom.group";
+
+/// The `cpu_quota_us` value that the kernel treats as unlimited.
 pub const NO_QUOTA: i64 = -1;
 
 /// A container within a sandbox.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ContainerSpec {
     pub id: ContainerId,
-    /// A reference or image id that is present on this machine.
+    /// The reference or ID of an image that is present on this host.
     pub image: String,
-    /// Replaces the image's entrypoint when not empty; then the image's cmd does not count either.
+    /// If not empty, replaces the image's entrypoint, and the image's cmd is ignored too.
     pub command: Vec<String>,
     /// Replaces the image's cmd when not empty.
     pub args: Vec<String>,
-    /// Absolute; `None` takes the image's, else `/`.
+    /// An absolute path. Defaults to the image's working directory, or `/`.
     pub working_dir: Option<String>,
-    /// Added to the image's environment, later names win; `$(NAME)` is expanded already.
+    /// Added to the image's environment; later entries win. `$(NAME)` is already expanded.
     pub env: Vec<(String, String)>,
     /// Mounted in the order given, which must put parents first.
     pub mounts: Vec<Mount>,
-    /// Beside those that every container has.
+    /// Devices in addition to the default ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DeviceNode>,
-    /// Devices by the names of the Container Device Interface, `VENDOR/CLASS=NAME`: files of the host say what each brings.
+    /// Container Device Interface (CDI) device names, `VENDOR/CLASS=NAME`, resolved from the host's CDI spec files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cdi_devices: Vec<String>,
     pub resources: Resources,
-    /// The processors that it begins on; `None` is all.
+    /// The initial cpuset; `None` means all CPUs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpus: Option<CpuSet>,
-    /// Bytes by the size of a page, as cgroups name it (`2MB`). Without effect where the host's don't count them.
+    /// Limits in bytes by cgroup page size name (`2MB`). Ignored if the host has no hugetlb controller.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub huge_page_limits: BTreeMap<String, i64>,
     pub security: Security,
+    /// The AppArmor profile that the pod names. With `None` the runtime applies its default where the host allows it,
+    /// unless `Security::without_apparmor` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub apparmor_profile: Option<AppArmorProfile>,
     pub stdin: Stdin,
     pub terminal: Terminal,
-    /// Where the CRI-format log is written: an absolute path; its folder is made if missing.
+    /// Absolute path of the CRI-format log. Its directory is created if missing.
     pub log_path: PathBuf,
-    /// Bound of the file before it is rotated to `<log_path>.1` and so on.
+    /// Size at which the log is rotated to `<log_path>.1`.
     pub log_bytes_max: u64,
-    /// How many rotated files are kept beside the one that grows.
+    /// Number of rotated files kept in addition to the active one.
     pub log_files_max: u32,
-    /// `SIGTERM`, `TERM` or a number; `None` takes the image's, else SIGTERM.
+    /// `SIGTERM`, `TERM` or a number. Defaults to the image's stop signal, or SIGTERM.
     pub stop_signal: Option<String>,
-    /// A running container of the Pod whose processes this one shares, whatever the Pod's `pid` says.
+    /// A running container of the pod whose PID namespace this one joins, regardless of the sandbox's `pid` mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pid_target: Option<ContainerId>,
-    /// Kept and given back by `list`. At most 64 KiB in all.
+    /// Stored and returned by `list`. At most 64 KiB in total.
     pub annotations: BTreeMap<String, String>,
 }
 
-/// Default bounds of a log, those of the kubelet.
+/// Default log limits, the same as the kubelet's.
 pub const LOG_BYTES_MAX: u64 = 10 * 1024 * 1024;
 pub const LOG_FILES_MAX: u32 = 4;
 
 impl ContainerSpec {
-    /// A container that runs `image` as it is: no mounts, no limits, default security.
+    /// Creates a spec that runs `image` with its defaults, no mounts, no limits and the default security settings.
     pub fn new(id: ContainerId, image: impl Into<String>, log_path: impl Into<PathBuf>) -> Self {
         Self {
             id,
@@ -178,6 +191,7 @@ impl ContainerSpec {
             cpus: None,
             huge_page_limits: BTreeMap::new(),
             security: Security::default(),
+            apparmor_profile: None,
             stdin: Stdin::Closed,
             terminal: Terminal::None,
             log_path: log_path.into(),
@@ -191,7 +205,7 @@ impl ContainerSpec {
 }
 
 impl SandboxSpec {
-    /// A sandbox with namespaces of its own and no limits.
+    /// A sandbox with private namespaces and no limits.
     pub fn new(
         uid: impl Into<String>,
         namespace: impl Into<String>,
@@ -207,7 +221,8 @@ impl SandboxSpec {
             pid: PidMode::Container,
             ipc: IpcMode::Pod,
             qos: QosClass::BestEffort,
-            own_users: false,
+            user_namespace: false,
+            runtime_handler: None,
             resources: Resources::default(),
             sysctls: BTreeMap::new(),
             annotations: BTreeMap::new(),
@@ -221,7 +236,7 @@ pub enum Stdin {
     Closed,
     /// Kept open across attachments.
     Open,
-    /// Closed when the first attachment that gave stdin ends (`stdinOnce`).
+    /// Closed when the first attached client that supplied stdin detaches (`stdinOnce`).
     Once,
 }
 
@@ -234,33 +249,33 @@ pub enum Terminal {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Mount {
     pub source: MountSource,
-    /// Absolute path in the container; missing folders (or a file, for a file) are made.
+    /// Absolute path in the container. Missing directories (or the file, for a file mount) are created.
     pub target: String,
     pub read_only: bool,
     pub propagation: Propagation,
-    /// Nothing in it can be run.
+    /// Mounts with `noexec`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_exec: bool,
-    /// With `read_only`: so is all that is mounted below it. Only for a driver whose `Features` say that it can.
+    /// With `read_only`, also makes all submounts read-only. Requires `Features::recursive_read_only`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recursive_read_only: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum MountSource {
-    /// An existing file or folder of the host, with everything mounted below it.
+    /// An existing file or directory on the host, including its submounts.
     Host(PathBuf),
-    /// Memory, with an optional bound.
+    /// A tmpfs with an optional size limit.
     Memory { bytes_max: Option<u64> },
 }
 
-/// A device node of the host.
+/// A device node on the host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceNode {
     pub source: PathBuf,
     /// Absolute path in the container.
     pub target: String,
-    /// What the container may do with it: some of `rwm`.
+    /// Device cgroup permissions: a subset of `rwm`.
     pub access: String,
 }
 
@@ -271,7 +286,7 @@ pub enum Propagation {
     Bidirectional,
 }
 
-/// What containers do not see, unless they are privileged or have `procMount: Unmasked`.
+/// Paths hidden from containers, unless they are privileged or have `procMount: Unmasked`.
 pub const MASKED_PATHS: &[&str] = &[
     "/proc/asound",
     "/proc/acpi",
@@ -286,22 +301,22 @@ pub const MASKED_PATHS: &[&str] = &[
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
-/// What the same containers see and cannot change.
+/// Paths that are read-only in containers, unless they are privileged or have `procMount: Unmasked`.
 pub const READ_ONLY_PATHS: &[&str] =
     &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// The merged securityContext of Pod and container.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Security {
-    /// All capabilities, all devices, nothing masked, no seccomp.
+    /// A privileged container gets all capabilities and devices, and has no masked paths and no seccomp profile.
     pub privileged: bool,
-    /// `None` takes the image's user.
+    /// Defaults to the image's user.
     pub run_as_user: Option<u32>,
     pub run_as_group: Option<u32>,
-    /// Refuse to create the container if it would run as uid 0.
+    /// Rejects the container if it would run as UID 0.
     pub run_as_non_root: bool,
     pub supplemental_groups: Vec<u32>,
-    /// The groups that the image gives its user don't count (`supplementalGroupsPolicy: Strict`).
+    /// Ignores the user's group memberships in the image (`supplementalGroupsPolicy: Strict`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_image_groups: bool,
     pub read_only_root: bool,
@@ -311,15 +326,22 @@ pub struct Security {
     pub seccomp: Seccomp,
     /// `procMount: Unmasked`.
     pub unmasked_proc: bool,
-    /// Without effect where the host has no SELinux.
+    /// Ignored if the host has no SELinux.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selinux: Option<SelinuxLabel>,
-    /// No AppArmor profile, not even the runtime's. Without effect where the host has no AppArmor.
+    /// Applies no AppArmor profile, not even the runtime's default. Ignored if the host has no AppArmor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_apparmor: bool,
 }
 
-/// The parts of a process's label; empty ones are the runtime's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AppArmorProfile {
+    RuntimeDefault,
+    /// The name of a profile that is loaded on the host.
+    Localhost(String),
+}
+
+/// The parts of an SELinux process label. Empty parts use the runtime's defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SelinuxLabel {
     pub user: String,
@@ -328,7 +350,14 @@ pub struct SelinuxLabel {
     pub level: String,
 }
 
-/// Names without `CAP_`; `ALL` is understood in both lists.
+impl SelinuxLabel {
+    /// Whether this label is more restrictive than running without one.
+    pub fn is_confining(&self) -> bool {
+        *self != Self::default() && !matches!(self.kind.as_str(), "spc_t" | "unconfined_t")
+    }
+}
+
+/// Capability names without the `CAP_` prefix. Both lists accept `ALL`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capabilities {
     pub add: Vec<String>,
@@ -337,11 +366,11 @@ pub struct Capabilities {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seccomp {
-    /// Nothing was asked for.
+    /// No profile was requested.
     #[default]
     Unconfined,
     /// The driver's default profile.
     RuntimeDefault,
-    /// A profile file of the host.
+    /// A profile file on the host.
     Localhost(PathBuf),
 }

@@ -1,7 +1,7 @@
-//! What a driver reports: sandboxes with their containers, as found on the machine now.
+//! The status that a driver reports: the sandboxes and containers currently on the host.
 //!
-//! The same after a restart of kactor as before it: start times, exit codes and reasons come from what the
-//! driver wrote down, never from the memory of a process.
+//! It survives a restart of kactor: start times, exit codes and reasons come from the driver's persistent state, never
+//! from process memory.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -16,10 +16,10 @@ pub struct SandboxStatus {
     pub spec: SandboxSpec,
     pub state: SandboxState,
     pub created: Timestamp,
-    /// The namespace to plumb: a path that can be entered for as long as the sandbox stands. `None` with the
-    /// host's network and for pods that pretend.
+    /// Path of the network namespace to set up, valid for the sandbox's lifetime. `None` for host-network and simulated
+    /// pods.
     pub netns: Option<PathBuf>,
-    /// Only drivers that give addresses themselves (hollow) fill this; else it is empty.
+    /// Empty unless the driver assigns addresses itself (hollow).
     pub addresses: Vec<IpAddr>,
     /// Sorted by name, then attempt.
     pub containers: Vec<ContainerStatus>,
@@ -28,32 +28,33 @@ pub struct SandboxStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SandboxState {
     Ready,
-    /// Its shim, pause process or namespaces are gone (a reboot, a kill): remove it and make it anew.
+    /// Its shim, pause process or namespaces are gone (after a reboot or kill). It must be removed and recreated.
     Lost,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ContainerStatus {
     pub spec: ContainerSpec,
-    /// `containerID` as Kubernetes shows it: `<driver>://<id>`.
-    pub external_id: String,
-    /// Digest of the image that it was made from: `sha256:…`.
+    /// The value of `containerID` in the pod's status: `<driver>://<id>`.
+    #[serde(rename = "external_id")]
+    pub runtime_id: String,
+    /// Digest of the container's image: `sha256:…`.
     pub image_id: String,
     pub created: Timestamp,
     pub state: ContainerState,
-    /// What was asked for and left out on this machine, in sentences (a refused oom_score_adj).
+    /// Messages about requested settings that could not be applied on this host (such as oom_score_adj).
     pub warnings: Vec<String>,
-    /// `None` where the runtime does not tell.
+    /// `None` if the runtime does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<ContainerUser>,
 }
 
-/// Whose a container's first process is when it begins, in the container's own numbers.
+/// The initial identity of a container's main process, as IDs inside the container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerUser {
     pub uid: u32,
     pub gid: u32,
-    /// All that it is in, `gid` among them.
+    /// All groups, including `gid`.
     pub groups: Vec<u32>,
 }
 
@@ -74,12 +75,12 @@ pub enum ContainerState {
         /// `None` if it never ran.
         started: Option<Timestamp>,
         finished: Timestamp,
-        /// 128 + signal when a signal ended it; 255 when nobody saw its end.
+        /// 128 + the signal number if killed by a signal; 255 if the exit was not observed.
         exit_code: i32,
-        /// `None` also where the driver is told of exit codes only (docker).
+        /// Also `None` if the runtime reports only exit codes (Docker).
         signal: Option<i32>,
         reason: ExitReason,
-        /// Why it did not start, for `StartFailed`; else empty.
+        /// The start error for `StartFailed`; otherwise empty.
         message: String,
     },
 }
@@ -91,14 +92,14 @@ pub enum ExitReason {
     /// Any other exit code.
     Error,
     OomKilled,
-    /// The program could not be executed.
+    /// The command could not be executed.
     StartFailed,
-    /// Nobody saw it end: the machine or the shim went down under it.
+    /// The exit was not observed because the host or the shim went down.
     Unknown,
 }
 
 impl ExitReason {
-    /// The word in `state.terminated.reason`.
+    /// The value of `state.terminated.reason`.
     pub fn as_str(self) -> &'static str {
         match self {
             ExitReason::Completed => "Completed",
@@ -114,13 +115,13 @@ impl ExitReason {
 pub struct ContainerStats {
     pub cpu_usage_ns: u64,
     pub memory_usage_bytes: u64,
-    /// Usage less what the kernel may drop (inactive file pages): what eviction looks at.
+    /// Usage minus inactive file pages, which the kernel can reclaim. Eviction uses this value.
     pub memory_working_set_bytes: u64,
-    /// Memory of processes that no file stands behind.
+    /// Anonymous memory.
     pub memory_rss_bytes: u64,
-    /// Pages that were not at hand when they were touched, since the container began.
+    /// Page faults since the container started.
     pub page_faults: u64,
-    /// Those of them that were read from a disk.
+    /// Page faults that required a disk read.
     pub major_page_faults: u64,
     pub n_processes: u64,
 }

@@ -1,24 +1,24 @@
-//! The hollow driver through the suite of all drivers: what it does, and what it says that it pretends.
+//! Runs the driver conformance suite against the hollow driver.
 
 use std::sync::Arc;
 
 use kactor_drivers::Driver;
 use kactor_drivers::hollow::HollowDriver;
-use kactor_drivers::suite::{self, CASES, Outcome, Subject};
-use kactor_runtime::env::Machine;
+use kactor_drivers::suite::{self, CASES, CaseOutcome, DriverFixture};
+use kactor_runtime::env::HostRuntime;
 
-/// What a driver without processes can do all the same.
-const HONEST: [&str; 2] = ["repeated requests", "exit event"];
+/// The cases that a driver without processes can still pass.
+const SUPPORTED_CASES: [&str; 2] = ["repeated requests", "exit event"];
 
 #[test]
-fn the_hollow_driver_passes_what_it_does_not_pretend() {
+fn hollow_driver_passes_supported_cases() {
     let dir = tempfile::tempdir().unwrap();
-    let machine = Machine::start();
-    let env = machine.env().clone();
+    let runtime = HostRuntime::start();
+    let env = runtime.env().clone();
     let driver = Arc::new(HollowDriver::new(env.clone()));
     driver.set_pod_cidr("10.9.8.0/24").unwrap();
-    let names = CASES.iter().map(|it| it.name).filter(|it| !HONEST.contains(it));
-    let subject = Subject {
+    let skipped_cases = CASES.iter().map(|it| it.name).filter(|it| !SUPPORTED_CASES.contains(it));
+    let fixture = DriverFixture {
         driver: driver.clone(),
         env,
         dir: dir.path().to_owned(),
@@ -27,10 +27,10 @@ fn the_hollow_driver_passes_what_it_does_not_pretend() {
             Box::pin(async { driver })
         }),
         leftovers: Box::new(|_| Vec::new()),
-        pretends: names.map(|it| (it, "pretends: it runs no process")).collect(),
+        skipped: skipped_cases.map(|it| (it, "simulated: the driver runs no processes")).collect(),
     };
-    let report = machine.block_on(suite::run(&subject)).unwrap();
+    let report = runtime.block_on(suite::run(&fixture)).unwrap();
     eprintln!("{report}");
-    let n_ok = report.rows.iter().filter(|(_, it)| *it == Outcome::Ok).count();
-    assert_eq!((report.failures(), n_ok), (0, HONEST.len()), "{report}");
+    let n_ok = report.results.iter().filter(|(_, it)| *it == CaseOutcome::Ok).count();
+    assert_eq!((report.failure_count(), n_ok), (0, SUPPORTED_CASES.len()), "{report}");
 }

@@ -1,7 +1,7 @@
-//! What devices bring with them by the Container Device Interface: files of the host name them and say how a container changes.
+//! Container Device Interface (CDI): applies the container edits that the host's spec files define for a device.
 //!
-//! Field reference: CDI 1.0. Edits are written like the OCI runtime spec, so they go into its document as they are. What is
-//! not known here is refused by name.
+//! Implements CDI 1.0. Edits have the same shape as the OCI runtime spec, so they are merged into it directly.
+//! Unsupported edits are rejected by name.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -11,38 +11,38 @@ use kactor_drivers::DriverError;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::config_json::DRIVER;
+use crate::config_json::RUNTIME_NAME;
 
-/// Where the files are; a device of the latter goes before one of the same name in the former.
-pub(crate) const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+/// The CDI spec directories. A device in the second overrides one with the same name in the first.
+pub(crate) const SPEC_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct SpecFile {
-    /// `VENDOR/CLASS`
+struct CdiSpec {
+    /// The device kind, in the form `VENDOR/CLASS`.
     kind: String,
     #[serde(default)]
-    devices: Vec<Named>,
-    /// For whoever gets one of these devices.
+    devices: Vec<CdiDevice>,
+    /// Edits that are applied once if any device of this file is requested.
     #[serde(default)]
-    container_edits: Edits,
+    container_edits: ContainerEdits,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Named {
+struct CdiDevice {
     name: String,
     #[serde(default)]
-    container_edits: Edits,
+    container_edits: ContainerEdits,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Edits {
+struct ContainerEdits {
     env: Vec<String>,
-    device_nodes: Vec<Node>,
-    mounts: Vec<Mount>,
-    hooks: Vec<Hook>,
+    device_nodes: Vec<CdiDeviceNode>,
+    mounts: Vec<CdiMount>,
+    hooks: Vec<CdiHook>,
     additional_gids: Vec<u32>,
     intel_rdt: Option<Value>,
     net_devices: Vec<Value>,
@@ -50,7 +50,7 @@ struct Edits {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Node {
+struct CdiDeviceNode {
     path: String,
     host_path: Option<String>,
     #[serde(rename = "type")]
@@ -65,7 +65,7 @@ struct Node {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Mount {
+struct CdiMount {
     host_path: String,
     container_path: String,
     #[serde(rename = "type")]
@@ -75,7 +75,7 @@ struct Mount {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Hook {
+struct CdiHook {
     hook_name: String,
     path: String,
     args: Vec<String>,
@@ -83,32 +83,32 @@ struct Hook {
     timeout: Option<i64>,
 }
 
-fn invalid(why: String) -> DriverError {
-    DriverError::Invalid { field: "CDI devices", why }
+fn invalid(reason: String) -> DriverError {
+    DriverError::Invalid { field: "CDI devices", reason }
 }
 
-/// Gives a container's document what these devices, `VENDOR/CLASS=NAME`, bring by the files in `folders`.
-pub(crate) fn add(
-    document: &mut Value,
+/// Applies the edits of the devices `names` (`VENDOR/CLASS=NAME`) to a runtime spec, using the CDI files in `dirs`.
+pub(crate) fn inject_devices(
+    runtime_spec: &mut Value,
     names: &[String],
-    folders: &[&Path],
+    dirs: &[&Path],
 ) -> Result<(), DriverError> {
     if names.is_empty() {
         return Ok(());
     }
-    let files: Vec<Vec<SpecFile>> = folders.iter().map(|it| read(it)).collect();
-    for mut edits in find(&files, names)? {
+    let files: Vec<Vec<CdiSpec>> = dirs.iter().map(|it| read_specs(it)).collect();
+    for mut edits in resolve_edits(&files, names)? {
         for node in &mut edits.device_nodes {
-            complete(node)?;
+            fill_from_host(node)?;
         }
-        edit(document, &edits)?;
+        apply_edits(runtime_spec, &edits)?;
     }
     Ok(())
 }
 
-/// What cannot be read says nothing; who needs a device of it hears that there is none.
-fn read(folder: &Path) -> Vec<SpecFile> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Reads the spec files of a directory. Unreadable files are skipped, so their devices are reported as unresolvable.
+fn read_specs(dir: &Path) -> Vec<CdiSpec> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut paths: Vec<_> = entries.map(|it| it.path()).collect();
     paths.sort();
     let mut files = Vec::new();
@@ -119,98 +119,103 @@ fn read(folder: &Path) -> Vec<SpecFile> {
         }
         let text = fs::read_to_string(&path).map_err(|it| it.to_string());
         let parsed = text.and_then(|text| match is_json {
-            true => serde_json::from_str::<SpecFile>(&text).map_err(|it| it.to_string()),
-            false => serde_saphyr::from_str::<SpecFile>(&text).map_err(|it| it.to_string()),
+            true => serde_json::from_str::<CdiSpec>(&text).map_err(|it| it.to_string()),
+            false => serde_saphyr::from_str::<CdiSpec>(&text).map_err(|it| it.to_string()),
         });
         match parsed {
             Ok(it) => files.push(it),
-            Err(why) => tracing::warn!(file = %path.display(), why, "a CDI file is left out"),
+            Err(reason) => {
+                tracing::warn!(file = %path.display(), reason, "ignoring invalid CDI spec file")
+            }
         }
     }
     files
 }
 
-/// The edits of each device, behind those that its file has for all.
-fn find(files: &[Vec<SpecFile>], names: &[String]) -> Result<Vec<Edits>, DriverError> {
-    let (mut found, mut missing, mut begun) = (Vec::new(), Vec::new(), Vec::new());
-    for (at, name) in names.iter().enumerate() {
-        if names[..at].contains(name) {
+/// Returns each device's edits, preceded by the common edits of its file.
+fn resolve_edits(
+    files: &[Vec<CdiSpec>],
+    names: &[String],
+) -> Result<Vec<ContainerEdits>, DriverError> {
+    let (mut edits, mut missing, mut seen_files) = (Vec::new(), Vec::new(), Vec::new());
+    for (index, name) in names.iter().enumerate() {
+        if names[..index].contains(name) {
             continue;
         }
         let (kind, device) = name.split_once('=').unwrap_or((name, ""));
-        let of = |file: &SpecFile| {
+        let find_device = |file: &CdiSpec| {
             file.devices.iter().find(|it| file.kind == kind && it.name == device).cloned()
         };
-        let all = files.iter().enumerate().rev();
-        let mut all = all.flat_map(|(folder, files)| {
-            files.iter().enumerate().map(move |(nth, file)| ((folder, nth), file))
+        let candidates = files.iter().enumerate().rev();
+        let mut candidates = candidates.flat_map(|(dir, files)| {
+            files.iter().enumerate().map(move |(file_index, file)| ((dir, file_index), file))
         });
-        match all.find_map(|(place, file)| Some((place, file, of(file)?))) {
+        match candidates.find_map(|(file_key, file)| Some((file_key, file, find_device(file)?))) {
             None => missing.push(name.as_str()),
-            Some((place, file, device)) => {
-                if !begun.contains(&place) {
-                    begun.push(place);
-                    found.push(file.container_edits.clone());
+            Some((file_key, file, device)) => {
+                if !seen_files.contains(&file_key) {
+                    seen_files.push(file_key);
+                    edits.push(file.container_edits.clone());
                 }
-                found.push(device.container_edits);
+                edits.push(device.container_edits);
             }
         }
     }
     match missing.is_empty() {
-        true => Ok(found),
+        true => Ok(edits),
         false => Err(invalid(format!("unresolvable CDI devices {}", missing.join(", ")))),
     }
 }
 
-/// A node may leave out what the host knows of it.
-fn complete(node: &mut Node) -> Result<(), DriverError> {
+/// Fills in a device node's type and numbers from the host if the spec omits them.
+fn fill_from_host(node: &mut CdiDeviceNode) -> Result<(), DriverError> {
     if node.kind.is_some() && (node.major.is_some() || node.kind.as_deref() == Some("p")) {
         return Ok(());
     }
     let path = node.host_path.as_ref().unwrap_or(&node.path);
-    let about = fs::metadata(path)
-        .map_err(|it| DriverError::io(format!("looking at the device {path}"), it))?;
-    let kind = match about.file_type() {
+    let metadata = fs::metadata(path)
+        .map_err(|it| DriverError::io(format!("inspecting device {path}"), it))?;
+    let kind = match metadata.file_type() {
         it if it.is_char_device() => "c",
         it if it.is_block_device() => "b",
-        _ => return Err(invalid(format!("{path} is no device"))),
+        _ => return Err(invalid(format!("{path} is not a device"))),
     };
     node.kind = Some(kind.to_owned());
-    node.major = Some(libc::major(about.rdev()));
-    node.minor = Some(libc::minor(about.rdev()));
+    node.major = Some(libc::major(metadata.rdev()));
+    node.minor = Some(libc::minor(metadata.rdev()));
     Ok(())
 }
 
-/// The list in the document, which is made if there is none.
-fn list<'a>(document: &'a mut Value, path: &[&str]) -> &'a mut Vec<Value> {
-    let at = path.iter().fold(document, |at, name| &mut at[*name]);
-    if !at.is_array() {
-        *at = json!([]);
+/// Returns the array at `path` in the runtime spec, creating it if needed.
+fn array_at<'a>(runtime_spec: &'a mut Value, path: &[&str]) -> &'a mut Vec<Value> {
+    let value = path.iter().fold(runtime_spec, |value, name| &mut value[*name]);
+    if !value.is_array() {
+        *value = json!([]);
     }
-    at.as_array_mut().expect("it is an array by now")
+    value.as_array_mut().expect("set to an array above")
 }
 
-fn edit(document: &mut Value, edits: &Edits) -> Result<(), DriverError> {
-    let unknown = [
+fn apply_edits(runtime_spec: &mut Value, edits: &ContainerEdits) -> Result<(), DriverError> {
+    let unsupported = [
         ("containerEdits.intelRdt", edits.intel_rdt.is_some()),
         ("containerEdits.netDevices", !edits.net_devices.is_empty()),
     ];
-    if let Some((field, _)) = unknown.into_iter().find(|it| it.1) {
-        let why = "no container here gets such a thing".to_owned();
-        return Err(DriverError::Unsupported { driver: DRIVER, field, why });
+    if let Some((field, _)) = unsupported.into_iter().find(|it| it.1) {
+        let reason = "this kind of CDI edit is not implemented".to_owned();
+        return Err(DriverError::Unsupported { driver: RUNTIME_NAME, field, reason });
     }
     for line in &edits.env {
         let name = line.split('=').next().unwrap_or(line);
-        let env = list(document, &["process", "env"]);
+        let env = array_at(runtime_spec, &["process", "env"]);
         env.retain(|it| it.as_str().and_then(|it| it.split('=').next()) != Some(name));
         env.push(json!(line));
     }
     for node in &edits.device_nodes {
-        add_node(document, node);
+        add_device_node(runtime_spec, node);
     }
     for it in &edits.mounts {
-        let mounts = list(document, &["mounts"]);
-        mounts.retain(|known| known["destination"] != it.container_path.as_str());
+        let mounts = array_at(runtime_spec, &["mounts"]);
+        mounts.retain(|existing| existing["destination"] != it.container_path.as_str());
         mounts.push(json!({
             "destination": it.container_path,
             "type": it.kind.as_deref().unwrap_or("bind"),
@@ -219,7 +224,7 @@ fn edit(document: &mut Value, edits: &Edits) -> Result<(), DriverError> {
         }));
     }
     for it in &edits.hooks {
-        const KNOWN: [&str; 6] = [
+        const HOOK_NAMES: [&str; 6] = [
             "prestart",
             "createRuntime",
             "createContainer",
@@ -227,8 +232,8 @@ fn edit(document: &mut Value, edits: &Edits) -> Result<(), DriverError> {
             "poststart",
             "poststop",
         ];
-        if !KNOWN.contains(&it.hook_name.as_str()) {
-            return Err(invalid(format!("{:?} is no hook", it.hook_name)));
+        if !HOOK_NAMES.contains(&it.hook_name.as_str()) {
+            return Err(invalid(format!("unknown hook name {:?}", it.hook_name)));
         }
         let mut hook = json!({ "path": it.path });
         if !it.args.is_empty() {
@@ -240,10 +245,10 @@ fn edit(document: &mut Value, edits: &Edits) -> Result<(), DriverError> {
         if let Some(timeout) = it.timeout {
             hook["timeout"] = json!(timeout);
         }
-        list(document, &["hooks", it.hook_name.as_str()]).push(hook);
+        array_at(runtime_spec, &["hooks", it.hook_name.as_str()]).push(hook);
     }
     for gid in edits.additional_gids.iter().filter(|it| **it != 0) {
-        let groups = list(document, &["process", "user", "additionalGids"]);
+        let groups = array_at(runtime_spec, &["process", "user", "additionalGids"]);
         if !groups.contains(&json!(gid)) {
             groups.push(json!(gid));
         }
@@ -251,29 +256,30 @@ fn edit(document: &mut Value, edits: &Edits) -> Result<(), DriverError> {
     Ok(())
 }
 
-fn add_node(document: &mut Value, node: &Node) {
-    // Else only root could use it.
-    let own = |field: &str| document["process"]["user"][field].as_u64().filter(|it| *it > 0);
-    let uid = node.uid.map(u64::from).or(own("uid"));
-    let gid = node.gid.map(u64::from).or(own("gid"));
+fn add_device_node(runtime_spec: &mut Value, node: &CdiDeviceNode) {
+    // Default to the container's user, or only root could use the device.
+    let container_user_id =
+        |field: &str| runtime_spec["process"]["user"][field].as_u64().filter(|it| *it > 0);
+    let uid = node.uid.map(u64::from).or(container_user_id("uid"));
+    let gid = node.gid.map(u64::from).or(container_user_id("gid"));
     let mut device = json!({
         "path": node.path,
         "type": node.kind,
         "major": node.major.unwrap_or(0),
         "minor": node.minor.unwrap_or(0),
     });
-    let more = [("fileMode", node.file_mode.map(u64::from)), ("uid", uid), ("gid", gid)];
-    for (field, value) in more {
+    let optional = [("fileMode", node.file_mode.map(u64::from)), ("uid", uid), ("gid", gid)];
+    for (field, value) in optional {
         if let Some(value) = value {
             device[field] = json!(value);
         }
     }
-    let devices = list(document, &["linux", "devices"]);
+    let devices = array_at(runtime_spec, &["linux", "devices"]);
     devices.retain(|it| it["path"] != node.path.as_str());
     devices.push(device);
     if matches!(node.kind.as_deref(), Some("b" | "c")) {
         let access = node.permissions.as_deref().filter(|it| !it.is_empty()).unwrap_or("rwm");
-        list(document, &["linux", "resources", "devices"]).push(json!({
+        array_at(runtime_spec, &["linux", "resources", "devices"]).push(json!({
             "allow": true, "type": node.kind, "major": node.major, "minor": node.minor,
             "access": access,
         }));
@@ -291,28 +297,33 @@ mod tests {
             "deviceNodes": [{"path": "/dev/gpu0", "hostPath": "/dev/null", "permissions": "rw"}],
             "mounts": [{"hostPath": "/lib/gpu", "containerPath": "/lib/gpu", "options": ["ro", "bind"]}],
             "hooks": [{"hookName": "createContainer", "path": "/bin/link", "args": ["link", "x"]}]
-        }}, {"name": "odd", "containerEdits": {"netDevices": [{"name": "eth1"}]}}]}"#;
+        }}, {"name": "unsupported", "containerEdits": {"netDevices": [{"name": "eth1"}]}}]}"#;
 
-    fn added(names: &[&str]) -> Result<Value, String> {
-        let folder = tempfile::tempdir().unwrap();
-        let (static_files, made) = (folder.path().join("etc"), folder.path().join("run"));
+    fn inject(names: &[&str]) -> Result<Value, String> {
+        let dir = tempfile::tempdir().unwrap();
+        let (static_files, dynamic_files) = (dir.path().join("etc"), dir.path().join("run"));
         fs::create_dir_all(&static_files).unwrap();
-        fs::create_dir_all(&made).unwrap();
+        fs::create_dir_all(&dynamic_files).unwrap();
         fs::write(static_files.join("gpu.json"), GPU).unwrap();
         fs::write(static_files.join("broken.json"), "{").unwrap();
-        let old =
+        let net_spec =
             "kind: example.com/net\ndevices:\n- name: n\n  containerEdits:\n    env: [FROM=etc]\n";
-        fs::write(static_files.join("net.yaml"), old).unwrap();
-        fs::write(made.join("net.yaml"), old.replace("etc", "run")).unwrap();
-        let mut document = json!({"process": {"env": ["PATH=/bin"], "user": {"uid": 5, "gid": 0}}});
+        fs::write(static_files.join("net.yaml"), net_spec).unwrap();
+        fs::write(dynamic_files.join("net.yaml"), net_spec.replace("etc", "run")).unwrap();
+        let mut runtime_spec =
+            json!({"process": {"env": ["PATH=/bin"], "user": {"uid": 5, "gid": 0}}});
         let names: Vec<String> = names.iter().map(|it| (*it).to_owned()).collect();
-        let done = add(&mut document, &names, &[static_files.as_path(), made.as_path()]);
-        done.map(|()| document).map_err(|it| it.to_string())
+        let result = inject_devices(
+            &mut runtime_spec,
+            &names,
+            &[static_files.as_path(), dynamic_files.as_path()],
+        );
+        result.map(|()| runtime_spec).map_err(|it| it.to_string())
     }
 
     #[test]
-    fn a_device_brings_what_its_file_says() {
-        let it = added(&["example.com/gpu=a", "example.com/gpu=a", "example.com/net=n"]).unwrap();
+    fn applies_device_edits() {
+        let it = inject(&["example.com/gpu=a", "example.com/gpu=a", "example.com/net=n"]).unwrap();
         assert_eq!(it["process"]["env"], json!(["ALL=1", "PATH=/gpu", "FROM=run"]));
         assert_eq!(it["process"]["user"]["additionalGids"], json!([7]));
         let node = json!({"path": "/dev/gpu0", "type": "c", "major": 1, "minor": 3, "uid": 5});
@@ -325,14 +336,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_or_not_known_is_named() {
-        for (name, why) in [
+    fn reports_unresolvable_and_unsupported_devices() {
+        for (name, expected) in [
             ("example.com/gpu=b", "unresolvable CDI devices example.com/gpu=b"),
             ("example.com/gpu", "unresolvable"),
-            ("example.com/gpu=odd", "netDevices"),
+            ("example.com/gpu=unsupported", "netDevices"),
         ] {
-            let said = added(&[name]).unwrap_err();
-            assert!(said.contains(why), "{said}");
+            let error = inject(&[name]).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

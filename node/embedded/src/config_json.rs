@@ -1,64 +1,66 @@
-//! From a container's spec to the OCI runtime spec (`config.json`): pure, so that it is tested by its text.
+//! Builds the OCI runtime spec (`config.json`) from a container spec. No IO, so tests can check the JSON directly.
 //!
-//! Defaults are those of Docker and containerd's CRI: capabilities, masked and read-only paths, mounts. Field
-//! reference: OCI runtime-spec 1.2. What libcontainer would do to the shim itself (oom_score_adj, rlimits) is left
-//! out here and done to the container's process by the shim.
+//! The default capabilities, masked and read-only paths and mounts are those of Docker and containerd's CRI. See OCI
+//! runtime-spec 1.2. Settings that libcontainer would apply to the shim itself (oom_score_adj, rlimits) are omitted;
+//! the shim applies them to the container's process.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kactor_drivers::spec::{MASKED_PATHS, READ_ONLY_PATHS};
+use kactor_drivers::spec::{MASKED_PATHS, OOM_GROUP_FILE, READ_ONLY_PATHS};
 use kactor_drivers::{
     ContainerSpec, DriverError, IpcMode, MountSource, NetworkMode, PidMode, Propagation,
     SandboxSpec, Seccomp, Security, Terminal,
 };
 use serde_json::{Value, json};
 
-use crate::cgroups::Swap;
-use crate::user::Identity;
+use crate::cgroups::SwapAccounting;
+use crate::user::UserIdentity;
 
-/// What the spec does not say: what was looked up and prepared for it.
+/// The inputs for a runtime spec: the pod and container specs, and what the runtime driver resolved for them.
 #[derive(Debug, Clone)]
-pub struct Prepared<'a> {
+pub struct RuntimeSpecInput<'a> {
     pub sandbox: &'a SandboxSpec,
     pub container: &'a ContainerSpec,
     pub args: Vec<String>,
     pub env: Vec<String>,
     pub working_dir: String,
-    pub identity: Identity,
+    pub identity: UserIdentity,
     pub rootfs: PathBuf,
-    /// Absolute, in each tree.
+    /// The absolute cgroup path, the same in each hierarchy.
     pub cgroup: String,
-    /// Pinned namespaces: a file for each kind.
-    pub namespace: &'a dyn NamespacePaths,
-    /// Capabilities that this process may hand out at all, names with `CAP_`.
-    pub bounding: BTreeSet<String>,
-    /// Device nodes of the host, beside those that every container has.
-    pub devices: Vec<Device>,
+    /// The bind-mounted namespace files, one per kind.
+    pub namespace_paths: &'a dyn NamespacePaths,
+    /// The capabilities that this process can grant, with the `CAP_` prefix.
+    pub bounding_set: BTreeSet<String>,
+    /// Host device nodes, in addition to those that every container has.
+    pub devices: Vec<DeviceNode>,
     pub shm: PathBuf,
-    pub own_group: OwnGroup,
-    /// What else of this machine is masked: folders that not every one has.
-    pub masked: Vec<String>,
+    pub cgroup_mounts: ContainerCgroupMounts,
+    /// Additional paths to mask, which exist only on some hosts.
+    pub masked_paths: Vec<String>,
+    /// The name of a loaded AppArmor profile.
+    pub apparmor_profile: Option<String>,
 }
 
-/// What a container sees of its cgroup, and how its swap is bounded.
+/// How a container's cgroup is mounted inside it, and how its swap is limited.
 #[derive(Debug, Clone, Default)]
-pub struct OwnGroup {
-    /// Holds an empty folder for each of v1's trees; `None` for v2.
-    pub frame: Option<PathBuf>,
-    /// Below `/sys/fs/cgroup`, with the folder that is mounted there.
+pub struct ContainerCgroupMounts {
+    /// A directory with an empty mount point for each cgroup v1 hierarchy. `None` for v2.
+    pub mount_points_dir: Option<PathBuf>,
+    /// Paths under `/sys/fs/cgroup`, each with the host directory to mount there.
     pub mounts: Vec<(String, PathBuf)>,
-    pub swap: Option<Swap>,
-    pub counts_huge_pages: bool,
+    pub swap: Option<SwapAccounting>,
+    pub has_hugetlb: bool,
 }
 
-/// Where a Pod's namespaces are pinned.
+/// The paths at which a pod's namespaces are bind-mounted.
 pub trait NamespacePaths: std::fmt::Debug + Sync {
     fn path(&self, kind: &str) -> PathBuf;
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Device {
+pub struct DeviceNode {
     pub path: PathBuf,
     pub kind: char,
     pub major: u32,
@@ -66,14 +68,14 @@ pub struct Device {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// What the container may do with it: some of `rwm`.
+    /// The cgroup permissions: a subset of `rwm`.
     pub access: String,
 }
 
-pub const DRIVER: &str = "embedded";
+pub const RUNTIME_NAME: &str = "embedded";
 
-/// Where programs look for their cgroups.
-const CGROUPS: &str = "/sys/fs/cgroup";
+/// The standard cgroup mount point.
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// Docker's default set.
 const DEFAULT_CAPABILITIES: &[&str] = &[
@@ -93,77 +95,83 @@ const DEFAULT_CAPABILITIES: &[&str] = &[
     "SYS_CHROOT",
 ];
 
-/// The whole document.
-pub fn config_json(it: &Prepared<'_>) -> Result<Value, DriverError> {
-    let security = &it.container.security;
-    let capabilities = capabilities(security, &it.bounding)?;
-    // Only for the moment between the filter and execve: not in the bounding set, so execve takes it away.
-    let mut until_exec = capabilities.clone();
-    if needs_admin_for_filter(security) {
-        until_exec.insert("CAP_SYS_ADMIN".to_owned());
+/// Builds the runtime spec.
+pub fn build_config_json(input: &RuntimeSpecInput<'_>) -> Result<Value, DriverError> {
+    let security = &input.container.security;
+    let capabilities = capabilities(security, &input.bounding_set)?;
+    // CAP_SYS_ADMIN is needed only to install the seccomp filter. It is not in the container's bounding set, so execve
+    // drops it.
+    let mut capabilities_before_exec = capabilities.clone();
+    if needs_sys_admin_for_seccomp(security) {
+        capabilities_before_exec.insert("CAP_SYS_ADMIN".to_owned());
     }
     let unmasked = security.privileged || security.unmasked_proc;
-    let masked = MASKED_PATHS.iter().copied().chain(it.masked.iter().map(String::as_str));
+    let masked = MASKED_PATHS.iter().copied().chain(input.masked_paths.iter().map(String::as_str));
     let masked: Vec<&str> = masked.filter(|_| !unmasked).collect();
     let read_only = if unmasked { &[][..] } else { READ_ONLY_PATHS };
     Ok(json!({
         "ociVersion": "1.0.2",
-        "root": { "path": it.rootfs, "readonly": security.read_only_root },
+        "root": { "path": input.rootfs, "readonly": security.read_only_root },
         "process": {
-            "terminal": it.container.terminal == Terminal::Tty,
+            "terminal": input.container.terminal == Terminal::Tty,
             "user": {
-                "uid": it.identity.uid,
-                "gid": it.identity.gid,
-                "additionalGids": it.identity.groups,
+                "uid": input.identity.uid,
+                "gid": input.identity.gid,
+                // Includes the primary group: a setgid binary must not be able to drop it, and libcontainer would treat
+                // an empty list as the shim's own groups.
+                "additionalGids": input.identity.to_container_user().groups,
             },
-            "args": it.args,
-            "env": with_home(it),
-            "cwd": it.working_dir,
+            "args": input.args,
+            "env": env_with_defaults(input),
+            "cwd": input.working_dir,
+            "apparmorProfile": input.apparmor_profile,
             "noNewPrivileges": security.no_new_privileges,
             "capabilities": {
                 "bounding": capabilities,
-                "effective": until_exec,
-                "permitted": until_exec,
+                "effective": capabilities_before_exec,
+                "permitted": capabilities_before_exec,
                 "inheritable": [],
                 "ambient": [],
             },
         },
-        "mounts": mounts(it)?,
+        "mounts": mounts(input)?,
         "linux": {
-            "cgroupsPath": it.cgroup,
-            "namespaces": namespaces(it),
-            "resources": resources(it),
-            "devices": devices(it),
+            "cgroupsPath": input.cgroup,
+            "namespaces": namespaces(input),
+            "resources": resources(input),
+            "devices": devices(input),
             "maskedPaths": masked,
             "readonlyPaths": read_only,
-            "rootfsPropagation": propagation_of_root(it),
+            "rootfsPropagation": root_propagation(input),
         },
     }))
 }
 
-/// Without no_new_privs the kernel lets only an administrator install a filter.
-fn needs_admin_for_filter(security: &Security) -> bool {
-    has_filter(security) && !security.no_new_privileges
+/// Without no_new_privs, installing a seccomp filter requires CAP_SYS_ADMIN.
+fn needs_sys_admin_for_seccomp(security: &Security) -> bool {
+    has_seccomp_filter(security) && !security.no_new_privileges
 }
 
-/// Whether a seccomp filter is installed.
-pub fn has_filter(security: &Security) -> bool {
+/// Returns whether a seccomp filter is installed.
+pub fn has_seccomp_filter(security: &Security) -> bool {
     security.seccomp != Seccomp::Unconfined && !security.privileged
 }
 
-fn with_home(it: &Prepared<'_>) -> Vec<String> {
-    let mut env = it.env.clone();
+fn env_with_defaults(input: &RuntimeSpecInput<'_>) -> Vec<String> {
+    let mut env = input.env.clone();
     if !env.iter().any(|line| line.starts_with("HOME=")) {
-        env.push(format!("HOME={}", it.identity.home));
+        env.push(format!("HOME={}", input.identity.home));
     }
-    if it.container.terminal == Terminal::Tty && !env.iter().any(|line| line.starts_with("TERM=")) {
+    if input.container.terminal == Terminal::Tty
+        && !env.iter().any(|line| line.starts_with("TERM="))
+    {
         env.push("TERM=xterm".to_owned());
     }
     env
 }
 
-/// Names with `CAP_`, sorted. What this machine does not have for us cannot be handed out: asked for by name it is
-/// an error, as part of `ALL` it is left out.
+/// Returns the container's capabilities, with the `CAP_` prefix. A capability outside kactor's bounding set is an error
+/// if it is requested by name, and is skipped as part of `ALL`.
 fn capabilities(
     security: &Security,
     bounding: &BTreeSet<String>,
@@ -171,7 +179,7 @@ fn capabilities(
     if security.privileged {
         return Ok(bounding.clone());
     }
-    let full = |name: &str| {
+    let prefixed = |name: &str| {
         let name = name.to_ascii_uppercase();
         if name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
     };
@@ -181,50 +189,52 @@ fn capabilities(
             (true, false) => bounding.clone(),
             (false, true) => BTreeSet::new(),
             (true, true) => BTreeSet::new(), // Dropping wins, as in containerd.
-            (false, false) => DEFAULT_CAPABILITIES.iter().map(|it| full(it)).collect(),
+            (false, false) => DEFAULT_CAPABILITIES.iter().map(|it| prefixed(it)).collect(),
         };
     for name in security.capabilities.add.iter().filter(|it| !it.eq_ignore_ascii_case("ALL")) {
-        let name = full(name);
+        let name = prefixed(name);
         if !bounding.contains(&name) {
-            let why = format!("this machine does not let kactor hand out {name}");
+            let reason = format!("{name} is not in kactor's capability bounding set on this host");
             return Err(DriverError::Unsupported {
-                driver: DRIVER,
+                driver: RUNTIME_NAME,
                 field: "securityContext.capabilities.add",
-                why,
+                reason,
             });
         }
         set.insert(name);
     }
     for name in &security.capabilities.drop {
-        set.remove(&full(name));
+        set.remove(&prefixed(name));
     }
     set.retain(|it| bounding.contains(it));
     Ok(set)
 }
 
-fn namespaces(it: &Prepared<'_>) -> Vec<Value> {
-    let mut list = vec![json!({ "type": "mount" })];
-    let pinned = |kind: &str| json!({ "type": oci_name(kind), "path": it.namespace.path(kind) });
-    if it.sandbox.own_users {
-        list.push(pinned("user"));
+fn namespaces(input: &RuntimeSpecInput<'_>) -> Vec<Value> {
+    let mut namespaces = vec![json!({ "type": "mount" })];
+    let join_namespace =
+        |kind: &str| json!({ "type": oci_name(kind), "path": input.namespace_paths.path(kind) });
+    if input.sandbox.user_namespace {
+        namespaces.push(join_namespace("user"));
     }
-    if it.sandbox.network == NetworkMode::Pod {
-        list.push(pinned("net"));
-        list.push(pinned("uts"));
+    if input.sandbox.network == NetworkMode::Pod {
+        namespaces.push(join_namespace("net"));
+        namespaces.push(join_namespace("uts"));
     }
-    if it.sandbox.ipc == IpcMode::Pod {
-        list.push(pinned("ipc"));
+    if input.sandbox.ipc == IpcMode::Pod {
+        namespaces.push(join_namespace("ipc"));
     }
-    match it.sandbox.pid {
-        PidMode::Container => list.push(json!({ "type": "pid" })),
-        PidMode::Pod => list.push(pinned("pid")),
+    match input.sandbox.pid {
+        PidMode::Container => namespaces.push(json!({ "type": "pid" })),
+        PidMode::Pod => namespaces.push(join_namespace("pid")),
         PidMode::Host => {}
     }
-    // Its own group is the root of what it sees. Privileged containers manage the host's, as under containerd.
-    if !it.container.security.privileged {
-        list.push(json!({ "type": "cgroup" }));
+    // A cgroup namespace makes the container's cgroup its root. As in containerd, privileged containers see the host's
+    // hierarchy.
+    if !input.container.security.privileged {
+        namespaces.push(json!({ "type": "cgroup" }));
     }
-    list
+    namespaces
 }
 
 fn oci_name(kind: &str) -> &str {
@@ -234,12 +244,12 @@ fn oci_name(kind: &str) -> &str {
     }
 }
 
-fn resources(it: &Prepared<'_>) -> Value {
-    let limits = &it.container.resources;
-    let privileged = it.container.security.privileged;
-    // Rules hold in their order.
+fn resources(input: &RuntimeSpecInput<'_>) -> Value {
+    let limits = &input.container.resources;
+    let privileged = input.container.security.privileged;
+    // Rules apply in order.
     let mut devices = vec![json!({ "allow": privileged, "access": "rwm" })];
-    devices.extend(it.devices.iter().filter(|_| !privileged).map(|it| {
+    devices.extend(input.devices.iter().filter(|_| !privileged).map(|it| {
         json!({
             "allow": true, "type": it.kind.to_string(), "major": it.major, "minor": it.minor,
             "access": it.access,
@@ -256,24 +266,28 @@ fn resources(it: &Prepared<'_>) -> Value {
     set("quota", limits.cpu_quota_us.map(|it| json!(it)));
     let period = limits.cpu_quota_us.map(|_| json!(limits.cpu_period_us.unwrap_or(100_000)));
     set("period", period);
-    set("cpus", it.container.cpus.as_ref().map(|it| json!(it)));
+    set("cpus", input.container.cpus.as_ref().map(|it| json!(it)));
     if !cpu.is_empty() {
         out["cpu"] = Value::Object(cpu);
     }
     if let Some(limit) = limits.memory_limit_bytes {
         out["memory"] = json!({ "limit": limit });
     }
-    // No swap, as the kubelet has it: a limit that swap goes around is none.
-    match (it.own_group.swap, limits.memory_limit_bytes) {
-        (Some(Swap::Together), Some(limit)) => out["memory"]["swap"] = json!(limit),
-        (Some(Swap::Apart), _) => out["unified"] = json!({ "memory.swap.max": "0" }),
+    // Disable swap, as the kubelet does. Otherwise it would bypass the memory limit.
+    match (input.cgroup_mounts.swap, limits.memory_limit_bytes) {
+        (Some(SwapAccounting::Combined), Some(limit)) => out["memory"]["swap"] = json!(limit),
+        (Some(SwapAccounting::Separate), _) => out["unified"] = json!({ "memory.swap.max": "0" }),
         _ => {}
     }
-    let pages = it.container.huge_page_limits.iter().filter(|_| it.own_group.counts_huge_pages);
-    let pages: Vec<Value> =
-        pages.map(|(page, limit)| json!({ "pageSize": page, "limit": limit })).collect();
-    if !pages.is_empty() {
-        out["hugepageLimits"] = Value::Array(pages);
+    if input.cgroup_mounts.mount_points_dir.is_none() {
+        out["unified"][OOM_GROUP_FILE] = json!("1");
+    }
+    let hugepage_limits =
+        input.container.huge_page_limits.iter().filter(|_| input.cgroup_mounts.has_hugetlb);
+    let hugepage_limits: Vec<Value> =
+        hugepage_limits.map(|(page, limit)| json!({ "pageSize": page, "limit": limit })).collect();
+    if !hugepage_limits.is_empty() {
+        out["hugepageLimits"] = Value::Array(hugepage_limits);
     }
     if let Some(limit) = limits.pids_max {
         out["pids"] = json!({ "limit": limit });
@@ -281,9 +295,9 @@ fn resources(it: &Prepared<'_>) -> Value {
     out
 }
 
-/// Beside null, zero, full, random, urandom and tty, which libcontainer makes.
-fn devices(it: &Prepared<'_>) -> Vec<Value> {
-    let list = it.devices.iter().map(|it| {
+/// Returns the devices in addition to null, zero, full, random, urandom and tty, which libcontainer creates.
+fn devices(input: &RuntimeSpecInput<'_>) -> Vec<Value> {
+    let list = input.devices.iter().map(|it| {
         json!({
             "path": it.path, "type": it.kind.to_string(), "major": it.major, "minor": it.minor,
             "fileMode": it.mode, "uid": it.uid, "gid": it.gid,
@@ -296,14 +310,14 @@ fn mount(target: &str, kind: &str, source: &str, options: &[&str]) -> Value {
     json!({ "destination": target, "type": kind, "source": source, "options": options })
 }
 
-fn mounts(it: &Prepared<'_>) -> Result<Vec<Value>, DriverError> {
-    let privileged = it.container.security.privileged;
-    let common = ["nosuid", "noexec", "nodev"];
-    let with = |more: &[&'static str]| -> Vec<&'static str> {
-        common.iter().chain(more).copied().collect()
+fn mounts(input: &RuntimeSpecInput<'_>) -> Result<Vec<Value>, DriverError> {
+    let privileged = input.container.security.privileged;
+    let common_options = ["nosuid", "noexec", "nodev"];
+    let common_options_with = |extra: &[&'static str]| -> Vec<&'static str> {
+        common_options.iter().chain(extra).copied().collect()
     };
     let mut list = vec![
-        mount("/proc", "proc", "proc", &common),
+        mount("/proc", "proc", "proc", &common_options),
         mount("/dev", "tmpfs", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
         mount(
             "/dev/pts",
@@ -311,83 +325,92 @@ fn mounts(it: &Prepared<'_>) -> Result<Vec<Value>, DriverError> {
             "devpts",
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
         ),
-        mount("/dev/mqueue", "mqueue", "mqueue", &common),
+        mount("/dev/mqueue", "mqueue", "mqueue", &common_options),
     ];
-    // A new sysfs shows the network namespace's devices; the host's own one cannot be mounted anew everywhere.
+    // A fresh sysfs shows the network namespace's devices. The host's sysfs cannot be remounted in every environment.
     list.push(mount(
         "/sys",
         "sysfs",
         "sysfs",
-        &if privileged { with(&["rw"]) } else { with(&["ro"]) },
+        &if privileged { common_options_with(&["rw"]) } else { common_options_with(&["ro"]) },
     ));
-    let asked = |target: &str| {
-        it.container.mounts.iter().any(|it| it.target.trim_end_matches('/') == target)
+    let is_mounted = |target: &str| {
+        input.container.mounts.iter().any(|it| it.target.trim_end_matches('/') == target)
     };
-    if !asked(CGROUPS) {
-        list.extend(cgroup_mounts(it));
+    if !is_mounted(CGROUP_ROOT) {
+        list.extend(cgroup_mounts(input));
     }
-    list.retain(|it| !asked(it["destination"].as_str().unwrap_or_default()));
-    if !asked("/dev/shm") {
-        let shm = it.shm.display().to_string();
-        list.push(mount("/dev/shm", "bind", &shm, &["rbind", "rw", "nosuid", "nodev", "noexec"]));
+    // A volume at /dev replaces the default mounts below it as well.
+    list.retain(|it| {
+        let destination = it["destination"].as_str().unwrap_or_default();
+        !(is_mounted(destination) || destination.starts_with("/dev/") && is_mounted("/dev"))
+    });
+    if !is_mounted("/dev/shm") {
+        let shm = input.shm.display().to_string();
+        list.push(mount("/dev/shm", "bind", &shm, &["rbind", "rprivate", "rw"]));
     }
-    for asked in &it.container.mounts {
-        list.push(one_mount(asked)?);
+    for volume in &input.container.mounts {
+        list.push(volume_mount(volume)?);
     }
     Ok(list)
 }
 
-/// Its own group to read, for runtimes that size themselves by it. libcontainer's mounts of v1 can be written whatever
-/// their options say, so these are plain binds, which also a shim of an earlier kactor mounts read-only.
-fn cgroup_mounts(it: &Prepared<'_>) -> Vec<Value> {
-    let common = ["nosuid", "noexec", "nodev", "relatime"];
-    if it.container.security.privileged {
-        let options = common.iter().chain(&["rw"]).copied().collect::<Vec<_>>();
-        return vec![mount(CGROUPS, "cgroup", "cgroup", &options)];
+/// Mounts the container's cgroup read-only, for language runtimes that read their limits from it. libcontainer's cgroup
+/// v1 mounts are writable regardless of their options, so these are plain bind mounts, which older shims also mount
+/// read-only.
+fn cgroup_mounts(input: &RuntimeSpecInput<'_>) -> Vec<Value> {
+    let common_options = ["nosuid", "noexec", "nodev", "relatime"];
+    if input.container.security.privileged {
+        let options = common_options.iter().chain(&["rw"]).copied().collect::<Vec<_>>();
+        return vec![mount(CGROUP_ROOT, "cgroup", "cgroup", &options)];
     }
-    let options = ["bind"].iter().chain(&common).chain(&["ro"]).copied().collect::<Vec<_>>();
+    let options =
+        ["bind"].iter().chain(&common_options).chain(&["ro"]).copied().collect::<Vec<_>>();
     let bind = |name: &str, source: &Path| {
-        let target = Path::new(CGROUPS).join(name).display().to_string();
+        let target = Path::new(CGROUP_ROOT).join(name).display().to_string();
         mount(target.trim_end_matches('/'), "bind", &source.display().to_string(), &options)
     };
-    let frame = it.own_group.frame.iter().map(|frame| bind("", frame));
-    frame.chain(it.own_group.mounts.iter().map(|(name, source)| bind(name, source))).collect()
+    let root_mount =
+        input.cgroup_mounts.mount_points_dir.iter().map(|root_mount| bind("", root_mount));
+    root_mount
+        .chain(input.cgroup_mounts.mounts.iter().map(|(name, source)| bind(name, source)))
+        .collect()
 }
 
-fn one_mount(asked: &kactor_drivers::Mount) -> Result<Value, DriverError> {
-    if !asked.target.starts_with('/')
-        || Path::new(&asked.target).components().any(|it| it.as_os_str() == "..")
+fn volume_mount(volume: &kactor_drivers::Mount) -> Result<Value, DriverError> {
+    if !volume.target.starts_with('/')
+        || Path::new(&volume.target).components().any(|it| it.as_os_str() == "..")
     {
-        let why = format!("{:?} is no absolute path without ..", asked.target);
-        return Err(DriverError::Invalid { field: "volumeMounts[].mountPath", why });
+        let reason = format!("{:?} must be an absolute path without ..", volume.target);
+        return Err(DriverError::Invalid { field: "volumeMounts[].mountPath", reason });
     }
-    let access = if asked.read_only { "ro" } else { "rw" };
-    let propagation = match asked.propagation {
+    let access = if volume.read_only { "ro" } else { "rw" };
+    let propagation = match volume.propagation {
         Propagation::Private => "rprivate",
         Propagation::HostToContainer => "rslave",
         Propagation::Bidirectional => "rshared",
     };
-    Ok(match &asked.source {
+    Ok(match &volume.source {
         MountSource::Host(path) => {
             let source = path.display().to_string();
             let mut options = vec!["rbind", propagation, access];
-            options.extend(asked.recursive_read_only.then_some("rro"));
-            options.extend(asked.no_exec.then_some("noexec"));
-            mount(&asked.target, "bind", &source, &options)
+            options.extend(volume.recursive_read_only.then_some("rro"));
+            options.extend(volume.no_exec.then_some("noexec"));
+            mount(&volume.target, "bind", &source, &options)
         }
         MountSource::Memory { bytes_max } => {
             let size = bytes_max.map(|it| format!("size={it}"));
             let mut options = vec!["nosuid", "nodev", access, "mode=1777"];
             options.extend(size.as_deref());
-            mount(&asked.target, "tmpfs", "tmpfs", &options)
+            mount(&volume.target, "tmpfs", "tmpfs", &options)
         }
     })
 }
 
-/// A mount that is to be seen on both sides needs a root that lets it through.
-fn propagation_of_root(it: &Prepared<'_>) -> &'static str {
-    let wanted = it.container.mounts.iter().map(|it| it.propagation);
-    let strongest = wanted.max_by_key(|it| match it {
+/// Returns the root propagation needed by the strongest mount propagation.
+fn root_propagation(input: &RuntimeSpecInput<'_>) -> &'static str {
+    let propagations = input.container.mounts.iter().map(|it| it.propagation);
+    let strongest = propagations.max_by_key(|it| match it {
         Propagation::Private => 0,
         Propagation::HostToContainer => 1,
         Propagation::Bidirectional => 2,

@@ -1,7 +1,7 @@
-//! Which devices a container may use where cgroups are v2: the kernel asks a program whenever one is made or opened.
+//! Device access control for cgroup v2, where the kernel runs an eBPF program whenever a device is created or opened.
 //!
-//! v1 has files for such rules, and libcontainer writes them. For v2 it would need libbpf, a C library, so the program is
-//! made and handed over here. It ends with the group that it is attached to.
+//! libcontainer writes the rule files of cgroup v1. For v2 it would need the C library libbpf, so the program is
+//! generated and attached here. It is freed with its cgroup.
 
 use std::fs::File;
 use std::io;
@@ -10,71 +10,101 @@ use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType};
 
-use program::{Kind, MAKE, READ, Rule, Step, WRITE};
+use program::{BpfInstruction, DeviceRule, DeviceType, MKNOD, READ, WRITE};
 
 mod program;
 
-/// What every container may use, as libcontainer has it for v1: null, zero, full, random, urandom, tty, console, ptmx,
-/// all of /dev/pts, and tun.
-const ALWAYS: [(i32, Option<i32>); 10] = [
+/// Devices that every container may use, as in runc: null, zero, full, random, urandom, tty, ptmx, all of /dev/pts, and
+/// tun.
+const DEFAULT_DEVICES: [(i32, Option<i32>); 9] = [
     (1, Some(3)),
     (1, Some(5)),
     (1, Some(7)),
     (1, Some(8)),
     (1, Some(9)),
     (5, Some(0)),
-    (5, Some(1)),
     (5, Some(2)),
     (136, None),
     (10, Some(200)),
 ];
 
-/// Holds all that runs in these groups, a container's own, to its rules.
-pub fn guard(groups: &[PathBuf], rules: &[LinuxDeviceCgroup]) -> Result<(), String> {
-    if groups.iter().any(|it| it.join("devices.allow").exists()) {
-        return Ok(()); // v1
+/// Failure to restrict a container's access to devices.
+#[derive(Debug, thiserror::Error)]
+pub enum DeviceFilterError {
+    #[error("invalid device rule {rule}")]
+    InvalidRule { rule: String },
+    #[error("failed to load the cgroup device filter")]
+    Load(#[source] io::Error),
+    #[error("failed to attach the device filter to {}", cgroup.display())]
+    Attach { cgroup: PathBuf, source: io::Error },
+    #[error("failed to deny access to the host's console")]
+    DenyConsole(#[source] io::Error),
+}
+
+/// Enforces a container's device rules on its cgroups.
+pub fn enforce(cgroups: &[PathBuf], rules: &[LinuxDeviceCgroup]) -> Result<(), DeviceFilterError> {
+    if let Some(v1) = cgroups.iter().find(|it| it.join("devices.allow").exists()) {
+        return deny_console(v1, rules);
     }
-    let steps = program::program(&with_usual(rules)?);
-    let program =
-        load(&steps).map_err(|it| format!("the kernel takes no rules for devices: {it}"))?;
-    groups.iter().try_for_each(|group| {
-        let failed = |it| format!("setting the rules for devices of {}: {it}", group.display());
-        attach(&program, group).map_err(failed)
+    let instructions = program::compile(&with_defaults(rules)?);
+    let program = load(&instructions).map_err(DeviceFilterError::Load)?;
+    cgroups.iter().try_for_each(|cgroup| {
+        attach(&program, cgroup)
+            .map_err(|source| DeviceFilterError::Attach { cgroup: cgroup.clone(), source })
     })
 }
 
-/// Whether this kernel takes such programs: it does if it was built with `CONFIG_CGROUP_BPF`. Nobody is held to the one tried.
-pub fn try_device_program() -> io::Result<()> {
-    load(&program::program(&[])).map(drop)
+/// Denies access to the host's console, which libcontainer allows for every container under cgroup v1. A container's
+/// own console is a pseudo-terminal.
+fn deny_console(cgroup: &Path, rules: &[LinuxDeviceCgroup]) -> Result<(), DeviceFilterError> {
+    let allows_console = |it: &LinuxDeviceCgroup| {
+        it.allow() && it.major().is_none_or(|it| it == 5) && it.minor().is_none_or(|it| it == 1)
+    };
+    if rules.iter().any(allows_console) {
+        return Ok(());
+    }
+    std::fs::write(cgroup.join("devices.deny"), "c 5:1 rwm").map_err(DeviceFilterError::DenyConsole)
 }
 
-fn with_usual(rules: &[LinuxDeviceCgroup]) -> Result<Vec<Rule>, String> {
-    // Some device plugins name no access at all: that gives none.
+/// Checks that the kernel supports device filters (`CONFIG_CGROUP_BPF`). The test program is never attached.
+pub fn check_device_filter_support() -> io::Result<()> {
+    load(&program::compile(&[])).map(drop)
+}
+
+fn with_defaults(rules: &[LinuxDeviceCgroup]) -> Result<Vec<DeviceRule>, DeviceFilterError> {
+    // Some device plugins specify an empty access string, which grants nothing.
     let rules = rules.iter().filter(|it| it.access().as_deref() != Some(""));
-    let mut all = rules.map(rule).collect::<Result<Vec<Rule>, String>>()?;
-    // Any node may be made: what counts is who can open it.
-    all.push(Rule { allow: true, kind: None, major: None, minor: None, access: MAKE });
-    all.extend(ALWAYS.iter().map(|(major, minor)| Rule {
+    let mut device_rules =
+        rules.map(convert_rule).collect::<Result<Vec<DeviceRule>, DeviceFilterError>>()?;
+    // Allow mknod for any device. Access is restricted when the node is opened.
+    device_rules.push(DeviceRule {
         allow: true,
-        kind: Some(Kind::Character),
+        kind: None,
+        major: None,
+        minor: None,
+        access: MKNOD,
+    });
+    device_rules.extend(DEFAULT_DEVICES.iter().map(|(major, minor)| DeviceRule {
+        allow: true,
+        kind: Some(DeviceType::Character),
         major: Some(*major),
         minor: *minor,
-        access: MAKE | READ | WRITE,
+        access: MKNOD | READ | WRITE,
     }));
-    Ok(all)
+    Ok(device_rules)
 }
 
-fn rule(it: &LinuxDeviceCgroup) -> Result<Rule, String> {
-    let invalid = || format!("{it} is no rule for devices");
+fn convert_rule(it: &LinuxDeviceCgroup) -> Result<DeviceRule, DeviceFilterError> {
+    let invalid = || DeviceFilterError::InvalidRule { rule: it.to_string() };
     let number = |it: Option<i64>| match it.map(i32::try_from) {
         None => Ok(None),
         Some(Ok(number @ 0..)) => Ok(Some(number)),
         Some(_) => Err(invalid()),
     };
     let mut access = 0;
-    for letter in it.access().as_deref().unwrap_or_default().chars() {
-        access |= match letter {
-            'm' => MAKE,
+    for permission in it.access().as_deref().unwrap_or_default().chars() {
+        access |= match permission {
+            'm' => MKNOD,
             'r' => READ,
             'w' => WRITE,
             _ => return Err(invalid()),
@@ -85,80 +115,87 @@ fn rule(it: &LinuxDeviceCgroup) -> Result<Rule, String> {
     }
     let kind = match it.typ() {
         None | Some(LinuxDeviceType::A) => None,
-        Some(LinuxDeviceType::B) => Some(Kind::Block),
-        Some(LinuxDeviceType::C | LinuxDeviceType::U) => Some(Kind::Character),
+        Some(LinuxDeviceType::B) => Some(DeviceType::Block),
+        Some(LinuxDeviceType::C | LinuxDeviceType::U) => Some(DeviceType::Character),
         Some(LinuxDeviceType::P) => return Err(invalid()),
     };
     let (major, minor) = (number(it.major())?, number(it.minor())?);
-    Ok(Rule { allow: it.allow(), kind, major, minor, access })
+    Ok(DeviceRule { allow: it.allow(), kind, major, minor, access })
 }
 
 const PROGRAM_LOAD: libc::c_int = 5;
 const PROGRAM_ATTACH: libc::c_int = 8;
 /// BPF_PROG_TYPE_CGROUP_DEVICE
-const FOR_DEVICES: u32 = 15;
+const PROGRAM_TYPE_CGROUP_DEVICE: u32 = 15;
 /// BPF_CGROUP_DEVICE
-const AT_DEVICES: u32 = 6;
-/// BPF_F_ALLOW_MULTI: a container that manages containers may add programs below; all of them must agree.
-const AMONG_OTHERS: u32 = 2;
+const ATTACH_TYPE_CGROUP_DEVICE: u32 = 6;
+/// BPF_F_ALLOW_MULTI: a nested container runtime may attach more programs below, and all must allow an access.
+const ALLOW_MULTI: u32 = 2;
 
-/// What `union bpf_attr` begins with for `PROGRAM_LOAD`; the rest is zero.
+/// The leading fields of `union bpf_attr` for `PROGRAM_LOAD`. The rest is zero.
 #[repr(C)]
-struct Load {
+struct BpfLoadAttr {
     kind: u32,
-    n_steps: u32,
-    steps: *const Step,
+    n_instructions: u32,
+    instructions: *const BpfInstruction,
     license: *const libc::c_char,
 }
 
-/// The same for `PROGRAM_ATTACH`.
+/// The leading fields of `union bpf_attr` for `PROGRAM_ATTACH`.
 #[repr(C)]
-struct Attach {
-    group: RawFd,
+struct BpfAttachAttr {
+    cgroup: RawFd,
     program: RawFd,
-    place: u32,
+    attach_type: u32,
     flags: u32,
 }
 
-fn load(steps: &[Step]) -> io::Result<OwnedFd> {
-    let n_steps = u32::try_from(steps.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
+fn load(instructions: &[BpfInstruction]) -> io::Result<OwnedFd> {
+    let n_instructions =
+        u32::try_from(instructions.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let license = c"Apache-2.0".as_ptr();
-    let asked = Load { kind: FOR_DEVICES, n_steps, steps: steps.as_ptr(), license };
-    // Before Linux 5.11 programs count as locked memory, of which the usual limit is used up by a few containers. Those
-    // that are started later have the shim's limit, so it is put back.
-    let mut usual = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    let none = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
-    // SAFETY: all that is pointed to outlives the calls, and the kernel copies and checks the steps.
+    let attr = BpfLoadAttr {
+        kind: PROGRAM_TYPE_CGROUP_DEVICE,
+        n_instructions,
+        instructions: instructions.as_ptr(),
+        license,
+    };
+    // Before Linux 5.11, programs count against RLIMIT_MEMLOCK, whose default a few containers exhaust. Restore the
+    // limit afterward, because later containers inherit it from the shim.
+    let mut original = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    let unlimited = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
+    // SAFETY: all pointers outlive the calls, and the kernel copies and verifies the instructions.
     let (fd, error) = unsafe {
-        let is_known = libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut usual) == 0;
-        libc::setrlimit(libc::RLIMIT_MEMLOCK, &raw const none);
-        let fd = libc::syscall(libc::SYS_bpf, PROGRAM_LOAD, &raw const asked, size_of::<Load>());
+        let has_original = libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut original) == 0;
+        libc::setrlimit(libc::RLIMIT_MEMLOCK, &raw const unlimited);
+        let fd =
+            libc::syscall(libc::SYS_bpf, PROGRAM_LOAD, &raw const attr, size_of::<BpfLoadAttr>());
         let error = io::Error::last_os_error();
-        if is_known {
-            libc::setrlimit(libc::RLIMIT_MEMLOCK, &raw const usual);
+        if has_original {
+            libc::setrlimit(libc::RLIMIT_MEMLOCK, &raw const original);
         }
         (fd, error)
     };
     match RawFd::try_from(fd) {
-        // SAFETY: the kernel just gave us this descriptor; nobody else owns it.
+        // SAFETY: the descriptor was just created and has no other owner.
         Ok(fd @ 0..) => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
         _ => Err(error),
     }
 }
 
-fn attach(program: &OwnedFd, group: &Path) -> io::Result<()> {
-    let group = File::open(group)?;
-    let asked = Attach {
-        group: group.as_raw_fd(),
+fn attach(program: &OwnedFd, cgroup: &Path) -> io::Result<()> {
+    let cgroup = File::open(cgroup)?;
+    let attr = BpfAttachAttr {
+        cgroup: cgroup.as_raw_fd(),
         program: program.as_raw_fd(),
-        place: AT_DEVICES,
-        flags: AMONG_OTHERS,
+        attach_type: ATTACH_TYPE_CGROUP_DEVICE,
+        flags: ALLOW_MULTI,
     };
-    // SAFETY: `asked` outlives the call, and its size is given; both descriptors are open.
-    let done = unsafe {
-        libc::syscall(libc::SYS_bpf, PROGRAM_ATTACH, &raw const asked, size_of::<Attach>())
+    // SAFETY: `attr` outlives the call and its size is passed along. Both descriptors are open.
+    let result = unsafe {
+        libc::syscall(libc::SYS_bpf, PROGRAM_ATTACH, &raw const attr, size_of::<BpfAttachAttr>())
     };
-    match done {
+    match result {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }

@@ -1,7 +1,9 @@
-//! The driver in the node agent: prepares what a pod's shim runs, asks the shim, and reads what it wrote down.
+//! The runtime driver, which runs in the node agent: prepares what a pod's shim runs, sends requests to the shim, and
+//! reads the records that the shim writes.
 //!
-//! It holds no truth: `list` reads folders, so a new agent finds what an old one left. Work that blocks (unpacking,
-//! mounting, removing) goes to `Lane::Blocking`; talk with shims is asynchronous.
+//! The driver keeps no state of its own: `list` reads the directories, so a new agent finds what the previous one left.
+//! Blocking work (unpacking, mounting, removing) runs on `Executor::Blocking`, and communication with shims is
+//! asynchronous.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,38 +12,44 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
-use kactor_drivers::checks;
 use kactor_drivers::features::{self, Features, LINUX_RECURSIVE_READ_ONLY};
+use kactor_drivers::validation;
 use kactor_drivers::{
     AttachSpec, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet, Driver,
-    DriverError, DriverEvent, EventFeed, Events, ExecSession, ExecSpec, Image, RegistryAuth,
-    Resources, SandboxId, SandboxSpec, SandboxState, SandboxStatus, Stdin, Terminal, WhenDropped,
+    DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession, ExecSpec,
+    Image, OnDrop, RegistryAuth, Resources, SandboxId, SandboxSpec, SandboxState, SandboxStatus,
+    Stdin, Terminal,
 };
 use kactor_images::error::driver_error;
-use kactor_images::{ImageStore, Reference, archive, registry};
-use kactor_runtime::env::{Command, Env, Lane};
+use kactor_images::{ImageReference, ImageStore, archive, registry};
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::{Command, Env, Executor};
 use kactor_volumes::usage;
 
+use crate::apparmor;
 use crate::cgroups::{Hierarchy, pod_path};
-use crate::config_json::DRIVER;
-use crate::layout::{Layout, container_dir_name};
-use crate::protocol::{KillScope, RefusedKind, Reply, Request};
-use crate::sealed::SealedProgram;
+use crate::config_json::RUNTIME_NAME;
+use crate::layout::{NodeLayout, container_dir_name};
+use crate::protocol::{KillScope, ShimErrorKind, ShimReply, ShimRequest};
+use crate::sealed_executable::SealedExecutable;
 
 mod connection;
+mod declared_volumes;
 mod image_volume;
+mod pid_target;
 mod prepare;
 mod remove;
 mod resize;
+mod run_dir;
 mod sessions;
 mod status;
-mod target;
-mod users;
+mod unsaved_exits;
+mod user_namespace;
 
-use connection::Connection;
-pub use remove::purge_instance;
+use connection::ShimConnection;
+pub use remove::purge_node;
 
-/// What a shim is started as: this program again, with these arguments before its own.
+/// How to start a shim: an executable, and arguments that precede the shim's own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShimProgram {
     pub program: PathBuf,
@@ -49,168 +57,213 @@ pub struct ShimProgram {
 }
 
 impl ShimProgram {
-    /// `kactor shim …`.
-    pub fn this_program() -> Self {
+    /// Returns `kactor shim …`, using the running executable.
+    pub fn current_exe() -> Self {
         Self { program: PathBuf::from("/proc/self/exe"), args: vec!["shim".to_owned()] }
     }
 }
 
 pub struct EmbeddedConfig {
-    /// In the name of everything that is made outside of the two folders.
-    pub instance: String,
-    /// On disk: pods' records and what their containers write.
+    /// Identifies this node on a host that runs several. It is part of the name of everything that is created outside
+    /// `state_dir` and `run_dir`.
+    pub node_id: String,
+    /// Persistent directory for pod records and the containers' writable layers.
     pub state_dir: PathBuf,
-    /// On tmpfs, short: sockets and namespaces.
+    /// Directory on tmpfs for sockets and namespaces. Keep the path short.
     pub run_dir: PathBuf,
     pub images: Arc<ImageStore>,
     pub shim: ShimProgram,
 }
 
-/// How long a shim may take to come up, and to answer.
+/// The first Linux version with `mount_setattr`, which every container mount needs.
+pub const LINUX_MIN: (u32, u32) = (5, 12);
+
+/// How many times to poll for a starting shim, at `SHIM_POLL_INTERVAL`.
 const SHIM_START_TRIES: u32 = 1000;
-const SHIM_START_PAUSE: Duration = Duration::from_millis(10);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const SHIM_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Before a shim that hung up on its watcher is watched again.
-const WATCH_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before reconnecting to a shim that closed the watch connection.
+const REWATCH_DELAY: Duration = Duration::from_secs(1);
+/// The content that a failed pull downloaded is kept for at least this long and at most twice as long. Pods retry
+/// within five minutes.
+const FAILED_PULL_RETENTION: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Clone)]
 pub struct EmbeddedDriver {
-    inner: Arc<Inner>,
+    inner: Arc<EmbeddedDriverInner>,
 }
 
-struct Inner {
-    instance: String,
-    layout: Layout,
+struct EmbeddedDriverInner {
+    node_id: String,
+    layout: NodeLayout,
     images: Arc<ImageStore>,
     hierarchy: Hierarchy,
     shim: ShimProgram,
-    sealed: SealedProgram,
-    /// Capabilities that we may hand out.
-    bounding: BTreeSet<String>,
+    shim_executable: SealedExecutable,
+    /// The capabilities that this process can grant.
+    bounding_set: BTreeSet<String>,
     env: Env,
-    events: EventFeed,
-    /// Containers of one pod begin at one time and may want the same volume.
-    mounting_image: Mutex<()>,
-    /// Held while a pod is given users that no other has.
-    sharing_users: Mutex<()>,
+    events: DriverEventPublisher,
+    /// Serializes image volume mounts, since containers of one pod start concurrently and may share a volume.
+    image_mount_lock: Mutex<()>,
+    /// Held while a user namespace ID range is allocated to a pod.
+    id_range_lock: Mutex<()>,
+    unsaved_exits: unsaved_exits::UnsavedExits,
 }
 
 impl EmbeddedDriver {
-    /// Needs root and mounted cgroups; says in one sentence what is missing. Listens to the shims that are there.
+    /// Starts the driver and watches the existing shims. Fails with an explanation if root, a recent kernel or cgroups
+    /// are missing.
     pub fn start(config: EmbeddedConfig, env: Env) -> Result<Self, DriverError> {
         // SAFETY: geteuid has no preconditions.
         if unsafe { libc::geteuid() } != 0 {
-            let why =
-                "the embedded driver needs root: start kactor as root, or with --runtime hollow";
-            return Err(DriverError::Runtime { doing: "starting".to_owned(), why: why.to_owned() });
+            let reason =
+                "the embedded runtime needs root: start kactor as root, or with --runtime hollow";
+            return Err(DriverError::Runtime {
+                operation: "starting the embedded runtime".to_owned(),
+                reason: reason.to_owned(),
+            });
         }
-        let io = |doing: &str, it| DriverError::io(doing.to_owned(), it);
-        let hierarchy = Hierarchy::detect().map_err(|it| io("looking for cgroups", it))?;
+        if features::kernel_version() < LINUX_MIN {
+            let (major, minor) = LINUX_MIN;
+            let reason = format!(
+                "the embedded runtime needs Linux {major}.{minor} or later; boot a newer kernel, or use --runtime cri or docker"
+            );
+            return Err(DriverError::Runtime {
+                operation: "starting the embedded runtime".to_owned(),
+                reason,
+            });
+        }
+        let io_error = |context: &str, it| DriverError::io(context.to_owned(), it);
+        let hierarchy = Hierarchy::detect().map_err(|it| io_error("detecting cgroups", it))?;
         let hierarchy = hierarchy.ok_or_else(|| DriverError::Runtime {
-            doing: "starting".to_owned(),
-            why: "no cgroups are mounted at /sys/fs/cgroup: mount cgroup2 there".to_owned(),
+            operation: "starting the embedded runtime".to_owned(),
+            reason: "no cgroups are mounted at /sys/fs/cgroup: mount cgroup2 there".to_owned(),
         })?;
-        let layout = Layout { state: config.state_dir, run: config.run_dir };
-        for dir in [layout.pods(), layout.run.join("pods")] {
+        let layout = NodeLayout { state_dir: config.state_dir, run_dir: config.run_dir };
+        for dir in [layout.pods(), layout.run_dir.join("pods")] {
             std::fs::create_dir_all(&dir)
-                .map_err(|it| io(&format!("making {}", dir.display()), it))?;
+                .map_err(|it| io_error(&format!("creating {}", dir.display()), it))?;
         }
-        let sealed = SealedProgram::copy(&config.shim.program)
-            .map_err(|it| io("copying the shim's program", it))?;
-        let bounding = kactor_drivers::capabilities::bounding()
-            .map_err(|it| io("reading our capabilities", it))?;
+        let shim_executable = SealedExecutable::open(&config.shim.program)
+            .map_err(|it| io_error("opening the shim binary", it))?;
+        let bounding_set = kactor_drivers::capabilities::bounding_set()
+            .map_err(|it| io_error("reading the capability bounding set", it))?;
         let driver = Self {
-            inner: Arc::new(Inner {
-                instance: config.instance,
+            inner: Arc::new(EmbeddedDriverInner {
+                node_id: config.node_id,
                 layout,
                 images: config.images,
                 hierarchy,
                 shim: config.shim,
-                sealed,
-                bounding,
+                shim_executable,
+                bounding_set,
                 env,
-                events: EventFeed::default(),
-                mounting_image: Mutex::default(),
-                sharing_users: Mutex::default(),
+                events: DriverEventPublisher::default(),
+                image_mount_lock: Mutex::default(),
+                id_range_lock: Mutex::default(),
+                unsaved_exits: Default::default(),
             }),
         };
         for status in driver.inner.list()? {
+            // Earlier versions did not restrict this directory. It does not exist after a reboot.
+            let pod = driver.inner.layout.pod(&status.spec.id);
+            if pod.run_dir.exists()
+                && let Err(error) = run_dir::restrict(&pod)
+            {
+                tracing::warn!(error = %ErrorChain(&error), "failed to restrict a pod's run directory; other users of this host can access it");
+            }
             if status.state == SandboxState::Ready {
                 driver.watch(status.spec.id);
             }
         }
+        let weak = Arc::downgrade(&driver.inner);
+        let env = driver.inner.env.clone();
+        driver.inner.env.spawn(Executor::Node, async move {
+            loop {
+                env.sleep(FAILED_PULL_RETENTION).await;
+                let Some(inner) = weak.upgrade() else { return };
+                if inner.images.expire_failed_pulls() {
+                    Self { inner }.prune_images().await;
+                }
+            }
+        });
         Ok(driver)
     }
 
-    /// Tells of a pod's exits until its shim is gone.
+    /// Spawns a task that publishes a pod's container exits until its shim is gone.
     fn watch(&self, id: SandboxId) {
         let inner = self.inner.clone();
-        self.inner.env.clone().spawn(Lane::Node, async move { inner.watch(id).await });
+        self.inner.env.clone().spawn(Executor::Node, async move { inner.watch(id).await });
     }
 
-    /// Runs `work` where it may block.
+    /// Runs `work` on the blocking executor.
     async fn blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Inner) -> Result<T, DriverError> + Send + 'static,
+        work: impl FnOnce(&EmbeddedDriverInner) -> Result<T, DriverError> + Send + 'static,
     ) -> Result<T, DriverError> {
         let inner = self.inner.clone();
-        let done = self.inner.env.blocking(async move { work(&inner) }).await;
-        done.unwrap_or_else(|| {
-            let why = "the lane for blocking work has stopped".to_owned();
-            Err(DriverError::Runtime { doing: "working".to_owned(), why })
+        let result = self.inner.env.blocking(async move { work(&inner) }).await;
+        result.unwrap_or_else(|| {
+            let reason = "the blocking executor has stopped".to_owned();
+            Err(DriverError::Runtime {
+                operation: "running a container runtime operation".to_owned(),
+                reason,
+            })
         })
     }
 
     async fn start_shim(&self, id: &SandboxId) -> Result<(), DriverError> {
         let pod = self.inner.layout.pod(id);
         let mut args = self.inner.shim.args.clone();
-        args.extend(["--pod".to_owned(), pod.state.display().to_string()]);
-        let program = self.inner.sealed.path();
+        args.extend(["--pod".to_owned(), pod.state_dir.display().to_string()]);
         self.blocking(move |inner| {
+            let program = inner.shim_executable.path();
+            let program = program.map_err(|it| DriverError::io("copying the shim binary", it))?;
             let command = Command { program, args, env: Vec::new(), dir: None };
             let started = inner.env.processes.spawn_detached(&command);
             started.map_err(|it| DriverError::io("starting the pod's shim", it)).map(|_| ())
         })
         .await?;
         for _ in 0..SHIM_START_TRIES {
-            if let Ok(mut connection) = Connection::open(&pod, id) {
-                return match connection.ask(&Request::Hello, &self.inner.env).await? {
-                    Reply::Hello { .. } => Ok(()),
-                    other => Err(connection.unexpected(&other)),
+            if let Ok(mut connection) = ShimConnection::open(&pod, id) {
+                return match connection.call(&ShimRequest::Hello, &self.inner.env).await? {
+                    ShimReply::Hello { .. } => Ok(()),
+                    other => Err(connection.unexpected_reply_error(&other)),
                 };
             }
-            if let Ok(why) = std::fs::read_to_string(pod.shim_error()) {
+            if let Ok(reason) = std::fs::read_to_string(pod.shim_error()) {
                 return Err(DriverError::Runtime {
-                    doing: "starting the pod's shim".to_owned(),
-                    why,
+                    operation: "starting the pod's shim".to_owned(),
+                    reason,
                 });
             }
-            self.inner.env.sleep(SHIM_START_PAUSE).await;
+            self.inner.env.sleep(SHIM_POLL_INTERVAL).await;
         }
-        let limit_ms = (SHIM_START_PAUSE * SHIM_START_TRIES).as_millis() as u64;
-        Err(DriverError::Timeout { doing: "starting the pod's shim".to_owned(), limit_ms })
+        let limit_ms = (SHIM_POLL_INTERVAL * SHIM_START_TRIES).as_millis() as u64;
+        Err(DriverError::Timeout { operation: "starting the pod's shim".to_owned(), limit_ms })
     }
 
-    fn connect(&self, id: &SandboxId) -> Result<Connection, DriverError> {
-        Connection::open(&self.inner.layout.pod(id), id)
+    fn connect(&self, id: &SandboxId) -> Result<ShimConnection, DriverError> {
+        ShimConnection::open(&self.inner.layout.pod(id), id)
     }
 
-    /// One request that is answered with `Done`.
-    async fn ask(&self, id: &ContainerId, request: Request) -> Result<(), DriverError> {
+    /// Sends a request that expects the reply `Done`.
+    async fn call(&self, id: &ContainerId, request: ShimRequest) -> Result<(), DriverError> {
         let mut connection = self.connect(&id.sandbox)?;
-        match connection.ask(&request, &self.inner.env).await? {
-            Reply::Done => Ok(()),
-            Reply::Refused { kind, why } => Err(refused(id, kind, why)),
-            other => Err(connection.unexpected(&other)),
+        match connection.call(&request, &self.inner.env).await? {
+            ShimReply::Done => Ok(()),
+            ShimReply::Rejected { kind, reason } => Err(shim_error(id, kind, reason)),
+            other => Err(connection.unexpected_reply_error(&other)),
         }
     }
 
-    /// `true` if the container has ended within the time.
-    async fn wait(&self, id: &ContainerId, at_most: Duration) -> Result<bool, DriverError> {
+    /// Waits for the container to exit. Returns `false` on timeout.
+    async fn wait(&self, id: &ContainerId, timeout: Duration) -> Result<bool, DriverError> {
         let mut connection = self.connect(&id.sandbox)?;
-        connection.send(&Request::Wait { container: container_dir_name(id) }).await?;
-        let mut sleep = self.inner.env.sleep(at_most).fuse();
+        connection.send(&ShimRequest::Wait { container: container_dir_name(id) }).await?;
+        let mut sleep = self.inner.env.sleep(timeout).fuse();
         let reply = {
             let mut reply = std::pin::pin!(connection.receive().fuse());
             futures::select_biased! {
@@ -219,24 +272,28 @@ impl EmbeddedDriver {
             }
         };
         match reply {
-            Reply::Exited { .. } => Ok(true),
-            Reply::Refused { kind, why } => Err(refused(id, kind, why)),
-            other => Err(connection.unexpected(&other)),
+            ShimReply::Exited { exit, .. } => {
+                let layout = self.inner.layout.pod(&id.sandbox).container(id);
+                self.inner.unsaved_exits.record_if_unsaved(id, &layout, exit);
+                Ok(true)
+            }
+            ShimReply::Rejected { kind, reason } => Err(shim_error(id, kind, reason)),
+            other => Err(connection.unexpected_reply_error(&other)),
         }
     }
 
-    /// Takes away what lost its name to a newer image and has no container, and what a failed pull left.
+    /// Removes untagged images that no container uses, and the leftovers of failed pulls.
     async fn prune_images(&self) {
         let pruned = self.blocking(|inner| {
-            // Who uses it cannot be known: then somebody does.
-            let count = |id: &str| match inner.image_users() {
-                Ok(users) => users.iter().filter(|it| *it == id).count(),
+            // If the containers that use the image cannot be listed, assume that the image is in use.
+            let count_containers = |id: &str| match inner.used_image_ids() {
+                Ok(used_image_ids) => used_image_ids.iter().filter(|it| *it == id).count(),
                 Err(_) => 1,
             };
-            inner.images.prune(&count).map_err(|it| driver_error("unused images", it))
+            inner.images.prune(&count_containers).map_err(|it| driver_error("unused images", it))
         });
         if let Err(error) = pruned.await {
-            tracing::warn!(%error, "unused images could not be removed; tried again after the next pull");
+            tracing::warn!(error = %ErrorChain(&error), "failed to remove unused images; will retry after the next pull");
         }
     }
 
@@ -246,90 +303,116 @@ impl EmbeddedDriver {
     }
 }
 
-/// The first Linux whose overlays lie on idmapped mounts.
-const LINUX_OWN_USERS: (u32, u32) = (5, 19);
+/// The first Linux version that supports overlayfs on idmapped mounts.
+const LINUX_USER_NAMESPACES: (u32, u32) = (5, 19);
 
-fn features_here() -> Features {
-    let linux = features::linux();
+fn host_features() -> Features {
+    let linux = features::kernel_version();
     Features {
         recursive_read_only: linux >= LINUX_RECURSIVE_READ_ONLY,
-        own_users: linux >= LINUX_OWN_USERS,
+        user_namespaces: linux >= LINUX_USER_NAMESPACES,
         strict_groups: true,
     }
 }
 
-fn refused(id: &ContainerId, kind: RefusedKind, why: String) -> DriverError {
-    let what = id.to_string();
+fn shim_error(id: &ContainerId, kind: ShimErrorKind, reason: String) -> DriverError {
+    let container = id.to_string();
     match kind {
-        RefusedKind::NoContainer => DriverError::NoContainer(id.clone()),
-        RefusedKind::NotRunning => {
-            DriverError::WrongState { what, state: "ended", wanted: "running" }
+        ShimErrorKind::NoContainer => DriverError::ContainerNotFound(id.clone()),
+        ShimErrorKind::NotRunning => {
+            DriverError::WrongState { what: container, state: "exited", wanted: "running" }
         }
-        RefusedKind::AlreadyStarted => {
-            DriverError::WrongState { what, state: "started already", wanted: "created" }
+        ShimErrorKind::AlreadyStarted => {
+            DriverError::WrongState { what: container, state: "already started", wanted: "created" }
         }
-        RefusedKind::Start => DriverError::Start { what, why },
-        RefusedKind::Unsupported | RefusedKind::Failed | RefusedKind::Other => {
-            DriverError::Runtime { doing: what, why }
+        ShimErrorKind::StartFailed => DriverError::Start { what: container, reason },
+        ShimErrorKind::Unsupported | ShimErrorKind::Failed | ShimErrorKind::Other => {
+            DriverError::Runtime { operation: container, reason }
         }
     }
 }
 
-impl Inner {
+impl EmbeddedDriverInner {
     async fn watch(&self, id: SandboxId) {
         loop {
             self.watch_once(&id).await;
-            self.env.sleep(SHIM_START_PAUSE).await; // One that ends closes its socket before its lock.
-            // A shim that lives on has hung up on us: exits must go on being told.
-            if !status::is_alive(&self.layout.pod(&id)) {
+            self.env.sleep(SHIM_POLL_INTERVAL).await; // An exiting shim closes its socket before it releases its lock.
+            // If the shim is still alive, it closed the connection. Reconnect so that exits keep being reported.
+            if !status::is_shim_alive(&self.layout.pod(&id)) {
                 break;
             }
             self.events.publish(DriverEvent::Resync);
-            self.env.sleep(WATCH_AGAIN).await;
+            self.env.sleep(REWATCH_DELAY).await;
         }
-        // A removed pod is no lost one.
+        // Do not report `SandboxLost` for a pod that was removed.
         if self.layout.pod(&id).sandbox_json().exists() {
             self.events.publish(DriverEvent::SandboxLost(id));
         }
     }
 
     async fn watch_once(&self, id: &SandboxId) {
-        if let Ok(mut connection) = Connection::open(&self.layout.pod(id), id)
-            && connection.send(&Request::Watch).await.is_ok()
+        if let Ok(mut connection) = ShimConnection::open(&self.layout.pod(id), id)
+            && self.request_exits(id, &mut connection).await.is_ok()
         {
             while let Ok(reply) = connection.receive().await {
-                if let Reply::Exited { container, .. } = reply
+                if let ShimReply::Exited { container, exit } = reply
                     && let Some((name, attempt)) = container.rsplit_once('.')
                     && let Ok(attempt) = attempt.parse()
                 {
                     let (sandbox, name) = (id.clone(), name.to_owned());
                     let id = ContainerId { sandbox, name, attempt };
+                    let layout = self.layout.pod(&id.sandbox).container(&id);
+                    self.unsaved_exits.record_if_unsaved(&id, &layout, exit);
                     self.events.publish(DriverEvent::ContainerExited(id));
                 }
             }
         }
     }
 
+    /// Subscribes to future exits, and requests past exits that are missing from the records. The shim replies to
+    /// `Wait` immediately if the container has already exited.
+    async fn request_exits(
+        &self,
+        id: &SandboxId,
+        shim: &mut ShimConnection,
+    ) -> Result<(), DriverError> {
+        let containers =
+            self.sandbox(id).ok().flatten().map(|it| it.containers).unwrap_or_default();
+        let not_exited =
+            containers.iter().filter(|it| !matches!(it.state, ContainerState::Exited { .. }));
+        // On a connection, each `Wait` or `Watch` replaces the previous subscription. An exit between these requests is
+        // not reported, just as when no client is connected. If the shim also failed to write the exit record, the exit
+        // is discovered when the container is stopped.
+        for container in not_exited {
+            shim.send(&ShimRequest::Wait { container: container_dir_name(container.id()) }).await?;
+        }
+        shim.send(&ShimRequest::Watch).await
+    }
+
     fn cgroup(&self, sandbox: &SandboxSpec) -> String {
-        pod_path(&self.instance, sandbox.qos, &sandbox.id)
+        pod_path(&self.node_id, sandbox.qos, &sandbox.id)
     }
 }
 
 #[async_trait]
 impl Driver for EmbeddedDriver {
     fn name(&self) -> &'static str {
-        DRIVER
+        RUNTIME_NAME
     }
 
     fn version(&self) -> String {
-        format!("{DRIVER}://{}", env!("CARGO_PKG_VERSION"))
+        format!("{RUNTIME_NAME}://{}", env!("CARGO_PKG_VERSION"))
     }
 
     async fn features(&self) -> Result<Option<Features>, DriverError> {
-        Ok(Some(features_here()))
+        Ok(Some(host_features()))
     }
 
-    fn events(&self) -> Events {
+    fn enforces_apparmor(&self) -> bool {
+        kactor_drivers::features::has_apparmor()
+    }
+
+    fn events(&self) -> DriverEventReceiver {
         self.inner.events.subscribe()
     }
 
@@ -346,27 +429,27 @@ impl Driver for EmbeddedDriver {
     }
 
     async fn pull_image(&self, reference: &str, auth: &RegistryAuth) -> Result<Image, DriverError> {
-        let failed = |it| driver_error(reference, it);
-        let parsed: Reference = reference.parse().map_err(failed)?;
-        let hold = self.blocking(|inner| Ok(inner.images.hold())).await?;
-        let mut n_pauses = 0;
+        let pull_error = |it| driver_error(reference, it);
+        let parsed: ImageReference = reference.parse().map_err(pull_error)?;
+        let gc_guard = self.blocking(|inner| Ok(inner.images.block_gc())).await?;
+        let mut n_retries = 0;
         let pulled = loop {
             let pulled = registry::pull(&self.inner.images, &parsed, auth).await;
-            let Some(pause) = pulled.as_ref().err().and_then(|it| it.pause(n_pauses)) else {
+            let Some(delay) = pulled.as_ref().err().and_then(|it| it.retry_delay(n_retries)) else {
                 break pulled;
             };
-            n_pauses += 1;
-            self.inner.env.sleep(pause).await; // What came so far is held.
+            n_retries += 1;
+            self.inner.env.sleep(delay).await; // The GC guard protects what was downloaded so far.
         };
-        drop(hold);
+        drop(gc_guard);
         self.prune_images().await;
-        pulled.map_err(failed)
+        pulled.map_err(pull_error)
     }
 
     async fn import_images(&self, tarball: &Path) -> Result<Vec<Image>, DriverError> {
         let tarball = tarball.to_owned();
         let imported = self.blocking(move |inner| {
-            let _hold = inner.images.hold();
+            let _gc_guard = inner.images.block_gc();
             let imported = archive::import(&inner.images, &tarball);
             imported.map_err(|it| driver_error(&tarball.display().to_string(), it))
         });
@@ -376,27 +459,28 @@ impl Driver for EmbeddedDriver {
     }
 
     async fn images(&self) -> Result<Vec<Image>, DriverError> {
-        self.blocking(|inner| inner.images.images().map_err(|it| driver_error("all", it))).await
+        self.blocking(|inner| inner.images.images().map_err(|it| driver_error("all images", it)))
+            .await
     }
 
     async fn remove_image(&self, reference: &str) -> Result<(), DriverError> {
         let reference = reference.to_owned();
         self.blocking(move |inner| {
-            let users = inner.image_users()?;
-            let count = |id: &str| users.iter().filter(|it| *it == id).count();
-            let removed = inner.images.remove(&reference, &count);
+            let used_image_ids = inner.used_image_ids()?;
+            let count_containers = |id: &str| used_image_ids.iter().filter(|it| *it == id).count();
+            let removed = inner.images.remove(&reference, &count_containers);
             removed.map_err(|it| driver_error(&reference, it))
         })
         .await
     }
 
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, DriverError> {
-        checks::names(&spec.id, None)?;
+        validation::validate_ids(&spec.id, None)?;
         let id = spec.id.clone();
         let spec = spec.clone();
         self.blocking(move |inner| inner.prepare_sandbox(&spec)).await?;
         if let Err(error) = self.start_shim(&id).await {
-            // The first error is the one to tell; what is left is found by the next `list`.
+            // Report the first error. The next `list` finds any leftovers.
             let _ = self.remove_sandbox(&id).await;
             return Err(error);
         }
@@ -405,7 +489,7 @@ impl Driver for EmbeddedDriver {
     }
 
     async fn remove_sandbox(&self, id: &SandboxId) -> Result<(), DriverError> {
-        checks::names(id, None)?;
+        validation::validate_ids(id, None)?;
         let id = id.clone();
         self.blocking(move |inner| inner.remove_sandbox(&id)).await
     }
@@ -415,16 +499,16 @@ impl Driver for EmbeddedDriver {
     }
 
     async fn sandbox(&self, id: &SandboxId) -> Result<SandboxStatus, DriverError> {
-        checks::names(id, None)?;
+        validation::validate_ids(id, None)?;
         let id = id.clone();
         self.blocking(move |inner| {
-            inner.sandbox(&id)?.ok_or_else(|| DriverError::NoSandbox(id.clone()))
+            inner.sandbox(&id)?.ok_or_else(|| DriverError::SandboxNotFound(id.clone()))
         })
         .await
     }
 
     async fn resize_sandbox(&self, id: &SandboxId, limits: &Resources) -> Result<(), DriverError> {
-        checks::names(id, None)?;
+        validation::validate_ids(id, None)?;
         let (id, limits) = (id.clone(), limits.clone());
         self.blocking(move |inner| inner.resize_sandbox(&id, &limits)).await
     }
@@ -435,69 +519,74 @@ impl Driver for EmbeddedDriver {
         volume: &str,
         reference: &str,
     ) -> Result<PathBuf, DriverError> {
-        checks::names(id, None)?;
+        validation::validate_ids(id, None)?;
         let (id, volume, reference) = (id.clone(), volume.to_owned(), reference.to_owned());
         self.blocking(move |inner| inner.mount_image(&id, &volume, &reference)).await
     }
 
     async fn create_container(&self, spec: &ContainerSpec) -> Result<(), DriverError> {
-        checks::names(&spec.id.sandbox, Some(&spec.id))?;
+        validation::validate_ids(&spec.id.sandbox, Some(&spec.id))?;
         let spec = spec.clone();
-        self.blocking(move |inner| inner.prepare_container(&spec)).await
+        let apparmor = apparmor::prepare(&spec, &self.inner.env).await?;
+        self.blocking(move |inner| inner.prepare_container(&spec, apparmor)).await
     }
 
     async fn start_container(&self, id: &ContainerId) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         match self.state(id).await? {
-            None => return Err(DriverError::NoContainer(id.clone())),
+            None => return Err(DriverError::ContainerNotFound(id.clone())),
             Some(ContainerState::Created) => {}
             Some(ContainerState::Running { .. }) => {
-                return Err(refused(id, RefusedKind::AlreadyStarted, String::new()));
+                return Err(shim_error(id, ShimErrorKind::AlreadyStarted, String::new()));
             }
             Some(ContainerState::Exited { .. }) => {
-                return Err(refused(id, RefusedKind::NotRunning, String::new()));
+                return Err(shim_error(id, ShimErrorKind::NotRunning, String::new()));
             }
         }
-        self.ask(id, Request::Start { container: container_dir_name(id) }).await?;
+        self.call(id, ShimRequest::Start { container: container_dir_name(id) }).await?;
         self.inner.events.publish(DriverEvent::ContainerStarted(id.clone()));
         Ok(())
     }
 
     async fn stop_container(&self, id: &ContainerId, grace: Duration) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         if !matches!(self.state(id).await?, Some(ContainerState::Running { .. })) {
             return Ok(());
         }
         let container = container_dir_name(id);
         if !grace.is_zero() {
-            let wanted = id.clone();
-            let signal = self.blocking(move |inner| inner.stop_signal(&wanted)).await?;
-            let kill =
-                Request::Kill { container: container.clone(), signal, scope: KillScope::First };
-            self.ask(id, kill).await?;
+            let container_id = id.clone();
+            let signal = self.blocking(move |inner| inner.stop_signal(&container_id)).await?;
+            let kill = ShimRequest::Kill {
+                container: container.clone(),
+                signal,
+                scope: KillScope::InitProcess,
+            };
+            self.call(id, kill).await?;
             if self.wait(id, grace).await? {
                 return Ok(());
             }
         }
-        for scope in [KillScope::First, KillScope::All] {
+        for scope in [KillScope::InitProcess, KillScope::All] {
             let signal = libc::SIGKILL;
-            self.ask(id, Request::Kill { container: container.clone(), signal, scope }).await?;
+            self.call(id, ShimRequest::Kill { container: container.clone(), signal, scope })
+                .await?;
         }
         match self.wait(id, KILL_TIMEOUT).await? {
             true => Ok(()),
             false => Err(DriverError::Timeout {
-                doing: format!("killing {id}"),
+                operation: format!("killing {id}"),
                 limit_ms: KILL_TIMEOUT.as_millis() as u64,
             }),
         }
     }
 
     async fn remove_container(&self, id: &ContainerId) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         self.stop_container(id, Duration::ZERO).await?;
-        let forget = Request::Forget { container: container_dir_name(id) };
-        match self.ask(id, forget).await {
-            // No shim: there is nobody who would have to forget.
+        let forget = ShimRequest::Forget { container: container_dir_name(id) };
+        match self.call(id, forget).await {
+            // If the shim is not running, it has no container state to remove.
             Ok(()) | Err(DriverError::Unreachable { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -510,25 +599,29 @@ impl Driver for EmbeddedDriver {
         id: &ContainerId,
         limits: &Resources,
     ) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         let (id, limits) = (id.clone(), limits.clone());
-        self.blocking(move |inner| inner.resize(&id, &limits)).await
+        self.blocking(move |inner| inner.resize_container(&id, &limits)).await
     }
 
-    async fn confine_container(&self, id: &ContainerId, cpus: &CpuSet) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+    async fn set_container_cpuset(
+        &self,
+        id: &ContainerId,
+        cpus: &CpuSet,
+    ) -> Result<(), DriverError> {
+        validation::validate_ids(&id.sandbox, Some(id))?;
         let (id, cpus) = (id.clone(), cpus.clone());
-        self.blocking(move |inner| inner.confine(&id, &cpus)).await
+        self.blocking(move |inner| inner.set_cpuset(&id, &cpus)).await
     }
 
     async fn stats(&self, id: &ContainerId) -> Result<ContainerStats, DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         let id = id.clone();
         self.blocking(move |inner| {
             let status = inner.sandbox(&id.sandbox)?;
-            let status = status.ok_or_else(|| DriverError::NoSandbox(id.sandbox.clone()))?;
+            let status = status.ok_or_else(|| DriverError::SandboxNotFound(id.sandbox.clone()))?;
             if !status.containers.iter().any(|it| *it.id() == id) {
-                return Err(DriverError::NoContainer(id.clone()));
+                return Err(DriverError::ContainerNotFound(id.clone()));
             }
             let path = format!("{}/{}", inner.cgroup(&status.spec), container_dir_name(&id));
             Ok(inner.hierarchy.stats(&path))
@@ -536,38 +629,39 @@ impl Driver for EmbeddedDriver {
         .await
     }
 
-    async fn written_bytes(&self, id: &ContainerId) -> Result<u64, DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
-        let upper = self.inner.layout.pod(&id.sandbox).container(id).upper();
+    async fn writable_layer_bytes(&self, id: &ContainerId) -> Result<u64, DriverError> {
+        validation::validate_ids(&id.sandbox, Some(id))?;
+        let layout = self.inner.layout.pod(&id.sandbox).container(id);
         self.blocking(move |_| {
-            let used = usage::used_bytes(&upper);
-            used.map_err(|it| DriverError::io(format!("measuring {}", upper.display()), it))
+            let dirs = [layout.upper(), layout.declared_volumes()];
+            let used: std::io::Result<u64> = dirs.iter().map(|it| usage::used_bytes(it)).sum();
+            used.map_err(|it| DriverError::io(format!("measuring {}", layout.dir.display()), it))
         })
         .await
     }
 
     async fn rotate_log(&self, id: &ContainerId) -> Result<(), DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
-        self.ask(id, Request::RotateLog { container: container_dir_name(id) }).await
+        validation::validate_ids(&id.sandbox, Some(id))?;
+        self.call(id, ShimRequest::RotateLog { container: container_dir_name(id) }).await
     }
 
     async fn exec(&self, id: &ContainerId, spec: &ExecSpec) -> Result<ExecSession, DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         if spec.command.is_empty() {
-            let why = "it names no program".to_owned();
-            return Err(DriverError::Invalid { field: "command", why });
+            let reason = "must not be empty".to_owned();
+            return Err(DriverError::Invalid { field: "command", reason });
         }
         let size = spec.size.unwrap_or(kactor_drivers::WindowSize { columns: 0, rows: 0 });
-        let request = Request::Exec {
+        let request = ShimRequest::Exec {
             container: container_dir_name(id),
             args: spec.command.clone(),
             stdin: spec.stdin != Stdin::Closed,
             terminal: spec.terminal == Terminal::Tty,
             columns: size.columns,
             rows: size.rows,
-            dies_with_client: spec.when_dropped == WhenDropped::Killed,
+            kill_on_disconnect: spec.on_drop == OnDrop::Kill,
         };
-        self.session(id, request, spec.stdin).await
+        self.open_session(id, request, spec.stdin).await
     }
 
     async fn attach(
@@ -575,16 +669,16 @@ impl Driver for EmbeddedDriver {
         id: &ContainerId,
         spec: &AttachSpec,
     ) -> Result<ExecSession, DriverError> {
-        checks::names(&id.sandbox, Some(id))?;
+        validation::validate_ids(&id.sandbox, Some(id))?;
         let stdin = spec.stdin != Stdin::Closed;
-        let request = Request::Attach { container: container_dir_name(id), stdin };
-        self.session(id, request, spec.stdin).await
+        let request = ShimRequest::Attach { container: container_dir_name(id), stdin };
+        self.open_session(id, request, spec.stdin).await
     }
 
     async fn purge(&self) -> Result<(), DriverError> {
         self.blocking(|inner| {
-            remove::purge(&inner.layout, &inner.hierarchy, &inner.instance)?;
-            inner.images.clear().map_err(|it| driver_error("all", it))
+            remove::purge(&inner.layout, &inner.hierarchy, &inner.node_id)?;
+            inner.images.clear().map_err(|it| driver_error("all images", it))
         })
         .await
     }

@@ -1,63 +1,66 @@
-//! Where everything of one instance lies: names of folders and files, nothing else.
+//! The directory and file names of the embedded runtime on one node.
 //!
-//! `state` survives a reboot and holds what must be known of a pod; `run` lies on tmpfs and holds sockets and mounts.
-//! Names come from Kubernetes and are checked before they become paths.
+//! `state_dir` survives a reboot and holds the pod records. `run_dir` is on tmpfs and holds sockets and mounts. Names
+//! come from Kubernetes and are validated before they become paths.
 
 use std::path::{Path, PathBuf};
 
 use kactor_drivers::{ContainerId, SandboxId};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Layout {
-    pub state: PathBuf,
-    pub run: PathBuf,
+pub struct NodeLayout {
+    pub state_dir: PathBuf,
+    pub run_dir: PathBuf,
 }
 
-impl Layout {
+impl NodeLayout {
     pub fn pods(&self) -> PathBuf {
-        self.state.join("pods")
+        self.state_dir.join("pods")
     }
 
     pub fn pod(&self, id: &SandboxId) -> PodLayout {
-        PodLayout { state: self.pods().join(&id.0), run: self.run.join("pods").join(&id.0) }
+        PodLayout {
+            state_dir: self.pods().join(&id.0),
+            run_dir: self.run_dir.join("pods").join(&id.0),
+        }
     }
 }
 
-/// One pod's folders.
+/// One pod's directories.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodLayout {
-    pub state: PathBuf,
-    pub run: PathBuf,
+    pub state_dir: PathBuf,
+    pub run_dir: PathBuf,
 }
 
 impl PodLayout {
-    /// The agent's own record of the sandbox.
+    /// The agent's record of the sandbox.
     pub fn sandbox_json(&self) -> PathBuf {
-        self.state.join("sandbox.json")
+        self.state_dir.join("sandbox.json")
     }
 
-    /// What the shim is told at its start.
+    /// The shim's startup configuration.
     pub fn shim_json(&self) -> PathBuf {
-        self.state.join("shim.json")
+        self.state_dir.join("shim.json")
     }
 
-    /// Held with flock for as long as the shim lives.
-    pub fn lock(&self) -> PathBuf {
-        self.state.join("shim.lock")
+    /// Locked with flock while the shim is running.
+    pub fn lock_file(&self) -> PathBuf {
+        self.state_dir.join("shim.lock")
     }
 
-    /// Why the shim gave up, if it did.
+    /// The shim's fatal error, if any.
     pub fn shim_error(&self) -> PathBuf {
-        self.state.join("shim.err")
+        self.state_dir.join("shim.err")
     }
 
     pub fn containers(&self) -> PathBuf {
-        self.state.join("containers")
+        self.state_dir.join("containers")
     }
 
-    /// Images that are volumes: a folder for each, as a container's is made.
+    /// Image volumes, each in a directory with the same layout as a container's.
     pub fn image_volumes(&self) -> PathBuf {
-        self.state.join("images")
+        self.state_dir.join("images")
     }
 
     pub fn container(&self, id: &ContainerId) -> ContainerLayout {
@@ -65,38 +68,39 @@ impl PodLayout {
     }
 
     pub fn socket(&self) -> PathBuf {
-        self.run.join("shim.sock")
+        self.run_dir.join("shim.sock")
     }
 
     pub fn namespace(&self, kind: &str) -> PathBuf {
-        self.run.join("ns").join(kind)
+        self.run_dir.join("ns").join(kind)
     }
 
     pub fn shm(&self) -> PathBuf {
-        self.run.join("shm")
+        self.run_dir.join("shm")
     }
 
-    /// What a container mounts, as users of the pod's own see it.
-    pub fn shown(&self, container: &str) -> PathBuf {
-        self.shown_all().join(container)
+    /// The idmapped mounts of a container in a user namespace.
+    pub fn idmapped_dir(&self, container: &str) -> PathBuf {
+        self.idmapped_root().join(container)
     }
 
-    pub fn shown_all(&self) -> PathBuf {
-        self.run.join("shown")
+    /// The parent of all `idmapped_dir`s. Its name, `shown`, is part of the on-disk layout.
+    pub fn idmapped_root(&self) -> PathBuf {
+        self.run_dir.join("shown")
     }
 
-    /// Empty folders, on which containers find their own cgroups.
-    pub fn cgroup_frame(&self) -> PathBuf {
-        self.run.join("cgroup")
+    /// Empty directories that serve as mount points for a container's cgroups.
+    pub fn cgroup_mount_points(&self) -> PathBuf {
+        self.run_dir.join("cgroup")
     }
 }
 
-/// `<name>.<attempt>`: a name has no dot.
+/// Returns `<name>.<attempt>`. Container names contain no dot.
 pub fn container_dir_name(id: &ContainerId) -> String {
     format!("{}.{}", id.name, id.attempt)
 }
 
-/// One container's folder.
+/// One container's directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerLayout {
     pub dir: PathBuf,
@@ -107,17 +111,17 @@ impl ContainerLayout {
         Self { dir }
     }
 
-    /// The agent's own record.
+    /// The agent's record of the container.
     pub fn container_json(&self) -> PathBuf {
         self.dir.join("container.json")
     }
 
-    /// What the shim is told of it.
+    /// The shim's launch configuration for the container.
     pub fn launch_json(&self) -> PathBuf {
         self.dir.join("launch.json")
     }
 
-    /// What the shim says of it.
+    /// The shim's record of the container's state.
     pub fn state_json(&self) -> PathBuf {
         self.dir.join("state.json")
     }
@@ -134,26 +138,41 @@ impl ContainerLayout {
         self.dir.join("rootfs")
     }
 
-    /// What the container wrote into its root, where that is an overlay.
+    /// The writable layer, if the root file system is an overlay.
     pub fn upper(&self) -> PathBuf {
         self.dir.join("upper")
     }
 
-    /// libcontainer's own folder.
-    pub fn runtime(&self) -> PathBuf {
+    /// The directory with one subdirectory for each `VOLUME` of the image.
+    pub fn declared_volumes(&self) -> PathBuf {
+        self.dir.join("volumes")
+    }
+
+    /// The bundle that the shim derives from `bundle` for libcontainer.
+    pub fn runtime_bundle(&self) -> PathBuf {
+        self.dir.join("runtime-bundle")
+    }
+
+    /// The mount hook's error, if any.
+    pub fn mount_error(&self) -> PathBuf {
+        self.dir.join("mount.err")
+    }
+
+    /// libcontainer's state directory.
+    pub fn libcontainer_state_dir(&self) -> PathBuf {
         self.dir.join("runtime")
     }
 }
 
-/// Reads a JSON file of ours; `None` if it is absent or, after a power loss, no JSON.
+/// Reads a JSON file. Returns `None` if it is missing or invalid, as after a power loss.
 pub fn read_json<T: for<'a> serde::Deserialize<'a>>(path: &Path) -> Option<T> {
     serde_json::from_slice(&std::fs::read(path).ok()?).ok()
 }
 
-/// Whole or not at all: written beside, then renamed over.
+/// Writes a JSON file atomically, by renaming a temporary file.
 pub fn write_json<T: serde::Serialize>(path: &Path, value: &T) -> std::io::Result<()> {
     let bytes = serde_json::to_vec(value).map_err(std::io::Error::other)?;
-    let beside = path.with_extension("partial");
-    std::fs::write(&beside, bytes)?;
-    std::fs::rename(beside, path)
+    let temp_path = path.with_extension("partial");
+    std::fs::write(&temp_path, bytes)?;
+    std::fs::rename(temp_path, path)
 }

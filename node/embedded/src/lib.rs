@@ -1,24 +1,27 @@
-//! The embedded driver: libcontainer under one shim per pod.
+//! The embedded container runtime: libcontainer, run by one shim per pod.
 //!
-//! Two programs in one crate. `EmbeddedDriver` lives in the node agent: it prepares files (root file systems,
-//! `config.json`, cgroups) and talks to shims. The shim (`shim_main`) is one single-threaded process per pod that
-//! runs the containers and writes down what became of them. All that they share is `protocol` (frozen at v1) and the
-//! folders of `layout`; so a pod outlives its agent, and a new agent finds it by looking.
+//! The crate has code for two processes. `EmbeddedDriver` runs in the node agent: it prepares root file systems,
+//! `config.json` and cgroups, and sends requests to the shims. The shim (`shim_main`) is a single-threaded process per
+//! pod that runs the containers and records their exit status. The two processes share only `protocol` (frozen at v1)
+//! and the directories in `layout`, so a pod keeps running when its agent stops, and a new agent discovers the pod on
+//! disk.
 
+mod apparmor;
 mod cdi;
 pub mod config_json;
 mod device_filter;
 pub mod driver;
 pub mod layout;
+mod named_netns;
 pub mod protocol;
 pub mod records;
-pub mod sealed;
+pub mod sealed_executable;
 pub mod seccomp;
 pub mod shim;
 pub mod user;
 
 pub(crate) use kactor_drivers::cgroups;
 
-pub use device_filter::try_device_program;
-pub use driver::{EmbeddedConfig, EmbeddedDriver, ShimProgram, purge_instance};
+pub use device_filter::check_device_filter_support;
+pub use driver::{EmbeddedConfig, EmbeddedDriver, LINUX_MIN, ShimProgram, purge_node};
 pub use shim::shim_main;

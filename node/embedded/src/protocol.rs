@@ -1,49 +1,52 @@
-//! What agent and shim say to each other: frozen at v1, because a shim outlives many agents.
+//! The protocol between the agent and the shim. It is frozen at v1, because a shim outlives many agents.
 //!
-//! A shim that was started by today's kactor is spoken to by every later one. So: fields are only ever added, with
-//! defaults; an unknown field is skipped; an unknown request is answered `Refused { kind: Unsupported }`, never with
-//! silence. A frame is a 4-byte big-endian length and that many bytes of JSON, at most `FRAME_BYTES_MAX`; file
-//! descriptors travel as SCM_RIGHTS with a frame's first byte. `tests` holds one golden example of each message.
+//! Every later kactor version must be able to communicate with a shim started by this one. So fields are only added,
+//! with defaults; unknown fields are ignored; and an unknown request gets the reply `Rejected { kind: Unsupported }`. A
+//! frame is a 4-byte big-endian length followed by at most `FRAME_BYTES_MAX` bytes of JSON. File descriptors are sent
+//! as SCM_RIGHTS with a frame's first byte. `tests` has a golden example of each message.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::seccomp::Step;
+use crate::seccomp::SockFilter;
 
 pub mod wire;
 
 pub const VERSION: u32 = 1;
-/// A command line may be long; nothing else comes near.
+/// Large enough for a long command line, which is by far the largest message.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
-/// stdin, stdout, stderr.
+/// A frame carries at most stdin, stdout and stderr.
 pub const DESCRIPTORS_MAX: usize = 3;
 
-/// `shim.json`: what a shim is started with.
+/// `shim.json`: the shim's startup configuration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct PodLaunch {
+pub struct ShimConfig {
     pub version: u32,
-    /// Where sockets and namespaces are pinned.
-    pub run: PathBuf,
+    /// The directory for sockets and pinned namespaces.
+    #[serde(rename = "run")]
+    pub run_dir: PathBuf,
     pub hostname: String,
-    pub network: Scope,
-    pub ipc: Scope,
+    pub network: NamespaceScope,
+    pub ipc: NamespaceScope,
     pub pid: PidScope,
     pub sysctls: BTreeMap<String, String>,
-    /// cgroup folders that the shim itself joins.
+    /// The cgroup directories that the shim itself joins.
     pub cgroups: Vec<PathBuf>,
-    /// Who the pod's root is on the host, if the pod has users of its own: as many as `USERS`.
+    /// With a user namespace, the host ID of the pod's root user. The range has `IDS_PER_POD` IDs. The JSON key
+    /// `first_user` is fixed by the protocol.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub first_user: Option<u32>,
+    #[serde(rename = "first_user")]
+    pub userns_host_id_base: Option<u32>,
 }
 
-/// As many as a pod has under a kubelet.
-pub const USERS: u32 = 1 << 16;
+/// The size of a pod's ID range, the same as in the kubelet.
+pub const IDS_PER_POD: u32 = 1 << 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Scope {
+pub enum NamespaceScope {
     Pod,
     Host,
 }
@@ -56,35 +59,40 @@ pub enum PidScope {
     Host,
 }
 
-/// `launch.json`: how the shim runs one container; the rest stands in `bundle/config.json`.
+/// `launch.json`: how the shim runs one container. The rest is in `bundle/config.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ContainerLaunch {
+pub struct ContainerLaunchConfig {
     pub version: u32,
     pub log_path: PathBuf,
     pub log_bytes_max: u64,
     pub log_files_max: u32,
     pub terminal: bool,
     pub stdin: StdinMode,
-    /// Its cgroup in every hierarchy: killed and removed with it.
+    /// The container's cgroup in each hierarchy. These are killed and removed with it.
     pub cgroups: Vec<PathBuf>,
-    /// Holds a line `oom_kill N`.
+    /// The file with the `oom_kill N` counter.
     pub oom_file: Option<PathBuf>,
-    /// Others live in its pid namespace: what it leaves behind must be killed.
-    pub kills_leftovers: bool,
+    /// Whether to kill the container's remaining processes when it exits, which is needed if it shares its PID
+    /// namespace. The JSON key `kills_leftovers` is fixed by the protocol.
+    #[serde(rename = "kills_leftovers")]
+    pub kill_all_on_exit: bool,
     pub seccomp: SeccompMode,
     pub oom_score_adj: Option<i32>,
-    /// What ends it when the shim is told to end, by a machine that shuts down; absent in launches of earlier versions.
-    #[serde(default = "terminate")]
+    /// The signal that stops the container when the shim is terminated at host shutdown. Missing in files from earlier
+    /// versions.
+    #[serde(default = "default_stop_signal")]
     pub stop_signal: i32,
-    /// With `SeccompMode::Given`.
+    /// The filter for `SeccompMode::Localhost`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub filter: Vec<Step>,
-    /// Its cgroup says which processors it has, and nothing else may.
+    #[serde(rename = "filter")]
+    pub seccomp_filter: Vec<SockFilter>,
+    /// Whether the container has a cpuset. If so, the shim resets its CPU affinity, so that only the cpuset restricts
+    /// the container's CPUs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_cpuset: bool,
 }
 
-fn terminate() -> i32 {
+fn default_stop_signal() -> i32 {
     libc::SIGTERM
 }
 
@@ -101,54 +109,57 @@ pub enum StdinMode {
 pub enum SeccompMode {
     Unconfined,
     Default,
-    /// By a profile of the host. A shim of an earlier kactor cannot read this, and so starts no container without it.
-    Given,
+    /// A `Localhost` profile, serialized under the name `given`. An older shim fails to parse it, so it cannot start
+    /// the container without the seccomp filter.
+    #[serde(rename = "given")]
+    Localhost,
 }
 
-/// `state.json`: what became of a container. Written by the shim alone.
+/// `state.json`: a container's state, written by the shim.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Record {
+pub struct ShimRecord {
     pub version: u32,
     pub started_ms: Option<u64>,
     pub pid: Option<u32>,
-    pub exit: Option<Exit>,
-    /// Why it could not be started.
-    pub failed: Option<String>,
+    pub exit: Option<ProcessExit>,
+    /// Why the container failed to start.
+    #[serde(rename = "failed")]
+    pub start_error: Option<String>,
     pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Exit {
+pub struct ProcessExit {
     pub finished_ms: u64,
-    /// 128 + signal when a signal ended it.
+    /// 128 + the signal number if a signal killed the process.
     pub code: i32,
     pub signal: Option<i32>,
     pub oom_killed: bool,
 }
 
-/// One request per connection; `Exec`, `Attach`, `Wait` and `Watch` are answered more than once. A container is
-/// named by its folder, `<name>.<attempt>`.
+/// A request to the shim, one per connection. `Exec`, `Attach`, `Wait` and `Watch` keep the connection open for later
+/// replies. A container is identified by its directory name, `<name>.<attempt>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
-pub enum Request {
-    /// Answer: `Hello`.
+pub enum ShimRequest {
+    /// Reply: `Hello`.
     Hello,
-    /// Answer: `Done` once the program runs, or `Refused` with the reason of the failure.
+    /// Reply: `Done` once the process is running, or `Rejected` with the cause.
     Start { container: String },
-    /// Answer: `Done`; an ended container is fine.
+    /// Reply: `Done`, even if the container has already exited.
     Kill {
         container: String,
         signal: i32,
         #[serde(default)]
         scope: KillScope,
     },
-    /// Answer: `Exited`, at once if it has ended.
+    /// Reply: `Exited`, immediately if the container has already exited.
     Wait { container: String },
-    /// Answers: `Exited` for each container from now on, until the connection ends.
+    /// Replies: `Exited` for each future container exit, until the connection closes.
     Watch,
-    /// Answers: `Streams` with the descriptors, then `Exited`.
+    /// Replies: `Streams` with the descriptors, then `Exited`.
     Exec {
         container: String,
         args: Vec<String>,
@@ -160,20 +171,20 @@ pub enum Request {
         columns: u16,
         #[serde(default)]
         rows: u16,
-        /// The process is killed when this connection ends before it does. Later than v1's first shims: those let
-        /// it go on.
+        /// Kill the process if this connection closes first. The earliest v1 shims ignore this field.
         #[serde(default, skip_serializing_if = "is_false")]
-        dies_with_client: bool,
+        #[serde(rename = "dies_with_client")]
+        kill_on_disconnect: bool,
     },
-    /// Answers: `Streams` with the descriptors, then `Exited` when the container ends.
+    /// Replies: `Streams` with the descriptors, then `Exited` when the container exits.
     Attach {
         container: String,
         #[serde(default)]
         stdin: bool,
     },
-    /// A fresh log file. Answer: `Done`.
+    /// Starts a new log file. Reply: `Done`.
     RotateLog { container: String },
-    /// Forgets an ended container. Answer: `Done`.
+    /// Drops the shim's state for an exited container. Reply: `Done`.
     Forget { container: String },
 }
 
@@ -185,19 +196,20 @@ fn is_false(it: &bool) -> bool {
 #[serde(rename_all = "snake_case")]
 pub enum KillScope {
     #[default]
-    First,
+    #[serde(rename = "first")]
+    InitProcess,
     All,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "snake_case")]
-pub enum Reply {
+pub enum ShimReply {
     Hello {
         version: u32,
         pid: u32,
     },
     Done,
-    /// The descriptors that come with it, in this order.
+    /// Which descriptors accompany this reply, in this order.
     Streams {
         stdin: bool,
         stdout: bool,
@@ -206,33 +218,36 @@ pub enum Reply {
     },
     Exited {
         container: String,
-        exit: Exit,
+        exit: ProcessExit,
     },
-    Refused {
-        kind: RefusedKind,
-        why: String,
+    #[serde(rename = "refused")]
+    Rejected {
+        kind: ShimErrorKind,
+        #[serde(rename = "why")]
+        reason: String,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum RefusedKind {
+pub enum ShimErrorKind {
     Unsupported,
     NoContainer,
     NotRunning,
     AlreadyStarted,
-    /// The program could not be executed.
-    Start,
+    /// The container's command could not be executed.
+    #[serde(rename = "start")]
+    StartFailed,
     Failed,
     #[serde(other)]
     Other,
 }
 
-impl Request {
-    pub fn decode(bytes: &[u8]) -> Result<Self, Reply> {
-        serde_json::from_slice(bytes).map_err(|error| Reply::Refused {
-            kind: RefusedKind::Unsupported,
-            why: format!("this shim speaks v{VERSION}: {error}"),
+impl ShimRequest {
+    pub fn decode(bytes: &[u8]) -> Result<Self, ShimReply> {
+        serde_json::from_slice(bytes).map_err(|error| ShimReply::Rejected {
+            kind: ShimErrorKind::Unsupported,
+            reason: format!("this shim supports only protocol v{VERSION}: {error}"),
         })
     }
 }

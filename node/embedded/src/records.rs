@@ -1,7 +1,7 @@
-//! What the agent writes down of each pod and container, so that a later agent, also a newer one, finds them.
+//! The agent's on-disk records of pods and containers, from which a restarted or upgraded agent finds them.
 //!
-//! A record names its format; one without is of format 1. `records/NAME.FORMAT.json` are bytes of each format that was ever
-//! written. What can't be read is an error, never "not there": its processes run.
+//! Each record has a format version, which defaults to 1. `records/NAME.FORMAT.json` has a sample of every format ever
+//! written. An unreadable record is an error and never treated as missing, because its processes may be running.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -11,29 +11,35 @@ use kactor_protocol::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The latest format of both records.
-pub const FORMAT: u32 = 1;
+/// The latest format version of both records.
+pub const FORMAT_VERSION: u32 = 1;
 
 /// `sandbox.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SandboxRecord {
-    #[serde(default = "first")]
+    #[serde(default = "default_format")]
     pub format: u32,
     pub spec: SandboxSpec,
     pub created: Timestamp,
 }
 
-/// `container.json`: written last, so a folder without it is the leftover of a crash.
+/// `container.json`. It is written last, so a directory without it is left over from a crash.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ContainerRecord {
-    #[serde(default = "first")]
+    #[serde(default = "default_format")]
     pub format: u32,
     pub spec: ContainerSpec,
-    /// Digest of the image's config, by which its users are counted.
+    /// The digest of the image's config, used to count the containers that use the image.
     pub image_id: String,
-    /// What the API shows; empty in records of earlier versions.
+    /// The `imageID` shown in the API. Empty in records from earlier versions.
     #[serde(default)]
-    pub public_image_id: String,
+    #[serde(rename = "public_image_id")]
+    pub reported_image_id: String,
+    /// The ID in `containerID`: 64 hex digits, which log collectors parse from file names. `None` in records of earlier
+    /// versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "public_id")]
+    pub reported_container_id: Option<String>,
     pub created: Timestamp,
     pub stop_signal: i32,
     #[serde(default)]
@@ -43,37 +49,38 @@ pub struct ContainerRecord {
     pub user: Option<ContainerUser>,
 }
 
-fn first() -> u32 {
+fn default_format() -> u32 {
     1
 }
 
-/// What of a record can be read in every format.
+/// The part of a record that is the same in every format.
 #[derive(Deserialize)]
-struct Head {
-    #[serde(default = "first")]
+struct RecordHeader {
+    #[serde(default = "default_format")]
     format: u32,
 }
 
-/// `None`: there is none, or a loss of power left no whole one.
+/// Reads a record. Returns `None` if it is missing or was torn by a power loss.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, DriverError> {
-    let doing = || format!("reading {}", path.display());
+    let context = || format!("reading {}", path.display());
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(DriverError::io(doing(), error)),
+        Err(error) => return Err(DriverError::io(context(), error)),
     };
-    let Ok(head) = serde_json::from_slice::<Head>(&bytes) else {
+    let Ok(header) = serde_json::from_slice::<RecordHeader>(&bytes) else {
         return Ok(None);
     };
-    let why = match serde_json::from_slice(&bytes) {
-        Ok(record) if head.format <= FORMAT => return Ok(Some(record)),
-        Err(error) if head.format <= FORMAT => error.to_string(),
+    let reason = match serde_json::from_slice(&bytes) {
+        Ok(record) if header.format <= FORMAT_VERSION => return Ok(Some(record)),
+        Err(error) if header.format <= FORMAT_VERSION => error.to_string(),
         _ => format!(
-            "it is of format {}, and this kactor reads those up to {FORMAT}: start the newer kactor again that wrote it",
-            head.format
+            "the record has format {}, but this kactor supports only up to {FORMAT_VERSION}; run the newer kactor \
+                 that wrote it",
+            header.format
         ),
     };
-    Err(DriverError::Runtime { doing: doing(), why })
+    Err(DriverError::Runtime { operation: context(), reason })
 }
 
 #[cfg(test)]
@@ -95,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_the_first_release_are_read_whole() {
+    fn reads_records_of_first_release() {
         let created = Timestamp(1_797_639_480_208);
         let sandbox =
             SandboxRecord { format: 1, spec: SandboxSpec::new("5f0c", "default", "web"), created };
@@ -115,7 +122,8 @@ mod tests {
             format: 1,
             spec,
             image_id: "sha256:ab".into(),
-            public_image_id: String::new(),
+            reported_image_id: String::new(),
+            reported_container_id: None,
             created,
             stop_signal: 15,
             warnings: Vec::new(),
@@ -125,16 +133,16 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_loss_of_power_leaves_counts_as_absent() {
+    fn only_torn_records_count_as_missing() {
         assert!(matches!(read::<SandboxRecord>(Path::new("/nonexistent/x")), Ok(None)));
         for torn in ["", &SANDBOX[..40], "\0\0\0\0"] {
             assert_eq!(read_text::<SandboxRecord>(torn).unwrap(), None, "{torn:?}");
         }
-        let later = SANDBOX.replacen('{', r#"{"format":2,"#, 1);
-        let refused = read_text::<SandboxRecord>(&later).unwrap_err().to_string();
-        assert!(refused.contains("record.json") && refused.contains("format 2"), "{refused}");
+        let newer = SANDBOX.replacen('{', r#"{"format":2,"#, 1);
+        let error = read_text::<SandboxRecord>(&newer).unwrap_err().to_string();
+        assert!(error.contains("record.json") && error.contains("format 2"), "{error}");
         let changed = SANDBOX.replace("\"hostname\"", "\"host\"");
-        let refused = read_text::<SandboxRecord>(&changed).unwrap_err().to_string();
-        assert!(refused.contains("hostname"), "{refused}");
+        let error = read_text::<SandboxRecord>(&changed).unwrap_err().to_string();
+        assert!(error.contains("hostname"), "{error}");
     }
 }

@@ -1,34 +1,34 @@
-//! Which system calls a container may make, as programs for the kernel's filter.
+//! Compiles seccomp profiles to BPF filters.
 //!
-//! libcontainer would need libseccomp for it, a C library. The programs are made here: `RuntimeDefault` by the shim, out
-//! of the capabilities that the process has; a `Localhost` profile by the agent, so that a mistake in it is told before
-//! anything starts.
+//! libcontainer would need the C library libseccomp, so the filters are generated here. The shim builds
+//! `RuntimeDefault` from the process's capabilities. The agent builds a `Localhost` profile, so that errors in it are
+//! reported before anything starts.
 
 use std::io;
 
-pub use program::Step;
+pub use program::SockFilter;
 
 mod calls;
 mod default_profile;
-mod local;
+mod localhost_profile;
 mod program;
 
 pub use default_profile::default_profile;
-pub use local::{ProfileError, read_profile};
+pub use localhost_profile::{SeccompProfileError, read_profile};
 
-/// For this process and all that it becomes. Needs no_new_privs or CAP_SYS_ADMIN.
-pub fn install(steps: &[Step]) -> io::Result<()> {
-    let mut filter: Vec<libc::sock_filter> = steps
+/// Installs a filter for this process and its descendants. Requires no_new_privs or CAP_SYS_ADMIN.
+pub fn install(instructions: &[SockFilter]) -> io::Result<()> {
+    let mut filter: Vec<libc::sock_filter> = instructions
         .iter()
         .map(|it| libc::sock_filter { code: it.0, jt: it.1, jf: it.2, k: it.3 })
         .collect();
     let len = u16::try_from(filter.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let program = libc::sock_fprog { len, filter: filter.as_mut_ptr() };
-    // SAFETY: `program` points to `len` live instructions; the kernel copies and checks them.
-    let done = unsafe {
+    // SAFETY: `program` points to `len` valid instructions, which the kernel copies and verifies.
+    let result = unsafe {
         libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const program)
     };
-    match done {
+    match result {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }

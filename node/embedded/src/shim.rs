@@ -1,13 +1,13 @@
-//! The shim: one single-threaded process per pod, the parent of its containers for as long as they live.
+//! The shim: a single-threaded process per pod that is the parent of the pod's containers.
 //!
-//! It holds what a crash of the agent must not take: the pipes of the containers' output, the right to reap them,
-//! the pod's namespaces. What becomes of a container goes to `state.json` before anybody is told. It has no tokio and
-//! allocates little, for each pod pays for one. It decides nothing: no restarts, no grace periods, no images.
-//! Losing the shim ends its containers (PDEATHSIG): nothing of a pod runs unwatched.
+//! It holds what must survive a crash of the agent: the containers' output pipes, the ability to reap them, and the
+//! pod's namespaces. A container's exit is written to `state.json` before it is reported. The shim has no tokio runtime
+//! and allocates little, because there is one per pod. It has no policy for restarts, grace periods or images. If the
+//! shim dies, its containers are killed (PDEATHSIG), so nothing in a pod runs unsupervised.
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "the shim is a process of its own: no Env reaches into it, and it must read the clock to log"
+    reason = "the shim is a separate process without an Env, and needs the clock for logs"
 )]
 
 use std::collections::BTreeMap;
@@ -17,39 +17,50 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::layout::{ContainerLayout, PodLayout, read_json};
-use crate::protocol::wire::{Inbox, frame, send};
-use crate::protocol::{Exit, PodLaunch, RefusedKind, Reply, Request, VERSION};
+use crate::protocol::wire::{FrameReader, frame, send};
+use crate::protocol::{ProcessExit, ShimConfig, ShimErrorKind, ShimReply, ShimRequest, VERSION};
 
 mod console;
 mod container;
-mod errors;
+mod error_capture;
 mod execute;
 mod log;
+mod mount_hook;
+mod mount_plan;
 mod namespaces;
 mod poll;
 mod requests;
+mod stdio;
 
-use container::Container;
-use poll::{PollSet, Ready};
+use container::ShimContainer;
+use poll::{PollEvent, PollSet};
 
-/// Connections at once; more are hung up on.
+/// Maximum number of concurrent connections. Further ones are closed.
 const CLIENTS_MAX: usize = 64;
+/// How long containers get after their stop signal at host shutdown. Without a limit, systemd waits 90 s for an init
+/// process that ignores the signal, and starts warning after 10 s.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(8);
+/// How often the shim wakes up while a record is unsaved or the host is shutting down.
+const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The hidden command `kactor shim --pod DIR`. Returns only when the pod is to end or could not begin.
+/// Runs the hidden command `kactor shim --pod DIR`. Returns only when the pod terminates or fails to start.
 pub fn shim_main(args: &[String]) -> ExitCode {
     let [flag, dir] = args else {
         eprintln!("usage: shim --pod DIR (kactor starts this itself)");
         return ExitCode::from(2);
     };
+    if flag == mount_plan::HOOK_FLAG {
+        return mount_hook::main(&ContainerLayout::new(PathBuf::from(dir)));
+    }
     if flag != "--pod" {
         eprintln!("usage: shim --pod DIR (kactor starts this itself)");
         return ExitCode::from(2);
     }
     let dir = PathBuf::from(dir);
-    match Shim::begin(&dir).and_then(Shim::run) {
+    match Shim::start(&dir).and_then(Shim::run) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = fs::write(dir.join("shim.err"), error.to_string());
@@ -58,7 +69,7 @@ pub fn shim_main(args: &[String]) -> ExitCode {
     }
 }
 
-/// Milliseconds since 1970, for records.
+/// Returns the Unix time in milliseconds.
 fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -66,126 +77,143 @@ fn now_ms() -> u64 {
 
 struct Shim {
     layout: PodLayout,
-    launch: PodLaunch,
+    config: ShimConfig,
     listener: UnixListener,
     signals: OwnedFd,
-    clients: BTreeMap<u64, Client>,
-    next_client: u64,
-    containers: BTreeMap<String, Container>,
-    /// Processes of exec, by pid.
-    execs: BTreeMap<i32, Exec>,
-    pause: Option<i32>,
+    clients: BTreeMap<u64, ShimClient>,
+    next_client_id: u64,
+    containers: BTreeMap<String, ShimContainer>,
+    /// Exec processes, by PID.
+    execs: BTreeMap<i32, ExecProcess>,
+    pause_pid: Option<i32>,
     n_consoles: u64,
-    /// The machine shuts down: containers are given the time that it leaves them.
-    is_ending: bool,
+    /// The host is shutting down, and containers have `SHUTDOWN_GRACE` to exit.
+    is_terminating: bool,
     /// Held for as long as this process lives.
     _lock: File,
 }
 
-/// A process that runs beside a container's first one.
-struct Exec {
-    /// Who is told of its end.
-    client: u64,
-    dies_with_client: bool,
+/// A process started in a container by exec.
+struct ExecProcess {
+    /// The client to notify when it exits.
+    client_id: u64,
+    kill_on_disconnect: bool,
 }
 
-/// One connection.
-struct Client {
+/// A client connection.
+struct ShimClient {
     stream: UnixStream,
-    inbox: Inbox,
-    waits: Waits,
+    reader: FrameReader,
+    subscription: ExitSubscription,
 }
 
-/// What a connection is told of later.
+/// Which container exits a client is notified of.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Waits {
+enum ExitSubscription {
     Nothing,
     Container(String),
     All,
 }
 
-fn context(doing: impl std::fmt::Display) -> impl FnOnce(io::Error) -> io::Error {
-    let doing = doing.to_string();
-    move |error| io::Error::new(error.kind(), format!("{doing}: {error}"))
+fn with_context(action: impl std::fmt::Display) -> impl FnOnce(io::Error) -> io::Error {
+    let action = action.to_string();
+    move |error| io::Error::new(error.kind(), format!("{action}: {error}"))
 }
 
 impl Shim {
-    fn begin(dir: &Path) -> io::Result<Self> {
-        end_on_panic();
-        errors::keep();
-        let lock = File::create(dir.join("shim.lock")).map_err(context("making the lock"))?;
-        take(&lock)?;
-        let launch: PodLaunch = read_json(&dir.join("shim.json"))
-            .ok_or_else(|| io::Error::other("shim.json is absent or malformed"))?;
+    fn start(dir: &Path) -> io::Result<Self> {
+        exit_on_panic();
+        error_capture::start_capture();
+        let lock =
+            File::create(dir.join("shim.lock")).map_err(with_context("creating the lock file"))?;
+        acquire_lock(&lock)?;
+        let launch: ShimConfig = read_json(&dir.join("shim.json"))
+            .ok_or_else(|| io::Error::other("shim.json is missing or malformed"))?;
         if launch.version != VERSION {
-            let why = format!("this shim speaks v{VERSION}, shim.json is v{}", launch.version);
-            return Err(io::Error::other(why));
+            let message = format!(
+                "shim.json has protocol version {}, but this shim supports only v{VERSION}",
+                launch.version
+            );
+            return Err(io::Error::other(message));
         }
-        // SAFETY: the calls take integers and a NUL-terminated name, and concern this process only.
+        // SAFETY: the calls take integers and a NUL-terminated name, and affect only this process.
         unsafe {
-            // Containers and the folders that are made for their mounts get runc's, not that of whoever started kactor.
+            // Use runc's umask for containers and their mount points, not the one inherited from kactor's parent
+            // process.
             libc::umask(0o022);
             libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0);
             libc::prctl(libc::PR_SET_NAME, c"kactor-shim".as_ptr(), 0, 0, 0);
         }
-        for group in &launch.cgroups {
-            let file = group.join("cgroup.procs");
-            fs::write(&file, "0").map_err(context(format_args!("joining {}", group.display())))?;
+        for cgroup in &launch.cgroups {
+            let file = cgroup.join("cgroup.procs");
+            fs::write(&file, "0")
+                .map_err(with_context(format_args!("joining {}", cgroup.display())))?;
         }
-        let layout = PodLayout { state: dir.to_owned(), run: launch.run.clone() };
-        // Sockets are bound by relative names: a path may be longer than a socket's address.
-        std::env::set_current_dir(&layout.run).map_err(context("entering the run folder"))?;
-        let signals = poll::signals().map_err(context("watching for signals"))?;
+        let layout = PodLayout { state_dir: dir.to_owned(), run_dir: launch.run_dir.clone() };
+        // Bind sockets by relative name, because the full path may exceed the socket address limit.
+        std::env::set_current_dir(&layout.run_dir)
+            .map_err(with_context("entering the run directory"))?;
+        let signals = poll::open_signalfd().map_err(with_context("watching for signals"))?;
         let pause = namespaces::pin(&layout, &launch)?;
-        let _ = fs::remove_file("shim.sock"); // Of a shim that is gone: the lock says so.
-        let listener = UnixListener::bind("shim.sock").map_err(context("listening"))?;
+        let _ = fs::remove_file("shim.sock"); // Removes the socket of an earlier shim, which must have exited because this process holds the lock.
+        let listener = UnixListener::bind("shim.sock").map_err(with_context("listening"))?;
         listener.set_nonblocking(true)?;
         Ok(Self {
             layout,
-            launch,
+            config: launch,
             listener,
             signals,
             clients: BTreeMap::new(),
-            next_client: 0,
+            next_client_id: 0,
             containers: BTreeMap::new(),
             execs: BTreeMap::new(),
-            pause,
+            pause_pid: pause,
             n_consoles: 0,
-            is_ending: false,
+            is_terminating: false,
             _lock: lock,
         })
     }
 
-    /// Until the pause process dies, the agent ends this process, or all containers ended after it was told to end.
+    /// Runs until the pause process dies, the agent kills this process, or all containers have exited after a
+    /// termination signal.
     fn run(mut self) -> io::Result<()> {
+        let (mut kill_at, mut timeout) = (None, None);
         loop {
-            for ready in self.poll_set().wait()? {
+            for ready in self.poll_set().wait(timeout)? {
                 match ready {
-                    Ready::Signals => {
-                        if poll::told_to_end(&self.signals) {
-                            self.is_ending = true;
-                            self.containers.values().for_each(Container::stop);
+                    PollEvent::Signals => {
+                        if poll::received_sigterm(&self.signals) {
+                            self.is_terminating = true;
+                            kill_at = kill_at.or(Some(Instant::now() + SHUTDOWN_GRACE));
+                            self.containers.values().for_each(ShimContainer::stop);
                         }
                         self.reap()?;
                     }
-                    Ready::Listener => self.accept(),
-                    Ready::Client(id) => self.client_ready(id),
-                    Ready::Output(name, index) => {
+                    PollEvent::Listener => self.accept(),
+                    PollEvent::Client(id) => self.read_client_requests(id),
+                    PollEvent::Output(name, index) => {
                         if let Some(it) = self.containers.get_mut(&name) {
-                            it.output_ready(index);
+                            it.handle_output(index);
                         }
                     }
-                    Ready::Room(name, index) => {
+                    PollEvent::ClientWritable(name, index) => {
                         if let Some(it) = self.containers.get_mut(&name) {
                             it.unblock(index);
                         }
                     }
                 }
             }
+            let must_kill = kill_at.is_some_and(|it| Instant::now() >= it);
+            let mut needs_tick = self.is_terminating;
             for container in self.containers.values_mut() {
-                container.drop_ended_streams();
+                container.drop_closed_streams();
+                needs_tick |= container.retry_save();
+                if must_kill {
+                    container.kill_all(libc::SIGKILL);
+                }
             }
-            if self.is_ending && self.containers.values().all(|it| it.pid().is_none()) {
+            timeout = needs_tick.then_some(TICK_INTERVAL);
+            if self.is_terminating && self.containers.values().all(|it| it.pid().is_none()) {
                 return Ok(());
             }
         }
@@ -193,87 +221,92 @@ impl Shim {
 
     fn poll_set(&self) -> PollSet {
         let mut set = PollSet::default();
-        set.readable(self.signals.as_fd(), Ready::Signals);
-        set.readable(self.listener.as_fd(), Ready::Listener);
+        set.add_readable(self.signals.as_fd(), PollEvent::Signals);
+        set.add_readable(self.listener.as_fd(), PollEvent::Listener);
         for (id, client) in &self.clients {
-            set.readable(client.stream.as_fd(), Ready::Client(*id));
+            set.add_readable(client.stream.as_fd(), PollEvent::Client(*id));
         }
         for container in self.containers.values() {
-            container.add_to(&mut set);
+            container.add_to_poll_set(&mut set);
         }
         set
     }
 
     fn accept(&mut self) {
         let Ok((stream, _)) = self.listener.accept() else {
-            return; // The peer left again, or we are out of descriptors: it will try again.
+            return; // The client disconnected, or there are no free descriptors. The client will retry.
         };
         if self.clients.len() >= CLIENTS_MAX || stream.set_nonblocking(true).is_err() {
             return;
         }
-        let client = Client { stream, inbox: Inbox::default(), waits: Waits::Nothing };
-        self.clients.insert(self.next_client, client);
-        self.next_client += 1;
+        let client = ShimClient {
+            stream,
+            reader: FrameReader::default(),
+            subscription: ExitSubscription::Nothing,
+        };
+        self.clients.insert(self.next_client_id, client);
+        self.next_client_id += 1;
     }
 
-    fn client_ready(&mut self, id: u64) {
+    fn read_client_requests(&mut self, id: u64) {
         loop {
             let Some(client) = self.clients.get_mut(&id) else {
                 return;
             };
-            match client.inbox.fill(client.stream.as_fd()) {
+            match client.reader.fill(client.stream.as_fd()) {
                 Ok(true) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Ok(false) | Err(_) => return self.hang_up(id),
+                Ok(false) | Err(_) => return self.disconnect(id),
             }
             loop {
                 let Some(client) = self.clients.get_mut(&id) else {
                     return;
                 };
-                match client.inbox.frame() {
-                    Ok(Some(body)) => self.request(id, &body),
+                match client.reader.next_frame() {
+                    Ok(Some(body)) => self.handle_request(id, &body),
                     Ok(None) => break,
-                    Err(_) => return self.hang_up(id),
+                    Err(_) => return self.disconnect(id),
                 }
             }
         }
     }
 
-    fn request(&mut self, id: u64, body: &[u8]) {
-        match Request::decode(body) {
+    fn handle_request(&mut self, id: u64, body: &[u8]) {
+        match ShimRequest::decode(body) {
             Ok(request) => requests::handle(self, id, request),
-            Err(refusal) => self.reply(id, &refusal, &[]),
+            Err(error_reply) => self.reply(id, &error_reply, &[]),
         }
     }
 
-    /// Sends at once or hangs up: a peer that lets replies pile up is broken.
-    fn reply(&mut self, id: u64, reply: &Reply, with: &[&OwnedFd]) {
+    /// Sends a reply without blocking, and disconnects a client that does not read its replies.
+    fn reply(&mut self, id: u64, reply: &ShimReply, descriptors: &[&OwnedFd]) {
         let Some(client) = self.clients.get(&id) else {
             return;
         };
-        let body = serde_json::to_vec(reply).expect("replies hold only text and numbers");
+        let body = serde_json::to_vec(reply).expect("replies contain only text and numbers");
         let bytes = frame(&body);
-        let with: Vec<_> = with.iter().map(|it| it.as_fd()).collect();
-        match send(client.stream.as_fd(), &bytes, &with) {
+        let descriptors: Vec<_> = descriptors.iter().map(|it| it.as_fd()).collect();
+        match send(client.stream.as_fd(), &bytes, &descriptors) {
             Ok(n) if n == bytes.len() => {}
-            _ => self.hang_up(id),
+            _ => self.disconnect(id),
         }
     }
 
-    fn refuse(&mut self, id: u64, kind: RefusedKind, why: impl ToString) {
-        self.reply(id, &Reply::Refused { kind, why: why.to_string() }, &[]);
+    fn reply_error(&mut self, id: u64, kind: ShimErrorKind, reason: impl ToString) {
+        self.reply(id, &ShimReply::Rejected { kind, reason: reason.to_string() }, &[]);
     }
 
-    fn hang_up(&mut self, id: u64) {
+    fn disconnect(&mut self, id: u64) {
         self.clients.remove(&id);
         for container in self.containers.values_mut() {
             container.detach(id);
         }
-        let left = self.execs.iter().filter(|(_, it)| it.client == id && it.dies_with_client);
-        for (pid, _) in left {
-            // SAFETY: kill takes integers; the pid is our unreaped child's, so neither it nor the group that it leads
-            // (libcontainer gives each process a session) is another's.
+        let orphaned =
+            self.execs.iter().filter(|(_, it)| it.client_id == id && it.kill_on_disconnect);
+        for (pid, _) in orphaned {
+            // SAFETY: `kill` takes only integers. The PID is an unreaped child, so neither it nor its process group
+            // (libcontainer gives each process its own session) can have been reused.
             unsafe {
                 libc::kill(-*pid, libc::SIGKILL);
                 libc::kill(*pid, libc::SIGKILL);
@@ -281,7 +314,7 @@ impl Shim {
         }
     }
 
-    /// Takes the exit codes of all children that have ended.
+    /// Reaps all exited children.
     fn reap(&mut self) -> io::Result<()> {
         loop {
             let mut status = 0;
@@ -290,34 +323,42 @@ impl Shim {
             if pid <= 0 {
                 return Ok(());
             }
-            if Some(pid) == self.pause {
+            if Some(pid) == self.pause_pid {
                 return Err(io::Error::other(
-                    "the pause process ended, and all of the pod with it",
+                    "the pause process exited, which terminated the whole pod",
                 ));
             }
             if let Some(exec) = self.execs.remove(&pid) {
-                let exit = exit_of(status);
-                self.reply(exec.client, &Reply::Exited { container: String::new(), exit }, &[]);
+                let exit = decode_wait_status(status);
+                self.reply(
+                    exec.client_id,
+                    &ShimReply::Exited { container: String::new(), exit },
+                    &[],
+                );
                 continue;
             }
-            let found = self.containers.values_mut().find(|it| it.runs_as(pid));
-            if let Some(container) = found {
-                let exit = container.ended(exit_of(status));
+            let exited = self.containers.values_mut().find(|it| it.has_pid(pid));
+            if let Some(container) = exited {
+                let exit = container.handle_exit(decode_wait_status(status));
                 let name = container.name().to_owned();
-                self.tell_exit(&name, &exit);
+                self.notify_exit(&name, &exit);
             }
         }
     }
 
-    fn tell_exit(&mut self, name: &str, exit: &Exit) {
-        let told = self.clients.iter().filter(|(_, it)| match &it.waits {
-            Waits::Nothing => false,
-            Waits::Container(waited) => waited == name,
-            Waits::All => true,
+    fn notify_exit(&mut self, name: &str, exit: &ProcessExit) {
+        let subscribers = self.clients.iter().filter(|(_, it)| match &it.subscription {
+            ExitSubscription::Nothing => false,
+            ExitSubscription::Container(subscribed) => subscribed == name,
+            ExitSubscription::All => true,
         });
-        let told: Vec<u64> = told.map(|(id, _)| *id).collect();
-        for id in told {
-            self.reply(id, &Reply::Exited { container: name.to_owned(), exit: exit.clone() }, &[]);
+        let subscribers: Vec<u64> = subscribers.map(|(id, _)| *id).collect();
+        for id in subscribers {
+            self.reply(
+                id,
+                &ShimReply::Exited { container: name.to_owned(), exit: exit.clone() },
+                &[],
+            );
         }
     }
 
@@ -326,33 +367,33 @@ impl Shim {
     }
 }
 
-/// The agent tries the lock for an instant when it looks for us: then it is free again.
-fn take(lock: &File) -> io::Result<()> {
+/// Acquires the shim lock. Retries, because the agent takes it briefly to check whether a shim is running.
+fn acquire_lock(lock: &File) -> io::Result<()> {
     for _ in 0..100 {
         // SAFETY: the descriptor is open.
         if unsafe { libc::flock(lock.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
             return Ok(());
         }
-        std::thread::sleep(std::time::Duration::from_millis(10));
+        std::thread::sleep(Duration::from_millis(10));
     }
-    Err(io::Error::other("another shim runs this pod"))
+    Err(io::Error::other("another shim is already running for this pod"))
 }
 
-fn exit_of(status: i32) -> Exit {
+fn decode_wait_status(status: i32) -> ProcessExit {
     let signal = libc::WIFSIGNALED(status).then(|| libc::WTERMSIG(status));
     let code = signal.map_or_else(|| libc::WEXITSTATUS(status), |it| 128 + it);
-    Exit { finished_ms: now_ms(), code, signal, oom_killed: false }
+    ProcessExit { finished_ms: now_ms(), code, signal, oom_killed: false }
 }
 
-/// libcontainer forks: a panic that unwound in its child would come out here as a second shim. So nothing unwinds.
-fn end_on_panic() {
+/// Exits on panic instead of unwinding. libcontainer forks, and a child that unwound would continue as a second shim.
+fn exit_on_panic() {
     std::panic::set_hook(Box::new(|_| {
-        // SAFETY: ends this process; nothing of it is used any more.
+        // SAFETY: `_exit` terminates the process, so no state is used afterward.
         unsafe { libc::_exit(70) }
     }));
 }
 
-/// A pipe's reading and writing end, both closed on exec.
+/// Returns the read and write ends of a close-on-exec pipe.
 fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     let (reader, writer) = io::pipe()?;
     Ok((reader.into(), writer.into()))
@@ -360,11 +401,11 @@ fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
 
 fn set_nonblocking(fd: RawFd) -> io::Result<()> {
     // SAFETY: the descriptor is open; both commands take integers.
-    let done = unsafe {
+    let result = unsafe {
         let flags = libc::fcntl(fd, libc::F_GETFL);
         libc::fcntl(fd, libc::F_SETFL, flags | libc::O_NONBLOCK)
     };
-    match done {
+    match result {
         0.. => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }

@@ -1,18 +1,19 @@
-//! Who a container runs as: the image's user and the Pod's security context, looked up in the image's own passwd.
+//! Resolves a container's user and groups from the image's user, the pod's security context and the image's passwd and
+//! group files.
 //!
-//! `user[:group]` by number or name, as Docker reads it. The files belong to the image, so they are read as a
-//! stranger's: bounded, and never through a link that leaves the root.
+//! The image's user is `user[:group]`, by number or name, as in Docker. The files are untrusted, so their size is
+//! limited and symlinks cannot leave the root.
 
 use std::path::Path;
 
-use kactor_drivers::{ContainerUser, DriverError, Security};
-use kactor_images::rooted::Rooted;
+use kactor_drivers::{ContainerUser, DriverError, Security, validation};
+use kactor_images::rooted_dir::RootedDir;
 
 const PASSWD_BYTES_MAX: u64 = 1 << 20;
 
-/// The numbers that the kernel is given.
+/// The resolved IDs and home directory of a container's user.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct UserIdentity {
     pub uid: u32,
     pub gid: u32,
     /// Sorted, without `gid`.
@@ -20,117 +21,125 @@ pub struct Identity {
     pub home: String,
 }
 
-impl Identity {
-    /// As `id` prints it, and containerd tells it: the first group is among the groups.
-    pub fn shown(&self) -> ContainerUser {
+impl UserIdentity {
+    /// Converts to the status format. As with `id` and containerd, the groups include the primary group.
+    pub fn to_container_user(&self) -> ContainerUser {
         let groups = std::iter::once(self.gid).chain(self.groups.iter().copied()).collect();
         ContainerUser { uid: self.uid, gid: self.gid, groups }
     }
 }
 
-/// Reads the root's passwd and group and decides.
-pub fn identity(root: &Path, image_user: &str, wanted: &Security) -> Result<Identity, DriverError> {
-    let rooted = Rooted::open(root)
+/// Resolves the user from the passwd and group files under `root`.
+pub fn resolve_user(
+    root: &Path,
+    image_user: &str,
+    security: &Security,
+) -> Result<UserIdentity, DriverError> {
+    let root_dir = RootedDir::open(root)
         .map_err(|it| DriverError::io(format!("opening {}", root.display()), it))?;
     let read = |path: &str| {
-        let bytes = rooted.read(Path::new(path), PASSWD_BYTES_MAX);
+        let bytes = root_dir.read(Path::new(path), PASSWD_BYTES_MAX);
         let bytes =
             bytes.map_err(|it| DriverError::io(format!("reading the image's /{path}"), it))?;
         Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
     };
-    decide(&read("etc/passwd")?, &read("etc/group")?, image_user, wanted)
+    resolve(&read("etc/passwd")?, &read("etc/group")?, image_user, security)
 }
 
-fn decide(
+fn resolve(
     passwd: &str,
-    group: &str,
+    group_file: &str,
     image_user: &str,
-    wanted: &Security,
-) -> Result<Identity, DriverError> {
+    security: &Security,
+) -> Result<UserIdentity, DriverError> {
     let (user, image_group) = match image_user.split_once(':') {
-        Some((user, group)) => (user, Some(group)),
+        Some((user, group_file)) => (user, Some(group_file)),
         None => (image_user, None),
     };
-    let from_image = match wanted.run_as_user {
-        Some(uid) => find_user(passwd, &uid.to_string()).unwrap_or(Entry::of(uid)),
-        None if user.is_empty() => find_user(passwd, "0").unwrap_or(Entry::of(0)),
-        None => find_user(passwd, user).or_else(|| user.parse().ok().map(Entry::of)).ok_or_else(
-            || DriverError::Invalid {
-                field: "image.config.User",
-                why: format!("the image's /etc/passwd knows no user {user:?}"),
-            },
-        )?,
-    };
-    let named_group = match image_group {
-        Some(name) if wanted.run_as_user.is_none() && !name.is_empty() => {
-            Some(find_group(group, name).ok_or_else(|| DriverError::Invalid {
-                field: "image.config.User",
-                why: format!("the image's /etc/group knows no group {name:?}"),
-            })?)
+    validation::validate_run_as_non_root(security, image_user)?;
+    let invalid = |reason: String| DriverError::Invalid { field: "image.config.User", reason };
+    let users = || passwd.lines().filter_map(parse_user);
+    let by_id = |uid: u32| users().find(|it| it.uid == uid).unwrap_or(PasswdEntry::unlisted(uid));
+    let entry = match security.run_as_user {
+        Some(uid) => by_id(uid),
+        None if user.is_empty() => by_id(0),
+        None if is_number(user) => {
+            by_id(parse_id(user).ok_or_else(|| invalid(format!("invalid user ID {user}")))?)
         }
-        _ => None,
+        None => users()
+            .find(|it| it.name == user)
+            .ok_or_else(|| invalid(format!("the image's /etc/passwd has no user {user:?}")))?,
     };
-    let gid = wanted.run_as_group.or(named_group).unwrap_or(from_image.gid);
-    if wanted.run_as_non_root && from_image.uid == 0 {
-        let why = "container has runAsNonRoot and image will run as root".to_owned();
-        return Err(DriverError::Invalid { field: "securityContext.runAsNonRoot", why });
-    }
-    let mut groups = wanted.supplemental_groups.clone();
-    if !wanted.without_image_groups {
-        groups.extend(memberships(group, &from_image.name));
+    let image_group = image_group.filter(|it| security.run_as_user.is_none() && !it.is_empty());
+    let gid = match (security.run_as_group, image_group) {
+        (Some(gid), _) => gid,
+        (None, None) => entry.gid,
+        (None, Some(name)) if is_number(name) => {
+            parse_id(name).ok_or_else(|| invalid(format!("invalid group ID {name}")))?
+        }
+        (None, Some(name)) => find_group(group_file, name)
+            .ok_or_else(|| invalid(format!("the image's /etc/group has no group {name:?}")))?,
+    };
+    let mut groups = security.supplemental_groups.clone();
+    if !security.without_image_groups {
+        groups.extend(memberships(group_file, &entry.name));
     }
     groups.sort_unstable();
     groups.dedup();
     groups.retain(|it| *it != gid);
-    Ok(Identity { uid: from_image.uid, gid, groups, home: from_image.home })
+    Ok(UserIdentity { uid: entry.uid, gid, groups, home: entry.home })
 }
 
-struct Entry {
+struct PasswdEntry {
     name: String,
     uid: u32,
     gid: u32,
     home: String,
 }
 
-impl Entry {
-    fn of(uid: u32) -> Self {
+impl PasswdEntry {
+    fn unlisted(uid: u32) -> Self {
         Self { name: String::new(), uid, gid: 0, home: "/".to_owned() }
     }
 }
 
-/// By name, else by number.
-fn find_user(passwd: &str, user: &str) -> Option<Entry> {
-    let entries = || passwd.lines().filter_map(parse_user);
-    let by_number = || user.parse::<u32>().ok().and_then(|uid| entries().find(|it| it.uid == uid));
-    entries().find(|it| it.name == user).or_else(by_number)
+/// Returns whether the text is a number. A number is never looked up as a name, or the image could map it to any other
+/// user.
+fn is_number(text: &str) -> bool {
+    let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+    !digits.is_empty() && digits.bytes().all(|it| it.is_ascii_digit())
 }
 
-fn parse_user(line: &str) -> Option<Entry> {
+/// Parses a UID or GID. `u32::MAX` is rejected: the kernel treats it as "keep the current ID", which is root's.
+fn parse_id(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|it| *it != u32::MAX)
+}
+
+fn parse_user(line: &str) -> Option<PasswdEntry> {
     let fields: Vec<&str> = line.split(':').collect();
     let [name, _, uid, gid, _, home, ..] = fields.as_slice() else {
         return None;
     };
-    Some(Entry {
+    Some(PasswdEntry {
         name: (*name).to_owned(),
-        uid: uid.parse().ok()?,
-        gid: gid.parse().ok()?,
+        uid: parse_id(uid)?,
+        gid: parse_id(gid)?,
         home: if home.is_empty() { "/".to_owned() } else { (*home).to_owned() },
     })
 }
 
-fn find_group(group: &str, name: &str) -> Option<u32> {
-    let by_name = group.lines().find_map(|line| {
+fn find_group(group_file: &str, name: &str) -> Option<u32> {
+    group_file.lines().find_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
-        (fields.first() == Some(&name)).then(|| fields.get(2)?.parse().ok()).flatten()
-    });
-    by_name.or_else(|| name.parse().ok())
+        (fields.first() == Some(&name)).then(|| parse_id(fields.get(2)?)).flatten()
+    })
 }
 
-fn memberships<'a>(group: &'a str, user: &'a str) -> impl Iterator<Item = u32> + 'a {
-    group.lines().filter(|_| !user.is_empty()).filter_map(move |line| {
+fn memberships<'a>(group_file: &'a str, user: &'a str) -> impl Iterator<Item = u32> + 'a {
+    group_file.lines().filter(|_| !user.is_empty()).filter_map(move |line| {
         let fields: Vec<&str> = line.split(':').collect();
         let is_member = fields.get(3)?.split(',').any(|it| it == user);
-        is_member.then(|| fields[2].parse().ok()).flatten()
+        is_member.then(|| parse_id(fields[2])).flatten()
     })
 }
 
@@ -142,28 +151,35 @@ mod tests {
     const GROUP: &str = "root:x:0:\nweb:x:101:\nlogs:x:200:web,other\n";
 
     #[track_caller]
-    fn check(image_user: &str, wanted: &Security, uid: u32, gid: u32, groups: &[u32], home: &str) {
-        let found = decide(PASSWD, GROUP, image_user, wanted).unwrap();
-        assert_eq!((found.uid, found.gid, found.groups.as_slice()), (uid, gid, groups));
-        assert_eq!(found.home, home);
+    fn check(
+        image_user: &str,
+        security: &Security,
+        uid: u32,
+        gid: u32,
+        groups: &[u32],
+        home: &str,
+    ) {
+        let identity = resolve(PASSWD, GROUP, image_user, security).unwrap();
+        assert_eq!((identity.uid, identity.gid, identity.groups.as_slice()), (uid, gid, groups));
+        assert_eq!(identity.home, home);
     }
 
     #[test]
-    fn the_pods_numbers_win_over_the_images_names() {
-        let plain = Security::default();
-        check("", &plain, 0, 0, &[], "/root");
-        check("web", &plain, 100, 101, &[200], "/srv");
-        check("100", &plain, 100, 101, &[200], "/srv");
-        check("web:logs", &plain, 100, 200, &[], "/srv");
-        check("5000", &plain, 5000, 0, &[], "/");
-        check("5000:6000", &plain, 5000, 6000, &[], "/");
-        let own = Security {
+    fn security_context_overrides_image_user() {
+        let defaults = Security::default();
+        check("", &defaults, 0, 0, &[], "/root");
+        check("web", &defaults, 100, 101, &[200], "/srv");
+        check("100", &defaults, 100, 101, &[200], "/srv");
+        check("web:logs", &defaults, 100, 200, &[], "/srv");
+        check("5000", &defaults, 5000, 0, &[], "/");
+        check("5000:6000", &defaults, 5000, 6000, &[], "/");
+        let explicit = Security {
             run_as_user: Some(1000),
             run_as_group: Some(3000),
             supplemental_groups: vec![4000, 3000],
             ..Security::default()
         };
-        check("web:logs", &own, 1000, 3000, &[4000], "/");
+        check("web:logs", &explicit, 1000, 3000, &[4000], "/");
         let strict = Security {
             without_image_groups: true,
             supplemental_groups: vec![7],
@@ -173,12 +189,30 @@ mod tests {
     }
 
     #[test]
-    fn unknown_names_and_root_under_run_as_non_root_are_refused() {
-        let plain = Security::default();
-        assert!(decide(PASSWD, GROUP, "nobody-here", &plain).is_err());
-        assert!(decide(PASSWD, GROUP, "web:nogroup", &plain).is_err());
-        let careful = Security { run_as_non_root: true, ..Security::default() };
-        assert!(decide(PASSWD, GROUP, "", &careful).is_err());
-        assert!(decide(PASSWD, GROUP, "web", &careful).is_ok());
+    fn rejects_unknown_names_and_root_with_run_as_non_root() {
+        let defaults = Security::default();
+        assert!(resolve(PASSWD, GROUP, "missing-user", &defaults).is_err());
+        assert!(resolve(PASSWD, GROUP, "web:nogroup", &defaults).is_err());
+        let non_root = Security { run_as_non_root: true, ..Security::default() };
+        assert!(resolve(PASSWD, GROUP, "", &non_root).is_err());
+        assert!(resolve(PASSWD, GROUP, "web", &non_root).is_err());
+        assert!(resolve(PASSWD, GROUP, "100", &non_root).is_ok());
+    }
+
+    #[test]
+    fn image_cannot_redefine_numeric_ids() {
+        let passwd = "1001:x:2002:2002::/:\nmaxid:x:4294967295:1::/:\nmaxgid:x:7:4294967295::/:\n";
+        let group = "3000:x:0:\nmaxid:x:4294967295:\n";
+        let ids = |user: &str, run_as_user| {
+            let security = Security { run_as_user, ..Security::default() };
+            resolve(passwd, group, user, &security).ok().map(|it| (it.uid, it.gid))
+        };
+        assert_eq!(ids("", Some(1001)), Some((1001, 0)));
+        assert_eq!(ids("", Some(7)), Some((7, 0)));
+        assert_eq!(ids("1001:3000", None), Some((1001, 3000)));
+        for user in ["4294967295", "4294967296", "-1", "maxid", "maxgid", "5:4294967295", "5:maxid"]
+        {
+            assert_eq!(ids(user, None), None, "{user}");
+        }
     }
 }

@@ -1,10 +1,10 @@
-//! Two layers as one root file system: overlayfs and the copying fallback show the same.
+//! Tests that overlayfs and the copying fallback give the same root file system for two layers.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use kactor_images::rootfs::{Kind, Preference, prepare, release};
-use kactor_images::{Digest, ImageStore, Limits, archive};
+use kactor_images::rootfs::{RootfsKind, RootfsStrategy, prepare, unmount_rootfs};
+use kactor_images::{Digest, ImageStore, ImageStoreLimits, archive};
 
 fn tarball(files: &[(&str, &[u8])]) -> Vec<u8> {
     let mut tar = tar::Builder::new(Vec::new());
@@ -20,14 +20,14 @@ fn tarball(files: &[(&str, &[u8])]) -> Vec<u8> {
     tar.into_inner().expect("written to memory")
 }
 
-/// `docker save` of two layers, the upper of which deletes and hides.
+/// Builds a `docker save` tarball of two layers, where the upper one has whiteouts.
 fn two_layers() -> Vec<u8> {
     let lower = tarball(&[("a", b"1"), ("d/x", b"1"), ("d/y", b"1"), ("e/z", b"1")]);
     let upper =
         tarball(&[(".wh.a", b""), ("d/.wh.x", b""), ("e/.wh..wh..opq", b""), ("e/new", b"1")]);
     let ids = [Digest::of(&lower), Digest::of(&upper)];
     let config = serde_json::json!({
-        "architecture": kactor_images::manifest::architecture(), "os": "linux",
+        "architecture": kactor_images::manifest::host_architecture(), "os": "linux",
         "rootfs": { "type": "layers", "diff_ids": ids },
     });
     let manifest =
@@ -41,32 +41,30 @@ fn two_layers() -> Vec<u8> {
     ])
 }
 
-fn shown(root: &Path) -> [bool; 5] {
+fn visible_files(root: &Path) -> [bool; 5] {
     ["a", "d/x", "d/y", "e/z", "e/new"].map(|it| root.join(it).exists())
 }
 
 #[test]
-fn deleted_files_of_lower_layers_do_not_show() {
+fn whiteouts_hide_lower_layer_files() {
     // SAFETY: geteuid has no preconditions.
     if unsafe { libc::geteuid() } != 0 {
-        assert!(std::env::var_os("KACTOR_E2E").is_none(), "skipped under KACTOR_E2E=1: needs root");
-        eprintln!("skipped: mounting needs root");
-        return;
+        return kactor_skip::skip("mounting needs root");
     }
     let dir = tempfile::tempdir().unwrap();
-    let images = ImageStore::open(&dir.path().join("images"), Limits::default()).unwrap();
+    let images = ImageStore::open(&dir.path().join("images"), ImageStoreLimits::default()).unwrap();
     let images = Arc::new(images);
     archive::import_from(&images, two_layers().as_slice()).unwrap();
     let image = images.find("two:1").unwrap().unwrap();
-    for (preference, wanted) in
-        [(Preference::Overlay, Kind::Overlay), (Preference::Copy, Kind::Copied)]
+    for (strategy, expected) in
+        [(RootfsStrategy::Overlay, RootfsKind::Overlay), (RootfsStrategy::Copy, RootfsKind::Copied)]
     {
-        let own = dir.path().join(format!("{wanted:?}"));
-        std::fs::create_dir(&own).unwrap();
-        let kind = prepare(&images, &image, &own, preference).unwrap();
-        let found = shown(&own.join("rootfs"));
-        release(&own).unwrap();
-        assert_eq!(kind, wanted);
-        assert_eq!(found, [false, false, true, false, true], "{kind:?}");
+        let container_dir = dir.path().join(format!("{expected:?}"));
+        std::fs::create_dir(&container_dir).unwrap();
+        let kind = prepare(&images, &image, &container_dir, strategy).unwrap();
+        let visible = visible_files(&container_dir.join("rootfs"));
+        unmount_rootfs(&container_dir).unwrap();
+        assert_eq!(kind, expected);
+        assert_eq!(visible, [false, false, true, false, true], "{kind:?}");
     }
 }

@@ -1,8 +1,8 @@
-//! Taking in `docker save` and OCI layout tarballs.
+//! Imports `docker save` and OCI layout tarballs.
 //!
-//! One pass: every file of the tarball becomes a blob under its own digest, names are resolved at the end, and
-//! only then is anything named. So nothing of the tarball is believed, its order does not matter, and one that
-//! fails half-way leaves garbage that the next sweep takes.
+//! The tarball is read once. Every file becomes a blob under its own digest, file names are resolved at the end, and
+//! only then are images tagged. So nothing in the tarball is trusted, its order does not matter, and a failed import
+//! leaves only unreferenced blobs for the next garbage collection.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,14 +15,15 @@ use serde::Deserialize;
 use tar::EntryType;
 
 use crate::digest::Digest;
-use crate::error::{Doing, ImageError};
+use crate::error::{ImageError, IoContext};
 use crate::layer::decompress;
 use crate::manifest::{
-    self, CONFIG_TYPE, Config, Descriptor, Index, LAYER_TYPE, MANIFEST_TYPE, Manifest,
+    self, CONFIG_MEDIA_TYPE, ConfigBlob, Descriptor, ImageIndex, ImageManifest, LAYER_MEDIA_TYPE,
+    MANIFEST_MEDIA_TYPE,
 };
 use crate::platform::candidates;
-use crate::reference::Reference;
-use crate::rooted::normal;
+use crate::reference::ImageReference;
+use crate::rooted_dir::normalize_path;
 use crate::store::ImageStore;
 
 const FILES_MAX: usize = 10_000;
@@ -30,63 +31,65 @@ const IMAGES_MAX: usize = 100;
 const LINKS_FOLLOWED_MAX: usize = 8;
 const INDEX_DEPTH_MAX: usize = 3;
 
-/// Takes the images of a tarball: all or none.
+/// Imports all images of a tarball, or none if it fails.
 pub fn import(store: &ImageStore, tarball: &Path) -> Result<Vec<Image>, ImageError> {
-    let file = File::open(tarball).doing(|| format!("opening {}", tarball.display()))?;
+    let file = File::open(tarball).io_context(|| format!("opening {}", tarball.display()))?;
     import_from(store, file)
 }
 
 pub fn import_from(store: &ImageStore, tarball: impl Read) -> Result<Vec<Image>, ImageError> {
-    let files = Files::read(store, tarball)?;
+    let files = TarballFiles::read(store, tarball)?;
     let images = if files.find("manifest.json").is_some() {
         docker_images(store, &files)?
     } else if files.find("index.json").is_some() {
-        layout_images(store, &files)?
+        oci_layout_images(store, &files)?
     } else {
-        let why = "it holds neither manifest.json (docker save) nor index.json (OCI layout)";
-        return Err(ImageError::NotAnImage { why: why.to_owned() });
+        let reason =
+            "the tarball contains neither manifest.json (docker save) nor index.json (OCI layout)";
+        return Err(ImageError::NotAnImage { reason: reason.to_owned() });
     };
     store.register(&images)
 }
 
-/// The tarball's files by name, as blobs, and its links.
-struct Files {
+/// The tarball's files as blobs, and its links, by path.
+struct TarballFiles {
     blobs: BTreeMap<PathBuf, (Digest, u64)>,
     links: BTreeMap<PathBuf, PathBuf>,
 }
 
-impl Files {
+impl TarballFiles {
     fn read(store: &ImageStore, tarball: impl Read) -> Result<Self, ImageError> {
-        let mut files = Files { blobs: BTreeMap::new(), links: BTreeMap::new() };
+        let mut files = TarballFiles { blobs: BTreeMap::new(), links: BTreeMap::new() };
         let mut archive = tar::Archive::new(decompress(tarball)?);
-        let malformed = |why| ImageError::malformed("the tarball", why);
+        let malformed = |reason| ImageError::malformed("the tarball", reason);
         for entry in archive.entries().map_err(malformed)?.raw(true) {
             let mut entry = entry.map_err(malformed)?;
-            let shown = String::from_utf8_lossy(&entry.header().path_bytes()).into_owned();
-            let path = normal(&entry.header().path_bytes())
-                .map_err(|it| ImageError::Escape { path: shown.clone(), why: it.why() })?;
+            let display_path = String::from_utf8_lossy(&entry.header().path_bytes()).into_owned();
+            let path = normalize_path(&entry.header().path_bytes()).map_err(|it| {
+                ImageError::PathEscape { path: display_path.clone(), reason: it.reason() }
+            })?;
             match entry.header().entry_type() {
                 EntryType::Regular | EntryType::Continuous => {
-                    let blob = store.write_blob(&shown, &mut entry, None)?;
+                    let blob = store.write_blob(&display_path, &mut entry, None)?;
                     files.blobs.insert(path, blob);
                 }
                 EntryType::Symlink => {
                     let target = entry.header().link_name_bytes().unwrap_or_default();
-                    let from = path.parent().unwrap_or(Path::new(""));
-                    if let Some(target) = relative(from, &target) {
+                    let base_dir = path.parent().unwrap_or(Path::new(""));
+                    if let Some(target) = resolve_link(base_dir, &target) {
                         files.links.insert(path, target);
                     }
                 }
                 EntryType::Link => {
                     let target = entry.header().link_name_bytes().unwrap_or_default();
-                    if let Ok(target) = normal(&target) {
+                    if let Ok(target) = normalize_path(&target) {
                         files.links.insert(path, target);
                     }
                 }
-                _ => {} // Folders and remarks: only files are asked for by name below.
+                _ => {} // Directories and metadata entries are never looked up.
             }
             if files.blobs.len() + files.links.len() > FILES_MAX {
-                return Err(ImageError::TooMany {
+                return Err(ImageError::TooManyEntries {
                     name: "the tarball".to_owned(),
                     n_max: FILES_MAX,
                 });
@@ -95,9 +98,9 @@ impl Files {
         Ok(files)
     }
 
-    /// Old `docker save` has links to layers that it wrote before.
+    /// Looks up a file, following links. Old versions of `docker save` link duplicate layers.
     fn find(&self, name: &str) -> Option<&(Digest, u64)> {
-        let mut path = normal(name.as_bytes()).ok()?;
+        let mut path = normalize_path(name.as_bytes()).ok()?;
         for _ in 0..LINKS_FOLLOWED_MAX {
             match (self.blobs.get(&path), self.links.get(&path)) {
                 (Some(blob), _) => return Some(blob),
@@ -108,26 +111,26 @@ impl Files {
         None
     }
 
-    fn need(&self, name: &str) -> Result<&(Digest, u64), ImageError> {
+    fn require(&self, name: &str) -> Result<&(Digest, u64), ImageError> {
         self.find(name).ok_or_else(|| ImageError::NotAnImage {
-            why: format!(
-                "it names {:?}, which is not in it",
+            reason: format!(
+                "the tarball references {:?} but does not contain it",
                 name.chars().take(100).collect::<String>()
             ),
         })
     }
 
-    fn document(&self, store: &ImageStore, name: &str) -> Result<Vec<u8>, ImageError> {
-        store.read_document(&self.need(name)?.0)
+    fn read_json_file(&self, store: &ImageStore, name: &str) -> Result<Vec<u8>, ImageError> {
+        store.read_json_blob(&self.require(name)?.0)
     }
 }
 
-/// A link's target from its folder, by names alone; `None` if it leaves the tarball.
-fn relative(from: &Path, target: &[u8]) -> Option<PathBuf> {
+/// Resolves a link target lexically against its directory. Returns `None` if it escapes the tarball.
+fn resolve_link(base_dir: &Path, target: &[u8]) -> Option<PathBuf> {
     let target = std::str::from_utf8(target).ok()?;
-    let mut path = from.to_owned();
-    for part in target.split('/') {
-        match part {
+    let mut path = base_dir.to_owned();
+    for component in target.split('/') {
+        match component {
             "" | "." => {}
             ".." => {
                 if !path.pop() {
@@ -149,23 +152,29 @@ struct DockerImage {
     layers: Vec<String>,
 }
 
-type Named = (Digest, Vec<Reference>);
+type TaggedManifest = (Digest, Vec<ImageReference>);
 
-fn docker_images(store: &ImageStore, files: &Files) -> Result<Vec<Named>, ImageError> {
-    let bytes = files.document(store, "manifest.json")?;
+fn docker_images(
+    store: &ImageStore,
+    files: &TarballFiles,
+) -> Result<Vec<TaggedManifest>, ImageError> {
+    let bytes = files.read_json_file(store, "manifest.json")?;
     let images: Vec<DockerImage> = manifest::parse("manifest.json", &bytes)?;
     if images.len() > IMAGES_MAX {
-        return Err(ImageError::TooMany { name: "manifest.json".to_owned(), n_max: IMAGES_MAX });
+        return Err(ImageError::TooManyEntries {
+            name: "manifest.json".to_owned(),
+            n_max: IMAGES_MAX,
+        });
     }
     images.iter().map(|it| docker_image(store, files, it)).collect()
 }
 
-/// `docker save` has no OCI manifest: one is written for it.
+/// Creates an OCI manifest for a `docker save` image, which has none.
 fn docker_image(
     store: &ImageStore,
-    files: &Files,
+    files: &TarballFiles,
     image: &DockerImage,
-) -> Result<Named, ImageError> {
+) -> Result<TaggedManifest, ImageError> {
     let describe = |media_type: &str, (digest, size): &(Digest, u64)| Descriptor {
         media_type: media_type.to_owned(),
         digest: digest.clone(),
@@ -173,83 +182,88 @@ fn docker_image(
         annotations: BTreeMap::new(),
         platform: None,
     };
-    let layers = image.layers.iter().map(|it| Ok(describe(LAYER_TYPE, files.need(it)?)));
-    let manifest = Manifest {
+    let layers = image.layers.iter().map(|it| Ok(describe(LAYER_MEDIA_TYPE, files.require(it)?)));
+    let manifest = ImageManifest {
         schema_version: 2,
-        media_type: Some(MANIFEST_TYPE.to_owned()),
-        config: describe(CONFIG_TYPE, files.need(&image.config)?),
+        media_type: Some(MANIFEST_MEDIA_TYPE.to_owned()),
+        config: describe(CONFIG_MEDIA_TYPE, files.require(&image.config)?),
         layers: layers.collect::<Result<_, ImageError>>()?,
     };
-    let bytes = manifest::print(&manifest);
+    let bytes = manifest::serialize(&manifest);
     let (digest, _) = store.write_blob("the manifest", bytes.as_slice(), None)?;
     let tags = image.repo_tags.iter().flatten();
-    let names = tags.map(|it| Reference::from_str(it)).collect::<Result<_, _>>()?;
+    let names = tags.map(|it| ImageReference::from_str(it)).collect::<Result<_, _>>()?;
     Ok((digest, names))
 }
 
-fn layout_images(store: &ImageStore, files: &Files) -> Result<Vec<Named>, ImageError> {
-    let index = files.document(store, "index.json")?;
-    let index: Index = manifest::parse("index.json", &index)?;
-    let mut images: Vec<Named> = Vec::new();
-    for entry in candidates(manifest::architecture(), &index.manifests) {
+fn oci_layout_images(
+    store: &ImageStore,
+    files: &TarballFiles,
+) -> Result<Vec<TaggedManifest>, ImageError> {
+    let index = files.read_json_file(store, "index.json")?;
+    let index: ImageIndex = manifest::parse("index.json", &index)?;
+    let mut images: Vec<TaggedManifest> = Vec::new();
+    for entry in candidates(manifest::host_architecture(), &index.manifests) {
         let name = ["io.containerd.image.name", "org.opencontainers.image.ref.name"]
             .iter()
             .find_map(|it| entry.annotations.get(*it));
-        // A bare `latest` names no repository; the image stays reachable by its digest.
-        let names: Vec<Reference> = match name.filter(|it| it.contains(['/', ':'])) {
+        // A bare tag such as `latest` names no repository. The image is still reachable by digest.
+        let names: Vec<ImageReference> = match name.filter(|it| it.contains(['/', ':'])) {
             Some(name) => vec![name.parse()?],
             None => Vec::new(),
         };
-        // Of one name's images for several machines the best came first.
-        if !names.is_empty() && images.iter().any(|(_, before)| *before == names) {
+        // Candidates are sorted best first, so keep the first image for each name.
+        if !names.is_empty() && images.iter().any(|(_, existing_names)| *existing_names == names) {
             continue;
         }
-        if let Some(manifest) = choose(store, files, entry, INDEX_DEPTH_MAX)? {
+        if let Some(manifest) = resolve_manifest(store, files, entry, INDEX_DEPTH_MAX)? {
             images.push((manifest, names));
         }
     }
     match images.len() {
-        0 => Err(ImageError::NotAnImage { why: "it has no image for this machine".to_owned() }),
+        0 => Err(ImageError::NotAnImage {
+            reason: "the tarball has no image for this platform".to_owned(),
+        }),
         n if n > IMAGES_MAX => {
-            Err(ImageError::TooMany { name: "index.json".to_owned(), n_max: IMAGES_MAX })
+            Err(ImageError::TooManyEntries { name: "index.json".to_owned(), n_max: IMAGES_MAX })
         }
         _ => Ok(images),
     }
 }
 
-/// The manifest for this machine behind a descriptor, through nested indexes.
-fn choose(
+/// Resolves a descriptor to the manifest for this platform, through nested indexes.
+fn resolve_manifest(
     store: &ImageStore,
-    files: &Files,
+    files: &TarballFiles,
     entry: &Descriptor,
-    depth: usize,
+    depth_remaining: usize,
 ) -> Result<Option<Digest>, ImageError> {
     let name = format!("blobs/sha256/{}", entry.digest.hex());
-    let (found, _) = files.need(&name)?;
-    if *found != entry.digest {
-        let wanted = entry.digest.clone();
-        return Err(ImageError::WrongDigest { name, wanted, found: found.clone() });
+    let (actual, _) = files.require(&name)?;
+    if *actual != entry.digest {
+        let expected = entry.digest.clone();
+        return Err(ImageError::DigestMismatch { name, expected, actual: actual.clone() });
     }
-    let bytes = store.read_document(found)?;
-    if let Ok(index) = manifest::parse::<Index>("the index", &bytes) {
-        for entry in candidates(manifest::architecture(), &index.manifests) {
-            if depth > 0
-                && files.find(&blob_name(entry)).is_some() // Few tools write all platforms.
-                && let Some(digest) = choose(store, files, entry, depth - 1)?
+    let bytes = store.read_json_blob(actual)?;
+    if let Ok(index) = manifest::parse::<ImageIndex>("the index", &bytes) {
+        for entry in candidates(manifest::host_architecture(), &index.manifests) {
+            if depth_remaining > 0
+                && files.find(&blob_name(entry)).is_some() // Most tools omit the blobs of other platforms.
+                && let Some(digest) = resolve_manifest(store, files, entry, depth_remaining - 1)?
             {
                 return Ok(Some(digest));
             }
         }
         return Ok(None);
     }
-    let image: Manifest = manifest::parse("the manifest", &bytes)?;
-    let config = store.read_document(&files.need(&blob_name(&image.config))?.0)?;
-    let config: Config = manifest::parse("the config", &config)?;
+    let image: ImageManifest = manifest::parse("the manifest", &bytes)?;
+    let config = store.read_json_blob(&files.require(&blob_name(&image.config))?.0)?;
+    let config: ConfigBlob = manifest::parse("the config", &config)?;
     if config.check_platform().is_err() {
         return Ok(None);
     }
     for layer in &image.layers {
-        files.need(&blob_name(layer))?;
+        files.require(&blob_name(layer))?;
     }
     Ok(Some(entry.digest.clone()))
 }

@@ -1,7 +1,7 @@
-//! Images made at run time from files of this machine: the demo's, from kactor's own executable.
+//! Builds images at run time from host files, such as the demo image from kactor's own executable.
 //!
-//! One layer, plain tar, entries sorted and dated 1970, so that equal files give an equal digest and a second
-//! `up` finds the image there already.
+//! An image has one uncompressed layer with sorted entries and zero timestamps. Equal files therefore give an equal
+//! digest, and a second `kactor up` finds the image already present.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -11,47 +11,50 @@ use std::path::{Path, PathBuf};
 use kactor_drivers::{Image, ImageConfig};
 use tar::{EntryType, Header};
 
-use crate::digest::{Digest, Hashing};
+use crate::digest::{Digest, HashingStream};
 use crate::elf;
-use crate::error::{Doing, ImageError};
-use crate::manifest::{self, CONFIG_TYPE, Config, Descriptor, LAYER_TYPE, MANIFEST_TYPE, Manifest};
-use crate::reference::Reference;
-use crate::rooted::normal;
+use crate::error::{ImageError, IoContext};
+use crate::manifest::{
+    self, CONFIG_MEDIA_TYPE, ConfigBlob, Descriptor, ImageManifest, LAYER_MEDIA_TYPE,
+    MANIFEST_MEDIA_TYPE,
+};
+use crate::reference::ImageReference;
+use crate::rooted_dir::normalize_path;
 use crate::store::ImageStore;
 
 const TAR_BLOCK_BYTES: u64 = 512;
 
-/// One thing in an image.
+/// A file, directory or symlink in an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct ImageEntry {
     /// Absolute path in the image.
     pub path: String,
-    pub content: Content,
+    pub content: EntryContent,
     pub mode: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Content {
+pub enum EntryContent {
     Dir,
     Bytes(Vec<u8>),
-    /// A file of this machine, links followed.
+    /// A host file. Symlinks are followed.
     File(PathBuf),
-    /// The start of a file: what an ELF program loads, without its debug sections.
-    Head(PathBuf, u64),
-    Link(String),
+    /// The first bytes of a host file: the loadable part of an ELF binary, without its debug sections.
+    FilePrefix(PathBuf, u64),
+    Symlink(String),
 }
 
-/// Makes an image of one layer and names it.
+/// Builds a single-layer image and tags it as `name`.
 pub fn image_from_files(
     store: &ImageStore,
     name: &str,
-    entries: &[Entry],
+    entries: &[ImageEntry],
     config: &ImageConfig,
 ) -> Result<Image, ImageError> {
-    let reference: Reference = name.parse()?;
+    let reference: ImageReference = name.parse()?;
     let (layer, size) = write_layer(store, entries)?;
-    let config = Config::from_run(config, vec![layer.clone()]);
-    let config = manifest::print(&config);
+    let config = ConfigBlob::from_image_config(config, vec![layer.clone()]);
+    let config = manifest::serialize(&config);
     let (config_digest, config_size) = store.write_blob("the config", config.as_slice(), None)?;
     let describe = |media_type: &str, digest: Digest, size| Descriptor {
         media_type: media_type.to_owned(),
@@ -60,42 +63,43 @@ pub fn image_from_files(
         annotations: BTreeMap::new(),
         platform: None,
     };
-    let manifest = Manifest {
+    let manifest = ImageManifest {
         schema_version: 2,
-        media_type: Some(MANIFEST_TYPE.to_owned()),
-        config: describe(CONFIG_TYPE, config_digest, config_size),
-        layers: vec![describe(LAYER_TYPE, layer, size)],
+        media_type: Some(MANIFEST_MEDIA_TYPE.to_owned()),
+        config: describe(CONFIG_MEDIA_TYPE, config_digest, config_size),
+        layers: vec![describe(LAYER_MEDIA_TYPE, layer, size)],
     };
-    let bytes = manifest::print(&manifest);
+    let bytes = manifest::serialize(&manifest);
     let (digest, _) = store.write_blob("the manifest", bytes.as_slice(), None)?;
     let mut images = store.register(&[(digest, vec![reference])])?;
-    Ok(images.pop().expect("register answers one image for each"))
+    Ok(images.pop().expect("`register` returns one image per manifest"))
 }
 
-/// Writes an image of one layer as a `docker save` tarball, which every driver imports.
+/// Writes a single-layer image as a `docker save` tarball, which every container runtime can import.
 pub fn tarball_from_files(
     path: &Path,
     name: &str,
-    entries: &[Entry],
+    entries: &[ImageEntry],
     config: &ImageConfig,
 ) -> Result<(), ImageError> {
-    let doing = || format!("writing {}", path.display());
-    let reference: Reference = name.parse()?;
-    let mut file = File::create(path).doing(doing)?;
-    // The layer's length is known only after it: its header is written last, over this room.
-    file.write_all(&[0; TAR_BLOCK_BYTES as usize]).doing(doing)?;
-    let (digest, len, mut file) = layer_into(Hashing::new(file), entries).doing(doing)?.finish();
+    let context = || format!("writing {}", path.display());
+    let reference: ImageReference = name.parse()?;
+    let mut file = File::create(path).io_context(context)?;
+    // Reserve a block for the layer's header, which is written once the length is known.
+    file.write_all(&[0; TAR_BLOCK_BYTES as usize]).io_context(context)?;
+    let (digest, len, mut file) =
+        write_layer_tar(HashingStream::new(file), entries).io_context(context)?.finish();
     let padding = len.next_multiple_of(TAR_BLOCK_BYTES) - len;
-    let mut head = header(EntryType::Regular, 0o644, len);
-    let finished = (|| {
+    let mut entry_header = header(EntryType::Regular, 0o644, len);
+    let result = (|| {
         file.write_all(&vec![0; padding as usize])?;
         file.seek(SeekFrom::Start(0))?;
-        head.set_path("layer.tar")?;
-        head.set_cksum();
-        file.write_all(head.as_bytes())?;
+        entry_header.set_path("layer.tar")?;
+        entry_header.set_cksum();
+        file.write_all(entry_header.as_bytes())?;
         file.seek(SeekFrom::End(0))?;
         let mut tar = tar::Builder::new(file);
-        let config = manifest::print(&Config::from_run(config, vec![digest]));
+        let config = manifest::serialize(&ConfigBlob::from_image_config(config, vec![digest]));
         let index = serde_json::json!([{
             "Config": "config.json",
             "RepoTags": [reference.to_string()],
@@ -104,49 +108,53 @@ pub fn tarball_from_files(
         for (name, bytes) in
             [("config.json", config), ("manifest.json", index.to_string().into_bytes())]
         {
-            let mut head = header(EntryType::Regular, 0o644, bytes.len() as u64);
-            tar.append_data(&mut head, name, bytes.as_slice())?;
+            let mut entry_header = header(EntryType::Regular, 0o644, bytes.len() as u64);
+            tar.append_data(&mut entry_header, name, bytes.as_slice())?;
         }
         tar.into_inner()?.flush()
     })();
-    finished.doing(doing)
+    result.io_context(context)
 }
 
-/// A program at `/bin/<name>` and every library that it is linked to, at their own paths. Debug sections are left
-/// out.
-pub fn program_entries(program: &Path, name: &str) -> Result<Vec<Entry>, ImageError> {
-    let doing = || format!("reading {}", program.display());
-    let bytes = std::fs::read(program).doing(doing)?;
-    let linkage = elf::linkage(&program.display().to_string(), &bytes)?;
-    let mut entries = vec![Entry {
+/// Returns entries for a binary at `/bin/<name>`, without debug sections, and for its shared libraries at their host
+/// paths.
+pub fn binary_entries(binary: &Path, name: &str) -> Result<Vec<ImageEntry>, ImageError> {
+    let context = || format!("reading {}", binary.display());
+    let bytes = std::fs::read(binary).io_context(context)?;
+    let linkage = elf::linkage(&binary.display().to_string(), &bytes)?;
+    let mut entries = vec![ImageEntry {
         path: format!("/bin/{name}"),
-        content: Content::Head(program.to_owned(), linkage.loaded_bytes),
+        content: EntryContent::FilePrefix(binary.to_owned(), linkage.loaded_bytes),
         mode: 0o755,
     }];
-    for library in elf::libraries(program)? {
-        entries.push(Entry {
+    for library in elf::libraries(binary)? {
+        entries.push(ImageEntry {
             path: library.display().to_string(),
-            content: Content::File(library),
+            content: EntryContent::File(library),
             mode: 0o755,
         });
     }
-    entries.push(Entry { path: "/tmp".to_owned(), content: Content::Dir, mode: 0o1777 });
+    entries.push(ImageEntry { path: "/tmp".to_owned(), content: EntryContent::Dir, mode: 0o1777 });
     Ok(entries)
 }
 
-fn write_layer(store: &ImageStore, entries: &[Entry]) -> Result<(Digest, u64), ImageError> {
-    let piece = Piece { blob: store.begin_blob("the layer")?, error: None };
-    let piece = layer_into(piece, entries).doing(|| "writing the image's layer".to_owned())?;
-    piece.blob.finish(None)
+fn write_layer(store: &ImageStore, entries: &[ImageEntry]) -> Result<(Digest, u64), ImageError> {
+    let writer = BlobWriteAdapter { blob: store.begin_blob("the layer")?, has_failed: false };
+    let writer =
+        write_layer_tar(writer, entries).io_context(|| "writing the image's layer".to_owned())?;
+    writer.blob.finish(None)
 }
 
-/// Sorted, with every folder before what is in it.
-fn layer_into<W: Write>(out: W, entries: &[Entry]) -> io::Result<W> {
-    let mut sorted: BTreeMap<PathBuf, &Entry> = BTreeMap::new();
+/// Writes the entries as a tar stream, sorted, with each directory before its contents.
+fn write_layer_tar<W: Write>(out: W, entries: &[ImageEntry]) -> io::Result<W> {
+    let mut sorted: BTreeMap<PathBuf, &ImageEntry> = BTreeMap::new();
     let mut dirs: BTreeSet<PathBuf> = BTreeSet::new();
     for entry in entries {
-        let path = normal(entry.path.as_bytes()).map_err(|it| {
-            io::Error::other(ImageError::Escape { path: entry.path.clone(), why: it.why() })
+        let path = normalize_path(entry.path.as_bytes()).map_err(|it| {
+            io::Error::other(ImageError::PathEscape {
+                path: entry.path.clone(),
+                reason: it.reason(),
+            })
         })?;
         dirs.extend(path.ancestors().skip(1).map(Path::to_owned));
         sorted.insert(path, entry);
@@ -163,19 +171,19 @@ fn layer_into<W: Write>(out: W, entries: &[Entry]) -> io::Result<W> {
     tar.into_inner()
 }
 
-/// A blob as a `Write`, with our own errors inside of I/O errors.
-struct Piece<'a> {
+/// Adapts a `BlobWriter` to `Write`, wrapping its errors in I/O errors.
+struct BlobWriteAdapter<'a> {
     blob: crate::store::BlobWriter<'a>,
-    error: Option<()>,
+    has_failed: bool,
 }
 
-impl Write for Piece<'_> {
+impl Write for BlobWriteAdapter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.error.is_some() {
+        if self.has_failed {
             return Err(io::Error::other("an earlier write failed"));
         }
         self.blob.write(bytes).map_err(|error| {
-            self.error = Some(());
+            self.has_failed = true;
             io::Error::other(error)
         })?;
         Ok(bytes.len())
@@ -186,33 +194,33 @@ impl Write for Piece<'_> {
     }
 }
 
-fn append<W: Write>(tar: &mut tar::Builder<W>, path: &Path, entry: &Entry) -> io::Result<()> {
-    let file = |from: &Path| {
-        File::open(from)
-            .map_err(|it| io::Error::new(it.kind(), format!("{}: {it}", from.display())))
+fn append<W: Write>(tar: &mut tar::Builder<W>, path: &Path, entry: &ImageEntry) -> io::Result<()> {
+    let file = |source: &Path| {
+        File::open(source)
+            .map_err(|it| io::Error::new(it.kind(), format!("{}: {it}", source.display())))
     };
     match &entry.content {
-        Content::Dir => {
+        EntryContent::Dir => {
             tar.append_data(&mut header(EntryType::Directory, entry.mode, 0), path, io::empty())
         }
-        Content::Bytes(bytes) => {
+        EntryContent::Bytes(bytes) => {
             let mut header = header(EntryType::Regular, entry.mode, bytes.len() as u64);
             tar.append_data(&mut header, path, bytes.as_slice())
         }
-        Content::File(from) => {
-            let file = file(from)?;
+        EntryContent::File(source) => {
+            let file = file(source)?;
             let len = file.metadata()?.len();
             tar.append_data(&mut header(EntryType::Regular, entry.mode, len), path, file.take(len))
         }
-        Content::Head(from, len) => {
-            let file = file(from)?;
+        EntryContent::FilePrefix(source, len) => {
+            let file = file(source)?;
             tar.append_data(
                 &mut header(EntryType::Regular, entry.mode, *len),
                 path,
                 file.take(*len),
             )
         }
-        Content::Link(target) => {
+        EntryContent::Symlink(target) => {
             tar.append_link(&mut header(EntryType::Symlink, 0o777, 0), path, target)
         }
     }
@@ -232,16 +240,20 @@ fn header(kind: EntryType, mode: u32, size: u64) -> Header {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Limits;
+    use crate::store::ImageStoreLimits;
 
-    fn hello(path: &str) -> Entry {
-        Entry { path: path.to_owned(), content: Content::Bytes(b"hello".to_vec()), mode: 0o644 }
+    fn hello(path: &str) -> ImageEntry {
+        ImageEntry {
+            path: path.to_owned(),
+            content: EntryContent::Bytes(b"hello".to_vec()),
+            mode: 0o644,
+        }
     }
 
     #[test]
-    fn equal_files_make_an_equal_image() {
+    fn same_files_in_any_order_give_same_image() {
         let dir = tempfile::tempdir().unwrap();
-        let store = ImageStore::open(dir.path(), Limits::default()).unwrap();
+        let store = ImageStore::open(dir.path(), ImageStoreLimits::default()).unwrap();
         let config = ImageConfig { cmd: vec!["/bin/x".to_owned()], ..ImageConfig::default() };
         let entries = [hello("/etc/a"), hello("/etc/b/c")];
         let first = image_from_files(&store, "kactor/demo:1", &entries, &config).unwrap();
@@ -253,39 +265,43 @@ mod tests {
     }
 
     #[test]
-    fn a_tarball_of_files_imports_as_the_image_that_is_made_of_them() {
+    fn exported_tarball_imports_as_same_image() {
         let dir = tempfile::tempdir().unwrap();
-        let store = ImageStore::open(&dir.path().join("images"), Limits::default()).unwrap();
-        let labels = BTreeMap::from([("made-of".to_owned(), "a".to_owned())]);
+        let store =
+            ImageStore::open(&dir.path().join("images"), ImageStoreLimits::default()).unwrap();
+        let labels = BTreeMap::from([("built-from".to_owned(), "a".to_owned())]);
         let config = ImageConfig { labels, user: "7:7".to_owned(), ..ImageConfig::default() };
         let entries = [hello("/etc/a"), hello("/etc/b/c")];
-        let made = image_from_files(&store, "kactor/demo:1", &entries, &config).unwrap();
+        let built = image_from_files(&store, "kactor/demo:1", &entries, &config).unwrap();
         let tarball = dir.path().join("demo.tar");
         tarball_from_files(&tarball, "localhost/kactor/demo:1", &entries, &config).unwrap();
-        let other = ImageStore::open(&dir.path().join("others"), Limits::default()).unwrap();
+        let other =
+            ImageStore::open(&dir.path().join("others"), ImageStoreLimits::default()).unwrap();
         let imported = crate::archive::import(&other, &tarball).unwrap();
-        assert_eq!(imported[0].id, made.id);
+        assert_eq!(imported[0].id, built.id);
         assert_eq!(imported[0].config, config);
         assert_eq!(imported[0].tags, ["localhost/kactor/demo:1"]);
-        let refused = tarball_from_files(&tarball, "x", &[hello("/../a")], &config);
-        assert!(matches!(refused, Err(ImageError::Escape { .. })), "{refused:?}");
+        let result = tarball_from_files(&tarball, "x", &[hello("/../a")], &config);
+        assert!(matches!(result, Err(ImageError::PathEscape { .. })), "{result:?}");
     }
 
     #[test]
-    fn a_path_that_climbs_out_is_refused() {
+    fn rejects_path_that_escapes_root() {
         let dir = tempfile::tempdir().unwrap();
-        let store = ImageStore::open(dir.path(), Limits::default()).unwrap();
-        let made = image_from_files(&store, "x", &[hello("/../a")], &ImageConfig::default());
-        assert!(matches!(made, Err(ImageError::Escape { .. })), "{made:?}");
+        let store = ImageStore::open(dir.path(), ImageStoreLimits::default()).unwrap();
+        let built = image_from_files(&store, "x", &[hello("/../a")], &ImageConfig::default());
+        assert!(matches!(built, Err(ImageError::PathEscape { .. })), "{built:?}");
     }
 
     #[test]
-    fn a_program_brings_its_libraries_and_leaves_its_debug_sections() {
-        let me = std::env::current_exe().unwrap();
-        let entries = program_entries(&me, "me").unwrap();
+    fn binary_entries_include_libraries_and_omit_debug_sections() {
+        let exe = std::env::current_exe().unwrap();
+        let entries = binary_entries(&exe, "me").unwrap();
         assert_eq!(entries[0].path, "/bin/me");
         assert!(entries.iter().any(|it| it.path.contains("libc.so")));
-        let Content::Head(_, head) = &entries[0].content else { panic!("{:?}", entries[0]) };
-        assert!(*head < std::fs::metadata(&me).unwrap().len());
+        let EntryContent::FilePrefix(_, prefix_len) = &entries[0].content else {
+            panic!("{:?}", entries[0])
+        };
+        assert!(*prefix_len < std::fs::metadata(&exe).unwrap().len());
     }
 }

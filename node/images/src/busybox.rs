@@ -1,33 +1,33 @@
-//! Debian's busybox-static as the files of an image: what the drivers' suites run their programs in.
+//! Image entries built from Debian's busybox-static, used by the test suites of the runtime drivers.
 
 use std::path::PathBuf;
 
-use crate::build::{Content, Entry};
+use crate::build::{EntryContent, ImageEntry};
 
-/// Where busybox-static has it.
+/// The path at which busybox-static is installed.
 pub const BUSYBOX: &str = "/bin/busybox";
 
-const NAMES: [&str; 17] = [
+const APPLETS: [&str; 17] = [
     "sh", "cat", "sleep", "tail", "id", "hostname", "stty", "tty", "touch", "df", "grep", "sed",
     "cut", "ps", "readlink", "unshare", "true",
 ];
 
-/// This machine's busybox, the names it is called by, and a user `root`.
-pub fn entries() -> Vec<Entry> {
-    let link = |name: &str| Entry {
+/// Returns the host's busybox, symlinks for its applets, and a passwd file with `root`.
+pub fn entries() -> Vec<ImageEntry> {
+    let link = |name: &str| ImageEntry {
         path: format!("/bin/{name}"),
-        content: Content::Link("busybox".to_owned()),
+        content: EntryContent::Symlink("busybox".to_owned()),
         mode: 0o777,
     };
-    let mut entries: Vec<Entry> = NAMES.into_iter().map(link).collect();
-    entries.push(Entry {
+    let mut entries: Vec<ImageEntry> = APPLETS.into_iter().map(link).collect();
+    entries.push(ImageEntry {
         path: BUSYBOX.to_owned(),
-        content: Content::File(PathBuf::from(BUSYBOX)),
+        content: EntryContent::File(PathBuf::from(BUSYBOX)),
         mode: 0o755,
     });
-    entries.push(Entry {
+    entries.push(ImageEntry {
         path: "/etc/passwd".to_owned(),
-        content: Content::Bytes(b"root:x:0:0:root:/root:/bin/sh\n".to_vec()),
+        content: EntryContent::Bytes(b"root:x:0:0:root:/root:/bin/sh\n".to_vec()),
         mode: 0o644,
     });
     entries

@@ -1,11 +1,11 @@
-//! What a container runs: the image's entrypoint and cmd under the container's command and args.
+//! Computes a container's command line and environment from the image config and the container spec.
 //!
-//! Kubernetes docs, "Define a Command and Arguments for a Container": command replaces entrypoint and drops the
-//! image's cmd; args alone replace cmd.
+//! See "Define a Command and Arguments for a Container" in the Kubernetes docs: `command` replaces the entrypoint and
+//! drops the image's cmd, while `args` alone replaces cmd.
 
 use kactor_drivers::ImageConfig;
 
-/// Program and arguments; empty when neither image nor container names a program.
+/// Returns the executable and its arguments. Empty if neither the image nor the container specifies one.
 pub fn command_line(image: &ImageConfig, command: &[String], args: &[String]) -> Vec<String> {
     let (program, rest) = match (command.is_empty(), args.is_empty()) {
         (false, _) => (command, args),
@@ -15,13 +15,13 @@ pub fn command_line(image: &ImageConfig, command: &[String], args: &[String]) ->
     program.iter().chain(rest).cloned().collect()
 }
 
-/// `NAME=value` lines: the image's, then the container's; later names win, the first place is kept. A PATH is
-/// always there.
+/// Returns `NAME=value` entries from the image and then the container. A later value replaces an earlier one in place.
+/// PATH is always set.
 pub fn environment(image: &ImageConfig, container: &[(String, String)]) -> Vec<String> {
     const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-    let own = container.iter().map(|(name, value)| format!("{name}={value}"));
+    let overrides = container.iter().map(|(name, value)| format!("{name}={value}"));
     let mut lines: Vec<String> = Vec::new();
-    for line in std::iter::once(PATH.to_owned()).chain(image.env.iter().cloned()).chain(own) {
+    for line in std::iter::once(PATH.to_owned()).chain(image.env.iter().cloned()).chain(overrides) {
         let name = name_of(&line);
         match lines.iter_mut().find(|it| name_of(it) == name) {
             Some(slot) => *slot = line,
@@ -44,8 +44,8 @@ mod tests {
     }
 
     #[test]
-    fn command_and_args_override_the_image_as_kubernetes_documents() {
-        // image entrypoint, cmd, container command, args, what runs
+    fn command_and_args_override_image() {
+        // Image entrypoint, image cmd, container command, container args, expected command line.
         let cases = [
             ("/ep-1", "foo bar", "", "", "/ep-1 foo bar"),
             ("/ep-1", "foo bar", "/ep-2", "", "/ep-2"),
@@ -54,24 +54,24 @@ mod tests {
             ("", "sh", "", "", "sh"),
             ("", "", "", "", ""),
         ];
-        for (entrypoint, cmd, command, args, wanted) in cases {
+        for (entrypoint, cmd, command, args, expected) in cases {
             let image = ImageConfig {
                 entrypoint: list(entrypoint),
                 cmd: list(cmd),
                 ..ImageConfig::default()
             };
-            assert_eq!(command_line(&image, &list(command), &list(args)), list(wanted));
+            assert_eq!(command_line(&image, &list(command), &list(args)), list(expected));
         }
     }
 
     #[test]
-    fn the_container_wins_over_the_image_and_path_is_always_set() {
+    fn container_env_overrides_image_and_path_is_set() {
         let image = ImageConfig { env: list("A=1 B=2"), ..ImageConfig::default() };
-        let own = [("B".to_owned(), "x=y".to_owned()), ("C".to_owned(), String::new())];
-        let lines = environment(&image, &own);
+        let container = [("B".to_owned(), "x=y".to_owned()), ("C".to_owned(), String::new())];
+        let lines = environment(&image, &container);
         assert!(lines[0].starts_with("PATH=/usr/local/sbin"));
         assert_eq!(lines[1..], ["A=1", "B=x=y", "C="]);
-        let path = ImageConfig { env: list("PATH=/only"), ..ImageConfig::default() };
-        assert_eq!(environment(&path, &[]), ["PATH=/only"]);
+        let image_with_path = ImageConfig { env: list("PATH=/only"), ..ImageConfig::default() };
+        assert_eq!(environment(&image_with_path, &[]), ["PATH=/only"]);
     }
 }

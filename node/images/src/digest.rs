@@ -1,4 +1,4 @@
-//! `sha256:…`, and hashing while bytes pass.
+//! SHA-256 content digests, and a stream wrapper that computes them.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::error::ImageError;
 
-/// The name of content: `sha256:` and 64 lower-case hexadecimal digits. Safe as part of a path.
+/// A content digest: `sha256:` and 64 lowercase hex digits. Safe to use in a path.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Digest(String);
@@ -28,7 +28,7 @@ impl Digest {
         &self.0
     }
 
-    /// The 64 digits.
+    /// Returns the 64 hex digits.
     pub fn hex(&self) -> &str {
         &self.0["sha256:".len()..]
     }
@@ -41,7 +41,7 @@ impl FromStr for Digest {
         let is_hex = |it: u8| it.is_ascii_digit() || (b'a'..=b'f').contains(&it);
         match text.strip_prefix("sha256:") {
             Some(hex) if hex.len() == 64 && hex.bytes().all(is_hex) => Ok(Self(text.to_owned())),
-            _ => Err(ImageError::BadDigest { text: text.chars().take(100).collect() }),
+            _ => Err(ImageError::InvalidDigest { text: text.chars().take(100).collect() }),
         }
     }
 }
@@ -66,14 +66,14 @@ impl fmt::Display for Digest {
     }
 }
 
-/// Hashes and counts what passes through it, in either direction.
-pub struct Hashing<T> {
+/// Hashes and counts the bytes read from or written to the inner stream.
+pub struct HashingStream<T> {
     inner: T,
     hash: Sha256,
     n_bytes: u64,
 }
 
-impl<T> Hashing<T> {
+impl<T> HashingStream<T> {
     pub fn new(inner: T) -> Self {
         Self { inner, hash: Sha256::new(), n_bytes: 0 }
     }
@@ -86,24 +86,24 @@ impl<T> Hashing<T> {
         (Digest::from_hash(self.hash.finalize().as_slice()), self.n_bytes, self.inner)
     }
 
-    fn passed(&mut self, bytes: &[u8]) {
+    fn update(&mut self, bytes: &[u8]) {
         self.hash.update(bytes);
         self.n_bytes += bytes.len() as u64;
     }
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for HashingStream<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let n = self.inner.read(out)?;
-        self.passed(&out[..n]);
+        self.update(&out[..n]);
         Ok(n)
     }
 }
 
-impl<W: Write> Write for Hashing<W> {
+impl<W: Write> Write for HashingStream<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let n = self.inner.write(bytes)?;
-        self.passed(&bytes[..n]);
+        self.update(&bytes[..n]);
         Ok(n)
     }
 
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lower_case_sha256_is_a_digest() {
+    fn parses_only_lowercase_sha256() {
         let good = format!("sha256:{}", "0a".repeat(32));
         assert_eq!(good.parse::<Digest>().unwrap().hex(), "0a".repeat(32));
         let bad = [
@@ -134,9 +134,9 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_hashed_while_they_are_read_and_written() {
-        let mut reader = Hashing::new(&b"hello"[..]);
-        let mut writer = Hashing::new(Vec::new());
+    fn hashes_bytes_read_and_written() {
+        let mut reader = HashingStream::new(&b"hello"[..]);
+        let mut writer = HashingStream::new(Vec::new());
         io::copy(&mut reader, &mut writer).unwrap();
         let (read, n_bytes, _) = reader.finish();
         assert_eq!((read.clone(), n_bytes), (Digest::of(b"hello"), 5));

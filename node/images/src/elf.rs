@@ -1,16 +1,20 @@
-//! Which shared libraries a program needs, read from its ELF headers: for images made at run time.
+//! Finds a binary's shared libraries from its ELF headers, for images built at run time.
 //!
-//! Only what the dynamic linker reads: PT_INTERP, DT_NEEDED, DT_RUNPATH/DT_RPATH (System V ABI, chapter 5).
-//! Little-endian 64-bit files, which is every machine kactor runs on. All offsets are checked; a hostile file
-//! gives an error.
+//! Reads only what the dynamic linker does: PT_INTERP, DT_NEEDED and DT_RUNPATH/DT_RPATH (System V ABI, chapter 5).
+//! Supports little-endian 64-bit files, which covers all platforms that kactor runs on. All offsets are checked, so a
+//! malicious file yields an error.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use crate::error::{Doing, ImageError};
+use crate::error::{ImageError, IoContext};
 
 const FILE_BYTES_MAX: u64 = 2 << 30;
 const LIBRARIES_MAX: usize = 256;
+const ELF_HEADER_BYTES: u64 = 64;
 const PT_LOAD: u32 = 1;
 const PT_DYNAMIC: u32 = 2;
 const PT_INTERP: u32 = 3;
@@ -19,39 +23,26 @@ const DT_STRTAB: u64 = 5;
 const DT_RPATH: u64 = 15;
 const DT_RUNPATH: u64 = 29;
 
-/// What the dynamic linker would read of a file.
+/// The dynamic linking information of an ELF file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Linkage {
-    /// The dynamic linker; `None` for libraries and static programs.
+pub struct ElfLinkage {
+    /// The dynamic linker. `None` for libraries and static binaries.
     pub interpreter: Option<PathBuf>,
     pub needed: Vec<String>,
-    /// Folders to search first.
+    /// Directories to search first.
     pub run_paths: Vec<PathBuf>,
-    /// Bytes from the start that segments use: all that running it needs.
+    /// Length of the file prefix that contains all loadable segments, which is enough to run it.
     pub loaded_bytes: u64,
 }
 
-/// Parses the headers of an ELF file; `None` if the bytes lead outside of it.
-fn parse(bytes: &[u8]) -> Option<Linkage> {
-    let mut linkage = Linkage::default();
-    let (table, size, n) = (u64_at(bytes, 32)?, u16_at(bytes, 54)?, u16_at(bytes, 56)?);
-    let mut segments = Vec::new();
-    for index in 0..u64::from(n) {
-        let at = usize::try_from(table.checked_add(index * u64::from(size))?).ok()?;
-        segments.push(Segment {
-            kind: u32_at(bytes, at)?,
-            offset: u64_at(bytes, at.checked_add(8)?)?,
-            address: u64_at(bytes, at.checked_add(16)?)?,
-            n_bytes: u64_at(bytes, at.checked_add(32)?)?,
-        });
-    }
-    let headers_end = table.checked_add(u64::from(n) * u64::from(size))?;
-    linkage.loaded_bytes = headers_end;
-    for it in segments.iter().filter(|it| it.kind == PT_LOAD) {
-        linkage.loaded_bytes = linkage.loaded_bytes.max(it.offset.checked_add(it.n_bytes)?);
-    }
+/// Parses the headers of an ELF file. Returns `None` if an offset is out of bounds.
+fn parse(bytes: &[u8]) -> Option<ElfLinkage> {
+    let table_range = program_header_range(bytes)?;
+    let segments = parse_segments(bytes, bytes.get(usize::try_from(table_range.start).ok()?..)?)?;
+    let loaded_bytes = loadable_end(table_range.end, &segments)?;
+    let mut linkage = ElfLinkage { loaded_bytes, ..ElfLinkage::default() };
     if let Some(it) = segments.iter().find(|it| it.kind == PT_INTERP) {
-        linkage.interpreter = Some(PathBuf::from(text_at(bytes, it.offset)?));
+        linkage.interpreter = Some(PathBuf::from(c_string_at(bytes, it.offset)?));
     }
     if let Some(it) = segments.iter().find(|it| it.kind == PT_DYNAMIC) {
         read_dynamic(bytes, it, &segments, &mut linkage)?;
@@ -59,29 +50,62 @@ fn parse(bytes: &[u8]) -> Option<Linkage> {
     Some(linkage)
 }
 
-struct Segment {
+/// Returns the position of the program header table in the file.
+fn program_header_range(elf_header: &[u8]) -> Option<Range<u64>> {
+    let offset = u64_at(elf_header, 32)?;
+    let len = u64::from(u16_at(elf_header, 54)?) * u64::from(u16_at(elf_header, 56)?);
+    Some(offset..offset.checked_add(len)?)
+}
+
+/// Parses the program header table, with which `table` starts.
+fn parse_segments(elf_header: &[u8], table: &[u8]) -> Option<Vec<ElfSegment>> {
+    let (entry_size, n_entries) = (u16_at(elf_header, 54)?, u16_at(elf_header, 56)?);
+    let parse_entry = |index: usize| {
+        let entry = table.get(index * usize::from(entry_size)..)?;
+        Some(ElfSegment {
+            kind: u32_at(entry, 0)?,
+            offset: u64_at(entry, 8)?,
+            address: u64_at(entry, 16)?,
+            n_bytes: u64_at(entry, 32)?,
+        })
+    };
+    (0..usize::from(n_entries)).map(parse_entry).collect()
+}
+
+/// Returns the smallest file length that contains the program header table and all loadable segments.
+fn loadable_end(table_end: u64, segments: &[ElfSegment]) -> Option<u64> {
+    let mut loadable = segments.iter().filter(|it| it.kind == PT_LOAD);
+    loadable.try_fold(table_end, |end, it| Some(end.max(it.offset.checked_add(it.n_bytes)?)))
+}
+
+struct ElfSegment {
     kind: u32,
     offset: u64,
     address: u64,
     n_bytes: u64,
 }
 
-fn read_dynamic(bytes: &[u8], at: &Segment, all: &[Segment], out: &mut Linkage) -> Option<()> {
-    let start = usize::try_from(at.offset).ok()?;
-    let len = usize::try_from(at.n_bytes).ok()?;
+fn read_dynamic(
+    bytes: &[u8],
+    dynamic: &ElfSegment,
+    segments: &[ElfSegment],
+    out: &mut ElfLinkage,
+) -> Option<()> {
+    let start = usize::try_from(dynamic.offset).ok()?;
+    let len = usize::try_from(dynamic.n_bytes).ok()?;
     let table = bytes.get(start..start.checked_add(len)?)?;
-    let rows: Vec<(u64, u64)> = table
+    let entries: Vec<(u64, u64)> = table
         .chunks_exact(16)
-        .map_while(|row| Some((u64_at(row, 0)?, u64_at(row, 8)?)))
+        .map_while(|entry| Some((u64_at(entry, 0)?, u64_at(entry, 8)?)))
         .take_while(|(tag, _)| *tag != 0)
         .collect();
-    let strings = rows.iter().find(|(tag, _)| *tag == DT_STRTAB)?.1;
-    let home = all.iter().find(|it| {
-        it.kind == PT_LOAD && strings >= it.address && strings - it.address < it.n_bytes
+    let string_table = entries.iter().find(|(tag, _)| *tag == DT_STRTAB)?.1;
+    let segment = segments.iter().find(|it| {
+        it.kind == PT_LOAD && string_table >= it.address && string_table - it.address < it.n_bytes
     })?;
-    let strings = home.offset.checked_add(strings - home.address)?;
-    for (tag, value) in rows {
-        let text = || text_at(bytes, strings.checked_add(value)?);
+    let string_table = segment.offset.checked_add(string_table - segment.address)?;
+    for (tag, value) in entries {
+        let text = || c_string_at(bytes, string_table.checked_add(value)?);
         match tag {
             DT_NEEDED => out.needed.push(text()?),
             DT_RPATH | DT_RUNPATH => {
@@ -96,74 +120,107 @@ fn read_dynamic(bytes: &[u8], at: &Segment, all: &[Segment], out: &mut Linkage) 
     Some(())
 }
 
-fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_le_bytes(bytes.get(at..at.checked_add(2)?)?.try_into().ok()?))
+fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
+    Some(u16::from_le_bytes(bytes.get(offset..offset.checked_add(2)?)?.try_into().ok()?))
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(bytes.get(at..at.checked_add(4)?)?.try_into().ok()?))
+fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(bytes.get(offset..offset.checked_add(4)?)?.try_into().ok()?))
 }
 
-fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
+fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(bytes.get(offset..offset.checked_add(8)?)?.try_into().ok()?))
 }
 
-fn text_at(bytes: &[u8], at: u64) -> Option<String> {
-    let rest = bytes.get(usize::try_from(at).ok()?..)?;
+fn c_string_at(bytes: &[u8], offset: u64) -> Option<String> {
+    let rest = bytes.get(usize::try_from(offset).ok()?..)?;
     let end = rest.iter().take(4096).position(|it| *it == 0)?;
     String::from_utf8(rest[..end].to_vec()).ok()
 }
 
-/// Reads the headers of a 64-bit little-endian ELF image.
-pub fn linkage(name: &str, bytes: &[u8]) -> Result<Linkage, ImageError> {
-    let refuse = |why: &str| ImageError::Elf { path: name.to_owned(), why: why.to_owned() };
-    if !bytes.starts_with(b"\x7fELF") {
-        return Err(refuse("it is no ELF file"));
-    }
-    if bytes.get(4..6) != Some(&[2, 1]) {
-        return Err(refuse("it is not 64-bit little-endian"));
-    }
-    parse(bytes).ok_or_else(|| refuse("its headers lead outside of the file"))
+fn invalid_file(name: &str, reason: &str) -> ImageError {
+    ImageError::InvalidExecutable { path: name.to_owned(), reason: reason.to_owned() }
 }
 
-/// The libraries that a program needs, transitively, and its dynamic linker: path on this machine, sorted. Each
-/// is to stand at the same path in the image.
-pub fn libraries(program: &Path) -> Result<Vec<PathBuf>, ImageError> {
-    let mut found: BTreeMap<PathBuf, ()> = BTreeMap::new();
-    let mut open = vec![program.to_owned()];
-    while let Some(path) = open.pop() {
+fn out_of_bounds(name: &str) -> ImageError {
+    invalid_file(name, "its headers point outside the file")
+}
+
+fn check_format(name: &str, bytes: &[u8]) -> Result<(), ImageError> {
+    if !bytes.starts_with(b"\x7fELF") {
+        return Err(invalid_file(name, "not an ELF file"));
+    }
+    if bytes.get(4..6) != Some(&[2, 1]) {
+        return Err(invalid_file(name, "not 64-bit little-endian"));
+    }
+    Ok(())
+}
+
+/// Reads the headers of a 64-bit little-endian ELF file.
+pub fn linkage(name: &str, bytes: &[u8]) -> Result<ElfLinkage, ImageError> {
+    check_format(name, bytes)?;
+    parse(bytes).ok_or_else(|| out_of_bounds(name))
+}
+
+/// Returns [`ElfLinkage::loaded_bytes`] of a file, reading only its ELF header and program headers.
+pub fn read_loaded_bytes(name: &str, file: &File) -> Result<u64, ImageError> {
+    let context = || format!("reading {name}");
+    let elf_header = read_range(file, 0..ELF_HEADER_BYTES).io_context(context)?;
+    check_format(name, &elf_header)?;
+    let table_range = program_header_range(&elf_header).ok_or_else(|| out_of_bounds(name))?;
+    let table = read_range(file, table_range.clone()).io_context(context)?;
+    parse_segments(&elf_header, &table)
+        .and_then(|segments| loadable_end(table_range.end, &segments))
+        .ok_or_else(|| out_of_bounds(name))
+}
+
+/// Returns fewer bytes if the file ends within `range`.
+fn read_range(mut file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
+    file.seek(SeekFrom::Start(range.start))?;
+    let mut bytes = Vec::new();
+    file.take(range.end - range.start).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Returns the sorted host paths of a binary's transitive shared libraries and its dynamic linker. Each must have the
+/// same path in the image.
+pub fn libraries(binary: &Path) -> Result<Vec<PathBuf>, ImageError> {
+    let mut resolved: BTreeMap<PathBuf, ()> = BTreeMap::new();
+    let mut pending = vec![binary.to_owned()];
+    while let Some(path) = pending.pop() {
         let linkage = linkage(&path.display().to_string(), &read(&path)?)?;
-        let folders = folders(&path, &linkage);
-        let needed = linkage.needed.iter().map(|name| search(name, &path, &folders));
+        let dirs = search_dirs(&path, &linkage);
+        let needed = linkage.needed.iter().map(|name| find_library(name, &path, &dirs));
         let interpreter = linkage.interpreter.into_iter().map(Ok);
         for library in needed.chain(interpreter) {
             let library = library?;
-            if found.insert(library.clone(), ()).is_none() {
-                open.push(library);
+            if resolved.insert(library.clone(), ()).is_none() {
+                pending.push(library);
             }
         }
-        if found.len() > LIBRARIES_MAX {
-            let name = program.display().to_string();
-            return Err(ImageError::TooMany { name, n_max: LIBRARIES_MAX });
+        if resolved.len() > LIBRARIES_MAX {
+            let name = binary.display().to_string();
+            return Err(ImageError::TooManyEntries { name, n_max: LIBRARIES_MAX });
         }
     }
-    Ok(found.into_keys().collect())
+    Ok(resolved.into_keys().collect())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, ImageError> {
-    let doing = || format!("reading {}", path.display());
-    let len = std::fs::metadata(path).doing(doing)?.len();
+    let context = || format!("reading {}", path.display());
+    let len = std::fs::metadata(path).io_context(context)?.len();
     if len > FILE_BYTES_MAX {
         let name = path.display().to_string();
         return Err(ImageError::TooLarge { name, bytes_max: FILE_BYTES_MAX });
     }
-    std::fs::read(path).doing(doing)
+    std::fs::read(path).io_context(context)
 }
 
-/// Where the linker looks: the file's own paths, then the system's (multiarch ones on Debian, lib64 elsewhere).
-fn folders(file: &Path, linkage: &Linkage) -> Vec<PathBuf> {
+/// Returns the library search path: the file's run paths, then the system directories (multiarch on Debian, lib64
+/// elsewhere).
+fn search_dirs(file: &Path, linkage: &ElfLinkage) -> Vec<PathBuf> {
     let origin = file.parent().unwrap_or(Path::new("/")).display().to_string();
-    let own = linkage.run_paths.iter().map(|it| {
+    let run_paths = linkage.run_paths.iter().map(|it| {
         PathBuf::from(
             it.display().to_string().replace("${ORIGIN}", &origin).replace("$ORIGIN", &origin),
         )
@@ -178,18 +235,18 @@ fn folders(file: &Path, linkage: &Linkage) -> Vec<PathBuf> {
         "/usr/lib".to_owned(),
         "/usr/local/lib".to_owned(),
     ];
-    own.chain(system.into_iter().map(PathBuf::from)).collect()
+    run_paths.chain(system.into_iter().map(PathBuf::from)).collect()
 }
 
-fn search(name: &str, by: &Path, folders: &[PathBuf]) -> Result<PathBuf, ImageError> {
+fn find_library(name: &str, needed_by: &Path, dirs: &[PathBuf]) -> Result<PathBuf, ImageError> {
     if name.starts_with('/') {
         return Ok(PathBuf::from(name));
     }
-    let found = folders.iter().map(|it| it.join(name)).find(|it| it.is_file());
-    found.ok_or_else(|| ImageError::NoLibrary {
+    let path = dirs.iter().map(|it| it.join(name)).find(|it| it.is_file());
+    path.ok_or_else(|| ImageError::LibraryNotFound {
         name: name.to_owned(),
-        by: by.display().to_string(),
-        searched: folders.iter().map(|it| it.display().to_string()).collect::<Vec<_>>().join(", "),
+        needed_by: needed_by.display().to_string(),
+        searched: dirs.iter().map(|it| it.display().to_string()).collect::<Vec<_>>().join(", "),
     })
 }
 
@@ -199,41 +256,45 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn this_test_program_needs_libc_and_a_linker() {
-        let me = std::env::current_exe().unwrap();
-        let found = libraries(&me).unwrap();
-        let names: Vec<_> = found.iter().filter_map(|it| it.file_name()?.to_str()).collect();
+    fn finds_libc_and_dynamic_linker_of_test_binary() {
+        let exe = std::env::current_exe().unwrap();
+        let paths = libraries(&exe).unwrap();
+        let names: Vec<_> = paths.iter().filter_map(|it| it.file_name()?.to_str()).collect();
         assert!(names.iter().any(|it| it.starts_with("libc.so")), "{names:?}");
         assert!(names.iter().any(|it| it.starts_with("ld-")), "{names:?}");
-        assert!(found.iter().all(|it| it.is_absolute()));
+        assert!(paths.iter().all(|it| it.is_absolute()));
     }
 
     #[test]
-    fn the_loaded_part_of_a_program_is_within_it() {
-        let me = std::fs::read(std::env::current_exe().unwrap()).unwrap();
-        let loaded = linkage("me", &me).unwrap().loaded_bytes;
-        assert!(loaded > 1000 && loaded <= me.len() as u64);
+    fn loaded_bytes_are_within_file() {
+        let exe = std::fs::read(std::env::current_exe().unwrap()).unwrap();
+        let loaded = linkage("me", &exe).unwrap().loaded_bytes;
+        assert!(loaded > 1000 && loaded <= exe.len() as u64);
+        let file = File::open("/proc/self/exe").unwrap();
+        assert_eq!(read_loaded_bytes("me", &file).unwrap(), loaded);
     }
 
     #[test]
-    fn what_is_no_program_is_refused() {
-        assert!(matches!(linkage("x", b"#!/bin/sh"), Err(ImageError::Elf { .. })));
-        assert!(matches!(linkage("x", b"\x7fELF\x02\x01"), Err(ImageError::Elf { .. })));
+    fn rejects_non_elf_files() {
+        assert!(matches!(linkage("x", b"#!/bin/sh"), Err(ImageError::InvalidExecutable { .. })));
+        assert!(matches!(
+            linkage("x", b"\x7fELF\x02\x01"),
+            Err(ImageError::InvalidExecutable { .. })
+        ));
     }
 
     proptest! {
         #[test]
-        fn damaged_headers_never_panic(
+        fn corrupt_headers_never_panic(
             at in 0_usize..6000,
-            with in proptest::collection::vec(any::<u8>(), 1..16),
-            cut in 0_usize..8000,
+            patch in proptest::collection::vec(any::<u8>(), 1..16),
+            len in 0_usize..8000,
         ) {
-            use std::io::Read;
-            let mut bytes = Vec::new(); // Its beginning: the whole program again for each case takes a minute.
-            let me = std::fs::File::open("/proc/self/exe").unwrap();
-            me.take(8000).read_to_end(&mut bytes).unwrap();
-            bytes[at..at + with.len()].copy_from_slice(&with);
-            bytes.truncate(cut);
+            // Use only the start of the file. Reading the whole binary for each case takes a minute.
+            let mut bytes = Vec::new();
+            let exe = File::open("/proc/self/exe").unwrap();
+            exe.take(8000).read_to_end(&mut bytes).unwrap();
+            bytes[at..at + patch.len()].copy_from_slice(&patch); bytes.truncate(len);
             let _ = linkage("damaged", &bytes);
         }
     }

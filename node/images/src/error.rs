@@ -1,127 +1,138 @@
-//! Why an image was refused, could not be fetched, or could not be unpacked.
+//! Errors from validating, pulling and unpacking images.
 
 use std::io;
 use std::time::Duration;
 
 use kactor_drivers::DriverError;
 
-use crate::cause::Cause;
 use crate::digest::Digest;
+use crate::pull_failure::PullFailure;
 
-/// A registry that wants longer pauses, or more of them, is left to the pod's own back-off.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-const PAUSES_MAX: u32 = 4;
+/// Limits on immediate retries of a rate-limited pull. Beyond them, the pod's own backoff takes over.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+const RETRIES_MAX: u32 = 4;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
-    #[error("{text:?} is no image reference: {why}")]
-    BadReference { text: String, why: &'static str },
-    #[error("{text:?} is no digest: sha256: and 64 hexadecimal digits are")]
-    BadDigest { text: String },
-    #[error("no image {reference} here")]
+    #[error("invalid image reference {text:?}: {reason}")]
+    InvalidReference { text: String, reason: &'static str },
+    #[error("invalid digest {text:?}: expected sha256: and 64 hex digits")]
+    InvalidDigest { text: String },
+    #[error("image {reference} not found on this node")]
     NotFound { reference: String },
-    #[error("image {reference} is used by {n_users} containers")]
-    InUse { reference: String, n_users: usize },
-    #[error("content {name} has the digest {found}, not {wanted}")]
-    WrongDigest { name: String, wanted: Digest, found: Digest },
+    #[error("image {reference} is used by {n_containers} containers")]
+    InUse { reference: String, n_containers: usize },
+    #[error("digest mismatch for {name}: got {actual}, expected {expected}")]
+    DigestMismatch { name: String, expected: Digest, actual: Digest },
     #[error("{name} is larger than {bytes_max} bytes")]
     TooLarge { name: String, bytes_max: u64 },
     #[error("{name} has more than {n_max} entries")]
-    TooMany { name: String, n_max: usize },
-    #[error("the archive is no image: {why}")]
-    NotAnImage { why: String },
-    #[error("{name} is malformed: {why}")]
-    Malformed { name: String, why: String },
-    /// A layer's entry would reach outside of its folder.
-    #[error("entry {path:?} of a layer leaves the image: {why}")]
-    Escape { path: String, why: &'static str },
-    #[error("entry {path:?} of a layer is a device; devices come from the runtime")]
-    Device { path: String },
-    #[error("entry {path:?} of a layer has the type {kind:?}, which is not supported")]
-    EntryKind { path: String, kind: char },
-    #[error("{media_type} is not a supported kind of content")]
-    MediaType { media_type: String },
-    #[error("no match for platform {wanted}: the image is for {found}")]
-    Platform { found: String, wanted: String },
-    #[error("{path} is no program for this machine: {why}")]
-    Elf { path: String, why: String },
-    #[error("library {name}, needed by {by}, was not found in {searched}")]
-    NoLibrary { name: String, by: String, searched: String },
-    #[error("{free_bytes} bytes are free at the image store, {wanted_bytes} must stay")]
-    DiskFull { free_bytes: u64, wanted_bytes: u64 },
-    #[error("{reference}: {}", .cause.tell(.said))]
-    Pull { reference: String, cause: Cause, said: String },
-    /// Another try makes sense after a pause, which the registry may have named.
-    #[error("{reference}: {}", Cause::Busy.tell(.said))]
-    Busy { reference: String, said: String, pause_s: Option<u64> },
-    #[error("{doing}")]
+    TooManyEntries { name: String, n_max: usize },
+    #[error("the archive is not an image: {reason}")]
+    NotAnImage { reason: String },
+    #[error("{name} is malformed: {reason}")]
+    Malformed { name: String, reason: String },
+    /// A layer entry would escape the layer's root directory.
+    #[error("layer entry {path:?} escapes the image root: {reason}")]
+    PathEscape { path: String, reason: &'static str },
+    #[error(
+        "layer entry {path:?} is a device file, which is not allowed; the runtime provides devices"
+    )]
+    DeviceFile { path: String },
+    #[error("layer entry {path:?} has unsupported type {kind:?}")]
+    UnsupportedEntryType { path: String, kind: char },
+    #[error("unsupported media type {media_type}")]
+    UnsupportedMediaType { media_type: String },
+    #[error("no match for platform {expected}: the image is for {actual}")]
+    PlatformMismatch { actual: String, expected: String },
+    #[error("{path} is not a supported executable: {reason}")]
+    InvalidExecutable { path: String, reason: String },
+    #[error("library {name}, needed by {needed_by}, was not found in {searched}")]
+    LibraryNotFound { name: String, needed_by: String, searched: String },
+    #[error(
+        "not enough disk space for the image store: {free_bytes} bytes are free, but {required_bytes} must \
+         remain free"
+    )]
+    DiskFull { free_bytes: u64, required_bytes: u64 },
+    #[error("{reference}: {}", .cause.describe(.detail))]
+    Pull { reference: String, cause: PullFailure, detail: String },
+    /// The registry's rate limit was exceeded. `retry_after_s` is the delay that it requested, if any.
+    #[error("{reference}: {}", PullFailure::RateLimited.describe(.detail))]
+    RateLimited { reference: String, detail: String, retry_after_s: Option<u64> },
+    #[error("{context}")]
     Io {
-        doing: String,
+        context: String,
         #[source]
         source: io::Error,
     },
 }
 
 impl ImageError {
-    pub fn io(doing: impl Into<String>, source: io::Error) -> Self {
-        // Errors of ours travel through `Read` as the inner error of an io::Error.
+    pub fn io(context: impl Into<String>, source: io::Error) -> Self {
+        // `Read` and `Write` adapters wrap an `ImageError` in an `io::Error`, so unwrap it if there is one.
         match source.downcast::<ImageError>() {
-            Ok(ours) => ours,
-            Err(source) => ImageError::Io { doing: doing.into(), source },
+            Ok(inner) => inner,
+            Err(source) => ImageError::Io { context: context.into(), source },
         }
     }
 
-    /// How long to wait before a pull is tried again at once, after `n_pauses` of them; `None` leaves it to whoever asked
-    /// for the image.
-    pub fn pause(&self, n_pauses: u32) -> Option<Duration> {
-        let ImageError::Busy { pause_s, .. } = self else {
+    /// Returns how long to wait before retrying a rate-limited pull, after `n_retries` retries. `None` leaves retrying
+    /// to the caller.
+    pub fn retry_delay(&self, n_retries: u32) -> Option<Duration> {
+        let ImageError::RateLimited { retry_after_s, .. } = self else {
             return None;
         };
-        let pause = Duration::from_secs(pause_s.unwrap_or(1 << n_pauses.min(6)).max(1));
-        (n_pauses < PAUSES_MAX && pause <= PAUSE_MAX).then_some(pause)
+        let retry_delay =
+            Duration::from_secs(retry_after_s.unwrap_or(1 << n_retries.min(6)).max(1));
+        (n_retries < RETRIES_MAX && retry_delay <= RETRY_DELAY_MAX).then_some(retry_delay)
     }
 
-    pub fn malformed(name: impl Into<String>, why: impl ToString) -> Self {
-        ImageError::Malformed { name: name.into(), why: why.to_string() }
+    pub fn malformed(name: impl Into<String>, reason: impl ToString) -> Self {
+        ImageError::Malformed { name: name.into(), reason: reason.to_string() }
     }
 }
 
-/// In the words of drivers; `reference` is what was asked for.
+/// Converts to a `DriverError`. `reference` is the requested image.
 pub fn driver_error(reference: &str, error: ImageError) -> DriverError {
     let reference = reference.to_owned();
-    let why = error.to_string();
+    let reason = error.to_string();
     match error {
-        ImageError::BadReference { .. } | ImageError::BadDigest { .. } => {
-            DriverError::BadReference { reference, why }
+        ImageError::InvalidReference { .. } | ImageError::InvalidDigest { .. } => {
+            DriverError::InvalidReference { reference, reason }
         }
-        ImageError::NotFound { .. } => DriverError::NoImage { reference },
-        ImageError::InUse { n_users, .. } => DriverError::ImageInUse { reference, n_users },
-        ImageError::Pull { cause, said, .. } => {
-            DriverError::Pull { reference, why: cause.tell(&said), retry: cause.retry() }
+        ImageError::NotFound { .. } => DriverError::ImageNotFound { reference },
+        ImageError::InUse { n_containers: n_users, .. } => {
+            DriverError::ImageInUse { reference, n_users }
         }
-        ImageError::Busy { said, pause_s, .. } => {
-            let pause = pause_s.map(|it| format!("; it asks for a pause of {it} s"));
-            let why = Cause::Busy.tell(&said) + &pause.unwrap_or_default();
-            DriverError::Pull { reference, why, retry: Cause::Busy.retry() }
+        ImageError::Pull { cause, detail, .. } => DriverError::Pull {
+            reference,
+            reason: cause.describe(&detail),
+            retry: cause.retry_policy(),
+        },
+        ImageError::RateLimited { detail, retry_after_s, .. } => {
+            let retry_hint = retry_after_s.map(|it| format!("; retry after {it} s"));
+            let reason =
+                PullFailure::RateLimited.describe(&detail) + &retry_hint.unwrap_or_default();
+            DriverError::Pull { reference, reason, retry: PullFailure::RateLimited.retry_policy() }
         }
         ImageError::DiskFull { .. } => {
-            DriverError::DiskFull { doing: format!("{reference}: {why}") }
+            DriverError::DiskFull { operation: format!("{reference}: {reason}") }
         }
-        ImageError::Io { doing, source } => {
-            DriverError::io(format!("{reference}: {doing}"), source)
+        ImageError::Io { context, source } => {
+            DriverError::io(format!("{reference}: {context}"), source)
         }
-        _ => DriverError::BadImage { reference, why },
+        _ => DriverError::InvalidImage { reference, reason },
     }
 }
 
-/// Adds what was being done to an I/O error.
-pub(crate) trait Doing<T> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, ImageError>;
+/// Adds context to an I/O error.
+pub(crate) trait IoContext<T> {
+    fn io_context(self, context: impl FnOnce() -> String) -> Result<T, ImageError>;
 }
 
-impl<T> Doing<T> for io::Result<T> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, ImageError> {
-        self.map_err(|source| ImageError::io(what(), source))
+impl<T> IoContext<T> for io::Result<T> {
+    fn io_context(self, context: impl FnOnce() -> String) -> Result<T, ImageError> {
+        self.map_err(|source| ImageError::io(context(), source))
     }
 }
 
@@ -130,10 +141,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busy_registry_is_given_the_pause_that_it_asks_for() {
-        let pause = |pause_s, n_pauses| {
-            let (reference, said) = ("x".to_owned(), String::new());
-            ImageError::Busy { reference, said, pause_s }.pause(n_pauses).map(|it| it.as_secs())
+    fn rate_limited_pull_honors_retry_after() {
+        let delay_seconds = |retry_after_s, n_retries| {
+            let (reference, detail) = ("x".to_owned(), String::new());
+            ImageError::RateLimited { reference, detail, retry_after_s }
+                .retry_delay(n_retries)
+                .map(|it| it.as_secs())
         };
         let cases = [
             (Some(7), 0, Some(7)),
@@ -144,9 +157,13 @@ mod tests {
             (None, 0, Some(1)),
             (None, 3, Some(8)),
         ];
-        for (asked, n_pauses, wanted) in cases {
-            assert_eq!(pause(asked, n_pauses), wanted, "{asked:?} after {n_pauses}");
+        for (retry_after, n_retries, expected) in cases {
+            assert_eq!(
+                delay_seconds(retry_after, n_retries),
+                expected,
+                "{retry_after:?} after {n_retries}"
+            );
         }
-        assert_eq!(ImageError::NotFound { reference: "x".to_owned() }.pause(0), None);
+        assert_eq!(ImageError::NotFound { reference: "x".to_owned() }.retry_delay(0), None);
     }
 }

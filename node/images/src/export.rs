@@ -1,6 +1,6 @@
-//! Writing images of a store as a `docker save` tarball: what `docker load` of every version takes.
+//! Exports images as a `docker save` tarball, which every version of `docker load` accepts.
 //!
-//! Layers go as they lie in the store, compressed or not. Order and dates are fixed, so equal images give equal bytes.
+//! Layers are written as stored, compressed or not. Order and timestamps are fixed, so equal images give equal bytes.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -9,42 +9,43 @@ use serde_json::json;
 use tar::{EntryType, Header};
 
 use crate::digest::Digest;
-use crate::error::{Doing, ImageError};
+use crate::error::{ImageError, IoContext};
 use crate::manifest;
-use crate::store::{ImageStore, Resolved};
+use crate::store::{ImageStore, ResolvedImage};
 
-/// Writes the images with these ids, each with the names that are given for it.
-pub fn docker_archive(
+/// Writes the images with these IDs, each with its given tags.
+pub fn write_docker_archive(
     store: &ImageStore,
     images: &[(String, Vec<String>)],
     out: impl Write,
 ) -> Result<(), ImageError> {
-    let doing = || "writing a docker archive".to_owned();
+    let context = || "writing a docker archive".to_owned();
     let mut tar = tar::Builder::new(out);
-    let mut listed = Vec::new();
+    let mut archive_manifest = Vec::new();
     let mut written: Vec<Digest> = Vec::new();
     for (id, tags) in images {
         let not_found = || ImageError::NotFound { reference: id.clone() };
-        let Resolved { manifest, .. } = store.find(id)?.ok_or_else(not_found)?;
+        let ResolvedImage { manifest, .. } = store.find(id)?.ok_or_else(not_found)?;
         let config = format!("{}.json", manifest.config.digest.hex());
         let layers: Vec<String> = manifest.layers.iter().map(|it| layer_name(&it.digest)).collect();
-        listed.push(json!({ "Config": config, "RepoTags": tags, "Layers": layers }));
+        archive_manifest.push(json!({ "Config": config, "RepoTags": tags, "Layers": layers }));
         let blobs = manifest.layers.iter().map(|it| (layer_name(&it.digest), &it.digest));
         for (name, digest) in blobs.chain([(config.clone(), &manifest.config.digest)]) {
             if written.contains(digest) {
                 continue; // Images share layers.
             }
             let path = store.blob_path(digest);
-            let file = File::open(&path).doing(|| format!("opening {}", path.display()))?;
-            let len = file.metadata().doing(doing)?.len();
-            tar.append_data(&mut header(len), &name, file.take(len)).doing(doing)?;
+            let file = File::open(&path).io_context(|| format!("opening {}", path.display()))?;
+            let len = file.metadata().io_context(context)?.len();
+            tar.append_data(&mut header(len), &name, file.take(len)).io_context(context)?;
             written.push(digest.clone());
         }
     }
-    let listed = manifest::print(&listed);
-    let mut header = header(listed.len() as u64);
-    tar.append_data(&mut header, "manifest.json", listed.as_slice()).doing(doing)?;
-    tar.into_inner().and_then(|mut it| it.flush()).doing(doing)
+    let archive_manifest = manifest::serialize(&archive_manifest);
+    let mut header = header(archive_manifest.len() as u64);
+    tar.append_data(&mut header, "manifest.json", archive_manifest.as_slice())
+        .io_context(context)?;
+    tar.into_inner().and_then(|mut it| it.flush()).io_context(context)
 }
 
 fn layer_name(digest: &Digest) -> String {
@@ -66,27 +67,30 @@ mod tests {
 
     use super::*;
     use crate::archive;
-    use crate::build::{Content, Entry, image_from_files};
-    use crate::store::Limits;
+    use crate::build::{EntryContent, ImageEntry, image_from_files};
+    use crate::store::ImageStoreLimits;
 
     #[test]
-    fn what_is_written_is_taken_in_again_under_the_same_id() {
-        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let from = ImageStore::open(from.path(), Limits::default()).unwrap();
-        let to = ImageStore::open(to.path(), Limits::default()).unwrap();
-        let file = Entry {
+    fn exported_image_imports_with_same_id() {
+        let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let source_store =
+            ImageStore::open(source_dir.path(), ImageStoreLimits::default()).unwrap();
+        let target_store =
+            ImageStore::open(target_dir.path(), ImageStoreLimits::default()).unwrap();
+        let file = ImageEntry {
             path: "/etc/a".to_owned(),
-            content: Content::Bytes(b"a".to_vec()),
+            content: EntryContent::Bytes(b"a".to_vec()),
             mode: 0o644,
         };
         let config = ImageConfig { cmd: vec!["/bin/x".to_owned()], ..ImageConfig::default() };
-        let image = image_from_files(&from, "kactor/x:1", &[file], &config).unwrap();
+        let image = image_from_files(&source_store, "kactor/x:1", &[file], &config).unwrap();
         let mut bytes = Vec::new();
         let tags = vec!["kactor/x:1".to_owned()];
-        docker_archive(&from, &[(image.id.clone(), tags)], &mut bytes).unwrap();
-        let taken = archive::import_from(&to, bytes.as_slice()).unwrap();
-        assert_eq!((&taken[0].id, &taken[0].tags), (&image.id, &image.tags));
-        let absent = docker_archive(&from, &[("nothing:1".to_owned(), vec![])], Vec::new());
+        write_docker_archive(&source_store, &[(image.id.clone(), tags)], &mut bytes).unwrap();
+        let imported = archive::import_from(&target_store, bytes.as_slice()).unwrap();
+        assert_eq!((&imported[0].id, &imported[0].tags), (&image.id, &image.tags));
+        let absent =
+            write_docker_archive(&source_store, &[("missing:1".to_owned(), vec![])], Vec::new());
         assert!(matches!(absent, Err(ImageError::NotFound { .. })), "{absent:?}");
     }
 }

@@ -1,9 +1,8 @@
-//! Which credentials of a pod's pull secrets fit an image, and in which order they are tried. Pure.
+//! Selects the credentials from a pod's pull secrets that match an image, in the order to try them. No IO.
 //!
-//! As the kubelet does it (pkg/credentialprovider): a key is a host, perhaps with globs, a port and the beginning of a
-//! path; longer keys come before shorter ones, and Docker Hub's old address counts for it when nothing else fits. More
-//! than the kubelet it honours `identitytoken`, takes the padding off passwords, and an unreadable secret does not keep
-//! the others from being tried.
+//! Follows the kubelet (pkg/credentialprovider): a key is a host, optionally with globs, a port and a path prefix.
+//! Longer keys come first, and Docker Hub's legacy address is the fallback for its images. Unlike the kubelet, this
+//! honors `identitytoken`, trims padding from passwords, and skips an unreadable secret instead of failing.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +13,10 @@ use kactor_drivers::RegistryAuth;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::pulled::Credentials;
-use crate::reference::Reference;
+use crate::pull_records::PullCredentials;
+use crate::reference::ImageReference;
 
-/// Padded or not, as Go takes both.
+/// Accepts padded and unpadded input, as Go does.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new()
@@ -25,53 +24,53 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_allow_trailing_bits(true),
 );
 
-/// What Docker Hub is called in files that `docker login` wrote.
-const HUB: &str = "index.docker.io";
+/// Docker Hub's key in files written by `docker login`.
+const DOCKER_HUB_KEY: &str = "index.docker.io";
 
 /// The credentials of a pod's pull secrets.
 #[derive(Debug, Default)]
 pub struct Keyring {
-    by_key: BTreeMap<String, Vec<Try>>,
-    /// Sentences about what could not be read.
-    pub unreadable: Vec<String>,
+    by_key: BTreeMap<String, Vec<PullAttempt>>,
+    /// An error message for each secret that could not be read.
+    pub errors: Vec<String>,
 }
 
-/// How a registry is asked once.
+/// The authentication to use for one pull attempt.
 #[derive(Debug, Clone)]
-pub struct Try {
+pub struct PullAttempt {
     pub auth: RegistryAuth,
-    /// What of it is remembered with the image; `None` if it is anonymous.
-    pub credentials: Option<Credentials>,
+    /// The credential identity that is recorded with the image. `None` if anonymous.
+    pub credentials: Option<PullCredentials>,
 }
 
-impl Try {
+impl PullAttempt {
     const ANONYMOUS: Self = Self { auth: RegistryAuth::Anonymous, credentials: None };
 
-    fn of(auth: RegistryAuth, secret: &Value) -> Self {
+    fn new(auth: RegistryAuth, secret: &Value) -> Self {
         if auth == RegistryAuth::Anonymous {
             return Self::ANONYMOUS;
         }
         let text = |key: &str| secret["metadata"][key].as_str().unwrap_or_default().to_owned();
-        let credentials = Credentials {
+        let credentials = PullCredentials {
             namespace: text("namespace"),
             name: text("name"),
             uid: text("uid"),
-            hash: Credentials::hash(&auth),
+            hash: PullCredentials::hash(&auth),
         };
         Self { auth, credentials: Some(credentials) }
     }
 }
 
-/// `~/.docker/config.json`, of which `.dockercfg` is the inner part.
+/// `~/.docker/config.json`. The legacy `.dockercfg` is just its `auths` map.
 #[derive(Deserialize)]
 struct DockerConfig {
     #[serde(default)]
-    auths: Option<BTreeMap<String, Login>>,
+    auths: Option<BTreeMap<String, DockerAuthEntry>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Login {
+struct DockerAuthEntry {
     username: Option<String>,
     password: Option<String>,
     auth: Option<String>,
@@ -80,13 +79,13 @@ struct Login {
 }
 
 impl Keyring {
-    /// From Secret objects as the API gives them, in the order of the pod's `imagePullSecrets`.
+    /// Builds the keyring from Secret objects, in the order of the pod's `imagePullSecrets`.
     pub fn new(secrets: &[Value]) -> Self {
         let mut keyring = Self::default();
         for secret in secrets {
-            if let Err(why) = keyring.add(secret) {
+            if let Err(reason) = keyring.add(secret) {
                 let name = secret["metadata"]["name"].as_str().unwrap_or_default();
-                keyring.unreadable.push(format!("the pull secret {name} cannot be used: {why}"));
+                keyring.errors.push(format!("invalid image pull secret {name}: {reason}"));
             }
         }
         keyring
@@ -95,13 +94,17 @@ impl Keyring {
     fn add(&mut self, secret: &Value) -> Result<(), String> {
         let content = |key: &str| {
             let text = secret["data"][key].as_str().unwrap_or_default();
-            BASE64.decode(text).map_err(|it| format!("{key} is no base64: {it}"))
+            BASE64.decode(text).map_err(|it| format!("{key} is not valid base64: {it}"))
         };
-        // An error of serde quotes what it stumbled over, which may be a password: only the place is told.
+        // serde's error may quote a password, so report only the position.
         let malformed = |key: &str, it: serde_json::Error| {
-            format!("{key} is no Docker config (line {}, column {})", it.line(), it.column())
+            format!(
+                "{key} is not a valid Docker config (line {}, column {})",
+                it.line(),
+                it.column()
+            )
         };
-        let logins = match secret["type"].as_str().unwrap_or_default() {
+        let auth_entries = match secret["type"].as_str().unwrap_or_default() {
             "kubernetes.io/dockerconfigjson" => {
                 let key = ".dockerconfigjson";
                 let config: Result<DockerConfig, _> = serde_json::from_slice(&content(key)?);
@@ -115,117 +118,126 @@ impl Keyring {
                 return Err(format!("its type is {other:?}, not kubernetes.io/dockerconfigjson"));
             }
         };
-        let mut done = Ok(());
-        for (place, login) in logins {
-            match credentials(login) {
+        let mut result = Ok(());
+        for (server, auth_entry) in auth_entries {
+            match parse_auth(auth_entry) {
                 Ok(auth) => {
-                    self.by_key.entry(key(&place)).or_default().push(Try::of(auth, secret));
+                    self.by_key
+                        .entry(normalize_key(&server))
+                        .or_default()
+                        .push(PullAttempt::new(auth, secret));
                 }
-                Err(why) => done = Err(format!("{place}: {why}")),
+                Err(reason) => result = Err(format!("{server}: {reason}")),
             }
         }
-        done
+        result
     }
 
-    /// What to try for an image, one after the other; without any credentials that fit, the one try is anonymous.
-    pub fn find(&self, image: &str) -> Vec<Try> {
-        let anonymous = || vec![Try::ANONYMOUS];
-        let Ok(image) = image.parse::<Reference>() else {
-            return anonymous(); // Whoever pulls says what is wrong with the name.
+    /// Returns the attempts to make for an image, in order. If no credentials match, returns one anonymous attempt.
+    pub fn find(&self, image: &str) -> Vec<PullAttempt> {
+        let anonymous = || vec![PullAttempt::ANONYMOUS];
+        let Ok(image) = image.parse::<ImageReference>() else {
+            return anonymous(); // The pull itself reports the invalid name.
         };
         let name = image.name();
-        let fitting = self.by_key.iter().rev().filter(|(key, _)| fits(key, &name));
-        let found: Vec<Try> = fitting.flat_map(|(_, tries)| tries.clone()).collect();
-        let hub = self.by_key.get(HUB).filter(|_| image.registry == "docker.io");
-        match (found.is_empty(), hub) {
-            (false, _) => found,
-            (true, Some(tries)) => tries.clone(),
+        let matching = self.by_key.iter().rev().filter(|(key, _)| key_matches(key, &name));
+        let matches: Vec<PullAttempt> =
+            matching.flat_map(|(_, attempts)| attempts.clone()).collect();
+        let hub = self.by_key.get(DOCKER_HUB_KEY).filter(|_| image.registry == "docker.io");
+        match (matches.is_empty(), hub) {
+            (false, _) => matches,
+            (true, Some(attempts)) => attempts.clone(),
             (true, None) => anonymous(),
         }
     }
 }
 
-fn credentials(login: Login) -> Result<RegistryAuth, String> {
-    let given = |it: Option<String>| it.filter(|it| !it.is_empty());
+fn parse_auth(auth_entry: DockerAuthEntry) -> Result<RegistryAuth, String> {
+    let non_empty = |it: Option<String>| it.filter(|it| !it.is_empty());
     let (mut username, mut password) =
-        (login.username.unwrap_or_default(), login.password.unwrap_or_default());
-    if let Some(auth) = given(login.auth) {
-        (username, password) = decode(&auth)?;
+        (auth_entry.username.unwrap_or_default(), auth_entry.password.unwrap_or_default());
+    if let Some(auth) = non_empty(auth_entry.auth) {
+        (username, password) = decode_auth(&auth)?;
     }
     if username.is_empty() || password.is_empty() {
-        if let Some(token) = given(login.identitytoken) {
+        if let Some(token) = non_empty(auth_entry.identitytoken) {
             return Ok(RegistryAuth::Basic { username: String::new(), password: token });
         }
-        if let Some(token) = given(login.registrytoken) {
+        if let Some(token) = non_empty(auth_entry.registrytoken) {
             return Ok(RegistryAuth::Bearer { token });
         }
     }
-    // Whose entry names nobody wants to be nobody.
+    // An entry without a username means anonymous access.
     Ok(match username.is_empty() {
         true => RegistryAuth::Anonymous,
         false => RegistryAuth::Basic { username, password },
     })
 }
 
-/// `username:password` in base64. Who made it with `echo` or padded it to a block did not mean what stands at its end.
-fn decode(auth: &str) -> Result<(String, String), String> {
-    let form = "auth must be the base64 of username:password";
-    let plain: String = auth.chars().filter(|it| !it.is_whitespace()).collect();
-    let both = BASE64.decode(plain).map_err(|_| form.to_owned())?;
-    let both = String::from_utf8(both).map_err(|_| form.to_owned())?;
-    let (username, password) = both.split_once(':').ok_or(form)?;
+/// Decodes base64 `username:password`. Trailing newlines from `echo` and NUL padding are removed.
+fn decode_auth(auth: &str) -> Result<(String, String), String> {
+    let invalid = "auth must be the base64 of username:password";
+    let encoded: String = auth.chars().filter(|it| !it.is_whitespace()).collect();
+    let decoded = BASE64.decode(encoded).map_err(|_| invalid.to_owned())?;
+    let decoded = String::from_utf8(decoded).map_err(|_| invalid.to_owned())?;
+    let (username, password) = decoded.split_once(':').ok_or(invalid)?;
     let password = password.trim_end_matches(['\0', '\n', '\r']);
     Ok((username.to_owned(), password.to_owned()))
 }
 
-/// Host, port and path of a place in a Docker config: its scheme and the API's version say nothing.
-fn key(place: &str) -> String {
-    let rest = place.strip_prefix("https://").or_else(|| place.strip_prefix("http://"));
-    let rest = rest.unwrap_or(place);
+/// Normalizes a Docker config key to host, port and path, dropping the scheme and the API version.
+fn normalize_key(server: &str) -> String {
+    let rest = server.strip_prefix("https://").or_else(|| server.strip_prefix("http://"));
+    let rest = rest.unwrap_or(server);
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let versioned = path.starts_with("/v1/") || path.starts_with("/v2/");
     let path = if versioned { &path["/v1".len()..] } else { path };
     format!("{host}{}", if path == "/" { "" } else { path })
 }
 
-/// Whether `docker.io/library/busybox` lies where a key points to.
-fn fits(key: &str, name: &str) -> bool {
+/// Returns whether an image name such as `docker.io/library/busybox` matches a key.
+fn key_matches(key: &str, name: &str) -> bool {
     let split = |it: &str| {
         let (host, path) = it.split_at(it.find('/').unwrap_or(it.len()));
         let (host, port) = match host.rsplit_once(':') {
             Some((host, port)) if !port.contains(']') => (host, port),
             _ => (host, ""),
         };
-        let parts: Vec<String> = host.split('.').map(str::to_owned).collect();
-        (parts, port.to_owned(), path.to_owned())
+        let labels: Vec<String> = host.split('.').map(str::to_owned).collect();
+        (labels, port.to_owned(), path.to_owned())
     };
-    let ((globs, key_port, beginning), (parts, port, path)) = (split(key), split(name));
+    let ((globs, key_port, prefix), (labels, port, path)) = (split(key), split(name));
     key_port == port
-        && globs.len() == parts.len()
-        && path.starts_with(&beginning)
-        && globs.iter().zip(&parts).all(|(glob, part)| glob_fits(glob.as_bytes(), part.as_bytes()))
+        && globs.len() == labels.len()
+        && path.starts_with(&prefix)
+        && globs
+            .iter()
+            .zip(&labels)
+            .all(|(glob, label)| glob_matches(glob.as_bytes(), label.as_bytes()))
 }
 
-/// `*` and `?` within one part of a host's name. Both are short: a name has at most 255 bytes, and a `*` that is retried
-/// goes on from where it stood.
-fn glob_fits(glob: &[u8], text: &[u8]) -> bool {
-    let (mut at, mut here) = (0, 0);
+/// Matches `*` and `?` within one label of a hostname. This is cheap: a name has at most 255 bytes, and only the last
+/// `*` backtracks.
+fn glob_matches(glob: &[u8], text: &[u8]) -> bool {
+    let (mut glob_pos, mut text_pos) = (0, 0);
     let mut star = None;
-    while here < text.len() {
-        match glob.get(at) {
+    while text_pos < text.len() {
+        match glob.get(glob_pos) {
             Some(b'*') => {
-                star = Some((at, here));
-                at += 1;
+                star = Some((glob_pos, text_pos));
+                glob_pos += 1;
             }
-            Some(it) if *it == b'?' || *it == text[here] => (at, here) = (at + 1, here + 1),
+            Some(it) if *it == b'?' || *it == text[text_pos] => {
+                (glob_pos, text_pos) = (glob_pos + 1, text_pos + 1)
+            }
             _ => {
-                let Some((stood, took)) = star else { return false };
-                star = Some((stood, took + 1));
-                (at, here) = (stood + 1, took + 1);
+                let Some((star_pos, star_text_pos)) = star else { return false };
+                star = Some((star_pos, star_text_pos + 1));
+                (glob_pos, text_pos) = (star_pos + 1, star_text_pos + 1);
             }
         }
     }
-    glob[at..].iter().all(|it| *it == b'*')
+    glob[glob_pos..].iter().all(|it| *it == b'*')
 }
 
 #[cfg(test)]

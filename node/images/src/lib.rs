@@ -1,13 +1,12 @@
-//! OCI images: registry pulls, tarball imports, images made at run time, unpacking.
+//! OCI images: registry pulls, tarball imports, images built at run time, and unpacking.
 //!
-//! One `ImageStore` per data folder holds content by its sha256, so nothing is trusted by name: bytes are hashed
-//! while they are written and a layer is hashed again while it is unpacked. Calls block; the driver runs them
-//! on a lane that may. Everything read from outside is bounded by `Limits` before it is kept.
+//! One `ImageStore` per data directory stores content by SHA-256, so names are never trusted: bytes are hashed as they
+//! are written, and a layer is hashed again as it is unpacked. Calls block, so the runtime driver runs them on the
+//! blocking executor. All external input is checked against `ImageStoreLimits` before it is stored.
 
 pub mod archive;
 pub mod build;
 pub mod busybox;
-pub mod cause;
 pub mod command;
 pub mod digest;
 pub mod elf;
@@ -17,18 +16,19 @@ pub mod keyring;
 pub mod layer;
 pub mod manifest;
 pub mod platform;
-pub mod pulled;
+pub mod pull_failure;
+pub mod pull_records;
 pub mod reference;
 pub mod registry;
-pub mod rooted;
+pub mod rooted_dir;
 pub mod rootfs;
 pub mod store;
-pub mod users;
+pub mod user_namespace;
 
-pub use cause::Cause;
 pub use digest::Digest;
 pub use error::ImageError;
 pub use keyring::Keyring;
-pub use pulled::Pulled;
-pub use reference::Reference;
-pub use store::{ImageStore, Limits};
+pub use pull_failure::PullFailure;
+pub use pull_records::PullRecords;
+pub use reference::ImageReference;
+pub use store::{ImageStore, ImageStoreLimits};

@@ -1,6 +1,6 @@
-//! The three JSON documents of an image: index, manifest, config. Only the fields that kactor honours.
+//! The JSON documents of an image: index, manifest and config. Only the fields that kactor uses.
 //!
-//! Field reference: OCI image-spec v1.1 and Docker's schema 2, which differ in media types alone.
+//! See OCI image-spec v1.1 and Docker's schema 2, which differ only in media types.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::platform::{Platform, rank};
 
-pub const DOCUMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
+pub const JSON_BLOB_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub const LAYERS_MAX: usize = 127;
-pub const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
-pub const CONFIG_TYPE: &str = "application/vnd.oci.image.config.v1+json";
-pub const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
+pub const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+pub const CONFIG_MEDIA_TYPE: &str = "application/vnd.oci.image.config.v1+json";
+pub const LAYER_MEDIA_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -31,7 +31,7 @@ pub struct Descriptor {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Manifest {
+pub struct ImageManifest {
     pub schema_version: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub media_type: Option<String>,
@@ -41,14 +41,14 @@ pub struct Manifest {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Index {
+pub struct ImageIndex {
     pub schema_version: u32,
     pub manifests: Vec<Descriptor>,
 }
 
 /// The image's config blob.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Config {
+pub struct ConfigBlob {
     #[serde(default)]
     pub architecture: String,
     #[serde(default)]
@@ -69,7 +69,7 @@ pub struct RootFs {
 }
 
 impl RootFs {
-    /// One name for each layer together with all below it (OCI image-spec, "Layer ChainID").
+    /// Returns an ID for each layer together with all layers below it (OCI image-spec, "Layer ChainID").
     pub fn chain_ids(&self) -> Vec<Digest> {
         let mut out: Vec<Digest> = Vec::with_capacity(self.diff_ids.len());
         for diff_id in &self.diff_ids {
@@ -83,7 +83,8 @@ impl RootFs {
     }
 }
 
-/// Docker writes `null` where a list is empty, so every field is optional.
+/// The `config` object of an image config: the defaults for running a container. Docker writes `null` for an empty
+/// list, so every field is optional.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RunConfig {
@@ -101,10 +102,19 @@ pub struct RunConfig {
     pub stop_signal: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub labels: Option<BTreeMap<String, String>>,
+    /// An object whose keys are paths. Any JSON is accepted, because stored images were never checked for its shape.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<serde_json::Value>,
 }
 
-impl Config {
-    pub fn run(&self) -> ImageConfig {
+impl ConfigBlob {
+    /// The paths of the image's `VOLUME` instructions.
+    pub fn volumes(&self) -> Vec<&str> {
+        let volumes = self.config.as_ref().and_then(|it| it.volumes.as_ref()?.as_object());
+        volumes.into_iter().flat_map(|it| it.keys()).map(String::as_str).collect()
+    }
+
+    pub fn to_image_config(&self) -> ImageConfig {
         let it = self.config.clone().unwrap_or_default();
         ImageConfig {
             entrypoint: it.entrypoint.unwrap_or_default(),
@@ -117,51 +127,52 @@ impl Config {
         }
     }
 
-    pub fn from_run(run: &ImageConfig, diff_ids: Vec<Digest>) -> Self {
+    pub fn from_image_config(image_config: &ImageConfig, diff_ids: Vec<Digest>) -> Self {
         let list = |it: &Vec<String>| (!it.is_empty()).then(|| it.clone());
         let text = |it: &String| (!it.is_empty()).then(|| it.clone());
         Self {
-            architecture: architecture().to_owned(),
+            architecture: host_architecture().to_owned(),
             os: "linux".to_owned(),
             variant: String::new(),
             config: Some(RunConfig {
-                user: text(&run.user),
-                env: list(&run.env),
-                entrypoint: list(&run.entrypoint),
-                cmd: list(&run.cmd),
-                working_dir: text(&run.working_dir),
-                stop_signal: run.stop_signal.clone(),
-                labels: (!run.labels.is_empty()).then(|| run.labels.clone()),
+                user: text(&image_config.user),
+                env: list(&image_config.env),
+                entrypoint: list(&image_config.entrypoint),
+                cmd: list(&image_config.cmd),
+                working_dir: text(&image_config.working_dir),
+                stop_signal: image_config.stop_signal.clone(),
+                labels: (!image_config.labels.is_empty()).then(|| image_config.labels.clone()),
+                volumes: None,
             }),
             rootfs: RootFs { kind: "layers".to_owned(), diff_ids },
         }
     }
 
-    /// Refuses an image for another system; empty fields (very old images) pass.
+    /// Rejects an image for another platform. Empty fields, as in very old images, are accepted.
     pub fn check_platform(&self) -> Result<(), ImageError> {
-        let or = |given: &str, else_it: &str| {
-            if given.is_empty() { else_it.to_owned() } else { given.to_owned() }
+        let or_default = |value: &str, default: &str| {
+            if value.is_empty() { default.to_owned() } else { value.to_owned() }
         };
-        let found = Platform {
-            os: or(&self.os, "linux"),
-            architecture: or(&self.architecture, architecture()),
+        let actual = Platform {
+            os: or_default(&self.os, "linux"),
+            architecture: or_default(&self.architecture, host_architecture()),
             variant: self.variant.clone(),
         };
-        match rank(architecture(), &found) {
+        match rank(host_architecture(), &actual) {
             Some(_) => Ok(()),
-            None => Err(no_platform(&found.to_string())),
+            None => Err(platform_mismatch(&actual.to_string())),
         }
     }
 }
 
-/// `found` is what there is instead.
-pub fn no_platform(found: &str) -> ImageError {
-    let wanted = format!("linux/{}", architecture());
-    ImageError::Platform { found: found.to_owned(), wanted }
+/// Builds the platform mismatch error. `actual` lists the image's platforms.
+pub fn platform_mismatch(actual: &str) -> ImageError {
+    let expected = format!("linux/{}", host_architecture());
+    ImageError::PlatformMismatch { actual: actual.to_owned(), expected }
 }
 
-/// This machine's name in the words of Go, which images use.
-pub fn architecture() -> &'static str {
+/// Returns this host's architecture by its Go name, as used in images.
+pub fn host_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -170,15 +181,18 @@ pub fn architecture() -> &'static str {
     }
 }
 
-/// Parses and checks that config and layers belong together.
-pub fn check_together(manifest: &Manifest, config: &Config) -> Result<(), ImageError> {
+/// Checks that the manifest and config are consistent, and that the layer types and platform are supported.
+pub fn validate(manifest: &ImageManifest, config: &ConfigBlob) -> Result<(), ImageError> {
     let (n_layers, n_ids) = (manifest.layers.len(), config.rootfs.diff_ids.len());
     if n_layers > LAYERS_MAX {
-        return Err(ImageError::TooMany { name: "the manifest".to_owned(), n_max: LAYERS_MAX });
+        return Err(ImageError::TooManyEntries {
+            name: "the manifest".to_owned(),
+            n_max: LAYERS_MAX,
+        });
     }
     if n_layers != n_ids {
         return Err(ImageError::NotAnImage {
-            why: format!("its manifest has {n_layers} layers, its config {n_ids}"),
+            reason: format!("the manifest has {n_layers} layers, but the config has {n_ids}"),
         });
     }
     for layer in &manifest.layers {
@@ -188,25 +202,25 @@ pub fn check_together(manifest: &Manifest, config: &Config) -> Result<(), ImageE
 }
 
 fn check_layer_type(media_type: &str) -> Result<(), ImageError> {
-    let known = [
-        LAYER_TYPE,
+    let supported = [
+        LAYER_MEDIA_TYPE,
         "application/vnd.oci.image.layer.v1.tar+gzip",
         "application/vnd.oci.image.layer.v1.tar+zstd",
         "application/vnd.docker.image.rootfs.diff.tar",
         "application/vnd.docker.image.rootfs.diff.tar.gzip",
         "application/vnd.docker.image.rootfs.diff.tar.zstd",
     ];
-    match known.contains(&media_type) {
+    match supported.contains(&media_type) {
         true => Ok(()),
-        false => Err(ImageError::MediaType { media_type: media_type.to_owned() }),
+        false => Err(ImageError::UnsupportedMediaType { media_type: media_type.to_owned() }),
     }
 }
 
 pub fn parse<T: for<'a> Deserialize<'a>>(name: &str, bytes: &[u8]) -> Result<T, ImageError> {
-    serde_json::from_slice(bytes).map_err(|why| ImageError::malformed(name, why))
+    serde_json::from_slice(bytes).map_err(|reason| ImageError::malformed(name, reason))
 }
 
-/// Bytes of a document of ours: fields in the order of the struct, maps sorted.
-pub fn print<T: Serialize>(document: &T) -> Vec<u8> {
-    serde_json::to_vec(document).expect("documents hold only strings, numbers and lists")
+/// Serializes a document deterministically: fields in struct order, maps sorted.
+pub fn serialize<T: Serialize>(document: &T) -> Vec<u8> {
+    serde_json::to_vec(document).expect("documents contain only strings, numbers and lists")
 }

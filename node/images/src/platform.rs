@@ -1,14 +1,14 @@
-//! Which images run on a machine, the best first. Pure.
+//! Selects and ranks the images that can run on a host. No IO.
 //!
-//! As containerd chooses (containerd/platforms `Only`, core/images `Manifest`): newer processors of a family run what was
-//! made for older ones, an entry that names no platform comes last, and one of an `unknown` platform (an attestation) is
-//! no image.
+//! Follows containerd (containerd/platforms `Only`, core/images `Manifest`): newer CPUs of a family run images built
+//! for older ones, an entry without a platform comes last, and one with platform `unknown` is an attestation, not an
+//! image.
 
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::Descriptor;
 
-/// What an index or a config says that an image is for.
+/// The platform declared by an index entry or a config.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Platform {
@@ -28,10 +28,10 @@ impl std::fmt::Display for Platform {
     }
 }
 
-/// What a machine runs, by architecture and variant, its own first.
-fn runs(machine: &str) -> Vec<(&str, &str)> {
+/// Returns the architectures and variants that a host can run, native first.
+fn compatible_platforms(host_arch: &str) -> Vec<(&str, &str)> {
     let arm = ["v7", "v6", "v5"].map(|it| ("arm", it));
-    match machine {
+    match host_arch {
         "amd64" => vec![("amd64", ""), ("386", "")],
         "arm64" => [&[("arm64", ""), ("arm", "v8")][..], &arm].concat(),
         "arm" => arm.to_vec(),
@@ -39,8 +39,8 @@ fn runs(machine: &str) -> Vec<(&str, &str)> {
     }
 }
 
-/// One name for what has several.
-fn normal(it: &Platform) -> (String, String) {
+/// Normalizes aliases of the architecture and variant.
+fn normalize(it: &Platform) -> (String, String) {
     let (architecture, variant) = (it.architecture.to_lowercase(), it.variant.to_lowercase());
     let (architecture, variant) = match (architecture.as_str(), variant.as_str()) {
         ("x86_64" | "x86-64" | "amd64", "" | "v1") => ("amd64", ""),
@@ -55,25 +55,26 @@ fn normal(it: &Platform) -> (String, String) {
     (architecture.to_owned(), variant.to_owned())
 }
 
-/// How well an image fits: 0 is best, `None` does not run. `machine` is named as Go does.
-pub fn rank(machine: &str, it: &Platform) -> Option<usize> {
-    let (architecture, variant) = normal(it);
+/// Ranks a platform: 0 is best, and `None` cannot run. `host_arch` is a Go architecture name.
+pub fn rank(host_arch: &str, it: &Platform) -> Option<usize> {
+    let (architecture, variant) = normalize(it);
     let is_linux = it.os.eq_ignore_ascii_case("linux");
-    let fits = |runs: &(&str, &str)| *runs == (architecture.as_str(), variant.as_str());
-    runs(machine).iter().position(fits).filter(|_| is_linux)
+    let is_match =
+        |supported: &(&str, &str)| *supported == (architecture.as_str(), variant.as_str());
+    compatible_platforms(host_arch).iter().position(is_match).filter(|_| is_linux)
 }
 
-/// The entries of an index that may run on a machine, in the order in which they are to be tried.
-pub fn candidates<'a>(machine: &str, entries: &'a [Descriptor]) -> Vec<&'a Descriptor> {
-    let place = |it: &Descriptor| match &it.platform {
-        Some(platform) => rank(machine, platform),
+/// Returns the index entries that may run on a host, in the order to try them.
+pub fn candidates<'a>(host_arch: &str, entries: &'a [Descriptor]) -> Vec<&'a Descriptor> {
+    let entry_rank = |it: &Descriptor| match &it.platform {
+        Some(platform) => rank(host_arch, platform),
         None if it.annotations.contains_key("vnd.docker.reference.type") => None,
         None => Some(usize::MAX),
     };
-    let mut found: Vec<(usize, &Descriptor)> =
-        entries.iter().filter_map(|it| Some((place(it)?, it))).collect();
-    found.sort_by_key(|(place, _)| *place); // Stable: of equals the index's first counts.
-    found.into_iter().map(|(_, it)| it).collect()
+    let mut ranked: Vec<(usize, &Descriptor)> =
+        entries.iter().filter_map(|it| Some((entry_rank(it)?, it))).collect();
+    ranked.sort_by_key(|(entry_rank, _)| *entry_rank); // The sort is stable, so ties keep their index order.
+    ranked.into_iter().map(|(_, it)| it).collect()
 }
 
 #[cfg(test)]
@@ -81,33 +82,33 @@ mod tests {
     use super::*;
     use crate::digest::Digest;
 
-    /// `os/architecture/variant`; an empty text names no platform.
+    /// Parses `os/architecture/variant`. An empty string means no platform.
     fn entry(platform: &str) -> Descriptor {
         let mut parts = platform.split('/').map(str::to_owned);
         let mut next = || parts.next().unwrap_or_default();
-        let named = Platform { os: next(), architecture: next(), variant: next() };
+        let parsed = Platform { os: next(), architecture: next(), variant: next() };
         Descriptor {
             media_type: String::new(),
             digest: Digest::of(platform.as_bytes()),
             size: 0,
             annotations: Default::default(),
-            platform: (!platform.is_empty()).then_some(named),
+            platform: (!platform.is_empty()).then_some(parsed),
         }
     }
 
     #[track_caller]
-    fn check(machine: &str, index: &[&str], wanted: &[&str]) {
+    fn check(host_arch: &str, index: &[&str], expected: &[&str]) {
         let entries: Vec<Descriptor> = index.iter().map(|it| entry(it)).collect();
-        let shown = |it: &Descriptor| it.platform.as_ref().map(ToString::to_string);
-        let found: Vec<String> = candidates(machine, &entries)
+        let display = |it: &Descriptor| it.platform.as_ref().map(ToString::to_string);
+        let actual: Vec<String> = candidates(host_arch, &entries)
             .into_iter()
-            .map(|it| shown(it).unwrap_or_default())
+            .map(|it| display(it).unwrap_or_default())
             .collect();
-        assert_eq!(found, wanted, "{machine} of {index:?}");
+        assert_eq!(actual, expected, "{host_arch} of {index:?}");
     }
 
     #[test]
-    fn the_best_entry_comes_first_and_attestations_never() {
+    fn sorts_best_platform_first_and_skips_attestations() {
         let usual = [
             "",
             "unknown/unknown",
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attestation_is_known_by_its_annotation_too() {
+    fn detects_attestation_by_annotation() {
         let mut it = entry("");
         it.annotations
             .insert("vnd.docker.reference.type".to_owned(), "attestation-manifest".to_owned());

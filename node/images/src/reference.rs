@@ -1,7 +1,7 @@
-//! Names of images as people write them, made complete as Docker and Kubernetes do.
+//! Parses and normalizes image references as Docker and Kubernetes do.
 //!
-//! `busybox` is `docker.io/library/busybox:latest`. The first part is a registry only if it has a dot, a colon
-//! or is `localhost` (distribution/reference, `splitDockerDomain`). A name with a digest needs no tag.
+//! `busybox` is `docker.io/library/busybox:latest`. The first component is a registry only if it contains a dot or a
+//! colon, or is `localhost` (distribution/reference, `splitDockerDomain`). A reference with a digest needs no tag.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,37 +14,36 @@ const REPOSITORY_BYTES_MAX: usize = 255;
 const TAG_BYTES_MAX: usize = 128;
 const DEFAULT_REGISTRY: &str = "docker.io";
 
-/// A complete name.
+/// A normalized image reference.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reference {
+pub struct ImageReference {
     pub registry: String,
     pub repository: String,
-    /// `latest` when neither tag nor digest was written.
+    /// `latest` if the input had neither a tag nor a digest.
     pub tag: Option<String>,
     pub digest: Option<Digest>,
 }
 
-impl Reference {
-    /// `registry/repository`.
+impl ImageReference {
+    /// Returns `registry/repository`.
     pub fn name(&self) -> String {
         format!("{}/{}", self.registry, self.repository)
     }
 
-    /// `registry/repository@sha256:…`: the same content for ever.
-    pub fn pinned(&self, digest: &Digest) -> Self {
+    /// Returns the immutable reference `registry/repository@sha256:…`.
+    pub fn with_digest(&self, digest: &Digest) -> Self {
         Self { tag: None, digest: Some(digest.clone()), ..self.clone() }
     }
 
-    /// The name without what only people read: beside a digest a tag says nothing (distribution/reference,
-    /// `ParseDockerRef`).
-    pub fn exact(&self) -> Self {
+    /// Drops the tag if there is a digest, in which case the tag is ignored (distribution/reference, `ParseDockerRef`).
+    pub fn canonical(&self) -> Self {
         match &self.digest {
-            Some(digest) => self.pinned(digest),
+            Some(digest) => self.with_digest(digest),
             None => self.clone(),
         }
     }
 
-    /// Registries on this very machine may be spoken to without TLS, as Docker does.
+    /// Returns whether the registry is on loopback. As in Docker, such a registry may use plain HTTP.
     pub fn is_loopback(&self) -> bool {
         let host = match self.registry.rsplit_once(':') {
             Some((host, port)) if port.bytes().all(|it| it.is_ascii_digit()) => host,
@@ -58,7 +57,7 @@ fn is_loopback_v4(address: std::net::Ipv4Addr) -> bool {
     address.is_loopback()
 }
 
-impl fmt::Display for Reference {
+impl fmt::Display for ImageReference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.registry, self.repository)?;
         if let Some(tag) = &self.tag {
@@ -71,38 +70,48 @@ impl fmt::Display for Reference {
     }
 }
 
-impl FromStr for Reference {
+impl FromStr for ImageReference {
     type Err = ImageError;
 
     fn from_str(text: &str) -> Result<Self, ImageError> {
-        let refuse = |why| ImageError::BadReference { text: text.chars().take(100).collect(), why };
+        let invalid = |reason| ImageError::InvalidReference {
+            text: text.chars().take(100).collect(),
+            reason,
+        };
         if text.is_empty() || text.len() > REFERENCE_BYTES_MAX {
-            return Err(refuse("it must have 1 to 512 bytes"));
+            return Err(invalid("must be 1 to 512 bytes long"));
         }
         let (rest, digest) = match text.split_once('@') {
-            Some((rest, digest)) => {
-                (rest, Some(digest.parse().map_err(|_| refuse("its digest is no sha256"))?))
-            }
+            Some((rest, digest)) => (
+                rest,
+                Some(
+                    digest
+                        .parse()
+                        .map_err(|_| invalid("the digest is not a valid sha256 digest"))?,
+                ),
+            ),
             None => (text, None),
         };
         let (name, tag) = match rest.rsplit_once(':') {
             Some((name, tag)) if !tag.contains('/') => (name, Some(tag.to_owned())),
             _ => (rest, None),
         };
-        if !tag.as_deref().is_none_or(is_tag) {
-            return Err(refuse("a tag is up to 128 letters, digits, _, . and -"));
+        if !tag.as_deref().is_none_or(is_valid_tag) {
+            return Err(invalid("the tag must be at most 128 letters, digits, _, . and -"));
         }
         let (registry, path) = split_registry(name);
-        if !is_registry(registry) {
-            return Err(refuse("its registry is no host name"));
+        if !is_valid_registry(registry) {
+            return Err(invalid("the registry is not a valid hostname"));
         }
         let repository = match registry == DEFAULT_REGISTRY && !path.contains('/') {
             true => format!("library/{path}"),
             false => path.to_owned(),
         };
-        if repository.len() > REPOSITORY_BYTES_MAX || !repository.split('/').all(is_component) {
-            return Err(refuse(
-                "a repository is lower-case letters, digits and . _ - / between them",
+        if repository.len() > REPOSITORY_BYTES_MAX
+            || !repository.split('/').all(is_valid_path_component)
+        {
+            return Err(invalid(
+                "the repository must be lowercase letters and digits, separated by . _ - or /",
             ));
         }
         let tag = match (&tag, &digest) {
@@ -121,14 +130,14 @@ fn split_registry(name: &str) -> (&str, &str) {
     }
 }
 
-fn is_registry(host: &str) -> bool {
+fn is_valid_registry(host: &str) -> bool {
     let (name, port) = match host.rsplit_once(':') {
         Some((name, port)) if !port.contains(']') => (name, Some(port)),
         _ => (host, None),
     };
-    let port_is_fine = port.is_none_or(|it| it.parse::<u16>().is_ok());
+    let is_port_valid = port.is_none_or(|it| it.parse::<u16>().is_ok());
     let literal = name.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-    let name_is_fine = match literal {
+    let is_name_valid = match literal {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
         None => name.split('.').all(|it| {
             !it.is_empty()
@@ -137,11 +146,11 @@ fn is_registry(host: &str) -> bool {
                 && it.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-')
         }),
     };
-    port_is_fine && name_is_fine
+    is_port_valid && is_name_valid
 }
 
-/// Lower-case words joined by `.`, `_`, `__` or dashes.
-fn is_component(text: &str) -> bool {
+/// Returns whether `text` is lowercase words joined by `.`, `_`, `__` or dashes.
+fn is_valid_path_component(text: &str) -> bool {
     let is_word = |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit();
     let bytes = text.as_bytes();
     let (Some(&first), Some(&last)) = (bytes.first(), bytes.last()) else {
@@ -150,12 +159,12 @@ fn is_component(text: &str) -> bool {
     if !is_word(first) || !is_word(last) {
         return false;
     }
-    bytes.split(|it| is_word(*it)).all(|joint| {
-        matches!(joint, b"" | b"." | b"_" | b"__") || joint.iter().all(|it| *it == b'-')
+    bytes.split(|it| is_word(*it)).all(|separator| {
+        matches!(separator, b"" | b"." | b"_" | b"__") || separator.iter().all(|it| *it == b'-')
     })
 }
 
-fn is_tag(text: &str) -> bool {
+fn is_valid_tag(text: &str) -> bool {
     let is_word = |it: u8| it.is_ascii_alphanumeric() || it == b'_';
     text.len() <= TAG_BYTES_MAX
         && text.bytes().next().is_some_and(is_word)
@@ -168,7 +177,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn short_names_are_completed_as_docker_does() {
+    fn normalizes_short_names_like_docker() {
         let hex = "ab".repeat(32);
         let cases = [
             ("busybox", "docker.io/library/busybox:latest".to_owned()),
@@ -183,23 +192,26 @@ mod tests {
             (&format!("busybox@sha256:{hex}"), format!("docker.io/library/busybox@sha256:{hex}")),
             (&format!("a.b/c:t@sha256:{hex}"), format!("a.b/c:t@sha256:{hex}")),
         ];
-        for (text, wanted) in cases {
-            assert_eq!(text.parse::<Reference>().unwrap().to_string(), wanted);
+        for (text, expected) in cases {
+            assert_eq!(text.parse::<ImageReference>().unwrap().to_string(), expected);
         }
     }
 
     #[test]
-    fn beside_a_digest_a_tag_is_shown_and_asks_for_nothing() {
+    fn canonical_form_drops_tag_next_to_digest() {
         let hex = "ab".repeat(32);
-        let both: Reference = format!("app:1@sha256:{hex}").parse().unwrap();
-        assert_eq!(both.to_string(), format!("docker.io/library/app:1@sha256:{hex}"));
-        assert_eq!(both.exact().to_string(), format!("docker.io/library/app@sha256:{hex}"));
-        let tagged: Reference = "app:1".parse().unwrap();
-        assert_eq!(tagged.exact(), tagged);
+        let tag_and_digest: ImageReference = format!("app:1@sha256:{hex}").parse().unwrap();
+        assert_eq!(tag_and_digest.to_string(), format!("docker.io/library/app:1@sha256:{hex}"));
+        assert_eq!(
+            tag_and_digest.canonical().to_string(),
+            format!("docker.io/library/app@sha256:{hex}")
+        );
+        let tagged: ImageReference = "app:1".parse().unwrap();
+        assert_eq!(tagged.canonical(), tagged);
     }
 
     #[test]
-    fn malformed_names_are_refused() {
+    fn rejects_malformed_references() {
         let long = "a".repeat(600);
         for text in [
             "",
@@ -225,13 +237,13 @@ mod tests {
             "a/../b",
             &long,
         ] {
-            assert!(text.parse::<Reference>().is_err(), "{text:?}");
+            assert!(text.parse::<ImageReference>().is_err(), "{text:?}");
         }
     }
 
     #[test]
-    fn only_this_machine_is_loopback() {
-        for (text, is) in [
+    fn detects_loopback_registries() {
+        for (text, expected) in [
             ("localhost:5000/a", true),
             ("127.1.2.3/a", true),
             ("[::1]:1/a", true),
@@ -239,15 +251,15 @@ mod tests {
             ("10.0.0.1:5000/a", false),
             ("a", false),
         ] {
-            assert_eq!(text.parse::<Reference>().unwrap().is_loopback(), is, "{text}");
+            assert_eq!(text.parse::<ImageReference>().unwrap().is_loopback(), expected, "{text}");
         }
     }
 
     proptest! {
         #[test]
-        fn what_parses_prints_and_parses_again(text in "[a-zA-Z0-9@:/._-]{0,40}") {
-            if let Ok(reference) = text.parse::<Reference>() {
-                prop_assert_eq!(reference.to_string().parse::<Reference>().unwrap(), reference);
+        fn parse_and_print_round_trip(text in "[a-zA-Z0-9@:/._-]{0,40}") {
+            if let Ok(reference) = text.parse::<ImageReference>() {
+                prop_assert_eq!(reference.to_string().parse::<ImageReference>().unwrap(), reference);
             }
         }
     }

@@ -1,86 +1,90 @@
-//! A container's root file system: the image's layers below, a folder of its own above.
+//! Prepares a container's root file system: the image's layers with a writable directory on top.
 //!
-//! overlayfs where the kernel and the file system allow it, else the layers are copied. The mount is the
-//! caller's to undo with `release`.
+//! Uses overlayfs if the kernel and file system support it, and otherwise copies the layers. The caller unmounts it
+//! with `unmount_rootfs`.
 
 use std::ffi::CString;
-use std::fs;
+use std::fs::{self, File};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::error::{Doing, ImageError};
-use crate::layer::Whiteouts;
-use crate::store::{ImageStore, Resolved, make_root};
-use crate::users::Users;
+use crate::error::{ImageError, IoContext};
+use crate::layer::WhiteoutMode;
+use crate::store::{ImageStore, ResolvedImage, create_root_dir};
+use crate::user_namespace::IdmapNamespace;
 
-/// How a root file system came about.
+/// How a root file system was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum RootfsKind {
     Overlay,
     Copied,
 }
 
-/// What to do if overlayfs refuses.
+/// Whether to try overlayfs or always copy the layers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Preference {
+pub enum RootfsStrategy {
     Overlay,
     Copy,
 }
 
-/// Makes `<dir>/rootfs` ready; `dir` exists and holds what the container writes.
+/// Prepares `<dir>/rootfs`. `dir` must exist, and also holds the container's writable layer.
 pub fn prepare(
     store: &ImageStore,
-    image: &Resolved,
+    image: &ResolvedImage,
     dir: &Path,
-    preference: Preference,
-) -> Result<Kind, ImageError> {
+    strategy: RootfsStrategy,
+) -> Result<RootfsKind, ImageError> {
     let root = dir.join("rootfs");
-    make_root(&root)?;
-    if preference == Preference::Overlay && overlay(store, image, dir, None)? {
-        return Ok(Kind::Overlay);
+    create_root_dir(&root)?;
+    if strategy == RootfsStrategy::Overlay && try_overlay(store, image, dir, None)? {
+        return Ok(RootfsKind::Overlay);
     }
     let pairs = image.manifest.layers.iter().zip(&image.config.rootfs.diff_ids);
     for (layer, diff_id) in pairs {
-        store.unpack_blob(&layer.digest, diff_id, &root, Whiteouts::Deletions)?;
+        store.unpack_blob(&layer.digest, diff_id, &root, WhiteoutMode::Delete)?;
     }
-    Ok(Kind::Copied)
+    Ok(RootfsKind::Copied)
 }
 
-/// As `prepare`, for users of a pod's own: all that the image's users own is theirs. Only overlayfs can do that without
+/// Like `prepare`, for a pod with a user namespace: file owners are mapped into it. Requires overlayfs, which avoids
 /// another copy.
-pub fn prepare_for(
+pub fn prepare_idmapped(
     store: &ImageStore,
-    image: &Resolved,
+    image: &ResolvedImage,
     dir: &Path,
-    users: &Users,
+    user_namespace: &IdmapNamespace,
 ) -> Result<(), ImageError> {
-    make_root(&dir.join("rootfs"))?;
-    match overlay(store, image, dir, Some(users))? {
+    create_root_dir(&dir.join("rootfs"))?;
+    match try_overlay(store, image, dir, Some(user_namespace))? {
         true => Ok(()),
         false => {
-            let refused = io::Error::from(io::ErrorKind::Unsupported);
-            Err(ImageError::io("mounting the image with overlayfs for other users", refused))
+            let unsupported = io::Error::from(io::ErrorKind::Unsupported);
+            Err(ImageError::io(
+                "mounting the image with overlayfs for a user namespace",
+                unsupported,
+            ))
         }
     }
 }
 
-/// Holds the layers while they are mounted for other users.
-const BELOW: &str = "below";
+/// Directory of the idmapped mounts of the lower layers. Its name is part of the on-disk layout.
+const IDMAPPED_LAYERS_DIR: &str = "below";
 
-/// Unmounts what `prepare` mounted; nothing mounted is fine. The folders stay.
-pub fn release(dir: &Path) -> Result<(), ImageError> {
-    for entry in fs::read_dir(dir.join(BELOW)).into_iter().flatten().flatten() {
-        unmount_whole(&entry.path())?;
+/// Unmounts what `prepare` mounted, and keeps the directories. Succeeds if nothing is mounted.
+pub fn unmount_rootfs(dir: &Path) -> Result<(), ImageError> {
+    for entry in fs::read_dir(dir.join(IDMAPPED_LAYERS_DIR)).into_iter().flatten().flatten() {
+        unmount_all(&entry.path())?;
     }
-    unmount_whole(&dir.join("rootfs"))
+    unmount_all(&dir.join("rootfs"))
 }
 
-fn unmount_whole(root: &Path) -> Result<(), ImageError> {
+fn unmount_all(root: &Path) -> Result<(), ImageError> {
     loop {
         match unmount(root) {
-            Ok(()) => {} // Once more: mounts stack.
-            // Not mounted, or not there.
+            Ok(()) => {} // Repeat, because mounts can be stacked.
+            // The path is not mounted, or does not exist.
             Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ENOENT)) => {
                 return Ok(());
             }
@@ -91,105 +95,122 @@ fn unmount_whole(root: &Path) -> Result<(), ImageError> {
     }
 }
 
-/// Whether overlayfs took it. A refusal falls back to copying; broken layers are errors.
-fn overlay(
+/// Mounts the image with overlayfs. Returns `false` if overlayfs is unavailable and the caller should copy. Broken
+/// layers are errors.
+fn try_overlay(
     store: &ImageStore,
-    image: &Resolved,
+    image: &ResolvedImage,
     dir: &Path,
-    users: Option<&Users>,
+    user_namespace: Option<&IdmapNamespace>,
 ) -> Result<bool, ImageError> {
     let (upper, work) = (dir.join("upper"), dir.join("work"));
-    make(&upper)?;
-    make(&work)?;
+    create_dir(&upper)?;
+    create_dir(&work)?;
     let layers = match store.layer_dirs(image) {
         Ok(layers) if !layers.is_empty() => layers,
-        // No rights to make whiteout devices.
+        // This process is not permitted to create whiteout devices.
         Err(ImageError::Io { source, .. }) if source.raw_os_error() == Some(libc::EPERM) => {
+            tracing::warn!(error = %source, "failed to unpack for overlayfs; copying the layers");
             return Ok(false);
         }
         Ok(_) => return Ok(false),
         Err(error) => return Err(error),
     };
-    if let [.., top] = layers.as_slice() {
-        copy_owner(top, &upper, users.map_or(0, |it| it.first_id))?;
+    if let [.., top_layer] = layers.as_slice() {
+        copy_owner(top_layer, &upper, user_namespace.map_or(0, |it| it.host_id_base))?;
     }
-    let shown = users.map(|it| Shown::new(dir, &layers, it)).transpose()?;
-    let layers = shown.as_ref().map_or(&layers, |it| &it.folders);
-    let mut lower: Vec<String> = Vec::new();
-    for layer in layers.iter().rev() {
-        lower.push(escape(&layer.display().to_string()));
-    }
-    let options = format!(
-        "lowerdir={},upperdir={},workdir={}",
-        lower.join(":"),
-        escape(&upper.display().to_string()),
-        escape(&work.display().to_string())
-    );
-    // mount(2) takes one page of options: deep images on long paths are copied.
-    if options.len() >= 4096 {
-        return Ok(false);
-    }
-    match mount_overlay(&dir.join("rootfs"), &options) {
+    let idmapped = user_namespace.map(|it| IdmappedLayers::new(dir, &layers, it)).transpose()?;
+    let layers = idmapped.as_ref().map_or(&layers, |it| &it.mount_points);
+    match mount_layers(&dir.join("rootfs"), layers, &upper, &work) {
         Ok(()) => Ok(true),
         Err(error) => {
-            tracing::warn!(%error, dir = %dir.display(), "overlayfs refused; copying the layers");
+            tracing::warn!(%error, dir = %dir.display(), "failed to mount overlayfs; copying the layers");
             Ok(false)
         }
     }
 }
 
-/// Layers as other users own them. overlayfs has a hold of its own on what it was mounted with, so they go with this value.
-struct Shown {
-    folders: Vec<PathBuf>,
+/// mount(2) reads at most one page of options.
+const OPTIONS_BYTES_MAX: usize = 4095;
+
+/// Mounts `layers` (lowest first) with overlayfs. If their paths are too long for mount(2), `/proc/self/fd` paths are
+/// used instead. Those take at most 25 bytes each, so an image's maximum of 127 layers fits.
+fn mount_layers(target: &Path, layers: &[PathBuf], upper: &Path, work: &Path) -> io::Result<()> {
+    let by_path = overlay_options(layers, upper, work);
+    if by_path.len() <= OPTIONS_BYTES_MAX {
+        return mount_overlay(target, &by_path);
+    }
+    let path_of = |it: &File| PathBuf::from(format!("/proc/self/fd/{}", it.as_raw_fd()));
+    let layers = layers.iter().map(File::open).collect::<io::Result<Vec<File>>>()?;
+    let (upper, work) = (File::open(upper)?, File::open(work)?);
+    let paths: Vec<PathBuf> = layers.iter().map(path_of).collect();
+    mount_overlay(target, &overlay_options(&paths, &path_of(&upper), &path_of(&work)))
 }
 
-impl Shown {
-    fn new(dir: &Path, layers: &[PathBuf], users: &Users) -> Result<Self, ImageError> {
-        let mut shown = Self { folders: Vec::new() };
-        for (nth, layer) in layers.iter().enumerate() {
-            let folder = dir.join(BELOW).join(nth.to_string());
-            make(&folder)?;
-            let bound = users.show(layer, &folder);
-            bound.doing(|| format!("showing {} to other users", layer.display()))?;
-            shown.folders.push(folder);
+fn overlay_options(layers: &[PathBuf], upper: &Path, work: &Path) -> String {
+    let text = |path: &Path| escape(&path.display().to_string());
+    let lower: Vec<String> = layers.iter().rev().map(|it| text(it)).collect();
+    format!("lowerdir={},upperdir={},workdir={}", lower.join(":"), text(upper), text(work))
+}
+
+/// Idmapped mounts of the layers, unmounted on drop. overlayfs keeps its own references to them.
+struct IdmappedLayers {
+    mount_points: Vec<PathBuf>,
+}
+
+impl IdmappedLayers {
+    fn new(
+        dir: &Path,
+        layers: &[PathBuf],
+        user_namespace: &IdmapNamespace,
+    ) -> Result<Self, ImageError> {
+        let mut idmapped = Self { mount_points: Vec::new() };
+        for (index, layer) in layers.iter().enumerate() {
+            let mount_point = dir.join(IDMAPPED_LAYERS_DIR).join(index.to_string());
+            create_dir(&mount_point)?;
+            let bound = user_namespace.bind_read_only(layer, &mount_point);
+            bound.io_context(|| format!("creating an idmapped mount of {}", layer.display()))?;
+            idmapped.mount_points.push(mount_point);
         }
-        Ok(shown)
+        Ok(idmapped)
     }
 }
 
-impl Drop for Shown {
+impl Drop for IdmappedLayers {
     fn drop(&mut self) {
-        for folder in &self.folders {
-            let _ = unmount(folder); // Else `release` does.
+        for mount_point in &self.mount_points {
+            let _ = unmount(mount_point); // If this fails, `unmount_rootfs` unmounts it later.
         }
     }
 }
 
-/// The root folder shows the upper folder's mode and owner: they must be the image's, from `first_id` on.
-fn copy_owner(from: &Path, to: &Path, first_id: u32) -> Result<(), ImageError> {
+/// Copies the mode and owner of the image's root directory, with IDs offset by `host_id_base`. overlayfs takes the
+/// root's metadata from the upper directory.
+fn copy_owner(source: &Path, target: &Path, host_id_base: u32) -> Result<(), ImageError> {
     use std::os::unix::fs::MetadataExt;
-    let doing = || format!("giving {} the image's owner", to.display());
-    let it = fs::metadata(from).doing(doing)?;
-    let (uid, gid) = (first_id.saturating_add(it.uid()), first_id.saturating_add(it.gid()));
-    std::os::unix::fs::chown(to, Some(uid), Some(gid)).doing(doing)?;
-    fs::set_permissions(to, it.permissions()).doing(doing)
+    let context = || format!("setting the owner and mode of {}", target.display());
+    let metadata = fs::metadata(source).io_context(context)?;
+    let (uid, gid) =
+        (host_id_base.saturating_add(metadata.uid()), host_id_base.saturating_add(metadata.gid()));
+    std::os::unix::fs::chown(target, Some(uid), Some(gid)).io_context(context)?;
+    fs::set_permissions(target, metadata.permissions()).io_context(context)
 }
 
-/// Colons and commas end a path in overlayfs's options.
+/// Escapes colons and commas, which are separators in overlayfs options.
 fn escape(path: &str) -> String {
     path.replace('\\', "\\\\").replace(':', "\\:").replace(',', "\\,")
 }
 
-fn make(dir: &Path) -> Result<(), ImageError> {
-    fs::create_dir_all(dir).doing(|| format!("making {}", dir.display()))
+fn create_dir(dir: &Path) -> Result<(), ImageError> {
+    fs::create_dir_all(dir).io_context(|| format!("creating {}", dir.display()))
 }
 
 fn mount_overlay(target: &Path, options: &str) -> io::Result<()> {
     let target = CString::new(target.as_os_str().as_bytes())?;
     let options = CString::new(options)?;
-    let kind = c"overlay".as_ptr();
+    let fs_type = c"overlay".as_ptr();
     // SAFETY: all strings are NUL-terminated and outlive the call.
-    match unsafe { libc::mount(kind, target.as_ptr(), kind, 0, options.as_ptr().cast()) } {
+    match unsafe { libc::mount(fs_type, target.as_ptr(), fs_type, 0, options.as_ptr().cast()) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
@@ -197,8 +218,8 @@ fn mount_overlay(target: &Path, options: &str) -> io::Result<()> {
 
 fn unmount(target: &Path) -> io::Result<()> {
     let target = CString::new(target.as_os_str().as_bytes())?;
-    // SAFETY: the path is NUL-terminated and outlives the call. Detached, so that a process that lingers in it
-    // does not keep the pod.
+    // SAFETY: the path is NUL-terminated and outlives the call. The unmount is lazy, so that a lingering process does
+    // not block the pod's removal.
     match unsafe { libc::umount2(target.as_ptr(), libc::MNT_DETACH | libc::UMOUNT_NOFOLLOW) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),

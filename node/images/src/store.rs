@@ -1,9 +1,9 @@
-//! The image store of a data folder: content by sha256, an index of names, unpacked layers.
+//! The image store of a data directory: content by SHA-256, an index of names, and unpacked layers.
 //!
-//! Layout: `blobs/sha256/<hex>` (immutable), `layers/<hex of diff id>` (unpacked, for overlayfs), `index.json`
-//! (what is named; replaced by rename after an fsync), `partial/` (emptied at open). Whatever the index does not
-//! reach is garbage, so a crash in the middle of anything costs only space. One process uses a store at a time;
-//! within it the index is behind a mutex that is never held while bytes are copied.
+//! Layout: `blobs/sha256/<hex>` (immutable), `layers/<hex of chain ID>` (unpacked, for overlayfs), `index.json` (the
+//! names; replaced atomically), `partial/` (emptied on open) and `downloads/` (resumable). Anything that the index does
+//! not reference is garbage, so a crash at any point only wastes space. One process uses a store at a time. The index
+//! is behind a mutex that is never held while content is copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -15,24 +15,30 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kactor_drivers::Image;
+use kactor_runtime::env::tree;
 use serde::{Deserialize, Serialize};
 
-use crate::digest::{Digest, Hashing};
-use crate::error::{Doing, ImageError};
-use crate::layer::{LayerLimits, Whiteouts, unpack};
-use crate::manifest::{self, Config, DOCUMENT_BYTES_MAX, Manifest, check_together};
-use crate::reference::Reference;
+use crate::digest::{Digest, HashingStream};
+use crate::error::{ImageError, IoContext};
+use crate::layer::{LayerLimits, WhiteoutMode, unpack};
+use crate::manifest::{self, ConfigBlob, ImageManifest, JSON_BLOB_BYTES_MAX, validate};
+use crate::reference::ImageReference;
 
-/// Bounds of what a store takes in.
+mod downloads;
+
+pub(crate) use downloads::Download;
+use downloads::{DigestLocks, Downloads};
+
+/// Size limits of an image store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
+pub struct ImageStoreLimits {
     pub blob_bytes_max: u64,
     pub layer: LayerLimits,
-    /// What must stay free on the file system.
+    /// Space that must remain free on the file system.
     pub free_bytes_min: u64,
 }
 
-impl Default for Limits {
+impl Default for ImageStoreLimits {
     fn default() -> Self {
         Self {
             blob_bytes_max: 16 << 30,
@@ -42,108 +48,116 @@ impl Default for Limits {
     }
 }
 
-/// A blob is written this much at a time between looks at the free space.
-const CHUNK_BYTES: u64 = 32 << 20;
+/// Free space is checked each time this many bytes of a blob have been written.
+const SPACE_CHECK_INTERVAL_BYTES: u64 = 32 << 20;
 const IMAGES_MAX: usize = 10_000;
 
 pub struct ImageStore {
     root: PathBuf,
-    limits: Limits,
-    index: Mutex<Index>,
-    next_partial: AtomicU64,
-    /// How many `Hold`s there are; a sweep keeps this locked.
-    holds: Mutex<u32>,
+    limits: ImageStoreLimits,
+    index: Mutex<StoreIndex>,
+    next_partial_id: AtomicU64,
+    /// The number of live `ImageGcGuard`s. Garbage collection holds this lock.
+    n_gc_guards: Mutex<u32>,
+    downloads: Downloads,
+    unpack_locks: DigestLocks<Mutex<()>>,
 }
 
-/// What is named. Manifests without a name stay until `prune`: containers may still use them.
+/// The images and their names. Unnamed manifests stay until `prune`, since containers may still use them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Index {
+struct StoreIndex {
     version: u32,
     manifests: BTreeSet<Digest>,
-    /// `registry/repository:tag` to manifest.
+    /// Maps `registry/repository:tag` to a manifest.
     tags: BTreeMap<String, Digest>,
-    /// `registry/repository@sha256:…`, as pulled, to manifest.
+    /// Maps `registry/repository@sha256:…`, as pulled, to a manifest.
     digests: BTreeMap<String, Digest>,
 }
 
-/// Taken by whoever brings an image in, whose parts have no name until all are there, and by whoever makes a container,
-/// which is no user of its image until it is written down.
-pub struct Hold {
+/// Blocks garbage collection. It is held during a pull or import, whose blobs are unreferenced until it completes. It
+/// is also held while a container is created, because the container does not count as using its image until its record
+/// is written.
+pub struct ImageGcGuard {
     store: Arc<ImageStore>,
 }
 
-impl Drop for Hold {
+impl Drop for ImageGcGuard {
     fn drop(&mut self) {
-        *self.store.holds.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
+        *self.store.n_gc_guards.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
     }
 }
 
-/// An image's documents.
+/// An image's manifest and config.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Resolved {
+pub struct ResolvedImage {
     pub manifest_digest: Digest,
-    pub manifest: Manifest,
-    pub config: Config,
+    pub manifest: ImageManifest,
+    pub config: ConfigBlob,
 }
 
-impl Resolved {
-    /// Digest of the config: what Docker and Kubernetes call the image's id.
+impl ResolvedImage {
+    /// Returns the config's digest, which Docker and Kubernetes call the image ID.
     pub fn id(&self) -> &Digest {
         &self.manifest.config.digest
     }
 }
 
 impl ImageStore {
-    /// Opens or makes a store; leftovers of a crash are removed.
-    pub fn open(root: &Path, limits: Limits) -> Result<Self, ImageError> {
+    /// Opens or creates a store, and removes the leftovers of a crash.
+    pub fn open(root: &Path, limits: ImageStoreLimits) -> Result<Self, ImageError> {
         let partial = root.join("partial");
         if partial.exists() {
-            fs::remove_dir_all(&partial).doing(|| format!("emptying {}", partial.display()))?;
+            tree::remove(&partial).io_context(|| format!("emptying {}", partial.display()))?;
         }
-        for dir in ["partial", "blobs/sha256", "layers"] {
+        for dir in ["partial", "blobs/sha256", "layers", downloads::DIR] {
             let dir = root.join(dir);
-            fs::create_dir_all(&dir).doing(|| format!("making {}", dir.display()))?;
+            fs::create_dir_all(&dir).io_context(|| format!("creating {}", dir.display()))?;
         }
         let index = match fs::read(root.join("index.json")) {
             Ok(bytes) => manifest::parse("the image store's index.json", &bytes)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Index::default(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => StoreIndex::default(),
             Err(error) => return Err(ImageError::io("reading index.json", error)),
         };
         if index.version > 1 {
-            let why = format!("version {} is newer than this kactor knows (1)", index.version);
-            return Err(ImageError::malformed("the image store's index.json", why));
+            let reason =
+                format!("version {} is newer than this kactor supports (1)", index.version);
+            return Err(ImageError::malformed("the image store's index.json", reason));
         }
         Ok(Self {
             root: root.to_owned(),
             limits,
             index: Mutex::new(index),
-            next_partial: AtomicU64::new(0),
-            holds: Mutex::new(0),
+            next_partial_id: AtomicU64::new(0),
+            n_gc_guards: Mutex::new(0),
+            downloads: Downloads::default(),
+            unpack_locks: DigestLocks::default(),
         })
     }
 
-    /// Nothing is swept while somebody holds the store; what was to be swept is at the next `prune`. May block while
-    /// a sweep is under way.
-    pub fn hold(self: &Arc<Self>) -> Hold {
-        *self.holds.lock().unwrap_or_else(PoisonError::into_inner) += 1;
-        Hold { store: self.clone() }
+    /// Blocks garbage collection until the guard is dropped. Skipped work is done by the next `prune`. May block while
+    /// a collection is running.
+    pub fn block_gc(self: &Arc<Self>) -> ImageGcGuard {
+        *self.n_gc_guards.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        ImageGcGuard { store: self.clone() }
     }
 
-    pub fn limits(&self) -> Limits {
+    pub fn limits(&self) -> ImageStoreLimits {
         self.limits
     }
 
-    /// Free bytes less what must stay free; an error when nothing is left.
-    fn room(&self) -> Result<u64, ImageError> {
+    /// Returns the free space above `free_bytes_min`, or an error if there is none.
+    fn available_bytes(&self) -> Result<u64, ImageError> {
         let free_bytes = free_bytes(&self.root)?;
         match free_bytes.checked_sub(self.limits.free_bytes_min) {
-            Some(room) if room > 0 => Ok(room),
-            _ => Err(ImageError::DiskFull { free_bytes, wanted_bytes: self.limits.free_bytes_min }),
+            Some(available) if available > 0 => Ok(available),
+            _ => {
+                Err(ImageError::DiskFull { free_bytes, required_bytes: self.limits.free_bytes_min })
+            }
         }
     }
 
-    fn partial(&self) -> PathBuf {
-        let n = self.next_partial.fetch_add(1, Ordering::Relaxed);
+    fn new_partial_path(&self) -> PathBuf {
+        let n = self.next_partial_id.fetch_add(1, Ordering::Relaxed);
         self.root.join("partial").join(n.to_string())
     }
 
@@ -155,18 +169,18 @@ impl ImageStore {
         self.blob_path(digest).is_file()
     }
 
-    /// Keeps what the reader gives, hashed on the way; a digest that is expected must come out.
+    /// Stores a stream as a blob. Fails if its digest differs from `expected`.
     pub fn write_blob(
         &self,
         name: &str,
         mut content: impl Read,
-        wanted: Option<&Digest>,
+        expected: Option<&Digest>,
     ) -> Result<(Digest, u64), ImageError> {
         let mut blob = self.begin_blob(name)?;
         let mut buffer = vec![0_u8; 64 * 1024];
         loop {
             match content.read(&mut buffer) {
-                Ok(0) => return blob.finish(wanted),
+                Ok(0) => return blob.finish(expected),
                 Ok(n) => blob.write(&buffer[..n])?,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(ImageError::io(format!("reading {name}"), error)),
@@ -174,45 +188,48 @@ impl ImageStore {
         }
     }
 
-    /// A blob that comes in pieces.
+    /// Starts a blob that is written in chunks.
     pub fn begin_blob(&self, name: &str) -> Result<BlobWriter<'_>, ImageError> {
-        self.room()?;
-        let path = self.partial();
-        let file = File::create_new(&path).doing(|| format!("making {}", path.display()))?;
+        self.available_bytes()?;
+        let path = self.new_partial_path();
+        let file = File::create_new(&path).io_context(|| format!("creating {}", path.display()))?;
         Ok(BlobWriter {
             store: self,
             name: name.to_owned(),
             path,
-            file: Some(Hashing::new(file)),
-            checked_at: 0,
+            file: Some(HashingStream::new(file)),
+            len_at_last_space_check: 0,
         })
     }
 
-    pub fn read_document(&self, digest: &Digest) -> Result<Vec<u8>, ImageError> {
+    pub fn read_json_blob(&self, digest: &Digest) -> Result<Vec<u8>, ImageError> {
         let path = self.blob_path(digest);
-        let file = File::open(&path).doing(|| format!("opening {}", path.display()))?;
+        let file = File::open(&path).io_context(|| format!("opening {}", path.display()))?;
         let mut bytes = Vec::new();
-        let read = file.take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut bytes);
-        read.doing(|| format!("reading {}", path.display()))?;
-        match bytes.len() as u64 > DOCUMENT_BYTES_MAX {
+        let read = file.take(JSON_BLOB_BYTES_MAX + 1).read_to_end(&mut bytes);
+        read.io_context(|| format!("reading {}", path.display()))?;
+        match bytes.len() as u64 > JSON_BLOB_BYTES_MAX {
             true => Err(ImageError::TooLarge {
                 name: digest.to_string(),
-                bytes_max: DOCUMENT_BYTES_MAX,
+                bytes_max: JSON_BLOB_BYTES_MAX,
             }),
             false => Ok(bytes),
         }
     }
 
-    fn resolve(&self, manifest_digest: &Digest) -> Result<Resolved, ImageError> {
-        let bytes = self.read_document(manifest_digest)?;
-        let manifest: Manifest = manifest::parse("the manifest", &bytes)?;
-        let config = self.read_document(&manifest.config.digest)?;
-        let config: Config = manifest::parse("the image's config", &config)?;
-        Ok(Resolved { manifest_digest: manifest_digest.clone(), manifest, config })
+    fn resolve(&self, manifest_digest: &Digest) -> Result<ResolvedImage, ImageError> {
+        let bytes = self.read_json_blob(manifest_digest)?;
+        let manifest: ImageManifest = manifest::parse("the manifest", &bytes)?;
+        let config = self.read_json_blob(&manifest.config.digest)?;
+        let config: ConfigBlob = manifest::parse("the image's config", &config)?;
+        Ok(ResolvedImage { manifest_digest: manifest_digest.clone(), manifest, config })
     }
 
-    /// Names images whose content is all here: every one or none. Checked before anything is named.
-    pub fn register(&self, images: &[(Digest, Vec<Reference>)]) -> Result<Vec<Image>, ImageError> {
+    /// Registers images under their names, all or none. Fails if any content is missing.
+    pub fn register(
+        &self,
+        images: &[(Digest, Vec<ImageReference>)],
+    ) -> Result<Vec<Image>, ImageError> {
         for (manifest, _) in images {
             self.check_complete(manifest)?;
         }
@@ -222,8 +239,8 @@ impl ImageStore {
         for (manifest, references) in images {
             next.manifests.insert(manifest.clone());
             for reference in references {
-                // Beside a digest a tag is no name: it may stand for something newer by now.
-                let name = reference.exact().to_string();
+                // A tag next to a digest is not recorded, since it may point to a newer image by now.
+                let name = reference.canonical().to_string();
                 match reference.digest {
                     Some(_) => next.digests.insert(name, manifest.clone()),
                     None => next.tags.insert(name, manifest.clone()),
@@ -232,7 +249,7 @@ impl ImageStore {
         }
         if next.manifests.len() > IMAGES_MAX {
             let name = "the image store".to_owned();
-            return Err(ImageError::TooMany { name, n_max: IMAGES_MAX });
+            return Err(ImageError::TooManyEntries { name, n_max: IMAGES_MAX });
         }
         self.save(&mut index, next)?;
         images.iter().map(|(manifest, _)| self.describe(&index, manifest)).collect()
@@ -240,19 +257,19 @@ impl ImageStore {
 
     fn check_complete(&self, digest: &Digest) -> Result<(), ImageError> {
         let resolved = self.resolve(digest)?;
-        check_together(&resolved.manifest, &resolved.config)?;
+        validate(&resolved.manifest, &resolved.config)?;
         for layer in &resolved.manifest.layers {
             if !self.has_blob(&layer.digest) {
                 return Err(ImageError::NotAnImage {
-                    why: format!("layer {} is missing", layer.digest),
+                    reason: format!("layer {} is missing", layer.digest),
                 });
             }
         }
         Ok(())
     }
 
-    /// By name, by `name@digest`, by id or by a manifest's digest.
-    pub fn find(&self, reference: &str) -> Result<Option<Resolved>, ImageError> {
+    /// Finds an image by tag, `name@digest`, image ID or manifest digest.
+    pub fn find(&self, reference: &str) -> Result<Option<ResolvedImage>, ImageError> {
         let manifest = find_in(&self.lock(), reference);
         if let Some(manifest) = manifest {
             return self.resolve(&manifest).map(Some);
@@ -277,13 +294,13 @@ impl ImageStore {
         }
     }
 
-    /// What `imageID` shows of an image that is here.
-    pub fn public_id(&self, image: &Resolved) -> Result<String, ImageError> {
+    /// Returns the `imageID` to report for a stored image.
+    pub fn reported_image_id(&self, image: &ResolvedImage) -> Result<String, ImageError> {
         let described = self.describe(&self.lock(), &image.manifest_digest)?;
-        Ok(public_id(&described).to_owned())
+        Ok(reported_image_id(&described).to_owned())
     }
 
-    /// Sorted by id.
+    /// Returns all images, sorted by ID.
     pub fn images(&self) -> Result<Vec<Image>, ImageError> {
         let index = self.lock().clone();
         let described = index.manifests.iter().map(|it| self.describe(&index, it));
@@ -292,27 +309,30 @@ impl ImageStore {
         Ok(images)
     }
 
-    fn describe(&self, index: &Index, manifest: &Digest) -> Result<Image, ImageError> {
+    fn describe(&self, index: &StoreIndex, manifest: &Digest) -> Result<Image, ImageError> {
         let resolved = self.resolve(manifest)?;
         let names = |it: &BTreeMap<String, Digest>| -> Vec<String> {
-            it.iter().filter(|(_, to)| *to == manifest).map(|(name, _)| name.clone()).collect()
+            it.iter()
+                .filter(|(_, target)| *target == manifest)
+                .map(|(name, _)| name.clone())
+                .collect()
         };
-        let layers = resolved.manifest.layers.iter().map(|it| it.size).sum::<u64>();
+        let layer_bytes = resolved.manifest.layers.iter().map(|it| it.size).sum::<u64>();
         Ok(Image {
             id: resolved.id().to_string(),
             tags: names(&index.tags),
             digests: names(&index.digests),
-            size_bytes: layers + resolved.manifest.config.size,
-            config: resolved.config.run(),
+            size_bytes: layer_bytes + resolved.manifest.config.size,
+            config: resolved.config.to_image_config(),
         })
     }
 
-    /// Takes a name away; the image goes with its last name. `n_users` counts an image id's containers: one that
-    /// is used keeps its last name.
+    /// Removes a name, and the image with its last name. `count_containers` returns the number of containers that use
+    /// an image ID. The last name of an image in use cannot be removed.
     pub fn remove(
         &self,
         reference: &str,
-        n_users: &dyn Fn(&str) -> usize,
+        count_containers: &dyn Fn(&str) -> usize,
     ) -> Result<(), ImageError> {
         let not_found = || ImageError::NotFound { reference: reference.to_owned() };
         let resolved = self.find(reference)?.ok_or_else(not_found)?;
@@ -321,79 +341,88 @@ impl ImageStore {
         let mut next = index.clone();
         match reference.parse::<Digest>() {
             Ok(_) => {
-                next.tags.retain(|_, to| to != manifest); // An id names all of it.
-                next.digests.retain(|_, to| to != manifest);
+                next.tags.retain(|_, target| target != manifest); // An ID removes all names of the image.
+                next.digests.retain(|_, target| target != manifest);
             }
             Err(_) => {
-                let name: Reference = reference.parse()?;
-                let exact = name.exact().to_string();
+                let name: ImageReference = reference.parse()?;
+                let canonical = name.canonical().to_string();
                 if name.digest.is_some() {
-                    next.digests.remove(&exact);
+                    next.digests.remove(&canonical);
                 } else {
-                    next.tags.remove(&exact);
-                    // Docker: a repository's digests go with its last tag.
+                    next.tags.remove(&canonical);
+                    // As in Docker, a repository's digests are removed with its last tag.
                     if !has_tag_of(&next, &name, manifest) {
                         let prefix = format!("{}@", name.name());
-                        next.digests.retain(|at, to| to != manifest || !at.starts_with(&prefix));
+                        next.digests.retain(|pinned, target| {
+                            target != manifest || !pinned.starts_with(&prefix)
+                        });
                     }
                 }
             }
         }
-        let is_named = next.tags.values().chain(next.digests.values()).any(|to| to == manifest);
+        let is_named =
+            next.tags.values().chain(next.digests.values()).any(|target| target == manifest);
         if !is_named {
-            let n_users = n_users(resolved.id().as_str());
-            if n_users > 0 {
-                return Err(ImageError::InUse { reference: reference.to_owned(), n_users });
+            let n_containers = count_containers(resolved.id().as_str());
+            if n_containers > 0 {
+                return Err(ImageError::InUse { reference: reference.to_owned(), n_containers });
             }
             next.manifests.remove(manifest);
         }
         self.save(&mut index, next)?;
         drop(index);
-        self.sweep()
+        self.collect_garbage()
     }
 
-    /// Drops images that have lost their names (a tag moved on) and that no container uses; nothing while somebody
-    /// holds the store. `n_users` is asked while nobody can begin to.
-    pub fn prune(&self, n_users: &dyn Fn(&str) -> usize) -> Result<(), ImageError> {
-        let holds = self.holds.lock().unwrap_or_else(PoisonError::into_inner);
-        if *holds > 0 {
+    /// Removes unnamed images that no container uses, unless garbage collection is blocked. `count_containers` returns
+    /// the number of containers that use an image ID, and is called while no new container can be created.
+    pub fn prune(&self, count_containers: &dyn Fn(&str) -> usize) -> Result<(), ImageError> {
+        let n_guards = self.n_gc_guards.lock().unwrap_or_else(PoisonError::into_inner);
+        if *n_guards > 0 {
             return Ok(());
         }
         let mut index = self.lock();
         let mut next = index.clone();
         let named: BTreeSet<Digest> =
             next.tags.values().chain(next.digests.values()).cloned().collect();
-        let nameless: Vec<Digest> = next.manifests.difference(&named).cloned().collect();
-        for manifest in nameless {
-            if n_users(self.resolve(&manifest)?.id().as_str()) == 0 {
+        let unnamed: Vec<Digest> = next.manifests.difference(&named).cloned().collect();
+        for manifest in unnamed {
+            if count_containers(self.resolve(&manifest)?.id().as_str()) == 0 {
                 next.manifests.remove(&manifest);
             }
         }
         self.save(&mut index, next)?;
         drop(index);
-        self.sweep_unheld()
+        self.collect_garbage_locked()
     }
 
-    /// Forgets all images and removes their content: for `purge`, when no container is left.
+    /// Removes all images and their content. Used by `purge` once no container is left.
     pub fn clear(&self) -> Result<(), ImageError> {
         let mut index = self.lock();
-        self.save(&mut index, Index { version: 1, ..Index::default() })?;
+        self.save(&mut index, StoreIndex { version: 1, ..StoreIndex::default() })?;
         drop(index);
-        self.sweep()
+        self.collect_garbage()
     }
 
-    /// Removes blobs and layers that no image reaches. Layers are shared: reach counts, not owners.
-    fn sweep(&self) -> Result<(), ImageError> {
-        let holds = self.holds.lock().unwrap_or_else(PoisonError::into_inner);
-        if *holds > 0 {
+    /// Removes the blobs and layers that no image references.
+    fn collect_garbage(&self) -> Result<(), ImageError> {
+        // Images are removed to free space, so also release the content of failed pulls.
+        self.downloads.release_retained();
+        let n_guards = self.n_gc_guards.lock().unwrap_or_else(PoisonError::into_inner);
+        if *n_guards > 0 {
             return Ok(());
         }
-        self.sweep_unheld()
+        self.collect_garbage_locked()
     }
 
-    fn sweep_unheld(&self) -> Result<(), ImageError> {
+    fn collect_garbage_locked(&self) -> Result<(), ImageError> {
         let index = self.lock();
-        let mut blobs = BTreeSet::new();
+        let mut blobs = self.downloads.retained();
+        self.remove_unreferenced(downloads::DIR, &blobs)?;
+        // Keep the index of a multi-platform image, which saves a request on the next pull.
+        let pinned = index.digests.keys().filter_map(|it| it.rsplit_once(':'));
+        blobs.extend(pinned.map(|(_, hex)| hex.to_owned()));
         let mut layers = BTreeSet::new();
         for digest in &index.manifests {
             let resolved = self.resolve(digest)?;
@@ -402,38 +431,45 @@ impl ImageStore {
             blobs.extend(resolved.manifest.layers.iter().map(|it| it.digest.hex().to_owned()));
             let rootfs = &resolved.config.rootfs;
             layers.extend(rootfs.chain_ids().iter().map(|it| it.hex().to_owned()));
-            // Earlier versions unpacked layers under these names; containers of theirs may still run.
+            // Earlier versions named unpacked layers by diff ID, and their containers may still be running.
             layers.extend(rootfs.diff_ids.iter().map(|it| it.hex().to_owned()));
         }
-        self.sweep_dir("blobs/sha256", &blobs)?;
-        self.sweep_dir("layers", &layers)
+        self.remove_unreferenced("blobs/sha256", &blobs)?;
+        self.remove_unreferenced("layers", &layers)
     }
 
-    fn sweep_dir(&self, dir: &str, kept: &BTreeSet<String>) -> Result<(), ImageError> {
+    fn remove_unreferenced(
+        &self,
+        dir: &str,
+        referenced: &BTreeSet<String>,
+    ) -> Result<(), ImageError> {
         let dir = self.root.join(dir);
-        let doing = || format!("sweeping {}", dir.display());
-        for entry in fs::read_dir(&dir).doing(doing)? {
-            let entry = entry.doing(doing)?;
+        let context = || format!("cleaning up {}", dir.display());
+        for entry in fs::read_dir(&dir).io_context(context)? {
+            let entry = entry.io_context(context)?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if kept.contains(&name) {
+            if referenced.contains(&name) {
                 continue;
             }
-            match entry.file_type().doing(doing)?.is_dir() {
-                true => fs::remove_dir_all(entry.path()).doing(doing)?,
-                false => fs::remove_file(entry.path()).doing(doing)?,
+            match entry.file_type().io_context(context)?.is_dir() {
+                true => tree::remove(&entry.path()).io_context(context)?,
+                false => fs::remove_file(entry.path()).io_context(context)?,
             }
         }
         Ok(())
     }
 
-    /// The unpacked layers of an image, lowest first, unpacking what is missing. How a layer is unpacked depends on those
-    /// below it, and so does its name.
-    pub fn layer_dirs(&self, image: &Resolved) -> Result<Vec<PathBuf>, ImageError> {
+    /// Returns an image's unpacked layers, lowest first, and unpacks the missing ones. They are named by chain ID,
+    /// because the result depends on the lower layers.
+    pub fn layer_dirs(&self, image: &ResolvedImage) -> Result<Vec<PathBuf>, ImageError> {
         let rootfs = &image.config.rootfs;
         let mut dirs: Vec<PathBuf> = Vec::new();
         let blobs = image.manifest.layers.iter().map(|it| &it.digest);
         for ((blob, diff_id), chain_id) in blobs.zip(&rootfs.diff_ids).zip(rootfs.chain_ids()) {
             let dir = self.root.join("layers").join(chain_id.hex());
+            // Containers that start together wait for one of them to unpack the layer.
+            let lock = self.unpack_locks.get(&chain_id);
+            let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
             if !dir.is_dir() {
                 self.unpack_layer(blob, diff_id, &dir, &dirs)?;
             }
@@ -447,23 +483,24 @@ impl ImageStore {
         blob: &Digest,
         diff_id: &Digest,
         dir: &Path,
-        below: &[PathBuf],
+        lower_dirs: &[PathBuf],
     ) -> Result<(), ImageError> {
-        let partial = self.partial();
-        make_root(&partial)?;
-        let done =
-            self.unpack_blob(blob, diff_id, &partial, Whiteouts::Marks(below)).and_then(|()| {
+        let partial = self.new_partial_path();
+        create_root_dir(&partial)?;
+        let result = self
+            .unpack_blob(blob, diff_id, &partial, WhiteoutMode::Overlay(lower_dirs))
+            .and_then(|()| {
                 match fs::rename(&partial, dir) {
-                    // Two unpacked it at once: equal digests, equal content.
-                    Err(_) if dir.is_dir() => fs::remove_dir_all(&partial),
+                    // Another thread unpacked the same layer concurrently.
+                    Err(_) if dir.is_dir() => tree::remove(&partial),
                     other => other,
                 }
-                .doing(|| format!("keeping {}", dir.display()))
+                .io_context(|| format!("storing {}", dir.display()))
             });
-        if done.is_err() {
-            let _ = fs::remove_dir_all(&partial); // Else it goes at the next open.
+        if result.is_err() {
+            let _ = tree::remove(&partial); // On failure, the next `open` removes it.
         }
-        done
+        result
     }
 
     /// Unpacks one layer's blob over `dir`.
@@ -472,72 +509,72 @@ impl ImageStore {
         blob: &Digest,
         diff_id: &Digest,
         dir: &Path,
-        whiteouts: Whiteouts<'_>,
+        whiteouts: WhiteoutMode<'_>,
     ) -> Result<(), ImageError> {
-        let room = self.room()?;
+        let available = self.available_bytes()?;
         let mut limits = self.limits.layer;
-        limits.bytes_max = limits.bytes_max.min(room);
+        limits.bytes_max = limits.bytes_max.min(available);
         let path = self.blob_path(blob);
-        let file = File::open(&path).doing(|| format!("opening {}", path.display()))?;
+        let file = File::open(&path).io_context(|| format!("opening {}", path.display()))?;
         unpack(file, dir, diff_id, whiteouts, limits).map(|_| ())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Index> {
-        // Nothing in the critical sections leaves the index half changed: `save` replaces it whole.
+    fn lock(&self) -> MutexGuard<'_, StoreIndex> {
+        // The index is never left half updated, because `save` replaces it as a whole.
         self.index.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    fn save(&self, index: &mut Index, next: Index) -> Result<(), ImageError> {
+    fn save(&self, index: &mut StoreIndex, next: StoreIndex) -> Result<(), ImageError> {
         if *index == next {
             return Ok(());
         }
         let path = self.root.join("index.json");
-        let partial = self.partial();
-        let doing = || format!("writing {}", path.display());
-        let mut file = File::create_new(&partial).doing(doing)?;
-        file.write_all(&manifest::print(&next)).doing(doing)?;
-        file.sync_all().doing(doing)?;
-        fs::rename(&partial, &path).doing(doing)?;
-        File::open(&self.root).and_then(|it| it.sync_all()).doing(doing)?;
+        let partial = self.new_partial_path();
+        let context = || format!("writing {}", path.display());
+        let mut file = File::create_new(&partial).io_context(context)?;
+        file.write_all(&manifest::serialize(&next)).io_context(context)?;
+        file.sync_all().io_context(context)?;
+        fs::rename(&partial, &path).io_context(context)?;
+        File::open(&self.root).and_then(|it| it.sync_all()).io_context(context)?;
         *index = next;
         Ok(())
     }
 }
 
-/// A new root folder as every image has it that says nothing else, whatever the umask.
-pub(crate) fn make_root(dir: &Path) -> Result<(), ImageError> {
-    let doing = || format!("making {}", dir.display());
-    fs::create_dir_all(dir).doing(doing)?;
-    fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).doing(doing)
+/// Creates a root directory with the default mode 0755, regardless of the umask.
+pub(crate) fn create_root_dir(dir: &Path) -> Result<(), ImageError> {
+    let context = || format!("creating {}", dir.display());
+    fs::create_dir_all(dir).io_context(context)?;
+    fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).io_context(context)
 }
 
-/// By what an image can be pulled again: `repository@sha256:…`. One that was never pulled has only its own id (containerd
+/// Returns the pullable `repository@sha256:…`, or the image ID if the image was never pulled (containerd
 /// internal/cri/server/container_status.go).
-pub fn public_id(image: &Image) -> &str {
+pub fn reported_image_id(image: &Image) -> &str {
     image.digests.first().unwrap_or(&image.id)
 }
 
-fn has_tag_of(index: &Index, name: &Reference, manifest: &Digest) -> bool {
+fn has_tag_of(index: &StoreIndex, name: &ImageReference, manifest: &Digest) -> bool {
     let prefix = format!("{}:", name.name());
-    index.tags.iter().any(|(tag, to)| to == manifest && tag.starts_with(&prefix))
+    index.tags.iter().any(|(tag, target)| target == manifest && tag.starts_with(&prefix))
 }
 
-fn find_in(index: &Index, reference: &str) -> Option<Digest> {
+fn find_in(index: &StoreIndex, reference: &str) -> Option<Digest> {
     if let Ok(digest) = reference.parse::<Digest>() {
         return index.manifests.get(&digest).cloned();
     }
-    let name: Reference = reference.parse().ok()?;
+    let name: ImageReference = reference.parse().ok()?;
     let names = if name.digest.is_some() { &index.digests } else { &index.tags };
-    names.get(&name.exact().to_string()).cloned()
+    names.get(&name.canonical().to_string()).cloned()
 }
 
-/// A blob on its way in. Dropped unfinished, it leaves nothing.
+/// A blob that is being written. Dropping it before `finish` deletes the partial file.
 pub struct BlobWriter<'a> {
     store: &'a ImageStore,
     name: String,
     path: PathBuf,
-    file: Option<Hashing<File>>,
-    checked_at: u64,
+    file: Option<HashingStream<File>>,
+    len_at_last_space_check: u64,
 }
 
 impl BlobWriter<'_> {
@@ -548,43 +585,48 @@ impl BlobWriter<'_> {
         if total > bytes_max {
             return Err(ImageError::TooLarge { name: self.name.clone(), bytes_max });
         }
-        if total - self.checked_at > CHUNK_BYTES {
-            self.store.room()?;
-            self.checked_at = total;
+        if total - self.len_at_last_space_check > SPACE_CHECK_INTERVAL_BYTES {
+            self.store.available_bytes()?;
+            self.len_at_last_space_check = total;
         }
-        file.write_all(bytes).doing(|| format!("writing {}", self.name))
+        file.write_all(bytes).io_context(|| format!("writing {}", self.name))
     }
 
-    /// Durable and in its place, or gone.
-    pub fn finish(mut self, wanted: Option<&Digest>) -> Result<(Digest, u64), ImageError> {
+    /// Durably moves the blob into the store, or discards it on error.
+    pub fn finish(mut self, expected: Option<&Digest>) -> Result<(Digest, u64), ImageError> {
         let hashing = self.file.take().expect("only finish takes the file");
-        let (found, n_bytes, file) = hashing.finish();
-        if let Some(wanted) = wanted.filter(|it| **it != found) {
+        let (digest, n_bytes, file) = hashing.finish();
+        if let Some(expected) = expected.filter(|it| **it != digest) {
             let name = self.name.clone();
-            return Err(ImageError::WrongDigest { name, wanted: wanted.clone(), found });
+            return Err(ImageError::DigestMismatch {
+                name,
+                expected: expected.clone(),
+                actual: digest,
+            });
         }
-        file.sync_all().doing(|| format!("syncing {}", self.name))?;
-        let home = self.store.blob_path(&found);
-        fs::rename(&self.path, &home).doing(|| format!("keeping {}", home.display()))?;
-        Ok((found, n_bytes))
+        file.sync_all().io_context(|| format!("syncing {}", self.name))?;
+        let destination = self.store.blob_path(&digest);
+        fs::rename(&self.path, &destination)
+            .io_context(|| format!("storing {}", destination.display()))?;
+        Ok((digest, n_bytes))
     }
 }
 
 impl Drop for BlobWriter<'_> {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.path); // After `finish` it has moved already.
+        let _ = fs::remove_file(&self.path); // After `finish`, the file has already been moved.
     }
 }
 
 fn free_bytes(path: &Path) -> Result<u64, ImageError> {
-    let doing = || format!("asking for the free space at {}", path.display());
-    let file = File::open(path).doing(doing)?;
-    // SAFETY: statvfs is plain integers; the kernel fills it before it is read.
+    let context = || format!("checking the free space at {}", path.display());
+    let file = File::open(path).io_context(context)?;
+    // SAFETY: `statvfs` is plain data, and the kernel fills it before it is read.
     let mut stat: libc::statvfs = unsafe { std::mem::zeroed() };
     // SAFETY: the descriptor is open and `stat` is writable; both outlive the call.
     match unsafe { libc::fstatvfs(file.as_raw_fd(), &raw mut stat) } {
         0 => Ok(stat.f_bavail.saturating_mul(stat.f_frsize)),
-        _ => Err(ImageError::io(doing(), io::Error::last_os_error())),
+        _ => Err(ImageError::io(context(), io::Error::last_os_error())),
     }
 }
 

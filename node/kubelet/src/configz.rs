@@ -1,17 +1,15 @@
-//! `/configz`: how this kubelet is set up, in the words of `KubeletConfiguration` v1beta1.
+//! `/configz`: this kubelet's settings as a v1beta1 `KubeletConfiguration`.
 //!
-//! Only what kactor has a value for; tools that compare nodes read it.
+//! It contains only the fields that kactor has values for. Tools that compare nodes read it.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use kactor_agent::care::Care;
-use kactor_agent::cpu_policy::Alignment;
+use kactor_ports::KubeletSettings;
 use serde_json::{Value, json};
 
-pub fn configz(listen: SocketAddr, domain: &str, dns: Option<&str>, care: &Care) -> Value {
-    let cpus = care.cpus.as_ref();
-    let (ordinary, critical) =
-        care.shutdown.map_or((0, 0), |it| (it.ordinary.as_secs(), it.critical.as_secs()));
+pub fn configz(listen: SocketAddr, dns: Option<&str>, settings: &KubeletSettings) -> Value {
+    let seconds = |it: Duration| format!("{}s", it.as_secs());
     json!({
         "kubeletconfig": {
             "kind": "KubeletConfiguration",
@@ -27,19 +25,14 @@ pub fn configz(listen: SocketAddr, domain: &str, dns: Option<&str>, care: &Care)
                 "mode": "Webhook",
                 "webhook": { "cacheAuthorizedTTL": "5m0s", "cacheUnauthorizedTTL": "30s" },
             },
-            "clusterDomain": domain,
+            "clusterDomain": settings.cluster_domain,
             "clusterDNS": dns.into_iter().collect::<Vec<_>>(),
-            "maxPods": kactor_agent::node_object::PODS_MAX,
-            "cpuManagerPolicy": if cpus.is_some_and(|it| it.is_static) { "static" } else { "none" },
-            "reservedSystemCPUs": cpus.map(|it| it.reserved.to_string()).unwrap_or_default(),
-            "topologyManagerPolicy": match cpus.filter(|it| it.is_static).map(|it| it.alignment) {
-                None => "none",
-                Some(Alignment::BestEffort) => "best-effort",
-                Some(Alignment::Restricted) => "restricted",
-                Some(Alignment::SingleNode) => "single-numa-node",
-            },
-            "shutdownGracePeriod": format!("{}s", ordinary + critical),
-            "shutdownGracePeriodCriticalPods": format!("{critical}s"),
+            "maxPods": settings.max_pods,
+            "cpuManagerPolicy": settings.cpu_manager_policy,
+            "reservedSystemCPUs": settings.reserved_system_cpus,
+            "topologyManagerPolicy": settings.topology_manager_policy,
+            "shutdownGracePeriod": seconds(settings.shutdown_grace_period),
+            "shutdownGracePeriodCriticalPods": seconds(settings.shutdown_grace_period_critical_pods),
             "enableServer": true,
             "nodeStatusReportFrequency": "5m0s",
             "nodeLeaseDurationSeconds": 40,

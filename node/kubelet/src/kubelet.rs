@@ -1,4 +1,4 @@
-//! The way of one request to the kubelet's API: who asks, may they, what does the path name, answer, count.
+//! Handles a kubelet API request: authenticates, authorizes, routes, responds and counts it.
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -11,103 +11,62 @@ use futures::future::BoxFuture;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use kactor_agent::perform::Host;
-use kactor_agent::ports::{Duplex, KubeletDoor, PodDialer};
-use kactor_runtime::env::Lane;
+use kactor_ports::{Duplex, KubeletBackends, KubeletConnector};
+use kactor_runtime::env::Executor;
 use kactor_streams::query::Query;
-use kactor_streams::{ContainerTarget, NodeStreams, PodTarget, StreamError};
+use kactor_streams::{ContainerTarget, NodeStreams, PodTarget};
 
-use crate::access::{Access, Client, Denied};
+use crate::auth::{KubeletAuth, KubeletAuthError, KubeletPeer};
+use crate::error::KubeletApiError;
+use crate::host_stats::HostStatsSource;
 use crate::local_streams::LocalStreams;
-use crate::machine::Machine;
-use crate::metrics::{self, ProbeRow};
-use crate::reply::{self, Reply};
-use crate::requests::Requests;
-use crate::route::{Endpoint, Place, right, route};
-use crate::sample::{Sampler, volumes_of};
-use crate::upgrade::Purpose;
-use crate::{configz, logs, pods, summary, volumes};
+use crate::metrics::{self, ProbeMetric};
+use crate::reply::{self, KubeletResponse};
+use crate::request_metrics::RequestMetrics;
+use crate::route::{KubeletEndpoint, StreamTarget, required_permission, route};
+use crate::sample::StatsSampler;
+use crate::upgrade::UpgradeTarget;
+use crate::{configz, logs, node_logs, pods, summary, volumes};
 
-/// What one connection of the control plane holds on its way, in bytes and each direction.
-const DOOR_BYTES: usize = 64 * 1024;
+/// Buffer size of a control plane connection, per direction.
+const CONNECTION_BUFFER_BYTES: usize = 64 * 1024;
 
-/// The pods that this node was given, each as JSON; `Err` when the agent does not say in time.
-pub type ListPods = Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<Bytes>, String>> + Send + Sync>;
+/// Returns the JSON of this node's pods, or an error if the agent does not reply in time.
+pub type PodLister = Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<Bytes>, String>> + Send + Sync>;
 
-/// What a kubelet's API is made of.
-pub struct KubeletParts {
-    pub host: Host,
-    pub dialer: Arc<dyn PodDialer>,
-    pub machine: Arc<dyn Machine>,
-    pub pods: ListPods,
+/// The dependencies of the kubelet API.
+pub struct KubeletDeps {
+    pub backends: KubeletBackends,
+
+    pub stats: Arc<dyn HostStatsSource>,
+    pub pods: PodLister,
     pub listen: SocketAddr,
-    /// As the Node shows it.
+    /// The version reported in the Node's status.
     pub version: String,
 }
 
-/// The kubelet's API. Cheap to share.
+/// The kubelet API. Cheap to clone.
 #[derive(Clone)]
 pub struct Kubelet {
-    shared: Arc<Shared>,
+    shared: Arc<KubeletState>,
 }
 
-struct Shared {
-    host: Host,
-    pods: ListPods,
+struct KubeletState {
+    backends: KubeletBackends,
+    pods: PodLister,
     listen: SocketAddr,
     version: String,
-    machine: Arc<dyn Machine>,
-    access: Access,
-    sampler: Sampler,
+    stats: Arc<dyn HostStatsSource>,
+    auth: KubeletAuth,
+    sampler: StatsSampler,
     streams: Arc<dyn NodeStreams>,
-    requests: Requests,
+    requests: RequestMetrics,
 }
 
-/// Why a permitted request is not answered as asked; the text is for the client.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    #[error("{0}")]
-    BadRequest(String),
-    #[error("{0}")]
-    Forbidden(String),
-    #[error("{0}")]
-    NotFound(String),
-    #[error("Method Not Allowed")]
-    MethodNotAllowed,
-    #[error("{0}")]
-    Invalid(String),
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl Refusal {
-    fn code(&self) -> StatusCode {
-        match self {
-            Refusal::BadRequest(_) => StatusCode::BAD_REQUEST,
-            Refusal::Forbidden(_) => StatusCode::FORBIDDEN,
-            Refusal::NotFound(_) => StatusCode::NOT_FOUND,
-            Refusal::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
-            Refusal::Invalid(_) => StatusCode::UNPROCESSABLE_ENTITY,
-            Refusal::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
-        }
-    }
-}
-
-impl From<StreamError> for Refusal {
-    fn from(error: StreamError) -> Self {
-        let why = error.to_string();
-        match error {
-            StreamError::NotFound { .. } => Refusal::NotFound(why),
-            StreamError::BadRequest(_) => Refusal::BadRequest(why),
-            StreamError::NodeUnreachable { .. } | StreamError::Failed(_) => Refusal::Failed(why),
-        }
-    }
-}
-
-impl Place {
+impl StreamTarget {
     pub(crate) fn pod_target(&self) -> PodTarget {
         PodTarget {
-            node: String::new(), // This one.
+            node: String::new(), // The request is always for this node.
             namespace: self.namespace.clone(),
             pod: self.pod.clone(),
             uid: self.uid.clone(),
@@ -120,173 +79,204 @@ impl Place {
 }
 
 impl Kubelet {
-    pub fn new(parts: KubeletParts) -> Self {
-        let KubeletParts { host, dialer, machine, pods, listen, version } = parts;
-        let node = host.config.node_name.clone();
-        let shared = Shared {
-            access: Access::new(host.env.clone(), node, host.control.clone()),
-            sampler: Sampler::new(host.clone(), machine.clone()),
-            streams: Arc::new(LocalStreams { host: host.clone(), dialer }),
-            requests: Requests::default(),
-            host,
+    pub fn new(deps: KubeletDeps) -> Self {
+        let KubeletDeps { backends, stats, pods, listen, version } = deps;
+        let node = backends.node_name.clone();
+        let shared = KubeletState {
+            auth: KubeletAuth::new(backends.env.clone(), node, backends.control_plane.clone()),
+            sampler: StatsSampler::new(backends.clone(), stats.clone()),
+            streams: Arc::new(LocalStreams {
+                env: backends.env.clone(),
+                streams: backends.streams.clone(),
+            }),
+            requests: RequestMetrics::default(),
+            backends,
             pods,
             listen,
             version,
-            machine,
+            stats,
         };
         Self { shared: Arc::new(shared) }
     }
 
-    /// Answers one request. It never fails: what goes wrong is an answer too.
-    pub async fn answer(&self, request: Request<Incoming>, client: &Client) -> Reply {
+    /// Handles one request. It never fails: errors become responses.
+    pub async fn handle(
+        &self,
+        request: Request<Incoming>,
+        client: &KubeletPeer,
+    ) -> KubeletResponse {
         let endpoint = route(request.uri().path());
         let method = request.method().clone();
-        let work = self.admit(request, client, endpoint.clone());
+        let work = self.authorize_and_serve(request, client, endpoint.clone());
         let reply = match AssertUnwindSafe(work).catch_unwind().await {
             Ok(reply) => reply,
             Err(_) => {
-                tracing::error!(?endpoint, "answering a request to the kubelet's API panicked");
-                let why = "the request made the kubelet's API panic; its log names the path";
-                reply::text(StatusCode::INTERNAL_SERVER_ERROR, why)
+                tracing::error!(?endpoint, "kubelet API handler panicked");
+                let message = "the kubelet API handler panicked; see the node's log for the path";
+                reply::text(StatusCode::INTERNAL_SERVER_ERROR, message)
             }
         };
-        self.shared.requests.answered(method.as_str(), &endpoint, reply.status().as_u16());
+        self.shared.requests.record(method.as_str(), &endpoint, reply.status().as_u16());
         reply
     }
 
-    async fn admit(
+    async fn authorize_and_serve(
         &self,
         request: Request<Incoming>,
-        client: &Client,
-        endpoint: Endpoint,
-    ) -> Reply {
-        let right = right(request.method(), request.uri().path());
-        if let Err(denied) = self.shared.access.admit(client, request.headers(), &right).await {
-            tracing::debug!(?endpoint, ?denied, "a request to the kubelet's API was refused");
+        client: &KubeletPeer,
+        endpoint: KubeletEndpoint,
+    ) -> KubeletResponse {
+        let permission = required_permission(request.method(), request.uri().path());
+        if let Err(denied) =
+            self.shared.auth.authorize(client, request.headers(), &permission).await
+        {
+            tracing::debug!(?endpoint, ?denied, "kubelet API request denied");
             let code = match &denied {
-                Denied::Unauthorized(_) => StatusCode::UNAUTHORIZED,
-                Denied::Forbidden { .. } => StatusCode::FORBIDDEN,
-                Denied::Unasked(_) => StatusCode::SERVICE_UNAVAILABLE,
+                KubeletAuthError::Unauthorized(_) => StatusCode::UNAUTHORIZED,
+                KubeletAuthError::Forbidden { .. } => StatusCode::FORBIDDEN,
+                KubeletAuthError::ReviewFailed(_) => StatusCode::SERVICE_UNAVAILABLE,
             };
             return reply::text(code, denied.to_string());
         }
         match self.serve(request, endpoint).await {
             Ok(reply) => reply,
-            Err(refusal) => reply::text(refusal.code(), refusal.to_string()),
+            Err(error) => reply::text(error.code(), error.to_string()),
         }
     }
 
     async fn serve(
         &self,
         request: Request<Incoming>,
-        endpoint: Endpoint,
-    ) -> Result<Reply, Refusal> {
-        let purpose = match endpoint {
-            Endpoint::Exec(place) => Purpose::Exec(place),
-            Endpoint::Attach(place) => Purpose::Attach(place),
-            Endpoint::PortForward(place) => Purpose::PortForward(place),
-            other => return self.read(&request, &other).await,
+        endpoint: KubeletEndpoint,
+    ) -> Result<KubeletResponse, KubeletApiError> {
+        let upgrade_target = match endpoint {
+            KubeletEndpoint::Exec(target) => UpgradeTarget::Exec(target),
+            KubeletEndpoint::Attach(target) => UpgradeTarget::Attach(target),
+            KubeletEndpoint::PortForward(target) => UpgradeTarget::PortForward(target),
+            other => return self.serve_get(&request, &other).await,
         };
-        let it = &*self.shared;
-        crate::upgrade::serve(&it.host.env, &it.streams, request, purpose).await
+        let state = &*self.shared;
+        crate::upgrade::serve(&state.backends.env, &state.streams, request, upgrade_target).await
     }
 
-    async fn read(
+    async fn serve_get(
         &self,
         request: &Request<Incoming>,
-        endpoint: &Endpoint,
-    ) -> Result<Reply, Refusal> {
-        let not_found = || Refusal::NotFound("404 page not found".to_owned());
-        if *endpoint == Endpoint::Unknown {
+        endpoint: &KubeletEndpoint,
+    ) -> Result<KubeletResponse, KubeletApiError> {
+        let not_found = || KubeletApiError::NotFound("404 page not found".to_owned());
+        if *endpoint == KubeletEndpoint::Unknown {
             return Err(not_found());
         }
         if !matches!(request.method().as_str(), "GET" | "HEAD") {
-            return Err(Refusal::MethodNotAllowed);
+            return Err(KubeletApiError::MethodNotAllowed);
         }
-        let it = &*self.shared;
+        let state = &*self.shared;
         Ok(match endpoint {
-            Endpoint::Healthz => reply::text(StatusCode::OK, "ok"),
-            Endpoint::Pods => {
-                reply::json_bytes(pods::list(&(it.pods)().await.map_err(Refusal::Failed)?))
-            }
-            Endpoint::RunningPods => reply::json(&pods::running(&self.sandboxes().await?)),
-            Endpoint::Metrics => {
-                let (node, own) = (&it.host.config.node_name, it.machine.own());
+            KubeletEndpoint::Healthz => reply::text(StatusCode::OK, "ok"),
+            KubeletEndpoint::Pods => reply::json_bytes(pods::list(
+                &(state.pods)().await.map_err(KubeletApiError::Failed)?,
+            )),
+            KubeletEndpoint::RunningPods => reply::json(&pods::running(&self.sandboxes().await?)),
+            KubeletEndpoint::Metrics => {
+                let (node, process) = (&state.backends.node_name, state.stats.process());
                 let sandboxes = self.sandboxes().await?;
-                let used = sandboxes.iter().flat_map(|pod| {
-                    volumes_of(&it.host, pod)
+                let volume_usage = sandboxes.iter().flat_map(|pod| {
+                    state
+                        .backends
+                        .volume_stats
+                        .usage_of(&pod.spec.id.0)
                         .into_iter()
-                        .map(|it| (pod.spec.namespace.as_str(), it))
+                        .map(|usage| (pod.spec.namespace.as_str(), usage))
                 });
-                let page = it.requests.page(node, &it.version, &own, &sandboxes);
-                reply::metrics(page + &volumes::metrics(used))
+                let page = state.requests.page(node, &state.version, &process, &sandboxes);
+                let terminations = metrics::render_termination_metrics(
+                    &state.backends.termination_counts.snapshot(),
+                );
+                reply::metrics(page + &terminations + &volumes::render_metrics(volume_usage))
             }
-            Endpoint::Cadvisor => reply::metrics(metrics::cadvisor(&*it.sampler.sample().await)),
-            Endpoint::Resource => reply::metrics(metrics::resource(&*it.sampler.sample().await)),
-            Endpoint::Probes => reply::metrics(metrics::probes(&self.probe_rows().await?)),
-            Endpoint::Summary => {
-                let sample = it.sampler.sample().await;
-                reply::json(&summary::summary(&it.host.config.node_name, &sample))
+            KubeletEndpoint::CadvisorMetrics => {
+                reply::metrics(metrics::render_cadvisor_metrics(&*state.sampler.sample().await))
             }
-            Endpoint::Configz => {
-                let dns = it.host.plumbing.cluster_dns().map(|it| it.to_string());
-                let domain = &it.host.config.domain;
-                reply::json(&configz::configz(it.listen, domain, dns.as_deref(), &it.host.care))
+            KubeletEndpoint::ResourceMetrics => {
+                reply::metrics(metrics::render_resource_metrics(&*state.sampler.sample().await))
             }
-            Endpoint::Logs(place) => {
+            KubeletEndpoint::ProbeMetrics => {
+                reply::metrics(metrics::render_probe_metrics(&self.probe_metrics().await?))
+            }
+            KubeletEndpoint::StatsSummary => {
+                let sample = state.sampler.sample().await;
+                reply::json(&summary::summary(&state.backends.node_name, &sample))
+            }
+            KubeletEndpoint::Configz => {
+                let dns = state.backends.pod_network.cluster_dns().map(|it| it.to_string());
+                reply::json(&configz::configz(
+                    state.listen,
+                    dns.as_deref(),
+                    &state.backends.settings,
+                ))
+            }
+            KubeletEndpoint::ContainerLogs(target) => {
                 let query = Query::parse(request.uri().query().unwrap_or_default());
-                let now = it.host.env.wall();
-                logs::serve(it.streams.as_ref(), place.clone(), &query, now).await?
+                let now = state.backends.env.wall();
+                logs::serve(state.streams.as_ref(), target.clone(), &query, now).await?
             }
-            Endpoint::Exec(_)
-            | Endpoint::Attach(_)
-            | Endpoint::PortForward(_)
-            | Endpoint::Unknown => return Err(not_found()),
+            KubeletEndpoint::NodeLogs(path) => {
+                let query = Query::parse(request.uri().query().unwrap_or_default());
+                let dir = state.backends.host_log_dir.clone();
+                let dir = dir.unwrap_or_else(|| node_logs::DEFAULT_LOG_DIR.into());
+                let root = (!state.backends.driver.is_ephemeral()).then_some(dir);
+                node_logs::serve(&state.backends.env, root, path, &query).await?
+            }
+            KubeletEndpoint::Exec(_)
+            | KubeletEndpoint::Attach(_)
+            | KubeletEndpoint::PortForward(_)
+            | KubeletEndpoint::Unknown => return Err(not_found()),
         })
     }
 
-    async fn sandboxes(&self) -> Result<Vec<kactor_drivers::SandboxStatus>, Refusal> {
-        let listed = self.shared.host.driver.list().await;
-        listed.map_err(|it| Refusal::Failed(format!("listing pods: {it}")))
+    async fn sandboxes(&self) -> Result<Vec<kactor_drivers::SandboxStatus>, KubeletApiError> {
+        let result = self.shared.backends.driver.list().await;
+        result.map_err(|it| KubeletApiError::Failed(format!("failed to list pods: {it}")))
     }
 
-    async fn probe_rows(&self) -> Result<Vec<ProbeRow>, Refusal> {
+    async fn probe_metrics(&self) -> Result<Vec<ProbeMetric>, KubeletApiError> {
         let sandboxes = self.sandboxes().await?;
         let find = |uid: &kactor_drivers::SandboxId| sandboxes.iter().find(|it| it.spec.id == *uid);
-        let counted = self.shared.host.probe_counts.of(|uid| find(uid).is_some());
-        let rows = counted.into_iter().filter_map(|(uid, container, kind, count)| {
+        let counts = self.shared.backends.probe_counts.snapshot(|uid| find(uid).is_some());
+        let entries = counts.into_iter().filter_map(|(uid, container, kind, count)| {
             let spec = &find(&uid)?.spec;
             let (namespace, pod) = (spec.namespace.clone(), spec.name.clone());
-            Some(ProbeRow { namespace, pod, uid: uid.0, container, kind, count })
+            Some(ProbeMetric { namespace, pod, uid: uid.0, container, kind, count })
         });
-        Ok(rows.collect())
+        Ok(entries.collect())
     }
 }
 
-/// Until when a connection must have sent its request's head.
-const HEAD_MAX: Duration = Duration::from_secs(30);
+/// Timeout for reading a request's headers.
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl KubeletDoor for Kubelet {
+impl KubeletConnector for Kubelet {
     fn connect(&self) -> Box<dyn Duplex> {
-        let (ours, theirs) = tokio::io::duplex(DOOR_BYTES);
-        let (kubelet, env) = (self.clone(), self.shared.host.env.clone());
-        env.spawn(Lane::Node, async move {
+        let (server, client) = tokio::io::duplex(CONNECTION_BUFFER_BYTES);
+        let (kubelet, env) = (self.clone(), self.shared.backends.env.clone());
+        env.spawn(Executor::Node, async move {
             let service = hyper::service::service_fn(move |request| {
                 let kubelet = kubelet.clone();
                 async move {
-                    let reply = kubelet.answer(request, &Client::ControlPlane).await;
-                    Ok::<_, std::convert::Infallible>(reply.map(reply::Content::into_body))
+                    let reply = kubelet.handle(request, &KubeletPeer::ControlPlane).await;
+                    Ok::<_, std::convert::Infallible>(reply.map(reply::KubeletBody::into_body))
                 }
             });
             let served = hyper::server::conn::http1::Builder::new()
                 .timer(hyper_util::rt::TokioTimer::new())
-                .header_read_timeout(HEAD_MAX)
-                .serve_connection(TokioIo::new(ours), service)
+                .header_read_timeout(HEADER_READ_TIMEOUT)
+                .serve_connection(TokioIo::new(server), service)
                 .with_upgrades();
             if let Err(error) = served.await {
-                tracing::debug!(%error, "a connection of the control plane to the kubelet ended");
+                tracing::debug!(%error, "control plane connection to the kubelet API failed");
             }
         });
-        Box::new(theirs)
+        Box::new(client)
     }
 }

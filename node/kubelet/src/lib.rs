@@ -1,21 +1,23 @@
-//! The kubelet's API of a node, as Prometheus, metrics-server and clients of a kubelet expect it on port 10250.
+//! A node's kubelet API, as Prometheus, metrics-server and other kubelet clients expect it on port 10250.
 //!
-//! An HTTP service without a socket: the composition root serves it over TLS with the listener that the gateway has,
-//! and the control plane reaches it through the node's session (`KubeletDoor`). Who may ask what is the control
-//! plane's to say (`access`); the numbers come from the driver and from /proc (`sample`, `machine`). Reference:
-//! kubernetes pkg/kubelet/server and staging/src/k8s.io/kubelet/pkg/apis/stats/v1alpha1.
+//! This is an HTTP service without a socket. The kactor binary serves it over TLS with the API server's listener code,
+//! and the control plane reaches it through the node's session (`KubeletConnector`). Authentication and authorization
+//! are delegated to the control plane (`auth`); the metrics come from the container runtime and from /proc (`sample`,
+//! `host_stats`). Reference: kubernetes pkg/kubelet/server and staging/src/k8s.io/kubelet/pkg/apis/stats/v1alpha1.
 
-pub mod access;
+pub mod auth;
 mod configz;
-mod exposition;
+mod error;
+
+pub mod host_stats;
 pub mod kubelet;
 mod local_streams;
 mod logs;
-pub mod machine;
 mod metrics;
+mod node_logs;
 mod pods;
 mod reply;
-mod requests;
+mod request_metrics;
 mod route;
 mod sample;
 mod summary;
@@ -23,6 +25,6 @@ mod ttl_cache;
 mod upgrade;
 mod volumes;
 
-pub use access::{Certificate, Client};
-pub use kubelet::{Kubelet, KubeletParts};
-pub use reply::{Content, Reply};
+pub use auth::{ClientCertificate, KubeletPeer};
+pub use kubelet::{Kubelet, KubeletDeps};
+pub use reply::{KubeletBody, KubeletResponse};

@@ -1,7 +1,7 @@
-//! `NodeStreams` on the node itself: no session between, the driver's streams are pumped here.
+//! `NodeStreams` on the node itself: the container runtime's streams are copied directly, without a session.
 //!
-//! Backpressure is that of the channels: a client that does not read stops the pump, and the pipe stops the process.
-//! A client that goes away ends the stream although the container is silent.
+//! The channels provide backpressure: a client that does not read blocks the copy, and the full pipe blocks the
+//! process. A client that disconnects ends the stream even if the container writes nothing.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -10,70 +10,87 @@ use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::future::{Either, join, select};
 use futures::{SinkExt, StreamExt};
-use kactor_agent::open_stream::{OpenLog, Source, open};
-use kactor_agent::perform::Host;
-use kactor_agent::ports::{Duplex, PodDialer};
 use kactor_drivers::session::{ExecSession, WindowSize};
+use kactor_ports::{Duplex, LogStream, PodStreams, StreamSource};
 use kactor_protocol::Timestamp;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::node::{
     Channels, LogOptions, OpenStream, OpenStreamError, StreamId, StreamPurpose,
 };
-use kactor_runtime::env::Lane;
+use kactor_runtime::env::{Env, Executor};
 use kactor_streams::node_streams::{CHANNEL_CHUNKS_MAX, CHUNK_BYTES_MAX};
 use kactor_streams::{
-    AttachRequest, BoxFuture, ContainerEnd, ContainerStreams, ExecRequest, LogRequest, NodeStreams,
-    Outcome, Output, PodTarget, PortConnection, PortEnd, PortForwardRequest, StdStreams,
-    StreamError,
+    AttachRequest, BoxFuture, CommandOutcome, ContainerOutput, ContainerSideStreams,
+    ContainerStreams, DialRequest, ExecRequest, LogRequest, NodeStreams, PodTarget, PortConnection,
+    PortForwardRequest, PortSideStreams, StdStreams, StreamError,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 #[derive(Clone)]
 pub struct LocalStreams {
-    pub host: Host,
-    pub dialer: Arc<dyn PodDialer>,
+    pub env: Env,
+    pub streams: Arc<dyn PodStreams>,
 }
 
 type Reader = Box<dyn AsyncRead + Send + Unpin>;
 type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
 impl LocalStreams {
-    async fn open(&self, pod: &PodTarget, purpose: StreamPurpose) -> Result<Source, StreamError> {
+    async fn open(
+        &self,
+        pod: &PodTarget,
+        purpose: StreamPurpose,
+    ) -> Result<StreamSource, StreamError> {
         let request = OpenStream {
-            stream: StreamId(0), // Nobody addresses it: its bytes never leave this process.
+            stream: StreamId(0), // Unused, because the stream never leaves this process.
             namespace: pod.namespace.clone(),
             pod: pod.pod.clone(),
             uid: (!pod.uid.is_empty()).then(|| Uid::from(pod.uid.as_str())),
             purpose,
         };
-        let opened = open(&self.host, self.dialer.as_ref(), &request).await;
+        let opened = self.streams.open(&request).await;
         opened.map_err(|error| match error {
             OpenStreamError::NoPod { .. } => {
-                let why = error.to_string();
-                StreamError::NotFound { what: format!("pod {}", pod.pod), why }
+                let reason = error.to_string();
+                StreamError::NotFound { what: format!("pod {}", pod.pod), reason }
             }
-            OpenStreamError::Failed(why) => StreamError::Failed(why),
+            OpenStreamError::Failed(reason) => StreamError::Failed(reason),
             other => StreamError::BadRequest(other.to_string()),
         })
     }
 
-    async fn container(
+    async fn open_container_streams(
         &self,
         pod: &PodTarget,
         purpose: StreamPurpose,
     ) -> Result<ContainerStreams, StreamError> {
         match self.open(pod, purpose).await? {
-            Source::Session(session) => {
-                let (client, end) = ContainerStreams::pair();
-                self.spawn(pump_session(session, end));
+            StreamSource::Session(session) => {
+                let (client, container_side) = ContainerStreams::pair();
+                self.spawn(copy_session(session, container_side));
                 Ok(client)
             }
-            _ => Err(StreamError::Failed("the node opened something else".to_owned())),
+            _ => Err(StreamError::Failed("the node opened an unexpected stream type".to_owned())),
         }
     }
 
-    fn spawn(&self, pump: impl Future<Output = ()> + Send + 'static) {
-        self.host.env.spawn(Lane::Node, pump);
+    async fn open_connection(
+        &self,
+        pod: &PodTarget,
+        purpose: StreamPurpose,
+    ) -> Result<PortConnection, StreamError> {
+        match self.open(pod, purpose).await? {
+            StreamSource::Connection(connection) => {
+                let (client, port_side) = PortConnection::pair();
+                self.spawn(copy_connection(connection, port_side));
+                Ok(client)
+            }
+            _ => Err(StreamError::Failed("the node opened an unexpected stream type".to_owned())),
+        }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.env.spawn(Executor::Node, task);
     }
 }
 
@@ -81,54 +98,54 @@ fn channels(it: StdStreams) -> Channels {
     Channels { stdin: it.stdin, stdout: it.stdout, stderr: it.stderr, tty: it.tty }
 }
 
-async fn pump_session(mut session: ExecSession, end: ContainerEnd) {
-    let ContainerEnd { stdin, mut resize, output, mut outcome } = end;
-    let out = pump_out(session.stdout.take(), output.clone(), Output::Stdout);
-    let err = pump_out(session.stderr.take(), output, Output::Stderr);
+async fn copy_session(mut session: ExecSession, container_side: ContainerSideStreams) {
+    let ContainerSideStreams { stdin, mut resize, output, mut outcome } = container_side;
+    let stdout = copy_output(session.stdout.take(), output.clone(), ContainerOutput::Stdout);
+    let stderr = copy_output(session.stderr.take(), output, ContainerOutput::Stderr);
     let window = session.window.take();
-    let sizes = async move {
+    let resizes = async move {
         while let Some(size) = resize.next().await {
             if let Some(window) = &window {
-                // The process may have ended meanwhile.
+                // The process may have exited meanwhile.
                 let _ = window.resize(WindowSize { columns: size.width, rows: size.height });
             }
         }
     };
-    let side = join(pump_in(stdin, session.stdin.take()), sizes);
+    let inputs = join(copy_input(stdin, session.stdin.take()), resizes);
     let work = async move {
-        let finished = Box::pin(async move { join(join(out, err), session.exit).await.1 });
-        match select(finished, Box::pin(side)).await {
+        let finished = Box::pin(async move { join(join(stdout, stderr), session.exit).await.1 });
+        match select(finished, Box::pin(inputs)).await {
             Either::Left((exit, _)) => exit,
             Either::Right((_, finished)) => finished.await,
         }
     };
     let exit = {
-        let gone = outcome.cancellation();
-        match select(Box::pin(work), gone).await {
+        let disconnected = outcome.cancellation();
+        match select(Box::pin(work), disconnected).await {
             Either::Left((exit, _)) => exit,
-            Either::Right(_) => return, // The client went away; its streams close with `work`.
+            Either::Right(_) => return, // The client disconnected; dropping `work` closes its streams.
         }
     };
-    let told = match exit {
-        Ok(exit) => Outcome::Exited(exit.code),
-        Err(error) => Outcome::Failed(error.to_string()),
+    let result = match exit {
+        Ok(exit) => CommandOutcome::Exited(exit.code),
+        Err(error) => CommandOutcome::Failed(error.to_string()),
     };
-    let _ = outcome.send(told); // Gone in this very moment: nobody wants to know.
+    let _ = outcome.send(result); // Fails only if the client has just disconnected.
 }
 
-async fn pump_out(
-    from: Option<Reader>,
-    mut to: mpsc::Sender<Output>,
-    as_output: fn(Bytes) -> Output,
+async fn copy_output(
+    reader: Option<Reader>,
+    mut sender: mpsc::Sender<ContainerOutput>,
+    as_output: fn(Bytes) -> ContainerOutput,
 ) {
-    let Some(mut from) = from else { return };
+    let Some(mut reader) = reader else { return };
     let mut buffer = vec![0; CHUNK_BYTES_MAX];
     loop {
-        match from.read(&mut buffer).await {
-            // A terminal ends with an error instead of an end of file.
+        match reader.read(&mut buffer).await {
+            // A closed terminal returns an error instead of EOF.
             Ok(0) | Err(_) => return,
             Ok(n) => {
-                if to.send(as_output(Bytes::copy_from_slice(&buffer[..n]))).await.is_err() {
+                if sender.send(as_output(Bytes::copy_from_slice(&buffer[..n]))).await.is_err() {
                     return;
                 }
             }
@@ -136,23 +153,23 @@ async fn pump_out(
     }
 }
 
-/// Dropping the writer at the end is the process's end of file.
-async fn pump_in(mut from: mpsc::Receiver<Bytes>, mut to: Option<Writer>) {
-    while let Some(bytes) = from.next().await {
-        let Some(writer) = &mut to else { continue };
+/// Dropping the writer at the end sends EOF to the process.
+async fn copy_input(mut receiver: mpsc::Receiver<Bytes>, mut sink: Option<Writer>) {
+    while let Some(bytes) = receiver.next().await {
+        let Some(writer) = &mut sink else { continue };
         if writer.write_all(&bytes).await.is_err() || writer.flush().await.is_err() {
-            to = None; // The process closed its stdin; what still comes is dropped, as a pipe would.
+            sink = None; // The process closed its stdin. Further input is discarded.
         }
     }
-    if let Some(mut writer) = to {
-        let _ = writer.shutdown().await; // Already closed by the process is fine.
+    if let Some(mut writer) = sink {
+        let _ = writer.shutdown().await; // The process may have closed it already.
     }
 }
 
-async fn pump_connection(connection: Box<dyn Duplex>, end: PortEnd) {
+async fn copy_connection(connection: Box<dyn Duplex>, port_side: PortSideStreams) {
     let (mut read, write) = tokio::io::split(connection);
-    let PortEnd { from_client, mut to_client } = end;
-    let out = async move {
+    let PortSideStreams { from_client, mut to_client } = port_side;
+    let output = async move {
         let mut buffer = vec![0; CHUNK_BYTES_MAX];
         loop {
             match read.read(&mut buffer).await {
@@ -169,35 +186,36 @@ async fn pump_connection(connection: Box<dyn Duplex>, end: PortEnd) {
             }
         }
     };
-    // The pod's side decides: a client may close its half and still wait for the answer.
-    let input = Box::pin(pump_in(from_client, Some(Box::new(write))));
-    match select(Box::pin(out), input).await {
+    // Only the pod's side closing ends the stream, because a client may half-close and still wait for the response.
+    let input = Box::pin(copy_input(from_client, Some(Box::new(write))));
+    match select(Box::pin(output), input).await {
         Either::Left(_) => {}
-        Either::Right((_, out)) => out.await,
+        Either::Right((_, output)) => output.await,
     }
 }
 
-async fn pump_log(
-    host: Host,
-    mut log: Box<OpenLog>,
-    mut to: mpsc::Sender<Result<Bytes, StreamError>>,
+async fn copy_log(
+    mut log: Box<dyn LogStream>,
+    mut sender: mpsc::Sender<Result<Bytes, StreamError>>,
 ) {
     loop {
-        // A follower that went away is noticed although nothing is logged: the channel wakes who waits to send.
-        let gone = futures::future::poll_fn(|cx| match to.poll_ready(cx) {
+        // Detect a disconnected follower even if nothing is logged: closing the channel wakes a waiting sender.
+        let disconnected = futures::future::poll_fn(|cx| match sender.poll_ready(cx) {
             Poll::Ready(Err(_)) => Poll::Ready(()),
             _ => Poll::Pending,
         });
-        let next = match select(Box::pin(log.next(&host)), gone).await {
+        let next = match select(log.next(), disconnected).await {
             Either::Left((next, _)) => next,
             Either::Right(_) => return,
         };
-        let (item, goes_on) = match next {
+        let (item, has_more) = match next {
             Ok(Some(bytes)) => (Ok(bytes), true),
             Ok(None) => return,
-            Err(error) => (Err(StreamError::Failed(format!("reading the log: {error}"))), false),
+            Err(error) => {
+                (Err(StreamError::Failed(format!("failed to read the log: {error}"))), false)
+            }
         };
-        if to.send(item).await.is_err() || !goes_on {
+        if sender.send(item).await.is_err() || !has_more {
             return;
         }
     }
@@ -211,7 +229,7 @@ impl NodeStreams for LocalStreams {
         let ExecRequest { target, command, streams } = request;
         let container = target.container;
         let purpose = StreamPurpose::Exec { container, command, channels: channels(streams) };
-        Box::pin(async move { self.container(&target.pod, purpose).await })
+        Box::pin(async move { self.open_container_streams(&target.pod, purpose).await })
     }
 
     fn open_attach(
@@ -221,7 +239,7 @@ impl NodeStreams for LocalStreams {
         let AttachRequest { target, streams } = request;
         let container = target.container;
         let purpose = StreamPurpose::Attach { container, channels: channels(streams) };
-        Box::pin(async move { self.container(&target.pod, purpose).await })
+        Box::pin(async move { self.open_container_streams(&target.pod, purpose).await })
     }
 
     fn open_port_forward(
@@ -229,16 +247,15 @@ impl NodeStreams for LocalStreams {
         request: PortForwardRequest,
     ) -> BoxFuture<'_, Result<PortConnection, StreamError>> {
         let purpose = StreamPurpose::Connect { port: request.port };
-        Box::pin(async move {
-            match self.open(&request.target, purpose).await? {
-                Source::Connection(connection) => {
-                    let (client, end) = PortConnection::pair();
-                    self.spawn(pump_connection(connection, end));
-                    Ok(client)
-                }
-                _ => Err(StreamError::Failed("the node opened something else".to_owned())),
-            }
-        })
+        Box::pin(async move { self.open_connection(&request.target, purpose).await })
+    }
+
+    fn open_dial(
+        &self,
+        request: DialRequest,
+    ) -> BoxFuture<'_, Result<PortConnection, StreamError>> {
+        let purpose = StreamPurpose::Dial { address: request.address };
+        Box::pin(async move { self.open_connection(&request.target, purpose).await })
     }
 
     fn open_logs(
@@ -257,18 +274,20 @@ impl NodeStreams for LocalStreams {
         let pod = request.target.pod;
         Box::pin(async move {
             match self.open(&pod, purpose).await? {
-                Source::Log(log) => {
-                    let (to, from) = mpsc::channel(CHANNEL_CHUNKS_MAX);
-                    self.spawn(pump_log(self.host.clone(), log, to));
-                    Ok(from)
+                StreamSource::Log(log) => {
+                    let (sender, receiver) = mpsc::channel(CHANNEL_CHUNKS_MAX);
+                    self.spawn(copy_log(log, sender));
+                    Ok(receiver)
                 }
-                _ => Err(StreamError::Failed("the node opened something else".to_owned())),
+                _ => {
+                    Err(StreamError::Failed("the node opened an unexpected stream type".to_owned()))
+                }
             }
         })
     }
 
     fn open_kubelet(&self, _: String) -> BoxFuture<'_, Result<PortConnection, StreamError>> {
-        let why = "this is the kubelet's API already".to_owned();
-        Box::pin(async { Err(StreamError::BadRequest(why)) })
+        let reason = "the kubelet API cannot open a connection to itself".to_owned();
+        Box::pin(async { Err(StreamError::BadRequest(reason)) })
     }
 }

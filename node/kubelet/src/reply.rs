@@ -1,4 +1,4 @@
-//! What the kubelet's API answers with.
+//! Responses of the kubelet API.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -12,55 +12,59 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use serde_json::Value;
 
-pub type Reply = Response<Content>;
+pub type KubeletResponse = Response<KubeletBody>;
 
-/// The body of an answer.
-pub enum Content {
+/// The body of a response.
+pub enum KubeletBody {
     Bytes(Bytes),
-    /// A log; it ends where the connection ends.
+    /// A log stream, which ends with the connection.
     Stream(Pin<Box<dyn Stream<Item = Bytes> + Send>>),
 }
 
-impl Content {
+impl KubeletBody {
     pub fn into_body(self) -> UnsyncBoxBody<Bytes, Infallible> {
         match self {
-            Content::Bytes(bytes) => Full::new(bytes).boxed_unsync(),
-            Content::Stream(stream) => {
+            KubeletBody::Bytes(bytes) => Full::new(bytes).boxed_unsync(),
+            KubeletBody::Stream(stream) => {
                 StreamBody::new(stream.map(|it| Ok(Frame::data(it)))).boxed_unsync()
             }
         }
     }
 }
 
-fn with(code: StatusCode, content_type: &'static str, content: Content) -> Reply {
+fn response(code: StatusCode, content_type: &'static str, content: KubeletBody) -> KubeletResponse {
     let mut reply = Response::new(content);
     *reply.status_mut() = code;
     reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    reply
-}
-
-/// A sentence, or `ok`.
-pub fn text(code: StatusCode, text: impl Into<String>) -> Reply {
-    let bytes = Bytes::from(text.into().into_bytes());
-    let mut reply = with(code, "text/plain; charset=utf-8", Content::Bytes(bytes));
+    // Logs and error messages contain users' text, which a browser must not interpret as HTML.
     reply.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     reply
 }
 
-pub fn json(tree: &Value) -> Reply {
-    json_bytes(serde_json::to_vec(tree).expect("a tree has string keys only").into())
+/// A plain text response.
+pub fn text(code: StatusCode, text: impl Into<String>) -> KubeletResponse {
+    let bytes = Bytes::from(text.into().into_bytes());
+    response(code, "text/plain; charset=utf-8", KubeletBody::Bytes(bytes))
 }
 
-pub fn json_bytes(bytes: Bytes) -> Reply {
-    with(StatusCode::OK, "application/json", Content::Bytes(bytes))
+pub fn html(page: String) -> KubeletResponse {
+    response(StatusCode::OK, "text/html; charset=utf-8", KubeletBody::Bytes(page.into()))
 }
 
-/// Prometheus' text format.
-pub fn metrics(page: String) -> Reply {
+pub fn json(value: &Value) -> KubeletResponse {
+    json_bytes(serde_json::to_vec(value).expect("a JSON value always serializes").into())
+}
+
+pub fn json_bytes(bytes: Bytes) -> KubeletResponse {
+    response(StatusCode::OK, "application/json", KubeletBody::Bytes(bytes))
+}
+
+/// A response in the Prometheus text format.
+pub fn metrics(page: String) -> KubeletResponse {
     let kind = "text/plain; version=0.0.4; charset=utf-8";
-    with(StatusCode::OK, kind, Content::Bytes(page.into_bytes().into()))
+    response(StatusCode::OK, kind, KubeletBody::Bytes(page.into_bytes().into()))
 }
 
-pub fn log(stream: impl Stream<Item = Bytes> + Send + 'static) -> Reply {
-    with(StatusCode::OK, "text/plain", Content::Stream(Box::pin(stream)))
+pub fn log(stream: impl Stream<Item = Bytes> + Send + 'static) -> KubeletResponse {
+    response(StatusCode::OK, "text/plain", KubeletBody::Stream(Box::pin(stream)))
 }

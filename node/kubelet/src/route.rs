@@ -1,78 +1,101 @@
-//! What a path of the kubelet's API names, and which right it needs. Pure.
+//! Maps a kubelet API path to its endpoint and the permission that it requires.
 //!
-//! Rights are verbs on subresources of this node, as kubernetes pkg/kubelet/server/auth.go maps them, with the fine
-//! ones of KubeletFineGrainedAuthz: any of several suffices. Stricter than upstream in one thing: whatever runs or
-//! connects to something inside a container needs `create`, also by GET, as WebSockets ask.
+//! Permissions are verbs on subresources of this node, as mapped in kubernetes pkg/kubelet/server/auth.go. Where
+//! KubeletFineGrainedAuthz lists several subresources, any one suffices. The mapping is stricter than upstream in one
+//! respect: running or connecting to anything inside a container requires `create`, even with GET, which WebSockets
+//! use.
 
 use http::Method;
-use kactor_streams::query::{Plus, decode};
+use kactor_streams::query::{PlusDecoding, decode};
 
-/// Deeper paths name nothing.
-const SEGMENTS_MAX: usize = 8;
+/// Longer paths match no endpoint.
+const SEGMENTS_MAX: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Endpoint {
+pub enum KubeletEndpoint {
     Healthz,
     Pods,
     RunningPods,
-    /// The kubelet's own.
+    /// The kubelet's own metrics.
     Metrics,
-    Cadvisor,
-    Resource,
-    Probes,
-    Summary,
+    CadvisorMetrics,
+    ResourceMetrics,
+    ProbeMetrics,
+    StatsSummary,
     Configz,
-    Logs(Place),
-    Exec(Place),
-    Attach(Place),
-    PortForward(Place),
+    ContainerLogs(StreamTarget),
+    /// The host's log directory.
+    NodeLogs(NodeLogPath),
+    Exec(StreamTarget),
+    Attach(StreamTarget),
+    PortForward(StreamTarget),
     Unknown,
 }
 
-/// A pod, and for all but port-forwards a container.
+/// The pod that a path refers to and, except for port-forward, the container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Place {
+pub struct StreamTarget {
     pub namespace: String,
     pub pod: String,
-    /// Empty when the path names none.
+    /// Empty if the path has no UID.
     pub uid: String,
     pub container: String,
 }
 
-pub fn route(path: &str) -> Endpoint {
-    let segments: Vec<String> =
-        path.split('/').filter(|it| !it.is_empty()).map(|it| decode(it, Plus::Plus)).collect();
-    // Names become parts of files' paths on the way to a log: none may lead elsewhere.
-    let leads_away = |it: &String| it.contains(['/', '\0']) || it == "." || it == "..";
-    if segments.len() > SEGMENTS_MAX || segments.iter().any(leads_away) {
-        return Endpoint::Unknown;
+/// The part of a path below `/logs`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeLogPath {
+    pub segments: Vec<String>,
+    pub has_trailing_slash: bool,
+}
+
+pub fn route(path: &str) -> KubeletEndpoint {
+    let segments: Vec<String> = decoded_segments(path).collect();
+    // Segments become parts of log file paths, so none may allow path traversal.
+    let is_traversal = |it: &String| it.contains(['/', '\0']) || it == "." || it == "..";
+    if segments.len() > SEGMENTS_MAX || segments.iter().any(is_traversal) {
+        return KubeletEndpoint::Unknown;
     }
     let names: Vec<&str> = segments.iter().map(String::as_str).collect();
     match names.as_slice() {
-        ["healthz"] | ["healthz", "ping" | "log" | "syncloop"] => Endpoint::Healthz,
-        ["pods"] => Endpoint::Pods,
-        ["runningpods"] => Endpoint::RunningPods,
-        ["metrics"] => Endpoint::Metrics,
-        ["metrics", "cadvisor"] => Endpoint::Cadvisor,
-        ["metrics", "resource"] => Endpoint::Resource,
-        ["metrics", "probes"] => Endpoint::Probes,
-        ["stats", "summary"] => Endpoint::Summary,
-        ["configz"] => Endpoint::Configz,
+        ["healthz"] | ["healthz", "ping" | "log" | "syncloop"] => KubeletEndpoint::Healthz,
+        ["pods"] => KubeletEndpoint::Pods,
+        ["runningpods"] => KubeletEndpoint::RunningPods,
+        ["metrics"] => KubeletEndpoint::Metrics,
+        ["metrics", "cadvisor"] => KubeletEndpoint::CadvisorMetrics,
+        ["metrics", "resource"] => KubeletEndpoint::ResourceMetrics,
+        ["metrics", "probes"] => KubeletEndpoint::ProbeMetrics,
+        ["stats", "summary"] => KubeletEndpoint::StatsSummary,
+        ["configz"] => KubeletEndpoint::Configz,
         ["containerLogs", namespace, pod, container] => {
-            Endpoint::Logs(place(namespace, pod, "", container))
+            KubeletEndpoint::ContainerLogs(stream_target(namespace, pod, "", container))
         }
-        ["exec", rest @ ..] => in_container(rest).map_or(Endpoint::Unknown, Endpoint::Exec),
-        ["attach", rest @ ..] => in_container(rest).map_or(Endpoint::Unknown, Endpoint::Attach),
-        ["portForward", namespace, pod] => Endpoint::PortForward(place(namespace, pod, "", "")),
+        ["logs", ..] => KubeletEndpoint::NodeLogs(NodeLogPath {
+            segments: segments[1..].to_vec(),
+            has_trailing_slash: path.ends_with('/'),
+        }),
+        ["exec", rest @ ..] => {
+            parse_container_target(rest).map_or(KubeletEndpoint::Unknown, KubeletEndpoint::Exec)
+        }
+        ["attach", rest @ ..] => {
+            parse_container_target(rest).map_or(KubeletEndpoint::Unknown, KubeletEndpoint::Attach)
+        }
+        ["portForward", namespace, pod] => {
+            KubeletEndpoint::PortForward(stream_target(namespace, pod, "", ""))
+        }
         ["portForward", namespace, pod, uid] => {
-            Endpoint::PortForward(place(namespace, pod, uid, ""))
+            KubeletEndpoint::PortForward(stream_target(namespace, pod, uid, ""))
         }
-        _ => Endpoint::Unknown,
+        _ => KubeletEndpoint::Unknown,
     }
 }
 
-fn place(namespace: &str, pod: &str, uid: &str, container: &str) -> Place {
-    Place {
+fn decoded_segments(path: &str) -> impl Iterator<Item = String> {
+    path.split('/').filter(|it| !it.is_empty()).map(|it| decode(it, PlusDecoding::Literal))
+}
+
+fn stream_target(namespace: &str, pod: &str, uid: &str, container: &str) -> StreamTarget {
+    StreamTarget {
         namespace: namespace.to_owned(),
         pod: pod.to_owned(),
         uid: uid.to_owned(),
@@ -80,54 +103,59 @@ fn place(namespace: &str, pod: &str, uid: &str, container: &str) -> Place {
     }
 }
 
-fn in_container(rest: &[&str]) -> Option<Place> {
+fn parse_container_target(rest: &[&str]) -> Option<StreamTarget> {
     match rest {
-        [namespace, pod, container] => Some(place(namespace, pod, "", container)),
-        [namespace, pod, uid, container] => Some(place(namespace, pod, uid, container)),
+        [namespace, pod, container] => Some(stream_target(namespace, pod, "", container)),
+        [namespace, pod, uid, container] => Some(stream_target(namespace, pod, uid, container)),
         _ => None,
     }
 }
 
-impl Endpoint {
-    /// Under which name requests are counted: as many names as there are endpoints, whatever is asked.
+impl KubeletEndpoint {
+    /// The metric label for this endpoint, from a fixed set.
     pub fn name(&self) -> &'static str {
         match self {
-            Endpoint::Healthz => "healthz",
-            Endpoint::Pods => "pods",
-            Endpoint::RunningPods => "runningpods",
-            Endpoint::Metrics => "metrics",
-            Endpoint::Cadvisor => "metrics/cadvisor",
-            Endpoint::Resource => "metrics/resource",
-            Endpoint::Probes => "metrics/probes",
-            Endpoint::Summary => "stats",
-            Endpoint::Configz => "configz",
-            Endpoint::Logs(_) => "containerLogs",
-            Endpoint::Exec(_) => "exec",
-            Endpoint::Attach(_) => "attach",
-            Endpoint::PortForward(_) => "portForward",
-            Endpoint::Unknown => "other",
+            KubeletEndpoint::Healthz => "healthz",
+            KubeletEndpoint::Pods => "pods",
+            KubeletEndpoint::RunningPods => "runningpods",
+            KubeletEndpoint::Metrics => "metrics",
+            KubeletEndpoint::CadvisorMetrics => "metrics/cadvisor",
+            KubeletEndpoint::ResourceMetrics => "metrics/resource",
+            KubeletEndpoint::ProbeMetrics => "metrics/probes",
+            KubeletEndpoint::StatsSummary => "stats",
+            KubeletEndpoint::Configz => "configz",
+            KubeletEndpoint::ContainerLogs(_) => "containerLogs",
+            KubeletEndpoint::NodeLogs(_) => "logs",
+            KubeletEndpoint::Exec(_) => "exec",
+            KubeletEndpoint::Attach(_) => "attach",
+            KubeletEndpoint::PortForward(_) => "portForward",
+            KubeletEndpoint::Unknown => "other",
         }
     }
 
     pub fn is_long_running(&self) -> bool {
-        self.enters_container() || matches!(self, Endpoint::Logs(_))
+        self.connects_to_container()
+            || matches!(self, KubeletEndpoint::ContainerLogs(_) | KubeletEndpoint::NodeLogs(_))
     }
 
-    fn enters_container(&self) -> bool {
-        matches!(self, Endpoint::Exec(_) | Endpoint::Attach(_) | Endpoint::PortForward(_))
+    fn connects_to_container(&self) -> bool {
+        matches!(
+            self,
+            KubeletEndpoint::Exec(_) | KubeletEndpoint::Attach(_) | KubeletEndpoint::PortForward(_)
+        )
     }
 }
 
-/// May somebody do `verb` on one of these subresources of the node?
+/// A verb on one of these subresources of the node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Right {
+pub struct RequiredPermission {
     pub verb: &'static str,
-    /// Any of them suffices, tried in this order.
+    /// Any one suffices. They are checked in this order.
     pub subresources: &'static [&'static str],
 }
 
-/// The right that a request needs. The path decides, also where nothing is served.
-pub fn right(method: &Method, path: &str) -> Right {
+/// Returns the permission that a request requires. It depends only on the method and path, even if no endpoint matches.
+pub fn required_permission(method: &Method, path: &str) -> RequiredPermission {
     let verb = match method.as_str() {
         "GET" | "HEAD" => "get",
         "POST" => "create",
@@ -136,9 +164,9 @@ pub fn right(method: &Method, path: &str) -> Right {
         "DELETE" => "delete",
         _ => "",
     };
-    let verb = if route(path).enters_container() { "create" } else { verb };
-    let first = path.split('/').find(|it| !it.is_empty()).unwrap_or_default();
-    let subresources: &'static [&'static str] = match first {
+    let verb = if route(path).connects_to_container() { "create" } else { verb };
+    let first_segment = decoded_segments(path).next().unwrap_or_default();
+    let subresources: &'static [&'static str] = match first_segment.as_str() {
         "stats" => &["stats"],
         "metrics" => &["metrics"],
         "logs" => &["log"],
@@ -148,7 +176,7 @@ pub fn right(method: &Method, path: &str) -> Right {
         "pods" | "runningpods" => &["pods", "proxy"],
         _ => &["proxy"],
     };
-    Right { verb, subresources }
+    RequiredPermission { verb, subresources }
 }
 
 #[cfg(test)]
@@ -156,38 +184,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_name_what_a_kubelet_serves() {
+    fn routes_kubelet_paths() {
+        let node_logs = |segments: &[&str], has_trailing_slash| {
+            let segments = segments.iter().map(|it| (*it).to_owned()).collect();
+            KubeletEndpoint::NodeLogs(NodeLogPath { segments, has_trailing_slash })
+        };
         for (path, expected) in [
-            ("/healthz", Endpoint::Healthz),
-            ("/pods", Endpoint::Pods),
-            ("/runningpods/", Endpoint::RunningPods),
-            ("/metrics", Endpoint::Metrics),
-            ("/metrics/resource", Endpoint::Resource),
-            ("/metrics/none", Endpoint::Unknown),
-            ("/stats/summary", Endpoint::Summary),
-            ("/containerLogs/a/b/c", Endpoint::Logs(place("a", "b", "", "c"))),
-            ("/exec/a/b/c", Endpoint::Exec(place("a", "b", "", "c"))),
-            ("/attach/a/b/u/c", Endpoint::Attach(place("a", "b", "u", "c"))),
-            ("/portForward/a/b", Endpoint::PortForward(place("a", "b", "", ""))),
-            ("/portForward/a", Endpoint::Unknown),
-            ("/containerLogs/a/b/..", Endpoint::Unknown),
-            ("/containerLogs/a/..%2f..%2fetc/c", Endpoint::Unknown),
-            ("/exec/a/b%00/c", Endpoint::Unknown),
-            ("/", Endpoint::Unknown),
-            ("/a/b/c/d/e/f/g/h/i", Endpoint::Unknown),
+            ("/logs", node_logs(&[], false)),
+            ("/logs/pods//a%20b/", node_logs(&["pods", "a b"], true)),
+            ("/logs/../etc", KubeletEndpoint::Unknown),
+            ("/logs/%2e%2e/etc", KubeletEndpoint::Unknown),
+            ("/logs/%2fetc", KubeletEndpoint::Unknown),
+            ("/healthz", KubeletEndpoint::Healthz),
+            ("/pods", KubeletEndpoint::Pods),
+            ("/runningpods/", KubeletEndpoint::RunningPods),
+            ("/metrics", KubeletEndpoint::Metrics),
+            ("/metrics/resource", KubeletEndpoint::ResourceMetrics),
+            ("/metrics/none", KubeletEndpoint::Unknown),
+            ("/stats/summary", KubeletEndpoint::StatsSummary),
+            (
+                "/containerLogs/a/b/c",
+                KubeletEndpoint::ContainerLogs(stream_target("a", "b", "", "c")),
+            ),
+            ("/exec/a/b/c", KubeletEndpoint::Exec(stream_target("a", "b", "", "c"))),
+            ("/attach/a/b/u/c", KubeletEndpoint::Attach(stream_target("a", "b", "u", "c"))),
+            ("/portForward/a/b", KubeletEndpoint::PortForward(stream_target("a", "b", "", ""))),
+            ("/portForward/a", KubeletEndpoint::Unknown),
+            ("/containerLogs/a/b/..", KubeletEndpoint::Unknown),
+            ("/containerLogs/a/..%2f..%2fetc/c", KubeletEndpoint::Unknown),
+            ("/exec/a/b%00/c", KubeletEndpoint::Unknown),
+            ("/", KubeletEndpoint::Unknown),
+            ("/a/b/c/d/e/f/g/h/i", KubeletEndpoint::Unknown),
         ] {
             assert_eq!(route(path), expected, "{path}");
         }
     }
 
     #[test]
-    fn each_path_needs_its_own_right() {
+    fn maps_paths_to_permissions() {
         let get = Method::GET;
         for (method, path, verb, subresources) in [
             (&get, "/metrics/resource", "get", &["metrics"][..]),
             (&get, "/stats/summary", "get", &["stats"]),
             (&get, "//stats//summary", "get", &["stats"]),
             (&get, "/logs/x", "get", &["log"]),
+            (&get, "/%6cogs/x", "get", &["log"]),
             (&get, "/healthz/ping", "get", &["healthz", "proxy"]),
             (&get, "/pods", "get", &["pods", "proxy"]),
             (&get, "/configz", "get", &["configz", "proxy"]),
@@ -197,7 +238,11 @@ mod tests {
             (&Method::POST, "/exec/a/b/c", "create", &["proxy"]),
             (&Method::OPTIONS, "/x", "", &["proxy"]),
         ] {
-            assert_eq!(right(method, path), Right { verb, subresources }, "{method} {path}");
+            assert_eq!(
+                required_permission(method, path),
+                RequiredPermission { verb, subresources },
+                "{method} {path}"
+            );
         }
     }
 }

@@ -1,44 +1,43 @@
-//! One look at what runs here and what it uses; everything that is told about it comes from such a sample.
+//! A snapshot of what runs on the node and its resource usage. All stats and metrics are served from such samples.
 //!
-//! A sample is shared by all who ask within [`FRESH`], so many scrapers cost what one does. Rates are made of a
-//! sample and the one before it; the first has none. Only containers that run are sampled, as in a kubelet.
+//! Requests within [`SAMPLE_TTL`] share a sample, so many scrapers cost no more than one. Rates are computed from the
+//! previous sample, so the first has none. As in the kubelet, only running containers are sampled.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use kactor_agent::VolumeUse;
-use kactor_agent::perform::Host;
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::{ContainerId, NetworkMode, QosClass, Resources};
 use kactor_drivers::status::{ContainerState, ContainerStats, ContainerStatus, SandboxStatus};
+use kactor_ports::{KubeletBackends, PodVolumeStats};
 use kactor_protocol::Timestamp;
 use tokio::sync::Mutex;
 
-use crate::machine::{FileSystem, Interface, Machine, Totals};
+use crate::host_stats::{FileSystemStats, HostStatsSource, HostUsage, InterfaceStats};
 
-/// How long a sample serves.
-const FRESH: Duration = Duration::from_millis(500);
-/// Containers that the driver is asked about at once.
-const ASKED_AT_ONCE: usize = 8;
+/// How long a sample is reused.
+const SAMPLE_TTL: Duration = Duration::from_millis(500);
+/// Maximum number of concurrent stats requests to the container runtime.
+const STATS_CONCURRENCY: usize = 8;
 
-pub struct Sampler {
-    host: Host,
-    machine: Arc<dyn Machine>,
-    last: Mutex<Option<(Duration, Arc<Sample>)>>,
+pub struct StatsSampler {
+    backends: KubeletBackends,
+    host_stats: Arc<dyn HostStatsSource>,
+    last: Mutex<Option<(Duration, Arc<StatsSample>)>>,
 }
 
 #[derive(Debug, Default)]
-pub struct Sample {
-    pub at: Timestamp,
-    pub node: Option<Totals>,
-    /// Of the time between the last sample and this one.
+pub struct StatsSample {
+    pub timestamp: Timestamp,
+    pub node: Option<HostUsage>,
+    /// The average since the previous sample.
     pub node_cpu_nano_cores: Option<u64>,
-    pub interfaces: Vec<Interface>,
-    pub file_system: Option<FileSystem>,
+    pub interfaces: Vec<InterfaceStats>,
+    pub file_system: Option<FileSystemStats>,
     pub pods: Vec<PodSample>,
-    /// What could not be read, in sentences.
+    /// One message for each value that could not be read.
     pub failures: Vec<String>,
 }
 
@@ -49,36 +48,36 @@ pub struct PodSample {
     pub uid: String,
     pub qos: QosClass,
     pub started: Timestamp,
-    pub interfaces: Vec<Interface>,
+    pub interfaces: Vec<InterfaceStats>,
     pub containers: Vec<ContainerSample>,
-    pub volumes: Vec<VolumeUse>,
+    pub volumes: Vec<PodVolumeStats>,
 }
 
 #[derive(Debug)]
 pub struct ContainerSample {
     pub name: String,
     pub image: String,
-    /// Without the driver's scheme.
-    pub external_id: String,
+    /// The container ID without its scheme.
+    pub runtime_id: String,
     pub started: Timestamp,
-    pub at: Timestamp,
+    pub timestamp: Timestamp,
     pub stats: ContainerStats,
     pub cpu_nano_cores: Option<u64>,
     pub limits: Resources,
 }
 
 impl PodSample {
-    /// A pod is its containers together.
+    /// Sums the stats of the pod's containers.
     pub fn total(&self) -> ContainerStats {
-        self.containers.iter().fold(ContainerStats::default(), |all, it| ContainerStats {
-            cpu_usage_ns: all.cpu_usage_ns + it.stats.cpu_usage_ns,
-            memory_usage_bytes: all.memory_usage_bytes + it.stats.memory_usage_bytes,
-            memory_working_set_bytes: all.memory_working_set_bytes
+        self.containers.iter().fold(ContainerStats::default(), |sum, it| ContainerStats {
+            cpu_usage_ns: sum.cpu_usage_ns + it.stats.cpu_usage_ns,
+            memory_usage_bytes: sum.memory_usage_bytes + it.stats.memory_usage_bytes,
+            memory_working_set_bytes: sum.memory_working_set_bytes
                 + it.stats.memory_working_set_bytes,
-            memory_rss_bytes: all.memory_rss_bytes + it.stats.memory_rss_bytes,
-            page_faults: all.page_faults + it.stats.page_faults,
-            major_page_faults: all.major_page_faults + it.stats.major_page_faults,
-            n_processes: all.n_processes + it.stats.n_processes,
+            memory_rss_bytes: sum.memory_rss_bytes + it.stats.memory_rss_bytes,
+            page_faults: sum.page_faults + it.stats.page_faults,
+            major_page_faults: sum.major_page_faults + it.stats.major_page_faults,
+            n_processes: sum.n_processes + it.stats.n_processes,
         })
     }
 
@@ -88,144 +87,155 @@ impl PodSample {
     }
 }
 
-impl Sampler {
-    pub fn new(host: Host, machine: Arc<dyn Machine>) -> Self {
-        Self { host, machine, last: Mutex::new(None) }
+impl StatsSampler {
+    pub fn new(backends: KubeletBackends, host_stats: Arc<dyn HostStatsSource>) -> Self {
+        Self { backends, host_stats, last: Mutex::new(None) }
     }
 
-    /// The last sample if it is fresh, else a new one. Askers that come meanwhile wait for the same.
-    pub async fn sample(&self) -> Arc<Sample> {
+    /// Returns the last sample if it is fresh, or takes a new one. Concurrent callers wait for the same sample.
+    pub async fn sample(&self) -> Arc<StatsSample> {
         let mut last = self.last.lock().await;
-        let now = self.host.env.monotonic();
-        if let Some((at, sample)) = &*last
-            && now.saturating_sub(*at) < FRESH
+        let now = self.backends.env.monotonic();
+        if let Some((sampled_at, sample)) = &*last
+            && now.saturating_sub(*sampled_at) < SAMPLE_TTL
         {
             return sample.clone();
         }
-        let mut sample = self.look().await;
-        if let Some((_, before)) = &*last {
-            add_rates(&mut sample, before);
+        let mut sample = self.collect_sample().await;
+        if let Some((_, previous)) = &*last {
+            add_rates(&mut sample, previous);
         }
         let sample = Arc::new(sample);
         *last = Some((now, sample.clone()));
         sample
     }
 
-    async fn look(&self) -> Sample {
-        let mut sample = Sample {
-            at: self.host.env.wall(),
-            node: self.machine.totals(),
-            interfaces: self.machine.interfaces(None),
-            file_system: self.machine.file_system(),
-            ..Sample::default()
+    async fn collect_sample(&self) -> StatsSample {
+        let mut sample = StatsSample {
+            timestamp: self.backends.env.wall(),
+            node: self.host_stats.usage(),
+            interfaces: self.host_stats.interfaces(None),
+            file_system: self.host_stats.file_system(),
+            ..StatsSample::default()
         };
         if sample.node.is_none() {
-            sample.failures.push("/proc says nothing of processors and memory".to_owned());
+            sample.failures.push("failed to read CPU and memory usage from /proc".to_owned());
         }
-        match self.host.driver.list().await {
-            Ok(sandboxes) => self.look_at(&sandboxes, &mut sample).await,
-            Err(error) => sample.failures.push(format!("listing pods: {error}")),
+        match self.backends.driver.list().await {
+            Ok(sandboxes) => self.sample_pods(&sandboxes, &mut sample).await,
+            Err(error) => sample.failures.push(format!("failed to list pods: {error}")),
         }
         sample
     }
 
     fn stats(&self, id: &ContainerId) -> BoxFuture<'static, Result<ContainerStats, DriverError>> {
-        let (driver, id) = (self.host.driver.clone(), id.clone());
+        let (driver, id) = (self.backends.driver.clone(), id.clone());
         Box::pin(async move { driver.stats(&id).await })
     }
 
-    async fn look_at(&self, sandboxes: &[SandboxStatus], sample: &mut Sample) {
+    async fn sample_pods(&self, sandboxes: &[SandboxStatus], sample: &mut StatsSample) {
         for sandbox in sandboxes {
-            let running = running(sandbox);
-            let asked = running.iter().map(|(status, _, _)| self.stats(status.id())).collect();
-            let mut answers = futures::stream::iter::<Vec<_>>(asked).buffered(ASKED_AT_ONCE);
+            let running = running_containers(sandbox);
+            let requests = running.iter().map(|(status, _, _)| self.stats(status.id())).collect();
+            let mut responses =
+                futures::stream::iter::<Vec<_>>(requests).buffered(STATS_CONCURRENCY);
             let mut containers = Vec::new();
             for (status, started, _) in &running {
-                match answers.next().await {
+                match responses.next().await {
                     Some(Ok(stats)) => {
-                        containers.push(container(status, *started, stats, self.host.env.wall()));
+                        containers.push(container_sample(
+                            status,
+                            *started,
+                            stats,
+                            self.backends.env.wall(),
+                        ));
                     }
                     Some(Err(error)) => sample.failures.push(format!("{}: {error}", status.id())),
                     None => break,
                 }
             }
-            let own_network = sandbox.spec.network == NetworkMode::Pod;
-            let pid = running.iter().map(|(_, _, pid)| *pid).find(|it| *it > 1 && own_network);
+            let has_pod_network = sandbox.spec.network == NetworkMode::Pod;
+            let pid = running.iter().map(|(_, _, pid)| *pid).find(|it| *it > 1 && has_pod_network);
             sample.pods.push(PodSample {
                 namespace: sandbox.spec.namespace.clone(),
                 name: sandbox.spec.name.clone(),
                 uid: sandbox.spec.id.0.clone(),
                 qos: sandbox.spec.qos,
                 started: sandbox.created,
-                interfaces: pid.map(|it| self.machine.interfaces(Some(it))).unwrap_or_default(),
+                interfaces: pid.map(|it| self.host_stats.interfaces(Some(it))).unwrap_or_default(),
                 containers,
-                volumes: volumes_of(&self.host, sandbox),
+                volumes: self.backends.volume_stats.usage_of(&sandbox.spec.id.0),
             });
         }
     }
 }
 
-/// As their drivers and quotas said last; none is asked now.
-pub fn volumes_of(host: &Host, sandbox: &SandboxStatus) -> Vec<VolumeUse> {
-    let uid = &sandbox.spec.id.0;
-    let driven = host.volumes.storage().map(|it| it.usage_of(uid)).unwrap_or_default();
-    [driven, host.sizes.usage_of(uid)].concat()
+fn running_containers(sandbox: &SandboxStatus) -> Vec<(&ContainerStatus, Timestamp, u32)> {
+    let containers = sandbox.containers.iter();
+    containers
+        .filter_map(|it| match &it.state {
+            ContainerState::Running { started, pid } => Some((it, *started, *pid)),
+            _ => None,
+        })
+        .collect()
 }
 
-fn running(sandbox: &SandboxStatus) -> Vec<(&ContainerStatus, Timestamp, u32)> {
-    let all = sandbox.containers.iter();
-    all.filter_map(|it| match &it.state {
-        ContainerState::Running { started, pid } => Some((it, *started, *pid)),
-        _ => None,
-    })
-    .collect()
-}
-
-fn container(
+fn container_sample(
     status: &ContainerStatus,
     started: Timestamp,
     stats: ContainerStats,
-    at: Timestamp,
+    timestamp: Timestamp,
 ) -> ContainerSample {
-    let id = &status.external_id;
+    let id = &status.runtime_id;
     ContainerSample {
         name: status.id().name.clone(),
         image: status.spec.image.clone(),
-        external_id: id.split_once("://").map_or(id.as_str(), |it| it.1).to_owned(),
+        runtime_id: id.split_once("://").map_or(id.as_str(), |it| it.1).to_owned(),
         started,
-        at,
+        timestamp,
         stats,
         cpu_nano_cores: None,
         limits: status.spec.resources.clone(),
     }
 }
 
-fn nano_cores(used_ns: u64, before_ns: u64, took: Duration) -> Option<u64> {
-    let took_ns = u64::try_from(took.as_nanos()).ok().filter(|it| *it > 0)?;
-    let used = u128::from(used_ns.checked_sub(before_ns)?) * 1_000_000_000;
-    u64::try_from(used / u128::from(took_ns)).ok()
+fn nano_cores(used_ns: u64, previous_ns: u64, elapsed: Duration) -> Option<u64> {
+    let elapsed_ns = u64::try_from(elapsed.as_nanos()).ok().filter(|it| *it > 0)?;
+    let used = u128::from(used_ns.checked_sub(previous_ns)?) * 1_000_000_000;
+    u64::try_from(used / u128::from(elapsed_ns)).ok()
 }
 
-/// Compares each container with the same run of it in the sample before.
-fn add_rates(sample: &mut Sample, before: &Sample) {
-    if let (Some(now), Some(then)) = (&sample.node, &before.node) {
-        sample.node_cpu_nano_cores =
-            nano_cores(now.cpu_usage_ns, then.cpu_usage_ns, sample.at.since(before.at));
+/// Computes CPU rates by comparing each container with the same attempt in the previous sample.
+fn add_rates(sample: &mut StatsSample, previous: &StatsSample) {
+    if let (Some(current), Some(previous_node)) = (&sample.node, &previous.node) {
+        sample.node_cpu_nano_cores = nano_cores(
+            current.cpu_usage_ns,
+            previous_node.cpu_usage_ns,
+            sample.timestamp.since(previous.timestamp),
+        );
     }
     for pod in &mut sample.pods {
-        let Some(old) = before.pods.iter().find(|it| it.uid == pod.uid) else { continue };
+        let Some(previous_pod) = previous.pods.iter().find(|it| it.uid == pod.uid) else {
+            continue;
+        };
         for it in &mut pod.containers {
-            let same = |other: &&ContainerSample| other.external_id == it.external_id;
-            let Some(then) = old.containers.iter().find(same) else { continue };
-            it.cpu_nano_cores =
-                nano_cores(it.stats.cpu_usage_ns, then.stats.cpu_usage_ns, it.at.since(then.at));
+            let is_same_container = |other: &&ContainerSample| other.runtime_id == it.runtime_id;
+            let Some(previous_container) = previous_pod.containers.iter().find(is_same_container)
+            else {
+                continue;
+            };
+            it.cpu_nano_cores = nano_cores(
+                it.stats.cpu_usage_ns,
+                previous_container.stats.cpu_usage_ns,
+                it.timestamp.since(previous_container.timestamp),
+            );
         }
     }
 }
 
 #[cfg(test)]
 pub mod fixture {
-    //! Two pods: one busy, one that pretends.
+    //! Two pods: a busy one and an idle one.
 
     use super::*;
 
@@ -241,20 +251,20 @@ pub mod fixture {
         }
     }
 
-    fn container(name: &str, stats: ContainerStats, at: u64) -> ContainerSample {
+    fn container(name: &str, stats: ContainerStats, time_ms: u64) -> ContainerSample {
         ContainerSample {
             name: name.to_owned(),
             image: "busybox:latest".to_owned(),
-            external_id: format!("id-{name}"),
+            runtime_id: format!("id-{name}"),
             started: Timestamp(1_500),
-            at: Timestamp(at),
+            timestamp: Timestamp(time_ms),
             stats,
             cpu_nano_cores: None,
             limits: Resources { memory_limit_bytes: Some(8192), ..Resources::default() },
         }
     }
 
-    pub fn sample(at: u64, cpu_usage_ns: u64) -> Sample {
+    pub fn sample(time_ms: u64, cpu_usage_ns: u64) -> StatsSample {
         let pod = |name: &str, containers| PodSample {
             namespace: "default".to_owned(),
             name: name.to_owned(),
@@ -265,12 +275,15 @@ pub mod fixture {
             containers,
             volumes: Vec::new(),
         };
-        let busy = vec![container("app", stats(cpu_usage_ns), at), container("side", stats(0), at)];
+        let busy = vec![
+            container("app", stats(cpu_usage_ns), time_ms),
+            container("side", stats(0), time_ms),
+        ];
         let mut pods = vec![
             pod("busy", busy),
-            pod("idle", vec![container("app", ContainerStats::default(), at)]),
+            pod("idle", vec![container("app", ContainerStats::default(), time_ms)]),
         ];
-        pods[0].interfaces.push(Interface {
+        pods[0].interfaces.push(InterfaceStats {
             name: "eth0".to_owned(),
             rx_bytes: 10,
             rx_packets: 1,
@@ -281,9 +294,9 @@ pub mod fixture {
             tx_errors: 0,
             tx_dropped: 0,
         });
-        Sample {
-            at: Timestamp(at),
-            node: Some(Totals {
+        StatsSample {
+            timestamp: Timestamp(time_ms),
+            node: Some(HostUsage {
                 cpu_usage_ns: 5_000_000_000 + cpu_usage_ns,
                 memory_total_bytes: 1 << 30,
                 memory_available_bytes: 1 << 29,
@@ -292,17 +305,17 @@ pub mod fixture {
                 memory_rss_bytes: 1 << 27,
                 swap_total_bytes: 0,
                 swap_free_bytes: 0,
-                booted: Timestamp(0),
+                boot_time: Timestamp(0),
             }),
             pods,
-            ..Sample::default()
+            ..StatsSample::default()
         }
     }
 
-    pub fn with_rates() -> Sample {
-        let mut now = sample(12_000, 3_000_000_000);
-        add_rates(&mut now, &sample(10_000, 2_000_000_000));
-        now
+    pub fn with_rates() -> StatsSample {
+        let mut current = sample(12_000, 3_000_000_000);
+        add_rates(&mut current, &sample(10_000, 2_000_000_000));
+        current
     }
 }
 
@@ -311,22 +324,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_of_two_samples_of_the_same_run() {
-        let now = fixture::with_rates();
-        assert_eq!(now.node_cpu_nano_cores, Some(500_000_000), "half a core");
-        assert_eq!(now.pods[0].containers[0].cpu_nano_cores, Some(500_000_000));
-        assert_eq!(now.pods[0].cpu_nano_cores(), Some(500_000_000));
+    fn computes_rates_only_for_same_container() {
+        let sample = fixture::with_rates();
+        assert_eq!(sample.node_cpu_nano_cores, Some(500_000_000), "half a core");
+        assert_eq!(sample.pods[0].containers[0].cpu_nano_cores, Some(500_000_000));
+        assert_eq!(sample.pods[0].cpu_nano_cores(), Some(500_000_000));
         let mut restarted = fixture::sample(12_000, 1);
-        restarted.pods[0].containers[0].external_id = "another".to_owned();
+        restarted.pods[0].containers[0].runtime_id = "another".to_owned();
         add_rates(&mut restarted, &fixture::sample(10_000, 2_000_000_000));
         assert_eq!(restarted.pods[0].containers[0].cpu_nano_cores, None);
         assert_eq!(restarted.pods[0].cpu_nano_cores(), None);
-        assert_eq!(nano_cores(1, 2, Duration::from_secs(1)), None, "a counter that went back");
+        assert_eq!(
+            nano_cores(1, 2, Duration::from_secs(1)),
+            None,
+            "a counter that decreased has no rate"
+        );
         assert_eq!(nano_cores(2, 1, Duration::ZERO), None);
     }
 
     #[test]
-    fn a_pod_is_its_containers_together() {
+    fn pod_total_sums_containers() {
         let sample = fixture::sample(1_000, 7);
         let total = sample.pods[0].total();
         assert_eq!((total.cpu_usage_ns, total.memory_working_set_bytes), (7, 2 * 3072));

@@ -1,51 +1,52 @@
-//! `/stats/summary`: the JSON of stats v1alpha1, which monitoring agents and eviction tools read.
+//! `/stats/summary`: the stats v1alpha1 JSON that monitoring agents and eviction tools read.
 //!
 //! Reference: kubernetes staging/src/k8s.io/kubelet/pkg/apis/stats/v1alpha1/types.go. Optional fields that are not
-//! measured here (volumes without a driver, logs, root file systems, accelerators) are absent, which the format allows.
+//! measured here (volumes without a CSI driver, logs, root file systems, accelerators) are omitted, which the format
+//! allows.
 
 use kactor_drivers::status::ContainerStats;
 use kactor_protocol::Timestamp;
 use serde_json::{Map, Value, json};
 
-use crate::machine::{FileSystem, Interface, Totals};
-use crate::sample::{ContainerSample, PodSample, Sample};
+use crate::host_stats::{FileSystemStats, HostUsage, InterfaceStats};
+use crate::sample::{ContainerSample, PodSample, StatsSample};
 use crate::volumes;
 
-pub fn summary(node_name: &str, sample: &Sample) -> Value {
+pub fn summary(node_name: &str, sample: &StatsSample) -> Value {
     let mut node = json!({ "nodeName": node_name });
     if let Some(totals) = &sample.node {
-        node["startTime"] = json!(totals.booted.to_string());
-        node["cpu"] = cpu(sample.at, totals.cpu_usage_ns, sample.node_cpu_nano_cores);
-        node["memory"] = node_memory(sample.at, totals);
+        node["startTime"] = json!(totals.boot_time.to_string());
+        node["cpu"] = cpu(sample.timestamp, totals.cpu_usage_ns, sample.node_cpu_nano_cores);
+        node["memory"] = node_memory(sample.timestamp, totals);
         node["swap"] = json!({
-            "time": sample.at.to_string(),
+            "time": sample.timestamp.to_string(),
             "swapAvailableBytes": totals.swap_free_bytes,
             "swapUsageBytes": totals.swap_total_bytes.saturating_sub(totals.swap_free_bytes),
         });
     }
-    if let Some(network) = network(sample.at, &sample.interfaces) {
+    if let Some(network) = network(sample.timestamp, &sample.interfaces) {
         node["network"] = network;
     }
     if let Some(it) = &sample.file_system {
-        let disk = file_system(sample.at, it);
+        let disk = file_system(sample.timestamp, it);
         node["fs"] = disk.clone();
         node["runtime"] = json!({ "imageFs": disk });
     }
-    let pods: Vec<Value> = sample.pods.iter().map(|it| pod(sample.at, it)).collect();
+    let pods: Vec<Value> = sample.pods.iter().map(|it| pod(sample.timestamp, it)).collect();
     json!({ "node": node, "pods": pods })
 }
 
-fn cpu(at: Timestamp, used_ns: u64, nano_cores: Option<u64>) -> Value {
-    let mut cpu = json!({ "time": at.to_string(), "usageCoreNanoSeconds": used_ns });
+fn cpu(timestamp: Timestamp, used_ns: u64, nano_cores: Option<u64>) -> Value {
+    let mut cpu = json!({ "time": timestamp.to_string(), "usageCoreNanoSeconds": used_ns });
     if let Some(rate) = nano_cores {
         cpu["usageNanoCores"] = json!(rate);
     }
     cpu
 }
 
-fn node_memory(at: Timestamp, it: &Totals) -> Value {
+fn node_memory(timestamp: Timestamp, it: &HostUsage) -> Value {
     json!({
-        "time": at.to_string(),
+        "time": timestamp.to_string(),
         "availableBytes": it.memory_total_bytes.saturating_sub(it.memory_working_set_bytes),
         "usageBytes": it.memory_usage_bytes,
         "workingSetBytes": it.memory_working_set_bytes,
@@ -53,10 +54,10 @@ fn node_memory(at: Timestamp, it: &Totals) -> Value {
     })
 }
 
-/// `availableBytes` only where there is a limit that something can be left of.
-fn memory(at: Timestamp, it: &ContainerStats, limit_bytes: Option<u64>) -> Value {
+/// `availableBytes` is set only if there is a limit.
+fn memory(timestamp: Timestamp, it: &ContainerStats, limit_bytes: Option<u64>) -> Value {
     let mut memory = json!({
-        "time": at.to_string(),
+        "time": timestamp.to_string(),
         "usageBytes": it.memory_usage_bytes,
         "workingSetBytes": it.memory_working_set_bytes,
         "rssBytes": it.memory_rss_bytes,
@@ -69,9 +70,9 @@ fn memory(at: Timestamp, it: &ContainerStats, limit_bytes: Option<u64>) -> Value
     memory
 }
 
-/// The first interface by itself, as upstream shows the default one, and all of them.
-fn network(at: Timestamp, interfaces: &[Interface]) -> Option<Value> {
-    let counters = |it: &Interface| {
+/// Reports the default interface inline, as upstream does, plus the list of all interfaces.
+fn network(timestamp: Timestamp, interfaces: &[InterfaceStats]) -> Option<Value> {
+    let counters = |it: &InterfaceStats| {
         json!({
             "name": it.name,
             "rxBytes": it.rx_bytes,
@@ -80,18 +81,18 @@ fn network(at: Timestamp, interfaces: &[Interface]) -> Option<Value> {
             "txErrors": it.tx_errors,
         })
     };
-    let first = interfaces.iter().find(|it| it.name == "eth0").or(interfaces.first())?;
+    let default_interface = interfaces.iter().find(|it| it.name == "eth0").or(interfaces.first())?;
     let mut network: Map<String, Value> =
-        counters(first).as_object().cloned().expect("json! of braces is an object");
-    network.insert("time".to_owned(), json!(at.to_string()));
-    let all: Vec<Value> = interfaces.iter().map(counters).collect();
-    network.insert("interfaces".to_owned(), all.into());
+        counters(default_interface).as_object().cloned().expect("`counters` returns a JSON object");
+    network.insert("time".to_owned(), json!(timestamp.to_string()));
+    let all_counters: Vec<Value> = interfaces.iter().map(counters).collect();
+    network.insert("interfaces".to_owned(), all_counters.into());
     Some(network.into())
 }
 
-fn file_system(at: Timestamp, it: &FileSystem) -> Value {
+fn file_system(timestamp: Timestamp, it: &FileSystemStats) -> Value {
     json!({
-        "time": at.to_string(),
+        "time": timestamp.to_string(),
         "availableBytes": it.available_bytes,
         "capacityBytes": it.capacity_bytes,
         "usedBytes": it.used_bytes,
@@ -101,7 +102,7 @@ fn file_system(at: Timestamp, it: &FileSystem) -> Value {
     })
 }
 
-fn pod(at: Timestamp, it: &PodSample) -> Value {
+fn pod(timestamp: Timestamp, it: &PodSample) -> Value {
     let total = it.total();
     let mut pod = json!({
         "podRef": { "name": it.name, "namespace": it.namespace, "uid": it.uid },
@@ -109,15 +110,16 @@ fn pod(at: Timestamp, it: &PodSample) -> Value {
         "containers": it.containers.iter().map(container).collect::<Vec<_>>(),
     });
     if !it.containers.is_empty() {
-        pod["cpu"] = cpu(at, total.cpu_usage_ns, it.cpu_nano_cores());
-        pod["memory"] = memory(at, &total, None);
+        pod["cpu"] = cpu(timestamp, total.cpu_usage_ns, it.cpu_nano_cores());
+        pod["memory"] = memory(timestamp, &total, None);
         pod["process_stats"] = json!({ "process_count": total.n_processes });
     }
-    if let Some(network) = network(at, &it.interfaces) {
+    if let Some(network) = network(timestamp, &it.interfaces) {
         pod["network"] = network;
     }
     if !it.volumes.is_empty() {
-        pod["volume"] = it.volumes.iter().map(|of| volumes::summary(&it.namespace, of)).collect();
+        pod["volume"] =
+            it.volumes.iter().map(|volume| volumes::summary_json(&it.namespace, volume)).collect();
     }
     pod
 }
@@ -127,8 +129,8 @@ fn container(it: &ContainerSample) -> Value {
     json!({
         "name": it.name,
         "startTime": it.started.to_string(),
-        "cpu": cpu(it.at, it.stats.cpu_usage_ns, it.cpu_nano_cores),
-        "memory": memory(it.at, &it.stats, limit),
+        "cpu": cpu(it.timestamp, it.stats.cpu_usage_ns, it.cpu_nano_cores),
+        "memory": memory(it.timestamp, &it.stats, limit),
     })
 }
 
@@ -138,12 +140,12 @@ mod tests {
     use crate::sample::fixture;
 
     #[test]
-    fn a_summary_names_node_pods_and_containers_with_rates_where_there_are_any() {
-        let tree = summary("n1", &fixture::with_rates());
-        assert_eq!(tree["node"]["nodeName"], "n1");
-        assert_eq!(tree["node"]["cpu"]["usageNanoCores"], 500_000_000);
-        assert_eq!(tree["node"]["memory"]["availableBytes"], (1_u64 << 30) - (1 << 28));
-        let pod = &tree["pods"][0];
+    fn summarizes_node_pods_and_containers_with_rates() {
+        let stats_summary = summary("n1", &fixture::with_rates());
+        assert_eq!(stats_summary["node"]["nodeName"], "n1");
+        assert_eq!(stats_summary["node"]["cpu"]["usageNanoCores"], 500_000_000);
+        assert_eq!(stats_summary["node"]["memory"]["availableBytes"], (1_u64 << 30) - (1 << 28));
+        let pod = &stats_summary["pods"][0];
         assert_eq!(pod["podRef"]["name"], "busy");
         assert_eq!(pod["cpu"]["usageCoreNanoSeconds"], 3_000_000_000_u64);
         assert_eq!(pod["network"]["name"], "eth0");
@@ -155,6 +157,6 @@ mod tests {
 
         let first = summary("n1", &fixture::sample(1, 1));
         assert_eq!(first["pods"][0]["containers"][0]["cpu"].get("usageNanoCores"), None);
-        assert_eq!(first["node"].get("fs"), None, "what is not known is absent");
+        assert_eq!(first["node"].get("fs"), None, "unknown values must be omitted");
     }
 }

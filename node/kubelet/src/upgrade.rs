@@ -1,4 +1,5 @@
-//! `/exec`, `/attach`, `/portForward`: refused before the 101, or the connection belongs to kactor-streams after it.
+//! `/exec`, `/attach` and `/portForward`. A request is either rejected before the 101 response, or its connection is
+//! handed to kactor-streams.
 
 use std::sync::Arc;
 
@@ -6,99 +7,112 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::env::{Env, Executor};
 use kactor_streams::handshake::{
-    Refused, Session, agree_on_command, agree_on_port_forward, shake, transport,
+    UpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
+    requested_protocol,
 };
-use kactor_streams::port_forward::PortForward;
 use kactor_streams::query::Query;
 use kactor_streams::{AttachRequest, ExecRequest, NodeStreams, StdStreams};
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
-use crate::kubelet::Refusal;
-use crate::reply::{Content, Reply};
-use crate::route::Place;
+use crate::error::KubeletApiError;
+use crate::reply::{KubeletBody, KubeletResponse};
+use crate::route::StreamTarget;
 
-/// What is opened in a pod.
+/// The kind of stream to open in a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Purpose {
-    Exec(Place),
-    Attach(Place),
-    PortForward(Place),
+pub enum UpgradeTarget {
+    Exec(StreamTarget),
+    Attach(StreamTarget),
+    PortForward(StreamTarget),
 }
 
-impl From<Refused> for Refusal {
-    fn from(refused: Refused) -> Self {
-        match refused {
-            Refused::BadRequest(why) => Refusal::BadRequest(why),
-            Refused::Forbidden(why) => Refusal::Forbidden(why),
+impl From<UpgradeError> for KubeletApiError {
+    fn from(error: UpgradeError) -> Self {
+        match error {
+            UpgradeError::BadRequest(message) => KubeletApiError::BadRequest(message),
+            UpgradeError::Forbidden(message) => KubeletApiError::Forbidden(message),
         }
     }
 }
 
 pub async fn serve(
     env: &Env,
-    nodes: &Arc<dyn NodeStreams>,
+    node_streams: &Arc<dyn NodeStreams>,
     request: Request<Incoming>,
-    purpose: Purpose,
-) -> Result<Reply, Refusal> {
+    upgrade_target: UpgradeTarget,
+) -> Result<KubeletResponse, KubeletApiError> {
     if !matches!(request.method().as_str(), "GET" | "POST") {
-        return Err(Refusal::MethodNotAllowed);
+        return Err(KubeletApiError::MethodNotAllowed);
     }
     let query = Query::parse(request.uri().query().unwrap_or_default());
-    let asked = request.headers();
-    let transport = transport(asked)?;
-    let mut head = Response::new(Content::Bytes(Bytes::new()));
-    *head.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    shake(transport, asked, head.headers_mut())?;
-    let session = match purpose {
-        Purpose::PortForward(place) => {
-            let carrier = agree_on_port_forward(transport, asked, head.headers_mut())?;
-            Session::PortForward(Box::new(PortForward::new(carrier)), place.pod_target())
+    let headers = request.headers();
+    let transport = requested_protocol(headers)?;
+    let mut response = Response::new(KubeletBody::Bytes(Bytes::new()));
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    accept_upgrade(transport, headers, response.headers_mut())?;
+    let session = match upgrade_target {
+        UpgradeTarget::PortForward(path_target) => {
+            let session = negotiate_port_forward(
+                transport,
+                headers,
+                (&query, "port"),
+                response.headers_mut(),
+            )?;
+            UpgradedSession::PortForward(session, path_target.pod_target())
         }
-        Purpose::Exec(place) => {
-            let (streams, target) = (std_streams(&query)?, place.container_target());
-            let session = agree_on_command(transport, asked, streams, head.headers_mut())?;
+        UpgradeTarget::Exec(path_target) => {
+            let (streams, target) = (std_streams(&query)?, path_target.container_target());
+            let session = negotiate_command(transport, headers, streams, response.headers_mut())?;
             let command: Vec<String> = query.all("command").map(str::to_owned).collect();
             if command.is_empty() {
-                let why = "you must specify at least 1 command for the container";
-                return Err(Refusal::BadRequest(why.to_owned()));
+                let message = "you must specify at least 1 command for the container";
+                return Err(KubeletApiError::BadRequest(message.to_owned()));
             }
-            let opened = nodes.open_exec(ExecRequest { target, command, streams }).await?;
-            Session::Command(session, opened)
+            let opened = node_streams.open_exec(ExecRequest { target, command, streams }).await?;
+            UpgradedSession::Command(session, opened)
         }
-        Purpose::Attach(place) => {
-            let (streams, target) = (std_streams(&query)?, place.container_target());
-            let session = agree_on_command(transport, asked, streams, head.headers_mut())?;
-            Session::Command(session, nodes.open_attach(AttachRequest { target, streams }).await?)
+        UpgradeTarget::Attach(path_target) => {
+            let (streams, target) = (std_streams(&query)?, path_target.container_target());
+            let session = negotiate_command(transport, headers, streams, response.headers_mut())?;
+            UpgradedSession::Command(
+                session,
+                node_streams.open_attach(AttachRequest { target, streams }).await?,
+            )
         }
     };
-    hand_over(env, Arc::clone(nodes), request, session);
-    Ok(head)
+    spawn_session(env, Arc::clone(node_streams), request, session);
+    Ok(response)
 }
 
-/// The connection's task begins when hyper gives the connection away, after the 101 was sent.
-fn hand_over(env: &Env, nodes: Arc<dyn NodeStreams>, request: Request<Incoming>, session: Session) {
+/// Spawns the task that takes over the connection once hyper has sent the 101 response.
+fn spawn_session(
+    env: &Env,
+    node_streams: Arc<dyn NodeStreams>,
+    request: Request<Incoming>,
+    session: UpgradedSession,
+) {
     let upgrade = hyper::upgrade::on(request);
-    let clock = env.clone();
-    env.spawn(Lane::Node, async move {
+    let sleep_env = env.clone();
+    env.spawn(Executor::Node, async move {
         let io = match upgrade.await {
             Ok(upgraded) => TokioIo::new(upgraded).compat(),
             Err(error) => {
-                tracing::debug!(%error, "a client of the kubelet's API left before the upgrade");
+                tracing::debug!(%error, "kubelet API client disconnected before the upgrade");
                 return;
             }
         };
-        let sleep = move |time| clock.sleep(time);
-        if let Err(error) = session.converse(io, &nodes, &sleep).await {
-            tracing::debug!(%error, "a stream of the kubelet's API ended with an error");
+        let sleep = move |duration| sleep_env.sleep(duration);
+        if let Err(error) = session.serve(io, &node_streams, &sleep).await {
+            tracing::debug!(%error, "kubelet API stream failed");
         }
     });
 }
 
-/// The kubelet's own words for them (kubernetes pkg/apis/core: `ExecStdinParam` and so on); those of the API serve
-/// too, because some clients send their query on as it is.
-fn std_streams(query: &Query) -> Result<StdStreams, Refusal> {
+/// Parses the kubelet's parameter names (kubernetes pkg/apis/core: `ExecStdinParam` and so on). The API server's names
+/// are accepted too, because some clients forward their query unchanged.
+fn std_streams(query: &Query) -> Result<StdStreams, KubeletApiError> {
     let streams = StdStreams {
         stdin: query.flag("input") || query.flag("stdin"),
         stdout: query.flag("output") || query.flag("stdout"),
@@ -107,8 +121,8 @@ fn std_streams(query: &Query) -> Result<StdStreams, Refusal> {
     };
     // With a terminal stderr is part of stdout, so it does not count.
     if !streams.stdin && !streams.stdout && (!streams.stderr || streams.tty) {
-        let why = "you must specify at least 1 of stdin, stdout, stderr";
-        return Err(Refusal::BadRequest(why.to_owned()));
+        let message = "you must specify at least 1 of stdin, stdout, stderr";
+        return Err(KubeletApiError::BadRequest(message.to_owned()));
     }
     Ok(streams)
 }
@@ -118,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_are_asked_for_in_the_kubelets_words_or_the_apis() {
+    fn accepts_kubelet_and_api_server_parameter_names() {
         let read = |query: &str| std_streams(&Query::parse(query));
         let both = StdStreams { stdin: true, stdout: true, stderr: false, tty: false };
         assert_eq!(read("input=1&output=1").unwrap(), both);

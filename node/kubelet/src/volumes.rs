@@ -1,19 +1,19 @@
-//! How full the volumes of storage drivers and folders with quotas are: `kubelet_volume_stats_*` of `/metrics`, and a pod's `volume` in the summary.
+//! Usage of CSI volumes and of local PVs with quotas: `kubelet_volume_stats_*` in `/metrics`, and a pod's `volume` in
+//! the summary.
 //!
-//! Names and labels are the contract of kubernetes pkg/kubelet/metrics/collectors/volume_stats.go. Pure.
+//! Names and labels follow kubernetes pkg/kubelet/metrics/collectors/volume_stats.go.
 
 use std::collections::BTreeMap;
 
-use kactor_agent::{Usage, VolumeUse};
+use kactor_metrics::{MetricType, MetricsPage};
+use kactor_ports::{PodVolumeStats, VolumeStats};
 use kactor_protocol::Timestamp;
 use serde_json::{Value, json};
 
-use crate::exposition::{Kind, Page};
+/// One value: its metric name, its help text, its field in the summary, and its getter.
+type VolumeMetric = (&'static str, &'static str, &'static str, fn(&VolumeStats) -> Option<u64>);
 
-/// A number: its metric, that one's help, its field in the summary, and where it stands.
-type Row = (&'static str, &'static str, &'static str, fn(&Usage) -> Option<u64>);
-
-const NUMBERS: [Row; 6] = [
+const VOLUME_METRICS: [VolumeMetric; 6] = [
     (
         "kubelet_volume_stats_available_bytes",
         "Number of available bytes in the volume",
@@ -46,17 +46,18 @@ const NUMBERS: [Row; 6] = [
     }),
 ];
 
-/// Of volumes with their pods' namespaces. Each claim once, however many pods have it: a row that comes twice spoils a scrape.
-pub fn metrics<'a>(volumes: impl Iterator<Item = (&'a str, VolumeUse)>) -> String {
-    let claims: BTreeMap<(&str, String), Usage> =
+/// Renders the metrics of (namespace, volume) pairs. Each PVC appears once, however many pods use it, because a
+/// duplicate series fails the scrape.
+pub fn render_metrics<'a>(volumes: impl Iterator<Item = (&'a str, PodVolumeStats)>) -> String {
+    let claims: BTreeMap<(&str, String), VolumeStats> =
         volumes.filter_map(|(namespace, it)| Some(((namespace, it.claim?), it.usage))).collect();
-    let mut page = Page::default();
-    for (name, help, _, read) in NUMBERS {
-        let mut family = page.family(name, Kind::Gauge, help);
+    let mut page = MetricsPage::default();
+    for (name, help, _, read) in VOLUME_METRICS {
+        let mut family = page.family(name, MetricType::Gauge, help);
         for ((namespace, claim), usage) in &claims {
             if let Some(number) = read(usage) {
                 let labels = [("namespace", *namespace), ("persistentvolumeclaim", claim.as_str())];
-                family.row(&labels, number as f64, None);
+                family.sample(&labels, number as f64, None);
             }
         }
     }
@@ -64,54 +65,54 @@ pub fn metrics<'a>(volumes: impl Iterator<Item = (&'a str, VolumeUse)>) -> Strin
 }
 
 /// `VolumeStats` of stats v1alpha1.
-pub fn summary(namespace: &str, it: &VolumeUse) -> Value {
-    let mut out = json!({ "name": it.name, "time": Timestamp(it.usage.at_ms).to_string() });
-    for (_, _, field, read) in NUMBERS {
+pub fn summary_json(namespace: &str, it: &PodVolumeStats) -> Value {
+    let mut stats = json!({ "name": it.name, "time": Timestamp(it.usage.at_ms).to_string() });
+    for (_, _, field, read) in VOLUME_METRICS {
         if let Some(number) = read(&it.usage) {
-            out[field] = json!(number);
+            stats[field] = json!(number);
         }
     }
     if let Some(claim) = &it.claim {
-        out["pvcRef"] = json!({ "name": claim, "namespace": namespace });
+        stats["pvcRef"] = json!({ "name": claim, "namespace": namespace });
     }
-    out
+    stats
 }
 
 #[cfg(test)]
 mod tests {
-    use kactor_agent::Amounts;
+    use kactor_ports::UsageCounts;
 
     use super::*;
     use crate::sample::fixture;
 
-    fn volume(claim: Option<&str>) -> VolumeUse {
-        let bytes = Some(Amounts { total: 100, used: 30, available: 65 });
-        let usage = Usage { at_ms: 2000, bytes, inodes: None };
-        VolumeUse { name: "data".to_owned(), claim: claim.map(str::to_owned), usage }
+    fn volume(claim: Option<&str>) -> PodVolumeStats {
+        let bytes = Some(UsageCounts { total: 100, used: 30, available: 65 });
+        let usage = VolumeStats { at_ms: 2000, bytes, inodes: None };
+        PodVolumeStats { name: "data".to_owned(), claim: claim.map(str::to_owned), usage }
     }
 
     #[test]
-    fn each_claim_has_one_row_of_what_its_driver_counts() {
+    fn reports_each_pvc_once() {
         let volumes = [volume(Some("db")), volume(Some("db")), volume(None)];
-        let page = metrics(volumes.into_iter().map(|it| ("d", it)));
-        let rows: Vec<&str> = page.lines().filter(|it| !it.starts_with('#')).collect();
-        let expected = [("available", 65), ("capacity", 100), ("used", 30)].map(|(what, n)| {
-            format!(r#"kubelet_volume_stats_{what}_bytes{{namespace="d",persistentvolumeclaim="db"}} {n}"#)
+        let page = render_metrics(volumes.into_iter().map(|it| ("d", it)));
+        let lines: Vec<&str> = page.lines().filter(|it| !it.starts_with('#')).collect();
+        let expected = [("available", 65), ("capacity", 100), ("used", 30)].map(|(kind, n)| {
+            format!(r#"kubelet_volume_stats_{kind}_bytes{{namespace="d",persistentvolumeclaim="db"}} {n}"#)
         });
-        assert_eq!(rows, expected);
+        assert_eq!(lines, expected);
     }
 
     #[test]
-    fn a_summary_has_a_pods_volumes_with_their_claims() {
+    fn summary_lists_volumes_with_pvc_refs() {
         let mut sample = fixture::sample(1, 1);
         sample.pods[0].volumes = vec![volume(Some("db")), volume(None)];
-        let tree = crate::summary::summary("n", &sample);
+        let stats_summary = crate::summary::summary("n", &sample);
         let expected = json!({
             "name": "data", "time": "1970-01-01T00:00:02Z", "availableBytes": 65, "capacityBytes": 100, "usedBytes": 30,
             "pvcRef": { "name": "db", "namespace": "default" },
         });
-        assert_eq!(tree["pods"][0]["volume"][0], expected);
-        assert_eq!(tree["pods"][0]["volume"][1].get("pvcRef"), None);
-        assert_eq!(tree["pods"][1].get("volume"), None);
+        assert_eq!(stats_summary["pods"][0]["volume"][0], expected);
+        assert_eq!(stats_summary["pods"][0]["volume"][1].get("pvcRef"), None);
+        assert_eq!(stats_summary["pods"][1].get("volume"), None);
     }
 }

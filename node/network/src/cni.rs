@@ -1,7 +1,9 @@
-//! Runs the plugins that a user put on the host (CNI 0.3.1 to 1.1.0), where they connect pods instead of kactor.
+//! Runs the CNI plugins installed on the host (CNI 0.1.0 to 1.1.0) when they connect pods instead of kactor's built-in
+//! network.
 //!
-//! `configuration`, `wishes` and `answer` decide and do no IO; `records` keeps what was made. A record is on disk before the first
-//! plugin runs, so whatever a crash leaves half made is taken back. One pod has one thing done at a time, and no pod waits for another.
+//! `config`, `capability_args` and `plugin_result` do no IO; `records` persists each attachment. The record is written
+//! before the first plugin runs, so an attachment interrupted by a crash can be torn down. Operations are serialized
+//! per pod, and pods do not block each other.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,293 +12,343 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kactor_agent::pod_link::PodLink;
+use kactor_ports::{PodNetworkRequest, PortMapping};
+use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Command, Env};
 use serde_json::{Map, Value};
 
-use self::answer::{OUTPUT_BYTES_MAX, PluginError, Verb, judge};
-use self::configuration::{Configuration, first, kind};
-use self::records::{Record, Records};
+use self::config::{CniConfig, CniConfigError, plugin_type, select_file};
+use self::plugin_result::{CniOperation, CniPluginError, OUTPUT_BYTES_MAX, parse_output};
+use self::records::{AttachmentStore, CniAttachment};
+use crate::atomic_file;
+use crate::ipam::{HostPortMapping, Protocol};
 use crate::netns;
-use crate::network::mapped;
-use crate::whole_file;
 
-pub mod answer;
-pub mod configuration;
+pub mod capability_args;
+pub mod config;
+pub mod plugin_result;
 pub mod records;
-pub mod wishes;
 
-/// What the pod's end of its link is called.
-const POD_LINK: &str = "eth0";
-const CONFIGURATION_BYTES_MAX: u64 = 1 << 20;
-/// Nobody waits a minute for each pod of a cluster that is to go.
-const PURGE_PATIENCE: Duration = Duration::from_secs(5);
-/// As the kubelet says it of containerd.
+/// Interface name inside the pod (`CNI_IFNAME`).
+const POD_INTERFACE: &str = "eth0";
+const CONFIG_BYTES_MAX: u64 = 1 << 20;
+/// Plugin timeout during a purge (removal of the node's network state). The default of one minute per pod would be too
+/// slow.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The message that the kubelet reports with containerd.
 const NOT_READY: &str = "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady message:Network plugin returns error: cni plugin not initialized";
 
-/// Where plugins and what belongs to them are.
+/// Locations of the CNI configuration, plugin binaries and attachment records, and the plugin timeout.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Places {
-    pub configurations: PathBuf,
-    /// The first that has a plugin's program counts.
-    pub programs: Vec<PathBuf>,
-    pub records: PathBuf,
-    /// How long one plugin may take.
-    pub patience: Duration,
+pub struct CniSettings {
+    pub config_dir: PathBuf,
+    /// Searched in order for plugin binaries.
+    pub bin_dirs: Vec<PathBuf>,
+    pub records_dir: PathBuf,
+    /// Timeout for one plugin invocation.
+    pub timeout: Duration,
 }
 
-impl Places {
-    /// Those that every runtime and every manifest of a network knows. `records` is this instance's own.
-    pub fn standard(records: PathBuf) -> Self {
+impl CniSettings {
+    /// Uses the standard CNI directories. `records_dir` is specific to this node.
+    pub fn standard(records_dir: PathBuf) -> Self {
         Self {
-            configurations: "/etc/cni/net.d".into(),
-            programs: vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()],
-            records,
-            patience: Duration::from_secs(60),
+            config_dir: "/etc/cni/net.d".into(),
+            bin_dirs: vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()],
+            records_dir,
+            timeout: Duration::from_secs(60),
         }
     }
 }
 
-/// Why a pod was not connected, or not let go.
+/// Failure to set up or tear down a pod's network.
 #[derive(Debug, thiserror::Error)]
 pub enum CniError {
-    #[error("{why}")]
-    NotReady { why: String },
-    #[error("{why}")]
-    Wishes { why: String },
-    #[error("{uid:?} is no name that plugins take for a pod")]
-    Uid { uid: String },
-    #[error("the record of what plugins made for pod {uid}")]
+    #[error(transparent)]
+    NotReady(#[from] CniNotReadyError),
+    #[error("{reason}")]
+    InvalidCapabilityArgs { reason: String },
+    #[error("pod UID {uid:?} is not a valid CNI container ID")]
+    InvalidUid { uid: String },
+    #[error("failed to access the CNI attachment record of pod {uid}")]
     Record { uid: String, source: io::Error },
     #[error(transparent)]
-    Plugin(#[from] PluginError),
-    #[error("the plugins of network {network} gave the pod no address")]
+    Plugin(#[from] CniPluginError),
+    #[error("CNI network {network} assigned no IP address to the pod")]
     NoAddress { network: String },
 }
 
-/// The plugins of one node.
-pub struct Plugins {
-    env: Env,
-    places: Places,
-    records: Records,
-    /// By uid. Whoever gave up waiting may have left a plugin at work.
-    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+/// There is no usable network configuration. The message is the kubelet's "network not ready".
+#[derive(Debug, thiserror::Error)]
+pub enum CniNotReadyError {
+    #[error("{NOT_READY}")]
+    NoFile,
+    #[error("{NOT_READY}: {}", file.display())]
+    Unreadable { file: PathBuf, source: io::Error },
+    #[error("{NOT_READY}: {}", file.display())]
+    Invalid { file: PathBuf, source: CniConfigError },
 }
 
-impl Plugins {
-    pub fn new(env: Env, places: Places) -> Self {
-        let records = Records::new(env.disk.clone(), places.records.clone());
-        Self { env, places, records, turns: Mutex::default() }
+/// Runs the CNI plugins of one node.
+pub struct CniRunner {
+    env: Env,
+    settings: CniSettings,
+    records: AttachmentStore,
+    /// One lock per pod UID. It is needed because a plugin may still be running after its caller timed out.
+    pod_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+impl CniRunner {
+    pub fn new(env: Env, settings: CniSettings) -> Self {
+        let records = AttachmentStore::new(env.disk.clone(), settings.records_dir.clone());
+        Self { env, settings, records, pod_locks: Mutex::default() }
     }
 
-    /// The network that pods join now, or why there is none, in the kubelet's words.
-    pub fn network(&self) -> Result<Configuration, String> {
-        let folder = &self.places.configurations;
-        let names = self.env.disk.list(folder).unwrap_or_default(); // Nobody made it yet.
-        let file = folder.join(first(&names).ok_or(NOT_READY)?);
-        let broken = |why: String| format!("{NOT_READY}: {}: {why}", file.display());
-        let text = whole_file::read(&*self.env.disk, &file, CONFIGURATION_BYTES_MAX);
-        let text = text.map_err(|it| broken(it.to_string()))?;
-        Configuration::parse(&text).map_err(|it| broken(it.to_string()))
+    /// Loads the current network configuration.
+    pub fn load_config(&self) -> Result<CniConfig, CniNotReadyError> {
+        let dir = &self.settings.config_dir;
+        let names = self.env.disk.list(dir).unwrap_or_default(); // The directory may not exist yet.
+        let file = dir.join(select_file(&names).ok_or(CniNotReadyError::NoFile)?);
+        let text = atomic_file::read(&*self.env.disk, &file, CONFIG_BYTES_MAX)
+            .map_err(|source| CniNotReadyError::Unreadable { file: file.clone(), source })?;
+        let parsed = CniConfig::parse_with(&text, |name| self.read_plugin_dir(name));
+        parsed.map_err(|source| CniNotReadyError::Invalid { file, source })
     }
 
-    /// Whether NetworkPolicies are the plugins' matter. While no configuration can be read, those say it that connected the pods
-    /// which are here: an edit must not open them.
-    pub fn have_policies(&self) -> bool {
-        match self.network() {
-            Ok(network) => network.has_policies(),
-            Err(_) => self.connected().values().all(|it| it.network.has_policies()),
+    /// Reads the plugin configuration files `NETWORK/*.conf` in the configuration directory, sorted by name.
+    fn read_plugin_dir(&self, network: &str) -> Result<Vec<Vec<u8>>, String> {
+        if !is_valid_id(network) {
+            return Ok(Vec::new());
+        }
+        let dir = self.settings.config_dir.join(network);
+        let mut names = self.env.disk.list(&dir).unwrap_or_default();
+        names.sort();
+        let files = names.iter().filter(|it| it.ends_with(".conf")).map(|it| dir.join(it));
+        let read = |file: PathBuf| {
+            atomic_file::read(&*self.env.disk, &file, CONFIG_BYTES_MAX)
+                .map_err(|it| format!("{}: {it}", file.display()))
+        };
+        files.map(read).collect()
+    }
+
+    /// Returns whether the plugins enforce NetworkPolicies. If the configuration is unreadable, this uses the
+    /// configurations recorded for attached pods, so that editing the file does not lift those pods' isolation.
+    pub fn enforces_policies(&self) -> bool {
+        match self.load_config() {
+            Ok(network) => network.enforces_policies(),
+            Err(_) => self.attachments().values().all(|it| it.network.enforces_policies()),
         }
     }
 
-    /// The uids of pods that plugins have something of.
+    /// Returns the UIDs of all pods that have an attachment record.
     pub fn uids(&self) -> Vec<String> {
         self.records.uids()
     }
 
-    /// The pods that plugins connected, by uid; what cannot be read is left out.
-    pub fn connected(&self) -> BTreeMap<String, Record> {
-        let all = self.records.uids().into_iter();
-        all.filter_map(|uid| self.records.read(&uid).ok()?.map(|it| (uid, it))).collect()
+    /// Returns the attachment records by pod UID, skipping unreadable ones.
+    pub fn attachments(&self) -> BTreeMap<String, CniAttachment> {
+        let uids = self.records.uids().into_iter();
+        uids.filter_map(|uid| self.records.read(&uid).ok()?.map(|it| (uid, it))).collect()
     }
 
-    /// Connects a pod, or finds its connection again. Runs where it may block.
-    pub async fn add(&self, uid: &str, netns: &Path, link: &PodLink) -> Result<Record, CniError> {
-        if !is_name(uid) {
-            return Err(CniError::Uid { uid: uid.to_owned() });
+    /// Runs ADD for a pod, or returns its existing attachment. May block.
+    pub async fn add(
+        &self,
+        uid: &str,
+        netns: &Path,
+        request: &PodNetworkRequest,
+    ) -> Result<CniAttachment, CniError> {
+        if !is_valid_id(uid) {
+            return Err(CniError::InvalidUid { uid: uid.to_owned() });
         }
-        let turn = self.turn(uid);
-        let _turn = turn.lock().await;
-        if let Some(record) = self.record(uid)? {
+        let lock = self.pod_lock(uid);
+        let _guard = lock.lock().await;
+        if let Some(record) = self.read_record(uid)? {
             if record.result.is_some() && record.netns == netns {
                 self.check(uid, &record).await;
                 return Ok(record);
             }
-            self.take_back(uid, &record).await?; // Half made, or of a namespace that is gone.
+            self.tear_down(uid, &record).await?; // The attachment is incomplete, or belongs to a previous network namespace.
         }
-        let network = self.network().map_err(|why| CniError::NotReady { why })?;
-        let ports: Result<Vec<_>, _> = match network.takes(wishes::PORT_MAPPINGS) {
+        let network = self.load_config()?;
+        let ports: Result<Vec<_>, _> = match network.has_capability(capability_args::PORT_MAPPINGS)
+        {
             true => Ok(Vec::new()),
-            false => link.ports.iter().map(mapped).collect(),
+            false => request.ports.iter().map(port_mapping).collect(),
         };
-        let mut record = Record {
-            namespace: link.namespace.clone(),
-            name: link.name.clone(),
+        let mut record = CniAttachment {
+            namespace: request.namespace.clone(),
+            name: request.name.clone(),
             netns: netns.to_owned(),
             network,
-            wishes: wishes::of(link).map_err(|why| CniError::Wishes { why })?,
-            ports: ports.map_err(|why| CniError::Wishes { why })?,
+            capability_args: capability_args::build(request)
+                .map_err(|reason| CniError::InvalidCapabilityArgs { reason })?,
+            ports: ports.map_err(|reason| CniError::InvalidCapabilityArgs { reason })?,
             result: None,
         };
-        self.write(uid, &record).await?;
-        match self.add_all(uid, &record).await {
+        self.write_record(uid, &record).await?;
+        match self.run_add_plugins(uid, &record).await {
             Ok(result) => {
                 record.result = Some(result);
-                self.write(uid, &record).await?;
+                self.write_record(uid, &record).await?;
                 Ok(record)
             }
             Err(error) => {
-                if let Err(left) = self.take_back(uid, &record).await {
-                    tracing::warn!(uid, %left, "plugins left something of a pod; tried again with it");
+                if let Err(cleanup_error) = self.tear_down(uid, &record).await {
+                    tracing::warn!(uid, error = %ErrorChain(&cleanup_error), "CNI DEL failed after a failed ADD; will retry on the next pod sync");
                 }
                 Err(error)
             }
         }
     }
 
-    /// Takes everything back that `add` made; a pod that has nothing is fine. Runs where it may block.
+    /// Runs DEL to undo `add`. Succeeds if the pod has no attachment. May block.
     pub async fn del(&self, uid: &str) -> Result<(), CniError> {
-        if !is_name(uid) {
-            return Ok(()); // It never got anything.
+        if !is_valid_id(uid) {
+            return Ok(()); // `add` rejects such a UID, so there is nothing to delete.
         }
-        let turn = self.turn(uid);
-        let _turn = turn.lock().await;
-        match self.record(uid)? {
-            Some(record) => self.take_back(uid, &record).await,
+        let lock = self.pod_lock(uid);
+        let _guard = lock.lock().await;
+        match self.read_record(uid)? {
+            Some(record) => self.tear_down(uid, &record).await,
             None => Ok(()),
         }
     }
 
-    fn turn(&self, uid: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        turns.retain(|_, it| Arc::strong_count(it) > 1);
-        turns.entry(uid.to_owned()).or_default().clone()
+    fn pod_lock(&self, uid: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = self.pod_locks.lock().unwrap_or_else(PoisonError::into_inner);
+        locks.retain(|_, it| Arc::strong_count(it) > 1);
+        locks.entry(uid.to_owned()).or_default().clone()
     }
 
-    fn record(&self, uid: &str) -> Result<Option<Record>, CniError> {
-        let failed = |source| CniError::Record { uid: uid.to_owned(), source };
-        self.records.read(uid).map_err(failed)
+    fn read_record(&self, uid: &str) -> Result<Option<CniAttachment>, CniError> {
+        let record_error = |source| CniError::Record { uid: uid.to_owned(), source };
+        self.records.read(uid).map_err(record_error)
     }
 
-    async fn write(&self, uid: &str, record: &Record) -> Result<(), CniError> {
-        let failed = |source| CniError::Record { uid: uid.to_owned(), source };
-        self.records.write(uid, record).await.map_err(failed)
+    async fn write_record(&self, uid: &str, record: &CniAttachment) -> Result<(), CniError> {
+        let record_error = |source| CniError::Record { uid: uid.to_owned(), source };
+        self.records.write(uid, record).await.map_err(record_error)
     }
 
-    async fn add_all(&self, uid: &str, record: &Record) -> Result<Value, CniError> {
+    async fn run_add_plugins(&self, uid: &str, record: &CniAttachment) -> Result<Value, CniError> {
         let mut result = None;
         for plugin in &record.network.plugins {
-            result = Some(self.run(Verb::Add, (uid, record), plugin, result.as_ref()).await?);
+            result =
+                Some(self.run(CniOperation::Add, (uid, record), plugin, result.as_ref()).await?);
         }
         let result = result.unwrap_or_default();
-        if answer::addresses(&result).is_empty() {
+        if plugin_result::pod_addresses(&result).is_empty() {
             return Err(CniError::NoAddress { network: record.network.name.clone() });
         }
         Ok(result)
     }
 
-    /// A pod that runs keeps its network, whatever its plugins think of it: they are only heard.
-    async fn check(&self, uid: &str, record: &Record) {
-        if record.network.disable_check || !record.network.is_since("0.4.0") {
+    /// Runs CHECK and only logs failures: a running pod keeps its network regardless of the result.
+    async fn check(&self, uid: &str, record: &CniAttachment) {
+        if record.network.disable_check || !record.network.is_at_least("0.4.0") {
             return;
         }
         for plugin in &record.network.plugins {
-            let checked = self.run(Verb::Check, (uid, record), plugin, record.result.as_ref());
-            if let Err(error) = checked.await {
-                tracing::warn!(uid, %error, "a pod's network is not as its plugins made it");
+            let check =
+                self.run(CniOperation::Check, (uid, record), plugin, record.result.as_ref());
+            if let Err(error) = check.await {
+                tracing::warn!(uid, error = %ErrorChain(&error), "CNI CHECK failed; keeping the pod's network");
                 return;
             }
         }
     }
 
-    async fn take_back(&self, uid: &str, record: &Record) -> Result<(), CniError> {
-        let result = record.result.as_ref().filter(|_| record.network.is_since("0.4.0"));
+    async fn tear_down(&self, uid: &str, record: &CniAttachment) -> Result<(), CniError> {
+        let result = record.result.as_ref().filter(|_| record.network.is_at_least("0.4.0"));
         for plugin in record.network.plugins.iter().rev() {
-            self.run(Verb::Del, (uid, record), plugin, result).await?;
+            self.run(CniOperation::Del, (uid, record), plugin, result).await?;
         }
-        let failed = |source| CniError::Record { uid: uid.to_owned(), source };
-        self.records.remove(uid).map_err(failed)
+        let record_error = |source| CniError::Record { uid: uid.to_owned(), source };
+        self.records.remove(uid).map_err(record_error)
     }
 
     async fn run(
         &self,
-        verb: Verb,
-        (uid, record): (&str, &Record),
+        operation: CniOperation,
+        (uid, record): (&str, &CniAttachment),
         plugin: &Map<String, Value>,
-        previous: Option<&Value>,
-    ) -> Result<Value, PluginError> {
-        let name = kind(plugin).to_owned();
-        let folders = &self.places.programs;
-        let program = folders.iter().map(|it| it.join(&name)).find(|it| self.env.disk.exists(it));
-        let program = program.ok_or_else(|| PluginError::Absent {
-            plugin: name.clone(),
-            folders: folders.clone(),
-        })?;
+        prev_result: Option<&Value>,
+    ) -> Result<Value, CniPluginError> {
+        let name = plugin_type(plugin).to_owned();
+        let dirs = &self.settings.bin_dirs;
+        let program = dirs.iter().map(|it| it.join(&name)).find(|it| self.env.disk.exists(it));
+        let program = program
+            .ok_or_else(|| CniPluginError::NotFound { plugin: name.clone(), dirs: dirs.clone() })?;
         let command = Command {
             program,
             args: Vec::new(),
-            env: self.variables(verb, uid, record),
+            env: self.env_vars(operation, uid, record),
             dir: None,
         };
-        let told = record.network.told(plugin, &record.wishes, previous).to_string();
-        let ran = self.env.processes.run(&command, told.into_bytes(), OUTPUT_BYTES_MAX);
-        match select(ran, self.env.sleep(self.places.patience)).await {
-            Either::Left((Ok(ended), _)) => judge(&name, verb, &ended),
+        let stdin =
+            record.network.plugin_input(plugin, &record.capability_args, prev_result).to_string();
+        let running = self.env.processes.run(&command, stdin.into_bytes(), OUTPUT_BYTES_MAX);
+        match select(running, self.env.sleep(self.settings.timeout)).await {
+            Either::Left((Ok(output), _)) => parse_output(&name, operation, &output),
             Either::Left((Err(source), _)) => {
-                Err(PluginError::Start { plugin: name, verb, source })
+                Err(CniPluginError::Spawn { plugin: name, operation, source })
             }
             Either::Right(_) => {
-                let seconds = self.places.patience.as_secs();
-                Err(PluginError::Late { plugin: name, verb, seconds })
+                let seconds = self.settings.timeout.as_secs();
+                Err(CniPluginError::Timeout { plugin: name, operation, seconds })
             }
         }
     }
 
-    fn variables(&self, verb: Verb, uid: &str, record: &Record) -> Vec<(String, String)> {
-        let is_there = netns::is_there(&record.netns);
-        let netns = if is_there { record.netns.display().to_string() } else { String::new() };
-        let folders: Vec<String> =
-            self.places.programs.iter().map(|it| it.display().to_string()).collect();
-        let pod = format!(
+    fn env_vars(
+        &self,
+        operation: CniOperation,
+        uid: &str,
+        record: &CniAttachment,
+    ) -> Vec<(String, String)> {
+        let netns_exists = netns::exists(&record.netns);
+        let netns = if netns_exists { record.netns.display().to_string() } else { String::new() };
+        let dirs: Vec<String> =
+            self.settings.bin_dirs.iter().map(|it| it.display().to_string()).collect();
+        let cni_args = format!(
             "IgnoreUnknown=1;K8S_POD_NAMESPACE={};K8S_POD_NAME={};K8S_POD_INFRA_CONTAINER_ID={uid};K8S_POD_UID={uid}",
             record.namespace, record.name
         );
         [
-            ("CNI_COMMAND", verb.name().to_owned()),
+            ("CNI_COMMAND", operation.name().to_owned()),
             ("CNI_CONTAINERID", uid.to_owned()),
             ("CNI_NETNS", netns),
-            ("CNI_IFNAME", POD_LINK.to_owned()),
-            ("CNI_ARGS", pod),
-            ("CNI_PATH", folders.join(":")),
+            ("CNI_IFNAME", POD_INTERFACE.to_owned()),
+            ("CNI_ARGS", cni_args),
+            ("CNI_PATH", dirs.join(":")),
         ]
         .map(|(name, value)| (name.to_owned(), value))
         .into()
     }
 }
 
-/// What the specification takes for a container's id; it also names a file.
-fn is_name(uid: &str) -> bool {
+/// Converts a `hostPort` from the node agent's type to the type stored in leases and attachment records.
+pub(crate) fn port_mapping(port: &PortMapping) -> Result<HostPortMapping, String> {
+    let protocol = Protocol::parse(&port.protocol)
+        .ok_or_else(|| format!("hostPort has unknown protocol {}", port.protocol))?;
+    let (host_port, pod_port) = (port.host_port, port.container_port);
+    Ok(HostPortMapping { host_address: port.host_address, host_port, pod_port, protocol })
+}
+
+/// Returns whether the text is a valid CNI container ID, which also makes it a safe file name.
+fn is_valid_id(uid: &str) -> bool {
     uid.starts_with(|it: char| it.is_ascii_alphanumeric())
         && uid.bytes().all(|it| it.is_ascii_alphanumeric() || b"_.-".contains(&it))
 }
 
-/// Lets the plugins take back what they made, as far as they can: the cluster that some of them ask may be gone.
-pub async fn purge(env: &Env, places: Places) {
-    let patience = places.patience.min(PURGE_PATIENCE);
-    let plugins = Plugins::new(env.clone(), Places { patience, ..places });
-    for uid in plugins.records.uids() {
-        if let Err(error) = plugins.del(&uid).await {
-            tracing::warn!(uid, %error, "plugins left something of a pod");
+/// Runs DEL for all attachments, best effort: some plugins need the cluster, which may be gone.
+pub async fn purge(env: &Env, settings: CniSettings) {
+    let timeout = settings.timeout.min(PURGE_TIMEOUT);
+    let runner = CniRunner::new(env.clone(), CniSettings { timeout, ..settings });
+    for uid in runner.records.uids() {
+        if let Err(error) = runner.del(&uid).await {
+            tracing::warn!(uid, error = %ErrorChain(&error), "CNI DEL failed during purge; the pod's network resources may remain");
         }
     }
 }

@@ -1,89 +1,90 @@
-//! UDP has no end of a connection: the kernel keeps sending a client's packets to the endpoint that the first one met,
-//! as long as they keep coming. Here is decided which of its entries go with their endpoints.
+//! Decides which UDP conntrack entries are stale after an endpoint change.
 //!
-//! Pure; `entry` reads and writes the entries, `kernel` dumps and deletes. As kube-proxy (pkg/proxy/conntrack) does, an
-//! entry stays while its endpoint serves, whatever policies say now; unlike it, the last endpoint takes its entries
-//! along as well, so that clients hear "refused", and only what an endpoint's going or a first one's coming may have
-//! made stale is looked for.
+//! UDP has no connection teardown, so the kernel keeps sending a client's packets to the endpoint chosen for the first
+//! packet for as long as the client keeps sending.
+//!
+//! No IO: `entry` encodes and decodes entries, and `kernel` dumps and deletes them. As in kube-proxy
+//! (pkg/proxy/conntrack), an entry stays while its endpoint is serving, regardless of the current policies. Unlike
+//! kube-proxy, entries are also deleted when the last endpoint goes away, so that clients get "connection refused".
+//! Only frontends that lost an endpoint or gained their first one are checked.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use crate::cidr::Cidr;
-use crate::conntrack::entry::Entry;
-use crate::ruleset::{self, Site};
-use crate::view::View;
+use crate::conntrack::entry::ConntrackEntry;
 
 pub mod entry;
 pub mod kernel;
 
-/// Where clients send to: one address or each of the host's, and a port.
-type Front = (Option<IpAddr>, u16);
+/// A destination address (`None` for every host address) and port.
+type UdpFrontend = (Option<IpAddr>, u16);
 
-/// Who serves UDP, by where clients send to.
+/// The serving endpoints of each UDP frontend.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Fronts(BTreeMap<Front, BTreeSet<SocketAddr>>);
+pub struct UdpFrontends(BTreeMap<UdpFrontend, BTreeSet<SocketAddr>>);
 
-impl Fronts {
-    /// Of all services and of the node's own pods.
-    pub fn of(site: &Site, view: &View) -> Self {
-        ruleset::plan(site, view).udp
-    }
-
-    pub(crate) fn insert(&mut self, front: Front, serving: BTreeSet<SocketAddr>) {
-        self.0.insert(front, serving);
+impl UdpFrontends {
+    pub(crate) fn insert(&mut self, frontend: UdpFrontend, serving: BTreeSet<SocketAddr>) {
+        self.0.insert(frontend, serving);
     }
 
     pub(crate) fn extend(&mut self, other: &Self) {
-        self.0.extend(other.0.iter().map(|(front, it)| (*front, it.clone())));
+        self.0.extend(other.0.iter().map(|(frontend, it)| (*frontend, it.clone())));
     }
 
-    /// As those whose entries are still to be looked through: takes in a change of some fronts.
-    pub fn note(&mut self, before: &Self, now: &Self) {
-        // What is gone takes its entries along: its pods' addresses may soon be those of others.
-        for (front, _) in
-            before.0.iter().filter(|(at, it)| !it.is_empty() && !now.0.contains_key(at))
+    /// Records the change from `before` to `after` in `self`, which holds the frontends that still need conntrack
+    /// cleanup.
+    pub fn record_change(&mut self, before: &Self, after: &Self) {
+        // Delete all entries of a removed frontend: its pods' addresses may soon be reused.
+        for (frontend, _) in
+            before.0.iter().filter(|(key, it)| !it.is_empty() && !after.0.contains_key(key))
         {
-            self.0.insert(*front, BTreeSet::new());
+            self.0.insert(*frontend, BTreeSet::new());
         }
-        for (front, serving) in now.0.iter().filter(|(at, it)| before.0.get(at) != Some(it)) {
-            self.0.entry(*front).and_modify(|it| it.clone_from(serving));
+        for (frontend, serving) in after.0.iter().filter(|(key, it)| before.0.get(key) != Some(it))
+        {
+            self.0.entry(*frontend).and_modify(|it| it.clone_from(serving));
         }
-        self.extend(&now.touched_since(before));
+        self.extend(&after.affected_since(before));
     }
 
-    /// Those that lost an endpoint or got their first ones: entries of the others are as good as they were.
-    pub fn touched_since(&self, before: &Self) -> Self {
-        let is_touched = |front: &Front, now: &BTreeSet<SocketAddr>| match before.0.get(front) {
-            Some(then) if !then.is_empty() => !then.is_subset(now),
-            _ => !now.is_empty(),
-        };
-        let touched = self.0.iter().filter(|(front, now)| is_touched(front, now));
-        Self(touched.map(|(front, now)| (*front, now.clone())).collect())
+    /// Returns the frontends that lost an endpoint or gained their first one. Only these can have stale entries.
+    pub fn affected_since(&self, before: &Self) -> Self {
+        let is_affected =
+            |frontend: &UdpFrontend, after: &BTreeSet<SocketAddr>| match before.0.get(frontend) {
+                Some(previous) if !previous.is_empty() => !previous.is_subset(after),
+                _ => !after.is_empty(),
+            };
+        let affected = self.0.iter().filter(|(frontend, after)| is_affected(frontend, after));
+        Self(affected.map(|(frontend, after)| (*frontend, after.clone())).collect())
     }
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// True if nobody who serves here answers the entry's client. `own` are the host's addresses without loopback's.
-    pub fn is_stale_on(&self, entry: &Entry, own: &BTreeSet<IpAddr>) -> bool {
-        let (address, port) = (entry.sent_to.ip(), entry.sent_to.port());
-        let on_all = || self.0.get(&(None, port)).filter(|_| own.contains(&address));
-        let serving = self.0.get(&(Some(address), port)).or_else(on_all);
-        serving.is_some_and(|it| !it.contains(&entry.answered_by))
-    }
-
-    /// `is_stale_on` a host with these addresses of IPv4.
-    pub fn is_stale(&self, entry: &Entry, own: &BTreeSet<Ipv4Addr>) -> bool {
-        self.is_stale_on(entry, &own.iter().copied().map(IpAddr::V4).collect())
+    /// Returns whether the entry targets one of these frontends but none of its serving endpoints. `host_addresses`
+    /// excludes loopback.
+    pub fn is_stale(&self, entry: &ConntrackEntry, host_addresses: &BTreeSet<IpAddr>) -> bool {
+        let (address, port) = (entry.original_destination.ip(), entry.original_destination.port());
+        let wildcard = || self.0.get(&(None, port)).filter(|_| host_addresses.contains(&address));
+        let serving = self.0.get(&(Some(address), port)).or_else(wildcard);
+        serving.is_some_and(|it| !it.contains(&entry.reply_source))
     }
 }
 
-/// True if it leads to a pod of another node under a source outside of `own`, which a host that encrypts does not believe.
-pub(crate) fn is_of_clear_ways(entry: &Entry, own: Cidr, cluster: &[Cidr]) -> bool {
-    let to = entry.answered_by.ip();
-    cluster.iter().any(|it| it.contains(to)) && !own.contains(to) && !own.contains(entry.seen_as)
+/// Returns whether the flow goes to a pod on another node and has a source address outside `pod_cidr`. Such a flow
+/// cannot use the encrypted tunnel, so a host with encryption enabled drops its packets.
+pub(crate) fn needs_unencrypted_route(
+    entry: &ConntrackEntry,
+    pod_cidr: Cidr,
+    cluster_cidrs: &[Cidr],
+) -> bool {
+    let destination = entry.reply_source.ip();
+    cluster_cidrs.iter().any(|it| it.contains(destination))
+        && !pod_cidr.contains(destination)
+        && !pod_cidr.contains(entry.reply_destination)
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! The cluster's nameserver: the zone answered from memory, everything else asked of other nameservers (`upstream`).
+//! The cluster DNS server. It serves the cluster zone from memory and forwards other queries (see `upstream`).
 //!
-//! One task for UDP and one for TCP. A question that is forwarded waits beside the next one, also on one connection, and no
-//! connection keeps another out: so nameservers that hang never delay the cluster's names. `respond` decides what a datagram
-//! means and does no IO. Its own address is never among those that it asks, so no question can run in a circle.
+//! One task serves UDP and one TCP. Forwarded queries run concurrently, even on one connection, and open connections
+//! never block new ones, so an unresponsive upstream does not delay queries for cluster names. `respond` decides how to
+//! handle a query and does no IO. The server never forwards to its own address, which prevents loops.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -21,356 +21,380 @@ use kactor_runtime::env::Env;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::dns::upstream::Upstreams;
-use crate::dns::zone::{Answer, Zone};
-use crate::view::View;
+use crate::cache::NetworkCache;
+use crate::dns::upstream::DnsUpstreams;
+use crate::dns::zone::{DnsZone, ZoneLookup};
 
 mod cache;
 pub mod forwarders;
 pub mod upstream;
 pub mod zone;
 
-/// One more ends the oldest.
+/// The port that the server listens on; the Service rules DNAT port 53 to it. Listening on port 53 would prevent a DNS
+/// server on the host or in a `hostNetwork` pod from binding `0.0.0.0:53`.
+pub const LISTEN_PORT: u16 = 10253;
+/// The port of the `kube-dns` Service and of upstream nameservers.
+pub(crate) const DNS_PORT: u16 = 53;
+/// Maximum number of open TCP connections. Accepting another connection closes the oldest.
 const CONNECTIONS_MAX: usize = 256;
-/// For one domain.
+/// Maximum number of upstream servers per domain.
 const SERVERS_MAX: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Larger answers over UDP are lost to fragments on some ways (DNS flag day 2020).
+/// Larger UDP responses get fragmented and are lost on some paths (DNS flag day 2020).
 const DATAGRAM_BYTES_MAX: u16 = 1232;
-const PLAIN_BYTES_MAX: u16 = 512;
+const NON_EDNS_BYTES_MAX: u16 = 512;
 
-/// What the server answers from.
+/// The DNS server's shared state.
 #[derive(Clone)]
-pub struct Nameserver {
+pub struct DnsServer {
     pub env: Env,
-    pub zone: Arc<Zone>,
-    pub view: Arc<Mutex<View>>,
-    /// The host's resolvers: asked where the operator names no others.
-    pub resolvers: Vec<SocketAddr>,
-    /// Where it listens itself.
-    pub own: SocketAddr,
-    pub upstreams: Arc<Upstreams>,
+    pub zone: Arc<DnsZone>,
+    pub cache: Arc<Mutex<NetworkCache>>,
+    /// The host's resolvers, used when no forwarders are configured.
+    pub resolvers: Arc<Mutex<Vec<SocketAddr>>>,
+    /// The server's own address, which is never used as an upstream.
+    pub own_address: SocketAddr,
+    pub upstreams: Arc<DnsUpstreams>,
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the cluster's nameserver cannot listen on {at}: does another program?")]
-pub struct ListenError {
-    pub at: SocketAddr,
+#[error("cluster DNS failed to listen on {address} (`ss -lntup sport = :{}` shows what uses the port)", address.port())]
+pub struct DnsListenError {
+    pub address: SocketAddr,
     pub source: io::Error,
 }
 
-/// Open sockets, to be served by `Nameserver::serve`.
-pub struct Listening {
-    datagrams: UdpSocket,
-    connections: TcpListener,
+/// Bound sockets, ready for `DnsServer::serve`.
+pub struct DnsSockets {
+    udp: UdpSocket,
+    tcp: TcpListener,
 }
 
-/// Opens both sockets; on the lane that serves them.
-pub async fn listen(address: Ipv4Addr, port: u16) -> Result<Listening, ListenError> {
-    let at = SocketAddr::new(IpAddr::V4(address), port);
-    let failed = |source| ListenError { at, source };
-    let datagrams = UdpSocket::bind(at).await.map_err(failed)?;
-    let connections = TcpListener::bind(at).await.map_err(failed)?;
-    Ok(Listening { datagrams, connections })
+/// Binds the UDP and TCP sockets. Call it on the executor that will serve them.
+pub async fn listen(ip: Ipv4Addr, port: u16) -> Result<DnsSockets, DnsListenError> {
+    let address = SocketAddr::new(IpAddr::V4(ip), port);
+    let listen_error = |source| DnsListenError { address, source };
+    let udp = UdpSocket::bind(address).await.map_err(listen_error)?;
+    let tcp = TcpListener::bind(address).await.map_err(listen_error)?;
+    Ok(DnsSockets { udp, tcp })
 }
 
-/// How a question came, which bounds its answer.
+/// The transport of a query, which limits the response size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Transport {
-    Datagram,
-    Stream,
+enum DnsTransport {
+    Udp,
+    Tcp,
 }
 
-/// What is to be done with a question.
+/// How to handle a query.
 #[derive(Debug, PartialEq)]
-enum Response {
-    Say(Vec<u8>),
+enum QueryAction {
+    Reply(Vec<u8>),
     Forward(Box<Message>),
-    /// The answer so far ends in an alias; what that leads to is asked of other nameservers.
-    Follow(Box<Followed>),
-    /// Not a question at all.
+    /// The response so far ends in a CNAME whose target must be resolved upstream.
+    FollowCname(Box<PendingCname>),
+    /// The message is not a query.
     Ignore,
 }
 
-/// An answer that lacks the records of the name that it leads to.
+/// A response that still lacks the records of its CNAME target.
 #[derive(Debug, PartialEq)]
-struct Followed {
-    question: Message,
-    answer: Message,
+struct PendingCname {
+    request: Message,
+    response: Message,
     target: Name,
 }
 
-impl Nameserver {
-    /// Answers until it is dropped.
-    pub async fn serve(&self, listening: &Listening) {
-        futures::join!(
-            self.serve_datagrams(&listening.datagrams),
-            self.serve_connections(&listening.connections)
-        );
+impl DnsServer {
+    /// Serves queries until the future is dropped.
+    pub async fn serve(&self, sockets: &DnsSockets) {
+        futures::join!(self.serve_udp(&sockets.udp), self.serve_tcp(&sockets.tcp));
     }
 
-    async fn serve_datagrams(&self, socket: &UdpSocket) {
-        // Bounded by `upstream`: what has no room there is ready before the next datagram is read.
-        let mut answers = FuturesUnordered::new();
+    async fn serve_udp(&self, socket: &UdpSocket) {
+        // `upstream` bounds the size of this set: a query over the in-flight limit fails before the next datagram is
+        // read.
+        let mut replies = FuturesUnordered::new();
         let mut buffer = vec![0; 4096];
         loop {
-            let (len, from) = tokio::select! { biased;
-                Some((answer, to)) = answers.next() => {
-                    let answer: Option<Vec<u8>> = answer;
-                    if let Some(answer) = answer {
-                        // A client that is gone needs no answer.
-                        let _ = socket.send_to(&answer, to).await;
+            let (len, client) = tokio::select! { biased;
+                Some((reply, destination)) = replies.next() => {
+                    let reply: Option<Vec<u8>> = reply;
+                    if let Some(reply) = reply {
+                        // Sending fails if the client is gone.
+                        let _ = socket.send_to(&reply, destination).await;
                     }
                     continue;
                 }
                 received = socket.recv_from(&mut buffer) => match received {
                     Ok(it) => it,
                     Err(_) => {
-                        // An earlier client's port is closed; anything that lasts must not spin.
+                        // Usually the ICMP error of an earlier client's closed port. Sleep so that a persistent error
+                        // does not spin.
                         self.env.sleep(Duration::from_millis(10)).await;
                         continue;
                     }
                 },
             };
-            let response = self.respond(&buffer[..len], Transport::Datagram);
-            answers.push(self.answer(response, Transport::Datagram).map(move |it| (it, from)));
+            let action = self.respond(&buffer[..len], DnsTransport::Udp);
+            replies.push(self.perform(action, DnsTransport::Udp).map(move |it| (it, client)));
         }
     }
 
-    async fn serve_connections(&self, listener: &TcpListener) {
-        let mut open = FuturesUnordered::new();
-        let mut by_age = BTreeMap::new();
+    async fn serve_tcp(&self, listener: &TcpListener) {
+        let mut connections = FuturesUnordered::new();
+        let mut abort_handles_by_age = BTreeMap::new();
         let mut n_accepted = 0_u64;
         loop {
             let accepted = tokio::select! { biased;
-                Some(nth) = open.next() => {
-                    by_age.remove(&nth);
+                Some(id) = connections.next() => {
+                    abort_handles_by_age.remove(&id);
                     continue;
                 }
                 accepted = listener.accept() => accepted,
             };
             let Ok((stream, _)) = accepted else {
-                // Out of descriptors, most likely: others end in the meantime.
+                // Most likely out of file descriptors. Wait for other connections to close.
                 self.env.sleep(Duration::from_millis(100)).await;
                 continue;
             };
             n_accepted += 1;
-            let (served, end) = abortable(self.serve_connection(stream));
-            open.push(served.map(move |_| n_accepted));
-            by_age.insert(n_accepted, end);
-            if by_age.len() > CONNECTIONS_MAX
-                && let Some((_, oldest)) = by_age.pop_first()
+            let (connection, abort_handle) = abortable(self.serve_connection(stream));
+            connections.push(connection.map(move |_| n_accepted));
+            abort_handles_by_age.insert(n_accepted, abort_handle);
+            if abort_handles_by_age.len() > CONNECTIONS_MAX
+                && let Some((_, oldest)) = abort_handles_by_age.pop_first()
             {
                 oldest.abort();
             }
         }
     }
 
-    /// Until the client closes, is silent for too long, or says what is no question. Answers go as they are ready (RFC 7766).
+    /// Serves until the client closes, idles too long or sends a non-query. Responses may be sent out of order (RFC
+    /// 7766).
     async fn serve_connection(&self, mut stream: TcpStream) {
-        let (from, mut to) = stream.split();
-        let questions = stream::unfold(from, |mut from| async move {
-            let raw = within(&self.env, IDLE_TIMEOUT, read_framed(&mut from)).await?.ok()?;
-            Some((raw, from))
+        let (reader, mut writer) = stream.split();
+        let requests = stream::unfold(reader, |mut reader| async move {
+            let raw =
+                with_timeout(&self.env, IDLE_TIMEOUT, read_framed(&mut reader)).await?.ok()?;
+            Some((raw, reader))
         });
-        let mut questions = pin!(questions.fuse());
-        let mut answers = FuturesUnordered::new();
+        let mut requests = pin!(requests.fuse());
+        let mut replies = FuturesUnordered::new();
         loop {
             tokio::select! { biased;
-                Some(answer) = answers.next() => {
-                    let answer: Option<Vec<u8>> = answer;
-                    let Some(answer) = answer else { return };
-                    let written = within(&self.env, IDLE_TIMEOUT, write_framed(&mut to, &answer));
+                Some(reply) = replies.next() => {
+                    let reply: Option<Vec<u8>> = reply;
+                    let Some(reply) = reply else { return };
+                    let written = with_timeout(&self.env, IDLE_TIMEOUT, write_framed(&mut writer, &reply));
                     let Some(Ok(())) = written.await else { return };
                 }
-                Some(raw) = questions.next() => {
-                    let response = self.respond(&raw, Transport::Stream);
-                    answers.push(self.answer(response, Transport::Stream));
+                Some(raw) = requests.next() => {
+                    let action = self.respond(&raw, DnsTransport::Tcp);
+                    replies.push(self.perform(action, DnsTransport::Tcp));
                 }
                 else => return,
             }
         }
     }
 
-    /// What is sent back, if anything.
-    async fn answer(&self, response: Response, transport: Transport) -> Option<Vec<u8>> {
-        // Boxed: the cluster's own names shall not pay for the room that asking others takes.
-        match response {
-            Response::Say(answer) => Some(answer),
-            Response::Forward(question) => Some(self.forward(&question, transport).boxed().await),
-            Response::Follow(followed) => Some(self.follow(*followed, transport).boxed().await),
-            Response::Ignore => None,
+    /// Performs the action and returns the encoded response, if any.
+    async fn perform(&self, action: QueryAction, transport: DnsTransport) -> Option<Vec<u8>> {
+        // Boxed so that queries for cluster names do not pay for the large forwarding futures.
+        match action {
+            QueryAction::Reply(bytes) => Some(bytes),
+            QueryAction::Forward(request) => Some(self.forward(&request, transport).boxed().await),
+            QueryAction::FollowCname(pending) => {
+                Some(self.follow_cname(*pending, transport).boxed().await)
+            }
+            QueryAction::Ignore => None,
         }
     }
 
-    fn view(&self) -> MutexGuard<'_, View> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, NetworkCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn respond(&self, raw: &[u8], transport: Transport) -> Response {
-        let Ok(question) = Message::from_vec(raw) else {
+    fn respond(&self, raw: &[u8], transport: DnsTransport) -> QueryAction {
+        let Ok(request) = Message::from_vec(raw) else {
             let Some(id) = raw.first_chunk::<2>().filter(|_| raw.len() >= 12) else {
-                return Response::Ignore;
+                return QueryAction::Ignore;
             };
             let id = u16::from_be_bytes(*id);
-            let answer = Message::error_msg(id, OpCode::Query, ResponseCode::FormErr);
-            return answer.to_vec().map_or(Response::Ignore, Response::Say);
+            let response = Message::error_msg(id, OpCode::Query, ResponseCode::FormErr);
+            return response.to_vec().map_or(QueryAction::Ignore, QueryAction::Reply);
         };
-        if question.metadata.message_type == MessageType::Response {
-            return Response::Ignore;
+        if request.metadata.message_type == MessageType::Response {
+            return QueryAction::Ignore;
         }
-        let mut answer = reply(&question);
-        let [query] = question.queries.as_slice() else {
-            answer.metadata.response_code = ResponseCode::FormErr;
-            return Response::Say(said(&question, answer, transport));
+        let mut response = empty_response(&request);
+        let [query] = request.queries.as_slice() else {
+            response.metadata.response_code = ResponseCode::FormErr;
+            return QueryAction::Reply(encode_response(&request, response, transport));
         };
-        if question.metadata.op_code != OpCode::Query {
-            answer.metadata.response_code = ResponseCode::NotImp;
-            return Response::Say(said(&question, answer, transport));
+        if request.metadata.op_code != OpCode::Query {
+            response.metadata.response_code = ResponseCode::NotImp;
+            return QueryAction::Reply(encode_response(&request, response, transport));
         }
-        let (meant, knows_all) = {
-            let view = self.view();
-            (self.zone.answer(&view, query.name(), query.query_type()), view.is_complete())
+        let (lookup, is_synced) = {
+            let cache = self.cache();
+            (self.zone.lookup(&cache, query.name(), query.query_type()), cache.is_synced())
         };
-        answer.metadata.authoritative = true;
-        match meant {
-            Answer::Elsewhere => return Response::Forward(Box::new(question)),
-            Answer::Records { answers, additionals } => {
-                answer.answers = answers;
-                answer.additionals = additionals;
-                rotate(&mut answer.answers, self.env.random_u64());
+        response.metadata.authoritative = true;
+        match lookup {
+            ZoneLookup::NotInZone => return QueryAction::Forward(Box::new(request)),
+            ZoneLookup::Records { answers, additionals } => {
+                response.answers = answers;
+                response.additionals = additionals;
+                rotate(&mut response.answers, self.env.random_u64());
             }
-            Answer::Alias { answers, target } => {
-                answer.answers = answers;
-                return Response::Follow(Box::new(Followed { question, answer, target }));
+            ZoneLookup::Alias { answers, target } => {
+                response.answers = answers;
+                return QueryAction::FollowCname(Box::new(PendingCname {
+                    request,
+                    response,
+                    target,
+                }));
             }
-            Answer::NoData => answer.authorities = vec![self.zone.authority()],
-            // Just after a start: clients would believe it, and remember.
-            Answer::NoSuchName if !knows_all => return Response::Say(failure(&question)),
-            Answer::NoSuchName => {
-                answer.metadata.response_code = ResponseCode::NXDomain;
-                answer.authorities = vec![self.zone.authority()];
+            ZoneLookup::NoData => response.authorities = vec![self.zone.soa_record()],
+            // The cache is not synced yet, and clients would cache an NXDOMAIN.
+            ZoneLookup::NxDomain if !is_synced => return QueryAction::Reply(servfail(&request)),
+            ZoneLookup::NxDomain => {
+                response.metadata.response_code = ResponseCode::NXDomain;
+                response.authorities = vec![self.zone.soa_record()];
             }
         }
-        Response::Say(said(&question, answer, transport))
+        QueryAction::Reply(encode_response(&request, response, transport))
     }
 
-    /// What those say who have the question's name.
-    async fn ask(&self, question: &Message, transport: Transport) -> Option<Message> {
+    /// Forwards the request to the upstream servers for its name.
+    async fn query_upstream(&self, request: &Message, transport: DnsTransport) -> Option<Message> {
         let servers: Vec<SocketAddr> = {
-            let view = self.view();
-            let named = view.forwarders().of(question.queries.first()?.name());
-            let all = named.unwrap_or(&self.resolvers).iter().copied();
-            all.filter(|it| *it != self.own).take(SERVERS_MAX).collect()
+            let cache = self.cache();
+            let configured = cache.forwarders().servers_for(request.queries.first()?.name());
+            let host_resolvers = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
+            let candidates = configured.unwrap_or(host_resolvers.as_slice()).iter().copied();
+            candidates.filter(|it| *it != self.own_address).take(SERVERS_MAX).collect()
         };
-        self.upstreams.ask(&self.env, &servers, question, transport).await
+        self.upstreams.query(&self.env, &servers, request, transport).await
     }
 
-    async fn forward(&self, question: &Message, transport: Transport) -> Vec<u8> {
-        let Some(told) = self.ask(question, transport).await else { return failure(question) };
-        let mut answer = reply(question);
-        answer.metadata.response_code = told.metadata.response_code;
-        answer.metadata.authentic_data = told.metadata.authentic_data;
-        answer.metadata.truncation = told.metadata.truncation;
-        (answer.answers, answer.authorities) = (told.answers, told.authorities);
-        answer.additionals = told.additionals;
-        said(question, answer, transport)
+    async fn forward(&self, request: &Message, transport: DnsTransport) -> Vec<u8> {
+        let Some(upstream_response) = self.query_upstream(request, transport).await else {
+            return servfail(request);
+        };
+        let mut response = empty_response(request);
+        response.metadata.response_code = upstream_response.metadata.response_code;
+        response.metadata.authentic_data = upstream_response.metadata.authentic_data;
+        response.metadata.truncation = upstream_response.metadata.truncation;
+        (response.answers, response.authorities) =
+            (upstream_response.answers, upstream_response.authorities);
+        response.additionals = upstream_response.additionals;
+        encode_response(request, response, transport)
     }
 
-    /// Puts the records of an alias' target into the answer; without any the alias stands alone, and who asked is told to come again
-    /// when nobody could be asked.
-    async fn follow(&self, followed: Followed, transport: Transport) -> Vec<u8> {
-        let Followed { question, mut answer, target } = followed;
-        let kind = question.queries.first().map_or(RecordType::A, Query::query_type);
-        let mut asked = Message::query();
-        asked.metadata.recursion_desired = true;
-        asked.add_query(Query::query(target, kind));
-        asked.edns = Some(room_for_datagrams());
-        let told = self.ask(&asked, transport).await;
-        match told.filter(|it| it.metadata.response_code != ResponseCode::ServFail) {
-            Some(told) => {
-                answer.metadata.authoritative = false;
-                // Cut off there: who asked comes again over a stream, and so do we.
-                answer.metadata.truncation = told.metadata.truncation;
-                answer.answers.extend(told.answers);
+    /// Appends the records of a CNAME's target to the response. If there are none, only the CNAME is returned. Returns
+    /// SERVFAIL if the upstream query fails.
+    async fn follow_cname(&self, pending: PendingCname, transport: DnsTransport) -> Vec<u8> {
+        let PendingCname { request, mut response, target } = pending;
+        let record_type = request.queries.first().map_or(RecordType::A, Query::query_type);
+        let mut upstream_request = Message::query();
+        upstream_request.metadata.recursion_desired = true;
+        upstream_request.add_query(Query::query(target, record_type));
+        upstream_request.edns = Some(default_edns());
+        let upstream_response = self.query_upstream(&upstream_request, transport).await;
+        match upstream_response.filter(|it| it.metadata.response_code != ResponseCode::ServFail) {
+            Some(upstream_response) => {
+                response.metadata.authoritative = false;
+                // If the upstream response is truncated, the client retries over TCP, and so does this server.
+                response.metadata.truncation = upstream_response.metadata.truncation;
+                response.answers.extend(upstream_response.answers);
             }
-            None => return failure(&question),
+            None => return servfail(&request),
         }
-        said(&question, answer, transport)
+        encode_response(&request, response, transport)
     }
 }
 
-async fn within<T>(env: &Env, time: Duration, work: impl Future<Output = T>) -> Option<T> {
+async fn with_timeout<T>(
+    env: &Env,
+    timeout: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
     tokio::select! { biased;
-        done = work => Some(done),
-        () = env.sleep(time) => None,
+        output = future => Some(output),
+        () = env.sleep(timeout) => None,
     }
 }
 
-/// Many clients take the first address: they shall not all take the same. Aliases stay before what they lead to.
+/// Rotates the A records to spread load, since many clients use the first one. CNAMEs stay ahead of their targets.
 fn rotate(answers: &mut [Record], random: u64) {
     let first = answers.iter().position(|it| it.record_type() == RecordType::A);
     let Some(addresses) = first.map(|it| &mut answers[it..]) else { return };
-    let by = usize::try_from(random >> 32).unwrap_or_default() % addresses.len();
-    addresses.rotate_left(by);
+    let offset = usize::try_from(random >> 32).unwrap_or_default() % addresses.len();
+    addresses.rotate_left(offset);
 }
 
-fn reply(question: &Message) -> Message {
-    let mut out = Message::response(question.metadata.id, question.metadata.op_code);
-    out.metadata.recursion_desired = question.metadata.recursion_desired;
-    out.metadata.recursion_available = true;
-    out.queries = question.queries.clone();
-    out.metadata.checking_disabled = question.metadata.checking_disabled;
-    out.edns = edns_for(question);
-    out
+fn empty_response(request: &Message) -> Message {
+    let mut response = Message::response(request.metadata.id, request.metadata.op_code);
+    response.metadata.recursion_desired = request.metadata.recursion_desired;
+    response.metadata.recursion_available = true;
+    response.queries = request.queries.clone();
+    response.metadata.checking_disabled = request.metadata.checking_disabled;
+    response.edns = edns_for(request);
+    response
 }
 
-/// Ours, if the question has one.
-fn edns_for(question: &Message) -> Option<Edns> {
-    let mut edns = room_for_datagrams();
-    edns.set_dnssec_ok(question.edns.as_ref()?.flags().dnssec_ok);
+/// Returns the EDNS record to send, if the request has one.
+fn edns_for(request: &Message) -> Option<Edns> {
+    let mut edns = default_edns();
+    edns.set_dnssec_ok(request.edns.as_ref()?.flags().dnssec_ok);
     Some(edns)
 }
 
-fn room_for_datagrams() -> Edns {
+fn default_edns() -> Edns {
     let mut edns = Edns::new();
     edns.set_max_payload(DATAGRAM_BYTES_MAX);
     edns
 }
 
-/// What does not fit is cut, and says so. The records that fit stay: older musl never asks again over a stream.
-fn said(question: &Message, mut answer: Message, transport: Transport) -> Vec<u8> {
-    let room = match (transport, &question.edns) {
-        (Transport::Stream, _) => u16::MAX,
-        (Transport::Datagram, Some(edns)) => {
-            edns.max_payload().clamp(PLAIN_BYTES_MAX, DATAGRAM_BYTES_MAX)
+/// Encodes the response, truncating it and setting TC if it is too large. Records that fit are kept because older musl
+/// never retries over TCP.
+fn encode_response(request: &Message, mut response: Message, transport: DnsTransport) -> Vec<u8> {
+    let max_len = match (transport, &request.edns) {
+        (DnsTransport::Tcp, _) => u16::MAX,
+        (DnsTransport::Udp, Some(edns)) => {
+            edns.max_payload().clamp(NON_EDNS_BYTES_MAX, DATAGRAM_BYTES_MAX)
         }
-        (Transport::Datagram, None) => PLAIN_BYTES_MAX,
+        (DnsTransport::Udp, None) => NON_EDNS_BYTES_MAX,
     };
-    let fitting = |it: &Message| it.to_vec().ok().filter(|it| it.len() <= usize::from(room));
-    if let Some(whole) = fitting(&answer) {
-        return whole;
+    let encode_if_fits =
+        |it: &Message| it.to_vec().ok().filter(|it| it.len() <= usize::from(max_len));
+    if let Some(bytes) = encode_if_fits(&response) {
+        return bytes;
     }
-    // Nobody is owed these (RFC 2181, 9).
-    answer.additionals.clear();
-    if let Some(enough) = fitting(&answer) {
-        return enough;
+    // Additional records may be dropped without setting TC (RFC 2181, section 9).
+    response.additionals.clear();
+    if let Some(bytes) = encode_if_fits(&response) {
+        return bytes;
     }
-    let cut = |len: usize| {
-        let mut cut = answer.truncate();
-        cut.answers = answer.answers[..len].to_vec();
-        fitting(&cut)
+    let truncated = |len: usize| {
+        let mut truncated = response.truncate();
+        truncated.answers = response.answers[..len].to_vec();
+        encode_if_fits(&truncated)
     };
-    // No record is shorter than eleven bytes.
-    let lens: Vec<usize> = (1..=answer.answers.len().min(usize::from(room) / 11)).collect();
-    cut(lens.partition_point(|it| cut(*it).is_some())).unwrap_or_else(|| failure(question))
+    // A record takes at least 11 bytes, which bounds the number of records that can fit.
+    let answer_counts: Vec<usize> =
+        (1..=response.answers.len().min(usize::from(max_len) / 11)).collect();
+    truncated(answer_counts.partition_point(|it| truncated(*it).is_some()))
+        .unwrap_or_else(|| servfail(request))
 }
 
-/// "Ask again, or somebody else."
-fn failure(question: &Message) -> Vec<u8> {
-    let mut answer = reply(question);
-    answer.metadata.response_code = ResponseCode::ServFail;
-    answer.to_vec().unwrap_or_default()
+/// Encodes a SERVFAIL response, which makes the client retry or use another server.
+fn servfail(request: &Message) -> Vec<u8> {
+    let mut response = empty_response(request);
+    response.metadata.response_code = ResponseCode::ServFail;
+    response.to_vec().unwrap_or_default()
 }
 
 async fn read_framed(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {

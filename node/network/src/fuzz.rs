@@ -1,22 +1,22 @@
-//! What holds for any question and any resolv.conf: property tests draw some, cargo-fuzz searches for others (`fuzz/`).
+//! Fuzz entry points for DNS queries and resolv.conf, shared by the property tests and cargo-fuzz (`fuzz/`).
 
 use hickory_proto::op::Message;
 
-use crate::dns::zone::Zone;
+use crate::cache::NetworkCache;
+use crate::dns::zone::DnsZone;
 use crate::host_resolver;
-use crate::view::View;
 
-/// A datagram is no message, or the zone has an answer to each of its questions.
+/// Checks that looking up the queries of any datagram does not panic.
 pub fn dns(data: &[u8]) {
     let Ok(message) = Message::from_vec(data) else { return };
-    let services = "10.96.0.0/16".parse().expect("a network");
-    let zone = Zone::new("cluster.local", services).expect("a domain");
+    let services = "10.96.0.0/16".parse().expect("valid CIDR");
+    let zone = DnsZone::new("cluster.local", services).expect("valid domain");
     for query in &message.queries {
-        zone.answer(&View::default(), query.name(), query.query_type());
+        zone.lookup(&NetworkCache::default(), query.name(), query.query_type());
     }
 }
 
-/// Any text says something of resolvers, or nothing.
+/// Checks that parsing any text as resolv.conf does not panic.
 pub fn resolv_conf(text: &str) {
     host_resolver::parse(text);
 }
@@ -29,7 +29,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_name_has_an_answer_and_damage_does_no_harm(
+        fn lookup_never_panics(
             name in "((_?[a-c0-9-]{1,4}|svc|pod|10|in-addr|arpa|cluster|local)\\.){1,7}",
             kind in any::<u16>(),
             at in 0_usize..200,
@@ -39,7 +39,7 @@ mod tests {
             if let Ok(name) = Name::from_ascii(&name) {
                 message.add_query(Query::query(name, RecordType::from(kind)));
             }
-            let mut bytes = message.to_vec().expect("a short question");
+            let mut bytes = message.to_vec().expect("a short query encodes");
             super::dns(&bytes);
             let at = at % bytes.len();
             bytes[at] = byte;
@@ -47,7 +47,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_as_a_resolv_conf(words in "((nameserver|search|options|[#;.]|\\PC{0,5})[ \n]){0,12}") {
+        fn resolv_conf_parser_never_panics(words in "((nameserver|search|options|[#;.]|\\PC{0,5})[ \n]){0,12}") {
             super::resolv_conf(&words);
         }
     }

@@ -1,21 +1,22 @@
-//! Which nameservers and search domains the host gives to pods with `dnsPolicy: Default`, and to the cluster's nameserver.
+//! Determines the host's nameservers and search domains, used by pods with `dnsPolicy: Default` and by the cluster DNS
+//! server.
 //!
-//! Pure: the caller reads `HOST_FILE` and `UPSTREAM_FILE`. systemd-resolved writes its own stub on loopback into the
-//! first, where no pod reaches it, and the servers that it asks itself into the second; kubeadm points the kubelet
-//! there for the same reason. Reading and limits are those of kubelet pkg/kubelet/network/dns; what it would hand on
-//! and no C library could read (a byte-order mark, comments behind a value, text that is no address) is left out.
+//! No IO: the caller reads `HOST_FILE` and `UPSTREAM_FILE`. systemd-resolved writes its loopback stub, which pods
+//! cannot reach, to the first file and its upstream servers to the second. kubeadm points the kubelet at the second
+//! file for the same reason. Parsing and limits follow the kubelet (pkg/kubelet/network/dns), except that text that no
+//! C library could parse is dropped: a byte-order mark, trailing comments and invalid addresses.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use kactor_agent::pod_files::Resolver;
+use kactor_pod::pod_files::ResolvConf;
 
-/// What programs of the host read.
+/// The resolver configuration used by host processes.
 pub const HOST_FILE: &str = "/etc/resolv.conf";
-/// What systemd-resolved asks; not there without it.
+/// The upstream servers of systemd-resolved. Missing if it is not running.
 pub const UPSTREAM_FILE: &str = "/run/systemd/resolve/resolv.conf";
 
-/// systemd-resolved's stub, and the one beside it that only forwards.
+/// The addresses of systemd-resolved's stub resolver and its proxy-only stub.
 const STUBS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), IpAddr::V4(Ipv4Addr::new(127, 0, 0, 54))];
 
@@ -23,79 +24,82 @@ const STUBS: [IpAddr; 2] =
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 const SEARCH_LINE_BYTES_MAX: usize = 2048;
-/// Longer names are none, and glibc 2.28 ends the program that meets one here.
+/// Longer names are invalid, and make glibc 2.28 abort the process.
 const DOMAIN_BYTES_MAX: usize = 253;
-/// C libraries know less than twenty.
+/// C libraries support fewer than twenty options.
 const OPTIONS_MAX: usize = 32;
 
-/// What the two files say together; a file that is not there is an empty one.
-pub fn choose(host: &str, upstream: &str) -> Resolver {
-    let host = parse(host);
-    if !host.nameservers.iter().any(|it| is_stub(it)) {
-        return host;
+/// Selects the effective configuration from the contents of the two files. Pass an empty string for a missing file.
+pub fn select(host_file: &str, upstream_file: &str) -> ResolvConf {
+    let host_file = parse(host_file);
+    if !host_file.nameservers.iter().any(|it| is_stub(it)) {
+        return host_file;
     }
-    let upstream = parse(upstream);
-    // Resolved without any server of its own: the stub at least serves pods of the host's network.
-    let is_usable = upstream.nameservers.iter().any(|it| !is_stub(it));
-    if is_usable { upstream } else { host }
+    let upstream_file = parse(upstream_file);
+    // If systemd-resolved has no upstream servers, keep the stub: `hostNetwork` pods can reach it.
+    let is_usable = upstream_file.nameservers.iter().any(|it| !is_stub(it));
+    if is_usable { upstream_file } else { host_file }
 }
 
-/// Reads a resolv.conf. Nameservers add up, the last `search` wins, and so does the last of options with one name.
-pub fn parse(text: &str) -> Resolver {
-    let mut out = Resolver::default();
+/// Parses a resolv.conf. Nameservers accumulate, the last `search` line wins, and so does the last option of each name.
+pub fn parse(text: &str) -> ResolvConf {
+    let mut config = ResolvConf::default();
     for line in text.trim_start_matches('\u{feff}').lines() {
         let is_comment = |it: &&str| it.starts_with(['#', ';']);
         let mut words = line.split_whitespace().take_while(|it| !is_comment(it));
         match words.next() {
             Some("nameserver") => {
-                out.nameservers.extend(words.next().filter(|it| is_address(it)).map(str::to_owned));
+                config
+                    .nameservers
+                    .extend(words.next().filter(|it| is_address(it)).map(str::to_owned));
             }
-            Some("search") => out.searches = words.filter_map(domain).collect(),
-            Some("options") => words.for_each(|it| set_option(&mut out.options, it)),
+            Some("search") => config.searches = words.filter_map(normalize_domain).collect(),
+            Some("options") => words.for_each(|it| set_option(&mut config.options, it)),
             _ => {}
         }
     }
-    keep_first(&mut out.nameservers, NAMESERVERS_MAX);
-    keep_first(&mut out.searches, SEARCHES_MAX);
+    dedup_and_truncate(&mut config.nameservers, NAMESERVERS_MAX);
+    dedup_and_truncate(&mut config.searches, SEARCHES_MAX);
     let mut len = 0;
-    let fits = out.searches.iter().take_while(|it| {
-        len += it.len() + usize::from(len > 0); // With the blank before it.
+    let fitting = config.searches.iter().take_while(|it| {
+        len += it.len() + usize::from(len > 0); // Including the separating space.
         len <= SEARCH_LINE_BYTES_MAX
     });
-    let n_fits = fits.count();
-    out.searches.truncate(n_fits);
-    out
+    let n_fitting = fitting.count();
+    config.searches.truncate(n_fitting);
+    config
 }
 
 fn is_stub(nameserver: &str) -> bool {
     nameserver.parse().is_ok_and(|it| STUBS.contains(&it))
 }
 
-/// `fe80::1%eth0` is one: the part behind `%` names a link.
+/// Also accepts an address with a zone, such as `fe80::1%eth0`.
 fn is_address(text: &str) -> bool {
     text.split('%').next().is_some_and(|it| it.parse::<IpAddr>().is_ok())
 }
 
-/// Without the dot at its end, so that one domain does not count twice. The root alone means "search nothing".
-fn domain(text: &str) -> Option<String> {
+/// Strips the trailing dot so that duplicates are detected. Returns `None` for the root, which means "no search
+/// domains", and for overlong names.
+fn normalize_domain(text: &str) -> Option<String> {
     let name = text.strip_suffix('.').unwrap_or(text);
     (!name.is_empty() && name.len() <= DOMAIN_BYTES_MAX).then(|| name.to_owned())
 }
 
 fn set_option(options: &mut Vec<String>, option: &str) {
-    match options.iter().position(|it| name_of(it) == name_of(option)) {
-        Some(known) => option.clone_into(&mut options[known]),
+    match options.iter().position(|it| option_name(it) == option_name(option)) {
+        Some(index) => option.clone_into(&mut options[index]),
         None if options.len() < OPTIONS_MAX => options.push(option.to_owned()),
         None => {}
     }
 }
 
-/// `ndots` of `ndots:5`.
-fn name_of(option: &str) -> &str {
+/// Returns an option's name, such as `ndots` for `ndots:5`.
+fn option_name(option: &str) -> &str {
     option.split(':').next().unwrap_or_default()
 }
 
-fn keep_first(list: &mut Vec<String>, len_max: usize) {
+fn dedup_and_truncate(list: &mut Vec<String>, len_max: usize) {
     let mut seen = BTreeSet::new();
     list.retain(|it| seen.len() < len_max && seen.insert(it.clone()));
 }
@@ -104,14 +108,14 @@ fn keep_first(list: &mut Vec<String>, len_max: usize) {
 mod tests {
     use super::*;
 
-    /// What is read, as a file again.
+    /// Asserts that `text`, parsed and printed again, equals `expected`.
     #[track_caller]
     fn check(text: &str, expected: &str) {
-        assert_eq!(parse(text).print(), expected, "{text:?}");
+        assert_eq!(parse(text).render(), expected, "{text:?}");
     }
 
     #[test]
-    fn odd_files_are_read_as_the_kubelet_reads_them() {
+    fn parses_unusual_files_like_kubelet() {
         for (text, expected) in [
             ("", ""),
             ("search .\nnameserver 192.0.2.1\n", "nameserver 192.0.2.1\n"),
@@ -126,10 +130,13 @@ mod tests {
             ("\u{feff}nameserver 192.0.2.1", "nameserver 192.0.2.1\n"),
             ("# nameserver 192.0.2.1\n; nameserver 192.0.2.2\n#\n;", ""),
             (
-                "nameserver 192.0.2.1 # ours\nsearch a.example ;b.example\n",
+                "nameserver 192.0.2.1 # comment\nsearch a.example ;b.example\n",
                 "search a.example\nnameserver 192.0.2.1\n",
             ),
-            ("nameserver\nnameserver here\nnameserver 2001:db8::1\n", "nameserver 2001:db8::1\n"),
+            (
+                "nameserver\nnameserver invalid\nnameserver 2001:db8::1\n",
+                "nameserver 2001:db8::1\n",
+            ),
             ("nameserver fe80::1%eth0\n", "nameserver fe80::1%eth0\n"),
             ("nameserver 192.0.2.1\nnameserver 192.0.2.1\n", "nameserver 192.0.2.1\n"),
             ("options ndots:2 edns0\noptions ndots:1 rotate\n", "options ndots:1 edns0 rotate\n"),
@@ -140,41 +147,43 @@ mod tests {
     }
 
     #[test]
-    fn more_than_a_resolver_takes_is_cut_off_from_the_end() {
-        let many = |line: &dyn Fn(usize) -> String, n| (1..=n).map(line).collect::<String>();
-        let servers = parse(&many(&|it| format!("nameserver 192.0.2.{it}\n"), 5)).nameservers;
+    fn truncates_lists_to_resolver_limits() {
+        let repeat_lines =
+            |line: &dyn Fn(usize) -> String, n| (1..=n).map(line).collect::<String>();
+        let servers =
+            parse(&repeat_lines(&|it| format!("nameserver 192.0.2.{it}\n"), 5)).nameservers;
         assert_eq!(servers, ["192.0.2.1", "192.0.2.2", "192.0.2.3"]);
-        let domains = format!("search{}", many(&|it| format!(" d{it}.example"), 40));
+        let domains = format!("search{}", repeat_lines(&|it| format!(" d{it}.example"), 40));
         let searches = parse(&domains).searches;
         assert_eq!((searches.len(), searches[31].as_str()), (32, "d32.example"));
         let name = |it| format!(" {it:0>9}.{}", "a".repeat(192)); // 202 bytes
-        let searches = parse(&format!("search{}", many(&name, 20))).searches;
-        assert_eq!(searches.len(), 10, "ten with their blanks have 2029 bytes, eleven 2232");
+        let searches = parse(&format!("search{}", repeat_lines(&name, 20))).searches;
+        assert_eq!(searches.len(), 10, "ten take 2029 bytes with spaces, eleven take 2232");
         let exact = format!("search {0}1 {0}2 {0}3 {0}4 {0}5 {0}6 {0}7 {0}8", "b".repeat(252));
         assert_eq!(parse(&exact).searches.len(), 8, "2031 bytes");
         assert_eq!(parse(&format!("search {} b.example", "a".repeat(254))).searches, ["b.example"]);
-        let options = many(&|it| format!("options o{it}\n"), 100);
+        let options = repeat_lines(&|it| format!("options o{it}\n"), 100);
         assert_eq!(parse(&options).options.len(), OPTIONS_MAX);
     }
 
     #[test]
-    fn a_stub_on_loopback_is_replaced_by_what_it_asks() {
+    fn replaces_loopback_stub_with_upstream_servers() {
         let stub = "nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch .\n";
         let upstream = "nameserver 192.0.2.1\nnameserver 192.0.2.2\nsearch lan\n";
         for (host, upstream, expected) in [
             (stub, upstream, ["192.0.2.1", "192.0.2.2"].as_slice()),
             ("nameserver 127.0.0.54\n", upstream, &["192.0.2.1", "192.0.2.2"]),
-            // No resolved, or one that knows no server: there is nothing better than what the host has.
+            // Without systemd-resolved or its upstream servers, the host's file is used.
             (stub, "", &["127.0.0.53"]),
             (stub, "# No DNS servers known.\nsearch .\n", &["127.0.0.53"]),
             (stub, stub, &["127.0.0.53"]),
-            // Resolved runs and the host does not ask it; another program on loopback has no such file.
+            // The host does not use systemd-resolved's stub, or uses another resolver on loopback.
             ("nameserver 198.51.100.1\n", upstream, &["198.51.100.1"]),
             ("nameserver 127.0.0.1\n", upstream, &["127.0.0.1"]),
             ("", upstream, &[]),
         ] {
-            assert_eq!(choose(host, upstream).nameservers, expected, "{host:?} {upstream:?}");
+            assert_eq!(select(host, upstream).nameservers, expected, "{host:?} {upstream:?}");
         }
-        assert_eq!(choose(stub, upstream).searches, ["lan"]);
+        assert_eq!(select(stub, upstream).searches, ["lan"]);
     }
 }

@@ -1,27 +1,31 @@
-//! Pod network, services and DNS of one node.
+//! Pod networking, Service proxying and DNS for one node.
 //!
-//! `network` is what the agent sees; it decides nothing. `cni` runs the user's plugins where these connect pods. Decisions are in `ipam`, `view`, `ruleset`, `policies`, `balancers`,
-//! `ways`, `conntrack`, `host_resolver` and `dns::zone` and do no IO; `links`, `nft`, `conntrack::kernel` and `netns` are the
-//! kernel's calls, by netlink and system calls only. Everything made on the host carries the instance's name (`names`), and `network::purge`
-//! removes it.
+//! `network` is the interface to the node agent and holds no decision logic. `cni` runs the user's CNI plugins when
+//! they are configured to connect pods. The decision logic is in `ipam`, `cache`, `ruleset`, `policies`,
+//! `load_balancers`, `routes`, `conntrack`, `host_resolver` and `dns::zone` and does no IO. `links`, `nft`,
+//! `conntrack::kernel` and `netns` configure the kernel, using only netlink and system calls. Several kactor nodes can
+//! share a host, so everything that a node creates on the host has a name unique to that node (see `names`), and
+//! `network::purge` removes it.
 
-pub mod balancers;
+pub mod atomic_file;
+pub mod cache;
 pub mod cidr;
 pub mod cni;
 pub mod conntrack;
+pub mod default_route;
 pub mod dns;
 pub mod encryption;
+pub mod firewall;
 pub mod fuzz;
 pub mod host_resolver;
 pub mod ipam;
 pub mod links;
+pub mod load_balancers;
 pub mod names;
 pub mod netns;
 pub mod network;
 pub mod nft;
 pub mod policies;
 pub mod prober;
+pub mod routes;
 pub mod ruleset;
-pub mod view;
-pub mod ways;
-pub mod whole_file;

@@ -1,10 +1,10 @@
-//! Links, addresses and routes: the bridge with the node's gateway, and a veth pair per pod.
+//! Links, addresses and routes: the bridge with the node's gateway address, and one veth pair per pod.
 //!
-//! Pods have their address as a network of one, and everything goes through the gateway, so that also traffic between two
-//! pods of this host passes its rules: services then work without `br_netfilter`, which a plain host has not
-//! loaded. Ports hairpin, because a host that has it loaded translates frames on the bridge, back to where they
-//! came from included. Sockets are blocking and answered by the kernel at once; a request that finds its work
-//! done succeeds.
+//! Each pod has a /32 (or /128) address and routes everything through the gateway, so even traffic between two local
+//! pods passes the host's rules. Services therefore work without `br_netfilter`, which is not loaded by default. Bridge
+//! ports use hairpin mode, because a host that has loaded `br_netfilter` translates frames on the bridge, and may send
+//! them back through the same port. Netlink requests are synchronous, since the kernel replies immediately. All
+//! operations are idempotent.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,254 +13,257 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
-use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkInfo};
+use rtnetlink::packet_route::link::{InfoData, InfoVeth};
+use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 
-use self::route::{Route, Way, link};
-use crate::cidr::{Cidr, Family, ipv4};
-use crate::names::Names;
+use self::route_socket::{KernelRoute, RouteSocket};
+use crate::cidr::{Cidr, IpFamily};
+use crate::default_route;
+use crate::names::NetworkNames;
 use crate::netns::{self, NetnsError};
 
 pub mod announced;
-mod far_end;
 pub mod ipv6;
+mod netlink;
 pub mod remote;
-mod route;
+mod route_socket;
 pub mod tun;
+mod vxlan_neighbor;
 
-/// The pod's end of its link.
-const POD_LINK: &str = "eth0";
+/// Name of the veth interface inside the pod.
+const POD_INTERFACE: &str = "eth0";
 
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
-    #[error("no route socket")]
+    #[error("failed to open an rtnetlink socket")]
     Socket(#[source] io::Error),
-    #[error("{what}")]
-    Refused { what: String, source: io::Error },
-    #[error("{what}: the kernel's answer cannot be read: {why}")]
-    Answer { what: String, why: String },
+    #[error("failed to {action}")]
+    Failed { action: String, source: io::Error },
     #[error(
-        "{setting} cannot be set to {value}: pods would not be reached; is /proc/sys writable?"
+        "failed to set sysctl {setting} to {value}, which pod networking needs; check that /proc/sys is \
+             writable"
     )]
-    Setting { setting: String, value: &'static str, source: io::Error },
+    Sysctl { setting: String, value: &'static str, source: io::Error },
     #[error(
-        "the network {wanted} overlaps {address}/{prefix_len}, which link {link} of this host has: choose another with --pod-cidr or --service-cidr"
+        "the network {network} overlaps {address}/{prefix_len} on host interface {link}; choose another \
+             with --pod-cidr or --service-cidr"
     )]
-    Overlap { wanted: Cidr, address: IpAddr, prefix_len: u8, link: String },
+    Overlap { network: Cidr, address: IpAddr, prefix_len: u8, link: String },
     #[error(
-        "the cluster is dual-stack, but this host has IPv6 switched off: set net.ipv6.conf.all.disable_ipv6 to 0, and boot without ipv6.disable=1"
+        "the cluster is dual-stack, but IPv6 is disabled on this host; set net.ipv6.conf.all.disable_ipv6 \
+             to 0, and boot without ipv6.disable=1"
     )]
-    NoIpv6,
-    #[error("there is no link {name}")]
-    NoLink { name: String },
+    Ipv6Disabled,
+    #[error("network interface {name} not found")]
+    LinkNotFound { name: String },
     #[error(transparent)]
     Netns(#[from] NetnsError),
 }
 
-/// What the bridge of a node carries.
+/// The addresses and networks of a node's bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bridge {
+pub struct BridgeConfig {
     pub gateway: Ipv4Addr,
     pub pod_cidr: Cidr,
     pub service_cidr: Cidr,
     pub dns_address: Ipv4Addr,
 }
 
-/// Makes the bridge and lets the host forward. The network namespace is the calling thread's.
-pub fn set_up_bridge(names: &Names, bridge: &Bridge) -> Result<(), LinkError> {
-    let mut route = Route::open()?;
-    route.refuse_overlaps(names, &[bridge.pod_cidr, bridge.service_cidr])?;
-    let index = make_bridge(&mut route, names, bridge.gateway)?;
-    route.add_address(index, bridge.gateway, bridge.pod_cidr.prefix_len())?;
-    lead_services(&mut route, index, bridge, bridge.gateway)
+/// Creates the bridge and enables IP forwarding, in the calling thread's network namespace.
+pub fn set_up_bridge(names: &NetworkNames, bridge: &BridgeConfig) -> Result<(), LinkError> {
+    let mut netlink = RouteSocket::open()?;
+    netlink.check_overlaps(names, &[bridge.pod_cidr, bridge.service_cidr])?;
+    let index = ensure_bridge(&mut netlink, names, bridge.gateway)?;
+    netlink.add_address(index, bridge.gateway, bridge.pod_cidr.prefix_len())?;
+    route_services(&mut netlink, index, bridge, bridge.gateway)
 }
 
-/// As `set_up_bridge` where plugins connect pods: the bridge has none, but the nameserver and the way to services.
-pub fn set_up_services(names: &Names, bridge: &Bridge) -> Result<(), LinkError> {
-    let mut route = Route::open()?;
-    route.refuse_overlaps(names, &[bridge.service_cidr])?;
-    // An earlier start connected pods itself: what led to them would stand in the plugins' way.
-    if route.has_address(&names.bridge, bridge.gateway)? {
-        route.remove(&names.bridge)?;
+/// Like `set_up_bridge`, but for CNI mode. The bridge then has only the DNS address and the route to Services.
+pub fn set_up_bridge_for_cni(names: &NetworkNames, bridge: &BridgeConfig) -> Result<(), LinkError> {
+    let mut netlink = RouteSocket::open()?;
+    netlink.check_overlaps(names, &[bridge.service_cidr])?;
+    // An earlier run used the built-in network. Its bridge and routes would conflict with the plugins.
+    if netlink.has_address(&names.bridge, bridge.gateway)? {
+        netlink.remove_link(&names.bridge)?;
     }
-    route.remove(&names.tunnel)?;
-    remote::forget(names, &mut route)?;
-    let index = make_bridge(&mut route, names, bridge.dns_address)?;
-    lead_services(&mut route, index, bridge, bridge.dns_address)
+    netlink.remove_link(&names.tunnel)?;
+    remote::remove_all(names, &mut netlink)?;
+    let index = ensure_bridge(&mut netlink, names, bridge.dns_address)?;
+    route_services(&mut netlink, index, bridge, bridge.dns_address)
 }
 
-/// The bridge's index; it is made if it is not there.
-fn make_bridge(route: &mut Route, names: &Names, own: Ipv4Addr) -> Result<u32, LinkError> {
-    if route.index(&names.bridge)?.is_none() {
-        // An address of its own, else it would take, and change to, the lowest of its ports.
-        let mut hardware = vec![0x0a, 0x58];
-        hardware.extend(own.octets());
-        let message = link(vec![
-            LinkAttribute::IfName(names.bridge.clone()),
-            LinkAttribute::Address(hardware),
-            LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]),
-        ]);
-        route.make_link(message, format!("making bridge {}", names.bridge))?;
+/// Creates the bridge if it does not exist, and returns its index.
+fn ensure_bridge(
+    netlink: &mut RouteSocket,
+    names: &NetworkNames,
+    address: Ipv4Addr,
+) -> Result<u32, LinkError> {
+    if netlink.link_index(&names.bridge)?.is_none() {
+        // Use a fixed MAC address. Otherwise the bridge follows the lowest MAC of its ports.
+        let mut mac = vec![0x0a, 0x58];
+        mac.extend(address.octets());
+        let message = LinkMessageBuilder::<LinkBridge>::new(&names.bridge).address(mac).build();
+        netlink.create_link(message, format!("create bridge {}", names.bridge))?;
     }
-    let index = route.need(&names.bridge)?;
-    route.up(index, &names.bridge)?;
+    let index = netlink.require_index(&names.bridge)?;
+    netlink.set_link_up(index, &names.bridge)?;
     Ok(index)
 }
 
-fn lead_services(
-    route: &mut Route,
+fn route_services(
+    netlink: &mut RouteSocket,
     index: u32,
-    bridge: &Bridge,
+    bridge: &BridgeConfig,
     source: Ipv4Addr,
 ) -> Result<(), LinkError> {
-    route.add_address(index, bridge.dns_address, 32)?;
-    // Without it a host that has no default route could not even address a service.
-    let to_services = Way::new(bridge.service_cidr, None, Some(source.into()));
-    route.add_route(index, &to_services)?;
-    set("/proc/sys/net/ipv4/ip_forward", "1")
+    netlink.add_address(index, bridge.dns_address, 32)?;
+    // Without this route, a host with no default route could not send to a Service.
+    let service_route = KernelRoute::new(bridge.service_cidr, None, Some(source.into()));
+    netlink.add_route(index, &service_route)?;
+    set_sysctl("/proc/sys/net/ipv4/ip_forward", "1")
 }
 
-/// Sets a pod's loopback up, which plugins leave to the runtime.
-pub fn raise_loopback(netns: &Path) -> Result<(), LinkError> {
-    netns::inside(netns, || {
-        let mut route = Route::open()?;
-        let lo = route.need("lo")?;
-        route.up(lo, "lo")
+/// Brings up a pod's loopback interface, which CNI plugins leave to the runtime.
+pub fn set_loopback_up(netns: &Path) -> Result<(), LinkError> {
+    netns::run_in(netns, || {
+        let mut netlink = RouteSocket::open()?;
+        let lo = netlink.require_index("lo")?;
+        netlink.set_link_up(lo, "lo")
     })?
 }
 
-/// Bridged frames pass the host's rules from then on; an error means that the kernel's br_netfilter is not there.
-pub fn filter_bridges() -> Result<(), LinkError> {
-    set("/proc/sys/net/bridge/bridge-nf-call-iptables", "1")
+/// Makes bridged frames pass the host's netfilter rules. An error means that `br_netfilter` is not loaded.
+pub fn enable_bridge_netfilter() -> Result<(), LinkError> {
+    set_sysctl("/proc/sys/net/bridge/bridge-nf-call-iptables", "1")
 }
 
-/// Every address of this host in the family but loopback's.
-pub fn own_addresses_in(family: Family) -> Result<BTreeSet<IpAddr>, LinkError> {
-    let all = Route::open()?.addresses_of(family)?.into_iter().map(|(_, address, _)| address);
-    Ok(all.filter(|it| !it.is_loopback()).collect())
+/// Returns this host's addresses in `family`, except loopback addresses.
+pub fn local_addresses(family: IpFamily) -> Result<BTreeSet<IpAddr>, LinkError> {
+    let addresses =
+        RouteSocket::open()?.addresses_of(family)?.into_iter().map(|(_, address, _)| address);
+    Ok(addresses.filter(|it| !it.is_loopback()).collect())
 }
 
-/// `own_addresses_in` IPv4.
-pub fn own_addresses() -> Result<BTreeSet<Ipv4Addr>, LinkError> {
-    Ok(own_addresses_in(Family::V4)?.into_iter().filter_map(ipv4).collect())
-}
-
-/// Whether packets from `127.0.0.1` may leave by the bridge, which host ports on loopback need. Only behind the rules'
-/// guard: the bridge then takes packets for loopback in as well.
-pub fn open_loopback(names: &Names, is_open: bool) -> Result<(), LinkError> {
+/// Sets `route_localnet` on the bridge, which host ports on `127.0.0.1` need. The bridge then also accepts packets
+/// addressed to loopback, so enable this only after the nftables rule that drops such packets is installed.
+pub fn set_route_localnet(names: &NetworkNames, is_enabled: bool) -> Result<(), LinkError> {
     let path = format!("/proc/sys/net/ipv4/conf/{}/route_localnet", names.bridge);
-    set(&path, if is_open { "1" } else { "0" })
+    set_sysctl(&path, if is_enabled { "1" } else { "0" })
 }
 
-/// Connects the namespace: afterwards it has each address, a way out through its gateway, and a loopback.
-pub fn connect_pod_with(
-    names: &Names,
+/// Connects a pod's network namespace to the bridge, assigns each address with a default route through its gateway, and
+/// brings up loopback.
+pub fn connect_pod(
+    names: &NetworkNames,
     pod_uid: &str,
     netns: &Path,
     addresses: &[(IpAddr, IpAddr)],
 ) -> Result<(), LinkError> {
-    let mut route = Route::open()?;
-    let host_end = names.pod_link(pod_uid);
+    let mut netlink = RouteSocket::open()?;
+    let host_veth = names.pod_link(pod_uid);
     let has_addresses = || -> Result<bool, LinkError> {
-        let mut route = Route::open()?;
-        addresses.iter().try_fold(true, |all, it| Ok(all && route.has_address(POD_LINK, it.0)?))
+        let mut netlink = RouteSocket::open()?;
+        addresses
+            .iter()
+            .try_fold(true, |has_all, it| Ok(has_all && netlink.has_address(POD_INTERFACE, it.0)?))
     };
-    if route.index(&host_end)?.is_some() {
-        if netns::inside(netns, has_addresses)?? {
+    if netlink.link_index(&host_veth)?.is_some() {
+        if netns::run_in(netns, has_addresses)?? {
             return Ok(());
         }
-        route.remove(&host_end)?; // Half made, or of a namespace that is gone.
+        netlink.remove_link(&host_veth)?; // The link is incomplete, or belongs to a previous namespace.
     }
-    let bridge = route.link(&names.bridge)?;
-    let bridge = bridge.ok_or_else(|| LinkError::NoLink { name: names.bridge.clone() })?;
+    let bridge = netlink.link(&names.bridge)?;
+    let bridge = bridge.ok_or_else(|| LinkError::LinkNotFound { name: names.bridge.clone() })?;
     let namespace = netns::open(netns)?;
-    let peer = link(vec![
-        LinkAttribute::IfName(POD_LINK.to_owned()),
-        LinkAttribute::NetNsFd(namespace.as_raw_fd()),
-    ]);
-    let pair = link(vec![
-        LinkAttribute::IfName(host_end.clone()),
-        LinkAttribute::LinkInfo(vec![
-            LinkInfo::Kind(InfoKind::Veth),
-            LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
-        ]),
-    ]);
-    route.make_link(pair, format!("making link {host_end} into {}", netns.display()))?;
-    let index = route.need(&host_end)?;
-    route.enslave(index, bridge.index, &host_end)?;
+    let mtu = pod_mtu(&mut netlink, names, has_ipv6(addresses))?;
+    let peer = LinkUnspec::new_with_name(POD_INTERFACE).mtu(mtu).setns_by_fd(namespace.as_raw_fd());
+    let peer = InfoData::Veth(InfoVeth::Peer(peer.build()));
+    let pair = LinkVeth::new(&host_veth, POD_INTERFACE).mtu(mtu).set_info_data(peer).build();
+    netlink.create_link(pair, format!("create veth {host_veth} into {}", netns.display()))?;
+    let index = netlink.require_index(&host_veth)?;
+    netlink.attach_to_bridge(index, bridge.index, &host_veth)?;
     if has_ipv6(addresses) {
-        route.keep_multicast_from(index, &host_end)?;
+        netlink.disable_multicast_flood(index, &host_veth)?;
     }
-    netns::inside(netns, || set_up_pod(addresses, &bridge.hardware))?
+    netns::run_in(netns, || set_up_pod(addresses, &bridge.mac))?
 }
 
-/// `connect_pod_with` one address of IPv4.
-pub fn connect_pod(
-    names: &Names,
-    pod_uid: &str,
-    netns: &Path,
-    (address, gateway): (Ipv4Addr, Ipv4Addr),
-) -> Result<(), LinkError> {
-    connect_pod_with(names, pod_uid, netns, &[(address.into(), gateway.into())])
+/// Returns the MTU of the default route's interface, or else the smallest MTU of the host's interfaces. Larger packets
+/// would rely on path MTU discovery, and many networks drop ICMP.
+fn pod_mtu(
+    netlink: &mut RouteSocket,
+    names: &NetworkNames,
+    has_ipv6: bool,
+) -> Result<u32, LinkError> {
+    const ETHERNET_MTU: u32 = 1500;
+    let mtu_min = if has_ipv6 { 1280 } else { 576 };
+    let uplink = default_route::read().map(|it| netlink.link(&it.interface)).transpose()?.flatten();
+    let mtu = match uplink {
+        Some(link) => Some(link.mtu),
+        None => remote::host_addresses(names)?.iter().map(|it| it.mtu).min(),
+    };
+    Ok(mtu.unwrap_or(ETHERNET_MTU).clamp(mtu_min, ETHERNET_MTU))
 }
 
 fn has_ipv6(addresses: &[(IpAddr, IpAddr)]) -> bool {
     addresses.iter().any(|it| it.0.is_ipv6())
 }
 
-/// Inside the pod's namespace.
-fn set_up_pod(addresses: &[(IpAddr, IpAddr)], bridge_hardware: &[u8]) -> Result<(), LinkError> {
-    // The host forwards between pods through one bridge and tells senders of a shorter way. It is none: answers
-    // that took it would miss the translation back.
-    for name in ["all", POD_LINK] {
-        set(&format!("/proc/sys/net/ipv4/conf/{name}/accept_redirects"), "0")?;
+/// Configures the pod's interfaces, addresses and routes. Runs inside the pod's network namespace.
+fn set_up_pod(addresses: &[(IpAddr, IpAddr)], bridge_mac: &[u8]) -> Result<(), LinkError> {
+    // The host forwards between pods on one bridge and so sends ICMP redirects. Replies that followed a redirect would
+    // bypass reverse NAT.
+    for name in ["all", POD_INTERFACE] {
+        set_sysctl(&format!("/proc/sys/net/ipv4/conf/{name}/accept_redirects"), "0")?;
     }
     if has_ipv6(addresses) {
-        ipv6::open_pod()?
+        ipv6::enable_in_pod()?
     } else {
-        ipv6::close_pod()?
+        ipv6::disable_in_pod()?
     }
-    let mut route = Route::open()?;
-    let lo = route.need("lo")?;
-    route.up(lo, "lo")?;
-    let index = route.need(POD_LINK)?;
-    route.up(index, POD_LINK)?;
+    let mut netlink = RouteSocket::open()?;
+    let lo = netlink.require_index("lo")?;
+    netlink.set_link_up(lo, "lo")?;
+    let index = netlink.require_index(POD_INTERFACE)?;
+    netlink.set_link_up(index, POD_INTERFACE)?;
     for &(address, gateway) in addresses {
-        let family = Family::of(address);
-        if family == Family::V6 {
-            route.pin_neighbour(index, gateway, bridge_hardware)?;
+        let family = IpFamily::of(address);
+        if family == IpFamily::V6 {
+            netlink.add_static_neighbor(index, gateway, bridge_mac)?;
         }
-        route.add_route(index, &Way::new(Cidr::single(gateway), None, None))?;
-        route.add_route(index, &Way::new(family.everything(), Some(gateway), None))?;
-        // Last: a pod that has its addresses has everything, so a crash in between is seen.
-        route.add_address(index, address, family.bits())?;
+        netlink.add_route(index, &KernelRoute::new(Cidr::single(gateway), None, None))?;
+        netlink.add_route(index, &KernelRoute::new(family.all_addresses(), Some(gateway), None))?;
+        // Add the address last: its presence marks the setup as complete, so a crash before this is detected.
+        netlink.add_address(index, address, family.bits())?;
     }
     Ok(())
 }
 
-/// Removes the host's end, and the pod's with it. One that is gone is fine.
-pub fn disconnect_pod(names: &Names, pod_uid: &str) -> Result<(), LinkError> {
-    Route::open()?.remove(&names.pod_link(pod_uid))
+/// Removes the pod's veth pair. Succeeds if it does not exist.
+pub fn disconnect_pod(names: &NetworkNames, pod_uid: &str) -> Result<(), LinkError> {
+    RouteSocket::open()?.remove_link(&names.pod_link(pod_uid))
 }
 
-/// Removes every link of the instance.
-pub fn remove_all(names: &Names) -> Result<(), LinkError> {
-    let mut route = Route::open()?;
-    for link in route.links()? {
+/// Removes all links, announced addresses and routes that this node created.
+pub fn remove_all(names: &NetworkNames) -> Result<(), LinkError> {
+    let mut netlink = RouteSocket::open()?;
+    for link in netlink.links()? {
         if names.owns_link(&link.name) {
-            route.remove(&link.name)?;
+            netlink.remove_link(&link.name)?;
         }
     }
-    announced::forget(names, &mut route)?;
-    remote::forget(names, &mut route)
+    announced::remove_all(names, &mut netlink)?;
+    remote::remove_all(names, &mut netlink)
 }
 
-fn set(path: &str, value: &'static str) -> Result<(), LinkError> {
-    // Reading first: in a container /proc/sys is often read-only, and set already.
+fn set_sysctl(path: &str, value: &'static str) -> Result<(), LinkError> {
+    // Read first: in a container, /proc/sys is often read-only but already has the right value.
     if fs::read_to_string(path).is_ok_and(|it| it.trim() == value) {
         return Ok(());
     }
     let setting = path.trim_start_matches("/proc/sys/").replace('/', ".");
-    fs::write(path, value).map_err(|source| LinkError::Setting { setting, value, source })
+    fs::write(path, value).map_err(|source| LinkError::Sysctl { setting, value, source })
 }
 
 #[cfg(test)]

@@ -1,77 +1,85 @@
-//! What an instance's things are called on the host, so that several run on one machine and `purge` finds its own.
+//! Names of a node's network resources on the host, so that several kactor nodes can share a host and `purge` finds the
+//! resources of one node.
 //!
-//! Links have 15 bytes for a name, instances more: long names are cut to a digest. Invariant: every link of an
-//! instance is its bridge, a tunnel of its own or begins with its pod prefix, and no other instance's does.
+//! The names are derived from `NetworkConfig::node_id`. Interface names are limited to 15 bytes, so a long ID is
+//! replaced by a hash. Invariant: every link of a node is its bridge, one of its tunnel devices, or has its pod link
+//! prefix, and no link of another node matches these names.
 
 use sha2::{Digest, Sha256};
 
-/// IFNAMSIZ without the terminating zero.
+/// IFNAMSIZ without the terminating NUL.
 const LINK_NAME_LEN_MAX: usize = 15;
 
-/// Far behind what an administrator or another program gives: their route to the same network wins.
+/// Much higher than usual metrics, so that another route to the same network takes precedence.
 const ROUTE_METRIC_MIN: u32 = 1 << 24;
 
-/// The names of one instance.
+/// The interface and nftables table names of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Names {
-    /// The bridge that the instance's pods hang on.
+pub struct NetworkNames {
+    /// The bridge that the node's pods are attached to.
     pub bridge: String,
-    /// The device that pods of hosts on other links are reached by.
+    /// The VXLAN device for pods on hosts that are not directly reachable.
     pub tunnel: String,
-    /// The device in its place where the host encrypts, and the table that keeps pods' packets off other links then.
-    pub encrypted: String,
+    /// The TUN device that replaces the VXLAN device when encryption is enabled. `encrypted_table` is the nftables
+    /// table that then blocks pod traffic on other interfaces.
+    pub encrypted_tunnel: String,
     pub encrypted_table: String,
-    /// The metric of the instance's routes, by which they are found again.
+    /// The metric that identifies this node's routes.
     pub route_metric: u32,
-    /// What the host's end of every pod's link begins with.
+    /// Name prefix of the host side of each pod's veth pair.
     pub pod_link_prefix: String,
     /// The nftables table.
     pub table: String,
-    /// That of NetworkPolicies. No instance's name has a point, so it is nobody's `table`.
-    pub policies: String,
+    /// The nftables table for NetworkPolicies. `table` never contains a dot, so the names cannot collide.
+    pub policy_table: String,
 }
 
-impl Names {
-    pub fn of(instance: &str) -> Self {
-        let readable = format!("kb-{instance}");
-        let plain = instance.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
-        let bridge = if plain && readable.len() <= LINK_NAME_LEN_MAX {
+impl NetworkNames {
+    pub fn for_node(node_id: &str) -> Self {
+        let readable = format!("kb-{node_id}");
+        let is_safe_name = node_id.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
+        let bridge = if is_safe_name && readable.len() <= LINK_NAME_LEN_MAX {
             readable
         } else {
-            format!("kb_{}", digest(instance, 12)) // `_` keeps digests apart from names that look like one.
+            format!("kb_{}", digest(node_id, 12)) // `_` distinguishes a hash from an ID that looks like one.
         };
-        let kept = |it: char| if it.is_ascii_alphanumeric() || it == '-' { it } else { '_' };
-        let table = if plain && instance.len() <= 64 {
-            format!("kactor_{instance}")
+        let sanitize = |it: char| if it.is_ascii_alphanumeric() || it == '-' { it } else { '_' };
+        let table = if is_safe_name && node_id.len() <= 64 {
+            format!("kactor_{node_id}")
         } else {
-            let text: String = instance.chars().take(32).map(kept).collect();
-            format!("kactor_{text}_{}", digest(instance, 12))
+            let text: String = node_id.chars().take(32).map(sanitize).collect();
+            format!("kactor_{text}_{}", digest(node_id, 12))
         };
-        let tunnel = format!("kx{}", digest(instance, 13));
-        let metric = u32::from_str_radix(&digest(instance, 6), 16).expect("six hexadecimal digits");
-        let pod_link_prefix = format!("kv{}", digest(instance, 5));
-        let (route_metric, policies) = (ROUTE_METRIC_MIN + metric, format!("{table}.policies"));
-        let (encrypted, encrypted_table) =
+        let tunnel = format!("kx{}", digest(node_id, 13));
+        let metric = u32::from_str_radix(&digest(node_id, 6), 16).expect("six hexadecimal digits");
+        let pod_link_prefix = format!("kv{}", digest(node_id, 5));
+        let (route_metric, policy_table) = (ROUTE_METRIC_MIN + metric, format!("{table}.policies"));
+        let (encrypted_tunnel, encrypted_table) =
             (tunnel.replacen("kx", "ke", 1), format!("{table}.encrypted"));
         Self {
             bridge,
             tunnel,
-            encrypted,
+            encrypted_tunnel,
             encrypted_table,
             route_metric,
             pod_link_prefix,
             table,
-            policies,
+            policy_table,
         }
     }
 
-    /// The host's end of a pod's link.
+    /// The table that lets other nodes' tunnel packets pass the host's firewall.
+    pub fn peers_table(&self) -> String {
+        format!("{}.peers", self.table)
+    }
+
+    /// Returns the name of the host side of a pod's veth pair.
     pub fn pod_link(&self, pod_uid: &str) -> String {
         format!("{}{}", self.pod_link_prefix, digest(pod_uid, 8))
     }
 
-    /// What the instance calls addresses that it adds to the host's own links. Programs list an address under its label, so it
-    /// is none that a link could have.
+    /// Returns the address label (`IFA_LABEL`) for the IP addresses that this node adds to host interfaces. It differs
+    /// from every interface name, because some tools display a label as if it were an interface.
     pub fn address_label(&self) -> String {
         self.tunnel.replacen("kx", "ka", 1)
     }
@@ -79,7 +87,7 @@ impl Names {
     pub fn owns_link(&self, name: &str) -> bool {
         name == self.bridge
             || name == self.tunnel
-            || name == self.encrypted
+            || name == self.encrypted_tunnel
             || (name.len() == LINK_NAME_LEN_MAX && name.starts_with(&self.pod_link_prefix))
     }
 }
@@ -95,21 +103,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_fit_the_kernel_and_differ_between_instances() {
-        let long = "an-instance-with-a-very-long-name";
-        for instance in ["kactor", "a", long, "über", ""] {
-            let names = Names::of(instance);
+    fn names_fit_kernel_limits_and_differ_between_nodes() {
+        let long = "a-node-with-a-very-long-name";
+        for node_id in ["kactor", "a", long, "über", ""] {
+            let names = NetworkNames::for_node(node_id);
             assert!(names.bridge.len() <= LINK_NAME_LEN_MAX, "{names:?}");
             assert_eq!(names.pod_link("4c1f").len(), LINK_NAME_LEN_MAX);
             assert!(names.table.len() < 128 && names.table.is_ascii(), "{names:?}");
             assert!(names.owns_link(&names.bridge) && names.owns_link(&names.pod_link("4c1f")));
         }
-        let (one, other) = (Names::of("one"), Names::of("other"));
-        assert_eq!((one.bridge.as_str(), one.table.as_str()), ("kb-one", "kactor_one"));
-        assert_eq!(one.tunnel.len(), LINK_NAME_LEN_MAX);
-        assert!(one.owns_link(&one.tunnel) && !one.owns_link(&other.tunnel));
-        assert_ne!(one.route_metric, other.route_metric);
-        assert!(!one.owns_link(&other.bridge) && !one.owns_link(&other.pod_link("4c1f")));
-        assert_ne!(Names::of(long).bridge, Names::of(&format!("{long}2")).bridge);
+        let (first, second) = (NetworkNames::for_node("one"), NetworkNames::for_node("other"));
+        assert_eq!((first.bridge.as_str(), first.table.as_str()), ("kb-one", "kactor_one"));
+        assert_eq!(first.tunnel.len(), LINK_NAME_LEN_MAX);
+        assert!(first.owns_link(&first.tunnel) && !first.owns_link(&second.tunnel));
+        assert_ne!(first.route_metric, second.route_metric);
+        assert!(!first.owns_link(&second.bridge) && !first.owns_link(&second.pod_link("4c1f")));
+        assert_ne!(
+            NetworkNames::for_node(long).bridge,
+            NetworkNames::for_node(&format!("{long}2")).bridge
+        );
     }
 }

@@ -1,8 +1,8 @@
-//! Doing something inside another network namespace.
+//! Runs code inside another network namespace.
 //!
-//! A namespace belongs to a thread. Each call has a thread of its own that ends with it: a lane that entered and
-//! could not come back would serve every later task from inside a pod. The only place of this crate with threads.
-//! A socket stays in the namespace that it was made in, so the work is to open one; waiting happens outside.
+//! The namespace is a property of a thread, so each call uses a short-lived thread: an executor thread that failed to
+//! switch back would run all later tasks inside a pod. This is the only module in the crate that uses threads. A socket
+//! stays in the namespace that created it, so callers open sockets inside and wait on them outside.
 
 use std::fs::File;
 use std::io;
@@ -13,29 +13,29 @@ use nix::sched::{CloneFlags, setns};
 
 #[derive(Debug, thiserror::Error)]
 pub enum NetnsError {
-    #[error("the network namespace {} cannot be opened", path.display())]
+    #[error("failed to open network namespace {}", path.display())]
     Open { path: PathBuf, source: io::Error },
-    #[error("the network namespace {} cannot be entered: that needs root", path.display())]
+    #[error("failed to enter network namespace {} (requires root)", path.display())]
     Enter { path: PathBuf, source: io::Error },
-    #[error("no thread could be started")]
+    #[error("failed to spawn a thread")]
     Thread { source: io::Error },
 }
 
-/// The namespace's file, for the kernel to move a link into.
+/// Opens the namespace file, for example to move a link into it.
 pub fn open(path: &Path) -> Result<File, NetnsError> {
     File::open(path).map_err(|source| NetnsError::Open { path: path.to_owned(), source })
 }
 
-/// Whether a namespace is there, and not only the file that one was mounted on: a restart of the host leaves that where `/run`
-/// outlives it.
-pub fn is_there(path: &Path) -> bool {
-    // All namespaces are files of one device of the kernel.
+/// Returns whether `path` is a namespace and not just its leftover mount point, which remains after a reboot if `/run`
+/// is persistent.
+pub fn exists(path: &Path) -> bool {
+    // All namespace files are on the same device (nsfs).
     let device = |it: &Path| std::fs::metadata(it).map(|it| it.dev()).ok();
     device(path).is_some_and(|it| device(Path::new("/proc/self/ns/net")) == Some(it))
 }
 
 /// Runs `work` on a thread inside the namespace, and waits for it. `work` must not block for long.
-pub fn inside<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T, NetnsError> {
+pub fn run_in<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T, NetnsError> {
     let namespace = open(path)?;
     let enter = || {
         setns(&namespace, CloneFlags::CLONE_NEWNET)

@@ -1,9 +1,9 @@
-//! One node's network: what the agent asks for, carried out on this host.
+//! One node's network: carries out the node agent's requests on this host.
 //!
-//! A thin shell over `ipam`, `links`, `ruleset`, `ways`, `nft` and `dns`. Leases are on disk before an address is used.
-//! Rules are written by one task that is woken by every change and writes the newest state only; before services
-//! and endpoints are completely known it leaves a table that is there alone, so that a restart of kactor cuts no
-//! connection off. Netlink calls run on a lane that may block.
+//! A thin IO layer over `ipam`, `links`, `ruleset`, `routes`, `nft` and `dns`. IP leases are persisted before an
+//! address is used. One task writes the rules: every change wakes it, and it writes only the latest state. Until
+//! Services and endpoints are fully synced, that task leaves an existing table alone, so restarting kactor breaks no
+//! connection. Netlink calls run on the blocking executor.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -14,328 +14,441 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kactor_agent::environment::{LinkedPort, LinkedService};
-use kactor_agent::perform::LinkedServices;
-use kactor_agent::pod_link::PodLink;
-use kactor_agent::ports::{
-    Duplex, HostPort, NetworkFeed, Plumbing, PlumbingError, PodDialer, Unenforced, Voice,
-};
-use kactor_drivers::error::chain;
 use kactor_plugins::versioned;
-use kactor_protocol::node::Feed;
-use kactor_runtime::env::{Env, Lane};
+use kactor_pod::environment::{LinkedPort, LinkedService};
+use kactor_pod::pod_files::ResolvConf;
+use kactor_ports::{
+    Duplex, HostNetwork, NetworkNodeClient, NetworkWatchSink, PodDialer, PodNetworkBackend,
+    PodNetworkError, PodNetworkRequest, PortMapping, ServiceLinkProvider, UnenforcedPolicies,
+};
+use kactor_protocol::ErrorChain;
+use kactor_protocol::node::NodeWatchKind;
+use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
 use serde_json::Value;
 use tokio::net::TcpSocket;
 use tokio::sync::Notify;
 
-use crate::cidr::{Cidr, Family};
-use crate::cni::{self, Plugins};
-use crate::dns::zone::{DNS_INDEX, Zone};
-use crate::dns::{self, Nameserver};
-use crate::ipam::{Ledger, MappedPort, Protocol};
-use crate::links::{self, Bridge};
-use crate::names::Names;
-use crate::ruleset::Site;
-use crate::view::View;
-use crate::{netns, nft, whole_file};
+use crate::cache::NetworkCache;
+use crate::cidr::{Cidr, IpFamily};
+use crate::cni::{self, CniRunner};
+use crate::dns::zone::{DNS_INDEX, DnsZone};
+use crate::dns::{DNS_PORT, DnsServer};
+use crate::ipam::{HostPortMapping, PodIpam};
+use crate::links::{self, BridgeConfig};
+use crate::names::NetworkNames;
+use crate::nft::forwarding::FirewallRuleWriter;
+use crate::ruleset::RuleContext;
+use crate::{atomic_file, netns, nft};
 
-use self::balancing::Balancing;
-use self::policies::Closing;
-use self::remote::Encryption;
-use self::telling::Telling;
+use self::encryption_status::EncryptionReporter;
+use self::error::NodeNetworkError;
+use self::load_balancer_sync::LoadBalancerSync;
+use self::policy_sync::PolicySync;
+use self::problems::NetworkProblems;
+use self::route_sync::PodEncryption;
 
-mod balancing;
-mod carrier;
-mod flows;
-mod kept;
-mod plugged;
-mod policies;
-mod remote;
-mod rules;
-mod telling;
+mod cluster_dns;
+mod cni_mode;
+mod conntrack_cleanup;
+mod encrypted_tunnel;
+mod encryption_status;
+mod error;
+mod host_firewall;
+mod load_balancer_sync;
+mod policy_sync;
+mod problems;
+mod route_sync;
+mod service_sync;
+mod table_monitor;
 
-/// The port of nameservers; exported with the address for the `kube-dns` Service.
-pub const DNS_PORT: u16 = 53;
-const LEDGER_FILE: &str = "addresses.json";
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const IPAM_FILE: &str = "addresses.json";
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// How a node's network is set up.
+/// Configuration of a node's network. `node_id` distinguishes this node's interfaces and nftables tables from those of
+/// other kactor nodes on the host.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
-    pub instance: String,
+    pub node_id: String,
     pub node_name: String,
-    /// `10.96.0.0/16`: services' addresses; its tenth is the nameserver's.
+    /// The Service CIDR, such as `10.96.0.0/16`. Its tenth address is the cluster DNS address.
     pub service_cidr: String,
-    /// `fd00:10:96::/112`: their IPv6 addresses. With it the node is dual-stack; without, nothing of IPv6 is touched.
+    /// The IPv6 Service CIDR, such as `fd00:10:96::/112`. If set, the node is dual-stack. Otherwise IPv6 is left
+    /// untouched.
     pub service_cidr6: Option<String>,
-    /// `cluster.local`.
+    /// The cluster domain, such as `cluster.local`.
     pub domain: String,
-    /// The folder for the addresses of this node's pods; made if it is not there.
+    /// Directory for this node's pod IP allocations. Created if missing.
     pub data_dir: PathBuf,
-    /// The host's nameservers, for names that are not the cluster's.
+    /// The host's nameservers, for names outside the cluster domain.
     pub resolvers: Vec<IpAddr>,
-    /// Where the user's plugins are, if these connect pods.
-    pub plugins: Option<cni::Places>,
+    /// Set if CNI plugins connect pods.
+    pub cni: Option<cni::CniSettings>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    #[error("the network of services: {why}")]
-    ServiceCidr { why: String },
-    #[error("the cluster's domain {domain}: {why}")]
-    Domain { domain: String, why: String },
-    #[error("reading whether pods' packets are encrypted")]
+    #[error("invalid Service CIDR: {reason}")]
+    ServiceCidr { reason: String },
+    #[error("invalid cluster domain {domain}: {reason}")]
+    Domain { domain: String, reason: String },
+    #[error("failed to read the pod encryption setting")]
     Encryption(#[source] std::io::Error),
 }
 
-/// Why an instance's traces could not all be removed.
+/// Failure to remove the network resources that kactor created for a node.
 #[derive(Debug, thiserror::Error)]
-pub enum PurgeError {
-    #[error("removing the instance's rules")]
+pub enum NetworkPurgeError {
+    #[error("failed to remove the nftables rules that kactor created for this node")]
     Rules(#[source] nft::NftError),
-    #[error("removing the instance's links")]
+    #[error("failed to remove the network interfaces that kactor created for this node")]
     Links(#[source] links::LinkError),
 }
 
-/// Removes everything that the instance's network made in this network namespace. Nothing there is fine.
-pub fn purge(instance: &str) -> Result<(), PurgeError> {
-    let names = Names::of(instance);
-    // The bridge first: it may be open to loopback, which the rules guard.
-    let links = links::remove_all(&names).map_err(PurgeError::Links);
-    nft::remove(&names.table).map_err(PurgeError::Rules)?;
-    nft::remove(&names.policies).map_err(PurgeError::Rules)?;
-    nft::remove(&names.encrypted_table).map_err(PurgeError::Rules)?;
-    links
+/// Removes everything that kactor created for a node in this network namespace. Succeeds if there is nothing to remove.
+pub fn purge(node_id: &str) -> Result<(), NetworkPurgeError> {
+    let names = NetworkNames::for_node(node_id);
+    // Remove the bridge first: it may have `route_localnet` enabled, which is safe only while the rules exist.
+    let links_result = links::remove_all(&names).map_err(NetworkPurgeError::Links);
+    nft::forwarding::remove_rules(&names).map_err(NetworkPurgeError::Rules)?;
+    nft::remove(&names.table).map_err(NetworkPurgeError::Rules)?;
+    nft::remove(&names.policy_table).map_err(NetworkPurgeError::Rules)?;
+    nft::remove(&names.peers_table()).map_err(NetworkPurgeError::Rules)?;
+    nft::remove(&names.encrypted_table).map_err(NetworkPurgeError::Rules)?;
+    links_result
 }
 
-/// Implements the agent's `Plumbing`, `NetworkFeed`, `PodDialer` and `LinkedServices`.
-pub struct Network {
+/// A node's network. Implements the agent's `PodNetworkBackend`, `NetworkWatchSink`, `PodDialer` and
+/// `ServiceLinkProvider`.
+pub struct NodeNetwork {
     env: Env,
     config: NetworkConfig,
-    names: Names,
+    names: NetworkNames,
     service_cidr: Cidr,
-    /// In a dual-stack cluster.
+    /// Set in a dual-stack cluster.
     service_cidr6: Option<Cidr>,
     dns_address: Ipv4Addr,
-    view: Arc<Mutex<View>>,
-    /// Known once the node has a pod CIDR.
-    ledger: Mutex<Option<Ledger>>,
-    /// One change of leases and links at a time, so that the file never goes back.
-    changing: tokio::sync::Mutex<()>,
-    nameserver: Nameserver,
+    cache: Arc<Mutex<NetworkCache>>,
+    /// Set once the node has a pod CIDR.
+    ipam: Mutex<Option<PodIpam>>,
+    /// Serializes changes to leases and links, so that an older state never overwrites the file.
+    attach_lock: tokio::sync::Mutex<()>,
+    dns_server: DnsServer,
+    follows_resolv_conf: AtomicBool,
+    /// The pod CIDRs of the whole cluster. Empty until they are set.
+    cluster_cidrs: Mutex<Vec<Cidr>>,
     started: AtomicBool,
-    wake: Notify,
-    /// Counts changes; the rules in the kernel hold what `written` says.
-    wanted_rules: AtomicU64,
-    written: watch::Sender<u64>,
-    problem: Mutex<Option<String>>,
-    /// Counts those that are not of services: ways and policies need not look at the others.
-    wanted: AtomicU64,
-    /// As `wake`, `written` and `problem`, for the ways to other nodes' pods.
-    wake_ways: Notify,
-    ways_written: watch::Sender<u64>,
-    ways_problem: Mutex<Option<String>>,
-    encryption: Option<Encryption>,
-    telling: Arc<Telling>,
-    closing: Closing,
-    balancing: Balancing,
-    plugins: Option<Arc<Plugins>>,
-    /// For the tasks, which hold the network for as long as their lanes run.
-    me: Weak<Network>,
+    wake_rules: Notify,
+    /// Incremented on every change that may affect the Service rules. `rules_applied` is the generation that the
+    /// kernel's rules reflect.
+    rules_generation: AtomicU64,
+    rules_applied: watch::Sender<u64>,
+    problems: NetworkProblems,
+    /// Like `rules_generation`, but not incremented for Service changes, which do not affect routes or policies.
+    routes_and_policies_generation: AtomicU64,
+    /// The counterparts of `wake_rules`, `rules_applied` and `problems` for routes to other nodes' pods.
+    wake_routes: Notify,
+    routes_applied: watch::Sender<u64>,
+    routes_problem: Mutex<Option<String>>,
+    encryption: Option<PodEncryption>,
+    encryption_reporter: Arc<EncryptionReporter>,
+    policy_sync: PolicySync,
+    load_balancer_sync: LoadBalancerSync,
+    cni: Option<Arc<CniRunner>>,
+    /// Lets methods spawn tasks, which keep the network alive as long as their executors run.
+    this: Weak<NodeNetwork>,
 }
 
-impl Network {
+impl NodeNetwork {
     pub fn new(env: Env, config: NetworkConfig) -> Result<Arc<Self>, NetworkError> {
-        let wrong = |why: String| NetworkError::ServiceCidr { why };
-        let read =
-            |family, text: &str| Cidr::parse_of(family, text).map_err(|it| wrong(it.to_string()));
-        let service_cidr = read(Family::V4, &config.service_cidr)?;
+        let invalid = |reason: String| NetworkError::ServiceCidr { reason };
+        let parse_cidr = |family, text: &str| {
+            Cidr::parse_with_family(family, text).map_err(|it| invalid(it.to_string()))
+        };
+        let service_cidr = parse_cidr(IpFamily::V4, &config.service_cidr)?;
         let service_cidr6 =
-            config.service_cidr6.as_deref().map(|it| read(Family::V6, it)).transpose()?;
-        let dns_address = service_cidr.nth(DNS_INDEX).ok_or_else(|| {
-            wrong(format!("{service_cidr} is too small, at least a prefix of 28 bits is needed"))
+            config.service_cidr6.as_deref().map(|it| parse_cidr(IpFamily::V6, it)).transpose()?;
+        let dns_address = service_cidr.ipv4_address_at(DNS_INDEX).ok_or_else(|| {
+            invalid(format!("{service_cidr} is too small; use a /28 or larger network"))
         })?;
-        let zone = Zone::new(&config.domain, service_cidr)
+        let zone = DnsZone::new(&config.domain, service_cidr)
             .map(|it| it.with_ipv6(service_cidr6))
-            .map_err(|why| NetworkError::Domain { domain: config.domain.clone(), why })?;
+            .map_err(|reason| NetworkError::Domain { domain: config.domain.clone(), reason })?;
         let resolvers = config.resolvers.iter().map(|it| SocketAddr::new(*it, DNS_PORT)).collect();
-        let view = Arc::new(Mutex::new(if service_cidr6.is_some() {
-            View::dual_stack()
+        let cache = Arc::new(Mutex::new(if service_cidr6.is_some() {
+            NetworkCache::dual_stack()
         } else {
-            View::default()
+            NetworkCache::default()
         }));
-        let nameserver = Nameserver {
+        let dns_server = DnsServer {
             env: env.clone(),
             zone: Arc::new(zone),
-            view: view.clone(),
-            resolvers,
-            own: SocketAddr::from((dns_address, DNS_PORT)),
+            cache: cache.clone(),
+            resolvers: Arc::new(Mutex::new(resolvers)),
+            own_address: SocketAddr::from((dns_address, DNS_PORT)),
             upstreams: Arc::default(),
         };
-        let plugins = config.plugins.clone().map(|it| Arc::new(Plugins::new(env.clone(), it)));
+        let cni = config.cni.clone().map(|it| Arc::new(CniRunner::new(env.clone(), it)));
         let encryption =
-            Encryption::of(&env, &config.data_dir).map_err(NetworkError::Encryption)?;
-        let network = Arc::new_cyclic(|me| Self {
-            names: Names::of(&config.instance),
+            PodEncryption::load(&env, &config.data_dir).map_err(NetworkError::Encryption)?;
+        let network = Arc::new_cyclic(|this| Self {
+            names: NetworkNames::for_node(&config.node_id),
             env,
             config,
             service_cidr,
             service_cidr6,
             dns_address,
-            view,
-            ledger: Mutex::new(None),
-            changing: tokio::sync::Mutex::new(()),
-            nameserver,
+            cache,
+            ipam: Mutex::new(None),
+            attach_lock: tokio::sync::Mutex::new(()),
+            dns_server,
+            follows_resolv_conf: AtomicBool::new(false),
+            cluster_cidrs: Mutex::default(),
             started: AtomicBool::new(false),
-            wake: Notify::new(),
-            wanted_rules: AtomicU64::new(0),
-            wanted: AtomicU64::new(0),
-            written: watch::Sender::new(0),
-            problem: Mutex::new(None),
-            wake_ways: Notify::new(),
-            ways_written: watch::Sender::new(0),
-            ways_problem: Mutex::new(None),
+            wake_rules: Notify::new(),
+            rules_generation: AtomicU64::new(0),
+            routes_and_policies_generation: AtomicU64::new(0),
+            rules_applied: watch::Sender::new(0),
+            problems: NetworkProblems::default(),
+            wake_routes: Notify::new(),
+            routes_applied: watch::Sender::new(0),
+            routes_problem: Mutex::new(None),
             encryption,
-            telling: Arc::default(),
-            closing: Closing::default(),
-            balancing: Balancing::default(),
-            plugins,
-            me: me.clone(),
+            encryption_reporter: Arc::default(),
+            policy_sync: PolicySync::default(),
+            load_balancer_sync: LoadBalancerSync::default(),
+            cni,
+            this: this.clone(),
         });
-        network.close_earlier_ways();
+        network.block_stale_unencrypted_routes();
         Ok(network)
     }
 
-    /// The nameserver's address, for the `kube-dns` Service.
+    /// Returns the cluster DNS address, for the `kube-dns` Service.
     pub fn dns_address(&self) -> Ipv4Addr {
         self.dns_address
     }
 
-    /// What is wrong now, if anything: rules or routes that the kernel refuses, a nameserver that cannot listen.
+    /// Returns the current problem, if any, such as rules or routes that the kernel rejects or a DNS server that cannot
+    /// listen.
     pub fn problem(&self) -> Option<String> {
-        let read =
-            |it: &Mutex<Option<String>>| it.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        read(&self.problem).or_else(|| read(&self.ways_problem))
+        let routes_problem =
+            || self.routes_problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.problems.message().or_else(routes_problem)
     }
 
-    /// Completes when the kernel's rules and routes hold everything that was told before this call.
-    pub async fn settled(&self) {
-        let wanted = self.wanted.load(Ordering::SeqCst);
-        let ways = self.plugins.is_none().then_some(&self.ways_written);
-        let rules = (&self.written, self.wanted_rules.load(Ordering::SeqCst));
-        let others = ways.into_iter().chain([&self.closing.written]).map(|it| (it, wanted));
-        let all: Vec<_> = others.chain([rules]).collect();
-        for (written, wanted) in all {
-            // The senders are part of `self`, so they cannot be gone.
-            let _ = written.subscribe().wait_for(|it| *it >= wanted).await;
+    /// Waits until the kernel's rules and routes reflect all changes made before this call.
+    pub async fn wait_until_applied(&self) {
+        let generation = self.routes_and_policies_generation.load(Ordering::SeqCst);
+        let routes = self.cni.is_none().then_some(&self.routes_applied);
+        let rules = (&self.rules_applied, self.rules_generation.load(Ordering::SeqCst));
+        let routes_and_policies =
+            routes.into_iter().chain([&self.policy_sync.applied]).map(|it| (it, generation));
+        let targets: Vec<_> = routes_and_policies.chain([rules]).collect();
+        for (applied, generation) in targets {
+            // The senders are part of `self`, so they cannot have been dropped.
+            let _ = applied.subscribe().wait_for(|it| *it >= generation).await;
         }
     }
 
-    fn view(&self) -> MutexGuard<'_, View> {
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, NetworkCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn ledger(&self) -> MutexGuard<'_, Option<Ledger>> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    fn ipam(&self) -> MutexGuard<'_, Option<PodIpam>> {
+        self.ipam.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, problem: Option<String>) {
-        *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+    fn request_sync(&self) {
+        self.routes_and_policies_generation.fetch_add(1, Ordering::SeqCst);
+        self.wake_routes.notify_one();
+        self.policy_sync.wake.notify_one();
+        self.request_service_sync();
     }
 
-    fn touch(&self) {
-        self.wanted.fetch_add(1, Ordering::SeqCst);
-        self.wake_ways.notify_one();
-        self.closing.wake.notify_one();
-        self.touch_services();
+    fn request_service_sync(&self) {
+        self.rules_generation.fetch_add(1, Ordering::SeqCst);
+        self.wake_rules.notify_one();
+        self.load_balancer_sync.wake();
     }
 
-    fn touch_services(&self) {
-        self.wanted_rules.fetch_add(1, Ordering::SeqCst);
-        self.wake.notify_one();
-        self.balancing.wake();
+    fn ipam_path(&self) -> PathBuf {
+        self.config.data_dir.join(IPAM_FILE)
     }
 
-    fn ledger_path(&self) -> PathBuf {
-        self.config.data_dir.join(LEDGER_FILE)
-    }
-
-    fn read_ledger(&self, cidr: Cidr) -> Result<Ledger, String> {
-        let path = self.ledger_path();
+    fn load_ipam(&self, cidr: Cidr) -> Result<PodIpam, NodeNetworkError> {
+        let path = self.ipam_path();
         let disk = &self.env.disk;
         if !disk.exists(&path) {
-            return Ledger::new(cidr).map_err(|it| it.to_string());
+            return Ok(PodIpam::new(cidr)?);
         }
-        let failed = |it: std::io::Error| format!("{}: {it}", path.display());
-        let text = whole_file::read(&**disk, &path, u64::MAX).map_err(failed)?;
-        versioned::refuse_later(&path, &text).map_err(|it| it.to_string())?;
-        Ledger::from_json(cidr, &text).map_err(|it| format!("{}: {it}", path.display()))
+        let text = atomic_file::read(&**disk, &path, u64::MAX)
+            .map_err(|source| NodeNetworkError::IpamFileAccess { path: path.clone(), source })?;
+        versioned::reject_newer(&path, &text).map_err(NodeNetworkError::IpamFileVersion)?;
+        PodIpam::from_json(cidr, &text)
+            .map_err(|source| NodeNetworkError::IpamFileContents { path, source })
     }
 
-    /// The leases as they are now become durable. Runs where it may block.
-    async fn write_ledger(&self) -> Result<(), String> {
-        let Some(text) = self.ledger().as_ref().map(Ledger::to_json) else { return Ok(()) };
-        let (disk, path) = (self.env.disk.clone(), self.ledger_path());
-        let work = async move { whole_file::write(&*disk, &path, &text).await };
-        let written = self.on_blocking_lane(work).await?;
-        written.map_err(|it: std::io::Error| format!("{}: {it}", self.ledger_path().display()))
+    /// Persists the current leases, on the blocking executor.
+    async fn save_ipam(&self) -> Result<(), NodeNetworkError> {
+        let Some(text) = self.ipam().as_ref().map(PodIpam::to_json) else { return Ok(()) };
+        let (disk, path) = (self.env.disk.clone(), self.ipam_path());
+        let work = async move { atomic_file::write(&*disk, &path, &text).await };
+        let written = self.run_blocking(work).await?;
+        written
+            .map_err(|source| NodeNetworkError::IpamFileAccess { path: self.ipam_path(), source })
     }
 
-    async fn on_blocking_lane<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, String> {
-        self.env.blocking(work).await.ok_or_else(|| "kactor is stopping".to_owned())
+    ) -> Result<T, NodeNetworkError> {
+        self.env.blocking(work).await.ok_or(NodeNetworkError::Stopping)
     }
 
-    /// The node's networks of pods out of `V4` or `V4,V6`; that of IPv6 counts in a dual-stack cluster alone.
-    fn pod_cidrs(&self, text: &str) -> Result<(Cidr, Option<Cidr>), String> {
-        let read = |family, text, services: Cidr| {
-            let cidr = Cidr::parse_of(family, text).map_err(|it| format!("the pod CIDR: {it}"))?;
-            if cidr.overlaps(services) {
-                return Err(format!("pods ({cidr}) and services ({services}) overlap"));
+    /// Parses the node's pod CIDRs from `V4` or `V4,V6`. The IPv6 CIDR is used only in a dual-stack cluster.
+    fn parse_pod_cidrs(&self, text: &str) -> Result<(Cidr, Option<Cidr>), NodeNetworkError> {
+        let parse_cidr = |family, text, service_cidr: Cidr| {
+            let pod_cidr =
+                Cidr::parse_with_family(family, text).map_err(NodeNetworkError::InvalidPodCidr)?;
+            if pod_cidr.overlaps(service_cidr) {
+                return Err(NodeNetworkError::PodCidrOverlap { pod_cidr, service_cidr });
             }
-            Ok(cidr)
+            Ok(pod_cidr)
         };
-        let (first, second) = text.split_once(',').map_or((text, None), |it| (it.0, Some(it.1)));
-        let second =
-            second.zip(self.service_cidr6).map(|(it, services)| read(Family::V6, it, services));
-        Ok((read(Family::V4, first, self.service_cidr)?, second.transpose()?))
+        let (ipv4_text, ipv6_cidr) =
+            text.split_once(',').map_or((text, None), |it| (it.0, Some(it.1)));
+        let ipv6_cidr = ipv6_cidr
+            .zip(self.service_cidr6)
+            .map(|(it, service_cidr)| parse_cidr(IpFamily::V6, it, service_cidr));
+        Ok((parse_cidr(IpFamily::V4, ipv4_text, self.service_cidr)?, ipv6_cidr.transpose()?))
     }
 
-    /// Starts the tasks that live as long as the node's network.
+    /// Sets up the node's links for its pod CIDRs and starts the background tasks.
+    fn set_up_node(&self, pod_cidr: &str) -> Result<(), NodeNetworkError> {
+        let (cidr, cidr6) = self.parse_pod_cidrs(pod_cidr)?;
+        if cidr6.is_some() && self.ipam().is_none() {
+            // Never give a pod an address that NetworkPolicies cannot isolate.
+            nft::probe_family(IpFamily::V6, &self.names.table)
+                .map_err(NodeNetworkError::Ipv6Unsupported)?;
+        }
+        self.remove_stale_encryption()?;
+        if let Some(cni) = &self.cni {
+            return self.configure_cni_mode(cni, (cidr, cidr6));
+        }
+        let current = self.ipam().clone();
+        let ipam = match current {
+            Some(current) if (current.cidr(), current.cidr6()) != (cidr, cidr6) => {
+                let ipv6_suffix = current.cidr6().map(|it| format!(",{it}")).unwrap_or_default();
+                let old_cidr = format!("{}{ipv6_suffix}", current.cidr());
+                return Err(NodeNetworkError::PodCidrChanged {
+                    old_cidr,
+                    new_cidr: pod_cidr.to_owned(),
+                });
+            }
+            Some(current) => current,
+            None => self.load_ipam(cidr)?.with_ipv6(cidr6)?,
+        };
+        let bridge = BridgeConfig {
+            gateway: ipam.gateway(),
+            pod_cidr: cidr,
+            service_cidr: self.service_cidr,
+            dns_address: self.dns_address,
+        };
+        links::set_up_bridge(&self.names, &bridge)?;
+        if let (Some(gateway), Some(pod_cidr6), Some(service_cidr6)) =
+            (ipam.gateway6(), cidr6, self.service_cidr6)
+        {
+            links::ipv6::set_up_bridge(&self.names, gateway, pod_cidr6, service_cidr6)?;
+        }
+        // Do not overwrite leases that were allocated in the meantime.
+        self.ipam().get_or_insert(ipam);
+        self.enforce_encryption()?;
+        self.start();
+        self.request_sync();
+        Ok(())
+    }
+
+    /// Connects a pod to the built-in network and returns its addresses.
+    async fn attach_to_bridge(
+        &self,
+        pod_uid: &str,
+        netns: &Path,
+        ports: &[PortMapping],
+    ) -> Result<Vec<IpAddr>, NodeNetworkError> {
+        let ports: Result<Vec<HostPortMapping>, _> = ports.iter().map(cni::port_mapping).collect();
+        let ports = ports.map_err(|reason| NodeNetworkError::InvalidHostPort { reason })?;
+        self.wait_for_policy_data(pod_uid).await;
+        let guard = self.attach_lock.lock().await;
+        let (addresses, is_new) = {
+            let mut ipam = self.ipam();
+            let ipam = ipam.as_mut().ok_or(NodeNetworkError::NoPodCidr)?;
+            let before = ipam.clone();
+            ipam.allocate(pod_uid, ports)?;
+            (ipam.addresses(pod_uid), *ipam != before)
+        };
+        if is_new {
+            self.save_ipam().await?;
+            self.request_sync();
+        }
+        let (names, uid, netns) = (self.names.clone(), pod_uid.to_owned(), netns.to_owned());
+        let pod_addresses = addresses.iter().map(|it| it.0).collect();
+        let work = async move { links::connect_pod(&names, &uid, &netns, &addresses) };
+        self.run_blocking(work).await??;
+        drop(guard);
+        self.wait_for_policy_rules(pod_uid).await;
+        Ok(pod_addresses)
+    }
+
+    async fn detach_from_bridge(&self, pod_uid: &str) -> Result<(), NodeNetworkError> {
+        let _guard = self.attach_lock.lock().await;
+        let (names, uid) = (self.names.clone(), pod_uid.to_owned());
+        self.run_blocking(async move { links::disconnect_pod(&names, &uid) }).await??;
+        // Release the address only now, so that no other pod gets it while this one still uses it.
+        let was_released = self.ipam().as_mut().is_some_and(|it| it.release(pod_uid).is_some());
+        if was_released {
+            self.save_ipam().await?;
+            self.request_sync();
+        }
+        Ok(())
+    }
+
+    /// Starts the background tasks, unless they are already running.
     fn start(&self) {
         if self.started.swap(true, Ordering::SeqCst) {
             return;
         }
-        let Some(me) = self.me.upgrade() else { return };
-        self.env.spawn(Lane::Blocking, me.clone().keep_rules());
-        if self.plugins.is_none() {
-            self.env.spawn(Lane::Blocking, me.clone().keep_ways());
+        let Some(this) = self.this.upgrade() else { return };
+        // Add the accept rules to the host's firewall before the node is ready, so that the first pod is not blocked.
+        let mut writer = FirewallRuleWriter::default();
+        self.add_firewall_rules(&mut writer);
+        self.env.spawn(Executor::Blocking, this.clone().maintain_firewall(writer));
+        self.env.spawn(Executor::Blocking, this.clone().run_service_sync());
+        if self.cni.is_none() {
+            self.env.spawn(Executor::Blocking, this.clone().run_route_sync());
         }
-        self.env.spawn(Lane::Blocking, me.clone().keep_policies());
-        self.env.spawn(Lane::Blocking, me.clone().keep_announced());
-        self.env.spawn(Lane::Node, me.clone().keep_health_checks());
-        self.env.spawn(Lane::Node, me.keep_nameserver());
+        self.env.spawn(Executor::Blocking, this.clone().run_policy_sync());
+        self.env.spawn(Executor::Blocking, this.clone().run_announcer());
+        self.env.spawn(Executor::Node, this.clone().run_health_check_servers());
+        self.env.spawn(Executor::Node, this.run_dns_server());
     }
 
-    /// Those that the node's pods have; they stay once it has its pod CIDR.
-    fn families(&self) -> &'static [Family] {
-        self.ledger().as_ref().map_or(&[Family::V4], Ledger::families)
+    /// Returns the IP families of this node's pods. They do not change once the node has a pod CIDR.
+    fn families(&self) -> &'static [IpFamily] {
+        self.ipam().as_ref().map_or(&[IpFamily::V4], PodIpam::families)
     }
 
-    fn site(&self, family: Family) -> Option<Site> {
-        let ledger = self.ledger();
-        let ledger = ledger.as_ref()?;
+    fn rule_context(&self, family: IpFamily) -> Option<RuleContext> {
+        let ipam = self.ipam();
+        let ipam = ipam.as_ref()?;
         let (pod_cidr, service_cidr) = match family {
-            Family::V4 => (ledger.cidr(), self.service_cidr),
-            Family::V6 => ledger.cidr6().zip(self.service_cidr6)?,
+            IpFamily::V4 => (ipam.cidr(), self.service_cidr),
+            IpFamily::V6 => ipam.cidr6().zip(self.service_cidr6)?,
         };
         let pods =
-            ledger.leases().filter_map(|(_, it)| Some((it.address_of(family)?, it.ports.clone())));
-        Some(Site {
+            ipam.leases().filter_map(|(_, it)| Some((it.address_of(family)?, it.ports.clone())));
+        Some(RuleContext {
             table: self.names.table.clone(),
             bridge: self.names.bridge.clone(),
             node_name: self.config.node_name.clone(),
@@ -345,110 +458,47 @@ impl Network {
             pods: pods.collect(),
         })
     }
-
-    async fn keep_nameserver(self: Arc<Self>) {
-        let mut retry = RETRY_MIN;
-        loop {
-            match dns::listen(self.dns_address, DNS_PORT).await {
-                Ok(listening) => {
-                    self.note(None);
-                    return self.nameserver.serve(&listening).await;
-                }
-                Err(error) => {
-                    let text = chain(&error);
-                    tracing::error!(%text, "pods have no nameserver");
-                    self.note(Some(text));
-                }
-            }
-            self.env.sleep(retry).await;
-            retry = (retry * 2).min(RETRY_MAX);
-        }
-    }
-}
-
-pub(crate) fn mapped(port: &HostPort) -> Result<MappedPort, String> {
-    let protocol = Protocol::parse(&port.protocol)
-        .ok_or_else(|| format!("hostPort of protocol {}: it is not known", port.protocol))?;
-    let (host_port, pod_port) = (port.host_port, port.container_port);
-    Ok(MappedPort { host_address: port.host_address, host_port, pod_port, protocol })
 }
 
 #[async_trait]
-impl Plumbing for Network {
+impl PodNetworkBackend for NodeNetwork {
     async fn attach(
         &self,
         pod_uid: &str,
         netns: &Path,
-        ports: &[HostPort],
-    ) -> Result<Vec<IpAddr>, PlumbingError> {
-        if let Some(plugins) = &self.plugins {
-            let link = PodLink { ports: ports.to_vec(), ..PodLink::default() };
-            return self.link_by_plugins(plugins, pod_uid, netns, link).await;
-        }
-        let failed = |why: String| PlumbingError { why };
-        let ports: Vec<MappedPort> =
-            ports.iter().map(mapped).collect::<Result<_, _>>().map_err(failed)?;
-        self.hear_of_policies(pod_uid).await;
-        let turn = self.changing.lock().await;
-        let (addresses, is_new) = {
-            let mut ledger = self.ledger();
-            let ledger =
-                ledger.as_mut().ok_or_else(|| failed("the node has no pod CIDR yet".to_owned()))?;
-            let before = ledger.clone();
-            ledger.take(pod_uid, ports).map_err(|it| failed(it.to_string()))?;
-            (ledger.addresses(pod_uid), *ledger != before)
-        };
-        if is_new {
-            self.write_ledger().await.map_err(failed)?;
-            self.touch();
-        }
-        let (names, uid, netns) = (self.names.clone(), pod_uid.to_owned(), netns.to_owned());
-        let own = addresses.iter().map(|it| it.0).collect();
-        let work = async move { links::connect_pod_with(&names, &uid, &netns, &addresses) };
-        let connected = self.on_blocking_lane(work).await.map_err(failed)?;
-        connected.map_err(|it| failed(chain(&it)))?;
-        drop(turn);
-        self.wait_for_policies(pod_uid).await;
-        Ok(own)
+        ports: &[PortMapping],
+    ) -> Result<Vec<IpAddr>, PodNetworkError> {
+        let request = PodNetworkRequest { ports: ports.to_vec(), ..PodNetworkRequest::default() };
+        self.attach_with(pod_uid, netns, &request).await
     }
 
-    async fn link(
+    async fn attach_with(
         &self,
         pod_uid: &str,
         netns: &Path,
-        link: &PodLink,
-    ) -> Result<Vec<IpAddr>, PlumbingError> {
-        match &self.plugins {
-            Some(plugins) => self.link_by_plugins(plugins, pod_uid, netns, link.clone()).await,
-            None => self.attach(pod_uid, netns, &link.ports).await,
-        }
+        request: &PodNetworkRequest,
+    ) -> Result<Vec<IpAddr>, PodNetworkError> {
+        let result = match &self.cni {
+            Some(cni) => self.attach_with_cni(cni, pod_uid, netns, request.clone()).await,
+            None => self.attach_to_bridge(pod_uid, netns, &request.ports).await,
+        };
+        result.map_err(|it| PodNetworkError { message: it.message() })
     }
 
-    async fn detach(&self, pod_uid: &str) -> Result<(), PlumbingError> {
-        if let Some(plugins) = &self.plugins {
-            return self.detach_by_plugins(plugins, pod_uid).await;
-        }
-        let failed = |why: String| PlumbingError { why };
-        let _turn = self.changing.lock().await;
-        let (names, uid) = (self.names.clone(), pod_uid.to_owned());
-        let work = async move { links::disconnect_pod(&names, &uid) };
-        let gone = self.on_blocking_lane(work).await.map_err(failed)?;
-        gone.map_err(|it| failed(chain(&it)))?;
-        // Only now: another pod must not get the address while this one still answers on it.
-        let had = self.ledger().as_mut().is_some_and(|it| it.release(pod_uid).is_some());
-        if had {
-            self.write_ledger().await.map_err(failed)?;
-            self.touch();
-        }
-        Ok(())
+    async fn detach(&self, pod_uid: &str) -> Result<(), PodNetworkError> {
+        let result = match &self.cni {
+            Some(cni) => self.detach_with_cni(cni, pod_uid).await,
+            None => self.detach_from_bridge(pod_uid).await,
+        };
+        result.map_err(|it| PodNetworkError { message: it.message() })
     }
 
-    fn lacks(&self) -> Option<String> {
-        self.plugins.as_ref()?.network().err()
+    fn not_ready_reason(&self) -> Option<String> {
+        self.cni.as_ref()?.load_config().err().map(|it| ErrorChain(&it).to_string())
     }
 
-    fn connected(&self) -> Vec<String> {
-        self.plugins.as_ref().map(|it| it.uids()).unwrap_or_default()
+    fn attached_pods(&self) -> Vec<String> {
+        self.cni.as_ref().map(|it| it.uids()).unwrap_or_default()
     }
 
     fn cluster_dns(&self) -> Option<IpAddr> {
@@ -456,140 +506,127 @@ impl Plumbing for Network {
     }
 }
 
-impl NetworkFeed for Network {
+impl NetworkWatchSink for NodeNetwork {
     fn configure(&self, pod_cidr: &str) -> Result<(), String> {
-        let (cidr, cidr6) = self.pod_cidrs(pod_cidr)?;
-        if cidr6.is_some() && self.ledger().is_none() {
-            // No pod shall have an address that policies could not close.
-            let lacks = |it| {
-                format!(
-                    "the cluster is dual-stack, but this kernel's nftables have no IPv6: {}",
-                    chain(&it)
-                )
-            };
-            nft::try_out(Family::V6, &self.names.table).map_err(lacks)?;
+        self.set_up_node(pod_cidr).map_err(|it| it.message())
+    }
+
+    fn begin_relist(&self, watch_kind: NodeWatchKind) {
+        match watch_kind {
+            NodeWatchKind::Policies => self.policy_sync.begin_relist(),
+            _ => self.cache().begin_relist(watch_kind),
         }
-        self.open_clear_ways()?;
-        if let Some(plugins) = &self.plugins {
-            return self.stand_beside(plugins, (cidr, cidr6));
-        }
-        let known = self.ledger().clone();
-        let ledger = match &known {
-            Some(known) if (known.cidr(), known.cidr6()) != (cidr, cidr6) => {
-                let second = known.cidr6().map(|it| format!(",{it}")).unwrap_or_default();
-                return Err(format!(
-                    "the node's pod CIDR was {}{second} and is {pod_cidr}: restart the node after its pods are gone",
-                    known.cidr()
-                ));
-            }
-            Some(known) => known.clone(),
-            None => self.read_ledger(cidr)?.with_ipv6(cidr6).map_err(|it| it.to_string())?,
+    }
+
+    fn object_changed(
+        &self,
+        watch_kind: NodeWatchKind,
+        namespace: &str,
+        name: &str,
+        object: Option<&Value>,
+    ) {
+        let result = match watch_kind {
+            NodeWatchKind::Policies => self.policy_sync.apply_change(name, object),
+            _ => self.cache().apply_change(
+                watch_kind,
+                (namespace.to_owned(), name.to_owned()),
+                object,
+            ),
         };
-        let bridge = Bridge {
-            gateway: ledger.gateway(),
-            pod_cidr: cidr,
-            service_cidr: self.service_cidr,
-            dns_address: self.dns_address,
-        };
-        links::set_up_bridge(&self.names, &bridge).map_err(|it| chain(&it))?;
-        if let (Some(gateway), Some(pods), Some(services)) =
-            (ledger.gateway6(), cidr6, self.service_cidr6)
-        {
-            links::ipv6::set_up_bridge(&self.names, gateway, pods, services)
-                .map_err(|it| chain(&it))?;
+        if let Err(reason) = result {
+            tracing::warn!(?watch_kind, reason, "ignoring an object that failed to parse");
         }
-        // Not over leases that were taken in between.
-        self.ledger().get_or_insert(ledger);
-        self.close_clear_ways()?;
-        self.start();
-        self.touch();
-        Ok(())
-    }
-
-    fn begin(&self, feed: Feed) {
-        match feed {
-            Feed::Policies => self.closing.begin(),
-            _ => self.view().begin(feed),
+        match watch_kind {
+            NodeWatchKind::Services | NodeWatchKind::EndpointSlices => self.request_service_sync(),
+            _ => self.request_sync(),
         }
     }
 
-    fn changed(&self, feed: Feed, namespace: &str, name: &str, object: Option<&Value>) {
-        let changed = match feed {
-            Feed::Policies => self.closing.change(name, object),
-            _ => self.view().change(feed, (namespace.to_owned(), name.to_owned()), object),
-        };
-        if let Err(why) = changed {
-            tracing::warn!(?feed, why, "an object is not served because it cannot be read");
+    fn complete_relist(&self, watch_kind: NodeWatchKind) {
+        match watch_kind {
+            NodeWatchKind::Policies => self.policy_sync.finish_relist(),
+            _ => self.cache().finish_relist(watch_kind),
         }
-        match feed {
-            Feed::Services | Feed::EndpointSlices => self.touch_services(),
-            _ => self.touch(),
+        self.request_sync();
+    }
+
+    fn set_node_client(&self, client: NetworkNodeClient) {
+        if let Some(this) = self.this.upgrade() {
+            self.env.spawn(Executor::Node, this.run_encryption_reporter(client));
         }
     }
 
-    fn complete(&self, feed: Feed) {
-        match feed {
-            Feed::Policies => self.closing.complete(),
-            _ => self.view().complete(feed),
-        }
-        self.touch();
-    }
-
-    fn give_voice(&self, voice: Voice) {
-        if let Some(me) = self.me.upgrade() {
-            self.env.spawn(Lane::Node, me.keep_telling(voice));
-        }
-    }
-
-    fn unenforced(&self) -> Option<watch::Receiver<Option<Unenforced>>> {
-        Some(self.closing.unenforced())
+    fn unenforced(&self) -> Option<watch::Receiver<Option<UnenforcedPolicies>>> {
+        Some(self.policy_sync.unenforced())
     }
 }
 
-impl LinkedServices for Network {
-    fn of(&self, namespace: &str) -> Vec<LinkedService> {
-        let view = self.view();
-        let api = ("default".to_owned(), "kubernetes".to_owned());
-        let api = view.service(&api.0, &api.1).map(|it| (&api, it));
-        let linked: BTreeMap<_, _> = view.services_in(namespace).chain(api).collect();
-        let linked = linked.into_iter().filter_map(|(at, service)| {
+impl HostNetwork for NodeNetwork {
+    fn resolv_conf(&self) -> Option<ResolvConf> {
+        self.read_resolv_conf()
+    }
+
+    fn problem(&self) -> Option<String> {
+        self.problems.message()
+    }
+
+    fn set_cluster_cidr(&self, cidrs: &str) {
+        let cidrs = cidrs.split(',').filter_map(|it| it.parse().ok()).collect();
+        *self.cluster_cidrs.lock().unwrap_or_else(PoisonError::into_inner) = cidrs;
+    }
+}
+
+impl ServiceLinkProvider for NodeNetwork {
+    fn for_namespace(&self, namespace: &str) -> Vec<LinkedService> {
+        let cache = self.cache();
+        let api_key = ("default".to_owned(), "kubernetes".to_owned());
+        let api_service = cache.service(&api_key.0, &api_key.1).map(|it| (&api_key, it));
+        let linked: BTreeMap<_, _> = cache.services_in(namespace).chain(api_service).collect();
+        let linked = linked.into_iter().filter_map(|(key, service)| {
             let ports = service.ports.iter().map(|it| LinkedPort {
                 name: it.name.clone(),
                 port: it.port,
                 protocol: it.protocol.to_string(),
             });
             let address = service.cluster_ips.first()?.to_string();
-            Some(LinkedService { name: at.1.clone(), address, ports: ports.collect() })
+            Some(LinkedService { name: key.1.clone(), address, ports: ports.collect() })
         });
         linked.collect()
     }
 }
 
 #[async_trait]
-impl PodDialer for Network {
+impl PodDialer for NodeNetwork {
+    async fn dial(&self, address: SocketAddr) -> Result<Box<dyn Duplex>, String> {
+        let dialed = tokio::net::TcpStream::connect(address).await;
+        Ok(Box::new(dialed.map_err(|error| format!("dial tcp {address}: {error}"))?))
+    }
+
     async fn connect(&self, netns: Option<&Path>, port: u16) -> Result<Box<dyn Duplex>, String> {
-        let open = || -> std::io::Result<_> { Ok((TcpSocket::new_v4()?, TcpSocket::new_v6()?)) };
-        let opened = match netns {
-            None => open(),
+        let open_sockets =
+            || -> std::io::Result<_> { Ok((TcpSocket::new_v4()?, TcpSocket::new_v6()?)) };
+        let sockets = match netns {
+            None => open_sockets(),
             Some(path) => {
                 let path = path.to_owned();
-                let work = async move { netns::inside(&path, open) };
-                self.on_blocking_lane(work).await?.map_err(|it| chain(&it))?
+                let work = async move { netns::run_in(&path, open_sockets) };
+                let entered = self.run_blocking(work).await.map_err(|it| it.message())?;
+                entered.map_err(|it| ErrorChain(&it).to_string())?
             }
         };
-        let (v4, v6) = opened.map_err(|it| format!("opening a socket in the pod: {it}"))?;
-        // As runtimes do: whatever the program listens on, it is reached on localhost.
-        let first = v4.connect(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)).await;
-        let connected = match first {
+        let (v4, v6) = sockets.map_err(|it| format!("failed to open a socket in the pod: {it}"))?;
+        // Like container runtimes, try IPv4 localhost first and then IPv6.
+        let ipv4_result = v4.connect(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)).await;
+        let result = match ipv4_result {
             Ok(it) => Ok(it),
             Err(error) => v6
                 .connect(SocketAddr::new(std::net::Ipv6Addr::LOCALHOST.into(), port))
                 .await
                 .map_err(|_| error),
         };
-        match connected {
+        match result {
             Ok(stream) => Ok(Box::new(stream)),
-            Err(error) => Err(format!("connecting to port {port} inside the pod: {error}")),
+            Err(error) => Err(format!("failed to connect to port {port} inside the pod: {error}")),
         }
     }
 }

@@ -1,237 +1,254 @@
-//! nftables over netlink: one instance's table of each family, replaced or amended in one transaction of the kernel.
+//! nftables over netlink: replaces or updates this node's table, per IP family, in one kernel transaction.
 //!
-//! The host's `nft` is not started and no library is linked: `message` encodes nfnetlink, `expression` what rules
-//! consist of, `table` a `Ruleset`. Reference: linux/netfilter/nf_tables.h; the listing of `nft list table`
-//! reads back what is written here.
+//! kactor neither runs the `nft` binary nor links a library: `message` encodes nfnetlink messages, `expression` encodes
+//! rule expressions, and `table` encodes a `Ruleset`. See linux/netfilter/nf_tables.h. `nft list table` can read back
+//! what is written here.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
 
-use self::message::Hooks;
-use self::table::senders::Senders;
-use self::table::tunnel::Guard;
-use crate::cidr::Family;
-use crate::policies::Policies;
+use self::message::NftFamily;
+use self::table::source_filter::AllowedSources;
+use self::table::tunnel::VxlanPortFilter;
+use crate::cidr::IpFamily;
+use crate::policies::PolicyRules;
+use crate::policies::dns::DnsFilter;
 use crate::ruleset::Ruleset;
-use crate::ruleset::planner::Change;
+use crate::ruleset::planner::RulesetChange;
 
 pub mod expression;
+pub mod fingerprint;
+pub mod foreign;
 pub mod forwarding;
-pub mod mark;
 pub mod message;
 pub mod table;
 
-/// What the kernel takes in one send: 50,000 service ports with a few endpoints each.
+/// Maximum size of one batch. Enough for 50,000 Service ports with a few endpoints each.
 const BATCH_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// A table: each family has its own of a name. A name alone means that of IPv4.
+/// Identifies a table by IP family and name. A bare name converts to the IPv4 table.
 #[derive(Debug, Clone, Copy)]
 pub struct TableId<'a> {
-    pub family: Family,
+    pub family: IpFamily,
     pub name: &'a str,
 }
 
 impl<'a, T: AsRef<str> + ?Sized> From<&'a T> for TableId<'a> {
     fn from(name: &'a T) -> Self {
-        Self { family: Family::V4, name: name.as_ref() }
+        Self { family: IpFamily::V4, name: name.as_ref() }
     }
 }
 
 impl<'a> TableId<'a> {
-    fn of(rules: &'a Ruleset) -> Self {
+    fn for_ruleset(rules: &'a Ruleset) -> Self {
         Self { family: rules.family(), name: &rules.table }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum NftError {
-    #[error("no netfilter socket: is nf_tables in this kernel, and are we root?")]
+    #[error(
+        "netfilter netlink socket failed; check that the kernel has nf_tables and that kactor runs as root"
+    )]
     Socket(#[source] io::Error),
-    #[error("the rules have {bytes} bytes, at most {BATCH_BYTES_MAX} can be sent at once")]
+    #[error("the nftables batch is {bytes} bytes, over the limit of {BATCH_BYTES_MAX}")]
     TooLarge { bytes: usize },
-    #[error("the kernel took no rules ({bytes} bytes)")]
+    #[error("failed to send the nftables batch ({bytes} bytes)")]
     Send { bytes: usize, source: io::Error },
-    #[error("the kernel refused the rules of table {table} at message {sequence}, {what}")]
-    Refused { table: String, sequence: u32, what: String, source: io::Error },
+    #[error("the kernel rejected message {sequence} ({action}) for nftables table {table}")]
+    Rejected { table: String, sequence: u32, action: String, source: io::Error },
 }
 
-/// Makes the instance's table say this and nothing else, and lets the bridge forward. The network namespace is the calling thread's.
+/// Replaces the contents of this node's table, in the calling thread's network namespace.
 pub fn replace(rules: &Ruleset) -> Result<(), NftError> {
-    match replace_around_clients(rules) {
-        Ok(true) => return let_forward(rules),
+    match replace_keeping_affinity(rules) {
+        Ok(true) => return Ok(()),
         Ok(false) => {}
         Err(error) => {
-            let text = kactor_drivers::error::chain(&error);
-            tracing::warn!(text, "clients of services with affinity may meet other endpoints now");
+            tracing::warn!(
+                error = %kactor_protocol::ErrorChain(&error),
+                "failed to preserve session affinity; clients may reach different endpoints now"
+            );
         }
     }
-    let mut batch = message::Batch::of(rules.family());
+    let mut batch = message::NftBatch::new(rules.family());
     table::write(rules, &mut batch);
-    commit(batch, &rules.table)?;
-    let_forward(rules)
+    commit(batch, &rules.table)
 }
 
-/// So that a restart of kactor moves no client. False, and nothing is done, if none is remembered.
-fn replace_around_clients(rules: &Ruleset) -> Result<bool, NftError> {
+/// Replaces the rules but keeps the session affinity sets, so that clients keep their endpoints across a restart. Does
+/// nothing and returns false if there are no such sets.
+fn replace_keeping_affinity(rules: &Ruleset) -> Result<bool, NftError> {
     const GET_CHAIN: u16 = 4;
     const GET_SET: u16 = 10;
-    let wanted = table::client_sets(rules);
-    let sets =
-        if wanted.is_empty() { BTreeSet::new() } else { names(TableId::of(rules), GET_SET, 2)? };
-    if sets.is_disjoint(&wanted) {
+    let desired = table::affinity_set_names(rules);
+    let sets = if desired.is_empty() {
+        BTreeSet::new()
+    } else {
+        list_names(TableId::for_ruleset(rules), GET_SET, 2)?
+    };
+    if sets.is_disjoint(&desired) {
         return Ok(false);
     }
-    let standing = table::Standing { chains: names(TableId::of(rules), GET_CHAIN, 3)?, sets };
-    let mut batch = message::Batch::of(rules.family());
-    table::rewrite(rules, &standing, &mut batch);
+    let existing = table::TableContents {
+        chains: list_names(TableId::for_ruleset(rules), GET_CHAIN, 3)?,
+        sets,
+    };
+    let mut batch = message::NftBatch::new(rules.family());
+    table::rewrite(rules, &existing, &mut batch);
     commit(batch, &rules.table).map(|()| true)
 }
 
-/// Of the table's chains or sets; `attribute` is the one that has the name.
-fn names(table: TableId<'_>, request: u16, attribute: u16) -> Result<BTreeSet<String>, NftError> {
+/// Lists the names of a table's chains or sets. `attribute` is the netlink attribute that holds the name.
+fn list_names(
+    table: TableId<'_>,
+    request: u16,
+    attribute: u16,
+) -> Result<BTreeSet<String>, NftError> {
     let TableId { family, name: table } = table;
-    let text = |object: &message::Found, kind: u16| {
+    let text_attribute = |object: &message::NftObject, kind: u16| {
         let (_, value) = object.iter().find(|it| it.0 == kind)?;
         Some(String::from_utf8_lossy(value).trim_end_matches('\0').to_owned())
     };
-    let all = dump(&message::dump_request_in(family, request, |it| it.text(1, table)), table)?;
-    // Chains come of all tables, whichever is asked for.
-    let ours = all.iter().flatten().filter(|it| text(it, 1).as_deref() == Some(table));
-    Ok(ours.filter_map(|it| text(it, attribute)).collect())
+    let objects =
+        dump(&message::encode_dump_request(family, request, |it| it.text(1, table)), table)?;
+    // The kernel returns the chains of all tables regardless of the filter.
+    let in_table =
+        objects.iter().flatten().filter(|it| text_attribute(it, 1).as_deref() == Some(table));
+    Ok(in_table.filter_map(|it| text_attribute(it, attribute)).collect())
 }
 
-/// Makes a table that says what was before the change say what is after it. A refusal leaves it as it was.
-pub fn amend(change: &Change) -> Result<(), NftError> {
-    let mut batch = message::Batch::of(change.after.family());
-    table::amend(change, &mut batch);
+/// Updates a table from `change.before` to `change.after`. If the kernel rejects the update, the table is unchanged.
+pub fn update(change: &RulesetChange) -> Result<(), NftError> {
+    let mut batch = message::NftBatch::new(change.after.family());
+    table::update(change, &mut batch);
     if batch.n_messages() == 0 {
         return Ok(());
     }
-    commit(batch, &change.after.table)?;
-    let_forward(&change.after)
+    commit(batch, &change.after.table)
 }
 
-/// Lets the bridge forward where another program's chain would not; doing it again does nothing.
-pub fn let_forward(rules: &Ruleset) -> Result<(), NftError> {
-    // A host that lets all forwarding through, or has no such chain, has nothing to be asked.
-    match forwarding::allow(rules) {
-        Err(NftError::Refused { source, .. }) if source.raw_os_error() == Some(libc::ENOENT) => {
-            Ok(())
-        }
-        other => other,
-    }
-}
-
-/// Makes the table of policies say this and nothing else.
+/// Replaces the contents of the NetworkPolicy table.
 pub fn replace_policies<'a>(
     table: impl Into<TableId<'a>>,
-    policies: &Policies,
+    policies: &PolicyRules,
 ) -> Result<(), NftError> {
-    replace_policies_with(table.into(), policies, None)
+    replace_policies_with(table.into(), policies, None, None)
 }
 
-/// The same, and keeps pods from the tunnel's port.
+/// Like `replace_policies`, and also filters pod traffic to the VXLAN port and to cluster DNS.
 pub(crate) fn replace_policies_with(
     TableId { family, name: table }: TableId<'_>,
-    policies: &Policies,
-    guard: Option<&Guard>,
+    policies: &PolicyRules,
+    tunnel_filter: Option<&VxlanPortFilter>,
+    dns_filter: Option<&DnsFilter>,
 ) -> Result<(), NftError> {
-    let mut batch = message::Batch::of(family);
-    table::policies::write_with(table, policies, guard, &mut batch);
+    let mut batch = message::NftBatch::new(family);
+    table::policies::write_with_filters(table, policies, tunnel_filter, dns_filter, &mut batch);
     commit(batch, table)
 }
 
-/// Makes these pods send under their own addresses alone, and no others.
-pub fn replace_senders(table: &str, senders: &Senders) -> Result<(), NftError> {
-    // A kernel without rules for bridges would refuse even that there are none.
-    if senders.is_empty() && number(Hooks::BRIDGES, table)?.is_none() {
+/// Restricts these pods to their own source addresses, and lifts the restriction for all others.
+pub fn replace_source_filter(table: &str, sources: &AllowedSources) -> Result<(), NftError> {
+    // A kernel without nftables bridge support would reject even an empty update.
+    if sources.is_empty() && table_handle(NftFamily::BRIDGE, table)?.is_none() {
         return Ok(());
     }
-    let mut batch = message::Batch::of(Hooks::BRIDGES);
-    table::senders::write(table, senders, &mut batch);
+    let mut batch = message::NftBatch::new(NftFamily::BRIDGE);
+    table::source_filter::write(table, sources, &mut batch);
     commit(batch, table)
 }
 
-/// Whether the kernel takes rules of this family; nothing stays of the try.
-pub fn try_out(family: Family, table: &str) -> Result<(), NftError> {
+/// Checks that the kernel accepts rules for this family. Leaves nothing behind.
+pub fn probe_family(family: IpFamily, table: &str) -> Result<(), NftError> {
     let table = format!("{table}.try");
-    let mut batch = message::Batch::of(family);
-    table::try_out(&table, &mut batch);
+    let mut batch = message::NftBatch::new(family);
+    table::probe(&table, &mut batch);
     commit(batch, &table)
 }
 
-/// Removes the table of each family and that of bridges; one that does not exist is fine.
+/// Removes the table from both IP families and the bridge family. Succeeds if it does not exist.
 pub fn remove(name: &str) -> Result<(), NftError> {
-    for family in Family::BOTH {
-        forwarding::withdraw(TableId { family, name })?;
-        // Asked first: a kernel may have no rules of this family at all.
+    for family in IpFamily::BOTH {
+        // Check first, because the kernel may not support this family at all.
         if exists(TableId { family, name })? {
-            let mut batch = message::Batch::of(family);
-            // Created first, so that the deletion finds one whatever came in between.
+            let mut batch = message::NftBatch::new(family);
+            // Create the table first, so that the deletion succeeds even if it was just removed.
             table::create_table(name, &mut batch);
             table::delete_table(name, &mut batch);
             commit(batch, name)?;
         }
     }
-    replace_senders(name, &Senders::new())
+    replace_source_filter(name, &AllowedSources::new())
 }
 
-/// True if the kernel has the table.
+/// Returns whether the table exists.
 pub fn exists<'a>(table: impl Into<TableId<'a>>) -> Result<bool, NftError> {
     let table = table.into();
-    Ok(number(table.family.into(), table.name)?.is_some())
+    Ok(table_handle(table.family.into(), table.name)?.is_some())
 }
 
-/// The kernel's number of the table, if there is one.
-fn number(hooks: Hooks, table: &str) -> Result<Option<Vec<u8>>, NftError> {
+/// Returns the nftables generation ID, which changes with every change to any table in the network namespace.
+pub fn generation() -> Result<Vec<u8>, NftError> {
+    const GET_GENERATION: u16 = 16;
+    const ID: u16 = 1; // NFTA_GEN_ID
+    let socket = open_socket()?;
+    send(&socket, &message::encode_request(IpFamily::V4, GET_GENERATION, |_| {}))?;
+    let (reply, _) = socket.recv_from_full().map_err(NftError::Socket)?;
+    let id = message::objects(&reply).into_iter().flatten().find(|it| it.0 == ID);
+    id.map(|it| it.1).ok_or_else(|| NftError::Socket(io::ErrorKind::InvalidData.into()))
+}
+
+/// Returns the table's handle, or `None` if the table does not exist.
+fn table_handle(family: NftFamily, table: &str) -> Result<Option<Vec<u8>>, NftError> {
     const HANDLE: u16 = 4; // NFTA_TABLE_HANDLE
-    let request = table::get_table_in(hooks, table);
-    let socket = open()?;
+    let request = table::get_table_request(family, table);
+    let socket = open_socket()?;
     send(&socket, &request)?;
-    let (answer, _) = socket.recv_from_full().map_err(NftError::Socket)?;
-    match message::errors(&answer).first() {
+    let (reply, _) = socket.recv_from_full().map_err(NftError::Socket)?;
+    match message::errors(&reply).first() {
         Some(error) if error.code == libc::ENOENT => Ok(None),
-        Some(error) if error.code != 0 => Err(NftError::Refused {
+        Some(error) if error.code != 0 => Err(NftError::Rejected {
             table: table.to_owned(),
             sequence: error.sequence,
-            what: "asking for the table".to_owned(),
+            action: "get table".to_owned(),
             source: io::Error::from_raw_os_error(error.code),
         }),
         _ => {
-            let mut found = message::objects(&answer).into_iter().flatten();
-            Ok(Some(found.find(|it| it.0 == HANDLE).map(|it| it.1).unwrap_or_default()))
+            let mut attributes = message::objects(&reply).into_iter().flatten();
+            Ok(Some(attributes.find(|it| it.0 == HANDLE).map(|it| it.1).unwrap_or_default()))
         }
     }
 }
 
-/// All answers to a dump; `None` if what is asked for is not there.
-fn dump(request: &[u8], table: &str) -> Result<Option<Vec<message::Found>>, NftError> {
-    let socket = open()?;
+/// Collects the replies to a dump request. Returns `None` if the object does not exist.
+fn dump(request: &[u8], table: &str) -> Result<Option<Vec<message::NftObject>>, NftError> {
+    let socket = open_socket()?;
     send(&socket, request)?;
     let mut out = Vec::new();
     loop {
-        let (answer, _) = socket.recv_from_full().map_err(NftError::Socket)?;
-        match message::errors(&answer).first() {
+        let (reply, _) = socket.recv_from_full().map_err(NftError::Socket)?;
+        match message::errors(&reply).first() {
             Some(error) if error.code == libc::ENOENT => return Ok(None),
             Some(error) if error.code != 0 => {
-                return Err(NftError::Refused {
+                return Err(NftError::Rejected {
                     table: table.to_owned(),
                     sequence: error.sequence,
-                    what: "listing rules".to_owned(),
+                    action: "list rules".to_owned(),
                     source: io::Error::from_raw_os_error(error.code),
                 });
             }
-            _ => out.extend(message::objects(&answer)),
+            _ => out.extend(message::objects(&reply)),
         }
-        if message::is_last(&answer) {
+        if message::is_end_of_dump(&reply) {
             return Ok(Some(out));
         }
     }
 }
 
-fn open() -> Result<Socket, NftError> {
+fn open_socket() -> Result<Socket, NftError> {
     let mut socket = Socket::new(NETLINK_NETFILTER).map_err(NftError::Socket)?;
     socket.bind_auto().map_err(NftError::Socket)?;
     socket.connect(&SocketAddr::new(0, 0)).map_err(NftError::Socket)?;
@@ -239,49 +256,49 @@ fn open() -> Result<Socket, NftError> {
 }
 
 fn send(socket: &Socket, bytes: &[u8]) -> Result<(), NftError> {
-    let failed = |source| NftError::Send { bytes: bytes.len(), source };
-    let sent = socket.send(bytes, 0).map_err(failed)?;
+    let send_error = |source| NftError::Send { bytes: bytes.len(), source };
+    let sent = socket.send(bytes, 0).map_err(send_error)?;
     if sent != bytes.len() {
-        return Err(failed(io::ErrorKind::WriteZero.into()));
+        return Err(send_error(io::ErrorKind::WriteZero.into()));
     }
     Ok(())
 }
 
-/// The kernel works through the batch before `send` returns, and reports only what went wrong.
-pub fn commit(batch: message::Batch, table: &str) -> Result<(), NftError> {
+/// Commits a batch. The kernel processes it before `send` returns, and replies only on errors.
+pub fn commit(batch: message::NftBatch, table: &str) -> Result<(), NftError> {
     let table =
-        if batch.family() == Family::V4 { table.to_owned() } else { format!("ip6 {table}") };
-    let sent = batch.end();
-    if sent.bytes.len() > BATCH_BYTES_MAX {
-        return Err(NftError::TooLarge { bytes: sent.bytes.len() });
+        if batch.family() == IpFamily::V4 { table.to_owned() } else { format!("ip6 {table}") };
+    let encoded = batch.finish();
+    if encoded.bytes.len() > BATCH_BYTES_MAX {
+        return Err(NftError::TooLarge { bytes: encoded.bytes.len() });
     }
-    let socket = open()?;
-    allow_size(&socket, sent.bytes.len());
-    send(&socket, &sent.bytes)?;
+    let socket = open_socket()?;
+    grow_send_buffer(&socket, encoded.bytes.len());
+    send(&socket, &encoded.bytes)?;
     socket.set_non_blocking(true).map_err(NftError::Socket)?;
     loop {
-        let answer = match socket.recv_from_full() {
-            Ok((answer, _)) => answer,
+        let reply = match socket.recv_from_full() {
+            Ok((reply, _)) => reply,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(NftError::Socket(error)),
         };
-        if let Some(error) = message::errors(&answer).into_iter().find(|it| it.code != 0) {
-            return Err(NftError::Refused {
+        if let Some(error) = message::errors(&reply).into_iter().find(|it| it.code != 0) {
+            return Err(NftError::Rejected {
                 table,
                 sequence: error.sequence,
-                what: sent.title(error.sequence),
+                action: encoded.describe(error.sequence),
                 source: io::Error::from_raw_os_error(error.code),
             });
         }
     }
 }
 
-/// A batch is one datagram; the usual bound of a socket is far below a large cluster's rules.
-fn allow_size(socket: &Socket, bytes: usize) {
+/// Enlarges the send buffer: a batch is one datagram, and the default is far too small for a large cluster's rules.
+fn grow_send_buffer(socket: &Socket, bytes: usize) {
     use nix::sys::socket::{setsockopt, sockopt::SndBufForce};
-    let room = bytes.saturating_mul(2).max(1 << 20);
-    // Refused without CAP_NET_ADMIN; the send then says so itself.
-    let _ = setsockopt(socket, SndBufForce, &room);
+    let size = bytes.saturating_mul(2).max(1 << 20);
+    // Fails without CAP_NET_ADMIN, in which case the send reports an error.
+    let _ = setsockopt(socket, SndBufForce, &size);
 }
 
 #[cfg(test)]

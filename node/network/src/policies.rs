@@ -1,239 +1,246 @@
-//! Which connections of this node's pods NetworkPolicies let through, decided from what the node was told of them.
+//! Computes the NetworkPolicy rules for this node's pods from the policy data sent by the control plane.
 //!
-//! Pure; `nft::table::policies` writes it to the kernel. A pod that a policy is for is closed in that policy's directions,
-//! and open to what one of its policies lets through. Addresses of the node's own pods are the ledger's: a pod is closed
-//! before the API knows where it is. Each family has its own rules, in which a block of the other holds nobody.
+//! No IO: `nft::table::policies` writes the result to the kernel. A pod selected by a policy is isolated in that
+//! policy's directions, and accepts what any of its policies allows. The addresses of local pods come from IPAM, so a
+//! pod is isolated before the API knows its address. Each IP family has its own rules, in which an `ipBlock` of the
+//! other family matches nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
-use kactor_protocol::policies::{self as told, Sheet, Subject};
+use kactor_protocol::policies::{self as wire, PolicyChunk, PolicySubject};
 use serde_json::Value;
 
-use crate::cidr::{Cidr, Family};
+use crate::cidr::{Cidr, IpFamily};
 use crate::ipam::Protocol;
 
-/// What the node was told, by the sheets' names.
+pub mod dns;
+
+/// The policy data received from the control plane, by chunk name. A chunk is one policy, part of a group of peer
+/// addresses, or the list of local pods with the policies that select them.
 #[derive(Debug, Default)]
-pub struct Told {
-    sheets: BTreeMap<String, Sheet>,
-    /// While everything comes anew: what was named so far.
-    anew: Option<BTreeSet<String>>,
+pub struct PolicyCache {
+    chunks: BTreeMap<String, PolicyChunk>,
+    /// During a relist, the names of the chunks received so far.
+    relisted: Option<BTreeSet<String>>,
     is_complete: bool,
 }
 
-/// The whole table.
+/// The policy rules of one IP family. `peers` maps each pod selector group to the addresses of its pods. `named_ports`
+/// maps each named port group to the addresses, protocols and port numbers that the name resolves to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Policies {
-    pub ingress: Way,
-    pub egress: Way,
+pub struct PolicyRules {
+    pub ingress: DirectionRules,
+    pub egress: DirectionRules,
     pub peers: BTreeMap<String, BTreeSet<IpAddr>>,
-    pub sockets: BTreeMap<String, BTreeSet<(IpAddr, Protocol, u16)>>,
+    pub named_ports: BTreeMap<String, BTreeSet<(IpAddr, Protocol, u16)>>,
 }
 
-/// One direction.
+/// The rules for ingress or egress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Way {
-    /// The closed pods, each with the policies that may open it.
+pub struct DirectionRules {
+    /// The isolated pods, each with the policies that select it.
     pub pods: BTreeMap<IpAddr, Vec<String>>,
-    pub policies: BTreeMap<String, Vec<Opening>>,
+    pub policies: BTreeMap<String, Vec<AllowRule>>,
 }
 
-/// Lets through what has one of the peers and one of the ports; `None` is every one.
+/// Allows connections that match one of the peers and one of the ports. `None` matches everything.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Opening {
-    pub peers: Option<Vec<Peer>>,
-    pub ports: Option<Vec<Port>>,
+pub struct AllowRule {
+    pub peers: Option<Vec<AllowedPeer>>,
+    pub ports: Option<Vec<AllowedPort>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Peer {
-    /// Those of `Policies::peers` under this name.
+pub enum AllowedPeer {
+    /// The addresses stored under this name in `PolicyRules::peers`.
     Pods(String),
-    Block {
+    IpBlock {
         cidr: Cidr,
         except: Vec<Cidr>,
     },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Port {
+pub enum AllowedPort {
     Numbers {
         protocol: Protocol,
         first: u16,
         last: u16,
     },
-    /// Those of `Policies::sockets` under this name.
-    Sockets(String),
+    /// A named port, resolved to the addresses and port numbers stored under this group name in
+    /// `PolicyRules::named_ports`.
+    NamedPort(String),
 }
 
-impl Told {
-    /// From here on what is named counts, until `complete`.
-    pub fn begin(&mut self) {
-        self.anew = Some(BTreeSet::new());
+impl PolicyCache {
+    /// Starts a relist. `finish_relist` removes the chunks that were not received since.
+    pub fn begin_relist(&mut self) {
+        self.relisted = Some(BTreeSet::new());
     }
 
-    /// `Err` says why a sheet cannot be read; it counts as absent then.
-    pub fn change(&mut self, name: &str, sheet: Option<&Value>) -> Result<(), String> {
-        self.sheets.remove(name);
-        let Some(sheet) = sheet else { return Ok(()) };
-        let sheet: Sheet = serde::Deserialize::deserialize(sheet)
+    /// Adds, replaces or removes a chunk. A chunk that fails to parse is removed and returns an error.
+    pub fn apply_change(&mut self, name: &str, chunk: Option<&Value>) -> Result<(), String> {
+        self.chunks.remove(name);
+        let Some(chunk) = chunk else { return Ok(()) };
+        let chunk: PolicyChunk = serde::Deserialize::deserialize(chunk)
             .map_err(|it: serde_json::Error| format!("{name}: {it}"))?;
-        self.sheets.insert(name.to_owned(), sheet);
-        if let Some(named) = &mut self.anew {
-            named.insert(name.to_owned());
+        self.chunks.insert(name.to_owned(), chunk);
+        if let Some(names) = &mut self.relisted {
+            names.insert(name.to_owned());
         }
         Ok(())
     }
 
-    pub fn complete(&mut self) {
+    pub fn finish_relist(&mut self) {
         self.is_complete = true;
-        if let Some(named) = self.anew.take() {
-            self.sheets.retain(|it, _| named.contains(it));
+        if let Some(names) = self.relisted.take() {
+            self.chunks.retain(|it, _| names.contains(it));
         }
     }
 
-    /// True once everything was named: rules made earlier would open what an earlier run had closed.
+    /// Returns whether the initial list is complete. Rules built from an incomplete list could lift the isolation set
+    /// up by a previous run.
     pub fn is_complete(&self) -> bool {
         self.is_complete
     }
 
-    /// Whether it is known which policies are for this pod, and what they say; true also where nobody tells of policies.
-    pub fn knows(&self, pod_uid: &str) -> bool {
-        match self.subjects() {
+    /// Returns whether the policies that select this pod are known. Also true if no policy watch was started.
+    pub fn knows_pod(&self, pod_uid: &str) -> bool {
+        match self.policies_by_pod() {
             Some(subjects) => self.is_complete && subjects.contains_key(pod_uid),
-            None => self.is_complete || self.anew.is_none(),
+            None => self.is_complete || self.relisted.is_none(),
         }
     }
 
-    /// Whether the cluster has a policy, for whichever node's pods.
-    pub fn has_any(&self) -> bool {
-        self.subjects().is_some()
+    /// Returns whether the cluster has any NetworkPolicy, even one for other nodes' pods.
+    pub fn has_policies(&self) -> bool {
+        self.policies_by_pod().is_some()
     }
 
-    /// Whether a policy is for this pod.
-    pub fn closes(&self, pod_uid: &str) -> bool {
-        let subject = self.subjects().and_then(|it| it.get(pod_uid));
+    /// Returns whether any policy selects this pod.
+    pub fn isolates(&self, pod_uid: &str) -> bool {
+        let subject = self.policies_by_pod().and_then(|it| it.get(pod_uid));
         subject.is_some_and(|it| !it.policies.is_empty())
     }
 
-    fn subjects(&self) -> Option<&BTreeMap<String, Subject>> {
-        self.sheets.values().find_map(|it| match it {
-            Sheet::Subjects(subjects) => Some(subjects),
+    fn policies_by_pod(&self) -> Option<&BTreeMap<String, PolicySubject>> {
+        self.chunks.values().find_map(|it| match it {
+            PolicyChunk::Subjects(policies_by_pod) => Some(policies_by_pod),
             _ => None,
         })
     }
 
-    /// The policies for pods of this node.
-    pub fn policies(&self) -> impl Iterator<Item = &told::Policy> {
-        self.sheets.values().filter_map(|it| match it {
-            Sheet::Policy(policy) => Some(policy),
+    /// Returns the policies that select pods on this node.
+    pub fn policies(&self) -> impl Iterator<Item = &wire::ResolvedPolicy> {
+        self.chunks.values().filter_map(|it| match it {
+            PolicyChunk::Policy(policy) => Some(policy),
             _ => None,
         })
     }
 }
 
-/// The rules of one family for what was told. `addresses` are those that the node's pods have in it, by uid.
-pub fn plan_in(family: Family, told: &Told, addresses: &BTreeMap<String, IpAddr>) -> Policies {
-    let mut out = Policies::default();
-    for policy in told.policies() {
+/// Computes the rules for one IP family. `addresses` has the local pods' addresses in that family, by UID.
+pub fn plan_for_family(
+    family: IpFamily,
+    cache: &PolicyCache,
+    addresses: &BTreeMap<String, IpAddr>,
+) -> PolicyRules {
+    let mut policy_rules = PolicyRules::default();
+    for policy in cache.policies() {
         if let Some(rules) = &policy.ingress {
-            let openings = rules.iter().map(|it| out.opening(family, it)).collect();
-            out.ingress.policies.insert(policy.title(), openings);
+            let allow_rules = rules.iter().map(|it| policy_rules.allow_rule(family, it)).collect();
+            policy_rules.ingress.policies.insert(policy.qualified_name(), allow_rules);
         }
         if let Some(rules) = &policy.egress {
-            let openings = rules.iter().map(|it| out.opening(family, it)).collect();
-            out.egress.policies.insert(policy.title(), openings);
+            let allow_rules = rules.iter().map(|it| policy_rules.allow_rule(family, it)).collect();
+            policy_rules.egress.policies.insert(policy.qualified_name(), allow_rules);
         }
     }
-    for (uid, subject) in told.subjects().into_iter().flatten() {
+    for (uid, subject) in cache.policies_by_pod().into_iter().flatten() {
         if let Some(address) = addresses.get(uid) {
-            out.close(*address, subject);
+            policy_rules.isolate(*address, subject);
         }
     }
-    for sheet in told.sheets.values() {
-        match sheet {
-            Sheet::Peers { group, addresses } => {
+    for chunk in cache.chunks.values() {
+        match chunk {
+            PolicyChunk::Peers { group, addresses } => {
                 let addresses = addresses.iter().copied();
-                out.peers
+                policy_rules
+                    .peers
                     .entry(group.clone())
                     .or_default()
-                    .extend(addresses.filter(|it| family.has(*it)));
+                    .extend(addresses.filter(|it| family.contains(*it)));
             }
-            Sheet::Sockets { group, protocol, sockets } => {
+            PolicyChunk::Sockets { group, protocol, sockets } => {
                 let Some(protocol) = Protocol::parse(protocol) else { continue };
                 let sockets = sockets.iter().map(|it| (it.ip(), protocol, it.port()));
-                let sockets = sockets.filter(|it| family.has(it.0));
-                out.sockets.entry(group.clone()).or_default().extend(sockets);
+                let sockets = sockets.filter(|it| family.contains(it.0));
+                policy_rules.named_ports.entry(group.clone()).or_default().extend(sockets);
             }
-            Sheet::Subjects(_) | Sheet::Policy(_) => {}
+            PolicyChunk::Subjects(_) | PolicyChunk::Policy(_) => {}
         }
     }
-    out
+    policy_rules
 }
 
-/// `plan_in` IPv4.
-pub fn plan(told: &Told, addresses: &BTreeMap<String, Ipv4Addr>) -> Policies {
-    let addresses = addresses.iter().map(|(uid, it)| (uid.clone(), IpAddr::V4(*it)));
-    plan_in(Family::V4, told, &addresses.collect())
-}
-
-impl Policies {
-    /// Whether no pod is closed.
+impl PolicyRules {
+    /// Returns whether no pod is isolated.
     pub fn is_empty(&self) -> bool {
         self.ingress.pods.is_empty() && self.egress.pods.is_empty()
     }
 
-    /// Each group that it names is there from then on, if only empty.
-    fn opening(&mut self, family: Family, rule: &told::Rule) -> Opening {
+    /// Converts a rule, and creates an entry for each group that it references, even if empty.
+    fn allow_rule(&mut self, family: IpFamily, rule: &wire::ResolvedRule) -> AllowRule {
         let peers = rule.peers.as_ref();
         let ports = rule.ports.as_ref();
-        Opening {
-            peers: peers.map(|all| all.iter().filter_map(|it| self.peer(family, it)).collect()),
-            ports: ports.map(|all| all.iter().filter_map(|it| self.port(it)).collect()),
+        AllowRule {
+            peers: peers.map(|items| items.iter().filter_map(|it| self.peer(family, it)).collect()),
+            ports: ports.map(|items| items.iter().filter_map(|it| self.port(it)).collect()),
         }
     }
 
-    fn peer(&mut self, family: Family, peer: &told::Peer) -> Option<Peer> {
+    fn peer(&mut self, family: IpFamily, peer: &wire::ResolvedPeer) -> Option<AllowedPeer> {
         match peer {
-            told::Peer::Pods(group) => {
+            wire::ResolvedPeer::Pods(group) => {
                 self.peers.entry(group.clone()).or_default();
-                Some(Peer::Pods(group.clone()))
+                Some(AllowedPeer::Pods(group.clone()))
             }
-            told::Peer::Block { cidr, except } => {
-                let read = |it: &String| Cidr::parse_of(family, it).ok();
-                Some(Peer::Block {
-                    cidr: read(cidr)?,
-                    except: except.iter().filter_map(read).collect(),
+            wire::ResolvedPeer::Block { cidr, except } => {
+                let parse_cidr = |it: &String| Cidr::parse_with_family(family, it).ok();
+                Some(AllowedPeer::IpBlock {
+                    cidr: parse_cidr(cidr)?,
+                    except: except.iter().filter_map(parse_cidr).collect(),
                 })
             }
         }
     }
 
-    fn port(&mut self, port: &told::Port) -> Option<Port> {
+    fn port(&mut self, port: &wire::ResolvedPort) -> Option<AllowedPort> {
         let group = match port {
-            told::Port::Numbers { protocol, first, last } => {
+            wire::ResolvedPort::Numbers { protocol, first, last } => {
                 let protocol = Protocol::parse(protocol)?;
-                return Some(Port::Numbers { protocol, first: *first, last: *last });
+                return Some(AllowedPort::Numbers { protocol, first: *first, last: *last });
             }
-            told::Port::Named { protocol, name } => own_ports(protocol, name),
-            told::Port::Sockets(group) => group.clone(),
+            wire::ResolvedPort::Named { protocol, name } => local_port_group(protocol, name),
+            wire::ResolvedPort::Sockets(group) => group.clone(),
         };
-        self.sockets.entry(group.clone()).or_default();
-        Some(Port::Sockets(group))
+        self.named_ports.entry(group.clone()).or_default();
+        Some(AllowedPort::NamedPort(group))
     }
 
-    fn close(&mut self, address: IpAddr, subject: &Subject) {
-        for way in [&mut self.ingress, &mut self.egress] {
-            let titles = subject.policies.iter().filter(|it| way.policies.contains_key(*it));
-            let titles: Vec<String> = titles.cloned().collect();
-            if !titles.is_empty() {
-                way.pods.insert(address, titles);
+    fn isolate(&mut self, address: IpAddr, subject: &PolicySubject) {
+        for direction in [&mut self.ingress, &mut self.egress] {
+            let policy_names =
+                subject.policies.iter().filter(|it| direction.policies.contains_key(*it));
+            let policy_names: Vec<String> = policy_names.cloned().collect();
+            if !policy_names.is_empty() {
+                direction.pods.insert(address, policy_names);
             }
         }
         for port in &subject.ports {
-            let named = self.sockets.get_mut(&own_ports(&port.protocol, &port.name));
+            let named = self.named_ports.get_mut(&local_port_group(&port.protocol, &port.name));
             if let (Some(named), Some(protocol)) = (named, Protocol::parse(&port.protocol)) {
                 named.insert((address, protocol, port.port));
             }
@@ -241,27 +248,27 @@ impl Policies {
     }
 }
 
-/// The group of what this node's pods call so.
-fn own_ports(protocol: &str, name: &str) -> String {
+/// Returns the group name for a named port of local pods. The prefix `own` means "on this node".
+fn local_port_group(protocol: &str, name: &str) -> String {
     format!("own {protocol} {name}")
 }
 
-/// For people and tests: one line a fact.
-impl fmt::Display for Policies {
+/// Prints one rule or group per line, for debugging and tests.
+impl fmt::Display for PolicyRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (word, way) in [("ingress", &self.ingress), ("egress", &self.egress)] {
-            for (pod, titles) in &way.pods {
-                writeln!(f, "{word} of {pod} by {}", titles.join(", "))?;
+        for (label, direction) in [("ingress", &self.ingress), ("egress", &self.egress)] {
+            for (pod, policy_names) in &direction.pods {
+                writeln!(f, "{label} of {pod} by {}", policy_names.join(", "))?;
             }
-            for (title, openings) in &way.policies {
-                for opening in openings {
-                    writeln!(f, "{word} by {title}: {opening}")?;
+            for (policy_name, allow_rules) in &direction.policies {
+                for allow in allow_rules {
+                    writeln!(f, "{label} by {policy_name}: {allow}")?;
                 }
             }
         }
-        for (group, sockets) in &self.sockets {
-            let all = sockets.iter().map(|(address, _, port)| format!(" {address}:{port}"));
-            writeln!(f, "{group}:{}", all.collect::<String>())?;
+        for (group, sockets) in &self.named_ports {
+            let items = sockets.iter().map(|(address, _, port)| format!(" {address}:{port}"));
+            writeln!(f, "{group}:{}", items.collect::<String>())?;
         }
         for (group, addresses) in &self.peers {
             writeln!(f, "{group}: {addresses:?}")?;
@@ -270,31 +277,31 @@ impl fmt::Display for Policies {
     }
 }
 
-impl fmt::Display for Opening {
+impl fmt::Display for AllowRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.peers {
-            None => write!(f, "everybody")?,
-            Some(peers) if peers.is_empty() => write!(f, "nobody")?,
+            None => write!(f, "any peer")?,
+            Some(peers) if peers.is_empty() => write!(f, "no peer")?,
             Some(peers) => {
-                let words: Vec<String> = peers.iter().map(Peer::to_string).collect();
-                write!(f, "{}", words.join(" or "))?;
+                let parts: Vec<String> = peers.iter().map(AllowedPeer::to_string).collect();
+                write!(f, "{}", parts.join(" or "))?;
             }
         }
         match &self.ports {
             None => write!(f, ", every port"),
             Some(ports) => {
-                let words: Vec<String> = ports.iter().map(Port::to_string).collect();
-                write!(f, ", {}", words.join(" or "))
+                let parts: Vec<String> = ports.iter().map(AllowedPort::to_string).collect();
+                write!(f, ", {}", parts.join(" or "))
             }
         }
     }
 }
 
-impl fmt::Display for Peer {
+impl fmt::Display for AllowedPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Pods(group) => write!(f, "{group}"),
-            Self::Block { cidr, except } => {
+            Self::IpBlock { cidr, except } => {
                 write!(f, "{cidr}")?;
                 except.iter().try_for_each(|it| write!(f, " without {it}"))
             }
@@ -302,11 +309,11 @@ impl fmt::Display for Peer {
     }
 }
 
-impl fmt::Display for Port {
+impl fmt::Display for AllowedPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Numbers { protocol, first, last } => write!(f, "{first}-{last}/{protocol}"),
-            Self::Sockets(group) => write!(f, "{group}"),
+            Self::NamedPort(group) => write!(f, "{group}"),
         }
     }
 }

@@ -1,45 +1,47 @@
-//! What the host's packet filter shall do, decided from the view: service addresses, node ports, host ports,
-//! masquerading, refusals.
+//! Computes the desired nftables rules from the cache: Service addresses, node ports, host ports, masquerading and
+//! rejections.
 //!
-//! Pure. Each service has a `Part`, and so have the node's pods; `planner` keeps them and says what a change concerns, `nft`
-//! writes that to the kernel. Semantics: kubernetes pkg/proxy/nftables and topology.go.
+//! No IO. Each Service has a `RuleFragment`, and the local pods share one. `planner` stores the fragments and
+//! determines what a change affects, and `nft` writes the result to the kernel. The semantics follow Kubernetes'
+//! pkg/proxy/nftables and topology.go.
 //!
-//! Rules are of one family, that of the `Site`; a dual-stack node plans twice.
+//! A ruleset covers the IP family of its `RuleContext`. A dual-stack node plans once per family.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use self::planner::Planner;
-use crate::cidr::{Cidr, Family};
-use crate::conntrack::Fronts;
-use crate::ipam::{MappedPort, Protocol};
-use crate::view::{
-    Affinity, Endpoint, ObjectName, Service, ServicePort, Slice, Touched, TrafficPolicy, View,
+use self::planner::RulePlanner;
+use crate::cache::{
+    DirtyServices, EndpointInfo, EndpointSliceInfo, NetworkCache, ObjectName, ServiceInfo,
+    ServicePortInfo, SessionAffinity, TrafficPolicy,
 };
+use crate::cidr::{Cidr, IpFamily};
+use crate::conntrack::UdpFrontends;
+use crate::ipam::{HostPortMapping, Protocol};
 
 pub mod planner;
 
-/// Most endpoints that one port of a service is spread over; a map of the kernel holds more, nobody needs them.
+/// Maximum number of endpoints per Service port. The kernel allows more, but more would not improve load balancing.
 pub const ENDPOINTS_MAX: usize = 1000;
-/// Most chains of services; those that would need more are left out, which is said.
+/// Maximum number of Service chains. Services beyond it are skipped, with a warning.
 pub const CHAINS_MAX: usize = 50_000;
 
-/// What does not change while the node runs, and which pods it has: of one family, but for the nameserver.
+/// The node's fixed settings and its current pods. All addresses are of one IP family, except `dns_address`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Site {
+pub struct RuleContext {
     pub table: String,
     pub bridge: String,
     pub node_name: String,
     pub pod_cidr: Cidr,
     pub service_cidr: Cidr,
-    /// Local on the bridge, so never translated nor refused.
+    /// A local address on the bridge, so it is exempt from Service rules and never rejected.
     pub dns_address: Ipv4Addr,
     /// The node's pods with their host ports.
-    pub pods: Vec<(IpAddr, Vec<MappedPort>)>,
+    pub pods: Vec<(IpAddr, Vec<HostPortMapping>)>,
 }
 
-/// The whole table, or an excerpt that lacks some services.
+/// The rules of a whole table, or a partial ruleset that omits some Services.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ruleset {
     pub table: String,
@@ -47,362 +49,391 @@ pub struct Ruleset {
     pub pod_cidr: Cidr,
     pub service_cidr: Cidr,
     pub dns_address: Ipv4Addr,
-    /// Pod networks of the cluster: pods reach them under their own address. None where plugins connect pods: what leaves the
-    /// host is theirs to translate.
+    /// The cluster's pod CIDRs, which pods reach without masquerading. Empty with CNI plugins, which masquerade
+    /// outgoing traffic themselves.
     pub pod_cidrs: BTreeSet<Cidr>,
-    /// Every chain that spreads connections, by name.
-    pub chains: BTreeMap<String, Balance>,
-    /// Addresses with a port, and the chain that serves them.
+    /// All load-balancing chains, by name.
+    pub chains: BTreeMap<String, ServiceChain>,
+    /// The chain for each Service address and port.
     pub addresses: BTreeMap<(IpAddr, Protocol, u16), String>,
-    /// Ports of every address of this host, but for loopback's.
+    /// The chain for each port that is open on all host addresses except loopback.
     pub node_ports: BTreeMap<(Protocol, u16), String>,
-    /// Pods' ports on single addresses, which count only as far as the host has them.
+    /// Host ports on specific addresses. They apply only if the host has the address.
     pub host_ports: BTreeMap<(IpAddr, Protocol, u16), String>,
-    /// External addresses of services that nobody serves: what is sent there would leave the cluster.
-    pub refused: BTreeSet<(IpAddr, Protocol, u16)>,
-    /// Load balancers' addresses that are open to some networks alone.
-    pub guarded: BTreeMap<(IpAddr, Protocol, u16), Vec<Cidr>>,
-    /// The node's pods: their connections to themselves through a service need another source.
+    /// External addresses of Services without endpoints. Connections to them are rejected, because they would otherwise
+    /// leave the cluster.
+    pub rejected: BTreeSet<(IpAddr, Protocol, u16)>,
+    /// Load balancer addresses that are restricted to source ranges.
+    pub source_ranges: BTreeMap<(IpAddr, Protocol, u16), Vec<Cidr>>,
+    /// The local pods, whose hairpin connections through a Service must be masqueraded.
     pub pods: BTreeSet<IpAddr>,
-    /// Who serves UDP.
-    pub udp: Fronts,
-    /// Services that were left out because of `CHAINS_MAX`.
-    pub left_out: usize,
+    /// The serving endpoints of each UDP frontend.
+    pub udp_frontends: UdpFrontends,
+    /// Number of Services skipped because of `CHAINS_MAX`.
+    pub n_skipped: usize,
 }
 
-/// One chain: where its connections go.
+/// A chain that distributes connections over endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Balance {
+pub struct ServiceChain {
     pub protocol: Protocol,
-    /// Sorted. Without any, connections are dropped: a policy keeps them from endpoints that there are.
+    /// Sorted. If empty, connections are dropped: endpoints exist, but the traffic policy excludes them.
     pub endpoints: Vec<SocketAddr>,
-    pub affinity: Affinity,
-    pub source: Source,
-    /// The chain that takes connections of this host and its pods instead: they are not from outside, so the policy
-    /// for what is does not concern them.
-    pub inside: Option<String>,
+    pub affinity: SessionAffinity,
+    pub source_nat: SourceNat,
+    /// The chain for connections from this host and its pods, to which `externalTrafficPolicy` does not apply.
+    pub internal_chain: Option<String>,
 }
 
-/// Whose address the endpoint sees.
+/// Which source address the endpoint sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
-    /// The client's.
-    Kept,
-    /// The host's, unless the client is a pod of this node: answers then come back through this host.
+pub enum SourceNat {
+    /// The client's address.
+    Preserved,
+    /// The host's address, so that replies return through this host. Local pods keep their source address.
     Masqueraded,
 }
 
-/// An address, or each of the host's, with a port.
-type Claim = (Option<IpAddr>, Protocol, u16);
+/// An address (`None` for every host address), protocol and port.
+type FrontendKey = (Option<IpAddr>, Protocol, u16);
 
-/// What one service adds to the rules, or the node's pods do. The fields are `Ruleset`'s.
+/// The rules contributed by one Service or by the local pods. The fields correspond to those of `Ruleset`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Part {
-    /// Everything that the others name: what another part may want as well.
-    claims: Vec<Claim>,
-    chains: Vec<(String, Balance)>,
+struct RuleFragment {
+    /// All frontends that this fragment uses, for detecting conflicts with other fragments.
+    frontends: Vec<FrontendKey>,
+    chains: Vec<(String, ServiceChain)>,
     addresses: Vec<((IpAddr, Protocol, u16), String)>,
     node_ports: Vec<((Protocol, u16), String)>,
     host_ports: Vec<((IpAddr, Protocol, u16), String)>,
-    refused: Vec<(IpAddr, Protocol, u16)>,
-    guarded: Vec<((IpAddr, Protocol, u16), Vec<Cidr>)>,
-    udp: Fronts,
+    rejected: Vec<(IpAddr, Protocol, u16)>,
+    source_ranges: Vec<((IpAddr, Protocol, u16), Vec<Cidr>)>,
+    udp_frontends: UdpFrontends,
 }
 
-/// The rules for what is known now.
-pub fn plan(site: &Site, view: &View) -> Ruleset {
-    Planner::default().follow(site, view, Touched::All).after
+/// Computes the complete rules from the current cache.
+pub fn plan(context: &RuleContext, cache: &NetworkCache) -> Ruleset {
+    RulePlanner::default().update(context, cache, DirtyServices::All).after
 }
 
-impl Part {
-    /// Empty for a service that is gone, headless, an external name, another proxy's, or ours to answer.
-    fn of_service(site: &Site, here: Place<'_>, view: &View, name: &ObjectName) -> Self {
-        let mut out = Self::default();
-        let service = view.service(&name.0, &name.1).filter(|it| !it.has_other_proxy);
-        let Some(service) = service else { return out };
-        let family = site.pod_cidr.family();
-        let Some(cluster_ip) = service.cluster_ip(family).filter(|it| *it != site.dns_address)
+impl RuleFragment {
+    /// Empty for a Service that is deleted, headless, ExternalName, excluded by a label, or cluster DNS.
+    fn for_service(
+        context: &RuleContext,
+        locality: NodeLocality<'_>,
+        cache: &NetworkCache,
+        name: &ObjectName,
+    ) -> Self {
+        let mut fragment = Self::default();
+        let service = cache.service(&name.0, &name.1).filter(|it| !it.is_dns_only);
+        let Some(service) = service else { return fragment };
+        let family = context.pod_cidr.family();
+        let Some(cluster_ip) = service.cluster_ip(family).filter(|it| *it != context.dns_address)
         else {
-            return out;
+            return fragment;
         };
-        let slices: Vec<&Slice> = view.slices_of(name).filter(|it| it.family == family).collect();
+        let slices: Vec<&EndpointSliceInfo> = cache.proxied_slices_of(name, family).collect();
         for port in &service.ports {
-            let single = of_family(family, &service.external_addresses).chain([cluster_ip]);
-            let fronts = single.map(|it| (Some(it), port.port));
-            for (address, number) in fronts.chain(port.node_port.map(|it| (None, it))) {
-                out.claim((address, port.protocol, number), || {
-                    sockets(&slices, port, |it| it.serving)
+            let addresses = filter_family(family, &service.external_addresses).chain([cluster_ip]);
+            let frontends = addresses.map(|it| (Some(it), port.port));
+            for (address, number) in frontends.chain(port.node_port.map(|it| (None, it))) {
+                fragment.add_frontend((address, port.protocol, number), || {
+                    endpoint_addresses(&slices, port, |it| it.serving)
                 });
             }
-            out.add_service(cluster_ip, here, (name, service, port), &slices);
+            // The rule that rejects everything else in the Service CIDR covers only the primary CIDR, so a cluster IP
+            // outside it needs its own entry.
+            if !context.service_cidr.contains(cluster_ip)
+                && endpoints(&slices, port, TrafficPolicy::Cluster, locality).is_empty()
+            {
+                fragment.rejected.push((cluster_ip, port.protocol, port.port));
+            }
+            fragment.add_service(cluster_ip, locality, (name, service, port), &slices);
         }
-        out
+        fragment
     }
 
-    fn of_pods(site: &Site) -> Self {
-        let mut out = Self::default();
-        for (address, ports) in &site.pods {
-            ports.iter().for_each(|port| out.add_host_port(*address, port));
+    fn for_pods(context: &RuleContext) -> Self {
+        let mut fragment = Self::default();
+        for (address, ports) in &context.pods {
+            ports.iter().for_each(|port| fragment.add_host_port(*address, port));
         }
-        out
+        fragment
     }
 
-    fn claim(&mut self, claim: Claim, serving: impl FnOnce() -> BTreeSet<SocketAddr>) {
-        self.claims.push(claim);
-        if let (address, Protocol::Udp, port) = claim {
-            self.udp.insert((address, port), serving());
+    fn add_frontend(
+        &mut self,
+        frontend: FrontendKey,
+        serving: impl FnOnce() -> BTreeSet<SocketAddr>,
+    ) {
+        self.frontends.push(frontend);
+        if let (address, Protocol::Udp, port) = frontend {
+            self.udp_frontends.insert((address, port), serving());
         }
     }
 
     fn add_service(
         &mut self,
         cluster_ip: IpAddr,
-        here: Place<'_>,
-        (name, service, port): (&ObjectName, &Service, &ServicePort),
-        slices: &[&Slice],
+        locality: NodeLocality<'_>,
+        (name, service, port): (&ObjectName, &ServiceInfo, &ServicePortInfo),
+        slices: &[&EndpointSliceInfo],
     ) {
-        let title = format!("{}/{}/{}/{}", name.0, name.1, port.protocol.name(), port.port);
-        let family = Family::of(cluster_ip);
-        let outside = || of_family(family, &service.external_addresses);
-        let all = endpoints(slices, port, TrafficPolicy::Cluster, here);
-        if all.is_empty() {
-            self.refused.extend(outside().map(|it| (it, port.protocol, port.port)));
-            return; // The cluster's address is refused with its whole network.
+        let port_name = format!("{}/{}/{}/{}", name.0, name.1, port.protocol.name(), port.port);
+        let family = IpFamily::of(cluster_ip);
+        let external_ips = || filter_family(family, &service.external_addresses);
+        let cluster_endpoints = endpoints(slices, port, TrafficPolicy::Cluster, locality);
+        if cluster_endpoints.is_empty() {
+            self.rejected.extend(external_ips().map(|it| (it, port.protocol, port.port)));
+            return; // The cluster IP is rejected by the rule for the whole Service CIDR.
         }
-        let balance = |policy, source, inside| Balance {
+        let new_chain = |policy, source_nat, internal_chain| ServiceChain {
             protocol: port.protocol,
             endpoints: match policy {
-                TrafficPolicy::Cluster => all.clone(),
-                TrafficPolicy::Local => endpoints(slices, port, policy, here),
+                TrafficPolicy::Cluster => cluster_endpoints.clone(),
+                TrafficPolicy::Local => endpoints(slices, port, policy, locality),
             },
             affinity: service.affinity,
-            source,
-            inside,
+            source_nat,
+            internal_chain,
         };
-        let internal = balance(service.internal_policy, Source::Kept, None);
-        let internal = self.add_chain(format!("service-{title}"), internal);
+        let internal = new_chain(service.internal_policy, SourceNat::Preserved, None);
+        let internal = self.add_chain(format!("service-{port_name}"), internal);
         self.addresses.push(((cluster_ip, port.protocol, port.port), internal.clone()));
-        if port.node_port.is_none() && outside().next().is_none() {
+        if port.node_port.is_none() && external_ips().next().is_none() {
             return;
         }
         let external = match (service.external_policy, service.internal_policy) {
             (TrafficPolicy::Cluster, _) => {
-                balance(TrafficPolicy::Cluster, Source::Masqueraded, None)
+                new_chain(TrafficPolicy::Cluster, SourceNat::Masqueraded, None)
             }
             (TrafficPolicy::Local, TrafficPolicy::Cluster) => {
-                balance(TrafficPolicy::Local, Source::Kept, Some(internal))
+                new_chain(TrafficPolicy::Local, SourceNat::Preserved, Some(internal))
             }
             (TrafficPolicy::Local, TrafficPolicy::Local) => {
-                let inside = balance(TrafficPolicy::Cluster, Source::Kept, None);
-                let inside = self.add_chain(format!("inside-{title}"), inside);
-                balance(TrafficPolicy::Local, Source::Kept, Some(inside))
+                let internal_chain = new_chain(TrafficPolicy::Cluster, SourceNat::Preserved, None);
+                let internal_chain = self.add_chain(format!("inside-{port_name}"), internal_chain);
+                new_chain(TrafficPolicy::Local, SourceNat::Preserved, Some(internal_chain))
             }
         };
-        let chain = self.add_chain(format!("external-{title}"), external);
-        for address in outside() {
+        let chain = self.add_chain(format!("external-{port_name}"), external);
+        for address in external_ips() {
             self.addresses.push(((address, port.protocol, port.port), chain.clone()));
         }
-        if let Some((addresses, ranges)) = &service.guarded {
-            // Those of the other family let nobody in here.
+        if let Some((addresses, ranges)) = &service.source_ranges {
+            // Ranges of the other family match no client here.
             let ranges: Vec<Cidr> =
                 ranges.iter().copied().filter(|it| it.family() == family).collect();
-            let guarded = of_family(family, addresses)
+            let restricted = filter_family(family, addresses)
                 .map(|it| ((it, port.protocol, port.port), ranges.clone()));
-            self.guarded.extend(guarded);
+            self.source_ranges.extend(restricted);
         }
         if let Some(node_port) = port.node_port {
             self.node_ports.push(((port.protocol, node_port), chain));
         }
     }
 
-    fn add_host_port(&mut self, pod: IpAddr, port: &MappedPort) {
-        // IPv6 has no `route_localnet`: nothing leaves its loopback.
-        let leads_here =
-            |it: IpAddr| Family::of(pod).has(it) && !(it.is_ipv6() && it.is_loopback());
-        if !port.host_address.is_none_or(leads_here) {
+    fn add_host_port(&mut self, pod: IpAddr, port: &HostPortMapping) {
+        // IPv6 has no `route_localnet`, so host ports on `::1` cannot work.
+        let is_supported =
+            |it: IpAddr| IpFamily::of(pod).contains(it) && !(it.is_ipv6() && it.is_loopback());
+        if !port.host_address.is_none_or(is_supported) {
             return;
         }
         let endpoint = SocketAddr::new(pod, port.pod_port);
-        let balance = Balance {
+        let service_chain = ServiceChain {
             protocol: port.protocol,
             endpoints: vec![endpoint],
-            affinity: Affinity::None,
-            source: Source::Kept,
-            inside: None,
+            affinity: SessionAffinity::None,
+            source_nat: SourceNat::Preserved,
+            internal_chain: None,
         };
         let address = port.host_address.filter(|it| !it.is_unspecified());
-        let at = address.map(|it| it.to_string()).unwrap_or_default();
-        let name = format!("host-{at}/{}/{}", port.protocol.name(), port.host_port);
-        let chain = self.add_chain(name, balance);
-        // Not the rest of loopback: a resolver of the host listens on `127.0.0.53`, whatever port 53 of a pod is.
-        if let Some(single) = address.or(pod.is_ipv4().then_some(Ipv4Addr::LOCALHOST.into())) {
-            self.claim((Some(single), port.protocol, port.host_port), || [endpoint].into());
-            self.host_ports.push(((single, port.protocol, port.host_port), chain.clone()));
+        let address_text = address.map(|it| it.to_string()).unwrap_or_default();
+        let name = format!("host-{address_text}/{}/{}", port.protocol.name(), port.host_port);
+        let chain = self.add_chain(name, service_chain);
+        // Use only `127.0.0.1`, so that a pod's host port 53 does not capture the host's resolver on `127.0.0.53`.
+        if let Some(host_address) = address.or(pod.is_ipv4().then_some(Ipv4Addr::LOCALHOST.into()))
+        {
+            self.add_frontend((Some(host_address), port.protocol, port.host_port), || {
+                [endpoint].into()
+            });
+            self.host_ports.push(((host_address, port.protocol, port.host_port), chain.clone()));
         }
         if address.is_none() {
-            self.claim((None, port.protocol, port.host_port), || [endpoint].into());
+            self.add_frontend((None, port.protocol, port.host_port), || [endpoint].into());
             self.node_ports.push(((port.protocol, port.host_port), chain));
         }
     }
 
-    fn add_chain(&mut self, name: String, balance: Balance) -> String {
-        self.chains.push((name.clone(), balance));
+    fn add_chain(&mut self, name: String, chain: ServiceChain) -> String {
+        self.chains.push((name.clone(), chain));
         name
     }
 }
 
 impl Ruleset {
-    /// Without any part.
-    fn frame(site: &Site, view: &View) -> Self {
-        let mut pod_cidrs = view.pod_cidrs_in(site.pod_cidr.family());
-        pod_cidrs.insert(site.pod_cidr);
+    /// Returns the rules without any fragment.
+    fn base(context: &RuleContext, cache: &NetworkCache) -> Self {
+        let mut pod_cidrs = cache.pod_cidrs_in(context.pod_cidr.family());
+        pod_cidrs.insert(context.pod_cidr);
         Self {
-            table: site.table.clone(),
-            bridge: site.bridge.clone(),
-            pod_cidr: site.pod_cidr,
-            service_cidr: site.service_cidr,
-            dns_address: site.dns_address,
+            table: context.table.clone(),
+            bridge: context.bridge.clone(),
+            pod_cidr: context.pod_cidr,
+            service_cidr: context.service_cidr,
+            dns_address: context.dns_address,
             pod_cidrs,
             chains: BTreeMap::new(),
             addresses: BTreeMap::new(),
             node_ports: BTreeMap::new(),
             host_ports: BTreeMap::new(),
-            refused: BTreeSet::new(),
-            guarded: BTreeMap::new(),
-            pods: site.pods.iter().map(|(address, _)| *address).collect(),
-            udp: Fronts::default(),
-            left_out: 0,
+            rejected: BTreeSet::new(),
+            source_ranges: BTreeMap::new(),
+            pods: context.pods.iter().map(|(address, _)| *address).collect(),
+            udp_frontends: UdpFrontends::default(),
+            n_skipped: 0,
         }
     }
 
-    pub fn family(&self) -> Family {
+    pub fn family(&self) -> IpFamily {
         self.pod_cidr.family()
     }
 
-    /// The nameserver's address, if it is of these rules' family.
-    pub fn nameserver(&self) -> Option<Ipv4Addr> {
-        Some(self.dns_address).filter(|it| self.family().has(*it))
+    /// Returns the cluster DNS address if it belongs to this ruleset's IP family.
+    pub fn dns_address_in_family(&self) -> Option<Ipv4Addr> {
+        Some(self.dns_address).filter(|it| self.family().contains(*it))
     }
 
-    /// What the part claims is its own from here on.
-    fn take(&mut self, part: &Part) {
-        self.chains.extend(part.chains.iter().cloned());
-        self.addresses.extend(part.addresses.iter().cloned());
-        self.node_ports.extend(part.node_ports.iter().cloned());
-        self.host_ports.extend(part.host_ports.iter().cloned());
-        self.refused.extend(&part.refused);
-        self.guarded.extend(part.guarded.iter().cloned());
-        self.udp.extend(&part.udp);
+    /// Adds a fragment, overriding earlier rules for the same frontends.
+    fn merge(&mut self, fragment: &RuleFragment) {
+        self.chains.extend(fragment.chains.iter().cloned());
+        self.addresses.extend(fragment.addresses.iter().cloned());
+        self.node_ports.extend(fragment.node_ports.iter().cloned());
+        self.host_ports.extend(fragment.host_ports.iter().cloned());
+        self.rejected.extend(&fragment.rejected);
+        self.source_ranges.extend(fragment.source_ranges.iter().cloned());
+        self.udp_frontends.extend(&fragment.udp_frontends);
     }
 
-    /// The rules where plugins connect pods: nothing of theirs is translated, and none of their links is open to loopback.
-    pub fn beside_plugins(mut self) -> Self {
+    /// Adapts the rules to CNI mode: no masquerading of pod traffic, and no host ports on loopback.
+    pub fn for_cni(mut self) -> Self {
         self.pod_cidrs.clear();
         self.host_ports.retain(|(address, ..), _| !address.is_loopback());
         self
     }
 
-    /// True if programs of this host reach a pod on `127.0.0.1`: its packets must then be let out of loopback.
+    /// Returns whether a host port is on `127.0.0.1`, which requires `route_localnet`.
     pub fn serves_loopback(&self) -> bool {
         self.host_ports.keys().any(|(address, ..)| address.is_loopback())
     }
 }
 
-fn of_family(family: Family, all: &BTreeSet<IpAddr>) -> impl Iterator<Item = IpAddr> {
-    all.iter().copied().filter(move |it| family.has(*it))
+fn filter_family(family: IpFamily, addresses: &BTreeSet<IpAddr>) -> impl Iterator<Item = IpAddr> {
+    addresses.iter().copied().filter(move |it| family.contains(*it))
 }
 
-/// Where this host is.
+/// This host's node name and topology zone.
 #[derive(Debug, Clone, Copy)]
-struct Place<'a> {
+struct NodeLocality<'a> {
     node: &'a str,
     zone: &'a str,
 }
 
-/// The ready endpoints of a service's port that are meant for here; if none is ready, those that end but still serve.
+/// Selects a Service port's ready endpoints by traffic policy and topology hints. If none is ready, falls back to
+/// terminating endpoints that still serve.
 fn endpoints(
-    slices: &[&Slice],
-    port: &ServicePort,
+    slices: &[&EndpointSliceInfo],
+    port: &ServicePortInfo,
     policy: TrafficPolicy,
-    here: Place<'_>,
+    locality: NodeLocality<'_>,
 ) -> Vec<SocketAddr> {
-    let is_near = |it: &Endpoint| match policy {
+    let matches_policy = |it: &EndpointInfo| match policy {
         TrafficPolicy::Cluster => true,
-        TrafficPolicy::Local => it.node.as_deref() == Some(here.node),
+        TrafficPolicy::Local => it.node.as_deref() == Some(locality.node),
     };
-    let near = match policy {
-        TrafficPolicy::Cluster => nearness(slices, port, here),
-        TrafficPolicy::Local => Near::Anywhere,
+    let scope = match policy {
+        TrafficPolicy::Cluster => hint_scope(slices, port, locality),
+        TrafficPolicy::Local => HintScope::Anywhere,
     };
-    let ready = sockets(slices, port, |it| it.ready && is_near(it) && near.has(it, here));
+    let ready = endpoint_addresses(slices, port, |it| {
+        it.ready && matches_policy(it) && scope.includes(it, locality)
+    });
     let chosen = if ready.is_empty() {
-        sockets(slices, port, |it| it.serving && it.terminating && is_near(it))
+        endpoint_addresses(slices, port, |it| it.serving && it.terminating && matches_policy(it))
     } else {
         ready
     };
     chosen.into_iter().take(ENDPOINTS_MAX).collect()
 }
 
-/// How far from here endpoints may be.
+/// The scope to which topology hints restrict endpoints.
 #[derive(Debug, Clone, Copy)]
-enum Near {
+enum HintScope {
     Node,
     Zone,
     Anywhere,
 }
 
-impl Near {
-    fn has(self, endpoint: &Endpoint, here: Place<'_>) -> bool {
+impl HintScope {
+    fn includes(self, endpoint: &EndpointInfo, locality: NodeLocality<'_>) -> bool {
         match self {
-            Near::Node => endpoint.for_nodes.iter().any(|it| it == here.node),
-            Near::Zone => endpoint.for_zones.iter().any(|it| it == here.zone),
-            Near::Anywhere => true,
+            HintScope::Node => endpoint.for_nodes.iter().any(|it| it == locality.node),
+            HintScope::Zone => endpoint.for_zones.iter().any(|it| it == locality.zone),
+            HintScope::Anywhere => true,
         }
     }
 }
 
-/// Hints count once each ready endpoint has one, and one of them is meant for here.
-fn nearness(slices: &[&Slice], port: &ServicePort, here: Place<'_>) -> Near {
-    let serves = |it: &&&Slice| {
-        it.ports.iter().any(|ours| ours.name == port.name && ours.protocol == port.protocol)
+/// Hints apply only if every ready endpoint has one, and at least one matches this node or zone.
+fn hint_scope(
+    slices: &[&EndpointSliceInfo],
+    port: &ServicePortInfo,
+    locality: NodeLocality<'_>,
+) -> HintScope {
+    let has_port = |it: &&&EndpointSliceInfo| {
+        it.ports
+            .iter()
+            .any(|slice_port| slice_port.name == port.name && slice_port.protocol == port.protocol)
     };
-    let ready: Vec<&Endpoint> =
-        slices.iter().filter(serves).flat_map(|it| &it.endpoints).filter(|it| it.ready).collect();
-    let counts = |near: Near, hints: fn(&Endpoint) -> &[String]| {
-        ready.iter().all(|it| !hints(it).is_empty()) && ready.iter().any(|it| near.has(it, here))
+    let ready: Vec<&EndpointInfo> =
+        slices.iter().filter(has_port).flat_map(|it| &it.endpoints).filter(|it| it.ready).collect();
+    let applies = |scope: HintScope, hints: fn(&EndpointInfo) -> &[String]| {
+        ready.iter().all(|it| !hints(it).is_empty())
+            && ready.iter().any(|it| scope.includes(it, locality))
     };
-    if counts(Near::Node, |it| &it.for_nodes) {
-        Near::Node
-    } else if counts(Near::Zone, |it| &it.for_zones) {
-        Near::Zone
+    if applies(HintScope::Node, |it| &it.for_nodes) {
+        HintScope::Node
+    } else if applies(HintScope::Zone, |it| &it.for_zones) {
+        HintScope::Zone
     } else {
-        Near::Anywhere
+        HintScope::Anywhere
     }
 }
 
-/// Where those endpoints of a service's port listen.
-fn sockets(
-    slices: &[&Slice],
-    port: &ServicePort,
-    is_wanted: impl Fn(&Endpoint) -> bool,
+/// Returns the socket addresses of a Service port's endpoints that match `predicate`.
+fn endpoint_addresses(
+    slices: &[&EndpointSliceInfo],
+    port: &ServicePortInfo,
+    predicate: impl Fn(&EndpointInfo) -> bool,
 ) -> BTreeSet<SocketAddr> {
-    let mut out = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
     for slice in slices {
         let ports = slice.ports.iter();
-        for ours in ports.filter(|it| it.name == port.name && it.protocol == port.protocol) {
-            let wanted = slice.endpoints.iter().filter(|it| is_wanted(it));
-            out.extend(wanted.map(|it| SocketAddr::new(it.address, ours.port)));
+        for slice_port in ports.filter(|it| it.name == port.name && it.protocol == port.protocol) {
+            let matching = slice.endpoints.iter().filter(|it| predicate(it));
+            addresses.extend(matching.map(|it| SocketAddr::new(it.address, slice_port.port)));
         }
     }
-    out
+    addresses
 }
 
-/// For people and tests: one line a fact.
+/// Prints one rule or chain per line, for debugging and tests.
 impl fmt::Display for Ruleset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "table {}: pods {} on {}", self.table, self.pod_cidr, self.bridge)?;
         for cidr in self.pod_cidrs.iter().filter(|it| **it != self.pod_cidr) {
-            writeln!(f, "pods elsewhere {cidr}")?;
+            writeln!(f, "remote pods {cidr}")?;
         }
         for ((address, protocol, port), chain) in &self.addresses {
             writeln!(f, "{address}:{port}/{protocol} -> {chain}")?;
@@ -411,37 +442,37 @@ impl fmt::Display for Ruleset {
             writeln!(f, "*:{port}/{protocol} -> {chain}")?;
         }
         for ((address, protocol, port), chain) in &self.host_ports {
-            writeln!(f, "own {address}:{port}/{protocol} -> {chain}")?;
+            writeln!(f, "host port {address}:{port}/{protocol} -> {chain}")?;
         }
-        for (address, protocol, port) in &self.refused {
-            writeln!(f, "{address}:{port}/{protocol} refused")?;
+        for (address, protocol, port) in &self.rejected {
+            writeln!(f, "{address}:{port}/{protocol} rejected")?;
         }
-        for ((address, protocol, port), ranges) in &self.guarded {
+        for ((address, protocol, port), ranges) in &self.source_ranges {
             write!(f, "{address}:{port}/{protocol} only from")?;
             ranges.iter().try_for_each(|it| write!(f, " {it}"))?;
             writeln!(f)?;
         }
-        for (name, balance) in &self.chains {
+        for (name, service_chain) in &self.chains {
             write!(f, "{name}:")?;
-            for endpoint in &balance.endpoints {
+            for endpoint in &service_chain.endpoints {
                 write!(f, " {endpoint}")?;
             }
-            if balance.endpoints.is_empty() {
+            if service_chain.endpoints.is_empty() {
                 write!(f, " dropped")?;
             }
-            if let Affinity::ClientIp { seconds } = balance.affinity {
-                write!(f, " by client for {seconds} s")?;
+            if let SessionAffinity::ClientIp { seconds } = service_chain.affinity {
+                write!(f, " ClientIP affinity for {seconds} s")?;
             }
-            if balance.source == Source::Masqueraded {
+            if service_chain.source_nat == SourceNat::Masqueraded {
                 write!(f, " masqueraded")?;
             }
-            if let Some(chain) = &balance.inside {
-                write!(f, "; from inside -> {chain}")?;
+            if let Some(chain) = &service_chain.internal_chain {
+                write!(f, "; internal traffic -> {chain}")?;
             }
             writeln!(f)?;
         }
-        write!(f, "{} refused otherwise", self.service_cidr)?;
-        self.nameserver().map_or(Ok(()), |it| write!(f, ", but {it}"))
+        write!(f, "{} rejected by default", self.service_cidr)?;
+        self.dns_address_in_family().map_or(Ok(()), |it| write!(f, ", except {it}"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Calls of a plugin: one request, and one answer within a time, or as many as come.
+//! gRPC client calls to a plugin: unary with a timeout, or server streaming.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,83 +10,86 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::TokioIo;
-use kactor_runtime::env::{Env, Lane, TaskHandle};
+use kactor_runtime::env::{Env, Executor, TaskHandle};
 use prost::Message;
 use tokio::net::UnixStream;
 
-use crate::frame::{Code, MESSAGE_BYTES_MAX, framed, message, next_message, unescaped};
+use crate::frame::{
+    GrpcCode, MESSAGE_BYTES_MAX, decode_frame, encode_frame, next_message, percent_decode,
+};
 
-/// Why a call brought no answer.
+/// Why a gRPC call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// Nobody listens: the call was not made.
-    #[error("the plugin at {socket} cannot be reached: {why}")]
-    Unreached { socket: PathBuf, why: String },
-    /// It may have been made, and may still be under way.
-    #[error("{method} of the plugin at {socket} did not answer within {within:?}")]
-    Late { socket: PathBuf, method: String, within: Duration },
-    #[error("{method} of the plugin at {socket} broke off: {why}")]
-    Broken { socket: PathBuf, method: String, why: String },
-    /// What the plugin says.
+pub enum GrpcCallError {
+    /// The connection failed, so the call was not made.
+    #[error("failed to connect to the plugin at {socket}: {reason}")]
+    Unreachable { socket: PathBuf, reason: String },
+    /// The call may have been made, and may still be running.
+    #[error("{method} call to the plugin at {socket} timed out after {timeout:?}")]
+    Timeout { socket: PathBuf, method: String, timeout: Duration },
+    #[error("{method} call to the plugin at {socket} failed: {reason}")]
+    Transport { socket: PathBuf, method: String, reason: String },
+    /// An error status returned by the plugin.
     #[error("rpc error: code = {code} desc = {message}")]
-    Refused { code: Code, message: String },
+    Status { code: GrpcCode, message: String },
 }
 
-impl CallError {
-    /// Whether the plugin itself answered with this code.
-    pub fn is(&self, wanted: Code) -> bool {
-        matches!(self, Self::Refused { code, .. } if *code == wanted)
+impl GrpcCallError {
+    /// Whether the plugin returned this status code.
+    pub fn has_code(&self, expected: GrpcCode) -> bool {
+        matches!(self, Self::Status { code, .. } if *code == expected)
     }
 
-    /// Whether nothing is under way behind this error: else the same call must be made until it is answered.
-    pub fn is_final(&self) -> bool {
+    /// Whether the operation is certainly not in progress (a "final error" in the kubelet's CSI client). Otherwise its
+    /// outcome is unknown, and the same call must be repeated until it completes.
+    pub fn is_outcome_known(&self) -> bool {
         match self {
-            Self::Unreached { .. } => true,
-            Self::Late { .. } | Self::Broken { .. } => false,
-            Self::Refused { code, .. } => !matches!(
+            Self::Unreachable { .. } => true,
+            Self::Timeout { .. } | Self::Transport { .. } => false,
+            Self::Status { code, .. } => !matches!(
                 *code,
-                Code::CANCELLED
-                    | Code::DEADLINE_EXCEEDED
-                    | Code::UNAVAILABLE
-                    | Code::RESOURCE_EXHAUSTED
-                    | Code::ABORTED
+                GrpcCode::CANCELLED
+                    | GrpcCode::DEADLINE_EXCEEDED
+                    | GrpcCode::UNAVAILABLE
+                    | GrpcCode::RESOURCE_EXHAUSTED
+                    | GrpcCode::ABORTED
             ),
         }
     }
 }
 
-/// A program that answers at a socket.
+/// A gRPC client for the plugin at a Unix socket.
 #[derive(Clone)]
-pub struct Plugin {
+pub struct PluginClient {
     env: Env,
     socket: PathBuf,
 }
 
-/// hyper's own tasks of a connection, on the node's lane. They end with the connection.
+/// Runs hyper's connection tasks on the node executor. They end with the connection.
 #[derive(Clone)]
-pub(crate) struct OnLane(pub(crate) Env);
+pub(crate) struct NodeExecutor(pub(crate) Env);
 
-impl<F> hyper::rt::Executor<F> for OnLane
+impl<F> hyper::rt::Executor<F> for NodeExecutor
 where
     F: Future + Send + 'static,
 {
     fn execute(&self, task: F) {
-        self.0.spawn(Lane::Node, async move {
+        self.0.spawn(Executor::Node, async move {
             task.await;
         });
     }
 }
 
-/// The connection ends with the call, also with one that nobody waits for any more.
-struct Connection(TaskHandle);
+/// Closes the connection when the call finishes or is canceled.
+struct ConnectionGuard(TaskHandle);
 
-impl Drop for Connection {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-impl Plugin {
+impl PluginClient {
     pub fn new(env: Env, socket: impl Into<PathBuf>) -> Self {
         Self { env, socket: socket.into() }
     }
@@ -100,63 +103,71 @@ impl Plugin {
         &self,
         method: &str,
         request: &impl Message,
-        within: Duration,
-    ) -> Result<A, CallError> {
-        let frame = framed(request);
+        timeout: Duration,
+    ) -> Result<A, GrpcCallError> {
+        let frame = encode_frame(request);
         tokio::select! {
             biased;
-            answer = self.answer(method, frame) => answer,
-            () = self.env.sleep(within) => Err(CallError::Late {
+            result = self.unary(method, frame) => result,
+            () = self.env.sleep(timeout) => Err(GrpcCallError::Timeout {
                 socket: self.socket.clone(),
                 method: method.to_owned(),
-                within,
+                timeout,
             }),
         }
     }
 
-    /// Calls a method that answers again and again; `take` gets each message as it comes. Comes back when the plugin has ended
-    /// that. There is no time for it: whoever has heard enough drops this.
-    pub async fn watch<A: Message + Default>(
+    /// Calls a server-streaming method and passes each message to `on_message`. Returns when the plugin ends the
+    /// stream. There is no timeout; drop the future to cancel.
+    pub async fn call_streaming<A: Message + Default>(
         &self,
         method: &str,
         request: &impl Message,
-        mut take: impl FnMut(A) + Send,
-    ) -> Result<(), CallError> {
-        let mut asked = self.ask(method, framed(request)).await?;
-        let (mut come, mut trailers) = (BytesMut::new(), None);
-        while let Some(frame) = asked.response.body_mut().frame().await {
-            let frame = frame.map_err(|it| self.broken(method, &it))?;
+        mut on_message: impl FnMut(A) + Send,
+    ) -> Result<(), GrpcCallError> {
+        let mut call_response = self.send_request(method, encode_frame(request)).await?;
+        let (mut buffer, mut trailers) = (BytesMut::new(), None);
+        while let Some(frame) = call_response.response.body_mut().frame().await {
+            let frame = frame.map_err(|it| self.transport_error(method, &it))?;
             match frame.into_data() {
-                Ok(data) => come.extend_from_slice(&data),
+                Ok(data) => buffer.extend_from_slice(&data),
                 Err(frame) => trailers = frame.into_trailers().ok(),
             }
-            while let Some(it) = next_message(&mut come).map_err(|it| self.broken(method, &it))? {
-                take(it);
+            while let Some(it) =
+                next_message(&mut buffer).map_err(|it| self.transport_error(method, &it))?
+            {
+                on_message(it);
             }
         }
-        refused(trailers.as_ref().unwrap_or(asked.response.headers()))
+        check_status(trailers.as_ref().unwrap_or(call_response.response.headers()))
     }
 
-    async fn answer<A: Message + Default>(
+    async fn unary<A: Message + Default>(
         &self,
         method: &str,
         frame: Bytes,
-    ) -> Result<A, CallError> {
-        let mut asked = self.ask(method, frame).await?;
-        let body = Limited::new(asked.response.body_mut(), MESSAGE_BYTES_MAX).collect().await;
-        let body = body.map_err(|it| self.broken(method, &it))?;
-        refused(body.trailers().unwrap_or(asked.response.headers()))?;
-        message(body.to_bytes()).map_err(|it| self.broken(method, &it))
+    ) -> Result<A, GrpcCallError> {
+        let mut call_response = self.send_request(method, frame).await?;
+        let body =
+            Limited::new(call_response.response.body_mut(), MESSAGE_BYTES_MAX).collect().await;
+        let body = body.map_err(|it| self.transport_error(method, &it))?;
+        check_status(body.trailers().unwrap_or(call_response.response.headers()))?;
+        decode_frame(body.to_bytes()).map_err(|it| self.transport_error(method, &it))
     }
 
-    async fn ask(&self, method: &str, frame: Bytes) -> Result<Asked, CallError> {
-        let stream = UnixStream::connect(&self.socket).await.map_err(|it| self.unreached(&it))?;
+    async fn send_request(
+        &self,
+        method: &str,
+        frame: Bytes,
+    ) -> Result<OpenResponse, GrpcCallError> {
+        let stream =
+            UnixStream::connect(&self.socket).await.map_err(|it| self.unreachable_error(&it))?;
         let (mut sender, connection) =
-            http2::handshake(OnLane(self.env.clone()), TokioIo::new(stream))
+            http2::handshake(NodeExecutor(self.env.clone()), TokioIo::new(stream))
                 .await
-                .map_err(|it| self.unreached(&it))?;
-        let connection = Connection(self.env.spawn(Lane::Node, async move {
-            let _ = connection.await; // What went wrong is told to who waits for the answer.
+                .map_err(|it| self.unreachable_error(&it))?;
+        let connection = ConnectionGuard(self.env.spawn(Executor::Node, async move {
+            let _ = connection.await; // Connection errors are reported to the caller through the response.
         }));
         let request = http::Request::builder()
             .method(Method::POST)
@@ -164,40 +175,41 @@ impl Plugin {
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(Full::new(frame))
-            .map_err(|it| self.broken(method, &it))?;
-        let response = sender.send_request(request).await.map_err(|it| self.broken(method, &it))?;
+            .map_err(|it| self.transport_error(method, &it))?;
+        let response =
+            sender.send_request(request).await.map_err(|it| self.transport_error(method, &it))?;
         if response.status() != StatusCode::OK {
-            return Err(self.broken(method, &format!("HTTP status {}", response.status())));
+            return Err(self.transport_error(method, &format!("HTTP status {}", response.status())));
         }
-        Ok(Asked { response, _sender: sender, _connection: connection })
+        Ok(OpenResponse { response, _sender: sender, _connection: connection })
     }
 
-    fn unreached(&self, why: &dyn fmt::Display) -> CallError {
-        CallError::Unreached { socket: self.socket.clone(), why: why.to_string() }
+    fn unreachable_error(&self, reason: &dyn fmt::Display) -> GrpcCallError {
+        GrpcCallError::Unreachable { socket: self.socket.clone(), reason: reason.to_string() }
     }
 
-    fn broken(&self, method: &str, why: &dyn fmt::Display) -> CallError {
-        CallError::Broken {
+    fn transport_error(&self, method: &str, reason: &dyn fmt::Display) -> GrpcCallError {
+        GrpcCallError::Transport {
             socket: self.socket.clone(),
             method: method.to_owned(),
-            why: why.to_string(),
+            reason: reason.to_string(),
         }
     }
 }
 
-/// An answer that begins, and what it comes through.
-struct Asked {
+/// A response whose headers have arrived, together with its connection.
+struct OpenResponse {
     response: http::Response<Incoming>,
     _sender: http2::SendRequest<Full<Bytes>>,
-    _connection: Connection,
+    _connection: ConnectionGuard,
 }
 
-fn refused(trailers: &HeaderMap) -> Result<(), CallError> {
-    let said = trailers.get("grpc-status").and_then(|it| it.to_str().ok()?.parse().ok());
-    let code = Code(said.unwrap_or(Code::UNKNOWN.0));
-    if code == Code::OK {
+fn check_status(trailers: &HeaderMap) -> Result<(), GrpcCallError> {
+    let status = trailers.get("grpc-status").and_then(|it| it.to_str().ok()?.parse().ok());
+    let code = GrpcCode(status.unwrap_or(GrpcCode::UNKNOWN.0));
+    if code == GrpcCode::OK {
         return Ok(());
     }
-    let message = trailers.get("grpc-message").map(|it| unescaped(it.as_bytes()));
-    Err(CallError::Refused { code, message: message.unwrap_or_default() })
+    let message = trailers.get("grpc-message").map(|it| percent_decode(it.as_bytes()));
+    Err(GrpcCallError::Status { code, message: message.unwrap_or_default() })
 }

@@ -1,19 +1,19 @@
-//! What travels: a message behind its length, and how a call went, as gRPC's protocol over HTTP/2 has them.
+//! gRPC framing over HTTP/2: length-prefixed messages and status codes.
 
 use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-/// The longest message that is taken: a plugin that answers more is refused, whatever it says of its length.
+/// Maximum size of a received message, regardless of the length that the peer declares.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
-const HEAD_BYTES: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
-/// How a call went: gRPC's status codes.
+/// A gRPC status code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Code(pub u32);
+pub struct GrpcCode(pub u32);
 
-impl Code {
+impl GrpcCode {
     pub const OK: Self = Self(0);
     pub const CANCELLED: Self = Self(1);
     pub const UNKNOWN: Self = Self(2);
@@ -30,7 +30,7 @@ impl Code {
     pub const UNAVAILABLE: Self = Self(14);
 }
 
-impl fmt::Display for Code {
+impl fmt::Display for GrpcCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self.0 {
             0 => "OK",
@@ -56,24 +56,24 @@ impl fmt::Display for Code {
     }
 }
 
-/// The message, uncompressed, behind its length.
-pub(crate) fn framed(message: &impl Message) -> Bytes {
+/// Encodes a message as an uncompressed, length-prefixed frame.
+pub(crate) fn encode_frame(message: &impl Message) -> Bytes {
     let len = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(HEAD_BYTES + len);
+    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + len);
     frame.put_u8(0);
     frame.put_u32(u32::try_from(len).unwrap_or(u32::MAX));
     frame.put_slice(&message.encode_to_vec());
     frame.freeze()
 }
 
-/// The one message of a body.
-pub(crate) fn message<M: Message + Default>(mut body: Bytes) -> Result<M, String> {
-    if body.len() < HEAD_BYTES {
-        return Err(format!("{} bytes are no message", body.len()));
+/// Decodes a body that contains exactly one message.
+pub(crate) fn decode_frame<M: Message + Default>(mut body: Bytes) -> Result<M, String> {
+    if body.len() < PREFIX_BYTES {
+        return Err(format!("{} bytes are too short for a gRPC frame", body.len()));
     }
     let (compressed, len) = (body.get_u8(), body.get_u32());
     if compressed != 0 {
-        return Err("the message is compressed, which nobody asked for".to_owned());
+        return Err("compressed messages are not supported".to_owned());
     }
     if usize::try_from(len).ok() != Some(body.len()) {
         return Err(format!("the message should have {len} bytes and has {}", body.len()));
@@ -81,51 +81,53 @@ pub(crate) fn message<M: Message + Default>(mut body: Bytes) -> Result<M, String
     M::decode(body).map_err(|it| it.to_string())
 }
 
-/// The first message of what has come so far, once it is whole.
-pub(crate) fn next_message<M: Message + Default>(come: &mut BytesMut) -> Result<Option<M>, String> {
-    let Some(head) = come.get(..HEAD_BYTES) else { return Ok(None) };
-    let len = u32::from_be_bytes([head[1], head[2], head[3], head[4]]);
+/// Decodes and removes the first message from `buffer`, if it is complete.
+pub(crate) fn next_message<M: Message + Default>(
+    buffer: &mut BytesMut,
+) -> Result<Option<M>, String> {
+    let Some(prefix) = buffer.get(..PREFIX_BYTES) else { return Ok(None) };
+    let len = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]);
     let len = usize::try_from(len).unwrap_or(usize::MAX);
     if len > MESSAGE_BYTES_MAX {
         return Err(format!("a message of {len} bytes is too long"));
     }
-    match come.len() < HEAD_BYTES + len {
+    match buffer.len() < PREFIX_BYTES + len {
         true => Ok(None),
-        false => message(come.split_to(HEAD_BYTES + len).freeze()).map(Some),
+        false => decode_frame(buffer.split_to(PREFIX_BYTES + len).freeze()).map(Some),
     }
 }
 
-/// A message of `grpc-message`, whose odd bytes are written as `%XX`.
-pub(crate) fn unescaped(text: &[u8]) -> String {
-    let mut out = Vec::with_capacity(text.len());
+/// Percent-decodes a `grpc-message` value.
+pub(crate) fn percent_decode(text: &[u8]) -> String {
+    let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text;
-    while let Some((first, behind)) = rest.split_first() {
-        let hex = behind.get(..2).filter(|it| it.iter().all(u8::is_ascii_hexdigit));
+    while let Some((first, tail)) = rest.split_first() {
+        let hex = tail.get(..2).filter(|it| it.iter().all(u8::is_ascii_hexdigit));
         let hex = hex.and_then(|it| std::str::from_utf8(it).ok());
         match hex.and_then(|it| u8::from_str_radix(it, 16).ok()) {
             Some(byte) if *first == b'%' => {
-                out.push(byte);
-                rest = &behind[2..];
+                decoded.push(byte);
+                rest = &tail[2..];
             }
             _ => {
-                out.push(*first);
-                rest = behind;
+                decoded.push(*first);
+                rest = tail;
             }
         }
     }
-    String::from_utf8_lossy(&out).into_owned()
+    String::from_utf8_lossy(&decoded).into_owned()
 }
 
-/// The text as a header may carry it.
-pub(crate) fn escaped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
+/// Percent-encodes a `grpc-message` value.
+pub(crate) fn percent_encode(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
-            b' '..=b'~' if byte != b'%' => out.push(char::from(byte)),
-            _ => out.push_str(&format!("%{byte:02X}")),
+            b' '..=b'~' if byte != b'%' => encoded.push(char::from(byte)),
+            _ => encoded.push_str(&format!("%{byte:02X}")),
         }
     }
-    out
+    encoded
 }
 
 #[cfg(test)]
@@ -133,49 +135,51 @@ mod tests {
     use super::*;
 
     #[derive(Clone, PartialEq, Message)]
-    struct Named {
+    struct NameMessage {
         #[prost(string, tag = "1")]
         name: String,
     }
 
     #[test]
-    fn messages_stand_behind_their_length() {
-        let frame = framed(&Named { name: "db".to_owned() });
+    fn frames_messages_with_length_prefix() {
+        let frame = encode_frame(&NameMessage { name: "db".to_owned() });
         assert_eq!(&frame[..], [0, 0, 0, 0, 4, 0x0A, 2, b'd', b'b']);
-        assert_eq!(message::<Named>(frame).unwrap().name, "db");
-        for (bytes, why) in [
-            (&[0, 0][..], "2 bytes are no message"),
+        assert_eq!(decode_frame::<NameMessage>(frame).unwrap().name, "db");
+        for (bytes, expected) in [
+            (&[0, 0][..], "2 bytes are too short"),
             (&[1, 0, 0, 0, 0], "compressed"),
             (&[0, 0, 0, 0, 9, 1], "should have 9 bytes and has 1"),
             (&[0, 0, 0, 0, 2, 0x0A, 9], "decode"),
         ] {
-            let said = message::<Named>(Bytes::copy_from_slice(bytes)).unwrap_err();
-            assert!(said.contains(why), "{said}");
+            let error = decode_frame::<NameMessage>(Bytes::copy_from_slice(bytes)).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 
     #[test]
-    fn messages_of_a_stream_are_read_as_they_become_whole() {
-        let frame = framed(&Named { name: "db".to_owned() });
-        let mut come = BytesMut::new();
-        come.extend_from_slice(&frame);
-        come.extend_from_slice(&frame[..6]);
-        let next = |come: &mut BytesMut| next_message::<Named>(come).map(|it| it.map(|it| it.name));
-        assert_eq!(next(&mut come), Ok(Some("db".to_owned())));
-        assert_eq!(next(&mut come), Ok(None));
-        come.extend_from_slice(&frame[6..]);
-        assert_eq!(next(&mut come), Ok(Some("db".to_owned())));
-        assert_eq!((next(&mut come), come.len()), (Ok(None), 0));
-        come.extend_from_slice(&[0, 0xFF, 0, 0, 0]);
-        assert!(next(&mut come).unwrap_err().contains("too long"));
+    fn decodes_stream_messages_as_they_complete() {
+        let frame = encode_frame(&NameMessage { name: "db".to_owned() });
+        let mut buffer = BytesMut::new();
+        buffer.extend_from_slice(&frame);
+        buffer.extend_from_slice(&frame[..6]);
+        let next = |buffer: &mut BytesMut| {
+            next_message::<NameMessage>(buffer).map(|it| it.map(|it| it.name))
+        };
+        assert_eq!(next(&mut buffer), Ok(Some("db".to_owned())));
+        assert_eq!(next(&mut buffer), Ok(None));
+        buffer.extend_from_slice(&frame[6..]);
+        assert_eq!(next(&mut buffer), Ok(Some("db".to_owned())));
+        assert_eq!((next(&mut buffer), buffer.len()), (Ok(None), 0));
+        buffer.extend_from_slice(&[0, 0xFF, 0, 0, 0]);
+        assert!(next(&mut buffer).unwrap_err().contains("too long"));
     }
 
     #[test]
-    fn texts_go_through_a_header_unchanged() {
+    fn percent_encoding_round_trips() {
         for text in ["volume not found", "100 % full", "größer\n", "%41", "%", "%4"] {
-            assert_eq!(unescaped(escaped(text).as_bytes()), text);
+            assert_eq!(percent_decode(percent_encode(text).as_bytes()), text);
         }
-        assert_eq!(escaped("a%b\n"), "a%25b%0A");
-        assert_eq!(unescaped(b"%+5"), "%+5", "a sign is no digit");
+        assert_eq!(percent_encode("a%b\n"), "a%25b%0A");
+        assert_eq!(percent_decode(b"%+5"), "%+5", "a sign is not a hex digit");
     }
 }

@@ -1,18 +1,20 @@
-//! gRPC with the programs that people plug into a node (runtimes, storage and device drivers), over their unix sockets.
+//! gRPC with node plugins (CRI runtimes, CSI drivers, device plugins) over their Unix sockets.
 //!
-//! `Plugin` calls, `serve` answers. Messages are structs that derive `prost::Message`; there is no compiler of `.proto` files.
-//! Each call has a connection of its own: a program that was restarted is reached again at once. `registry` finds plugins that
-//! introduce themselves, `book` is what a node remembers of them, in files that `versioned` numbers.
+//! `PluginClient` is the client and `serve` the server. Messages are structs that derive `prost::Message`; no `.proto`
+//! compiler is used. Each call uses its own connection, so a restarted plugin is reachable immediately. `registry`
+//! discovers plugins that register themselves, `checkpoint` persists the node's state about them, and `versioned`
+//! versions those files.
 
-pub mod book;
+mod authority;
 mod call;
+pub mod checkpoint;
 mod frame;
+mod keyed_mutex;
 pub mod registry;
 mod serve;
-mod turns;
 pub mod versioned;
 
-pub use call::{CallError, Plugin};
-pub use frame::{Code, MESSAGE_BYTES_MAX};
-pub use serve::{Answered, Teller, listen_anew, serve, serve_later};
-pub use turns::Turns;
+pub use call::{GrpcCallError, PluginClient};
+pub use frame::{GrpcCode, MESSAGE_BYTES_MAX};
+pub use keyed_mutex::KeyedMutex;
+pub use serve::{GrpcResponse, GrpcStreamSender, clear_sockets_and_bind, serve, serve_async};

@@ -1,7 +1,9 @@
-//! Finds plugins: each has a socket in the registry's folder, where it says who it is and hears whether it was taken.
+//! Plugin discovery: each plugin has a socket in the registry directory, through which it identifies itself and is
+//! notified whether it was registered.
 //!
-//! Follows the kubelet's pluginmanager. The folder is looked at again and again, as every file system allows that; a socket that was
-//! made anew is another one, and one that is gone takes its plugin with it. Plugins of other types are left to others.
+//! Follows the kubelet's pluginmanager. The directory is polled, which works on every file system. A recreated socket
+//! counts as a new plugin, and a removed socket unregisters its plugin. Plugins of other types are left to other
+//! registries.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,15 +16,15 @@ use futures::future::join_all;
 use kactor_runtime::env::Env;
 use prost::Message;
 
-use crate::call::Plugin;
+use crate::call::PluginClient;
 
-/// For each question of a plugin that introduces itself.
-pub const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// How often the folder is to be looked at.
-pub const LOOK_EVERY: Duration = Duration::from_secs(3);
-/// First and longest wait after one that could not be taken.
-const AGAIN_FIRST: Duration = Duration::from_secs(2);
-const AGAIN_MAX: Duration = Duration::from_secs(120);
+/// Timeout for each registration call.
+pub const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the directory should be scanned.
+pub const SCAN_INTERVAL: Duration = Duration::from_secs(3);
+/// Initial and maximum backoff after a failed registration.
+const RETRY_INITIAL: Duration = Duration::from_secs(2);
+const RETRY_MAX: Duration = Duration::from_secs(120);
 
 /// `pluginregistration.PluginInfo`
 #[derive(Clone, PartialEq, Message)]
@@ -46,103 +48,111 @@ pub struct RegistrationStatus {
     pub error: String,
 }
 
-/// Requests and answers without fields.
+/// A request or response without fields.
 #[derive(Clone, PartialEq, Message)]
 pub struct Empty {}
 
-/// Whoever takes plugins of one type.
+/// Registers the plugins of one type.
 #[async_trait]
-pub trait Taker: Send + Sync {
-    /// What is known of a plugin that was taken.
-    type Taken: Send + Sync;
-    /// `CSIPlugin`, `DRAPlugin`
+pub trait PluginHandler: Send + Sync {
+    /// The handler's record of a registered plugin.
+    type Registered: Send + Sync;
+    /// The plugin type, such as `CSIPlugin` or `DRAPlugin`.
     const KIND: &'static str;
 
-    /// Gets to know a plugin of that type, or says why it is not taken.
-    async fn meet(&self, plugin: Plugin, info: &PluginInfo) -> Result<Self::Taken, String>;
+    /// Validates and registers a plugin, or returns why it is rejected.
+    async fn register(
+        &self,
+        plugin: PluginClient,
+        info: &PluginInfo,
+    ) -> Result<Self::Registered, String>;
 }
 
-/// Which file it is: its inode, and when that changed.
-type Life = (u64, i64, i64);
+/// Identifies a socket file by its inode and ctime.
+type SocketId = (u64, i64, i64);
 
-struct Known<T> {
-    life: Life,
-    found: Found<T>,
+struct SocketEntry<T> {
+    socket_id: SocketId,
+    state: RegistrationState<T>,
 }
 
-enum Found<T> {
-    Taken(T),
-    /// Of another type.
-    Foreign,
+enum RegistrationState<T> {
+    Registered(T),
+    /// A plugin of another type.
+    OtherType,
     Failed {
         attempts: u32,
-        again_at: Duration,
+        retry_at: Duration,
     },
 }
 
 /// The plugins of one type.
-pub struct Registry<T: Taker> {
+pub struct PluginRegistry<T: PluginHandler> {
     env: Env,
-    folder: PathBuf,
-    taker: T,
-    known: BTreeMap<PathBuf, Known<T::Taken>>,
+    dir: PathBuf,
+    handler: T,
+    entries: BTreeMap<PathBuf, SocketEntry<T::Registered>>,
 }
 
-impl<T: Taker> Registry<T> {
-    pub fn new(env: Env, folder: PathBuf, taker: T) -> Self {
-        Self { env, folder, taker, known: BTreeMap::new() }
+impl<T: PluginHandler> PluginRegistry<T> {
+    pub fn new(env: Env, dir: PathBuf, handler: T) -> Self {
+        Self { env, dir, handler, entries: BTreeMap::new() }
     }
 
-    /// Looks at the folder once. One that hangs holds up no other beyond its time.
-    pub async fn look(&mut self) {
-        let sockets = sockets(&self.folder);
-        self.known.retain(|socket, it| sockets.get(socket) == Some(&it.life));
+    /// Scans the directory once. A hung plugin delays the others by at most its timeout.
+    pub async fn scan(&mut self) {
+        let sockets = list_plugin_sockets(&self.dir);
+        self.entries.retain(|socket, it| sockets.get(socket) == Some(&it.socket_id));
         let now = self.env.monotonic();
-        let due = sockets.into_iter().filter(|(socket, _)| match self.known.get(socket) {
+        let due = sockets.into_iter().filter(|(socket, _)| match self.entries.get(socket) {
             None => true,
-            Some(it) => matches!(it.found, Found::Failed { again_at, .. } if again_at <= now),
+            Some(it) => matches!(it.state, RegistrationState::Failed { retry_at: due_at, .. } if due_at <= now),
         });
-        let due: Vec<(PathBuf, Life)> = due.collect();
-        let met = join_all(due.iter().map(|(socket, _)| self.meet(socket))).await;
-        for ((socket, life), met) in due.into_iter().zip(met) {
-            let found = match met {
-                Ok(Some(taken)) => Found::Taken(taken),
-                Ok(None) => Found::Foreign,
-                Err(why) => {
-                    tracing::warn!(socket = %socket.display(), why, "a plugin was not taken; tried again");
-                    self.failed(&socket)
+        let due: Vec<(PathBuf, SocketId)> = due.collect();
+        let results = join_all(due.iter().map(|(socket, _)| self.register(socket))).await;
+        for ((socket, socket_id), result) in due.into_iter().zip(results) {
+            let state = match result {
+                Ok(Some(registered)) => RegistrationState::Registered(registered),
+                Ok(None) => RegistrationState::OtherType,
+                Err(error) => {
+                    tracing::warn!(socket = %socket.display(), error, "failed to register plugin; will retry");
+                    self.next_failure(&socket)
                 }
             };
-            self.known.insert(socket, Known { life, found });
+            self.entries.insert(socket, SocketEntry { socket_id, state });
         }
     }
 
-    fn failed(&self, socket: &Path) -> Found<T::Taken> {
-        let before = match self.known.get(socket).map(|it| &it.found) {
-            Some(Found::Failed { attempts, .. }) => *attempts,
+    fn next_failure(&self, socket: &Path) -> RegistrationState<T::Registered> {
+        let previous_attempts = match self.entries.get(socket).map(|it| &it.state) {
+            Some(RegistrationState::Failed { attempts, .. }) => *attempts,
             _ => 0,
         };
-        let wait = AGAIN_FIRST.saturating_mul(1 << before.min(8)).min(AGAIN_MAX);
-        Found::Failed { attempts: before + 1, again_at: self.env.monotonic() + wait }
+        let backoff = RETRY_INITIAL.saturating_mul(1 << previous_attempts.min(8)).min(RETRY_MAX);
+        RegistrationState::Failed {
+            attempts: previous_attempts + 1,
+            retry_at: self.env.monotonic() + backoff,
+        }
     }
 
-    /// The youngest last: of two sockets of one plugin, as while it is exchanged, that one counts.
-    pub fn taken(&self) -> Vec<&T::Taken> {
-        let mut all: Vec<(&Life, &T::Taken)> = Vec::new();
-        for known in self.known.values() {
-            if let Found::Taken(it) = &known.found {
-                all.push((&known.life, it));
+    /// Returns the registered plugins, newest last. If a plugin has two sockets, as during an upgrade, the newest one
+    /// wins.
+    pub fn registered(&self) -> Vec<&T::Registered> {
+        let mut plugins: Vec<(&SocketId, &T::Registered)> = Vec::new();
+        for entry in self.entries.values() {
+            if let RegistrationState::Registered(it) = &entry.state {
+                plugins.push((&entry.socket_id, it));
             }
         }
-        all.sort_by_key(|((_, seconds, nanos), _)| (*seconds, *nanos));
-        all.into_iter().map(|(_, it)| it).collect()
+        plugins.sort_by_key(|((_, seconds, nanos), _)| (*seconds, *nanos));
+        plugins.into_iter().map(|(_, it)| it).collect()
     }
 
-    /// `None` for a plugin of another type.
-    async fn meet(&self, socket: &Path) -> Result<Option<T::Taken>, String> {
-        let registrar = Plugin::new(self.env.clone(), socket);
-        let info: PluginInfo = registrar
-            .call("/pluginregistration.Registration/GetInfo", &Empty {}, ANSWER_MAX)
+    /// Returns `None` for a plugin of another type.
+    async fn register(&self, socket: &Path) -> Result<Option<T::Registered>, String> {
+        let registration_client = PluginClient::new(self.env.clone(), socket);
+        let info: PluginInfo = registration_client
+            .call("/pluginregistration.Registration/GetInfo", &Empty {}, REGISTRATION_TIMEOUT)
             .await
             .map_err(|it| it.to_string())?;
         if info.kind != T::KIND {
@@ -152,33 +162,35 @@ impl<T: Taker> Registry<T> {
             "" => socket,
             other => Path::new(other),
         };
-        let plugin = Plugin::new(self.env.clone(), endpoint);
-        let met = match info.name.is_empty() {
-            true => Err("it has no name".to_owned()),
-            false => self.taker.meet(plugin, &info).await,
+        let plugin = PluginClient::new(self.env.clone(), endpoint);
+        let result = match info.name.is_empty() {
+            true => Err("the plugin has no name".to_owned()),
+            false => self.handler.register(plugin, &info).await,
         };
-        let error = met.as_ref().err().cloned().unwrap_or_default();
-        let status = RegistrationStatus { plugin_registered: met.is_ok(), error };
+        let error = result.as_ref().err().cloned().unwrap_or_default();
+        let status = RegistrationStatus { plugin_registered: result.is_ok(), error };
         let method = "/pluginregistration.Registration/NotifyRegistrationStatus";
-        // One that does not hear it is there all the same.
-        if let Err(error) = registrar.call::<Empty>(method, &status, ANSWER_MAX).await {
-            tracing::debug!(%error, "a plugin does not know whether it was taken");
+        // The plugin is registered even if this notification fails.
+        if let Err(error) =
+            registration_client.call::<Empty>(method, &status, REGISTRATION_TIMEOUT).await
+        {
+            tracing::debug!(%error, "failed to notify plugin of its registration status");
         }
-        if met.is_ok() {
-            tracing::info!(kind = info.kind, name = info.name, "a plugin is there");
+        if result.is_ok() {
+            tracing::info!(kind = info.kind, name = info.name, "registered plugin");
         }
-        met.map(Some)
+        result.map(Some)
     }
 }
 
-fn sockets(folder: &Path) -> BTreeMap<PathBuf, Life> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn list_plugin_sockets(dir: &Path) -> BTreeMap<PathBuf, SocketId> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let socket = |it: fs::DirEntry| {
         let name = it.file_name().into_string().ok()?;
-        let about = it.metadata().ok()?;
-        let is_meant = about.file_type().is_socket() && name.ends_with(".sock");
-        let life = (about.ino(), about.ctime(), about.ctime_nsec());
-        (is_meant && !name.starts_with('.')).then(|| (it.path(), life))
+        let metadata = it.metadata().ok()?;
+        let is_plugin_socket = metadata.file_type().is_socket() && name.ends_with(".sock");
+        let socket_id = (metadata.ino(), metadata.ctime(), metadata.ctime_nsec());
+        (is_plugin_socket && !name.starts_with('.')).then(|| (it.path(), socket_id))
     };
     entries.filter_map(socket).collect()
 }

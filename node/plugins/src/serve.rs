@@ -1,4 +1,4 @@
-//! Answers at a socket: what a node offers to its plugins, and what plugins of tests are made of.
+//! A gRPC server on a Unix socket, for the services that a node offers to its plugins and for fake plugins in tests.
 
 use std::convert::Infallible;
 use std::os::unix::fs::FileTypeExt;
@@ -6,6 +6,7 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
@@ -15,71 +16,81 @@ use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::env::{Env, Executor};
 use prost::Message;
+use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 
-use crate::call::OnLane;
-use crate::frame::{Code, MESSAGE_BYTES_MAX, escaped, framed, message};
+use crate::authority;
+use crate::call::NodeExecutor;
+use crate::frame::{GrpcCode, MESSAGE_BYTES_MAX, decode_frame, encode_frame, percent_encode};
 
-/// What comes of a call: messages, and how it went.
-pub struct Answered {
+/// The response to a call: its messages and its final status.
+pub struct GrpcResponse {
     messages: mpsc::Receiver<Bytes>,
-    end: (Code, String),
+    status: (GrpcCode, String),
 }
 
-/// Messages of one call that nobody has read yet.
+/// Maximum number of unread messages per call.
 const MESSAGES_MAX: usize = 16;
 
-/// Answers one call as often as it likes; dropped, it ends the call.
-pub struct Teller(mpsc::Sender<Bytes>);
+/// Buffer between a socket and its HTTP/2 server, in each direction.
+const PIPE_BYTES: usize = 64 << 10;
+/// The delay before retrying after `accept` fails, which happens while the process is out of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-impl Teller {
-    /// False if nobody hears it, or too slowly.
-    pub fn tell(&self, message: &impl Message) -> bool {
-        self.0.try_send(framed(message)).is_ok()
+/// Sends the messages of a streaming response. Dropping it ends the call.
+pub struct GrpcStreamSender(mpsc::Sender<Bytes>);
+
+impl GrpcStreamSender {
+    /// Sends a message. Returns `false` if the client is gone or too slow.
+    pub fn send(&self, message: &impl Message) -> bool {
+        self.0.try_send(encode_frame(message)).is_ok()
     }
 }
 
-impl Answered {
-    /// Reads the request and answers it.
-    pub fn with<Q: Message + Default, A: Message>(
+impl GrpcResponse {
+    /// Decodes the request and responds with the handler's result.
+    pub fn unary<Q: Message + Default, A: Message>(
         request: Bytes,
-        answer: impl FnOnce(Q) -> Result<A, (Code, String)>,
+        handler: impl FnOnce(Q) -> Result<A, (GrpcCode, String)>,
     ) -> Self {
-        let asked = message(request).map_err(|it| (Code::INVALID_ARGUMENT, it));
-        let (teller, answered) = Self::many();
-        match asked.and_then(answer) {
+        let decoded = decode_frame(request).map_err(|it| (GrpcCode::INVALID_ARGUMENT, it));
+        let (sender, response_stream) = Self::streaming();
+        match decoded.and_then(handler) {
             Ok(it) => {
-                teller.tell(&it);
-                answered
+                sender.send(&it);
+                response_stream
             }
-            Err(end) => Self { end, ..answered },
+            Err(status) => Self { status, ..response_stream },
         }
     }
 
-    /// Answers with what the teller is given.
-    pub fn many() -> (Teller, Self) {
-        let (teller, messages) = mpsc::channel(MESSAGES_MAX);
-        (Teller(teller), Self { messages, end: (Code::OK, String::new()) })
+    /// Creates a streaming response and its sender.
+    pub fn streaming() -> (GrpcStreamSender, Self) {
+        let (sender, messages) = mpsc::channel(MESSAGES_MAX);
+        (GrpcStreamSender(sender), Self { messages, status: (GrpcCode::OK, String::new()) })
     }
 
-    pub fn unknown(method: &str) -> Self {
-        let end = (Code::UNIMPLEMENTED, format!("unknown method {method}"));
-        Self { end, ..Self::many().1 }
+    pub fn unimplemented(method: &str) -> Self {
+        let status = (GrpcCode::UNIMPLEMENTED, format!("unknown method {method}"));
+        Self { status, ..Self::streaming().1 }
     }
 }
 
-/// Listens in a folder where programs wait for that to begin: the sockets of before are removed. Fails where somebody still
-/// listens.
-pub async fn listen_anew(folder: &Path, name: &str) -> io::Result<UnixListener> {
-    let socket = folder.join(name);
+/// Listens in a directory after removing all old sockets in it, which signals plugins to register again. Fails if
+/// another process is still listening.
+pub async fn clear_sockets_and_bind(dir: &Path, name: &str) -> io::Result<UnixListener> {
+    let socket = dir.join(name);
     if UnixStream::connect(&socket).await.is_ok() {
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, "another program listens there"));
+        return Err(io::Error::new(
+            io::ErrorKind::AddrInUse,
+            "another process is listening on this socket",
+        ));
     }
-    fs::create_dir_all(folder)?;
-    for entry in fs::read_dir(folder)?.flatten() {
+    fs::create_dir_all(dir)?;
+    for entry in fs::read_dir(dir)?.flatten() {
         if entry.file_type().is_ok_and(|it| it.is_socket()) {
             fs::remove_file(entry.path())?;
         }
@@ -87,55 +98,79 @@ pub async fn listen_anew(folder: &Path, name: &str) -> io::Result<UnixListener> 
     UnixListener::bind(socket)
 }
 
-/// Answers every call with `answer`, which gets the method and the request's frame, until it is dropped.
-pub async fn serve<F>(env: Env, listener: UnixListener, answer: F)
+/// Serves every call with `handler`, which gets the method and the request frame. Runs until it is dropped.
+pub async fn serve<F>(env: Env, listener: UnixListener, handler: F)
 where
-    F: Fn(&str, Bytes) -> Answered + Send + Sync + 'static,
+    F: Fn(&str, Bytes) -> GrpcResponse + Send + Sync + 'static,
 {
-    let at_once = move |method: String, request| std::future::ready(answer(&method, request));
-    serve_later(env, listener, at_once).await;
+    let async_handler =
+        move |method: String, request| std::future::ready(handler(&method, request));
+    serve_async(env, listener, async_handler).await;
 }
 
-/// As `serve`, for answers that have to be asked for elsewhere.
-pub async fn serve_later<F, A>(env: Env, listener: UnixListener, answer: F)
+/// Like `serve`, with an async handler.
+pub async fn serve_async<F, A>(env: Env, listener: UnixListener, handler: F)
 where
     F: Fn(String, Bytes) -> A + Send + Sync + 'static,
-    A: Future<Output = Answered> + Send + 'static,
+    A: Future<Output = GrpcResponse> + Send + 'static,
 {
-    let answer = Arc::new(answer);
-    while let Ok((stream, _)) = listener.accept().await {
-        let answer = answer.clone();
+    let handler = Arc::new(handler);
+    loop {
+        let Ok((mut stream, _)) = listener.accept().await else {
+            env.sleep(ACCEPT_RETRY_DELAY).await;
+            continue;
+        };
+        let handler = handler.clone();
         let service = service_fn(move |request: http::Request<Incoming>| {
-            let answer = answer.clone();
+            let handler = handler.clone();
             async move {
                 let method = request.uri().path().to_owned();
                 let body = Limited::new(request.into_body(), MESSAGE_BYTES_MAX).collect().await;
                 let body = body.map_err(|it| it.to_string());
-                let answered = match body {
-                    Ok(body) => answer(method, body.to_bytes()).await,
-                    Err(why) => {
-                        let end = (Code::INVALID_ARGUMENT, why);
-                        Answered { end, ..Answered::many().1 }
+                let response_stream = match body {
+                    Ok(body) => handler(method, body.to_bytes()).await,
+                    Err(reason) => {
+                        let status = (GrpcCode::INVALID_ARGUMENT, reason);
+                        GrpcResponse { status, ..GrpcResponse::streaming().1 }
                     }
                 };
-                Ok::<_, Infallible>(response(answered))
+                Ok::<_, Infallible>(response(response_stream))
             }
         });
-        let connection = http2::Builder::new(OnLane(env.clone()))
-            .serve_connection(TokioIo::new(stream), service);
-        env.spawn(Lane::Node, async move {
-            let _ = connection.await; // The caller sees it end.
+        let (pipe, server_end) = tokio::io::duplex(PIPE_BYTES);
+        let connection = http2::Builder::new(NodeExecutor(env.clone()))
+            .serve_connection(TokioIo::new(server_end), service);
+        env.spawn(Executor::Node, async move {
+            let (mut from_client, mut to_client) = stream.split();
+            let (mut from_server, mut to_server) = tokio::io::split(pipe);
+            // Errors close the connection, which is how the client learns of them.
+            let requests = async {
+                let _ = authority::forward(&mut from_client, &mut to_server).await;
+                let _ = to_server.shutdown().await;
+                std::future::pending::<()>().await;
+            };
+            let server = async {
+                let _ = connection.await;
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                () = requests => {}
+                () = server => {}
+                // This ends after the server has dropped its end of the pipe, or when the client disconnects.
+                _ = tokio::io::copy(&mut from_server, &mut to_client) => {}
+            }
         });
     }
 }
 
-/// The messages, and behind them how the call went.
-struct Messages {
+/// A response body: the messages, followed by the status trailers.
+struct ResponseBody {
     messages: mpsc::Receiver<Bytes>,
     trailers: Option<HeaderMap>,
 }
 
-impl Body for Messages {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -143,22 +178,24 @@ impl Body for Messages {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let it = self.get_mut();
-        let frame = match ready!(it.messages.poll_recv(context)) {
+        let body = self.get_mut();
+        let frame = match ready!(body.messages.poll_recv(context)) {
             Some(message) => Some(Frame::data(message)),
-            None => it.trailers.take().map(Frame::trailers),
+            None => body.trailers.take().map(Frame::trailers),
         };
         Poll::Ready(frame.map(Ok))
     }
 }
 
-fn response(Answered { messages, end: (code, message) }: Answered) -> Response<Messages> {
+fn response(
+    GrpcResponse { messages, status: (code, message) }: GrpcResponse,
+) -> Response<ResponseBody> {
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from(code.0));
-    if let Ok(message) = HeaderValue::from_str(&escaped(&message)) {
+    if let Ok(message) = HeaderValue::from_str(&percent_encode(&message)) {
         trailers.insert("grpc-message", message);
     }
-    let mut response = Response::new(Messages { messages, trailers: Some(trailers) });
+    let mut response = Response::new(ResponseBody { messages, trailers: Some(trailers) });
     response.headers_mut().insert("content-type", HeaderValue::from_static("application/grpc"));
     response
 }

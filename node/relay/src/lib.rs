@@ -1,13 +1,14 @@
-//! A worker's door to the API: who connects here is passed on, byte by byte, to a live control host.
+//! The TCP proxy on a worker that forwards API connections to a live control host.
 //!
-//! So a kubeconfig or a pod may name any host of the cluster, and goes on when a control host is lost. The relay
-//! holds no key and reads nothing: TLS is between the client and the control host. Which hosts are alive is told by
-//! its owner, in the order in which they shall be tried (links know sooner than a dial does); a host that is taken
-//! out of the list loses its connections at once, so that a watch through a frozen host begins again elsewhere
-//! instead of hanging. A host that could not be dialled is tried last for a while.
+//! A kubeconfig or a pod can therefore use any host of the cluster and keeps working when a control host fails. The
+//! relay holds no keys and does not inspect traffic: TLS is between the client and the control host. The caller
+//! supplies the live hosts in order of preference, because the cluster's peer connections detect a failure sooner than
+//! a connection attempt does. When a host is removed from the list, its connections are closed immediately, so that a
+//! watch on an unresponsive host restarts on another host instead of hanging. After a failed connection attempt, a host
+//! is tried last for a while.
 
-pub mod choice;
-mod pass;
+pub mod balancer;
+mod forward;
 pub mod relay;
 
-pub use relay::{Counts, Relay, RelayLimits};
+pub use relay::{Relay, RelayLimits, RelayStats};

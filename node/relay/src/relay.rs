@@ -1,75 +1,81 @@
-//! The listening side: takes connections while there is room, finds each a control host, and counts.
+//! The relay's listener: accepts connections up to a limit, connects each to a control host and counts them.
 
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kactor_runtime::env::{Env, Lane, TaskHandle};
+use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::watch;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use crate::choice::Choice;
-use crate::pass::pass;
+use crate::balancer::HostBalancer;
+use crate::forward::forward_connection;
 
-/// A pause after an accept that failed, as when the process has no file left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`, for example when the process is out of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What the relay may take.
+/// One client address may hold half of the connections, but at least this many.
+const CONNECTIONS_PER_ADDRESS_MIN: u32 = 16;
+
+/// The relay's connection limit and timeout.
 #[derive(Debug, Clone, Copy)]
 pub struct RelayLimits {
-    /// Most connections at once; those beyond wait in the listener's queue.
+    /// Maximum number of concurrent connections. Further ones wait in the listen backlog.
     pub connections_max: u32,
-    /// Longest that one control host is waited for before the next is tried.
-    pub dial: Duration,
+    /// Connect timeout for one control host, after which the next is tried.
+    pub connect_timeout: Duration,
 }
 
 impl Default for RelayLimits {
     fn default() -> Self {
-        Self { connections_max: 1024, dial: Duration::from_secs(1) }
+        Self { connections_max: 1024, connect_timeout: Duration::from_secs(1) }
     }
 }
 
-/// What the relay has done, for status and metrics.
+/// Connection counts for status and metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct RelayStats {
     pub open: u64,
-    pub passed_on: u64,
-    /// Connections that were closed because no control host answered.
-    pub turned_away: u64,
-    /// Dials of a control host that failed.
-    pub dials_failed: u64,
+    pub forwarded: u64,
+    /// Connections closed because no control host was reachable or the client address had too many open.
+    pub rejected: u64,
+    /// Failed attempts to connect to a control host.
+    pub connect_failures: u64,
 }
 
 #[derive(Default)]
-struct Counters {
-    passed_on: AtomicU64,
-    turned_away: AtomicU64,
-    dials_failed: AtomicU64,
+struct RelayCounters {
+    forwarded: AtomicU64,
+    rejected: AtomicU64,
+    connect_failures: AtomicU64,
 }
 
-/// Relays until it is closed or dropped; connections that are passed on already go on.
+/// Accepts connections until it is closed or dropped. Established connections stay open afterward.
 pub struct Relay {
-    inner: Arc<Inner>,
-    accepting: TaskHandle,
+    inner: Arc<RelayInner>,
+    accept_task: TaskHandle,
     address: SocketAddr,
 }
 
-struct Inner {
+struct RelayInner {
     env: Env,
     limits: RelayLimits,
     targets: watch::Receiver<Vec<SocketAddr>>,
-    choice: Mutex<Choice>,
-    room: Arc<Semaphore>,
-    counters: Counters,
+    balancer: Mutex<HostBalancer>,
+    slots: Arc<Semaphore>,
+    open_by_address: Mutex<BTreeMap<IpAddr, u32>>,
+    counters: RelayCounters,
 }
 
 impl Relay {
-    /// `targets` are the API addresses of the control hosts that live, the best first; its owner keeps it true.
+    /// Starts the relay. `targets` holds the API addresses of the live control hosts in order of preference; the caller
+    /// keeps it up to date.
     ///
     /// # Errors
-    /// When the listener has no address.
+    /// Fails if the listener has no local address.
     pub fn start(
         env: &Env,
         listener: std::net::TcpListener,
@@ -78,37 +84,38 @@ impl Relay {
     ) -> std::io::Result<Self> {
         let address = listener.local_addr()?;
         listener.set_nonblocking(true)?;
-        let room = usize::try_from(limits.connections_max).unwrap_or(Semaphore::MAX_PERMITS);
-        let inner = Arc::new(Inner {
+        let slots = usize::try_from(limits.connections_max).unwrap_or(Semaphore::MAX_PERMITS);
+        let inner = Arc::new(RelayInner {
             env: env.clone(),
             limits,
             targets,
-            choice: Mutex::default(),
-            room: Arc::new(Semaphore::new(room.min(Semaphore::MAX_PERMITS))),
-            counters: Counters::default(),
+            balancer: Mutex::default(),
+            slots: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
+            open_by_address: Mutex::default(),
+            counters: RelayCounters::default(),
         });
-        let accepting = env.spawn(Lane::Node, inner.clone().accept(listener));
-        Ok(Self { inner, accepting, address })
+        let accept_task = env.spawn(Executor::Node, inner.clone().accept(listener));
+        Ok(Self { inner, accept_task, address })
     }
 
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    pub fn counts(&self) -> Counts {
+    pub fn stats(&self) -> RelayStats {
         let counters = &self.inner.counters;
-        let free = u64::try_from(self.inner.room.available_permits()).unwrap_or(u64::MAX);
-        Counts {
+        let free = u64::try_from(self.inner.slots.available_permits()).unwrap_or(u64::MAX);
+        RelayStats {
             open: u64::from(self.inner.limits.connections_max).saturating_sub(free),
-            passed_on: counters.passed_on.load(Ordering::Relaxed),
-            turned_away: counters.turned_away.load(Ordering::Relaxed),
-            dials_failed: counters.dials_failed.load(Ordering::Relaxed),
+            forwarded: counters.forwarded.load(Ordering::Relaxed),
+            rejected: counters.rejected.load(Ordering::Relaxed),
+            connect_failures: counters.connect_failures.load(Ordering::Relaxed),
         }
     }
 
-    /// Takes no more connections.
+    /// Stops accepting connections.
     pub fn close(&self) {
-        self.accepting.abort();
+        self.accept_task.abort();
     }
 }
 
@@ -118,65 +125,93 @@ impl Drop for Relay {
     }
 }
 
-impl Inner {
+impl RelayInner {
     async fn accept(self: Arc<Self>, listener: std::net::TcpListener) {
         let listener = match TcpListener::from_std(listener) {
             Ok(it) => it,
-            Err(error) => return tracing::error!(%error, "the API is not relayed on this host"),
+            Err(error) => {
+                return tracing::error!(%error, "failed to register the listener; the API relay is not running on this host");
+            }
         };
         loop {
-            // First the room, then the connection: what waits, waits in the kernel's bounded queue.
-            let Ok(place) = self.room.clone().acquire_owned().await else { return };
-            let client = match listener.accept().await {
-                Ok((client, _)) => client,
+            // Acquire a slot before accepting, so that excess connections wait in the kernel's bounded backlog.
+            let Ok(permit) = self.slots.clone().acquire_owned().await else { return };
+            let (client, address) = match listener.accept().await {
+                Ok((client, address)) => (client, address.ip()),
                 Err(error) => {
-                    tracing::debug!(%error, "a connection could not be taken");
-                    self.env.sleep(ACCEPT_PAUSE).await;
+                    tracing::debug!(%error, "failed to accept connection");
+                    self.env.sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
-            let me = self.clone();
-            self.env.spawn(Lane::Node, async move {
-                me.serve(client).await;
-                drop(place);
+            if !self.try_add_connection(address) {
+                self.counters.rejected.fetch_add(1, Ordering::Relaxed);
+                tracing::debug!(%address, "closing connection: too many open connections from this client address");
+                continue;
+            }
+            let inner = self.clone();
+            self.env.spawn(Executor::Node, async move {
+                inner.serve(client).await;
+                inner.remove_connection(address);
+                drop(permit);
             });
         }
     }
 
-    async fn serve(&self, client: TcpStream) {
-        let Some((host, target)) = self.dial().await else {
-            self.counters.turned_away.fetch_add(1, Ordering::Relaxed);
-            tracing::debug!("no control host answers: a connection is turned away");
-            return;
-        };
-        self.counters.passed_on.fetch_add(1, Ordering::Relaxed);
-        pass(client, host, target, self.targets.clone()).await;
+    /// Counts a connection from `address`. Returns false if the address is at its limit.
+    fn try_add_connection(&self, address: IpAddr) -> bool {
+        let limit = (self.limits.connections_max / 2).max(CONNECTIONS_PER_ADDRESS_MIN);
+        let mut open = self.open_by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let n_open = open.entry(address).or_default();
+        let is_below_limit = *n_open < limit;
+        *n_open += u32::from(is_below_limit);
+        is_below_limit
     }
 
-    /// The first control host that answers.
-    async fn dial(&self) -> Option<(TcpStream, SocketAddr)> {
+    fn remove_connection(&self, address: IpAddr) {
+        let mut open = self.open_by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        match open.get_mut(&address) {
+            Some(n_open) if *n_open > 1 => *n_open -= 1,
+            _ => {
+                open.remove(&address);
+            }
+        }
+    }
+
+    async fn serve(&self, client: TcpStream) {
+        let Some((host, target)) = self.connect().await else {
+            self.counters.rejected.fetch_add(1, Ordering::Relaxed);
+            tracing::debug!("closing connection: no control host is reachable");
+            return;
+        };
+        self.counters.forwarded.fetch_add(1, Ordering::Relaxed);
+        forward_connection(&self.env, client, host, target, self.targets.clone()).await;
+    }
+
+    /// Connects to the first reachable control host.
+    async fn connect(&self) -> Option<(TcpStream, SocketAddr)> {
         let targets = self.targets.borrow().clone();
-        let order = self.choice().order(&targets, self.env.monotonic());
+        let order = self.balancer().order(&targets, self.env.monotonic());
         for target in order {
-            let dialled = tokio::select! { biased;
+            let connected = tokio::select! { biased;
                 it = TcpStream::connect(target) => it.ok(),
-                () = self.env.sleep(self.limits.dial) => None,
+                () = self.env.sleep(self.limits.connect_timeout) => None,
             };
-            match dialled {
+            match connected {
                 Some(host) => {
-                    self.choice().worked(target);
+                    self.balancer().record_success(target);
                     return Some((host, target));
                 }
                 None => {
-                    self.counters.dials_failed.fetch_add(1, Ordering::Relaxed);
-                    self.choice().failed(target, self.env.monotonic());
+                    self.counters.connect_failures.fetch_add(1, Ordering::Relaxed);
+                    self.balancer().record_failure(target, self.env.monotonic());
                 }
             }
         }
         None
     }
 
-    fn choice(&self) -> std::sync::MutexGuard<'_, Choice> {
-        self.choice.lock().unwrap_or_else(PoisonError::into_inner)
+    fn balancer(&self) -> std::sync::MutexGuard<'_, HostBalancer> {
+        self.balancer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

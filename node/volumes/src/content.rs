@@ -1,107 +1,129 @@
-//! The files of a projected volume, made of API objects. Pure.
+//! Builds the files of a projected volume from API objects.
 //!
-//! Upstream: kubelet pkg/volume/{configmap,secret,downwardapi,projected}: keys become file names, `items` select
-//! and rename, a missing object fails unless it is optional, later sources win over earlier ones.
+//! Upstream: kubelet pkg/volume/{configmap,secret,downwardapi,projected}. Keys become file names, `items` select and
+//! rename them, a missing object is an error unless it is optional, and later sources override earlier ones.
 
 use std::collections::BTreeMap;
 
-use crate::plan::{DownwardFile, KeyToPath, Projection};
+use crate::volume_spec::{DownwardFile, KeyToPath, Projection};
 
-/// Most bytes of one volume's files; a ConfigMap or Secret holds 1 MiB, so this is generous.
+/// Maximum total size of one volume's files. A ConfigMap or Secret holds at most 1 MiB, so this is generous.
 pub const VOLUME_BYTES_MAX: usize = 16 << 20;
+/// Limit for the files of all volumes of a pod, which are in memory at the same time.
+pub const POD_BYTES_MAX: usize = 64 << 20;
+/// The overhead that a file, and each directory in its path, counts against that limit, because empty ones also cost
+/// space and time.
+const FILE_OVERHEAD_BYTES: usize = 512;
+const DIR_OVERHEAD_BYTES: usize = 4096;
 
-/// A file of a volume: content, mode bits, and whose it is if not root's.
+/// Tracks how much of `POD_BYTES_MAX` the volumes of one pod have used.
+#[derive(Debug, Default)]
+pub struct PodSizeLimiter {
+    used: usize,
+}
+
+/// Collects one volume's files. Limits are checked before each copy, since one key can be selected any number of times.
+struct PayloadBuilder<'a> {
+    files: Payload,
+    bytes: usize,
+    size_limiter: &'a mut PodSizeLimiter,
+}
+
+/// A file of a volume: its content, its mode bits, and its owner unless that is root.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct File {
+pub struct PayloadFile {
     pub content: Vec<u8>,
     pub mode: u32,
     pub user: Option<u32>,
 }
 
-/// Whom a pod's tokens are for, where the pod says it.
+/// The user and group that may read a pod's tokens, if its spec sets them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Readers {
-    /// All its containers run as this one.
+pub struct TokenOwner {
+    /// The UID that all of the pod's containers run as.
     pub user: Option<u32>,
-    /// Its fsGroup.
+    /// The pod's fsGroup.
     pub group: Option<u32>,
 }
 
-pub type Files = BTreeMap<String, File>;
+pub type Payload = BTreeMap<String, PayloadFile>;
 
-/// What projections may point at, fetched before.
-pub trait Objects {
+/// The prefetched values that projections can resolve to.
+pub trait ProjectionResolver {
     /// `data` and `binaryData` of a ConfigMap; `None` if it does not exist.
     fn config_map(&self, name: &str) -> Option<&BTreeMap<String, Vec<u8>>>;
     /// A Secret's data, decoded; `None` if it does not exist.
     fn secret(&self, name: &str) -> Option<&BTreeMap<String, Vec<u8>>>;
     /// A value of the downward API; `None` if there is no such field.
     fn downward(&self, file: &DownwardFile) -> Option<String>;
-    /// A token for this audience; `None` while there is none.
+    /// A token for this audience; `None` if none has been issued yet.
     fn token(&self, audience: Option<&str>, expiration_seconds: u64) -> Option<String>;
-    /// Who alone may read tokens. With neither a user nor a group they have the volume's mode.
-    fn readers(&self) -> Readers;
+    /// The owner to which token files are restricted. With neither a user nor a group, they get the volume's mode.
+    fn token_owner(&self) -> TokenOwner;
 }
 
-/// Why a volume's files cannot be made yet; the pod waits in `ContainerCreating` and it is tried again.
+/// Why a volume's files cannot be built yet. The pod waits in `ContainerCreating`, and the mount is retried.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ContentError {
     #[error("configmap \"{0}\" not found")]
-    NoConfigMap(String),
+    ConfigMapNotFound(String),
     #[error("secret \"{0}\" not found")]
-    NoSecret(String),
+    SecretNotFound(String),
     #[error("configmap references non-existent config key: {0}")]
-    NoConfigKey(String),
+    ConfigMapKeyNotFound(String),
     #[error("references non-existent secret key: {0}")]
-    NoSecretKey(String),
-    #[error("{0}: not a field that the downward API offers")]
-    NoField(String),
+    SecretKeyNotFound(String),
+    #[error("{0}: unsupported downward API field")]
+    UnsupportedField(String),
     #[error("no service account token yet for audience {0:?}")]
     NoToken(Option<String>),
     #[error("path {0:?} must be relative, without \"..\", and not begin with \"..\"")]
-    BadPath(String),
+    InvalidPath(String),
     #[error("the volume's files take more than {VOLUME_BYTES_MAX} bytes")]
     TooLarge,
+    #[error("the files of the pod's volumes take more than {POD_BYTES_MAX} bytes in total")]
+    PodTooLarge,
 }
 
-/// All files of the volume.
-pub fn files(
+/// Builds all files of a projected volume.
+pub fn build_payload(
     sources: &[Projection],
     default_mode: u32,
-    objects: &dyn Objects,
-) -> Result<Files, ContentError> {
-    let mut out = Files::new();
+    objects: &dyn ProjectionResolver,
+    size_limiter: &mut PodSizeLimiter,
+) -> Result<Payload, ContentError> {
+    let mut builder = PayloadBuilder { files: Payload::new(), bytes: 0, size_limiter };
     for source in sources {
         match source {
             Projection::ConfigMap { name, items, optional } => match objects.config_map(name) {
                 Some(entries) => {
-                    let missing = select(entries, items, default_mode, &mut out)?;
+                    let missing = add_selected_keys(entries, items, default_mode, &mut builder)?;
                     if let (Some(key), false) = (missing, *optional) {
-                        return Err(ContentError::NoConfigKey(key));
+                        return Err(ContentError::ConfigMapKeyNotFound(key));
                     }
                 }
                 None if *optional => {}
-                None => return Err(ContentError::NoConfigMap(name.clone())),
+                None => return Err(ContentError::ConfigMapNotFound(name.clone())),
             },
             Projection::Secret { name, items, optional } => match objects.secret(name) {
                 Some(entries) => {
-                    let missing = select(entries, items, default_mode, &mut out)?;
+                    let missing = add_selected_keys(entries, items, default_mode, &mut builder)?;
                     if let (Some(key), false) = (missing, *optional) {
-                        return Err(ContentError::NoSecretKey(key));
+                        return Err(ContentError::SecretKeyNotFound(key));
                     }
                 }
                 None if *optional => {}
-                None => return Err(ContentError::NoSecret(name.clone())),
+                None => return Err(ContentError::SecretNotFound(name.clone())),
             },
             Projection::DownwardApi { items } => {
                 for item in items {
                     let text = objects
                         .downward(item)
-                        .ok_or_else(|| ContentError::NoField(item.path.clone()))?;
-                    put(
-                        &mut out,
+                        .ok_or_else(|| ContentError::UnsupportedField(item.path.clone()))?;
+                    add_file(
+                        &mut builder,
                         &item.path,
-                        text.into_bytes(),
+                        text.as_bytes(),
                         item.mode.unwrap_or(default_mode),
                     )?;
                 }
@@ -109,51 +131,67 @@ pub fn files(
             Projection::ServiceAccountToken { audience, expiration_seconds, path } => {
                 let token = objects.token(audience.as_deref(), *expiration_seconds);
                 let token = token.ok_or_else(|| ContentError::NoToken(audience.clone()))?;
-                let readers = objects.readers();
-                // Whoever writes the files gives the group its bits.
-                let mode = if readers == Readers::default() { default_mode } else { 0o600 };
-                put(&mut out, path, token.into_bytes(), mode)?;
-                if let Some(file) = out.get_mut(path) {
-                    file.user = readers.user;
+                let owner = objects.token_owner();
+                // `payload::write` adds the group's permission bits later.
+                let mode = if owner == TokenOwner::default() { default_mode } else { 0o600 };
+                add_file(&mut builder, path, token.as_bytes(), mode)?;
+                if let Some(file) = builder.files.get_mut(path) {
+                    file.user = owner.user;
                 }
             }
         }
     }
-    let bytes: usize = out.values().map(|it| it.content.len()).sum();
-    if bytes > VOLUME_BYTES_MAX { Err(ContentError::TooLarge) } else { Ok(out) }
+    Ok(builder.files)
 }
 
-/// Puts the entries, or those that `items` name; says the first key that is not there.
-fn select(
+/// Adds all entries, or those that `items` select. Returns the first missing key.
+fn add_selected_keys(
     entries: &BTreeMap<String, Vec<u8>>,
     items: &[KeyToPath],
     default_mode: u32,
-    out: &mut Files,
+    builder: &mut PayloadBuilder<'_>,
 ) -> Result<Option<String>, ContentError> {
     if items.is_empty() {
         for (key, bytes) in entries {
-            put(out, key, bytes.clone(), default_mode)?;
+            add_file(builder, key, bytes, default_mode)?;
         }
     }
     let mut missing = None;
     for item in items {
         match entries.get(&item.key) {
-            Some(bytes) => put(out, &item.path, bytes.clone(), item.mode.unwrap_or(default_mode))?,
+            Some(bytes) => add_file(builder, &item.path, bytes, item.mode.unwrap_or(default_mode))?,
             None => missing = missing.or_else(|| Some(item.key.clone())),
         }
     }
     Ok(missing)
 }
 
-fn put(out: &mut Files, path: &str, content: Vec<u8>, mode: u32) -> Result<(), ContentError> {
-    let inside = !path.is_empty()
+fn add_file(
+    builder: &mut PayloadBuilder<'_>,
+    path: &str,
+    content: &[u8],
+    mode: u32,
+) -> Result<(), ContentError> {
+    let is_valid = !path.is_empty()
         && !path.starts_with('/')
         && !path.starts_with("..")
         && path.split('/').all(|part| part != ".." && part != "." && !part.is_empty());
-    if !inside {
-        return Err(ContentError::BadPath(path.to_owned()));
+    if !is_valid {
+        return Err(ContentError::InvalidPath(path.to_owned()));
     }
-    out.insert(path.to_owned(), File { content, mode, user: None });
+    let replaced = builder.files.get(path).map_or(0, |it| it.content.len());
+    builder.bytes = builder.bytes - replaced + content.len();
+    if builder.bytes > VOLUME_BYTES_MAX {
+        return Err(ContentError::TooLarge);
+    }
+    let overhead = FILE_OVERHEAD_BYTES + path.matches('/').count() * DIR_OVERHEAD_BYTES;
+    builder.size_limiter.used += content.len() + path.len() + overhead;
+    if builder.size_limiter.used > POD_BYTES_MAX {
+        return Err(ContentError::PodTooLarge);
+    }
+    builder
+        .files
+        .insert(path.to_owned(), PayloadFile { content: content.to_vec(), mode, user: None });
     Ok(())
 }
 
@@ -162,12 +200,12 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Fixed {
+    struct FakeResolver {
         config: BTreeMap<String, BTreeMap<String, Vec<u8>>>,
-        readers: Readers,
+        owner: TokenOwner,
     }
 
-    impl Objects for Fixed {
+    impl ProjectionResolver for FakeResolver {
         fn config_map(&self, name: &str) -> Option<&BTreeMap<String, Vec<u8>>> {
             self.config.get(name)
         }
@@ -181,16 +219,16 @@ mod tests {
         fn token(&self, audience: Option<&str>, _: u64) -> Option<String> {
             audience.is_none().then(|| "jwt".to_owned())
         }
-        fn readers(&self) -> Readers {
-            self.readers
+        fn token_owner(&self) -> TokenOwner {
+            self.owner
         }
     }
 
-    fn fixed() -> Fixed {
+    fn resolver() -> FakeResolver {
         let entries =
             BTreeMap::from([("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())]);
         let config = BTreeMap::from([("cm".to_owned(), entries)]);
-        Fixed { config, ..Fixed::default() }
+        FakeResolver { config, ..FakeResolver::default() }
     }
 
     fn config(items: &[(&str, &str)], optional: bool) -> Projection {
@@ -206,37 +244,41 @@ mod tests {
         }
     }
 
-    fn names(sources: &[Projection]) -> Result<Vec<String>, ContentError> {
-        files(sources, 0o644, &fixed()).map(|it| it.into_keys().collect())
+    fn file_names(sources: &[Projection]) -> Result<Vec<String>, ContentError> {
+        build_payload(sources, 0o644, &resolver(), &mut PodSizeLimiter::default())
+            .map(|it| it.into_keys().collect())
     }
 
     #[test]
-    fn keys_become_files_and_items_select_and_rename() {
-        assert_eq!(names(&[config(&[], false)]).unwrap(), ["a", "b"]);
-        assert_eq!(names(&[config(&[("b", "x/y")], false)]).unwrap(), ["x/y"]);
+    fn keys_become_files_and_items_rename() {
+        assert_eq!(file_names(&[config(&[], false)]).unwrap(), ["a", "b"]);
+        assert_eq!(file_names(&[config(&[("b", "x/y")], false)]).unwrap(), ["x/y"]);
     }
 
     #[test]
-    fn what_is_missing_fails_unless_it_is_optional() {
-        let error = names(&[config(&[("z", "z")], false)]).unwrap_err();
+    fn missing_object_or_key_fails_unless_optional() {
+        let error = file_names(&[config(&[("z", "z")], false)]).unwrap_err();
         assert_eq!(error.to_string(), "configmap references non-existent config key: z");
-        assert!(names(&[config(&[("z", "z")], true)]).unwrap().is_empty());
+        assert!(file_names(&[config(&[("z", "z")], true)]).unwrap().is_empty());
         let secret =
             |optional| Projection::Secret { name: "s".to_owned(), items: vec![], optional };
-        assert_eq!(names(&[secret(false)]).unwrap_err(), ContentError::NoSecret("s".to_owned()));
-        assert!(names(&[secret(true)]).unwrap().is_empty());
+        assert_eq!(
+            file_names(&[secret(false)]).unwrap_err(),
+            ContentError::SecretNotFound("s".to_owned())
+        );
+        assert!(file_names(&[secret(true)]).unwrap().is_empty());
     }
 
     #[test]
-    fn paths_that_leave_the_volume_are_refused() {
+    fn rejects_paths_that_escape_volume() {
         for path in ["/etc/passwd", "../x", "a/../../b", "a//b", "", "..data", "a/."] {
-            let error = names(&[config(&[("a", path)], false)]).unwrap_err();
-            assert_eq!(error, ContentError::BadPath(path.to_owned()));
+            let error = file_names(&[config(&[("a", path)], false)]).unwrap_err();
+            assert_eq!(error, ContentError::InvalidPath(path.to_owned()));
         }
     }
 
     #[test]
-    fn tokens_and_fields_are_files_too() {
+    fn projects_tokens_and_downward_fields() {
         let token = Projection::ServiceAccountToken {
             audience: None,
             expiration_seconds: 1,
@@ -246,24 +288,38 @@ mod tests {
             items: vec![DownwardFile {
                 path: "n".to_owned(),
                 mode: Some(0o600),
-                field_ref: Some(crate::plan::FieldRef {
+                field_ref: Some(crate::volume_spec::FieldRef {
                     api_version: None,
                     field_path: path.to_owned(),
                 }),
                 resource_field_ref: None,
             }],
         };
-        let got = files(&[token, field("metadata.name")], 0o644, &fixed()).unwrap();
-        assert_eq!(got["token"], File { content: b"jwt".to_vec(), mode: 0o644, user: None });
-        assert_eq!(got["n"], File { content: b"web".to_vec(), mode: 0o600, user: None });
+        let payload = build_payload(
+            &[token, field("metadata.name")],
+            0o644,
+            &resolver(),
+            &mut PodSizeLimiter::default(),
+        )
+        .unwrap();
+        assert_eq!(
+            payload["token"],
+            PayloadFile { content: b"jwt".to_vec(), mode: 0o644, user: None }
+        );
+        assert_eq!(payload["n"], PayloadFile { content: b"web".to_vec(), mode: 0o600, user: None });
         assert!(matches!(
-            files(&[field("metadata.nope")], 0, &fixed()),
-            Err(ContentError::NoField(_))
+            build_payload(
+                &[field("metadata.unknown")],
+                0,
+                &resolver(),
+                &mut PodSizeLimiter::default()
+            ),
+            Err(ContentError::UnsupportedField(_))
         ));
     }
 
     #[test]
-    fn tokens_are_for_the_pods_own_user_and_group_alone() {
+    fn restricts_tokens_to_pod_user_and_group() {
         let token = Projection::ServiceAccountToken {
             audience: None,
             expiration_seconds: 1,
@@ -276,10 +332,35 @@ mod tests {
             (None, Some(2000), (0o600, None)),
             (Some(1000), Some(2000), (0o600, Some(1000))),
         ] {
-            let known = Fixed { readers: Readers { user, group }, ..fixed() };
-            let got = files(&sources, 0o644, &known).unwrap();
-            assert_eq!((got["token"].mode, got["token"].user), expected);
-            assert_eq!((got["a"].mode, got["a"].user), (0o644, None), "only tokens are secret");
+            let with_owner = FakeResolver { owner: TokenOwner { user, group }, ..resolver() };
+            let payload =
+                build_payload(&sources, 0o644, &with_owner, &mut PodSizeLimiter::default())
+                    .unwrap();
+            assert_eq!((payload["token"].mode, payload["token"].user), expected);
+            assert_eq!(
+                (payload["a"].mode, payload["a"].user),
+                (0o644, None),
+                "only tokens are restricted"
+            );
         }
+    }
+
+    #[test]
+    fn limits_payload_size_per_volume_and_pod() {
+        let mut objects = resolver();
+        objects.config.get_mut("cm").unwrap().insert("big".to_owned(), vec![0; 1 << 20]);
+        let copies = |key: &str, n: usize, dirs: &str| -> Vec<Projection> {
+            (0..n).map(|it| config(&[(key, format!("{dirs}{it}").as_str())], false)).collect()
+        };
+        let error = |sources: &[Projection], size_limiter: &mut PodSizeLimiter| {
+            build_payload(sources, 0o644, &objects, size_limiter).err()
+        };
+        let many = copies("big", 20_000, "");
+        assert_eq!(error(&many, &mut PodSizeLimiter::default()), Some(ContentError::TooLarge));
+        let deep = copies("a", 20, &"d/".repeat(2000));
+        assert_eq!(error(&deep, &mut PodSizeLimiter::default()), Some(ContentError::PodTooLarge));
+        let mut size_limiter = PodSizeLimiter::default();
+        let errors = [(); 5].map(|()| error(&many[..15], &mut size_limiter));
+        assert_eq!(errors, [None, None, None, None, Some(ContentError::PodTooLarge)]);
     }
 }

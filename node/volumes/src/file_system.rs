@@ -1,39 +1,40 @@
-//! File systems that programs of the host mount for a pod: folders of NFS servers, and disks of `local` volumes. Pure.
+//! File systems that the host's `mount` command mounts for a pod: NFS exports and the disks of `local` volumes.
 //!
-//! What people write is an argument of its own, and checked where a program could take it for something else. `ro` is the last
-//! option: none before it takes it back.
+//! Each user-supplied value is a separate argument, and is validated where a command could misinterpret it. `ro` is the
+//! last option, so that no other option can override it.
 
 use std::path::Path;
 
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Of a disk whose volume names none (as the kubelet has it).
-const FS_TYPE: &str = "ext4";
-/// Where each kind has its mount points, below the pod's volumes.
-pub(crate) const FOLDERS: [&str; 2] = ["kubernetes.io~nfs", "kubernetes.io~local-volume"];
+/// The default file system type, as in the kubelet.
+const DEFAULT_FS_TYPE: &str = "ext4";
+/// The plugin directories for the mount points, under the pod's volumes directory.
+pub(crate) const PLUGIN_DIRS: [&str; 2] = ["kubernetes.io~nfs", "kubernetes.io~local-volume"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FileSystem {
-    pub origin: Origin,
+pub struct FileSystemMount {
+    pub origin: MountOrigin,
     /// The `mountOptions` of a PersistentVolume.
     pub options: Vec<String>,
     pub is_read_only: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Origin {
+pub enum MountOrigin {
     Nfs {
         server: String,
         path: String,
     },
-    /// A disk, or a plain folder: only the host knows which.
+    /// A block device or a plain directory; only the host can tell which.
     Local {
         path: String,
         fs_type: String,
     },
-    /// A disk that this pod only reads, while others on this node may write: it gets no file system and no group from this pod.
-    Lent {
+    /// A disk that this pod only reads while other pods on this node may write to it. This pod neither formats it nor
+    /// applies its fsGroup.
+    SharedReadOnly {
         path: String,
         fs_type: String,
     },
@@ -50,32 +51,37 @@ pub(crate) struct RawNfs {
 }
 
 impl RawNfs {
-    /// Refuses a server that is no name and no address: `mount` would read options or several servers.
-    pub(crate) fn with(self, options: Vec<String>) -> Result<FileSystem, String> {
+    /// Rejects a server that is not a plain hostname or address, which `mount` could parse as options or several
+    /// servers.
+    pub(crate) fn into_mount(self, options: Vec<String>) -> Result<FileSystemMount, String> {
         let Self { server, path, read_only } = self;
-        let is_plain = |it: char| it.is_ascii_alphanumeric() || ".:-_%".contains(it);
-        if server.is_empty() || server.starts_with('-') || !server.chars().all(is_plain) {
-            return Err(format!("nfs.server: {server:?} is no host"));
+        let is_allowed = |it: char| it.is_ascii_alphanumeric() || ".:-_%".contains(it);
+        if server.is_empty() || server.starts_with('-') || !server.chars().all(is_allowed) {
+            return Err(format!("nfs.server: {server:?} is not a valid host"));
         }
-        Ok(FileSystem { origin: Origin::Nfs { server, path }, options, is_read_only: read_only })
+        Ok(FileSystemMount {
+            origin: MountOrigin::Nfs { server, path },
+            options,
+            is_read_only: read_only,
+        })
     }
 }
 
-/// Reads a PersistentVolume; `None` if its kind is another one.
+/// Parses a PersistentVolume. Returns `None` if it is neither `nfs` nor `local`.
 ///
 /// # Errors
-/// Names what no program of the host is told.
-pub fn of_volume(volume: &Value) -> Result<Option<FileSystem>, String> {
+/// Names the field that is not safe to pass to a host command.
+pub fn from_pv(volume: &Value) -> Result<Option<FileSystemMount>, String> {
     let spec = &volume["spec"];
     let options = mount_options(spec);
     if spec["nfs"].is_object() {
         let nfs = RawNfs::deserialize(&spec["nfs"]).map_err(|error| format!("nfs: {error}"))?;
-        return nfs.with(options).map(Some);
+        return nfs.into_mount(options).map(Some);
     }
     let Some(path) = spec["local"]["path"].as_str() else { return Ok(None) };
     let fs_type = fs_type("local", spec["local"]["fsType"].as_str().unwrap_or_default())?;
-    let origin = Origin::Local { path: path.to_owned(), fs_type };
-    Ok(Some(FileSystem { origin, options, is_read_only: false }))
+    let origin = MountOrigin::Local { path: path.to_owned(), fs_type };
+    Ok(Some(FileSystemMount { origin, options, is_read_only: false }))
 }
 
 pub(crate) fn mount_options(spec: &Value) -> Vec<String> {
@@ -83,64 +89,72 @@ pub(crate) fn mount_options(spec: &Value) -> Vec<String> {
     options.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// Of a disk of this kind. It is a part of a program's name, too.
-pub(crate) fn fs_type(kind: &str, named: &str) -> Result<String, String> {
-    match named {
-        "" => Ok(FS_TYPE.to_owned()),
-        _ if named.chars().all(|it| it.is_ascii_alphanumeric()) => Ok(named.to_owned()),
-        _ => Err(format!("{kind}.fsType: {named:?} is no file system")),
+/// Validates and defaults the `fsType` of a volume of this kind. It becomes part of the `mkfs` command name.
+pub(crate) fn fs_type(kind: &str, requested: &str) -> Result<String, String> {
+    match requested {
+        "" => Ok(DEFAULT_FS_TYPE.to_owned()),
+        _ if requested.chars().all(|it| it.is_ascii_alphanumeric()) => Ok(requested.to_owned()),
+        _ => Err(format!("{kind}.fsType: {requested:?} is not a valid file system type")),
     }
 }
 
-impl FileSystem {
-    pub(crate) fn folder(&self) -> &'static str {
+impl FileSystemMount {
+    pub(crate) fn plugin_dir(&self) -> &'static str {
         match self.origin {
-            Origin::Nfs { .. } => FOLDERS[0],
-            Origin::Local { .. } | Origin::Lent { .. } => FOLDERS[1],
+            MountOrigin::Nfs { .. } => PLUGIN_DIRS[0],
+            MountOrigin::Local { .. } | MountOrigin::SharedReadOnly { .. } => PLUGIN_DIRS[1],
         }
     }
 
-    /// Files on a server are given to nobody.
-    pub(crate) fn is_given_to_group(&self) -> bool {
-        matches!(self.origin, Origin::Local { .. }) && !self.is_read_only
+    /// Whether fsGroup applies. It never does to NFS.
+    pub(crate) fn applies_fs_group(&self) -> bool {
+        matches!(self.origin, MountOrigin::Local { .. }) && !self.is_read_only
     }
 
-    /// Where it is on this host, unless a server has it.
+    /// The path on this host; `None` for NFS.
     pub fn path(&self) -> Option<&str> {
         match &self.origin {
-            Origin::Nfs { .. } => None,
-            Origin::Local { path, .. } | Origin::Lent { path, .. } => Some(path),
+            MountOrigin::Nfs { .. } => None,
+            MountOrigin::Local { path, .. } | MountOrigin::SharedReadOnly { path, .. } => {
+                Some(path)
+            }
         }
     }
 
-    /// Whether an empty disk may get its file system.
-    pub fn may_be_made(&self) -> bool {
+    /// Whether an empty disk may be formatted.
+    pub fn may_format(&self) -> bool {
         let mut options = self.options.iter().flat_map(|it| it.split(','));
-        self.is_given_to_group() && !options.any(|it| it == "ro")
+        self.applies_fs_group() && !options.any(|it| it == "ro")
     }
 
     pub fn fs_type(&self) -> &str {
         match &self.origin {
-            Origin::Nfs { .. } => "nfs",
-            Origin::Local { fs_type, .. } | Origin::Lent { fs_type, .. } => fs_type,
+            MountOrigin::Nfs { .. } => "nfs",
+            MountOrigin::Local { fs_type, .. } | MountOrigin::SharedReadOnly { fs_type, .. } => {
+                fs_type
+            }
         }
     }
 
-    /// What `mount` is told.
-    pub fn arguments(&self, at: &Path) -> Vec<String> {
-        let mut out = vec!["-t".to_owned(), self.fs_type().to_owned()];
+    /// Returns the arguments for `mount`.
+    pub fn arguments(&self, target: &Path) -> Vec<String> {
+        let mut args = vec!["-t".to_owned(), self.fs_type().to_owned()];
         let read_only = self.is_read_only.then_some("ro");
         let options: Vec<&str> = self.options.iter().map(String::as_str).chain(read_only).collect();
         if !options.is_empty() {
-            out.extend(["-o".to_owned(), options.join(",")]);
+            args.extend(["-o".to_owned(), options.join(",")]);
         }
         let device = match &self.origin {
-            Origin::Nfs { server, path } if server.contains(':') => format!("[{server}]:{path}"),
-            Origin::Nfs { server, path } => format!("{server}:{path}"),
-            Origin::Local { path, .. } | Origin::Lent { path, .. } => path.clone(),
+            MountOrigin::Nfs { server, path } if server.contains(':') => {
+                format!("[{server}]:{path}")
+            }
+            MountOrigin::Nfs { server, path } => format!("{server}:{path}"),
+            MountOrigin::Local { path, .. } | MountOrigin::SharedReadOnly { path, .. } => {
+                path.clone()
+            }
         };
-        out.extend(["--".to_owned(), device, at.display().to_string()]);
-        out
+        args.extend(["--".to_owned(), device, target.display().to_string()]);
+        args
     }
 }
 
@@ -151,36 +165,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_becomes_arguments_of_mount() {
+    fn builds_mount_arguments() {
         for (spec, expected) in [
             (
                 json!({"nfs": {"server": "files.example", "path": "/a b,rw"}}),
-                "-t|nfs|--|files.example:/a b,rw|/at",
+                "-t|nfs|--|files.example:/a b,rw|/mnt",
             ),
             (
                 json!({"nfs": {"server": "fd00::1", "path": "/", "readOnly": true}, "mountOptions": ["rw,hard", "nfsvers=4.2"]}),
-                "-t|nfs|-o|rw,hard,nfsvers=4.2,ro|--|[fd00::1]:/|/at",
+                "-t|nfs|-o|rw,hard,nfsvers=4.2,ro|--|[fd00::1]:/|/mnt",
             ),
-            (json!({"local": {"path": "/dev/sdb"}}), "-t|ext4|--|/dev/sdb|/at"),
+            (json!({"local": {"path": "/dev/sdb"}}), "-t|ext4|--|/dev/sdb|/mnt"),
             (
                 json!({"local": {"path": "/dev/sdb", "fsType": "xfs"}, "mountOptions": ["noatime"]}),
-                "-t|xfs|-o|noatime|--|/dev/sdb|/at",
+                "-t|xfs|-o|noatime|--|/dev/sdb|/mnt",
             ),
         ] {
-            let found = of_volume(&json!({ "spec": spec })).unwrap().unwrap();
-            assert_eq!(found.arguments(Path::new("/at")).join("|"), expected);
+            let mount = from_pv(&json!({ "spec": spec })).unwrap().unwrap();
+            assert_eq!(mount.arguments(Path::new("/mnt")).join("|"), expected);
         }
-        assert_eq!(of_volume(&json!({"spec": {"hostPath": {"path": "/"}}})), Ok(None));
+        assert_eq!(from_pv(&json!({"spec": {"hostPath": {"path": "/"}}})), Ok(None));
     }
 
     #[test]
-    fn words_that_a_program_could_take_for_others_are_refused() {
+    fn rejects_values_that_mount_could_misparse() {
         for server in ["", "-o", "a,b", "a b", "a/b", "a;b"] {
             let volume = json!({"spec": {"nfs": {"server": server, "path": "/"}}});
-            let why = of_volume(&volume).unwrap_err();
-            assert_eq!(why, format!("nfs.server: {server:?} is no host"));
+            let error = from_pv(&volume).unwrap_err();
+            assert_eq!(error, format!("nfs.server: {server:?} is not a valid host"));
         }
         let volume = json!({"spec": {"local": {"path": "/dev/sdb", "fsType": "../ext4"}}});
-        assert_eq!(of_volume(&volume).unwrap_err(), "local.fsType: \"../ext4\" is no file system");
+        assert_eq!(
+            from_pv(&volume).unwrap_err(),
+            "local.fsType: \"../ext4\" is not a valid file system type"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Disks of iSCSI targets: what a PersistentVolume or a pod says of one, and what it is once this host has logged in. Pure.
+//! iSCSI volume sources, from a PersistentVolume or inline in a pod, and the source that they become after login.
 //!
 //! Field reference: Kubernetes API reference, core/v1 ISCSIVolumeSource and ISCSIPersistentVolumeSource.
 
@@ -7,30 +7,30 @@ use std::path::Path;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::driven::SecretName;
-use crate::file_system::{self, FileSystem, Origin};
-use crate::plan::{HostPathKind, Source};
+use crate::csi::SecretReference;
+use crate::file_system::{self, FileSystemMount, MountOrigin};
+use crate::volume_spec::{HostPathKind, VolumeSource};
 
-/// Whose VolumeAttachments say which node may have such a volume (`kactor-view`, `persistent_volumes`).
+/// The attacher name of the VolumeAttachments that assign iSCSI volumes to nodes (`kactor-view`, `persistent_volumes`).
 pub const ATTACHER: &str = "iscsi.kactor.dev";
-const PORT: u16 = 3260;
+const DEFAULT_PORT: u16 = 3260;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lun {
-    /// `HOST:PORT`, in the order in which they are tried.
+    /// The portals as `HOST:PORT`, in the order in which they are tried.
     pub portals: Vec<String>,
     pub iqn: String,
     pub number: u8,
     pub interface: String,
-    /// Has the names and passwords of CHAP, if the session needs them.
-    pub secret: Option<SecretName>,
-    /// `None`: a raw device.
+    /// The Secret with the CHAP credentials, if the session needs them.
+    pub secret: Option<SecretReference>,
+    /// `None` for a raw block device.
     pub fs_type: Option<String>,
     pub options: Vec<String>,
     pub is_read_only: bool,
-    /// The pod only reads, however the disk is mounted.
-    pub is_claimed_to_read: bool,
-    /// The PersistentVolume; `None` if the pod names the disk itself.
+    /// Whether the pod's PVC reference is read-only, regardless of how the disk is mounted.
+    pub is_claim_read_only: bool,
+    /// The PersistentVolume's name; `None` for an inline volume.
     pub volume: Option<String>,
 }
 
@@ -44,21 +44,21 @@ pub(crate) struct RawLun {
     iscsi_interface: String,
     fs_type: String,
     read_only: bool,
-    /// There is no discovery to authenticate: the volume names its target.
+    /// Ignored, because there is no discovery: the volume names its target.
     #[serde(rename = "chapAuthDiscovery")]
     _chap_auth_discovery: bool,
     chap_auth_session: bool,
-    secret_ref: Option<SecretName>,
+    secret_ref: Option<SecretReference>,
     initiator_name: String,
 }
 
 impl RawLun {
-    /// Refuses what `iscsiadm` could take for something else: its words become names of files, too.
-    pub(crate) fn checked(self) -> Result<Lun, String> {
+    /// Rejects values that `iscsiadm` could misinterpret. They also become file names.
+    pub(crate) fn validate(self) -> Result<Lun, String> {
         if !self.initiator_name.is_empty() {
-            let cure =
-                "name it in /etc/iscsi/initiatorname.iscsi, or in an iscsiInterface of the host";
-            return Err(format!("iscsi.initiatorName is not honoured: {cure}"));
+            let hint =
+                "set it in /etc/iscsi/initiatorname.iscsi, or in an iscsiInterface of the host";
+            return Err(format!("iscsi.initiatorName is not supported: {hint}"));
         }
         if self.chap_auth_session && self.secret_ref.is_none() {
             return Err("iscsi.chapAuthSession needs a secretRef".to_owned());
@@ -66,81 +66,84 @@ impl RawLun {
         let portals = std::iter::once(&self.target_portal).chain(&self.portals);
         let interface = Some(self.iscsi_interface.as_str()).filter(|it| !it.is_empty());
         Ok(Lun {
-            portals: portals.map(|it| portal(it)).collect::<Result<_, _>>()?,
-            iqn: plain("iqn", &self.iqn)?,
+            portals: portals.map(|it| normalize_portal(it)).collect::<Result<_, _>>()?,
+            iqn: validate_name("iqn", &self.iqn)?,
             number: self.lun,
-            interface: plain("iscsiInterface", interface.unwrap_or("default"))?,
+            interface: validate_name("iscsiInterface", interface.unwrap_or("default"))?,
             secret: self.secret_ref.filter(|_| self.chap_auth_session),
             fs_type: Some(file_system::fs_type("iscsi", &self.fs_type)?),
             options: Vec::new(),
             is_read_only: self.read_only,
-            is_claimed_to_read: false,
+            is_claim_read_only: false,
             volume: None,
         })
     }
 }
 
-fn plain(field: &str, text: &str) -> Result<String, String> {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || ".:-_[]".contains(it);
-    match text.is_empty() || text.starts_with(['-', '.']) || !text.chars().all(is_plain) {
+fn validate_name(field: &str, text: &str) -> Result<String, String> {
+    let is_allowed = |it: char| it.is_ascii_alphanumeric() || ".:-_[]".contains(it);
+    match text.is_empty() || text.starts_with(['-', '.']) || !text.chars().all(is_allowed) {
         true => Err(format!("iscsi.{field}: {text:?} is not well formed")),
         false => Ok(text.to_owned()),
     }
 }
 
-fn portal(text: &str) -> Result<String, String> {
-    let text = plain("targetPortal", text)?;
+fn normalize_portal(text: &str) -> Result<String, String> {
+    let text = validate_name("targetPortal", text)?;
     Ok(match text.matches(':').count() {
-        _ if text.ends_with(']') => format!("{text}:{PORT}"),
-        0 => format!("{text}:{PORT}"),
-        2.. if !text.starts_with('[') => format!("[{text}]:{PORT}"),
+        _ if text.ends_with(']') => format!("{text}:{DEFAULT_PORT}"),
+        0 => format!("{text}:{DEFAULT_PORT}"),
+        2.. if !text.starts_with('[') => format!("[{text}]:{DEFAULT_PORT}"),
         _ => text,
     })
 }
 
-/// Reads a PersistentVolume for a pod that may claim it for reading alone; `None` if its kind is another one.
+/// Parses a PersistentVolume for a pod whose PVC reference may be read-only. Returns `None` if it is not an iSCSI
+/// volume.
 ///
 /// # Errors
-/// Names what this node does not honour.
-pub fn of_volume(volume: &Value, is_claimed_to_read: bool) -> Result<Option<Lun>, String> {
+/// Names the unsupported field.
+pub fn from_pv(volume: &Value, is_claim_read_only: bool) -> Result<Option<Lun>, String> {
     let spec = &volume["spec"];
     if !spec["iscsi"].is_object() {
         return Ok(None);
     }
     let raw = RawLun::deserialize(&spec["iscsi"]).map_err(|error| format!("iscsi: {error}"))?;
-    let mut lun = raw.checked()?;
+    let mut lun = raw.validate()?;
     lun.volume = volume["metadata"]["name"].as_str().map(str::to_owned);
     lun.options = file_system::mount_options(spec);
     if spec["volumeMode"] == "Block" {
-        if lun.is_read_only && !is_claimed_to_read {
+        if lun.is_read_only && !is_claim_read_only {
             return Err("iscsi.readOnly of a raw device needs a claim with readOnly".to_owned());
         }
         lun.fs_type = None;
     }
-    // Other nodes may have it mounted. Elsewhere a writer on this node may, and one disk is not mounted in both ways.
+    // A shared volume may be mounted on other nodes, so it is mounted read-only. A volume that is not shared stays
+    // read-write even for a read-only PVC reference: a writer on this node may have it mounted, and one disk cannot be
+    // mounted both ways.
     let modes = || spec["accessModes"].as_array().into_iter().flatten();
     let is_shared = modes().any(|it| it == "ReadOnlyMany" || it == "ReadWriteMany");
     let has_no_writer = modes().all(|it| it == "ReadOnlyMany");
-    lun.is_read_only |= is_shared && (is_claimed_to_read || has_no_writer);
-    lun.is_claimed_to_read = is_claimed_to_read;
+    lun.is_read_only |= is_shared && (is_claim_read_only || has_no_writer);
+    lun.is_claim_read_only = is_claim_read_only;
     Ok(Some(lun))
 }
 
-/// How the name ends that udev gives the disk in `/dev/disk/by-path`; that of an adapter may stand before it.
+/// Returns the suffix of the disk's udev name in `/dev/disk/by-path`. An adapter's name may precede it.
 pub fn device_name(portal: &str, iqn: &str, number: u8) -> String {
     format!("ip-{}-iscsi-{iqn}-lun-{number}", portal.replace(['[', ']'], ""))
 }
 
 impl Lun {
-    /// From here on it is a disk of this host.
-    pub fn at(&self, device: &Path) -> Source {
+    /// Returns the volume source for the attached device.
+    pub fn source_for_device(&self, device: &Path) -> VolumeSource {
         let path = device.display().to_string();
         match self.fs_type.clone() {
-            None => Source::HostPath { path, kind: HostPathKind::BlockDevice },
-            Some(fs_type) => Source::FileSystem(Box::new(FileSystem {
-                origin: match self.is_claimed_to_read {
-                    true => Origin::Lent { path, fs_type },
-                    false => Origin::Local { path, fs_type },
+            None => VolumeSource::HostPath { path, kind: HostPathKind::BlockDevice },
+            Some(fs_type) => VolumeSource::FileSystem(Box::new(FileSystemMount {
+                origin: match self.is_claim_read_only {
+                    true => MountOrigin::SharedReadOnly { path, fs_type },
+                    false => MountOrigin::Local { path, fs_type },
                 },
                 options: self.options.clone(),
                 is_read_only: self.is_read_only,
@@ -155,18 +158,18 @@ mod tests {
 
     use super::*;
 
-    fn read(mut spec: Value, is_claimed_to_read: bool) -> Result<Lun, String> {
-        for (field, usual) in [("targetPortal", "192.0.2.1"), ("iqn", "iqn.2026-01.a:b")] {
+    fn parse_lun(mut spec: Value, is_claim_read_only: bool) -> Result<Lun, String> {
+        for (field, default) in [("targetPortal", "192.0.2.1"), ("iqn", "iqn.2026-01.a:b")] {
             if spec["iscsi"][field].is_null() {
-                spec["iscsi"][field] = json!(usual);
+                spec["iscsi"][field] = json!(default);
             }
         }
-        of_volume(&json!({ "spec": spec }), is_claimed_to_read).map(Option::unwrap)
+        from_pv(&json!({ "spec": spec }), is_claim_read_only).map(Option::unwrap)
     }
 
     #[test]
-    fn portals_get_their_port_and_name_a_device() {
-        let lun = read(
+    fn normalizes_portals_and_derives_device_name() {
+        let lun = parse_lun(
             json!({"iscsi": {"portals": ["san:99", "fd00::1", "[fd00::2]", "[fd00::3]:1"]}}),
             false,
         );
@@ -177,8 +180,8 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_mounted_as_its_volume_and_its_claim_say() {
-        for (spec, is_claimed_to_read, expected) in [
+    fn mount_options_follow_pv_and_claim() {
+        for (spec, is_claim_read_only, expected) in [
             (json!({"accessModes": ["ReadWriteOnce"]}), true, "-t ext4"),
             (json!({"accessModes": ["ReadOnlyMany"]}), true, "-t ext4 -o ro"),
             (json!({"accessModes": ["ReadOnlyMany"]}), false, "-t ext4 -o ro"),
@@ -189,28 +192,34 @@ mod tests {
                 "-t xfs -o noatime,ro",
             ),
         ] {
-            let source = read(spec, is_claimed_to_read).unwrap().at(Path::new("/d"));
-            let Source::FileSystem(it) = source else { panic!("{source:?}") };
-            assert_eq!(it.arguments(Path::new("/at")).join(" "), format!("{expected} -- /d /at"));
+            let source =
+                parse_lun(spec, is_claim_read_only).unwrap().source_for_device(Path::new("/d"));
+            let VolumeSource::FileSystem(it) = source else { panic!("{source:?}") };
+            assert_eq!(it.arguments(Path::new("/mnt")).join(" "), format!("{expected} -- /d /mnt"));
         }
-        let raw = read(json!({"volumeMode": "Block"}), false).unwrap().at(Path::new("/d"));
+        let raw = parse_lun(json!({"volumeMode": "Block"}), false)
+            .unwrap()
+            .source_for_device(Path::new("/d"));
         assert_eq!(
             raw,
-            Source::HostPath { path: "/d".to_owned(), kind: HostPathKind::BlockDevice }
+            VolumeSource::HostPath { path: "/d".to_owned(), kind: HostPathKind::BlockDevice }
         );
     }
 
     #[test]
-    fn a_pod_that_only_reads_gives_the_disk_no_file_system_and_no_group() {
-        for is_claimed_to_read in [false, true] {
-            let lun = read(json!({"accessModes": ["ReadWriteOnce"]}), is_claimed_to_read).unwrap();
-            let Source::FileSystem(it) = lun.at(Path::new("/d")) else { panic!("{lun:?}") };
-            assert_eq!([it.may_be_made(), it.is_given_to_group()], [!is_claimed_to_read; 2]);
+    fn read_only_claim_neither_formats_nor_applies_fs_group() {
+        for is_claim_read_only in [false, true] {
+            let lun =
+                parse_lun(json!({"accessModes": ["ReadWriteOnce"]}), is_claim_read_only).unwrap();
+            let VolumeSource::FileSystem(it) = lun.source_for_device(Path::new("/d")) else {
+                panic!("{lun:?}")
+            };
+            assert_eq!([it.may_format(), it.applies_fs_group()], [!is_claim_read_only; 2]);
         }
     }
 
     #[test]
-    fn what_is_not_honoured_or_not_well_formed_is_refused_by_name() {
+    fn rejects_unsupported_or_malformed_fields() {
         for (field, value) in [
             ("targetPortal", json!("-o")),
             ("iqn", json!("../../a")),
@@ -220,9 +229,9 @@ mod tests {
             ("chapAuthSession", json!(true)),
             ("readOnly", json!(true)),
         ] {
-            let why =
-                read(json!({"volumeMode": "Block", "iscsi": {field: value}}), false).unwrap_err();
-            assert!(why.starts_with(&format!("iscsi.{field}")), "{why}");
+            let error = parse_lun(json!({"volumeMode": "Block", "iscsi": {field: value}}), false)
+                .unwrap_err();
+            assert!(error.starts_with(&format!("iscsi.{field}")), "{error}");
         }
     }
 }

@@ -1,20 +1,23 @@
-//! Volumes: a pure mount plan and the mounts that carry it out.
+//! Pod volumes: parsing their specs, and creating them on the host.
 //!
-//! `plan` reads what a pod asks for and refuses by name what this node does not honour; `content` makes files of
-//! ConfigMaps, Secrets, tokens and the downward API; `payload` writes a set of files so that a reader sees the
-//! old set or the new one, never a mixture; `host` makes and removes a pod's volumes on this host; `sub_path` holds a
-//! part of one for a container; `driven` is what a storage driver must be told, `file_system` what the host's `mount` is, `iscsi` its `iscsiadm`; `folder` keeps what outlives pods, `quota` holds it to its size and `ownership` gives it to a pod's group; `usage` measures them. Whoever opens something inside a volume does it by `beneath`.
+//! `volume_spec` parses a pod's volumes and rejects unsupported types. `content` builds files from ConfigMaps, Secrets,
+//! tokens and the downward API, and `payload` writes a set of files atomically. `host` creates and removes a pod's
+//! volumes on this host, and `sub_path` bind-mounts a subPath for a container. `csi`, `file_system` and `iscsi`
+//! describe volumes for a CSI driver, the host's `mount` and `iscsiadm`. `local_dir` stores local PVs, whose data
+//! outlives pods, `quota` limits their size, and `ownership` applies a pod's fsGroup. `usage` measures volumes. Every
+//! file inside a volume is opened through `confined_dir`.
 
-pub mod beneath;
+pub mod confined_dir;
 pub mod content;
-pub mod driven;
+pub mod csi;
 pub mod file_system;
-pub mod folder;
 pub mod host;
 pub mod iscsi;
+pub mod kubelet_mounts;
+pub mod local_dir;
 pub mod ownership;
 pub mod payload;
-pub mod plan;
 pub mod quota;
 pub mod sub_path;
 pub mod usage;
+pub mod volume_spec;

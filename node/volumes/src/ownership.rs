@@ -1,74 +1,72 @@
-//! `fsGroup` in a folder that outlives pods: what others left there becomes the group's, to read and to write.
+//! Applies `fsGroup` to a persistent volume: existing files become readable and writable by the group.
 //!
-//! Upstream: kubelet `SetVolumeOwnership`. Containers of other pods may exchange files for links meanwhile, so each is
-//! changed through a descriptor, never by a name that could lead out. The folder itself comes last: as it is, so is all in it.
+//! Upstream: kubelet `SetVolumeOwnership`. Containers of other pods may concurrently replace files with symlinks, so
+//! each file is changed through a descriptor, never by a path that could escape. The root directory is changed last, so
+//! its ownership shows that the whole volume is done.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 
+use kactor_runtime::env::tree;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, SFlag, fstat};
 
-use crate::beneath::{Beneath, kind, reachable};
+use crate::confined_dir::{ConfinedDir, file_type, proc_fd_path};
 
-/// What the group may do with files, and with folders, whose new files are the group's as well.
-const OF_FILES: u32 = 0o660;
-const OF_FOLDERS: u32 = 0o2770;
+/// The permission bits added to files and to directories. Directories get setgid, so that new files inherit the group.
+const FILE_MODE_BITS: u32 = 0o660;
+const DIR_MODE_BITS: u32 = 0o2770;
 
-/// When a folder is looked through (core/v1 PodFSGroupChangePolicy).
+/// When the volume is walked (core/v1 PodFSGroupChangePolicy).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Change {
+pub enum FsGroupChangePolicy {
     #[default]
     Always,
-    /// Only if the folder itself is not the group's.
+    /// Only if the root directory's group or mode does not match.
     OnRootMismatch,
 }
 
-/// Gives the folder and all that is in it to the group.
-pub fn give(folder: &Path, group: u32, change: Change) -> io::Result<()> {
-    let root = Beneath::open(folder)?;
-    let top = root.find(Path::new(""))?;
-    if change == Change::OnRootMismatch && is_of(&top, group)? {
+/// Recursively changes the directory's group and adds the group's permissions.
+pub fn apply_fs_group(dir: &Path, group: u32, policy: FsGroupChangePolicy) -> io::Result<()> {
+    let root = ConfinedDir::open(dir)?;
+    let root_fd = root.find(Path::new(""))?;
+    if policy == FsGroupChangePolicy::OnRootMismatch && has_fs_group(&root_fd, group)? {
         return Ok(());
     }
-    root.each_folder(|opened, entries| {
-        let mut names: Vec<_> = entries.flatten().map(|it| it.file_name()).collect();
-        // As in Kubernetes, a file that lets nobody change it does not keep the pod from its volume.
-        let is_folder = |it: &OsString| give_one(&open(opened, it)?, group);
-        names.retain(|it| is_folder(it).unwrap_or(false));
-        names
-    });
-    give_one(&top, group).map(drop)
+    tree::walk(&proc_fd_path(&root_fd), |parent, entry| {
+        // As in Kubernetes, a file that cannot be changed does not fail the mount.
+        let _ = open(parent, &entry.file_name()).and_then(|it| apply_to_file(&it, group));
+    })?;
+    apply_to_file(&root_fd, group)
 }
 
-fn is_of(folder: &OwnedFd, group: u32) -> io::Result<bool> {
-    let about = fstat(folder)?;
-    Ok(about.st_gid == group && about.st_mode & OF_FOLDERS == OF_FOLDERS)
+fn has_fs_group(dir: &OwnedFd, group: u32) -> io::Result<bool> {
+    let metadata = fstat(dir)?;
+    Ok(metadata.st_gid == group && metadata.st_mode & DIR_MODE_BITS == DIR_MODE_BITS)
 }
 
-/// The very thing of this name, a link as well.
-fn open(folder: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
+/// Opens an entry without following a symlink.
+fn open(dir: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    Ok(openat(folder, name, flags, Mode::empty())?)
+    Ok(openat(dir, name, flags, Mode::empty())?)
 }
 
-/// True if it is a folder. Links have no rights of their own.
-fn give_one(file: &OwnedFd, group: u32) -> io::Result<bool> {
-    let what = kind(file)?;
-    if what == SFlag::S_IFLNK {
-        return Ok(false);
+/// Symlinks are skipped, because they have no permissions of their own.
+fn apply_to_file(file: &OwnedFd, group: u32) -> io::Result<()> {
+    let entry_type = file_type(file)?;
+    if entry_type == SFlag::S_IFLNK {
+        return Ok(());
     }
-    let is_folder = what == SFlag::S_IFDIR;
-    let more = if is_folder { OF_FOLDERS } else { OF_FILES };
-    let mode = (fstat(file)?.st_mode & 0o7777) | more;
-    // The mode comes second: a new owner takes bits of it away.
-    chown(reachable(file), None, Some(group))?;
-    fs::set_permissions(reachable(file), Permissions::from_mode(mode))?;
-    Ok(is_folder)
+    let is_dir = entry_type == SFlag::S_IFDIR;
+    let extra_bits = if is_dir { DIR_MODE_BITS } else { FILE_MODE_BITS };
+    let mode = (fstat(file)?.st_mode & 0o7777) | extra_bits;
+    // Set the mode after chown, which clears the setuid and setgid bits.
+    chown(proc_fd_path(file), None, Some(group))?;
+    fs::set_permissions(proc_fd_path(file), Permissions::from_mode(mode))
 }
 
 #[cfg(test)]
@@ -77,51 +75,57 @@ mod tests {
 
     use super::*;
     use crate::host::PodVolumes;
-    use crate::plan::{Source, Volume};
+    use crate::volume_spec::{Volume, VolumeSource};
 
     #[test]
-    fn what_others_left_becomes_the_groups_once_for_each_pod() {
+    fn applies_fs_group_once_per_pod() {
         let root = tempfile::tempdir().unwrap();
-        // Only root can give files to a group that it is not in.
+        // Only root can chown to a group that it is not a member of.
         let is_root = nix::unistd::geteuid().is_root();
         let group = if is_root { 2000 } else { nix::unistd::getegid().as_raw() };
-        let source = Source::Folder { volume: "pvc-1".to_owned() };
+        let source = VolumeSource::LocalDir { volume: "pvc-1".to_owned() };
         let volume = Volume { name: "data".to_owned(), source };
-        let begin = |pod: &str, group, change| {
-            let pod = PodVolumes::new(root.path(), pod, group).giving(change);
-            pod.make(&volume, None).unwrap();
+        let start_pod = |pod: &str, group, policy| {
+            let pod = PodVolumes::new(root.path(), pod, group).with_fs_group_policy(policy);
+            pod.set_up(&volume, None).unwrap();
             pod.path(&volume)
         };
-        let folder = begin("first", None, Change::Always);
+        let dir = start_pod("first", None, FsGroupChangePolicy::Always);
         let outside = root.path().join("outside");
-        let (row, deep) = (folder.join("row"), folder.join("deep"));
-        fs::create_dir(&deep).unwrap();
-        for file in [&outside, &row, &deep.join("row")] {
+        let (file_path, subdir) = (dir.join("file"), dir.join("subdir"));
+        fs::create_dir(&subdir).unwrap();
+        for file in [&outside, &file_path, &subdir.join("file")] {
             fs::write(file, "").unwrap();
         }
-        symlink(&outside, folder.join("way")).unwrap();
-        let close = || {
-            for it in [&outside, &row, &deep.join("row")] {
+        symlink(&outside, dir.join("link")).unwrap();
+        let restrict = || {
+            for it in [&outside, &file_path, &subdir.join("file")] {
                 fs::set_permissions(it, Permissions::from_mode(0o600)).unwrap();
             }
         };
-        let seen = |path: &Path| {
-            let about = fs::metadata(path).unwrap();
-            (about.mode() & 0o7777, about.gid() == group)
+        let mode_and_group = |path: &Path| {
+            let metadata = fs::metadata(path).unwrap();
+            (metadata.mode() & 0o7777, metadata.gid() == group)
         };
-        close();
-        begin("second", Some(group), Change::Always);
-        assert_eq!((seen(&row), seen(&deep.join("row"))), ((0o660, true), (0o660, true)));
-        assert_eq!((seen(&folder).0 & OF_FOLDERS, seen(&deep).1), (OF_FOLDERS, true));
-        assert_eq!(seen(&outside).0, 0o600, "a link leads nowhere");
+        restrict();
+        start_pod("second", Some(group), FsGroupChangePolicy::Always);
+        assert_eq!(
+            (mode_and_group(&file_path), mode_and_group(&subdir.join("file"))),
+            ((0o660, true), (0o660, true))
+        );
+        assert_eq!(
+            (mode_and_group(&dir).0 & DIR_MODE_BITS, mode_and_group(&subdir).1),
+            (DIR_MODE_BITS, true)
+        );
+        assert_eq!(mode_and_group(&outside).0, 0o600, "symlinks are not followed");
 
-        close();
-        begin("second", Some(group), Change::Always);
-        assert_eq!(seen(&row).0, 0o600, "it has been given already");
-        begin("third", Some(group), Change::OnRootMismatch);
-        assert_eq!(seen(&row).0, 0o600, "the folder is the group's");
-        fs::set_permissions(&folder, Permissions::from_mode(0o700)).unwrap();
-        begin("fourth", Some(group), Change::OnRootMismatch);
-        assert_eq!(seen(&row).0, 0o660);
+        restrict();
+        start_pod("second", Some(group), FsGroupChangePolicy::Always);
+        assert_eq!(mode_and_group(&file_path).0, 0o600, "fsGroup is applied only once per pod");
+        start_pod("third", Some(group), FsGroupChangePolicy::OnRootMismatch);
+        assert_eq!(mode_and_group(&file_path).0, 0o600, "the root directory already matches");
+        fs::set_permissions(&dir, Permissions::from_mode(0o700)).unwrap();
+        start_pod("fourth", Some(group), FsGroupChangePolicy::OnRootMismatch);
+        assert_eq!(mode_and_group(&file_path).0, 0o660);
     }
 }

@@ -1,152 +1,188 @@
-//! Writes a volume's files so that a reader sees the old set or the new set, never a mixture.
+//! Writes a volume's files atomically: a reader sees the old set of files or the new set, never a mixture.
 //!
-//! The way of Kubernetes' AtomicWriter, which programs that watch mounted ConfigMaps rely on: files live in a
-//! time-named folder, `..data` is a symbolic link to it that is swapped by one rename, and each top-level name is
-//! a symbolic link through `..data`. Interrupted at any point, the next write begins from what `..data` says.
-//! Containers see these volumes read-only. Those that a kactor before this one started may still write into them, so
-//! files are made and read beneath the folder, whatever links lie there by now.
+//! This follows Kubernetes' AtomicWriter, which applications that watch mounted ConfigMaps rely on. The files live in a
+//! timestamped directory, `..data` is a symlink to it that is swapped with one rename, and each top-level name is a
+//! symlink through `..data`. After an interruption at any point, the next write starts from the target of `..data`.
+//! Containers mount these volumes read-only, but those started by an earlier kactor version may still write to them, so
+//! all file access is confined to the directory, whatever symlinks it contains.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{PermissionsExt, fchown, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use crate::beneath::Beneath;
-use crate::content::{File, Files};
+use kactor_runtime::env::tree;
 
-const LINK: &str = "..data";
-const LINK_NEXT: &str = "..data_tmp";
+use crate::confined_dir::ConfinedDir;
+use crate::content::{Payload, PayloadFile};
 
-/// A container that starts and a look at what has changed may write the same volume: each would remove the other's set.
-static WRITING: Mutex<()> = Mutex::new(());
+const DATA_LINK: &str = "..data";
+const DATA_LINK_TMP: &str = "..data_tmp";
+
+/// The sticky bit marks a file that is only a mount point. The API does not allow it in a volume's mode.
+const MOUNT_POINT_BIT: u32 = 0o1000;
+
+/// Serializes writes, because a container start and a periodic refresh may write the same volume, and each would remove
+/// the other's files.
+static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// A file operation that failed, with its path.
 #[derive(Debug, thiserror::Error)]
-#[error("{doing} {path}")]
+#[error("failed to {operation} {path}")]
 pub struct PayloadError {
-    pub doing: &'static str,
+    pub operation: &'static str,
     pub path: PathBuf,
     #[source]
     pub source: io::Error,
 }
 
-fn at<T>(doing: &'static str, path: &Path, result: io::Result<T>) -> Result<T, PayloadError> {
-    result.map_err(|source| PayloadError { doing, path: path.to_owned(), source })
+fn with_context<T>(
+    operation: &'static str,
+    path: &Path,
+    result: io::Result<T>,
+) -> Result<T, PayloadError> {
+    result.map_err(|source| PayloadError { operation, path: path.to_owned(), source })
 }
 
 /// Whether anything had to be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Written {
+pub enum WriteOutcome {
     Changed,
     Unchanged,
 }
 
-/// Makes `folder` hold exactly `files`. `stamp` names the new set; it must differ from the present one's.
-/// `group` owns the files when the pod asks for an fsGroup.
+/// Makes `dir` contain exactly `files`. `version` names the new set of files and must differ from that of the current
+/// set. `group` is the pod's fsGroup, which owns the files.
 pub fn write(
-    folder: &Path,
-    files: &Files,
-    stamp: &str,
+    dir: &Path,
+    files: &Payload,
+    version: &str,
     group: Option<u32>,
-) -> Result<Written, PayloadError> {
-    let _turn = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
-    if !folder.exists() {
-        at("making", folder, fs::create_dir_all(folder))?;
-        // Whoever the container runs as comes in, whatever the umask.
-        let opened = fs::set_permissions(folder, Permissions::from_mode(0o755));
-        at("opening to all", folder, opened)?;
+) -> Result<WriteOutcome, PayloadError> {
+    let _guard = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    if !dir.exists() {
+        with_context("create", dir, fs::create_dir_all(dir))?;
+        // Any container user can enter, regardless of the umask.
+        let chmod = fs::set_permissions(dir, Permissions::from_mode(0o755));
+        with_context("change the mode of", dir, chmod)?;
     }
-    let link = folder.join(LINK);
-    let beneath = at("opening", folder, Beneath::open(folder))?;
-    if holds(&beneath, folder, files) {
-        return Ok(Written::Unchanged);
+    let link = dir.join(DATA_LINK);
+    let confined = with_context("open", dir, ConfinedDir::open(dir))?;
+    if is_up_to_date(&confined, dir, files) {
+        return Ok(WriteOutcome::Unchanged);
     }
-    let set = format!("..{stamp}");
-    let target = folder.join(&set);
+    let set_name = format!("..{version}");
+    let target = dir.join(&set_name);
     if target.symlink_metadata().is_ok() {
-        at("removing an unfinished", &target, fs::remove_dir_all(&target))?;
+        with_context("remove the incomplete directory", &target, tree::remove(&target))?;
     }
-    let made = at("making", &target, beneath.make_folders(Path::new(&set), 0o755))?;
-    let made = Beneath::of(made);
+    let set_dir =
+        with_context("create", &target, confined.create_dirs(Path::new(&set_name), 0o755))?;
+    let set_dir = ConfinedDir::from_fd(set_dir);
     for (path, file) in files {
-        let written = write_file(&made, Path::new(path), file, group);
-        at("writing", &target.join(path), written)?;
+        let written = write_file(&set_dir, Path::new(path), file, group);
+        with_context("write", &target.join(path), written)?;
     }
-    let next = folder.join(LINK_NEXT);
-    if next.symlink_metadata().is_ok() {
-        at("removing", &next, fs::remove_file(&next))?;
+    let temp_link = dir.join(DATA_LINK_TMP);
+    if temp_link.symlink_metadata().is_ok() {
+        with_context("remove", &temp_link, fs::remove_file(&temp_link))?;
     }
-    at("linking", &next, symlink(&set, &next))?;
-    at("renaming", &next, fs::rename(&next, &link))?;
-    link_names(folder, files)?;
-    remove_stale(folder, &set)?;
-    Ok(Written::Changed)
+    with_context("create the symlink", &temp_link, symlink(&set_name, &temp_link))?;
+    with_context("rename", &temp_link, fs::rename(&temp_link, &link))?;
+    link_names(dir, files)?;
+    remove_stale(dir, &set_name)?;
+    Ok(WriteOutcome::Changed)
 }
 
-fn write_file(set: &Beneath, path: &Path, wanted: &File, group: Option<u32>) -> io::Result<()> {
-    let mut mode = wanted.mode;
+/// Creates a directory or an empty file at `path` for another volume to be mounted on. Later writes leave it in place,
+/// unless it is inside a directory of the volume's own files.
+pub fn create_mount_point(dir: &Path, path: &Path, is_dir: bool) -> io::Result<()> {
+    let _guard = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let volume = ConfinedDir::open(dir)?;
+    match volume.find(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => match is_dir {
+            true => volume.create_dirs(path, 0o755).map(drop),
+            false => volume.create(path, MOUNT_POINT_BIT | 0o644).map(drop),
+        },
+        result => result.map(drop),
+    }
+}
+
+fn write_file(
+    set_dir: &ConfinedDir,
+    path: &Path,
+    payload_file: &PayloadFile,
+    group: Option<u32>,
+) -> io::Result<()> {
+    let mut mode = payload_file.mode;
     if group.is_some() {
-        // A group that may read the volume needs the group's bits, as with Kubernetes' fsGroup.
+        // As with Kubernetes' fsGroup, the group can read whatever the owner can.
         mode |= (mode & 0o400) >> 3;
     }
-    let mut file = set.create(path, mode)?;
-    file.write_all(&wanted.content)?;
-    if wanted.user.is_some() || group.is_some() {
-        fchown(&file, wanted.user, group)?;
+    let mut file = set_dir.create(path, mode)?;
+    file.write_all(&payload_file.content)?;
+    if payload_file.user.is_some() || group.is_some() {
+        fchown(&file, payload_file.user, group)?;
     }
     Ok(())
 }
 
-/// True if the present set has these files with these contents, and no others.
-fn holds(beneath: &Beneath, folder: &Path, files: &Files) -> bool {
-    let same = |(path, file): (&String, &File)| {
-        beneath.read(&Path::new(LINK).join(path)).is_ok_and(|it| it == file.content)
+/// Whether the current set has exactly these files and contents.
+fn is_up_to_date(confined: &ConfinedDir, dir: &Path, files: &Payload) -> bool {
+    let has_same_content = |(path, file): (&String, &PayloadFile)| {
+        confined.read(&Path::new(DATA_LINK).join(path)).is_ok_and(|it| it == file.content)
     };
-    // A link that somebody else made of it names no set of ours.
-    let present = fs::read_link(folder.join(LINK)).ok().filter(|it| it.components().count() == 1);
-    present.is_some_and(|it| count(&folder.join(it)) == files.len()) && files.iter().all(same)
+    // If a container replaced the `..data` symlink, it does not point to a directory that this module wrote.
+    let current_set =
+        fs::read_link(dir.join(DATA_LINK)).ok().filter(|it| it.components().count() == 1);
+    current_set.is_some_and(|it| count_files(&dir.join(it)) == files.len())
+        && files.iter().all(has_same_content)
 }
 
-fn count(folder: &Path) -> usize {
-    let Ok(entries) = fs::read_dir(folder) else { return usize::MAX };
-    let is_folder = |it: &fs::DirEntry| it.file_type().is_ok_and(|it| it.is_dir());
-    let counts = entries.flatten().map(|it| if is_folder(&it) { count(&it.path()) } else { 1 });
-    counts.fold(0, usize::saturating_add)
+fn count_files(dir: &Path) -> usize {
+    let mut n_files = 0;
+    let walked = tree::walk(dir, |_, entry| {
+        let is_payload = |it: fs::Metadata| !it.is_dir() && it.mode() & MOUNT_POINT_BIT == 0;
+        n_files += usize::from(entry.metadata().is_ok_and(is_payload));
+    });
+    walked.map_or(usize::MAX, |()| n_files)
 }
 
-fn top_names(files: &Files) -> BTreeSet<&str> {
+fn top_level_names(files: &Payload) -> BTreeSet<&str> {
     files.keys().filter_map(|it| it.split('/').next()).collect()
 }
 
-fn link_names(folder: &Path, files: &Files) -> Result<(), PayloadError> {
-    for name in top_names(files) {
-        let link = folder.join(name);
+fn link_names(dir: &Path, files: &Payload) -> Result<(), PayloadError> {
+    for name in top_level_names(files) {
+        let link = dir.join(name);
         if link.symlink_metadata().is_err() {
-            at("linking", &link, symlink(Path::new(LINK).join(name), &link))?;
+            with_context(
+                "create the symlink",
+                &link,
+                symlink(Path::new(DATA_LINK).join(name), &link),
+            )?;
         }
     }
     Ok(())
 }
 
-/// Names and sets that the present set no longer has.
-fn remove_stale(folder: &Path, set: &str) -> Result<(), PayloadError> {
-    let current = folder.join(LINK);
-    for entry in at("listing", folder, fs::read_dir(folder))?.flatten() {
+/// Removes old sets and the symlinks of names that the current set no longer has.
+fn remove_stale(dir: &Path, set_name: &str) -> Result<(), PayloadError> {
+    let current = dir.join(DATA_LINK);
+    for entry in with_context("list", dir, fs::read_dir(dir))?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let path = entry.path();
         let is_link = entry.file_type().is_ok_and(|it| it.is_symlink());
-        // A folder that a `subPath` asked for is no name of ours.
-        if name == LINK || name == set || (!is_link && !name.starts_with("..")) {
+        // Keep directories that were created for a `subPath`.
+        if name == DATA_LINK || name == set_name || (!is_link && !name.starts_with("..")) {
             continue;
         }
         if name.starts_with("..") {
-            let removed =
-                if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            at("removing", &path, removed)?;
+            with_context("remove", &path, tree::remove(&path))?;
         } else if current.join(&name).symlink_metadata().is_err() {
-            at("removing", &path, fs::remove_file(&path))?;
+            with_context("remove", &path, fs::remove_file(&path))?;
         }
     }
     Ok(())
@@ -154,49 +190,48 @@ fn remove_stale(folder: &Path, set: &str) -> Result<(), PayloadError> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
-
     use super::*;
 
-    fn set(entries: &[(&str, &str)]) -> Files {
-        let file = |text: &str| File { content: text.into(), mode: 0o640, user: None };
+    fn payload(entries: &[(&str, &str)]) -> Payload {
+        let file = |text: &str| PayloadFile { content: text.into(), mode: 0o640, user: None };
         entries.iter().map(|(path, text)| ((*path).to_owned(), file(text))).collect()
     }
 
-    fn names(folder: &Path) -> Vec<String> {
-        let mut out: Vec<String> = fs::read_dir(folder)
+    fn names(dir: &Path) -> Vec<String> {
+        let mut names: Vec<String> = fs::read_dir(dir)
             .unwrap()
             .map(|it| it.unwrap().file_name().to_string_lossy().into_owned())
             .collect();
-        out.sort();
-        out
+        names.sort();
+        names
     }
 
     #[test]
-    fn a_set_is_replaced_as_a_whole_and_leaves_nothing_behind() {
+    fn replaces_set_atomically_and_removes_old_one() {
         let dir = tempfile::tempdir().unwrap();
-        let write = |files: &Files, stamp: &str| write(dir.path(), files, stamp, None).unwrap();
-        assert_eq!(write(&set(&[("a", "1"), ("d/b", "2")]), "one"), Written::Changed);
+        let write =
+            |files: &Payload, version: &str| write(dir.path(), files, version, None).unwrap();
+        assert_eq!(write(&payload(&[("a", "1"), ("d/b", "2")]), "one"), WriteOutcome::Changed);
         assert_eq!(fs::read_to_string(dir.path().join("d/b")).unwrap(), "2");
         assert_eq!(names(dir.path()), ["..data", "..one", "a", "d"]);
-        assert_eq!(write(&set(&[("a", "1"), ("d/b", "2")]), "two"), Written::Unchanged);
-        assert_eq!(write(&set(&[("a", "3")]), "two"), Written::Changed);
+        assert_eq!(write(&payload(&[("a", "1"), ("d/b", "2")]), "two"), WriteOutcome::Unchanged);
+        assert_eq!(write(&payload(&[("a", "3")]), "two"), WriteOutcome::Changed);
         assert_eq!(fs::read_to_string(dir.path().join("a")).unwrap(), "3");
         assert_eq!(names(dir.path()), ["..data", "..two", "a"]);
     }
 
     #[test]
-    fn of_two_writes_at_once_one_set_stays_whole() {
+    fn concurrent_writes_leave_one_complete_set() {
         let dir = tempfile::tempdir().unwrap();
         for round in 0..50 {
-            let together = std::sync::Barrier::new(2);
+            let barrier = std::sync::Barrier::new(2);
             std::thread::scope(|threads| {
-                for side in ["x", "y"] {
-                    let (together, folder) = (&together, dir.path());
+                for writer in ["x", "y"] {
+                    let (barrier, volume_dir) = (&barrier, dir.path());
                     threads.spawn(move || {
-                        let text = format!("{side}{round}");
-                        together.wait();
-                        write(folder, &set(&[("a", text.as_str())]), &text, None).unwrap();
+                        let text = format!("{writer}{round}");
+                        barrier.wait();
+                        write(volume_dir, &payload(&[("a", text.as_str())]), &text, None).unwrap();
                     });
                 }
             });
@@ -206,48 +241,69 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_write_is_finished_by_the_next() {
+    fn next_write_recovers_from_interrupted_one() {
         let dir = tempfile::tempdir().unwrap();
-        write(dir.path(), &set(&[("a", "1")]), "one", None).unwrap();
+        write(dir.path(), &payload(&[("a", "1")]), "one", None).unwrap();
         fs::create_dir(dir.path().join("..two")).unwrap();
         fs::create_dir(dir.path().join("for-a-sub-path")).unwrap();
-        fs::write(dir.path().join("..two/half"), "x").unwrap();
-        symlink("..two", dir.path().join(LINK_NEXT)).unwrap();
+        fs::write(dir.path().join("..two/partial"), "x").unwrap();
+        symlink("..two", dir.path().join(DATA_LINK_TMP)).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("a")).unwrap(), "1");
-        write(dir.path(), &set(&[("a", "2")]), "two", None).unwrap();
+        write(dir.path(), &payload(&[("a", "2")]), "two", None).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("a")).unwrap(), "2");
         assert_eq!(names(dir.path()), ["..data", "..two", "a", "for-a-sub-path"]);
     }
 
     #[test]
-    fn links_that_a_container_left_lead_no_write_out() {
+    fn container_symlinks_cannot_redirect_writes() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, outside) = (dir.path().join("volume"), dir.path().join("outside"));
         fs::create_dir(&outside).unwrap();
-        write(&volume, &set(&[("a", "1")]), "one", None).unwrap();
-        fs::remove_file(volume.join(LINK)).unwrap();
-        symlink(&outside, volume.join(LINK)).unwrap();
+        write(&volume, &payload(&[("a", "1")]), "one", None).unwrap();
+        fs::remove_file(volume.join(DATA_LINK)).unwrap();
+        symlink(&outside, volume.join(DATA_LINK)).unwrap();
         symlink(&outside, volume.join("..two")).unwrap();
-        symlink(&outside, volume.join(LINK_NEXT)).unwrap();
-        write(&volume, &set(&[("a", "2"), ("d/b", "3")]), "two", None).unwrap();
+        symlink(&outside, volume.join(DATA_LINK_TMP)).unwrap();
+        write(&volume, &payload(&[("a", "2"), ("d/b", "3")]), "two", None).unwrap();
         assert_eq!(fs::read_to_string(volume.join("d/b")).unwrap(), "3");
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
     }
 
     #[test]
-    fn modes_and_users_are_the_files_own() {
+    fn applies_per_file_mode_and_owner() {
         let dir = tempfile::tempdir().unwrap();
-        // Only root can give files to others.
-        let me = nix::unistd::geteuid();
-        let user = if me.is_root() { 1000 } else { me.as_raw() };
-        let mut files = set(&[("a", "1"), ("token", "2")]);
-        let token = File { content: "2".into(), mode: 0o600, user: Some(user) };
+        // Only root can chown to another user.
+        let euid = nix::unistd::geteuid();
+        let user = if euid.is_root() { 1000 } else { euid.as_raw() };
+        let mut files = payload(&[("a", "1"), ("token", "2")]);
+        let token = PayloadFile { content: "2".into(), mode: 0o600, user: Some(user) };
         files.insert("token".to_owned(), token);
         write(dir.path(), &files, "one", None).unwrap();
-        let seen = |name: &str| {
-            let about = fs::metadata(dir.path().join(name)).unwrap();
-            (about.mode() & 0o777, about.uid())
+        let mode_and_uid = |name: &str| {
+            let metadata = fs::metadata(dir.path().join(name)).unwrap();
+            (metadata.mode() & 0o777, metadata.uid())
         };
-        assert_eq!((seen("a"), seen("token")), ((0o640, me.as_raw()), (0o600, user)));
+        assert_eq!(
+            (mode_and_uid("a"), mode_and_uid("token")),
+            ((0o640, euid.as_raw()), (0o600, user))
+        );
+    }
+
+    #[test]
+    fn mount_points_survive_updates_and_do_not_cause_rewrites() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |text: &str, version| {
+            write(dir.path(), &payload(&[("d/a", text)]), version, None).unwrap()
+        };
+        write("1", "one");
+        for (path, is_dir) in
+            [("x/cache", true), ("file", false), ("d/file", false), ("d/a", false)]
+        {
+            create_mount_point(dir.path(), Path::new(path), is_dir).unwrap();
+        }
+        assert_eq!(fs::read_to_string(dir.path().join("d/a")).unwrap(), "1");
+        assert_eq!(write("1", "two"), WriteOutcome::Unchanged);
+        assert_eq!(write("2", "two"), WriteOutcome::Changed);
+        assert!(dir.path().join("x/cache").is_dir() && dir.path().join("file").is_file());
     }
 }

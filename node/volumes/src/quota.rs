@@ -1,8 +1,9 @@
-//! Keeps a folder to its size by a project quota, as ext4 and XFS have them.
+//! Limits a directory's size with an ext4 or XFS project quota.
 //!
-//! Nothing is written down beside the file system: a folder bears its project's number, and that is ours if it is one of the few that
-//! follow from the volume's name. Any other project is somebody else's, whoever put it on the folder, and its limits are never
-//! touched. Only an empty folder is given a project: links and special files that are there can't be, and could not be renamed after.
+//! No state is stored outside the file system. The directory carries its project ID, which belongs to kactor if it is
+//! one of the few candidate IDs derived from the volume's name. Any other project belongs to an administrator or
+//! another program, and its limits are never changed. Only an empty directory is assigned a project, because existing
+//! symlinks and special files cannot be assigned one and could not be renamed afterward.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -12,27 +13,28 @@ use std::sync::{Mutex, PoisonError};
 
 mod kernel;
 
-/// People count their projects from 1, and the kubelet its own from 2^20.
+/// The first project ID that kactor uses. Administrators number their projects from 1, and the kubelet from 2^20.
 const FIRST_ID: u32 = 1 << 24;
-/// Some tools take numbers from 2^31 on for negative ones.
+/// The number of IDs that kactor may use. They stay below 2^31, because some tools treat higher ones as negative.
 const N_IDS: u32 = (1 << 31) - FIRST_ID;
 const CANDIDATES_MAX: u8 = 8;
 
-/// Between the look at a free project and its first use nobody else takes it.
-static TAKING: Mutex<()> = Mutex::new(());
+/// Prevents a free project ID from being taken between the check and its first use.
+static ASSIGN_LOCK: Mutex<()> = Mutex::new(());
 
-/// What a project has, and may have; a limit of 0 is none.
+/// A project's usage and limit. A limit of 0 means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Account {
+struct ProjectQuota {
     limit_bytes: u64,
     used_bytes: u64,
     used_inodes: u64,
     has_other_limits: bool,
 }
 
-/// How full a folder is whose size is kept. What is available may be less than the rest of its size: the disk is shared.
+/// The usage of a directory with a quota. The available space may be less than the remaining quota, because the disk is
+/// shared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fill {
+pub struct QuotaUsage {
     pub limit_bytes: u64,
     pub used_bytes: u64,
     pub available_bytes: u64,
@@ -40,129 +42,140 @@ pub struct Fill {
     pub available_inodes: u64,
 }
 
-/// Why a folder may grow beyond its size.
+/// Why a directory's size cannot be enforced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unkept {
+pub enum QuotaUnavailable {
     #[error(
-        "its file system enforces no project quotas: that takes ext4 or XFS mounted with prjquota, and Linux 5.14"
+        "the directory's file system does not enforce project quotas, which require ext4 or XFS mounted \
+             with prjquota, and Linux 5.14"
     )]
     NoQuotas,
-    #[error("it belongs to project {0}, which kactor has not given it, and has that one's limits")]
-    Foreign(u32),
-    #[error("it had files before project quotas were there; a new claim would be kept to its size")]
+    #[error(
+        "the directory belongs to quota project {0}, which kactor did not assign, and has that project's limits"
+    )]
+    ForeignProject(u32),
+    #[error(
+        "the directory already contained files when project quotas were enabled; a new PVC would have its \
+             size enforced"
+    )]
     HasFiles,
-    #[error("all project numbers that it may have are taken; a new claim would get others")]
-    NoProject,
+    #[error(
+        "all of the directory's candidate project IDs are in use; a new PVC would get different ones"
+    )]
+    NoFreeProjectId,
 }
 
-/// The file system's side, for one folder.
-trait Projects {
+/// The project quota operations for one directory.
+trait ProjectQuotaOps {
     fn are_enforced(&self) -> bool;
-    /// The folder's; 0 is none.
-    fn own(&self) -> io::Result<u32>;
+    /// Returns the directory's project ID; 0 means none.
+    fn project_id(&self) -> io::Result<u32>;
     fn is_empty(&self) -> io::Result<bool>;
-    /// Gives the folder, and all that is made in it from now on, to the project.
-    fn join(&self, id: u32) -> io::Result<()>;
-    fn account(&self, id: u32) -> io::Result<Account>;
-    fn limit(&self, id: u32, bytes: u64) -> io::Result<()>;
+    /// Assigns the directory, and everything created in it from now on, to the project.
+    fn set_project_id(&self, id: u32) -> io::Result<()>;
+    fn get_quota(&self, id: u32) -> io::Result<ProjectQuota>;
+    fn set_limit(&self, id: u32, bytes: u64) -> io::Result<()>;
 }
 
-/// Lets the folder hold so many bytes, or more if it might before: who read an earlier size takes no growth back. Doing it again does
-/// nothing.
-pub fn keep(folder: &Path, bytes: u64) -> io::Result<Result<Fill, Unkept>> {
-    let opened = kernel::Folder::open(folder)?;
-    let _turn = TAKING.lock().unwrap_or_else(PoisonError::into_inner);
+/// Raises the directory's quota to `bytes`. The quota is never lowered, so a caller with a stale size cannot undo an
+/// expansion. Idempotent.
+pub fn apply(dir: &Path, bytes: u64) -> io::Result<Result<QuotaUsage, QuotaUnavailable>> {
+    let quota_dir = kernel::QuotaDir::open(dir)?;
+    let _guard = ASSIGN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    let named = named_ids(&read("/etc/projects"), &read("/etc/projid"));
-    match bound(&opened, &candidates(folder), &named, bytes)? {
-        Ok(account) => fill(&opened.file, account).map(Ok),
-        Err(why) => Ok(Err(why)),
+    let reserved = reserved_ids(&read("/etc/projects"), &read("/etc/projid"));
+    match ensure_limit(&quota_dir, &candidate_ids(dir), &reserved, bytes)? {
+        Ok(quota) => usage(&quota_dir.file, quota).map(Ok),
+        Err(reason) => Ok(Err(reason)),
     }
 }
 
-/// Before the folder goes, which alone says what its project is.
-pub(crate) fn give_up(folder: &Path) -> io::Result<()> {
-    match kernel::Folder::open(folder) {
-        Ok(opened) => unbound(&opened, &candidates(folder)),
+/// Clears the quota. Call this before removing the directory, which is the only record of the project ID.
+pub(crate) fn release(dir: &Path) -> io::Result<()> {
+    match kernel::QuotaDir::open(dir) {
+        Ok(quota_dir) => clear_limit(&quota_dir, &candidate_ids(dir)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// The project comes before its limit: after a crash in between the folder is found with it.
-fn bound(
-    projects: &impl Projects,
+/// Assigns the project before setting its limit, so that after a crash in between, the directory still identifies the
+/// project.
+fn ensure_limit(
+    projects: &impl ProjectQuotaOps,
     candidates: &[u32],
-    named: &BTreeSet<u32>,
+    reserved: &BTreeSet<u32>,
     bytes: u64,
-) -> io::Result<Result<Account, Unkept>> {
+) -> io::Result<Result<ProjectQuota, QuotaUnavailable>> {
     if !projects.are_enforced() {
-        return Ok(Err(Unkept::NoQuotas));
+        return Ok(Err(QuotaUnavailable::NoQuotas));
     }
-    let id = match projects.own()? {
+    let id = match projects.project_id()? {
         id if candidates.contains(&id) => id,
-        0 if !projects.is_empty()? => return Ok(Err(Unkept::HasFiles)),
+        0 if !projects.is_empty()? => return Ok(Err(QuotaUnavailable::HasFiles)),
         0 => {
-            let Some(id) = first_free(projects, candidates, named)? else {
-                return Ok(Err(Unkept::NoProject));
+            let Some(id) = first_free(projects, candidates, reserved)? else {
+                return Ok(Err(QuotaUnavailable::NoFreeProjectId));
             };
-            projects.join(id)?;
+            projects.set_project_id(id)?;
             id
         }
-        id => return Ok(Err(Unkept::Foreign(id))),
+        id => return Ok(Err(QuotaUnavailable::ForeignProject(id))),
     };
-    if projects.account(id)?.limit_bytes < bytes {
-        projects.limit(id, bytes)?;
+    if projects.get_quota(id)?.limit_bytes < bytes {
+        projects.set_limit(id, bytes)?;
     }
-    projects.account(id).map(Ok)
+    projects.get_quota(id).map(Ok)
 }
 
 fn first_free(
-    projects: &impl Projects,
+    projects: &impl ProjectQuotaOps,
     candidates: &[u32],
-    named: &BTreeSet<u32>,
+    reserved: &BTreeSet<u32>,
 ) -> io::Result<Option<u32>> {
-    for id in candidates.iter().filter(|it| !named.contains(it)) {
-        if projects.account(*id)? == Account::default() {
+    for id in candidates.iter().filter(|it| !reserved.contains(it)) {
+        if projects.get_quota(*id)? == ProjectQuota::default() {
             return Ok(Some(*id));
         }
     }
     Ok(None)
 }
 
-fn unbound(projects: &impl Projects, candidates: &[u32]) -> io::Result<()> {
+fn clear_limit(projects: &impl ProjectQuotaOps, candidates: &[u32]) -> io::Result<()> {
     if !projects.are_enforced() {
         return Ok(());
     }
-    match projects.own()? {
-        id if candidates.contains(&id) => projects.limit(id, 0),
+    match projects.project_id()? {
+        id if candidates.contains(&id) => projects.set_limit(id, 0),
         _ => Ok(()),
     }
 }
 
-/// The projects that a volume's folder may have. Folders on people's disks bear them: this never changes (FNV-1a).
-fn candidates(folder: &Path) -> Vec<u32> {
-    let name = folder.file_name().unwrap_or_default().as_encoded_bytes();
+/// Returns the project IDs that a volume's directory may have. They are stored on users' disks, so this function
+/// (FNV-1a) must never change.
+fn candidate_ids(dir: &Path) -> Vec<u32> {
+    let name = dir.file_name().unwrap_or_default().as_encoded_bytes();
     let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
-    let hash = |nth: u8| [nth].iter().chain(name).fold(0x811c_9dc5, step);
-    (0..CANDIDATES_MAX).map(|nth| FIRST_ID + hash(nth) % N_IDS).collect()
+    let hash = |index: u8| [index].iter().chain(name).fold(0x811c_9dc5, step);
+    (0..CANDIDATES_MAX).map(|index| FIRST_ID + hash(index) % N_IDS).collect()
 }
 
-/// What people have set aside, used or not: lines `ID:PATH` (projects(5)) and `NAME:ID` (projid(5)).
-fn named_ids(projects: &str, projid: &str) -> BTreeSet<u32> {
-    let first = projects.lines().filter_map(|it| it.split(':').next());
-    let second = projid.lines().filter_map(|it| it.split(':').nth(1));
-    first.chain(second).filter_map(|it| it.trim().parse().ok()).collect()
+/// Returns the IDs that administrators have reserved, used or not, in lines `ID:PATH` (projects(5)) and `NAME:ID`
+/// (projid(5)).
+fn reserved_ids(projects: &str, projid: &str) -> BTreeSet<u32> {
+    let from_projects = projects.lines().filter_map(|it| it.split(':').next());
+    let from_projid = projid.lines().filter_map(|it| it.split(':').nth(1));
+    from_projects.chain(from_projid).filter_map(|it| it.trim().parse().ok()).collect()
 }
 
-fn fill(folder: &File, account: Account) -> io::Result<Fill> {
-    let disk = nix::sys::statvfs::fstatvfs(folder)?;
-    let on_disk = disk.blocks_available().saturating_mul(disk.fragment_size());
-    Ok(Fill {
-        limit_bytes: account.limit_bytes,
-        used_bytes: account.used_bytes,
-        available_bytes: account.limit_bytes.saturating_sub(account.used_bytes).min(on_disk),
-        used_inodes: account.used_inodes,
+fn usage(dir: &File, quota: ProjectQuota) -> io::Result<QuotaUsage> {
+    let disk = nix::sys::statvfs::fstatvfs(dir)?;
+    let disk_available = disk.blocks_available().saturating_mul(disk.fragment_size());
+    Ok(QuotaUsage {
+        limit_bytes: quota.limit_bytes,
+        used_bytes: quota.used_bytes,
+        available_bytes: quota.limit_bytes.saturating_sub(quota.used_bytes).min(disk_available),
+        used_inodes: quota.used_inodes,
         available_inodes: disk.files_available(),
     })
 }

@@ -1,6 +1,7 @@
-//! The data directory: whose it is, which format, and that one process alone uses it.
+//! The data directory: its identity, its format version, and the lock that restricts it to one process.
 //!
-//! Nothing is written before all of that is known. Layout: `identity`, `boots`, `lock`, `journal/`, `applied/`.
+//! Nothing is written until all three are checked. Layout: `identity`, `boots` (the boot counter), `lock`, `journal/`
+//! (the WAL), `applied/` (the state machine database).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,62 +12,70 @@ use kactor_runtime::env::{Disk, OpenMode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The directory's format; a newer one is refused.
+/// The directory's format version. Newer versions are rejected.
 pub const DATA_FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"KACTDATA";
-const HEAD_BYTES: usize = 12;
-/// Longest file that holds one record.
+const HEADER_BYTES: usize = 12;
+/// Maximum size of a single-record file.
 const RECORD_BYTES_MAX: usize = 4096;
 
-/// Whose directory it is. Frozen (`tests/golden`).
+/// The cluster and replica that own the directory. A stored format (`tests/golden`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
-    /// Changes with every restore: directories of another epoch are another cluster's.
+pub struct ReplicaIdentity {
+    /// The cluster ID. It changes with every restore, so directories from another restore epoch belong to another
+    /// cluster.
     pub cluster: String,
     pub replica: u64,
 }
 
-/// Why a directory can't be used.
+/// The reason a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    #[error("{what} {} failed", path.display())]
+    #[error("{operation} {} failed", path.display())]
     Io {
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         #[source]
         source: io::Error,
     },
     #[error(
-        "{} belongs to cluster {found}, not {expected}; nothing was touched. Use another --data-dir, or remove this one",
+        "{} belongs to cluster {found}, not {expected}; nothing was changed. Use another --data-dir, or \
+             remove this one",
         path.display()
     )]
     OtherCluster { path: PathBuf, found: String, expected: String },
-    #[error("{} has format {found}, this kactor reads up to {DATA_FORMAT}; nothing was touched. Start the newer kactor", path.display())]
-    Newer { path: PathBuf, found: u32 },
-    #[error("{} is damaged: {reason}; nothing was touched. Restore a snapshot into a fresh directory", path.display())]
-    Damaged { path: PathBuf, reason: String },
+    #[error("{} has format {found}, but this kactor supports up to {DATA_FORMAT}; nothing was changed. Use a \
+         newer kactor", path.display())]
+    UnsupportedFormat { path: PathBuf, found: u32 },
+    #[error("{} is corrupt: {reason}; nothing was changed", path.display())]
+    Corrupt { path: PathBuf, reason: String },
     #[error("{} is in use by another kactor process; stop it first (`kactor down`)", path.display())]
     InUse { path: PathBuf },
 }
 
 impl DataDirError {
-    /// Whether there was no room for what was written; what stood there before still does.
-    pub fn is_full(&self) -> bool {
+    /// Returns whether a file is corrupt, so that reopening it cannot help.
+    pub fn is_corruption(&self) -> bool {
+        matches!(self, Self::Corrupt { .. })
+    }
+
+    /// Returns whether a write failed for lack of space. The previous contents are intact.
+    pub fn is_disk_full(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, Self::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
     }
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
-    move |source| DataDirError::Io { what, path: path.to_owned(), source }
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
+    move |source| DataDirError::Io { operation, path: path.to_owned(), source }
 }
 
-/// Who the directory says it is, or `None` when it is fresh.
-pub fn read_identity(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, DataDirError> {
+/// Reads the directory's identity. Returns `None` for a new directory.
+pub fn read_identity(disk: &dyn Disk, dir: &Path) -> Result<Option<ReplicaIdentity>, DataDirError> {
     read_record(disk, &dir.join("identity"), MAGIC)
 }
 
-/// Reads a small record that is a file of its own: magic, format, record, checksum. `None`: there is no such file.
+/// Reads a single-record file: magic, format, record, checksum. Returns `None` if the file does not exist.
 pub(crate) fn read_record<T: DeserializeOwned>(
     disk: &dyn Disk,
     path: &Path,
@@ -79,24 +88,26 @@ pub(crate) fn read_record<T: DeserializeOwned>(
     let mut bytes = vec![0; RECORD_BYTES_MAX];
     let n_read = file.read_at(0, &mut bytes).map_err(io_error("reading", path))?;
     let bytes = &bytes[..n_read];
-    let damaged = |reason: &str| DataDirError::Damaged { path: path.into(), reason: reason.into() };
-    if bytes.len() < HEAD_BYTES + 4 || &bytes[..8] != magic {
+    let corrupt = |reason: &str| DataDirError::Corrupt { path: path.into(), reason: reason.into() };
+    if bytes.len() < HEADER_BYTES + 4 || &bytes[..8] != magic {
         let name = path.file_name().unwrap_or_default().display();
-        return Err(damaged(&format!("it is no {name} file")));
+        return Err(corrupt(&format!("not a valid {name} file")));
     }
-    let le = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
-    if le(8) > DATA_FORMAT {
-        return Err(DataDirError::Newer { path: path.into(), found: le(8) });
+    let read_u32 = |offset: usize| {
+        u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
+    };
+    if read_u32(8) > DATA_FORMAT {
+        return Err(DataDirError::UnsupportedFormat { path: path.into(), found: read_u32(8) });
     }
-    let end = bytes.len() - 4;
-    if crc32c::crc32c(&bytes[..end]) != le(end) {
-        return Err(damaged("its checksum is wrong"));
+    let checksum_offset = bytes.len() - 4;
+    if crc32c::crc32c(&bytes[..checksum_offset]) != read_u32(checksum_offset) {
+        return Err(corrupt("checksum mismatch"));
     }
-    let record = codec::decode(&bytes[HEAD_BYTES..end]);
-    record.map(Some).map_err(|error| damaged(&error.to_string()))
+    let record = codec::decode(&bytes[HEADER_BYTES..checksum_offset]);
+    record.map(Some).map_err(|error| corrupt(&error.to_string()))
 }
 
-/// Writes what `read_record` reads: durable and whole when it returns.
+/// Atomically and durably writes a file for `read_record`.
 pub(crate) async fn write_record<T: Serialize>(
     disk: &Arc<dyn Disk>,
     path: &Path,
@@ -105,17 +116,17 @@ pub(crate) async fn write_record<T: Serialize>(
 ) -> Result<(), DataDirError> {
     let mut bytes = magic.to_vec();
     bytes.extend_from_slice(&DATA_FORMAT.to_le_bytes());
-    bytes.extend_from_slice(&codec::encode(record).expect("such a record has a few bytes"));
+    bytes.extend_from_slice(&codec::encode(record).expect("the record is small enough to encode"));
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
-    assert!(bytes.len() <= RECORD_BYTES_MAX, "who writes such a record bounds it");
-    write_swapped(disk, path, [bytes.into()]).await
+    assert!(bytes.len() <= RECORD_BYTES_MAX, "callers must bound the record's size");
+    write_atomically(disk, path, [bytes.into()]).await
 }
 
-/// Refuses a directory of another cluster or a newer format; marks a fresh one as ours.
+/// Writes the identity to a new directory. Rejects a directory that belongs to another cluster or has a newer format.
 pub async fn claim(
     disk: &Arc<dyn Disk>,
     dir: &Path,
-    identity: &Identity,
+    identity: &ReplicaIdentity,
 ) -> Result<(), DataDirError> {
     match read_identity(disk.as_ref(), dir)? {
         Some(found) if found == *identity => Ok(()),
@@ -131,44 +142,46 @@ pub async fn claim(
 async fn write_identity(
     disk: &Arc<dyn Disk>,
     dir: &Path,
-    identity: &Identity,
+    identity: &ReplicaIdentity,
 ) -> Result<(), DataDirError> {
-    disk.create_dir_all(dir).map_err(io_error("making", dir))?;
+    disk.create_dir_all(dir).map_err(io_error("creating", dir))?;
     write_record(disk, &dir.join("identity"), MAGIC, identity).await
 }
 
-/// Writes a file beside its place, syncs it, and swaps it in: it is there whole or not at all.
-pub(crate) async fn write_swapped(
+/// Writes a file atomically: writes a temporary file, syncs it, and renames it.
+pub(crate) async fn write_atomically(
     disk: &Arc<dyn Disk>,
     path: &Path,
     chunks: impl IntoIterator<Item = bytes::Bytes>,
 ) -> Result<(), DataDirError> {
-    let new = path.with_extension("new");
-    let file = disk.open(&new, OpenMode::ReadWriteCreate).map_err(io_error("making", &new))?;
-    file.truncate(0).map_err(io_error("truncating", &new))?;
+    let temp_path = path.with_extension("new");
+    let file = disk
+        .open(&temp_path, OpenMode::ReadWriteCreate)
+        .map_err(io_error("creating", &temp_path))?;
+    file.truncate(0).map_err(io_error("truncating", &temp_path))?;
     let mut offset = 0;
     for chunk in chunks {
-        file.write_all_at(offset, &chunk).map_err(io_error("writing", &new))?;
+        file.write_all_at(offset, &chunk).map_err(io_error("writing", &temp_path))?;
         offset += chunk.len() as u64;
     }
-    file.sync_data().await.map_err(io_error("syncing", &new))?;
-    disk.rename(&new, path).map_err(io_error("renaming", &new))?;
+    file.sync_data().await.map_err(io_error("syncing", &temp_path))?;
+    disk.rename(&temp_path, path).map_err(io_error("renaming", &temp_path))?;
     match path.parent() {
         Some(parent) => disk.sync_dir(parent).await.map_err(io_error("syncing", parent)),
         None => Ok(()),
     }
 }
 
-/// Held while a process uses the directory; the kernel releases it when the process ends, however it ends.
+/// An exclusive lock on the directory. The kernel releases it when the process exits for any reason.
 #[derive(Debug)]
 pub struct DirLock {
     _file: std::fs::File,
 }
 
 impl DirLock {
-    /// On the machine's own file system (a simulated host has one process).
-    pub fn take(dir: &Path) -> Result<Self, DataDirError> {
-        std::fs::create_dir_all(dir).map_err(io_error("making", dir))?;
+    /// Takes the lock on the real file system. A simulated host has only one process.
+    pub fn acquire(dir: &Path) -> Result<Self, DataDirError> {
+        std::fs::create_dir_all(dir).map_err(io_error("creating", dir))?;
         let path = dir.join("lock");
         let file = std::fs::OpenOptions::new()
             .create(true)

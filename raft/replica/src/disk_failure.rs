@@ -1,7 +1,7 @@
-//! Why this replica's disk takes nothing more, wherever that was noticed first.
+//! Records the first fatal disk error of this replica.
 //!
-//! After a failed sync nobody knows what the disk holds (<https://wiki.postgresql.org/wiki/Fsync_Errors>): it is not asked
-//! again, and the process must end. A full disk is no such failure, unless it is met where nothing can wait.
+//! After a failed sync the disk's contents are unknown (<https://wiki.postgresql.org/wiki/Fsync_Errors>), so it is not
+//! retried and the process must exit. A full disk is fatal only for operations that cannot wait.
 
 use std::error::Error;
 use std::io;
@@ -9,53 +9,53 @@ use std::sync::Arc;
 
 use kactor_runtime::watch;
 
-/// A clone knows the same.
+/// Clones share the same state.
 #[derive(Clone, Default)]
 pub(crate) struct DiskFailure(watch::Sender<Option<Arc<str>>>);
 
 impl DiskFailure {
-    /// Only the first one counts: those that follow are of its making.
+    /// Records `error` unless one is recorded already. Later errors are consequences of the first.
     pub fn report(&self, error: &(dyn Error + 'static)) {
-        self.0.send_if_modified(|known| {
-            let is_first = known.is_none();
-            known.get_or_insert_with(|| account(error).into());
+        self.0.send_if_modified(|recorded| {
+            let is_first = recorded.is_none();
+            recorded.get_or_insert_with(|| describe_failure(error).into());
             is_first
         });
     }
 
-    /// With all its causes, and what to do.
-    pub fn account(&self) -> Option<Arc<str>> {
+    /// Returns the error message, with its causes and a remedy.
+    pub fn message(&self) -> Option<Arc<str>> {
         self.0.borrow().clone()
     }
 
-    /// Resolves when there is one.
+    /// Resolves once a failure has been reported.
     pub async fn reported(&self) -> Arc<str> {
-        let mut account = self.0.subscribe();
-        let seen = account.wait_for(Option::is_some).await;
-        seen.ok().and_then(|it| it.clone()).expect("`self` still holds the sender")
+        let mut message = self.0.subscribe();
+        let result = message.wait_for(Option::is_some).await;
+        result.ok().and_then(|it| it.clone()).expect("`self` still holds the sender")
     }
 }
 
-fn account(error: &(dyn Error + 'static)) -> String {
-    let mut words = error.to_string();
-    let mut of_disk = None;
+fn describe_failure(error: &(dyn Error + 'static)) -> String {
+    let mut text = error.to_string();
+    let mut io_kind = None;
     let mut next = Some(error);
     while let Some(it) = next {
-        of_disk = it.downcast_ref::<io::Error>().map(io::Error::kind).or(of_disk);
+        io_kind = it.downcast_ref::<io::Error>().map(io::Error::kind).or(io_kind);
         next = it.source();
         if let Some(cause) = next {
-            words.push_str(&format!(": {cause}"));
+            text.push_str(&format!(": {cause}"));
         }
     }
-    // What is not of the disk says itself what to do.
-    let remedy = match of_disk {
-        None => return words,
+    // Errors that are not I/O errors include their own remedy.
+    let remedy = match io_kind {
+        None => return text,
         Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
-            "make room on the disk of the data directory"
+            "free up space on the data directory's disk"
         }
-        Some(_) => "see what is wrong with the disk of the data directory (`dmesg`)",
+        Some(_) => "check the data directory's disk for errors (`dmesg`)",
     };
-    format!("{words}. All that was acknowledged is on the disk: {remedy}, then start kactor again")
+    format!("{text}. All acknowledged writes are on disk; {remedy}, then restart kactor")
 }
 
 #[cfg(test)]
@@ -65,27 +65,28 @@ mod tests {
     use super::*;
     use crate::journal::JournalError;
 
-    fn told(source: io::Error) -> String {
+    fn failure_message(source: io::Error) -> String {
         let failure = DiskFailure::default();
         let path = PathBuf::from("/data/journal/1.journal");
-        failure.report(&JournalError::Io { what: "writing", path, source });
-        failure.report(&JournalError::Ended);
-        failure.account().unwrap().to_string()
+        failure.report(&JournalError::Io { operation: "writing", path, source });
+        failure.report(&JournalError::Poisoned);
+        failure.message().unwrap().to_string()
     }
 
     #[test]
-    fn a_failure_names_its_cause_and_what_to_do() {
+    fn message_includes_cause_and_remedy() {
         const ENOSPC: i32 = 28;
         const EIO: i32 = 5;
         assert_eq!(
-            told(io::Error::from_raw_os_error(ENOSPC)),
-            "writing /data/journal/1.journal failed: No space left on device (os error 28). All that was acknowledged is on the \
-             disk: make room on the disk of the data directory, then start kactor again"
+            failure_message(io::Error::from_raw_os_error(ENOSPC)),
+            "writing /data/journal/1.journal failed: No space left on device (os error 28). All \
+                 acknowledged writes are on disk; free up space on the data directory's disk, then restart \
+                 kactor"
         );
         assert_eq!(
-            told(io::Error::from_raw_os_error(EIO)),
-            "writing /data/journal/1.journal failed: Input/output error (os error 5). All that was acknowledged is on the disk: \
-             see what is wrong with the disk of the data directory (`dmesg`), then start kactor again"
+            failure_message(io::Error::from_raw_os_error(EIO)),
+            "writing /data/journal/1.journal failed: Input/output error (os error 5). All acknowledged \
+                 writes are on disk; check the data directory's disk for errors (`dmesg`), then restart kactor"
         );
     }
 }

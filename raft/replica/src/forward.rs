@@ -1,96 +1,107 @@
-//! What a follower does with a write or a consistent read: it asks the leader, then waits until its own state is there.
+//! Forwards a follower's writes and linearizable reads to the leader, then waits for the local state to catch up.
 //!
-//! A refusal by somebody who is not the leader, or who was not reached, is no answer: the leader is looked for again until
-//! shortly before the deadline. Nobody waits for a leader that another has replaced: a dead host's link is given up only
-//! seconds later. A write that may have been taken is sent again only where a second one can't do harm (a create is known
-//! again, a write at a revision conflicts with itself), and then a refusal is no news of the first one: its fate stays unknown.
+//! If the target is not the leader or cannot be reached, the request is retried until shortly before the deadline. A
+//! request to a leader that has been replaced is canceled immediately, since the connection to a dead host takes
+//! seconds to time out. A write with an unknown outcome is resent only if a duplicate is harmless: a duplicate create
+//! is detected as a retry, and a duplicate of a write with a revision precondition fails with a conflict. A rejection
+//! of the duplicate does not show whether the original was committed, so the outcome stays unknown.
 
 use std::future::Future;
 use std::time::Duration;
 
 use futures::future::{Either, select};
 use kactor_protocol::HostId;
-use kactor_protocol::frame::Refusal;
+use kactor_protocol::frame::Rejection;
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::raft::ReadIndexError;
 use kactor_protocol::store::{Precondition, Propose, ProposeError, Retry, Write};
 use kactor_protocol::time::Deadline;
-use kactor_state::{Command, Outcome};
+use kactor_state::{Command, CommandOutcome};
 use kactor_store::ReadError;
 
 use crate::raft_log::RaftLog;
 
-/// How long before the deadline one gives up, so that the refusal arrives: it says that nothing was proposed.
-const MARGIN: Duration = Duration::from_millis(100);
-/// Longest wait for a leader: elections take a second or two, and who waits longer has lost the quorum.
+/// Give up this long before the deadline, so that the caller receives a definite error: nothing was proposed.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
+/// Maximum wait for a leader. Elections take a second or two, so a longer wait means that quorum is lost.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Between two looks for the leader.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Interval between checks for a leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What an attempt to reach the leader led to.
-enum Attempt<T> {
+/// The result of one attempt to reach the leader.
+enum ForwardAttempt<T> {
     Done(T),
-    /// Nothing was begun: another attempt is safe.
-    Again,
-    /// It may have been taken by a leader that does not answer.
-    Unsure,
+    /// Nothing was proposed, so a retry is safe.
+    NotSent,
+    /// The leader did not respond, but may have accepted the request.
+    Indeterminate,
 }
 
-/// Whether apply would know a second one of these for what it is: only where a write says what it replaces, not where
-/// it takes whatever stands there.
-fn is_repeatable(propose: &Propose) -> bool {
-    let preconditions = propose.writes.iter().filter_map(|it| match it {
+/// Returns whether a duplicate of this proposal is harmless, which requires every put and delete to specify what it
+/// replaces.
+fn is_safe_to_resend(proposal: &Propose) -> bool {
+    let preconditions = proposal.writes.iter().filter_map(|it| match it {
         Write::Put { precondition, .. } => Some((precondition, false)),
         Write::Delete { precondition, .. } => Some((precondition, true)),
         Write::Touch { .. } | Write::Add { .. } => None,
     });
-    let mut names_itself = false;
+    let mut is_conditional = false;
     for (precondition, is_delete) in preconditions {
         match precondition {
             Precondition::Absent | Precondition::Revision(_) | Precondition::UidAndRevision(..) => {
-                names_itself = true;
+                is_conditional = true;
             }
-            Precondition::Uid(_) if is_delete => names_itself = true,
+            Precondition::Uid(_) if is_delete => is_conditional = true,
             Precondition::Uid(_) | Precondition::None => return false,
         }
     }
-    names_itself
+    is_conditional
 }
 
-/// What a refusal says of a write that was sent before, to a leader that did not answer.
-fn after_unsure(answer: Result<Outcome, ProposeError>) -> Result<Outcome, ProposeError> {
-    let refused = match &answer {
-        Ok(Outcome::Refused(error)) | Err(error) => error,
-        Ok(_) => return answer,
+/// Maps the result of resending a write whose first attempt had an unknown outcome: any error becomes `Timeout`.
+fn resolve_resent_write(
+    result: Result<CommandOutcome, ProposeError>,
+) -> Result<CommandOutcome, ProposeError> {
+    let error = match &result {
+        Ok(CommandOutcome::Rejected(error)) | Err(error) => error,
+        Ok(_) => return result,
     };
-    tracing::debug!(%refused, "a write that was sent twice has an unknown fate");
+    tracing::debug!(%error, "resent write was rejected; the outcome of the first attempt is unknown");
     Err(ProposeError::Timeout)
 }
 
 impl RaftLog {
-    pub(crate) async fn submit_anywhere(
+    pub(crate) async fn submit_via_leader(
         &self,
         command: Command,
         deadline: Deadline,
-    ) -> Result<Outcome, ProposeError> {
-        let last = self.last_attempt(deadline);
-        let mut is_unsure = false;
+    ) -> Result<CommandOutcome, ProposeError> {
+        let retry_deadline = self.retry_deadline(deadline);
+        let mut is_indeterminate = false;
         loop {
             let attempt = self.submit_once(&command, deadline).await;
             match attempt {
-                Attempt::Done(answer) if is_unsure => return after_unsure(answer),
-                Attempt::Done(answer) => return answer,
-                Attempt::Again | Attempt::Unsure if self.env.monotonic() >= last => {
-                    let unreached = match attempt {
-                        Attempt::Unsure => ProposeError::Timeout,
-                        _ => self.unreached(),
-                    };
-                    return if is_unsure { after_unsure(Err(unreached)) } else { Err(unreached) };
+                ForwardAttempt::Done(result) if is_indeterminate => {
+                    return resolve_resent_write(result);
                 }
-                Attempt::Unsure => is_unsure = true,
-                Attempt::Again => {}
+                ForwardAttempt::Done(result) => return result,
+                ForwardAttempt::NotSent | ForwardAttempt::Indeterminate
+                    if self.env.monotonic() >= retry_deadline =>
+                {
+                    let no_leader = match attempt {
+                        ForwardAttempt::Indeterminate => ProposeError::Timeout,
+                        _ => self.no_leader_error(),
+                    };
+                    return if is_indeterminate {
+                        resolve_resent_write(Err(no_leader))
+                    } else {
+                        Err(no_leader)
+                    };
+                }
+                ForwardAttempt::Indeterminate => is_indeterminate = true,
+                ForwardAttempt::NotSent => {}
             }
-            self.env.sleep(LOOK_EVERY).await;
+            self.env.sleep(LEADER_POLL_INTERVAL).await;
         }
     }
 
@@ -98,37 +109,39 @@ impl RaftLog {
         &self,
         command: &Command,
         deadline: Deadline,
-    ) -> Attempt<Result<Outcome, ProposeError>> {
+    ) -> ForwardAttempt<Result<CommandOutcome, ProposeError>> {
         match (self.leader(), command) {
             (Some((id, _)), _) if id == self.id => {
-                match self.submit_here(command.clone(), deadline).await {
-                    Err(ProposeError::NotLeader { .. }) => Attempt::Again,
-                    answer => Attempt::Done(answer),
+                match self.submit_locally(command.clone(), deadline).await {
+                    Err(ProposeError::NotLeader { .. }) => ForwardAttempt::NotSent,
+                    result => ForwardAttempt::Done(result),
                 }
             }
-            (Some((id, Some(host))), Command::Transact { propose, .. }) => {
+            (Some((id, Some(host))), Command::Transact { proposal: propose, .. }) => {
                 self.forward((id, &host), propose.clone(), deadline).await
             }
-            // What only a leader's own actors propose is not forwarded.
-            (Some((id, _)), _) => Attempt::Done(Err(ProposeError::NotLeader { leader: Some(id) })),
-            (None, _) => Attempt::Again,
+            // Other commands are proposed only by the leader's own actors and are not forwarded.
+            (Some((id, _)), _) => {
+                ForwardAttempt::Done(Err(ProposeError::NotLeader { leader: Some(id) }))
+            }
+            (None, _) => ForwardAttempt::NotSent,
         }
     }
 
-    /// Completes when another replica is known to lead than this one.
-    async fn replaced(&self, leader: ReplicaId) {
+    /// Resolves once a replica other than `leader` is known to be the leader.
+    async fn wait_leader_replaced(&self, leader: ReplicaId) {
         while self.leader().is_none_or(|(id, _)| id == leader) {
-            self.env.sleep(LOOK_EVERY).await;
+            self.env.sleep(LEADER_POLL_INTERVAL).await;
         }
     }
 
-    fn last_attempt(&self, deadline: Deadline) -> Duration {
-        let patience = self.env.monotonic() + LEADER_WAIT_MAX;
-        deadline.at().saturating_sub(MARGIN).min(patience)
+    fn retry_deadline(&self, deadline: Deadline) -> Duration {
+        let wait_limit = self.env.monotonic() + LEADER_WAIT_MAX;
+        deadline.at().saturating_sub(DEADLINE_MARGIN).min(wait_limit)
     }
 
-    fn unreached(&self) -> ProposeError {
-        match self.failure.account().is_some() {
+    fn no_leader_error(&self) -> ProposeError {
+        match self.disk_failure.message().is_some() {
             true => ProposeError::Stopped,
             false => ProposeError::NoQuorum,
         }
@@ -137,97 +150,105 @@ impl RaftLog {
     async fn forward(
         &self,
         (leader, host): (ReplicaId, &HostId),
-        propose: Propose,
+        proposal: Propose,
         deadline: Deadline,
-    ) -> Attempt<Result<Outcome, ProposeError>> {
-        let unsure = match is_repeatable(&propose) {
-            true => Attempt::Unsure,
-            false => Attempt::Done(Err(ProposeError::Timeout)),
+    ) -> ForwardAttempt<Result<CommandOutcome, ProposeError>> {
+        let indeterminate = match is_safe_to_resend(&proposal) {
+            true => ForwardAttempt::Indeterminate,
+            false => ForwardAttempt::Done(Err(ProposeError::Timeout)),
         };
-        let asked = self.transport.propose(host, propose, deadline);
-        let answer = match select(asked, std::pin::pin!(self.replaced(leader))).await {
-            Either::Left((answer, _)) => answer,
-            Either::Right(_) => return unsure,
+        let request = self.transport.propose(host, proposal, deadline);
+        let result = match select(request, std::pin::pin!(self.wait_leader_replaced(leader))).await
+        {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => return indeterminate,
         };
-        match answer {
+        match result {
             Ok(Ok(committed)) => {
-                // Whoever wrote reads its own write here, if it comes here: it is committed all the same.
-                let here = self.come_to(self.table.until_applied(committed.revision));
-                let last = self.env.clock.sleep_until(deadline.at().saturating_sub(MARGIN));
-                select(std::pin::pin!(here), last).await;
-                Attempt::Done(Ok(Outcome::Committed(committed)))
+                // Wait for the local apply, so that the client reads its own write. The write is committed even if this
+                // wait times out.
+                let applied_locally = self
+                    .wait_unless_stalled(self.shared_state.wait_for_revision(committed.revision));
+                let timeout =
+                    self.env.clock.sleep_until(deadline.at().saturating_sub(DEADLINE_MARGIN));
+                select(std::pin::pin!(applied_locally), timeout).await;
+                ForwardAttempt::Done(Ok(CommandOutcome::Committed(committed)))
             }
-            Ok(Err(ProposeError::NotLeader { .. })) => Attempt::Again,
-            Ok(Err(refused)) => {
-                if refused.retry() == Retry::Replan && !refused.outcome_is_unknown() {
+            Ok(Err(ProposeError::NotLeader { .. })) => ForwardAttempt::NotSent,
+            Ok(Err(error)) => {
+                if error.retry() == Retry::AfterReread && !error.outcome_is_unknown() {
                     self.catch_up(deadline).await;
                 }
-                Attempt::Done(Err(refused))
+                ForwardAttempt::Done(Err(error))
             }
-            Err(refusal) => match refusal.retry() {
-                Retry::Now | Retry::After { .. } => Attempt::Again,
-                Retry::Replan if matches!(refusal, Refusal::Lost { .. }) => unsure,
-                Retry::Replan => Attempt::Done(Err(ProposeError::Timeout)),
+            Err(rejection) => match rejection.retry() {
+                Retry::Now | Retry::After { .. } => ForwardAttempt::NotSent,
+                Retry::AfterReread if matches!(rejection, Rejection::Lost { .. }) => indeterminate,
+                Retry::AfterReread => ForwardAttempt::Done(Err(ProposeError::Timeout)),
                 Retry::Never => {
-                    tracing::warn!(%host, %refusal, "the leader does not take our writes");
-                    Attempt::Done(Err(ProposeError::NoQuorum))
+                    tracing::warn!(%host, %rejection, "the leader rejects forwarded writes");
+                    ForwardAttempt::Done(Err(ProposeError::NoQuorum))
                 }
             },
         }
     }
 
-    /// Who was refused decides anew: on a state that holds what it was refused for.
+    /// Catches up with the leader, so that a proposer whose write was rejected retries from a state that includes the
+    /// conflicting write.
     async fn catch_up(&self, deadline: Deadline) {
-        let last = self.env.clock.sleep_until(deadline.at().saturating_sub(MARGIN));
-        select(std::pin::pin!(self.read_index_anywhere(deadline)), last).await;
+        let timeout = self.env.clock.sleep_until(deadline.at().saturating_sub(DEADLINE_MARGIN));
+        select(std::pin::pin!(self.read_index_via_leader(deadline)), timeout).await;
     }
 
-    /// The leader's index; this replica is there when it returns.
-    pub(crate) async fn read_index_anywhere(&self, deadline: Deadline) -> Result<u64, ReadError> {
-        let last = self.last_attempt(deadline);
+    /// Gets the leader's read index and waits until it is applied locally.
+    pub(crate) async fn read_index_via_leader(&self, deadline: Deadline) -> Result<u64, ReadError> {
+        let retry_deadline = self.retry_deadline(deadline);
         loop {
             let leader = self.leader();
-            let answer = match &leader {
+            let result = match &leader {
                 Some((id, _)) if *id == self.id => self
-                    .until(last, self.read_index_here())
+                    .with_deadline(retry_deadline, self.read_index_locally())
                     .await
                     .unwrap_or(Ok(Err(ReadIndexError::NoQuorum))),
                 Some((id, Some(host))) => {
-                    let asked = self.transport.read_index(host, deadline);
-                    match select(asked, std::pin::pin!(self.replaced(*id))).await {
-                        Either::Left((answer, _)) => answer,
+                    let request = self.transport.read_index(host, deadline);
+                    match select(request, std::pin::pin!(self.wait_leader_replaced(*id))).await {
+                        Either::Left((result, _)) => result,
                         Either::Right(_) => Ok(Err(ReadIndexError::NotLeader { leader: None })),
                     }
                 }
                 _ => Ok(Err(ReadIndexError::NotLeader { leader: None })),
             };
-            match answer {
+            match result {
                 Ok(Ok(index)) => {
-                    return self.come_to(self.table.until_index(index)).await.map(|()| index);
+                    return self
+                        .wait_unless_stalled(self.shared_state.wait_for_index(index))
+                        .await
+                        .map(|()| index);
                 }
-                Ok(Err(ReadIndexError::Stopped)) if self.is_own(&leader) => {
+                Ok(Err(ReadIndexError::Stopped)) if self.is_local_leader(&leader) => {
                     return Err(ReadError::Stopped);
                 }
-                _ if self.env.monotonic() >= last => {
+                _ if self.env.monotonic() >= retry_deadline => {
                     return Err(ReadError::NoLeader { leader: leader.map(|(id, _)| id) });
                 }
-                // A read changes nothing: it may be asked again whatever became of the first.
-                _ => self.env.sleep(LOOK_EVERY).await,
+                // Reads have no side effects, so they can always be retried.
+                _ => self.env.sleep(LEADER_POLL_INTERVAL).await,
             }
         }
     }
 
-    fn is_own(&self, leader: &Option<(ReplicaId, Option<HostId>)>) -> bool {
+    fn is_local_leader(&self, leader: &Option<(ReplicaId, Option<HostId>)>) -> bool {
         leader.as_ref().is_some_and(|(id, _)| *id == self.id)
     }
 
-    async fn until<T>(
+    async fn with_deadline<T>(
         &self,
-        at: Duration,
+        deadline: Duration,
         work: impl Future<Output = T>,
-    ) -> Option<Result<T, Refusal>> {
-        match select(std::pin::pin!(work), self.env.clock.sleep_until(at)).await {
-            Either::Left((done, _)) => Some(Ok(done)),
+    ) -> Option<Result<T, Rejection>> {
+        match select(std::pin::pin!(work), self.env.clock.sleep_until(deadline)).await {
+            Either::Left((output, _)) => Some(Ok(output)),
             Either::Right(_) => None,
         }
     }

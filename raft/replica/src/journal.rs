@@ -1,13 +1,19 @@
-//! The log on disk: preallocated, checksummed segments; one fdatasync acknowledges everything written before it.
+//! The journal (WAL): the Raft log on disk, in preallocated, checksummed segments. One fdatasync acknowledges
+//! everything written before it.
 //!
-//! A segment is a file of fixed length whose blocks are written before use, so that a sync of data changes no
-//! metadata. It holds batches; each batch names its segment and offset, carries the checksum of the batch before it (so
-//! what an earlier use of the file left there is never taken for its continuation), and records the offset known
-//! durable before it. Everything goes through `Disk`, so the simulator tears and loses writes of this very code.
+//! A segment is a fixed-size file whose blocks are written before use, so that a data sync changes no metadata. A
+//! segment holds batches. Each batch records its segment and offset, the checksum of the previous batch (so that stale
+//! data in a reused file is never mistaken for a continuation), and the position known to be durable when it was
+//! written. All I/O goes through `Disk`, so the simulator can inject torn and lost writes.
 //!
-//! Invariants: at most one batch is unsynced; segments are numbered without gaps; each segment begins with a batch of its
-//! own that repeats the vote and the purge mark, and is durable before anything follows it, so that a changed beginning is
-//! known from what stands behind it; after any failed write or sync the journal refuses everything (never retried).
+//! Invariants:
+//!
+//! - At most one batch is unsynced.
+//! - Segments are numbered without gaps.
+//! - Each segment starts with a head batch that repeats the vote and the last purged log ID. The head batch is durable
+//!
+//! before anything follows it, so later batches reveal its corruption.
+//! - After any failed write or sync, the journal rejects all writes and never retries.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,69 +23,72 @@ use std::sync::Arc;
 use kactor_protocol::codec;
 use kactor_runtime::env::{Disk, DiskFile, OpenMode};
 
-use crate::record::{LogIdRecord, Record, VoteRecord};
+use crate::record::{JournalRecord, LogIdRecord, VoteRecord};
 
 mod batch;
 mod recovery;
 
-pub use recovery::Recovered;
+pub use recovery::RecoveredLog;
 
-use batch::{Framed, frame};
+use batch::{PendingBatch, encode_batch};
 
-/// Length of a segment in production.
+/// Segment size in production.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
-/// Records are put into one batch up to this many bytes.
+/// Maximum size of the records in one batch.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Emptied segments that are kept for reuse.
+/// Maximum number of purged segments kept for reuse.
 const SPARES_MAX: usize = 1;
 
-/// Why the journal can't be opened, or ended.
+/// An error opening or writing the journal.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    #[error("{what} {} failed", path.display())]
+    #[error("{operation} {} failed", path.display())]
     Io {
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         #[source]
         source: io::Error,
     },
     #[error(
-        "the journal is damaged: {} at byte {offset}: {reason}. Acknowledged writes may be missing after it. With other \
-         control hosts alive, remove this host's data directory and join again; on a single host, restore a snapshot \
-         (`kactor snapshot restore FILE`)",
+        "the journal is corrupt: {} at byte {offset}: {reason}. Acknowledged writes after that point may \
+             be missing",
         path.display()
     )]
-    Damaged { path: PathBuf, offset: u64, reason: String },
+    Corrupt { path: PathBuf, offset: u64, reason: String },
     #[error(
-        "the journal in {} ends at entry {last}, but entry {floor} was applied durably: its disk was rolled back or its \
-         files were removed. With other control hosts alive, remove this host's data directory and join again; on a \
-         single host, restore a snapshot (`kactor snapshot restore FILE`)",
+        "the journal in {} ends at entry {last}, but entry {applied_index} was applied durably; the disk \
+             was rolled back or journal files were removed",
         dir.display()
     )]
-    Shorter { dir: PathBuf, last: u64, floor: u64 },
-    #[error("{} has format {found}, this kactor reads {}: start the newer one", path.display(), batch::FORMAT)]
-    Newer { path: PathBuf, found: u32 },
+    BehindStateMachine { dir: PathBuf, last: u64, applied_index: u64 },
+    #[error("{} has format {found}, but this kactor supports up to {}; use a newer kactor", path.display(), batch::FORMAT)]
+    UnsupportedFormat { path: PathBuf, found: u32 },
     #[error("a batch of {n_bytes} bytes does not fit into a segment of {segment_bytes}")]
-    TooLarge { n_bytes: usize, segment_bytes: u64 },
-    #[error("the journal failed before; it takes nothing more")]
-    Ended,
+    BatchTooLarge { n_bytes: usize, segment_bytes: u64 },
+    #[error("the journal rejects writes after an earlier failure")]
+    Poisoned,
 }
 
 impl JournalError {
-    fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::Io { what, path: path.to_owned(), source }
+    /// Returns whether the journal is corrupt, so that reopening it cannot help.
+    pub fn is_corruption(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::BehindStateMachine { .. })
+    }
+
+    fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { operation, path: path.to_owned(), source }
     }
 }
 
-/// A segment that is written no more.
+/// A full, read-only segment.
 #[derive(Debug)]
-struct Sealed {
+struct SealedSegment {
     seq: u64,
     last_index: Option<u64>,
 }
 
-/// The segment that is written.
-struct Active {
+/// The segment being written.
+struct ActiveSegment {
     seq: u64,
     file: Arc<dyn DiskFile>,
     path: PathBuf,
@@ -87,91 +96,97 @@ struct Active {
     last_index: Option<u64>,
 }
 
-/// The open journal. One task owns it.
+/// The open journal, owned by a single task.
 pub struct Journal {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     segment_bytes: u64,
-    sealed: VecDeque<Sealed>,
-    active: Active,
+    sealed: VecDeque<SealedSegment>,
+    active: ActiveSegment,
     spares: Vec<PathBuf>,
     next_spare: u64,
     vote: Option<VoteRecord>,
     purged: Option<LogIdRecord>,
     /// Checksum of the last batch.
-    previous: u32,
-    /// Position known durable: `seq * segment_bytes + offset`.
-    durable: u64,
-    ended: bool,
+    previous_checksum: u32,
+    /// The position known to be durable: `seq * segment_bytes + offset`.
+    durable_position: u64,
+    failed: bool,
 }
 
 impl Journal {
-    /// Opens or makes the journal in `dir`. `floor` is the last entry that the applied state holds durably.
+    /// Opens or creates the journal in `dir`. `applied_index` is the last index that is durable in the state machine
+    /// database.
     pub async fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
         segment_bytes: u64,
-        floor: Option<u64>,
-    ) -> Result<(Self, Recovered), JournalError> {
-        recovery::open(disk, dir, segment_bytes, floor).await
+        applied_index: Option<u64>,
+    ) -> Result<(Self, RecoveredLog), JournalError> {
+        recovery::open(disk, dir, segment_bytes, applied_index).await
     }
 
-    /// Makes the records durable, in order, with as few batches as fit; one sync each.
-    pub async fn write(&mut self, records: &[Record]) -> Result<(), JournalError> {
-        if self.ended {
-            return Err(JournalError::Ended);
+    /// Durably writes the records in order, in as few batches as possible, with one sync per batch.
+    pub async fn write(&mut self, records: &[JournalRecord]) -> Result<(), JournalError> {
+        if self.failed {
+            return Err(JournalError::Poisoned);
         }
-        let written = self.write_all(records).await;
-        self.ended = written.is_err();
-        written
+        let result = self.write_all(records).await;
+        self.failed = result.is_err();
+        result
     }
 
-    async fn write_all(&mut self, records: &[Record]) -> Result<(), JournalError> {
-        let half = usize::try_from(self.segment_bytes / 2).unwrap_or(usize::MAX);
-        let batch_max = BATCH_BYTES_MAX.min(half);
-        let mut batch = Framed::default();
+    async fn write_all(&mut self, records: &[JournalRecord]) -> Result<(), JournalError> {
+        let half_segment = usize::try_from(self.segment_bytes / 2).unwrap_or(usize::MAX);
+        let batch_max = BATCH_BYTES_MAX.min(half_segment);
+        let mut batch = PendingBatch::default();
         for record in records {
-            let bytes = codec::encode(record).map_err(|error| JournalError::Damaged {
+            let bytes = codec::encode(record).map_err(|error| JournalError::Corrupt {
                 path: self.active.path.clone(),
                 offset: self.active.offset,
-                reason: format!("a record can't be encoded: {error}"),
+                reason: format!("failed to encode a record: {error}"),
             })?;
             if !batch.is_empty() && batch.len() + bytes.len() > batch_max {
                 self.write_batch(std::mem::take(&mut batch)).await?;
             }
             batch.push(&bytes);
             match record {
-                Record::Entry(entry) => batch.last_index = Some(entry.id.index),
-                Record::Vote(vote) => batch.vote = Some(*vote),
-                Record::Purge(id) => batch.purged = Some(*id),
-                Record::Head { .. } | Record::Truncate { .. } => {}
+                JournalRecord::Entry(entry) => batch.last_index = Some(entry.id.index),
+                JournalRecord::Vote(vote) => batch.vote = Some(*vote),
+                JournalRecord::Purge(id) => batch.purged = Some(*id),
+                JournalRecord::Head { .. } | JournalRecord::Truncate { .. } => {}
             }
         }
         self.write_batch(batch).await
     }
 
-    async fn write_batch(&mut self, batch: Framed) -> Result<(), JournalError> {
+    async fn write_batch(&mut self, batch: PendingBatch) -> Result<(), JournalError> {
         if batch.is_empty() {
             return Ok(());
         }
         let n_bytes = batch.framed_len();
         if n_bytes > self.segment_bytes {
             let segment_bytes = self.segment_bytes;
-            return Err(JournalError::TooLarge { n_bytes: batch.len(), segment_bytes });
+            return Err(JournalError::BatchTooLarge { n_bytes: batch.len(), segment_bytes });
         }
         if self.active.offset + n_bytes > self.segment_bytes {
             self.rotate().await?;
         }
         if self.active.offset == 0 {
-            self.put(self.head()).await?;
+            self.append_and_sync(self.head_batch()).await?;
         }
-        self.put(batch).await
+        self.append_and_sync(batch).await
     }
 
-    /// Makes one batch durable behind the last one.
-    async fn put(&mut self, batch: Framed) -> Result<(), JournalError> {
-        let (bytes, checksum) =
-            frame(&batch, self.active.seq, self.active.offset, self.durable, self.previous);
+    /// Appends one batch and syncs it.
+    async fn append_and_sync(&mut self, batch: PendingBatch) -> Result<(), JournalError> {
+        let (bytes, checksum) = encode_batch(
+            &batch,
+            self.active.seq,
+            self.active.offset,
+            self.durable_position,
+            self.previous_checksum,
+        );
         let active = &mut self.active;
         active
             .file
@@ -180,31 +195,31 @@ impl Journal {
         active.file.sync_data().await.map_err(JournalError::io("syncing", &active.path))?;
         active.offset += bytes.len() as u64;
         active.last_index = active.last_index.max(batch.last_index);
-        self.previous = checksum;
-        self.durable = active.seq * self.segment_bytes + active.offset;
+        self.previous_checksum = checksum;
+        self.durable_position = active.seq * self.segment_bytes + active.offset;
         self.vote = batch.vote.or(self.vote);
         self.purged = self.purged.max(batch.purged);
         Ok(())
     }
 
-    /// What the segments before this one said and may be gone.
-    fn head(&self) -> Framed {
-        let head = Record::Head { vote: self.vote, purged: self.purged };
-        let mut batch = Framed::default();
-        batch.push(&codec::encode(&head).expect("a head has a few bytes"));
+    /// Builds a segment's head batch, which repeats state from earlier segments that may be purged.
+    fn head_batch(&self) -> PendingBatch {
+        let head_batch = JournalRecord::Head { vote: self.vote, purged: self.purged };
+        let mut batch = PendingBatch::default();
+        batch.push(&codec::encode(&head_batch).expect("a head record is small enough to encode"));
         batch
     }
 
-    /// Goes on in the next segment. What was written before is durable already.
+    /// Switches to the next segment. Everything written so far is already durable.
     async fn rotate(&mut self) -> Result<(), JournalError> {
         let seq = self.active.seq + 1;
-        let next = self.make_segment(seq).await?;
+        let next = self.create_segment(seq).await?;
         let old = std::mem::replace(&mut self.active, next);
-        self.sealed.push_back(Sealed { seq: old.seq, last_index: old.last_index });
+        self.sealed.push_back(SealedSegment { seq: old.seq, last_index: old.last_index });
         Ok(())
     }
 
-    async fn make_segment(&mut self, seq: u64) -> Result<Active, JournalError> {
+    async fn create_segment(&mut self, seq: u64) -> Result<ActiveSegment, JournalError> {
         let path = segment_path(&self.dir, seq);
         if self.spares.is_empty() {
             self.prepare_spare()?;
@@ -216,48 +231,49 @@ impl Journal {
             .open(&path, OpenMode::ReadWrite)
             .map_err(JournalError::io("opening", &path))?;
         self.disk.sync_dir(&self.dir).await.map_err(JournalError::io("syncing", &self.dir))?;
-        Ok(Active { seq, file, path, offset: 0, last_index: None })
+        Ok(ActiveSegment { seq, file, path, offset: 0, last_index: None })
     }
 
-    /// Has one empty segment ready before it is needed. A full disk is met here, while the active one has room.
+    /// Allocates a spare segment in advance, so that a full disk is detected while the active segment still has space.
     pub fn prepare_spare(&mut self) -> Result<(), JournalError> {
         if !self.spares.is_empty() {
             return Ok(());
         }
         let path = self.dir.join(format!("spare-{}", self.next_spare));
         self.next_spare += 1;
-        let made = self
+        let result = self
             .disk
             .open(&path, OpenMode::ReadWriteCreate)
             .and_then(|file| file.allocate(self.segment_bytes));
-        if let Err(source) = made {
+        if let Err(source) = result {
             let _ = self.disk.remove_file(&path);
-            return Err(JournalError::Io { what: "allocating", path, source });
+            return Err(JournalError::Io { operation: "allocating", path, source });
         }
         self.spares.push(path);
         Ok(())
     }
 
-    /// Whether the active segment has less room than `n_bytes`, and a spare should be prepared.
+    /// Returns whether there is no spare and the active segment is more than half full.
     pub fn needs_spare(&self) -> bool {
         self.spares.is_empty() && self.active.offset > self.segment_bytes / 2
     }
 
-    /// Forgets entries up to `id`. They must be durable in the applied state: their segments are used again.
+    /// Purges entries up to `id` and recycles their segments. The entries must be durable in the state machine
+    /// database.
     pub async fn purge(&mut self, id: LogIdRecord) -> Result<(), JournalError> {
-        self.write(&[Record::Purge(id)]).await?;
+        self.write(&[JournalRecord::Purge(id)]).await?;
         while let Some(oldest) = self.sealed.front() {
             if oldest.last_index.is_some_and(|last| last > id.index) {
                 break;
             }
             let path = segment_path(&self.dir, oldest.seq);
-            self.release(&path)?;
+            self.recycle_segment(&path)?;
             self.sealed.pop_front();
         }
         Ok(())
     }
 
-    fn release(&mut self, path: &Path) -> Result<(), JournalError> {
+    fn recycle_segment(&mut self, path: &Path) -> Result<(), JournalError> {
         if self.spares.len() >= SPARES_MAX {
             return self.disk.remove_file(path).map_err(JournalError::io("removing", path));
         }
@@ -268,17 +284,17 @@ impl Journal {
         Ok(())
     }
 
-    /// Segments that are full, and whose entries are needed still.
+    /// The number of full segments whose entries are still needed.
     pub fn n_sealed(&self) -> u64 {
         self.sealed.len() as u64
     }
 
-    /// Bytes on disk, spares included.
+    /// Size on disk, including spares.
     pub fn bytes(&self) -> u64 {
         (self.n_segments() + self.spares.len() as u64) * self.segment_bytes
     }
 
-    /// Segments that hold records.
+    /// The number of segments that hold records.
     pub fn n_segments(&self) -> u64 {
         self.sealed.len() as u64 + 1
     }

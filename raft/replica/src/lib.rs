@@ -1,61 +1,66 @@
-//! One replica: openraft glue, journal, sled, snapshots.
+//! A Raft replica: the openraft integration, journal (WAL), sled storage and snapshots.
 //!
-//! The only home of openraft and sled. Acknowledgements come from the journal (`journal.rs`, through `Env`'s disk); the
-//! applied state lies in sled (`applied.rs`), written off that path; the shared `Table` of kactor-store is what entries are
-//! applied to. Above it everything sees a `kactor_store::Store`.
+//! This is the only crate that uses openraft and sled. Writes are acknowledged once they are in the journal
+//! (`journal.rs`, on `Env`'s disk). The state machine is checkpointed to sled (`state_db.rs`) off the write path.
+//! Entries are applied to the `SharedState` of `kactor-store`, and higher layers only see a `kactor_store::Store`.
 
-pub mod applied;
-mod boots;
-mod compare;
+mod checksum_requests;
+mod chunk_pacing;
+mod consistency_check;
+mod convert;
+mod core_exit;
 pub mod data_dir;
 mod disk_failure;
-mod findings;
-mod followers;
+mod disk_space;
+mod follower_health;
 mod forward;
-mod installed;
+mod installed_snapshot;
 pub mod journal;
-mod letters;
+mod journal_writer;
+mod leader_lease;
 mod log_store;
-mod members;
+mod membership;
 mod message_transport;
 mod network;
-mod opening;
-mod pace;
-mod probes;
-mod quorum;
+mod open;
+mod peer_problems;
 pub mod raft_actor;
-mod raft_end;
 mod raft_log;
 mod raft_types;
 mod raft_watch;
-mod receiving;
 pub mod record;
 pub mod recovery;
-pub mod rejected;
+pub mod rejected_entries;
 mod replica;
 mod report;
 mod retention;
+mod rollback_detector;
+mod rpc_handler;
 pub mod snapshot_file;
-mod snapshot_intake;
-mod snapshot_sending;
+mod snapshot_receiver;
+mod snapshot_sender;
 mod snapshot_source;
-mod space;
 mod stalled;
+pub mod state_db;
 mod state_machine;
 pub mod store_actor;
 mod transfers;
-mod writer;
+mod transport;
 
-pub use boots::{Begun, BootsRecord};
-pub use compare::{CompareError, Comparison};
-pub use installed::InstalledRecord;
+pub use consistency_check::{CompareError, ConsistencyReport};
+pub use installed_snapshot::InstalledSnapshotRecord;
 pub use message_transport::MessageTransport;
-pub use network::{Chunks, NoPeers, Peer, RaftTransport};
-pub use raft_types::{Types, Vote};
-pub use replica::{Replica, ReplicaConfig, Start, StartError};
-pub use report::{kind_of, kinds, report};
+pub use raft_types::{TypeConfig, Vote};
+pub use replica::{BootstrapMode, Replica, ReplicaConfig, ReplicaStartError};
+pub use report::{
+    ApplyFailureReport, CheckpointReport, JournalReport, LogReport, ResourceReport, StateReport,
+    StoreReport, SyncReport, TransferReport, build_report, resource_name, resource_stats,
+};
+pub use rollback_detector::BootsRecord;
 pub use state_machine::{CHECKPOINT_BYTES, SnapshotBody, SnapshotMeta};
+pub use transport::{BootInfo, NoPeers, RaftPeer, RaftTransport, SnapshotChunks};
 
-/// Warnings of everybody but openraft, which warns of what is no trouble. Its handle even calls it an error when requests were in
-/// flight as it was told to stop; a core that ends by itself is told by the replica, with its cause.
+/// The default log filter: warnings from everything except openraft, which warns about normal conditions. openraft's
+/// `Raft` handle even logs an error when requests are in flight at shutdown, so that module is silenced. If the Raft
+/// core exits unexpectedly, the replica logs the exit and its cause itself.
 pub const LOG_FILTER: &str = "warn,openraft=error,openraft::raft::raft_inner=off";

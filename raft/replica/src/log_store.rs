@@ -1,6 +1,7 @@
-//! openraft's log storage on the journal: entries in memory for readers, on disk before they are acknowledged.
+//! openraft's log storage, backed by the journal. Entries are cached in memory for readers and are on disk before they
+//! are acknowledged.
 //!
-//! What is in memory is what the journal holds (bodies are shared with the state), and the applied store bounds both:
+//! The cache holds the same entries as the journal and shares object bodies with the state. Both are bounded because
 //! entries are purged once a checkpoint covers them.
 
 use std::collections::BTreeMap;
@@ -15,42 +16,42 @@ use kactor_state::Command;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 
-use crate::journal::Recovered;
-use crate::raft_types::{Entry, LogId, Proposal, Types, Vote};
-use crate::record::Record;
-use crate::writer::{Done, Request, Writer};
+use crate::journal::RecoveredLog;
+use crate::journal_writer::{JournalRequest, JournalWriter, WriteCallback};
+use crate::raft_types::{Entry, LogId, RaftCommand, TypeConfig, Vote};
+use crate::record::JournalRecord;
 
-/// Entries that one read for replication hands out.
+/// Maximum number of entries returned by one read for replication.
 pub(crate) const READ_LEN_MAX: usize = 1024;
 
 #[derive(Clone)]
 pub(crate) struct LogStore {
-    log: Arc<Mutex<Log>>,
-    writer: Writer,
+    log: Arc<Mutex<LogCache>>,
+    writer: JournalWriter,
 }
 
-struct Log {
+struct LogCache {
     entries: BTreeMap<u64, Entry>,
     vote: Option<Vote>,
     purged: Option<LogId>,
 }
 
 impl LogStore {
-    pub fn new(recovered: Recovered, writer: Writer) -> Self {
-        let log = Log {
-            entries: recovered.entries.into_iter().map(|(at, it)| (at, it.into())).collect(),
+    pub fn new(recovered: RecoveredLog, writer: JournalWriter) -> Self {
+        let log = LogCache {
+            entries: recovered.entries.into_iter().map(|(index, it)| (index, it.into())).collect(),
             vote: recovered.vote.map(Vote::from),
             purged: recovered.purged.map(LogId::from),
         };
         Self { log: Arc::new(Mutex::new(log)), writer }
     }
 
-    fn log(&self) -> MutexGuard<'_, Log> {
+    fn log(&self) -> MutexGuard<'_, LogCache> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl RaftLogReader<Types> for LogStore {
+impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
@@ -69,9 +70,9 @@ impl RaftLogReader<Types> for LogStore {
     ) -> Result<Vec<Entry>, io::Error> {
         let log = self.log();
         let mut n_bytes = 0;
-        // At least one, and no more than fit into one message.
+        // Return at least one entry, and no more than fit into one message.
         let fits = |(nth, (_, entry)): &(usize, (&u64, &Entry))| {
-            n_bytes += bytes_of(entry);
+            n_bytes += entry_size_bound(entry);
             *nth == 0 || (*nth < READ_LEN_MAX && n_bytes <= APPEND_BYTES_MAX)
         };
         let entries = log.entries.range(start..end).enumerate().take_while(fits);
@@ -79,25 +80,27 @@ impl RaftLogReader<Types> for LogStore {
     }
 }
 
-/// What an entry takes in a message, at most.
-fn bytes_of(entry: &Entry) -> usize {
-    const BESIDE_BODY: usize = 256;
-    let EntryPayload::Normal(Proposal(Command::Transact { propose, .. })) = &entry.payload else {
-        return BESIDE_BODY;
+/// Returns an upper bound on an entry's size in a message.
+fn entry_size_bound(entry: &Entry) -> usize {
+    const OVERHEAD_BYTES: usize = 256;
+    let EntryPayload::Normal(RaftCommand(Command::Transact { proposal, .. })) = &entry.payload
+    else {
+        return OVERHEAD_BYTES;
     };
     let body = |it: &Write| match it {
         Write::Put { value, .. } => value.body.len(),
         Write::Delete { .. } | Write::Touch { .. } | Write::Add { .. } => 0,
     };
-    let writes = propose.writes.iter().map(|it| it.key().as_str().len() + body(it) + BESIDE_BODY);
-    let guards = propose.guards.iter().map(|it| it.key().as_str().len() + BESIDE_BODY);
-    BESIDE_BODY + writes.sum::<usize>() + guards.sum::<usize>()
+    let writes =
+        proposal.writes.iter().map(|it| it.key().as_str().len() + body(it) + OVERHEAD_BYTES);
+    let guards = proposal.guards.iter().map(|it| it.key().as_str().len() + OVERHEAD_BYTES);
+    OVERHEAD_BYTES + writes.sum::<usize>() + guards.sum::<usize>()
 }
 
-impl RaftLogStorage<Types> for LogStore {
+impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let log = self.log();
         let last = log.entries.values().next_back().map(|it| it.log_id);
         Ok(LogState { last_purged_log_id: log.purged, last_log_id: last.or(log.purged) })
@@ -107,14 +110,21 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    /// Durable when it returns: a vote must not be answered before.
+    /// Durable on return, since a vote must be persisted before the response is sent.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.writer.write(vec![Record::Vote(vote.into())]).await.map_err(io::Error::other)?;
+        self.writer
+            .write(vec![JournalRecord::Vote(vote.into())])
+            .await
+            .map_err(io::Error::other)?;
         self.log().vote = Some(*vote);
         Ok(())
     }
 
-    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> Result<(), io::Error>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        flushed: IOFlushed<TypeConfig>,
+    ) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -123,25 +133,25 @@ impl RaftLogStorage<Types> for LogStore {
         {
             let mut log = self.log();
             for entry in entries {
-                records.push(Record::Entry((&entry).into()));
+                records.push(JournalRecord::Entry((&entry).into()));
                 log.entries.insert(entry.log_id.index, entry);
             }
         }
-        let request = Request::Write { records, done: Done::Raft(flushed) };
+        let request = JournalRequest::Write { records, done: WriteCallback::Raft(flushed) };
         self.writer.send(request).await.map_err(io::Error::other)
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let from = last.map_or(0, |it| it.index + 1);
         drop(self.log().entries.split_off(&from));
-        self.writer.write(vec![Record::Truncate { from }]).await.map_err(io::Error::other)
+        self.writer.write(vec![JournalRecord::Truncate { from }]).await.map_err(io::Error::other)
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
         {
             let mut log = self.log();
-            let kept = log.entries.split_off(&(id.index + 1));
-            log.entries = kept;
+            let retained = log.entries.split_off(&(id.index + 1));
+            log.entries = retained;
             log.purged = log.purged.max(Some(id));
         }
         self.writer.purge(id.into()).await.map_err(io::Error::other)

@@ -1,18 +1,18 @@
-//! Raft's messages as letters to the actor `raft` of the peer's host.
+//! Sends Raft RPCs as messages to the `raft` actor on the peer's host.
 //!
-//! A replica's host name stands in the membership; where that host is reached is the business of the system's transport.
+//! The membership stores each replica's host name; the actor system's transport resolves it to an address.
 
 use std::io;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kactor_protocol::frame::Refusal;
+use kactor_protocol::frame::Rejection;
 use kactor_protocol::raft::{
     AgreeOnRejected, BootReply, CompareError, CompareState, CompareStates, ConfirmBoot,
-    InstallSnapshot, LogId, RaftRefusal, ReadIndex, ReadIndexError, RejectedReply, SnapshotReply,
-    StateSums, StatesCompared, VoteKind,
+    InstallSnapshot, LogId, RaftRejection, ReadIndex, ReadIndexError, RejectedReply, SnapshotReply,
+    StateChecksums, StateComparison, VoteKind,
 };
-use kactor_protocol::store::{Committed, Propose, ProposeError};
+use kactor_protocol::store::{CommitResult, Propose, ProposeError};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::{ActorRef, ActorSystem, Inspect};
@@ -21,12 +21,11 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 
-use crate::boots::Begun;
-use crate::letters;
-use crate::network::{Peer, RaftTransport, Refused};
+use crate::convert;
 use crate::raft_actor::{RAFT, RaftActor};
-use crate::raft_types::Types;
+use crate::raft_types::TypeConfig;
 use crate::store_actor::{STORE, StoreActor};
+use crate::transport::{BootInfo, PeerRejection, RaftPeer, RaftTransport};
 
 pub struct MessageTransport {
     system: ActorSystem,
@@ -38,31 +37,36 @@ impl MessageTransport {
     }
 
     fn remote<A: Inspect>(&self, host: HostId, name: &str) -> ActorRef<A> {
-        let name = ActorName::new(name).expect("a name of ours");
+        let name = ActorName::new(name).expect("built-in actor names are valid");
         self.system.remote(ActorAddress { host, name, incarnation: Incarnation::default() })
     }
 
-    fn raft(&self, peer: &Peer) -> io::Result<ActorRef<RaftActor>> {
+    fn raft_actor(&self, peer: &RaftPeer) -> io::Result<ActorRef<RaftActor>> {
         let host = HostId::new(&peer.host).map_err(|error| {
-            let reason = format!("replica {} has no host to be reached on: {error}", peer.id);
+            let reason = format!("replica {} has no valid host name: {error}", peer.id);
             io::Error::new(io::ErrorKind::NotConnected, reason)
         })?;
         Ok(self.remote(host, RAFT))
     }
 }
 
-fn answered<T>(peer: &Peer, asked: Result<Result<T, RaftRefusal>, Refusal>) -> io::Result<T> {
-    match asked {
-        Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(refusal)) => Err(Refused { id: peer.id, host: peer.host.clone(), refusal }.into()),
-        Err(refusal) => {
-            let kind = match refusal {
-                Refusal::DeadlinePassed | Refusal::Overloaded | Refusal::Lost { .. } => {
+fn into_io_result<T>(
+    peer: &RaftPeer,
+    result: Result<Result<T, RaftRejection>, Rejection>,
+) -> io::Result<T> {
+    match result {
+        Ok(Ok(reply)) => Ok(reply),
+        Ok(Err(rejection)) => {
+            Err(PeerRejection { id: peer.id, host: peer.host.clone(), rejection }.into())
+        }
+        Err(rejection) => {
+            let kind = match rejection {
+                Rejection::DeadlineExceeded | Rejection::Overloaded | Rejection::Lost { .. } => {
                     io::ErrorKind::TimedOut
                 }
                 _ => io::ErrorKind::NotConnected,
             };
-            Err(io::Error::new(kind, format!("replica {} on {}: {refusal}", peer.id, peer.host)))
+            Err(io::Error::new(kind, format!("replica {} on {}: {rejection}", peer.id, peer.host)))
         }
     }
 }
@@ -71,84 +75,86 @@ fn answered<T>(peer: &Peer, asked: Result<Result<T, RaftRefusal>, Refusal>) -> i
 impl RaftTransport for MessageTransport {
     async fn confirm_boot(
         &self,
-        peer: &Peer,
-        begun: Begun,
-        ttl: Duration,
+        peer: &RaftPeer,
+        boot_info: BootInfo,
+        timeout: Duration,
     ) -> io::Result<BootReply> {
-        let Begun { boot, vote, last } = begun;
-        let letter = ConfirmBoot { head: letters::head(peer), boot, vote, last };
-        match self.raft(peer)?.ask(letter, self.system.deadline(ttl)).await {
-            // A kactor from before boots were counted remembers none.
-            Err(Refusal::Unsupported { .. }) => Ok(BootReply::Confirmed),
-            asked => answered(peer, asked),
+        let BootInfo { boot, vote, last } = boot_info;
+        let message = ConfirmBoot { header: convert::raft_header(peer), boot, vote, last };
+        match self.raft_actor(peer)?.ask(message, self.system.deadline(timeout)).await {
+            // Older kactor versions do not track boots.
+            Err(Rejection::Unsupported { .. }) => Ok(BootReply::Confirmed),
+            result => into_io_result(peer, result),
         }
     }
 
     async fn append(
         &self,
-        peer: &Peer,
-        request: AppendEntriesRequest<Types>,
-        ttl: Duration,
-    ) -> io::Result<AppendEntriesResponse<Types>> {
-        let letter = letters::append_out(letters::head(peer), request).map_err(io::Error::other)?;
-        let asked = self.raft(peer)?.ask(letter, self.system.deadline(ttl)).await;
-        answered(peer, asked).map(letters::append_reply_in)
+        peer: &RaftPeer,
+        request: AppendEntriesRequest<TypeConfig>,
+        timeout: Duration,
+    ) -> io::Result<AppendEntriesResponse<TypeConfig>> {
+        let message = convert::append_to_wire(convert::raft_header(peer), request)
+            .map_err(io::Error::other)?;
+        let result = self.raft_actor(peer)?.ask(message, self.system.deadline(timeout)).await;
+        into_io_result(peer, result).map(convert::append_reply_from_wire)
     }
 
     async fn vote(
         &self,
-        peer: &Peer,
+        peer: &RaftPeer,
         kind: VoteKind,
-        request: VoteRequest<Types>,
-        ttl: Duration,
-    ) -> io::Result<VoteResponse<Types>> {
-        let letter = letters::vote_request_out(letters::head(peer), kind, &request);
-        let asked = self.raft(peer)?.ask(letter, self.system.deadline(ttl)).await;
-        answered(peer, asked).map(letters::vote_reply_in)
+        request: VoteRequest<TypeConfig>,
+        timeout: Duration,
+    ) -> io::Result<VoteResponse<TypeConfig>> {
+        let message = convert::vote_request_to_wire(convert::raft_header(peer), kind, &request);
+        let result = self.raft_actor(peer)?.ask(message, self.system.deadline(timeout)).await;
+        into_io_result(peer, result).map(convert::vote_reply_from_wire)
     }
 
-    async fn send_piece(
+    async fn send_snapshot_chunk(
         &self,
-        peer: &Peer,
-        piece: InstallSnapshot,
-        ttl: Duration,
+        peer: &RaftPeer,
+        chunk: InstallSnapshot,
+        timeout: Duration,
     ) -> io::Result<SnapshotReply> {
-        answered(peer, self.raft(peer)?.ask(piece, self.system.deadline(ttl)).await)
+        into_io_result(peer, self.raft_actor(peer)?.ask(chunk, self.system.deadline(timeout)).await)
     }
 
     async fn transfer_leader(
         &self,
-        peer: &Peer,
-        request: TransferLeaderRequest<Types>,
-        ttl: Duration,
-    ) -> io::Result<TransferLeaderResponse<Types>> {
-        let letter = letters::transfer_out(letters::head(peer), &request);
-        let asked = self.raft(peer)?.ask(letter.clone(), self.system.deadline(ttl)).await;
-        answered(peer, asked).map(|reply| letters::transfer_reply_in(&letter, reply))
+        peer: &RaftPeer,
+        request: TransferLeaderRequest<TypeConfig>,
+        timeout: Duration,
+    ) -> io::Result<TransferLeaderResponse<TypeConfig>> {
+        let message = convert::transfer_to_wire(convert::raft_header(peer), &request);
+        let result =
+            self.raft_actor(peer)?.ask(message.clone(), self.system.deadline(timeout)).await;
+        into_io_result(peer, result).map(|reply| convert::transfer_reply_from_wire(&message, reply))
     }
 
-    async fn compare(
+    async fn state_checksums(
         &self,
-        peer: &Peer,
+        peer: &RaftPeer,
         index: u64,
         range: Option<String>,
         deadline: Deadline,
-    ) -> io::Result<StateSums> {
-        let letter = CompareState { head: letters::head(peer), index, range };
-        answered(peer, self.raft(peer)?.ask(letter, deadline).await)
+    ) -> io::Result<StateChecksums> {
+        let message = CompareState { header: convert::raft_header(peer), index, range };
+        into_io_result(peer, self.raft_actor(peer)?.ask(message, deadline).await)
     }
 
     async fn agree_on_rejected(
         &self,
-        peer: &Peer,
+        peer: &RaftPeer,
         entries: Vec<LogId>,
-        ttl: Duration,
+        timeout: Duration,
     ) -> io::Result<RejectedReply> {
-        let letter = AgreeOnRejected { head: letters::head(peer), entries };
-        match self.raft(peer)?.ask(letter, self.system.deadline(ttl)).await {
-            // A kactor from before that rejects nothing.
-            Err(Refusal::Unsupported { .. }) => Ok(RejectedReply::Agreed { entries: Vec::new() }),
-            asked => answered(peer, asked),
+        let message = AgreeOnRejected { header: convert::raft_header(peer), entries };
+        match self.raft_actor(peer)?.ask(message, self.system.deadline(timeout)).await {
+            // Older kactor versions have no rejected entries.
+            Err(Rejection::Unsupported { .. }) => Ok(RejectedReply::Agreed { entries: Vec::new() }),
+            result => into_io_result(peer, result),
         }
     }
 
@@ -156,7 +162,7 @@ impl RaftTransport for MessageTransport {
         &self,
         leader: &HostId,
         deadline: Deadline,
-    ) -> Result<Result<StatesCompared, CompareError>, Refusal> {
+    ) -> Result<Result<StateComparison, CompareError>, Rejection> {
         self.remote::<StoreActor>(leader.clone(), STORE).ask(CompareStates {}, deadline).await
     }
 
@@ -165,7 +171,7 @@ impl RaftTransport for MessageTransport {
         leader: &HostId,
         propose: Propose,
         deadline: Deadline,
-    ) -> Result<Result<Committed, ProposeError>, Refusal> {
+    ) -> Result<Result<CommitResult, ProposeError>, Rejection> {
         self.remote::<StoreActor>(leader.clone(), STORE).ask(propose, deadline).await
     }
 
@@ -173,7 +179,7 @@ impl RaftTransport for MessageTransport {
         &self,
         leader: &HostId,
         deadline: Deadline,
-    ) -> Result<Result<u64, ReadIndexError>, Refusal> {
+    ) -> Result<Result<u64, ReadIndexError>, Rejection> {
         self.remote::<StoreActor>(leader.clone(), STORE).ask(ReadIndex {}, deadline).await
     }
 }

@@ -1,55 +1,58 @@
-//! The replica as other replicas reach it: their letters to openraft and its answers back.
+//! The actor that receives Raft RPCs from other replicas, passes them to openraft, and replies.
 //!
-//! It decides nothing: who is meant is checked, bytes become openraft's types, and each question is worked on beside the
-//! others, so that no heartbeat waits for entries or for a snapshot. It runs on raft's lane.
+//! It makes no decisions: it validates the addressing, converts messages to openraft's types, and handles requests
+//! concurrently, so that heartbeats never wait behind entries or a snapshot. It runs on the Raft executor.
 
 use std::sync::Arc;
 
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::raft::{
-    AgreeOnRejected, AppendEntries, CompareState, ConfirmBoot, InstallSnapshot, RaftHead,
-    RaftRefusal, RaftVote, RequestVote, TransferLeader,
+    AgreeOnRejected, AppendEntries, CompareState, ConfirmBoot, InstallSnapshot, RaftHeader,
+    RaftRejection, RaftVote, RequestVote, TransferLeader,
 };
-use kactor_runtime::env::Lane;
+use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use kactor_runtime::{Origin, StartError};
+use kactor_runtime::{ActorStartError, MessageOrigin};
 
-use crate::receiving::Receiving;
 use crate::replica::Replica;
+use crate::rpc_handler::RpcHandler;
 
-/// Its name in the registry.
+/// The actor's registry name.
 pub const RAFT: &str = "raft";
-/// Letters that wait in its mailbox: a few of each peer.
+/// Mailbox capacity: a few messages per peer.
 const MAILBOX_LEN_MAX: u32 = 256;
-/// Questions that are worked on at a time.
+/// Maximum number of requests handled concurrently.
 const IN_FLIGHT_MAX: usize = 256;
 
 pub struct RaftActor {
-    receiving: Arc<Receiving>,
+    handler: Arc<RpcHandler>,
     n_in_flight: usize,
-    n_refused: u64,
+    n_rejected: u64,
 }
 
-/// Starts it under supervision and opens it to other hosts. The system must stop it before the replica ends.
+/// Starts the actor under supervision and exposes it to other hosts. The actor system must stop it before the replica
+/// shuts down.
 pub fn start(
     system: &ActorSystem,
     replica: &Arc<Replica>,
-) -> Result<ActorRef<RaftActor>, StartError> {
-    let receiving = replica.receiving();
-    let row = Child::new(RAFT, Lane::Raft).mailbox(MAILBOX_LEN_MAX).stops(Stops::Last);
-    let actor = system.start(row, move || RaftActor {
-        receiving: receiving.clone(),
+) -> Result<ActorRef<RaftActor>, ActorStartError> {
+    let handler = replica.rpc_handler();
+    let child = ChildSpec::new(RAFT, Executor::Raft)
+        .with_mailbox_capacity(MAILBOX_LEN_MAX)
+        .stop_order(StopOrder::Last);
+    let actor = system.start(child, move || RaftActor {
+        handler: handler.clone(),
         n_in_flight: 0,
-        n_refused: 0,
+        n_rejected: 0,
     })?;
     actor
-        .open_to_asks::<ConfirmBoot>()
-        .open_to_asks::<AgreeOnRejected>()
-        .open_to_asks::<AppendEntries>()
-        .open_to_asks::<RequestVote>()
-        .open_to_asks::<InstallSnapshot>()
-        .open_to_asks::<CompareState>()
-        .open_to_asks::<TransferLeader>();
+        .accept_remote_asks::<ConfirmBoot>()
+        .accept_remote_asks::<AgreeOnRejected>()
+        .accept_remote_asks::<AppendEntries>()
+        .accept_remote_asks::<RequestVote>()
+        .accept_remote_asks::<InstallSnapshot>()
+        .accept_remote_asks::<CompareState>()
+        .accept_remote_asks::<TransferLeader>();
     Ok(actor)
 }
 
@@ -63,56 +66,57 @@ impl Inspect for RaftActor {
     fn state(&self) -> serde_json::Value {
         serde_json::json!({
             "in_flight": self.n_in_flight,
-            "refused": self.n_refused,
-            "raft": self.receiving.report(),
+            "refused": self.n_rejected,
+            "raft": self.handler.report(),
         })
     }
 }
 
 impl RaftActor {
-    /// Works on a question beside the others.
-    fn work<M, F>(&mut self, ctx: &mut Context<Self>, ask: Ask<M>, work: F)
+    /// Handles a request concurrently with others.
+    fn spawn_request<M, F>(&mut self, ctx: &mut Context<Self>, ask: Ask<M>, work: F)
     where
-        M: Letter,
-        F: AsyncFnOnce(Arc<Receiving>, M) -> M::Reply + 'static,
+        M: ActorMessage,
+        F: AsyncFnOnce(Arc<RpcHandler>, M) -> M::Reply + 'static,
     {
-        let Ask { body, trail, reply, .. } = ask;
+        let Ask { body, trace_context, reply, .. } = ask;
         if self.n_in_flight == IN_FLIGHT_MAX {
-            return reply.refuse(Refusal::Overloaded);
+            return reply.reject(Rejection::Overloaded);
         }
         self.n_in_flight += 1;
-        let receiving = self.receiving.clone();
-        let worked = trail.follow(async move { work(receiving, body).await });
-        ctx.spawn(worked.into_actor(self).map(|answer, actor, _| {
+        let handler = self.handler.clone();
+        let task = trace_context.propagate(async move { work(handler, body).await });
+        ctx.spawn(task.into_actor(self).map(|response, actor, _| {
             actor.n_in_flight -= 1;
-            reply.reply(answer);
+            reply.reply(response);
         }));
     }
 
-    /// As `work`, once the sender has confirmed this replica's boot: before that no answer may count for it.
-    fn take_part<M, T, F>(
+    /// Like `spawn_request`, but first waits until the sender has confirmed this replica's boot. Until then the sender
+    /// must not count any response from this replica.
+    fn spawn_request_when_confirmed<M, T, F>(
         &mut self,
         ctx: &mut Context<Self>,
-        (ask, speaker): (Ask<M>, ReplicaId),
+        (ask, sender): (Ask<M>, ReplicaId),
         work: F,
     ) where
-        M: Letter<Reply = Result<T, RaftRefusal>>,
-        F: AsyncFnOnce(Arc<Receiving>, M) -> M::Reply + 'static,
+        M: ActorMessage<Reply = Result<T, RaftRejection>>,
+        F: AsyncFnOnce(Arc<RpcHandler>, M) -> M::Reply + 'static,
     {
-        let from = ask.trail.from.clone();
-        self.work(ctx, ask, async move |receiving, body| {
-            receiving.agree(speaker, &from).await?;
-            work(receiving, body).await
+        let origin = ask.trace_context.from.clone();
+        self.spawn_request(ctx, ask, async move |handler, body| {
+            handler.ensure_confirmed(sender, &origin).await?;
+            work(handler, body).await
         });
     }
 
-    fn check(
+    fn check_header(
         &mut self,
-        head: &RaftHead,
+        header: &RaftHeader,
         vote: Option<RaftVote>,
-        from: &Origin,
-    ) -> Result<(), RaftRefusal> {
-        self.receiving.check(head, vote, from).inspect_err(|_| self.n_refused += 1)
+        origin: &MessageOrigin,
+    ) -> Result<(), RaftRejection> {
+        self.handler.check_header(header, vote, origin).inspect_err(|_| self.n_rejected += 1)
     }
 }
 
@@ -120,13 +124,15 @@ impl Handler<Ask<ConfirmBoot>> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<ConfirmBoot>, ctx: &mut Context<Self>) {
-        remark(format!("boot {} of {}", ask.body.boot.number, ask.body.head.from.0));
-        let from = ask.trail.from.clone();
-        match self.check(&ask.body.head, None, &from) {
+        annotate(format!("boot {} of {}", ask.body.boot.number, ask.body.header.from.0));
+        let from = ask.trace_context.from.clone();
+        match self.check_header(&ask.body.header, None, &from) {
             Ok(()) => {
-                self.work(ctx, ask, async move |it, body| it.confirm_boot(body, &from).await);
+                self.spawn_request(ctx, ask, async move |it, body| {
+                    it.confirm_boot(body, &from).await
+                });
             }
-            Err(refusal) => ask.reply.reply(Err(refusal)),
+            Err(rejection) => ask.reply.reply(Err(rejection)),
         }
     }
 }
@@ -135,9 +141,11 @@ impl Handler<Ask<AgreeOnRejected>> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<AgreeOnRejected>, ctx: &mut Context<Self>) {
-        match self.check(&ask.body.head, None, &ask.trail.from) {
-            Ok(()) => self.work(ctx, ask, async |it, body| it.agree_on_rejected(body).await),
-            Err(refusal) => ask.reply.reply(Err(refusal)),
+        match self.check_header(&ask.body.header, None, &ask.trace_context.from) {
+            Ok(()) => {
+                self.spawn_request(ctx, ask, async |it, body| it.agree_on_rejected(body).await)
+            }
+            Err(rejection) => ask.reply.reply(Err(rejection)),
         }
     }
 }
@@ -146,13 +154,15 @@ impl Handler<Ask<AppendEntries>> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<AppendEntries>, ctx: &mut Context<Self>) {
-        remark(format!("{} entries from {}", ask.body.entries.len(), ask.body.head.from.0));
-        match self.check(&ask.body.head, Some(ask.body.vote), &ask.trail.from) {
+        annotate(format!("{} entries from {}", ask.body.entries.len(), ask.body.header.from.0));
+        match self.check_header(&ask.body.header, Some(ask.body.vote), &ask.trace_context.from) {
             Ok(()) => {
-                let speaker = ask.body.head.from;
-                self.take_part(ctx, (ask, speaker), async |it, body| it.append(body).await);
+                let sender = ask.body.header.from;
+                self.spawn_request_when_confirmed(ctx, (ask, sender), async |it, body| {
+                    it.append(body).await
+                });
             }
-            Err(refusal) => ask.reply.reply(Err(refusal)),
+            Err(rejection) => ask.reply.reply(Err(rejection)),
         }
     }
 }
@@ -161,14 +171,16 @@ impl Handler<Ask<RequestVote>> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<RequestVote>, ctx: &mut Context<Self>) {
-        let RequestVote { head, kind, vote, .. } = &ask.body;
-        remark(format!("{kind:?} vote of term {} for {}", vote.term, head.from.0));
-        match self.check(&ask.body.head, Some(ask.body.vote), &ask.trail.from) {
+        let RequestVote { header, kind, vote, .. } = &ask.body;
+        annotate(format!("{kind:?} vote of term {} for {}", vote.term, header.from.0));
+        match self.check_header(&ask.body.header, Some(ask.body.vote), &ask.trace_context.from) {
             Ok(()) => {
-                let speaker = ask.body.head.from;
-                self.take_part(ctx, (ask, speaker), async |it, body| it.vote(body).await);
+                let sender = ask.body.header.from;
+                self.spawn_request_when_confirmed(ctx, (ask, sender), async |it, body| {
+                    it.vote(body).await
+                });
             }
-            Err(refusal) => ask.reply.reply(Err(refusal)),
+            Err(rejection) => ask.reply.reply(Err(rejection)),
         }
     }
 }
@@ -177,20 +189,20 @@ impl Handler<Ask<InstallSnapshot>> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<InstallSnapshot>, ctx: &mut Context<Self>) {
-        let InstallSnapshot { head, offset, chunk, .. } = &ask.body;
-        remark(format!("{} bytes at {offset} from {}", chunk.len(), head.from.0));
-        match self.check(&ask.body.head, Some(ask.body.vote), &ask.trail.from) {
+        let InstallSnapshot { header, offset, chunk, .. } = &ask.body;
+        annotate(format!("{} bytes at {offset} from {}", chunk.len(), header.from.0));
+        match self.check_header(&ask.body.header, Some(ask.body.vote), &ask.trace_context.from) {
             Ok(()) => {
-                let speaker = ask.body.head.from;
-                let host = match &ask.trail.from {
-                    Origin::Peer { host, .. } => host.to_string(),
-                    Origin::Local(_) => String::new(),
+                let sender = ask.body.header.from;
+                let host = match &ask.trace_context.from {
+                    MessageOrigin::Peer { host, .. } => host.to_string(),
+                    MessageOrigin::Local(_) => String::new(),
                 };
-                self.take_part(ctx, (ask, speaker), async move |it, body| {
-                    it.install(body, &host).await
+                self.spawn_request_when_confirmed(ctx, (ask, sender), async move |it, body| {
+                    it.install_snapshot_chunk(body, &host).await
                 });
             }
-            Err(refusal) => ask.reply.reply(Err(refusal)),
+            Err(rejection) => ask.reply.reply(Err(rejection)),
         }
     }
 }
@@ -199,9 +211,9 @@ impl Handler<Ask<CompareState>> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<CompareState>, ctx: &mut Context<Self>) {
-        match self.check(&ask.body.head, None, &ask.trail.from) {
-            Ok(()) => self.work(ctx, ask, async |it, body| it.compare(body).await),
-            Err(refusal) => ask.reply.reply(Err(refusal)),
+        match self.check_header(&ask.body.header, None, &ask.trace_context.from) {
+            Ok(()) => self.spawn_request(ctx, ask, async |it, body| it.state_checksums(body).await),
+            Err(rejection) => ask.reply.reply(Err(rejection)),
         }
     }
 }
@@ -210,13 +222,18 @@ impl Handler<Ask<TransferLeader>> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<TransferLeader>, ctx: &mut Context<Self>) {
-        remark(format!("{} hands over to {}", ask.body.head.from.0, ask.body.successor.0));
-        match self.check(&ask.body.head, Some(ask.body.vote), &ask.trail.from) {
+        annotate(format!(
+            "{} transfers leadership to {}",
+            ask.body.header.from.0, ask.body.successor.0
+        ));
+        match self.check_header(&ask.body.header, Some(ask.body.vote), &ask.trace_context.from) {
             Ok(()) => {
-                let speaker = ask.body.head.from;
-                self.take_part(ctx, (ask, speaker), async |it, body| it.transfer(body).await);
+                let sender = ask.body.header.from;
+                self.spawn_request_when_confirmed(ctx, (ask, sender), async |it, body| {
+                    it.transfer_leader(body).await
+                });
             }
-            Err(refusal) => ask.reply.reply(Err(refusal)),
+            Err(rejection) => ask.reply.reply(Err(rejection)),
         }
     }
 }

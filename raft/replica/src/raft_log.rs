@@ -1,225 +1,255 @@
-//! The log of one replica, as the store speaks to it: what is submitted here, and what this replica says of itself.
+//! The `Log` implementation of one replica: handles the store's submissions and reports the replica's status.
 //!
-//! The leader appends; a follower asks it (`forward.rs`). A leader's first command is `BeginReign`; leadership is published
-//! once that is applied here, and while a quorum answers.
+//! The leader appends; followers forward to it (`forward.rs`). A leader's first command is `BeginLeaderEpoch`.
+//! Leadership is published once that is applied locally, and for as long as a quorum responds.
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::{Either, select};
 use kactor_protocol::HostId;
-use kactor_protocol::ids::{Reign, ReplicaId};
-use kactor_protocol::raft::{RaftRefusal, ReadIndexError};
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId};
+use kactor_protocol::raft::{RaftRejection, ReadIndexError};
 use kactor_protocol::store::{ProposeError, Write};
 use kactor_protocol::time::Deadline;
-use kactor_runtime::env::{Env, Lane};
-use kactor_state::{Command, Outcome};
-use kactor_store::{LeadershipState, Log, LogStatus, ReadError, Table, Transfer, WriteState};
+use kactor_runtime::env::{Env, Executor};
+use kactor_state::{Command, CommandOutcome};
+use kactor_store::{
+    LeadershipState, Log, LogStatus, ReadError, SharedState, SnapshotTransfer, WriteState,
+};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, LinearizableReadError, RaftError};
 use openraft::impls::BasicNode;
 use openraft::raft::ReadPolicy;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 
-use crate::boots::Boots;
 use crate::disk_failure::DiskFailure;
-use crate::findings::Findings;
-use crate::followers::Marks;
-use crate::network::{Acknowledged, RaftTransport};
-use crate::quorum::{self, Standing};
-use crate::raft_types::{Proposal, Types};
-use crate::replica::Raft;
-use crate::space::Space;
-use crate::state_machine::{Progress, StateMachine};
-use crate::transfers::Transfers;
-use crate::writer::Writer;
+use crate::disk_space::DiskSpace;
+use crate::follower_health::LastIndexSamples;
+use crate::journal_writer::JournalWriter;
+use crate::leader_lease::{self, LeaseStatus};
+use crate::network::AckTracker;
+use crate::peer_problems::PeerProblems;
+use crate::raft_types::{RaftCommand, TypeConfig};
+use crate::rollback_detector::RollbackDetector;
+use crate::state_machine::{ApplyProgress, StateMachine};
+use crate::transfers::TransferTracker;
+use crate::transport::RaftTransport;
 
-/// Full segments of the journal after which a checkpoint is due, whatever changed.
-const SEALED_CHECKPOINT: u64 = 4;
-/// Full segments that may stay after a checkpoint, for followers that lag.
-const SEALED_KEPT: u64 = 1;
-/// Entries that stay whatever their size: one may have 4 MB.
-const ENTRIES_KEPT_MIN: u64 = 8;
-/// Full segments at which proposals wait for a checkpoint: the journal takes no more than this, one that is
-/// written, and its spares.
-const SEALED_MAX: u64 = 8;
-/// After so long without a word status says so: an election takes less.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// How long a proposal waits for room before it is refused, and how long before its deadline.
-const ROOM_WAIT_MAX: Duration = Duration::from_secs(10);
-const ROOM_WAIT_MARGIN: Duration = Duration::from_millis(50);
+/// The number of sealed (full) journal segments that triggers a checkpoint, regardless of how much changed.
+const SEALED_SEGMENTS_BEFORE_CHECKPOINT: u64 = 4;
+/// The number of sealed segments that may be retained after a checkpoint, for lagging followers.
+const SEALED_SEGMENTS_RETAINED: u64 = 1;
+/// The number of entries retained regardless of their size, which can be 4 MB each.
+const ENTRIES_RETAINED_MIN: u64 = 8;
+/// The number of sealed segments at which proposals wait for a checkpoint. The journal never exceeds this plus the
+/// active segment and spares.
+const SEALED_SEGMENTS_MAX: u64 = 8;
+/// The status reports a problem after this long without contact with the leader or a quorum. An election takes less
+/// time than this.
+const NO_CONTACT_THRESHOLD: Duration = Duration::from_secs(3);
+/// How long a proposal waits for journal space before it is rejected. It also gives up `CAPACITY_WAIT_MARGIN` before
+/// its deadline.
+const CAPACITY_WAIT_MAX: Duration = Duration::from_secs(10);
+const CAPACITY_WAIT_MARGIN: Duration = Duration::from_millis(50);
+
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 pub(crate) struct RaftLog {
     pub id: ReplicaId,
-    /// The name of this replica's host; empty for one that nobody reaches.
+    /// This replica's host name. Empty if it is not reachable by other hosts.
     pub host: String,
     pub cluster: Arc<str>,
-    pub findings: Arc<Findings>,
-    pub failure: DiskFailure,
-    pub boots: Arc<Boots>,
-    /// What others have on their disks by their own word.
-    pub acknowledged: Acknowledged,
-    /// When a leader sent something last, on the monotonic clock.
-    pub heard_ms: AtomicU64,
+    pub peer_problems: Arc<PeerProblems>,
+    pub disk_failure: DiskFailure,
+    pub rollback_detector: Arc<RollbackDetector>,
+    /// The entries that peers have acknowledged.
+    pub acks: AckTracker,
+    /// The monotonic time of the last message from a leader.
+    pub leader_contact_ms: AtomicU64,
     pub env: Env,
-    pub space: Space,
+    pub disk_space: DiskSpace,
     pub raft: Raft,
-    pub writer: Writer,
-    pub progress: Arc<Progress>,
-    pub table: Arc<Table>,
-    pub machine: StateMachine,
+    pub writer: JournalWriter,
+    pub progress: Arc<ApplyProgress>,
+    pub shared_state: Arc<SharedState>,
+    pub state_machine: StateMachine,
     pub transport: Arc<dyn RaftTransport>,
-    pub level_max: u32,
-    pub marks: Marks,
-    pub transfers: Arc<Transfers>,
+    pub feature_level_max: u32,
+    pub last_index_samples: LastIndexSamples,
+    /// Set while proposals are rejected because another Raft cluster with the same cluster identity (private keys) is
+    /// accepting writes.
+    pub write_fence: Arc<AtomicBool>,
+    pub transfers: Arc<TransferTracker>,
 }
 
-/// Begins a reign in each term that this replica leads, and publishes it while a quorum answers.
+/// Starts a leader epoch in each term in which this replica is the leader, and publishes the epoch while a quorum
+/// responds.
 pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
     let mut metrics = log.raft.metrics();
-    let mut began: Option<(u64, Reign)> = None;
-    let mut named: Option<u64> = None;
-    let mut found_out = pin!(log.boots.found_out());
-    let mut is_lost = false;
+    let mut started_epoch: Option<(u64, LeaderEpoch)> = None;
+    let mut host_recorded_term: Option<u64> = None;
+    let mut retired = pin!(log.rollback_detector.wait_retired());
+    let mut is_retired = false;
     loop {
-        let (mut standing, mut leader) = standing_of(&metrics.borrow_watched());
-        // A disk from when this replica was alone would elect itself.
-        standing.leads &= !is_lost;
-        let mut is_refused = false;
-        if standing.leads && began.is_none_or(|(at, _)| at != standing.term) {
-            let reign = log.begin_reign().await;
-            is_refused = reign.is_none();
-            began = reign.map(|reign| (standing.term, reign)).or(began);
-            // Since then a quorum took the reign's first command.
-            (standing, leader) = standing_of(&metrics.borrow_watched());
-            standing.leads &= log.boots.lost().is_none();
+        let (mut lease, mut leader) = lease_status(&metrics.borrow_watched());
+        // A replica whose disk was rolled back to when it was the only voter would elect itself, so a retired replica
+        // never acts as the leader.
+        lease.is_leader &= !is_retired;
+        let mut was_rejected = false;
+        if lease.is_leader && started_epoch.is_none_or(|(term, _)| term != lease.term) {
+            let leader_epoch = log.begin_leader_epoch().await;
+            was_rejected = leader_epoch.is_none();
+            started_epoch =
+                leader_epoch.map(|leader_epoch| (lease.term, leader_epoch)).or(started_epoch);
+            // Read the lease status again, because a quorum has just acknowledged the epoch's first command.
+            (lease, leader) = lease_status(&metrics.borrow_watched());
+            lease.is_leader &= log.rollback_detector.retirement_reason().is_none();
         }
-        log.table.set_leadership(LeadershipState { leader, ours: standing.ours(began) });
-        if standing.leads && named != Some(standing.term) {
-            named = Some(standing.term);
+        log.shared_state.set_leadership(LeadershipState {
+            leader,
+            local_epoch: lease.active_epoch(started_epoch),
+        });
+        if lease.is_leader && host_recorded_term != Some(lease.term) {
+            host_recorded_term = Some(lease.term);
             let log = log.clone();
-            log.env.clone().spawn(Lane::Raft, async move { log.name_host().await });
+            log.env.clone().spawn(Executor::Raft, async move { log.record_host_name().await });
         }
-        if is_refused {
-            // A leader that hands over refuses at once, and each refusal changes the metrics: tried again, not in a circle.
-            log.env.sleep(quorum::LOOK_EVERY).await;
+        if was_rejected {
+            // During a leadership transfer, writes are rejected immediately and each rejection changes the metrics.
+            // Sleep to avoid a busy loop.
+            log.env.sleep(leader_lease::LEASE_CHECK_INTERVAL).await;
         }
-        let look = async {
-            match standing.can_lapse() || is_refused {
-                true => log.env.sleep(quorum::LOOK_EVERY).await,
+        let lease_check = async {
+            match lease.can_expire() || was_rejected {
+                true => log.env.sleep(leader_lease::LEASE_CHECK_INTERVAL).await,
                 false => std::future::pending().await,
             }
         };
-        let told = tokio::select! {
+        let is_running = tokio::select! {
             biased;
-            told = metrics.changed() => told.is_ok(),
-            () = &mut found_out, if !is_lost => {
-                is_lost = true;
+            is_running = metrics.changed() => is_running.is_ok(),
+            () = &mut retired, if !is_retired => {
+                is_retired = true;
                 true
             }
-            () = look => true,
+            () = lease_check => true,
         };
-        if !told {
-            log.table.stop();
+        if !is_running {
+            log.shared_state.stop();
             return;
         }
     }
 }
 
-fn standing_of(seen: &RaftMetrics<Types>) -> (Standing, Option<ReplicaId>) {
-    let standing = Standing {
-        leads: seen.state == ServerState::Leader,
-        term: seen.current_term,
-        n_voters: seen.membership_config.voter_ids().count(),
-        acknowledged_ago: seen.last_quorum_acked.as_ref().map(|it| it.elapsed()),
+fn lease_status(current_metrics: &RaftMetrics<TypeConfig>) -> (LeaseStatus, Option<ReplicaId>) {
+    let lease = LeaseStatus {
+        is_leader: current_metrics.state == ServerState::Leader,
+        term: current_metrics.current_term,
+        n_voters: current_metrics.membership_config.voter_ids().count(),
+        since_quorum_ack: current_metrics.last_quorum_acked.as_ref().map(|it| it.elapsed()),
     };
-    (standing, seen.current_leader.map(ReplicaId))
+    (lease, current_metrics.current_leader.map(ReplicaId))
 }
 
 pub(crate) async fn checkpoint_when_due(log: Arc<RaftLog>) {
     loop {
-        log.machine.due.notified().await;
+        log.state_machine.checkpoint_due.notified().await;
         if log.raft.trigger().snapshot().await.is_err() {
             return;
         }
     }
 }
 
-/// Lets the journal forget what a checkpoint holds as soon as it is more than a segment: few large entries must not make
-/// it long. Below that, followers that lag get entries.
+/// Purges checkpointed entries once the journal exceeds one sealed segment, so that a few large entries cannot make it
+/// grow. Below that size, entries are retained for lagging followers.
 pub(crate) async fn purge_when_large(log: Arc<RaftLog>) {
-    let mut made = log.raft.watch_snapshot_progress();
+    let mut progress = log.raft.watch_snapshot_progress();
     loop {
-        if let Some(last) = made.get()
-            && log.writer.stats.n_sealed.load(Ordering::Relaxed) > SEALED_KEPT
+        if let Some(last) = progress.get()
+            && log.writer.stats.n_sealed.load(Ordering::Relaxed) > SEALED_SEGMENTS_RETAINED
         {
-            let upto = log.purgeable(last.index.saturating_sub(ENTRIES_KEPT_MIN));
-            if log.raft.trigger().purge_log(upto).await.is_err() {
+            let purge_index =
+                log.limit_purge_index(last.index.saturating_sub(ENTRIES_RETAINED_MIN));
+            if log.raft.trigger().purge_log(purge_index).await.is_err() {
                 return;
             }
         }
-        if made.changed().await.is_err() {
+        if progress.changed().await.is_err() {
             return;
         }
     }
 }
 
 impl RaftLog {
-    async fn begin_reign(&self) -> Option<Reign> {
+    async fn begin_leader_epoch(&self) -> Option<LeaderEpoch> {
         let now = self.env.wall();
-        if self.table.read().feature_level() == 0 {
-            let level = Command::SetFeatureLevel { now, level: self.level_max };
-            self.write(level).await.ok()?;
+        if self.shared_state.read().feature_level() == 0 {
+            let set_level = Command::SetFeatureLevel { now, level: self.feature_level_max };
+            self.write(set_level).await.ok()?;
         }
-        match self.write(Command::BeginReign { now, leader: self.id }).await.ok()? {
-            Outcome::ReignBegan(reign) => Some(reign),
+        match self.write(Command::BeginLeaderEpoch { now, leader: self.id }).await.ok()? {
+            CommandOutcome::LeaderEpochStarted(leader_epoch) => Some(leader_epoch),
             _ => None,
         }
     }
 
-    /// A membership that does not say where this replica is reached (a first host's, a restored one) is completed.
-    async fn name_host(&self) {
-        let known = {
+    /// Records this replica's host name in the membership if it is missing or outdated, as on the first host or after a
+    /// restore.
+    async fn record_host_name(&self) {
+        let recorded_host = {
             let metrics = self.raft.metrics();
-            let seen = metrics.borrow_watched();
-            seen.membership_config.get_node(&self.id.0).map(|it| it.addr.clone())
+            let current_metrics = metrics.borrow_watched();
+            current_metrics.membership_config.get_node(&self.id.0).map(|it| it.addr.clone())
         };
-        if self.host.is_empty() || known.is_none_or(|it| it == self.host) {
+        if self.host.is_empty() || recorded_host.is_none_or(|it| it == self.host) {
             return;
         }
         let node = BasicNode { addr: self.host.clone() };
-        let named = ChangeMembers::SetNodes([(self.id.0, node)].into());
-        if let Err(error) = self.raft.change_membership(named, true).await {
-            tracing::warn!(%error, "this replica's host could not be written into the membership");
+        let change = ChangeMembers::SetNodes([(self.id.0, node)].into());
+        if let Err(error) = self.raft.change_membership(change, true).await {
+            tracing::warn!(%error, "failed to record this replica's host name in the Raft membership");
         }
     }
 
-    /// The leader as this replica knows it, and its host if that has a name.
+    /// Returns the known leader and, if recorded, its host.
     pub fn leader(&self) -> Option<(ReplicaId, Option<HostId>)> {
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
-        let id = seen.current_leader?;
-        let host = seen.membership_config.get_node(&id).and_then(|it| HostId::new(&it.addr).ok());
+        let current_metrics = metrics.borrow_watched();
+        let id = current_metrics.current_leader?;
+        let host = current_metrics
+            .membership_config
+            .get_node(&id)
+            .and_then(|it| HostId::new(&it.addr).ok());
         Some((ReplicaId(id), host))
     }
 
-    /// Submits to this replica's own log, which must be the leader's.
-    pub async fn submit_here(
+    /// Fails while writes are fenced. `NoQuorum` means that nothing was proposed and that the caller may retry later.
+    fn check_fence(&self) -> Result<(), ProposeError> {
+        match self.write_fence.load(Ordering::Acquire) {
+            true => Err(ProposeError::NoQuorum),
+            false => Ok(()),
+        }
+    }
+
+    /// Appends to the local log. This replica must be the leader.
+    pub async fn submit_locally(
         &self,
         command: Command,
         deadline: Deadline,
-    ) -> Result<Outcome, ProposeError> {
+    ) -> Result<CommandOutcome, ProposeError> {
+        self.check_fence()?;
         match self.write_state() {
             WriteState::Open => {
-                self.room(deadline).await?;
+                self.wait_for_capacity(deadline).await?;
                 self.write(command).await
             }
-            // While there is room in the journal, what gives space back is taken on a full disk too.
-            WriteState::Full { .. } if self.has_segment() && frees_space(&command) => {
-                self.room(deadline).await?;
+            // While the journal has space, commands that free space are accepted even on a full disk.
+            WriteState::Full { .. } if self.journal_has_space() && frees_space(&command) => {
+                self.wait_for_capacity(deadline).await?;
                 self.write(command).await
             }
             WriteState::Full { .. } => Err(ProposeError::Full),
@@ -227,9 +257,9 @@ impl RaftLog {
         }
     }
 
-    /// Confirms with a quorum that this replica leads, as of now.
-    pub async fn read_index_here(&self) -> Result<u64, ReadIndexError> {
-        if self.boots.lost().is_some() {
+    /// Confirms with a quorum that this replica is still the leader, and returns the read index.
+    pub async fn read_index_locally(&self) -> Result<u64, ReadIndexError> {
+        if self.rollback_detector.retirement_reason().is_some() {
             return Err(ReadIndexError::Stopped);
         }
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
@@ -242,13 +272,13 @@ impl RaftLog {
         }
     }
 
-    async fn write(&self, command: Command) -> Result<Outcome, ProposeError> {
-        let written = self.raft.client_write(Proposal(command)).await;
+    async fn write(&self, command: Command) -> Result<CommandOutcome, ProposeError> {
+        let written = self.raft.client_write(RaftCommand(command)).await;
         let response = written.map_err(|error| match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(it)) => {
                 ProposeError::NotLeader { leader: it.leader_id.map(ReplicaId) }
             }
-            // Replaced in our log; another leader may commit it all the same.
+            // The entry was overwritten in the local log, but another leader may still commit it.
             RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => ProposeError::Timeout,
             RaftError::APIError(_) => ProposeError::NoQuorum,
             RaftError::Fatal(_) => ProposeError::Stopped,
@@ -256,105 +286,109 @@ impl RaftLog {
         response.data.0.ok_or(ProposeError::Stopped)
     }
 
-    /// Refuses before the disk is full, so that what was taken can be finished.
+    /// Returns whether writes are accepted. They are rejected before the disk is completely full, so that accepted ones
+    /// can finish.
     pub fn write_state(&self) -> WriteState {
-        if self.failure.account().is_some() || self.boots.lost().is_some() {
+        if self.disk_failure.message().is_some()
+            || self.rollback_detector.retirement_reason().is_some()
+        {
             return WriteState::Stopped;
         }
         let is_full = self.writer.stats.is_full.load(Ordering::Relaxed);
-        if is_full || self.space.is_short() {
-            let (free_bytes, reserve_bytes) = (self.space.free_bytes(), self.space.reserve_bytes);
+        if is_full || self.disk_space.is_low() {
+            let (free_bytes, reserve_bytes) =
+                (self.disk_space.free_bytes(), self.disk_space.reserve_bytes);
             return WriteState::Full { free_bytes, reserve_bytes };
         }
         WriteState::Open
     }
 
-    /// A leader sent something.
-    pub fn hear(&self) {
+    /// Records that a message from a leader arrived.
+    pub fn record_leader_contact(&self) {
         let now_ms = u64::try_from(self.env.monotonic().as_millis()).unwrap_or(u64::MAX);
-        self.heard_ms.store(now_ms, Ordering::Relaxed);
+        self.leader_contact_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Whether entries of the leader can be taken: what is refused here it sends again.
-    pub fn room_for_entries(&self) -> Result<(), RaftRefusal> {
-        if self.space.is_short() || !self.has_segment() {
-            return Err(RaftRefusal::Full);
+    /// Checks whether this follower can accept entries. The leader resends rejected ones.
+    pub fn check_append_capacity(&self) -> Result<(), RaftRejection> {
+        if self.disk_space.is_low() || !self.journal_has_space() {
+            return Err(RaftRejection::Full);
         }
         let n_sealed = self.writer.stats.n_sealed.load(Ordering::Relaxed);
-        if n_sealed >= SEALED_CHECKPOINT {
-            self.machine.due.notify_one();
+        if n_sealed >= SEALED_SEGMENTS_BEFORE_CHECKPOINT {
+            self.state_machine.checkpoint_due.notify_one();
         }
-        if n_sealed >= SEALED_MAX { Err(RaftRefusal::Slow) } else { Ok(()) }
+        if n_sealed >= SEALED_SEGMENTS_MAX { Err(RaftRejection::Slow) } else { Ok(()) }
     }
 
-    /// What is wrong with who leads, where several vote.
-    fn leader_trouble(&self, seen: &RaftMetrics<Types>) -> Option<String> {
-        let n_voters = seen.membership_config.voter_ids().count();
+    /// Describes a leadership problem in a cluster with several voters.
+    fn leadership_problem(&self, current_metrics: &RaftMetrics<TypeConfig>) -> Option<String> {
+        let n_voters = current_metrics.membership_config.voter_ids().count();
         if n_voters < 2 {
             return None;
         }
-        if seen.state == ServerState::Leader {
-            let ago = seen.last_quorum_acked.as_ref()?.elapsed();
-            return (ago >= SILENCE_MAX).then(|| {
+        if current_metrics.state == ServerState::Leader {
+            let since_quorum_ack = current_metrics.last_quorum_acked.as_ref()?.elapsed();
+            return (since_quorum_ack >= NO_CONTACT_THRESHOLD).then(|| {
                 format!(
-                    "no quorum of the {n_voters} voters has answered for {} s: writes and consistent reads are refused until \
-                     enough control hosts are reached again",
-                    ago.as_secs()
+                    "a quorum of the {n_voters} voters has not responded for {} s; writes and consistent \
+                         reads are rejected until enough control hosts are reachable again",
+                    since_quorum_ack.as_secs()
                 )
             });
         }
-        let heard = Duration::from_millis(self.heard_ms.load(Ordering::Relaxed));
-        let silence = self.env.monotonic().saturating_sub(heard);
-        let leader = seen.current_leader.map_or("a leader".to_owned(), |id| {
-            let node = seen.membership_config.get_node(&id);
+        let last_contact = Duration::from_millis(self.leader_contact_ms.load(Ordering::Relaxed));
+        let since_contact = self.env.monotonic().saturating_sub(last_contact);
+        let leader = current_metrics.current_leader.map_or("a leader".to_owned(), |id| {
+            let node = current_metrics.membership_config.get_node(&id);
             format!("the leader, replica {id} on {}", node.map_or("?", |it| &it.addr))
         });
-        (silence >= SILENCE_MAX).then(|| {
+        (since_contact >= NO_CONTACT_THRESHOLD).then(|| {
             format!(
-                "nothing was heard of {leader} for {} s: writes and consistent reads are refused here until enough control \
-                 hosts are reached again",
-                silence.as_secs()
+                "no contact with {leader} for {} s; this host rejects writes and consistent reads until \
+                     enough control hosts are reachable again",
+                since_contact.as_secs()
             )
         })
     }
 
-    fn has_segment(&self) -> bool {
+    fn journal_has_space(&self) -> bool {
         !self.writer.stats.is_full.load(Ordering::Relaxed)
     }
 
-    /// Keeps the journal from growing while checkpoints are slow: waits for one, as long as the caller can wait. What
-    /// is refused here was not proposed.
-    async fn room(&self, deadline: Deadline) -> Result<(), ProposeError> {
+    /// Applies backpressure while checkpoints are slow, to bound the journal: waits for a checkpoint until shortly
+    /// before the deadline. On error nothing was proposed.
+    async fn wait_for_capacity(&self, deadline: Deadline) -> Result<(), ProposeError> {
         let stats = &self.writer.stats;
-        if self.n_sealed() < SEALED_CHECKPOINT {
+        if self.n_sealed_segments() < SEALED_SEGMENTS_BEFORE_CHECKPOINT {
             return Ok(());
         }
-        let last = deadline.at().saturating_sub(ROOM_WAIT_MARGIN);
-        let last = last.min(self.env.monotonic() + ROOM_WAIT_MAX);
-        let mut patience = pin!(self.env.clock.sleep_until(last));
+        let wait_until = deadline.at().saturating_sub(CAPACITY_WAIT_MARGIN);
+        let wait_until = wait_until.min(self.env.monotonic() + CAPACITY_WAIT_MAX);
+        let mut timeout = pin!(self.env.clock.sleep_until(wait_until));
         loop {
-            let mut freed = pin!(stats.freed.notified());
+            let mut freed = pin!(stats.segments_freed.notified());
             freed.as_mut().enable();
-            let n_sealed = self.n_sealed();
-            if n_sealed >= SEALED_CHECKPOINT {
-                self.machine.due.notify_one();
+            let n_sealed = self.n_sealed_segments();
+            if n_sealed >= SEALED_SEGMENTS_BEFORE_CHECKPOINT {
+                self.state_machine.checkpoint_due.notify_one();
             }
-            if n_sealed < SEALED_MAX {
+            if n_sealed < SEALED_SEGMENTS_MAX {
                 return Ok(());
             }
-            if let Either::Right(_) = select(freed, patience.as_mut()).await {
+            if let Either::Right(_) = select(freed, timeout.as_mut()).await {
                 return Err(ProposeError::Overloaded);
             }
         }
     }
 }
 
-/// Compaction, and deletions, without which nobody could make room by way of the API.
+/// Returns true for compactions and deletions, without which space could not be freed through the API.
 fn frees_space(command: &Command) -> bool {
     match command {
         Command::Compact { .. } => true,
-        Command::Transact { propose, .. } => {
-            propose.writes.iter().all(|it| matches!(it, Write::Delete { .. }))
+        Command::Transact { proposal, .. } => {
+            proposal.writes.iter().all(|it| matches!(it, Write::Delete { .. }))
         }
         _ => false,
     }
@@ -362,55 +396,65 @@ fn frees_space(command: &Command) -> bool {
 
 #[async_trait]
 impl Log for RaftLog {
-    async fn submit(&self, command: Command, deadline: Deadline) -> Result<Outcome, ProposeError> {
-        self.submit_anywhere(command, deadline).await
+    async fn submit(
+        &self,
+        command: Command,
+        deadline: Deadline,
+    ) -> Result<CommandOutcome, ProposeError> {
+        self.check_fence()?;
+        self.submit_via_leader(command, deadline).await
     }
 
     async fn read_index(&self, deadline: Deadline) -> Result<u64, ReadError> {
-        self.read_index_anywhere(deadline).await
+        self.read_index_via_leader(deadline).await
     }
 
-    fn transfers(&self) -> Vec<Transfer> {
+    fn transfers(&self) -> Vec<SnapshotTransfer> {
         self.transfers.list()
     }
 
     fn status(&self) -> LogStatus {
-        let sealed = self.n_sealed();
+        let n_sealed = self.n_sealed_segments();
         let metrics = self.raft.metrics();
-        let seen = metrics.borrow_watched();
+        let current_metrics = metrics.borrow_watched();
         let stats = &self.writer.stats;
-        let writes = self.write_state();
-        let stopped = self.progress.stopped();
-        let trouble = match (self.failure.account(), &stopped, writes) {
-            (Some(account), ..) => Some(account.to_string()),
-            _ if self.boots.lost().is_some() => self.boots.lost(),
-            (None, Some(at), _) => Some(format!(
-                "the store stopped before entry {}, which could not be applied ({}): writes are refused, reads are of that moment. If a \
-                 newer kactor can't apply it either, stop one control host and run `kactor recover --reject-entry {}` there",
-                at.index, at.cause, at.index
+        let write_state = self.write_state();
+        let apply_failure = self.progress.apply_failure();
+        let problem = match (self.disk_failure.message(), &apply_failure, write_state) {
+            (Some(message), ..) => Some(message.to_string()),
+            _ if self.rollback_detector.retirement_reason().is_some() => {
+                self.rollback_detector.retirement_reason()
+            }
+            (None, Some(failure), _) => Some(format!(
+                "the store stopped because it failed to apply entry {} ({}); writes are rejected and \
+                     reads return the state before it. If a newer kactor cannot apply it either, stop one \
+                     control host and run `kactor recover --reject-entry {}` there",
+                failure.index, failure.cause, failure.index
             )),
             (None, None, WriteState::Full { free_bytes, reserve_bytes }) => {
-                Some(self.full_trouble(&seen, (free_bytes, reserve_bytes)))
+                Some(self.disk_full_problem(&current_metrics, (free_bytes, reserve_bytes)))
             }
-            (None, None, WriteState::Open) if sealed >= SEALED_MAX => {
-                Some("the disk is slow: writes wait until the state is checkpointed".to_owned())
+            (None, None, WriteState::Open) if n_sealed >= SEALED_SEGMENTS_MAX => {
+                Some("the disk is slow; writes are waiting for a checkpoint".to_owned())
             }
             _ => self
-                .leader_trouble(&seen)
+                .leadership_problem(&current_metrics)
                 .or_else(|| {
-                    self.findings.trouble(|id| seen.membership_config.get_node(&id).is_some())
+                    self.peer_problems.first_problem(|id| {
+                        current_metrics.membership_config.get_node(&id).is_some()
+                    })
                 })
-                .or_else(|| self.followers_trouble(&seen)),
+                .or_else(|| self.replication_problem(&current_metrics)),
         };
         LogStatus {
             replica: self.id,
-            term: seen.current_term,
-            leader: seen.current_leader.map(ReplicaId),
-            last_index: seen.last_log_index.unwrap_or(0),
-            committed_index: seen.local_committed.map_or(0, |it| it.index),
-            applied_index: match &stopped {
-                Some(at) => at.index.saturating_sub(1),
-                None => self.table.read().applied_index(),
+            term: current_metrics.current_term,
+            leader: current_metrics.current_leader.map(ReplicaId),
+            last_index: current_metrics.last_log_index.unwrap_or(0),
+            committed_index: current_metrics.local_committed.map_or(0, |it| it.index),
+            applied_index: match &apply_failure {
+                Some(failure) => failure.index.saturating_sub(1),
+                None => self.shared_state.read().applied_index(),
             },
             checkpoint: self.progress.checkpoint(self.env.monotonic()),
             journal_bytes: stats.journal_bytes.load(Ordering::Relaxed),
@@ -419,9 +463,9 @@ impl Log for RaftLog {
             sync_us_last: stats.sync_us_last.load(Ordering::Relaxed),
             sync_us_max: stats.sync_us_max.load(Ordering::Relaxed),
             sync_latency: stats.latency(),
-            stopped,
-            writes,
-            trouble,
+            apply_failure,
+            write_state,
+            problem,
         }
     }
 }

@@ -1,14 +1,14 @@
-//! openraft with our types, and the conversions between its types and the frozen records.
+//! openraft's type configuration, and conversions between its types and the stored records.
 //!
-//! Standard leader ids: one leader per term, so a log id is (term, index). The runtime is tokio's with a generator of
-//! randomness that is seeded from `Env` on each thread that runs raft.
+//! It uses standard leader IDs (one leader per term), so a log ID is (term, index). The runtime is tokio with an RNG
+//! that is seeded from `Env` on each thread that runs Raft.
 
 use std::cell::RefCell;
 use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
-use kactor_state::{Command, Outcome};
+use kactor_state::{Command, CommandOutcome};
 use openraft::impls::{BasicNode, leader_id_std};
 use openraft::vote::RaftLeaderId;
 use openraft::{AsyncRuntime, EntryPayload, OptionalSend};
@@ -19,54 +19,54 @@ use rand::rngs::StdRng;
 use crate::raft_watch::OrderedWatch;
 use crate::record::{EntryRecord, LogIdRecord, MembershipRecord, PayloadRecord, VoteRecord};
 
-/// A command as openraft carries it.
+/// A command as openraft's application data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proposal(pub Command);
+pub struct RaftCommand(pub Command);
 
-impl fmt::Display for Proposal {
+impl fmt::Display for RaftCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match &self.0 {
-            Command::Transact { propose, .. } => {
-                return write!(f, "{} writes", propose.writes.len());
+            Command::Transact { proposal, .. } => {
+                return write!(f, "{} writes", proposal.writes.len());
             }
-            Command::BeginReign { .. } => "BeginReign",
+            Command::BeginLeaderEpoch { .. } => "BeginLeaderEpoch",
             Command::Compact { .. } => "Compact",
             Command::SetFeatureLevel { .. } => "SetFeatureLevel",
-            Command::BeginEpoch { .. } => "BeginEpoch",
+            Command::BeginRestoreEpoch { .. } => "BeginEpoch",
         };
         f.write_str(kind)
     }
 }
 
-/// What applying said; `None` for entries that hold no command.
+/// The outcome of applying an entry, or `None` if it has no command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer(pub Option<Outcome>);
+pub struct RaftResponse(pub Option<CommandOutcome>);
 
-impl fmt::Display for Answer {
+impl fmt::Display for RaftResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.0)
     }
 }
 
 pub type LeaderId = leader_id_std::LeaderId<u64, u64>;
-pub type Committed = <LeaderId as RaftLeaderId>::Committed;
-pub type LogId = openraft::LogId<Committed>;
+pub type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
+pub type LogId = openraft::LogId<CommittedLeaderId>;
 pub type Vote = openraft::impls::Vote<LeaderId>;
 pub type Membership = openraft::Membership<u64, BasicNode>;
-pub type StoredMembership = openraft::StoredMembership<Committed, u64, BasicNode>;
-pub type Payload = EntryPayload<Proposal, u64, BasicNode>;
-pub type Entry = openraft::Entry<Committed, Payload>;
+pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, BasicNode>;
+pub type Payload = EntryPayload<RaftCommand, u64, BasicNode>;
+pub type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 
 openraft::declare_raft_types!(
-    /// openraft's parameters.
-    pub Types:
-        D = Proposal,
-        R = Answer,
+    /// openraft's type configuration.
+    pub TypeConfig:
+        D = RaftCommand,
+        R = RaftResponse,
         LeaderId = leader_id_std::LeaderId<u64, u64>,
         AsyncRuntime = SeededTokio,
 );
 
-// --- frozen records
+// Conversions to and from the stored records.
 
 impl From<LogId> for LogIdRecord {
     fn from(id: LogId) -> Self {
@@ -76,7 +76,7 @@ impl From<LogId> for LogIdRecord {
 
 impl From<LogIdRecord> for LogId {
     fn from(id: LogIdRecord) -> Self {
-        LogId { leader_id: Committed::new(id.term), index: id.index }
+        LogId { leader_id: CommittedLeaderId::new(id.term), index: id.index }
     }
 }
 
@@ -109,7 +109,7 @@ impl From<MembershipRecord> for Membership {
     fn from(record: MembershipRecord) -> Self {
         let nodes: std::collections::BTreeMap<u64, BasicNode> =
             record.addresses.into_iter().map(|(id, addr)| (id, BasicNode { addr })).collect();
-        // Only memberships that openraft itself accepted are ever recorded; one without members is the initial one.
+        // Only memberships that openraft accepted are recorded. One without members is the initial one.
         Membership::new(record.voters, nodes).unwrap_or_default()
     }
 }
@@ -118,7 +118,7 @@ impl From<&Entry> for EntryRecord {
     fn from(entry: &Entry) -> Self {
         let payload = match &entry.payload {
             EntryPayload::Blank => PayloadRecord::Blank,
-            EntryPayload::Normal(proposal) => PayloadRecord::Command(proposal.0.clone()),
+            EntryPayload::Normal(command) => PayloadRecord::Command(command.0.clone()),
             EntryPayload::Membership(it) => PayloadRecord::Membership(it.into()),
         };
         Self { id: entry.log_id.into(), payload }
@@ -129,25 +129,25 @@ impl From<EntryRecord> for Entry {
     fn from(record: EntryRecord) -> Self {
         let payload = match record.payload {
             PayloadRecord::Blank => EntryPayload::Blank,
-            PayloadRecord::Command(command) => EntryPayload::Normal(Proposal(command)),
+            PayloadRecord::Command(command) => EntryPayload::Normal(RaftCommand(command)),
             PayloadRecord::Membership(it) => EntryPayload::Membership(it.into()),
         };
         Entry { log_id: record.id.into(), payload }
     }
 }
 
-// --- the runtime
+// The async runtime.
 
 thread_local! {
-    static CHANCE: RefCell<Option<StdRng>> = const { RefCell::new(None) };
+    static RNG: RefCell<Option<StdRng>> = const { RefCell::new(None) };
 }
 
-/// Seeds raft's randomness (election timeouts) on this thread.
+/// Seeds Raft's RNG, used for election timeouts, on this thread.
 pub fn seed_thread(seed: u64) {
-    CHANCE.with(|it| *it.borrow_mut() = Some(StdRng::seed_from_u64(seed)));
+    RNG.with(|it| *it.borrow_mut() = Some(StdRng::seed_from_u64(seed)));
 }
 
-/// tokio, with randomness from `seed_thread` and watched values that wake in order.
+/// tokio, with an RNG seeded by `seed_thread` and watch channels that wake in a deterministic order.
 #[derive(Debug)]
 pub struct SeededTokio(TokioRuntime);
 
@@ -199,9 +199,9 @@ impl AsyncRuntime for SeededTokio {
         TokioRuntime::is_panic(error)
     }
 
-    /// A generator drawn from this thread's; one that `seed_thread` never saw is the same every time.
+    /// Derives an RNG from this thread's RNG. An unseeded thread uses a fixed seed.
     fn thread_rng() -> StdRng {
-        CHANCE.with(|it| {
+        RNG.with(|it| {
             StdRng::from_rng(it.borrow_mut().get_or_insert_with(|| StdRng::seed_from_u64(0)))
         })
     }

@@ -1,10 +1,11 @@
-//! openraft's watched values on the runtime's `watch`, whose waiters are woken in one order, also in a simulation.
+//! openraft's watch channel, implemented on the runtime's `watch`, which wakes waiters in a deterministic order for
+//! simulations.
 
 use kactor_runtime::watch;
 use openraft::rt::watch as raft;
 use openraft::{OptionalSend, OptionalSync};
 
-/// What `SeededTokio` has openraft watch with.
+/// The watch channel type of `SeededTokio`.
 pub struct OrderedWatch;
 
 pub struct Sender<T>(watch::Sender<T>);

@@ -1,17 +1,17 @@
-//! What stands in the journal: frozen mirrors of what openraft keeps, with golden bytes in `tests/golden`.
+//! Journal records: stable mirrors of openraft's types, with golden files in `tests/golden`.
 //!
-//! openraft's own types are never serialised: its next version may lay them out otherwise. Terms identify leaders
-//! (standard one-leader-per-term ids), so a log id is a term and an index.
+//! openraft's own types are never serialized, because their layout may change between versions. There is one leader per
+//! term, so a log ID is a term and an index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_state::Command;
 use serde::{Deserialize, Serialize};
 
-/// One record of the journal. Append-only: variants are added at the end and never change.
+/// One journal record. Variants are only appended and never changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Record {
-    /// The first record of every segment: what older segments said and may be gone.
+pub enum JournalRecord {
+    /// The first record of every segment. Repeats state from older segments, which may be purged.
     Head {
         vote: Option<VoteRecord>,
         purged: Option<LogIdRecord>,
@@ -22,7 +22,7 @@ pub enum Record {
     Truncate {
         from: u64,
     },
-    /// Entries up to this one are in the applied state.
+    /// Entries up to this one are in the state machine database and can be discarded.
     Purge(LogIdRecord),
 }
 
@@ -52,7 +52,7 @@ pub enum PayloadRecord {
     Membership(MembershipRecord),
 }
 
-/// Voters (two sets while they change) and the addresses of all members.
+/// The voters (two sets during a change) and the host names of all members.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct MembershipRecord {
     pub voters: Vec<BTreeSet<u64>>,

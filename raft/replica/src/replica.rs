@@ -1,219 +1,247 @@
-//! Starting a replica, and holding it.
+//! Starting and stopping a replica.
 //!
-//! Raft and its timers run on `Lane::Raft`, the journal's writer on `Lane::Journal`, sled on `Lane::Blocking`. The log that
-//! the store speaks to is in `raft_log.rs`. When a disk fails, `failed` resolves: the shell ends the process, and nothing
-//! is retried.
+//! Raft and its timers run on `Executor::Raft`, the journal writer on `Executor::Journal`, and sled on
+//! `Executor::Blocking`. The `Log` implementation is in `raft_log.rs`. When the disk fails, `failed` resolves and the
+//! caller must exit the process; nothing is retried.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use futures::future::{Either, select};
 use kactor_protocol::ids::ReplicaId;
-use kactor_protocol::raft::StatesCompared;
-use kactor_protocol::store::{Committed, Propose, ProposeError};
+use kactor_protocol::raft::StateComparison;
+use kactor_protocol::store::{CommitResult, Propose, ProposeError};
 use kactor_protocol::time::Deadline;
-use kactor_runtime::env::{Env, Lane, TaskHandle};
-use kactor_state::{ClusterState, Command, FEATURE_LEVEL_MAX, Outcome};
-use kactor_store::{Members, MembersError, Store, Table, TableObserver};
+use kactor_runtime::env::{Env, Executor, TaskHandle};
+use kactor_state::{ClusterState, Command, CommandOutcome, FEATURE_LEVEL_MAX};
+use kactor_store::{ApplyObserver, MembershipControl, MembershipError, SharedState, Store};
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::BasicNode;
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::oneshot;
 
-use crate::applied::{AppliedError, AppliedStore};
-use crate::boots::{Boots, ask_voters};
-use crate::compare::{CompareError, Comparison, compare_now_and_then};
-use crate::data_dir::{self, DataDirError, Identity};
+use crate::consistency_check::{CompareError, ConsistencyReport, check_consistency_periodically};
+use crate::core_exit::watch_for_core_exit;
+use crate::data_dir::{self, DataDirError, ReplicaIdentity};
 use crate::disk_failure::DiskFailure;
-use crate::findings::Findings;
-use crate::followers::Marks;
-use crate::journal::{JournalError, Recovered, SEGMENT_BYTES};
+use crate::disk_space::DiskSpace;
+use crate::follower_health::LastIndexSamples;
+use crate::journal::{JournalError, RecoveredLog, SEGMENT_BYTES};
+use crate::journal_writer::JournalWriter;
+use crate::leader_lease;
 use crate::log_store::{LogStore, READ_LEN_MAX};
-use crate::members::hand_over_when_slow;
-use crate::network::{Acknowledged, Links, RaftTransport};
-use crate::opening::{self, Opened};
-use crate::quorum;
-use crate::raft_end::watch_for_end;
-use crate::raft_log::{RaftLog, checkpoint_when_due, purge_when_large, watch_leadership};
-use crate::raft_types::{Types, seed_thread};
-use crate::receiving::Receiving;
+use crate::membership::step_down_on_unhealthy_disk;
+use crate::network::{AckTracker, PeerClientFactory};
+use crate::open::{self, OpenedStorage};
+use crate::peer_problems::PeerProblems;
+use crate::raft_log::{Raft, RaftLog, checkpoint_when_due, purge_when_large, watch_leadership};
+use crate::raft_types::seed_thread;
 use crate::record::PayloadRecord;
-use crate::rejected::Rejected;
+use crate::rejected_entries::RejectedEntries;
 use crate::retention::purge_after_checkpoints;
-use crate::snapshot_intake::SnapshotIntake;
-use crate::space::Space;
-use crate::state_machine::{OnDisk, StateMachine};
-use crate::transfers::Transfers;
-use crate::writer::Writer;
+use crate::rollback_detector::RollbackDetector;
+use crate::rpc_handler::RpcHandler;
+use crate::snapshot_receiver::SnapshotReceiver;
+use crate::state_db::{StateDb, StateDbError};
+use crate::state_machine::{StateMachine, StateMachineStorage};
+use crate::transfers::TransferTracker;
+use crate::transport::RaftTransport;
 
-pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+/// How long to wait for a checkpoint before requesting it again.
+const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a checkpoint is waited for before it is asked for again.
-const CHECKPOINT_AGAIN: Duration = Duration::from_millis(100);
-
-/// How a replica is set up.
 #[derive(Debug, Clone)]
 pub struct ReplicaConfig {
-    pub identity: Identity,
-    /// The name of this replica's host, by which others reach it; empty for a replica that is alone.
+    pub identity: ReplicaIdentity,
+    /// The host name by which peers reach this replica. Empty for a standalone replica.
     pub host: String,
     pub dir: PathBuf,
     pub segment_bytes: u64,
-    /// Writes are refused while less than this is free.
+    /// Writes are rejected while less disk space than this is free.
     pub reserve_bytes: u64,
-    pub start: Start,
-    /// Who is told of all that is applied here; nobody in production.
-    pub observer: Option<Arc<dyn TableObserver>>,
-    /// The highest feature level that is applied here. Less than this binary knows only where a test plays an older one.
-    pub level_max: u32,
+    pub bootstrap: BootstrapMode,
+    /// Observes everything applied on this replica. `None` in production.
+    pub observer: Option<Arc<dyn ApplyObserver>>,
+    /// The highest supported feature level. Tests lower it to simulate an older binary.
+    pub feature_level_max: u32,
 }
 
 impl ReplicaConfig {
-    pub fn new(identity: Identity, dir: PathBuf) -> Self {
+    pub fn new(identity: ReplicaIdentity, dir: PathBuf) -> Self {
         Self {
             identity,
             host: String::new(),
             dir,
             segment_bytes: SEGMENT_BYTES,
             reserve_bytes: 128 << 20,
-            start: Start::NewCluster,
+            bootstrap: BootstrapMode::NewCluster,
             observer: None,
-            level_max: FEATURE_LEVEL_MAX,
+            feature_level_max: FEATURE_LEVEL_MAX,
         }
     }
 }
 
-/// What a replica without any state does.
+/// How a replica without any state starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Start {
+pub enum BootstrapMode {
     /// Becomes the first member of a new cluster.
     NewCluster,
-    /// Waits to be added by others.
+    /// Waits to be added to an existing cluster.
     Joining,
 }
 
-/// Why a replica does not start.
+/// An error starting a replica.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum ReplicaStartError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    Applied(#[from] AppliedError),
+    StateDb(#[from] StateDbError),
     #[error(transparent)]
     Journal(#[from] JournalError),
     #[error(
-        "the cluster is at feature level {cluster}, and this kactor knows up to {known}: start the newer one"
+        "the cluster is at feature level {cluster}, but this kactor supports up to {supported}; use a \
+             newer kactor"
     )]
-    TooOld { cluster: u32, known: u32 },
-    #[error("raft did not start: {reason}")]
-    Raft { reason: String },
+    UnsupportedFeatureLevel { cluster: u32, supported: u32 },
+    #[error("failed to start Raft while {operation}")]
+    Raft {
+        operation: &'static str,
+        #[source]
+        source: Box<dyn Error + Send + Sync>,
+    },
+}
+
+impl ReplicaStartError {
+    fn raft(operation: &'static str, source: impl Error + Send + Sync + 'static) -> Self {
+        Self::Raft { operation, source: Box::new(source) }
+    }
+
+    /// Returns whether the stored data is corrupt and must be restored from another replica or a snapshot.
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            Self::DataDir(it) => it.is_corruption(),
+            Self::StateDb(it) => it.is_corruption(),
+            Self::Journal(it) => it.is_corruption(),
+            Self::UnsupportedFeatureLevel { .. } | Self::Raft { .. } => false,
+        }
+    }
 }
 
 /// A running replica.
 pub struct Replica {
     log: Arc<RaftLog>,
     store: Store,
-    receiving: Arc<Receiving>,
+    rpc_handler: Arc<RpcHandler>,
     tasks: Vec<TaskHandle>,
-    /// Tells an end of raft that nobody ordered.
-    watching: TaskHandle,
+    /// Reports an unexpected exit of the Raft core.
+    exit_watcher: TaskHandle,
 }
 
 impl Replica {
-    /// Recovers what is in the directory and takes part in the cluster. Poll it on a lane that may block.
+    /// Recovers the directory's data and joins the cluster. Must be polled on an executor that may block.
     pub async fn start(
         env: Env,
         config: ReplicaConfig,
-        mut applied: Box<dyn AppliedStore>,
+        mut state_db: Box<dyn StateDb>,
         transport: Arc<dyn RaftTransport>,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, ReplicaStartError> {
         data_dir::claim(&env.disk, &config.dir, &config.identity).await?;
         let (dir, segment_bytes) = (&config.dir, config.segment_bytes);
-        let Opened { loaded, journal, recovered, lost } =
-            opening::open::<StartError>(&env.disk, dir, segment_bytes, applied.as_mut()).await?;
-        let state_level = loaded.as_ref().map_or(0, |it| it.state.feature_level());
-        check_level(state_level.max(level_of(&recovered)), config.level_max)?;
-        let last = recovered.last_id().max(loaded.as_ref().and_then(|it| it.meta.applied));
+        let OpenedStorage { checkpoint, journal, recovered, data_loss } =
+            open::open::<ReplicaStartError>(&env.disk, dir, segment_bytes, state_db.as_mut())
+                .await?;
+        let state_level = checkpoint.as_ref().map_or(0, |it| it.state.feature_level());
+        check_feature_level(
+            state_level.max(journal_feature_level(&recovered)),
+            config.feature_level_max,
+        )?;
+        let last_log_id =
+            recovered.last_id().max(checkpoint.as_ref().and_then(|it| it.meta.last_applied));
         let failure = DiskFailure::default();
-        let on_disk = (recovered.vote, last);
-        let boots = Boots::begin(&env, &config.dir, on_disk, failure.clone()).await?;
-        lost.iter().for_each(|it| boots.lose(it));
-        let writer = Writer::start(&env, journal, failure.clone());
-        let (meta, state) = match loaded {
-            Some(loaded) => (Some(loaded.meta), loaded.state),
+        let on_disk = (recovered.vote, last_log_id);
+        let rollback_detector =
+            RollbackDetector::start(&env, &config.dir, on_disk, failure.clone()).await?;
+        data_loss.iter().for_each(|it| rollback_detector.retire(it));
+        let writer = JournalWriter::start(&env, journal, failure.clone());
+        let (meta, state) = match checkpoint {
+            Some(checkpoint) => (Some(checkpoint.meta), checkpoint.state),
             None => (None, ClusterState::new()),
         };
-        let table = Table::observed(state, config.observer.clone());
-        let space = Space::new(env.clone(), config.dir.clone(), config.reserve_bytes);
-        let rejected = Arc::new(Rejected::open(&env, &config.dir, failure.clone())?);
-        let level_max = config.level_max;
-        let failed = failure.clone();
-        let on_disk = OnDisk {
-            store: applied,
-            loaded: meta,
-            level_max,
-            rejected,
+        let shared_state = SharedState::with_observer(state, config.observer.clone());
+        let disk_space = DiskSpace::new(env.clone(), config.dir.clone(), config.reserve_bytes);
+        let rejected = Arc::new(RejectedEntries::open(&env, &config.dir, failure.clone())?);
+        let feature_level_max = config.feature_level_max;
+        let storage_failure = failure.clone();
+        let storage = StateMachineStorage {
+            state_db,
+            loaded_meta: meta,
+            feature_level_max,
+            rejected_entries: rejected,
             writer: writer.clone(),
-            failure: failed,
+            disk_failure: storage_failure,
         };
-        let machine = StateMachine::new(&env, table.clone(), on_disk, space.clone());
+        let state_machine =
+            StateMachine::new(&env, shared_state.clone(), storage, disk_space.clone());
         let log_store = LogStore::new(recovered, writer.clone());
-        let findings = Arc::new(Findings::default());
-        let acknowledged = Acknowledged::new(findings.clone());
-        let transfers = Transfers::new(&env, &config.dir, config.segment_bytes);
-        let links = Links {
+        let peer_problems = Arc::new(PeerProblems::default());
+        let acks = AckTracker::new(peer_problems.clone());
+        let transfers = TransferTracker::new(&env, &config.dir, config.segment_bytes);
+        let clients = PeerClientFactory {
             transport: transport.clone(),
             cluster: config.identity.cluster.as_str().into(),
-            own: config.identity.replica,
-            acknowledged: acknowledged.clone(),
-            boots: boots.clone(),
-            machine: machine.clone(),
+            local_id: config.identity.replica,
+            acks: acks.clone(),
+            rollback_detector: rollback_detector.clone(),
+            state_machine: state_machine.clone(),
             transfers: transfers.clone(),
-            space: space.clone(),
+            disk_space: disk_space.clone(),
         };
-        let cluster = links.cluster.clone();
-        let raft = start_raft(&env, &config, log_store, machine.clone(), links).await?;
+        let cluster = clients.cluster.clone();
+        let raft = start_raft(&env, &config, log_store, state_machine.clone(), clients).await?;
         let id = ReplicaId(config.identity.replica);
         let now_ms = u64::try_from(env.monotonic().as_millis()).unwrap_or(u64::MAX);
         let log = Arc::new(RaftLog {
             id,
             host: config.host,
             cluster,
-            findings,
-            failure,
-            boots,
-            acknowledged,
-            heard_ms: AtomicU64::new(now_ms),
+            peer_problems,
+            disk_failure: failure,
+            rollback_detector,
+            acks,
+            leader_contact_ms: AtomicU64::new(now_ms),
             env: env.clone(),
-            space,
+            disk_space,
             raft,
             writer,
-            progress: machine.progress.clone(),
-            table: table.clone(),
-            machine,
+            progress: state_machine.progress.clone(),
+            shared_state: shared_state.clone(),
+            state_machine,
             transport,
-            level_max: config.level_max,
-            marks: Marks::default(),
+            feature_level_max: config.feature_level_max,
+            last_index_samples: LastIndexSamples::default(),
+            write_fence: Arc::default(),
             transfers,
         });
-        let intake = SnapshotIntake::new(&env, log.transfers.folder().to_owned());
-        let receiving = Arc::new(Receiving { log: log.clone(), intake });
-        let store = Store::new(env.clone(), table, log.clone());
+        let snapshots = SnapshotReceiver::new(&env, log.transfers.dir().to_owned());
+        let rpc_handler = Arc::new(RpcHandler { log: log.clone(), snapshots });
+        let store = Store::new(env.clone(), shared_state, log.clone());
         let tasks = vec![
-            env.spawn(Lane::Raft, ask_voters(log.clone())),
-            env.spawn(Lane::Raft, watch_leadership(log.clone())),
-            env.spawn(Lane::Raft, checkpoint_when_due(log.clone())),
-            env.spawn(Lane::Raft, purge_when_large(log.clone())),
-            env.spawn(Lane::Raft, purge_after_checkpoints(log.clone())),
-            env.spawn(Lane::Raft, compare_now_and_then(log.clone())),
-            env.spawn(Lane::Raft, hand_over_when_slow(log.clone())),
+            env.spawn(Executor::Raft, confirm_with_voters(log.clone())),
+            env.spawn(Executor::Raft, watch_leadership(log.clone())),
+            env.spawn(Executor::Raft, checkpoint_when_due(log.clone())),
+            env.spawn(Executor::Raft, purge_when_large(log.clone())),
+            env.spawn(Executor::Raft, purge_after_checkpoints(log.clone())),
+            env.spawn(Executor::Raft, check_consistency_periodically(log.clone())),
+            env.spawn(Executor::Raft, step_down_on_unhealthy_disk(log.clone())),
         ];
-        let watching = env.spawn(Lane::Raft, watch_for_end(log.clone()));
-        Ok(Self { log, store, receiving, tasks, watching })
+        let exit_watcher = env.spawn(Executor::Raft, watch_for_core_exit(log.clone()));
+        Ok(Self { log, store, rpc_handler, tasks, exit_watcher })
     }
 
     pub fn store(&self) -> &Store {
@@ -224,62 +252,68 @@ impl Replica {
         self.log.id
     }
 
-    /// Why this replica takes part in nothing any more: its disk was rolled back. Its host needs another replica then.
-    pub fn lost(&self) -> Option<String> {
-        self.log.boots.lost()
+    /// Returns the reason if this replica was retired after a disk rollback. Its host then needs a new replica.
+    pub fn retirement_reason(&self) -> Option<String> {
+        self.log.rollback_detector.retirement_reason()
     }
 
-    /// Resolves when the entry that this replica stopped before was rejected by others: a new start goes on.
-    pub async fn freed(&self) {
-        self.log.machine.freed.notified().await;
+    /// Resolves when this replica has failed to apply an entry and a peer reports that the entry was rejected. The
+    /// replica can then be restarted and will skip the entry.
+    pub async fn wait_failed_entry_rejected(&self) {
+        self.log.state_machine.failed_entry_rejected.notified().await;
     }
 
-    /// Who belongs to the log, and how that is changed.
-    pub fn members(&self) -> Arc<dyn Members> {
+    /// While this flag is set, the replica rejects all proposals. Elections and reads continue.
+    pub fn write_fence(&self) -> Arc<AtomicBool> {
+        self.log.write_fence.clone()
+    }
+
+    /// Returns the handle for reading and changing the Raft membership.
+    pub fn members(&self) -> Arc<dyn MembershipControl> {
         self.log.clone()
     }
 
-    /// Compares the states of all replicas now. Only the leader does; it also does so every few minutes.
-    pub async fn compare_states(&self) -> Result<Comparison, CompareError> {
-        self.log.compare().await
+    /// Runs a consistency check now. Succeeds only on the leader, which also runs one every few minutes.
+    pub async fn check_consistency(&self) -> Result<ConsistencyReport, CompareError> {
+        self.log.check_consistency().await
     }
 
-    /// Has the leader compare the states of all replicas now, whichever of them that is.
-    pub async fn compare_anywhere(
+    /// Requests that the current leader run a consistency check now.
+    pub async fn check_consistency_via_leader(
         &self,
         deadline: Deadline,
-    ) -> Result<StatesCompared, CompareError> {
-        self.log.compare_anywhere(deadline).await
+    ) -> Result<StateComparison, CompareError> {
+        self.log.check_consistency_via_leader(deadline).await
     }
 
-    /// Lets another voter lead, so that this replica's end costs nobody an election. Bounded; says why it still leads.
-    /// One that does not lead, or is the only voter, has nothing to hand over.
-    pub async fn hand_over(&self) -> Result<(), MembersError> {
-        let is_alone = self.log.raft.voter_ids().count() < 2;
-        if is_alone || !self.log.raft.is_leader() {
+    /// Transfers leadership to another voter, so that stopping this replica does not cost an election. Takes bounded
+    /// time, and fails if this replica is still the leader. Does nothing on a follower or a sole voter.
+    pub async fn step_down(&self) -> Result<(), MembershipError> {
+        let is_sole_voter = self.log.raft.voter_ids().count() < 2;
+        if is_sole_voter || !self.log.raft.is_leader() {
             return Ok(());
         }
-        self.log.hand_over().await
+        self.log.step_down().await
     }
 
-    /// Proposes to this replica's own log, for another host: one that does not lead says so.
-    pub(crate) async fn propose_here(
+    /// Appends a proposal forwarded by another host. Fails with `NotLeader` on a follower.
+    pub(crate) async fn propose_locally(
         &self,
-        propose: Propose,
+        proposal: Propose,
         deadline: Deadline,
-    ) -> Result<Committed, ProposeError> {
-        propose.check()?;
+    ) -> Result<CommitResult, ProposeError> {
+        proposal.check()?;
         let env = &self.log.env;
-        let command = Command::Transact { now: env.wall(), propose };
-        let submitted = pin!(self.log.submit_here(command, deadline));
+        let command = Command::Transact { now: env.wall(), proposal };
+        let submitted = pin!(self.log.submit_locally(command, deadline));
         let outcome = match select(submitted, env.clock.sleep_until(deadline.at())).await {
             Either::Left((outcome, _)) => outcome?,
             Either::Right(_) => return Err(ProposeError::Timeout),
         };
         match outcome {
-            Outcome::Committed(committed) => Ok(committed),
-            Outcome::Refused(error) => Err(error),
-            other => unreachable!("a transaction is committed or refused, not {other:?}"),
+            CommandOutcome::Committed(committed) => Ok(committed),
+            CommandOutcome::Rejected(error) => Err(error),
+            other => unreachable!("expected a committed or rejected transaction, got {other:?}"),
         }
     }
 
@@ -287,122 +321,136 @@ impl Replica {
         &self.log
     }
 
-    pub(crate) fn receiving(&self) -> Arc<Receiving> {
-        self.receiving.clone()
+    pub(crate) fn rpc_handler(&self) -> Arc<RpcHandler> {
+        self.rpc_handler.clone()
     }
 
-    /// Resolves when the disk failed, with the reason and what to do: the process must end, and must not be asked to sync again.
+    /// Resolves with the cause and remedy when the disk has failed. The process must then exit without syncing again.
     pub async fn failed(&self) -> Arc<str> {
-        self.log.failure.reported().await
+        self.log.disk_failure.reported().await
     }
 
-    /// Makes what is applied now durable outside the log, so that the log below it can be purged.
+    /// Checkpoints the state machine, so that the log before it can be purged.
     pub async fn checkpoint(&self) -> Result<(), ProposeError> {
-        let goal = self.log.table.read().applied_index();
-        // Not the metrics: each request changes them, so that one would ask without a pause while the disk is slow.
-        let mut made = self.log.raft.watch_snapshot_progress();
+        let target = self.log.shared_state.read().applied_index();
+        // Do not wait on the metrics: every request changes them, which would cause a busy loop on a slow disk.
+        let mut progress = self.log.raft.watch_snapshot_progress();
         loop {
-            // One that is under way swallows the request: asked again when it is done.
+            // A request is ignored while a checkpoint is in progress, so request again after that checkpoint finishes.
             self.log.raft.trigger().snapshot().await.map_err(|_| ProposeError::Stopped)?;
-            // One from before this start is in the metrics alone.
-            let known = self.log.raft.metrics().borrow_watched().snapshot;
-            if made.get().max(known).is_some_and(|it| it.index >= goal) {
+            // A checkpoint from before this start appears only in the metrics.
+            let last_snapshot = self.log.raft.metrics().borrow_watched().snapshot;
+            if progress.get().max(last_snapshot).is_some_and(|it| it.index >= target) {
                 return Ok(());
             }
-            // One that ended below the goal, or that was made of the same entries as the last one, is no news.
-            let again = self.log.env.sleep(CHECKPOINT_AGAIN);
-            if let Either::Left((Err(_), _)) = select(pin!(made.changed()), pin!(again)).await {
+            // No progress is signaled for a checkpoint of the same entries as the last one, so retry after a delay too.
+            let retry = self.log.env.sleep(CHECKPOINT_RETRY_INTERVAL);
+            if let Either::Left((Err(_), _)) = select(pin!(progress.changed()), pin!(retry)).await {
                 return Err(ProposeError::Stopped);
             }
         }
     }
 
-    /// Ends this replica's part in the cluster and lets its directory go; the process may go on.
+    /// Shuts the replica down and releases its directory. The process may keep running.
     pub async fn stop(self) {
-        self.end().await;
+        self.shutdown().await;
     }
 
-    /// Ends its part and closes what it holds open.
-    pub async fn end(&self) {
-        self.watching.abort();
-        self.log.table.stop();
+    /// Stops Raft and closes the storage.
+    pub async fn shutdown(&self) {
+        self.exit_watcher.abort();
+        self.log.shared_state.stop();
         let _ = self.log.raft.shutdown().await;
-        self.log.machine.close().await;
+        self.log.state_machine.close().await;
     }
 }
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        self.watching.abort();
+        self.exit_watcher.abort();
         self.tasks.iter().for_each(TaskHandle::abort);
     }
+}
+
+async fn confirm_with_voters(log: Arc<RaftLog>) {
+    let members = log.state();
+    let voters: Vec<_> = log.peers().filter(|it| members.is_voter(ReplicaId(it.id))).collect();
+    log.rollback_detector
+        .confirm_with_voters(&log.env, &*log.transport, &voters, &log.state_machine)
+        .await;
 }
 
 fn raft_config(cluster: &str) -> Config {
     Config {
         cluster_name: cluster.to_owned(),
         heartbeat_interval: 100,
-        election_timeout_min: quorum::LEASE.as_millis() as u64 / 2,
-        election_timeout_max: quorum::LEASE.as_millis() as u64,
+        election_timeout_min: leader_lease::LEASE.as_millis() as u64 / 2,
+        election_timeout_max: leader_lease::LEASE.as_millis() as u64,
         max_payload_entries: READ_LEN_MAX as u64,
         snapshot_policy: SnapshotPolicy::Never,
-        // The log is purged by `retention.rs`, which knows what a state on its way needs.
+        // `retention.rs` purges the log, because it knows which entries snapshot transfers need.
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_pre_vote: Some(true),
-        // A leader that began again in its old term would know of no entry that was committed meanwhile, and answer reads
-        // without them: it has to be elected, in a term of its own (Raft §8).
+        // A leader restarting in its old term would not know about entries committed meanwhile and would serve stale
+        // reads. It must win a new term (Raft §8).
         enable_leader_restore: Some(false),
         ..Config::default()
     }
 }
 
-/// Makes raft on its own lane: everything that it spawns stays there.
+/// Creates the Raft instance on its own executor, so that all its tasks run there.
 async fn start_raft(
     env: &Env,
     config: &ReplicaConfig,
     log_store: LogStore,
-    machine: StateMachine,
-    links: Links,
-) -> Result<Raft, StartError> {
-    let (done, made) = oneshot::channel();
+    state_machine: StateMachine,
+    clients: PeerClientFactory,
+) -> Result<Raft, ReplicaStartError> {
+    let (done, result) = oneshot::channel();
     let seed = env.random_u64();
     let config = config.clone();
-    env.spawn(Lane::Raft, async move {
+    env.spawn(Executor::Raft, async move {
         seed_thread(seed);
-        let _ = done.send(build_raft(config, log_store, machine, links).await);
+        let _ = done.send(build_raft(config, log_store, state_machine, clients).await);
     });
-    let failed = |reason: String| StartError::Raft { reason };
-    match made.await {
-        Ok(raft) => raft.map_err(failed),
-        Err(_) => Err(failed("its lane ended".into())),
-    }
+    result.await.map_err(|it| ReplicaStartError::raft("waiting for its executor", it))?
 }
 
 async fn build_raft(
     config: ReplicaConfig,
     log_store: LogStore,
-    machine: StateMachine,
-    links: Links,
-) -> Result<Raft, String> {
+    state_machine: StateMachine,
+    clients: PeerClientFactory,
+) -> Result<Raft, ReplicaStartError> {
     let id = config.identity.replica;
-    let settings = raft_config(&config.identity.cluster).validate().map_err(|it| it.to_string())?;
-    let raft = Raft::new(id, Arc::new(settings), links, log_store, machine)
+    let settings = raft_config(&config.identity.cluster)
+        .validate()
+        .map_err(|it| ReplicaStartError::raft("validating its configuration", it))?;
+    let raft = Raft::new(id, Arc::new(settings), clients, log_store, state_machine)
         .await
-        .map_err(|error| error.to_string())?;
-    let is_known = raft.is_initialized().await.map_err(|error| error.to_string())?;
-    if !is_known && config.start == Start::NewCluster {
+        .map_err(|it| ReplicaStartError::raft("loading the log", it))?;
+    let is_initialized = raft
+        .is_initialized()
+        .await
+        .map_err(|it| ReplicaStartError::raft("reading its state", it))?;
+    if !is_initialized && config.bootstrap == BootstrapMode::NewCluster {
         let members = BTreeMap::from([(id, BasicNode { addr: config.host })]);
-        raft.initialize(members).await.map_err(|error| error.to_string())?;
+        raft.initialize(members)
+            .await
+            .map_err(|it| ReplicaStartError::raft("initializing the cluster", it))?;
     } else if raft.voter_ids().eq([id]) {
-        // Nobody else can lead: there is nothing to wait for.
-        raft.trigger().elect(false).await.map_err(|error| error.to_string())?;
+        // The sole voter does not need to wait for an election timeout.
+        raft.trigger()
+            .elect(false)
+            .await
+            .map_err(|it| ReplicaStartError::raft("starting an election", it))?;
     }
     Ok(raft)
 }
 
-/// The highest level that the journal's entries raise the cluster to, committed or not: they were proposed when every
-/// host knew it.
-fn level_of(recovered: &Recovered) -> u32 {
+/// Returns the highest feature level set in the journal, committed or not. A level is proposed only once every host
+/// supports it.
+fn journal_feature_level(recovered: &RecoveredLog) -> u32 {
     let levels = recovered.entries.values().filter_map(|it| match &it.payload {
         PayloadRecord::Command(Command::SetFeatureLevel { level, .. }) => Some(*level),
         _ => None,
@@ -410,7 +458,14 @@ fn level_of(recovered: &Recovered) -> u32 {
     levels.max().unwrap_or(0)
 }
 
-/// A binary that knows less would apply the log otherwise than the other hosts.
-fn check_level(cluster: u32, known: u32) -> Result<(), StartError> {
-    if cluster > known { Err(StartError::TooOld { cluster, known }) } else { Ok(()) }
+/// Rejects an unsupported feature level, since this binary would apply the log differently from other hosts.
+fn check_feature_level(cluster_level: u32, supported_level: u32) -> Result<(), ReplicaStartError> {
+    if cluster_level > supported_level {
+        Err(ReplicaStartError::UnsupportedFeatureLevel {
+            cluster: cluster_level,
+            supported: supported_level,
+        })
+    } else {
+        Ok(())
+    }
 }

@@ -1,8 +1,8 @@
-//! How much of the log stays below a checkpoint: what a follower that lags a little needs, and what came since a state that is
-//! on its way to a replica.
+//! Log retention: keeps enough entries before a checkpoint for slightly lagging followers, plus all entries after a
+//! snapshot that is being sent.
 //!
-//! Raft's own rule knows nothing of states on their way, so it is switched off (`raft_config`) and the journal is purged from
-//! here, and by `purge_when_large` where entries are large.
+//! openraft's purge policy ignores snapshot transfers, so it is disabled (`raft_config`). The journal is purged here,
+//! and by `purge_when_large` when entries are large.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,88 +11,92 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::raft_log::RaftLog;
-use crate::transfers::Need;
+use crate::transfers::RetentionHold;
 
-/// Entries kept below a checkpoint, so that a follower that lags a little needs no snapshot; fewer when they are large
-/// (`purge_when_large`).
-const ENTRIES_KEPT: u64 = 1000;
-/// Entries that are purged together.
-const PURGED_MIN: u64 = 256;
-/// How often one looks whether a replica has caught up.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The number of entries retained before a checkpoint, so that a slightly lagging follower needs no snapshot. Fewer are
+/// retained if they are large (`purge_when_large`).
+const ENTRIES_RETAINED: u64 = 1000;
+/// Minimum number of entries per purge.
+const PURGE_BATCH_MIN: u64 = 256;
+/// Interval between checks whether a follower has caught up.
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
-    let mut made = log.raft.watch_snapshot_progress();
-    let mut was_needed = false;
+    let mut progress = log.raft.watch_snapshot_progress();
+    let mut had_hold = false;
     loop {
-        let is_needed = log.need().is_some();
-        if was_needed && !is_needed {
-            // What was kept can go, and only a new checkpoint makes `purge_when_large` look.
-            log.machine.due.notify_one();
+        let has_hold = log.retention_hold().is_some();
+        if had_hold && !has_hold {
+            // The retained entries can be purged now, but `purge_when_large` only runs after a checkpoint.
+            log.state_machine.checkpoint_due.notify_one();
         }
-        was_needed = is_needed;
-        if log.machine.wants_rewrite() {
-            // Nobody may write any more, and so nobody else would ask.
-            log.machine.due.notify_one();
+        had_hold = has_hold;
+        if log.state_machine.needs_rewrite() {
+            // Writes may be blocked, so nothing else would trigger the checkpoint.
+            log.state_machine.checkpoint_due.notify_one();
         }
-        if let Some(last) = made.get() {
-            let upto = log.purgeable(last.index.saturating_sub(ENTRIES_KEPT));
-            let is_worth = upto >= log.purged() + PURGED_MIN;
-            if is_worth && log.raft.trigger().purge_log(upto).await.is_err() {
+        if let Some(last) = progress.get() {
+            let purge_index = log.limit_purge_index(last.index.saturating_sub(ENTRIES_RETAINED));
+            let is_worthwhile = purge_index >= log.purged_index() + PURGE_BATCH_MIN;
+            if is_worthwhile && log.raft.trigger().purge_log(purge_index).await.is_err() {
                 return;
             }
         }
-        let look = async {
-            match is_needed {
-                true => log.env.sleep(LOOK_EVERY).await,
+        let recheck = async {
+            match has_hold {
+                true => log.env.sleep(CATCH_UP_POLL_INTERVAL).await,
                 false => std::future::pending().await,
             }
         };
         tokio::select! {
             biased;
-            changed = made.changed() => if changed.is_err() { return },
-            () = look => {}
+            changed = progress.changed() => if changed.is_err() { return },
+            () = recheck => {}
         }
     }
 }
 
 impl RaftLog {
-    fn purged(&self) -> u64 {
+    fn purged_index(&self) -> u64 {
         self.raft.metrics().borrow_watched().purged.map_or(0, |it| it.index)
     }
 
-    /// What the log must keep for states on their way.
-    fn need(&self) -> Option<Need> {
+    /// Returns the entries that must be retained for snapshot transfers.
+    fn retention_hold(&self) -> Option<RetentionHold> {
         if !self.transfers.is_sending() {
             return None;
         }
-        let (replication, last) = {
+        let (replication, last_index) = {
             let metrics = self.raft.metrics();
-            let seen = metrics.borrow_watched();
-            (seen.replication.clone().unwrap_or_default(), seen.last_log_index.unwrap_or(0))
+            let current = metrics.borrow_watched();
+            (current.replication.clone().unwrap_or_default(), current.last_log_index.unwrap_or(0))
         };
-        let matched = |id| replication.get(&id)?.as_ref().map(|it| it.index);
-        self.transfers.need(matched, last)
+        let matched_index_of = |id| replication.get(&id)?.as_ref().map(|it| it.index);
+        self.transfers.retention_hold(matched_index_of, last_index)
     }
 
-    /// Up to where the log may be forgotten, of what a checkpoint would allow.
-    pub(crate) fn purgeable(&self, upto: u64) -> u64 {
-        let Some(need) = self.need() else { return upto };
+    /// Lowers `purge_index`, the limit allowed by a checkpoint, so that the entries that snapshot transfers need are
+    /// retained.
+    pub(crate) fn limit_purge_index(&self, purge_index: u64) -> u64 {
+        let Some(hold) = self.retention_hold() else { return purge_index };
         let n_sealed = self.writer.stats.n_sealed.load(Ordering::Relaxed);
-        if n_sealed > need.segments_max || self.space.is_short() {
-            tracing::debug!(n_sealed, "the log grows faster than a replica gets the state");
-            return upto;
+        if n_sealed > hold.segments_max || self.disk_space.is_low() {
+            tracing::debug!(
+                n_sealed,
+                "the log is growing faster than the snapshot transfer; purging anyway"
+            );
+            return purge_index;
         }
-        upto.min(need.after)
+        purge_index.min(hold.after_index)
     }
 
-    /// Full segments of the journal, without those that are kept for a state on its way: writes wait for a checkpoint, and not
-    /// for a slow replica.
-    pub(crate) fn n_sealed(&self) -> u64 {
-        let n_sealed = self.writer.stats.n_sealed.load(Ordering::Relaxed);
-        if n_sealed == 0 {
+    /// The number of sealed journal segments, excluding those retained for a snapshot transfer, so that writes never
+    /// wait for a slow follower.
+    pub(crate) fn n_sealed_segments(&self) -> u64 {
+        let n_sealed_segments = self.writer.stats.n_sealed.load(Ordering::Relaxed);
+        if n_sealed_segments == 0 {
             return 0;
         }
-        n_sealed.saturating_sub(self.need().map_or(0, |it| it.segments_max))
+        n_sealed_segments.saturating_sub(self.retention_hold().map_or(0, |it| it.segments_max))
     }
 }

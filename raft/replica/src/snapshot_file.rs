@@ -1,11 +1,13 @@
-//! The file of `kactor snapshot save`: the whole state and the keys without which it is worth nothing; and its restore.
+//! The backup file that `kactor snapshot save` writes, and the restore from it. The file holds the full state and the
+//! keys needed to use it.
 //!
-//! Layout, little endian: `KACTSAVE`, format u32, length u32 and crc32c u32 of the head, the head (the codec's encoding
-//! of `Head`, frozen), the state as `kactor_state` writes it (checked chunk by chunk), and the SHA-256 of all that. It is
-//! written and read as a stream: who saves holds one chunk, who restores the state that it makes.
+//! Layout, little endian: `KACTSAVE`, format u32, header length u32, header crc32c u32, the header (an encoded
+//! `SnapshotFileHeader`, a stored format), the state in `kactor_state`'s checksummed chunks, and the SHA-256 of all
+//! that. The file is streamed: saving holds one chunk in memory, and restoring holds only the resulting state.
 //!
-//! A restored directory begins a new epoch: revisions jump beyond all that were ever given, all history is compacted, the reign advances, and
-//! the cluster gets a new name, so that other hosts' old directories are refused and no client keeps a wrong cache.
+//! A restore starts a new restore epoch: the revision jumps past any that was ever issued, all history is compacted,
+//! the leader epoch advances, and the cluster gets a new ID. So other hosts' old directories are rejected and no client
+//! keeps a stale cache.
 
 use std::path::{Path, PathBuf};
 
@@ -18,113 +20,115 @@ use kactor_state::{ClusterState, Command, SnapshotError, SnapshotReader, Snapsho
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::applied::{APPLIED_FORMAT, AppliedError, AppliedMeta, AppliedStore};
-use crate::data_dir::{self, DataDirError, Identity};
+use crate::data_dir::{self, DataDirError, ReplicaIdentity};
 use crate::journal::{Journal, JournalError, SEGMENT_BYTES};
-use crate::record::{LogIdRecord, MembershipRecord, Record, VoteRecord};
+use crate::record::{JournalRecord, LogIdRecord, MembershipRecord, VoteRecord};
+use crate::state_db::{CheckpointMeta, STATE_DB_FORMAT, StateDb, StateDbError};
 
-pub const SAVE_FORMAT: u32 = 1;
+pub const SNAPSHOT_FILE_FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"KACTSAVE";
 const PREFIX_BYTES: usize = 20;
-/// Longest head that is believed: a few key files and words.
-const HEAD_BYTES_MAX: usize = 1 << 20;
-const TAIL_BYTES: usize = 32;
+/// Maximum accepted header size. It holds a few key files and strings.
+const HEADER_BYTES_MAX: usize = 1 << 20;
+const TRAILER_BYTES: usize = 32;
 const READ_BYTES: usize = 1 << 20;
-/// The term that a restored log begins in; the first leader takes the next one.
+/// The initial term of a restored log. The first leader uses the next one.
 const RESTORED_TERM: u64 = 1;
 
-/// What the file says before the state. Frozen (`tests/golden`).
+/// The metadata that precedes the state. A stored format (`tests/golden`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
-    /// The version that wrote it.
-    pub kactor: String,
+pub struct SnapshotFileHeader {
+    /// The kactor version that wrote the file.
+    pub kactor_version: String,
     pub cluster: String,
     pub saved_at: Timestamp,
-    /// Whether a leader confirmed that every write acknowledged before is in it.
+    /// Whether a leader confirmed that the snapshot includes all previously acknowledged writes.
     pub is_current: bool,
     pub revision: Revision,
     pub n_objects: u64,
-    /// How the host was started, flag by flag; empty when that was not known.
-    pub setup: Vec<(String, String)>,
+    /// The flags that the host was started with, or empty if unknown.
+    pub host_flags: Vec<(String, String)>,
     pub keys: Vec<KeyFile>,
 }
 
-/// A file of the cluster's keys: authority, token key, key of Secrets.
+/// One of the cluster's key files: the CA, the token signing key, or the encryption key for Secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyFile {
     pub name: String,
     pub content: Bytes,
 }
 
-/// A key must not reach a log.
+/// Omits the content, so that keys are never logged.
 impl std::fmt::Debug for KeyFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "KeyFile({}, {} bytes)", self.name, self.content.len())
     }
 }
 
-/// Why a snapshot can't be read or restored.
+/// An error reading or restoring a snapshot file.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotFileError {
     #[error(transparent)]
     File(#[from] DataDirError),
-    #[error("{} can't be used", path.display())]
+    #[error("invalid snapshot file {}", path.display())]
     Content {
         path: PathBuf,
         #[source]
-        source: ContentError,
+        source: SnapshotContentError,
     },
-    #[error("{} holds a cluster already; restore into a directory that is empty or absent", dir.display())]
+    #[error("{} already contains a cluster; restore into an empty or new directory", dir.display())]
     NotEmpty { dir: PathBuf },
     #[error(transparent)]
-    Applied(#[from] AppliedError),
+    StateDb(#[from] StateDbError),
     #[error(transparent)]
     Journal(#[from] JournalError),
 }
 
-/// What is wrong with the bytes.
+/// An error in the contents of a snapshot file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ContentError {
-    #[error("this is no kactor snapshot")]
-    Foreign,
-    #[error("it has format {found}, this kactor reads up to {SAVE_FORMAT}: use the newer kactor")]
-    Newer { found: u32 },
-    #[error("it is damaged: {reason}")]
-    Damaged { reason: String },
-    #[error("it ends after {n_bytes} bytes, before its end: it was not copied whole")]
-    Cut { n_bytes: u64 },
+pub enum SnapshotContentError {
+    #[error("not a kactor snapshot")]
+    NotASnapshot,
+    #[error(
+        "the file has format {found}, but this kactor supports up to {SNAPSHOT_FILE_FORMAT}; use a newer kactor"
+    )]
+    UnsupportedFormat { found: u32 },
+    #[error("the file is corrupt: {reason}")]
+    Corrupt { reason: String },
+    #[error("the file is truncated after {n_bytes} bytes; it may not have been copied completely")]
+    Truncated { n_bytes: u64 },
     #[error(transparent)]
     State(#[from] SnapshotError),
 }
 
-/// The file, chunk by chunk. It holds a copy of the state that shares all bytes with it.
-pub struct Chunks {
-    head: Option<Bytes>,
+/// An iterator over the file's chunks. Holds a copy of the state that shares its bytes.
+pub struct SnapshotFileEncoder {
+    header: Option<Bytes>,
     state: Option<SnapshotWriter>,
     hash: Sha256,
 }
 
-/// The file of this state; revision and number of objects are put into the head here.
-pub fn chunks(mut head: Head, state: &ClusterState) -> Chunks {
-    head.revision = state.revision();
-    head.n_objects = state.n_objects();
-    let payload = codec::encode(&head).expect("a head is far below the codec's limit");
+/// Encodes a state as a snapshot file. Sets the header's revision and object count.
+pub fn encode(mut header: SnapshotFileHeader, state: &ClusterState) -> SnapshotFileEncoder {
+    header.revision = state.revision();
+    header.n_objects = state.n_objects();
+    let payload = codec::encode(&header).expect("the header is far below the codec's limit");
     let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + payload.len());
     bytes.put_slice(MAGIC);
-    bytes.put_u32_le(SAVE_FORMAT);
+    bytes.put_u32_le(SNAPSHOT_FILE_FORMAT);
     bytes.put_u32_le(u32::try_from(payload.len()).expect("below the codec's limit"));
     bytes.put_u32_le(crc32c::crc32c(&payload));
     bytes.extend_from_slice(&payload);
     let state = Some(SnapshotWriter::new(state));
-    Chunks { head: Some(bytes.freeze()), state, hash: Sha256::new() }
+    SnapshotFileEncoder { header: Some(bytes.freeze()), state, hash: Sha256::new() }
 }
 
-impl Iterator for Chunks {
+impl Iterator for SnapshotFileEncoder {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let next = match self.head.take() {
-            Some(head) => Some(head),
+        let next = match self.header.take() {
+            Some(header) => Some(header),
             None => self.state.as_mut()?.next(),
         };
         match next {
@@ -140,160 +144,167 @@ impl Iterator for Chunks {
     }
 }
 
-/// Takes the file's bytes in pieces of any size, and hands the state's bytes on.
-pub struct Intake {
-    /// Not looked at yet: the last bytes may be the tail, the first ones are the head.
-    held: BytesMut,
-    head: Option<Head>,
-    body: Sha256,
-    whole: Sha256,
+/// Parses a snapshot file incrementally from pieces of any size, and returns the state's bytes.
+pub struct SnapshotFileParser {
+    /// Unprocessed bytes, which may be the header or the trailer.
+    buffer: BytesMut,
+    header: Option<SnapshotFileHeader>,
+    body_hash: Sha256,
+    file_hash: Sha256,
     n_bytes: u64,
 }
 
-/// What is known of a file once all its bytes were taken.
+/// A summary of a completely parsed file.
 #[derive(Debug, Clone)]
-pub struct Taken {
-    pub head: Head,
+pub struct SnapshotFileInfo {
+    pub header: SnapshotFileHeader,
     pub n_bytes: u64,
-    /// Of the whole file, as `sha256sum` prints it.
+    /// The hash of the entire file, as `sha256sum` prints it.
     pub sha256: String,
 }
 
-impl Default for Intake {
+impl Default for SnapshotFileParser {
     fn default() -> Self {
         Self {
-            held: BytesMut::new(),
-            head: None,
-            body: Sha256::new(),
-            whole: Sha256::new(),
+            buffer: BytesMut::new(),
+            header: None,
+            body_hash: Sha256::new(),
+            file_hash: Sha256::new(),
             n_bytes: 0,
         }
     }
 }
 
-impl Intake {
-    /// Answers the bytes of the state that are certain by now.
-    pub fn push(&mut self, bytes: &[u8]) -> Result<Bytes, ContentError> {
-        self.whole.update(bytes);
+impl SnapshotFileParser {
+    /// Returns the bytes that are now known to belong to the state.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<Bytes, SnapshotContentError> {
+        self.file_hash.update(bytes);
         self.n_bytes += bytes.len() as u64;
-        self.held.extend_from_slice(bytes);
-        if self.head.is_none() && !self.take_head()? {
+        self.buffer.extend_from_slice(bytes);
+        if self.header.is_none() && !self.read_header()? {
             return Ok(Bytes::new());
         }
-        let n_state = self.held.len().saturating_sub(TAIL_BYTES);
-        let state = self.held.split_to(n_state).freeze();
-        self.body.update(&state);
+        let n_state = self.buffer.len().saturating_sub(TRAILER_BYTES);
+        let state = self.buffer.split_to(n_state).freeze();
+        self.body_hash.update(&state);
         Ok(state)
     }
 
-    fn take_head(&mut self) -> Result<bool, ContentError> {
-        let n_known = self.held.len().min(MAGIC.len());
-        if self.held[..n_known] != MAGIC[..n_known] {
-            return Err(ContentError::Foreign);
+    fn read_header(&mut self) -> Result<bool, SnapshotContentError> {
+        let n_magic_bytes = self.buffer.len().min(MAGIC.len());
+        if self.buffer[..n_magic_bytes] != MAGIC[..n_magic_bytes] {
+            return Err(SnapshotContentError::NotASnapshot);
         }
-        if self.held.len() < PREFIX_BYTES {
+        if self.buffer.len() < PREFIX_BYTES {
             return Ok(false);
         }
-        let word =
-            |at: usize| u32::from_le_bytes(self.held[at..at + 4].try_into().expect("four bytes"));
-        let (format, n_head, crc) = (word(8), word(12) as usize, word(16));
-        let damaged = |reason: &str| ContentError::Damaged { reason: reason.to_owned() };
+        let read_u32 = |offset: usize| {
+            u32::from_le_bytes(self.buffer[offset..offset + 4].try_into().expect("four bytes"))
+        };
+        let (format, header_len, crc) = (read_u32(8), read_u32(12) as usize, read_u32(16));
+        let corrupt = |reason: &str| SnapshotContentError::Corrupt { reason: reason.to_owned() };
         match format {
-            SAVE_FORMAT => {}
-            found if found > SAVE_FORMAT => return Err(ContentError::Newer { found }),
-            _ => return Err(damaged("its format is none that ever was")),
+            SNAPSHOT_FILE_FORMAT => {}
+            found if found > SNAPSHOT_FILE_FORMAT => {
+                return Err(SnapshotContentError::UnsupportedFormat { found });
+            }
+            _ => return Err(corrupt("invalid format version")),
         }
-        if n_head > HEAD_BYTES_MAX {
-            return Err(damaged("its head is longer than any can be"));
+        if header_len > HEADER_BYTES_MAX {
+            return Err(corrupt("header length exceeds the limit"));
         }
-        if self.held.len() < PREFIX_BYTES + n_head {
+        if self.buffer.len() < PREFIX_BYTES + header_len {
             return Ok(false);
         }
-        let head = self.held.split_to(PREFIX_BYTES + n_head);
-        self.body.update(&head);
-        let payload = &head[PREFIX_BYTES..];
+        let header = self.buffer.split_to(PREFIX_BYTES + header_len);
+        self.body_hash.update(&header);
+        let payload = &header[PREFIX_BYTES..];
         if crc32c::crc32c(payload) != crc {
-            return Err(damaged("its head's checksum is wrong"));
+            return Err(corrupt("header checksum mismatch"));
         }
-        self.head = Some(codec::decode(payload).map_err(|it| damaged(&it.to_string()))?);
+        self.header = Some(codec::decode(payload).map_err(|it| corrupt(&it.to_string()))?);
         Ok(true)
     }
 
-    /// Once all bytes were pushed.
-    pub fn finish(self) -> Result<Taken, ContentError> {
+    /// Verifies the file's hash. Call it after all bytes have been pushed.
+    pub fn finish(self) -> Result<SnapshotFileInfo, SnapshotContentError> {
         let n_bytes = self.n_bytes;
-        let Some(head) = self.head.filter(|_| self.held.len() == TAIL_BYTES) else {
-            return Err(ContentError::Cut { n_bytes });
+        let Some(header) = self.header.filter(|_| self.buffer.len() == TRAILER_BYTES) else {
+            return Err(SnapshotContentError::Truncated { n_bytes });
         };
-        if self.body.finalize()[..] != self.held[..] {
-            let reason = "its SHA-256 is wrong, or its end is missing".to_owned();
-            return Err(ContentError::Damaged { reason });
+        if self.body_hash.finalize()[..] != self.buffer[..] {
+            let reason = "SHA-256 mismatch, or the end is missing".to_owned();
+            return Err(SnapshotContentError::Corrupt { reason });
         }
-        let sha256 = self.whole.finalize().iter().map(|it| format!("{it:02x}")).collect();
-        Ok(Taken { head, n_bytes, sha256 })
+        let sha256 = self.file_hash.finalize().iter().map(|it| format!("{it:02x}")).collect();
+        Ok(SnapshotFileInfo { header, n_bytes, sha256 })
     }
 }
 
-/// Reads a file and checks all of it.
-pub fn read(disk: &dyn Disk, path: &Path) -> Result<(Taken, ClusterState), SnapshotFileError> {
-    let io =
-        |what: &'static str| move |source| DataDirError::Io { what, path: path.to_owned(), source };
-    let content = |source| SnapshotFileError::Content { path: path.to_owned(), source };
-    let file = disk.open(path, OpenMode::Read).map_err(io("opening"))?;
-    let (mut intake, mut reader) = (Intake::default(), SnapshotReader::default());
+/// Reads and fully verifies a snapshot file.
+pub fn read(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<(SnapshotFileInfo, ClusterState), SnapshotFileError> {
+    let io_error = |operation: &'static str| {
+        move |source| DataDirError::Io { operation, path: path.to_owned(), source }
+    };
+    let content_error = |source| SnapshotFileError::Content { path: path.to_owned(), source };
+    let file = disk.open(path, OpenMode::Read).map_err(io_error("opening"))?;
+    let (mut parser, mut reader) = (SnapshotFileParser::default(), SnapshotReader::default());
     let mut chunk = vec![0; READ_BYTES];
     let mut offset = 0;
     loop {
-        match file.read_at(offset, &mut chunk).map_err(io("reading"))? {
+        match file.read_at(offset, &mut chunk).map_err(io_error("reading"))? {
             0 => break,
             n_read => {
-                let state = intake.push(&chunk[..n_read]).map_err(content)?;
-                reader.push(&state).map_err(|it| content(it.into()))?;
+                let state = parser.push(&chunk[..n_read]).map_err(content_error)?;
+                reader.push(&state).map_err(|it| content_error(it.into()))?;
                 offset += n_read as u64;
             }
         }
     }
     let state = match reader.finish() {
-        Err(SnapshotError::Cut { .. }) => {
-            return Err(content(ContentError::Cut { n_bytes: offset }));
+        Err(SnapshotError::Truncated { .. }) => {
+            return Err(content_error(SnapshotContentError::Truncated { n_bytes: offset }));
         }
-        finished => finished.map_err(|it| content(it.into()))?,
+        finished => finished.map_err(|it| content_error(it.into()))?,
     };
-    Ok((intake.finish().map_err(content)?, state))
+    Ok((parser.finish().map_err(content_error)?, state))
 }
 
-/// Makes a data directory for `identity` (a new cluster name) from a saved state, as a new epoch. The identity is
-/// written last: a restore that was cut short leaves a directory that no replica starts from.
+/// Creates a data directory for `identity` (a new cluster ID) from a saved state, starting a new restore epoch. The
+/// identity is written last, so no replica starts from an interrupted restore.
 pub async fn restore(
     env: &Env,
     mut state: ClusterState,
     dir: &Path,
-    identity: &Identity,
-    applied: &mut dyn AppliedStore,
+    identity: &ReplicaIdentity,
+    state_db: &mut dyn StateDb,
 ) -> Result<ClusterState, SnapshotFileError> {
     let journal_dir = dir.join("journal");
     if data_dir::read_identity(env.disk.as_ref(), dir)?.is_some() || env.disk.exists(&journal_dir) {
         return Err(SnapshotFileError::NotEmpty { dir: dir.to_owned() });
     }
     let index = state.applied_index() + 1;
-    state.apply(index, Command::BeginEpoch { now: env.wall() });
+    state.apply(index, Command::BeginRestoreEpoch { now: env.wall() });
     let id = LogIdRecord { term: RESTORED_TERM, index };
     let (mut journal, _) =
         Journal::open(env.disk.clone(), &journal_dir, SEGMENT_BYTES, None).await?;
     let vote = VoteRecord { term: RESTORED_TERM, voted_for: identity.replica, committed: false };
-    journal.write(&[Record::Vote(vote), Record::Purge(id)]).await?;
+    journal.write(&[JournalRecord::Vote(vote), JournalRecord::Purge(id)]).await?;
     let membership = MembershipRecord {
         voters: vec![[identity.replica].into()],
         addresses: [(identity.replica, String::new())].into(),
     };
-    let meta = AppliedMeta {
-        format: APPLIED_FORMAT,
-        applied: Some(id),
+    let meta = CheckpointMeta {
+        format: STATE_DB_FORMAT,
+        last_applied: Some(id),
         membership_id: Some(id),
         membership,
         state: state.meta_record(),
     };
-    applied.replace(&state, &meta)?;
+    state_db.replace(&state, &meta)?;
     data_dir::claim(&env.disk, dir, identity).await?;
     Ok(state)
 }

@@ -1,7 +1,8 @@
-//! The bytes of a state that is sent: in a file, so that every part can be sent again while the state itself is let go.
+//! The bytes of an outgoing snapshot. They are spooled to a file, so that any part can be resent without holding the
+//! state in memory.
 //!
-//! One task on a lane that may block owns the file and removes it. Where the disk has no room for a file, the bytes are made
-//! as they are sent, and only the last piece can be had again.
+//! A task on a blocking executor owns the file and removes it. If the disk has no space for the file, the bytes are
+//! generated on demand and only the last chunk can be resent.
 
 use std::io;
 use std::iter::Peekable;
@@ -9,46 +10,48 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use kactor_runtime::env::{Disk, DiskFile, Env, Lane, OpenMode};
+use kactor_runtime::env::{Disk, DiskFile, Env, Executor, OpenMode};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::network::Chunks;
+use crate::transport::SnapshotChunks;
 
-/// A part of a state.
+/// A chunk of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct SnapshotChunk {
     pub bytes: Bytes,
     pub is_last: bool,
 }
 
-struct Want {
+struct ChunkRequest {
     offset: u64,
     n_bytes: usize,
-    done: oneshot::Sender<io::Result<Piece>>,
+    done: oneshot::Sender<io::Result<SnapshotChunk>>,
 }
 
-/// Dropped, it gives back what it took.
+/// Serves a snapshot's chunks. Frees its file and memory when dropped.
 pub(crate) struct SnapshotSource {
-    wants: mpsc::Sender<Want>,
-    /// Known where there is a file.
+    requests: mpsc::Sender<ChunkRequest>,
+    /// The total size, known only if the snapshot is spooled to a file.
     pub n_bytes: Option<u64>,
 }
 
 impl SnapshotSource {
-    /// Written to `path`, if there is room for it somewhere.
-    pub async fn new(env: &Env, chunks: Chunks, path: Option<PathBuf>) -> io::Result<Self> {
-        let (wants, queue) = mpsc::channel(1);
-        let (ready, made) = oneshot::channel();
+    /// Spools the snapshot to `path`, or generates it on demand if `path` is `None`.
+    pub async fn new(env: &Env, chunks: SnapshotChunks, path: Option<PathBuf>) -> io::Result<Self> {
+        let (requests, queue) = mpsc::channel(1);
+        let (ready, result) = oneshot::channel();
         let disk = env.disk.clone();
-        env.spawn(Lane::Blocking, async move {
-            let store = match path {
-                None => Ok(Store::Made(Making::new(chunks))),
-                Some(path) => write(&disk, &path, chunks, &ready).await.map(Store::File),
+        env.spawn(Executor::Blocking, async move {
+            let backing = match path {
+                None => Ok(SnapshotBacking::Lazy(LazySnapshot::new(chunks))),
+                Some(path) => {
+                    write_spool_file(&disk, &path, chunks, &ready).await.map(SnapshotBacking::File)
+                }
             };
-            match store {
-                Ok(store) => {
-                    if ready.send(Ok(store.n_bytes())).is_ok() {
-                        serve(store, queue).await;
+            match backing {
+                Ok(backing) => {
+                    if ready.send(Ok(backing.n_bytes())).is_ok() {
+                        serve(backing, queue).await;
                     }
                 }
                 Err(error) => {
@@ -56,87 +59,91 @@ impl SnapshotSource {
                 }
             }
         });
-        let n_bytes = made.await.map_err(|_| ended())??;
-        Ok(Self { wants, n_bytes })
+        let n_bytes = result.await.map_err(|_| shutting_down())??;
+        Ok(Self { requests, n_bytes })
     }
 
-    /// At most so many bytes from there on.
-    pub async fn piece(&self, offset: u64, n_bytes: usize) -> io::Result<Piece> {
-        let (done, piece) = oneshot::channel();
-        self.wants.send(Want { offset, n_bytes, done }).await.map_err(|_| ended())?;
-        piece.await.map_err(|_| ended())?
+    /// Reads up to `n_bytes` at `offset`.
+    pub async fn read_chunk(&self, offset: u64, n_bytes: usize) -> io::Result<SnapshotChunk> {
+        let (done, response) = oneshot::channel();
+        self.requests
+            .send(ChunkRequest { offset, n_bytes, done })
+            .await
+            .map_err(|_| shutting_down())?;
+        response.await.map_err(|_| shutting_down())?
     }
 }
 
-fn ended() -> io::Error {
-    io::Error::other("the state to send is gone: this host is stopping")
+fn shutting_down() -> io::Error {
+    io::Error::other("the snapshot is unavailable because this host is shutting down")
 }
 
-enum Store {
-    File(StateFile),
-    Made(Making),
+enum SnapshotBacking {
+    File(SpoolFile),
+    Lazy(LazySnapshot),
 }
 
-async fn serve(mut store: Store, mut queue: mpsc::Receiver<Want>) {
-    while let Some(Want { offset, n_bytes, done }) = queue.recv().await {
-        let _ = done.send(match &mut store {
-            Store::File(it) => it.piece(offset, n_bytes),
-            Store::Made(it) => it.piece(offset, n_bytes),
+async fn serve(mut backing: SnapshotBacking, mut queue: mpsc::Receiver<ChunkRequest>) {
+    while let Some(ChunkRequest { offset, n_bytes, done }) = queue.recv().await {
+        let _ = done.send(match &mut backing {
+            SnapshotBacking::File(it) => it.read_chunk(offset, n_bytes),
+            SnapshotBacking::Lazy(it) => it.read_chunk(offset, n_bytes),
         });
     }
 }
 
-impl Store {
+impl SnapshotBacking {
     fn n_bytes(&self) -> Option<u64> {
         match self {
-            Store::File(it) => Some(it.n_bytes),
-            Store::Made(_) => None,
+            SnapshotBacking::File(it) => Some(it.n_bytes),
+            SnapshotBacking::Lazy(_) => None,
         }
     }
 }
 
-struct StateFile {
+struct SpoolFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     n_bytes: u64,
 }
 
-impl Drop for StateFile {
+impl Drop for SpoolFile {
     fn drop(&mut self) {
-        // What stays is removed by the next start.
+        // Leftovers are removed at the next start.
         let _ = self.disk.remove_file(&self.path);
     }
 }
 
-/// Writes until nobody waits for it any more. Nothing is synced: the next process sends another state.
-async fn write(
+/// Writes the snapshot to a file, unless the caller cancels. The file is not synced, because a restarted process sends
+/// a new snapshot.
+async fn write_spool_file(
     disk: &Arc<dyn Disk>,
     path: &Path,
-    chunks: Chunks,
+    chunks: SnapshotChunks,
     ready: &oneshot::Sender<io::Result<Option<u64>>>,
-) -> io::Result<StateFile> {
-    if let Some(folder) = path.parent() {
-        disk.create_dir_all(folder)?;
+) -> io::Result<SpoolFile> {
+    if let Some(dir) = path.parent() {
+        disk.create_dir_all(dir)?;
     }
     let file = disk.open(path, OpenMode::CreateNew)?;
-    let mut it = StateFile { disk: disk.clone(), path: path.to_owned(), file, n_bytes: 0 };
+    let mut spool = SpoolFile { disk: disk.clone(), path: path.to_owned(), file, n_bytes: 0 };
     for chunk in chunks {
         if ready.is_closed() {
-            return Err(ended());
+            return Err(shutting_down());
         }
-        it.file.write_all_at(it.n_bytes, &chunk)?;
-        it.n_bytes += chunk.len() as u64;
-        // Checkpoints share this lane.
+        spool.file.write_all_at(spool.n_bytes, &chunk)?;
+        spool.n_bytes += chunk.len() as u64;
+        // Yield, because checkpoints run on the same executor.
         tokio::task::yield_now().await;
     }
-    Ok(it)
+    Ok(spool)
 }
 
-impl StateFile {
-    fn piece(&self, offset: u64, n_bytes: usize) -> io::Result<Piece> {
-        let left = self.n_bytes.checked_sub(offset).ok_or_else(gone)?;
-        let n_bytes = usize::try_from(left).unwrap_or(usize::MAX).min(n_bytes);
+impl SpoolFile {
+    fn read_chunk(&self, offset: u64, n_bytes: usize) -> io::Result<SnapshotChunk> {
+        let remaining = self.n_bytes.checked_sub(offset).ok_or_else(offset_unavailable)?;
+        let n_bytes = usize::try_from(remaining).unwrap_or(usize::MAX).min(n_bytes);
         let mut bytes = vec![0; n_bytes];
         let mut n_read = 0;
         while n_read < n_bytes {
@@ -145,86 +152,86 @@ impl StateFile {
                 n => n_read += n,
             }
         }
-        Ok(Piece { bytes: bytes.into(), is_last: n_bytes as u64 == left })
+        Ok(SnapshotChunk { bytes: bytes.into(), is_last: n_bytes as u64 == remaining })
     }
 }
 
-fn gone() -> io::Error {
-    io::Error::other("the receiver asks for a part of the state that can't be sent again")
+fn offset_unavailable() -> io::Error {
+    io::Error::other("the receiver requested a part of the snapshot that is no longer available")
 }
 
-/// Bytes that are made when they are asked for.
-struct Making {
-    chunks: Peekable<Chunks>,
-    /// Where `held` begins.
+/// Snapshot bytes that are generated on demand.
+struct LazySnapshot {
+    chunks: Peekable<SnapshotChunks>,
+    /// The offset of the start of `buffer`.
     offset: u64,
-    held: BytesMut,
+    buffer: BytesMut,
 }
 
-impl Making {
-    fn new(chunks: Chunks) -> Self {
-        Self { chunks: chunks.peekable(), offset: 0, held: BytesMut::new() }
+impl LazySnapshot {
+    fn new(chunks: SnapshotChunks) -> Self {
+        Self { chunks: chunks.peekable(), offset: 0, buffer: BytesMut::new() }
     }
 
-    fn piece(&mut self, offset: u64, n_bytes: usize) -> io::Result<Piece> {
-        let past = offset.checked_sub(self.offset).ok_or_else(gone)?;
-        let past = usize::try_from(past).map_err(|_| gone())?;
-        if past > self.held.len() {
-            return Err(gone());
+    fn read_chunk(&mut self, offset: u64, n_bytes: usize) -> io::Result<SnapshotChunk> {
+        let n_skipped = offset.checked_sub(self.offset).ok_or_else(offset_unavailable)?;
+        let n_skipped = usize::try_from(n_skipped).map_err(|_| offset_unavailable())?;
+        if n_skipped > self.buffer.len() {
+            return Err(offset_unavailable());
         }
-        self.held.advance(past);
+        self.buffer.advance(n_skipped);
         self.offset = offset;
-        while self.held.len() < n_bytes {
+        while self.buffer.len() < n_bytes {
             let Some(chunk) = self.chunks.next() else { break };
-            self.held.extend_from_slice(&chunk);
+            self.buffer.extend_from_slice(&chunk);
         }
-        let bytes = Bytes::copy_from_slice(&self.held[..self.held.len().min(n_bytes)]);
-        let is_last = bytes.len() == self.held.len() && self.chunks.peek().is_none();
-        Ok(Piece { bytes, is_last })
+        let bytes = Bytes::copy_from_slice(&self.buffer[..self.buffer.len().min(n_bytes)]);
+        let is_last = bytes.len() == self.buffer.len() && self.chunks.peek().is_none();
+        Ok(SnapshotChunk { bytes, is_last })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kactor_runtime::env::Machine;
+    use kactor_runtime::env::HostRuntime;
 
     use super::*;
 
-    fn chunks() -> Chunks {
+    fn chunks() -> SnapshotChunks {
         Box::new((0..10_u8).map(|nth| Bytes::from(vec![nth; 100])))
     }
 
-    fn all() -> Vec<u8> {
+    fn all_bytes() -> Vec<u8> {
         chunks().flatten().collect()
     }
 
     #[test]
-    fn every_part_comes_again_from_a_file_and_the_last_one_without() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("transfers/to-3-7");
-        let machine = Arc::new(Machine::with_gateway_lanes(1));
-        let env = Env::machine();
-        for place in [Some(path.clone()), None] {
-            let (env, is_file) = (env.clone(), place.is_some());
+    fn file_can_resend_any_chunk_and_lazy_only_the_last() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("transfers/to-3-7");
+        let runtime = Arc::new(HostRuntime::with_http_executors(1));
+        let env = Env::host();
+        for spool_path in [Some(path.clone()), None] {
+            let (env, is_file) = (env.clone(), spool_path.is_some());
             let work = async move {
-                let source = SnapshotSource::new(&env, chunks(), place).await.unwrap();
+                let source = SnapshotSource::new(&env, chunks(), spool_path).await.unwrap();
                 assert_eq!(source.n_bytes, is_file.then_some(1000));
-                let (mut taken, mut offset) = (Vec::new(), 0);
+                let (mut received, mut offset) = (Vec::new(), 0);
                 loop {
-                    let piece = source.piece(offset, 130).await.unwrap();
-                    let again = source.piece(offset, 70).await.unwrap();
-                    assert!(piece.bytes.starts_with(&again.bytes), "at {offset}");
-                    taken.extend_from_slice(&again.bytes);
-                    offset += again.bytes.len() as u64;
-                    if again.is_last {
+                    let first = source.read_chunk(offset, 130).await.unwrap();
+                    let resent = source.read_chunk(offset, 70).await.unwrap();
+                    assert!(first.bytes.starts_with(&resent.bytes), "at {offset}");
+                    received.extend_from_slice(&resent.bytes);
+                    offset += resent.bytes.len() as u64;
+                    if resent.is_last {
                         break;
                     }
                 }
-                assert_eq!(taken, all());
-                assert_eq!(source.piece(0, 10).await.is_ok(), is_file);
-                assert!(source.piece(1001, 10).await.is_err());
+                assert_eq!(received, all_bytes());
+                assert_eq!(source.read_chunk(0, 10).await.is_ok(), is_file);
+                assert!(source.read_chunk(1001, 10).await.is_err());
             };
-            machine.block_on(work).unwrap();
+            runtime.block_on(work).unwrap();
         }
     }
 }

@@ -1,7 +1,7 @@
-//! A replica that does not come to what the others have, and what that means for who asks here.
+//! Handles requests on a replica that cannot catch up with the leader.
 //!
-//! The leader's word is enough for a write: it is committed, whether this replica has it or not. A read of the latest state is
-//! not answered from older state; it is refused at once with the reason, and any other control host can answer.
+//! A write succeeds once the leader has committed it, whether or not this replica has applied it. A consistent read is
+//! never served from stale state: it is rejected promptly with the reason, and any other control host can serve it.
 
 use std::future::Future;
 use std::pin::pin;
@@ -9,70 +9,78 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kactor_store::{Direction, ReadError};
+use kactor_store::{ReadError, TransferDirection};
 use openraft::{RaftMetrics, ServerState};
 
 use crate::raft_log::RaftLog;
-use crate::raft_types::Types;
+use crate::raft_types::TypeConfig;
 
-/// What was committed comes here sooner than this, as long as it comes at all.
-const USUAL: Duration = Duration::from_millis(250);
+/// A healthy replica applies a committed entry within this time.
+const EXPECTED_APPLY_DELAY: Duration = Duration::from_millis(250);
 
 impl RaftLog {
-    /// Why this replica takes nothing from the leader for now, or is far behind; `None` while it follows.
-    pub(crate) fn stalled(&self) -> Option<String> {
-        if let Some(why) = self.boots.lost() {
-            return Some(why);
+    /// Returns why this replica is not accepting entries or is far behind, or `None` if it is healthy.
+    pub(crate) fn stall_reason(&self) -> Option<String> {
+        if let Some(reason) = self.rollback_detector.retirement_reason() {
+            return Some(reason);
         }
-        if let Some(at) = self.progress.stopped() {
-            return Some(format!("its store stopped before entry {}", at.index));
+        if let Some(failure) = self.progress.apply_failure() {
+            return Some(format!(
+                "its store stopped because it failed to apply entry {}",
+                failure.index
+            ));
         }
         if self.leader().is_some_and(|(id, _)| id == self.id) {
             return None;
         }
-        if self.space.is_short() || self.writer.stats.is_full.load(Ordering::Relaxed) {
+        if self.disk_space.is_low() || self.writer.stats.is_full.load(Ordering::Relaxed) {
             return Some("its disk is almost full".to_owned());
         }
-        let arriving = self.transfers.list().into_iter().find(|it| it.direction == Direction::From);
-        arriving.map(|it| {
-            format!("it was away and is being sent the whole state ({} MiB so far)", it.bytes >> 20)
+        let incoming = self
+            .transfers
+            .list()
+            .into_iter()
+            .find(|it| it.direction == TransferDirection::Incoming);
+        incoming.map(|it| {
+            format!("it fell behind and is receiving a snapshot ({} MiB so far)", it.bytes >> 20)
         })
     }
 
-    /// Waits until this replica has what the leader has, or does not come there for now.
-    pub(crate) async fn come_to(
+    /// Waits for `applied`, but fails early if this replica is stalled.
+    pub(crate) async fn wait_unless_stalled(
         &self,
-        there: impl Future<Output = Result<(), ReadError>>,
+        applied: impl Future<Output = Result<(), ReadError>>,
     ) -> Result<(), ReadError> {
-        let mut there = pin!(there);
+        let mut applied = pin!(applied);
         loop {
-            match select(there.as_mut(), self.env.sleep(USUAL)).await {
+            match select(applied.as_mut(), self.env.sleep(EXPECTED_APPLY_DELAY)).await {
                 Either::Left((reached, _)) => return reached,
                 Either::Right(_) => {
-                    if let Some(why) = self.stalled() {
-                        return Err(ReadError::Behind { why });
+                    if let Some(reason) = self.stall_reason() {
+                        return Err(ReadError::Behind { reason });
                     }
                 }
             }
         }
     }
 
-    /// What an almost full disk means here. `seen` is of this moment.
-    pub(crate) fn full_trouble(
+    /// Describes the effect of an almost full disk on this replica. `metrics` must be current.
+    pub(crate) fn disk_full_problem(
         &self,
-        seen: &RaftMetrics<Types>,
+        metrics: &RaftMetrics<TypeConfig>,
         (free_bytes, reserve_bytes): (u64, u64),
     ) -> String {
-        let is_led = seen.state != ServerState::Leader && seen.current_leader.is_some();
-        let means = match is_led {
+        let is_follower = metrics.state != ServerState::Leader && metrics.current_leader.is_some();
+        let consequence = match is_follower {
             true => {
-                "this host takes no more of the log until there is space again. Writes through it go on by way of the leader; what is \
-                 read here is older, and reads of the latest state are refused: use another control host"
+                "this host accepts no log entries until space is freed. Writes are still forwarded to the \
+                     leader, but local reads are stale and consistent reads are rejected; use another control \
+                     host"
             }
-            false => "writes are refused until there is space again, reads go on",
+            false => "writes are rejected until space is freed, but reads still work",
         };
         format!(
-            "the disk of the data directory is almost full: {} MiB free, {} MiB are kept; {means}",
+            "the data directory's disk is almost full: {} MiB free, {} MiB reserved; {consequence}",
             free_bytes >> 20,
             reserve_bytes >> 20
         )

@@ -1,14 +1,15 @@
-//! openraft's state machine on the table: applies entries, and checkpoints what changed into the applied store.
+//! openraft's state machine: applies entries to the in-memory `SharedState` and checkpoints the changes into the state
+//! machine database.
 //!
-//! A checkpoint is openraft's "snapshot": once it is durable, openraft purges the log below it. What changed since the
-//! last one is collected while applying, so a checkpoint costs what changed, not what there is. When the applied store
-//! holds far more than the state, because it does not give space back, the next checkpoint writes everything anew.
+//! A checkpoint is what openraft calls a snapshot: once it is durable, the log before it can be purged. Changes are
+//! collected while applying, so a checkpoint's cost depends on what changed, not on the state's size. The database does
+//! not release space, so when it grows far larger than the state, the next checkpoint rewrites it.
 //!
-//! openraft applies what a quorum has, also before this replica's own journal has it. So a checkpoint waits for the
-//! journal: a state that is ahead of its journal after a crash would look like a disk that was rolled back.
+//! openraft applies committed entries even before they are in the local journal (WAL). So a checkpoint waits for the
+//! journal: after a crash, a database that is ahead of the journal would look like a rolled-back disk.
 //!
-//! A state that came whole is written beside the present one before openraft hears of it: openraft stands still while it
-//! installs, and can't be told that a disk is full.
+//! A received snapshot is written next to the current state before it is passed to openraft, because openraft blocks
+//! during installation and cannot handle a full disk.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,604 +19,600 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
-use kactor_state::{Applied, ClusterState, Command, RangeSum, SnapshotWriter, VersionRecord};
-use kactor_store::{CheckpointStatus, StoppedAt, Table};
+use kactor_state::{ApplyResult, ClusterState, Command, RangeChecksum, VersionRecord};
+use kactor_store::{ApplyFailure, CheckpointStatus, SharedState};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::applied::{APPLIED_FORMAT, AppliedError, AppliedMeta, AppliedStore, Rows};
+use crate::checksum_requests::ChecksumRequests;
 use crate::data_dir::DataDirError;
 use crate::disk_failure::DiskFailure;
-use crate::installed;
-use crate::network::Chunks;
-use crate::probes::Probes;
-use crate::raft_types::{Answer, Committed, Entry, LogId, Proposal, StoredMembership, Types};
+use crate::disk_space::DiskSpace;
+use crate::installed_snapshot;
+use crate::journal_writer::JournalWriter;
+use crate::raft_types::{
+    CommittedLeaderId, Entry, LogId, RaftCommand, RaftResponse, StoredMembership, TypeConfig,
+};
 use crate::record::LogIdRecord;
-use crate::recovery::words_of;
-use crate::rejected::{RejectError, Rejected};
-use crate::space::Space;
-use crate::writer::Writer;
+use crate::recovery::panic_message;
+use crate::rejected_entries::{RejectError, RejectedEntries};
+use crate::state_db::{CheckpointMeta, DirtyRows, STATE_DB_FORMAT, StateDb, StateDbError};
 
-/// Changed bytes after which a checkpoint is due.
+mod snapshot_body;
+
+pub use snapshot_body::{LiveStateRef, SnapshotBody};
+
+/// The amount of changed data that triggers a checkpoint.
 pub const CHECKPOINT_BYTES: u64 = 8 << 20;
-/// The applied store is written anew once it takes so many times what the state does, and `SLACK_BYTES` more: while that is
-/// done, both lie on the disk, and they shall not take more than three times the state.
-const GROWTH_MAX: u64 = 2;
+/// The state machine database is rewritten once it exceeds this multiple of the state's size plus `SLACK_BYTES`. Both
+/// copies exist during the rewrite, and together they should stay within three times the state's size.
+const GROWTH_FACTOR_MAX: u64 = 2;
 const SLACK_BYTES: u64 = 8 << 20;
-/// Checkpoints that wait for the disk.
-const DISK_WORK_LEN: usize = 4;
-/// What a row takes beside its key and body.
-const ROW_BYTES: u64 = 128;
-/// What sled may take beside what it is given: half-filled segments, and pages that it moves.
-const SLED_BYTES: u64 = 8 << 20;
+/// Maximum number of queued disk jobs.
+const DISK_QUEUE_LEN: usize = 4;
+/// Estimated overhead of a row, in addition to its key and body.
+const ROW_OVERHEAD_BYTES: u64 = 128;
+/// Estimated overhead of sled: partly filled segments and pages being moved.
+const SLED_OVERHEAD_BYTES: u64 = 8 << 20;
 
-pub type Snapshot = openraft::Snapshot<Committed, u64, openraft::impls::BasicNode, SnapshotBody>;
-pub type SnapshotMeta = openraft::SnapshotMeta<Committed, u64, openraft::impls::BasicNode>;
+pub type Snapshot =
+    openraft::Snapshot<CommittedLeaderId, u64, openraft::impls::BasicNode, SnapshotBody>;
+pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, openraft::impls::BasicNode>;
 
-/// A whole state on its way to another replica.
-#[derive(Debug)]
-pub enum SnapshotBody {
-    /// Here: encoded when it is sent. It shares its bytes with the table.
-    State(Box<ClusterState>),
-    /// What a checkpoint hands to openraft, which drops it: the table as it is when this is opened.
-    Table(TableAtOpen),
-}
-
-/// A table behind a snapshot that nobody is expected to send.
-pub struct TableAtOpen(Arc<Table>);
-
-impl std::fmt::Debug for TableAtOpen {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("TableAtOpen")
-    }
-}
-
-impl SnapshotBody {
-    /// Its bytes, made one chunk after the other.
-    pub fn into_chunks(self) -> Chunks {
-        Box::new(match self {
-            SnapshotBody::State(state) => SnapshotWriter::new(&state),
-            SnapshotBody::Table(table) => SnapshotWriter::new(&table.0.read()),
-        })
-    }
-
-    fn into_state(self) -> ClusterState {
-        match self {
-            SnapshotBody::State(state) => *state,
-            SnapshotBody::Table(table) => table.0.read().clone(),
-        }
-    }
-}
-
-/// What installing this state may take on the disk, the old one beside it.
+/// Estimates the disk space needed to install this state next to the old one.
 pub(crate) fn install_bytes(state: &ClusterState) -> u64 {
-    whole_bytes(state).saturating_mul(2).saturating_add(SLED_BYTES)
+    stored_bytes(state).saturating_mul(2).saturating_add(SLED_OVERHEAD_BYTES)
 }
 
-type Work = Box<dyn FnOnce(&mut dyn AppliedStore) -> Result<(), AppliedError> + Send>;
-type Done = oneshot::Sender<Result<(), AppliedError>>;
+type DiskJob = Box<dyn FnOnce(&mut dyn StateDb) -> Result<(), StateDbError> + Send>;
+type DiskJobReply = oneshot::Sender<Result<(), StateDbError>>;
 
 #[derive(Clone)]
 pub struct StateMachine {
-    table: Arc<Table>,
-    disk_work: mpsc::Sender<(Work, Done)>,
-    position: Arc<Mutex<Position>>,
-    /// Woken when a checkpoint is due.
-    pub(crate) due: Arc<Notify>,
-    /// Told when the entry that this machine stopped before is rejected: the next start passes it over.
-    pub(crate) freed: Arc<Notify>,
-    pub(crate) progress: Arc<Progress>,
-    pub(crate) probes: Arc<Probes>,
+    shared_state: Arc<SharedState>,
+    disk_jobs: mpsc::Sender<(DiskJob, DiskJobReply)>,
+    position: Arc<Mutex<ApplyPosition>>,
+    /// Notified when a checkpoint is due.
+    pub(crate) checkpoint_due: Arc<Notify>,
+    /// Notified when the entry that this state machine failed to apply is rejected, so that a restart skips the entry.
+    pub(crate) failed_entry_rejected: Arc<Notify>,
+    pub(crate) progress: Arc<ApplyProgress>,
+    pub(crate) checksum_requests: Arc<ChecksumRequests>,
     env: Env,
-    writer: Writer,
-    failure: DiskFailure,
-    applied_store: watch::Sender<AppliedStoreIs>,
-    space: Space,
-    level_max: u32,
-    pub(crate) rejected: Arc<Rejected>,
+    writer: JournalWriter,
+    disk_failure: DiskFailure,
+    db_status: watch::Sender<StateDbStatus>,
+    disk_space: DiskSpace,
+    feature_level_max: u32,
+    pub(crate) rejected_entries: Arc<RejectedEntries>,
 }
 
-/// What a machine begins with.
-pub(crate) struct OnDisk {
-    pub store: Box<dyn AppliedStore>,
-    pub loaded: Option<AppliedMeta>,
-    /// The highest feature level that is applied here.
-    pub level_max: u32,
-    pub rejected: Arc<Rejected>,
-    pub writer: Writer,
-    pub failure: DiskFailure,
+/// The storage that a state machine starts with.
+pub(crate) struct StateMachineStorage {
+    pub state_db: Box<dyn StateDb>,
+    pub loaded_meta: Option<CheckpointMeta>,
+    /// The highest supported feature level.
+    pub feature_level_max: u32,
+    pub rejected_entries: Arc<RejectedEntries>,
+    pub writer: JournalWriter,
+    pub disk_failure: DiskFailure,
 }
 
-/// Whether the applied store is there to be worked on.
+/// Whether the state machine database accepts jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum AppliedStoreIs {
+enum StateDbStatus {
     Open,
     Closing,
     Closed,
 }
 
-/// What status and inspection see of applying and of checkpoints.
+/// Apply and checkpoint progress, for status reports and inspection.
 #[derive(Default)]
-pub(crate) struct Progress {
+pub(crate) struct ApplyProgress {
     disk_bytes: AtomicU64,
     pending_bytes: AtomicU64,
-    checkpoint: Mutex<CheckpointMade>,
-    stopped: Mutex<Option<StoppedAt>>,
-    /// How large the state was that the last checkpoint wrote anew; more than any if it only added to the store.
-    anew_bytes: AtomicU64,
-    /// States that took the place of the applied one on the disk. Counted by the store's one user.
+    checkpoint: Mutex<LastCheckpoint>,
+    apply_failure: Mutex<Option<ApplyFailure>>,
+    /// The size of the state if the last checkpoint was a rewrite, or `u64::MAX` if it was incremental.
+    last_rewrite_bytes: AtomicU64,
+    /// The number of snapshots installed on disk. Incremented by the disk task.
     n_installed: AtomicU64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct CheckpointMade {
+struct LastCheckpoint {
     index: Option<u64>,
-    /// On the monotonic clock; `None` when an earlier process made it.
-    at: Option<Duration>,
+    /// The monotonic time of the write, or `None` if an earlier process wrote the checkpoint.
+    written_at: Option<Duration>,
 }
 
-impl Progress {
+impl ApplyProgress {
     pub fn checkpoint(&self, now: Duration) -> CheckpointStatus {
-        let made = *self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = *self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
         CheckpointStatus {
-            index: made.index,
-            age: made.at.map(|at| now.saturating_sub(at)),
+            index: latest.index,
+            age: latest.written_at.map(|written_at| now.saturating_sub(written_at)),
             pending_bytes: self.pending_bytes.load(Ordering::Relaxed),
             disk_bytes: self.disk_bytes.load(Ordering::Relaxed),
         }
     }
 
-    /// Why nothing more is applied here, if so.
-    pub fn stopped(&self) -> Option<StoppedAt> {
-        self.stopped.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Returns the failure that stopped applying, if any.
+    pub fn apply_failure(&self) -> Option<ApplyFailure> {
+        self.apply_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn made(&self, index: Option<u64>, at: Option<Duration>) {
-        let mut made = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
-        *made = CheckpointMade { index, at };
+    fn record_checkpoint(&self, index: Option<u64>, written_at: Option<Duration>) {
+        let mut checkpoint = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        *checkpoint = LastCheckpoint { index, written_at };
     }
 }
 
-/// Where in the log the table is, and what no checkpoint holds yet.
+/// The last applied log entry and membership, and the changes since the last checkpoint.
 #[derive(Default)]
-struct Position {
-    last: Option<LogId>,
+struct ApplyPosition {
+    last_applied: Option<LogId>,
     membership: StoredMembership,
-    rows: Rows,
-    rows_bytes: u64,
+    dirty_rows: DirtyRows,
+    dirty_bytes: u64,
 }
 
 impl StateMachine {
-    pub fn new(env: &Env, table: Arc<Table>, on_disk: OnDisk, space: Space) -> Self {
-        let OnDisk { store, loaded, level_max, rejected, writer, failure } = on_disk;
-        let position = loaded.as_ref().map_or_else(Position::default, |meta| Position {
-            last: meta.applied.map(LogId::from),
-            membership: StoredMembership::new(
-                meta.membership_id.map(LogId::from),
-                meta.membership.clone().into(),
-            ),
-            ..Position::default()
-        });
-        let progress = Arc::new(Progress::default());
-        progress.disk_bytes.store(store.bytes_on_disk(), Ordering::Relaxed);
-        progress.made(position.last.map(|it| it.index), None);
-        let (disk_work, queue) = mpsc::channel(DISK_WORK_LEN);
-        let applied_store = watch::Sender::new(AppliedStoreIs::Open);
+    pub fn new(
+        env: &Env,
+        shared_state: Arc<SharedState>,
+        storage: StateMachineStorage,
+        disk_space: DiskSpace,
+    ) -> Self {
+        let StateMachineStorage {
+            state_db,
+            loaded_meta,
+            feature_level_max,
+            rejected_entries: rejected,
+            writer,
+            disk_failure: failure,
+        } = storage;
+        let position =
+            loaded_meta.as_ref().map_or_else(ApplyPosition::default, |meta| ApplyPosition {
+                last_applied: meta.last_applied.map(LogId::from),
+                membership: StoredMembership::new(
+                    meta.membership_id.map(LogId::from),
+                    meta.membership.clone().into(),
+                ),
+                ..ApplyPosition::default()
+            });
+        let progress = Arc::new(ApplyProgress::default());
+        progress.disk_bytes.store(state_db.bytes_on_disk(), Ordering::Relaxed);
+        progress.record_checkpoint(position.last_applied.map(|it| it.index), None);
+        let (disk_jobs, queue) = mpsc::channel(DISK_QUEUE_LEN);
+        let db_status = watch::Sender::new(StateDbStatus::Open);
         env.spawn(
-            Lane::Blocking,
-            work_on_disk(store, queue, progress.clone(), applied_store.clone()),
+            Executor::Blocking,
+            run_disk_jobs(state_db, queue, progress.clone(), db_status.clone()),
         );
-        let machine = Self {
-            table,
-            disk_work,
+        let state_machine = Self {
+            shared_state,
+            disk_jobs,
             position: Arc::new(Mutex::new(position)),
-            due: Arc::default(),
-            freed: Arc::default(),
+            checkpoint_due: Arc::default(),
+            failed_entry_rejected: Arc::default(),
             progress,
-            probes: Arc::default(),
+            checksum_requests: Arc::default(),
             env: env.clone(),
             writer,
-            failure,
-            applied_store,
-            space,
-            level_max,
-            rejected,
+            disk_failure: failure,
+            db_status,
+            disk_space,
+            feature_level_max,
+            rejected_entries: rejected,
         };
-        if machine.is_bloated() {
-            machine.due.notify_one();
+        if state_machine.is_bloated() {
+            state_machine.checkpoint_due.notify_one();
         }
-        machine
+        state_machine
     }
 
-    /// Whether the applied store takes much more than the state does.
+    /// Returns whether the state machine database is much larger than the state.
     fn is_bloated(&self) -> bool {
-        let state_bytes = whole_bytes(&self.table.read());
-        let bytes_max = state_bytes.saturating_mul(GROWTH_MAX).saturating_add(SLACK_BYTES);
+        let state_bytes = stored_bytes(&self.shared_state.read());
+        let bytes_max = state_bytes.saturating_mul(GROWTH_FACTOR_MAX).saturating_add(SLACK_BYTES);
         self.progress.disk_bytes.load(Ordering::Relaxed) > bytes_max
     }
 
-    /// Whether the next checkpoint is due already: the store is too large, and writing it anew would help.
-    pub(crate) fn wants_rewrite(&self) -> bool {
-        let state_bytes = whole_bytes(&self.table.read());
-        state_bytes < self.progress.anew_bytes.load(Ordering::Relaxed) && self.is_bloated()
+    /// Returns whether the database is too large and a rewrite would shrink it.
+    pub(crate) fn needs_rewrite(&self) -> bool {
+        let state_bytes = stored_bytes(&self.shared_state.read());
+        state_bytes < self.progress.last_rewrite_bytes.load(Ordering::Relaxed) && self.is_bloated()
     }
 
-    /// Takes over what another replica rejects, durably.
+    /// Durably adopts a peer's rejected entries.
     pub(crate) async fn adopt_rejected(
         &self,
         theirs: &BTreeSet<LogIdRecord>,
     ) -> Result<(), RejectError> {
         {
-            // Nothing is applied while it is held.
+            // No entry can be applied while this lock is held.
             let position = self.position();
-            let applied = position.last.map(Into::into);
-            self.rejected.adopt(theirs, applied)?;
+            let applied = position.last_applied.map(Into::into);
+            self.rejected_entries.adopt(theirs, applied)?;
         }
-        self.rejected.keep().await?;
-        let stopped = self.progress.stopped();
-        let is_freed = |it: &StoppedAt| theirs.iter().any(|id| id.index == it.index);
-        if stopped.as_ref().is_some_and(is_freed) {
-            self.freed.notify_one();
+        self.rejected_entries.persist().await?;
+        let failure = self.progress.apply_failure();
+        let is_rejected = |it: &ApplyFailure| theirs.iter().any(|id| id.index == it.index);
+        if failure.as_ref().is_some_and(is_rejected) {
+            self.failed_entry_rejected.notify_one();
         }
         Ok(())
     }
 
-    /// Lets the applied store go, whoever still holds this machine: the replica itself, or a snapshot on its way. Otherwise
-    /// its files stay locked until the last of them is dropped.
+    /// Closes the state machine database even if clones of this state machine still exist, such as in a snapshot
+    /// transfer. Otherwise its files would stay locked until the last clone is dropped.
     pub(crate) async fn close(&self) {
-        self.applied_store.send_if_modified(|it| {
-            let is_open = *it == AppliedStoreIs::Open;
+        self.db_status.send_if_modified(|it| {
+            let is_open = *it == StateDbStatus::Open;
             if is_open {
-                *it = AppliedStoreIs::Closing;
+                *it = StateDbStatus::Closing;
             }
             is_open
         });
-        let mut is = self.applied_store.subscribe();
-        let _ = is.wait_for(|it| *it == AppliedStoreIs::Closed).await;
+        let mut status = self.db_status.subscribe();
+        let _ = status.wait_for(|it| *it == StateDbStatus::Closed).await;
     }
 
-    fn position(&self) -> MutexGuard<'_, Position> {
+    fn position(&self) -> MutexGuard<'_, ApplyPosition> {
         self.position.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies one entry. One that can't be applied ends this replica's part before it: what is here stays readable,
-    /// and status names the entry.
-    fn apply_one(&self, entry: Entry) -> Result<Answer, io::Error> {
+    /// Applies one entry. If that fails, the replica applies no further entries; the state stays readable and the
+    /// status names the entry.
+    fn apply_one(&self, entry: Entry) -> Result<RaftResponse, io::Error> {
         let index = entry.log_id.index;
-        if let EntryPayload::Normal(Proposal(Command::SetFeatureLevel { level, .. })) =
+        if let EntryPayload::Normal(RaftCommand(Command::SetFeatureLevel { level, .. })) =
             &entry.payload
-            && let Some(cause) = self.too_old_for(*level)
+            && let Some(cause) = self.unsupported_level_error(*level)
         {
-            return Err(self.stop_before(index, cause));
+            return Err(self.record_apply_failure(index, cause));
         }
-        catch_unwind(AssertUnwindSafe(|| self.apply_checked(entry)))
-            .map_err(|panic| self.stop_before(index, words_of(&*panic)))
+        catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry)))
+            .map_err(|panic| self.record_apply_failure(index, panic_message(&*panic)))
     }
 
-    fn stop_before(&self, index: u64, cause: String) -> io::Error {
-        let error = format!("applying entry {index} failed: {cause}");
-        tracing::error!(index, cause, "an entry can't be applied; this replica stops before it");
-        let mut stopped = self.progress.stopped.lock().unwrap_or_else(PoisonError::into_inner);
-        stopped.get_or_insert(StoppedAt { index, cause });
+    fn record_apply_failure(&self, index: u64, cause: String) -> io::Error {
+        let error = format!("failed to apply entry {index}: {cause}");
+        tracing::error!(
+            index,
+            cause,
+            "failed to apply log entry; this replica will not apply it or any later entry"
+        );
+        let mut failure =
+            self.progress.apply_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        failure.get_or_insert(ApplyFailure { index, cause });
         io::Error::other(error)
     }
 
-    /// Why what is of this feature level can't be taken, if so: what it says here would not be what it says elsewhere.
-    pub(crate) fn too_old_for(&self, level: u32) -> Option<String> {
-        let known = self.level_max;
-        (level > known).then(|| {
-            format!("the cluster goes to feature level {level}, and this kactor knows up to {known}: start the newer one")
+    /// Returns an error message if `level` is unsupported, since this replica would diverge from the others.
+    pub(crate) fn unsupported_level_error(&self, level: u32) -> Option<String> {
+        let supported = self.feature_level_max;
+        (level > supported).then(|| {
+            format!("the cluster is moving to feature level {level}, but this kactor supports up to {supported}; \
+                 use a newer kactor")
         })
     }
 
-    fn apply_checked(&self, entry: Entry) -> Answer {
+    fn apply_entry(&self, entry: Entry) -> RaftResponse {
         let (id, index) = (entry.log_id, entry.log_id.index);
         let mut position = self.position();
-        let answer = match entry.payload {
+        let response = match entry.payload {
             EntryPayload::Blank => {
-                self.table.skip(index);
-                Answer(None)
+                self.shared_state.skip(index);
+                RaftResponse(None)
             }
             EntryPayload::Membership(membership) => {
                 position.membership = StoredMembership::new(Some(id), membership);
-                self.table.skip(index);
-                Answer(None)
+                self.shared_state.skip(index);
+                RaftResponse(None)
             }
-            EntryPayload::Normal(_) if self.rejected.contains(id.into()) => {
-                tracing::warn!(index, "an entry is passed over: it was rejected");
-                self.table.skip(index);
-                Answer(None)
+            EntryPayload::Normal(_) if self.rejected_entries.contains(id.into()) => {
+                tracing::warn!(index, "skipping rejected log entry");
+                self.shared_state.skip(index);
+                RaftResponse(None)
             }
-            EntryPayload::Normal(proposal) => {
-                let applied = self.table.apply(index, proposal.0);
-                position.collect(&applied);
-                self.progress.pending_bytes.store(position.rows_bytes, Ordering::Relaxed);
-                // What compaction forgot, the disk shall forget too, also when nobody writes any more.
-                let is_freed = !applied.forgotten.is_empty() && self.is_bloated();
-                if position.rows_bytes > CHECKPOINT_BYTES || is_freed {
-                    self.due.notify_one();
+            EntryPayload::Normal(command) => {
+                let result = self.shared_state.apply(index, command.0);
+                position.collect_dirty_rows(&result);
+                self.progress.pending_bytes.store(position.dirty_bytes, Ordering::Relaxed);
+                // Reclaim compacted versions on disk too, even if no more writes arrive.
+                let can_reclaim = !result.removed_versions.is_empty() && self.is_bloated();
+                if position.dirty_bytes > CHECKPOINT_BYTES || can_reclaim {
+                    self.checkpoint_due.notify_one();
                 }
-                Answer(Some(applied.outcome))
+                RaftResponse(Some(result.outcome))
             }
         };
-        // Not before: a checkpoint must never claim an entry that was not applied.
-        position.last = Some(id);
-        self.probes.applied(&self.table, index);
-        answer
+        // Update this last: a checkpoint must never record an entry that was not applied.
+        position.last_applied = Some(id);
+        self.checksum_requests.on_applied(&self.shared_state, index);
+        response
     }
 
-    /// What a checkpoint made now would write. Called between two entries.
+    /// Takes the changes for a checkpoint. Called between two entries.
     fn take_checkpoint(&self) -> Checkpoint {
         let mut position = self.position();
-        let rows_bytes = std::mem::take(&mut position.rows_bytes);
+        let rows_bytes = std::mem::take(&mut position.dirty_bytes);
         self.progress.pending_bytes.store(0, Ordering::Relaxed);
         Checkpoint {
-            rows: std::mem::take(&mut position.rows),
+            rows: std::mem::take(&mut position.dirty_rows),
             rows_bytes,
-            sum: self.table.read().checksum(),
+            checksum: self.shared_state.read().checksum(),
             meta: self.meta(&position),
-            last: position.last,
+            last_applied: position.last_applied,
             membership: position.membership.clone(),
-            whole: None,
+            full_state: None,
             n_installed: self.progress.n_installed.load(Ordering::Relaxed),
-            machine: self.clone(),
+            state_machine: self.clone(),
         }
     }
 
-    fn meta(&self, position: &Position) -> AppliedMeta {
-        AppliedMeta {
-            format: APPLIED_FORMAT,
-            applied: position.last.map(Into::into),
+    fn meta(&self, position: &ApplyPosition) -> CheckpointMeta {
+        CheckpointMeta {
+            format: STATE_DB_FORMAT,
+            last_applied: position.last_applied.map(Into::into),
             membership_id: position.membership.log_id().map(Into::into),
             membership: position.membership.membership().into(),
-            state: self.table.read().meta_record(),
+            state: self.shared_state.read().meta_record(),
         }
     }
 
-    /// Runs disk work where it may block.
-    async fn on_disk(&self, work: Work) -> Result<(), AppliedError> {
-        let (done, answer) = oneshot::channel();
-        self.disk_work.send((work, done)).await.map_err(|_| AppliedError::Ended)?;
-        answer.await.map_err(|_| AppliedError::Ended)?
+    /// Runs a job on the disk task, which may block.
+    async fn run_disk_job(&self, work: DiskJob) -> Result<(), StateDbError> {
+        let (done, response) = oneshot::channel();
+        self.disk_jobs.send((work, done)).await.map_err(|_| StateDbError::ShuttingDown)?;
+        response.await.map_err(|_| StateDbError::ShuttingDown)?
     }
 
-    /// Writes a state that came whole beside the present one, for the `install_snapshot` that follows.
+    /// Writes a received snapshot next to the current state, for the `install_snapshot` that follows.
     pub(crate) async fn prepare(
         &self,
         meta: &SnapshotMeta,
         state: &ClusterState,
-    ) -> Result<(), AppliedError> {
-        let (state, record) = (state.clone(), record_of(meta, state));
-        self.on_disk(Box::new(move |store| store.prepare(&state, &record))).await
+    ) -> Result<(), StateDbError> {
+        let (state, record) = (state.clone(), snapshot_checkpoint_meta(meta, state));
+        self.run_disk_job(Box::new(move |state_db| state_db.prepare(&state, &record))).await
     }
 
-    /// After openraft had its say: it may know better by then.
+    /// Discards a prepared snapshot that openraft decided not to install.
     pub(crate) async fn discard_prepared(&self) {
-        let discard = |store: &mut dyn AppliedStore| {
-            store.discard_prepared();
+        let discard = |state_db: &mut dyn StateDb| {
+            state_db.discard_prepared();
             Ok(())
         };
-        let _ = self.on_disk(Box::new(discard)).await;
+        let _ = self.run_disk_job(Box::new(discard)).await;
     }
 
-    /// Makes a state that came whole the one on the disk. After an error it may be tried again.
-    async fn take_over(
+    /// Makes a received snapshot the current state on disk. May be retried after an error.
+    async fn install_on_disk(
         &self,
         meta: &SnapshotMeta,
         state: &ClusterState,
-    ) -> Result<(), TakeOverError> {
+    ) -> Result<(), InstallError> {
         if let Some(last) = meta.last_log_id {
-            installed::announce(&self.env, &self.space.dir, last.into()).await?;
+            installed_snapshot::write(&self.env, &self.disk_space.dir, last.into()).await?;
         }
-        let (state, record) = (state.clone(), record_of(meta, state));
+        let (state, record) = (state.clone(), snapshot_checkpoint_meta(meta, state));
         let progress = self.progress.clone();
-        let replace = move |store: &mut dyn AppliedStore| {
-            store.replace(&state, &record)?;
+        let replace = move |state_db: &mut dyn StateDb| {
+            state_db.replace(&state, &record)?;
             progress.n_installed.fetch_add(1, Ordering::Relaxed);
             Ok(())
         };
-        Ok(self.on_disk(Box::new(replace)).await?)
+        Ok(self.run_disk_job(Box::new(replace)).await?)
     }
 
-    /// Tells the shell first: what raft makes of the error ends raft only.
+    /// Reports a fatal error to the process, since returning it to openraft would only stop Raft.
     pub(crate) fn fail(&self, error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
         let error = Arc::new(error);
-        self.failure.report(&*error);
+        self.disk_failure.report(&*error);
         io::Error::other(error)
     }
 }
 
-/// What stands beside a state that came whole.
-fn record_of(meta: &SnapshotMeta, state: &ClusterState) -> AppliedMeta {
-    AppliedMeta {
-        format: APPLIED_FORMAT,
-        applied: meta.last_log_id.map(Into::into),
+/// Builds the checkpoint metadata for a received snapshot.
+fn snapshot_checkpoint_meta(meta: &SnapshotMeta, state: &ClusterState) -> CheckpointMeta {
+    CheckpointMeta {
+        format: STATE_DB_FORMAT,
+        last_applied: meta.last_log_id.map(Into::into),
         membership_id: meta.last_membership.log_id().map(Into::into),
         membership: meta.last_membership.membership().into(),
         state: state.meta_record(),
     }
 }
 
-/// Why a state that came whole is not the one on the disk yet.
+/// An error installing a snapshot on disk.
 #[derive(Debug, thiserror::Error)]
-enum TakeOverError {
+enum InstallError {
     #[error(transparent)]
-    Announce(#[from] DataDirError),
+    WriteMarker(#[from] DataDirError),
     #[error(transparent)]
-    Replace(#[from] AppliedError),
+    Replace(#[from] StateDbError),
 }
 
-impl TakeOverError {
-    fn is_full(&self) -> bool {
+impl InstallError {
+    fn is_disk_full(&self) -> bool {
         match self {
-            Self::Announce(error) => error.is_full(),
-            Self::Replace(error) => error.is_full(),
+            Self::WriteMarker(error) => error.is_disk_full(),
+            Self::Replace(error) => error.is_disk_full(),
         }
     }
 }
 
-/// The applied store's one user. Raft's own tasks only send to it: where they run is openraft's business.
-async fn work_on_disk(
-    store: Box<dyn AppliedStore>,
-    mut queue: mpsc::Receiver<(Work, Done)>,
-    progress: Arc<Progress>,
-    applied_store: watch::Sender<AppliedStoreIs>,
+/// The task that owns the state machine database. Raft's tasks only send it jobs, because openraft decides where they
+/// run.
+async fn run_disk_jobs(
+    state_db: Box<dyn StateDb>,
+    mut queue: mpsc::Receiver<(DiskJob, DiskJobReply)>,
+    progress: Arc<ApplyProgress>,
+    db_status: watch::Sender<StateDbStatus>,
 ) {
-    let mut is = applied_store.subscribe();
-    let _closed = Closed(applied_store);
-    let mut store = store; // Let go before that is told, also by a panic.
+    let mut status = db_status.subscribe();
+    let _closed = ClosedGuard(db_status);
+    let mut state_db = state_db; // Declared after the guard, so that it is dropped first, even on a panic.
     loop {
         let next = tokio::select! {
             biased;
-            _ = is.wait_for(|it| *it != AppliedStoreIs::Open) => break,
+            _ = status.wait_for(|it| *it != StateDbStatus::Open) => break,
             next = queue.recv() => next,
         };
         let Some((work, done)) = next else { break };
-        let result = work(store.as_mut());
-        progress.disk_bytes.store(store.bytes_on_disk(), Ordering::Relaxed);
+        let result = work(state_db.as_mut());
+        progress.disk_bytes.store(state_db.bytes_on_disk(), Ordering::Relaxed);
         let _ = done.send(result);
     }
 }
 
-/// Says that the applied store was let go.
-struct Closed(watch::Sender<AppliedStoreIs>);
+/// Marks the state machine database as closed when dropped.
+struct ClosedGuard(watch::Sender<StateDbStatus>);
 
-impl Drop for Closed {
+impl Drop for ClosedGuard {
     fn drop(&mut self) {
-        self.0.send_replace(AppliedStoreIs::Closed);
+        self.0.send_replace(StateDbStatus::Closed);
     }
 }
 
-impl Position {
-    fn collect(&mut self, applied: &Applied) {
-        for change in &applied.changes {
+impl ApplyPosition {
+    fn collect_dirty_rows(&mut self, result: &ApplyResult) {
+        for change in &result.changes {
             let record =
-                VersionRecord::of(change.key.clone(), change.revision, change.current.as_ref());
+                VersionRecord::new(change.key.clone(), change.revision, change.current.as_ref());
             let body = change.current.as_ref().map_or(0, |it| it.value.body.len());
-            self.rows_bytes += (change.key.as_str().len() + body) as u64 + ROW_BYTES;
-            self.rows.insert((change.key.clone(), change.revision), Some(record));
+            self.dirty_bytes += (change.key.as_str().len() + body) as u64 + ROW_OVERHEAD_BYTES;
+            self.dirty_rows.insert((change.key.clone(), change.revision), Some(record));
         }
-        for at in &applied.forgotten {
-            self.rows_bytes += at.0.as_str().len() as u64;
-            self.rows.insert(at.clone(), None);
+        for row_id in &result.removed_versions {
+            self.dirty_bytes += row_id.0.as_str().len() as u64;
+            self.dirty_rows.insert(row_id.clone(), None);
         }
     }
 }
 
-/// A checkpoint that is being made.
+/// A checkpoint in progress.
 pub struct Checkpoint {
-    rows: Rows,
+    rows: DirtyRows,
     rows_bytes: u64,
-    sum: RangeSum,
-    meta: AppliedMeta,
-    last: Option<LogId>,
+    checksum: RangeChecksum,
+    meta: CheckpointMeta,
+    last_applied: Option<LogId>,
     membership: StoredMembership,
-    /// The state, for one that rewrites everything.
-    whole: Option<ClusterState>,
-    /// `Progress::n_installed` as it was begun.
+    /// Set if the checkpoint rewrites the entire database.
+    full_state: Option<ClusterState>,
+    /// `ApplyProgress::n_installed` when the checkpoint started.
     n_installed: u64,
-    machine: StateMachine,
+    state_machine: StateMachine,
 }
 
 impl Checkpoint {
-    /// What it may take while it is written.
+    /// Estimates the disk space needed to write the checkpoint.
     fn bytes_needed(&self) -> u64 {
-        let rows = match &self.whole {
-            Some(state) => whole_bytes(state),
+        let rows = match &self.full_state {
+            Some(state) => stored_bytes(state),
             None => self.rows_bytes,
         };
-        rows.saturating_mul(2).saturating_add(SLED_BYTES)
+        rows.saturating_mul(2).saturating_add(SLED_OVERHEAD_BYTES)
     }
 
-    /// Writes nothing if a later state was taken over meanwhile: openraft lets both run at a time.
-    async fn write(&mut self) -> Result<(), AppliedError> {
-        let (meta, sum) = (self.meta.clone(), self.sum);
-        let anew_bytes = self.whole.as_ref().map_or(u64::MAX, whole_bytes);
-        self.machine.progress.anew_bytes.store(anew_bytes, Ordering::Relaxed);
-        let write: Work = match self.whole.take() {
+    /// Writes the checkpoint, unless a later snapshot was installed meanwhile. openraft runs the two concurrently.
+    async fn write(&mut self) -> Result<(), StateDbError> {
+        let (meta, checksum) = (self.meta.clone(), self.checksum);
+        let last_rewrite_bytes = self.full_state.as_ref().map_or(u64::MAX, stored_bytes);
+        self.state_machine.progress.last_rewrite_bytes.store(last_rewrite_bytes, Ordering::Relaxed);
+        let write: DiskJob = match self.full_state.take() {
             Some(state) => Box::new(move |store| store.replace(&state, &meta)),
             None => {
                 let rows = std::mem::take(&mut self.rows);
-                Box::new(move |store| store.checkpoint(&rows, &meta, sum))
+                Box::new(move |store| store.checkpoint(&rows, &meta, checksum))
             }
         };
-        let (progress, n_installed) = (self.machine.progress.clone(), self.n_installed);
+        let (progress, n_installed) = (self.state_machine.progress.clone(), self.n_installed);
         let is_latest = move || progress.n_installed.load(Ordering::Relaxed) == n_installed;
-        let work = move |store: &mut dyn AppliedStore| match is_latest() {
+        let work = move |store: &mut dyn StateDb| match is_latest() {
             true => write(store),
             false => Ok(()),
         };
-        self.machine.on_disk(Box::new(work)).await
+        self.state_machine.run_disk_job(Box::new(work)).await
     }
 
-    /// The disk became full meanwhile. The table has everything: all of it is written anew, as it is now. What was collected
-    /// since stays collected, and is written twice at worst.
-    fn begin_again(&mut self) {
-        let position = self.machine.position();
-        let state = self.machine.table.read().clone();
-        self.meta = self.machine.meta(&position);
-        self.last = position.last;
+    /// After the disk filled up, switches to a full rewrite of the current state. Changes collected since the
+    /// checkpoint started stay pending and are at worst written twice.
+    fn restart_as_rewrite(&mut self) {
+        let position = self.state_machine.position();
+        let state = self.state_machine.shared_state.read().clone();
+        self.meta = self.state_machine.meta(&position);
+        self.last_applied = position.last_applied;
         self.membership = position.membership.clone();
-        self.whole = Some(state);
+        self.full_state = Some(state);
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Checkpoint {
+impl RaftSnapshotBuilder<TypeConfig> for Checkpoint {
     type SnapshotData = SnapshotBody;
 
-    /// Waits for space as long as it takes: meanwhile the journal keeps everything, and takes only so much.
+    /// Waits indefinitely for disk space. Meanwhile the journal retains all entries, up to its size limit.
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        self.machine.writer.flushed().await.map_err(io::Error::other)?;
+        self.state_machine.writer.flushed().await.map_err(io::Error::other)?;
         loop {
-            self.machine.space.until_free(self.bytes_needed()).await;
+            self.state_machine.disk_space.wait_for_free(self.bytes_needed()).await;
             match self.write().await {
                 Ok(()) => break,
-                Err(error) if error.is_full() => {
-                    tracing::warn!(%error, "a checkpoint waits for space");
-                    self.begin_again();
-                    self.machine.writer.flushed().await.map_err(io::Error::other)?;
+                Err(error) if error.is_disk_full() => {
+                    tracing::warn!(error = %kactor_protocol::ErrorChain(&error), "waiting for disk space to write a checkpoint");
+                    self.restart_as_rewrite();
+                    self.state_machine.writer.flushed().await.map_err(io::Error::other)?;
                 }
-                Err(error) => return Err(self.machine.fail(error)),
+                Err(error) => return Err(self.state_machine.fail(error)),
             }
         }
-        let machine = &self.machine;
-        if machine.progress.n_installed.load(Ordering::Relaxed) == self.n_installed {
-            machine.progress.made(self.last.map(|it| it.index), Some(machine.env.monotonic()));
+        let state_machine = &self.state_machine;
+        if state_machine.progress.n_installed.load(Ordering::Relaxed) == self.n_installed {
+            state_machine.progress.record_checkpoint(
+                self.last_applied.map(|it| it.index),
+                Some(state_machine.env.monotonic()),
+            );
         }
-        let meta =
-            SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() };
-        let table = TableAtOpen(self.machine.table.clone());
-        Ok(Snapshot { meta, snapshot: SnapshotBody::Table(table) })
+        let meta = SnapshotMeta {
+            last_log_id: self.last_applied,
+            last_membership: self.membership.clone(),
+        };
+        let shared_state = LiveStateRef(self.state_machine.shared_state.clone());
+        Ok(Snapshot { meta, snapshot: SnapshotBody::Live(shared_state) })
     }
 }
 
-/// Keys and bodies of all versions, with what a row adds.
-fn whole_bytes(state: &ClusterState) -> u64 {
-    let rows = state.n_objects().saturating_mul(ROW_BYTES);
-    state.live_bytes().saturating_add(state.past_bytes()).saturating_add(rows)
+/// Estimates the stored size of all versions, including row overhead.
+fn stored_bytes(state: &ClusterState) -> u64 {
+    let rows = state.n_objects().saturating_mul(ROW_OVERHEAD_BYTES);
+    state.live_bytes().saturating_add(state.history_bytes()).saturating_add(rows)
 }
 
-impl RaftStateMachine<Types> for StateMachine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotBody;
     type SnapshotBuilder = Checkpoint;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let position = self.position();
-        Ok((position.last, position.membership.clone()))
+        Ok((position.last_applied, position.membership.clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let answer = self.apply_one(entry)?;
+            let response = self.apply_one(entry)?;
             if let Some(responder) = responder {
-                responder.send(answer);
+                responder.send(response);
             }
         }
         Ok(())
@@ -624,10 +621,10 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> Checkpoint {
         let mut checkpoint = self.take_checkpoint();
         if self.is_bloated() {
-            // What is collected meanwhile is above it: nothing is applied between the two looks.
-            let state = self.table.read().clone();
-            let has_room = self.space.free_bytes() > install_bytes(&state);
-            checkpoint.whole = has_room.then_some(state);
+            // Nothing is applied between the two reads, so this state matches the checkpoint's metadata.
+            let state = self.shared_state.read().clone();
+            let has_space = self.disk_space.free_bytes() > install_bytes(&state);
+            checkpoint.full_state = has_space.then_some(state);
         }
         checkpoint
     }
@@ -638,32 +635,32 @@ impl RaftStateMachine<Types> for StateMachine {
         body: SnapshotBody,
     ) -> Result<(), io::Error> {
         let state = body.into_state();
-        while let Err(error) = self.take_over(meta, &state).await {
-            if !error.is_full() {
+        while let Err(error) = self.install_on_disk(meta, &state).await {
+            if !error.is_disk_full() {
                 return Err(self.fail(error));
             }
-            tracing::warn!(%error, "a state that came whole waits for space");
-            self.space.until_relieved().await;
+            tracing::warn!(error = %kactor_protocol::ErrorChain(&error), "snapshot received; waiting for disk space to install it");
+            self.disk_space.wait_for_reserve().await;
         }
         let index = meta.last_log_id.map(|it| it.index);
-        self.progress.made(index, Some(self.env.monotonic()));
+        self.progress.record_checkpoint(index, Some(self.env.monotonic()));
         let mut position = self.position();
-        *position = Position {
-            last: meta.last_log_id,
+        *position = ApplyPosition {
+            last_applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
-            ..Position::default()
+            ..ApplyPosition::default()
         };
-        self.table.install(state);
-        self.probes.applied(&self.table, index.unwrap_or(0));
+        self.shared_state.install(state);
+        self.checksum_requests.on_applied(&self.shared_state, index.unwrap_or(0));
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         let position = self.position();
-        let Some(last) = position.last else { return Ok(None) };
+        let Some(last) = position.last_applied else { return Ok(None) };
         let meta =
             SnapshotMeta { last_log_id: Some(last), last_membership: position.membership.clone() };
-        let state = self.table.read().clone();
+        let state = self.shared_state.read().clone();
         Ok(Some(Snapshot { meta, snapshot: SnapshotBody::State(Box::new(state)) }))
     }
 }

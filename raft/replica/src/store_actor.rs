@@ -1,54 +1,58 @@
-//! The store as an actor: supervised, inspected, asked to propose by other hosts, and the last to stop.
+//! The store actor. It handles proposals from other hosts, is supervised and inspectable, and is the last actor to
+//! stop.
 //!
-//! On its own host everybody uses the `Store` handle, which goes to the log without a mailbox; the actor adds what the
-//! handle lacks: a name, a state that `inspect` shows, the leader's maintenance as a part of its life, and an orderly end.
-//! A new life after a panic goes on with the same replica; only the end of the host stops it.
+//! Local code uses the `Store` handle, which reaches the log without a mailbox. The actor adds a registry name, state
+//! for `inspect`, the leader's maintenance task, and an orderly shutdown. After a panic it restarts with the same
+//! replica; only a host shutdown stops the replica.
 
 use std::sync::Arc;
 
 use kactor_protocol::raft::{CompareStates, ReadIndex};
 use kactor_protocol::store::{Propose, ProposeError};
-use kactor_runtime::env::Lane;
+use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use kactor_runtime::{Origin, StartError};
+use kactor_runtime::{ActorStartError, MessageOrigin};
 use kactor_store::CompactionPolicy;
 
 use crate::replica::Replica;
-use crate::report::report;
+use crate::report::build_report;
 
-/// Its name in the registry.
+/// The actor's registry name.
 pub const STORE: &str = "store";
-/// Proposals of other hosts that wait at a time; more are refused as overload.
+/// Maximum number of in-flight requests from other hosts. Further ones are rejected as overloaded.
 const IN_FLIGHT_MAX: usize = 1024;
 
 pub struct StoreActor {
     replica: Arc<Replica>,
     n_in_flight: usize,
-    end: End,
+    shutdown: ShutdownState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
-    NotAsked,
-    Ending,
-    Ended,
+enum ShutdownState {
+    NotStarted,
+    InProgress,
+    Finished,
 }
 
 impl StoreActor {
     pub fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, n_in_flight: 0, end: End::NotAsked }
+        Self { replica, n_in_flight: 0, shutdown: ShutdownState::NotStarted }
     }
 }
 
-/// Starts it under supervision and opens it to other control hosts. It ends the replica when it stops, last of all.
+/// Starts the actor under supervision and exposes it to other control hosts. It stops last and shuts the replica down.
 pub fn start(
     system: &ActorSystem,
     replica: &Arc<Replica>,
-) -> Result<ActorRef<StoreActor>, StartError> {
+) -> Result<ActorRef<StoreActor>, ActorStartError> {
     let replica = replica.clone();
-    let row = Child::new(STORE, Lane::Control).stops(Stops::Last);
-    let actor = system.start(row, move || StoreActor::new(replica.clone()))?;
-    actor.open_to_asks::<Propose>().open_to_asks::<ReadIndex>().open_to_asks::<CompareStates>();
+    let child = ChildSpec::new(STORE, Executor::Control).stop_order(StopOrder::Last);
+    let actor = system.start(child, move || StoreActor::new(replica.clone()))?;
+    actor
+        .accept_remote_asks::<Propose>()
+        .accept_remote_asks::<ReadIndex>()
+        .accept_remote_asks::<CompareStates>();
     Ok(actor)
 }
 
@@ -57,21 +61,21 @@ impl Actor for StoreActor {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         let store = self.replica.store().clone();
-        let work = kactor_store::maintain(store, CompactionPolicy::default());
+        let work = kactor_store::run_maintenance_loop(store, CompactionPolicy::default());
         ctx.spawn(work.into_actor(self));
     }
 
-    /// Stays until raft has ended, so that who waits for this actor waits for that.
+    /// Keeps running until Raft has stopped, so that waiting for this actor also waits for Raft.
     fn stopping(&mut self, ctx: &mut Context<Self>) -> Running {
-        match self.end {
-            End::Ended => return Running::Stop,
-            End::Ending => {}
-            End::NotAsked => {
-                self.end = End::Ending;
+        match self.shutdown {
+            ShutdownState::Finished => return Running::Stop,
+            ShutdownState::InProgress => {}
+            ShutdownState::NotStarted => {
+                self.shutdown = ShutdownState::InProgress;
                 let replica = self.replica.clone();
-                let ending = async move { replica.end().await };
-                ctx.spawn(ending.into_actor(self).map(|(), actor, ctx| {
-                    actor.end = End::Ended;
+                let stop_replica = async move { replica.shutdown().await };
+                ctx.spawn(stop_replica.into_actor(self).map(|(), actor, ctx| {
+                    actor.shutdown = ShutdownState::Finished;
                     ctx.stop();
                 }));
             }
@@ -84,7 +88,7 @@ impl Inspect for StoreActor {
     const KIND: &'static str = "Store";
 
     fn state(&self) -> serde_json::Value {
-        report(self.replica.store())
+        serde_json::json!(build_report(self.replica.store()))
     }
 }
 
@@ -92,24 +96,24 @@ impl Handler<Ask<Propose>> for StoreActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<Propose>, ctx: &mut Context<Self>) {
-        let Ask { body, trail, deadline, reply } = ask;
-        remark(format!("{} writes", body.writes.len()));
+        let Ask { body, trace_context, deadline, reply } = ask;
+        annotate(format!("{} writes", body.writes.len()));
         if self.n_in_flight == IN_FLIGHT_MAX {
             return reply.reply(Err(ProposeError::Overloaded));
         }
         self.n_in_flight += 1;
-        // Another host asks the leader: what is not the leader says so, and forwards nothing.
-        let is_forwarded = matches!(trail.from, Origin::Peer { .. });
+        // A forwarded proposal is never forwarded again: a follower returns `NotLeader`.
+        let is_forwarded = matches!(trace_context.from, MessageOrigin::Peer { .. });
         let replica = self.replica.clone();
-        let proposed = trail.follow(async move {
+        let proposed = trace_context.propagate(async move {
             match is_forwarded {
-                true => replica.propose_here(body, deadline).await,
+                true => replica.propose_locally(body, deadline).await,
                 false => replica.store().propose(body, deadline).await,
             }
         });
-        ctx.spawn(proposed.into_actor(self).map(|answer, actor, _| {
+        ctx.spawn(proposed.into_actor(self).map(|response, actor, _| {
             actor.n_in_flight -= 1;
-            reply.reply(answer);
+            reply.reply(response);
         }));
     }
 }
@@ -118,16 +122,17 @@ impl Handler<Ask<ReadIndex>> for StoreActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<ReadIndex>, ctx: &mut Context<Self>) {
-        let Ask { trail, reply, .. } = ask;
+        let Ask { trace_context, reply, .. } = ask;
         if self.n_in_flight == IN_FLIGHT_MAX {
-            return reply.refuse(Refusal::Overloaded);
+            return reply.reject(Rejection::Overloaded);
         }
         self.n_in_flight += 1;
         let replica = self.replica.clone();
-        let confirmed = trail.follow(async move { replica.log().read_index_here().await });
-        ctx.spawn(confirmed.into_actor(self).map(|answer, actor, _| {
+        let confirmed =
+            trace_context.propagate(async move { replica.log().read_index_locally().await });
+        ctx.spawn(confirmed.into_actor(self).map(|response, actor, _| {
             actor.n_in_flight -= 1;
-            reply.reply(answer);
+            reply.reply(response);
         }));
     }
 }
@@ -136,16 +141,17 @@ impl Handler<Ask<CompareStates>> for StoreActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<CompareStates>, ctx: &mut Context<Self>) {
-        let Ask { trail, reply, .. } = ask;
+        let Ask { trace_context, reply, .. } = ask;
         if self.n_in_flight == IN_FLIGHT_MAX {
-            return reply.refuse(Refusal::Overloaded);
+            return reply.reject(Rejection::Overloaded);
         }
         self.n_in_flight += 1;
         let replica = self.replica.clone();
-        let compared = trail.follow(async move { replica.compare_states().await.map(Into::into) });
-        ctx.spawn(compared.into_actor(self).map(|answer, actor, _| {
+        let compared = trace_context
+            .propagate(async move { replica.check_consistency().await.map(Into::into) });
+        ctx.spawn(compared.into_actor(self).map(|response, actor, _| {
             actor.n_in_flight -= 1;
-            reply.reply(answer);
+            reply.reply(response);
         }));
     }
 }

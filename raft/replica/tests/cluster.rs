@@ -1,17 +1,17 @@
-//! Several replicas in one simulated world: elections, replication, cuts, crashes, membership.
+//! Tests of several replicas in one simulation: elections, replication, partitions, crashes and membership.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests, where a panic is the failure")]
+#![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
-mod boots;
-mod catching_up;
-mod compare;
+mod catch_up;
+mod consistency_check;
+mod feature_levels;
 mod forwarding;
 mod full_disk;
-mod kit;
-mod leaders;
-mod levels;
+mod harness;
+mod leadership;
 mod membership;
-mod rejected;
+mod rejected_entries;
 mod replication;
+mod rollback;
+mod sender_identity;
 mod snapshots;
-mod speakers;

@@ -1,6 +1,7 @@
-//! The journal under a disk that loses, tears and refuses: what was acknowledged is there, what was not may be.
+//! Tests the journal on a disk that loses, tears and fails writes: acknowledged records always survive, and
+//! unacknowledged ones may.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests, where a panic is the failure")]
+#![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,109 +9,114 @@ use std::sync::Arc;
 use futures::executor::block_on;
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::time::Timestamp;
-use kactor_replica::journal::{Journal, JournalError, Recovered};
-use kactor_replica::record::{EntryRecord, LogIdRecord, PayloadRecord, Record, VoteRecord};
+use kactor_replica::journal::{Journal, JournalError, RecoveredLog};
+use kactor_replica::record::{EntryRecord, JournalRecord, LogIdRecord, PayloadRecord, VoteRecord};
 use kactor_runtime::env::{Disk, OpenMode};
-use kactor_simulations::{Chance, FaultyDisk};
+use kactor_sim_world::{FaultyDisk, SimRng};
 use kactor_state::Command;
 
 const SEGMENT_BYTES: u64 = 4096;
-const SEGMENT_BYTES_MAX: u64 = kactor_replica::journal::SEGMENT_BYTES;
+const PRODUCTION_SEGMENT_BYTES: u64 = kactor_replica::journal::SEGMENT_BYTES;
 
 fn dir() -> PathBuf {
     PathBuf::from("/data/journal")
 }
 
 fn disk(seed: u64) -> FaultyDisk {
-    FaultyDisk::new(Chance::new(seed, "disk"), |_| {})
+    FaultyDisk::new(SimRng::new(seed, "disk"), |_| {})
 }
 
-fn open(disk: &FaultyDisk, floor: Option<u64>) -> Result<(Journal, Recovered), JournalError> {
-    block_on(Journal::open(Arc::new(disk.clone()), &dir(), SEGMENT_BYTES, floor))
+fn open(
+    disk: &FaultyDisk,
+    applied_index: Option<u64>,
+) -> Result<(Journal, RecoveredLog), JournalError> {
+    block_on(Journal::open(Arc::new(disk.clone()), &dir(), SEGMENT_BYTES, applied_index))
 }
 
 fn entry(term: u64, index: u64) -> EntryRecord {
-    let command =
-        Command::BeginReign { now: Timestamp(index * 7919), leader: ReplicaId(term << 40 | index) };
+    let command = Command::BeginLeaderEpoch {
+        now: Timestamp(index * 7919),
+        leader: ReplicaId(term << 40 | index),
+    };
     EntryRecord { id: LogIdRecord { term, index }, payload: PayloadRecord::Command(command) }
 }
 
-/// What the journal said it holds.
+/// The state that the journal has acknowledged.
 #[derive(Debug, Clone, Default)]
-struct Acknowledged {
+struct AckedState {
     vote: Option<VoteRecord>,
     purged: Option<LogIdRecord>,
     entries: Vec<EntryRecord>,
     term: u64,
 }
 
-impl Acknowledged {
+impl AckedState {
     fn next_index(&self) -> u64 {
         let last = self.entries.last().map(|it| it.id).max(self.purged);
         last.map_or(0, |it| it.index + 1)
     }
 }
 
-/// One step; the acknowledged state only follows when it succeeded.
-fn step(
+/// Performs one random operation. Updates the acknowledged state only if it succeeds.
+fn perform_random_operation(
     journal: &mut Journal,
-    ack: &mut Acknowledged,
-    chance: &Chance,
+    acked: &mut AckedState,
+    rng: &SimRng,
 ) -> Result<(), JournalError> {
-    let mut next = ack.clone();
+    let mut next = acked.clone();
     let mut records = Vec::new();
-    match chance.below(10) {
+    match rng.below(10) {
         0 => {
             next.term += 1;
-            let vote = VoteRecord { term: next.term, voted_for: chance.below(3), committed: false };
+            let vote = VoteRecord { term: next.term, voted_for: rng.below(3), committed: false };
             next.vote = Some(vote);
-            records.push(Record::Vote(vote));
+            records.push(JournalRecord::Vote(vote));
         }
         1 if !next.entries.is_empty() => {
-            let n_kept = chance.below(next.entries.len() as u64 + 1) as usize;
-            let from = next.entries.get(n_kept).map_or(next.next_index(), |it| it.id.index);
-            next.entries.truncate(n_kept);
-            records.push(Record::Truncate { from });
+            let n_retained = rng.below(next.entries.len() as u64 + 1) as usize;
+            let from = next.entries.get(n_retained).map_or(next.next_index(), |it| it.id.index);
+            next.entries.truncate(n_retained);
+            records.push(JournalRecord::Truncate { from });
         }
         2 if !next.entries.is_empty() => {
-            let n_gone = chance.below(next.entries.len() as u64) as usize;
-            let id = next.entries[n_gone].id;
-            next.entries.drain(..=n_gone);
+            let n_purged = rng.below(next.entries.len() as u64) as usize;
+            let id = next.entries[n_purged].id;
+            next.entries.drain(..=n_purged);
             next.purged = Some(id);
             block_on(journal.purge(id))?;
         }
         _ => {
-            for _ in 0..=chance.below(6) {
+            for _ in 0..=rng.below(6) {
                 let entry = entry(next.term, next.next_index());
                 next.entries.push(entry.clone());
-                records.push(Record::Entry(entry));
+                records.push(JournalRecord::Entry(entry));
             }
         }
     }
     block_on(journal.write(&records))?;
-    *ack = next;
+    *acked = next;
     Ok(())
 }
 
-fn assert_holds(recovered: &Recovered, ack: &Acknowledged, seed: u64) {
+fn assert_recovered(recovered: &RecoveredLog, acked: &AckedState, seed: u64) {
     let entries: Vec<EntryRecord> = recovered.entries.values().cloned().collect();
-    assert_eq!(entries, ack.entries, "seed {seed}: acknowledged entries");
-    assert_eq!(recovered.vote, ack.vote, "seed {seed}: the vote");
-    assert_eq!(recovered.purged, ack.purged, "seed {seed}: the purge mark");
+    assert_eq!(entries, acked.entries, "seed {seed}: acknowledged entries");
+    assert_eq!(recovered.vote, acked.vote, "seed {seed}: the vote");
+    assert_eq!(recovered.purged, acked.purged, "seed {seed}: the last purged log ID");
 }
 
 #[test]
-fn what_was_acknowledged_survives_every_crash() {
+fn acknowledged_records_survive_every_crash() {
     for seed in 0..300 {
         let disk = disk(seed);
-        let chance = Chance::new(seed, "steps");
-        let mut ack = Acknowledged::default();
+        let rng = SimRng::new(seed, "steps");
+        let mut acked = AckedState::default();
         for _ in 0..6 {
             let (mut journal, recovered) =
                 open(&disk, None).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
-            assert_holds(&recovered, &ack, seed);
-            for _ in 0..chance.below(25) {
-                step(&mut journal, &mut ack, &chance).unwrap();
+            assert_recovered(&recovered, &acked, seed);
+            for _ in 0..rng.below(25) {
+                perform_random_operation(&mut journal, &mut acked, &rng).unwrap();
             }
             disk.crash();
         }
@@ -118,56 +124,60 @@ fn what_was_acknowledged_survives_every_crash() {
 }
 
 #[test]
-fn what_a_failed_sync_left_in_memory_is_on_the_disk_before_anything_follows_it() {
+fn recovery_makes_failed_sync_durable_before_appending() {
     for seed in 0..100 {
         let disk = disk(seed);
         let (mut journal, _) = open(&disk, None).unwrap();
-        block_on(journal.write(&[Record::Entry(entry(1, 0))])).unwrap();
+        block_on(journal.write(&[JournalRecord::Entry(entry(1, 0))])).unwrap();
         disk.fail_syncs(1);
-        block_on(journal.write(&[Record::Entry(entry(1, 1))])).unwrap_err();
+        block_on(journal.write(&[JournalRecord::Entry(entry(1, 1))])).unwrap_err();
         drop(journal);
-        // The process starts again and reads what the kernel still has.
+        // The restarted process reads the batch from the page cache.
         let (mut journal, recovered) = open(&disk, None).unwrap();
         let next = recovered.entries.len() as u64;
-        block_on(journal.write(&[Record::Entry(entry(1, next))])).unwrap();
+        block_on(journal.write(&[JournalRecord::Entry(entry(1, next))])).unwrap();
         disk.crash();
-        let (_, after) = open(&disk, None).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
-        assert_eq!(after.entries.len() as u64, next + 1, "seed {seed}");
+        let (_, after_crash) = open(&disk, None).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
+        assert_eq!(after_crash.entries.len() as u64, next + 1, "seed {seed}");
     }
 }
 
 #[test]
-fn a_batch_whose_sync_failed_is_there_whole_or_not_at_all() {
-    let mut n_kept = 0;
+fn batch_with_failed_sync_is_atomic() {
+    let mut n_survived = 0;
     for seed in 0..300 {
         let disk = disk(seed);
-        let chance = Chance::new(seed, "steps");
-        let mut ack = Acknowledged::default();
+        let rng = SimRng::new(seed, "steps");
+        let mut acked = AckedState::default();
         let (mut journal, _) = open(&disk, None).unwrap();
-        for _ in 0..chance.below(12) {
-            step(&mut journal, &mut ack, &chance).unwrap();
+        for _ in 0..rng.below(12) {
+            perform_random_operation(&mut journal, &mut acked, &rng).unwrap();
         }
         disk.fail_syncs(1);
-        let lost = [entry(ack.term, ack.next_index()), entry(ack.term, ack.next_index() + 1)];
-        let records = lost.clone().map(Record::Entry);
+        let unsynced =
+            [entry(acked.term, acked.next_index()), entry(acked.term, acked.next_index() + 1)];
+        let records = unsynced.clone().map(JournalRecord::Entry);
         let failed = block_on(journal.write(&records));
-        assert!(matches!(failed, Err(JournalError::Io { what: "syncing", .. })), "{failed:?}");
-        let after = block_on(journal.write(&[Record::Vote(VoteRecord {
+        assert!(matches!(failed, Err(JournalError::Io { operation: "syncing", .. })), "{failed:?}");
+        let next_write = block_on(journal.write(&[JournalRecord::Vote(VoteRecord {
             term: 1_000,
             voted_for: 1,
             committed: false,
         })]));
-        assert!(matches!(after, Err(JournalError::Ended)), "a failed sync is never retried");
+        assert!(
+            matches!(next_write, Err(JournalError::Poisoned)),
+            "a failed sync is never retried"
+        );
         disk.crash();
         let (_, recovered) = open(&disk, None).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
         let entries: Vec<EntryRecord> = recovered.entries.values().cloned().collect();
-        let mut with_lost = ack.entries.clone();
-        with_lost.extend(lost);
-        assert!(entries == ack.entries || entries == with_lost, "seed {seed}: {entries:?}");
-        n_kept += usize::from(entries == with_lost);
-        assert_eq!(recovered.vote, ack.vote, "seed {seed}");
+        let mut with_unsynced = acked.entries.clone();
+        with_unsynced.extend(unsynced);
+        assert!(entries == acked.entries || entries == with_unsynced, "seed {seed}: {entries:?}");
+        n_survived += usize::from(entries == with_unsynced);
+        assert_eq!(recovered.vote, acked.vote, "seed {seed}");
     }
-    assert!(n_kept < 300, "the disk never lost anything: the test shows nothing");
+    assert!(n_survived < 300, "the disk never lost a batch, so nothing was tested");
 }
 
 #[test]
@@ -176,172 +186,181 @@ fn every_write_is_synced_before_it_is_acknowledged() {
     let (mut journal, _) = open(&disk, None).unwrap();
     for index in 0..100 {
         let before = disk.syncs();
-        block_on(journal.write(&[Record::Entry(entry(1, index))])).unwrap();
+        block_on(journal.write(&[JournalRecord::Entry(entry(1, index))])).unwrap();
         assert!(disk.syncs() > before, "entry {index} was acknowledged without a sync");
     }
 }
 
-fn filled(n_entries: u64) -> FaultyDisk {
+fn disk_with_entries(n_entries: u64) -> FaultyDisk {
     let disk = disk(7);
     let (mut journal, _) = open(&disk, None).unwrap();
     for index in 0..n_entries {
-        block_on(journal.write(&[Record::Entry(entry(1, index))])).unwrap();
+        block_on(journal.write(&[JournalRecord::Entry(entry(1, index))])).unwrap();
     }
     disk
 }
 
-fn segment(seq: u64) -> PathBuf {
+fn segment_path(seq: u64) -> PathBuf {
     dir().join(format!("{seq:020}.journal"))
 }
 
 #[test]
-fn a_flipped_bit_in_acknowledged_bytes_is_an_error_that_names_the_place() {
+fn bit_flip_in_acknowledged_data_reports_its_offset() {
     let n_bytes_used = 2000;
     for offset in (0..n_bytes_used).step_by(37) {
-        let disk = filled(60);
-        assert!(disk.exists(&segment(2)), "the test needs two segments");
-        assert!(disk.flip_bit(&segment(1), offset, 3));
+        let disk = disk_with_entries(60);
+        assert!(disk.exists(&segment_path(2)), "the test needs two segments");
+        assert!(disk.flip_bit(&segment_path(1), offset, 3));
         match open(&disk, None) {
-            Err(JournalError::Damaged { path, offset: at, .. }) => {
-                assert!(path == segment(1) || path == segment(2), "{}", path.display());
-                assert!(at <= offset || path == segment(2), "byte {offset} was named as {at}");
+            Err(JournalError::Corrupt { path, offset: reported_offset, .. }) => {
+                assert!(path == segment_path(1) || path == segment_path(2), "{}", path.display());
+                assert!(
+                    reported_offset <= offset || path == segment_path(2),
+                    "byte {offset} was reported as {reported_offset}"
+                );
             }
             Err(other) => panic!("byte {offset}: {other}"),
-            // Padding is covered by nothing and holds nothing.
+            // Padding holds no data and is not checksummed.
             Ok((_, recovered)) => assert_eq!(recovered.entries.len(), 60, "byte {offset}"),
         }
     }
 }
 
 #[test]
-fn a_missing_segment_is_an_error() {
-    let disk = filled(150);
-    assert!(disk.exists(&segment(3)), "the test needs three segments");
-    disk.remove_file(&segment(2)).unwrap();
-    assert!(matches!(open(&disk, None), Err(JournalError::Damaged { .. })));
+fn rejects_missing_segment() {
+    let disk = disk_with_entries(150);
+    assert!(disk.exists(&segment_path(3)), "the test needs three segments");
+    disk.remove_file(&segment_path(2)).unwrap();
+    assert!(matches!(open(&disk, None), Err(JournalError::Corrupt { .. })));
 
-    let disk = filled(150);
-    disk.remove_file(&segment(1)).unwrap();
-    assert!(matches!(open(&disk, None), Err(JournalError::Damaged { .. })));
+    let disk = disk_with_entries(150);
+    disk.remove_file(&segment_path(1)).unwrap();
+    assert!(matches!(open(&disk, None), Err(JournalError::Corrupt { .. })));
 }
 
 #[test]
-fn a_log_shorter_than_what_was_applied_durably_is_an_error() {
-    let disk = filled(10);
+fn rejects_log_shorter_than_state_machine() {
+    let disk = disk_with_entries(10);
     assert!(open(&disk, Some(9)).is_ok());
-    let refused = open(&disk, Some(10)).err();
+    let error = open(&disk, Some(10)).err();
     assert!(
-        matches!(refused, Some(JournalError::Shorter { last: 9, floor: 10, .. })),
-        "{refused:?}"
+        matches!(error, Some(JournalError::BehindStateMachine { last: 9, applied_index: 10, .. })),
+        "{error:?}"
     );
     disk.remove_dir_all(Path::new("/data/journal")).unwrap();
-    assert!(matches!(open(&disk, Some(9)), Err(JournalError::Shorter { .. })));
+    assert!(matches!(open(&disk, Some(9)), Err(JournalError::BehindStateMachine { .. })));
 }
 
 #[test]
-fn purged_segments_are_used_again() {
+fn recycles_purged_segments() {
     let disk = disk(3);
     let (mut journal, _) = open(&disk, None).unwrap();
-    let mut most = 0;
+    let mut peak_bytes = 0;
     for index in 0..2000 {
-        block_on(journal.write(&[Record::Entry(entry(1, index))])).unwrap();
+        block_on(journal.write(&[JournalRecord::Entry(entry(1, index))])).unwrap();
         if index % 50 == 49 {
             block_on(journal.purge(LogIdRecord { term: 1, index })).unwrap();
         }
-        most = most.max(journal.bytes());
+        peak_bytes = peak_bytes.max(journal.bytes());
     }
-    assert!(most <= 6 * SEGMENT_BYTES, "{most} bytes for 50 entries that are kept");
+    assert!(peak_bytes <= 6 * SEGMENT_BYTES, "{peak_bytes} bytes for 50 retained entries");
     let names = disk.list(&dir()).unwrap();
     assert!(names.len() <= 6, "{names:?}");
 }
 
-/// What a journal of one segment holds, as bytes behind which everything is zero.
+/// Creates a journal with one segment that contains `bytes`.
 fn with_segment(bytes: &[u8]) -> FaultyDisk {
     let disk = disk(1);
     disk.create_dir_all(&dir()).unwrap();
-    let file = disk.open(&segment(1), OpenMode::CreateNew).unwrap();
+    let file = disk.open(&segment_path(1), OpenMode::CreateNew).unwrap();
     file.write_all_at(0, bytes).unwrap();
     block_on(file.sync_data()).unwrap();
     disk
 }
 
-fn bytes_of(disk: &FaultyDisk, path: &Path) -> Vec<u8> {
+fn read_file(disk: &FaultyDisk, path: &Path) -> Vec<u8> {
     let file = disk.open(path, OpenMode::Read).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
     file.read_at(0, &mut bytes).unwrap();
     bytes
 }
 
-/// A replica that was away takes over a state: its journal keeps what it had, a purge mark, and what came after.
+/// After a snapshot is installed, the journal holds its old entries, a purge record, and the later entries.
 #[test]
-fn below_a_purge_mark_nothing_has_to_be_without_gaps() {
+fn allows_gap_before_purge_record() {
     for n_before in [0, 1, 60, 175] {
-        let disk = filled(n_before);
+        let disk = disk_with_entries(n_before);
         let (mut journal, _) = open(&disk, None).unwrap();
         block_on(journal.purge(LogIdRecord { term: 1, index: 3674 })).unwrap();
         for index in 3675..3800 {
-            block_on(journal.write(&[Record::Entry(entry(1, index))])).unwrap();
+            block_on(journal.write(&[JournalRecord::Entry(entry(1, index))])).unwrap();
         }
-        for floor in [None, Some(3674), Some(3799)] {
-            let (_, recovered) = open(&disk, floor).unwrap_or_else(|e| panic!("{n_before}: {e}"));
+        for applied_index in [None, Some(3674), Some(3799)] {
+            let (_, recovered) =
+                open(&disk, applied_index).unwrap_or_else(|e| panic!("{n_before}: {e}"));
             assert_eq!(recovered.purged, Some(LogIdRecord { term: 1, index: 3674 }));
-            assert!(recovered.entries.keys().copied().eq(3675..3800), "{n_before} before it");
+            assert!(
+                recovered.entries.keys().copied().eq(3675..3800),
+                "{n_before} entries before the purge"
+            );
         }
-        assert!(matches!(open(&disk, Some(3800)), Err(JournalError::Shorter { .. })));
+        assert!(matches!(open(&disk, Some(3800)), Err(JournalError::BehindStateMachine { .. })));
     }
 }
 
 #[test]
-fn behind_a_purge_mark_a_gap_is_damage() {
-    let disk = filled(10);
+fn rejects_gap_after_purge_record() {
+    let disk = disk_with_entries(10);
     let (mut journal, _) = open(&disk, None).unwrap();
     block_on(journal.purge(LogIdRecord { term: 1, index: 30 })).unwrap();
-    block_on(journal.write(&[Record::Entry(entry(1, 32))])).unwrap();
+    block_on(journal.write(&[JournalRecord::Entry(entry(1, 32))])).unwrap();
     let error = open(&disk, None).err().expect("entry 31 is missing").to_string();
     assert!(error.contains("entry 31 is missing"), "{error}");
 }
 
 #[test]
-fn a_journal_whose_beginning_was_changed_is_no_empty_one() {
+fn corrupt_first_header_is_not_treated_as_empty() {
     const HEADER_BYTES: u64 = 48;
     for offset in 0..HEADER_BYTES {
-        let disk = filled(1);
-        assert!(disk.flip_bit(&segment(1), offset, 5));
-        let error = open(&disk, None).err().unwrap_or_else(|| panic!("byte {offset} is unnoticed"));
-        assert!(matches!(error, JournalError::Damaged { offset: 0, .. }), "byte {offset}: {error}");
+        let disk = disk_with_entries(1);
+        assert!(disk.flip_bit(&segment_path(1), offset, 5));
+        let error =
+            open(&disk, None).err().unwrap_or_else(|| panic!("byte {offset} was not detected"));
+        assert!(matches!(error, JournalError::Corrupt { offset: 0, .. }), "byte {offset}: {error}");
     }
 }
 
-/// Such as by a later framing that this kactor can't know.
+/// For example, a journal in a future format.
 #[test]
-fn a_journal_of_which_no_batch_can_be_read_is_named() {
+fn rejects_journal_with_no_readable_batch() {
     let magic = b"KCTJ";
-    let mut bytes = bytes_of(&filled(20), &segment(1));
-    for at in 0..bytes.len() - 4 {
-        if &bytes[at..at + 4] == magic {
-            bytes[at..at + 4].copy_from_slice(b"KCT2");
+    let mut bytes = read_file(&disk_with_entries(20), &segment_path(1));
+    for offset in 0..bytes.len() - 4 {
+        if &bytes[offset..offset + 4] == magic {
+            bytes[offset..offset + 4].copy_from_slice(b"KCT2");
         }
     }
-    let error = open(&with_segment(&bytes), None).err().expect("refused").to_string();
-    assert!(error.contains("its header was changed"), "{error}");
+    let error = open(&with_segment(&bytes), None).err().expect("opening fails").to_string();
+    assert!(error.contains("invalid segment header"), "{error}");
 }
 
-/// The first batches of a host that 1328346 started: format 1, where a segment's head shares a batch with what follows it.
+/// The first batches written by an older kactor, in which a segment's head record shares a batch with the following
+/// records.
 #[test]
-fn a_journal_of_format_1_opens() {
+fn opens_format_1_journal() {
     let bytes = include_bytes!("golden/journal.1.bin");
     let disk = with_segment(bytes);
     let open = || {
         let disk = Arc::new(disk.clone());
-        block_on(Journal::open(disk, &dir(), SEGMENT_BYTES_MAX, None)).unwrap()
+        block_on(Journal::open(disk, &dir(), PRODUCTION_SEGMENT_BYTES, None)).unwrap()
     };
     let (mut journal, recovered) = open();
     assert_eq!(recovered.vote, Some(VoteRecord { term: 1, voted_for: 1, committed: true }));
-    assert!(!recovered.torn);
+    assert!(!recovered.had_torn_tail);
     let last = recovered.last_id().unwrap();
     assert_eq!((last, recovered.entries.len()), (LogIdRecord { term: 1, index: 8 }, 9));
-    block_on(journal.write(&[Record::Entry(entry(1, 9))])).unwrap();
-    let (_, longer) = open();
-    assert_eq!(longer.entries.len(), 10);
-    assert!(longer.entries.values().zip(recovered.entries.values()).all(|(a, b)| a == b));
+    block_on(journal.write(&[JournalRecord::Entry(entry(1, 9))])).unwrap();
+    let (_, reopened) = open();
+    assert_eq!(reopened.entries.len(), 10);
+    assert!(reopened.entries.values().zip(recovered.entries.values()).all(|(a, b)| a == b));
 }

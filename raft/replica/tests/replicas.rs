@@ -1,7 +1,7 @@
-//! All tests of this crate that use it from outside, in one binary.
+//! This crate's integration tests, in one binary.
 
 mod cluster;
 mod golden;
 mod journal_crashes;
-mod on_a_machine;
+mod real_disk;
 mod replica_crashes;

@@ -1,35 +1,35 @@
-//! Checksums of the live state, one per resource, kept up to date by every change.
+//! Per-resource checksums of the live state, updated incrementally on every change.
 //!
-//! A sum of mixed per-object hashes does not depend on order, so it is updated by subtracting the old object and
-//! adding the new one. Replicas compare `RangeSum`s; where one differs they compare `ObjectSum`s and can name the
-//! object. This finds bugs and bit flips, not adversaries.
+//! A checksum is the sum of per-object hashes. It does not depend on order, so an update subtracts the old object's
+//! hash and adds the new one. Replicas compare `RangeChecksum`s; on a mismatch they compare `ObjectChecksum`s to
+//! identify the object. This detects bugs and bit flips, not tampering.
 
 use std::collections::BTreeMap;
 
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 
-use crate::object::Stored;
-use crate::state::bytes_of;
+use crate::object::StoredObject;
+use crate::state::object_bytes;
 
-/// The sum over all live objects of one resource.
+/// The checksum of all live objects of one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct RangeSum {
+pub struct RangeChecksum {
     pub n_objects: u64,
-    pub sum: u64,
+    pub hash_sum: u64,
 }
 
-/// One object's hash.
+/// The hash of one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ObjectSum {
+pub struct ObjectChecksum {
     pub key: Key,
     pub modified: Revision,
     pub hash: u64,
 }
 
-/// The first object in which two replicas differ.
+/// The first object that differs between two replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Difference {
+pub struct ObjectMismatch {
     pub key: Key,
     pub ours: Option<(Revision, u64)>,
     pub theirs: Option<(Revision, u64)>,
@@ -37,33 +37,33 @@ pub struct Difference {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Checksums {
-    ranges: BTreeMap<String, RangeSum>,
-    /// Bytes of keys and bodies, for who asks what takes the space: no sum that replicas compare.
+    ranges: BTreeMap<String, RangeChecksum>,
+    /// Size of keys and bodies per resource, for storage reports. Replicas do not compare it.
     sizes: BTreeMap<String, u64>,
 }
 
 impl Checksums {
-    pub fn replace(&mut self, previous: Option<&Stored>, current: Option<&Stored>) {
+    pub fn replace(&mut self, previous: Option<&StoredObject>, current: Option<&StoredObject>) {
         let Some(key) = previous.or(current).map(|it| &it.key) else { return };
-        let range = resource_of(key.as_str());
+        let range = resource_prefix(key.as_str());
         if !self.ranges.contains_key(range) {
-            self.ranges.insert(range.to_owned(), RangeSum::default());
+            self.ranges.insert(range.to_owned(), RangeChecksum::default());
             self.sizes.insert(range.to_owned(), 0);
         }
-        let sum = self.ranges.get_mut(range).expect("inserted above");
+        let checksum = self.ranges.get_mut(range).expect("inserted above");
         let size = self.sizes.get_mut(range).expect("inserted above");
         if let Some(object) = previous {
-            sum.n_objects -= 1;
-            *size -= bytes_of(object);
-            sum.sum = sum.sum.wrapping_sub(hash_of(object));
+            checksum.n_objects -= 1;
+            *size -= object_bytes(object);
+            checksum.hash_sum = checksum.hash_sum.wrapping_sub(hash_object(object));
         }
         if let Some(object) = current {
-            sum.n_objects += 1;
-            *size += bytes_of(object);
-            sum.sum = sum.sum.wrapping_add(hash_of(object));
+            checksum.n_objects += 1;
+            *size += object_bytes(object);
+            checksum.hash_sum = checksum.hash_sum.wrapping_add(hash_object(object));
         }
-        if sum.n_objects == 0 {
-            assert!(sum.sum == 0, "what was added to an empty range was taken out again");
+        if checksum.n_objects == 0 {
+            assert!(checksum.hash_sum == 0, "an empty range must have a zero checksum");
             self.ranges.remove(range);
             self.sizes.remove(range);
         }
@@ -73,31 +73,31 @@ impl Checksums {
         self.sizes.get(range).copied().unwrap_or(0)
     }
 
-    pub fn ranges(&self) -> &BTreeMap<String, RangeSum> {
+    pub fn ranges(&self) -> &BTreeMap<String, RangeChecksum> {
         &self.ranges
     }
 }
 
-/// `/{group}/{resource}/` of a key.
-pub(crate) fn resource_of(key: &str) -> &str {
-    let end = key.match_indices('/').nth(2).map_or(key.len(), |(at, _)| at + 1);
+/// Returns the `/{group}/{resource}/` prefix of a key.
+pub(crate) fn resource_prefix(key: &str) -> &str {
+    let end = key.match_indices('/').nth(2).map_or(key.len(), |(offset, _)| offset + 1);
     &key[..end]
 }
 
-pub(crate) fn hash_of(object: &Stored) -> u64 {
+pub(crate) fn hash_object(object: &StoredObject) -> u64 {
     let value = &object.value;
-    let mut head = crc32c::crc32c(object.key.as_str().as_bytes());
-    head = crc32c::crc32c_append(head, value.uid.as_str().as_bytes());
-    let body = crc32c::crc32c(&value.body);
-    let mut hash = mix(u64::from(head) << 32 | u64::from(body));
-    for part in [
+    let mut identity_crc = crc32c::crc32c(object.key.as_str().as_bytes());
+    identity_crc = crc32c::crc32c_append(identity_crc, value.uid.as_str().as_bytes());
+    let body_crc = crc32c::crc32c(&value.body);
+    let mut hash = mix(u64::from(identity_crc) << 32 | u64::from(body_crc));
+    for field in [
         object.modified.0,
         object.created.0,
         object.expires_at.map_or(u64::MAX, |it| it.0),
         u64::from(value.storage_version) << 32 | u64::from(value.flags),
         value.body.len() as u64,
     ] {
-        hash = mix(hash ^ part);
+        hash = mix(hash ^ field);
     }
     hash
 }
@@ -110,17 +110,20 @@ fn mix(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// The first object, by key, in which two sorted lists differ.
-pub fn first_difference(ours: &[ObjectSum], theirs: &[ObjectSum]) -> Option<Difference> {
-    let sums = |list: &[ObjectSum]| -> BTreeMap<Key, (Revision, u64)> {
+/// Returns the first object, in key order, that differs between the two lists.
+pub fn first_mismatch(
+    ours: &[ObjectChecksum],
+    theirs: &[ObjectChecksum],
+) -> Option<ObjectMismatch> {
+    let index_by_key = |list: &[ObjectChecksum]| -> BTreeMap<Key, (Revision, u64)> {
         list.iter().map(|it| (it.key.clone(), (it.modified, it.hash))).collect()
     };
-    let (ours, theirs) = (sums(ours), sums(theirs));
+    let (ours, theirs) = (index_by_key(ours), index_by_key(theirs));
     let key = ours
         .keys()
         .chain(theirs.keys())
         .filter(|key| ours.get(*key) != theirs.get(*key))
         .min()?
         .clone();
-    Some(Difference { ours: ours.get(&key).copied(), theirs: theirs.get(&key).copied(), key })
+    Some(ObjectMismatch { ours: ours.get(&key).copied(), theirs: theirs.get(&key).copied(), key })
 }

@@ -1,51 +1,53 @@
-//! What stands in the log: commands, and what applying one says.
+//! Raft log commands and the results of applying them.
 //!
-//! `Command` is frozen: its encoding stands on disks, so variants are only ever added at the end and never change
-//! (`tests/golden`). Every command carries the time its proposer chose; apply has no clock.
+//! The encoding of `Command` is stored on disk, so variants are only appended and never changed (`tests/golden`). Every
+//! command carries its proposer's timestamp, because `apply` has no clock.
 
 use std::sync::Arc;
 
 use kactor_protocol::codec::{self, CodecError};
-use kactor_protocol::ids::{Reign, ReplicaId, Revision};
-use kactor_protocol::store::{Committed, Key, Propose, ProposeError};
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision};
+use kactor_protocol::store::{CommitResult, Key, Propose, ProposeError};
 use kactor_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::object::Stored;
+use crate::object::StoredObject;
 
-/// The highest feature level that this binary applies. What a level changes is decided by the level alone, never by
-/// the binary, so that hosts of two versions apply one log alike:
+/// The highest feature level that this binary supports. Behavior depends only on the level, never on the binary, so
+/// hosts running different versions apply the same log identically:
 ///
-/// 1. What the first hosts knew.
-/// 2. A deletion is never taken for a retry: the second of two that name one object is refused (`transaction.rs`).
+/// 1. The initial feature set.
+/// 2. A deletion is never treated as a retry: the second of two deletions of the same object is rejected
+///    (`transaction.rs`).
 pub const FEATURE_LEVEL_MAX: u32 = 2;
-/// From here on deletions are no retries.
-pub(crate) const LEVEL_DELETES_ONCE: u32 = 2;
+/// The first feature level at which deletions are not treated as retries.
+pub(crate) const LEVEL_STRICT_DELETES: u32 = 2;
 
-/// One entry of the log.
+/// The payload of a Raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     Transact {
         now: Timestamp,
-        propose: Propose,
+        proposal: Propose,
     },
-    /// The first command of a new leader: counts its reign, which fences older ones.
-    BeginReign {
+    /// The first command of a new leader. Increments the leader epoch, which fences earlier leaders.
+    BeginLeaderEpoch {
         now: Timestamp,
         leader: ReplicaId,
     },
-    /// Forget what is older than `revision`; reads and watches below it are refused everywhere alike.
+    /// Discards history older than `revision`. All replicas then reject reads and watches below it.
     Compact {
         now: Timestamp,
         revision: Revision,
     },
-    /// From here on every replica may write what level `level` knows.
+    /// Enables the features of `level` on all replicas, starting at this entry.
     SetFeatureLevel {
         now: Timestamp,
         level: u32,
     },
-    /// After a restore: revisions jump beyond all that were ever given, all history is compacted, the reign advances.
-    BeginEpoch {
+    /// Starts a new restore epoch after a snapshot was restored. The revision jumps past any that was ever issued, all
+    /// history is compacted, and the leader epoch advances.
+    BeginRestoreEpoch {
         now: Timestamp,
     },
 }
@@ -54,10 +56,10 @@ impl Command {
     pub fn now(&self) -> Timestamp {
         match self {
             Command::Transact { now, .. }
-            | Command::BeginReign { now, .. }
+            | Command::BeginLeaderEpoch { now, .. }
             | Command::Compact { now, .. }
             | Command::SetFeatureLevel { now, .. }
-            | Command::BeginEpoch { now } => *now,
+            | Command::BeginRestoreEpoch { now } => *now,
         }
     }
 
@@ -70,43 +72,44 @@ impl Command {
     }
 }
 
-/// One changed key. Readers derive ADDED, MODIFIED and DELETED for their selector from both sides.
+/// A change to one key. Readers derive ADDED, MODIFIED and DELETED for their selector from the previous and current
+/// values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub revision: Revision,
     pub key: Key,
-    pub previous: Option<Stored>,
-    pub current: Option<Stored>,
+    pub previous: Option<StoredObject>,
+    pub current: Option<StoredObject>,
 }
 
-/// What a command did.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
-    pub outcome: Outcome,
-    /// In order of their revisions.
+pub struct ApplyResult {
+    pub outcome: CommandOutcome,
+    /// In revision order.
     pub changes: Vec<Arc<Change>>,
-    /// Versions that compaction forgot: what a disk may forget too.
-    pub forgotten: Vec<(Key, Revision)>,
+    /// Versions removed by compaction, which can be deleted from disk too.
+    pub removed_versions: Vec<(Key, Revision)>,
 }
 
-/// What a command says to its proposer.
+/// The response to a command's proposer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
-    Committed(Committed),
-    /// Nothing changed, and why.
-    Refused(ProposeError),
-    ReignBegan(Reign),
-    /// The floor now; a command below it changed nothing.
+pub enum CommandOutcome {
+    Committed(CommitResult),
+    /// The command was rejected and changed nothing.
+    Rejected(ProposeError),
+    LeaderEpochStarted(LeaderEpoch),
+    /// The current compaction revision. A request to compact below it changed nothing.
     Compacted(Revision),
     FeatureLevel(u32),
-    EpochBegan {
+    RestoreEpochStarted {
         epoch: u64,
         revision: Revision,
     },
 }
 
-impl Applied {
-    pub(crate) fn only(outcome: Outcome) -> Self {
-        Self { outcome, changes: Vec::new(), forgotten: Vec::new() }
+impl ApplyResult {
+    pub(crate) fn without_changes(outcome: CommandOutcome) -> Self {
+        Self { outcome, changes: Vec::new(), removed_versions: Vec::new() }
     }
 }

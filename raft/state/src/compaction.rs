@@ -1,7 +1,8 @@
-//! Forgetting the past: the `Compact` command, and the pure planners of what the leader proposes by itself.
+//! History compaction: the `Compact` command, and pure planners for the leader's compaction and expiry proposals.
 //!
-//! Compaction is a command so that all replicas forget alike and answer 410 alike. What is kept of a key is its newest
-//! version at the floor, if that is an object, and everything after it.
+//! Compaction is a log command so that all replicas discard the same versions and return 410 Gone for the same
+//! requests. For each key it retains the newest version at the compaction revision (unless that is a tombstone) and all
+//! later versions.
 
 use std::time::Duration;
 
@@ -9,125 +10,143 @@ use kactor_protocol::ids::{Revision, TraceId};
 use kactor_protocol::store::{Key, Precondition, Propose, WRITES_PER_TRANSACTION_MAX, Write};
 use kactor_protocol::time::Timestamp;
 
-use crate::command::{Applied, Outcome};
-use crate::object::Version;
-use crate::state::{ClusterState, MARK_EVERY_MS, bytes_of};
+use crate::command::{ApplyResult, CommandOutcome};
+use crate::object::KeyVersion;
+use crate::state::{ClusterState, TIME_MARK_INTERVAL_MS, object_bytes};
 
-/// Most objects whose deletion one pass proposes.
-pub const EXPIRED_PER_PASS_MAX: usize = WRITES_PER_TRANSACTION_MAX;
+/// Maximum number of expired objects deleted in one maintenance run.
+pub const EXPIRY_BATCH_LEN_MAX: usize = WRITES_PER_TRANSACTION_MAX;
 
-/// How much of the past is kept.
+/// Controls how much history is retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactionPolicy {
-    pub keep: Duration,
-    /// Above this, or half of what lives where that is more, the past is halved, whatever its age.
-    pub past_bytes_max: u64,
-    /// Above so many changes too: a version costs memory beside its bytes.
+    pub retention: Duration,
+    /// When history exceeds this size, or half the size of the live data if that is larger, its older half is compacted
+    /// regardless of age.
+    pub history_bytes_max: u64,
+    /// The older half of the history is also compacted when it has more versions than this, because each version has a
+    /// memory overhead.
     pub versions_max: usize,
-    /// With fewer old versions than this, and fewer bytes, it is not worth an entry in the log.
+    /// Age-based compaction is skipped while there are fewer old versions than this and fewer bytes than
+    /// `history_bytes_min`.
     pub versions_min: usize,
-    pub past_bytes_min: u64,
+    pub history_bytes_min: u64,
 }
 
 impl Default for CompactionPolicy {
     fn default() -> Self {
         Self {
-            keep: Duration::from_secs(300),
-            past_bytes_max: 16 << 20,
+            retention: Duration::from_secs(300),
+            history_bytes_max: 16 << 20,
             versions_max: 50_000,
             versions_min: 100,
-            past_bytes_min: 1 << 20,
+            history_bytes_min: 1 << 20,
         }
     }
 }
 
 impl ClusterState {
-    pub(crate) fn compact(&mut self, floor: Revision) -> Applied {
-        if floor <= self.compacted || floor > self.revision {
-            return Applied::only(Outcome::Compacted(self.compacted));
+    pub(crate) fn compact(&mut self, compact_revision: Revision) -> ApplyResult {
+        if compact_revision <= self.compacted || compact_revision > self.revision {
+            return ApplyResult::without_changes(CommandOutcome::Compacted(self.compacted));
         }
-        self.compacted = floor;
-        let n_forgotten = self.changes.partition_point(|(revision, _)| *revision <= floor);
-        let mut keys: Vec<Key> = self.changes.drain(..n_forgotten).map(|(_, key)| key).collect();
+        self.compacted = compact_revision;
+        let n_compacted =
+            self.changes.partition_point(|(revision, _)| *revision <= compact_revision);
+        let mut keys: Vec<Key> = self.changes.drain(..n_compacted).map(|(_, key)| key).collect();
         self.changes.shrink_to(2 * self.changes.len());
         keys.sort_unstable();
         keys.dedup();
-        let mut forgotten = Vec::new();
+        let mut removed = Vec::new();
         for key in keys {
-            self.forget_versions(key, floor, &mut forgotten);
+            self.compact_key(key, compact_revision, &mut removed);
         }
-        if self.marks.len() > 1 {
-            let last = self.marks.len() - 1;
-            let n_old = self.marks.iter().take(last).filter(|(_, it)| *it < floor).count();
-            self.marks.drain(..n_old);
+        if self.time_marks.len() > 1 {
+            let last = self.time_marks.len() - 1;
+            let n_stale_marks =
+                self.time_marks.iter().take(last).filter(|(_, it)| *it < compact_revision).count();
+            self.time_marks.drain(..n_stale_marks);
         }
-        Applied { forgotten, ..Applied::only(Outcome::Compacted(floor)) }
+        ApplyResult {
+            removed_versions: removed,
+            ..ApplyResult::without_changes(CommandOutcome::Compacted(compact_revision))
+        }
     }
 
-    fn forget_versions(&mut self, key: Key, floor: Revision, forgotten: &mut Vec<(Key, Revision)>) {
+    fn compact_key(
+        &mut self,
+        key: Key,
+        compact_revision: Revision,
+        removed: &mut Vec<(Key, Revision)>,
+    ) {
         let Some(history) = self.keys.get_mut(&key) else { return };
-        let n_below = history.versions().filter(|it| it.revision <= floor).count();
-        let is_dead = |it: &Version| it.object.is_none();
-        let at_floor = n_below.checked_sub(1).and_then(|nth| history.versions().nth(nth));
-        // A deletion at the floor is the same as nothing.
-        let n_gone = n_below - usize::from(at_floor.is_some_and(|it| !is_dead(it)));
-        if n_gone > history.older.len() {
-            // Down to the deletion that stands newest: the key is gone, its versions with it.
-            let history = self.keys.remove(&key).expect("it was found above");
+        let n_compacted = history.versions().filter(|it| it.revision <= compact_revision).count();
+        let is_tombstone = |it: &KeyVersion| it.object.is_none();
+        let version_at_compact_revision =
+            n_compacted.checked_sub(1).and_then(|nth| history.versions().nth(nth));
+        // A tombstone at the compaction revision does not need to be retained.
+        let n_removed = n_compacted
+            - usize::from(version_at_compact_revision.is_some_and(|it| !is_tombstone(it)));
+        if n_removed > history.older.len() {
+            // The newest version is a compacted tombstone: remove the key with all its versions.
+            let history = self.keys.remove(&key).expect("the key was found above");
             for version in history.versions() {
-                self.past_bytes -= version.object.as_ref().map_or(0, bytes_of);
-                forgotten.push((key.clone(), version.revision));
+                self.history_bytes -= version.object.as_ref().map_or(0, object_bytes);
+                removed.push((key.clone(), version.revision));
             }
             return;
         }
-        for version in history.older.drain(..n_gone) {
-            self.past_bytes -= version.object.as_ref().map_or(0, bytes_of);
-            forgotten.push((key.clone(), version.revision));
+        for version in history.older.drain(..n_removed) {
+            self.history_bytes -= version.object.as_ref().map_or(0, object_bytes);
+            removed.push((key.clone(), version.revision));
         }
         history.older.shrink_to_fit();
     }
 
-    /// The floor that a `Compact` should name now, if it is worth one.
+    /// Returns the revision to compact to now, if a compaction is worthwhile.
     pub fn plan_compaction(&self, policy: &CompactionPolicy, now: Timestamp) -> Option<Revision> {
-        let is_worth_it = |floor: &Revision| {
-            self.n_changes_until(*floor) >= policy.versions_min
-                || self.past_bytes >= policy.past_bytes_min
+        let is_worthwhile = |compact_revision: &Revision| {
+            self.n_changes_until(*compact_revision) >= policy.versions_min
+                || self.history_bytes >= policy.history_bytes_min
         };
-        let by_age = self.revision_as_of(now.minus(policy.keep)).filter(is_worth_it);
-        let past_bytes_max = policy.past_bytes_max.max(self.live_bytes / 2);
-        let is_much = self.past_bytes > past_bytes_max || self.changes.len() > policy.versions_max;
-        let by_size = is_much
+        let by_age = self.revision_as_of(now.minus(policy.retention)).filter(is_worthwhile);
+        let history_bytes_max = policy.history_bytes_max.max(self.live_bytes / 2);
+        let is_too_large =
+            self.history_bytes > history_bytes_max || self.changes.len() > policy.versions_max;
+        let by_size = is_too_large
             .then(|| self.changes.get(self.changes.len() / 2).map(|(revision, _)| *revision))
             .flatten();
-        by_age.max(by_size).filter(|floor| *floor > self.compacted)
+        by_age.max(by_size).filter(|compact_revision| *compact_revision > self.compacted)
     }
 
-    /// A revision that was reached by then, as new as is known.
-    fn revision_as_of(&self, until: Timestamp) -> Option<Revision> {
-        let (last, _) = self.marks.back()?;
-        if last.0.saturating_add(MARK_EVERY_MS) <= until.0 {
-            return Some(self.revision); // Each later command would have left a mark.
+    /// Returns the newest revision known to have been reached by `until`.
+    fn revision_as_of(&self, time: Timestamp) -> Option<Revision> {
+        let (last, _) = self.time_marks.back()?;
+        if last.0.saturating_add(TIME_MARK_INTERVAL_MS) <= time.0 {
+            return Some(self.revision); // Any later command would have added a time mark.
         }
-        let marks = self.marks.iter().rev();
-        marks.into_iter().find(|(at, _)| *at <= until).map(|(_, revision)| *revision)
+        let marks = self.time_marks.iter().rev();
+        marks.into_iter().find(|(marked_at, _)| *marked_at <= time).map(|(_, revision)| *revision)
     }
 
-    fn n_changes_until(&self, floor: Revision) -> usize {
-        self.changes.partition_point(|(revision, _)| *revision <= floor)
+    fn n_changes_until(&self, compact_revision: Revision) -> usize {
+        self.changes.partition_point(|(revision, _)| *revision <= compact_revision)
     }
 
-    /// When the next object expires.
+    /// Returns the time at which the next object expires.
     pub fn next_expiry(&self) -> Option<Timestamp> {
-        self.expiring.first().map(|(at, _)| *at)
+        self.expiring.first().map(|(expires_at, _)| *expires_at)
     }
 
-    /// Deletions of what expired by `now`, one transaction each: one that lost a race must not hold up the others.
+    /// Plans the deletion of objects that expired by `now`. Each deletion gets its own transaction, so that one
+    /// conflict does not block the others.
     pub fn plan_expiry(&self, now: Timestamp) -> Vec<Propose> {
-        let due = self.expiring.iter().take_while(|(at, _)| *at <= now);
-        due.take(EXPIRED_PER_PASS_MAX)
-            .filter_map(|(_, key)| self.live(key))
+        let expired = self.expiring.iter().take_while(|(expires_at, _)| *expires_at <= now);
+        expired
+            .take(EXPIRY_BATCH_LEN_MAX)
+            .filter_map(|(_, key)| self.live_object(key))
             .map(|it| Propose {
-                reign: Some(self.reign),
+                leader_epoch: Some(self.leader_epoch),
                 guards: Vec::new(),
                 writes: vec![Write::Delete {
                     key: it.key.clone(),

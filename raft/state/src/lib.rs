@@ -1,7 +1,7 @@
-//! The replicated MVCC state machine: pure, no async, no clock, no Kubernetes.
+//! The replicated MVCC state machine. It is pure: no async, no clock, no knowledge of Kubernetes.
 //!
-//! `ClusterState::apply(index, Command) -> Applied` is total and deterministic: every replica that applied the same
-//! commands is equal, and no command makes it panic. Snapshot formats and their migrations sit in `snapshot.rs`.
+//! `ClusterState::apply(index, Command) -> ApplyResult` is total and deterministic: replicas that applied the same
+//! commands are equal, and no command causes a panic. Snapshot formats and their migrations are in `snapshot.rs`.
 
 mod checksum;
 mod command;
@@ -12,12 +12,12 @@ mod snapshot;
 mod state;
 mod transaction;
 
-pub use checksum::{Difference, ObjectSum, RangeSum, first_difference};
-pub use command::{Applied, Change, Command, FEATURE_LEVEL_MAX, Outcome};
-pub use compaction::{CompactionPolicy, EXPIRED_PER_PASS_MAX};
-pub use object::{Stored, Version, counter_of};
+pub use checksum::{ObjectChecksum, ObjectMismatch, RangeChecksum, first_mismatch};
+pub use command::{ApplyResult, Change, Command, CommandOutcome, FEATURE_LEVEL_MAX};
+pub use compaction::{CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
+pub use object::{KeyVersion, StoredObject, parse_counter};
 pub use record::{MetaRecord, RecordError, VersionRecord};
 pub use snapshot::{
     CHUNK_BYTES, SNAPSHOT_FORMAT, SnapshotError, SnapshotReader, SnapshotWriter, decode_snapshot,
 };
-pub use state::{ClusterState, Compacted, EPOCH_STEP, Page};
+pub use state::{ClusterState, CompactedError, Page, RESTORE_REVISION_JUMP};

@@ -1,66 +1,66 @@
-//! What stands under a key: an object, its versions since the last compaction, and a counter's body.
+//! Stored objects, their versions since the last compaction, and the encoding of counters.
 //!
-//! Keys, uids and bodies are shared (`Arc`, `Bytes`): a version, the watch feed and every reader hold the same
-//! bytes. A key with one version costs no allocation beyond the map's own.
+//! Keys, UIDs and bodies are reference-counted (`Arc`, `Bytes`), so versions, watches and readers share the same bytes.
+//! A key with a single version needs no allocation beyond its map entry.
 
 use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, Value};
 use kactor_protocol::time::Timestamp;
 
-/// An object as it stands, or stood, under its key.
+/// A current or historical version of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredObject {
     pub key: Key,
     pub value: Value,
-    /// The revision at which this life of the object began.
+    /// The revision at which the object was created. It changes if the key is deleted and created again.
     pub created: Revision,
     /// The revision of this version: its `resourceVersion`.
     pub modified: Revision,
-    /// After this the leader proposes its deletion.
+    /// The time after which the leader proposes the object's deletion.
     pub expires_at: Option<Timestamp>,
 }
 
-/// One step of a key; `object` is `None` where it was deleted.
+/// One version of a key. `object` is `None` for a tombstone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Version {
+pub struct KeyVersion {
     pub revision: Revision,
-    pub object: Option<Stored>,
+    pub object: Option<StoredObject>,
 }
 
-/// All retained versions of a key, oldest first in `older`.
+/// All retained versions of a key. `older` is sorted from oldest to newest.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct History {
-    pub newest: Version,
-    pub older: Vec<Version>,
+pub(crate) struct KeyHistory {
+    pub newest: KeyVersion,
+    pub older: Vec<KeyVersion>,
 }
 
-impl History {
-    pub fn new(newest: Version) -> Self {
+impl KeyHistory {
+    pub fn new(newest: KeyVersion) -> Self {
         Self { newest, older: Vec::new() }
     }
 
-    pub fn push(&mut self, version: Version) {
-        assert!(version.revision > self.newest.revision, "revisions of a key only grow");
+    pub fn push(&mut self, version: KeyVersion) {
+        assert!(version.revision > self.newest.revision, "a key's revisions must increase");
         self.older.push(std::mem::replace(&mut self.newest, version));
     }
 
-    pub fn versions(&self) -> impl DoubleEndedIterator<Item = &Version> {
+    pub fn versions(&self) -> impl DoubleEndedIterator<Item = &KeyVersion> {
         self.older.iter().chain(std::iter::once(&self.newest))
     }
 
-    /// The object at `at`: the newest version that is not after it.
-    pub fn at(&self, at: Revision) -> Option<&Stored> {
-        self.versions().rev().find(|it| it.revision <= at).and_then(|it| it.object.as_ref())
+    /// Returns the object as of `revision`.
+    pub fn as_of(&self, revision: Revision) -> Option<&StoredObject> {
+        self.versions().rev().find(|it| it.revision <= revision).and_then(|it| it.object.as_ref())
     }
 
-    /// The version before the one of `revision`, if it is still retained.
-    pub fn before(&self, revision: Revision) -> Option<&Version> {
+    /// Returns the version preceding `revision`, if it is still retained.
+    pub fn before(&self, revision: Revision) -> Option<&KeyVersion> {
         self.versions().rev().find(|it| it.revision < revision)
     }
 }
 
-/// What a counter holds: its value as decimal text, and no uid, which no object lacks.
+/// Encodes a counter as decimal text with an empty UID, which distinguishes it from an object.
 pub(crate) fn counter_value(count: i64) -> Value {
     Value {
         storage_version: 0,
@@ -70,8 +70,8 @@ pub(crate) fn counter_value(count: i64) -> Value {
     }
 }
 
-/// The count under a value, or `None` when it holds an object.
-pub fn counter_of(value: &Value) -> Option<i64> {
+/// Decodes a counter. Returns `None` if the value is an object.
+pub fn parse_counter(value: &Value) -> Option<i64> {
     if !value.uid.as_str().is_empty() {
         return None;
     }

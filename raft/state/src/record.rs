@@ -1,31 +1,31 @@
-//! The state as flat records, for snapshots and for the replica's disk: one per version, and one of counters.
+//! The state as flat records, for snapshots and checkpoints: one record per version, plus one of metadata.
 //!
-//! The structs are frozen (golden bytes in `tests/golden`). Indexes, sums and sizes are never written: they are built
-//! again from the versions, so they can't disagree with them.
+//! These structs are a stored format (golden files in `tests/golden`). Indexes, checksums and sizes are not stored:
+//! they are rebuilt from the versions, so they cannot become inconsistent.
 
-use kactor_protocol::ids::{Reign, ReplicaId, Revision};
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision};
 use kactor_protocol::store::{Key, Value};
 use kactor_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::command::FEATURE_LEVEL_MAX;
-use crate::object::{History, Stored, Version};
-use crate::state::{ClusterState, bytes_of};
+use crate::object::{KeyHistory, KeyVersion, StoredObject};
+use crate::state::{ClusterState, object_bytes};
 
-/// The counters of a state.
+/// The state's metadata: applied index, revisions, epochs and feature level.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaRecord {
     pub applied: u64,
     pub revision: Revision,
     pub compacted: Revision,
-    pub reign: Reign,
-    pub reign_leader: Option<ReplicaId>,
-    pub epoch: u64,
+    pub leader_epoch: LeaderEpoch,
+    pub epoch_leader: Option<ReplicaId>,
+    pub restore_epoch: u64,
     pub feature_level: u32,
-    pub marks: Vec<(Timestamp, Revision)>,
+    pub time_marks: Vec<(Timestamp, Revision)>,
 }
 
-/// One version of one key; a deletion has no object.
+/// One version of one key. A tombstone has no object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionRecord {
     pub key: Key,
@@ -40,25 +40,26 @@ pub struct ObjectRecord {
     pub expires_at: Option<Timestamp>,
 }
 
-/// Records that are no state.
+/// The records do not form a valid state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    #[error("{key} has revision {revision} twice, or out of order")]
-    Disordered { key: Key, revision: Revision },
-    #[error("{key} has revision {revision}, above the state's {newest}")]
-    FromTheFuture { key: Key, revision: Revision, newest: Revision },
+    #[error("revision {revision} of {key} is duplicated or out of order")]
+    OutOfOrder { key: Key, revision: Revision },
+    #[error("revision {revision} of {key} is newer than the state's revision {newest}")]
+    FutureRevision { key: Key, revision: Revision, newest: Revision },
     #[error("two changes have revision {revision}")]
-    RevisionTwice { revision: Revision },
-    #[error("the floor {compacted} is above the revision {revision}")]
-    FloorAbove { compacted: Revision, revision: Revision },
+    DuplicateRevision { revision: Revision },
+    #[error("compaction revision {compacted} is newer than the state's revision {revision}")]
+    CompactedAfterRevision { compacted: Revision, revision: Revision },
     #[error(
-        "they are of feature level {level}, and this kactor knows up to {FEATURE_LEVEL_MAX}: use the newer one"
+        "the data has feature level {level}, but this kactor supports up to {FEATURE_LEVEL_MAX}; use a \
+             newer kactor"
     )]
-    LevelAbove { level: u32 },
+    UnsupportedFeatureLevel { level: u32 },
 }
 
 impl VersionRecord {
-    pub fn of(key: Key, revision: Revision, object: Option<&Stored>) -> Self {
+    pub fn new(key: Key, revision: Revision, object: Option<&StoredObject>) -> Self {
         let object = object.map(|it| ObjectRecord {
             created: it.created,
             value: it.value.clone(),
@@ -67,110 +68,110 @@ impl VersionRecord {
         Self { key, revision, object }
     }
 
-    fn into_version(self) -> (Key, Version) {
+    fn into_version(self) -> (Key, KeyVersion) {
         let Self { key, revision, object } = self;
-        let object = object.map(|it| Stored {
+        let object = object.map(|it| StoredObject {
             key: key.clone(),
             value: it.value,
             created: it.created,
             modified: revision,
             expires_at: it.expires_at,
         });
-        (key, Version { revision, object })
+        (key, KeyVersion { revision, object })
     }
 }
 
 impl ClusterState {
     pub fn meta_record(&self) -> MetaRecord {
         MetaRecord {
-            applied: self.applied,
+            applied: self.applied_index,
             revision: self.revision,
             compacted: self.compacted,
-            reign: self.reign,
-            reign_leader: self.reign_leader,
-            epoch: self.epoch,
+            leader_epoch: self.leader_epoch,
+            epoch_leader: self.epoch_leader,
+            restore_epoch: self.restore_epoch,
             feature_level: self.feature_level,
-            marks: self.marks.iter().copied().collect(),
+            time_marks: self.time_marks.iter().copied().collect(),
         }
     }
 
-    /// Every retained version, by key, oldest first.
+    /// Returns all retained versions, ordered by key and then by revision.
     pub fn version_records(&self) -> impl Iterator<Item = VersionRecord> {
         self.keys.iter().flat_map(|(key, history)| {
             history
                 .versions()
-                .map(|it| VersionRecord::of(key.clone(), it.revision, it.object.as_ref()))
+                .map(|it| VersionRecord::new(key.clone(), it.revision, it.object.as_ref()))
         })
     }
 
-    /// The state that these records were taken from. Versions must be grouped by key, oldest first.
+    /// Rebuilds a state from its records. Versions must be grouped by key, oldest first.
     pub fn from_records(
         meta: MetaRecord,
         versions: impl IntoIterator<Item = VersionRecord>,
     ) -> Result<Self, RecordError> {
         let (compacted, revision) = (meta.compacted, meta.revision);
         if compacted > revision {
-            return Err(RecordError::FloorAbove { compacted, revision });
+            return Err(RecordError::CompactedAfterRevision { compacted, revision });
         }
         if meta.feature_level > FEATURE_LEVEL_MAX {
-            return Err(RecordError::LevelAbove { level: meta.feature_level });
+            return Err(RecordError::UnsupportedFeatureLevel { level: meta.feature_level });
         }
         let mut state = Self {
-            applied: meta.applied,
+            applied_index: meta.applied,
             revision,
             compacted,
-            reign: meta.reign,
-            reign_leader: meta.reign_leader,
-            epoch: meta.epoch,
+            leader_epoch: meta.leader_epoch,
+            epoch_leader: meta.epoch_leader,
+            restore_epoch: meta.restore_epoch,
             feature_level: meta.feature_level,
-            marks: meta.marks.into(),
+            time_marks: meta.time_marks.into(),
             ..Self::default()
         };
         let mut changes = Vec::new();
         for record in versions {
             let (key, version) = record.into_version();
-            state.take_version(key, version, &mut changes)?;
+            state.insert_version(key, version, &mut changes)?;
         }
         changes.sort_unstable();
         if let Some(pair) = changes.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            return Err(RecordError::RevisionTwice { revision: pair[0].0 });
+            return Err(RecordError::DuplicateRevision { revision: pair[0].0 });
         }
         state.changes = changes.into();
-        state.count_all();
+        state.rebuild_indexes();
         Ok(state)
     }
 
-    fn take_version(
+    fn insert_version(
         &mut self,
         key: Key,
-        version: Version,
+        version: KeyVersion,
         changes: &mut Vec<(Revision, Key)>,
     ) -> Result<(), RecordError> {
         let revision = version.revision;
         if revision > self.revision {
-            return Err(RecordError::FromTheFuture { key, revision, newest: self.revision });
+            return Err(RecordError::FutureRevision { key, revision, newest: self.revision });
         }
         if revision > self.compacted {
             changes.push((revision, key.clone()));
         }
         match self.keys.get_mut(&key) {
             Some(history) if revision <= history.newest.revision => {
-                return Err(RecordError::Disordered { key, revision });
+                return Err(RecordError::OutOfOrder { key, revision });
             }
             Some(history) => history.push(version),
             None => {
-                self.keys.insert(key, History::new(version));
+                self.keys.insert(key, KeyHistory::new(version));
             }
         }
         Ok(())
     }
 
-    fn count_all(&mut self) {
+    fn rebuild_indexes(&mut self) {
         let keys = std::mem::take(&mut self.keys);
         for history in keys.values() {
-            self.count(None, history.newest.object.as_ref());
-            let past = history.older.iter().filter_map(|it| it.object.as_ref());
-            self.past_bytes += past.map(bytes_of).sum::<u64>();
+            self.update_indexes(None, history.newest.object.as_ref());
+            let older = history.older.iter().filter_map(|it| it.object.as_ref());
+            self.history_bytes += older.map(object_bytes).sum::<u64>();
         }
         self.keys = keys;
     }

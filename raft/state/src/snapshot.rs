@@ -1,9 +1,10 @@
-//! A state as a stream of checked chunks: what is sent to a replica that is far behind, and what `snapshot save` writes.
+//! The snapshot format: a state as a stream of checksummed chunks. It is sent to lagging replicas and written by
+//! `snapshot save`.
 //!
 //! Layout, little endian: `KACTSNAP`, format u32, then chunks of {length u32, crc32c of the payload u32, payload}. A
-//! payload is the codec's encoding of `Chunk` (frozen). The last chunk says how many versions there were and the sum
-//! over the ranges' checksums, so a cut or exchanged file is never taken for a whole one. Migrations of older formats
-//! belong here and run when a snapshot is read.
+//! payload is an encoded `Chunk` (a stored format). The last chunk holds the number of versions and a checksum over all
+//! ranges, so a truncated or spliced file is never accepted as complete. Migrations from older formats belong here and
+//! run when a snapshot is read.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kactor_protocol::codec;
@@ -13,12 +14,12 @@ use crate::record::{MetaRecord, RecordError, VersionRecord};
 use crate::state::ClusterState;
 
 pub const SNAPSHOT_FORMAT: u32 = 1;
-/// A chunk is closed when its versions have this many bytes; one large object may exceed it.
+/// A chunk is closed once its versions reach this size. A single large object may exceed it.
 pub const CHUNK_BYTES: usize = 256 << 10;
 const MAGIC: &[u8; 8] = b"KACTSNAP";
-const HEAD_BYTES: usize = 12;
-const CHUNK_HEAD_BYTES: usize = 8;
-/// Longest payload that is believed.
+const HEADER_BYTES: usize = 12;
+const CHUNK_HEADER_BYTES: usize = 8;
+/// Maximum accepted payload length.
 const PAYLOAD_BYTES_MAX: usize = codec::CODEC_BYTES_MAX;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,34 +29,34 @@ enum Chunk {
     End { n_versions: u64, sum: u64 },
 }
 
-/// Why bytes are no snapshot that this binary can take.
+/// An error reading a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("this is no kactor snapshot")]
-    Foreign,
+    #[error("not a kactor snapshot")]
+    NotASnapshot,
     #[error(
-        "the snapshot has format {found}; this kactor reads up to {SNAPSHOT_FORMAT}: use the newer one"
+        "the snapshot has format {found}, but this kactor supports up to {SNAPSHOT_FORMAT}; use a newer kactor"
     )]
-    Newer { found: u32 },
-    #[error("the snapshot is damaged at byte {offset}: {reason}")]
-    Damaged { offset: u64, reason: String },
+    UnsupportedFormat { found: u32 },
+    #[error("the snapshot is corrupt at byte {offset}: {reason}")]
+    Corrupt { offset: u64, reason: String },
     #[error(
-        "the snapshot ends after {n_bytes} bytes, before its last chunk: it was not copied whole"
+        "the snapshot is truncated after {n_bytes} bytes; it may not have been copied completely"
     )]
-    Cut { n_bytes: u64 },
-    #[error("the snapshot's records make no state that this kactor can hold")]
-    Contradiction(#[from] RecordError),
-    #[error("the snapshot's sum over all objects is wrong")]
-    Sum,
+    Truncated { n_bytes: u64 },
+    #[error("failed to load the snapshot's records")]
+    InvalidRecords(#[from] RecordError),
+    #[error("the snapshot's checksum does not match its objects")]
+    ChecksumMismatch,
 }
 
-/// Turns a state into chunks. It holds a copy of the state that shares all bytes with it.
+/// Encodes a state as chunks. Holds a copy of the state's records that shares their bytes.
 pub struct SnapshotWriter {
     records: Box<dyn Iterator<Item = VersionRecord> + Send>,
     meta: Option<MetaRecord>,
     n_versions: u64,
-    sum: u64,
-    ended: bool,
+    checksum: u64,
+    finished: bool,
 }
 
 impl SnapshotWriter {
@@ -64,9 +65,9 @@ impl SnapshotWriter {
         Self {
             meta: Some(state.meta_record()),
             n_versions: records.len() as u64,
-            sum: sum_of(state),
+            checksum: state_checksum(state),
             records: Box::new(records.into_iter()),
-            ended: false,
+            finished: false,
         }
     }
 }
@@ -76,13 +77,13 @@ impl Iterator for SnapshotWriter {
 
     fn next(&mut self) -> Option<Bytes> {
         if let Some(meta) = self.meta.take() {
-            let mut head = BytesMut::with_capacity(HEAD_BYTES);
-            head.put_slice(MAGIC);
-            head.put_u32_le(SNAPSHOT_FORMAT);
-            head.extend_from_slice(&framed(&Chunk::Meta(meta)));
-            return Some(head.freeze());
+            let mut header = BytesMut::with_capacity(HEADER_BYTES);
+            header.put_slice(MAGIC);
+            header.put_u32_le(SNAPSHOT_FORMAT);
+            header.extend_from_slice(&encode_chunk(&Chunk::Meta(meta)));
+            return Some(header.freeze());
         }
-        if self.ended {
+        if self.finished {
             return None;
         }
         let mut versions = Vec::new();
@@ -95,131 +96,138 @@ impl Iterator for SnapshotWriter {
             versions.push(record);
         }
         if versions.is_empty() {
-            self.ended = true;
-            return Some(framed(&Chunk::End { n_versions: self.n_versions, sum: self.sum }));
+            self.finished = true;
+            return Some(encode_chunk(&Chunk::End {
+                n_versions: self.n_versions,
+                sum: self.checksum,
+            }));
         }
-        Some(framed(&Chunk::Versions(versions)))
+        Some(encode_chunk(&Chunk::Versions(versions)))
     }
 }
 
-fn framed(chunk: &Chunk) -> Bytes {
+fn encode_chunk(chunk: &Chunk) -> Bytes {
     let payload = codec::encode(chunk)
         .expect("a chunk holds CHUNK_BYTES and one object, less than the codec's limit");
-    let mut out = BytesMut::with_capacity(CHUNK_HEAD_BYTES + payload.len());
+    let mut out = BytesMut::with_capacity(CHUNK_HEADER_BYTES + payload.len());
     out.put_u32_le(u32::try_from(payload.len()).expect("below the codec's limit"));
     out.put_u32_le(crc32c::crc32c(&payload));
     out.extend_from_slice(&payload);
     out.freeze()
 }
 
-fn sum_of(state: &ClusterState) -> u64 {
-    state.checksums().values().fold(0, |sum, it| sum.wrapping_add(it.sum).rotate_left(1))
+fn state_checksum(state: &ClusterState) -> u64 {
+    state.checksums().values().fold(0, |sum, it| sum.wrapping_add(it.hash_sum).rotate_left(1))
 }
 
-/// Takes a snapshot's bytes in pieces of any size.
+/// Decodes a snapshot incrementally from pieces of any size.
 #[derive(Default)]
 pub struct SnapshotReader {
     buffer: BytesMut,
     offset: u64,
-    has_head: bool,
+    has_header: bool,
     meta: Option<MetaRecord>,
     versions: Vec<VersionRecord>,
-    end: Option<(u64, u64)>,
+    end_marker: Option<(u64, u64)>,
 }
 
 impl SnapshotReader {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.buffer.extend_from_slice(bytes);
-        if !self.has_head {
-            if self.buffer.len() < HEAD_BYTES {
+        if !self.has_header {
+            if self.buffer.len() < HEADER_BYTES {
                 return Ok(());
             }
-            self.take_head()?;
+            self.read_header()?;
         }
-        while let Some(chunk) = self.take_chunk()? {
-            self.take(chunk)?;
-        }
-        Ok(())
-    }
-
-    fn take_head(&mut self) -> Result<(), SnapshotError> {
-        let head = self.buffer.split_to(HEAD_BYTES);
-        self.offset += HEAD_BYTES as u64;
-        if &head[..8] != MAGIC {
-            return Err(SnapshotError::Foreign);
-        }
-        match le_u32(&head[8..]) {
-            SNAPSHOT_FORMAT => self.has_head = true,
-            found if found > SNAPSHOT_FORMAT => return Err(SnapshotError::Newer { found }),
-            _ => return Err(SnapshotError::Foreign),
+        while let Some(chunk) = self.read_chunk()? {
+            self.apply_chunk(chunk)?;
         }
         Ok(())
     }
 
-    fn take_chunk(&mut self) -> Result<Option<Chunk>, SnapshotError> {
-        if self.buffer.len() < CHUNK_HEAD_BYTES {
+    fn read_header(&mut self) -> Result<(), SnapshotError> {
+        let header = self.buffer.split_to(HEADER_BYTES);
+        self.offset += HEADER_BYTES as u64;
+        if &header[..8] != MAGIC {
+            return Err(SnapshotError::NotASnapshot);
+        }
+        match le_u32(&header[8..]) {
+            SNAPSHOT_FORMAT => self.has_header = true,
+            found if found > SNAPSHOT_FORMAT => {
+                return Err(SnapshotError::UnsupportedFormat { found });
+            }
+            _ => return Err(SnapshotError::NotASnapshot),
+        }
+        Ok(())
+    }
+
+    fn read_chunk(&mut self) -> Result<Option<Chunk>, SnapshotError> {
+        if self.buffer.len() < CHUNK_HEADER_BYTES {
             return Ok(None);
         }
         let n_bytes = le_u32(&self.buffer) as usize;
         if n_bytes > PAYLOAD_BYTES_MAX {
-            return Err(self.damaged("a chunk is longer than any can be"));
+            return Err(self.corruption_error("chunk length exceeds the limit"));
         }
-        if self.buffer.len() < CHUNK_HEAD_BYTES + n_bytes {
+        if self.buffer.len() < CHUNK_HEADER_BYTES + n_bytes {
             return Ok(None);
         }
         let crc = le_u32(&self.buffer[4..]);
-        if crc32c::crc32c(&self.buffer[CHUNK_HEAD_BYTES..CHUNK_HEAD_BYTES + n_bytes]) != crc {
-            return Err(self.damaged("a chunk's checksum is wrong"));
+        if crc32c::crc32c(&self.buffer[CHUNK_HEADER_BYTES..CHUNK_HEADER_BYTES + n_bytes]) != crc {
+            return Err(self.corruption_error("chunk checksum mismatch"));
         }
-        let chunk = self.buffer.split_to(CHUNK_HEAD_BYTES + n_bytes);
-        let decoded = codec::decode(&chunk[CHUNK_HEAD_BYTES..])
-            .map_err(|error| self.damaged(&error.to_string()))?;
+        let chunk = self.buffer.split_to(CHUNK_HEADER_BYTES + n_bytes);
+        let decoded = codec::decode(&chunk[CHUNK_HEADER_BYTES..])
+            .map_err(|error| self.corruption_error(&error.to_string()))?;
         self.offset += chunk.len() as u64;
         Ok(Some(decoded))
     }
 
-    fn take(&mut self, chunk: Chunk) -> Result<(), SnapshotError> {
+    fn apply_chunk(&mut self, chunk: Chunk) -> Result<(), SnapshotError> {
         match chunk {
-            _ if self.end.is_some() => Err(self.damaged("a chunk follows the last one")),
+            _ if self.end_marker.is_some() => {
+                Err(self.corruption_error("unexpected chunk after the end marker"))
+            }
             Chunk::Meta(meta) if self.meta.is_none() => {
                 self.meta = Some(meta);
                 Ok(())
             }
-            Chunk::Meta(_) => Err(self.damaged("it begins twice")),
-            _ if self.meta.is_none() => Err(self.damaged("its first chunk is missing")),
+            Chunk::Meta(_) => Err(self.corruption_error("duplicate metadata chunk")),
+            _ if self.meta.is_none() => Err(self.corruption_error("missing metadata chunk")),
             Chunk::Versions(mut versions) => {
                 self.versions.append(&mut versions);
                 Ok(())
             }
             Chunk::End { n_versions, sum } => {
-                self.end = Some((n_versions, sum));
+                self.end_marker = Some((n_versions, sum));
                 Ok(())
             }
         }
     }
 
-    fn damaged(&self, reason: &str) -> SnapshotError {
-        SnapshotError::Damaged { offset: self.offset, reason: reason.to_owned() }
+    fn corruption_error(&self, reason: &str) -> SnapshotError {
+        SnapshotError::Corrupt { offset: self.offset, reason: reason.to_owned() }
     }
 
-    /// The state, once all bytes were pushed.
+    /// Returns the state. Call it after all bytes have been pushed.
     pub fn finish(self) -> Result<ClusterState, SnapshotError> {
         let n_bytes = self.offset + self.buffer.len() as u64;
-        if n_bytes >= HEAD_BYTES as u64 && !self.has_head {
-            return Err(SnapshotError::Foreign);
+        if n_bytes >= HEADER_BYTES as u64 && !self.has_header {
+            return Err(SnapshotError::NotASnapshot);
         }
-        let (Some(meta), Some((n_versions, sum))) = (self.meta, self.end) else {
-            return Err(SnapshotError::Cut { n_bytes });
+        let (Some(meta), Some((n_versions, sum))) = (self.meta, self.end_marker) else {
+            return Err(SnapshotError::Truncated { n_bytes });
         };
         if !self.buffer.is_empty() || n_versions != self.versions.len() as u64 {
-            return Err(SnapshotError::Cut { n_bytes });
+            return Err(SnapshotError::Truncated { n_bytes });
         }
         let state = ClusterState::from_records(meta, self.versions)?;
-        if sum_of(&state) == sum { Ok(state) } else { Err(SnapshotError::Sum) }
+        if state_checksum(&state) == sum { Ok(state) } else { Err(SnapshotError::ChecksumMismatch) }
     }
 }
 
-/// A snapshot that lies in memory whole.
+/// Decodes a complete in-memory snapshot.
 pub fn decode_snapshot(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
     let mut reader = SnapshotReader::default();
     reader.push(bytes)?;

@@ -1,65 +1,66 @@
-//! The MVCC table: every key with its versions since the last compaction, and how commands change it.
+//! The MVCC state: every key with its versions since the last compaction, and how commands are applied to them.
 //!
-//! Invariants: one revision per changed object; `changes` lists every retained change above `compacted` in order of
-//! revision; a key is in `expiring` exactly when its live object expires; `checksums` and `live_bytes` describe the
-//! live objects. All of it follows from the commands alone, so equal logs give equal states (`PartialEq`).
+//! Invariants: each changed object gets its own revision; `changes` lists every retained change above `compacted` in
+//! revision order; a key is in `expiring` if and only if its live object has an expiry time; `checksums` and
+//! `live_bytes` describe the live objects. All of this depends only on the commands, so equal logs produce equal states
+//! (`PartialEq`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use kactor_protocol::ids::{Reign, ReplicaId, Revision};
-use kactor_protocol::store::{Changed, Committed, Key, Propose, WriteOutcome};
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision};
+use kactor_protocol::store::{CommitResult, Key, Propose, WriteEffect, WriteOutcome};
 use kactor_protocol::time::Timestamp;
 
-use crate::checksum::{Checksums, ObjectSum, RangeSum, hash_of};
-use crate::command::{Applied, Change, Command, FEATURE_LEVEL_MAX, Outcome};
-use crate::object::{History, Stored, Version};
-use crate::transaction::{Step, Verdict, judge};
+use crate::checksum::{Checksums, ObjectChecksum, RangeChecksum, hash_object};
+use crate::command::{ApplyResult, Change, Command, CommandOutcome, FEATURE_LEVEL_MAX};
+use crate::object::{KeyHistory, KeyVersion, StoredObject};
+use crate::transaction::{TransactionPlan, WriteStep, plan_transaction};
 
-/// How far revisions jump at least when an epoch begins.
-pub const EPOCH_STEP: u64 = 1_000_000_000;
-/// A mark ties a revision to a time; one is kept per this many milliseconds.
-pub(crate) const MARK_EVERY_MS: u64 = 10_000;
-/// Marks kept: an hour and more, far beyond what compaction looks back.
-const MARKS_MAX: usize = 512;
+/// Minimum revision jump at the start of a new restore epoch.
+pub const RESTORE_REVISION_JUMP: u64 = 1_000_000_000;
+/// Minimum interval between time marks, which map a timestamp to a revision.
+pub(crate) const TIME_MARK_INTERVAL_MS: u64 = 10_000;
+/// Number of time marks retained. They cover over an hour, far more than compaction needs.
+const TIME_MARKS_MAX: usize = 512;
 
-/// A revision whose past is gone was asked for.
+/// The requested revision has been compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("revision {asked} is compacted; the oldest that can be read is {floor}")]
-pub struct Compacted {
-    pub asked: Revision,
-    pub floor: Revision,
+#[error("revision {requested} has been compacted; the oldest available revision is {oldest}")]
+pub struct CompactedError {
+    pub requested: Revision,
+    pub oldest: Revision,
 }
 
-/// Part of a list, all of one revision.
+/// One page of a list, read at a single revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
-    pub items: Vec<Stored>,
+    pub items: Vec<StoredObject>,
     pub revision: Revision,
-    /// How many keys follow the last item.
+    /// The number of keys after the last item.
     pub remaining: u64,
 }
 
 /// The replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClusterState {
-    pub(crate) applied: u64,
+    pub(crate) applied_index: u64,
     pub(crate) revision: Revision,
     pub(crate) compacted: Revision,
-    pub(crate) reign: Reign,
-    pub(crate) reign_leader: Option<ReplicaId>,
-    pub(crate) epoch: u64,
+    pub(crate) leader_epoch: LeaderEpoch,
+    pub(crate) epoch_leader: Option<ReplicaId>,
+    pub(crate) restore_epoch: u64,
     pub(crate) feature_level: u32,
-    pub(crate) keys: BTreeMap<Key, History>,
+    pub(crate) keys: BTreeMap<Key, KeyHistory>,
     pub(crate) changes: VecDeque<(Revision, Key)>,
     pub(crate) expiring: BTreeSet<(Timestamp, Key)>,
-    /// The revision as of a time, oldest first.
-    pub(crate) marks: VecDeque<(Timestamp, Revision)>,
+    /// Pairs of a timestamp and the revision at that time, oldest first.
+    pub(crate) time_marks: VecDeque<(Timestamp, Revision)>,
     pub(crate) checksums: Checksums,
     pub(crate) live_bytes: u64,
-    pub(crate) past_bytes: u64,
-    pub(crate) n_live: u64,
+    pub(crate) history_bytes: u64,
+    pub(crate) n_live_objects: u64,
 }
 
 impl ClusterState {
@@ -67,58 +68,59 @@ impl ClusterState {
         Self::default()
     }
 
-    /// Applies the log's entry `index`. Total: what can't be done is refused in the outcome.
-    pub fn apply(&mut self, index: u64, command: Command) -> Applied {
-        self.applied = index;
-        self.mark(command.now());
+    /// Applies the log entry at `index`. Never fails: an invalid command is rejected in the outcome.
+    pub fn apply(&mut self, index: u64, command: Command) -> ApplyResult {
+        self.applied_index = index;
+        self.record_time_mark(command.now());
         match command {
-            Command::Transact { propose, .. } => self.transact(&propose),
-            Command::BeginReign { leader, .. } => {
-                self.reign = Reign(self.reign.0.saturating_add(1));
-                self.reign_leader = Some(leader);
-                Applied::only(Outcome::ReignBegan(self.reign))
+            Command::Transact { proposal, .. } => self.transact(&proposal),
+            Command::BeginLeaderEpoch { leader, .. } => {
+                self.leader_epoch = LeaderEpoch(self.leader_epoch.0.saturating_add(1));
+                self.epoch_leader = Some(leader);
+                ApplyResult::without_changes(CommandOutcome::LeaderEpochStarted(self.leader_epoch))
             }
             Command::Compact { revision, .. } => self.compact(revision),
             Command::SetFeatureLevel { level, .. } => {
-                // A replica that knows less stops before this entry (`raft/replica`). A level never falls.
+                // A replica that does not support the level stops before this entry (`raft/replica`). The level never
+                // decreases.
                 if level > self.feature_level && level <= FEATURE_LEVEL_MAX {
                     self.feature_level = level;
                 }
-                Applied::only(Outcome::FeatureLevel(self.feature_level))
+                ApplyResult::without_changes(CommandOutcome::FeatureLevel(self.feature_level))
             }
-            Command::BeginEpoch { now } => self.begin_epoch(now),
+            Command::BeginRestoreEpoch { now } => self.begin_restore_epoch(now),
         }
     }
 
-    /// An entry of the log that holds no command (a membership, a leader's blank).
+    /// Advances past a log entry that has no command (a membership change or a leader's blank entry).
     pub fn skip(&mut self, index: u64) {
-        self.applied = index;
+        self.applied_index = index;
     }
 
-    fn transact(&mut self, propose: &Propose) -> Applied {
-        let steps = match judge(self, propose) {
-            Err(error) => return Applied::only(Outcome::Refused(error)),
-            Ok(Verdict::Retried(outcomes)) => {
-                let committed = Committed { revision: self.revision, outcomes };
-                return Applied::only(Outcome::Committed(committed));
+    fn transact(&mut self, proposal: &Propose) -> ApplyResult {
+        let steps = match plan_transaction(self, proposal) {
+            Err(error) => return ApplyResult::without_changes(CommandOutcome::Rejected(error)),
+            Ok(TransactionPlan::Retried(outcomes)) => {
+                let committed = CommitResult { revision: self.revision, outcomes };
+                return ApplyResult::without_changes(CommandOutcome::Committed(committed));
             }
-            Ok(Verdict::Fresh(steps)) => steps,
+            Ok(TransactionPlan::New(steps)) => steps,
         };
         let mut outcomes = Vec::with_capacity(steps.len());
         let mut changes = Vec::with_capacity(steps.len());
         for step in steps {
             let (key, put) = match step {
-                Step::Keep(revision) => {
-                    outcomes.push(WriteOutcome { revision, changed: Changed::Unchanged });
+                WriteStep::Unchanged(revision) => {
+                    outcomes.push(WriteOutcome { revision, effect: WriteEffect::Unchanged });
                     continue;
                 }
-                Step::Put { key, value, expires_at } => (key, Some((value, expires_at))),
-                Step::Delete { key } => (key, None),
+                WriteStep::Put { key, value, expires_at } => (key, Some((value, expires_at))),
+                WriteStep::Delete { key } => (key, None),
             };
             self.revision = self.revision.next();
             let revision = self.revision;
-            let created = self.live(&key).map_or(revision, |it| it.created);
-            let current = put.map(|(value, expires_at)| Stored {
+            let created = self.live_object(&key).map_or(revision, |it| it.created);
+            let current = put.map(|(value, expires_at)| StoredObject {
                 key: key.clone(),
                 value,
                 created,
@@ -126,78 +128,91 @@ impl ClusterState {
                 expires_at,
             });
             changes.push(Arc::new(self.write(key, revision, current)));
-            outcomes.push(WriteOutcome { revision, changed: Changed::Yes });
+            outcomes.push(WriteOutcome { revision, effect: WriteEffect::Changed });
         }
-        let committed = Committed { revision: self.revision, outcomes };
-        Applied { outcome: Outcome::Committed(committed), changes, forgotten: Vec::new() }
+        let committed = CommitResult { revision: self.revision, outcomes };
+        ApplyResult {
+            outcome: CommandOutcome::Committed(committed),
+            changes,
+            removed_versions: Vec::new(),
+        }
     }
 
-    /// Makes `current` the newest version of its key and keeps every index true.
-    fn write(&mut self, key: Key, revision: Revision, current: Option<Stored>) -> Change {
-        let previous = self.live(&key).cloned();
-        self.count(previous.as_ref(), current.as_ref());
+    /// Makes `current` the newest version of its key and updates all indexes.
+    fn write(&mut self, key: Key, revision: Revision, current: Option<StoredObject>) -> Change {
+        let previous = self.live_object(&key).cloned();
+        self.update_indexes(previous.as_ref(), current.as_ref());
         if let Some(object) = &previous {
-            self.past_bytes += bytes_of(object);
+            self.history_bytes += object_bytes(object);
         }
-        let version = Version { revision, object: current.clone() };
+        let version = KeyVersion { revision, object: current.clone() };
         match self.keys.get_mut(&key) {
             Some(history) => history.push(version),
             None => {
-                self.keys.insert(key.clone(), History::new(version));
+                self.keys.insert(key.clone(), KeyHistory::new(version));
             }
         }
         self.changes.push_back((revision, key.clone()));
         Change { revision, key, previous, current }
     }
 
-    /// Keeps sizes, sums and expiry true while one live object takes another's place.
-    pub(crate) fn count(&mut self, previous: Option<&Stored>, current: Option<&Stored>) {
+    /// Updates sizes, checksums and the expiry index when one live object replaces another.
+    pub(crate) fn update_indexes(
+        &mut self,
+        previous: Option<&StoredObject>,
+        current: Option<&StoredObject>,
+    ) {
         self.checksums.replace(previous, current);
         if let Some(object) = previous {
-            self.n_live -= 1;
-            self.live_bytes -= bytes_of(object);
-            if let Some(at) = object.expires_at {
-                self.expiring.remove(&(at, object.key.clone()));
+            self.n_live_objects -= 1;
+            self.live_bytes -= object_bytes(object);
+            if let Some(expires_at) = object.expires_at {
+                self.expiring.remove(&(expires_at, object.key.clone()));
             }
         }
         if let Some(object) = current {
-            self.n_live += 1;
-            self.live_bytes += bytes_of(object);
-            if let Some(at) = object.expires_at {
-                self.expiring.insert((at, object.key.clone()));
+            self.n_live_objects += 1;
+            self.live_bytes += object_bytes(object);
+            if let Some(expires_at) = object.expires_at {
+                self.expiring.insert((expires_at, object.key.clone()));
             }
         }
     }
 
-    /// One saved state may be restored twice, and an older one after a younger: both numbers have to lie beyond every history
-    /// that ever went on from it, or a client or node would take one history for another. Only time is: an epoch is at least
-    /// the second in which it begins, its first revision at least that moment in microseconds.
-    fn begin_epoch(&mut self, now: Timestamp) -> Applied {
-        self.epoch = self.epoch.saturating_add(1).max(now.0 / 1000);
-        self.reign = Reign(self.reign.0.saturating_add(1));
-        self.reign_leader = None;
-        let jumped = self.revision.0.saturating_add(EPOCH_STEP);
-        self.revision = Revision(jumped.max(now.0.saturating_mul(1000)));
-        let compacted = self.compact(self.revision);
-        let outcome = Outcome::EpochBegan { epoch: self.epoch, revision: self.revision };
-        Applied { outcome, ..compacted }
+    /// A backup may be restored twice, or an older one after a newer one. The restore epoch and the revision must
+    /// exceed those of every cluster that was ever restored from the backup, or a client or node could confuse two
+    /// histories. Only the clock can guarantee that, so the epoch is at least the Unix time in seconds, and its first
+    /// revision is at least the Unix time in microseconds.
+    fn begin_restore_epoch(&mut self, now: Timestamp) -> ApplyResult {
+        self.restore_epoch = self.restore_epoch.saturating_add(1).max(now.0 / 1000);
+        self.leader_epoch = LeaderEpoch(self.leader_epoch.0.saturating_add(1));
+        self.epoch_leader = None;
+        let jumped_revision = self.revision.0.saturating_add(RESTORE_REVISION_JUMP);
+        self.revision = Revision(jumped_revision.max(now.0.saturating_mul(1000)));
+        let compaction_result = self.compact(self.revision);
+        let outcome = CommandOutcome::RestoreEpochStarted {
+            epoch: self.restore_epoch,
+            revision: self.revision,
+        };
+        ApplyResult { outcome, ..compaction_result }
     }
 
-    fn mark(&mut self, now: Timestamp) {
-        let due =
-            self.marks.back().is_none_or(|(at, _)| now.0 >= at.0.saturating_add(MARK_EVERY_MS));
-        if due {
-            self.marks.push_back((now, self.revision));
-            if self.marks.len() > MARKS_MAX {
-                self.marks.pop_front();
+    fn record_time_mark(&mut self, now: Timestamp) {
+        let is_due = self.time_marks.back().is_none_or(|(marked_at, _)| {
+            now.0 >= marked_at.0.saturating_add(TIME_MARK_INTERVAL_MS)
+        });
+        if is_due {
+            self.time_marks.push_back((now, self.revision));
+            if self.time_marks.len() > TIME_MARKS_MAX {
+                self.time_marks.pop_front();
             }
         }
     }
 
-    // --- reads
+    // Reads.
 
     pub fn applied_index(&self) -> u64 {
-        self.applied
+        self.applied_index
     }
 
     pub fn revision(&self) -> Revision {
@@ -209,16 +224,16 @@ impl ClusterState {
         self.compacted
     }
 
-    pub fn reign(&self) -> Reign {
-        self.reign
+    pub fn leader_epoch(&self) -> LeaderEpoch {
+        self.leader_epoch
     }
 
-    pub fn reign_leader(&self) -> Option<ReplicaId> {
-        self.reign_leader
+    pub fn epoch_leader(&self) -> Option<ReplicaId> {
+        self.epoch_leader
     }
 
-    pub fn epoch(&self) -> u64 {
-        self.epoch
+    pub fn restore_epoch(&self) -> u64 {
+        self.restore_epoch
     }
 
     pub fn feature_level(&self) -> u32 {
@@ -226,57 +241,61 @@ impl ClusterState {
     }
 
     pub fn n_objects(&self) -> u64 {
-        self.n_live
+        self.n_live_objects
     }
 
-    /// Keys and bodies of the live objects.
+    /// Total size of the keys and bodies of live objects.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
 
-    /// Keys and bodies of versions that are kept for readers of the past.
-    pub fn past_bytes(&self) -> u64 {
-        self.past_bytes
+    /// Total size of the keys and bodies of retained historical versions.
+    pub fn history_bytes(&self) -> u64 {
+        self.history_bytes
     }
 
-    pub fn get(&self, key: &Key) -> Option<&Stored> {
-        self.live(key)
+    pub fn get(&self, key: &Key) -> Option<&StoredObject> {
+        self.live_object(key)
     }
 
-    pub(crate) fn live(&self, key: &Key) -> Option<&Stored> {
+    pub(crate) fn live_object(&self, key: &Key) -> Option<&StoredObject> {
         self.keys.get(key).and_then(|it| it.newest.object.as_ref())
     }
 
-    pub(crate) fn history(&self, key: &Key) -> Option<&History> {
+    pub(crate) fn history(&self, key: &Key) -> Option<&KeyHistory> {
         self.keys.get(key)
     }
 
-    /// A revision above the present one reads the present.
-    pub fn get_at(&self, key: &Key, at: Revision) -> Result<Option<&Stored>, Compacted> {
-        self.check_readable(at)?;
-        Ok(self.keys.get(key).and_then(|it| it.at(at)))
+    /// Reads a key at `revision`. A future revision reads the current state.
+    pub fn get_at(
+        &self,
+        key: &Key,
+        revision: Revision,
+    ) -> Result<Option<&StoredObject>, CompactedError> {
+        self.check_readable(revision)?;
+        Ok(self.keys.get(key).and_then(|it| it.as_of(revision)))
     }
 
-    fn check_readable(&self, asked: Revision) -> Result<(), Compacted> {
-        if asked < self.compacted {
-            return Err(Compacted { asked, floor: self.compacted });
+    fn check_readable(&self, requested: Revision) -> Result<(), CompactedError> {
+        if requested < self.compacted {
+            return Err(CompactedError { requested, oldest: self.compacted });
         }
         Ok(())
     }
 
-    /// At most `limit` objects whose keys begin with `prefix`, behind `after`, in order of their keys.
+    /// Returns up to `limit` objects whose keys start with `prefix` and sort after `after`, in key order.
     pub fn range(
         &self,
         prefix: &str,
         after: Option<&Key>,
         limit: usize,
-        at: Option<Revision>,
-    ) -> Result<Page, Compacted> {
-        let revision = at.unwrap_or(self.revision);
+        at_revision: Option<Revision>,
+    ) -> Result<Page, CompactedError> {
+        let revision = at_revision.unwrap_or(self.revision);
         self.check_readable(revision)?;
-        let mut found = self.objects_at(prefix, after, revision);
-        let items: Vec<Stored> = found.by_ref().take(limit).cloned().collect();
-        let remaining = if items.len() < limit { 0 } else { found.count() as u64 };
+        let mut objects = self.objects_at(prefix, after, revision);
+        let items: Vec<StoredObject> = objects.by_ref().take(limit).cloned().collect();
+        let remaining = if items.len() < limit { 0 } else { objects.count() as u64 };
         Ok(Page { items, revision, remaining })
     }
 
@@ -284,8 +303,8 @@ impl ClusterState {
         &'a self,
         prefix: &'a str,
         after: Option<&'a Key>,
-        at: Revision,
-    ) -> impl Iterator<Item = &'a Stored> {
+        revision: Revision,
+    ) -> impl Iterator<Item = &'a StoredObject> {
         let start = match after {
             Some(key) if key.as_str() >= prefix => Bound::Excluded(key.as_str()),
             _ => Bound::Included(prefix),
@@ -293,18 +312,23 @@ impl ClusterState {
         self.keys
             .range::<str, _>((start, Bound::Unbounded))
             .take_while(move |(key, _)| key.as_str().starts_with(prefix))
-            .filter_map(move |(_, history)| history.at(at))
+            .filter_map(move |(_, history)| history.as_of(revision))
     }
 
-    /// What happened above `after`, in order, at most `limit` changes; an empty answer means nothing did.
-    pub fn changes_after(&self, after: Revision, limit: usize) -> Result<Vec<Change>, Compacted> {
+    /// Returns up to `limit` changes with revisions greater than `after`, in order. An empty result means that there
+    /// are none.
+    pub fn changes_after(
+        &self,
+        after: Revision,
+        limit: usize,
+    ) -> Result<Vec<Change>, CompactedError> {
         self.check_readable(after)?;
         let start = self.changes.partition_point(|(revision, _)| *revision <= after);
         Ok(self.changes.range(start..).take(limit).map(|it| self.change(it)).collect())
     }
 
     fn change(&self, (revision, key): &(Revision, Key)) -> Change {
-        let history = self.keys.get(key).expect("a retained change has its key's history");
+        let history = self.keys.get(key).expect("every retained change has a key history");
         let version = history.versions().find(|it| it.revision == *revision);
         Change {
             revision: *revision,
@@ -314,36 +338,36 @@ impl ClusterState {
         }
     }
 
-    /// One sum per resource (`/{group}/{resource}/`).
-    pub fn checksums(&self) -> &BTreeMap<String, RangeSum> {
+    /// Returns one checksum per resource (`/{group}/{resource}/`).
+    pub fn checksums(&self) -> &BTreeMap<String, RangeChecksum> {
         self.checksums.ranges()
     }
 
-    /// Bytes of the keys and bodies of one range's live objects.
+    /// Total size of the keys and bodies of the live objects in one key range (one resource).
     pub fn range_bytes(&self, range: &str) -> u64 {
         self.checksums.size_of(range)
     }
 
-    /// The sum over all live objects.
-    pub fn checksum(&self) -> RangeSum {
-        let add = |a: RangeSum, b: &RangeSum| RangeSum {
+    /// Returns the checksum of all live objects.
+    pub fn checksum(&self) -> RangeChecksum {
+        let add = |a: RangeChecksum, b: &RangeChecksum| RangeChecksum {
             n_objects: a.n_objects + b.n_objects,
-            sum: a.sum.wrapping_add(b.sum),
+            hash_sum: a.hash_sum.wrapping_add(b.hash_sum),
         };
-        self.checksums().values().fold(RangeSum::default(), add)
+        self.checksums().values().fold(RangeChecksum::default(), add)
     }
 
-    /// The hashes behind one range's sum, to find the object that differs.
-    pub fn object_sums(&self, prefix: &str) -> Vec<ObjectSum> {
-        let sum = |it: &Stored| ObjectSum {
+    /// Returns the per-object hashes of one range, to identify a mismatching object.
+    pub fn object_checksums(&self, prefix: &str) -> Vec<ObjectChecksum> {
+        let to_checksum = |it: &StoredObject| ObjectChecksum {
             key: it.key.clone(),
             modified: it.modified,
-            hash: hash_of(it),
+            hash: hash_object(it),
         };
-        self.objects_at(prefix, None, self.revision).map(sum).collect()
+        self.objects_at(prefix, None, self.revision).map(to_checksum).collect()
     }
 }
 
-pub(crate) fn bytes_of(object: &Stored) -> u64 {
+pub(crate) fn object_bytes(object: &StoredObject) -> u64 {
     (object.key.as_str().len() + object.value.body.len()) as u64
 }

@@ -1,6 +1,6 @@
-//! How much of the past is kept: by age, by bytes and by count, and none of it for ever.
+//! Tests that history is bounded by age, size and count, and is eventually compacted.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests, where a panic is the failure")]
+#![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use kactor_protocol::time::Timestamp;
 use kactor_state::{ClusterState, Command, CompactionPolicy};
 
 const POLICY: CompactionPolicy = CompactionPolicy {
-    keep: Duration::from_secs(300),
-    past_bytes_max: 100_000,
+    retention: Duration::from_secs(300),
+    history_bytes_max: 100_000,
     versions_max: 1_000,
     versions_min: 100,
-    past_bytes_min: 10_000,
+    history_bytes_min: 10_000,
 };
 
-struct Life {
+struct Fixture {
     state: ClusterState,
     now: Timestamp,
 }
 
-impl Life {
+impl Fixture {
     fn new() -> Self {
         Self { state: ClusterState::new(), now: Timestamp(1_000_000) }
     }
@@ -45,80 +45,93 @@ impl Life {
             expires_at: None,
         };
         let now = self.now;
-        self.apply(Command::Transact { now, propose: Propose::one(write) });
+        self.apply(Command::Transact { now, proposal: Propose::single_write(write) });
     }
 
     fn wait(&mut self, seconds: u64) {
         self.now = self.now.plus(Duration::from_secs(seconds));
     }
 
-    /// What the leader does every few seconds.
-    fn maintain(&mut self) -> Option<Revision> {
+    /// Runs the leader's periodic compaction.
+    fn compact_if_due(&mut self) -> Option<Revision> {
         let revision = self.state.plan_compaction(&POLICY, self.now)?;
         let before = self.state.compacted();
         self.apply(Command::Compact { now: self.now, revision });
-        assert!(self.state.compacted() > before, "a plan that changes nothing");
+        assert!(self.state.compacted() > before, "the planned compaction had no effect");
         Some(revision)
     }
 }
 
 #[test]
-fn an_idle_cluster_forgets_all_of_its_past() {
-    let mut life = Life::new();
+fn idle_cluster_compacts_all_history() {
+    let mut fixture = Fixture::new();
     for nth in 0..300 {
-        life.put(&format!("a{}", nth % 10), 100);
+        fixture.put(&format!("a{}", nth % 10), 100);
     }
-    assert_eq!(life.maintain(), None, "it is young");
-    life.wait(200);
-    assert_eq!(life.maintain(), None);
-    life.wait(111);
-    assert_eq!(life.maintain(), Some(Revision(300)), "nothing after the last mark stays behind");
-    assert_eq!((life.state.past_bytes(), life.state.n_objects()), (0, 10));
-    life.wait(3_000);
-    assert_eq!(life.maintain(), None, "there is no past to forget");
+    assert_eq!(fixture.compact_if_due(), None, "the history is within the retention period");
+    fixture.wait(200);
+    assert_eq!(fixture.compact_if_due(), None);
+    fixture.wait(111);
+    assert_eq!(
+        fixture.compact_if_due(),
+        Some(Revision(300)),
+        "changes after the last time mark are compacted too"
+    );
+    assert_eq!((fixture.state.history_bytes(), fixture.state.n_objects()), (0, 10));
+    fixture.wait(3_000);
+    assert_eq!(fixture.compact_if_due(), None, "there is no history left to compact");
 }
 
 #[test]
-fn few_large_versions_are_worth_an_entry_and_few_small_ones_are_not() {
-    for (n_bytes, is_worth_it) in [(10, false), (5_000, true)] {
-        let mut life = Life::new();
+fn compacts_few_versions_only_if_they_are_large() {
+    for (n_bytes, should_compact) in [(10, false), (5_000, true)] {
+        let mut fixture = Fixture::new();
         for _ in 0..10 {
-            life.put("a", n_bytes);
+            fixture.put("a", n_bytes);
         }
-        life.wait(400);
-        assert_eq!(life.maintain().is_some(), is_worth_it, "{n_bytes} bytes each");
+        fixture.wait(400);
+        assert_eq!(fixture.compact_if_due().is_some(), should_compact, "{n_bytes} bytes each");
     }
 }
 
 #[test]
-fn under_churn_the_past_is_bounded_by_bytes_and_by_count() {
+fn history_is_bounded_by_size_and_count_under_churn() {
     for (n_bytes, versions_max) in [(3_000, 1_000), (10, 1_100)] {
-        let mut life = Life::new();
+        let mut fixture = Fixture::new();
         for nth in 0..20_000 {
-            life.put(&format!("a{}", nth % 10), n_bytes);
+            fixture.put(&format!("a{}", nth % 10), n_bytes);
             if nth % 10 == 0 {
-                life.maintain();
+                fixture.compact_if_due();
             }
-            let kept = life.state.revision().0 - life.state.compacted().0;
-            assert!(life.state.past_bytes() <= 140_000, "{} bytes", life.state.past_bytes());
-            assert!(kept <= versions_max, "{kept} versions of {n_bytes} bytes");
+            let retained = fixture.state.revision().0 - fixture.state.compacted().0;
+            assert!(
+                fixture.state.history_bytes() <= 140_000,
+                "{} bytes",
+                fixture.state.history_bytes()
+            );
+            assert!(retained <= versions_max, "{retained} versions of {n_bytes} bytes");
         }
     }
 }
 
-/// Who lists or watches a large state gets time in proportion to it.
+/// Lists and watches of a large state get a proportionally larger history window.
 #[test]
-fn the_past_may_have_half_of_what_lives() {
-    let mut life = Life::new();
+fn history_may_grow_to_half_of_live_size() {
+    let mut fixture = Fixture::new();
     for nth in 0..100 {
-        life.put(&format!("a{nth}"), 10_000);
+        fixture.put(&format!("a{nth}"), 10_000);
     }
     for nth in 0..49 {
-        life.put(&format!("a{nth}"), 10_000);
-        assert_eq!(life.maintain(), None, "{} bytes of the past", life.state.past_bytes());
+        fixture.put(&format!("a{nth}"), 10_000);
+        assert_eq!(
+            fixture.compact_if_due(),
+            None,
+            "{} bytes of history",
+            fixture.state.history_bytes()
+        );
     }
     for nth in 0..3 {
-        life.put(&format!("a{nth}"), 10_000);
+        fixture.put(&format!("a{nth}"), 10_000);
     }
-    assert!(life.maintain().is_some());
+    assert!(fixture.compact_if_due().is_some());
 }

@@ -1,33 +1,38 @@
-//! What stands in logs and snapshots: one encoded example of each command and record, decoded for ever.
+//! Golden files for the log and snapshot formats: one encoded example of each command and record, which must always
+//! decode.
 //!
-//! A file here is never changed. A new variant gets a new file: `UPDATE_GOLDEN=1` writes missing files, no other.
+//! Existing files never change. A new variant gets a new file; `UPDATE_GOLDEN=1` writes only missing files.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests, where a panic is the failure")]
+#![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
 use std::path::Path;
 
 use bytes::Bytes;
 use kactor_protocol::codec;
-use kactor_protocol::ids::{Reign, ReplicaId, Revision, TraceId, Uid};
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision, TraceId, Uid};
 use kactor_protocol::store::{Guard, Key, Precondition, Propose, Value, Write};
 use kactor_protocol::time::Timestamp;
 use kactor_state::{ClusterState, Command, SnapshotWriter, decode_snapshot};
 
 #[track_caller]
-fn bytes_of(name: &str, present: &[u8]) -> Vec<u8> {
+fn read_golden(name: &str, current: &[u8]) -> Vec<u8> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     if std::env::var_os("UPDATE_GOLDEN").is_some() && !path.exists() {
-        std::fs::write(&path, present).unwrap();
+        std::fs::write(&path, current).unwrap();
     }
     std::fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 #[track_caller]
 fn check(name: &str, command: &Command) {
-    let present = codec::encode(command).unwrap();
-    let bytes = bytes_of(name, &present);
-    assert_eq!(Command::decode(&bytes).as_ref(), Ok(command), "{name} reads as something else");
-    assert_eq!(present, bytes, "{name} is written otherwise than it was");
+    let current = codec::encode(command).unwrap();
+    let bytes = read_golden(name, &current);
+    assert_eq!(
+        Command::decode(&bytes).as_ref(),
+        Ok(command),
+        "{name} decodes to a different command"
+    );
+    assert_eq!(current, bytes, "the encoding of {name} changed");
 }
 
 fn transact() -> Command {
@@ -42,8 +47,8 @@ fn transact() -> Command {
     let expires_at = Some(Timestamp(1_700_000_000_000));
     Command::Transact {
         now: Timestamp(1_600_000_000_000),
-        propose: Propose {
-            reign: Some(Reign(3)),
+        proposal: Propose {
+            leader_epoch: Some(LeaderEpoch(3)),
             guards: vec![Guard::Present {
                 key: Key::new("", "namespaces", "", "default").unwrap(),
             }],
@@ -54,17 +59,17 @@ fn transact() -> Command {
 }
 
 #[test]
-fn commands_read_and_write_as_ever() {
+fn command_encoding_is_stable() {
     let now = Timestamp(5);
     check("command.transact.bin", &transact());
-    check("command.begin-reign.bin", &Command::BeginReign { now, leader: ReplicaId(2) });
+    check("command.begin-reign.bin", &Command::BeginLeaderEpoch { now, leader: ReplicaId(2) });
     check("command.compact.bin", &Command::Compact { now, revision: Revision(70_000) });
     check("command.set-feature-level.bin", &Command::SetFeatureLevel { now, level: 1 });
-    check("command.begin-epoch.bin", &Command::BeginEpoch { now });
+    check("command.begin-epoch.bin", &Command::BeginRestoreEpoch { now });
 }
 
 #[test]
-fn a_snapshot_reads_and_writes_as_ever() {
+fn snapshot_encoding_is_stable() {
     let mut state = ClusterState::new();
     let key = |name: &str| Key::new("", "pods", "default", name).unwrap();
     let put = |name: &str, body: &'static [u8]| Write::Put {
@@ -85,11 +90,11 @@ fn a_snapshot_reads_and_writes_as_ever() {
         vec![Write::Add { key: Key::new("", "counts", "", "n").unwrap(), delta: 5, at_most: None }],
     ];
     for (nth, writes) in writes.into_iter().enumerate() {
-        let propose = Propose { writes, ..Propose::one(put("x", b"")) };
-        state.apply(nth as u64 + 1, Command::Transact { now: Timestamp(nth as u64), propose });
+        let proposal = Propose { writes, ..Propose::single_write(put("x", b"")) };
+        state.apply(nth as u64 + 1, Command::Transact { now: Timestamp(nth as u64), proposal });
     }
-    let present: Vec<u8> = SnapshotWriter::new(&state).flatten().collect();
-    let bytes = bytes_of("snapshot.1.bin", &present);
+    let current: Vec<u8> = SnapshotWriter::new(&state).flatten().collect();
+    let bytes = read_golden("snapshot.1.bin", &current);
     assert!(decode_snapshot(&bytes).unwrap() == state);
-    assert_eq!(present, bytes);
+    assert_eq!(current, bytes);
 }

@@ -1,15 +1,16 @@
-//! The table against a naive model: a list of whole states, one per revision.
+//! Property tests that compare the MVCC state with a naive model that stores one full copy of the state per revision.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests, where a panic is the failure")]
+#![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kactor_protocol::ids::{Reign, ReplicaId, Revision, TraceId, Uid};
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision, TraceId, Uid};
 use kactor_protocol::store::{Guard, Key, Precondition, Propose, Value, Write};
 use kactor_protocol::time::Timestamp;
 use kactor_state::{
-    ClusterState, Command, Outcome, SnapshotError, SnapshotWriter, Stored, decode_snapshot,
+    ClusterState, Command, CommandOutcome, SnapshotError, SnapshotWriter, StoredObject,
+    decode_snapshot,
 };
 use proptest::prelude::*;
 
@@ -72,64 +73,69 @@ fn command() -> impl Strategy<Value = Command> {
         prop::collection::vec(write(), 0..4),
         0..100_000_u64,
     )
-        .prop_map(|(reign, guards, writes, now)| Command::Transact {
+        .prop_map(|(epoch, guards, writes, now)| Command::Transact {
             now: Timestamp(now),
-            propose: Propose { reign: reign.map(Reign), guards, writes, trace: TraceId::NONE },
+            proposal: Propose {
+                leader_epoch: epoch.map(LeaderEpoch),
+                guards,
+                writes,
+                trace: TraceId::NONE,
+            },
         });
     prop_oneof![
         20 => transact,
-        1 => any::<u64>().prop_map(|now| Command::BeginReign { now: Timestamp(now), leader: ReplicaId(1) }),
+        1 => any::<u64>().prop_map(|now| Command::BeginLeaderEpoch { now: Timestamp(now), leader: ReplicaId(1) }),
         2 => (any::<u64>(), 0..60_u64).prop_map(|(now, r)| Command::Compact { now: Timestamp(now), revision: Revision(r) }),
         1 => any::<u32>().prop_map(|level| Command::SetFeatureLevel { now: Timestamp(0), level }),
     ]
 }
 
-type Objects = BTreeMap<Key, Stored>;
+type Objects = BTreeMap<Key, StoredObject>;
 
-/// The state after every revision, rebuilt from the changes alone.
-fn follow(commands: &[Command]) -> (ClusterState, BTreeMap<Revision, Objects>) {
+/// Applies the commands and rebuilds the state at every revision from the reported changes alone.
+fn apply_all(commands: &[Command]) -> (ClusterState, BTreeMap<Revision, Objects>) {
     let mut state = ClusterState::new();
-    let mut past = BTreeMap::from([(Revision::ZERO, Objects::new())]);
+    let mut history = BTreeMap::from([(Revision::ZERO, Objects::new())]);
     let mut objects = Objects::new();
     for (nth, command) in commands.iter().enumerate() {
         let before = state.revision();
-        let applied = state.apply(nth as u64 + 1, command.clone());
+        let result = state.apply(nth as u64 + 1, command.clone());
         let mut expected = before;
-        for change in &applied.changes {
+        for change in &result.changes {
             expected = expected.next();
             assert_eq!(change.revision, expected, "one revision per changed object");
             assert_eq!(
                 change.previous.as_ref(),
                 objects.get(&change.key),
-                "previous is what stood"
+                "`previous` is the prior value"
             );
             match &change.current {
                 Some(it) => drop(objects.insert(change.key.clone(), it.clone())),
                 None => drop(objects.remove(&change.key)),
             }
-            past.insert(change.revision, objects.clone());
+            history.insert(change.revision, objects.clone());
         }
         assert_eq!(state.revision(), expected);
-        if let Outcome::Refused(_) = applied.outcome {
-            assert!(applied.changes.is_empty(), "a refused transaction changes nothing");
+        if let CommandOutcome::Rejected(_) = result.outcome {
+            assert!(result.changes.is_empty(), "a rejected transaction changes nothing");
         }
     }
-    (state, past)
+    (state, history)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_retained_revision_reads_as_it_was(commands in prop::collection::vec(command(), 0..60)) {
-        let (state, past) = follow(&commands);
-        for (revision, objects) in &past {
+    fn reads_at_retained_revisions_match_model(commands in prop::collection::vec(command(), 0..60)) {
+        let (state, history) = apply_all(&commands);
+        for (revision, objects) in &history {
             let page = state.range("", None, usize::MAX, Some(*revision));
             if *revision < state.compacted() {
                 prop_assert!(page.is_err());
                 continue;
             }
-            let items: Vec<Stored> = objects.values().cloned().collect();
+            let items: Vec<StoredObject> = objects.values().cloned().collect();
             prop_assert_eq!(page.unwrap().items, items);
             for nth in 0..8 {
                 let found = state.get_at(&key(nth), *revision).unwrap();
@@ -139,10 +145,10 @@ proptest! {
     }
 
     #[test]
-    fn a_watch_from_any_retained_revision_replays_to_the_present(commands in prop::collection::vec(command(), 0..60)) {
-        let (state, past) = follow(&commands);
-        let present = &past[&state.revision()];
-        for (revision, objects) in past.range(state.compacted()..) {
+    fn watch_from_any_retained_revision_replays_to_current_state(commands in prop::collection::vec(command(), 0..60)) {
+        let (state, history) = apply_all(&commands);
+        let current = &history[&state.revision()];
+        for (revision, objects) in history.range(state.compacted()..) {
             let mut replayed = objects.clone();
             for change in state.changes_after(*revision, usize::MAX).unwrap() {
                 prop_assert_eq!(change.previous.as_ref(), replayed.get(&change.key));
@@ -151,27 +157,27 @@ proptest! {
                     None => drop(replayed.remove(&change.key)),
                 }
             }
-            prop_assert_eq!(&replayed, present);
+            prop_assert_eq!(&replayed, current);
         }
     }
 
     #[test]
-    fn equal_logs_give_equal_states_and_a_snapshot_is_the_state(commands in prop::collection::vec(command(), 0..60)) {
-        let (state, _) = follow(&commands);
-        let (again, _) = follow(&commands);
-        prop_assert!(state == again);
+    fn apply_is_deterministic_and_snapshots_round_trip(commands in prop::collection::vec(command(), 0..60)) {
+        let (state, _) = apply_all(&commands);
+        let (second_run, _) = apply_all(&commands);
+        prop_assert!(state == second_run);
         let bytes: Vec<u8> = SnapshotWriter::new(&state).flatten().collect();
-        let back = decode_snapshot(&bytes).unwrap();
-        prop_assert!(back == state);
-        prop_assert_eq!(decode_snapshot(&bytes[..bytes.len() - 1]).err().map(|it| matches!(it, SnapshotError::Cut { .. })), Some(true));
+        let decoded = decode_snapshot(&bytes).unwrap();
+        prop_assert!(decoded == state);
+        prop_assert_eq!(decode_snapshot(&bytes[..bytes.len() - 1]).err().map(|it| matches!(it, SnapshotError::Truncated { .. })), Some(true));
     }
 
     #[test]
-    fn a_retried_transaction_changes_nothing(commands in prop::collection::vec(command(), 0..30), create in 0..6_u8) {
-        let (mut state, _) = follow(&commands);
+    fn retried_transaction_changes_nothing(commands in prop::collection::vec(command(), 0..30), create in 0..6_u8) {
+        let (mut state, _) = apply_all(&commands);
         let value = Value { storage_version: 1, flags: 0, uid: Uid::from("fresh"), body: Bytes::from_static(b"{}") };
         let propose = Propose {
-            reign: None,
+            leader_epoch: None,
             guards: Vec::new(),
             writes: vec![
                 Write::Put { key: Key::new("", "new", "ns", &format!("n{create}")).unwrap(), precondition: Precondition::Absent, value, expires_at: None },
@@ -179,38 +185,38 @@ proptest! {
             ],
             trace: TraceId::NONE,
         };
-        let command = Command::Transact { now: Timestamp(0), propose };
-        let Outcome::Committed(first) = state.apply(1000, command.clone()).outcome else { panic!("fresh keys") };
+        let command = Command::Transact { now: Timestamp(0), proposal: propose };
+        let CommandOutcome::Committed(first) = state.apply(1000, command.clone()).outcome else { panic!("a write to new keys must commit") };
         let second = state.apply(1001, command);
         prop_assert!(second.changes.is_empty());
-        let Outcome::Committed(second) = second.outcome else { panic!("a retry is committed") };
+        let CommandOutcome::Committed(second) = second.outcome else { panic!("a retry must be reported as committed") };
         prop_assert_eq!(first.outcomes[0].revision, second.outcomes[0].revision);
     }
 
     #[test]
-    fn no_bytes_make_a_snapshot_reader_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4)) {
+    fn snapshot_reader_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..300), flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4)) {
         let _ = decode_snapshot(&bytes);
         let _ = Command::decode(&bytes);
-        let (state, _) = follow(&[Command::BeginReign { now: Timestamp(1), leader: ReplicaId(1) }]);
-        let mut whole: Vec<u8> = SnapshotWriter::new(&state).flatten().collect();
-        let intact = whole.clone();
+        let (state, _) = apply_all(&[Command::BeginLeaderEpoch { now: Timestamp(1), leader: ReplicaId(1) }]);
+        let mut snapshot: Vec<u8> = SnapshotWriter::new(&state).flatten().collect();
+        let intact = snapshot.clone();
         for (at, byte) in flips {
-            let at = at.index(whole.len());
-            whole[at] ^= byte;
+            let at = at.index(snapshot.len());
+            snapshot[at] ^= byte;
         }
-        prop_assert_eq!(decode_snapshot(&whole).is_ok(), whole == intact);
+        prop_assert_eq!(decode_snapshot(&snapshot).is_ok(), snapshot == intact);
     }
 }
 
 #[test]
-fn a_newer_snapshot_is_refused_by_its_format() {
+fn rejects_snapshot_with_newer_format() {
     let mut bytes: Vec<u8> = SnapshotWriter::new(&ClusterState::new()).flatten().collect();
     bytes[8] = 2;
-    assert_eq!(decode_snapshot(&bytes).err(), Some(SnapshotError::Newer { found: 2 }));
+    assert_eq!(decode_snapshot(&bytes).err(), Some(SnapshotError::UnsupportedFormat { found: 2 }));
 }
 
 #[test]
-fn an_epoch_compacts_all_history_and_jumps() {
+fn new_restore_epoch_compacts_history_and_jumps_revision() {
     let mut state = ClusterState::new();
     let put = Write::Put {
         key: key(0),
@@ -218,32 +224,36 @@ fn an_epoch_compacts_all_history_and_jumps() {
         value: Value { storage_version: 1, flags: 0, uid: uid(1), body: Bytes::from_static(b"{}") },
         expires_at: None,
     };
-    state.apply(1, Command::Transact { now: Timestamp(0), propose: Propose::one(put) });
-    let applied = state.apply(2, Command::BeginEpoch { now: Timestamp(0) });
+    state.apply(1, Command::Transact { now: Timestamp(0), proposal: Propose::single_write(put) });
+    let result = state.apply(2, Command::BeginRestoreEpoch { now: Timestamp(0) });
     assert_eq!(
-        applied.outcome,
-        Outcome::EpochBegan { epoch: 1, revision: Revision(1_000_000_001) }
+        result.outcome,
+        CommandOutcome::RestoreEpochStarted { epoch: 1, revision: Revision(1_000_000_001) }
     );
-    assert_eq!((state.compacted(), state.reign()), (Revision(1_000_000_001), Reign(1)));
+    assert_eq!(
+        (state.compacted(), state.leader_epoch()),
+        (Revision(1_000_000_001), LeaderEpoch(1))
+    );
     assert!(state.changes_after(Revision(1), 1).is_err());
     assert!(state.get(&key(0)).is_some());
 }
 
-/// A save is restored, lived with and restored again: what a client or node kept of the first time must not fit the second.
+/// A backup is restored, used, and restored again. Revisions that clients or nodes saw after the first restore must not
+/// be valid after the second.
 #[test]
-fn restores_of_one_save_have_neither_epoch_nor_revisions_in_common() {
+fn restores_of_same_backup_share_no_epoch_or_revision() {
     let saved = ClusterState::new();
-    let restored = |at: u64| {
+    let restore_at = |now_ms: u64| {
         let mut state = saved.clone();
-        state.apply(1, Command::BeginEpoch { now: Timestamp(at) });
+        state.apply(1, Command::BeginRestoreEpoch { now: Timestamp(now_ms) });
         state
     };
-    let (first, second) = (restored(1_700_000_000_000), restored(1_700_000_001_000));
-    assert!(second.epoch() > first.epoch());
-    let written_in_a_second = 900_000;
-    assert!(second.revision().0 > first.revision().0 + written_in_a_second);
-    // A clock that went wrong is no reason to go back.
-    let mut again = second.clone();
-    again.apply(2, Command::BeginEpoch { now: Timestamp(0) });
-    assert!(again.epoch() > second.epoch() && again.revision() > second.revision());
+    let (first, second) = (restore_at(1_700_000_000_000), restore_at(1_700_000_001_000));
+    assert!(second.restore_epoch() > first.restore_epoch());
+    let writes_per_second_max = 900_000;
+    assert!(second.revision().0 > first.revision().0 + writes_per_second_max);
+    // The epoch and revision still increase if the clock is wrong.
+    let mut third = second.clone();
+    third.apply(2, Command::BeginRestoreEpoch { now: Timestamp(0) });
+    assert!(third.restore_epoch() > second.restore_epoch() && third.revision() > second.revision());
 }

@@ -1,6 +1,6 @@
-//! All tests of this crate that use it from outside, in one binary.
+//! This crate's integration tests, in one binary.
 
 mod compaction;
+mod feature_levels;
 mod golden;
-mod levels;
 mod model;

@@ -1,51 +1,52 @@
-//! Routes each change to the watchers that it concerns.
+//! Routes each change to the matching watchers.
 //!
-//! A watcher stands under its prefix; a key has four prefixes that watchers use (all, resource, namespace, the key
-//! itself), so a change costs four lookups whatever the number of watchers. Watchers of a label (the pods of a node)
-//! stand under (prefix, label); the label of both sides of a change is computed once. Buffers are bounded: who does
-//! not read is closed `Slow` and resumes by its revision.
+//! Watchers are indexed by prefix. A key has four prefixes that watchers use (all keys, resource, namespace, the key
+//! itself), so a change costs four lookups regardless of the number of watchers. A watcher may also select by an index
+//! value, such as a pod's node name. Such watchers are indexed by (prefix, index value), and the index values of the
+//! old and new object are computed once. Buffers are bounded: a watcher that falls behind is closed with `Slow` and
+//! resumes from its revision.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use kactor_protocol::ids::Revision;
-use kactor_state::{Change, Stored};
+use kactor_state::{Change, StoredObject};
 
 use crate::watch::WatchClosed;
 
-/// Changes that wait for a watcher before it is closed as too slow.
+/// Maximum number of buffered changes before a watcher is closed as too slow.
 pub const WATCH_BUFFER_LEN_MAX: usize = 4096;
 
-/// The label of an object under an indexed prefix, such as a pod's node.
-pub type LabelOf = Arc<dyn Fn(&Stored) -> Option<Arc<str>> + Send + Sync>;
+/// Computes an object's index value, such as a pod's node name, like the `IndexFunc` of an informer.
+pub type IndexFn = Arc<dyn Fn(&StoredObject) -> Option<Arc<str>> + Send + Sync>;
 
-/// What a watcher wants to see.
+/// Selects the changes that a watcher receives.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Interest {
+pub(crate) struct WatchFilter {
     pub prefix: Arc<str>,
-    pub label: Option<Arc<str>>,
+    pub index_value: Option<Arc<str>>,
 }
 
-/// A watcher's buffer; the hub fills it, the watch drains it.
+/// A watcher's buffer. The hub fills it and the watch drains it.
 #[derive(Default)]
-pub(crate) struct Mailbox {
-    inner: Mutex<MailboxInner>,
+pub(crate) struct WatchBuffer {
+    inner: Mutex<WatchBufferInner>,
 }
 
 #[derive(Default)]
-pub(crate) struct MailboxInner {
+pub(crate) struct WatchBufferInner {
     pub queue: VecDeque<Arc<Change>>,
     pub closed: Option<WatchClosed>,
     pub waker: Option<Waker>,
 }
 
-impl Mailbox {
-    pub fn lock(&self) -> MutexGuard<'_, MailboxInner> {
+impl WatchBuffer {
+    pub fn lock(&self) -> MutexGuard<'_, WatchBufferInner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn offer(&self, change: &Arc<Change>, wakers: &mut Vec<Waker>) {
+    fn push(&self, change: &Arc<Change>, wakers: &mut Vec<Waker>) {
         let mut inner = self.lock();
         if inner.closed.is_some() {
             return;
@@ -59,144 +60,153 @@ impl Mailbox {
         wakers.extend(inner.waker.take());
     }
 
-    fn close(&self, why: WatchClosed, wakers: &mut Vec<Waker>) {
+    fn close(&self, reason: WatchClosed, wakers: &mut Vec<Waker>) {
         let mut inner = self.lock();
-        inner.closed.get_or_insert(why);
+        inner.closed.get_or_insert(reason);
         wakers.extend(inner.waker.take());
     }
 }
 
-/// All live watchers.
+/// The registry of active watchers.
 #[derive(Default)]
-pub(crate) struct Hub {
+pub(crate) struct WatchHub {
     next_id: u64,
-    by_interest: BTreeMap<Interest, BTreeMap<u64, Arc<Mailbox>>>,
-    /// Watchers whose prefix ends inside a part of the key: looked at one by one.
-    n_odd: usize,
-    labels: BTreeMap<Arc<str>, LabelOf>,
-    /// Everything up to here was offered.
-    pub offered: Revision,
+    by_filter: BTreeMap<WatchFilter, BTreeMap<u64, Arc<WatchBuffer>>>,
+    /// The number of watchers whose prefix ends inside a key segment. Such watchers are scanned linearly.
+    n_unaligned: usize,
+    index_fns: BTreeMap<Arc<str>, IndexFn>,
+    /// All changes up to this revision have been dispatched.
+    pub dispatched_revision: Revision,
 }
 
-impl Hub {
-    pub fn new(offered: Revision) -> Self {
-        Self { offered, ..Self::default() }
+impl WatchHub {
+    pub fn new(dispatched_revision: Revision) -> Self {
+        Self { dispatched_revision, ..Self::default() }
     }
 
-    pub fn set_label(&mut self, prefix: &str, label_of: LabelOf) {
-        self.labels.insert(prefix.into(), label_of);
+    pub fn set_index_fn(&mut self, prefix: &str, index_fn: IndexFn) {
+        self.index_fns.insert(prefix.into(), index_fn);
     }
 
-    pub fn label_of(&self, prefix: &str) -> Option<LabelOf> {
-        self.labels.get(prefix).cloned()
+    pub fn index_fn(&self, prefix: &str) -> Option<IndexFn> {
+        self.index_fns.get(prefix).cloned()
     }
 
-    pub fn add(&mut self, interest: Interest, mailbox: Arc<Mailbox>) -> u64 {
+    pub fn add(&mut self, filter: WatchFilter, buffer: Arc<WatchBuffer>) -> u64 {
         self.next_id += 1;
-        self.n_odd += usize::from(is_odd(&interest.prefix));
-        self.by_interest.entry(interest).or_default().insert(self.next_id, mailbox);
+        self.n_unaligned += usize::from(is_unaligned(&filter.prefix));
+        self.by_filter.entry(filter).or_default().insert(self.next_id, buffer);
         self.next_id
     }
 
-    pub fn remove(&mut self, interest: &Interest, id: u64) {
-        let Some(watchers) = self.by_interest.get_mut(interest) else { return };
+    pub fn remove(&mut self, filter: &WatchFilter, id: u64) {
+        let Some(watchers) = self.by_filter.get_mut(filter) else { return };
         if watchers.remove(&id).is_some() {
-            self.n_odd -= usize::from(is_odd(&interest.prefix));
+            self.n_unaligned -= usize::from(is_unaligned(&filter.prefix));
         }
         if watchers.is_empty() {
-            self.by_interest.remove(interest);
+            self.by_filter.remove(filter);
         }
     }
 
     pub fn n_watchers(&self) -> usize {
-        self.by_interest.values().map(BTreeMap::len).sum()
+        self.by_filter.values().map(BTreeMap::len).sum()
     }
 
-    pub fn offer(&mut self, change: &Arc<Change>, wakers: &mut Vec<Waker>) {
-        self.offered = change.revision;
-        if self.by_interest.is_empty() {
+    pub fn dispatch(&mut self, change: &Arc<Change>, wakers: &mut Vec<Waker>) {
+        self.dispatched_revision = change.revision;
+        if self.by_filter.is_empty() {
             return;
         }
         let key = change.key.as_str();
-        for prefix in boundaries(key) {
-            self.offer_under(prefix.into(), None, change, wakers);
-            if let Some(label_of) = self.labels.get(prefix) {
-                let label = |side: &Option<Stored>| side.as_ref().and_then(|it| label_of(it));
-                let (before, after) = (label(&change.previous), label(&change.current));
+        for prefix in indexed_prefixes(key) {
+            self.dispatch_to_filter(prefix.into(), None, change, wakers);
+            if let Some(index_fn) = self.index_fns.get(prefix) {
+                let index_value_of =
+                    |object: &Option<StoredObject>| object.as_ref().and_then(|it| index_fn(it));
+                let (before, after) =
+                    (index_value_of(&change.previous), index_value_of(&change.current));
                 if before != after {
-                    self.offer_label(prefix, before, change, wakers);
+                    self.dispatch_to_index_value(prefix, before, change, wakers);
                 }
-                self.offer_label(prefix, after, change, wakers);
+                self.dispatch_to_index_value(prefix, after, change, wakers);
             }
         }
-        if self.n_odd > 0 {
-            let odd = self.by_interest.iter().filter(|(interest, _)| {
-                interest.label.is_none()
-                    && is_odd(&interest.prefix)
-                    && key.starts_with(&*interest.prefix)
-                    && *interest.prefix != *key
+        if self.n_unaligned > 0 {
+            let unaligned = self.by_filter.iter().filter(|(filter, _)| {
+                filter.index_value.is_none()
+                    && is_unaligned(&filter.prefix)
+                    && key.starts_with(&*filter.prefix)
+                    && *filter.prefix != *key
             });
-            for (_, watchers) in odd {
-                watchers.values().for_each(|it| it.offer(change, wakers));
+            for (_, watchers) in unaligned {
+                watchers.values().for_each(|it| it.push(change, wakers));
             }
         }
     }
 
-    fn offer_label(
+    fn dispatch_to_index_value(
         &self,
         prefix: &str,
-        label: Option<Arc<str>>,
+        index_value: Option<Arc<str>>,
         change: &Arc<Change>,
         wakers: &mut Vec<Waker>,
     ) {
-        if label.is_some() {
-            self.offer_under(prefix.into(), label, change, wakers);
+        if index_value.is_some() {
+            self.dispatch_to_filter(prefix.into(), index_value, change, wakers);
         }
     }
 
-    fn offer_under(
+    fn dispatch_to_filter(
         &self,
         prefix: Arc<str>,
-        label: Option<Arc<str>>,
+        index_value: Option<Arc<str>>,
         change: &Arc<Change>,
         wakers: &mut Vec<Waker>,
     ) {
-        if let Some(watchers) = self.by_interest.get(&Interest { prefix, label }) {
-            watchers.values().for_each(|it| it.offer(change, wakers));
+        if let Some(watchers) = self.by_filter.get(&WatchFilter { prefix, index_value }) {
+            watchers.values().for_each(|it| it.push(change, wakers));
         }
     }
 
-    /// Ends every watch.
-    pub fn close_all(&mut self, why: WatchClosed, wakers: &mut Vec<Waker>) {
-        for watchers in std::mem::take(&mut self.by_interest).into_values() {
-            watchers.values().for_each(|it| it.close(why, wakers));
+    /// Closes every watch.
+    pub fn close_all(&mut self, reason: WatchClosed, wakers: &mut Vec<Waker>) {
+        for watchers in std::mem::take(&mut self.by_filter).into_values() {
+            watchers.values().for_each(|it| it.close(reason, wakers));
         }
-        self.n_odd = 0;
+        self.n_unaligned = 0;
     }
 }
 
-/// The prefixes of a key at which watchers stand: all, resource, namespace, key.
-fn boundaries(key: &str) -> impl Iterator<Item = &str> {
-    let at = |nth: usize| key.match_indices('/').nth(nth).map_or(key.len(), |(at, _)| at + 1);
-    [0, at(2), at(3), key.len()].into_iter().map(|end| &key[..end])
+/// Returns the prefixes of a key by which watchers are indexed: all keys, resource, namespace, and the key.
+fn indexed_prefixes(key: &str) -> impl Iterator<Item = &str> {
+    let segment_end = |nth: usize| {
+        key.match_indices('/').nth(nth).map_or(key.len(), |(segment_end, _)| segment_end + 1)
+    };
+    [0, segment_end(2), segment_end(3), key.len()].into_iter().map(|end| &key[..end])
 }
 
-/// Whether a prefix is none of `boundaries` of any key but itself.
-fn is_odd(prefix: &str) -> bool {
+/// Returns whether a prefix is not among the `indexed_prefixes` of any key other than itself.
+fn is_unaligned(prefix: &str) -> bool {
     let n_slashes = prefix.matches('/').count();
     let at_boundary = prefix.is_empty() || (prefix.ends_with('/') && matches!(n_slashes, 3 | 4));
     !at_boundary
 }
 
-/// Whether a watcher with this interest sees the change.
-pub(crate) fn concerns(interest: &Interest, label_of: Option<&LabelOf>, change: &Change) -> bool {
-    if !change.key.as_str().starts_with(&*interest.prefix) {
+/// Returns whether the change matches the filter.
+pub(crate) fn matches_filter(
+    filter: &WatchFilter,
+    index_fn: Option<&IndexFn>,
+    change: &Change,
+) -> bool {
+    if !change.key.as_str().starts_with(&*filter.prefix) {
         return false;
     }
-    let (Some(label), Some(label_of)) = (&interest.label, label_of) else {
-        return interest.label.is_none();
+    let (Some(index_value), Some(index_fn)) = (&filter.index_value, index_fn) else {
+        return filter.index_value.is_none();
     };
-    let has =
-        |side: &Option<Stored>| side.as_ref().and_then(|it| label_of(it)).as_ref() == Some(label);
-    has(&change.previous) || has(&change.current)
+    let has_index_value = |object: &Option<StoredObject>| {
+        object.as_ref().and_then(|it| index_fn(it)).as_ref() == Some(index_value)
+    };
+    has_index_value(&change.previous) || has_index_value(&change.current)
 }

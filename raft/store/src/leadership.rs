@@ -1,35 +1,35 @@
-//! Who leads, as leader actors and status watch it.
+//! The current Raft leadership, as watched by leader-only actors and status reporting.
 
-use kactor_protocol::ids::{Reign, ReplicaId};
+use kactor_protocol::ids::{LeaderEpoch, ReplicaId};
 use kactor_runtime::watch;
 
-/// Leadership at one moment, as this replica knows it.
+/// This replica's view of leadership at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LeadershipState {
     pub leader: Option<ReplicaId>,
-    /// Set while this replica leads: its `BeginReign` is applied here and a quorum answered lately. Leader actors run
-    /// while it is set, and propose with it.
-    pub ours: Option<Reign>,
+    /// Set while this replica is the leader: its `BeginLeaderEpoch` has been applied locally and a quorum responded
+    /// recently. Leader-only actors run while this is set, and attach the epoch to their proposals.
+    pub local_epoch: Option<LeaderEpoch>,
 }
 
-/// A view of leadership that can be waited on.
+/// A subscription to leadership changes.
 #[derive(Debug, Clone)]
 pub struct Leadership {
-    seen: watch::Receiver<LeadershipState>,
+    receiver: watch::Receiver<LeadershipState>,
 }
 
 impl Leadership {
-    pub(crate) fn new(seen: watch::Receiver<LeadershipState>) -> Self {
-        Self { seen }
+    pub(crate) fn new(receiver: watch::Receiver<LeadershipState>) -> Self {
+        Self { receiver }
     }
 
     pub fn current(&self) -> LeadershipState {
-        *self.seen.borrow()
+        *self.receiver.borrow()
     }
 
-    /// The next state that differs from the one returned last; `None` once the store is gone.
+    /// Waits for the next state change. Returns `None` once the store has been dropped.
     pub async fn changed(&mut self) -> Option<LeadershipState> {
-        self.seen.changed().await.ok()?;
-        Some(*self.seen.borrow_and_update())
+        self.receiver.changed().await.ok()?;
+        Some(*self.receiver.borrow_and_update())
     }
 }

@@ -1,34 +1,36 @@
-//! The Store handle: propose, read, watch; and a model log that stands in for openraft.
+//! The `Store` handle (propose, read, watch) and an in-memory log that replaces openraft in tests.
 //!
-//! One `Table` holds the state; a `Log` decides what is applied to it and in which order. Readers take a short read
-//! lock and share bytes; watchers get changes routed by key, so that a change wakes those it concerns and no others.
-//! The log is openraft (kactor-replica) or `ModelLog` here; the apply code is the same.
+//! A `SharedState` holds the state machine, and a `Log` decides which commands are applied to it and in what order.
+//! Readers take a short read lock and share bytes. Changes are routed by key, so they wake only the matching watchers.
+//! The log is either openraft (`kactor-replica`) or `InMemoryLog`; both use the same apply code.
 
-mod follow;
 mod hub;
+mod in_memory_log;
 mod leadership;
 mod log;
 mod maintenance;
-mod members;
-mod model_log;
+mod membership;
+mod mirror;
+mod shared_state;
 mod store;
-mod table;
+mod traces;
 mod waiters;
 mod watch;
 
-pub use follow::{Follower, Step};
-pub use hub::{LabelOf, WATCH_BUFFER_LEN_MAX};
+pub use hub::{IndexFn, WATCH_BUFFER_LEN_MAX};
+pub use in_memory_log::InMemoryLog;
 pub use kactor_state::{
-    Change, Command, Compacted, CompactionPolicy, Outcome, Page, Stored, counter_of,
+    Change, Command, CommandOutcome, CompactedError, CompactionPolicy, Page, StoredObject,
+    parse_counter,
 };
 pub use leadership::{Leadership, LeadershipState};
 pub use log::{
-    CheckpointStatus, Direction, Log, LogStatus, ReadError, StoppedAt, SyncLatency, Transfer,
-    WriteState,
+    ApplyFailure, CheckpointStatus, Log, LogStatus, ReadError, SnapshotTransfer, SyncLatency,
+    TransferDirection, WriteState,
 };
-pub use maintenance::maintain;
-pub use members::{MemberProgress, Members, MembersError, MembersState};
-pub use model_log::ModelLog;
+pub use maintenance::run_maintenance_loop;
+pub use membership::{MemberProgress, MembershipControl, MembershipError, MembershipState};
+pub use mirror::{MirrorEvent, MirrorWatch};
+pub use shared_state::{ApplyObserver, SharedState};
 pub use store::Store;
-pub use table::{Table, TableObserver};
 pub use watch::{Watch, WatchClosed, WatchItem};

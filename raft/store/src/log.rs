@@ -1,6 +1,6 @@
-//! The seam between the store and what orders its commands.
+//! The interface between the store and the log that orders its commands.
 //!
-//! A log answers `submit` only after the command is durable on a quorum and applied to the table it was made with.
+//! `submit` returns only after the command is durable on a quorum and applied to the local state machine.
 
 use std::time::Duration;
 
@@ -8,27 +8,27 @@ use async_trait::async_trait;
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::store::ProposeError;
 use kactor_protocol::time::Deadline;
-use kactor_state::{Command, Outcome};
+use kactor_state::{Command, CommandOutcome};
 
-/// Why a read could not be confirmed to be current.
+/// The reason a linearizable read could not be confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("no leader is known; quorum may be lost")]
     NoLeader { leader: Option<ReplicaId> },
-    #[error("the deadline passed before this replica had caught up")]
+    #[error("timed out waiting for this replica to catch up")]
     Timeout,
-    /// It has not what the leader has, and does not get it for now: another control host can answer.
-    #[error("this host does not have the latest state: {why}")]
-    Behind { why: String },
+    /// This replica lags behind the leader and cannot catch up for now. Another control host can serve the read.
+    #[error("this host does not have the latest state: {reason}")]
+    Behind { reason: String },
     #[error("the store stopped")]
     Stopped,
 }
 
-/// Whether writes are taken.
+/// Whether the log accepts writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteState {
     Open,
-    /// The disk is almost full: reads go on, writes are refused until there is space.
+    /// The disk is almost full. Reads continue, but writes are rejected until space is freed.
     Full {
         free_bytes: u64,
         reserve_bytes: u64,
@@ -36,58 +36,59 @@ pub enum WriteState {
     Stopped,
 }
 
-/// The applied state on disk: what a restart begins with.
+/// The status of the checkpoint, which is the state machine's copy on disk. A restart recovers from it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CheckpointStatus {
-    /// Everything up to this entry is in it; `None` before the first one.
+    /// The last log index included, or `None` before the first checkpoint.
     pub index: Option<u64>,
-    /// Since it was written; `None` when this process wrote none yet.
+    /// Time since the checkpoint was written, or `None` if this process has not written one yet.
     pub age: Option<Duration>,
-    /// Changes since then that only the journal holds.
+    /// Size of the changes after the checkpoint, which exist only in the journal (WAL).
     pub pending_bytes: u64,
     pub disk_bytes: u64,
 }
 
-/// How long the last syncs took. All zero before the first one.
+/// Recent fsync latency. All fields are zero before the first sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SyncLatency {
-    /// How many of the last syncs the percentiles are of.
+    /// The number of recent syncs that the percentiles cover.
     pub n_recent: u64,
-    pub us_p50: u64,
-    pub us_p99: u64,
+    pub p50_us: u64,
+    pub p99_us: u64,
 }
 
-/// An entry that could not be applied: the replica stays before it.
+/// An entry that failed to apply. The replica does not advance past it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoppedAt {
+pub struct ApplyFailure {
     pub index: u64,
     pub cause: String,
 }
 
-/// Which way a whole state goes.
+/// The direction of a snapshot transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Direction {
-    /// From this replica.
-    To,
-    /// To this replica.
-    From,
+pub enum TransferDirection {
+    /// Sent by this replica.
+    Outgoing,
+    /// Received by this replica.
+    Incoming,
 }
 
-/// A whole state on its way between this replica and another, because entries of the log no longer lead from one to the other.
+/// A snapshot transfer between this replica and a peer, needed when the log entries to catch up are no longer
+/// available.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Transfer {
-    pub direction: Direction,
-    /// The other one, and its host.
+pub struct SnapshotTransfer {
+    pub direction: TransferDirection,
+    /// The peer replica and its host.
     pub replica: ReplicaId,
     pub host: String,
-    /// What has arrived.
+    /// Bytes received so far.
     pub bytes: u64,
-    /// Known where it is sent from.
+    /// The total size, which only the sender knows.
     pub bytes_total: Option<u64>,
     pub age: Duration,
 }
 
-/// What `kactor status` and inspection show of a log.
+/// The log's status, as shown by `kactor status` and the inspection commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogStatus {
     pub replica: ReplicaId,
@@ -103,25 +104,29 @@ pub struct LogStatus {
     pub sync_us_last: u64,
     pub sync_us_max: u64,
     pub sync_latency: SyncLatency,
-    pub stopped: Option<StoppedAt>,
-    pub writes: WriteState,
-    /// What is wrong, in a sentence.
-    pub trouble: Option<String>,
+    pub apply_failure: Option<ApplyFailure>,
+    pub write_state: WriteState,
+    /// A one-sentence description of the current problem, if any.
+    pub problem: Option<String>,
 }
 
 /// Orders commands, makes them durable, and applies them.
 #[async_trait]
 pub trait Log: Send + Sync {
-    /// Appends one command. The caller has checked its shape; the log may give up at `deadline` (`Timeout`).
-    async fn submit(&self, command: Command, deadline: Deadline) -> Result<Outcome, ProposeError>;
+    /// Appends one command, which the caller has validated. May fail with `Timeout` at `deadline`.
+    async fn submit(
+        &self,
+        command: Command,
+        deadline: Deadline,
+    ) -> Result<CommandOutcome, ProposeError>;
 
-    /// The index that a read which begins now must have applied to be linearizable.
+    /// Returns the index that must be applied before a read starting now is linearizable (Raft's ReadIndex).
     async fn read_index(&self, deadline: Deadline) -> Result<u64, ReadError>;
 
     fn status(&self) -> LogStatus;
 
-    /// Whole states on their way from or to this replica.
-    fn transfers(&self) -> Vec<Transfer> {
+    /// Returns the snapshot transfers in progress to or from this replica.
+    fn transfers(&self) -> Vec<SnapshotTransfer> {
         Vec::new()
     }
 }

@@ -1,87 +1,87 @@
-//! The handle that everything above the log uses.
+//! The store handle used by everything above the log.
 //!
-//! Cloning shares it. Reads are of this replica's state; `read_index` makes the next read linearizable. A proposal is
-//! answered after it was applied here, so that its proposer reads its own write.
+//! Clones share the same store. Reads use this replica's state; call `read_index` first for a linearizable read. A
+//! proposal returns only after it has been applied locally, so proposers read their own writes.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::{Either, select};
-use kactor_protocol::ids::{Reign, Revision};
-use kactor_protocol::store::{Committed, Key, Propose, ProposeError};
+use kactor_protocol::ids::{LeaderEpoch, Revision};
+use kactor_protocol::store::{CommitResult, Key, Propose, ProposeError};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
-use kactor_state::{Command, Compacted, Outcome, Page, Stored};
+use kactor_state::{Command, CommandOutcome, CompactedError, Page, StoredObject};
 
-use crate::hub::{Interest, LabelOf};
+use crate::hub::{IndexFn, WatchFilter};
+use crate::in_memory_log::InMemoryLog;
 use crate::leadership::Leadership;
-use crate::log::{Log, LogStatus, ReadError, Transfer};
-use crate::model_log::ModelLog;
-use crate::table::{Reached, Table};
+use crate::log::{Log, LogStatus, ReadError, SnapshotTransfer};
+use crate::shared_state::{SharedState, WaitTarget};
 use crate::watch::Watch;
 
-/// Proposals that wait for the log at a time; more are refused `Overloaded`.
+/// Maximum number of in-flight proposals. Further ones are rejected with `Overloaded`.
 const PROPOSALS_MAX: usize = 16_384;
 
-/// The replicated store, as one replica sees it.
+/// One replica's handle to the replicated store.
 #[derive(Clone)]
 pub struct Store {
-    table: Arc<Table>,
+    shared_state: Arc<SharedState>,
     log: Arc<dyn Log>,
     env: Env,
     n_proposals: Arc<AtomicUsize>,
 }
 
 impl Store {
-    /// `log` must apply to `table`.
-    pub fn new(env: Env, table: Arc<Table>, log: Arc<dyn Log>) -> Self {
-        Self { table, log, env, n_proposals: Arc::default() }
+    /// `log` must apply its commands to `shared_state`.
+    pub fn new(env: Env, shared_state: Arc<SharedState>, log: Arc<dyn Log>) -> Self {
+        Self { shared_state, log, env, n_proposals: Arc::default() }
     }
 
-    /// A store on the model log: nothing is durable, all else is as in production.
+    /// Creates a store with an in-memory log. It is not durable but otherwise behaves as in production.
     pub fn in_memory(env: Env) -> Self {
-        let log = Arc::new(ModelLog::new(env.clone()));
-        Self::new(env, log.table().clone(), log)
+        let log = Arc::new(InMemoryLog::new(env.clone()));
+        Self::new(env, log.shared_state().clone(), log)
     }
 
     pub async fn propose(
         &self,
         propose: Propose,
         deadline: Deadline,
-    ) -> Result<Committed, ProposeError> {
+    ) -> Result<CommitResult, ProposeError> {
         propose.check()?;
-        let command = Command::Transact { now: self.env.wall(), propose };
+        let command = Command::Transact { now: self.env.wall(), proposal: propose };
         match self.submit(command, deadline).await? {
-            Outcome::Committed(committed) => Ok(committed),
-            Outcome::Refused(error) => Err(error),
-            other => unreachable!("a transaction is committed or refused, not {other:?}"),
+            CommandOutcome::Committed(committed) => Ok(committed),
+            CommandOutcome::Rejected(error) => Err(error),
+            other => unreachable!("expected a committed or rejected transaction, got {other:?}"),
         }
     }
 
-    /// Any command; what the store's own shells use.
+    /// Submits any command. Used by the store's own background tasks.
     pub async fn submit(
         &self,
         command: Command,
         deadline: Deadline,
-    ) -> Result<Outcome, ProposeError> {
-        let _waiting = Ticket::take(&self.n_proposals).ok_or(ProposeError::Overloaded)?;
-        self.within(deadline, self.log.submit(command, deadline))
+    ) -> Result<CommandOutcome, ProposeError> {
+        let _permit = ProposalPermit::acquire(&self.n_proposals).ok_or(ProposeError::Overloaded)?;
+        self.with_deadline(deadline, self.log.submit(command, deadline))
             .await
             .unwrap_or(Err(ProposeError::Timeout))
     }
 
-    /// The revision that a linearizable read must see; it is here when this returns.
+    /// Returns the revision that a linearizable read must see, once it has been applied locally.
     pub async fn read_index(&self, deadline: Deadline) -> Result<Revision, ReadError> {
         let confirmed = async {
             let index = self.log.read_index(deadline).await?;
-            self.table.reach(Reached::Index(index)).await?;
+            self.shared_state.wait_for(WaitTarget::Index(index)).await?;
             Ok(self.revision())
         };
-        self.within(deadline, confirmed).await.unwrap_or(Err(ReadError::Timeout))
+        self.with_deadline(deadline, confirmed).await.unwrap_or(Err(ReadError::Timeout))
     }
 
-    /// Waits until `revision` is applied here.
+    /// Waits until `revision` is applied locally.
     pub async fn wait_applied(
         &self,
         revision: Revision,
@@ -90,121 +90,135 @@ impl Store {
         if self.revision() >= revision {
             return Ok(());
         }
-        let reached = self.table.reach(Reached::Revision(revision));
-        self.within(deadline, reached).await.unwrap_or(Err(ReadError::Timeout))
+        let reached = self.shared_state.wait_for(WaitTarget::Revision(revision));
+        self.with_deadline(deadline, reached).await.unwrap_or(Err(ReadError::Timeout))
     }
 
-    async fn within<T>(&self, deadline: Deadline, work: impl Future<Output = T>) -> Option<T> {
+    async fn with_deadline<T>(
+        &self,
+        deadline: Deadline,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         let work = std::pin::pin!(work);
-        // The work is polled first: what is done at the deadline counts as done.
+        // Poll the work first, so that work finishing exactly at the deadline succeeds.
         match select(work, self.env.clock.sleep_until(deadline.at())).await {
-            Either::Left((done, _)) => Some(done),
+            Either::Left((output, _)) => Some(output),
             Either::Right(_) => None,
         }
     }
 
     pub fn revision(&self) -> Revision {
-        self.table.read().revision()
+        self.shared_state.read().revision()
     }
 
     /// The oldest revision that can be read or watched from.
     pub fn compacted(&self) -> Revision {
-        self.table.read().compacted()
+        self.shared_state.read().compacted()
     }
 
-    pub fn reign(&self) -> Reign {
-        self.table.read().reign()
+    pub fn leader_epoch(&self) -> LeaderEpoch {
+        self.shared_state.read().leader_epoch()
     }
 
     pub fn leadership(&self) -> Leadership {
-        self.table.leadership()
+        self.shared_state.leadership()
     }
 
     pub fn status(&self) -> LogStatus {
         self.log.status()
     }
 
-    /// Whole states on their way from or to this replica.
-    pub fn transfers(&self) -> Vec<Transfer> {
+    /// Returns the snapshot transfers in progress to or from this replica.
+    pub fn transfers(&self) -> Vec<SnapshotTransfer> {
         self.log.transfers()
     }
 
-    /// Proposals that wait for the log.
+    /// The number of in-flight proposals.
     pub fn n_proposals(&self) -> usize {
         self.n_proposals.load(Ordering::Relaxed)
     }
 
-    pub fn table(&self) -> &Arc<Table> {
-        &self.table
+    pub fn shared_state(&self) -> &Arc<SharedState> {
+        &self.shared_state
     }
 
     pub fn env(&self) -> &Env {
         &self.env
     }
 
-    pub fn get(&self, key: &Key) -> Option<Stored> {
-        self.table.read().get(key).cloned()
+    pub fn get(&self, key: &Key) -> Option<StoredObject> {
+        self.shared_state.read().get(key).cloned()
     }
 
-    pub fn get_at(&self, key: &Key, at: Revision) -> Result<Option<Stored>, Compacted> {
-        self.table.read().get_at(key, at).map(|it| it.cloned())
+    pub fn get_at(
+        &self,
+        key: &Key,
+        revision: Revision,
+    ) -> Result<Option<StoredObject>, CompactedError> {
+        self.shared_state.read().get_at(key, revision).map(|it| it.cloned())
     }
 
-    /// At most `limit` objects under `prefix` behind `after`, all of revision `at` (or of now).
+    /// Returns up to `limit` objects under `prefix` that sort after `after`, at `at_revision` (default: the current
+    /// revision).
     pub fn range(
         &self,
         prefix: &str,
         after: Option<&Key>,
         limit: usize,
-        at: Option<Revision>,
-    ) -> Result<Page, Compacted> {
-        self.table.read().range(prefix, after, limit, at)
+        at_revision: Option<Revision>,
+    ) -> Result<Page, CompactedError> {
+        self.shared_state.read().range(prefix, after, limit, at_revision)
     }
 
-    /// All changes under `prefix` above `after`, such as `//pods/` or `//pods/default/`.
-    pub fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Compacted> {
-        self.watch_interest(Interest { prefix: prefix.into(), label: None }, after)
+    /// Watches changes after revision `after` under `prefix`, such as `//pods/` or `//pods/default/`.
+    pub fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, CompactedError> {
+        self.watch_filtered(WatchFilter { prefix: prefix.into(), index_value: None }, after)
     }
 
-    /// As `watch`, of those objects only that carry `label` before or after the change. The prefix must have been
-    /// given a label with `set_label`; otherwise nothing is ever seen.
-    pub fn watch_label(
+    /// Like `watch`, but only for objects that have `index_value` before or after the change. Yields no changes unless
+    /// `set_index_fn` was called for the prefix.
+    pub fn watch_by_index(
         &self,
         prefix: &str,
-        label: &str,
+        index_value: &str,
         after: Revision,
-    ) -> Result<Watch, Compacted> {
-        let interest = Interest { prefix: prefix.into(), label: Some(label.into()) };
-        self.watch_interest(interest, after)
+    ) -> Result<Watch, CompactedError> {
+        let filter = WatchFilter { prefix: prefix.into(), index_value: Some(index_value.into()) };
+        self.watch_filtered(filter, after)
     }
 
-    /// Gives the objects under a resource's prefix a label that changes are routed by, such as a pod's node.
-    pub fn set_label(&self, prefix: &str, label_of: LabelOf) {
-        self.table.hub().set_label(prefix, label_of);
+    /// Registers the function that computes the index value, such as a pod's node name, by which changes under a
+    /// resource's prefix are routed.
+    pub fn set_index_fn(&self, prefix: &str, index_fn: IndexFn) {
+        self.shared_state.hub().set_index_fn(prefix, index_fn);
     }
 
-    fn watch_interest(&self, interest: Interest, after: Revision) -> Result<Watch, Compacted> {
-        let floor = self.compacted();
-        if after < floor {
-            return Err(Compacted { asked: after, floor });
+    fn watch_filtered(
+        &self,
+        filter: WatchFilter,
+        after: Revision,
+    ) -> Result<Watch, CompactedError> {
+        let oldest = self.compacted();
+        if after < oldest {
+            return Err(CompactedError { requested: after, oldest });
         }
-        let label_of = self.table.hub().label_of(&interest.prefix);
-        Ok(Watch::new(self.table.clone(), interest, label_of, after))
+        let index_fn = self.shared_state.hub().index_fn(&filter.prefix);
+        Ok(Watch::new(self.shared_state.clone(), filter, index_fn, after))
     }
 }
 
-/// One waiting proposal; it leaves when dropped.
-struct Ticket<'a>(&'a AtomicUsize);
+/// Counts one in-flight proposal until dropped.
+struct ProposalPermit<'a>(&'a AtomicUsize);
 
-impl<'a> Ticket<'a> {
-    fn take(counter: &'a AtomicUsize) -> Option<Self> {
-        let ticket = Self(counter);
-        let before = counter.fetch_add(1, Ordering::Relaxed);
-        (before < PROPOSALS_MAX).then_some(ticket)
+impl<'a> ProposalPermit<'a> {
+    fn acquire(counter: &'a AtomicUsize) -> Option<Self> {
+        let permit = Self(counter);
+        let n_in_flight = counter.fetch_add(1, Ordering::Relaxed);
+        (n_in_flight < PROPOSALS_MAX).then_some(permit)
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for ProposalPermit<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -1,9 +1,10 @@
-//! Readers that wait until the table has come far enough. Woken in order of what they wait for, and only when it is there.
+//! Readers waiting for the state machine to reach a revision or log index. They are woken in target order, and only
+//! once their target is reached.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
 
-/// Tasks by the number they wait for.
+/// Wakers, ordered by the revision or index that they wait for.
 #[derive(Default)]
 pub(crate) struct Waiters {
     next_id: u64,
@@ -11,22 +12,22 @@ pub(crate) struct Waiters {
 }
 
 impl Waiters {
-    /// Registers or renews; the id identifies the waiter from then on.
-    pub fn wait(&mut self, number: u64, id: Option<u64>, waker: Waker) -> u64 {
+    /// Registers a waiter or updates its waker. Returns the waiter's ID.
+    pub fn register(&mut self, target: u64, id: Option<u64>, waker: Waker) -> u64 {
         let id = id.unwrap_or_else(|| {
             self.next_id += 1;
             self.next_id
         });
-        self.waiting.insert((number, id), waker);
+        self.waiting.insert((target, id), waker);
         id
     }
 
-    pub fn forget(&mut self, number: u64, id: u64) {
-        self.waiting.remove(&(number, id));
+    pub fn remove(&mut self, target: u64, id: u64) {
+        self.waiting.remove(&(target, id));
     }
 
-    /// Takes those that wait for `reached` or less.
-    pub fn take(&mut self, reached: u64) -> Vec<Waker> {
+    /// Removes and returns the waiters whose target is at most `reached`.
+    pub fn take_reached(&mut self, reached: u64) -> Vec<Waker> {
         let later = self.waiting.split_off(&(reached.saturating_add(1), 0));
         std::mem::replace(&mut self.waiting, later).into_values().collect()
     }

@@ -1,8 +1,8 @@
-//! One watcher: first the changes since its revision, page by page, then what the hub routes to it.
+//! A watch: first replays the changes since its start revision page by page, then receives live changes from the hub.
 //!
-//! Invariant: every change above the start that concerns it comes exactly once, in order of revisions; or the watch is
-//! closed and says why. `Progress(r)` means that nothing at or below `r` is still to come. It is not sent by itself
-//! while nothing concerns the watcher: it is what `next` finds when asked with nothing else to give.
+//! Invariant: every matching change after the start revision is delivered exactly once, in revision order, or the watch
+//! is closed with a reason. `Progress(r)` is a bookmark: all changes up to `r` have been delivered. An idle watcher is
+//! not woken for a bookmark; `next` returns one when it is polled with no change to deliver.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,147 +11,152 @@ use std::task::{Context, Poll};
 use kactor_protocol::ids::Revision;
 use kactor_state::Change;
 
-use crate::hub::{Interest, LabelOf, Mailbox, concerns};
-use crate::table::Table;
+use crate::hub::{IndexFn, WatchBuffer, WatchFilter, matches_filter};
+use crate::shared_state::SharedState;
 
-/// Changes looked at per read lock while catching up.
+/// Maximum number of changes scanned per read lock while catching up.
 const CATCH_UP_LEN: usize = 1024;
 
 /// What a watch yields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WatchItem {
     Change(Arc<Change>),
-    /// Everything up to here was delivered.
+    /// All changes up to this revision have been delivered.
     Progress(Revision),
 }
 
-/// Why a watch ended. The client resumes at its last revision, except after `Compacted` and `Restored`: it lists anew.
+/// The reason a watch closed. The client resumes from its last revision, except after `Compacted` and `Restored`, which
+/// require a relist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WatchClosed {
-    #[error("the watcher read too slowly; resume at the last revision")]
+    #[error("watch closed because the client read too slowly; resume from the last revision")]
     Slow,
-    #[error("the changes after the watcher's revision are compacted; list again")]
+    #[error("watch expired because its revision has been compacted; relist")]
     Compacted,
     #[error("the store stopped")]
     Stopped,
-    #[error("the state was restored; list again")]
+    #[error("watch expired because the store was restored from a snapshot; relist")]
     Restored,
 }
 
 /// A stream of changes under a prefix.
 pub struct Watch {
-    table: Arc<Table>,
-    interest: Interest,
-    label_of: Option<LabelOf>,
-    mailbox: Arc<Mailbox>,
-    /// Set once the hub feeds the mailbox.
-    live: Option<u64>,
+    shared_state: Arc<SharedState>,
+    filter: WatchFilter,
+    index_fn: Option<IndexFn>,
+    buffer: Arc<WatchBuffer>,
+    /// The watcher's ID in the hub, set once it has caught up.
+    hub_id: Option<u64>,
     backlog: VecDeque<Arc<Change>>,
-    /// Looked through up to here, while catching up.
-    looked: Revision,
-    epoch: u64,
-    /// Told the watcher up to here.
-    told: Revision,
+    /// The last revision scanned while catching up.
+    scanned_revision: Revision,
+    restore_epoch: u64,
+    /// The last revision delivered to the watcher.
+    delivered_revision: Revision,
 }
 
 impl Watch {
     pub(crate) fn new(
-        table: Arc<Table>,
-        interest: Interest,
-        label_of: Option<LabelOf>,
+        shared_state: Arc<SharedState>,
+        filter: WatchFilter,
+        index_fn: Option<IndexFn>,
         after: Revision,
     ) -> Self {
-        let epoch = table.read().epoch();
+        let restore_epoch = shared_state.read().restore_epoch();
         Self {
-            table,
-            interest,
-            label_of,
-            mailbox: Arc::default(),
-            live: None,
+            shared_state,
+            filter,
+            index_fn,
+            buffer: Arc::default(),
+            hub_id: None,
             backlog: VecDeque::new(),
-            looked: after,
-            epoch,
-            told: after,
+            scanned_revision: after,
+            restore_epoch,
+            delivered_revision: after,
         }
     }
 
-    /// The next item. Cancel-safe: dropping the future loses nothing.
+    /// Returns the next item. Cancel-safe.
     pub async fn next(&mut self) -> Result<WatchItem, WatchClosed> {
         std::future::poll_fn(|context| self.poll_next(context)).await
     }
 
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchItem, WatchClosed>> {
         if let Some(change) = self.backlog.pop_front() {
-            return Poll::Ready(Ok(self.tell(change)));
+            return Poll::Ready(Ok(self.deliver(change)));
         }
-        if self.live.is_none() {
+        if self.hub_id.is_none() {
             self.catch_up()?;
             if let Some(change) = self.backlog.pop_front() {
-                return Poll::Ready(Ok(self.tell(change)));
+                return Poll::Ready(Ok(self.deliver(change)));
             }
         }
-        // Before the mailbox is looked at: what is offered later is not covered by it.
-        let offered = self.table.hub().offered;
-        let mailbox = self.mailbox.clone();
-        let mut inner = mailbox.lock();
+        // Read the dispatched revision before checking the buffer, so that every change up to that revision is already
+        // buffered.
+        let dispatched = self.shared_state.hub().dispatched_revision;
+        let buffer = self.buffer.clone();
+        let mut inner = buffer.lock();
         while let Some(change) = inner.queue.pop_front() {
-            // A watch from a revision that was still to come skips what comes below it.
-            if change.revision > self.told {
-                return Poll::Ready(Ok(self.tell(change)));
+            // A watch from a future revision skips earlier changes.
+            if change.revision > self.delivered_revision {
+                return Poll::Ready(Ok(self.deliver(change)));
             }
         }
-        if let Some(why) = inner.closed {
-            return Poll::Ready(Err(why));
+        if let Some(reason) = inner.closed {
+            return Poll::Ready(Err(reason));
         }
-        if offered > self.told {
-            self.told = offered;
-            return Poll::Ready(Ok(WatchItem::Progress(offered)));
+        if dispatched > self.delivered_revision {
+            self.delivered_revision = dispatched;
+            return Poll::Ready(Ok(WatchItem::Progress(dispatched)));
         }
         inner.waker = Some(context.waker().clone());
         Poll::Pending
     }
 
-    /// Goes on behind what it told last, after it was closed as `Slow`: what it missed is far less than all that there is.
+    /// Resumes from the last delivered revision after the watch was closed as `Slow`. This is much cheaper than a
+    /// relist.
     pub fn resume(&mut self) {
-        if let Some(id) = self.live.take() {
-            self.table.hub().remove(&self.interest, id);
+        if let Some(id) = self.hub_id.take() {
+            self.shared_state.hub().remove(&self.filter, id);
         }
-        self.mailbox = Arc::default();
+        self.buffer = Arc::default();
         self.backlog.clear();
-        self.looked = self.told;
+        self.scanned_revision = self.delivered_revision;
     }
 
-    fn tell(&mut self, change: Arc<Change>) -> WatchItem {
-        assert!(change.revision > self.told, "a watch never goes back");
-        self.told = change.revision;
+    fn deliver(&mut self, change: Arc<Change>) -> WatchItem {
+        assert!(change.revision > self.delivered_revision, "watch revisions must increase");
+        self.delivered_revision = change.revision;
         WatchItem::Change(change)
     }
 
-    /// Looks through the retained changes until one concerns us or the hub takes over.
+    /// Scans retained changes until one matches or the watch has caught up and is registered with the hub.
     fn catch_up(&mut self) -> Result<(), WatchClosed> {
-        if self.table.is_stopped() {
+        if self.shared_state.is_stopped() {
             return Err(WatchClosed::Stopped);
         }
-        while self.backlog.is_empty() && self.live.is_none() {
-            let table = self.table.clone();
-            // Held while joining the hub: nothing can be applied between the last page and the first offer.
-            let state = table.read();
-            if state.epoch() != self.epoch {
+        while self.backlog.is_empty() && self.hub_id.is_none() {
+            let shared_state = self.shared_state.clone();
+            // Hold the lock while registering, so that nothing is applied between the last page and the first live
+            // change.
+            let state = shared_state.read();
+            if state.restore_epoch() != self.restore_epoch {
                 return Err(WatchClosed::Restored);
             }
             let page = state
-                .changes_after(self.looked, CATCH_UP_LEN)
+                .changes_after(self.scanned_revision, CATCH_UP_LEN)
                 .map_err(|_| WatchClosed::Compacted)?;
             match page.last() {
-                Some(last) => self.looked = last.revision,
+                Some(last) => self.scanned_revision = last.revision,
                 None => {
-                    let seen = self.looked.max(state.revision());
-                    self.live = table.join(seen, &self.interest, &self.mailbox);
+                    let seen = self.scanned_revision.max(state.revision());
+                    self.hub_id = shared_state.register_watcher(seen, &self.filter, &self.buffer);
                 }
             }
-            let ours =
-                page.into_iter().filter(|it| concerns(&self.interest, self.label_of.as_ref(), it));
-            self.backlog.extend(ours.map(Arc::new));
+            let matching = page
+                .into_iter()
+                .filter(|it| matches_filter(&self.filter, self.index_fn.as_ref(), it));
+            self.backlog.extend(matching.map(Arc::new));
         }
         Ok(())
     }
@@ -159,8 +164,8 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        if let Some(id) = self.live {
-            self.table.hub().remove(&self.interest, id);
+        if let Some(id) = self.hub_id {
+            self.shared_state.hub().remove(&self.filter, id);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Prints the trace of the first run under one seed: the determinism test compares what two processes print.
+//! Prints the trace of the `first_run` simulation for one seed. The determinism test compares the output of two
+//! processes.
 
 use std::process::ExitCode;
 
@@ -7,7 +8,7 @@ fn main() -> ExitCode {
         eprintln!("usage: first_run SEED (a number)");
         return ExitCode::FAILURE;
     };
-    std::panic::set_hook(Box::new(|_| {})); // The run's panics are on purpose; its trace shows them.
+    std::panic::set_hook(Box::new(|_| {})); // The run panics on purpose, and its trace shows those panics.
     print!("{}", kactor_simulations::first_run::run(seed));
     ExitCode::SUCCESS
 }

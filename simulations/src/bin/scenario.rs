@@ -1,16 +1,16 @@
-//! Runs one ready scenario and prints what came of it, with its trace: the subject of the determinism tests.
+//! Runs one built-in scenario and prints its result and trace, for the determinism tests.
 
 use std::process::ExitCode;
 
-use kactor_simulations::scenario::{Scenario, Setup, run};
+use kactor_simulations::scenario::{RunConfig, Scenario, run};
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let [name, seed] = words.as_slice() else {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let [name, seed] = args.as_slice() else {
         eprintln!("usage: scenario NAME SEED");
         return ExitCode::FAILURE;
     };
-    let scenario = match Scenario::ready(name) {
+    let scenario = match Scenario::built_in(name) {
         Ok(scenario) => scenario,
         Err(error) => {
             eprintln!("{error}");
@@ -18,14 +18,17 @@ fn main() -> ExitCode {
         }
     };
     let Ok(seed) = seed.parse() else {
-        eprintln!("SEED is a number");
+        eprintln!("SEED must be a number");
         return ExitCode::FAILURE;
     };
-    let report = run(&Setup::new(scenario.clone(), seed));
+    let report = run(&RunConfig::new(scenario.clone(), seed));
     print!("{}", report.trace);
     for failure in &report.failures {
         println!("{failure}");
     }
-    println!("{:?} {} messages {} events", report.simulated, report.n_messages, report.n_events);
+    println!(
+        "{:?} {} messages {} events",
+        report.simulated_time, report.n_messages, report.n_events
+    );
     if report.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

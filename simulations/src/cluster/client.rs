@@ -1,6 +1,8 @@
-//! A client of the API, in the same process: HTTP over a stream of memory to one control host's gateway, as the administrator.
+//! An in-process API client: sends HTTP over an in-memory stream to one control host's API server, as the
+//! administrator.
 //!
-//! It knows what any HTTP client knows: an answer, or that none came. What it asked may then have been done or not.
+//! Like any HTTP client, it gets either a response or an error. After an error, the request may or may not have taken
+//! effect.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,79 +12,79 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
-use kactor_gateway::tls::Peer;
-use kactor_gateway::{Connection, Gateway, Subject, serve_stream};
+use kactor_gateway::tls::ClientIdentity;
+use kactor_gateway::{ApiServer, CertificateSubject, ConnectionInfo, serve_stream};
 use kactor_protocol::Timestamp;
-use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::env::{Env, Executor};
 use serde_json::Value;
 
-/// What may be under way in one direction of a connection.
+/// The buffer size of each direction of a connection.
 const STREAM_BYTES: usize = 256 << 10;
-/// How long a client waits for its answer.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+/// The request timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A client on a machine of its own.
+/// An API client that runs on its own simulated host.
 #[derive(Clone)]
-pub struct Client {
+pub struct SimApiClient {
     env: Env,
 }
 
-/// What the API said.
+/// An API response.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Answer {
+pub struct SimApiResponse {
     pub code: u16,
     pub body: Value,
 }
 
-impl Answer {
-    pub fn is_done(&self) -> bool {
+impl SimApiResponse {
+    pub fn is_success(&self) -> bool {
         (200..300).contains(&self.code)
     }
 }
 
-/// No answer came; what was asked may have been done.
+/// The request got no response. It may have taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ClientError {
-    #[error("the host is down: nothing was asked")]
-    Down,
-    #[error("the connection broke before the answer: {0}")]
-    Broken(String),
-    #[error("no answer came within {ANSWER_MAX:?}")]
-    Silent,
+pub enum SimClientError {
+    #[error("the host is down; the request was not sent")]
+    HostDown,
+    #[error("the connection broke before the response: {0}")]
+    ConnectionBroken(String),
+    #[error("no response within {REQUEST_TIMEOUT:?}")]
+    Timeout,
 }
 
-impl Client {
-    /// `env` is of the machine that the client runs on.
+impl SimApiClient {
+    /// `env` belongs to the host that the client runs on.
     pub fn new(env: Env) -> Self {
         Self { env }
     }
 
-    /// Asks a control host. `body` is JSON; a patch says which by its content type.
+    /// Sends a request to a control host. `body` is JSON; for a patch, the content type selects the patch type.
     ///
     /// # Errors
-    /// When no answer came.
-    pub async fn ask(
+    /// Fails if there is no response.
+    pub async fn request(
         &self,
-        to: (&Env, Option<Arc<Gateway>>),
+        target: (&Env, Option<Arc<ApiServer>>),
         method: Method,
         path: &str,
         (content_type, body): (&str, Option<&Value>),
-    ) -> Result<Answer, ClientError> {
-        let (server, Some(gateway)) = to else { return Err(ClientError::Down) };
-        let (near, far) = tokio::io::duplex(STREAM_BYTES);
-        let connection = Arc::new(Connection {
-            peer: Peer::Verified {
-                subject: Subject::admin(),
+    ) -> Result<SimApiResponse, SimClientError> {
+        let (host_env, Some(api_server)) = target else { return Err(SimClientError::HostDown) };
+        let (client_stream, server_stream) = tokio::io::duplex(STREAM_BYTES);
+        let connection = Arc::new(ConnectionInfo {
+            peer: ClientIdentity::Verified {
+                subject: CertificateSubject::admin(),
                 credential_id: "simulated".to_owned(),
                 key_hash: [0; 32],
                 not_after: Timestamp(u64::MAX),
             },
             address: SocketAddr::from(([198, 18, 255, 1], 40000)),
-            lane: Lane::Gateway(0),
+            executor: Executor::Gateway(0),
         });
-        let on = server.clone();
-        server.spawn(Lane::Gateway(0), async move {
-            serve_stream(&on, far, connection, gateway).await;
+        let server_env = host_env.clone();
+        host_env.spawn(Executor::Gateway(0), async move {
+            serve_stream(&server_env, server_stream, connection, api_server).await;
         });
         let request = Request::builder()
             .method(method)
@@ -92,30 +94,30 @@ impl Client {
             .header(http::header::ACCEPT, "application/json")
             .header(http::header::USER_AGENT, "simulation")
             .body(Full::new(body.map_or_else(Bytes::new, |it| Bytes::from(it.to_string()))))
-            .map_err(|it| ClientError::Broken(it.to_string()))?;
-        let asked = exchange(&self.env, near, request);
+            .map_err(|it| SimClientError::ConnectionBroken(it.to_string()))?;
+        let request_future = send_request(&self.env, client_stream, request);
         tokio::select! {
             biased;
-            answer = asked => answer.map_err(|it| ClientError::Broken(it.to_string())),
-            () = self.env.sleep(ANSWER_MAX) => Err(ClientError::Silent),
+            response = request_future => response.map_err(|it| SimClientError::ConnectionBroken(it.to_string())),
+            () = self.env.sleep(REQUEST_TIMEOUT) => Err(SimClientError::Timeout),
         }
     }
 }
 
-async fn exchange(
+async fn send_request(
     env: &Env,
     stream: tokio::io::DuplexStream,
     request: Request<Full<Bytes>>,
-) -> Result<Answer, hyper::Error> {
+) -> Result<SimApiResponse, hyper::Error> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    env.spawn(Lane::Gateway(0), async move {
-        let _ = connection.await; // How it ended is told to who waits for the answer.
+    env.spawn(Executor::Gateway(0), async move {
+        let _ = connection.await; // Connection errors are reported through the pending request.
     });
-    let answer = sender.send_request(request).await?;
-    let code = answer.status().as_u16();
-    let body = answer.into_body().collect().await?.to_bytes();
+    let response = sender.send_request(request).await?;
+    let code = response.status().as_u16();
+    let body = response.into_body().collect().await?.to_bytes();
     let body = serde_json::from_slice(&body)
         .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&body).into_owned()));
-    Ok(Answer { code, body })
+    Ok(SimApiResponse { code, body })
 }

@@ -1,4 +1,4 @@
-//! A simulated control host: what `kactor up` runs on one, over this world's disk and network.
+//! A simulated control host: the components of `kactor up`, on a simulated disk and network.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -9,183 +9,187 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kactor_api::{Api, ApiConfig, Discard, EncryptionKey, Endpoint, Note, NoteSink, ServiceRange};
-use kactor_cluster::began::{Began, How};
+use kactor_api::{
+    ActivityRecord, ActivitySink, Api, ApiConfig, EncryptionKey, Endpoint, NullSink, ServiceRange,
+};
 use kactor_cluster::host::{FIRST_REPLICA, HostRecord, KeyHash};
-use kactor_cluster::hosts_actor::{HostFacts, OwnHost};
-use kactor_cluster::records::Records;
-use kactor_cluster::rejoin_actor::{OwnEpoch, REJOIN, RejoinActor};
-use kactor_control::outlook::Outlook;
-use kactor_control::{ControlPlane, HostsSetup, ServedAt, Settings, bootstrap, start_hosts};
-use kactor_controllers::cluster_dns::ClusterDns;
+use kactor_cluster::hosts_actor::{HostInfo, LocalHost};
+use kactor_cluster::origin::{ClusterOrigin, OriginKind};
+use kactor_cluster::records::ClusterRecords;
+use kactor_cluster::rejoin_actor::{REJOIN, RejoinActor, RejoinCallbacks};
+use kactor_control::what_if::ControlPlaneObserver;
+use kactor_control::{
+    ApiEndpoints, ControlPlane, ControlPlaneSettings, HostActorsConfig, bootstrap, start_hosts,
+};
+use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::node_ipam::CidrRange;
-use kactor_controllers::start::BeforePass;
-use kactor_gateway::{Gateway, GatewayConfig, Limits};
-use kactor_protocol::cluster::{NewPlace, Rejoin, Replace};
+use kactor_controllers::start::ReconcileHook;
+use kactor_gateway::{ApiServer, ApiServerConfig, ApiServerLimits};
+use kactor_protocol::cluster::{Rejoin, RejoinAssignment, ReplaceReplica};
 use kactor_protocol::ids::ReplicaId;
-use kactor_protocol::message::Role;
+use kactor_protocol::message::PeerRole;
 use kactor_protocol::store::Key;
-use kactor_protocol::{Deadline, HostId, Incarnation};
-use kactor_replica::applied::ModelStore;
-use kactor_replica::data_dir::Identity;
+use kactor_protocol::{Deadline, ErrorChain, HostId, Incarnation};
+use kactor_replica::data_dir::ReplicaIdentity;
+use kactor_replica::state_db::InMemoryStateDb;
 use kactor_replica::{
-    MessageTransport, Replica, ReplicaConfig, Start, journal, raft_actor, snapshot_file,
+    BootstrapMode, MessageTransport, Replica, ReplicaConfig, journal, raft_actor, snapshot_file,
     store_actor,
 };
-use kactor_runtime::env::{Disk, Env, Lane};
-use kactor_runtime::{ActorSystem, Child, Delivery, StartError};
+use kactor_runtime::env::{Disk, Env, Executor};
+use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec, LocalDelivery};
 use kactor_sessions::streams::SessionStreams;
 use kactor_state::ClusterState;
-use kactor_store::{CompactionPolicy, Members, Store, maintain};
+use kactor_store::{CompactionPolicy, MembershipControl, Store, run_maintenance_loop};
 use serde_json::Value;
 use tokio::sync::Notify;
 
-use super::applied::OnDisk;
-use super::inside::{Inside, NoDoor};
-use super::{Around, Network, SimCluster};
-use crate::disk::EndBy;
+use super::inspection::{NoJoinHandler, SimInspection};
+use super::state_db::SimStateDb;
+use super::{SharedNetwork, SimCluster, SimInstruments};
+use crate::disk::CrashKind;
 use crate::events::SimEvent;
-use crate::model_log::ModelCluster;
-use crate::observe::Observer;
+use crate::model_log::ModelLog;
+use crate::observer::HostObserver;
 use crate::world::SimHost;
 
-/// The cluster's id, until one is restored: one world holds one cluster.
-pub(super) const CLUSTER: &str = "simulated";
-const SERVICES: &str = "10.96.0.0/16";
-/// With room for thousands of nodes.
-const PODS: &str = "10.128.0.0/9";
+/// The cluster ID, until a restore changes it. A simulation has only one cluster.
+pub(super) const CLUSTER_ID: &str = "simulated";
+const SERVICE_CIDR: &str = "10.96.0.0/16";
+/// Large enough for thousands of nodes.
+const POD_CIDR: &str = "10.128.0.0/9";
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
-/// Small, so that a run of minutes sees segments end, checkpoints and snapshots.
+/// Small, so that a run of a few minutes exercises segment rotation, checkpoints and snapshots.
 const SEGMENT_BYTES: u64 = 1 << 20;
 const RESERVE_BYTES: u64 = 4 << 20;
-/// A key like any other; in a simulation nobody is kept from reading it.
+/// A test key for signing tokens. It is not secret.
 const TOKEN_KEY: &[u8] = include_bytes!("token.key.p8");
-/// What stands for the cluster's authority, and for every certificate that it signs: no simulated host speaks TLS.
+/// Placeholders for the cluster's CA and every certificate that it signs. Simulated hosts do not use TLS.
 pub(crate) const ROOT_CA: &str = "simulated";
-const SIGNED: &str = include_str!("signed.pem");
+const SIGNED_CERT: &str = include_str!("signed.pem");
 
-/// Between the end of a process by itself and its next start, as a service manager waits.
-const START_AGAIN: Duration = Duration::from_secs(5);
+/// The delay before the simulated service manager restarts a process that exited.
+const RESTART_DELAY: Duration = Duration::from_secs(5);
 
-/// How a host came to its cluster.
-pub enum Joined {
-    /// It begins the cluster.
-    First,
-    As(HostRecord),
+/// How a host became a member.
+pub enum JoinMode {
+    /// The host creates the cluster.
+    Bootstrap,
+    Joined(HostRecord),
 }
 
-/// Which replica a host is, and where that one's things are. Another one, once its disk was rolled back.
+/// A host's replica identity and storage. It changes after a disk rollback or a restore.
 #[derive(Clone)]
-struct Place {
-    cluster: String,
+struct ReplicaLocation {
+    cluster_id: String,
     replica: ReplicaId,
     dir: PathBuf,
-    /// What its disk holds of the applied state.
-    applied: ModelStore,
-    /// Of its journal, which knows no other.
+    /// The replica's state machine database.
+    state_db: InMemoryStateDb,
+    /// The journal's segment size, which cannot change.
     segment_bytes: u64,
 }
 
-/// Where a host was told to begin anew.
-type Moved = Arc<Mutex<Option<NewPlace>>>;
+/// Set when the host must restart as a new replica.
+type PendingRelocation = Arc<Mutex<Option<RejoinAssignment>>>;
 
-/// One control host; it outlives its crashes.
-pub struct ControlHost {
+/// A simulated control host. It persists across crashes.
+pub struct SimControlHost {
     id: HostId,
     host: Rc<SimHost>,
-    network: Network,
-    observer: Observer,
-    around: Around,
-    place: RefCell<Rc<Place>>,
-    /// The cluster that counts.
-    newest: Rc<RefCell<String>>,
-    /// Who orders its writes, if openraft does not.
-    model: Option<ModelCluster>,
-    n_lives: Cell<u64>,
-    life: RefCell<Option<Life>>,
-    /// A fault keeps it off.
-    is_kept_off: Cell<bool>,
+    network: SharedNetwork,
+    observer: HostObserver,
+    instruments: SimInstruments,
+    location: RefCell<Rc<ReplicaLocation>>,
+    /// The ID of the current cluster.
+    current_cluster_id: Rc<RefCell<String>>,
+    /// The model log, if it is used instead of openraft.
+    model_log: Option<ModelLog>,
+    n_starts: Cell<u64>,
+    process: RefCell<Option<RunningProcess>>,
+    /// Whether a fault prevents the host from restarting.
+    is_held_down: Cell<bool>,
     is_starting: Cell<bool>,
-    /// Told when its process dies, also in the middle of its start.
-    ended: Notify,
-    /// Before then nobody starts it again.
-    start_at: Cell<Duration>,
-    /// Why its last start came to nothing.
-    refusal: RefCell<Option<String>>,
+    /// Notified when the host's process dies, even during startup.
+    exited: Notify,
+    /// The earliest time of the next automatic restart.
+    next_start_at: Cell<Duration>,
+    /// The error from the last failed start.
+    start_error: RefCell<Option<String>>,
 }
 
-/// What runs on it, while it does.
-struct Life {
+/// The components of a running process.
+struct RunningProcess {
     store: Store,
-    /// The same store with what stands between.
-    between: Store,
+    /// The store, wrapped by the test hooks.
+    hooked_store: Store,
     api: Api,
-    gateway: Arc<Gateway>,
+    api_server: Arc<ApiServer>,
     system: ActorSystem,
-    members: Arc<dyn Members>,
+    members: Arc<dyn MembershipControl>,
     ready: Arc<AtomicBool>,
-    /// Its disk failed: the process must end.
+    /// Set when the disk has failed and the process must exit.
     failed: Arc<AtomicBool>,
-    /// It begins anew as another replica.
-    moved: Moved,
+    /// Set when the host must restart as a new replica.
+    relocation: PendingRelocation,
 }
 
-/// Who orders the writes of a host that runs.
-struct Ordered {
+/// A running host's log.
+struct StartedLog {
     store: Store,
-    members: Arc<dyn Members>,
-    /// The replica of openraft; a model's has no disk that could be rolled back.
+    members: Arc<dyn MembershipControl>,
+    /// The openraft replica. `None` for the model log, which has no disk to roll back.
     replica: Option<Arc<Replica>>,
 }
 
-/// Nobody reads what the API notes of its own decisions.
-struct Unheard;
+/// Discards the API server's activity records.
+struct NullActivitySink;
 
-impl NoteSink for Unheard {
-    fn note(&self, _: Note) {}
+impl ActivitySink for NullActivitySink {
+    fn record(&self, _: ActivityRecord) {}
 }
 
-/// Where a host says that it is reached: a number of its own in the range for documentation.
+/// Returns a host's advertised address: a unique one in the benchmarking range 198.18.0.0/15.
 pub(super) fn address_of(name: &str) -> SocketAddr {
     let nth: u16 = name.trim_start_matches(|it: char| !it.is_ascii_digit()).parse().unwrap_or(0);
-    let third = u8::from(name.starts_with('w')) * 64 + (nth / 250) as u8;
-    (Ipv4Addr::new(198, 18, third, (nth % 250) as u8), 6443).into()
+    let third_octet = u8::from(name.starts_with('w')) * 64 + (nth / 250) as u8;
+    (Ipv4Addr::new(198, 18, third_octet, (nth % 250) as u8), 6443).into()
 }
 
-/// Where a host keeps what belongs to a replica that it was not from the beginning.
-fn dir_of(cluster: &str, replica: ReplicaId) -> PathBuf {
+/// Returns the data directory of a replica that replaces the host's initial one.
+fn replica_dir(cluster: &str, replica: ReplicaId) -> PathBuf {
     format!("/data-{cluster}-{replica}").into()
 }
 
-impl ControlHost {
-    pub(super) fn new(cluster: &SimCluster, name: &str, joined: Joined) -> Self {
-        let replica = match joined {
-            Joined::First => FIRST_REPLICA,
-            Joined::As(record) => record.replica.expect("a control host gets a replica's id"),
+impl SimControlHost {
+    pub(super) fn new(cluster: &SimCluster, name: &str, join_mode: JoinMode) -> Self {
+        let replica = match join_mode {
+            JoinMode::Bootstrap => FIRST_REPLICA,
+            JoinMode::Joined(record) => record.replica.expect("a control host has a replica ID"),
         };
         let host = cluster.world.host(name);
         Self {
-            id: HostId::new(name).expect("hosts of a simulation have short names"),
+            id: HostId::new(name).expect("simulated host names are valid"),
             observer: cluster.observer(&host),
             host,
             network: cluster.network(),
-            around: cluster.around.clone(),
-            place: RefCell::new(Rc::new(Place {
-                cluster: CLUSTER.to_owned(),
+            instruments: cluster.instruments.clone(),
+            location: RefCell::new(Rc::new(ReplicaLocation {
+                cluster_id: CLUSTER_ID.to_owned(),
                 replica,
                 dir: PathBuf::from("/data"),
-                applied: ModelStore::default(),
+                state_db: InMemoryStateDb::default(),
                 segment_bytes: SEGMENT_BYTES,
             })),
-            newest: cluster.newest.clone(),
-            model: cluster.model.clone(),
-            n_lives: Cell::new(0),
-            life: RefCell::default(),
-            is_kept_off: Cell::default(),
+            current_cluster_id: cluster.current_cluster_id.clone(),
+            model_log: cluster.model_log.clone(),
+            n_starts: Cell::new(0),
+            process: RefCell::default(),
+            is_held_down: Cell::default(),
             is_starting: Cell::default(),
-            ended: Notify::new(),
-            start_at: Cell::default(),
-            refusal: RefCell::default(),
+            exited: Notify::new(),
+            next_start_at: Cell::default(),
+            start_error: RefCell::default(),
         }
     }
 
@@ -198,435 +202,497 @@ impl ControlHost {
     }
 
     pub fn is_up(&self) -> bool {
-        self.life.borrow().is_some()
+        self.process.borrow().is_some()
     }
 
-    /// Why it does not run, though nobody keeps it off: what its last start said, if that came to an end.
-    pub(crate) fn should_run(&self) -> Option<String> {
-        let is_missing = !self.is_up() && !self.is_kept_off.get();
-        is_missing.then(|| self.refusal.borrow().clone().unwrap_or_else(|| "it starts".to_owned()))
+    /// Returns why the host is down although no fault holds it down: its last start error, or that it is still
+    /// starting.
+    pub(crate) fn unexpected_down_reason(&self) -> Option<String> {
+        let is_missing = !self.is_up() && !self.is_held_down.get();
+        is_missing.then(|| {
+            self.start_error.borrow().clone().unwrap_or_else(|| "it is still starting".to_owned())
+        })
     }
 
-    /// Starts kactor on what the disk holds.
+    /// Starts kactor from the data on disk.
     pub(super) async fn start(&self) {
         self.is_starting.set(true);
-        self.n_lives.set(self.n_lives.get() + 1);
+        self.n_starts.set(self.n_starts.get() + 1);
         let name = self.id.as_str();
         let env = self.host.env();
-        let env = Env { disk: self.around.seams.disk(name, env.disk.clone()), ..env.clone() };
-        let port = self.around.seams.transport(name, self.network.net.transport(&self.id));
-        let life = Incarnation(self.n_lives.get());
-        let system = ActorSystem::with_transport(env, self.id.clone(), life, Delivery::Moved, port);
-        self.network.net.attach(&system, &[Role::Replica, Role::Control, Role::Worker]);
+        let env = Env { disk: self.instruments.hooks.disk(name, env.disk.clone()), ..env.clone() };
+        let transport =
+            self.instruments.hooks.transport(name, self.network.net.transport(&self.id));
+        let incarnation = Incarnation(self.n_starts.get());
+        let system = ActorSystem::with_transport(
+            env,
+            self.id.clone(),
+            incarnation,
+            LocalDelivery::ByValue,
+            transport,
+        );
+        self.network.net.attach(&system, &[PeerRole::Replica, PeerRole::Control, PeerRole::Worker]);
         self.network.set_live(&self.id, true);
-        let ended = self.ended.notified();
-        let life = tokio::select! {
-            biased;
-            () = ended => None,
-            life = self.life(system) => Some(life),
+        let exited = self.exited.notified();
+        let process = tokio::select! { biased; () = exited => None, process = self.start_process(system) => Some(process),
         };
-        let refusal = life.as_ref().and_then(|it| it.as_ref().err().cloned());
-        *self.refusal.borrow_mut() = refusal;
-        match life {
-            None => self.host.note("its process died as it started"),
-            Some(Ok(life)) => {
-                self.observer.note(SimEvent::HostStarted);
+        let start_error = process.as_ref().and_then(|it| it.as_ref().err().cloned());
+        *self.start_error.borrow_mut() = start_error;
+        match process {
+            None => self.host.trace_event("process died during startup"),
+            Some(Ok(process)) => {
+                self.observer.record(SimEvent::HostStarted);
                 let env = self.host.env();
-                env.spawn(Lane::Control, tell_leading(life.store.clone(), self.observer.clone()));
-                *self.life.borrow_mut() = Some(life);
+                env.spawn(
+                    Executor::Control,
+                    report_leadership(process.store.clone(), self.observer.clone()),
+                );
+                *self.process.borrow_mut() = Some(process);
             }
-            Some(Err(why)) => {
-                // As a process that ends with a sentence: what to make of it is the scenario's.
-                self.host.note(format_args!("does not start: {why}"));
+            Some(Err(reason)) => {
+                // Like a process that exits with an error. The scenario decides whether that is a failure.
+                self.host.trace_event(format_args!("failed to start: {reason}"));
                 self.network.leave(&self.id);
             }
         }
         self.is_starting.set(false);
     }
 
-    fn place(&self) -> Rc<Place> {
-        self.place.borrow().clone()
+    fn location(&self) -> Rc<ReplicaLocation> {
+        self.location.borrow().clone()
     }
 
-    async fn life(&self, system: ActorSystem) -> Result<Life, String> {
-        let (failed, moved) = (Arc::new(AtomicBool::new(false)), Moved::default());
-        let place = self.place();
-        let Ordered { store, members, replica } = match &self.model {
-            Some(model) => self.start_model(model, &system),
-            None => self.start_replica(&place, &system, &failed).await?,
+    async fn start_process(&self, system: ActorSystem) -> Result<RunningProcess, String> {
+        let (failed, relocation) = (Arc::new(AtomicBool::new(false)), PendingRelocation::default());
+        let location = self.location();
+        let StartedLog { store, members, replica } = match &self.model_log {
+            Some(model) => self.start_model_log(model, &system),
+            None => self.start_replica(&location, &system, &failed).await?,
         };
-        // Its own actors are clients of the store like any other: what they were told counts.
-        let between = self.around.seams.store(self.id.as_str(), store.clone());
-        let noted = self.observer.noted(&between, place.replica.0);
-        let api = self.api(&self.around.seams.decisions(self.id.as_str(), noted))?;
-        let records = Records::new(store.clone(), place.cluster.clone());
+        // The host's own actors are store clients too, so the oracles check their results.
+        let hooked_store = self.instruments.hooks.store(self.id.as_str(), store.clone());
+        let observed = self.observer.observe_store(&hooked_store, location.replica.0);
+        let api = self.create_api(&self.instruments.hooks.api_store(self.id.as_str(), observed))?;
+        let records = ClusterRecords::new(store.clone(), location.cluster_id.clone());
         let ready = Arc::new(AtomicBool::new(false));
         let streams = SessionStreams::new(system.clone());
-        let gateway = Gateway::new(GatewayConfig {
+        let api_server = ApiServer::new(ApiServerConfig {
             api: api.clone(),
             env: system.env().clone(),
-            nodes: Arc::new(streams.clone()),
-            insight: Arc::new(Inside { system: system.clone(), store: store.clone() }),
-            door: Arc::new(NoDoor),
-            checks: Vec::new(),
-            limits: Limits::default(),
-            advertised: address_of(self.id.as_str()).to_string(),
+            node_streams: Arc::new(streams.clone()),
+            admin_backend: Arc::new(SimInspection { system: system.clone(), store: store.clone() }),
+            cluster_handler: Arc::new(NoJoinHandler),
+            health_checks: Vec::new(),
+            limits: ApiServerLimits::default(),
+            advertised_address: address_of(self.id.as_str()).to_string(),
         });
-        let setup = HostsSetup {
+        let setup = HostActorsConfig {
             records: records.clone(),
-            own_host: self.own_host(&system),
+            local_host: self.local_host(&system),
             members: members.clone(),
-            own: place.replica,
+            replica_id: location.replica,
         };
-        start_hosts(&system, setup).map_err(|it| it.to_string())?;
+        start_hosts(&system, setup).map_err(|it| ErrorChain(&it).to_string())?;
         if let Some(replica) = replica {
-            self.start_rejoin(&system, (&records, replica), &moved).map_err(|it| it.to_string())?;
+            self.start_rejoin(&system, (&records, replica), &relocation)
+                .map_err(|it| ErrorChain(&it).to_string())?;
         }
-        let plane = ControlPlane {
+        let control_plane = ControlPlane {
             system: system.clone(),
             api: api.clone(),
             members: members.clone(),
             streams,
-            served: ServedAt {
+            endpoints: ApiEndpoints {
                 records,
-                live: self.network.live.subscribe(),
+                connected_hosts: self.network.live_hosts.subscribe(),
                 host: self.id.clone(),
-                own: api.config().endpoint,
+                local: api.config().endpoint,
             },
-            settings: settings(&api, self.around.seams.before_pass(self.id.as_str())),
-            outlook: Outlook::default(),
+            settings: control_plane_settings(
+                &api,
+                self.instruments.hooks.before_reconcile(self.id.as_str()),
+            ),
+            observer: ControlPlaneObserver::default(),
         };
         let is_ready = ready.clone();
-        system.env().spawn(Lane::Control, async move {
-            bootstrap(&plane.api, &plane.served).await;
-            plane.start().expect("a host's actors are started once");
+        system.env().spawn(Executor::Control, async move {
+            bootstrap(&control_plane.api, &control_plane.endpoints).await;
+            control_plane.start().expect("a host's actors are started only once");
             is_ready.store(true, Ordering::Release);
         });
-        Ok(Life { store, between, api, gateway, system, members, ready, failed, moved })
+        Ok(RunningProcess {
+            store,
+            hooked_store,
+            api,
+            api_server,
+            system,
+            members,
+            ready,
+            failed,
+            relocation,
+        })
     }
 
     async fn start_replica(
         &self,
-        place: &Place,
+        location: &ReplicaLocation,
         system: &ActorSystem,
         failed: &Arc<AtomicBool>,
-    ) -> Result<Ordered, String> {
-        let identity = Identity { cluster: place.cluster.clone(), replica: place.replica.0 };
-        let mut config = ReplicaConfig::new(identity, place.dir.clone());
+    ) -> Result<StartedLog, String> {
+        let identity =
+            ReplicaIdentity { cluster: location.cluster_id.clone(), replica: location.replica.0 };
+        let mut config = ReplicaConfig::new(identity, location.dir.clone());
         config.host = self.id.to_string();
-        config.segment_bytes = place.segment_bytes;
+        config.segment_bytes = location.segment_bytes;
         config.reserve_bytes = RESERVE_BYTES;
         config.observer = Some(Arc::new(self.observer.clone()));
-        config.start = match place.replica {
-            FIRST_REPLICA => Start::NewCluster,
-            _ => Start::Joining,
+        config.bootstrap = match location.replica {
+            FIRST_REPLICA => BootstrapMode::NewCluster,
+            _ => BootstrapMode::Joining,
         };
-        let applied = OnDisk {
-            store: place.applied.clone(),
+        let state_db = SimStateDb {
+            state_db: location.state_db.clone(),
             disk: self.host.disk().clone(),
-            path: place.dir.join("applied"),
+            path: location.dir.join("applied"),
         };
-        let applied = self.around.seams.applied(self.id.as_str(), Box::new(applied));
+        let state_db = self.instruments.hooks.state_db(self.id.as_str(), Box::new(state_db));
         let transport = Arc::new(MessageTransport::new(system.clone()));
-        let replica = Replica::start(system.env().clone(), config, applied, transport).await;
-        let replica = Arc::new(replica.map_err(|it| it.to_string())?);
-        raft_actor::start(system, &replica).map_err(|it| it.to_string())?;
-        store_actor::start(system, &replica).map_err(|it| it.to_string())?;
-        let (of, failed) = (replica.clone(), failed.clone());
-        system.env().spawn(Lane::Control, async move {
-            of.failed().await;
+        let replica = Replica::start(system.env().clone(), config, state_db, transport).await;
+        let replica = Arc::new(replica.map_err(|it| ErrorChain(&it).to_string())?);
+        raft_actor::start(system, &replica).map_err(|it| ErrorChain(&it).to_string())?;
+        store_actor::start(system, &replica).map_err(|it| ErrorChain(&it).to_string())?;
+        let (watched_replica, failed) = (replica.clone(), failed.clone());
+        system.env().spawn(Executor::Control, async move {
+            watched_replica.failed().await;
             failed.store(true, Ordering::Release);
         });
         let (store, members) = (replica.store().clone(), replica.members());
-        Ok(Ordered { store, members, replica: Some(replica) })
+        Ok(StartedLog { store, members, replica: Some(replica) })
     }
 
-    /// Who asks for another replica once this host's disk is known to have been rolled back, and lets others in again.
+    /// Starts the actor that requests a new replica after a disk rollback, and lets other hosts rejoin.
     fn start_rejoin(
         &self,
         system: &ActorSystem,
-        (records, replica): (&Records, Arc<Replica>),
-        moved: &Moved,
-    ) -> Result<(), StartError> {
-        let (live, host, moved) = (self.network.live.clone(), self.id.clone(), moved.clone());
-        let is_other = move |it: &&HostId| **it != host && it.as_str().starts_with('c');
-        let own = OwnEpoch {
-            facts: self.own_host(system).facts,
-            linked: Arc::new(move || live.borrow().iter().filter(&is_other).cloned().collect()),
-            lost: Arc::new(move || replica.lost().map(|_| replica.id())),
-            keys: [7; 32],
-            pod_cidr: PODS.to_owned(),
-            service_cidr: SERVICES.to_owned(),
-            moved: Arc::new(move |_, place| {
-                *moved.lock().unwrap_or_else(PoisonError::into_inner) = Some(place);
+        (records, replica): (&ClusterRecords, Arc<Replica>),
+        relocation: &PendingRelocation,
+    ) -> Result<(), ActorStartError> {
+        let (live, host, relocation) =
+            (self.network.live_hosts.clone(), self.id.clone(), relocation.clone());
+        let is_other_control_host =
+            move |it: &&HostId| **it != host && it.as_str().starts_with('c');
+        let hooks = RejoinCallbacks {
+            info: self.local_host(system).info,
+            connected_hosts: Arc::new(move || {
+                live.borrow().iter().filter(&is_other_control_host).cloned().collect()
             }),
-            stranded: Arc::new(|_| {}),
+            retired_replica: Arc::new(move || replica.retirement_reason().map(|_| replica.id())),
+            keys_hash: [7; 32],
+            pod_cidr: POD_CIDR.to_owned(),
+            service_cidr: SERVICE_CIDR.to_owned(),
+            on_assigned: Arc::new(move |_, assignment| {
+                *relocation.lock().unwrap_or_else(PoisonError::into_inner) = Some(assignment);
+            }),
+            on_failure: Arc::new(|_| {}),
         };
-        let (of, records) = (system.clone(), records.clone());
-        let row = Child::new(REJOIN, Lane::Control);
-        let actor = system
-            .start(row, move || RejoinActor::new(of.clone(), records.clone(), own.clone()))?;
-        actor.open_to_asks::<Rejoin>().open_to_asks::<Replace>();
+        let (actor_system, records) = (system.clone(), records.clone());
+        let child = ChildSpec::new(REJOIN, Executor::Control);
+        let actor = system.start(child, move || {
+            RejoinActor::new(actor_system.clone(), records.clone(), hooks.clone())
+        })?;
+        actor.accept_remote_asks::<Rejoin>().accept_remote_asks::<ReplaceReplica>();
         Ok(())
     }
 
-    /// What `store_actor` does for a replica of openraft: the leader's maintenance.
-    fn start_model(&self, model: &ModelCluster, system: &ActorSystem) -> Ordered {
+    /// Starts a replica of the model log, and the leader maintenance that `store_actor` runs for an openraft replica.
+    fn start_model_log(&self, model: &ModelLog, system: &ActorSystem) -> StartedLog {
         let observer = Arc::new(self.observer.clone());
-        let member = (self.place().replica, &self.id);
+        let member = (self.location().replica, &self.id);
         let replica = model.start(member, system.env(), Some(observer));
         let store = replica.store();
-        let work = maintain(store.clone(), CompactionPolicy::default());
-        system.env().spawn(Lane::Control, work);
-        Ordered { store, members: Arc::new(replica), replica: None }
+        let work = run_maintenance_loop(store.clone(), CompactionPolicy::default());
+        system.env().spawn(Executor::Control, work);
+        StartedLog { store, members: Arc::new(replica), replica: None }
     }
 
-    fn api(&self, store: &Store) -> Result<Api, String> {
+    fn create_api(&self, store: &Store) -> Result<Api, String> {
         let address = address_of(self.id.as_str());
         let config = ApiConfig {
-            service_range: SERVICES.parse().expect("the range is a constant"),
+            service_range: SERVICE_CIDR.parse().expect("the range is a constant"),
             node_ports: 30000..=32767,
             encryption_keys: vec![EncryptionKey { id: 1, secret: [7; 32] }],
             token_keys: vec![TOKEN_KEY.to_vec()],
             issuer: ISSUER.to_owned(),
             audiences: vec![ISSUER.to_owned()],
             endpoint: Endpoint { address: address.ip(), port: address.port() },
-            notes: Arc::new(Unheard),
-            audit: Arc::new(Discard),
-            outside: Arc::new(self.around.outside.clone()),
+            activity: Arc::new(NullActivitySink),
+            audit: Arc::new(NullSink),
+            egress: Arc::new(self.instruments.egress.clone()),
         };
         Api::new(store.clone(), store.env().clone(), config).map_err(|it| it.to_string())
     }
 
-    fn own_host(&self, system: &ActorSystem) -> OwnHost {
+    fn local_host(&self, system: &ActorSystem) -> LocalHost {
         let address = address_of(self.id.as_str());
         let started_at = system.env().wall();
-        let replica = self.place().replica;
-        OwnHost {
+        let replica = self.location().replica;
+        LocalHost {
             host: self.id.clone(),
             key_hash: KeyHash::of(self.id.as_str().as_bytes()),
-            first: (replica == FIRST_REPLICA).then_some(FIRST_REPLICA),
-            facts: Arc::new(move || HostFacts {
+            bootstrap_replica: (replica == FIRST_REPLICA).then_some(FIRST_REPLICA),
+            info: Arc::new(move || HostInfo {
                 address,
                 version: env!("CARGO_PKG_VERSION").to_owned(),
-                level: kactor_state::FEATURE_LEVEL_MAX,
+                feature_level: kactor_state::FEATURE_LEVEL_MAX,
                 started_at,
             }),
-            seen: Arc::new(|_| {}),
+            on_hosts: Arc::new(|_| {}),
         }
     }
 
-    /// The power goes: tasks end where they wait, the disk forgets what chance lets it forget.
+    /// Simulates power loss: tasks stop at their current await, and the disk randomly loses unsynced data.
     pub async fn crash(&self) {
-        self.is_kept_off.set(true);
+        self.is_held_down.set(true);
         self.leave_network();
         self.host.crash().await;
     }
 
-    /// As SIGKILL: tasks end where they wait, the kernel keeps what was written.
+    /// Simulates SIGKILL: tasks stop at their current await, and written data is kept.
     pub async fn kill(&self) {
-        self.is_kept_off.set(true);
-        self.end().await;
+        self.is_held_down.set(true);
+        self.stop_process().await;
     }
 
-    /// While its power is off: the disk is as it was when the host joined.
+    /// Resets the disk to its state when the host joined. The host must be powered off.
     pub(super) fn roll_back(&self) {
-        let place = self.place();
-        if place.replica == FIRST_REPLICA {
+        let location = self.location();
+        if location.replica == FIRST_REPLICA {
             return;
         }
-        self.host.disk().remove_dir_all(&place.dir).expect("the folder is there");
-        self.move_to(Place { applied: ModelStore::default(), ..Place::clone(&place) });
+        self.host.disk().remove_dir_all(&location.dir).expect("the directory exists");
+        self.move_to(ReplicaLocation {
+            state_db: InMemoryStateDb::default(),
+            ..ReplicaLocation::clone(&location)
+        });
     }
 
-    /// What `kactor snapshot restore --force` does on a stopped host: what was saved begins another cluster here. `None`, and all
-    /// stays as it was, if the disk does not take it.
-    pub(super) async fn restore(&self, mut saved: ClusterState) -> Option<ClusterState> {
+    /// Simulates `kactor snapshot restore --force` on a stopped host, which creates a new cluster from the saved state.
+    /// Returns `None` and changes nothing if the disk fails.
+    pub(super) async fn restore(&self, mut snapshot: ClusterState) -> Option<ClusterState> {
         self.kill().await;
         let env = self.host.env();
-        let former = self.place().cluster.clone();
-        let began = Began { how: How::Restored, at: env.wall(), former };
-        let began = began.command(env.random_uuid().into()).expect("the key is a constant");
-        saved.apply(saved.applied_index() + 1, began);
+        let former_cluster = self.location().cluster_id.clone();
+        let origin = ClusterOrigin {
+            kind: OriginKind::Restored,
+            at: env.wall(),
+            previous_cluster: former_cluster,
+        };
+        let origin = origin.command(env.random_uuid().into()).expect("the key is a constant");
+        snapshot.apply(snapshot.applied_index() + 1, origin);
         let (cluster, replica) = (env.random_uuid(), FIRST_REPLICA);
-        let (dir, mut applied) = (dir_of(&cluster, replica), ModelStore::default());
-        let identity = Identity { cluster: cluster.clone(), replica: replica.0 };
-        let restored = snapshot_file::restore(env, saved, &dir, &identity, &mut applied).await;
+        let (dir, mut state_db) = (replica_dir(&cluster, replica), InMemoryStateDb::default());
+        let identity = ReplicaIdentity { cluster: cluster.clone(), replica: replica.0 };
+        let restored = snapshot_file::restore(env, snapshot, &dir, &identity, &mut state_db).await;
         let restored = restored
-            .inspect_err(|why| self.host.note(format_args!("restores nothing: {why}")))
+            .inspect_err(|reason| self.host.trace_event(format_args!("restore failed: {reason}")))
             .ok()?;
-        *self.newest.borrow_mut() = cluster.clone();
+        *self.current_cluster_id.borrow_mut() = cluster.clone();
         let segment_bytes = journal::SEGMENT_BYTES;
-        self.move_to(Place { cluster, replica, dir, applied, segment_bytes });
+        self.move_to(ReplicaLocation {
+            cluster_id: cluster,
+            replica,
+            dir,
+            state_db,
+            segment_bytes,
+        });
         Some(restored)
     }
 
-    fn move_to(&self, place: Place) {
-        *self.place.borrow_mut() = Rc::new(place);
-        self.look();
+    fn move_to(&self, location: ReplicaLocation) {
+        *self.location.borrow_mut() = Rc::new(location);
+        self.update_observer();
     }
 
-    /// The witness sees this host if it is of the cluster that counts.
-    pub(super) fn look(&self) {
-        self.observer.look(self.place().cluster == *self.newest.borrow());
+    /// Enables the observer only if this host belongs to the current cluster.
+    pub(super) fn update_observer(&self) {
+        self.observer.set_enabled(self.location().cluster_id == *self.current_cluster_id.borrow());
     }
 
-    async fn end(&self) {
+    async fn stop_process(&self) {
         self.leave_network();
         self.host.kill().await;
     }
 
     fn leave_network(&self) {
-        self.ended.notify_waiters();
-        self.observer.note(SimEvent::HostCrashed);
+        self.exited.notify_waiters();
+        self.observer.record(SimEvent::HostCrashed);
         self.network.leave(&self.id);
-        if let Some(model) = &self.model {
-            model.stop(self.place().replica);
+        if let Some(model) = &self.model_log {
+            model.stop(self.location().replica);
         }
-        self.life.borrow_mut().take();
+        self.process.borrow_mut().take();
     }
 
-    /// Starts it again.
+    /// Restarts the host.
     pub async fn restart(&self) {
-        self.is_kept_off.set(false);
+        self.is_held_down.set(false);
         if !self.is_up() && !self.is_starting.get() {
             self.start().await;
         }
     }
 
-    /// What a service manager does: a process whose disk failed ends, and what ended by itself is started again after a while.
-    pub(super) async fn tend(&self) {
-        if let Some(by) = self.host.disk().take_end() {
+    /// Acts as a service manager: stops a process whose disk failed, and restarts an exited process after a delay.
+    pub(super) async fn supervise(&self) {
+        if let Some(crash_kind) = self.host.disk().take_crash() {
             self.leave_network();
-            match by {
-                EndBy::Kill => self.host.kill().await,
-                EndBy::Power => self.host.crash().await,
+            match crash_kind {
+                CrashKind::Kill => self.host.kill().await,
+                CrashKind::PowerLoss => self.host.crash().await,
             }
-            self.start_at.set(self.host.env().monotonic() + START_AGAIN);
+            self.next_start_at.set(self.host.env().monotonic() + RESTART_DELAY);
         }
-        let has_failed = |it: &Life| it.failed.load(Ordering::Acquire);
-        if self.life.borrow().as_ref().is_some_and(has_failed) {
-            self.host.note("its disk failed: the process ends");
-            self.end().await;
-            self.start_at.set(self.host.env().monotonic() + START_AGAIN);
+        let has_failed = |it: &RunningProcess| it.failed.load(Ordering::Acquire);
+        if self.process.borrow().as_ref().is_some_and(has_failed) {
+            self.host.trace_event("exits after a disk failure");
+            self.stop_process().await;
+            self.next_start_at.set(self.host.env().monotonic() + RESTART_DELAY);
         }
-        let moved = |it: &Life| it.moved.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let moved = self.life.borrow().as_ref().and_then(moved);
-        if let Some(NewPlace { cluster, replica, .. }) = moved {
-            self.host.note(format_args!("begins anew as replica {replica}"));
-            self.end().await;
-            let (dir, applied) = (dir_of(&cluster, replica), ModelStore::default());
+        let relocation = |it: &RunningProcess| {
+            it.relocation.lock().unwrap_or_else(PoisonError::into_inner).take()
+        };
+        let relocation = self.process.borrow().as_ref().and_then(relocation);
+        if let Some(RejoinAssignment { cluster, replica, .. }) = relocation {
+            self.host.trace_event(format_args!("restarts as replica {replica}"));
+            self.stop_process().await;
+            let (dir, state_db) = (replica_dir(&cluster, replica), InMemoryStateDb::default());
             let segment_bytes = SEGMENT_BYTES;
-            self.move_to(Place { cluster, replica, dir, applied, segment_bytes });
+            self.move_to(ReplicaLocation {
+                cluster_id: cluster,
+                replica,
+                dir,
+                state_db,
+                segment_bytes,
+            });
             self.start().await;
         }
         let now = self.host.env().monotonic();
         let is_off = !self.is_up() && !self.is_starting.get();
-        if is_off && !self.is_kept_off.get() && now >= self.start_at.get() {
-            self.start_at.set(now + START_AGAIN);
+        if is_off && !self.is_held_down.get() && now >= self.next_start_at.get() {
+            self.next_start_at.set(now + RESTART_DELAY);
             self.start().await;
         }
     }
 
-    /// Whether its control plane runs: the default objects are there.
-    pub fn serves(&self) -> bool {
-        self.life.borrow().as_ref().is_some_and(|it| it.ready.load(Ordering::Acquire))
+    /// Returns whether the control plane is running and the default objects exist.
+    pub fn is_ready(&self) -> bool {
+        self.process.borrow().as_ref().is_some_and(|it| it.ready.load(Ordering::Acquire))
     }
 
-    /// Whether its leader actors may act.
-    pub fn leads(&self) -> bool {
-        let life = self.life.borrow();
-        life.as_ref().is_some_and(|it| it.store.leadership().current().ours.is_some())
+    /// Returns whether the host is the leader and holds its lease.
+    pub fn is_leader(&self) -> bool {
+        let process = self.process.borrow();
+        process.as_ref().is_some_and(|it| it.store.leadership().current().local_epoch.is_some())
     }
 
     pub fn store(&self) -> Option<Store> {
-        self.life.borrow().as_ref().map(|it| it.store.clone())
+        self.process.borrow().as_ref().map(|it| it.store.clone())
     }
 
-    /// The store as clients meet it, and the eyes that see what they are told.
-    pub(crate) fn for_clients(&self) -> Option<(Store, Observer)> {
-        let life = self.life.borrow();
-        life.as_ref().map(|it| (it.between.clone(), self.observer.clone()))
+    /// Returns the store as clients see it, and the observer that records their results.
+    pub(crate) fn client_store_and_observer(&self) -> Option<(Store, HostObserver)> {
+        let process = self.process.borrow();
+        process.as_ref().map(|it| (it.hooked_store.clone(), self.observer.clone()))
     }
 
     pub fn api_handle(&self) -> Option<Api> {
-        self.life.borrow().as_ref().map(|it| it.api.clone())
+        self.process.borrow().as_ref().map(|it| it.api.clone())
     }
 
-    pub fn gateway(&self) -> Option<Arc<Gateway>> {
-        self.life.borrow().as_ref().map(|it| it.gateway.clone())
+    pub fn api_server(&self) -> Option<Arc<ApiServer>> {
+        self.process.borrow().as_ref().map(|it| it.api_server.clone())
     }
 
     pub fn system(&self) -> Option<ActorSystem> {
-        self.life.borrow().as_ref().map(|it| it.system.clone())
+        self.process.borrow().as_ref().map(|it| it.system.clone())
     }
 
-    /// Everybody that has a vote, as this replica knows it.
+    /// Returns all voters known to this replica.
     pub fn voters(&self) -> BTreeSet<ReplicaId> {
-        let life = self.life.borrow();
-        let voters = life.as_ref().map(|it| it.members.state().voters).unwrap_or_default();
+        let process = self.process.borrow();
+        let voters = process.as_ref().map(|it| it.members.state().voters).unwrap_or_default();
         voters.into_iter().flatten().collect()
     }
 
-    /// Of this host's own store.
+    /// Returns the host records in this host's store.
     ///
     /// # Panics
-    /// While the host is down.
-    pub(super) fn records(&self) -> Records {
+    /// Panics if the host is down.
+    pub(super) fn records(&self) -> ClusterRecords {
         let store = self.store().expect("the host is up");
-        Records::new(store, self.place().cluster.clone())
+        ClusterRecords::new(store, self.location().cluster_id.clone())
     }
 
-    pub fn deadline(&self, time: Duration) -> Deadline {
-        Deadline::after(self.host.env().monotonic(), time)
+    pub fn deadline(&self, timeout: Duration) -> Deadline {
+        Deadline::after(self.host.env().monotonic(), timeout)
     }
 
-    /// An object as this host has it; `None` also while it is down.
-    pub fn object(&self, group: &str, kind: &str, namespace: &str, name: &str) -> Option<Value> {
-        let stored = self.store()?.get(&Key::new(group, kind, namespace, name).ok()?)?;
+    /// Reads an object from this host's store. Returns `None` if the host is down.
+    pub fn object(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Option<Value> {
+        let stored = self.store()?.get(&Key::new(group, resource, namespace, name).ok()?)?;
         serde_json::from_slice(&stored.value.body).ok()
     }
 
-    /// All objects of a kind as this host has them.
-    pub fn objects(&self, group: &str, kind: &str) -> Vec<Value> {
-        let prefix = Key::resource_prefix(group, kind);
-        let page = self.store().and_then(|it| it.range(&prefix, None, ROWS_MAX, None).ok());
-        let rows = page.map(|it| it.items).unwrap_or_default();
-        rows.iter().filter_map(|it| serde_json::from_slice(&it.value.body).ok()).collect()
+    /// Reads all objects of a resource from this host's store.
+    pub fn objects(&self, group: &str, resource: &str) -> Vec<Value> {
+        let prefix = Key::resource_prefix(group, resource);
+        let page = self.store().and_then(|it| it.range(&prefix, None, LIST_LIMIT, None).ok());
+        let items = page.map(|it| it.items).unwrap_or_default();
+        items.iter().filter_map(|it| serde_json::from_slice(&it.value.body).ok()).collect()
     }
 }
 
-/// Says when this host's leader actors act.
-async fn tell_leading(store: Store, observer: Observer) {
+/// Emits an event whenever this host gains or loses active leadership.
+async fn report_leadership(store: Store, observer: HostObserver) {
     let mut leadership = store.leadership();
-    let mut before = None;
+    let mut previous_epoch = None;
     loop {
-        let ours = leadership.current().ours;
-        if ours != before {
-            observer.note(match ours {
-                Some(reign) => SimEvent::Leads { term: store.status().term, reign },
-                None => SimEvent::Deposed,
+        let local_epoch = leadership.current().local_epoch;
+        if local_epoch != previous_epoch {
+            observer.record(match local_epoch {
+                Some(leader_epoch) => {
+                    SimEvent::BecameLeader { term: store.status().term, leader_epoch }
+                }
+                None => SimEvent::LostLeadership,
             });
-            before = ours;
+            previous_epoch = local_epoch;
         }
         if leadership.changed().await.is_none() {
-            return; // The store is gone.
+            return; // The store was dropped.
         }
     }
 }
 
-/// Most objects that are looked at together.
-const ROWS_MAX: usize = 100_000;
+/// Maximum number of objects listed at once.
+const LIST_LIMIT: usize = 100_000;
 
-fn settings(api: &Api, before_pass: Option<BeforePass>) -> Settings {
+fn control_plane_settings(
+    api: &Api,
+    before_reconcile: Option<ReconcileHook>,
+) -> ControlPlaneSettings {
     let range: &ServiceRange = &api.config().service_range;
-    Settings {
-        pod_cidr: CidrRange::parse(PODS).expect("the range is a constant"),
+    ControlPlaneSettings {
+        pod_cidr: CidrRange::parse(POD_CIDR).expect("the range is a constant"),
         pod_cidr6: None,
         root_ca: ROOT_CA.to_owned(),
-        cluster_dns: ClusterDns { address: range.dns() },
-        before_pass,
-        sign: Some(Arc::new(|_| Ok(SIGNED.to_owned()))),
+        cluster_dns: ClusterDnsController { address: range.dns() },
+        before_reconcile,
+        sign: Some(Arc::new(|_| Ok(SIGNED_CERT.to_owned()))),
         scheduler: Default::default(),
     }
 }

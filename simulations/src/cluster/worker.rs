@@ -1,82 +1,83 @@
-//! A simulated worker: the production agent with its session over the network, and pods that pretend (`SimRuntime`).
+//! A simulated worker: the production node agent with its session over the network, and simulated pods
+//! (`SimContainerRuntime`).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use kactor_agent::downward::NodeFacts;
-use kactor_agent::node_object::Machine;
-use kactor_agent::perform::NodeConfig;
-use kactor_agent::ports::{Duplex, KubeletDoor};
-use kactor_agent::start::{NodeParts, NodeSetup, start_node, start_uplink};
-use kactor_agent::streams_actor::Ways;
-use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, OwnWorker};
-use kactor_cluster::hosts_actor::HostFacts;
-use kactor_protocol::message::Role;
+use kactor_agent::NodeConfig;
+use kactor_agent::downward::NodeValues;
+use kactor_agent::node_object::MachineInfo;
+use kactor_agent::ports::{Duplex, KubeletConnector};
+use kactor_agent::start::{NodeBackends, NodeSetup, start_node, start_session_client};
+use kactor_agent::streams_actor::StreamRoutes;
+use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
+use kactor_cluster::hosts_actor::HostInfo;
+use kactor_protocol::message::PeerRole;
 use kactor_protocol::{HostId, Incarnation};
-use kactor_runtime::env::Lane;
+use kactor_runtime::env::Executor;
 use kactor_runtime::watch;
-use kactor_runtime::{ActorSystem, Child, Delivery, StartError};
+use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec, LocalDelivery};
 
 use super::control::address_of;
-use super::{Around, Network, SimCluster};
-use crate::driver::SimRuntime;
+use super::{SharedNetwork, SimCluster, SimInstruments};
+use crate::container_runtime::SimContainerRuntime;
 use crate::events::SimEvent;
-use crate::observe::Observer;
+use crate::observer::HostObserver;
 use crate::world::SimHost;
 
 const CPUS: u32 = 4;
 const MEMORY_BYTES: u64 = 8 << 30;
 
-/// One worker; it outlives its crashes.
-pub struct WorkerHost {
+/// A simulated worker. It persists across crashes.
+pub struct SimWorkerHost {
     id: HostId,
     host: Rc<SimHost>,
-    network: Network,
-    observer: Observer,
-    around: Around,
-    control: Vec<HostId>,
-    /// The machine's containers: they outlive kactor.
-    runtime: SimRuntime,
-    parts: NodeParts,
-    n_lives: Cell<u64>,
-    life: RefCell<Option<ActorSystem>>,
+    network: SharedNetwork,
+    observer: HostObserver,
+    instruments: SimInstruments,
+    control_hosts: Vec<HostId>,
+    /// The host's containers, which outlive the kactor process.
+    runtime: SimContainerRuntime,
+    dependencies: NodeBackends,
+    n_starts: Cell<u64>,
+    system: RefCell<Option<ActorSystem>>,
 }
 
-/// Nobody asks the kubelet's API of a simulated node.
-struct NoDoor;
+/// A stub: nothing calls a simulated node's kubelet API.
+struct NoKubeletApi;
 
-impl KubeletDoor for NoDoor {
+impl KubeletConnector for NoKubeletApi {
     fn connect(&self) -> Box<dyn Duplex> {
         Box::new(tokio::io::duplex(1).0)
     }
 }
 
-impl WorkerHost {
+impl SimWorkerHost {
     pub(super) fn new(cluster: &SimCluster, name: &str) -> Self {
         let host = cluster.world.host(name);
         let observer = cluster.observer(&host);
-        let chance = cluster.world.chance(&format!("runtime {name}"));
-        let runtime = SimRuntime::new(
-            (cluster.ground.env(), host.env()),
+        let rng = cluster.world.rng(&format!("runtime {name}"));
+        let runtime = SimContainerRuntime::new(
+            (cluster.simulator_host.env(), host.env()),
             name,
-            (chance, cluster.spec.programs.clone()),
+            (rng, cluster.spec.container_behavior.clone()),
             Arc::new({
                 let observer = observer.clone();
-                move |event| observer.note(event)
+                move |event| observer.record(event)
             }),
         );
         Self {
-            id: HostId::new(name).expect("hosts of a simulation have short names"),
-            parts: parts(&runtime),
+            id: HostId::new(name).expect("simulated host names are valid"),
+            dependencies: node_dependencies(&runtime),
             runtime,
             host,
             network: cluster.network(),
             observer,
-            around: cluster.around.clone(),
-            control: cluster.control_names(),
-            n_lives: Cell::new(0),
-            life: RefCell::default(),
+            instruments: cluster.instruments.clone(),
+            control_hosts: cluster.control_names(),
+            n_starts: Cell::new(0),
+            system: RefCell::default(),
         }
     }
 
@@ -93,81 +94,95 @@ impl WorkerHost {
     }
 
     pub fn is_up(&self) -> bool {
-        self.life.borrow().is_some()
+        self.system.borrow().is_some()
     }
 
     pub fn system(&self) -> Option<ActorSystem> {
-        self.life.borrow().clone()
+        self.system.borrow().clone()
     }
 
-    /// What runs its pods.
-    pub fn runtime(&self) -> &SimRuntime {
+    /// The container runtime.
+    pub fn runtime(&self) -> &SimContainerRuntime {
         &self.runtime
     }
 
     pub(super) fn start(&self) {
-        self.n_lives.set(self.n_lives.get() + 1);
-        let life = Incarnation(self.n_lives.get());
-        let port = self.network.net.transport(&self.id);
-        let port = self.around.seams.transport(self.id.as_str(), port);
+        self.n_starts.set(self.n_starts.get() + 1);
+        let incarnation = Incarnation(self.n_starts.get());
+        let transport = self.network.net.transport(&self.id);
+        let transport = self.instruments.hooks.transport(self.id.as_str(), transport);
         let env = self.host.env().clone();
-        let system = ActorSystem::with_transport(env, self.id.clone(), life, Delivery::Moved, port);
-        self.network.net.attach(&system, &[Role::Worker]);
+        let system = ActorSystem::with_transport(
+            env,
+            self.id.clone(),
+            incarnation,
+            LocalDelivery::ByValue,
+            transport,
+        );
+        self.network.net.attach(&system, &[PeerRole::Worker]);
         self.network.set_live(&self.id, true);
-        self.start_actors(&system, life).expect("a host's actors are started once");
-        self.observer.note(SimEvent::HostStarted);
-        *self.life.borrow_mut() = Some(system);
+        self.start_actors(&system, incarnation).expect("a host's actors are started only once");
+        self.observer.record(SimEvent::HostStarted);
+        *self.system.borrow_mut() = Some(system);
     }
 
-    fn start_actors(&self, system: &ActorSystem, life: Incarnation) -> Result<(), StartError> {
-        let (told, control) = watch::channel(self.control.clone());
-        let session = start_uplink(system, life, control.clone())?;
-        let parts = self.parts.clone();
+    fn start_actors(
+        &self,
+        system: &ActorSystem,
+        incarnation: Incarnation,
+    ) -> Result<(), ActorStartError> {
+        let (control_sender, control_hosts) = watch::channel(self.control_hosts.clone());
+        let session = start_session_client(system, incarnation, control_hosts.clone())?;
+        let dependencies = self.dependencies.clone();
         let setup = NodeSetup {
-            beside: None,
-            host: parts.host(system.env(), session.clone(), config(self.name())),
-            machine: Arc::new(machine(self.name(), &parts.driver.version())),
-            network: parts.network,
-            dialer: parts.dialer,
-            door: Arc::new(NoDoor),
+            name_suffix: None,
+            deps: dependencies.agent_dependencies(
+                system.env(),
+                session.clone(),
+                node_config(self.name()),
+            ),
+            machine_info: Arc::new(machine_info(self.name(), &dependencies.driver.version())),
+            network: dependencies.network,
+            dialer: dependencies.dialer,
+            kubelet: Arc::new(NoKubeletApi),
             session,
-            ways: Ways { system: system.clone(), local: None },
+            routes: StreamRoutes { system: system.clone(), local: None },
         };
         start_node(system, setup)?;
         let (address, started_at) = (address_of(self.name()), system.env().wall());
-        let own = OwnWorker {
-            facts: Arc::new(move || HostFacts {
+        let hooks = WorkerCallbacks {
+            info: Arc::new(move || HostInfo {
                 address,
                 version: env!("CARGO_PKG_VERSION").to_owned(),
-                level: kactor_state::FEATURE_LEVEL_MAX,
+                feature_level: kactor_state::FEATURE_LEVEL_MAX,
                 started_at,
             }),
-            candidates: Arc::new(move || control.borrow().clone()),
-            seen: Arc::new(move |hosts| {
+            control_hosts: Arc::new(move || control_hosts.borrow().clone()),
+            on_hosts: Arc::new(move |hosts| {
                 let names: Vec<HostId> = hosts.into_iter().map(|it| it.host).collect();
-                told.send_if_modified(|it| {
+                control_sender.send_if_modified(|it| {
                     let is_new = *it != names;
                     *it = names;
                     is_new
                 });
             }),
-            belongs: Arc::new(|_| {}),
-            refused: Arc::new(|_| {}),
+            on_membership: Arc::new(|_| {}),
+            on_rejected: Arc::new(|_| {}),
         };
-        let (of, row) = (system.clone(), Child::new(ANNOUNCE, Lane::Control));
-        system.start(row, move || AnnounceActor::new(of.clone(), own.clone()))?;
+        let (actor_system, child) = (system.clone(), ChildSpec::new(ANNOUNCE, Executor::Control));
+        system.start(child, move || AnnounceActor::new(actor_system.clone(), hooks.clone()))?;
         Ok(())
     }
 
-    /// The power goes, and with it the pods.
+    /// Simulates power loss, which also stops the pods.
     pub async fn crash(&self) {
         self.leave_network();
         self.host.crash().await;
         self.runtime.lose_power();
-        self.observer.note(SimEvent::HostCrashed);
+        self.observer.record(SimEvent::HostCrashed);
     }
 
-    /// As SIGKILL of kactor: the pods go on.
+    /// Simulates SIGKILL of kactor. The pods keep running.
     pub async fn kill(&self) {
         self.leave_network();
         self.host.kill().await;
@@ -175,10 +190,10 @@ impl WorkerHost {
 
     fn leave_network(&self) {
         self.network.leave(&self.id);
-        self.life.borrow_mut().take();
+        self.system.borrow_mut().take();
     }
 
-    /// Starts it again.
+    /// Restarts the host.
     pub fn restart(&self) {
         if !self.is_up() {
             self.start();
@@ -186,40 +201,41 @@ impl WorkerHost {
     }
 }
 
-fn parts(runtime: &SimRuntime) -> NodeParts {
-    let ports = runtime.ports();
-    NodeParts {
+fn node_dependencies(runtime: &SimContainerRuntime) -> NodeBackends {
+    let hollow = runtime.hollow_dependencies();
+    NodeBackends {
         driver: runtime.driver(),
-        plumbing: ports.clone(),
-        volumes: ports.clone(),
-        services: ports.clone(),
+        pod_network: hollow.clone(),
+        volumes: hollow.clone(),
+        host_network: None,
+        services: hollow.clone(),
         prober: runtime.prober(),
-        network: ports.clone(),
-        dialer: ports,
-        pulled: Arc::default(),
+        network: hollow.clone(),
+        dialer: hollow,
+        pull_records: Arc::default(),
         devices: None,
     }
 }
 
-fn config(name: &str) -> NodeConfig {
+fn node_config(name: &str) -> NodeConfig {
     NodeConfig {
         node_name: name.to_owned(),
-        domain: "cluster.local".to_owned(),
-        pod_logs: "/var/log/pods".into(),
+        cluster_domain: "cluster.local".to_owned(),
+        pod_logs_dir: "/var/log/pods".into(),
         host_resolver: Default::default(),
-        facts: NodeFacts {
+        node_values: NodeValues {
             node_name: name.to_owned(),
             host_addresses: vec![address_of(name).ip().to_string()],
             allocatable_cpu_milli: i64::from(CPUS) * 1000,
             allocatable_memory_bytes: MEMORY_BYTES as i64,
-            ..NodeFacts::default()
+            ..NodeValues::default()
         },
         memory_bytes: MEMORY_BYTES,
     }
 }
 
-fn machine(name: &str, runtime_version: &str) -> Machine {
-    Machine {
+fn machine_info(name: &str, runtime_version: &str) -> MachineInfo {
+    MachineInfo {
         hostname: name.to_owned(),
         addresses: vec![address_of(name).ip().to_string()],
         cpus: CPUS,
@@ -234,7 +250,7 @@ fn machine(name: &str, runtime_version: &str) -> Machine {
         kubelet_version: kactor_gateway::version::GIT_VERSION.to_owned(),
         kubelet_port: 10250,
         serves_dns: false,
-        memory_kept_bytes: None,
+        eviction_memory_bytes: None,
         huge_pages: Default::default(),
     }
 }

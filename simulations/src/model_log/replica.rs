@@ -1,4 +1,4 @@
-//! One replica of the model log, as a store speaks to it.
+//! One replica of the model log, implementing `Log`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,219 +9,231 @@ use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::store::ProposeError;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
-use kactor_state::{Command, Outcome};
+use kactor_state::{Command, CommandOutcome};
 use kactor_store::{
-    CheckpointStatus, Log, LogStatus, ReadError, Store, SyncLatency, Table, WriteState,
+    CheckpointStatus, Log, LogStatus, ReadError, SharedState, Store, SyncLatency, WriteState,
 };
 use tokio::sync::oneshot;
 
-use super::{ModelCluster, What};
+use super::{ModelLog, ModelPayload};
 
-/// How long before the deadline one gives up looking for a leader: the refusal says that nothing was proposed.
-const MARGIN: Duration = Duration::from_millis(100);
+/// Stop looking for a leader this long before the deadline, so that the caller gets a definite error: nothing was
+/// proposed.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A replica in one life of its process.
+/// A replica during one run of its process.
 #[derive(Clone)]
 pub struct ModelReplica {
-    pub(super) cluster: ModelCluster,
+    pub(super) log: ModelLog,
     pub(super) id: ReplicaId,
-    life: u64,
+    boot_id: u64,
     env: Env,
-    table: Arc<Table>,
+    shared_state: Arc<SharedState>,
 }
 
-/// What an attempt to reach the leader led to.
-pub(super) enum Attempt<T> {
+/// The result of one attempt to reach the leader.
+pub(super) enum LeaderAttempt<T> {
     Done(T),
-    /// Nothing was begun: another attempt is safe.
-    Again,
+    /// Nothing was proposed, so a retry is safe.
+    NotSent,
 }
 
 impl ModelReplica {
     pub(super) fn new(
-        cluster: ModelCluster,
-        (id, life): (ReplicaId, u64),
+        log: ModelLog,
+        (id, boot_id): (ReplicaId, u64),
         env: Env,
-        table: Arc<Table>,
+        shared_state: Arc<SharedState>,
     ) -> Self {
-        Self { cluster, id, life, env, table }
+        Self { log, id, boot_id, env, shared_state }
     }
 
     pub fn id(&self) -> ReplicaId {
         self.id
     }
 
-    pub fn table(&self) -> &Arc<Table> {
-        &self.table
+    pub fn shared_state(&self) -> &Arc<SharedState> {
+        &self.shared_state
     }
 
     pub fn store(&self) -> Store {
-        Store::new(self.env.clone(), self.table.clone(), Arc::new(self.clone()))
+        Store::new(self.env.clone(), self.shared_state.clone(), Arc::new(self.clone()))
     }
 
     fn is_alive(&self) -> bool {
-        let model = self.cluster.locked();
-        let up = model.replicas.get(&self.id).and_then(|it| it.up.as_ref());
-        up.is_some_and(|it| it.life == self.life)
+        let model = self.log.lock();
+        let running = model.replicas.get(&self.id).and_then(|it| it.running.as_ref());
+        running.is_some_and(|it| it.boot_id == self.boot_id)
     }
 
     fn leader(&self) -> Option<ReplicaId> {
-        let model = self.cluster.locked();
-        model.replicas.get(&self.id)?.up.as_ref()?.leader
+        let model = self.log.lock();
+        model.replicas.get(&self.id)?.running.as_ref()?.leader
     }
 
-    fn last_attempt(&self, deadline: Deadline) -> Duration {
-        let patience = self.env.monotonic() + LEADER_WAIT_MAX;
-        deadline.at().saturating_sub(MARGIN).min(patience)
+    fn retry_deadline(&self, deadline: Deadline) -> Duration {
+        let wait_limit = self.env.monotonic() + LEADER_WAIT_MAX;
+        deadline.at().saturating_sub(DEADLINE_MARGIN).min(wait_limit)
     }
 
-    pub(super) async fn hop(&self) {
-        let time = {
-            let model = self.cluster.locked();
-            model.times.hop.draw(&model.chance)
+    pub(super) async fn simulate_network_hop(&self) {
+        let delay = {
+            let model = self.log.lock();
+            model.timings.network_latency.sample(&model.rng)
         };
-        self.env.sleep(time).await;
+        self.env.sleep(delay).await;
     }
 
-    pub(super) fn passes(&self, from: ReplicaId, to: ReplicaId) -> bool {
-        self.cluster.locked().passes(from, to)
+    pub(super) fn can_reach(&self, from: ReplicaId, to: ReplicaId) -> bool {
+        self.log.lock().can_reach(from, to)
     }
 
-    /// Appends to the log of `leader`, if it is that: the answer comes when it is committed, or never.
+    /// Appends to the log if `leader` is still the leader. The receiver completes only if the entry is committed.
     pub(super) fn append(
         &self,
         leader: ReplicaId,
-        what: What,
-    ) -> Option<oneshot::Receiver<Outcome>> {
-        let now = self.cluster.env.monotonic();
-        let (done, answer) = oneshot::channel();
+        payload: ModelPayload,
+    ) -> Option<oneshot::Receiver<CommandOutcome>> {
+        let now = self.log.env.monotonic();
+        let (done, reply) = oneshot::channel();
         {
-            let mut model = self.cluster.locked();
-            if model.leading() != Some(leader) {
+            let mut model = self.log.lock();
+            if model.live_leader() != Some(leader) {
                 return None;
             }
-            model.take(what, now, Some(done));
+            model.append(payload, now, Some(done));
         }
-        self.cluster.woken.notify_one();
-        Some(answer)
+        self.log.wakeup.notify_one();
+        Some(reply)
     }
 
     async fn submit_once(
         &self,
         command: &Command,
         deadline: Deadline,
-    ) -> Attempt<Result<Outcome, ProposeError>> {
-        let Some(leader) = self.leader() else { return Attempt::Again };
-        let is_here = leader == self.id;
-        if !is_here && !matches!(command, Command::Transact { .. }) {
-            // What only a leader's own actors propose is not forwarded.
-            return Attempt::Done(Err(ProposeError::NotLeader { leader: Some(leader) }));
+    ) -> LeaderAttempt<Result<CommandOutcome, ProposeError>> {
+        let Some(leader) = self.leader() else { return LeaderAttempt::NotSent };
+        let is_local = leader == self.id;
+        if !is_local && !matches!(command, Command::Transact { .. }) {
+            // Other commands are proposed only by the leader's own actors and are not forwarded.
+            return LeaderAttempt::Done(Err(ProposeError::NotLeader { leader: Some(leader) }));
         }
-        if !is_here {
-            self.hop().await;
-            if !self.passes(self.id, leader) {
-                return Attempt::Again;
+        if !is_local {
+            self.simulate_network_hop().await;
+            if !self.can_reach(self.id, leader) {
+                return LeaderAttempt::NotSent;
             }
         }
-        let Some(answer) = self.append(leader, What::Command(command.clone())) else {
-            return Attempt::Again;
+        let Some(reply) = self.append(leader, ModelPayload::Command(command.clone())) else {
+            return LeaderAttempt::NotSent;
         };
-        let answered = match select(answer, self.env.clock.sleep_until(deadline.at())).await {
+        let response = match select(reply, self.env.clock.sleep_until(deadline.at())).await {
             Either::Left((Ok(outcome), _)) => Some(outcome),
             Either::Left((Err(_), _)) | Either::Right(_) => None,
         };
-        if !is_here {
-            self.hop().await;
+        if !is_local {
+            self.simulate_network_hop().await;
         }
-        match answered.filter(|_| is_here || self.passes(leader, self.id)) {
+        match response.filter(|_| is_local || self.can_reach(leader, self.id)) {
             Some(outcome) => {
                 self.catch_up(&outcome, deadline).await;
-                Attempt::Done(Ok(outcome))
+                LeaderAttempt::Done(Ok(outcome))
             }
-            None => Attempt::Done(Err(ProposeError::Timeout)),
+            None => LeaderAttempt::Done(Err(ProposeError::Timeout)),
         }
     }
 
-    /// Whoever wrote reads its own write here; whoever was refused decides anew on what it was refused for.
-    async fn catch_up(&self, outcome: &Outcome, deadline: Deadline) {
-        let last = self.cluster.locked().last_index();
+    /// Waits for the local apply, so that a writer reads its own write and a rejected proposer sees the conflicting
+    /// one.
+    async fn catch_up(&self, outcome: &CommandOutcome, deadline: Deadline) {
+        let last_index = self.log.lock().last_index();
         let reached = async {
             let _ = match outcome {
-                Outcome::Committed(it) => self.table.until_applied(it.revision).await,
-                _ => self.table.until_index(last).await,
+                CommandOutcome::Committed(it) => {
+                    self.shared_state.wait_for_revision(it.revision).await
+                }
+                _ => self.shared_state.wait_for_index(last_index).await,
             };
         };
         select(std::pin::pin!(reached), self.env.clock.sleep_until(deadline.at())).await;
     }
 
-    async fn read_once(&self) -> Attempt<u64> {
-        let Some(leader) = self.leader() else { return Attempt::Again };
-        let is_here = leader == self.id;
-        if !is_here {
-            self.hop().await;
-            if !self.passes(self.id, leader) {
-                return Attempt::Again;
+    async fn read_once(&self) -> LeaderAttempt<u64> {
+        let Some(leader) = self.leader() else { return LeaderAttempt::NotSent };
+        let is_local = leader == self.id;
+        if !is_local {
+            self.simulate_network_hop().await;
+            if !self.can_reach(self.id, leader) {
+                return LeaderAttempt::NotSent;
             }
         }
-        let asked = {
-            let model = self.cluster.locked();
-            let reign = model.leader.as_ref().and_then(|it| it.reign);
-            let reigns = model.leading() == Some(leader) && reign.is_some();
-            reigns.then(|| (model.term, model.last_index()))
+        let read_point = {
+            let model = self.log.lock();
+            let leader_epoch = model.leader.as_ref().and_then(|it| it.leader_epoch);
+            let is_established = model.live_leader() == Some(leader) && leader_epoch.is_some();
+            is_established.then(|| (model.term, model.last_index()))
         };
-        let Some((term, index)) = asked else { return Attempt::Again };
-        // The leader asks its quorum whether it still leads.
-        self.hop().await;
-        self.hop().await;
+        let Some((term, index)) = read_point else { return LeaderAttempt::NotSent };
+        // The leader confirms its leadership with a quorum.
+        self.simulate_network_hop().await;
+        self.simulate_network_hop().await;
         let is_confirmed = {
-            let model = self.cluster.locked();
-            model.term == term && model.committing() == Some(leader)
+            let model = self.log.lock();
+            model.term == term && model.leader_with_quorum() == Some(leader)
         };
-        let is_heard = is_here || self.passes(leader, self.id);
-        if is_confirmed && is_heard { Attempt::Done(index) } else { Attempt::Again }
+        let is_delivered = is_local || self.can_reach(leader, self.id);
+        if is_confirmed && is_delivered {
+            LeaderAttempt::Done(index)
+        } else {
+            LeaderAttempt::NotSent
+        }
     }
 }
 
 #[async_trait]
 impl Log for ModelReplica {
-    async fn submit(&self, command: Command, deadline: Deadline) -> Result<Outcome, ProposeError> {
-        let last = self.last_attempt(deadline);
+    async fn submit(
+        &self,
+        command: Command,
+        deadline: Deadline,
+    ) -> Result<CommandOutcome, ProposeError> {
+        let retry_deadline = self.retry_deadline(deadline);
         loop {
             if !self.is_alive() {
                 return Err(ProposeError::Stopped);
             }
             match self.submit_once(&command, deadline).await {
-                Attempt::Done(answer) => return answer,
-                Attempt::Again if self.env.monotonic() >= last => {
+                LeaderAttempt::Done(reply) => return reply,
+                LeaderAttempt::NotSent if self.env.monotonic() >= retry_deadline => {
                     return Err(ProposeError::NoQuorum);
                 }
-                Attempt::Again => self.env.sleep(LOOK_EVERY).await,
+                LeaderAttempt::NotSent => self.env.sleep(LEADER_POLL_INTERVAL).await,
             }
         }
     }
 
     async fn read_index(&self, deadline: Deadline) -> Result<u64, ReadError> {
-        let last = self.last_attempt(deadline);
+        let retry_deadline = self.retry_deadline(deadline);
         loop {
             if !self.is_alive() {
                 return Err(ReadError::Stopped);
             }
             match self.read_once().await {
-                Attempt::Done(index) => return Ok(index),
-                Attempt::Again if self.env.monotonic() >= last => {
+                LeaderAttempt::Done(index) => return Ok(index),
+                LeaderAttempt::NotSent if self.env.monotonic() >= retry_deadline => {
                     return Err(ReadError::NoLeader { leader: self.leader() });
                 }
-                Attempt::Again => self.env.sleep(LOOK_EVERY).await,
+                LeaderAttempt::NotSent => self.env.sleep(LEADER_POLL_INTERVAL).await,
             }
         }
     }
 
     fn status(&self) -> LogStatus {
-        let applied_index = self.table.read().applied_index();
+        let applied_index = self.shared_state.read().applied_index();
         let leader = self.leader();
-        let model = self.cluster.locked();
+        let model = self.log.lock();
         let is_leader = leader == Some(self.id);
         let committed_index = if is_leader { model.last_index() } else { applied_index };
         let n_pending = if is_leader { model.pending.len() as u64 } else { 0 };
@@ -239,9 +251,9 @@ impl Log for ModelReplica {
             sync_us_last: 0,
             sync_us_max: 0,
             sync_latency: SyncLatency::default(),
-            stopped: None,
-            writes: WriteState::Open,
-            trouble: None,
+            apply_failure: None,
+            write_state: WriteState::Open,
+            problem: None,
         }
     }
 }

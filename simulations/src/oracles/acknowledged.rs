@@ -1,175 +1,190 @@
-//! Durability of acknowledged writes, as etcd's robustness tests ask it: what a client was told is in everybody's history.
+//! Durability of acknowledged writes, as in etcd's robustness tests.
 //!
-//! Three looks: some host must have applied what is acknowledged, as it was asked for; whoever begins to lead must hold all that was
-//! acknowledged (leader completeness, Raft §5.4); at the end the last acknowledged write of each key must be what stands
-//! there, or have been followed by another. A restore begins a new epoch, which loses writes knowingly: it begins anew.
+//! Three checks: some host must have applied each acknowledged write exactly as requested; a new leader must have all
+//! acknowledged writes (leader completeness, Raft §5.4); and at the end, each key must hold its last acknowledged write
+//! or a later one. A restore loses writes on purpose, so it resets the oracle.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_protocol::ids::Revision;
-use kactor_protocol::store::{Changed, Key, Propose, Write};
-use kactor_state::{Change, Stored};
+use kactor_protocol::store::{Key, Propose, Write, WriteEffect};
+use kactor_state::{Change, StoredObject};
 
-use super::forget;
-use crate::events::{ClientOp, Picture, Seen, SimEvent, Told};
-use crate::oracle::{Broken, Mark, Oracle};
+use super::trim_history;
+use crate::events::{ClientOp, ClientResult, FinalState, ObservedEvent, SimEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
 
 #[derive(Default)]
-pub struct Acknowledged {
-    open: BTreeMap<u64, Arc<Propose>>,
-    /// The key that each revision changed.
-    changed: BTreeMap<Revision, Arc<Change>>,
-    applied: BTreeMap<Arc<str>, Revision>,
+pub struct AcknowledgedWritesOracle {
+    in_flight: BTreeMap<u64, Arc<Propose>>,
+    /// The change made at each revision.
+    changes: BTreeMap<Revision, Arc<Change>>,
+    applied_revisions: BTreeMap<Arc<str>, Revision>,
     /// The last acknowledged write of each key.
-    last: BTreeMap<Key, Promise>,
-    /// The highest revision that was ever acknowledged.
-    highest: Option<(Revision, Mark)>,
+    last_acked: BTreeMap<Key, AckedWrite>,
+    /// The highest acknowledged revision.
+    highest_acked: Option<(Revision, EventRef)>,
 }
 
-struct Promise {
+struct AckedWrite {
     revision: Revision,
-    /// `None`: a removal.
+    /// `None` for a deletion.
     body: Option<bytes::Bytes>,
-    mark: Mark,
+    event_ref: EventRef,
 }
 
-impl Oracle for Acknowledged {
+impl Oracle for AcknowledgedWritesOracle {
     fn name(&self) -> &'static str {
         "acknowledged-writes-survive"
     }
 
-    fn promise(&self) -> &'static str {
-        "A write that was acknowledged is never lost, whoever crashes and whoever leads afterwards."
+    fn invariant(&self) -> &'static str {
+        "An acknowledged write is never lost, despite crashes and leader changes."
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        match &seen.event {
-            SimEvent::Called { call, op: ClientOp::Propose(propose), .. } => {
-                self.open.insert(*call, propose.clone());
-                forget(&mut self.open);
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        match &observed.event {
+            SimEvent::CallStarted { call, op: ClientOp::Propose(proposal), .. } => {
+                self.in_flight.insert(*call, proposal.clone());
+                trim_history(&mut self.in_flight);
             }
-            SimEvent::Returned { call, told } => {
-                let propose = self.open.remove(call);
-                if let (Some(propose), Told::Committed(committed)) = (propose, told) {
-                    return self.acknowledged(&propose, committed, seen);
+            SimEvent::CallReturned { call, result } => {
+                let proposal = self.in_flight.remove(call);
+                if let (Some(proposal), ClientResult::Committed(committed)) = (proposal, result) {
+                    return self.on_acknowledged(&proposal, committed, observed);
                 }
             }
-            SimEvent::Applied(entry) => {
+            SimEvent::EntryApplied(entry) => {
                 for it in &entry.changes {
-                    self.applied.insert(seen.host.clone(), it.revision());
-                    self.changed.entry(it.revision()).or_insert_with(|| it.change.clone());
+                    self.applied_revisions.insert(observed.host.clone(), it.revision());
+                    self.changes.entry(it.revision()).or_insert_with(|| it.change.clone());
                 }
-                forget(&mut self.changed);
+                trim_history(&mut self.changes);
             }
-            SimEvent::Installed(state) => {
-                self.applied.insert(seen.host.clone(), state.revision);
+            SimEvent::StateInstalled(state) => {
+                self.applied_revisions.insert(observed.host.clone(), state.revision);
             }
             SimEvent::Restored(_) => *self = Self::default(),
-            SimEvent::Leads { .. } => return self.leads(seen),
+            SimEvent::BecameLeader { .. } => return self.check_new_leader(observed),
             _ => {}
         }
         Ok(())
     }
 
-    fn end(&mut self, end: &Picture) -> Result<(), Broken> {
-        if let Some((revision, mark)) = &self.highest {
-            let mut up = end.hosts.iter().filter(|it| it.1.is_up);
-            if let Some((host, picture)) = up.find(|it| it.1.revision < *revision) {
-                let what = format!(
-                    "{host} is at revision {} at the end, {revision} was acknowledged",
-                    picture.revision
+    fn check_final(&mut self, final_state: &FinalState) -> Result<(), Violation> {
+        if let Some((revision, event_ref)) = &self.highest_acked {
+            let mut running_hosts = final_state.hosts.iter().filter(|it| it.1.is_up);
+            if let Some((host, host_state)) = running_hosts.find(|it| it.1.revision < *revision) {
+                let message = format!(
+                    "the final revision of {host} is {}, but {revision} was acknowledged",
+                    host_state.revision
                 );
-                return Err(Broken::of(self, what).after(mark, format!("acknowledged {revision}")));
+                return Err(Violation::new(self, message)
+                    .with_earlier(event_ref, format!("acknowledged {revision}")));
             }
         }
-        let objects: BTreeMap<&Key, &Stored> = end.objects.iter().map(|it| (&it.key, it)).collect();
-        for (key, promise) in &self.last {
-            self.check_kept(key, promise, objects.get(key).copied())?;
+        let objects: BTreeMap<&Key, &StoredObject> =
+            final_state.objects.iter().map(|it| (&it.key, it)).collect();
+        for (key, acked) in &self.last_acked {
+            self.check_survived(key, acked, objects.get(key).copied())?;
         }
         Ok(())
     }
 }
 
-impl Acknowledged {
-    fn acknowledged(
+impl AcknowledgedWritesOracle {
+    fn on_acknowledged(
         &mut self,
-        propose: &Propose,
-        committed: &kactor_protocol::store::Committed,
-        seen: &Seen,
-    ) -> Result<(), Broken> {
-        for (write, outcome) in propose.writes.iter().zip(&committed.outcomes) {
-            if outcome.changed == Changed::Unchanged {
+        proposal: &Propose,
+        committed: &kactor_protocol::store::CommitResult,
+        observed: &ObservedEvent,
+    ) -> Result<(), Violation> {
+        for (write, outcome) in proposal.writes.iter().zip(&committed.outcomes) {
+            if outcome.effect == WriteEffect::Unchanged {
                 continue;
             }
             let revision = outcome.revision;
-            let made = self.changed.get(&revision);
-            if made.is_none_or(|it| it.key != *write.key() || !is_made_by(it, write)) {
-                let is = made.map_or("is unknown".into(), |it| format!("changed {}", it.key));
-                let what = format!(
-                    "the write of {} was acknowledged with revision {revision}, which {is}",
+            let change = self.changes.get(&revision);
+            if change.is_none_or(|it| it.key != *write.key() || !matches_write(it, write)) {
+                let effect = change.map_or("is unknown".into(), |it| format!("changed {}", it.key));
+                let message = format!(
+                    "the write of {} was acknowledged with revision {revision}, which {effect}",
                     write.key()
                 );
-                return Err(Broken::of(self, what).by(seen));
+                return Err(Violation::new(self, message).with_event(observed));
             }
-            if self.highest.as_ref().is_none_or(|it| it.0 < revision) {
-                self.highest = Some((revision, Mark::of(seen)));
+            if self.highest_acked.as_ref().is_none_or(|it| it.0 < revision) {
+                self.highest_acked = Some((revision, EventRef::of(observed)));
             }
-            let last = self.last.get(write.key());
+            let last = self.last_acked.get(write.key());
             if last.is_none_or(|it| it.revision < revision) {
                 let body = match write {
                     Write::Put { value, .. } => Some(value.body.clone()),
                     Write::Delete { .. } => None,
                     Write::Touch { .. } | Write::Add { .. } => continue,
                 };
-                let promise = Promise { revision, body, mark: Mark::of(seen) };
-                self.last.insert(write.key().clone(), promise);
+                let acked = AckedWrite { revision, body, event_ref: EventRef::of(observed) };
+                self.last_acked.insert(write.key().clone(), acked);
             }
         }
-        // The answering host may lack it, if it takes no entries for now: then the leader's word is enough.
+        // The responding host may not have applied the write if that host is stalled. The leader's commit is
+        // sufficient.
         Ok(())
     }
 
-    fn leads(&self, seen: &Seen) -> Result<(), Broken> {
-        let here = self.applied.get(&seen.host).copied().unwrap_or_default();
-        match &self.highest {
-            Some((revision, mark)) if *revision > here => {
-                let what = format!(
-                    "{} leads with revision {here}, but {revision} was acknowledged before",
-                    seen.host
+    fn check_new_leader(&self, observed: &ObservedEvent) -> Result<(), Violation> {
+        let local_revision =
+            self.applied_revisions.get(&observed.host).copied().unwrap_or_default();
+        match &self.highest_acked {
+            Some((revision, event_ref)) if *revision > local_revision => {
+                let message = format!(
+                    "{} became the leader at revision {local_revision}, but {revision} was already acknowledged",
+                    observed.host
                 );
-                let told = format!("acknowledged revision {revision}");
-                Err(Broken::of(self, what).after(mark, told).by(seen))
+                let evidence = format!("acknowledged revision {revision}");
+                Err(Violation::new(self, message)
+                    .with_earlier(event_ref, evidence)
+                    .with_event(observed))
             }
             _ => Ok(()),
         }
     }
 
-    fn check_kept(&self, key: &Key, promise: &Promise, now: Option<&Stored>) -> Result<(), Broken> {
-        let revision = promise.revision;
-        let later = || {
-            let mut after = self.changed.range(revision.next()..);
+    fn check_survived(
+        &self,
+        key: &Key,
+        acked: &AckedWrite,
+        current: Option<&StoredObject>,
+    ) -> Result<(), Violation> {
+        let revision = acked.revision;
+        let later_deletion = || {
+            let mut after = self.changes.range(revision.next()..);
             after.find(|(_, it)| it.key == *key && it.current.is_none())
         };
-        let what = match now {
+        let message = match current {
             Some(object) if object.modified > revision => return Ok(()),
             Some(object) if object.modified == revision => {
-                if promise.body.as_ref() == Some(&object.value.body) {
+                if acked.body.as_ref() == Some(&object.value.body) {
                     return Ok(());
                 }
-                format!("{key} has other bytes at the end than were acknowledged at {revision}")
+                format!("the final value of {key} differs from the one acknowledged at {revision}")
             }
             Some(object) => {
-                format!("{key} is at {} at the end, {revision} was acknowledged", object.modified)
+                format!(
+                    "the final revision of {key} is {}, but {revision} was acknowledged",
+                    object.modified
+                )
             }
-            None if promise.body.is_none() || later().is_some() => return Ok(()),
-            None => format!("{key} is gone at the end and nobody removed it"),
+            None if acked.body.is_none() || later_deletion().is_some() => return Ok(()),
+            None => format!("{key} is missing at the end, but was never deleted"),
         };
-        Err(Broken::of(self, what).after(&promise.mark, format!("acknowledged {key} {revision}")))
+        Err(Violation::new(self, message)
+            .with_earlier(&acked.event_ref, format!("acknowledged {key} {revision}")))
     }
 }
 
-fn is_made_by(change: &Change, write: &Write) -> bool {
+fn matches_write(change: &Change, write: &Write) -> bool {
     match (write, &change.current) {
         (Write::Put { value, .. }, Some(object)) => object.value == *value,
         (Write::Delete { .. }, None) => true,
@@ -180,71 +195,79 @@ fn is_made_by(change: &Change, write: &Write) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::{Bench, committed, key, put};
+    use super::super::harness::{OracleHarness, committed, key, put};
     use super::*;
-    use kactor_protocol::ids::Reign;
+    use kactor_protocol::ids::LeaderEpoch;
 
-    /// A write through `host` that was applied and acknowledged there.
-    fn write(bench: &mut Bench<Acknowledged>, host: &str, name: &str, body: &str) {
-        let propose = bench.propose(vec![put(&key(name), "u", body)]);
-        let call = bench.next_call();
-        let op = ClientOp::Propose(propose.clone());
-        bench.note(host, SimEvent::Called { client: 1, call, op }).unwrap();
-        bench.transact(host, &propose).unwrap();
-        let told = Told::Committed(bench.committed());
-        bench.note(host, SimEvent::Returned { call, told }).unwrap();
+    /// Performs a write through `host` that is applied and acknowledged there.
+    fn write(
+        harness: &mut OracleHarness<AcknowledgedWritesOracle>,
+        host: &str,
+        name: &str,
+        body: &str,
+    ) {
+        let proposal = harness.proposal(vec![put(&key(name), "u", body)]);
+        let call = harness.next_call();
+        let op = ClientOp::Propose(proposal.clone());
+        harness.emit(host, SimEvent::CallStarted { client: 1, call, op }).unwrap();
+        harness.transact(host, &proposal).unwrap();
+        let result = ClientResult::Committed(harness.committed());
+        harness.emit(host, SimEvent::CallReturned { call, result }).unwrap();
     }
 
-    fn two_writes() -> Bench<Acknowledged> {
-        let mut bench = Bench::new(Acknowledged::default());
-        write(&mut bench, "h1", "a", "1");
-        write(&mut bench, "h1", "a", "2");
-        bench
-    }
-
-    #[test]
-    fn what_stands_at_the_end_or_was_followed_by_another_write_passes() {
-        let mut bench = two_writes();
-        let end = bench.picture(&["h1"]);
-        bench.oracle.end(&end).unwrap();
-        bench.remove("h1", "a").unwrap();
-        let end = bench.picture(&["h1"]);
-        bench.oracle.end(&end).unwrap();
+    fn two_writes() -> OracleHarness<AcknowledgedWritesOracle> {
+        let mut harness = OracleHarness::new(AcknowledgedWritesOracle::default());
+        write(&mut harness, "h1", "a", "1");
+        write(&mut harness, "h1", "a", "2");
+        harness
     }
 
     #[test]
-    fn a_lost_write_is_found_at_the_end_and_by_the_next_leader() {
-        let mut bench = two_writes();
-        let mut end = bench.picture(&["h1"]);
-        end.objects.clear();
-        let broken = bench.oracle.end(&end).unwrap_err();
-        assert!(broken.what.contains("is gone at the end"), "{broken}");
-        end = bench.picture(&["h1"]);
-        end.objects[0].modified = Revision(1);
-        bench.oracle.end(&end).unwrap_err();
-        end = bench.picture(&["h1", "h2"]);
-        end.hosts.get_mut("h2").unwrap().revision = Revision(1);
-        bench.oracle.end(&end).unwrap_err();
-        let leads = SimEvent::Leads { term: 2, reign: Reign(2) };
-        bench.note("h1", leads.clone()).unwrap();
-        let broken = bench.note("h2", leads).unwrap_err();
-        assert!(broken.what.contains("h2 leads with revision 0"), "{broken}");
+    fn passes_when_writes_survive_or_are_superseded() {
+        let mut harness = two_writes();
+        let final_state = harness.final_state(&["h1"]);
+        harness.oracle.check_final(&final_state).unwrap();
+        harness.remove("h1", "a").unwrap();
+        let final_state = harness.final_state(&["h1"]);
+        harness.oracle.check_final(&final_state).unwrap();
     }
 
     #[test]
-    fn an_answer_before_the_write_is_there_is_no_acknowledgement() {
-        let mut bench = two_writes();
-        let propose = bench.propose(vec![put(&key("b"), "u", "1")]);
-        let op = ClientOp::Propose(propose.clone());
-        bench.note("h2", SimEvent::Called { client: 1, call: 90, op: op.clone() }).unwrap();
-        let told = Told::Committed(committed(&[3]));
-        let broken = bench.note("h2", SimEvent::Returned { call: 90, told }).unwrap_err();
-        assert!(broken.what.contains("which is unknown"), "{broken}");
-        bench.transact("h1", &propose).unwrap();
-        bench.note("h2", SimEvent::Called { client: 1, call: 91, op }).unwrap();
-        let told = Told::Committed(bench.committed());
-        // The leader has it, and `h2` only passed it on; but then it must not lead without it.
-        bench.note("h2", SimEvent::Returned { call: 91, told }).unwrap();
-        bench.note("h2", SimEvent::Leads { term: 2, reign: Reign(2) }).unwrap_err();
+    fn detects_lost_write_at_end_and_on_new_leader() {
+        let mut harness = two_writes();
+        let mut final_state = harness.final_state(&["h1"]);
+        final_state.objects.clear();
+        let violation = harness.oracle.check_final(&final_state).unwrap_err();
+        assert!(violation.message.contains("is missing at the end"), "{violation}");
+        final_state = harness.final_state(&["h1"]);
+        final_state.objects[0].modified = Revision(1);
+        harness.oracle.check_final(&final_state).unwrap_err();
+        final_state = harness.final_state(&["h1", "h2"]);
+        final_state.hosts.get_mut("h2").unwrap().revision = Revision(1);
+        harness.oracle.check_final(&final_state).unwrap_err();
+        let became_leader = SimEvent::BecameLeader { term: 2, leader_epoch: LeaderEpoch(2) };
+        harness.emit("h1", became_leader.clone()).unwrap();
+        let violation = harness.emit("h2", became_leader).unwrap_err();
+        assert!(violation.message.contains("h2 became the leader at revision 0"), "{violation}");
+    }
+
+    #[test]
+    fn detects_acknowledgment_before_apply() {
+        let mut harness = two_writes();
+        let proposal = harness.proposal(vec![put(&key("b"), "u", "1")]);
+        let op = ClientOp::Propose(proposal.clone());
+        harness.emit("h2", SimEvent::CallStarted { client: 1, call: 90, op: op.clone() }).unwrap();
+        let result = ClientResult::Committed(committed(&[3]));
+        let violation =
+            harness.emit("h2", SimEvent::CallReturned { call: 90, result }).unwrap_err();
+        assert!(violation.message.contains("which is unknown"), "{violation}");
+        harness.transact("h1", &proposal).unwrap();
+        harness.emit("h2", SimEvent::CallStarted { client: 1, call: 91, op }).unwrap();
+        let result = ClientResult::Committed(harness.committed());
+        // The leader has the write and `h2` only forwarded it, but `h2` must not become the leader without it.
+        harness.emit("h2", SimEvent::CallReturned { call: 91, result }).unwrap();
+        harness
+            .emit("h2", SimEvent::BecameLeader { term: 2, leader_epoch: LeaderEpoch(2) })
+            .unwrap_err();
     }
 }

@@ -1,62 +1,68 @@
-//! One life of a pod is on one node: its binding never changes, no two nodes run containers of it, and a container runs
-//! once at a time.
+//! A pod belongs to one node: its binding never changes, no two nodes run its containers, and no container runs twice
+//! concurrently.
 //!
-//! Bindings come from the log, containers from the nodes' container runtimes. Reference: Kubernetes' promise that a pod
-//! is never rescheduled, only replaced; at most one of an identity (`pod-safety` in the design proposals).
+//! Bindings come from the log, and containers from the nodes' runtimes. Reference: Kubernetes guarantees that a pod is
+//! never rescheduled, only replaced (`pod-safety` in the design proposals).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_objects::tree;
+use kactor_objects::json;
 use kactor_protocol::ids::Revision;
 
-use super::{forget, fresh};
-use crate::events::{PodId, Seen, SeenChange, SimEvent};
-use crate::oracle::{Broken, Mark, Oracle};
+use super::{new_changes, trim_history};
+use crate::events::{ObservedChange, ObservedEvent, PodId, SimEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
 
 #[derive(Default)]
-pub struct BoundPods {
-    newest: Revision,
-    /// The node of each pod's life, also of those that are gone: their containers end later.
-    bound: BTreeMap<Arc<str>, (Arc<str>, Mark)>,
-    running: BTreeMap<Arc<str>, BTreeMap<Container, Mark>>,
+pub struct BoundPodsOracle {
+    last_revision: Revision,
+    /// The node of each pod by UID, including deleted pods, whose containers exit later.
+    bindings: BTreeMap<Arc<str>, (Arc<str>, EventRef)>,
+    running: BTreeMap<Arc<str>, BTreeMap<ContainerRun, EventRef>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Container {
+struct ContainerRun {
     node: Arc<str>,
     name: Arc<str>,
     attempt: u32,
 }
 
-impl Oracle for BoundPods {
+impl Oracle for BoundPodsOracle {
     fn name(&self) -> &'static str {
         "pod-on-one-node"
     }
 
-    fn promise(&self) -> &'static str {
-        "A pod is bound once, runs on no other node, and none of its containers runs twice at once."
+    fn invariant(&self) -> &'static str {
+        "A pod is bound once and runs on no other node, and none of its containers runs twice concurrently."
     }
 
-    fn outlives_restores(&self) -> bool {
+    fn survives_restore(&self) -> bool {
         false
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        let mut newest = self.newest;
-        for change in fresh(&mut newest, seen).iter().filter(|it| it.is_of("", "pods")) {
-            self.check_binding(change, seen)?;
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        let mut last_revision = self.last_revision;
+        for change in
+            new_changes(&mut last_revision, observed).iter().filter(|it| it.is_resource("", "pods"))
+        {
+            self.check_binding(change, observed)?;
         }
-        self.newest = newest;
-        match &seen.event {
+        self.last_revision = last_revision;
+        match &observed.event {
             SimEvent::ContainerStarted { node, pod, container, attempt } => {
                 let (node, name) = (node.clone(), container.clone());
-                self.started(pod, Container { node, name, attempt: *attempt }, seen)
+                self.on_container_started(
+                    pod,
+                    ContainerRun { node, name, attempt: *attempt },
+                    observed,
+                )
             }
-            SimEvent::ContainerEnded { node, pod, container, attempt } => {
+            SimEvent::ContainerExited { node, pod, container, attempt } => {
                 let (node, name) = (node.clone(), container.clone());
                 if let Some(running) = self.running.get_mut(&pod.uid) {
-                    running.remove(&Container { node, name, attempt: *attempt });
+                    running.remove(&ContainerRun { node, name, attempt: *attempt });
                     if running.is_empty() {
                         self.running.remove(&pod.uid);
                     }
@@ -65,7 +71,7 @@ impl Oracle for BoundPods {
             }
             SimEvent::HostCrashed => {
                 self.running.retain(|_, running| {
-                    running.retain(|it, _| it.node != seen.host);
+                    running.retain(|it, _| it.node != observed.host);
                     !running.is_empty()
                 });
                 Ok(())
@@ -75,101 +81,120 @@ impl Oracle for BoundPods {
     }
 }
 
-impl BoundPods {
-    fn check_binding(&mut self, change: &SeenChange, seen: &Seen) -> Result<(), Broken> {
-        let node = |pod| Some(tree::text(pod, "spec.nodeName")).filter(|it| !it.is_empty());
-        let Some(now) = change.change.current.as_ref() else { return Ok(()) };
-        let uid: Arc<str> = now.value.uid.as_str().into();
-        let name = change.key();
-        match (self.bound.get(&uid), node(change.after())) {
-            (Some((bound, mark)), now) if now != Some(bound) => {
-                let now = now.unwrap_or("no node");
-                let what =
-                    format!("pod {} ({uid}) was bound to {bound} and then to {now}", name.name());
-                let first = format!("pod {} was bound to {bound}", name.name());
-                Err(Broken::of(self, what).after(mark, first).by(seen))
+impl BoundPodsOracle {
+    fn check_binding(
+        &mut self,
+        change: &ObservedChange,
+        observed: &ObservedEvent,
+    ) -> Result<(), Violation> {
+        let node = |pod| Some(json::text(pod, "spec.nodeName")).filter(|it| !it.is_empty());
+        let Some(current) = change.change.current.as_ref() else { return Ok(()) };
+        let uid: Arc<str> = current.value.uid.as_str().into();
+        let key = change.key();
+        match (self.bindings.get(&uid), node(change.after())) {
+            (Some((bound, event_ref)), new_node) if new_node != Some(bound) => {
+                let new_node = new_node.unwrap_or("no node");
+                let message = format!(
+                    "pod {} ({uid}) was bound to {bound} and then to {new_node}",
+                    key.name()
+                );
+                let evidence = format!("pod {} was bound to {bound}", key.name());
+                Err(Violation::new(self, message)
+                    .with_earlier(event_ref, evidence)
+                    .with_event(observed))
             }
             (None, Some(node)) => {
-                self.bound.insert(uid, (node.into(), Mark::of(seen)));
-                forget(&mut self.bound);
+                self.bindings.insert(uid, (node.into(), EventRef::of(observed)));
+                trim_history(&mut self.bindings);
                 Ok(())
             }
             _ => Ok(()),
         }
     }
 
-    fn started(&mut self, pod: &PodId, container: Container, seen: &Seen) -> Result<(), Broken> {
+    fn on_container_started(
+        &mut self,
+        pod: &PodId,
+        container: ContainerRun,
+        observed: &ObservedEvent,
+    ) -> Result<(), Violation> {
         let node = &container.node;
-        if let Some((bound, mark)) = self.bound.get(&pod.uid).filter(|it| it.0 != *node) {
-            let what = format!("{pod} is bound to {bound} and {node} runs it");
-            return Err(Broken::of(self, what).after(mark, format!("{pod} was bound")).by(seen));
+        if let Some((bound, event_ref)) = self.bindings.get(&pod.uid).filter(|it| it.0 != *node) {
+            let message = format!("{pod} is bound to {bound} but runs on {node}");
+            return Err(Violation::new(self, message)
+                .with_earlier(event_ref, format!("{pod} was bound"))
+                .with_event(observed));
         }
         let running = self.running.entry(pod.uid.clone()).or_default();
-        let conflicts = |it: &&Container| it.node != *node || it.name == container.name;
+        let conflicts = |it: &&ContainerRun| it.node != *node || it.name == container.name;
         let conflict = running.iter().find(|it| conflicts(&it.0));
-        if let Some((other, mark)) = conflict.map(|it| (it.0.clone(), it.1.clone())) {
-            let what = match other.node == *node {
+        if let Some((other, event_ref)) = conflict.map(|it| (it.0.clone(), it.1.clone())) {
+            let message = match other.node == *node {
                 true => format!("{} of {pod} runs twice on {node}", other.name),
                 false => format!("{} and {node} both run {pod}", other.node),
             };
-            let first = format!("{} started {}, attempt {}", other.node, other.name, other.attempt);
-            return Err(Broken::of(self, what).after(&mark, first).by(seen));
+            let evidence =
+                format!("{} started {}, attempt {}", other.node, other.name, other.attempt);
+            return Err(Violation::new(self, message)
+                .with_earlier(&event_ref, evidence)
+                .with_event(observed));
         }
-        running.insert(container, Mark::of(seen));
+        running.insert(container, EventRef::of(observed));
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
-    fn container(node: &str, name: &str, attempt: u32, starts: bool) -> SimEvent {
+    fn container(node: &str, name: &str, attempt: u32, is_start: bool) -> SimEvent {
         let pod = PodId { uid: "p".into(), name: "d/p".into() };
         let (node, container) = (node.into(), name.into());
-        match starts {
+        match is_start {
             true => SimEvent::ContainerStarted { node, pod, container, attempt },
-            false => SimEvent::ContainerEnded { node, pod, container, attempt },
+            false => SimEvent::ContainerExited { node, pod, container, attempt },
         }
     }
 
-    fn bound() -> Bench<BoundPods> {
-        let mut bench = Bench::new(BoundPods::default());
-        bench.put("//pods/d/p", json!({"spec": {}})).unwrap();
-        bench.put("//pods/d/p", json!({"spec": {"nodeName": "n1"}})).unwrap();
-        bench.note("n1", container("n1", "a", 0, true)).unwrap();
-        bench
+    fn harness_with_bound_pod() -> OracleHarness<BoundPodsOracle> {
+        let mut harness = OracleHarness::new(BoundPodsOracle::default());
+        harness.put("//pods/d/p", json!({"spec": {}})).unwrap();
+        harness.put("//pods/d/p", json!({"spec": {"nodeName": "n1"}})).unwrap();
+        harness.emit("n1", container("n1", "a", 0, true)).unwrap();
+        harness
     }
 
     #[test]
-    fn a_pod_on_its_node_with_containers_one_after_the_other_passes() {
-        let mut bench = bound();
-        bench.note("n1", container("n1", "b", 0, true)).unwrap();
-        bench.note("n1", container("n1", "a", 0, false)).unwrap();
-        bench.note("n1", container("n1", "a", 1, true)).unwrap();
-        bench.note("n1", SimEvent::HostCrashed).unwrap();
-        bench.note("n1", container("n1", "a", 2, true)).unwrap();
-        bench.delete("//pods/d/p").unwrap();
-        let again = json!({"metadata": {"uid": "other"}, "spec": {"nodeName": "n2"}});
-        bench.put("//pods/d/p", again).unwrap();
+    fn passes_for_sequential_containers_on_bound_node() {
+        let mut harness = harness_with_bound_pod();
+        harness.emit("n1", container("n1", "b", 0, true)).unwrap();
+        harness.emit("n1", container("n1", "a", 0, false)).unwrap();
+        harness.emit("n1", container("n1", "a", 1, true)).unwrap();
+        harness.emit("n1", SimEvent::HostCrashed).unwrap();
+        harness.emit("n1", container("n1", "a", 2, true)).unwrap();
+        harness.delete("//pods/d/p").unwrap();
+        let recreated = json!({"metadata": {"uid": "other"}, "spec": {"nodeName": "n2"}});
+        harness.put("//pods/d/p", recreated).unwrap();
     }
 
     #[test]
-    fn another_binding_another_node_and_a_second_run_are_told() {
-        let what = |broken: Result<(), Broken>| broken.unwrap_err().what;
-        let rebound = bound().put("//pods/d/p", json!({"spec": {"nodeName": "n2"}}));
-        assert_eq!(what(rebound), "pod p (p) was bound to n1 and then to n2");
-        let unbound = bound().put("//pods/d/p", json!({"spec": {}}));
-        assert_eq!(what(unbound), "pod p (p) was bound to n1 and then to no node");
-        let foreign = bound().note("n2", container("n2", "a", 0, true));
-        assert_eq!(what(foreign), "pod d/p (p) is bound to n1 and n2 runs it");
-        let twice = bound().note("n1", container("n1", "a", 1, true));
-        assert_eq!(what(twice), "a of pod d/p (p) runs twice on n1");
-        let mut unknown = Bench::new(BoundPods::default());
-        unknown.note("n1", container("n1", "a", 0, true)).unwrap();
-        let both = unknown.note("n2", container("n2", "a", 0, true));
-        assert_eq!(what(both), "n1 and n2 both run pod d/p (p)");
+    fn detects_rebinding_wrong_node_and_duplicate_run() {
+        let message = |result: Result<(), Violation>| result.unwrap_err().message;
+        let rebound =
+            harness_with_bound_pod().put("//pods/d/p", json!({"spec": {"nodeName": "n2"}}));
+        assert_eq!(message(rebound), "pod p (p) was bound to n1 and then to n2");
+        let unbound = harness_with_bound_pod().put("//pods/d/p", json!({"spec": {}}));
+        assert_eq!(message(unbound), "pod p (p) was bound to n1 and then to no node");
+        let wrong_node = harness_with_bound_pod().emit("n2", container("n2", "a", 0, true));
+        assert_eq!(message(wrong_node), "pod d/p (p) is bound to n1 but runs on n2");
+        let twice = harness_with_bound_pod().emit("n1", container("n1", "a", 1, true));
+        assert_eq!(message(twice), "a of pod d/p (p) runs twice on n1");
+        let mut without_binding = OracleHarness::new(BoundPodsOracle::default());
+        without_binding.emit("n1", container("n1", "a", 0, true)).unwrap();
+        let both = without_binding.emit("n2", container("n2", "a", 0, true));
+        assert_eq!(message(both), "n1 and n2 both run pod d/p (p)");
     }
 }

@@ -1,72 +1,76 @@
-//! Liveness: once faults have ended, the cluster comes to what was asked for, within the bound that the run gives it.
+//! Liveness: after all faults have ended, the cluster converges to the desired state within the run's time limit.
 //!
-//! Judged on the picture at the end. Not blamed: a paused Deployment, a StatefulSet that is updated by hand or in part, pods for
-//! which there is no room, and what runs on hosts that are down. A pod fits when a ready node that takes pods has room for its
-//! requests; pods that ask for more (selectors, affinity, tolerations, host ports) are not judged.
+//! Checked on the final state. Exempt are paused Deployments, StatefulSets with manual or partitioned updates, pods
+//! that fit on no node, and anything on hosts that are down. A pod fits if a Ready, schedulable node has capacity for
+//! its requests. Pods with further constraints (selectors, affinity, tolerations, host ports) are not checked.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use kactor_store::Stored;
+use kactor_store::StoredObject;
 use serde_json::Value;
 
-use super::node_room::{Amounts, add, amounts, requests};
-use crate::events::{Picture, Seen};
-use crate::oracle::{Broken, Oracle};
+use super::node_capacity::{ResourceAmounts, add_amounts, parse_amounts, pod_requests};
+use crate::events::{FinalState, ObservedEvent};
+use crate::oracle::{Oracle, Violation};
 
-pub struct Convergence;
+pub struct ConvergenceOracle;
 
-/// What the rules look at.
-struct Quiet<'a> {
-    end: &'a Picture,
-    /// By the text of their keys.
+/// The final state with parsed objects.
+struct ParsedCluster<'a> {
+    final_state: &'a FinalState,
+    /// Indexed by key string.
     objects: BTreeMap<&'a str, (&'a Key, Value)>,
 }
 
-impl Oracle for Convergence {
+impl Oracle for ConvergenceOracle {
     fn name(&self) -> &'static str {
         "convergence"
     }
 
-    fn promise(&self) -> &'static str {
-        "Once faults have ended, everything comes to what was asked for, within the run's bound of time."
+    fn invariant(&self) -> &'static str {
+        "After all faults have ended, the cluster converges to the desired state within the run's time limit."
     }
 
-    fn see(&mut self, _: &Seen) -> Result<(), Broken> {
+    fn on_event(&mut self, _: &ObservedEvent) -> Result<(), Violation> {
         Ok(())
     }
 
-    fn end(&mut self, end: &Picture) -> Result<(), Broken> {
-        let objects = end.objects.iter();
-        let objects = objects.map(|it| (it.key.as_str(), (&it.key, judged(it))));
-        let quiet = Quiet { end, objects: objects.collect() };
-        let wrong = quiet.hosts().or_else(|| quiet.nodes()).or_else(|| quiet.leftovers());
-        let wrong = wrong.or_else(|| quiet.pods()).or_else(|| quiet.workloads());
-        wrong.map_or(Ok(()), |what| Err(Broken::of(self, what)))
+    fn check_final(&mut self, final_state: &FinalState) -> Result<(), Violation> {
+        let objects = final_state.objects.iter();
+        let objects = objects.map(|it| (it.key.as_str(), (&it.key, parse_relevant(it))));
+        let cluster = ParsedCluster { final_state, objects: objects.collect() };
+        let problem = cluster
+            .check_hosts()
+            .or_else(|| cluster.check_nodes())
+            .or_else(|| cluster.check_terminating());
+        let problem =
+            problem.or_else(|| cluster.check_pods()).or_else(|| cluster.check_workloads());
+        problem.map_or(Ok(()), |message| Err(Violation::new(self, message)))
     }
 }
 
-/// What the rules look at of an object. The rest is most of it, and there may be tens of thousands.
-fn judged(stored: &Stored) -> Value {
+/// Parses an object and drops the fields that are not checked, to save memory with tens of thousands of objects.
+fn parse_relevant(stored: &StoredObject) -> Value {
     let mut object: Value = serde_json::from_slice(&stored.value.body).unwrap_or_default();
-    let mut forget = |of: &str, names: &[&str]| {
-        if let Some(it) = object.pointer_mut(of).and_then(Value::as_object_mut) {
+    let mut drop_fields = |pointer: &str, names: &[&str]| {
+        if let Some(it) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
             it.retain(|name, _| !names.contains(&name.as_str()));
         }
     };
     if !matches!(stored.key.resource(), "nodes" | "pods" | "deployments" | "statefulsets") {
-        forget("", &["data", "spec", "status", "endpoints", "rules"]);
+        drop_fields("", &["data", "spec", "status", "endpoints", "rules"]);
     }
-    forget("/metadata", &["managedFields", "annotations", "labels"]);
-    forget("/spec", &["template", "tolerations", "volumes"]);
-    forget("/status", &["containerStatuses", "images"]);
+    drop_fields("/metadata", &["managedFields", "annotations", "labels"]);
+    drop_fields("/spec", &["template", "tolerations", "volumes"]);
+    drop_fields("/status", &["containerStatuses", "images"]);
     object
 }
 
-impl Quiet<'_> {
-    fn of<'a>(
+impl ParsedCluster<'_> {
+    fn list<'a>(
         &'a self,
         group: &'a str,
         resource: &'a str,
@@ -77,138 +81,148 @@ impl Quiet<'_> {
         all.take_while(move |it| it.0.as_str().starts_with(&prefix))
     }
 
-    fn hosts(&self) -> Option<String> {
-        let up: Vec<_> = self.end.hosts.iter().filter(|it| it.1.is_up).collect();
-        let (host, first) = up.iter().max_by_key(|it| it.1.index)?;
-        up.iter().find_map(|(other, it)| {
-            let (index, ahead) = (it.index, first.index);
-            if index < ahead {
-                return Some(format!("{other} is at entry {index}, {host} at {ahead}"));
+    fn check_hosts(&self) -> Option<String> {
+        let running_hosts: Vec<_> = self.final_state.hosts.iter().filter(|it| it.1.is_up).collect();
+        let (host, newest) = running_hosts.iter().max_by_key(|it| it.1.applied_index)?;
+        running_hosts.iter().find_map(|(other, it)| {
+            let (index, highest_index) = (it.applied_index, newest.applied_index);
+            if index < highest_index {
+                return Some(format!("{other} is at entry {index}, {host} at {highest_index}"));
             }
-            (it.sums != first.sums).then(|| format!("{host} and {other} hold different objects"))
+            (it.checksums != newest.checksums)
+                .then(|| format!("{host} and {other} hold different objects"))
         })
     }
 
-    fn nodes(&self) -> Option<String> {
-        let is_known = |node: &str| self.of("", "nodes").any(|it| it.0.name() == node);
-        if let Some(node) = self.end.nodes_up.iter().find(|it| !is_known(it)) {
-            return Some(format!("node {node} is up and has no Node object"));
+    fn check_nodes(&self) -> Option<String> {
+        let has_node_object = |node: &str| self.list("", "nodes").any(|it| it.0.name() == node);
+        if let Some(node) = self.final_state.nodes_up.iter().find(|it| !has_node_object(it)) {
+            return Some(format!("node {node} is up but has no Node object"));
         }
-        self.of("", "nodes").find_map(|(key, node)| {
+        self.list("", "nodes").find_map(|(key, node)| {
             let name = key.name();
-            match (self.end.nodes_up.contains(name), is_true(node, "Ready")) {
-                (true, false) => Some(format!("node {name} is up and not Ready")),
-                (false, true) => Some(format!("node {name} is down and still Ready")),
+            match (self.final_state.nodes_up.contains(name), has_condition(node, "Ready")) {
+                (true, false) => Some(format!("node {name} is up but not Ready")),
+                (false, true) => Some(format!("node {name} is down but still Ready")),
                 _ => None,
             }
         })
     }
 
-    /// What was told to end and is still there, but on nodes that are down, where nobody can end it.
-    fn leftovers(&self) -> Option<String> {
+    /// Finds objects stuck in termination, except pods on nodes that are down.
+    fn check_terminating(&self) -> Option<String> {
         self.objects.values().find_map(|(key, object)| {
-            let node = tree::text(object, "spec.nodeName");
-            let is_stuck = key.resource() == "pods" && !node.is_empty() && !self.is_up(node);
-            let is_held =
-                meta::finalizers(object).iter().any(|it| it.starts_with(crate::events::HELD));
-            let is_left = meta::is_terminating(object) && !is_stuck && !is_held;
-            is_left.then(|| format!("{key} was told to end and is still there"))
+            let node = json::text(object, "spec.nodeName");
+            let is_on_down_node = key.resource() == "pods" && !node.is_empty() && !self.is_up(node);
+            let has_client_finalizer = meta::finalizers(object)
+                .iter()
+                .any(|it| it.starts_with(crate::events::CLIENT_FINALIZER_PREFIX));
+            let is_stuck =
+                meta::is_terminating(object) && !is_on_down_node && !has_client_finalizer;
+            is_stuck.then(|| format!("{key} is stuck terminating"))
         })
     }
 
     fn is_up(&self, node: &str) -> bool {
-        self.end.nodes_up.contains(node)
+        self.final_state.nodes_up.contains(node)
     }
 
-    fn pods(&self) -> Option<String> {
-        self.of("", "pods").find_map(|(key, pod)| {
-            let node = tree::text(pod, "spec.nodeName");
-            let phase = tree::text(pod, "status.phase");
+    fn check_pods(&self) -> Option<String> {
+        self.list("", "pods").find_map(|(key, pod)| {
+            let node = json::text(pod, "spec.nodeName");
+            let phase = json::text(pod, "status.phase");
             if node.is_empty() && phase == "Pending" {
-                let room = self.room_for(pod)?;
-                return Some(format!("{key} waits for a node, and {room} has room for it"));
+                let node_name = self.node_that_fits(pod)?;
+                return Some(format!("{key} is unscheduled although it fits on {node_name}"));
             }
             (self.is_up(node) && phase == "Pending")
-                .then(|| format!("{key} is bound to {node} and still Pending"))
+                .then(|| format!("{key} is bound to {node} but still Pending"))
         })
     }
 
-    /// A node that could run the pod.
-    fn room_for(&self, pod: &Value) -> Option<&str> {
-        let asks = ["nodeSelector", "affinity", "topologySpreadConstraints", "schedulingGates"];
-        let asks_more = asks.iter().any(|it| !tree::is_empty(tree::at(pod, &format!("spec.{it}"))));
+    /// Returns a node that the pod fits on.
+    fn node_that_fits(&self, pod: &Value) -> Option<&str> {
+        let constraints =
+            ["nodeSelector", "affinity", "topologySpreadConstraints", "schedulingGates"];
+        let has_constraints =
+            constraints.iter().any(|it| !json::is_empty(json::get(pod, &format!("spec.{it}"))));
         let ports =
-            tree::list(pod, "spec.containers").iter().flat_map(|it| tree::list(it, "ports"));
-        if asks_more || ports.into_iter().any(|it| !tree::at(it, "hostPort").is_null()) {
+            json::list(pod, "spec.containers").iter().flat_map(|it| json::list(it, "ports"));
+        if has_constraints || ports.into_iter().any(|it| !json::get(it, "hostPort").is_null()) {
             return None;
         }
-        let nodes = self.of("", "nodes").filter(|(key, node)| {
+        let nodes = self.list("", "nodes").filter(|(key, node)| {
             self.is_up(key.name())
-                && is_true(node, "Ready")
-                && !tree::is_true(node, "spec.unschedulable")
-                && tree::list(node, "spec.taints").is_empty()
+                && has_condition(node, "Ready")
+                && !json::is_true(node, "spec.unschedulable")
+                && json::list(node, "spec.taints").is_empty()
         });
         nodes.map(|(key, node)| (key.name(), node)).find_map(|(name, node)| {
-            let mut held = requests(pod);
-            let mut n_pods = 1000;
-            for (_, other) in self.of("", "pods") {
-                let ended = matches!(tree::text(other, "status.phase"), "Succeeded" | "Failed");
-                if tree::text(other, "spec.nodeName") == name && !ended {
-                    add(&mut held, &requests(other));
-                    n_pods += 1000;
+            let mut requested = pod_requests(pod);
+            let mut n_pods_milli = 1000;
+            for (_, other) in self.list("", "pods") {
+                let is_finished =
+                    matches!(json::text(other, "status.phase"), "Succeeded" | "Failed");
+                if json::text(other, "spec.nodeName") == name && !is_finished {
+                    add_amounts(&mut requested, &pod_requests(other));
+                    n_pods_milli += 1000;
                 }
             }
-            held.insert("pods".into(), n_pods);
-            let room: Amounts = amounts(tree::at(node, "status.allocatable"));
-            let fits = |(it, held): (&String, &i64)| *held <= room.get(it).copied().unwrap_or(0);
-            held.iter().all(fits).then_some(name)
+            requested.insert("pods".into(), n_pods_milli);
+            let capacity: ResourceAmounts = parse_amounts(json::get(node, "status.allocatable"));
+            let fits = |(it, requested): (&String, &i64)| {
+                *requested <= capacity.get(it).copied().unwrap_or(0)
+            };
+            requested.iter().all(fits).then_some(name)
         })
     }
 
-    /// Deployments and StatefulSets.
-    fn workloads(&self) -> Option<String> {
-        let mut all = self.of("apps", "deployments").chain(self.of("apps", "statefulsets"));
+    /// Checks Deployments and StatefulSets.
+    fn check_workloads(&self) -> Option<String> {
+        let mut all = self.list("apps", "deployments").chain(self.list("apps", "statefulsets"));
         all.find_map(|(key, workload)| {
-            let count = |path: &str| tree::integer(workload, path).unwrap_or(0);
-            let wanted = tree::integer(workload, "spec.replicas").unwrap_or(1);
-            // Somebody else decides when its pods are updated.
-            let is_held = tree::is_true(workload, "spec.paused")
-                || tree::text(workload, "spec.updateStrategy.type") == "OnDelete"
+            let count = |path: &str| json::integer(workload, path).unwrap_or(0);
+            let desired = json::integer(workload, "spec.replicas").unwrap_or(1);
+            // Skip workloads whose pods are updated manually.
+            let is_manual = json::is_true(workload, "spec.paused")
+                || json::text(workload, "spec.updateStrategy.type") == "OnDelete"
                 || count("spec.updateStrategy.rollingUpdate.partition") > 0;
-            if is_held || self.lacks_room(key.namespace()) {
+            if is_manual || self.has_unscheduled_pods(key.namespace()) {
                 return None;
             }
             if count("status.observedGeneration") != meta::generation(workload) {
-                return Some(format!("the controller has not seen the last change of {key}"));
+                return Some(format!(
+                    "the controller has not observed the latest generation of {key}"
+                ));
             }
             let names = ["replicas", "updatedReplicas", "readyReplicas", "availableReplicas"];
-            let name = names.iter().find(|it| count(&format!("status.{it}")) != wanted)?;
-            let is = count(&format!("status.{name}"));
-            Some(format!("{key} wants {wanted} replicas, its {name} is {is}"))
+            let name = names.iter().find(|it| count(&format!("status.{it}")) != desired)?;
+            let actual = count(&format!("status.{name}"));
+            Some(format!("{key} wants {desired} replicas, but {name} is {actual}"))
         })
     }
 
-    /// Whether pods of the namespace wait for a node that there is not.
-    fn lacks_room(&self, namespace: &str) -> bool {
-        self.of("", "pods").any(|(key, pod)| {
-            key.namespace() == namespace && tree::text(pod, "spec.nodeName").is_empty()
+    /// Returns whether the namespace has unscheduled pods.
+    fn has_unscheduled_pods(&self, namespace: &str) -> bool {
+        self.list("", "pods").any(|(key, pod)| {
+            key.namespace() == namespace && json::text(pod, "spec.nodeName").is_empty()
         })
     }
 }
 
-fn is_true(object: &Value, condition: &str) -> bool {
-    let mut conditions = tree::list(object, "status.conditions").iter();
-    conditions.any(|it| tree::text(it, "type") == condition && tree::text(it, "status") == "True")
+fn has_condition(object: &Value, condition: &str) -> bool {
+    let mut conditions = json::list(object, "status.conditions").iter();
+    conditions.any(|it| json::text(it, "type") == condition && json::text(it, "status") == "True")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
-    /// A node that is up with one running pod of a complete Deployment, bent by `bend`, at the end.
-    fn end(bend: impl FnOnce(&mut BTreeMap<&'static str, Value>)) -> Result<(), Broken> {
+    /// Checks a final state with one node and one fully available Deployment, after applying `modify`.
+    fn check(modify: impl FnOnce(&mut BTreeMap<&'static str, Value>)) -> Result<(), Violation> {
         let container = json!({"resources": {"requests": {"cpu": "1"}}});
         let mut objects = BTreeMap::from([
             (
@@ -237,18 +251,18 @@ mod tests {
                 }),
             ),
         ]);
-        bend(&mut objects);
-        let mut bench = Bench::new(Convergence);
-        objects.into_iter().for_each(|(key, body)| bench.put(key, body).unwrap());
-        let mut picture = bench.picture(&["h1", "h2"]);
-        picture.nodes_up.insert("n1".into());
-        bench.oracle.end(&picture)
+        modify(&mut objects);
+        let mut harness = OracleHarness::new(ConvergenceOracle);
+        objects.into_iter().for_each(|(key, body)| harness.put(key, body).unwrap());
+        let mut final_state = harness.final_state(&["h1", "h2"]);
+        final_state.nodes_up.insert("n1".into());
+        harness.oracle.check_final(&final_state)
     }
 
     #[test]
-    fn a_cluster_that_came_to_rest_passes_and_so_does_what_has_no_room() {
-        end(|_| {}).unwrap();
-        end(|objects| {
+    fn passes_for_converged_cluster_and_unschedulable_pod() {
+        check(|_| {}).unwrap();
+        check(|objects| {
             let mut pod = objects["//pods/d/p"].clone();
             pod["spec"]["nodeName"] = "".into();
             pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "2".into();
@@ -260,39 +274,47 @@ mod tests {
     }
 
     #[test]
-    fn each_thing_that_is_not_as_it_was_asked_for_is_told() {
-        let what = |key: &'static str, path: &str, value: Value| {
-            end(|objects| tree::put(objects.get_mut(key).unwrap(), path, value)).unwrap_err().what
+    fn detects_each_kind_of_unconverged_state() {
+        let violation_message = |key: &'static str, path: &str, value: Value| {
+            check(|objects| json::set(objects.get_mut(key).unwrap(), path, value))
+                .unwrap_err()
+                .message
         };
         let web = "/apps/deployments/d/web";
-        let told = what(web, "status.readyReplicas", 0.into());
-        assert_eq!(told, "/apps/deployments/d/web wants 1 replicas, its readyReplicas is 0");
-        let told = end(|objects| {
+        let message = violation_message(web, "status.readyReplicas", 0.into());
+        assert_eq!(message, "/apps/deployments/d/web wants 1 replicas, but readyReplicas is 0");
+        let message = check(|objects| {
             let mut set = objects["/apps/deployments/d/web"].clone();
-            tree::put(&mut set, "status.updatedReplicas", 0);
+            json::set(&mut set, "status.updatedReplicas", 0);
             objects.insert("/apps/statefulsets/d/db", set);
         });
-        let told = told.unwrap_err().what;
-        assert_eq!(told, "/apps/statefulsets/d/db wants 1 replicas, its updatedReplicas is 0");
-        assert!(what(web, "metadata.generation", 4.into()).starts_with("the controller has not"));
+        let message = message.unwrap_err().message;
+        assert_eq!(message, "/apps/statefulsets/d/db wants 1 replicas, but updatedReplicas is 0");
+        assert!(
+            violation_message(web, "metadata.generation", 4.into())
+                .starts_with("the controller has not")
+        );
         assert_eq!(
-            what("//nodes//n1", "status.conditions", json!([])),
-            "node n1 is up and not Ready"
+            violation_message("//nodes//n1", "status.conditions", json!([])),
+            "node n1 is up but not Ready"
         );
         let pod = "//pods/d/p";
-        assert!(what(pod, "status.phase", "Pending".into()).ends_with("still Pending"));
-        let told = what(pod, "metadata.deletionTimestamp", "2026-01-01T00:00:00Z".into());
-        assert_eq!(told, "//pods/d/p was told to end and is still there");
+        assert!(
+            violation_message(pod, "status.phase", "Pending".into()).ends_with("still Pending")
+        );
+        let message =
+            violation_message(pod, "metadata.deletionTimestamp", "2026-01-01T00:00:00Z".into());
+        assert_eq!(message, "//pods/d/p is stuck terminating");
     }
 
     #[test]
-    fn a_pod_that_fits_and_waits_is_told_with_the_node() {
-        let broken = end(|objects| {
+    fn detects_unscheduled_pod_that_fits() {
+        let result = check(|objects| {
             let pod = objects.get_mut("//pods/d/p").unwrap();
-            tree::put(pod, "spec.nodeName", "");
-            tree::put(pod, "status.phase", "Pending");
+            json::set(pod, "spec.nodeName", "");
+            json::set(pod, "status.phase", "Pending");
         });
-        let told = broken.unwrap_err().what;
-        assert_eq!(told, "//pods/d/p waits for a node, and n1 has room for it");
+        let message = result.unwrap_err().message;
+        assert_eq!(message, "//pods/d/p is unscheduled although it fits on n1");
     }
 }

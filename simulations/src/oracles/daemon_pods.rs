@@ -1,150 +1,169 @@
-//! A node has at most one pod of a DaemonSet.
+//! A node has at most one pod of each DaemonSet.
 //!
-//! Judged is what is bound to the node and has not ended, also what was told to end: the next pod is made when the last one is
-//! over. A set whose update strategy has a surge may have more for a while, and is not judged.
+//! All bound pods that have not finished count, including terminating ones, since the replacement is created only after
+//! the old pod is gone. DaemonSets with `maxSurge` may temporarily have more and are not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_objects::json;
 use kactor_objects::references::controller_of;
-use kactor_objects::tree;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
-use super::fresh;
-use crate::events::{Seen, SeenChange};
-use crate::oracle::{Broken, Mark, Oracle};
+use super::new_changes;
+use crate::events::{ObservedChange, ObservedEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
 
 #[derive(Default)]
-pub struct DaemonPods {
-    newest: Revision,
-    /// Uids of the sets that have, or had, a surge.
-    surging: BTreeSet<String>,
-    pods: BTreeMap<Key, (Place, Mark)>,
+pub struct DaemonPodsOracle {
+    last_revision: Revision,
+    /// The UIDs of DaemonSets that have or had `maxSurge`.
+    with_max_surge: BTreeSet<String>,
+    pods: BTreeMap<Key, (DaemonPlacement, EventRef)>,
 }
 
-/// Where a pod of a DaemonSet is bound.
+/// The node and DaemonSet of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct DaemonPlacement {
     node: String,
-    /// The set's uid.
-    set: String,
+    /// The DaemonSet's UID.
+    daemon_set_uid: String,
 }
 
-impl Oracle for DaemonPods {
+impl Oracle for DaemonPodsOracle {
     fn name(&self) -> &'static str {
         "one-daemon-pod-per-node"
     }
 
-    fn promise(&self) -> &'static str {
-        "A node has at most one pod of a DaemonSet that has not ended, but for a surge."
+    fn invariant(&self) -> &'static str {
+        "A node has at most one active pod of each DaemonSet, unless it has maxSurge."
     }
 
-    fn outlives_restores(&self) -> bool {
+    fn survives_restore(&self) -> bool {
         false
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        let mut newest = self.newest;
-        for change in fresh(&mut newest, seen) {
-            if change.is_of("apps", "daemonsets") {
-                self.set_changed(change);
-            } else if change.is_of("", "pods") {
-                self.pod_changed(change, seen)?;
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        let mut last_revision = self.last_revision;
+        for change in new_changes(&mut last_revision, observed) {
+            if change.is_resource("apps", "daemonsets") {
+                self.on_daemon_set_changed(change);
+            } else if change.is_resource("", "pods") {
+                self.on_pod_changed(change, observed)?;
             }
         }
-        self.newest = newest;
+        self.last_revision = last_revision;
         Ok(())
     }
 }
 
-impl DaemonPods {
-    fn set_changed(&mut self, change: &SeenChange) {
-        if surges(change.after()) {
-            self.surging.insert(tree::text(change.after(), "metadata.uid").to_owned());
+impl DaemonPodsOracle {
+    fn on_daemon_set_changed(&mut self, change: &ObservedChange) {
+        if has_max_surge(change.after()) {
+            self.with_max_surge.insert(json::text(change.after(), "metadata.uid").to_owned());
         }
     }
 
-    fn pod_changed(&mut self, change: &SeenChange, seen: &Seen) -> Result<(), Broken> {
+    fn on_pod_changed(
+        &mut self,
+        change: &ObservedChange,
+        observed: &ObservedEvent,
+    ) -> Result<(), Violation> {
         let key = change.key();
-        let Some(place) = place_of(change.after()) else {
+        let Some(placement) = placement_of(change.after()) else {
             self.pods.remove(key);
             return Ok(());
         };
-        if self.pods.get(key).is_some_and(|it| it.0 == place) {
+        if self.pods.get(key).is_some_and(|it| it.0 == placement) {
             return Ok(());
         }
-        let other = self.pods.iter().find(|(other, it)| *other != key && it.0 == place);
-        if let Some((other, (_, mark))) = other.filter(|_| !self.surging.contains(&place.set)) {
-            let what = format!("{} and {} are both on {}", other.name(), key.name(), place.node);
-            let first = format!("{} was bound", other.name());
-            return Err(Broken::of(self, what).after(mark, first).by(seen));
+        let other = self.pods.iter().find(|(other, it)| *other != key && it.0 == placement);
+        if let Some((other, (_, event_ref))) =
+            other.filter(|_| !self.with_max_surge.contains(&placement.daemon_set_uid))
+        {
+            let message =
+                format!("{} and {} are both on {}", other.name(), key.name(), placement.node);
+            let evidence = format!("{} was bound", other.name());
+            return Err(Violation::new(self, message)
+                .with_earlier(event_ref, evidence)
+                .with_event(observed));
         }
-        self.pods.insert(key.clone(), (place, Mark::of(seen)));
+        self.pods.insert(key.clone(), (placement, EventRef::of(observed)));
         Ok(())
     }
 }
 
-/// `None`: it is not bound, has ended, or is no DaemonSet's.
-fn place_of(pod: &Value) -> Option<Place> {
-    let set = controller_of(pod).filter(|it| it.kind == "DaemonSet")?;
-    let node = tree::text(pod, "spec.nodeName");
-    let has_ended = matches!(tree::text(pod, "status.phase"), "Succeeded" | "Failed");
-    let is_there = !node.is_empty() && !has_ended;
-    is_there.then(|| Place { node: node.to_owned(), set: set.uid.to_owned() })
+/// Returns `None` if the pod is unbound, finished, or not owned by a DaemonSet.
+fn placement_of(pod: &Value) -> Option<DaemonPlacement> {
+    let daemon_set = controller_of(pod).filter(|it| it.kind == "DaemonSet")?;
+    let node = json::text(pod, "spec.nodeName");
+    let is_finished = matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed");
+    let is_active = !node.is_empty() && !is_finished;
+    is_active.then(|| DaemonPlacement {
+        node: node.to_owned(),
+        daemon_set_uid: daemon_set.uid.to_owned(),
+    })
 }
 
-fn surges(set: &Value) -> bool {
-    match tree::at(set, "spec.updateStrategy.rollingUpdate.maxSurge") {
+fn has_max_surge(daemon_set: &Value) -> bool {
+    match json::get(daemon_set, "spec.updateStrategy.rollingUpdate.maxSurge") {
         Value::Null => false,
-        Value::String(share) => share.trim_end_matches('%') != "0",
+        Value::String(percentage) => percentage.trim_end_matches('%') != "0",
         number => number.as_i64() != Some(0),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
-    fn bench(max_surge: Value) -> Bench<DaemonPods> {
-        let mut bench = Bench::new(DaemonPods::default());
+    fn harness(max_surge: Value) -> OracleHarness<DaemonPodsOracle> {
+        let mut harness = OracleHarness::new(DaemonPodsOracle::default());
         let strategy = json!({"rollingUpdate": {"maxSurge": max_surge}});
-        bench.put("/apps/daemonsets/d/log", json!({"spec": {"updateStrategy": strategy}})).unwrap();
-        put(&mut bench, "a", "n1", "Running").unwrap();
-        bench
+        harness
+            .put("/apps/daemonsets/d/log", json!({"spec": {"updateStrategy": strategy}}))
+            .unwrap();
+        put(&mut harness, "a", "n1", "Running").unwrap();
+        harness
     }
 
-    fn put(bench: &mut Bench<DaemonPods>, name: &str, on: &str, phase: &str) -> Result<(), Broken> {
+    fn put(
+        harness: &mut OracleHarness<DaemonPodsOracle>,
+        name: &str,
+        node: &str,
+        phase: &str,
+    ) -> Result<(), Violation> {
         let owner = json!([{"kind": "DaemonSet", "name": "log", "uid": "log", "controller": true}]);
         let body = json!({
             "metadata": {"ownerReferences": owner},
-            "spec": {"nodeName": on},
+            "spec": {"nodeName": node},
             "status": {"phase": phase},
         });
-        bench.put(&format!("//pods/d/{name}"), body)
+        harness.put(&format!("//pods/d/{name}"), body)
     }
 
     #[test]
-    fn one_pod_on_each_node_and_one_after_the_other_passes() {
-        let mut bench = bench(json!(0));
-        put(&mut bench, "b", "n2", "Running").unwrap();
-        put(&mut bench, "c", "", "Pending").unwrap();
-        put(&mut bench, "a", "n1", "Failed").unwrap();
-        put(&mut bench, "c", "n1", "Pending").unwrap();
-        bench.delete("//pods/d/c").unwrap();
-        put(&mut bench, "d", "n1", "Pending").unwrap();
+    fn passes_for_one_pod_per_node_at_a_time() {
+        let mut harness = harness(json!(0));
+        put(&mut harness, "b", "n2", "Running").unwrap();
+        put(&mut harness, "c", "", "Pending").unwrap();
+        put(&mut harness, "a", "n1", "Failed").unwrap();
+        put(&mut harness, "c", "n1", "Pending").unwrap();
+        harness.delete("//pods/d/c").unwrap();
+        put(&mut harness, "d", "n1", "Pending").unwrap();
     }
 
     #[test]
-    fn a_second_pod_is_told_unless_the_set_has_a_surge() {
-        for none in [json!(null), json!(0), json!("0%")] {
-            let broken = put(&mut bench(none), "b", "n1", "Pending").unwrap_err();
-            assert_eq!(broken.what, "a and b are both on n1");
+    fn detects_second_pod_unless_surge_is_set() {
+        for no_surge in [json!(null), json!(0), json!("0%")] {
+            let violation = put(&mut harness(no_surge), "b", "n1", "Pending").unwrap_err();
+            assert_eq!(violation.message, "a and b are both on n1");
         }
         for surge in [json!(1), json!("10%")] {
-            put(&mut bench(surge), "b", "n1", "Pending").unwrap();
+            put(&mut harness(surge), "b", "n1", "Pending").unwrap();
         }
     }
 }

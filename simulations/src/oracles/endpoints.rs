@@ -1,87 +1,87 @@
-//! Service endpoints never point at a pod that took another pod's address.
+//! Service endpoints never point at a pod that reused another pod's IP.
 //!
-//! A slice's endpoint names the pod that it means (`targetRef`). Addresses come again: once the pod it means no longer has
-//! the address and another living pod has it, traffic goes to a stranger. The controllers need a moment to take it out;
-//! allowed is `UNDISTURBED_MAX` in which no fault is on, no host crashes or starts and nobody's leadership changes. A
-//! stranger that is itself an endpoint of the same slice is none. At the end it must be exact: every endpoint names a living
-//! pod that has this very address. Slices that the endpointslice controller does not manage are their users' business.
+//! An endpoint names its pod in `targetRef`. IPs are reused, so once that pod has lost its IP and another running pod
+//! has the IP, traffic goes to the wrong pod. The controllers get `CORRECTION_TIMEOUT` to fix this, counted while there
+//! is no fault, host crash or start, or leader change. It is not a violation if the other pod is an endpoint of the
+//! same EndpointSlice. At the end, every endpoint must name a running pod that has its IP. Slices that the
+//! EndpointSlice controller does not manage are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
-use super::calm::Calm;
-use super::fresh;
-use crate::events::{Picture, Seen, SeenChange};
-use crate::oracle::{Broken, Mark, Oracle};
+use super::new_changes;
+use super::stability::StabilityTracker;
+use crate::events::{FinalState, ObservedChange, ObservedEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
 
-/// How long an endpoint may be wrong while nothing disturbs the cluster.
-const UNDISTURBED_MAX: Duration = Duration::from_secs(30);
+/// How long an endpoint may be wrong while there are no faults, host restarts or leader changes.
+const CORRECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub struct Endpoints {
-    newest: Revision,
-    /// Those that have an address, by uid.
-    pods: BTreeMap<Arc<str>, Pod>,
-    /// The uids of the pods that have an address of their own.
-    holders: BTreeMap<String, BTreeSet<Arc<str>>>,
-    /// Endpoints of managed slices: address and the uid of the pod that is meant.
+pub struct EndpointsOracle {
+    last_revision: Revision,
+    /// The pods that have an IP, by UID.
+    pods: BTreeMap<Arc<str>, PodAddresses>,
+    /// For each IP, the UIDs of the pods that own it.
+    pods_by_ip: BTreeMap<String, BTreeSet<Arc<str>>>,
+    /// The endpoints of managed slices, as (IP, target pod UID).
     slices: BTreeMap<Key, Vec<(String, String)>>,
-    /// The slices that name an address.
-    naming: BTreeMap<String, BTreeSet<Key>>,
-    /// Wrong endpoints, since when.
-    wrong: BTreeMap<(Key, String), Mark>,
-    calm: Calm,
+    /// For each IP, the slices that contain it.
+    slices_by_ip: BTreeMap<String, BTreeSet<Key>>,
+    /// The wrong endpoints, with when each became wrong.
+    wrong_endpoints: BTreeMap<(Key, String), EventRef>,
+    stability: StabilityTracker,
 }
 
-struct Pod {
+struct PodAddresses {
     name: Arc<str>,
     addresses: Vec<String>,
 }
 
-impl Oracle for Endpoints {
+impl Oracle for EndpointsOracle {
     fn name(&self) -> &'static str {
         "endpoints-of-own-pods"
     }
 
-    fn promise(&self) -> &'static str {
-        "A service never sends traffic to a pod that only took the address of one of its pods."
+    fn invariant(&self) -> &'static str {
+        "A Service never sends traffic to a pod that merely reused the IP of one of its pods."
     }
 
-    fn outlives_restores(&self) -> bool {
+    fn survives_restore(&self) -> bool {
         false
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        self.calm.see(seen);
-        let mut newest = self.newest;
-        for change in fresh(&mut newest, seen) {
-            if change.is_of("", "pods") {
-                self.pod_changed(change, seen);
-            } else if change.is_of("discovery.k8s.io", "endpointslices") {
-                self.slice_changed(change, seen);
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        self.stability.on_event(observed);
+        let mut last_revision = self.last_revision;
+        for change in new_changes(&mut last_revision, observed) {
+            if change.is_resource("", "pods") {
+                self.on_pod_changed(change, observed);
+            } else if change.is_resource("discovery.k8s.io", "endpointslices") {
+                self.on_slice_changed(change, observed);
             }
         }
-        self.newest = newest;
-        self.check(seen)
+        self.last_revision = last_revision;
+        self.check(observed)
     }
 
-    fn end(&mut self, _: &Picture) -> Result<(), Broken> {
+    fn check_final(&mut self, _: &FinalState) -> Result<(), Violation> {
         for (slice, endpoints) in &self.slices {
             for (address, uid) in endpoints.iter().filter(|it| !it.1.is_empty()) {
                 let pod = self.pods.get(uid.as_str());
                 if pod.is_none_or(|it| !it.addresses.contains(address)) {
                     let name = pod.map_or(uid.as_str(), |it| &it.name);
-                    let what = format!(
+                    let message = format!(
                         "{} points at {address}, which pod {name} does not have",
                         slice.name()
                     );
-                    return Err(Broken::of(self, what));
+                    return Err(Violation::new(self, message));
                 }
             }
         }
@@ -89,11 +89,11 @@ impl Oracle for Endpoints {
     }
 }
 
-impl Endpoints {
-    fn pod_changed(&mut self, change: &SeenChange, seen: &Seen) {
+impl EndpointsOracle {
+    fn on_pod_changed(&mut self, change: &ObservedChange, observed: &ObservedEvent) {
         let object = change.after();
-        let ended = matches!(tree::text(object, "status.phase"), "Succeeded" | "Failed");
-        let addresses = if ended { Vec::new() } else { addresses(object) };
+        let is_finished = matches!(json::text(object, "status.phase"), "Succeeded" | "Failed");
+        let addresses = if is_finished { Vec::new() } else { addresses(object) };
         let uid: Arc<str> = match object.is_null() {
             true => meta::uid(change.before()).into(),
             false => meta::uid(object).into(),
@@ -102,177 +102,191 @@ impl Endpoints {
         if before == addresses {
             return;
         }
-        let touched: BTreeSet<String> = before.iter().chain(&addresses).cloned().collect();
+        let changed_ips: BTreeSet<String> = before.iter().chain(&addresses).cloned().collect();
         for address in before {
-            leave(&mut self.holders, address, &uid);
+            remove_from_index(&mut self.pods_by_ip, address, &uid);
         }
-        // One in its host's network shares the address, and takes it from nobody.
-        for address in addresses.iter().filter(|_| !tree::is_true(object, "spec.hostNetwork")) {
-            self.holders.entry(address.clone()).or_default().insert(uid.clone());
+        // A host-network pod shares its node's IP and does not own it.
+        for address in addresses.iter().filter(|_| !json::is_true(object, "spec.hostNetwork")) {
+            self.pods_by_ip.entry(address.clone()).or_default().insert(uid.clone());
         }
         match addresses.is_empty() {
             true => drop(self.pods.remove(&uid)),
             false => {
-                let pod = Pod { name: change.key().name().into(), addresses };
+                let pod = PodAddresses { name: change.key().name().into(), addresses };
                 self.pods.insert(uid, pod);
             }
         }
-        let concerned = touched.iter().filter_map(|it| self.naming.get(it)).flatten();
-        let concerned: BTreeSet<Key> = concerned.cloned().collect();
-        concerned.iter().for_each(|it| self.look(it, seen));
+        let affected = changed_ips.iter().filter_map(|it| self.slices_by_ip.get(it)).flatten();
+        let affected: BTreeSet<Key> = affected.cloned().collect();
+        affected.iter().for_each(|it| self.recheck_slice(it, observed));
     }
 
-    fn slice_changed(&mut self, change: &SeenChange, seen: &Seen) {
+    fn on_slice_changed(&mut self, change: &ObservedChange, observed: &ObservedEvent) {
         let (key, slice) = (change.key(), change.after());
         for (address, _) in self.slices.remove(key).unwrap_or_default() {
-            leave(&mut self.naming, &address, key);
+            remove_from_index(&mut self.slices_by_ip, &address, key);
         }
         let managed = meta::label(slice, "endpointslice.kubernetes.io/managed-by");
         if managed == Some("endpointslice-controller.k8s.io") {
-            let endpoints = tree::list(slice, "endpoints").iter().flat_map(|it| {
-                let uid = tree::text(it, "targetRef.uid").to_owned();
-                let all = tree::list(it, "addresses").iter().filter_map(Value::as_str);
+            let endpoints = json::list(slice, "endpoints").iter().flat_map(|it| {
+                let uid = json::text(it, "targetRef.uid").to_owned();
+                let all = json::list(it, "addresses").iter().filter_map(Value::as_str);
                 all.map(move |address| (address.to_owned(), uid.clone()))
             });
             let endpoints: Vec<_> = endpoints.collect();
             for (address, _) in &endpoints {
-                self.naming.entry(address.clone()).or_default().insert(key.clone());
+                self.slices_by_ip.entry(address.clone()).or_default().insert(key.clone());
             }
             self.slices.insert(key.clone(), endpoints);
         }
-        self.look(key, seen);
+        self.recheck_slice(key, observed);
     }
 
-    /// Notes which endpoints of a slice are wrong from now on, and which no longer are.
-    fn look(&mut self, slice: &Key, seen: &Seen) {
-        let none = Vec::new();
-        let endpoints = self.slices.get(slice).unwrap_or(&none);
-        let has = |uid: &str, address: &String| {
+    /// Updates the set of wrong endpoints for a slice.
+    fn recheck_slice(&mut self, slice: &Key, observed: &ObservedEvent) {
+        let empty = Vec::new();
+        let endpoints = self.slices.get(slice).unwrap_or(&empty);
+        let has_address = |uid: &str, address: &String| {
             self.pods.get(uid).is_some_and(|it| it.addresses.contains(address))
         };
         let is_wrong = |(address, uid): &&(String, String)| {
-            let means = |other: &str| endpoints.iter().any(|it| it.1 == other);
-            let mut holders = self.holders.get(address).into_iter().flatten();
-            !has(uid, address) && holders.any(|it| !means(it))
+            let targets = |other: &str| endpoints.iter().any(|it| it.1 == other);
+            let mut owners = self.pods_by_ip.get(address).into_iter().flatten();
+            !has_address(uid, address) && owners.any(|it| !targets(it))
         };
         let wrong: Vec<String> = endpoints.iter().filter(is_wrong).map(|it| it.0.clone()).collect();
-        self.wrong.retain(|(of, address), _| of != slice || wrong.contains(address));
+        self.wrong_endpoints.retain(|(key, address), _| key != slice || wrong.contains(address));
         for address in wrong {
-            self.wrong.entry((slice.clone(), address)).or_insert_with(|| Mark::of(seen));
+            self.wrong_endpoints
+                .entry((slice.clone(), address))
+                .or_insert_with(|| EventRef::of(observed));
         }
     }
 
-    fn check(&self, seen: &Seen) -> Result<(), Broken> {
-        let late = |it: &(&(Key, String), &Mark)| self.calm.is_late(it.1, UNDISTURBED_MAX, seen.at);
-        let Some(((slice, address), mark)) = self.wrong.iter().find(late) else { return Ok(()) };
-        let stranger = self.pods.values().find(|it| it.addresses.contains(address));
-        let stranger = stranger.map_or("another pod", |it| &it.name);
-        let what = format!(
-            "{} sends traffic for a pod that is gone to {stranger} at {address}",
+    fn check(&self, observed: &ObservedEvent) -> Result<(), Violation> {
+        let is_overdue = |it: &(&(Key, String), &EventRef)| {
+            self.stability.is_overdue(it.1, CORRECTION_TIMEOUT, observed.at)
+        };
+        let Some(((slice, address), event_ref)) = self.wrong_endpoints.iter().find(is_overdue)
+        else {
+            return Ok(());
+        };
+        let other_pod = self.pods.values().find(|it| it.addresses.contains(address));
+        let other_pod = other_pod.map_or("another pod", |it| &it.name);
+        let message = format!(
+            "{} routes traffic for a deleted pod to {other_pod}, which reused {address}",
             slice.name()
         );
-        let began = format!("{stranger} had {address} while the slice meant another pod");
-        Err(Broken::of(self, what).after(mark, began).by(seen))
+        let evidence = format!("{other_pod} had {address} while the slice targeted another pod");
+        Err(Violation::new(self, message).with_earlier(event_ref, evidence).with_event(observed))
     }
 }
 
-/// Takes one of those that have to do with an address away.
-fn leave<T: Ord>(all: &mut BTreeMap<String, BTreeSet<T>>, address: &str, one: &T) {
-    if let Some(those) = all.get_mut(address) {
-        those.remove(one);
-        if those.is_empty() {
-            all.remove(address);
+/// Removes one entry from an IP's set.
+fn remove_from_index<T: Ord>(index: &mut BTreeMap<String, BTreeSet<T>>, address: &str, entry: &T) {
+    if let Some(entries) = index.get_mut(address) {
+        entries.remove(entry);
+        if entries.is_empty() {
+            index.remove(address);
         }
     }
 }
 
 fn addresses(pod: &Value) -> Vec<String> {
-    let listed = tree::list(pod, "status.podIPs").iter().map(|it| tree::text(it, "ip").to_owned());
+    let listed = json::list(pod, "status.podIPs").iter().map(|it| json::text(it, "ip").to_owned());
     let mut all: Vec<String> = listed.filter(|it| !it.is_empty()).collect();
-    let one = tree::text(pod, "status.podIP");
-    if !one.is_empty() && !all.iter().any(|it| it == one) {
-        all.push(one.to_owned());
+    let primary = json::text(pod, "status.podIP");
+    if !primary.is_empty() && !all.iter().any(|it| it == primary) {
+        all.push(primary.to_owned());
     }
     all
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use crate::events::SimEvent;
     use serde_json::json;
 
     const SLICE: &str = "/discovery.k8s.io/endpointslices/d/web";
 
-    fn pod(bench: &mut Bench<Endpoints>, name: &str, address: &str) {
+    fn pod(harness: &mut OracleHarness<EndpointsOracle>, name: &str, address: &str) {
         let body = json!({"status": {"phase": "Running", "podIP": address}});
-        bench.put(&format!("//pods/d/{name}"), body).unwrap();
+        harness.put(&format!("//pods/d/{name}"), body).unwrap();
     }
 
-    fn slice(bench: &mut Bench<Endpoints>, uid: &str, address: &str) -> Result<(), Broken> {
+    fn slice(
+        harness: &mut OracleHarness<EndpointsOracle>,
+        uid: &str,
+        address: &str,
+    ) -> Result<(), Violation> {
         let labels =
             json!({"endpointslice.kubernetes.io/managed-by": "endpointslice-controller.k8s.io"});
         let endpoint = json!({"addresses": [address], "targetRef": {"uid": uid}});
-        bench.put(SLICE, json!({"metadata": {"labels": labels}, "endpoints": [endpoint]}))
+        harness.put(SLICE, json!({"metadata": {"labels": labels}, "endpoints": [endpoint]}))
     }
 
-    /// A slice that means a pod whose address another one took; then `later` passes.
-    fn taken(later: Duration) -> Bench<Endpoints> {
-        let mut bench = Bench::new(Endpoints::default());
-        pod(&mut bench, "a", "10.0.0.1");
-        slice(&mut bench, "a", "10.0.0.1").unwrap();
-        bench.delete("//pods/d/a").unwrap();
-        pod(&mut bench, "b", "10.0.0.1");
-        bench.at += later;
-        bench
+    /// Creates a slice whose target's IP was reused by another pod, then advances time by `elapsed`.
+    fn with_reused_ip(elapsed: Duration) -> OracleHarness<EndpointsOracle> {
+        let mut harness = OracleHarness::new(EndpointsOracle::default());
+        pod(&mut harness, "a", "10.0.0.1");
+        slice(&mut harness, "a", "10.0.0.1").unwrap();
+        harness.delete("//pods/d/a").unwrap();
+        pod(&mut harness, "b", "10.0.0.1");
+        harness.now += elapsed;
+        harness
     }
 
-    fn tick(bench: &mut Bench<Endpoints>) -> Result<(), Broken> {
-        bench.put("//configmaps/d/x", json!({"n": bench.at.as_millis() as u64}))
+    fn tick(harness: &mut OracleHarness<EndpointsOracle>) -> Result<(), Violation> {
+        harness.put("//configmaps/d/x", json!({"n": harness.now.as_millis() as u64}))
     }
 
     #[test]
-    fn a_pod_in_its_hosts_network_has_the_hosts_address() {
-        let mut bench = Bench::new(Endpoints::default());
+    fn host_network_pod_has_node_ip() {
+        let mut harness = OracleHarness::new(EndpointsOracle::default());
         let body = json!({"spec": {"hostNetwork": true}, "status": {"podIP": "192.0.2.1"}});
-        bench.put("//pods/d/a", body).unwrap();
-        slice(&mut bench, "a", "192.0.2.1").unwrap();
-        let picture = bench.picture(&["h1"]);
-        bench.oracle.end(&picture).unwrap();
+        harness.put("//pods/d/a", body).unwrap();
+        slice(&mut harness, "a", "192.0.2.1").unwrap();
+        let final_state = harness.final_state(&["h1"]);
+        harness.oracle.check_final(&final_state).unwrap();
     }
 
     #[test]
-    fn an_address_of_another_pod_may_stand_for_a_moment_only() {
-        let mut bench = taken(UNDISTURBED_MAX / 2);
-        tick(&mut bench).unwrap();
-        slice(&mut bench, "b", "10.0.0.1").unwrap();
-        bench.at += UNDISTURBED_MAX * 2;
-        tick(&mut bench).unwrap();
-        bench.oracle.end(&Picture::default()).unwrap();
-        let mut bench = taken(UNDISTURBED_MAX * 2);
-        let broken = tick(&mut bench).unwrap_err();
-        assert_eq!(broken.what, "web sends traffic for a pod that is gone to b at 10.0.0.1");
+    fn reused_ip_is_tolerated_only_briefly() {
+        let mut harness = with_reused_ip(CORRECTION_TIMEOUT / 2);
+        tick(&mut harness).unwrap();
+        slice(&mut harness, "b", "10.0.0.1").unwrap();
+        harness.now += CORRECTION_TIMEOUT * 2;
+        tick(&mut harness).unwrap();
+        harness.oracle.check_final(&FinalState::default()).unwrap();
+        let mut harness = with_reused_ip(CORRECTION_TIMEOUT * 2);
+        let violation = tick(&mut harness).unwrap_err();
+        assert_eq!(
+            violation.message,
+            "web routes traffic for a deleted pod to b, which reused 10.0.0.1"
+        );
     }
 
     #[test]
-    fn while_faults_are_on_and_shortly_after_nobody_is_blamed() {
-        let mut bench = taken(Duration::ZERO);
-        bench.note("net", SimEvent::FaultBegan("cut".into())).unwrap();
-        bench.at += UNDISTURBED_MAX * 2;
-        tick(&mut bench).unwrap();
-        bench.note("net", SimEvent::FaultEnded("cut".into())).unwrap();
-        tick(&mut bench).unwrap();
-        bench.at += UNDISTURBED_MAX * 2;
-        tick(&mut bench).unwrap_err();
+    fn deadline_is_suspended_during_and_after_faults() {
+        let mut harness = with_reused_ip(Duration::ZERO);
+        harness.emit("net", SimEvent::FaultStarted("cut".into())).unwrap();
+        harness.now += CORRECTION_TIMEOUT * 2;
+        tick(&mut harness).unwrap();
+        harness.emit("net", SimEvent::FaultEnded("cut".into())).unwrap();
+        tick(&mut harness).unwrap();
+        harness.now += CORRECTION_TIMEOUT * 2;
+        tick(&mut harness).unwrap_err();
     }
 
     #[test]
-    fn at_the_end_every_endpoint_is_a_living_pod_with_its_address() {
-        let mut bench = taken(Duration::ZERO);
-        let broken = bench.oracle.end(&Picture::default()).unwrap_err();
-        assert_eq!(broken.what, "web points at 10.0.0.1, which pod a does not have");
-        bench.delete(SLICE).unwrap();
-        bench.oracle.end(&Picture::default()).unwrap();
+    fn final_endpoints_must_match_running_pods() {
+        let mut harness = with_reused_ip(Duration::ZERO);
+        let violation = harness.oracle.check_final(&FinalState::default()).unwrap_err();
+        assert_eq!(violation.message, "web points at 10.0.0.1, which pod a does not have");
+        harness.delete(SLICE).unwrap();
+        harness.oracle.check_final(&FinalState::default()).unwrap();
     }
 }

@@ -1,64 +1,75 @@
-//! Equal states at equal entries: the sum over all live objects, after each entry and in every state that was installed.
+//! Hosts have equal states at equal log indexes, checked by the checksum of all live objects after each entry and in
+//! each installed state.
 //!
-//! Log matching says that hosts did the same; this says that it led to the same, from disks and snapshots too. The sum
-//! is the store's own (order-free, per object), so an object that changed without a write is found by it.
+//! Log matching shows that hosts applied the same entries. This oracle shows that the results are the same too,
+//! including after loading from disk or a snapshot. It uses the store's own order-independent checksum, so it detects
+//! an object that changed without a write.
 
 use std::collections::BTreeMap;
 
-use kactor_state::RangeSum;
+use kactor_state::RangeChecksum;
 
-use super::forget;
-use crate::events::{Picture, Seen, SimEvent};
-use crate::oracle::{Broken, Mark, Oracle};
+use super::trim_history;
+use crate::events::{FinalState, ObservedEvent, SimEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
 
 #[derive(Default)]
-pub struct EqualStates {
-    sums: BTreeMap<u64, (RangeSum, Mark)>,
+pub struct EqualStatesOracle {
+    checksums: BTreeMap<u64, (RangeChecksum, EventRef)>,
 }
 
-impl Oracle for EqualStates {
+impl Oracle for EqualStatesOracle {
     fn name(&self) -> &'static str {
         "equal-states"
     }
 
-    fn promise(&self) -> &'static str {
+    fn invariant(&self) -> &'static str {
         "Hosts that applied the log up to the same entry hold the same objects."
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        let (index, sum) = match &seen.event {
-            SimEvent::Applied(entry) => (entry.index, entry.sum),
-            SimEvent::Installed(state) if state.index > 0 => (state.index, state.sum),
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        let (index, checksum) = match &observed.event {
+            SimEvent::EntryApplied(entry) => (entry.index, entry.checksum),
+            SimEvent::StateInstalled(state) if state.index > 0 => (state.index, state.checksum),
             SimEvent::Restored(_) => {
                 *self = Self::default();
                 return Ok(());
             }
             _ => return Ok(()),
         };
-        let Some((first, mark)) = self.sums.get(&index) else {
-            self.sums.insert(index, (sum, Mark::of(seen)));
-            forget(&mut self.sums);
+        let Some((first, event_ref)) = self.checksums.get(&index) else {
+            self.checksums.insert(index, (checksum, EventRef::of(observed)));
+            trim_history(&mut self.checksums);
             return Ok(());
         };
-        if *first == sum {
+        if *first == checksum {
             return Ok(());
         }
-        let what = format!(
-            "after entry {index} {} holds {} objects with the sum {:016x}, {} held {} with {:016x}",
-            seen.host, sum.n_objects, sum.sum, mark.host, first.n_objects, first.sum
+        let message = format!(
+            "after entry {index} {} holds {} objects with checksum {:016x}, {} held {} with {:016x}",
+            observed.host,
+            checksum.n_objects,
+            checksum.hash_sum,
+            event_ref.host,
+            first.n_objects,
+            first.hash_sum
         );
-        Err(Broken::of(self, what).after(mark, format!("had applied entry {index}")).by(seen))
+        Err(Violation::new(self, message)
+            .with_earlier(event_ref, format!("had applied entry {index}"))
+            .with_event(observed))
     }
 
-    fn end(&mut self, end: &Picture) -> Result<(), Broken> {
-        let up: Vec<_> = end.hosts.iter().filter(|it| it.1.is_up).collect();
-        for pair in up.windows(2) {
+    fn check_final(&mut self, final_state: &FinalState) -> Result<(), Violation> {
+        let running_hosts: Vec<_> = final_state.hosts.iter().filter(|it| it.1.is_up).collect();
+        for pair in running_hosts.windows(2) {
             let ((one, first), (other, second)) = (pair[0], pair[1]);
-            let differs = first.sums.keys().chain(second.sums.keys());
-            let differs = differs.filter(|it| first.sums.get(*it) != second.sums.get(*it)).min();
-            if let Some(range) = differs.filter(|_| first.index == second.index) {
-                let what = format!("at the end {one} and {other} differ in {range}");
-                return Err(Broken::of(self, what));
+            let mismatched = first.checksums.keys().chain(second.checksums.keys());
+            let mismatched =
+                mismatched.filter(|it| first.checksums.get(*it) != second.checksums.get(*it)).min();
+            if let Some(range) = mismatched.filter(|_| first.applied_index == second.applied_index)
+            {
+                let message = format!("at the end {one} and {other} differ in {range}");
+                return Err(Violation::new(self, message));
             }
         }
         Ok(())
@@ -67,33 +78,33 @@ impl Oracle for EqualStates {
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::{Bench, key, put};
+    use super::super::harness::{OracleHarness, key, put};
     use super::*;
 
     #[test]
-    fn equal_histories_have_equal_sums() {
-        let mut bench = Bench::new(EqualStates::default());
-        let entry = bench.entry(vec![put(&key("a"), "u", "1")]);
-        bench.note("h1", entry.clone()).unwrap();
-        bench.note("h2", entry).unwrap();
-        bench.note("h3", bench.installed_at(1)).unwrap();
-        let end = bench.picture(&["h1", "h2"]);
-        bench.oracle.end(&end).unwrap();
+    fn passes_for_equal_histories() {
+        let mut harness = OracleHarness::new(EqualStatesOracle::default());
+        let entry = harness.apply_writes(vec![put(&key("a"), "u", "1")]);
+        harness.emit("h1", entry.clone()).unwrap();
+        harness.emit("h2", entry).unwrap();
+        harness.emit("h3", harness.installed_at(1)).unwrap();
+        let final_state = harness.final_state(&["h1", "h2"]);
+        harness.oracle.check_final(&final_state).unwrap();
     }
 
     #[test]
-    fn a_state_that_differs_is_told_wherever_it_comes_from() {
-        let mut bench = Bench::new(EqualStates::default());
-        let entry = bench.entry(vec![put(&key("a"), "u", "1")]);
-        bench.note("h1", entry).unwrap();
-        let mut other = Bench::new(EqualStates::default());
-        let changed = other.entry(vec![put(&key("a"), "u", "2")]);
-        let broken = bench.note("h2", changed).unwrap_err();
-        assert!(broken.what.starts_with("after entry 1 h2 holds 1 objects"), "{broken}");
-        bench.note("h3", other.installed_at(1)).unwrap_err();
-        let mut end = bench.picture(&["h1", "h2"]);
-        end.hosts.get_mut("h2").unwrap().sums.clear();
-        let broken = bench.oracle.end(&end).unwrap_err();
-        assert_eq!(broken.what, "at the end h1 and h2 differ in //configmaps/");
+    fn detects_divergence_in_entries_snapshots_and_final_state() {
+        let mut harness = OracleHarness::new(EqualStatesOracle::default());
+        let entry = harness.apply_writes(vec![put(&key("a"), "u", "1")]);
+        harness.emit("h1", entry).unwrap();
+        let mut other = OracleHarness::new(EqualStatesOracle::default());
+        let changed = other.apply_writes(vec![put(&key("a"), "u", "2")]);
+        let violation = harness.emit("h2", changed).unwrap_err();
+        assert!(violation.message.starts_with("after entry 1 h2 holds 1 objects"), "{violation}");
+        harness.emit("h3", other.installed_at(1)).unwrap_err();
+        let mut final_state = harness.final_state(&["h1", "h2"]);
+        final_state.hosts.get_mut("h2").unwrap().checksums.clear();
+        let violation = harness.oracle.check_final(&final_state).unwrap_err();
+        assert_eq!(violation.message, "at the end h1 and h2 differ in //configmaps/");
     }
 }

@@ -1,117 +1,128 @@
-//! Finalizers are honoured: an object is removed only after it was told to end and its last finalizer went.
+//! Finalizers are honored: an object is removed only after it was deleted and its last finalizer was removed.
 //!
-//! The write that takes off the last finalizer of a terminating object is its removal, so the store sees one finalizer
-//! still there, never two owners' at once. Finalizers of simulated clients (`HELD`) are known exactly: they go only after
-//! their client said so. A deletion mark never goes away again, and no finalizer is added behind it.
+//! The write that removes a terminating object's last finalizer also removes the object, so the last stored version may
+//! have one finalizer but never two. Finalizers of simulated clients (`CLIENT_FINALIZER_PREFIX`) are tracked exactly:
+//! each may be removed only after its client emitted `SimEvent::RemovingFinalizer`. A deletion timestamp is never
+//! cleared, and no finalizer is added after it is set.
 
 use std::collections::BTreeSet;
 
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 
-use super::fresh;
-use crate::events::{HELD, Seen, SeenChange, SimEvent};
-use crate::oracle::{Broken, Oracle};
+use super::new_changes;
+use crate::events::{CLIENT_FINALIZER_PREFIX, ObservedChange, ObservedEvent, SimEvent};
+use crate::oracle::{Oracle, Violation};
 
 #[derive(Default)]
-pub struct Finalizers {
-    newest: Revision,
-    /// What clients said they take off; an object's name may come again, so it is forgotten when the object goes.
+pub struct FinalizersOracle {
+    last_revision: Revision,
+    /// The finalizers that clients announced removing. Cleared when the object is removed, since its name may be
+    /// reused.
     released: BTreeSet<(Key, String)>,
 }
 
-impl Oracle for Finalizers {
+impl Oracle for FinalizersOracle {
     fn name(&self) -> &'static str {
         "finalizers-honoured"
     }
 
-    fn promise(&self) -> &'static str {
-        "An object with finalizers stays until each was taken off by whom it belongs to, and a deletion is never taken back."
+    fn invariant(&self) -> &'static str {
+        "An object with finalizers exists until each is removed by its owner, and a deletion is never undone."
     }
 
-    fn outlives_restores(&self) -> bool {
+    fn survives_restore(&self) -> bool {
         false
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        if let SimEvent::Releases { key, finalizer } = &seen.event {
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        if let SimEvent::RemovingFinalizer { key, finalizer } = &observed.event {
             self.released.insert((key.clone(), finalizer.to_string()));
         }
-        let mut newest = self.newest;
-        for change in fresh(&mut newest, seen).iter().filter(|it| it.before().is_object()) {
-            if let Some(what) = self.wrong(change) {
-                return Err(Broken::of(self, what).by(seen));
+        let mut last_revision = self.last_revision;
+        for change in
+            new_changes(&mut last_revision, observed).iter().filter(|it| it.before().is_object())
+        {
+            if let Some(message) = self.find_violation(change) {
+                return Err(Violation::new(self, message).with_event(observed));
             }
             if change.after().is_null() {
                 self.released.retain(|it| it.0 != *change.key());
             }
         }
-        self.newest = newest;
+        self.last_revision = last_revision;
         Ok(())
     }
 }
 
-impl Finalizers {
-    fn wrong(&self, change: &SeenChange) -> Option<String> {
+impl FinalizersOracle {
+    fn find_violation(&self, change: &ObservedChange) -> Option<String> {
         let (before, after, key) = (change.before(), change.after(), change.key());
-        let (had, has) = (meta::finalizers(before), meta::finalizers(after));
-        let is_another = change.change.current.as_ref().is_some_and(|now| {
-            change.change.previous.as_ref().is_some_and(|it| it.value.uid != now.value.uid)
+        let (old_finalizers, new_finalizers) = (meta::finalizers(before), meta::finalizers(after));
+        let is_recreated = change.change.current.as_ref().is_some_and(|current| {
+            change.change.previous.as_ref().is_some_and(|it| it.value.uid != current.value.uid)
         });
-        let is_gone = after.is_null() || is_another;
-        let held = had.iter().filter(|it| it.starts_with(HELD) && (is_gone || !has.contains(it)));
-        let lost =
-            held.copied().find(|it| !self.released.contains(&(key.clone(), (*it).to_owned())));
-        if let Some(lost) = lost {
-            return Some(format!("{key} lost {lost}, which nobody took off"));
+        let is_removed = after.is_null() || is_recreated;
+        let removed = old_finalizers.iter().filter(|it| {
+            it.starts_with(CLIENT_FINALIZER_PREFIX) && (is_removed || !new_finalizers.contains(it))
+        });
+        let unexpected =
+            removed.copied().find(|it| !self.released.contains(&(key.clone(), (*it).to_owned())));
+        if let Some(unexpected) = unexpected {
+            return Some(format!(
+                "{key} lost the finalizer {unexpected}, which its owner did not remove"
+            ));
         }
-        if is_gone {
-            return match &had[..] {
-                [] if !holds_content(change) => None,
+        if is_removed {
+            return match &old_finalizers[..] {
+                [] if !has_spec_finalizers(change) => None,
                 [] => Some(format!("{key} was removed with spec.finalizers")),
                 [last] if meta::is_terminating(before) => {
-                    let _ = last; // Taken off by the very write.
+                    let _ = last; // This same write removed the last finalizer.
                     None
                 }
                 [last] => {
-                    Some(format!("{key} was removed with {last} though nobody had deleted it"))
+                    Some(format!("{key} was removed with {last} although it was not deleted"))
                 }
                 all => Some(format!("{key} was removed with {}", all.join(", "))),
             };
         }
         if meta::is_terminating(before) {
             if !meta::is_terminating(after) {
-                return Some(format!("the deletion of {key} was taken back"));
+                return Some(format!("the deletion of {key} was undone"));
             }
-            let new = has.iter().find(|it| !had.contains(it) && !of_the_system(it));
-            return new.map(|it| format!("{key} got {it} after its deletion"));
+            let added = new_finalizers
+                .iter()
+                .find(|it| !old_finalizers.contains(it) && !is_gc_finalizer(it));
+            return added
+                .map(|it| format!("the finalizer {it} was added to {key} after its deletion"));
         }
         None
     }
 }
 
-/// A namespace stays until its `spec.finalizers` are empty; the write that empties them removes it.
-fn holds_content(change: &SeenChange) -> bool {
-    change.is_of("", "namespaces")
-        && !tree::list(change.before(), "spec.finalizers").is_empty()
+/// A namespace exists until its `spec.finalizers` are empty, and the write that empties them removes it.
+fn has_spec_finalizers(change: &ObservedChange) -> bool {
+    change.is_resource("", "namespaces")
+        && !json::list(change.before(), "spec.finalizers").is_empty()
         && !meta::is_terminating(change.before())
 }
 
-/// What a second deletion with another propagation may still add.
-fn of_the_system(finalizer: &str) -> bool {
+/// Returns whether a second deletion with another propagation policy may add this finalizer.
+fn is_gc_finalizer(finalizer: &str) -> bool {
     matches!(finalizer, "orphan" | "foregroundDeletion")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
     const KEY: &str = "//configmaps/d/a";
 
-    fn with(finalizers: &[&str], deleted: bool) -> serde_json::Value {
+    fn object_with(finalizers: &[&str], deleted: bool) -> serde_json::Value {
         let mut meta = json!({"finalizers": finalizers});
         if deleted {
             meta["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
@@ -119,53 +130,68 @@ mod tests {
         json!({"metadata": meta})
     }
 
-    /// The states of one object, one after the other; without a last one it is removed.
-    fn run(states: &[serde_json::Value], is_removed: bool) -> Result<Bench<Finalizers>, Broken> {
-        let mut bench = Bench::new(Finalizers::default());
-        states.iter().try_for_each(|it| bench.put(KEY, it.clone()))?;
+    /// Writes successive states of one object, then removes it if `is_removed`.
+    fn run(
+        states: &[serde_json::Value],
+        is_removed: bool,
+    ) -> Result<OracleHarness<FinalizersOracle>, Violation> {
+        let mut harness = OracleHarness::new(FinalizersOracle::default());
+        states.iter().try_for_each(|it| harness.put(KEY, it.clone()))?;
         if is_removed {
-            bench.delete(KEY)?;
+            harness.delete(KEY)?;
         }
-        Ok(bench)
+        Ok(harness)
     }
 
     #[test]
-    fn what_is_free_goes_and_what_is_held_waits() {
-        run(&[with(&[], false)], true).unwrap();
-        run(&[with(&["a"], false), with(&["a"], true), with(&[], true)], true).unwrap();
-        run(&[with(&["a"], true)], true).unwrap();
-        run(&[with(&["a"], true), with(&["a", "orphan"], true)], false).unwrap();
-        let held = format!("{HELD}x");
-        let mut bench = run(&[with(&[&held], false), with(&[&held], true)], false).unwrap();
+    fn passes_when_finalizers_are_respected() {
+        run(&[object_with(&[], false)], true).unwrap();
+        run(&[object_with(&["a"], false), object_with(&["a"], true), object_with(&[], true)], true)
+            .unwrap();
+        run(&[object_with(&["a"], true)], true).unwrap();
+        run(&[object_with(&["a"], true), object_with(&["a", "orphan"], true)], false).unwrap();
+        let client_finalizer = format!("{CLIENT_FINALIZER_PREFIX}x");
+        let mut harness = run(
+            &[object_with(&[&client_finalizer], false), object_with(&[&client_finalizer], true)],
+            false,
+        )
+        .unwrap();
         let key = Key::parse(KEY).unwrap();
-        let finalizer = held.as_str().into();
-        bench.note("client", SimEvent::Releases { key, finalizer }).unwrap();
-        bench.delete(KEY).unwrap();
-        bench.put(KEY, with(&[&held], false)).unwrap();
-        bench.delete(KEY).unwrap_err();
+        let finalizer = client_finalizer.as_str().into();
+        harness.emit("client", SimEvent::RemovingFinalizer { key, finalizer }).unwrap();
+        harness.delete(KEY).unwrap();
+        harness.put(KEY, object_with(&[&client_finalizer], false)).unwrap();
+        harness.delete(KEY).unwrap_err();
     }
 
     #[test]
-    fn each_way_of_losing_one_is_told() {
-        let what = |states: &[_], is_removed| run(states, is_removed).err().unwrap().what;
-        assert!(what(&[with(&["a"], false)], true).ends_with("though nobody had deleted it"));
-        assert!(what(&[with(&["a", "b"], true)], true).ends_with("was removed with a, b"));
-        let back = [with(&["a"], true), with(&["a"], false)];
-        assert!(what(&back, false).ends_with("was taken back"));
-        let added = [with(&["a"], true), with(&["a", "b"], true)];
-        assert!(what(&added, false).ends_with("got b after its deletion"));
-        let held = format!("{HELD}x");
-        let lost = [with(&[&held], false), with(&[], false)];
-        assert!(what(&lost, false).ends_with("which nobody took off"));
-        assert!(what(&[with(&[&held], true)], true).ends_with("which nobody took off"));
+    fn detects_each_way_of_losing_a_finalizer() {
+        let message = |states: &[_], is_removed| run(states, is_removed).err().unwrap().message;
+        assert!(
+            message(&[object_with(&["a"], false)], true).ends_with("although it was not deleted")
+        );
+        assert!(
+            message(&[object_with(&["a", "b"], true)], true).ends_with("was removed with a, b")
+        );
+        let undeleted = [object_with(&["a"], true), object_with(&["a"], false)];
+        assert!(message(&undeleted, false).ends_with("was undone"));
+        let added = [object_with(&["a"], true), object_with(&["a", "b"], true)];
+        assert!(message(&added, false).ends_with("after its deletion"));
+        let client_finalizer = format!("{CLIENT_FINALIZER_PREFIX}x");
+        let removed = [object_with(&[&client_finalizer], false), object_with(&[], false)];
+        assert!(message(&removed, false).ends_with("which its owner did not remove"));
+        assert!(
+            message(&[object_with(&[&client_finalizer], true)], true)
+                .ends_with("which its owner did not remove")
+        );
     }
 
     #[test]
-    fn a_namespace_with_its_own_finalizers_is_removed_only_when_it_was_told_to_end() {
-        let mut bench = Bench::new(Finalizers::default());
+    fn detects_namespace_removed_with_spec_finalizers() {
+        let mut harness = OracleHarness::new(FinalizersOracle::default());
         let body = json!({"spec": {"finalizers": ["kubernetes"]}});
-        bench.put("//namespaces//a", body).unwrap();
-        let broken = bench.delete("//namespaces//a").unwrap_err();
-        assert!(broken.what.ends_with("was removed with spec.finalizers"), "{broken}");
+        harness.put("//namespaces//a", body).unwrap();
+        let violation = harness.delete("//namespaces//a").unwrap_err();
+        assert!(violation.message.ends_with("was removed with spec.finalizers"), "{violation}");
     }
 }

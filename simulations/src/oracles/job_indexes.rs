@@ -1,61 +1,62 @@
-//! An Indexed Job counts each of its indexes once: when a pod of it has succeeded, for good, and never more than it wants.
+//! An Indexed Job counts each index once: only after a pod for it succeeded, permanently, and never beyond
+//! `completions`.
 //!
-//! Judged is each status as it is written. Jobs without indexes may count more successes than they want, as upstream's do: a pod
-//! that was told to end may still succeed beside the one in its place.
+//! Every status write is checked. Non-indexed Jobs may count more successes than requested, as upstream's do, because a
+//! terminating pod may still succeed alongside its replacement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_objects::json;
 use kactor_objects::references::controller_of;
-use kactor_objects::tree;
 use kactor_protocol::ids::Revision;
 use serde_json::Value;
 
-use super::fresh;
-use crate::events::{Seen, SeenChange};
-use crate::oracle::{Broken, Oracle};
+use super::new_changes;
+use crate::events::{ObservedChange, ObservedEvent};
+use crate::oracle::{Oracle, Violation};
 
-const INDEX: &str = "batch.kubernetes.io/job-completion-index";
+const INDEX_ANNOTATION: &str = "batch.kubernetes.io/job-completion-index";
 
 #[derive(Default)]
-pub struct JobIndexes {
-    newest: Revision,
-    /// Indexes of which a pod has succeeded, by the uid of the Job.
+pub struct JobIndexesOracle {
+    last_revision: Revision,
+    /// The indexes with a succeeded pod, by Job UID.
     succeeded: BTreeMap<String, BTreeSet<i64>>,
 }
 
-impl Oracle for JobIndexes {
+impl Oracle for JobIndexesOracle {
     fn name(&self) -> &'static str {
         "job-indexes-counted-once"
     }
 
-    fn promise(&self) -> &'static str {
-        "An Indexed Job counts each index that succeeded once and for good, and never more than its completions."
+    fn invariant(&self) -> &'static str {
+        "An Indexed Job counts each succeeded index once and permanently, and never more than its completions."
     }
 
-    fn outlives_restores(&self) -> bool {
+    fn survives_restore(&self) -> bool {
         false
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        let mut newest = self.newest;
-        for change in fresh(&mut newest, seen) {
-            if change.is_of("", "pods") {
-                self.pod_changed(change.after());
-            } else if change.is_of("batch", "jobs") {
-                self.job_changed(change, seen)?;
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        let mut last_revision = self.last_revision;
+        for change in new_changes(&mut last_revision, observed) {
+            if change.is_resource("", "pods") {
+                self.on_pod_changed(change.after());
+            } else if change.is_resource("batch", "jobs") {
+                self.on_job_changed(change, observed)?;
             }
         }
-        self.newest = newest;
+        self.last_revision = last_revision;
         Ok(())
     }
 }
 
-impl JobIndexes {
-    fn pod_changed(&mut self, pod: &Value) {
-        if tree::text(pod, "status.phase") != "Succeeded" {
+impl JobIndexesOracle {
+    fn on_pod_changed(&mut self, pod: &Value) {
+        if json::text(pod, "status.phase") != "Succeeded" {
             return;
         }
-        let index = pod["metadata"]["annotations"][INDEX].as_str();
+        let index = pod["metadata"]["annotations"][INDEX_ANNOTATION].as_str();
         let index = index.and_then(|it| it.parse::<i64>().ok());
         let job = controller_of(pod).filter(|it| it.kind == "Job");
         if let (Some(index), Some(job)) = (index, job) {
@@ -63,52 +64,57 @@ impl JobIndexes {
         }
     }
 
-    fn job_changed(&mut self, change: &SeenChange, seen: &Seen) -> Result<(), Broken> {
+    fn on_job_changed(
+        &mut self,
+        change: &ObservedChange,
+        observed: &ObservedEvent,
+    ) -> Result<(), Violation> {
         let (before, job) = (change.before(), change.after());
         if job.is_null() {
-            self.succeeded.remove(tree::text(before, "metadata.uid"));
+            self.succeeded.remove(json::text(before, "metadata.uid"));
             return Ok(());
         }
-        let is_indexed = tree::text(job, "spec.completionMode") == "Indexed";
-        if !is_indexed || tree::at(before, "status") == tree::at(job, "status") {
+        let is_indexed = json::text(job, "spec.completionMode") == "Indexed";
+        if !is_indexed || json::get(before, "status") == json::get(job, "status") {
             return Ok(());
         }
-        match self.wrong(before, job) {
-            Some(wrong) => {
-                let what = format!("{} {wrong}", change.key().name());
-                Err(Broken::of(self, what).by(seen))
+        match self.find_violation(before, job) {
+            Some(problem) => {
+                let message = format!("{} {problem}", change.key().name());
+                Err(Violation::new(self, message).with_event(observed))
             }
             None => Ok(()),
         }
     }
 
-    /// What is wrong with the counts of a Job whose status was written.
-    fn wrong(&self, before: &Value, job: &Value) -> Option<String> {
-        let wanted = tree::integer(job, "spec.completions").unwrap_or(0);
-        let count = tree::integer(job, "status.succeeded").unwrap_or(0);
-        if count > wanted {
-            return Some(format!("counts {count} successes and wants {wanted}"));
+    /// Checks the counts in a Job's new status.
+    fn find_violation(&self, before: &Value, job: &Value) -> Option<String> {
+        let completions = json::integer(job, "spec.completions").unwrap_or(0);
+        let count = json::integer(job, "status.succeeded").unwrap_or(0);
+        if count > completions {
+            return Some(format!("counts {count} successes, but completions is {completions}"));
         }
-        let list = tree::text(job, "status.completedIndexes");
-        let Some(counted) = indexes(list) else {
-            return Some(format!("names an index twice: {list}"));
+        let list = json::text(job, "status.completedIndexes");
+        let Some(counted) = parse_indexes(list) else {
+            return Some(format!("lists an index twice: {list}"));
         };
         if i64::try_from(counted.len()) != Ok(count) {
-            return Some(format!("counts {count} successes, of the indexes {list:?}"));
+            return Some(format!("counts {count} successes, but completedIndexes is {list:?}"));
         }
-        let past = indexes(tree::text(before, "status.completedIndexes")).unwrap_or_default();
-        if let Some(lost) = past.difference(&counted).find(|it| **it < wanted) {
-            return Some(format!("counts index {lost} no more"));
+        let previous =
+            parse_indexes(json::text(before, "status.completedIndexes")).unwrap_or_default();
+        if let Some(lost) = previous.difference(&counted).find(|it| **it < completions) {
+            return Some(format!("no longer counts index {lost}"));
         }
-        let succeeded = self.succeeded.get(tree::text(job, "metadata.uid"));
+        let succeeded = self.succeeded.get(json::text(job, "metadata.uid"));
         let has_succeeded = |it: &i64| succeeded.is_some_and(|all| all.contains(it));
-        let early = counted.difference(&past).find(|it| !has_succeeded(it))?;
-        Some(format!("counts index {early}, of which no pod has succeeded"))
+        let premature = counted.difference(&previous).find(|it| !has_succeeded(it))?;
+        Some(format!("counts index {premature}, but no pod with that index has succeeded"))
     }
 }
 
-/// The indexes of a list such as `0,2-4`. `None`: it names one twice, or is no such list.
-fn indexes(list: &str) -> Option<BTreeSet<i64>> {
+/// Parses a list such as `0,2-4`. Returns `None` if it is invalid or has duplicates.
+fn parse_indexes(list: &str) -> Option<BTreeSet<i64>> {
     let mut indexes = BTreeSet::new();
     for part in list.split(',').filter(|it| !it.is_empty()) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -124,52 +130,56 @@ fn indexes(list: &str) -> Option<BTreeSet<i64>> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
-    fn count(bench: &mut Bench<JobIndexes>, n: i64, indexes: &str) -> Result<(), Broken> {
+    fn put_job_status(
+        harness: &mut OracleHarness<JobIndexesOracle>,
+        n: i64,
+        indexes: &str,
+    ) -> Result<(), Violation> {
         let body = json!({
             "spec": {"completions": 4, "completionMode": "Indexed"},
             "status": {"succeeded": n, "completedIndexes": indexes},
         });
-        bench.put("/batch/jobs/d/sums", body)
+        harness.put("/batch/jobs/d/job", body)
     }
 
-    /// A Job of four whose pods of the indexes 0 to 2 have succeeded, and that has counted 0 and 1.
-    fn bench() -> Bench<JobIndexes> {
-        let mut bench = Bench::new(JobIndexes::default());
-        let owner = json!([{"kind": "Job", "name": "sums", "uid": "sums", "controller": true}]);
+    /// Creates a Job with four completions whose pods 0 to 2 have succeeded, and that has counted 0 and 1.
+    fn harness() -> OracleHarness<JobIndexesOracle> {
+        let mut harness = OracleHarness::new(JobIndexesOracle::default());
+        let owner = json!([{"kind": "Job", "name": "job", "uid": "job", "controller": true}]);
         for index in 0..3 {
-            let annotations = json!({INDEX: index.to_string()});
+            let annotations = json!({INDEX_ANNOTATION: index.to_string()});
             let body = json!({
                 "metadata": {"ownerReferences": owner, "annotations": annotations},
                 "status": {"phase": "Succeeded"},
             });
-            bench.put(&format!("//pods/d/sums-{index}"), body).unwrap();
+            harness.put(&format!("//pods/d/job-{index}"), body).unwrap();
         }
-        count(&mut bench, 2, "0,1").unwrap();
-        bench
+        put_job_status(&mut harness, 2, "0,1").unwrap();
+        harness
     }
 
     #[test]
-    fn indexes_that_succeeded_count_one_after_the_other() {
-        let mut bench = bench();
-        count(&mut bench, 3, "0-2").unwrap();
-        bench.delete("//pods/d/sums-0").unwrap();
-        count(&mut bench, 3, "0-2").unwrap();
+    fn passes_when_succeeded_indexes_are_counted() {
+        let mut harness = harness();
+        put_job_status(&mut harness, 3, "0-2").unwrap();
+        harness.delete("//pods/d/job-0").unwrap();
+        put_job_status(&mut harness, 3, "0-2").unwrap();
     }
 
     #[test]
-    fn each_wrong_count_is_told() {
-        for (n, indexes, told) in [
-            (5, "0-2", "sums counts 5 successes and wants 4"),
-            (3, "0,1", "sums counts 3 successes, of the indexes \"0,1\""),
-            (3, "0-2,1", "sums names an index twice: 0-2,1"),
-            (2, "0,2", "sums counts index 1 no more"),
-            (3, "0,1,3", "sums counts index 3, of which no pod has succeeded"),
+    fn detects_each_wrong_count() {
+        for (n, indexes, expected) in [
+            (5, "0-2", "job counts 5 successes, but completions is 4"),
+            (3, "0,1", "job counts 3 successes, but completedIndexes is \"0,1\""),
+            (3, "0-2,1", "job lists an index twice: 0-2,1"),
+            (2, "0,2", "job no longer counts index 1"),
+            (3, "0,1,3", "job counts index 3, but no pod with that index has succeeded"),
         ] {
-            assert_eq!(count(&mut bench(), n, indexes).unwrap_err().what, told);
+            assert_eq!(put_job_status(&mut harness(), n, indexes).unwrap_err().message, expected);
         }
     }
 }

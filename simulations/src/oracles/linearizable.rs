@@ -1,194 +1,221 @@
-//! Linearizability of every key (Herlihy, Wing 1990), judged by values alone: the store's revisions are not believed.
+//! Per-key linearizability (Herlihy and Wing 1990), checked by values only, without trusting the store's revisions.
 //!
-//! A key's history is cut where nobody is inside a call and the value is certain, so that long runs stay cheap. A write
-//! of unknown fate stays with its key from then on: it may take effect at any later time, or never. Counters (`Touch`,
-//! `Add`) are not registers: their keys are left out.
+//! To keep long runs cheap, a key's history is truncated whenever no call is in flight and the value is certain. A
+//! write with an unknown outcome stays in the history, since it may take effect at any later time or never. Counter
+//! keys (`Touch`, `Add`) are not read/write registers and are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use kactor_protocol::store::{Key, Write};
-use kactor_state::{ClusterState, Stored};
+use kactor_state::{ClusterState, StoredObject};
 
-use crate::events::{ClientOp, Picture, Seen, SimEvent, Told};
-use crate::linear::{Call, Op, Verdict, check};
-use crate::oracle::{Broken, Mark, Oracle};
+use crate::events::{ClientOp, ClientResult, FinalState, ObservedEvent, SimEvent};
+use crate::linearizability::{LinearizabilityResult, RegisterCall, RegisterOp, check};
+use crate::oracle::{EventRef, Oracle, Violation};
 
-/// A history is judged when it has so many calls and can be cut, and at the end.
-const JUDGED_LEN: usize = 64;
-/// A history of one key that could never be cut; what comes later is not judged.
-const HISTORY_MAX: usize = 5_000;
+/// A history is checked once it has this many calls and can be truncated, and at the end.
+const CHECK_AT_LEN: usize = 64;
+/// The limit for a history that can never be truncated. Later calls are not checked.
+const HISTORY_LEN_MAX: usize = 5_000;
 
 #[derive(Default)]
-pub struct Linearizable {
+pub struct LinearizabilityOracle {
     keys: BTreeMap<Key, Register>,
-    open: BTreeMap<u64, Open>,
+    in_flight: BTreeMap<u64, InFlightCall>,
     counters: BTreeSet<Key>,
 }
 
-struct Open {
-    from: Duration,
-    mark: Mark,
-    ops: Vec<(Key, Option<Op>)>,
+struct InFlightCall {
+    called_at: Duration,
+    event_ref: EventRef,
+    ops: Vec<(Key, Option<RegisterOp>)>,
 }
 
 #[derive(Default)]
 struct Register {
-    /// The value before the first call: as if somebody had written it then.
-    begins: Option<u64>,
-    history: Vec<(Call, Mark)>,
-    n_inside: usize,
+    /// The value before the first call, modeled as an initial write.
+    initial: Option<u64>,
+    history: Vec<(RegisterCall, EventRef)>,
+    n_in_flight: usize,
 }
 
-impl Oracle for Linearizable {
+impl Oracle for LinearizabilityOracle {
     fn name(&self) -> &'static str {
         "linearizable-store"
     }
 
-    fn promise(&self) -> &'static str {
-        "Reads and writes of an object look as if they happened one after the other, each between its call and its answer."
+    fn invariant(&self) -> &'static str {
+        "Reads and writes of an object appear to happen in a single order, each between its call and its \
+             return."
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        match &seen.event {
-            SimEvent::Called { call, op, .. } => self.called(*call, op, seen),
-            SimEvent::Returned { call, told } => {
-                if let Some(open) = self.open.remove(call) {
-                    return self.returned(open, told, seen.at);
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        match &observed.event {
+            SimEvent::CallStarted { call, op, .. } => self.on_called(*call, op, observed),
+            SimEvent::CallReturned { call, result } => {
+                if let Some(pending_call) = self.in_flight.remove(call) {
+                    return self.on_returned(pending_call, result, observed.at);
                 }
             }
-            SimEvent::Restored(state) => return self.restored(state),
+            SimEvent::Restored(state) => return self.on_restored(state),
             _ => {}
         }
         Ok(())
     }
 
-    fn end(&mut self, _: &Picture) -> Result<(), Broken> {
-        // Who was never answered may have written all the same.
-        for (_, open) in std::mem::take(&mut self.open) {
-            self.returned(open, &Told::Unknown, Duration::MAX)?;
+    fn check_final(&mut self, _: &FinalState) -> Result<(), Violation> {
+        // Calls that never returned may still have taken effect.
+        for (_, pending_call) in std::mem::take(&mut self.in_flight) {
+            self.on_returned(pending_call, &ClientResult::Unknown, Duration::MAX)?;
         }
-        self.keys.iter().try_for_each(|(key, register)| self.judge(key, register))
+        self.keys.iter().try_for_each(|(key, register)| self.check_register(key, register))
     }
 }
 
-impl Linearizable {
-    /// What was there is judged; from now on every key holds what was saved.
-    fn restored(&mut self, state: &ClusterState) -> Result<(), Broken> {
-        self.end(&Picture::default())?;
+impl LinearizabilityOracle {
+    /// Checks the histories so far, then resets every key to its restored value.
+    fn on_restored(&mut self, state: &ClusterState) -> Result<(), Violation> {
+        self.check_final(&FinalState::default())?;
         for (key, register) in &mut self.keys {
-            *register = Register { begins: state.get(key).map(value), ..Register::default() };
+            *register =
+                Register { initial: state.get(key).map(object_digest), ..Register::default() };
         }
         Ok(())
     }
 
-    fn called(&mut self, call: u64, op: &ClientOp, seen: &Seen) {
+    fn on_called(&mut self, call: u64, op: &ClientOp, observed: &ObservedEvent) {
         let ops = match op {
             ClientOp::Get(key) => vec![(key.clone(), None)],
-            ClientOp::Propose(propose) => {
-                for write in &propose.writes {
+            ClientOp::Propose(proposal) => {
+                for write in &proposal.writes {
                     if matches!(write, Write::Touch { .. } | Write::Add { .. }) {
                         self.counters.insert(write.key().clone());
                         self.keys.remove(write.key());
                     }
                 }
-                propose.writes.iter().filter_map(operation).collect()
+                proposal.writes.iter().filter_map(register_operation).collect()
             }
         };
-        let ops: Vec<(Key, Option<Op>)> =
+        let ops: Vec<(Key, Option<RegisterOp>)> =
             ops.into_iter().filter(|it| !self.counters.contains(&it.0)).collect();
         for (key, _) in &ops {
-            self.keys.entry(key.clone()).or_default().n_inside += 1;
+            self.keys.entry(key.clone()).or_default().n_in_flight += 1;
         }
-        self.open.insert(call, Open { from: seen.at, mark: Mark::of(seen), ops });
+        self.in_flight.insert(
+            call,
+            InFlightCall { called_at: observed.at, event_ref: EventRef::of(observed), ops },
+        );
     }
 
-    fn returned(&mut self, open: Open, told: &Told, now: Duration) -> Result<(), Broken> {
-        for (key, op) in open.ops {
+    fn on_returned(
+        &mut self,
+        pending_call: InFlightCall,
+        result: &ClientResult,
+        now: Duration,
+    ) -> Result<(), Violation> {
+        for (key, op) in pending_call.ops {
             let Some(register) = self.keys.get_mut(&key) else { continue };
-            register.n_inside = register.n_inside.saturating_sub(1);
-            let op = match (op, told) {
-                (Some(op), Told::Committed(_) | Told::Unknown) => op,
-                (None, Told::Found(object)) => Op::Read(object.as_ref().map(value)),
+            register.n_in_flight = register.n_in_flight.saturating_sub(1);
+            let op = match (op, result) {
+                (Some(op), ClientResult::Committed(_) | ClientResult::Unknown) => op,
+                (None, ClientResult::Found(object)) => {
+                    RegisterOp::Read(object.as_ref().map(object_digest))
+                }
                 _ => continue,
             };
-            let until = (!matches!(told, Told::Unknown)).then_some(now);
-            if register.history.len() < HISTORY_MAX {
-                let call = Call { op, from: open.from, until };
-                register.history.push((call, open.mark.clone()));
+            let returned_at = (!matches!(result, ClientResult::Unknown)).then_some(now);
+            if register.history.len() < HISTORY_LEN_MAX {
+                let call = RegisterCall { op, called_at: pending_call.called_at, returned_at };
+                register.history.push((call, pending_call.event_ref.clone()));
             }
-            let cut = register.cut();
-            if register.history.len() >= JUDGED_LEN && cut.is_some() {
+            let certain_value = register.certain_value();
+            if register.history.len() >= CHECK_AT_LEN && certain_value.is_some() {
                 let register = std::mem::take(register);
-                self.judge(&key, &register)?;
-                self.keys.insert(key, register.go_on(cut.flatten()));
+                self.check_register(&key, &register)?;
+                self.keys.insert(key, register.truncate(certain_value.flatten()));
             }
         }
         Ok(())
     }
 
-    fn judge(&self, key: &Key, register: &Register) -> Result<(), Broken> {
-        let begins = register.begins.map(|value| Call {
-            op: Op::Write(value),
-            from: Duration::ZERO,
-            until: Some(Duration::ZERO),
+    fn check_register(&self, key: &Key, register: &Register) -> Result<(), Violation> {
+        let initial = register.initial.map(|value| RegisterCall {
+            op: RegisterOp::Write(value),
+            called_at: Duration::ZERO,
+            returned_at: Some(Duration::ZERO),
         });
-        let calls: Vec<Call> =
-            begins.into_iter().chain(register.history.iter().map(|it| it.0.clone())).collect();
-        let Verdict::Broken { at } = check(&calls) else { return Ok(()) };
-        let what = format!("no order of the calls on {key} explains what they were told");
-        let mut broken = Broken::of(self, what);
-        if let Some(write) = register.last_write_before(&at) {
-            broken = broken.after(&write.1, describe(&write.0));
+        let calls: Vec<RegisterCall> =
+            initial.into_iter().chain(register.history.iter().map(|it| it.0.clone())).collect();
+        let LinearizabilityResult::NotLinearizable { furthest_call: failing_call } = check(&calls)
+        else {
+            return Ok(());
+        };
+        let message = format!("the history of calls on {key} is not linearizable");
+        let mut violation = Violation::new(self, message);
+        if let Some(write) = register.last_write_before(&failing_call) {
+            violation = violation.with_earlier(&write.1, describe(&write.0));
         }
-        let mark = register.history.iter().find(|it| it.0 == at).map(|it| it.1.clone());
-        let mark = mark.unwrap_or(Mark { at: at.from, host: "a client".into() });
-        Err(broken.after(&mark, format!("{}, which nothing explains", describe(&at))))
+        let event_ref =
+            register.history.iter().find(|it| it.0 == failing_call).map(|it| it.1.clone());
+        let event_ref =
+            event_ref.unwrap_or(EventRef { at: failing_call.called_at, host: "a client".into() });
+        Err(violation.with_earlier(
+            &event_ref,
+            format!("{}, which no order of the calls allows", describe(&failing_call)),
+        ))
     }
 }
 
 impl Register {
-    /// The value that is certain now: nobody is inside a call, and the last one overlapped no other. The outer `None`
-    /// says that none is.
-    fn cut(&self) -> Option<Option<u64>> {
-        let certain = self.history.iter().filter_map(|it| it.0.until.map(|until| (until, &it.0)));
-        let (_, last) = certain.clone().max_by_key(|it| it.0)?;
-        let is_alone = certain.clone().filter(|it| it.1 != last).all(|it| it.0 < last.from);
-        let is_known = self.history.iter().all(|it| it.0.until.is_some());
-        if self.n_inside > 0 || !is_alone || !(is_known || matches!(last.op, Op::Read(_))) {
+    /// Returns the current value if it is certain: no call is in flight, and the last one overlapped no other.
+    fn certain_value(&self) -> Option<Option<u64>> {
+        let returned = self
+            .history
+            .iter()
+            .filter_map(|it| it.0.returned_at.map(|returned_at| (returned_at, &it.0)));
+        let (_, last) = returned.clone().max_by_key(|it| it.0)?;
+        let has_no_overlap =
+            returned.clone().filter(|it| it.1 != last).all(|it| it.0 < last.called_at);
+        let all_outcomes_known = self.history.iter().all(|it| it.0.returned_at.is_some());
+        if self.n_in_flight > 0
+            || !has_no_overlap
+            || !(all_outcomes_known || matches!(last.op, RegisterOp::Read(_)))
+        {
             return None;
         }
         Some(match last.op {
-            Op::Write(value) => Some(value),
-            Op::Remove => None,
-            Op::Read(value) => value,
+            RegisterOp::Write(value) => Some(value),
+            RegisterOp::Remove => None,
+            RegisterOp::Read(value) => value,
         })
     }
 
-    fn go_on(self, begins: Option<u64>) -> Self {
-        let unknown = self.history.into_iter().filter(|it| it.0.until.is_none());
-        Self { begins, history: unknown.collect(), n_inside: self.n_inside }
+    fn truncate(self, initial: Option<u64>) -> Self {
+        let unknown = self.history.into_iter().filter(|it| it.0.returned_at.is_none());
+        Self { initial, history: unknown.collect(), n_in_flight: self.n_in_flight }
     }
 
-    fn last_write_before(&self, at: &Call) -> Option<&(Call, Mark)> {
-        let writes = self.history.iter().filter(|it| !matches!(it.0.op, Op::Read(_)));
-        let before = writes.filter(|it| it.0.until.is_some_and(|until| until <= at.from));
-        before.max_by_key(|it| it.0.until)
+    fn last_write_before(&self, call: &RegisterCall) -> Option<&(RegisterCall, EventRef)> {
+        let writes = self.history.iter().filter(|it| !matches!(it.0.op, RegisterOp::Read(_)));
+        let before = writes
+            .filter(|it| it.0.returned_at.is_some_and(|returned_at| returned_at <= call.called_at));
+        before.max_by_key(|it| it.0.returned_at)
     }
 }
 
-fn operation(write: &Write) -> Option<(Key, Option<Op>)> {
+fn register_operation(write: &Write) -> Option<(Key, Option<RegisterOp>)> {
     match write {
         Write::Put { key, value, .. } => {
-            Some((key.clone(), Some(Op::Write(digest(value.uid.as_str(), &value.body)))))
+            Some((key.clone(), Some(RegisterOp::Write(digest(value.uid.as_str(), &value.body)))))
         }
-        Write::Delete { key, .. } => Some((key.clone(), Some(Op::Remove))),
+        Write::Delete { key, .. } => Some((key.clone(), Some(RegisterOp::Remove))),
         Write::Touch { .. } | Write::Add { .. } => None,
     }
 }
 
-fn value(object: &Stored) -> u64 {
+fn object_digest(object: &StoredObject) -> u64 {
     digest(object.value.uid.as_str(), &object.value.body)
 }
 
@@ -198,66 +225,72 @@ fn digest(uid: &str, body: &[u8]) -> u64 {
     hasher.finish()
 }
 
-fn describe(call: &Call) -> String {
-    let what = match call.op {
-        Op::Write(value) => format!("wrote {value:016x}"),
-        Op::Remove => "removed it".into(),
-        Op::Read(Some(value)) => format!("read {value:016x}"),
-        Op::Read(None) => "read that nothing is there".into(),
+fn describe(call: &RegisterCall) -> String {
+    let action = match call.op {
+        RegisterOp::Write(value) => format!("wrote {value:016x}"),
+        RegisterOp::Remove => "removed the key".into(),
+        RegisterOp::Read(Some(value)) => format!("read {value:016x}"),
+        RegisterOp::Read(None) => "read nothing".into(),
     };
-    match call.until {
-        Some(until) => format!("{what}, answered {:?} later", until.saturating_sub(call.from)),
-        None => format!("{what}, with unknown fate"),
+    match call.returned_at {
+        Some(returned_at) => {
+            format!("{action}, returned {:?} later", returned_at.saturating_sub(call.called_at))
+        }
+        None => format!("{action}, with unknown outcome"),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::{Bench, committed, put};
+    use super::super::harness::{OracleHarness, committed, put};
     use super::*;
 
-    /// A client's calls on one key, as `w1` (acknowledged write of 1), `u2` (unknown fate), `r2`, `r-`, `d`.
-    fn run(calls: &str) -> Result<(), Broken> {
-        let mut bench = Bench::new(Linearizable::default());
+    /// Runs one client's calls on one key: `w1` writes 1, `u2` writes 2 with an unknown outcome, `r2` reads 2, `r-`
+    /// reads nothing, and `d` deletes.
+    fn run(calls: &str) -> Result<(), Violation> {
+        let mut harness = OracleHarness::new(LinearizabilityOracle::default());
         let key = Key::new("", "configmaps", "d", "a").unwrap();
         for (nth, call) in calls.split_whitespace().enumerate() {
             let nth = nth as u64;
-            let (what, text) = call.split_at(1);
-            let op = match what {
+            let (kind, text) = call.split_at(1);
+            let op = match kind {
                 "r" => ClientOp::Get(key.clone()),
-                "d" => ClientOp::Propose(bench.propose(vec![Write::Delete {
+                "d" => ClientOp::Propose(harness.proposal(vec![Write::Delete {
                     key: key.clone(),
                     precondition: kactor_protocol::store::Precondition::None,
                 }])),
-                _ => ClientOp::Propose(bench.propose(vec![put(&key, "u", text)])),
+                _ => ClientOp::Propose(harness.proposal(vec![put(&key, "u", text)])),
             };
-            bench.note("h1", SimEvent::Called { client: 1, call: nth, op })?;
-            let told = match what {
-                "r" => Told::Found((text != "-").then(|| bench.stored(&key, "u", text))),
-                "u" => Told::Unknown,
-                _ => Told::Committed(committed(&[])),
+            harness.emit("h1", SimEvent::CallStarted { client: 1, call: nth, op })?;
+            let result = match kind {
+                "r" => ClientResult::Found((text != "-").then(|| harness.stored(&key, "u", text))),
+                "u" => ClientResult::Unknown,
+                _ => ClientResult::Committed(committed(&[])),
             };
-            bench.note("h1", SimEvent::Returned { call: nth, told })?;
+            harness.emit("h1", SimEvent::CallReturned { call: nth, result })?;
         }
-        bench.oracle.end(&Picture::default())
+        harness.oracle.check_final(&FinalState::default())
     }
 
     #[test]
-    fn what_one_order_explains_passes() {
+    fn passes_for_linearizable_histories() {
         for calls in ["r- w1 r1 d r- w2 r2", "w1 u2 r1 r2 r2", "w1 u2 r1 r1 w3 r3", "u1 r- r1"] {
-            run(calls).unwrap_or_else(|broken| panic!("{calls}: {broken}"));
+            run(calls).unwrap_or_else(|violation| panic!("{calls}: {violation}"));
         }
         let long = "w1 r1 w2 r2 ".repeat(500);
         run(&long).unwrap();
     }
 
     #[test]
-    fn what_no_order_explains_is_told_with_the_write_that_was_lost() {
+    fn detects_non_linearizable_history_with_evidence() {
         for calls in ["w1 r-", "w1 w2 r1", "w1 d r1", "w1 u2 r2 r1", "r7"] {
             run(calls).expect_err(calls);
         }
         let long = format!("{} r1", "w1 r1 w2 r2 ".repeat(500));
-        let broken = run(&long).unwrap_err();
-        assert!(broken.to_string().contains("which nothing explains"), "{broken}");
+        let violation = run(&long).unwrap_err();
+        assert!(
+            violation.to_string().contains("which no order of the calls allows"),
+            "{violation}"
+        );
     }
 }

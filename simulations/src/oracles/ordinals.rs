@@ -1,8 +1,8 @@
-//! An ordinal of a StatefulSet has at most one running pod, on whatever node.
+//! Each StatefulSet ordinal has at most one running pod, across all nodes.
 //!
-//! Containers come from the nodes' container runtimes, so a node that is cut off is judged like any other: the next pod of an
-//! ordinal may start only when the last one has ended. Reference: Kubernetes' "at most one" semantics of StatefulSets
-//! (`pod-safety` in the design proposals).
+//! Container events come from the nodes' runtimes, so a partitioned node is checked like any other: an ordinal's next
+//! pod may start only after the previous one has exited. Reference: the "at most one" semantics of Kubernetes
+//! StatefulSets (`pod-safety` in the design proposals).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,57 +10,59 @@ use std::sync::Arc;
 use kactor_objects::references::controller_of;
 use kactor_protocol::ids::Revision;
 
-use super::{forget, fresh};
-use crate::events::{PodId, Seen, SeenChange, SimEvent};
-use crate::oracle::{Broken, Mark, Oracle};
+use super::{new_changes, trim_history};
+use crate::events::{ObservedChange, ObservedEvent, PodId, SimEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
 
 #[derive(Default)]
-pub struct Ordinals {
-    newest: Revision,
-    /// `namespace/name` by uid, also of those that are gone: their containers end later.
-    members: BTreeMap<Arc<str>, Arc<str>>,
-    /// By `namespace/name`, which ends with the ordinal.
-    running: BTreeMap<Arc<str>, BTreeMap<Container, Mark>>,
+pub struct OrdinalsOracle {
+    last_revision: Revision,
+    /// The `namespace/name` of each pod by UID, including deleted pods, whose containers exit later.
+    pod_names: BTreeMap<Arc<str>, Arc<str>>,
+    /// Keyed by `namespace/name`, which ends with the ordinal.
+    running: BTreeMap<Arc<str>, BTreeMap<OrdinalContainer, EventRef>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Container {
+struct OrdinalContainer {
     uid: Arc<str>,
     node: Arc<str>,
     name: Arc<str>,
     attempt: u32,
 }
 
-impl Oracle for Ordinals {
+impl Oracle for OrdinalsOracle {
     fn name(&self) -> &'static str {
         "one-pod-per-ordinal"
     }
 
-    fn promise(&self) -> &'static str {
-        "No two pods of one ordinal of a StatefulSet run at the same time, on whatever nodes."
+    fn invariant(&self) -> &'static str {
+        "No two pods with the same StatefulSet ordinal run at the same time, on any nodes."
     }
 
-    fn outlives_restores(&self) -> bool {
+    fn survives_restore(&self) -> bool {
         false
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        let mut newest = self.newest;
-        for change in fresh(&mut newest, seen).iter().filter(|it| it.is_of("", "pods")) {
-            self.pod_changed(change);
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        let mut last_revision = self.last_revision;
+        for change in
+            new_changes(&mut last_revision, observed).iter().filter(|it| it.is_resource("", "pods"))
+        {
+            self.on_pod_changed(change);
         }
-        self.newest = newest;
-        match &seen.event {
+        self.last_revision = last_revision;
+        match &observed.event {
             SimEvent::ContainerStarted { node, pod, container, attempt } => {
-                self.started(container_of(pod, node, container, *attempt), seen)
+                self.on_container_started(container_of(pod, node, container, *attempt), observed)
             }
-            SimEvent::ContainerEnded { node, pod, container, attempt } => {
-                let ended = container_of(pod, node, container, *attempt);
-                self.retain(|it| *it != ended);
+            SimEvent::ContainerExited { node, pod, container, attempt } => {
+                let exited = container_of(pod, node, container, *attempt);
+                self.retain(|it| *it != exited);
                 Ok(())
             }
             SimEvent::HostCrashed => {
-                self.retain(|it| it.node != seen.host);
+                self.retain(|it| it.node != observed.host);
                 Ok(())
             }
             _ => Ok(()),
@@ -68,100 +70,115 @@ impl Oracle for Ordinals {
     }
 }
 
-fn container_of(pod: &PodId, node: &Arc<str>, name: &Arc<str>, attempt: u32) -> Container {
-    Container { uid: pod.uid.clone(), node: node.clone(), name: name.clone(), attempt }
+fn container_of(pod: &PodId, node: &Arc<str>, name: &Arc<str>, attempt: u32) -> OrdinalContainer {
+    OrdinalContainer { uid: pod.uid.clone(), node: node.clone(), name: name.clone(), attempt }
 }
 
-impl Ordinals {
-    fn pod_changed(&mut self, change: &SeenChange) {
-        let Some(now) = change.change.current.as_ref() else { return };
-        let uid = now.value.uid.as_str();
-        if self.members.contains_key(uid) {
+impl OrdinalsOracle {
+    fn on_pod_changed(&mut self, change: &ObservedChange) {
+        let Some(current) = change.change.current.as_ref() else { return };
+        let uid = current.value.uid.as_str();
+        if self.pod_names.contains_key(uid) {
             return;
         }
         if controller_of(change.after()).is_some_and(|it| it.kind == "StatefulSet") {
             let name = format!("{}/{}", change.key().namespace(), change.key().name());
-            self.members.insert(uid.into(), name.into());
-            forget(&mut self.members);
+            self.pod_names.insert(uid.into(), name.into());
+            trim_history(&mut self.pod_names);
         }
     }
 
-    fn retain(&mut self, stays: impl Fn(&Container) -> bool) {
+    fn retain(&mut self, keep: impl Fn(&OrdinalContainer) -> bool) {
         self.running.retain(|_, running| {
-            running.retain(|it, _| stays(it));
+            running.retain(|it, _| keep(it));
             !running.is_empty()
         });
     }
 
-    fn started(&mut self, container: Container, seen: &Seen) -> Result<(), Broken> {
-        let Some(pod) = self.members.get(&container.uid).cloned() else { return Ok(()) };
+    fn on_container_started(
+        &mut self,
+        container: OrdinalContainer,
+        observed: &ObservedEvent,
+    ) -> Result<(), Violation> {
+        let Some(pod) = self.pod_names.get(&container.uid).cloned() else { return Ok(()) };
         let mut others = self.running.get(&pod).into_iter().flatten();
-        if let Some((other, mark)) = others.find(|it| it.0.uid != container.uid) {
-            let what = format!(
-                "{pod} runs on {} while the {pod} before it still runs on {}",
+        if let Some((other, event_ref)) = others.find(|it| it.0.uid != container.uid) {
+            let message = format!(
+                "{pod} runs on {} while the previous {pod} still runs on {}",
                 container.node, other.node
             );
-            let first = format!("{} started {} of {pod} ({})", other.node, other.name, other.uid);
-            return Err(Broken::of(self, what).after(mark, first).by(seen));
+            let evidence =
+                format!("{} started {} of {pod} ({})", other.node, other.name, other.uid);
+            return Err(Violation::new(self, message)
+                .with_earlier(event_ref, evidence)
+                .with_event(observed));
         }
-        self.running.entry(pod).or_default().insert(container, Mark::of(seen));
+        self.running.entry(pod).or_default().insert(container, EventRef::of(observed));
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
-    fn make(bench: &mut Bench<Ordinals>, uid: &str, kind: &str) {
+    fn create_pod(harness: &mut OracleHarness<OrdinalsOracle>, uid: &str, kind: &str) {
         let owner = json!([{"kind": kind, "name": "db", "uid": "db", "controller": true}]);
         let body = json!({"metadata": {"uid": uid, "ownerReferences": owner}});
-        bench.put("//pods/d/db-0", body).unwrap();
+        harness.put("//pods/d/db-0", body).unwrap();
     }
 
-    fn run(bench: &mut Bench<Ordinals>, uid: &str, node: &str) -> Result<(), Broken> {
+    fn start_container(
+        harness: &mut OracleHarness<OrdinalsOracle>,
+        uid: &str,
+        node: &str,
+    ) -> Result<(), Violation> {
         let pod = PodId { uid: uid.into(), name: "d/db-0".into() };
-        let (at, container) = (node.into(), "db".into());
-        bench.note(node, SimEvent::ContainerStarted { node: at, pod, container, attempt: 0 })
+        let (node_name, container) = (node.into(), "db".into());
+        harness
+            .emit(node, SimEvent::ContainerStarted { node: node_name, pod, container, attempt: 0 })
     }
 
-    fn end(bench: &mut Bench<Ordinals>, uid: &str, node: &str) {
+    fn exit_container(harness: &mut OracleHarness<OrdinalsOracle>, uid: &str, node: &str) {
         let pod = PodId { uid: uid.into(), name: "d/db-0".into() };
-        let (at, container) = (node.into(), "db".into());
-        let ended = SimEvent::ContainerEnded { node: at, pod, container, attempt: 0 };
-        bench.note(node, ended).unwrap();
+        let (node_name, container) = (node.into(), "db".into());
+        let exited = SimEvent::ContainerExited { node: node_name, pod, container, attempt: 0 };
+        harness.emit(node, exited).unwrap();
     }
 
-    /// The pod `a` runs on n1 and is gone from the API; `b` has its name.
-    fn replaced(kind: &str) -> Bench<Ordinals> {
-        let mut bench = Bench::new(Ordinals::default());
-        make(&mut bench, "a", kind);
-        run(&mut bench, "a", "n1").unwrap();
-        bench.delete("//pods/d/db-0").unwrap();
-        make(&mut bench, "b", kind);
-        bench
+    /// Pod `a` still runs on n1 but is deleted from the API, and pod `b` has its name.
+    fn harness_with_replaced_pod(kind: &str) -> OracleHarness<OrdinalsOracle> {
+        let mut harness = OracleHarness::new(OrdinalsOracle::default());
+        create_pod(&mut harness, "a", kind);
+        start_container(&mut harness, "a", "n1").unwrap();
+        harness.delete("//pods/d/db-0").unwrap();
+        create_pod(&mut harness, "b", kind);
+        harness
     }
 
     #[test]
-    fn the_next_pod_of_an_ordinal_starts_when_the_last_has_ended() {
-        let mut bench = replaced("StatefulSet");
-        end(&mut bench, "a", "n1");
-        run(&mut bench, "b", "n2").unwrap();
-        let mut bench = replaced("StatefulSet");
-        bench.note("n1", SimEvent::HostCrashed).unwrap();
-        run(&mut bench, "b", "n2").unwrap();
-        run(&mut replaced("Other"), "b", "n2").unwrap();
+    fn passes_when_previous_pod_has_exited() {
+        let mut harness = harness_with_replaced_pod("StatefulSet");
+        exit_container(&mut harness, "a", "n1");
+        start_container(&mut harness, "b", "n2").unwrap();
+        let mut harness = harness_with_replaced_pod("StatefulSet");
+        harness.emit("n1", SimEvent::HostCrashed).unwrap();
+        start_container(&mut harness, "b", "n2").unwrap();
+        start_container(&mut harness_with_replaced_pod("Other"), "b", "n2").unwrap();
     }
 
     #[test]
-    fn two_running_pods_of_one_ordinal_are_told() {
+    fn detects_two_running_pods_with_same_ordinal() {
         for node in ["n1", "n2"] {
-            let broken = run(&mut replaced("StatefulSet"), "b", node).unwrap_err();
-            let told = format!("d/db-0 runs on {node} while the d/db-0 before it still runs on n1");
-            assert_eq!(broken.what, told);
-            assert_eq!(broken.evidence[0].what, "n1 started db of d/db-0 (a)");
+            let violation =
+                start_container(&mut harness_with_replaced_pod("StatefulSet"), "b", node)
+                    .unwrap_err();
+            let expected =
+                format!("d/db-0 runs on {node} while the previous d/db-0 still runs on n1");
+            assert_eq!(violation.message, expected);
+            assert_eq!(violation.evidence[0].message, "n1 started db of d/db-0 (a)");
         }
     }
 }

@@ -1,42 +1,44 @@
-//! Owner references are honoured: when all is quiet nothing is left whose owners are all gone.
+//! Owner references are honored: once the cluster has settled, no object remains whose owners are all deleted.
 //!
-//! Kubernetes' garbage collector removes an object when none of its owners exists (by uid); with one of them left it
-//! stays. Orphans carry no reference any more, so they need no exception. What is removed too early is told as well: a
-//! dependent that the collector took while an owner lives is not seen here but by the owner's convergence.
+//! Kubernetes' garbage collector deletes an object when none of its owners exists (by UID). Orphaned objects have no
+//! owner references, so they need no exception. Dependents deleted too early are not detected here, but by their
+//! owner's convergence check.
 
 use std::collections::BTreeSet;
 
-use kactor_objects::tree;
+use kactor_objects::json;
 use serde_json::Value;
 
-use crate::events::{Picture, Seen};
-use crate::oracle::{Broken, Oracle};
+use crate::events::{FinalState, ObservedEvent};
+use crate::oracle::{Oracle, Violation};
 
-pub struct Owners;
+pub struct OwnersOracle;
 
-impl Oracle for Owners {
+impl Oracle for OwnersOracle {
     fn name(&self) -> &'static str {
         "owners-honoured"
     }
 
-    fn promise(&self) -> &'static str {
-        "Once all is quiet, nothing is left whose owners are all gone."
+    fn invariant(&self) -> &'static str {
+        "Once the cluster has settled, no object remains whose owners are all deleted."
     }
 
-    fn see(&mut self, _: &Seen) -> Result<(), Broken> {
+    fn on_event(&mut self, _: &ObservedEvent) -> Result<(), Violation> {
         Ok(())
     }
 
-    fn end(&mut self, end: &Picture) -> Result<(), Broken> {
-        let uids: BTreeSet<&str> = end.objects.iter().map(|it| it.value.uid.as_str()).collect();
-        for object in &end.objects {
+    fn check_final(&mut self, final_state: &FinalState) -> Result<(), Violation> {
+        let uids: BTreeSet<&str> =
+            final_state.objects.iter().map(|it| it.value.uid.as_str()).collect();
+        for object in &final_state.objects {
             let Ok(body) = serde_json::from_slice::<Value>(&object.value.body) else { continue };
-            let owners = tree::list(&body, "metadata.ownerReferences");
-            let is_gone = |it: &Value| !uids.contains(tree::text(it, "uid"));
+            let owners = json::list(&body, "metadata.ownerReferences");
+            let is_gone = |it: &Value| !uids.contains(json::text(it, "uid"));
             if let Some(owner) = owners.first().filter(|_| owners.iter().all(is_gone)) {
-                let (kind, name) = (tree::text(owner, "kind"), tree::text(owner, "name"));
-                let what = format!("{} is left, its owner {kind} {name} is gone", object.key);
-                return Err(Broken::of(self, what));
+                let (kind, name) = (json::text(owner, "kind"), json::text(owner, "name"));
+                let message =
+                    format!("{} still exists, but its owner {kind} {name} is deleted", object.key);
+                return Err(Violation::new(self, message));
             }
         }
         Ok(())
@@ -45,26 +47,29 @@ impl Oracle for Owners {
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
-    fn end(owners: &[&str]) -> Result<(), Broken> {
-        let mut bench = Bench::new(Owners);
-        bench.put("/apps/replicasets/d/set", json!({})).unwrap();
+    fn check(owners: &[&str]) -> Result<(), Violation> {
+        let mut harness = OracleHarness::new(OwnersOracle);
+        harness.put("/apps/replicasets/d/set", json!({})).unwrap();
         let owner = |it: &&str| json!({"kind": "ReplicaSet", "name": it, "uid": it});
         let owners: Vec<_> = owners.iter().map(owner).collect();
-        bench.put("//pods/d/p", json!({"metadata": {"ownerReferences": owners}})).unwrap();
-        let picture = bench.picture(&["h1"]);
-        bench.oracle.end(&picture)
+        harness.put("//pods/d/p", json!({"metadata": {"ownerReferences": owners}})).unwrap();
+        let final_state = harness.final_state(&["h1"]);
+        harness.oracle.check_final(&final_state)
     }
 
     #[test]
-    fn a_dependent_stays_with_one_owner_and_goes_with_the_last() {
-        end(&[]).unwrap();
-        end(&["set"]).unwrap();
-        end(&["gone", "set"]).unwrap();
-        let broken = end(&["gone", "gone-too"]).unwrap_err();
-        assert_eq!(broken.what, "//pods/d/p is left, its owner ReplicaSet gone is gone");
+    fn detects_dependent_only_when_all_owners_are_deleted() {
+        check(&[]).unwrap();
+        check(&["set"]).unwrap();
+        check(&["gone", "set"]).unwrap();
+        let violation = check(&["gone", "gone-too"]).unwrap_err();
+        assert_eq!(
+            violation.message,
+            "//pods/d/p still exists, but its owner ReplicaSet gone is deleted"
+        );
     }
 }

@@ -1,65 +1,69 @@
-//! A ResourceQuota is never used beyond its bounds, whoever writes at the same time, and tells at the end what there is.
+//! A ResourceQuota is never exceeded, even by concurrent writers, and its final status is accurate.
 //!
-//! Somebody may lower a bound below what is used, and a first count may find more than it allows: told is only a use that grows
-//! beyond a bound that stayed. Counted again at the end are numbers of objects. Pods of a namespace in which one is on its way out
-//! are not: when such a pod counts no more depends on the time.
+//! A limit may be lowered below the current usage, and the first count may exceed it, so only usage that grows past an
+//! unchanged limit is reported. Object counts are recomputed at the end. Pods are not recounted in a namespace with a
+//! terminating pod, because when such a pod stops counting depends on time.
 
-use kactor_objects::kinds::pod::amounts;
+use kactor_model::resource_list;
 use kactor_objects::quantity::{Format, Quantity};
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
-use super::{fresh, objects};
-use crate::events::{Picture, Seen, SeenChange};
-use crate::oracle::{Broken, Oracle};
+use super::{final_objects, new_changes};
+use crate::events::{FinalState, ObservedChange, ObservedEvent};
+use crate::oracle::{Oracle, Violation};
 
 #[derive(Default)]
-pub struct Quotas {
-    newest: Revision,
+pub struct QuotasOracle {
+    last_revision: Revision,
 }
 
-impl Oracle for Quotas {
+impl Oracle for QuotasOracle {
     fn name(&self) -> &'static str {
         "quotas-kept"
     }
 
-    fn promise(&self) -> &'static str {
-        "What a quota bounds is never used beyond it, and once all is quiet it tells what is used."
+    fn invariant(&self) -> &'static str {
+        "A ResourceQuota is never exceeded, and reports the actual usage once the cluster has settled."
     }
 
-    fn outlives_restores(&self) -> bool {
+    fn survives_restore(&self) -> bool {
         false
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        let mut newest = self.newest;
-        for change in fresh(&mut newest, seen).iter().filter(|it| it.is_of("", "resourcequotas")) {
-            if let Some(what) = overused(change) {
-                return Err(Broken::of(self, what).by(seen));
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        let mut last_revision = self.last_revision;
+        for change in new_changes(&mut last_revision, observed)
+            .iter()
+            .filter(|it| it.is_resource("", "resourcequotas"))
+        {
+            if let Some(message) = find_overuse(change) {
+                return Err(Violation::new(self, message).with_event(observed));
             }
         }
-        self.newest = newest;
+        self.last_revision = last_revision;
         Ok(())
     }
 
-    fn end(&mut self, end: &Picture) -> Result<(), Broken> {
-        for (key, quota) in objects(end, "", "resourcequotas") {
+    fn check_final(&mut self, final_state: &FinalState) -> Result<(), Violation> {
+        for (key, quota) in final_objects(final_state, "", "resourcequotas") {
             let has_scopes = ["spec.scopes", "spec.scopeSelector"]
                 .iter()
-                .any(|it| !tree::is_empty(tree::at(&quota, it)));
+                .any(|it| !json::is_empty(json::get(&quota, it)));
             if has_scopes || meta::is_terminating(&quota) {
                 continue;
             }
-            let used = amounts::read(tree::at(&quota, "status.used"));
-            for (name, _) in tree::entries(&quota, "spec.hard") {
-                let Some(n) = count(end, key.namespace(), name) else { continue };
-                let told = used.get(name);
-                if told != Some(&Quantity::from_units(n, Format::DecimalSi)) {
-                    let told = told.map_or("nothing".to_owned(), ToString::to_string);
-                    let what = format!("{} tells {told} of {name}, there are {n}", key.name());
-                    return Err(Broken::of(self, what));
+            let used = resource_list::parse(json::get(&quota, "status.used"));
+            for (name, _) in json::entries(&quota, "spec.hard") {
+                let Some(n) = count(final_state, key.namespace(), name) else { continue };
+                let reported = used.get(name);
+                if reported != Some(&Quantity::from_units(n, Format::DecimalSi)) {
+                    let reported = reported.map_or("nothing".to_owned(), ToString::to_string);
+                    let message =
+                        format!("{} reports {reported} of {name}, but there are {n}", key.name());
+                    return Err(Violation::new(self, message));
                 }
             }
         }
@@ -67,98 +71,103 @@ impl Oracle for Quotas {
     }
 }
 
-fn overused(change: &SeenChange) -> Option<String> {
+fn find_overuse(change: &ObservedChange) -> Option<String> {
     let (before, after) = (change.before(), change.after());
-    if tree::at(before, "status.hard") != tree::at(after, "status.hard") {
+    if json::get(before, "status.hard") != json::get(after, "status.hard") {
         return None;
     }
-    let hard = amounts::read(tree::at(after, "status.hard"));
-    let past = amounts::read(tree::at(before, "status.used"));
-    let used = amounts::read(tree::at(after, "status.used"));
+    let hard = resource_list::parse(json::get(after, "status.hard"));
+    let previous = resource_list::parse(json::get(before, "status.used"));
+    let used = resource_list::parse(json::get(after, "status.used"));
     used.iter().find_map(|(name, used)| {
-        let (hard, past) = (hard.get(name)?, past.get(name)?);
+        let (hard, previous) = (hard.get(name)?, previous.get(name)?);
         let quota = change.key().name();
-        let is_over = used > past && used > hard;
-        is_over.then(|| format!("{quota} allows {hard} of {name}, and {used} are used"))
+        let is_over = used > previous && used > hard;
+        is_over.then(|| format!("{quota} allows {hard} of {name}, but {used} are used"))
     })
 }
 
-/// How many there are of what a quota bounds by this name; `None` for what is not counted here.
-fn count(end: &Picture, namespace: &str, name: &str) -> Option<i64> {
+/// Counts the objects for a quota resource name. Returns `None` for names that are not checked.
+fn count(final_state: &FinalState, namespace: &str, name: &str) -> Option<i64> {
     let (group, resource) = match name.strip_prefix("count/") {
         Some(counted) => counted.split_once('.').map_or(("", counted), |it| (it.1, it.0)),
         None => ("", name),
     };
     let n = match name {
         "pods" => {
-            let pods = objects(end, "", "pods");
-            let here = pods.iter().filter(|it| it.0.namespace() == namespace).map(|it| &it.1);
-            if here.clone().any(meta::is_terminating) {
+            let pods = final_objects(final_state, "", "pods");
+            let in_namespace =
+                pods.iter().filter(|it| it.0.namespace() == namespace).map(|it| &it.1);
+            if in_namespace.clone().any(meta::is_terminating) {
                 return None;
             }
-            here.filter(|it| !has_ended(it)).count()
+            in_namespace.filter(|it| !is_finished(it)).count()
         }
         "configmaps" | "secrets" | "services" | "persistentvolumeclaims" => {
-            n_objects(end, group, resource, namespace)
+            n_objects(final_state, group, resource, namespace)
         }
-        _ if name.starts_with("count/") => n_objects(end, group, resource, namespace),
+        _ if name.starts_with("count/") => n_objects(final_state, group, resource, namespace),
         _ => return None,
     };
     i64::try_from(n).ok()
 }
 
-/// Also of those that are encrypted.
-fn n_objects(end: &Picture, group: &str, resource: &str, namespace: &str) -> usize {
+/// Counts by key, so that encrypted objects are included.
+fn n_objects(final_state: &FinalState, group: &str, resource: &str, namespace: &str) -> usize {
     let prefix = Key::namespace_prefix(group, resource, namespace);
-    end.objects.iter().filter(|it| it.key.as_str().starts_with(&prefix)).count()
+    final_state.objects.iter().filter(|it| it.key.as_str().starts_with(&prefix)).count()
 }
 
-fn has_ended(pod: &Value) -> bool {
-    matches!(tree::text(pod, "status.phase"), "Succeeded" | "Failed")
+fn is_finished(pod: &Value) -> bool {
+    matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
-    fn quota(bench: &mut Bench<Quotas>, hard: &Value, used: &Value) -> Result<(), Broken> {
+    fn quota(
+        harness: &mut OracleHarness<QuotasOracle>,
+        hard: &Value,
+        used: &Value,
+    ) -> Result<(), Violation> {
         let status = json!({"hard": hard, "used": used});
         let body = json!({"spec": {"hard": hard}, "status": status});
-        bench.put("//resourcequotas/d/all", body)
+        harness.put("//resourcequotas/d/quota", body)
     }
 
     #[test]
-    fn a_use_may_grow_up_to_its_bound_and_stay_above_one_that_was_lowered() {
-        let mut bench = Bench::new(Quotas::default());
+    fn usage_may_reach_limit_and_stay_above_lowered_limit() {
+        let mut harness = OracleHarness::new(QuotasOracle::default());
         let (five, two) = (json!({"pods": "5"}), json!({"pods": "2"}));
-        quota(&mut bench, &five, &json!({"pods": "3"})).unwrap();
-        quota(&mut bench, &five, &json!({"pods": "5"})).unwrap();
-        quota(&mut bench, &two, &json!({"pods": "5"})).unwrap();
-        quota(&mut bench, &two, &json!({"pods": "4"})).unwrap();
-        let broken = quota(&mut bench, &two, &json!({"pods": "5"})).unwrap_err();
-        assert_eq!(broken.what, "all allows 2 of pods, and 5 are used");
+        quota(&mut harness, &five, &json!({"pods": "3"})).unwrap();
+        quota(&mut harness, &five, &json!({"pods": "5"})).unwrap();
+        quota(&mut harness, &two, &json!({"pods": "5"})).unwrap();
+        quota(&mut harness, &two, &json!({"pods": "4"})).unwrap();
+        let violation = quota(&mut harness, &two, &json!({"pods": "5"})).unwrap_err();
+        assert_eq!(violation.message, "quota allows 2 of pods, but 5 are used");
     }
 
     #[test]
-    fn at_the_end_it_tells_what_there_is() {
-        for (name, used, told) in [
+    fn final_status_must_match_object_count() {
+        for (name, used, expected) in [
             ("pods", json!({"pods": "1"}), None),
-            ("pods", json!({"pods": "2"}), Some("all tells 2 of pods, there are 1")),
-            ("pods", json!({}), Some("all tells nothing of pods, there are 1")),
+            ("pods", json!({"pods": "2"}), Some("quota reports 2 of pods, but there are 1")),
+            ("pods", json!({}), Some("quota reports nothing of pods, but there are 1")),
             ("count/pods", json!({"count/pods": "2"}), None),
             ("count/jobs.batch", json!({"count/jobs.batch": "1"}), None),
             ("requests.cpu", json!({}), None),
         ] {
-            let mut bench = Bench::new(Quotas::default());
-            bench.put("//pods/d/a", json!({"status": {"phase": "Running"}})).unwrap();
-            bench.put("//pods/d/b", json!({"status": {"phase": "Succeeded"}})).unwrap();
-            bench.put("/batch/jobs/d/sums", json!({})).unwrap();
-            quota(&mut bench, &json!({name: "9"}), &used).unwrap();
-            let end = bench.picture(&["h1"]);
-            let broken = bench.oracle.end(&end).err().map(|it| it.what);
-            assert_eq!(broken.as_deref(), told, "{name} {used}");
+            let mut harness = OracleHarness::new(QuotasOracle::default());
+            harness.put("//pods/d/a", json!({"status": {"phase": "Running"}})).unwrap();
+            harness.put("//pods/d/b", json!({"status": {"phase": "Succeeded"}})).unwrap();
+            harness.put("/batch/jobs/d/job", json!({})).unwrap();
+            quota(&mut harness, &json!({name: "9"}), &used).unwrap();
+            let final_state = harness.final_state(&["h1"]);
+            let violation = harness.oracle.check_final(&final_state).err().map(|it| it.message);
+            assert_eq!(violation.as_deref(), expected, "{name} {used}");
         }
     }
 }

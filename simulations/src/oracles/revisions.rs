@@ -1,8 +1,7 @@
-//! The rules of `resourceVersion`: one counter, a step for each changed object, never used again for another change.
+//! The rules of `resourceVersion`: a single counter that advances once per changed object and is never reused.
 //!
-//! Kubernetes' API conventions make of it optimistic concurrency and the place where a watch goes on; etcd's issues of
-//! reused revisions (13766, 14890) are what breaks clients when it is not so. Equal bytes write nothing; a removal takes
-//! a revision too.
+//! Kubernetes relies on it for optimistic concurrency and for resuming watches, and reused revisions break clients
+//! (etcd issues 13766 and 14890). Writing identical bytes consumes no revision; a deletion consumes one.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -12,55 +11,59 @@ use kactor_protocol::ids::Revision;
 use kactor_protocol::store::{Key, Write};
 use kactor_state::{Change, Command};
 
-use super::forget;
-use crate::events::{AppliedEntry, Seen, SeenChange, SimEvent};
-use crate::oracle::{Broken, Mark, Oracle};
+use super::trim_history;
+use crate::events::{AppliedEntry, ObservedChange, ObservedEvent, SimEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
 
 #[derive(Default)]
-pub struct Revisions {
-    /// What each revision is: by whichever host was first.
-    made: BTreeMap<Revision, (Key, u64, Mark)>,
+pub struct RevisionsOracle {
+    /// The change at each revision, as first applied by any host.
+    changes: BTreeMap<Revision, (Key, u64, EventRef)>,
     /// The revision of each host's state.
-    hosts: BTreeMap<Arc<str>, Revision>,
+    host_revisions: BTreeMap<Arc<str>, Revision>,
 }
 
-impl Oracle for Revisions {
+impl Oracle for RevisionsOracle {
     fn name(&self) -> &'static str {
         "resource-versions"
     }
 
-    fn promise(&self) -> &'static str {
-        "Every change takes the next revision, no revision is ever used twice, and what changes nothing takes none."
+    fn invariant(&self) -> &'static str {
+        "Every change gets the next revision, no revision is used twice, and a no-op gets none."
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        match &seen.event {
-            SimEvent::Installed(state) => {
-                self.hosts.insert(seen.host.clone(), state.revision);
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        match &observed.event {
+            SimEvent::StateInstalled(state) => {
+                self.host_revisions.insert(observed.host.clone(), state.revision);
                 Ok(())
             }
             SimEvent::Restored(_) => {
-                self.hosts.clear();
+                self.host_revisions.clear();
                 Ok(())
             }
-            SimEvent::Applied(entry) => entry.changes.iter().try_for_each(|it| {
-                self.check_step(it, seen)?;
-                self.check_object(entry, it, seen)?;
-                self.check_unique(it, seen)
+            SimEvent::EntryApplied(entry) => entry.changes.iter().try_for_each(|it| {
+                self.check_step(it, observed)?;
+                self.check_object(entry, it, observed)?;
+                self.check_unique(it, observed)
             }),
             _ => Ok(()),
         }
     }
 }
 
-impl Revisions {
-    fn check_step(&mut self, change: &SeenChange, seen: &Seen) -> Result<(), Broken> {
+impl RevisionsOracle {
+    fn check_step(
+        &mut self,
+        change: &ObservedChange,
+        observed: &ObservedEvent,
+    ) -> Result<(), Violation> {
         let revision = change.revision();
-        let before = self.hosts.insert(seen.host.clone(), revision);
+        let before = self.host_revisions.insert(observed.host.clone(), revision);
         match before {
             Some(before) if revision != before.next() => {
-                let what = format!("on {} revision {revision} followed {before}", seen.host);
-                Err(Broken::of(self, what).by(seen))
+                let message = format!("on {} revision {revision} followed {before}", observed.host);
+                Err(Violation::new(self, message).with_event(observed))
             }
             _ => Ok(()),
         }
@@ -69,62 +72,67 @@ impl Revisions {
     fn check_object(
         &self,
         entry: &AppliedEntry,
-        change: &SeenChange,
-        seen: &Seen,
-    ) -> Result<(), Broken> {
+        change: &ObservedChange,
+        observed: &ObservedEvent,
+    ) -> Result<(), Violation> {
         let Change { revision, key, previous, current } = &*change.change;
-        let wrong = match (previous, current) {
-            (None, None) => Some(format!("{key} was removed at {revision} and was not there")),
-            (_, Some(now)) if now.modified != *revision => {
-                Some(format!("{key} says {}, it changed at {revision}", now.modified))
+        let problem = match (previous, current) {
+            (None, None) => Some(format!("{key} was removed at {revision} but did not exist")),
+            (_, Some(new)) if new.modified != *revision => {
+                Some(format!("{key} has revision {}, but changed at {revision}", new.modified))
             }
-            (None, Some(now)) if now.created != *revision => {
-                Some(format!("{key} was created at {revision} and says {}", now.created))
+            (None, Some(new)) if new.created != *revision => {
+                Some(format!("{key} was created at {revision} but reports {}", new.created))
             }
-            (Some(then), Some(now)) if now.created != then.created => {
-                Some(format!("{key} was created at {} and now says {}", then.created, now.created))
+            (Some(old), Some(new)) if new.created != old.created => Some(format!(
+                "{key} was created at {} but now reports {}",
+                old.created, new.created
+            )),
+            (Some(old), _) if old.modified >= *revision => {
+                Some(format!("{key} went from {} to {revision}", old.modified))
             }
-            (Some(then), _) if then.modified >= *revision => {
-                Some(format!("{key} went from {} to {revision}", then.modified))
-            }
-            (Some(then), Some(now))
-                if then.value == now.value
-                    && then.expires_at == now.expires_at
+            (Some(old), Some(new))
+                if old.value == new.value
+                    && old.expires_at == new.expires_at
                     && !touches(entry, key) =>
             {
-                Some(format!("{key} took revision {revision} and did not change"))
+                Some(format!("{key} consumed revision {revision} but did not change"))
             }
             _ => None,
         };
-        wrong.map_or(Ok(()), |what| Err(Broken::of(self, what).by(seen)))
+        problem.map_or(Ok(()), |message| Err(Violation::new(self, message).with_event(observed)))
     }
 
-    fn check_unique(&mut self, change: &SeenChange, seen: &Seen) -> Result<(), Broken> {
+    fn check_unique(
+        &mut self,
+        change: &ObservedChange,
+        observed: &ObservedEvent,
+    ) -> Result<(), Violation> {
         let (revision, digest) = (change.revision(), digest(&change.change));
-        if let Some((key, first, mark)) = self.made.get(&revision) {
+        if let Some((key, first, event_ref)) = self.changes.get(&revision) {
             if *first == digest {
                 return Ok(());
             }
-            let what = format!(
-                "revision {revision} is a change of {key} on {} and another one of {} on {}",
-                mark.host,
+            let message = format!(
+                "revision {revision} is a change of {key} on {}, but a different change of {} on {}",
+                event_ref.host,
                 change.key(),
-                seen.host
+                observed.host
             );
-            return Err(Broken::of(self, what)
-                .after(mark, format!("{key} at {revision}"))
-                .by(seen));
+            return Err(Violation::new(self, message)
+                .with_earlier(event_ref, format!("{key} at {revision}"))
+                .with_event(observed));
         }
-        self.made.insert(revision, (change.key().clone(), digest, Mark::of(seen)));
-        forget(&mut self.made);
+        self.changes.insert(revision, (change.key().clone(), digest, EventRef::of(observed)));
+        trim_history(&mut self.changes);
         Ok(())
     }
 }
 
-/// A touch takes a revision on purpose, with the same body.
+/// Returns whether the entry touches the key, which consumes a revision without changing the body.
 fn touches(entry: &AppliedEntry, key: &Key) -> bool {
-    let Some(Command::Transact { propose, .. }) = &entry.command else { return false };
-    propose.writes.iter().any(|it| matches!(it, Write::Touch { key: touched } if touched == key))
+    let Some(Command::Transact { proposal, .. }) = &entry.command else { return false };
+    proposal.writes.iter().any(|it| matches!(it, Write::Touch { key: touched } if touched == key))
 }
 
 fn digest(change: &Change) -> u64 {
@@ -137,63 +145,69 @@ fn digest(change: &Change) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::{Bench, key, put};
+    use super::super::harness::{OracleHarness, key, put};
     use super::*;
 
-    /// The second change of `a`, bent by `bend`, as `host` applies it after the first.
-    fn bent(host: &str, bend: impl FnOnce(&mut Change)) -> Result<(), Broken> {
-        let mut bench = Bench::new(Revisions::default());
-        let first = bench.entry(vec![put(&key("a"), "u", "1")]);
-        bench.note("h1", first.clone())?;
-        let second = bench.entry(vec![put(&key("a"), "u", "2")]);
-        bench.note("h1", second.clone())?;
-        let SimEvent::Applied(entry) = second else { unreachable!() };
+    /// Has `host` apply the first change of `a`, then the second one altered by `modify`.
+    fn apply_modified(host: &str, modify: impl FnOnce(&mut Change)) -> Result<(), Violation> {
+        let mut harness = OracleHarness::new(RevisionsOracle::default());
+        let first = harness.apply_writes(vec![put(&key("a"), "u", "1")]);
+        harness.emit("h1", first.clone())?;
+        let second = harness.apply_writes(vec![put(&key("a"), "u", "2")]);
+        harness.emit("h1", second.clone())?;
+        let SimEvent::EntryApplied(entry) = second else { unreachable!() };
         let mut change = Change::clone(&entry.changes[0].change);
-        bend(&mut change);
-        let (index, sum) = (entry.index, entry.sum);
-        let changes = vec![SeenChange::new(Arc::new(change))];
-        let entry = AppliedEntry { index, command: None, outcome: None, changes, sum };
+        modify(&mut change);
+        let (index, checksum) = (entry.index, entry.checksum);
+        let changes = vec![ObservedChange::new(Arc::new(change))];
+        let entry = AppliedEntry { index, command: None, outcome: None, changes, checksum };
         if host != "h1" {
-            bench.note(host, first)?;
+            harness.emit(host, first)?;
         }
-        bench.note(host, SimEvent::Applied(Arc::new(entry)))
+        harness.emit(host, SimEvent::EntryApplied(Arc::new(entry)))
     }
 
     #[test]
-    fn equal_changes_on_several_hosts_pass_and_so_does_a_touch() {
-        bent("h2", |_| {}).unwrap();
-        let mut bench = Bench::new(Revisions::default());
-        let write = bench.entry(vec![put(&key("a"), "u", "1")]);
-        bench.note("h1", write).unwrap();
-        let touch = bench.entry(vec![Write::Touch { key: key("a") }]);
-        bench.note("h1", touch).unwrap();
-        bench.remove("h1", "a").unwrap();
+    fn passes_for_equal_changes_and_touch() {
+        apply_modified("h2", |_| {}).unwrap();
+        let mut harness = OracleHarness::new(RevisionsOracle::default());
+        let write = harness.apply_writes(vec![put(&key("a"), "u", "1")]);
+        harness.emit("h1", write).unwrap();
+        let touch = harness.apply_writes(vec![Write::Touch { key: key("a") }]);
+        harness.emit("h1", touch).unwrap();
+        harness.remove("h1", "a").unwrap();
     }
 
     #[test]
-    fn every_way_of_breaking_the_rules_is_told() {
-        let told = |host, bend: &dyn Fn(&mut Change)| bent(host, bend).unwrap_err().what;
-        assert_eq!(told("h1", &|_| {}), "on h1 revision 2 followed 2");
+    fn detects_each_revision_rule_violation() {
+        let violation_for =
+            |host, modify: &dyn Fn(&mut Change)| apply_modified(host, modify).unwrap_err().message;
+        assert_eq!(violation_for("h1", &|_| {}), "on h1 revision 2 followed 2");
         let gap = |it: &mut Change| it.revision = Revision(4);
-        assert_eq!(told("h2", &gap), "on h2 revision 4 followed 1");
-        let other = |it: &mut Change| {
-            let now = it.current.as_mut().unwrap();
-            now.value.body = bytes::Bytes::from_static(b"3");
+        assert_eq!(violation_for("h2", &gap), "on h2 revision 4 followed 1");
+        let different_body = |it: &mut Change| {
+            let new = it.current.as_mut().unwrap();
+            new.value.body = bytes::Bytes::from_static(b"3");
         };
-        assert!(told("h2", &other).starts_with("revision 2 is a change of //configmaps/d/a on h1"));
-        let same = |it: &mut Change| {
+        assert!(
+            violation_for("h2", &different_body)
+                .starts_with("revision 2 is a change of //configmaps/d/a on h1")
+        );
+        let same_body = |it: &mut Change| {
             it.current.as_mut().unwrap().value = it.previous.as_ref().unwrap().value.clone()
         };
-        assert!(told("h2", &same).ends_with("took revision 2 and did not change"));
-        let nothing = |it: &mut Change| (it.previous, it.current) = (None, None);
-        assert!(told("h2", &nothing).ends_with("and was not there"));
+        assert!(
+            violation_for("h2", &same_body).ends_with("consumed revision 2 but did not change")
+        );
+        let no_object = |it: &mut Change| (it.previous, it.current) = (None, None);
+        assert!(violation_for("h2", &no_object).ends_with("but did not exist"));
         let modified = |it: &mut Change| it.current.as_mut().unwrap().modified = Revision(1);
-        assert!(told("h2", &modified).ends_with("says 1, it changed at 2"));
+        assert!(violation_for("h2", &modified).ends_with("has revision 1, but changed at 2"));
         let created = |it: &mut Change| it.current.as_mut().unwrap().created = Revision(2);
-        assert!(told("h2", &created).ends_with("was created at 1 and now says 2"));
-        let newborn = |it: &mut Change| it.previous = None;
-        assert!(told("h2", &newborn).ends_with("was created at 2 and says 1"));
-        let back = |it: &mut Change| it.previous.as_mut().unwrap().modified = Revision(2);
-        assert!(told("h2", &back).ends_with("went from 2 to 2"));
+        assert!(violation_for("h2", &created).ends_with("was created at 1 but now reports 2"));
+        let without_previous = |it: &mut Change| it.previous = None;
+        assert!(violation_for("h2", &without_previous).ends_with("was created at 2 but reports 1"));
+        let not_increasing = |it: &mut Change| it.previous.as_mut().unwrap().modified = Revision(2);
+        assert!(violation_for("h2", &not_increasing).ends_with("went from 2 to 2"));
     }
 }

@@ -1,169 +1,185 @@
-//! The EndpointSlices of a Service name its ready pods: no other once all is quiet, and none that is gone for long.
+//! A Service's EndpointSlices list exactly its ready pods once the cluster has settled, and never list a deleted pod
+//! for long.
 //!
-//! That a pod is gone the controllers need a moment to hear; allowed is `UNDISTURBED_MAX` without a disturbance (`calm.rs`). At the
-//! end it must be exact, unless pods still change. Slices that the endpointslice controller does not manage are their users'
-//! business, and so are Services that publish what is not ready.
+//! The controllers must react to a deletion within `CORRECTION_TIMEOUT` while there are no faults (`stability.rs`). At
+//! the end the slices must be exact, unless pods are still changing. Slices that the EndpointSlice controller does not
+//! manage are ignored, as are Services with `publishNotReadyAddresses`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kactor_objects::labels::Selector;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
-use super::calm::Calm;
-use super::{forget, fresh, is_ready, objects};
-use crate::events::{Picture, Seen, SeenChange};
-use crate::oracle::{Broken, Mark, Oracle};
+use super::readiness::is_ready;
+use super::stability::StabilityTracker;
+use super::{final_objects, new_changes, trim_history};
+use crate::events::{FinalState, ObservedChange, ObservedEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
 
-/// How long a slice may name a pod that is gone while nothing disturbs the cluster.
-const UNDISTURBED_MAX: Duration = Duration::from_secs(30);
-/// What changed later than this before the end may be under way to the slices.
-const UNDER_WAY_MAX: Duration = Duration::from_secs(2);
+/// How long a slice may list a deleted pod while there are no faults, host restarts or leader changes.
+const CORRECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Pod changes this close to the end may not have reached the slices yet.
+const PROPAGATION_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub struct ServicePods {
-    newest: Revision,
-    /// Uids of the pods that each managed slice names.
+pub struct ServicePodsOracle {
+    last_revision: Revision,
+    /// The pod UIDs in each managed slice.
     slices: BTreeMap<Key, BTreeSet<String>>,
-    /// Uids of pods that are gone, since when.
-    gone: BTreeMap<String, Mark>,
-    /// Slices and the pods that they name although they are gone, since when.
-    stale: BTreeMap<(Key, String), Mark>,
-    /// When a pod changed last.
-    changed: Duration,
-    calm: Calm,
+    /// The UIDs of deleted pods, with their deletion times.
+    deleted_pods: BTreeMap<String, EventRef>,
+    /// The deleted pods that each slice still lists, with their deletion times.
+    stale_endpoints: BTreeMap<(Key, String), EventRef>,
+    /// The time of the last pod change.
+    last_pod_change: Duration,
+    stability: StabilityTracker,
 }
 
-impl Oracle for ServicePods {
+impl Oracle for ServicePodsOracle {
     fn name(&self) -> &'static str {
         "services-name-ready-pods"
     }
 
-    fn promise(&self) -> &'static str {
-        "A Service's slices name exactly its ready pods once all is quiet, and none that is gone for long."
+    fn invariant(&self) -> &'static str {
+        "A Service's EndpointSlices list exactly its ready pods once the cluster has settled, and never a \
+             deleted pod for long."
     }
 
-    fn outlives_restores(&self) -> bool {
+    fn survives_restore(&self) -> bool {
         false
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        self.calm.see(seen);
-        let mut newest = self.newest;
-        for change in fresh(&mut newest, seen) {
-            if change.is_of("", "pods") {
-                self.pod_changed(change, seen);
-            } else if change.is_of("discovery.k8s.io", "endpointslices") {
-                self.slice_changed(change);
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        self.stability.on_event(observed);
+        let mut last_revision = self.last_revision;
+        for change in new_changes(&mut last_revision, observed) {
+            if change.is_resource("", "pods") {
+                self.on_pod_changed(change, observed);
+            } else if change.is_resource("discovery.k8s.io", "endpointslices") {
+                self.on_slice_changed(change);
             }
         }
-        self.newest = newest;
-        let late = |it: &(&(Key, String), &Mark)| self.calm.is_late(it.1, UNDISTURBED_MAX, seen.at);
-        let Some(((slice, uid), mark)) = self.stale.iter().find(late) else { return Ok(()) };
-        let what = format!("{} still names pod {uid}, which is gone", slice.name());
-        Err(Broken::of(self, what).after(mark, format!("{uid} was gone")).by(seen))
+        self.last_revision = last_revision;
+        let is_overdue = |it: &(&(Key, String), &EventRef)| {
+            self.stability.is_overdue(it.1, CORRECTION_TIMEOUT, observed.at)
+        };
+        let Some(((slice, uid), event_ref)) = self.stale_endpoints.iter().find(is_overdue) else {
+            return Ok(());
+        };
+        let message = format!("{} still lists pod {uid}, which is deleted", slice.name());
+        Err(Violation::new(self, message)
+            .with_earlier(event_ref, format!("{uid} was deleted"))
+            .with_event(observed))
     }
 
-    fn end(&mut self, end: &Picture) -> Result<(), Broken> {
-        if self.changed + UNDER_WAY_MAX > end.at {
+    fn check_final(&mut self, final_state: &FinalState) -> Result<(), Violation> {
+        if self.last_pod_change + PROPAGATION_MAX > final_state.at {
             return Ok(());
         }
-        let pods = objects(end, "", "pods");
-        let slices = objects(end, "discovery.k8s.io", "endpointslices");
-        for (key, service) in objects(end, "", "services") {
-            if !is_judged(&service) {
+        let pods = final_objects(final_state, "", "pods");
+        let slices = final_objects(final_state, "discovery.k8s.io", "endpointslices");
+        for (key, service) in final_objects(final_state, "", "services") {
+            if !is_checked(&service) {
                 continue;
             }
-            let selector = Selector::from_map(tree::at(&service, "spec.selector"));
-            let is_its = |it: &&(&Key, Value)| {
+            let selector = Selector::from_map(json::get(&service, "spec.selector"));
+            let is_selected = |it: &&(&Key, Value)| {
                 it.0.namespace() == key.namespace() && selector.matches(meta::labels(&it.1))
             };
-            let ready = pods.iter().filter(is_its).filter(|it| serves(&it.1));
+            let ready = pods.iter().filter(is_selected).filter(|it| is_serving(&it.1));
             let ready: BTreeSet<&str> = ready.map(|it| meta::uid(&it.1)).collect();
-            let is_of = |it: &&(&Key, Value)| {
-                let of = meta::label(&it.1, "kubernetes.io/service-name");
-                it.0.namespace() == key.namespace() && of == Some(key.name()) && is_managed(&it.1)
+            let belongs_to_service = |it: &&(&Key, Value)| {
+                let service_name = meta::label(&it.1, "kubernetes.io/service-name");
+                it.0.namespace() == key.namespace()
+                    && service_name == Some(key.name())
+                    && is_managed(&it.1)
             };
-            let named = slices.iter().filter(is_of).flat_map(|it| tree::list(&it.1, "endpoints"));
-            let named = named.filter(|it| tree::is_true(it, "conditions.ready"));
-            let named: BTreeSet<&str> = named.map(|it| tree::text(it, "targetRef.uid")).collect();
-            let what = match (ready.difference(&named).next(), named.difference(&ready).next()) {
+            let listed = slices
+                .iter()
+                .filter(belongs_to_service)
+                .flat_map(|it| json::list(&it.1, "endpoints"));
+            let listed = listed.filter(|it| json::is_true(it, "conditions.ready"));
+            let listed: BTreeSet<&str> = listed.map(|it| json::text(it, "targetRef.uid")).collect();
+            let message = match (ready.difference(&listed).next(), listed.difference(&ready).next())
+            {
                 (Some(uid), _) => format!("{key} has no endpoint for pod {uid}, which is ready"),
                 (None, Some(uid)) => {
-                    format!("{key} has an endpoint for pod {uid}, not a ready one")
+                    format!("{key} has an endpoint for pod {uid}, which is not ready")
                 }
                 (None, None) => continue,
             };
-            return Err(Broken::of(self, what));
+            return Err(Violation::new(self, message));
         }
         Ok(())
     }
 }
 
-impl ServicePods {
-    fn pod_changed(&mut self, change: &SeenChange, seen: &Seen) {
-        self.changed = seen.at;
-        let (before, after) = (meta::uid(change.before()), meta::uid(change.after()));
-        if before.is_empty() || before == after {
+impl ServicePodsOracle {
+    fn on_pod_changed(&mut self, change: &ObservedChange, observed: &ObservedEvent) {
+        self.last_pod_change = observed.at;
+        let (old_uid, new_uid) = (meta::uid(change.before()), meta::uid(change.after()));
+        if old_uid.is_empty() || old_uid == new_uid {
             return;
         }
-        self.gone.insert(before.to_owned(), Mark::of(seen));
-        forget(&mut self.gone);
-        for (slice, _) in self.slices.iter().filter(|it| it.1.contains(before)) {
-            self.stale.insert((slice.clone(), before.to_owned()), Mark::of(seen));
+        self.deleted_pods.insert(old_uid.to_owned(), EventRef::of(observed));
+        trim_history(&mut self.deleted_pods);
+        for (slice, _) in self.slices.iter().filter(|it| it.1.contains(old_uid)) {
+            self.stale_endpoints
+                .insert((slice.clone(), old_uid.to_owned()), EventRef::of(observed));
         }
     }
 
-    fn slice_changed(&mut self, change: &SeenChange) {
+    fn on_slice_changed(&mut self, change: &ObservedChange) {
         let (key, slice) = (change.key(), change.after());
-        let mut named = BTreeSet::new();
+        let mut listed = BTreeSet::new();
         if is_managed(slice) {
-            let uids = tree::list(slice, "endpoints").iter();
-            named.extend(uids.map(|it| tree::text(it, "targetRef.uid").to_owned()));
+            let uids = json::list(slice, "endpoints").iter();
+            listed.extend(uids.map(|it| json::text(it, "targetRef.uid").to_owned()));
         }
-        self.stale.retain(|(of, uid), _| of != key || named.contains(uid));
-        for uid in &named {
-            if let Some(mark) = self.gone.get(uid) {
-                self.stale.insert((key.clone(), uid.clone()), mark.clone());
+        self.stale_endpoints.retain(|(slice_key, uid), _| slice_key != key || listed.contains(uid));
+        for uid in &listed {
+            if let Some(event_ref) = self.deleted_pods.get(uid) {
+                self.stale_endpoints.insert((key.clone(), uid.clone()), event_ref.clone());
             }
         }
-        match named.is_empty() {
+        match listed.is_empty() {
             true => drop(self.slices.remove(key)),
-            false => drop(self.slices.insert(key.clone(), named)),
+            false => drop(self.slices.insert(key.clone(), listed)),
         }
     }
 }
 
 fn is_managed(slice: &Value) -> bool {
-    let by = meta::label(slice, "endpointslice.kubernetes.io/managed-by");
-    by == Some("endpointslice-controller.k8s.io")
+    let managed_by = meta::label(slice, "endpointslice.kubernetes.io/managed-by");
+    managed_by == Some("endpointslice-controller.k8s.io")
 }
 
-fn is_judged(service: &Value) -> bool {
-    !tree::is_empty(tree::at(service, "spec.selector"))
-        && tree::text(service, "spec.type") != "ExternalName"
-        && !tree::is_true(service, "spec.publishNotReadyAddresses")
+fn is_checked(service: &Value) -> bool {
+    !json::is_empty(json::get(service, "spec.selector"))
+        && json::text(service, "spec.type") != "ExternalName"
+        && !json::is_true(service, "spec.publishNotReadyAddresses")
         && !meta::is_terminating(service)
 }
 
-/// Ready, with an address, and not over.
-fn serves(pod: &Value) -> bool {
-    let has_ended = matches!(tree::text(pod, "status.phase"), "Succeeded" | "Failed");
-    is_ready(pod) && !has_ended && !tree::text(pod, "status.podIP").is_empty()
+/// Returns whether the pod is ready, has an IP, and has not finished.
+fn is_serving(pod: &Value) -> bool {
+    let is_finished = matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed");
+    is_ready(pod) && !is_finished && !json::text(pod, "status.podIP").is_empty()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
     const SLICE: &str = "/discovery.k8s.io/endpointslices/d/web-1";
 
-    fn pod(bench: &mut Bench<ServicePods>, name: &str, ready: &str) {
+    fn pod(harness: &mut OracleHarness<ServicePodsOracle>, name: &str, ready: &str) {
         let body = json!({
             "metadata": {"labels": {"app": "web"}},
             "status": {
@@ -172,10 +188,10 @@ mod tests {
                 "conditions": [{"type": "Ready", "status": ready}],
             },
         });
-        bench.put(&format!("//pods/d/{name}"), body).unwrap();
+        harness.put(&format!("//pods/d/{name}"), body).unwrap();
     }
 
-    fn slice(bench: &mut Bench<ServicePods>, uids: &str) {
+    fn slice(harness: &mut OracleHarness<ServicePodsOracle>, uids: &str) {
         let labels = json!({
             "endpointslice.kubernetes.io/managed-by": "endpointslice-controller.k8s.io",
             "kubernetes.io/service-name": "web",
@@ -183,49 +199,49 @@ mod tests {
         let endpoint = |it: &str| json!({"conditions": {"ready": true}, "targetRef": {"uid": it}});
         let endpoints: Vec<Value> = uids.split_whitespace().map(endpoint).collect();
         let body = json!({"metadata": {"labels": labels}, "endpoints": endpoints});
-        bench.put(SLICE, body).unwrap();
+        harness.put(SLICE, body).unwrap();
     }
 
-    /// A Service with the ready pod `a` and `b`, which is not ready.
-    fn bench(uids: &str) -> Bench<ServicePods> {
-        let mut bench = Bench::new(ServicePods::default());
-        bench.put("//services/d/web", json!({"spec": {"selector": {"app": "web"}}})).unwrap();
-        pod(&mut bench, "a", "True");
-        pod(&mut bench, "b", "False");
-        slice(&mut bench, uids);
-        bench
+    /// Creates a Service with the ready pod `a` and the unready pod `b`.
+    fn harness(uids: &str) -> OracleHarness<ServicePodsOracle> {
+        let mut harness = OracleHarness::new(ServicePodsOracle::default());
+        harness.put("//services/d/web", json!({"spec": {"selector": {"app": "web"}}})).unwrap();
+        pod(&mut harness, "a", "True");
+        pod(&mut harness, "b", "False");
+        slice(&mut harness, uids);
+        harness
     }
 
     #[test]
-    fn at_the_end_the_ready_pods_are_named_and_no_others() {
-        for (uids, told) in [
+    fn final_slices_must_list_exactly_the_ready_pods() {
+        for (uids, expected) in [
             ("a", None),
             ("", Some("//services/d/web has no endpoint for pod a, which is ready")),
-            ("a b", Some("//services/d/web has an endpoint for pod b, not a ready one")),
+            ("a b", Some("//services/d/web has an endpoint for pod b, which is not ready")),
         ] {
-            let mut bench = bench(uids);
-            let just_now = bench.picture(&["h1"]);
-            bench.oracle.end(&just_now).unwrap();
-            bench.at += UNDER_WAY_MAX;
-            let end = bench.picture(&["h1"]);
-            let broken = bench.oracle.end(&end).err().map(|it| it.what);
-            assert_eq!(broken.as_deref(), told);
+            let mut harness = harness(uids);
+            let early_state = harness.final_state(&["h1"]);
+            harness.oracle.check_final(&early_state).unwrap();
+            harness.now += PROPAGATION_MAX;
+            let final_state = harness.final_state(&["h1"]);
+            let violation = harness.oracle.check_final(&final_state).err().map(|it| it.message);
+            assert_eq!(violation.as_deref(), expected);
         }
     }
 
     #[test]
-    fn a_pod_that_is_gone_may_be_named_for_a_moment_only() {
-        let tick = |bench: &mut Bench<ServicePods>| {
-            bench.at += UNDISTURBED_MAX;
-            bench.put("//configmaps/d/x", json!({"n": bench.at.as_millis() as u64}))
+    fn deleted_pod_is_tolerated_only_briefly() {
+        let tick = |fixture: &mut OracleHarness<ServicePodsOracle>| {
+            fixture.now += CORRECTION_TIMEOUT;
+            fixture.put("//configmaps/d/x", json!({"n": fixture.now.as_millis() as u64}))
         };
-        let mut mended = bench("a");
-        mended.delete("//pods/d/a").unwrap();
-        slice(&mut mended, "");
-        tick(&mut mended).unwrap();
-        let mut stale = bench("a");
+        let mut corrected = harness("a");
+        corrected.delete("//pods/d/a").unwrap();
+        slice(&mut corrected, "");
+        tick(&mut corrected).unwrap();
+        let mut stale = harness("a");
         stale.delete("//pods/d/a").unwrap();
-        let broken = tick(&mut stale).unwrap_err();
-        assert_eq!(broken.what, "web-1 still names pod a, which is gone");
+        let violation = tick(&mut stale).unwrap_err();
+        assert_eq!(violation.message, "web-1 still lists pod a, which is deleted");
     }
 }

@@ -1,160 +1,178 @@
-//! Pods are evicted from a node by its taints only when their tolerations are over.
+//! Taints evict a pod only after its tolerations have expired.
 //!
-//! The time counts from when the taint was seen in the log. The controller counts from when it decided on it, up to `DECIDED_MAX`
-//! earlier, so shorter tolerations are not judged. Nor is anything once a clock was tampered with: the time of a taint is of the
-//! wall.
+//! Time is counted from when the taint appeared in the log. The controller counts from when it decided to add the
+//! taint, up to `DECISION_LAG_MAX` earlier, so shorter tolerations are not checked. Nothing is checked after a clock
+//! fault, because taints use wall-clock time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kactor_objects::tree;
+use kactor_objects::json;
 use kactor_protocol::ids::Revision;
 use serde_json::Value;
 
-use super::{DECIDED_MAX, fresh};
-use crate::events::{Seen, SeenChange, SimEvent};
-use crate::oracle::{Broken, Mark, Oracle};
+use super::{DECISION_LAG_MAX, new_changes};
+use crate::events::{ObservedChange, ObservedEvent, SimEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
 
 #[derive(Default)]
-pub struct Tolerations {
-    newest: Revision,
-    /// The taints of nodes under which pods leave, by node and key.
-    taints: BTreeMap<(String, String), Taint>,
-    is_clock_wrong: bool,
+pub struct TolerationsOracle {
+    last_revision: Revision,
+    /// The `NoExecute` taints, by node and key.
+    taints: BTreeMap<(String, String), TrackedTaint>,
+    had_clock_fault: bool,
 }
 
-struct Taint {
+struct TrackedTaint {
     value: String,
-    since: Mark,
-    /// When it was taken off: what was decided before may come later.
-    gone: Option<Duration>,
+    since: EventRef,
+    /// When the taint was removed. An eviction decided earlier may still be committed afterwards.
+    removed_at: Option<Duration>,
 }
 
-impl Oracle for Tolerations {
+impl Oracle for TolerationsOracle {
     fn name(&self) -> &'static str {
         "tolerations-kept"
     }
 
-    fn promise(&self) -> &'static str {
-        "A pod stays on a node with a taint that it tolerates for as long as it says."
+    fn invariant(&self) -> &'static str {
+        "A pod stays on a tainted node for as long as its toleration allows."
     }
 
-    fn outlives_restores(&self) -> bool {
+    fn survives_restore(&self) -> bool {
         false
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        if let SimEvent::FaultBegan(what) = &seen.event {
-            self.is_clock_wrong |= what.contains(" clock of ");
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        if let SimEvent::FaultStarted(description) = &observed.event {
+            self.had_clock_fault |= description.contains(" clock of ");
         }
-        let mut newest = self.newest;
-        for change in fresh(&mut newest, seen) {
-            if change.is_of("", "nodes") {
-                self.node_changed(change, seen);
-            } else if change.is_of("", "pods") && !self.is_clock_wrong {
-                self.pod_changed(change, seen)?;
+        let mut last_revision = self.last_revision;
+        for change in new_changes(&mut last_revision, observed) {
+            if change.is_resource("", "nodes") {
+                self.on_node_changed(change, observed);
+            } else if change.is_resource("", "pods") && !self.had_clock_fault {
+                self.on_pod_changed(change, observed)?;
             }
         }
-        self.newest = newest;
+        self.last_revision = last_revision;
         Ok(())
     }
 }
 
-impl Tolerations {
-    fn node_changed(&mut self, change: &SeenChange, seen: &Seen) {
+impl TolerationsOracle {
+    fn on_node_changed(&mut self, change: &ObservedChange, observed: &ObservedEvent) {
         let node = change.key().name();
-        let is_hard = |it: &&Value| tree::text(it, "effect") == "NoExecute";
-        let taints = tree::list(change.after(), "spec.taints").iter().filter(is_hard);
+        let is_no_execute = |it: &&Value| json::text(it, "effect") == "NoExecute";
+        let taints = json::list(change.after(), "spec.taints").iter().filter(is_no_execute);
         let taints: BTreeMap<&str, &str> =
-            taints.map(|it| (tree::text(it, "key"), tree::text(it, "value"))).collect();
-        for ((_, key), known) in self.taints.iter_mut().filter(|it| it.0.0 == node) {
+            taints.map(|it| (json::text(it, "key"), json::text(it, "value"))).collect();
+        for ((_, key), tracked) in self.taints.iter_mut().filter(|it| it.0.0 == node) {
             if !taints.contains_key(key.as_str()) {
-                known.gone.get_or_insert(seen.at);
+                tracked.removed_at.get_or_insert(observed.at);
             }
         }
-        self.taints.retain(|_, it| it.gone.is_none_or(|gone| gone + DECIDED_MAX > seen.at));
+        self.taints.retain(|_, it| {
+            it.removed_at.is_none_or(|removed_at| removed_at + DECISION_LAG_MAX > observed.at)
+        });
         for (key, value) in taints {
-            let (value, since) = (value.to_owned(), Mark::of(seen));
-            let place = (node.to_owned(), key.to_owned());
-            let known = self.taints.entry(place).or_insert(Taint { value, since, gone: None });
-            known.gone = None;
+            let (value, since) = (value.to_owned(), EventRef::of(observed));
+            let taint_key = (node.to_owned(), key.to_owned());
+            let tracked = self.taints.entry(taint_key).or_insert(TrackedTaint {
+                value,
+                since,
+                removed_at: None,
+            });
+            tracked.removed_at = None;
         }
     }
 
-    fn pod_changed(&self, change: &SeenChange, seen: &Seen) -> Result<(), Broken> {
+    fn on_pod_changed(
+        &self,
+        change: &ObservedChange,
+        observed: &ObservedEvent,
+    ) -> Result<(), Violation> {
         let (before, pod) = (change.before(), change.after());
         if !is_evicted(pod) || is_evicted(before) {
             return Ok(());
         }
-        let node = tree::text(pod, "spec.nodeName");
+        let node = json::text(pod, "spec.nodeName");
         let mut taints = self.taints.iter().filter(|it| it.0.0 == node).peekable();
-        let Some((_, Taint { since, .. })) = taints.peek().copied() else { return Ok(()) };
-        let is_over = |((_, key), taint): (&(String, String), &Taint)| {
-            let tolerated = tolerated(pod, key, &taint.value);
-            tolerated.is_none_or(|time| taint.since.at + time <= seen.at + DECIDED_MAX)
+        let Some((_, TrackedTaint { since, .. })) = taints.peek().copied() else { return Ok(()) };
+        let is_expired = |((_, key), taint): (&(String, String), &TrackedTaint)| {
+            let tolerated = toleration_period(pod, key, &taint.value);
+            tolerated.is_none_or(|period| taint.since.at + period <= observed.at + DECISION_LAG_MAX)
         };
-        if taints.any(is_over) {
+        if taints.any(is_expired) {
             return Ok(());
         }
-        let what = format!("{} left {node} before its toleration was over", change.key().name());
-        Err(Broken::of(self, what).after(since, format!("{node} got a taint")).by(seen))
+        let message = format!(
+            "{} was evicted from {node} before its toleration expired",
+            change.key().name()
+        );
+        Err(Violation::new(self, message)
+            .with_earlier(since, format!("{node} was tainted"))
+            .with_event(observed))
     }
 }
 
-/// Whether the taint controller has decided that the pod leaves.
+/// Returns whether the taint eviction controller has marked the pod for deletion.
 fn is_evicted(pod: &Value) -> bool {
-    let mut conditions = tree::list(pod, "status.conditions").iter();
-    conditions.any(|it| tree::text(it, "reason") == "DeletionByTaintManager")
+    let mut conditions = json::list(pod, "status.conditions").iter();
+    conditions.any(|it| json::text(it, "reason") == "DeletionByTaintManager")
 }
 
-/// How long the pod stays under a taint: the shortest of its tolerations that say so, else for good. `None`: it has none.
-fn tolerated(pod: &Value, key: &str, value: &str) -> Option<Duration> {
-    let fits = |it: &&Value| {
-        let (of, effect) = (tree::text(it, "key"), tree::text(it, "effect"));
-        let is_any = tree::text(it, "operator") == "Exists";
-        (of == key || (of.is_empty() && is_any))
-            && (is_any || tree::text(it, "value") == value)
+/// Returns how long the pod tolerates a taint: the shortest matching `tolerationSeconds`, or forever. Returns `None` if
+/// no toleration matches.
+fn toleration_period(pod: &Value, key: &str, value: &str) -> Option<Duration> {
+    let is_match = |it: &&Value| {
+        let (toleration_key, effect) = (json::text(it, "key"), json::text(it, "effect"));
+        let is_exists = json::text(it, "operator") == "Exists";
+        (toleration_key == key || (toleration_key.is_empty() && is_exists))
+            && (is_exists || json::text(it, "value") == value)
             && matches!(effect, "" | "NoExecute")
     };
-    let fitting: Vec<&Value> = tree::list(pod, "spec.tolerations").iter().filter(fits).collect();
-    let seconds = fitting.iter().filter_map(|it| tree::integer(it, "tolerationSeconds")).min();
-    let for_good = u64::from(u32::MAX);
-    let time = seconds.map_or(for_good, |it| u64::try_from(it).unwrap_or(0));
-    (!fitting.is_empty()).then(|| Duration::from_secs(time))
+    let matching: Vec<&Value> =
+        json::list(pod, "spec.tolerations").iter().filter(is_match).collect();
+    let seconds = matching.iter().filter_map(|it| json::integer(it, "tolerationSeconds")).min();
+    let forever = u64::from(u32::MAX);
+    let time = seconds.map_or(forever, |it| u64::try_from(it).unwrap_or(0));
+    (!matching.is_empty()).then(|| Duration::from_secs(time))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
-    const LOST: &str = "node.kubernetes.io/unreachable";
+    const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
-    /// A pod whose node is lost is evicted so long after that.
-    fn evicted(tolerations: &Value, after: u64, fault: &str) -> Result<(), Broken> {
-        let mut bench = Bench::new(Tolerations::default());
-        bench.note("net", SimEvent::FaultBegan(fault.into())).unwrap();
+    /// Evicts a pod `after` seconds after its node became unreachable.
+    fn evict_after(tolerations: &Value, after: u64, fault: &str) -> Result<(), Violation> {
+        let mut harness = OracleHarness::new(TolerationsOracle::default());
+        harness.emit("net", SimEvent::FaultStarted(fault.into())).unwrap();
         let spec = json!({"nodeName": "n1", "tolerations": tolerations});
-        bench.put("//pods/d/web", json!({"spec": spec})).unwrap();
-        let taints = json!([{"key": LOST, "effect": "NoExecute"}]);
-        bench.put("//nodes//n1", json!({"spec": {"taints": taints}})).unwrap();
-        bench.at += Duration::from_secs(after);
+        harness.put("//pods/d/web", json!({"spec": spec})).unwrap();
+        let taints = json!([{"key": UNREACHABLE, "effect": "NoExecute"}]);
+        harness.put("//nodes//n1", json!({"spec": {"taints": taints}})).unwrap();
+        harness.now += Duration::from_secs(after);
         let condition = json!({"type": "DisruptionTarget", "reason": "DeletionByTaintManager"});
         let status = json!({"conditions": [condition]});
-        bench.put("//pods/d/web", json!({"spec": spec, "status": status}))
+        harness.put("//pods/d/web", json!({"spec": spec, "status": status}))
     }
 
     #[test]
-    fn a_pod_leaves_when_its_toleration_is_over_or_it_has_none() {
-        let five_minutes = json!([{"key": LOST, "operator": "Exists", "tolerationSeconds": 300}]);
-        let for_good = json!([{"operator": "Exists"}]);
-        evicted(&five_minutes, 300, "isolate w1").unwrap();
-        evicted(&json!([{"key": "other", "operator": "Exists"}]), 0, "isolate w1").unwrap();
-        evicted(&five_minutes, 0, "jump clock of c1 by 1h").unwrap();
-        for (tolerations, after) in [(&five_minutes, 200), (&for_good, 3000)] {
-            let broken = evicted(tolerations, after, "isolate w1").unwrap_err();
-            assert_eq!(broken.what, "web left n1 before its toleration was over");
+    fn eviction_requires_expired_or_missing_toleration() {
+        let five_minutes =
+            json!([{"key": UNREACHABLE, "operator": "Exists", "tolerationSeconds": 300}]);
+        let forever = json!([{"operator": "Exists"}]);
+        evict_after(&five_minutes, 300, "isolate w1").unwrap();
+        evict_after(&json!([{"key": "other", "operator": "Exists"}]), 0, "isolate w1").unwrap();
+        evict_after(&five_minutes, 0, "jump clock of c1 by 1h").unwrap();
+        for (tolerations, after) in [(&five_minutes, 200), (&forever, 3000)] {
+            let violation = evict_after(tolerations, after, "isolate w1").unwrap_err();
+            assert_eq!(violation.message, "web was evicted from n1 before its toleration expired");
         }
     }
 }

@@ -1,178 +1,189 @@
-//! A claim has one volume and a volume one claim, and neither goes while it is used.
+//! PVCs and PVs are bound one to one, and neither is removed while in use.
 //!
-//! A claim has its volume from when its status says Bound; before that two may ask for the same. It is used by pods that run, a
-//! volume by the claim that has it.
+//! A PVC counts as bound once its status is Bound; until then two may request the same PV. A PVC is in use by running
+//! pods, and a PV by its bound PVC.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
-use super::fresh;
-use crate::events::{Seen, SeenChange};
-use crate::oracle::{Broken, Mark, Oracle};
+use super::new_changes;
+use crate::events::{ObservedChange, ObservedEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
 
 #[derive(Default)]
-pub struct Volumes {
-    newest: Revision,
-    /// Claims that have a volume: its name, and since when.
-    bound: BTreeMap<Key, (String, Mark)>,
-    /// The uid of the claim that each volume names.
-    holders: BTreeMap<String, String>,
-    /// The names of the claims of pods that run.
-    pods: BTreeMap<Key, BTreeSet<String>>,
+pub struct VolumesOracle {
+    last_revision: Revision,
+    /// The bound PVCs, with their PV's name and the time of binding.
+    bound_claims: BTreeMap<Key, (String, EventRef)>,
+    /// The PVC UID in each PV's `claimRef`.
+    claim_refs: BTreeMap<String, String>,
+    /// The PVC names of each running pod.
+    claims_by_pod: BTreeMap<Key, BTreeSet<String>>,
 }
 
-impl Oracle for Volumes {
+impl Oracle for VolumesOracle {
     fn name(&self) -> &'static str {
         "volumes-bound-once"
     }
 
-    fn promise(&self) -> &'static str {
-        "A claim has one volume, a volume one claim, and neither is removed while it is used."
+    fn invariant(&self) -> &'static str {
+        "PVCs and PVs are bound one to one, and neither is removed while in use."
     }
 
-    fn outlives_restores(&self) -> bool {
+    fn survives_restore(&self) -> bool {
         false
     }
 
-    fn see(&mut self, seen: &Seen) -> Result<(), Broken> {
-        let mut newest = self.newest;
-        for change in fresh(&mut newest, seen) {
-            let wrong = if change.is_of("", "pods") {
-                self.pod_changed(change);
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        let mut last_revision = self.last_revision;
+        for change in new_changes(&mut last_revision, observed) {
+            let problem = if change.is_resource("", "pods") {
+                self.on_pod_changed(change);
                 None
-            } else if change.is_of("", "persistentvolumes") {
-                self.volume_changed(change)
-            } else if change.is_of("", "persistentvolumeclaims") {
-                self.claim_changed(change, seen)
+            } else if change.is_resource("", "persistentvolumes") {
+                self.on_volume_changed(change)
+            } else if change.is_resource("", "persistentvolumeclaims") {
+                self.on_claim_changed(change, observed)
             } else {
                 None
             };
-            if let Some(what) = wrong {
-                return Err(Broken::of(self, what).by(seen));
+            if let Some(message) = problem {
+                return Err(Violation::new(self, message).with_event(observed));
             }
         }
-        self.newest = newest;
+        self.last_revision = last_revision;
         Ok(())
     }
 }
 
-impl Volumes {
-    fn pod_changed(&mut self, change: &SeenChange) {
-        let claims = match tree::text(change.after(), "status.phase") {
-            "Running" => claims(change.after()),
+impl VolumesOracle {
+    fn on_pod_changed(&mut self, change: &ObservedChange) {
+        let claims = match json::text(change.after(), "status.phase") {
+            "Running" => claim_names(change.after()),
             _ => BTreeSet::new(),
         };
         match claims.is_empty() {
-            true => drop(self.pods.remove(change.key())),
-            false => drop(self.pods.insert(change.key().clone(), claims)),
+            true => drop(self.claims_by_pod.remove(change.key())),
+            false => drop(self.claims_by_pod.insert(change.key().clone(), claims)),
         }
     }
 
-    fn volume_changed(&mut self, change: &SeenChange) -> Option<String> {
+    fn on_volume_changed(&mut self, change: &ObservedChange) -> Option<String> {
         let (name, volume) = (change.key().name(), change.after());
         if volume.is_null() {
-            self.holders.remove(name);
-            let (claim, _) = self.bound.iter().find(|it| it.1.0 == name)?;
-            return Some(format!("{name} was removed, and claim {} has it", claim.name()));
+            self.claim_refs.remove(name);
+            let (claim, _) = self.bound_claims.iter().find(|it| it.1.0 == name)?;
+            return Some(format!("{name} was removed while bound to claim {}", claim.name()));
         }
-        let holder = tree::text(volume, "spec.claimRef.uid").to_owned();
-        self.holders.insert(name.to_owned(), holder);
+        let claim_uid = json::text(volume, "spec.claimRef.uid").to_owned();
+        self.claim_refs.insert(name.to_owned(), claim_uid);
         None
     }
 
-    fn claim_changed(&mut self, change: &SeenChange, seen: &Seen) -> Option<String> {
+    fn on_claim_changed(
+        &mut self,
+        change: &ObservedChange,
+        observed: &ObservedEvent,
+    ) -> Option<String> {
         let (key, claim) = (change.key(), change.after());
         if claim.is_null() {
-            self.bound.remove(key);
+            self.bound_claims.remove(key);
             let uses = |it: &(&Key, &BTreeSet<String>)| {
                 it.0.namespace() == key.namespace() && it.1.contains(key.name())
             };
-            let (pod, _) = self.pods.iter().find(uses)?;
-            return Some(format!("claim {} was removed, and {} uses it", key.name(), pod.name()));
+            let (pod, _) = self.claims_by_pod.iter().find(uses)?;
+            return Some(format!("claim {} was removed while {} uses it", key.name(), pod.name()));
         }
-        if tree::text(claim, "status.phase") != "Bound" {
-            self.bound.remove(key);
+        if json::text(claim, "status.phase") != "Bound" {
+            self.bound_claims.remove(key);
             return None;
         }
-        let volume = tree::text(claim, "spec.volumeName");
-        if let Some((past, _)) = self.bound.get(key) {
-            let what = format!("claim {} had {past} and has {volume}", key.name());
-            return (past != volume).then_some(what);
+        let volume = json::text(claim, "spec.volumeName");
+        if let Some((previous, _)) = self.bound_claims.get(key) {
+            let message = format!("claim {} was rebound from {previous} to {volume}", key.name());
+            return (previous != volume).then_some(message);
         }
-        if let Some((other, _)) = self.bound.iter().find(|it| it.1.0 == volume) {
+        if let Some((other, _)) = self.bound_claims.iter().find(|it| it.1.0 == volume) {
             return Some(format!("{volume} has two claims, {} and {}", other.name(), key.name()));
         }
-        let holder = self.holders.get(volume);
-        if holder.is_some_and(|it| it != meta::uid(claim)) {
-            return Some(format!("claim {} has {volume}, which names another", key.name()));
+        let claim_uid = self.claim_refs.get(volume);
+        if claim_uid.is_some_and(|it| it != meta::uid(claim)) {
+            return Some(format!(
+                "claim {} is bound to {volume}, whose claimRef names another claim",
+                key.name()
+            ));
         }
-        self.bound.insert(key.clone(), (volume.to_owned(), Mark::of(seen)));
+        self.bound_claims.insert(key.clone(), (volume.to_owned(), EventRef::of(observed)));
         None
     }
 }
 
-/// The names of the claims that the pod's volumes are of.
-fn claims(pod: &Value) -> BTreeSet<String> {
-    let volumes = tree::list(pod, "spec.volumes").iter();
-    let names = volumes.map(|it| tree::text(it, "persistentVolumeClaim.claimName"));
+/// Returns the names of the PVCs that the pod uses.
+fn claim_names(pod: &Value) -> BTreeSet<String> {
+    let volumes = json::list(pod, "spec.volumes").iter();
+    let names = volumes.map(|it| json::text(it, "persistentVolumeClaim.claimName"));
     names.filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::bench::Bench;
+    use super::super::harness::OracleHarness;
     use super::*;
     use serde_json::json;
 
-    fn volume(bench: &mut Bench<Volumes>, name: &str, holder: &str) {
-        let body = json!({"spec": {"claimRef": {"uid": holder}}});
-        bench.put(&format!("//persistentvolumes//{name}"), body).unwrap();
+    fn volume(harness: &mut OracleHarness<VolumesOracle>, name: &str, claim_uid: &str) {
+        let body = json!({"spec": {"claimRef": {"uid": claim_uid}}});
+        harness.put(&format!("//persistentvolumes//{name}"), body).unwrap();
     }
 
-    fn claim(bench: &mut Bench<Volumes>, name: &str, volume: &str) -> Result<(), Broken> {
+    fn claim(
+        harness: &mut OracleHarness<VolumesOracle>,
+        name: &str,
+        volume: &str,
+    ) -> Result<(), Violation> {
         let body = json!({"spec": {"volumeName": volume}, "status": {"phase": "Bound"}});
-        bench.put(&format!("//persistentvolumeclaims/d/{name}"), body)
+        harness.put(&format!("//persistentvolumeclaims/d/{name}"), body)
     }
 
-    /// The claim `a` has `disk`, and a pod in this phase uses it.
-    fn bench(phase: &str) -> Bench<Volumes> {
-        let mut bench = Bench::new(Volumes::default());
-        volume(&mut bench, "disk", "a");
-        claim(&mut bench, "a", "disk").unwrap();
+    /// Binds PVC `a` to PV `disk`, and creates a pod in this phase that uses it.
+    fn harness(phase: &str) -> OracleHarness<VolumesOracle> {
+        let mut harness = OracleHarness::new(VolumesOracle::default());
+        volume(&mut harness, "disk", "a");
+        claim(&mut harness, "a", "disk").unwrap();
         let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "a"}}]);
         let pod = json!({"spec": {"volumes": volumes}, "status": {"phase": phase}});
-        bench.put("//pods/d/db", pod).unwrap();
-        bench
+        harness.put("//pods/d/db", pod).unwrap();
+        harness
     }
 
     #[test]
-    fn a_claim_goes_before_its_volume_and_after_its_pods() {
-        let mut bench = bench("Succeeded");
-        bench.delete("//persistentvolumeclaims/d/a").unwrap();
-        volume(&mut bench, "disk", "b");
-        claim(&mut bench, "b", "disk").unwrap();
-        bench.delete("//persistentvolumeclaims/d/b").unwrap();
-        bench.delete("//persistentvolumes//disk").unwrap();
+    fn passes_when_pod_claim_and_volume_are_released_in_order() {
+        let mut harness = harness("Succeeded");
+        harness.delete("//persistentvolumeclaims/d/a").unwrap();
+        volume(&mut harness, "disk", "b");
+        claim(&mut harness, "b", "disk").unwrap();
+        harness.delete("//persistentvolumeclaims/d/b").unwrap();
+        harness.delete("//persistentvolumes//disk").unwrap();
     }
 
     #[test]
-    fn what_is_used_and_goes_and_what_is_bound_twice_is_told() {
-        let broken = bench("Running").delete("//persistentvolumeclaims/d/a").unwrap_err();
-        assert_eq!(broken.what, "claim a was removed, and db uses it");
-        let broken = bench("Running").delete("//persistentvolumes//disk").unwrap_err();
-        assert_eq!(broken.what, "disk was removed, and claim a has it");
-        for (name, of, told) in [
+    fn detects_removal_in_use_and_double_binding() {
+        let violation = harness("Running").delete("//persistentvolumeclaims/d/a").unwrap_err();
+        assert_eq!(violation.message, "claim a was removed while db uses it");
+        let violation = harness("Running").delete("//persistentvolumes//disk").unwrap_err();
+        assert_eq!(violation.message, "disk was removed while bound to claim a");
+        for (name, volume_name, expected) in [
             ("b", "disk", "disk has two claims, a and b"),
-            ("a", "other", "claim a had disk and has other"),
-            ("b", "other", "claim b has other, which names another"),
+            ("a", "other", "claim a was rebound from disk to other"),
+            ("b", "other", "claim b is bound to other, whose claimRef names another claim"),
         ] {
-            let mut bench = bench("Running");
-            volume(&mut bench, "other", "c");
-            assert_eq!(claim(&mut bench, name, of).unwrap_err().what, told);
+            let mut harness = harness("Running");
+            volume(&mut harness, "other", "c");
+            assert_eq!(claim(&mut harness, name, volume_name).unwrap_err().message, expected);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Somebody with kubectl: tries again what was not answered, until it is done or refused.
+//! A simulated kubectl user, who retries each request until it succeeds or is rejected.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -7,70 +7,71 @@ use futures::future::{LocalBoxFuture, join_all};
 use http::Method;
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
-use kactor_store::Stored;
+use kactor_store::StoredObject;
 use serde_json::{Value, json};
 
 use super::manifests;
-use super::sentence::{Change, Target};
-use crate::cluster::{Client, SimCluster};
+use super::syntax::{ObjectTarget, UserAction};
+use crate::cluster::{SimApiClient, SimCluster};
 use crate::events::SimEvent;
-use crate::faults::Victims;
+use crate::faults::FaultInjectable;
 
-/// How long somebody tries again what was not answered or refused for the time being.
-const TRY_MAX: Duration = Duration::from_secs(120);
-const TRY_AGAIN: Duration = Duration::from_millis(500);
-const APPLY: &str = "application/apply-patch+yaml";
-const MERGE: &str = "application/merge-patch+json";
+/// How long a request is retried after transient errors.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
+const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// A change under way, beside all else that goes on.
-pub(super) type Doing = LocalBoxFuture<'static, Result<(), String>>;
+/// A user action in progress, which runs concurrently with the rest of the scenario.
+pub(super) type ActionFuture = LocalBoxFuture<'static, Result<(), String>>;
 
-/// Somebody with kubectl.
 #[derive(Clone)]
-pub(super) struct Kubectl {
+pub(super) struct SimKubectl {
     cluster: Rc<SimCluster>,
-    client: Client,
+    client: SimApiClient,
 }
 
-impl Kubectl {
+impl SimKubectl {
     pub fn new(cluster: &Rc<SimCluster>) -> Self {
-        let client = Client::new(cluster.world.host("kubectl").env().clone());
+        let client = SimApiClient::new(cluster.world.host("kubectl").env().clone());
         Self { cluster: cluster.clone(), client }
     }
 
-    /// Begins a change; it goes on when it is polled.
-    pub fn begin(&self, change: &Change) -> Doing {
-        let (kubectl, change) = (self.clone(), change.clone());
+    /// Returns a future that performs the action.
+    pub fn perform(&self, action: &UserAction) -> ActionFuture {
+        let (kubectl, action) = (self.clone(), action.clone());
         Box::pin(async move {
-            match &change {
-                Change::Apply(_, objects) => kubectl.apply(objects).await,
-                Change::Delete(target) => kubectl.delete(target).await,
-                Change::Scale(target, n) => kubectl.scale(target, *n).await,
-                Change::Restart(target) => kubectl.restart(target).await,
-                Change::Drain(worker) => kubectl.drain(worker).await,
-                Change::Write { n_objects, n_bytes } => kubectl.write(*n_objects, *n_bytes).await,
+            match &action {
+                UserAction::Apply(_, objects) => kubectl.apply(objects).await,
+                UserAction::Delete(target) => kubectl.delete(target).await,
+                UserAction::Scale(target, n) => kubectl.scale(target, *n).await,
+                UserAction::Restart(target) => kubectl.restart(target).await,
+                UserAction::Drain(worker) => kubectl.drain(worker).await,
+                UserAction::Write { n_objects, n_bytes } => {
+                    kubectl.create_config_maps(*n_objects, *n_bytes).await
+                }
             }
         })
     }
 
-    /// Server-side apply of each, in order.
+    /// Applies the objects in order with server-side apply.
     pub async fn apply(&self, objects: &[Value]) -> Result<(), String> {
         for object in objects {
             let path = format!("{}?fieldManager=scenario&force=true", manifests::path_of(object)?);
-            self.ask(Method::PATCH, &path, (APPLY, Some(object))).await?;
+            self.request(Method::PATCH, &path, (APPLY_PATCH, Some(object))).await?;
         }
         Ok(())
     }
 
-    /// ConfigMaps that are named for when this began.
-    async fn write(&self, n_objects: u32, n_bytes: u32) -> Result<(), String> {
-        let began = self.cluster.world.now().as_millis();
+    /// Creates ConfigMaps whose names include the start time.
+    async fn create_config_maps(&self, n_objects: u32, n_bytes: u32) -> Result<(), String> {
+        let started_ms = self.cluster.world.now().as_millis();
         let text = "x".repeat(n_bytes as usize);
         for nth in 1..=n_objects {
             let object = json!({
                 "apiVersion": "v1",
                 "kind": "ConfigMap",
-                "metadata": {"name": format!("written-{began}-{nth}")},
+                "metadata": {"name": format!("written-{started_ms}-{nth}")},
                 "data": {"text": text},
             });
             self.apply(&[object]).await?;
@@ -78,82 +79,85 @@ impl Kubectl {
         Ok(())
     }
 
-    async fn delete(&self, target: &Target) -> Result<(), String> {
-        self.ask(Method::DELETE, &self.path(target)?, ("application/json", None)).await
+    async fn delete(&self, target: &ObjectTarget) -> Result<(), String> {
+        self.request(Method::DELETE, &self.path(target)?, ("application/json", None)).await
     }
 
-    async fn scale(&self, target: &Target, n: u32) -> Result<(), String> {
+    async fn scale(&self, target: &ObjectTarget, n: u32) -> Result<(), String> {
         let path = format!("{}?fieldManager=scenario", self.path(target)?);
         let body = json!({"spec": {"replicas": n}});
-        self.ask(Method::PATCH, &path, (MERGE, Some(&body))).await
+        self.request(Method::PATCH, &path, (MERGE_PATCH, Some(&body))).await
     }
 
-    /// As `kubectl rollout restart`: the template gets an annotation, so that all pods are replaced.
-    async fn restart(&self, target: &Target) -> Result<(), String> {
+    /// Like `kubectl rollout restart`: annotates the template, so that all pods are replaced.
+    async fn restart(&self, target: &ObjectTarget) -> Result<(), String> {
         let path = format!("{}?fieldManager=scenario", self.path(target)?);
-        let at = self.cluster.world.now().as_millis().to_string();
-        let metadata = json!({"annotations": {"kubectl.kubernetes.io/restartedAt": at}});
+        let restarted_at = self.cluster.world.now().as_millis().to_string();
+        let metadata = json!({"annotations": {"kubectl.kubernetes.io/restartedAt": restarted_at}});
         let body = json!({"spec": {"template": {"metadata": metadata}}});
-        self.ask(Method::PATCH, &path, (MERGE, Some(&body))).await
+        self.request(Method::PATCH, &path, (MERGE_PATCH, Some(&body))).await
     }
 
-    /// Cordons the node and asks for the eviction of all of its pods at once, again and again while budgets forbid it.
+    /// Cordons the node and evicts all its pods concurrently, retrying while a PodDisruptionBudget blocks it.
     async fn drain(&self, node: &str) -> Result<(), String> {
         let path = format!("/api/v1/nodes/{node}?fieldManager=scenario");
         let body = json!({"spec": {"unschedulable": true}});
-        self.ask(Method::PATCH, &path, (MERGE, Some(&body))).await?;
-        let store = self.cluster.best().and_then(|it| it.store());
-        let store = store.ok_or("no control host serves")?;
+        self.request(Method::PATCH, &path, (MERGE_PATCH, Some(&body))).await?;
+        let store = self.cluster.most_up_to_date().and_then(|it| it.store());
+        let store = store.ok_or("no control host is ready")?;
         let pods = store.range("//pods/", None, usize::MAX, None).map_err(|it| it.to_string())?;
-        let is_there = |it: &&Stored| {
+        let is_on_node = |it: &&StoredObject| {
             let pod: Value = serde_json::from_slice(&it.value.body).unwrap_or_default();
             pod["spec"]["nodeName"] == node && !meta::is_terminating(&pod)
         };
-        let pods = pods.items.iter().filter(is_there).map(|it| self.evict(&it.key));
+        let pods = pods.items.iter().filter(is_on_node).map(|it| self.evict(&it.key));
         join_all(pods).await.into_iter().collect()
     }
 
     async fn evict(&self, pod: &Key) -> Result<(), String> {
-        self.cluster.told(SimEvent::Evicts(pod.clone()));
+        self.cluster.record_event(SimEvent::EvictionRequested(pod.clone()));
         let (namespace, name) = (pod.namespace(), pod.name());
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
         let metadata = json!({"namespace": namespace, "name": name});
         let body = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata});
-        match self.ask(Method::POST, &path, ("application/json", Some(&body))).await {
-            Err(why) if why.contains(": 404 ") => Ok(()), // It went by itself.
+        match self.request(Method::POST, &path, ("application/json", Some(&body))).await {
+            Err(error) if error.contains(": 404 ") => Ok(()), // The pod is already gone.
             other => other,
         }
     }
 
-    fn path(&self, target: &Target) -> Result<String, String> {
+    fn path(&self, target: &ObjectTarget) -> Result<String, String> {
         let kind = manifests::kind_of(&target.kind)?;
-        Ok(manifests::path(kind, &target.namespace, &target.name))
+        Ok(manifests::object_path(kind, &target.namespace, &target.name))
     }
 
-    /// As somebody who tries again until it is done or refused.
-    async fn ask(
+    /// Sends a request, retrying until it succeeds or is rejected.
+    async fn request(
         &self,
         method: Method,
         path: &str,
         (content_type, body): (&str, Option<&Value>),
     ) -> Result<(), String> {
-        let end = self.cluster.world.now() + TRY_MAX;
-        let mut last = "no control host serves".to_owned();
-        while self.cluster.world.now() < end {
-            if let Some(host) = self.cluster.best().filter(|it| it.serves()) {
-                let to = (host.host().env(), host.gateway());
-                match self.client.ask(to, method.clone(), path, (content_type, body)).await {
-                    Ok(answer) if answer.is_done() => return Ok(()),
-                    Ok(answer) if answer.code < 500 && !matches!(answer.code, 409 | 429) => {
-                        let message = answer.body["message"].as_str().unwrap_or_default();
-                        return Err(format!("{method} {path}: {} {message}", answer.code));
+        let deadline = self.cluster.world.now() + RETRY_TIMEOUT;
+        let mut last_error = "no control host is ready".to_owned();
+        while self.cluster.world.now() < deadline {
+            if let Some(host) = self.cluster.most_up_to_date().filter(|it| it.is_ready()) {
+                let target = (host.host().env(), host.api_server());
+                match self.client.request(target, method.clone(), path, (content_type, body)).await
+                {
+                    Ok(response) if response.is_success() => return Ok(()),
+                    Ok(response) if response.code < 500 && !matches!(response.code, 409 | 429) => {
+                        let message = response.body["message"].as_str().unwrap_or_default();
+                        return Err(format!("{method} {path}: {} {message}", response.code));
                     }
-                    Ok(answer) => last = format!("{} {}", answer.code, answer.body["message"]),
-                    Err(error) => last = error.to_string(),
+                    Ok(response) => {
+                        last_error = format!("{} {}", response.code, response.body["message"])
+                    }
+                    Err(error) => last_error = error.to_string(),
                 }
             }
-            self.cluster.world.sleep(TRY_AGAIN).await;
+            self.cluster.world.sleep(RETRY_INTERVAL).await;
         }
-        Err(format!("{method} {path} was not done within {TRY_MAX:?}: {last}"))
+        Err(format!("{method} {path} did not succeed within {RETRY_TIMEOUT:?}: {last_error}"))
     }
 }

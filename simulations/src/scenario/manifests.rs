@@ -1,4 +1,4 @@
-//! The user's own manifests: YAML documents, the kinds that they are of, and the paths that the API has for them.
+//! The user's manifests: parsing YAML documents, and resolving their kinds and API paths.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use kactor_objects::registry::Kind;
 use kactor_objects::{meta, registry};
 use serde_json::Value;
 
-/// All objects of a YAML text; lists are opened, empty documents left out.
-pub(super) fn documents(text: &str) -> Result<Vec<Value>, String> {
+/// Parses all objects in a YAML text. Lists are flattened and empty documents skipped.
+pub(super) fn parse_documents(text: &str) -> Result<Vec<Value>, String> {
     let documents =
-        kactor_api::yaml::documents(text).map_err(|it| format!("this is no YAML: {it}"))?;
+        kactor_api::yaml::parse_documents(text).map_err(|it| format!("invalid YAML: {it}"))?;
     let mut objects = Vec::new();
     for document in documents {
         match document {
@@ -24,29 +24,29 @@ pub(super) fn documents(text: &str) -> Result<Vec<Value>, String> {
     Ok(objects)
 }
 
-/// Whether it can be applied.
-pub(super) fn check(object: &Value) -> Result<(), String> {
+/// Checks that the object can be applied.
+pub(super) fn validate(object: &Value) -> Result<(), String> {
     path_of(object).map(drop)
 }
 
-/// Where the object stands in the API.
+/// Returns the object's API path.
 pub(super) fn path_of(object: &Value) -> Result<String, String> {
     let (version, kind, name) = (meta::api_version(object), meta::kind(object), meta::name(object));
     if version.is_empty() || kind.is_empty() {
         return Err("a manifest lacks apiVersion or kind".to_owned());
     }
-    let row = registry()
+    let descriptor = registry()
         .by_api_version(version, kind)
         .ok_or_else(|| format!("kind {kind} of {version} is not served by this kactor"))?;
     if name.is_empty() {
         return Err(format!("a manifest of kind {kind} lacks metadata.name"));
     }
     let namespace = Some(meta::namespace(object)).filter(|it| !it.is_empty());
-    Ok(path(row, namespace.unwrap_or("default"), name))
+    Ok(object_path(descriptor, namespace.unwrap_or("default"), name))
 }
 
-/// Where an object of a kind stands in the API.
-pub(super) fn path(kind: &Kind, namespace: &str, name: &str) -> String {
+/// Returns the API path of a named object of `kind`.
+pub(super) fn object_path(kind: &Kind, namespace: &str, name: &str) -> String {
     let root = if kind.group.is_empty() { "/api" } else { "/apis" };
     let version = kind.api_version();
     let resource = kind.resource;
@@ -56,13 +56,13 @@ pub(super) fn path(kind: &Kind, namespace: &str, name: &str) -> String {
     }
 }
 
-/// The kind that a word means, as kubectl takes it: plural, singular, or short.
-pub(super) fn kind_of(word: &str) -> Result<&'static Kind, String> {
-    let word = word.to_lowercase();
-    let is = |it: &&'static Arc<Kind>| {
-        it.stored().is_some()
-            && (it.resource == word || it.singular == word || it.short_names.contains(&&*word))
+/// Resolves a plural, singular or short name to its kind, as kubectl does.
+pub(super) fn kind_of(name: &str) -> Result<&'static Kind, String> {
+    let name = name.to_lowercase();
+    let matches_name = |it: &&'static Arc<Kind>| {
+        it.storage_info().is_some()
+            && (it.resource == name || it.singular == name || it.short_names.contains(&&*name))
     };
-    let found = registry().iter().find(is).map(|it| &**it);
-    found.ok_or_else(|| format!("{word:?} is no kind that this kactor serves"))
+    let kind = registry().iter().find(matches_name).map(|it| &**it);
+    kind.ok_or_else(|| format!("unknown resource type {name:?}"))
 }

@@ -1,4 +1,5 @@
-//! Running a scenario with one seed: the cluster starts, manifests are applied, steps come and go, and everything is judged.
+//! Runs a scenario with one seed: starts the cluster, applies the manifests, executes faults and user actions, and
+//! checks the results.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,272 +12,296 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use super::Scenario;
-use super::kubectl::{Doing, Kubectl};
-use super::never_fewer::NeverFewer;
-use super::picture::{judge, picture, together};
-use super::sentence::Expectation;
-use crate::cluster::{Around, Consensus, Seams, SimCluster, Spec, Untouched};
-use crate::faults::{Fault, HostFault, TimedFault, inflict};
-use crate::oracle::{Broken, Oracle, Witness};
-use crate::oracles::duties::UNDONE_MAX;
-use crate::oracles::{self, Convergence};
-use crate::span::Shown;
+use super::cluster_state::{capture_final_state, check_expectation, connected_majority};
+use super::kubectl::{ActionFuture, SimKubectl};
+use super::min_ready::MinReadyOracle;
+use super::syntax::Expectation;
+use crate::cluster::{Consensus, NoHooks, SimCluster, SimClusterSpec, SimHooks, SimInstruments};
+use crate::duration_range::DisplayDuration;
+use crate::faults::{Fault, HostFault, TimedFault, inject_faults};
+use crate::oracle::{Oracle, OracleRunner, Violation};
+use crate::oracles::liveness::PENDING_MAX;
+use crate::oracles::{self, ConvergenceOracle};
 use crate::trace::Trace;
-use crate::workload::ask_on;
-use crate::world::World;
+use crate::workload::run_workload;
+use crate::world::SimWorld;
 
-/// `Setup::converge_max`, unless somebody has less patience.
-const CONVERGE_MAX: Duration = Duration::from_secs(900);
-/// How often expectations are looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// A host whose process ended starts again by itself, and has so long for it.
-const BACK_MAX: Duration = Duration::from_secs(120);
-/// What converged stays so; and late mistakes have some time to show.
-const QUIET: Duration = Duration::from_secs(5);
+/// The default for `RunConfig::convergence_timeout`.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(900);
+/// Poll interval for expectations.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a host whose process exited may take to restart.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the cluster must stay converged, which also gives late bugs time to show.
+const SETTLE_PERIOD: Duration = Duration::from_secs(5);
 
-/// With what a scenario is run.
+/// The configuration of a scenario run.
 #[derive(Clone)]
-pub struct Setup {
+pub struct RunConfig {
     pub scenario: Scenario,
     pub seed: u64,
     pub consensus: Consensus,
-    /// What stands between the code under test and its world.
-    pub seams: Rc<dyn Seams>,
-    /// The run ends as soon as this oracle's promise is broken.
-    pub until: Option<&'static str>,
-    /// Once the last step is over, everything has so long to come to what was asked for.
-    pub converge_max: Duration,
-    /// Told again and again what goes on, for who waits.
-    pub tell: Rc<dyn Fn(&str)>,
+    /// Hooks between the code under test and its environment.
+    pub hooks: Rc<dyn SimHooks>,
+    /// Stop the run as soon as the oracle with this name reports a violation.
+    pub stop_on: Option<&'static str>,
+    /// How long the cluster may take to converge after the last step.
+    pub convergence_timeout: Duration,
+    /// Called periodically with a progress message.
+    pub on_progress: Rc<dyn Fn(&str)>,
 }
 
-impl Setup {
+impl RunConfig {
     pub fn new(scenario: Scenario, seed: u64) -> Self {
-        let (consensus, seams) = (Consensus::default(), Rc::new(Untouched));
-        let (converge_max, tell) = (CONVERGE_MAX, Rc::new(|_: &str| {}));
-        Self { scenario, seed, consensus, seams, until: None, converge_max, tell }
+        let (consensus, hooks) = (Consensus::default(), Rc::new(NoHooks));
+        let (convergence_timeout, on_progress) = (CONVERGENCE_TIMEOUT, Rc::new(|_: &str| {}));
+        Self { scenario, seed, consensus, hooks, stop_on: None, convergence_timeout, on_progress }
     }
 }
 
-/// What came of a run.
-pub struct Report {
+/// The result of a run.
+pub struct RunReport {
     pub name: String,
     pub seed: u64,
-    pub simulated: Duration,
-    /// Frames between hosts.
+    pub simulated_time: Duration,
+    /// The number of frames sent between hosts.
     pub n_messages: u64,
-    /// Events that the oracles saw.
+    /// The number of events that the oracles saw.
     pub n_events: u64,
     pub n_faults: usize,
-    /// Every oracle, and whether its promise held.
+    /// For each oracle, whether its invariant held.
     pub oracles: BTreeMap<&'static str, bool>,
-    /// Empty: the run passed.
-    pub failures: Vec<Failure>,
+    /// Empty if the run passed.
+    pub failures: Vec<RunFailure>,
     pub trace: Trace,
 }
 
-/// Why a run failed.
+/// A reason that a run failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
-    Broken(Broken),
-    /// An expectation of the scenario, or something that the scenario itself needs.
-    Missed(String),
+pub enum RunFailure {
+    Violation(Violation),
+    /// An expectation was not met, or the scenario could not be executed.
+    UnmetExpectation(String),
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for RunFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Broken(broken) => broken.fmt(f),
-            Self::Missed(what) => f.write_str(what),
+            Self::Violation(violation) => violation.fmt(f),
+            Self::UnmetExpectation(message) => f.write_str(message),
         }
     }
 }
 
-/// Runs it. The same setup gives the same report, to the last byte of its trace.
-pub fn run(setup: &Setup) -> Report {
-    run_traced(setup, &Trace::default())
+/// Runs the scenario. The same configuration always produces the same report and a byte-identical trace.
+pub fn run(config: &RunConfig) -> RunReport {
+    run_traced(config, &Trace::default())
 }
 
-/// As `run`, with a trace of the caller's: it is left when the run ends by a panic.
-pub fn run_traced(setup: &Setup, trace: &Trace) -> Report {
-    let seed = setup.seed;
-    let scenario = &setup.scenario.drawn(seed);
-    World::run_traced(seed, trace, |world| async move {
-        let mut judges = oracles::all();
-        for expectation in &scenario.expect {
-            if let Expectation::NeverFewer { n, target } = expectation {
-                judges.push(Box::new(NeverFewer::new(*n, target)));
+/// Like `run`, but writes to the caller's trace, which survives if the run panics.
+pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
+    let seed = config.seed;
+    let scenario = &config.scenario.with_generated_faults(seed);
+    SimWorld::run_traced(seed, trace, |world| async move {
+        let mut all_oracles = oracles::all();
+        for expectation in &scenario.expectations {
+            if let Expectation::MinReady { n, target } = expectation {
+                all_oracles.push(Box::new(MinReadyOracle::new(*n, target)));
             }
         }
-        let witness = Witness::new(judges);
-        witness.write_to(world.trace().clone());
-        let around =
-            Around { witness: witness.clone(), seams: setup.seams.clone(), ..Around::default() };
-        let mut missed = Vec::new();
-        let mut n_messages = 0;
-        let spec = Spec {
-            consensus: setup.consensus,
-            programs: scenario.programs.clone(),
-            ..Spec::new(scenario.n_control, scenario.n_workers)
+        let oracle_runner = OracleRunner::new(all_oracles);
+        oracle_runner.set_trace(world.trace().clone());
+        let instruments = SimInstruments {
+            oracles: oracle_runner.clone(),
+            hooks: config.hooks.clone(),
+            ..SimInstruments::default()
         };
-        let started = if setup.consensus == Consensus::Model && scenario.faults.restores() {
-            Err("a restore needs a replica with a disk: run it without --model-log".to_owned())
+        let mut unmet = Vec::new();
+        let mut n_messages = 0;
+        let spec = SimClusterSpec {
+            consensus: config.consensus,
+            container_behavior: scenario.container_behavior.clone(),
+            ..SimClusterSpec::new(scenario.n_control, scenario.n_workers)
+        };
+        let started = if config.consensus == Consensus::Model && scenario.faults.restores_snapshot()
+        {
+            Err("a restore needs a replica with a disk; run without --model-log".to_owned())
         } else {
-            (setup.tell)("the hosts start");
-            let started = SimCluster::start_in(world.clone(), &spec, around).await;
-            started.map_err(|why| format!("the cluster did not come up: {why}"))
+            (config.on_progress)("starting hosts");
+            let started = SimCluster::start_with(world.clone(), &spec, instruments).await;
+            started.map_err(|reason| format!("the cluster failed to start: {reason}"))
         };
         match started {
             Ok(cluster) => {
-                let play = Play { scenario, cluster: &cluster, witness: &witness, setup };
-                missed = play.play().await;
+                let runner = ScenarioRunner {
+                    scenario,
+                    cluster: &cluster,
+                    oracle_runner: &oracle_runner,
+                    config,
+                };
+                unmet = runner.execute().await;
                 n_messages = cluster.net.n_frames();
             }
-            Err(why) => missed.push(why),
+            Err(reason) => unmet.push(reason),
         }
-        missed.iter().for_each(|it| world.note(format_args!("missed: {it}")));
-        let broken = witness.broken().into_iter().map(Failure::Broken);
-        Report {
+        unmet.iter().for_each(|it| world.trace_event(format_args!("expectation not met: {it}")));
+        let violations = oracle_runner.violations().into_iter().map(RunFailure::Violation);
+        RunReport {
             name: scenario.name.clone(),
             seed,
-            simulated: world.now(),
+            simulated_time: world.now(),
             n_messages,
-            n_events: witness.n_events(),
-            n_faults: scenario.faults.events.len(),
-            oracles: witness.verdicts(),
-            failures: broken.chain(missed.into_iter().map(Failure::Missed)).collect(),
+            n_events: oracle_runner.n_events(),
+            n_faults: scenario.faults.faults.len(),
+            oracles: oracle_runner.results(),
+            failures: violations
+                .chain(unmet.into_iter().map(RunFailure::UnmetExpectation))
+                .collect(),
             trace: world.trace().clone(),
         }
     })
 }
 
-struct Play<'a> {
+struct ScenarioRunner<'a> {
     scenario: &'a Scenario,
     cluster: &'a Rc<SimCluster>,
-    witness: &'a Witness,
-    setup: &'a Setup,
+    oracle_runner: &'a OracleRunner,
+    config: &'a RunConfig,
 }
 
-impl Play<'_> {
-    fn is_found(&self) -> bool {
-        self.setup.until.is_some_and(|it| self.witness.verdicts().get(it) == Some(&false))
+impl ScenarioRunner<'_> {
+    fn should_stop(&self) -> bool {
+        self.config.stop_on.is_some_and(|it| self.oracle_runner.results().get(it) == Some(&false))
     }
 
-    async fn tend(&self) {
+    async fn supervise(&self) {
         let now = self.cluster.world.now().as_secs();
-        (self.setup.tell)(&format!("{now} s simulated"));
-        self.cluster.tend().await;
+        (self.config.on_progress)(&format!("{now} s simulated"));
+        self.cluster.supervise().await;
     }
 
-    /// What was missed of what the scenario expects.
-    async fn play(&self) -> Vec<String> {
-        let kubectl = Kubectl::new(self.cluster);
-        if let Err(why) = kubectl.apply(&self.scenario.objects).await {
-            return vec![format!("the manifests could not be applied: {why}")];
+    /// Runs the scenario and returns its unmet expectations.
+    async fn execute(&self) -> Vec<String> {
+        let kubectl = SimKubectl::new(self.cluster);
+        if let Err(reason) = kubectl.apply(&self.scenario.objects).await {
+            return vec![format!("failed to apply the manifests: {reason}")];
         }
-        let mut missed = self.act(&kubectl).await;
-        if !self.is_found() {
-            missed.extend(self.settle().await);
+        let mut unmet = self.run_steps(&kubectl).await;
+        if !self.should_stop() {
+            unmet.extend(self.settle().await);
         }
-        missed
+        unmet
     }
 
-    /// Faults, changes and clients, until the last is over and what was expected by then has come.
-    async fn act(&self, kubectl: &Kubectl) -> Vec<String> {
-        let mut missed = Vec::new();
-        let began = self.cluster.world.now();
+    /// Runs faults, user actions and client workloads until all are done and every expectation is met or overdue.
+    async fn run_steps(&self, kubectl: &SimKubectl) -> Vec<String> {
+        let mut unmet = Vec::new();
+        let start = self.cluster.world.now();
         let mut faults =
-            pin!(inflict(&self.scenario.faults, &self.cluster.world, &**self.cluster).fuse());
-        let mut changes = self.scenario.changes.iter().peekable();
-        let mut open: Vec<&Expectation> =
-            self.scenario.expect.iter().filter(|it| it.within() > Duration::ZERO).collect();
-        let longest = open.iter().map(|it| it.within()).max().unwrap_or_default();
-        let mut doings: FuturesUnordered<Doing> = FuturesUnordered::new();
-        let mut workload = pin!(ask_on(self.cluster));
+            pin!(inject_faults(&self.scenario.faults, &self.cluster.world, &**self.cluster).fuse());
+        let mut actions = self.scenario.actions.iter().peekable();
+        let mut pending: Vec<&Expectation> =
+            self.scenario.expectations.iter().filter(|it| it.within() > Duration::ZERO).collect();
+        let longest = pending.iter().map(|it| it.within()).max().unwrap_or_default();
+        let mut in_progress: FuturesUnordered<ActionFuture> = FuturesUnordered::new();
+        let mut workload = pin!(run_workload(self.cluster));
         loop {
-            self.tend().await;
-            let now = self.cluster.world.now() - began;
-            while let Some(due) = changes.next_if(|it| it.at <= now) {
-                self.cluster.world.note(format_args!("somebody: {}", due.change));
-                doings.push(kubectl.begin(&due.change));
+            self.supervise().await;
+            let now = self.cluster.world.now() - start;
+            while let Some(due) = actions.next_if(|it| it.at <= now) {
+                self.cluster.world.trace_event(format_args!("user: {}", due.action));
+                in_progress.push(kubectl.perform(&due.action));
             }
-            open.retain(|it| judge(self.cluster, it).is_err());
-            let late: Vec<&Expectation> =
-                open.iter().copied().filter(|it| it.within() <= now).collect();
-            open.retain(|it| it.within() > now);
-            missed.extend(late.into_iter().map(|it| self.missed(it, it.within())));
-            let is_over = faults.is_terminated() && changes.peek().is_none() && doings.is_empty();
-            let is_open = !open.is_empty() && now < longest;
-            if self.is_found() || (is_over && now >= self.scenario.lasts && !is_open) {
-                return missed;
+            pending.retain(|it| check_expectation(self.cluster, it).is_err());
+            let overdue: Vec<&Expectation> =
+                pending.iter().copied().filter(|it| it.within() <= now).collect();
+            pending.retain(|it| it.within() > now);
+            unmet.extend(overdue.into_iter().map(|it| self.describe_unmet(it, it.within())));
+            let is_finished =
+                faults.is_terminated() && actions.peek().is_none() && in_progress.is_empty();
+            let has_pending = !pending.is_empty() && now < longest;
+            if self.should_stop() || (is_finished && now >= self.scenario.duration && !has_pending)
+            {
+                return unmet;
             }
             tokio::select! {
                 biased;
                 () = &mut faults => {}
-                Some(done) = doings.next() => missed.extend(done.err()),
+                Some(result) = in_progress.next() => unmet.extend(result.err()),
                 () = &mut workload => {}
-                () = self.cluster.world.sleep(LOOK_EVERY) => {}
+                () = self.cluster.world.sleep(POLL_INTERVAL) => {}
             }
         }
     }
 
-    fn missed(&self, expectation: &Expectation, after: Duration) -> String {
-        let instead = judge(self.cluster, expectation).err().unwrap_or_default();
-        format!("expected \"{expectation}\", but after {}: {instead}", Shown(after))
+    fn describe_unmet(&self, expectation: &Expectation, after: Duration) -> String {
+        let actual = check_expectation(self.cluster, expectation).err().unwrap_or_default();
+        format!("expected \"{expectation}\", but after {}: {actual}", DisplayDuration(after))
     }
 
-    /// Waits until everything has come to what was asked for, and lets the oracles judge the end.
+    /// Waits for the cluster to converge, then runs the oracles' final checks.
     async fn settle(&self) -> Vec<String> {
         let world = &self.cluster.world;
-        let (end, back) = (world.now() + self.setup.converge_max, world.now() + BACK_MAX);
-        let look = || picture(self.cluster, world.now());
-        let mut quiet_since = None;
-        while world.now() < end {
-            self.tend().await;
-            let missing = self.missing();
-            if !missing.is_empty() && world.now() >= back {
+        let (converge_deadline, restart_deadline) =
+            (world.now() + self.config.convergence_timeout, world.now() + RESTART_TIMEOUT);
+        let capture = || capture_final_state(self.cluster, world.now());
+        let mut converged_since = None;
+        while world.now() < converge_deadline {
+            self.supervise().await;
+            let down_hosts = self.hosts_not_restarted();
+            if !down_hosts.is_empty() && world.now() >= restart_deadline {
                 break;
             }
-            if missing.is_empty() && together(self.cluster).is_empty() {
-                let why = "at the end no majority of the control hosts is up and together, so nothing can converge: let the faults end (`for TIME`)";
-                return vec![why.to_owned()];
+            if down_hosts.is_empty() && connected_majority(self.cluster).is_empty() {
+                let reason = "no majority of control hosts is up and connected at the end, so nothing can converge; \
+                     give the faults a duration (`for TIME`)";
+                return vec![reason.to_owned()];
             }
-            let picture = look();
-            let is_quiet = missing.is_empty() && Convergence.end(&picture).is_ok();
-            quiet_since = if is_quiet { quiet_since.or(Some(world.now())) } else { None };
-            let has_settled = quiet_since.is_some_and(|it| world.now() - it >= QUIET);
-            // What never settles is looked at long enough to tell who owes something.
-            let is_late = world.now() + UNDONE_MAX + QUIET >= end;
-            let is_asked = (has_settled || is_late) && !self.may_stay_broken();
-            let awaits = is_asked && self.witness.awaits(&picture);
-            if has_settled && !awaits {
+            let final_state = capture();
+            let is_converged =
+                down_hosts.is_empty() && ConvergenceOracle.check_final(&final_state).is_ok();
+            converged_since =
+                if is_converged { converged_since.or(Some(world.now())) } else { None };
+            let has_settled = converged_since.is_some_and(|it| world.now() - it >= SETTLE_PERIOD);
+            // If the cluster never converges, poll the liveness oracles long enough to identify the stuck controller.
+            let is_near_deadline = world.now() + PENDING_MAX + SETTLE_PERIOD >= converge_deadline;
+            let should_poll = (has_settled || is_near_deadline) && !self.may_stay_broken();
+            let is_pending = should_poll && self.oracle_runner.is_pending(&final_state);
+            if has_settled && !is_pending {
                 break;
             }
-            world.sleep(LOOK_EVERY * 10).await;
+            world.sleep(POLL_INTERVAL * 10).await;
         }
-        self.witness.end(&look());
-        let lasting = self.scenario.expect.iter().filter(|it| judge(self.cluster, it).is_err());
-        let lasting = lasting.map(|it| format!("at the end: {}", self.missed(it, world.now())));
-        self.missing().into_iter().chain(lasting).collect()
+        self.oracle_runner.check_final(&capture());
+        let unmet = self
+            .scenario
+            .expectations
+            .iter()
+            .filter(|it| check_expectation(self.cluster, it).is_err());
+        let unmet = unmet.map(|it| format!("at the end: {}", self.describe_unmet(it, world.now())));
+        self.hosts_not_restarted().into_iter().chain(unmet).collect()
     }
 
-    /// Whether a host may stay unable to write: with a damaged journal, of which somebody has to decide, or a disk that stays full.
+    /// Returns whether a host may stay unable to write: it has a corrupt journal, which needs manual repair, or a
+    /// permanently full disk.
     fn may_stay_broken(&self) -> bool {
-        let excuses = |it: &TimedFault| match it.fault {
-            Fault::Of(_, HostFault::FlipWrites(_)) => true,
-            Fault::Of(_, HostFault::FullDisk(_)) => it.lasts.is_none(),
+        let is_permanent_damage = |it: &TimedFault| match it.fault {
+            Fault::OnHost(_, HostFault::CorruptWrites(_)) => true,
+            Fault::OnHost(_, HostFault::FullDisk(_)) => it.duration.is_none(),
             _ => false,
         };
-        self.scenario.faults.events.iter().any(excuses)
+        self.scenario.faults.faults.iter().any(is_permanent_damage)
     }
 
-    /// Control hosts that don't run, though no fault keeps them off: a host always comes back, unless it `may_stay_broken`.
-    fn missing(&self) -> Vec<String> {
+    /// Lists the control hosts that are down although no fault holds them down. A host must always restart unless it
+    /// `may_stay_broken`.
+    fn hosts_not_restarted(&self) -> Vec<String> {
         if self.may_stay_broken() {
             return Vec::new();
         }
         let hosts = self.cluster.control_hosts();
-        let missing = hosts.iter().filter_map(|it| Some((it.id().clone(), it.should_run()?)));
-        missing.map(|(host, why)| format!("{host} does not come back: {why}")).collect()
+        let missing =
+            hosts.iter().filter_map(|it| Some((it.id().clone(), it.unexpected_down_reason()?)));
+        missing.map(|(host, reason)| format!("{host} did not restart: {reason}")).collect()
     }
 }

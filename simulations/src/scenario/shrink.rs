@@ -1,102 +1,105 @@
-//! Making a failure small: faults and changes are taken out while the same promise still breaks.
+//! Shrinks a failing scenario by removing faults and user actions while the same failure still occurs.
 //!
-//! Everything that chance decides has a stream of its own, so a run without a fault differs by that fault alone. What is left is
-//! taken out in halves first, then one by one (delta debugging, Zeller and Hildebrandt 2002).
+//! Every source of randomness has its own stream, so removing a fault changes nothing else. Steps are removed in halves
+//! first, then one by one (delta debugging, Zeller and Hildebrandt 2002).
 
 use std::panic::AssertUnwindSafe;
 
-use super::{Failure, Report, Scenario, Setup, run};
+use super::{RunConfig, RunFailure, RunReport, Scenario, run};
 use crate::faults::FaultPlan;
 
-/// Runs that one failure is worth.
+/// Maximum number of runs spent on one failure.
 const RUNS_MAX: usize = 400;
 
-/// The smallest scenario that was found, which still fails alike.
-pub struct Shrunk {
+/// The smallest scenario found that still fails in the same way.
+pub struct ShrinkResult {
     pub scenario: Scenario,
-    /// How it fails, in words.
+    /// The failure message.
     pub failure: String,
-    pub n_before: usize,
+    pub n_initial_steps: usize,
     pub n_runs: usize,
 }
 
-impl Shrunk {
-    /// Faults and changes that are left.
+impl ShrinkResult {
+    /// The number of remaining faults and user actions.
     pub fn n_steps(&self) -> usize {
         n_steps(&self.scenario)
     }
 }
 
-/// What makes two failures the same one.
+/// Two failures are considered the same if they have the same kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Kind {
+enum FailureKind {
     Oracle(&'static str),
-    Missed,
+    UnmetExpectation,
     Panic,
 }
 
-/// `None`: the run passes, so there is nothing to make smaller. `tried` hears after each run how many there were, and how many
-/// faults and changes are left.
-pub fn shrink(setup: &Setup, mut tried: impl FnMut(usize, usize)) -> Option<Shrunk> {
-    let mut best = setup.scenario.drawn(setup.seed);
-    let n_before = n_steps(&best);
-    let (kind, mut failure) = failure_of(setup, &best)?;
-    let until = match kind {
-        Kind::Oracle(name) => Some(name),
-        Kind::Missed | Kind::Panic => None,
+/// Shrinks a failing run. Returns `None` if it passes. After each run, `on_progress` receives the number of runs and of
+/// remaining steps.
+pub fn shrink(
+    config: &RunConfig,
+    mut on_progress: impl FnMut(usize, usize),
+) -> Option<ShrinkResult> {
+    let mut best = config.scenario.with_generated_faults(config.seed);
+    let n_initial_steps = n_steps(&best);
+    let (kind, mut failure) = failure_of(config, &best)?;
+    let stop_on = match kind {
+        FailureKind::Oracle(name) => Some(name),
+        FailureKind::UnmetExpectation | FailureKind::Panic => None,
     };
-    let setup = &Setup { until, ..setup.clone() };
+    let config = &RunConfig { stop_on, ..config.clone() };
     let mut n_runs = 1;
-    tried(n_runs, n_before);
-    let mut size = n_before.div_ceil(2).max(1);
+    on_progress(n_runs, n_initial_steps);
+    let mut size = n_initial_steps.div_ceil(2).max(1);
     loop {
         let mut is_smaller = false;
-        let mut at = 0;
-        while at < n_steps(&best) && n_runs < RUNS_MAX {
-            let without = without(&best, at, size);
+        let mut start = 0;
+        while start < n_steps(&best) && n_runs < RUNS_MAX {
+            let candidate = without_steps(&best, start, size);
             n_runs += 1;
-            match failure_of(setup, &without).filter(|it| it.0 == kind) {
-                Some((_, told)) => {
-                    (best, failure, is_smaller) = (without, told, true);
+            match failure_of(config, &candidate).filter(|it| it.0 == kind) {
+                Some((_, message)) => {
+                    (best, failure, is_smaller) = (candidate, message, true);
                 }
-                None => at += size,
+                None => start += size,
             }
-            tried(n_runs, n_steps(&best));
+            on_progress(n_runs, n_steps(&best));
         }
         if n_runs >= RUNS_MAX || (size == 1 && !is_smaller) {
-            return Some(Shrunk { scenario: best, failure, n_before, n_runs });
+            return Some(ShrinkResult { scenario: best, failure, n_initial_steps, n_runs });
         }
         size = (size / 2).max(1);
     }
 }
 
 fn n_steps(scenario: &Scenario) -> usize {
-    scenario.faults.events.len() + scenario.changes.len()
+    scenario.faults.faults.len() + scenario.actions.len()
 }
 
-/// The scenario without so many of its faults and changes, the faults counted first.
-fn without(scenario: &Scenario, at: usize, size: usize) -> Scenario {
-    let n_faults = scenario.faults.events.len();
-    let kept = |nth: usize| !(at..at + size).contains(&nth);
-    let faults = scenario.faults.without(at..at + size);
-    let changes = scenario.changes.iter().enumerate().filter(|(nth, _)| kept(n_faults + nth));
-    let changes = changes.map(|(_, it)| it.clone()).collect();
-    Scenario { faults: FaultPlan::new(faults.events), changes, ..scenario.clone() }
+/// Removes `size` steps starting at index `start`. Faults are numbered before user actions.
+fn without_steps(scenario: &Scenario, start: usize, size: usize) -> Scenario {
+    let n_faults = scenario.faults.faults.len();
+    let is_kept = |nth: usize| !(start..start + size).contains(&nth);
+    let faults = scenario.faults.without(start..start + size);
+    let actions = scenario.actions.iter().enumerate().filter(|(nth, _)| is_kept(n_faults + nth));
+    let actions = actions.map(|(_, it)| it.clone()).collect();
+    Scenario { faults: FaultPlan::new(faults.faults), actions, ..scenario.clone() }
 }
 
-fn failure_of(setup: &Setup, scenario: &Scenario) -> Option<(Kind, String)> {
-    let setup = Setup { scenario: scenario.clone(), ..setup.clone() };
-    match std::panic::catch_unwind(AssertUnwindSafe(|| run(&setup))) {
-        Ok(Report { failures, .. }) => failures.first().map(|it| {
+fn failure_of(config: &RunConfig, scenario: &Scenario) -> Option<(FailureKind, String)> {
+    let config = RunConfig { scenario: scenario.clone(), ..config.clone() };
+    match std::panic::catch_unwind(AssertUnwindSafe(|| run(&config))) {
+        Ok(RunReport { failures, .. }) => failures.first().map(|it| {
             let kind = match it {
-                Failure::Broken(broken) => Kind::Oracle(broken.oracle),
-                Failure::Missed(_) => Kind::Missed,
+                RunFailure::Violation(violation) => FailureKind::Oracle(violation.oracle),
+                RunFailure::UnmetExpectation(_) => FailureKind::UnmetExpectation,
             };
             (kind, it.to_string())
         }),
         Err(panic) => {
-            let text = panic.downcast_ref::<String>().map_or("a panic without a text", |it| it);
-            Some((Kind::Panic, text.to_owned()))
+            let text = panic.downcast_ref::<String>().map_or("a panic without a message", |it| it);
+            Some((FailureKind::Panic, text.to_owned()))
         }
     }
 }
@@ -106,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_fault_that_breaks_the_promise_is_left() {
+    fn shrinks_to_the_single_failing_step() {
         let text = r#"
 hosts: 1+2
 objects:
@@ -129,11 +132,14 @@ expect:
 lasts: 40s
 "#;
         let scenario = Scenario::parse("a.yaml", text, &|_| Err("no file".to_owned())).unwrap();
-        let shrunk = shrink(&Setup::new(scenario.clone(), 3), |_, _| ()).unwrap();
-        assert_eq!((shrunk.n_before, shrunk.n_steps()), (4, 1));
-        assert_eq!(shrunk.scenario.changes[0].to_string(), "at 20s scale deployment/web to 0");
-        assert!(shrunk.failure.contains("had 1 ready pods, not 2"), "{}", shrunk.failure);
-        let calm = Scenario { changes: Vec::new(), ..scenario };
-        assert!(shrink(&Setup::new(calm, 3), |_, _| ()).is_none(), "what passes is left alone");
+        let shrunk = shrink(&RunConfig::new(scenario.clone(), 3), |_, _| ()).unwrap();
+        assert_eq!((shrunk.n_initial_steps, shrunk.n_steps()), (4, 1));
+        assert_eq!(shrunk.scenario.actions[0].to_string(), "at 20s scale deployment/web to 0");
+        assert!(shrunk.failure.contains("had 1 ready pods, fewer than 2"), "{}", shrunk.failure);
+        let passing = Scenario { actions: Vec::new(), ..scenario };
+        assert!(
+            shrink(&RunConfig::new(passing, 3), |_, _| ()).is_none(),
+            "a passing run is not shrunk"
+        );
     }
 }

@@ -1,9 +1,9 @@
-//! Scenarios as they are written: what is understood, and what is said of what is not.
+//! Tests of scenario parsing and its error messages.
 
 use super::*;
 
 fn no_files(path: &Path) -> Result<String, String> {
-    Err(format!("{} is not there", path.display()))
+    Err(format!("{} does not exist", path.display()))
 }
 
 fn parse(text: &str) -> Result<Scenario, String> {
@@ -11,7 +11,7 @@ fn parse(text: &str) -> Result<Scenario, String> {
 }
 
 #[test]
-fn a_change_reads_as_it_prints() {
+fn user_actions_round_trip_through_text() {
     for text in [
         "at 1m drain w1",
         "at 1m delete deployment/web",
@@ -20,13 +20,15 @@ fn a_change_reads_as_it_prints() {
         "at 1m write 2500 objects of 8kB",
         "at 1m write 1 objects of 1500B",
     ] {
-        let Ok(Step::Change(change)) = Step::parse(text, &no_files) else { panic!("{text}") };
-        assert_eq!(change.to_string(), text);
+        let Ok(ScenarioStep::Action(action)) = ScenarioStep::parse(text, &no_files) else {
+            panic!("{text}")
+        };
+        assert_eq!(action.to_string(), text);
     }
 }
 
 #[test]
-fn an_expectation_reads_as_it_prints() {
+fn expectations_round_trip_through_text() {
     for text in [
         "deployment/web is Available within 5m",
         "deploy/shop/web is Available within 5m",
@@ -38,74 +40,80 @@ fn an_expectation_reads_as_it_prints() {
 }
 
 #[test]
-fn what_is_wrong_in_a_scenario_is_named() {
-    for (text, wanted) in [
-        ("faults: [burn c1]", "a fault is one of"),
-        ("faults: [kill c9]", "there is no host c9; there are c1, w1, w2"),
-        ("faults: [at soon kill c1]", "\"soon\" is no time"),
-        ("faults: [delete deployment/web for 2s]", "does not end by itself"),
-        ("faults: [apply web.yaml]", "web.yaml is not there"),
-        ("faults: [partition c1]", "names no groups"),
-        ("faults: [restart job/sums]", "jobs are not restarted"),
-        ("faults: [drain c1]", "there is no worker c1"),
-        ("faults: [restore snapshot on c1]", "nothing was saved by then"),
-        ("faults: [crash w1 at write 2]", "only a control host"),
-        ("faults: [write many objects of 8kB]", "\"many\" is no number"),
-        ("faults: [write 5 objects of 8]", "\"8\" is no size"),
+fn invalid_scenarios_give_helpful_errors() {
+    for (text, expected) in [
+        ("faults: [unknown c1]", "a fault is one of"),
+        ("faults: [kill c9]", "unknown host c9; the hosts are c1, w1, w2"),
+        ("faults: [at soon kill c1]", "invalid duration \"soon\""),
+        ("faults: [delete deployment/web for 2s]", "has no duration"),
+        ("faults: [apply web.yaml]", "web.yaml does not exist"),
+        ("faults: [partition c1]", "invalid groups"),
+        ("faults: [restart job/a]", "jobs cannot be restarted"),
+        ("faults: [drain c1]", "unknown worker c1"),
+        ("faults: [restore snapshot on c1]", "no snapshot was saved"),
+        ("faults: [crash w1 at write 2]", "only to control hosts"),
+        ("faults: [write many objects of 8kB]", "invalid number of objects \"many\""),
+        ("faults: [write 5 objects of 8]", "invalid size \"8\""),
         ("faults: [write 5 objects of 3MB]", "at most 1MB"),
-        ("faults: [save snapshot, at 1m restore snapshot on w1]", "a worker holds no cluster"),
+        (
+            "faults: [save snapshot, at 1m restore snapshot on w1]",
+            "cannot restore a snapshot on a worker",
+        ),
         ("expect: [everything works]", "an expectation is one of"),
-        ("expect: [unicorn/a is Ready within 1s]", "\"unicorn\" is no kind"),
+        ("expect: [unknown/a is Ready within 1s]", "unknown resource type \"unknown\""),
         ("hosts: 0+2", "at least one control host"),
-        ("hosts: [1]", "say it as \"3+2\""),
-        ("manifests: [web.yaml]", "web.yaml is not there"),
+        ("hosts: [1]", "expected a value like \"3+2\""),
+        ("manifests: [web.yaml]", "web.yaml does not exist"),
         ("objects: [{kind: Pod}]", "lacks apiVersion"),
         ("objects: [{apiVersion: v1, kind: Pod}]", "lacks metadata.name"),
         ("objects: [{apiVersion: v9, kind: Pod}]", "is not served"),
         ("fautls: []", "fautls"),
-        ("chaos: wild", "chaos: no profile of faults is called"),
+        ("chaos: unknown", "chaos: unknown fault profile"),
         ("programs: [{image: a, pul: 1s}]", "pul"),
-        ("lasts: long", "is no time"),
-        ("{chaos: all, lasts: 169h}", "169h is too long: with chaos it is at most 168h"),
+        ("lasts: long", "invalid duration"),
+        ("{chaos: all, lasts: 169h}", "169h is too long; the maximum with chaos is 168h"),
     ] {
-        let told = parse(text).unwrap_err();
-        assert!(told.starts_with("a.yaml: ") && told.contains(wanted), "{text}: {told}");
+        let error = parse(text).unwrap_err();
+        assert!(error.starts_with("a.yaml: ") && error.contains(expected), "{text}: {error}");
     }
 }
 
 #[test]
-fn hosts_of_the_command_line_take_the_place_of_the_files() {
+fn host_override_replaces_file_value() {
     let scenario = parse("hosts: 3+2").unwrap().with_hosts("1+10").unwrap();
     assert_eq!((scenario.n_control, scenario.n_workers), (1, 10));
-    let gone = parse("hosts: 3+2\nfaults: [kill c3]").unwrap().with_hosts("1+10");
-    assert!(gone.unwrap_err().to_string().contains("there is no host c3"));
+    let result = parse("hosts: 3+2\nfaults: [kill c3]").unwrap().with_hosts("1+10");
+    assert!(result.unwrap_err().to_string().contains("unknown host c3"));
 }
 
 #[test]
-fn chance_has_its_way_for_a_week_at_most() {
+fn chaos_is_limited_to_one_week() {
     let (week, year) = (Duration::from_secs(604_800), Duration::from_secs(31_536_000));
-    let calm = parse("lasts: 8760h").unwrap();
-    assert_eq!(calm.lasts, year);
-    let refused = calm.clone().with_chaos(Some(Profile::All), None).unwrap_err();
-    assert!(refused.to_string().contains("at most 168h"), "{refused}");
-    assert_eq!(calm.with_chaos(Some(Profile::All), Some(week)).unwrap().lasts, week);
+    let without_chaos = parse("lasts: 8760h").unwrap();
+    assert_eq!(without_chaos.duration, year);
+    let error = without_chaos.clone().with_chaos(Some(FaultProfile::All), None).unwrap_err();
+    assert!(error.to_string().contains("the maximum with chaos is 168h"), "{error}");
+    assert_eq!(
+        without_chaos.with_chaos(Some(FaultProfile::All), Some(week)).unwrap().duration,
+        week
+    );
 }
 
 #[test]
-fn every_scenario_that_comes_with_kactor_is_understood() {
-    for (name, _) in READY {
-        let scenario = Scenario::ready(name).unwrap();
+fn all_built_in_scenarios_parse() {
+    for (name, _) in BUILT_IN {
+        let scenario = Scenario::built_in(name).unwrap();
         assert_eq!(scenario.name, *name);
-        assert!(!scenario.expect.is_empty(), "{name}");
+        assert!(!scenario.expectations.is_empty(), "{name}");
     }
 }
 
 #[test]
-fn what_chance_adds_can_be_written_down_as_a_scenario_of_its_own() {
+fn generated_faults_round_trip_through_yaml() {
     let text = "{hosts: 3+2, chaos: all, faults: [at 1m scale deployment/web to 3, at 2m crash c1 at any write], lasts: 3m}";
-    let drawn = parse(text).unwrap().drawn(7);
-    assert!(drawn.faults.events.len() > 10, "{}", drawn.faults);
-    let again = parse(&drawn.to_yaml()).unwrap();
-    assert_eq!(again, drawn);
-    assert_eq!(again.drawn(8), drawn, "nothing is left to chance");
+    let generated = parse(text).unwrap().with_generated_faults(7);
+    assert!(generated.faults.faults.len() > 10, "{}", generated.faults);
+    let reparsed = parse(&generated.to_yaml()).unwrap();
+    assert_eq!(reparsed, generated);
+    assert_eq!(reparsed.with_generated_faults(8), generated, "no randomness remains");
 }

@@ -1,74 +1,75 @@
-//! What lasts: faults, leaderships, and the times when a host was off.
+//! Periods shown as bars: faults, leadership, and host downtime.
 
 use std::time::Duration;
 
-use super::{Event, Kind, named};
-use crate::trace::What;
+use super::kind::is_leadership_start;
+use super::{EventKind, TimelineEvent, mentioned_hosts};
+use crate::trace::TraceEntry;
 
-/// Something that went on for a while.
+/// A period on the timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bar {
-    pub lasts: Lasts,
-    /// Whom it concerns, as indices of the timeline's hosts. Empty: all.
+    pub kind: BarKind,
+    /// The indexes of the affected hosts. Empty means all.
     pub hosts: Vec<usize>,
     pub from: Duration,
-    /// `None`: it was not over when the trace ended, or it never had an end.
+    /// `None` if the period had not ended when the trace did.
     pub until: Option<Duration>,
     pub text: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lasts {
+pub enum BarKind {
     Fault,
-    Leads,
-    Off,
+    Leader,
+    Down,
 }
 
-/// In the order in which they began.
-pub(super) fn bars(events: &[Event], hosts: &[String]) -> Vec<Bar> {
+/// Returns the bars, ordered by start time.
+pub(super) fn build_bars(events: &[TimelineEvent], hosts: &[String]) -> Vec<Bar> {
     let mut bars: Vec<Bar> = Vec::new();
     for event in events {
-        let What::Event { place, text } = &event.line.what else { continue };
+        let TraceEntry::Event { source, text } = &event.line.entry else { continue };
         let at = event.line.at;
-        let own = || Vec::from_iter(hosts.iter().position(|it| it == place));
-        let begin = |lasts, hosts, text: &str| Bar {
-            lasts,
+        let source_host_index = || Vec::from_iter(hosts.iter().position(|it| it == source));
+        let open_bar = |kind, hosts, text: &str| Bar {
+            kind,
             hosts,
             from: at,
             until: None,
             text: text.to_owned(),
         };
         match event.kind {
-            Kind::Faults => match text.split_once(": ") {
+            EventKind::Faults => match text.split_once(": ") {
                 Some(("fault", fault)) => {
-                    bars.push(begin(Lasts::Fault, named(fault, hosts), fault));
+                    bars.push(open_bar(BarKind::Fault, mentioned_hosts(fault, hosts), fault));
                 }
                 Some((_, fault)) => {
-                    end(&mut bars, at, |it| it.lasts == Lasts::Fault && it.text == fault);
+                    close_bar(&mut bars, at, |it| it.kind == BarKind::Fault && it.text == fault);
                 }
                 None => {}
             },
-            Kind::Leaders if text.starts_with("leads with") => {
-                let host = own();
-                end(&mut bars, at, |it| it.lasts == Lasts::Leads && it.hosts == host);
-                bars.push(begin(Lasts::Leads, host, text));
+            EventKind::Leaders if is_leadership_start(text) => {
+                let host = source_host_index();
+                close_bar(&mut bars, at, |it| it.kind == BarKind::Leader && it.hosts == host);
+                bars.push(open_bar(BarKind::Leader, host, text));
             }
-            Kind::Leaders => {
-                let host = own();
-                end(&mut bars, at, |it| it.lasts == Lasts::Leads && it.hosts == host);
+            EventKind::Leaders => {
+                let host = source_host_index();
+                close_bar(&mut bars, at, |it| it.kind == BarKind::Leader && it.hosts == host);
             }
-            Kind::Hosts if matches!(text.as_str(), "crashes" | "is killed") => {
-                let host = own();
-                end(&mut bars, at, |it| it.lasts == Lasts::Leads && it.hosts == host);
-                let is_off =
-                    |it: &Bar| it.lasts == Lasts::Off && it.until.is_none() && it.hosts == host;
-                if !bars.iter().any(is_off) {
-                    bars.push(begin(Lasts::Off, host, text));
+            EventKind::Hosts if matches!(text.as_str(), "crashes" | "is killed") => {
+                let host = source_host_index();
+                close_bar(&mut bars, at, |it| it.kind == BarKind::Leader && it.hosts == host);
+                let is_down =
+                    |it: &Bar| it.kind == BarKind::Down && it.until.is_none() && it.hosts == host;
+                if !bars.iter().any(is_down) {
+                    bars.push(open_bar(BarKind::Down, host, text));
                 }
             }
-            Kind::Hosts if text == "starts" => {
-                let host = own();
-                end(&mut bars, at, |it| it.lasts == Lasts::Off && it.hosts == host);
+            EventKind::Hosts if text == "starts" => {
+                let host = source_host_index();
+                close_bar(&mut bars, at, |it| it.kind == BarKind::Down && it.hosts == host);
             }
             _ => {}
         }
@@ -76,9 +77,9 @@ pub(super) fn bars(events: &[Event], hosts: &[String]) -> Vec<Bar> {
     bars
 }
 
-/// Of several equal ones the oldest ends first.
-fn end(bars: &mut [Bar], at: Duration, is_it: impl Fn(&Bar) -> bool) {
-    if let Some(bar) = bars.iter_mut().find(|it| it.until.is_none() && is_it(it)) {
+/// Ends the oldest open bar that matches.
+fn close_bar(bars: &mut [Bar], at: Duration, is_match: impl Fn(&Bar) -> bool) {
+    if let Some(bar) = bars.iter_mut().find(|it| it.until.is_none() && is_match(it)) {
         bar.until = Some(at);
     }
 }

@@ -1,126 +1,159 @@
-//! Which words of a trace mean what: the kinds that a person may ask for.
+//! Classifies trace lines into the event kinds that users can filter by.
 
 use std::fmt;
 use std::str::FromStr;
 
-use crate::trace::What;
+use crate::trace::TraceEntry;
 
-/// What an event is about.
+/// The category of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    /// Broken promises, expectations that were missed, panics.
-    Broken,
+pub enum EventKind {
+    /// Invariant violations, unmet expectations, and panics.
+    Violations,
     Faults,
-    /// What somebody with kubectl did.
-    Changes,
-    /// Hosts that start and stop.
+    /// Actions of the simulated kubectl user. This kind is named `changes` on the command line.
+    UserActions,
+    /// Host starts and stops.
     Hosts,
     Leaders,
-    /// Links that end, and that are made.
-    Links,
+    /// Peer connections going up and down.
+    Connections,
     Messages,
     /// The store: entries, calls, watches.
     Store,
     /// Containers and addresses.
     Pods,
-    Notes,
+    Other,
     Disks,
     Tasks,
 }
 
-/// How events begin. The first row that fits counts; what fits none is a note.
-const WORDS: &[(&str, Kind)] = &[
-    ("broken promise (", Kind::Broken),
-    ("missed: ", Kind::Broken),
-    ("panics: ", Kind::Broken),
-    ("gives up: ", Kind::Broken),
-    ("fault: ", Kind::Faults),
-    ("fault over: ", Kind::Faults),
-    ("somebody: ", Kind::Changes),
-    ("leads with reign ", Kind::Leaders),
-    ("leads no more", Kind::Leaders),
-    ("starts", Kind::Hosts),
-    ("crashes", Kind::Hosts),
-    ("is killed", Kind::Hosts),
-    ("does not start: ", Kind::Hosts),
-    ("is restored: ", Kind::Hosts),
-    ("applied entry ", Kind::Store),
-    ("has a state of entry ", Kind::Store),
-    ("client ", Kind::Store),
-    ("call ", Kind::Store),
-    ("watcher ", Kind::Store),
-    ("takes ", Kind::Store),
-    ("asks for the eviction ", Kind::Changes),
-    ("disk ", Kind::Disks),
-    ("spawns on ", Kind::Tasks),
+/// The trace line prefix of each kind. The first match wins.
+const PREFIXES: &[(&str, EventKind)] = &[
+    ("invariant violated (", EventKind::Violations),
+    ("expectation not met: ", EventKind::Violations),
+    ("panics: ", EventKind::Violations),
+    ("run aborted: ", EventKind::Violations),
+    ("fault: ", EventKind::Faults),
+    ("fault ended: ", EventKind::Faults),
+    ("user: ", EventKind::UserActions),
+    ("became leader ", EventKind::Leaders),
+    ("lost leadership", EventKind::Leaders),
+    ("starts", EventKind::Hosts),
+    ("crashes", EventKind::Hosts),
+    ("is killed", EventKind::Hosts),
+    ("failed to start: ", EventKind::Hosts),
+    ("is restored: ", EventKind::Hosts),
+    ("applied entry ", EventKind::Store),
+    ("installed the state ", EventKind::Store),
+    ("client ", EventKind::Store),
+    ("call ", EventKind::Store),
+    ("watcher ", EventKind::Store),
+    ("removes the finalizer ", EventKind::Store),
+    ("requests the eviction ", EventKind::UserActions),
+    ("disk ", EventKind::Disks),
+    ("spawns on ", EventKind::Tasks),
 ];
 
-impl Kind {
+/// The prefixes that older versions wrote, so that their saved traces stay readable.
+const LEGACY_PREFIXES: &[(&str, EventKind)] = &[
+    ("broken promise (", EventKind::Violations),
+    ("missed: ", EventKind::Violations),
+    ("gives up: ", EventKind::Violations),
+    ("fault over: ", EventKind::Faults),
+    ("somebody: ", EventKind::UserActions),
+    ("leads with reign ", EventKind::Leaders),
+    ("leads no more", EventKind::Leaders),
+    ("does not start: ", EventKind::Hosts),
+    ("has a state of entry ", EventKind::Store),
+    ("takes ", EventKind::Store),
+    ("asks for the eviction ", EventKind::UserActions),
+];
+
+/// Returns whether a `Leaders` event starts a leadership rather than ends it.
+pub(super) fn is_leadership_start(text: &str) -> bool {
+    text.starts_with("became leader ") || text.starts_with("leads with reign ")
+}
+
+impl EventKind {
     pub const ALL: [Self; 12] = [
-        Self::Broken,
+        Self::Violations,
         Self::Faults,
-        Self::Changes,
+        Self::UserActions,
         Self::Hosts,
         Self::Leaders,
-        Self::Links,
+        Self::Connections,
         Self::Messages,
         Self::Store,
         Self::Pods,
-        Self::Notes,
+        Self::Other,
         Self::Disks,
         Self::Tasks,
     ];
 
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Self::Broken => "broken",
+            Self::Violations => "violations",
             Self::Faults => "faults",
-            Self::Changes => "changes",
+            Self::UserActions => "changes",
             Self::Hosts => "hosts",
             Self::Leaders => "leaders",
-            Self::Links => "links",
+            Self::Connections => "connections",
             Self::Messages => "messages",
             Self::Store => "store",
             Self::Pods => "pods",
-            Self::Notes => "notes",
+            Self::Other => "other",
             Self::Disks => "disks",
             Self::Tasks => "tasks",
         }
     }
 
-    pub(super) fn of(what: &What) -> Self {
-        let What::Event { place, text } = what else { return Self::Messages };
-        match WORDS.iter().find(|(words, _)| text.starts_with(words)) {
+    pub(super) fn classify(entry: &TraceEntry) -> Self {
+        let TraceEntry::Event { source, text } = entry else { return Self::Messages };
+        match PREFIXES.iter().chain(LEGACY_PREFIXES).find(|(prefix, _)| text.starts_with(prefix)) {
             Some((_, kind)) => *kind,
-            None if place == "net" => Self::Links,
+            None if source == "net" => Self::Connections,
             None if text.contains(" pod ") => Self::Pods,
-            None => Self::Notes,
+            None => Self::Other,
         }
     }
 
-    /// Its place is a host, not the run or the network.
-    pub(super) fn is_of_a_host(self) -> bool {
+    /// Returns whether the event's source is a host rather than the run or the network.
+    pub(super) fn is_host_event(self) -> bool {
         matches!(self, Self::Hosts | Self::Leaders | Self::Disks)
     }
 
-    /// The turns of a run: few, and enough to know what went on.
-    pub(super) fn is_a_turn(self) -> bool {
-        matches!(self, Self::Broken | Self::Faults | Self::Changes | Self::Hosts | Self::Leaders)
+    /// Returns whether this is one of the few major events that summarize a run.
+    pub(super) fn is_major(self) -> bool {
+        matches!(
+            self,
+            Self::Violations | Self::Faults | Self::UserActions | Self::Hosts | Self::Leaders
+        )
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for EventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
-impl FromStr for Kind {
+impl FromStr for EventKind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::ALL.into_iter().find(|it| it.word() == text).ok_or_else(|| {
-            format!("a trace has no {text:?}; it has {}", Self::ALL.map(Self::word).join(", "))
+        // `--only` also accepts the names that older versions used.
+        let text = match text {
+            "broken" => "violations",
+            "links" => "connections",
+            "notes" => "other",
+            _ => text,
+        };
+        Self::ALL.into_iter().find(|it| it.as_str() == text).ok_or_else(|| {
+            format!(
+                "unknown event kind {text:?}; expected one of {}",
+                Self::ALL.map(Self::as_str).join(", ")
+            )
         })
     }
 }

@@ -1,7 +1,7 @@
-//! A run as one page that needs nothing else: its data as JSON, with the style and the script that draw it.
+//! Renders a run as a self-contained web page: JSON data plus the style and script that draw it.
 //!
-//! The data is columns of numbers that refer to tables of names, so that a run of 100,000 messages is a few megabytes. Whatever
-//! comes from the trace stands in the JSON alone, where no `<` is left, and the script puts it on the page as text.
+//! The data is stored as numeric columns that index tables of names, so 100,000 messages take a few megabytes. Trace
+//! content appears only in the JSON, with `<` escaped, and the script inserts it as text.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{Event, Filter, Kind, Lasts, Timeline, named};
-use crate::trace::{End, Fate, Message, MessageKind, What};
+use super::{BarKind, EventKind, Timeline, TimelineEvent, TimelineFilter, mentioned_hosts};
+use crate::trace::{DeliveryOutcome, MessageKind, TraceEndpoint, TraceEntry, TraceMessage};
 
-/// Events of one page: a browser draws so many without a pause.
+/// Maximum number of events that a browser can draw smoothly.
 pub const PAGE_EVENTS_MAX: usize = 500_000;
 
 const PAGE: &str = include_str!("page/page.html");
@@ -20,59 +20,63 @@ const STYLE: &str = include_str!("page/page.css");
 const SCRIPT: &str = concat!(
     include_str!("page/model.js"),
     include_str!("page/draw.js"),
-    include_str!("page/hands.js")
+    include_str!("page/input.js")
 );
 
-/// Why no page is made.
+/// The run is too large for one page.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{n} events are too many for one page, {PAGE_EVENTS_MAX} are not: name a part of the run by --from, --until, --host, --actor or --only"
+    "too many events for one page ({n}; the limit is {PAGE_EVENTS_MAX}); select part of the run with \
+         --from, --until, --host, --actor or --only"
 )]
-pub struct TooMany {
+pub struct TooManyEventsError {
     pub n: usize,
 }
 
-/// All that the page knows. Times are microseconds.
+/// The page's data. Times are in microseconds.
 #[derive(Serialize)]
-struct Run<'a> {
+struct PageData<'a> {
     title: &'a str,
     from: u64,
     until: u64,
     hosts: &'a [String],
-    /// A host, `null` for the run itself, and an actor; without one the lane is its host's own.
+    /// Each swimlane's host (`null` for the run itself) and actor (`null` for the host's own swimlane).
     lanes: Vec<(Option<usize>, Option<&'a str>)>,
-    /// Lanes of sender and receiver.
+    /// Sender and receiver swimlanes.
     pairs: Vec<(usize, usize)>,
     names: Vec<&'a str>,
     kinds: [&'static str; 4],
     event_kinds: [&'static str; 12],
-    messages: Messages,
-    events: Events<'a>,
+    messages: MessageColumns,
+    events: EventColumns<'a>,
     bars: Vec<BarRow<'a>>,
 }
 
-/// In the order of sending.
+/// Message columns, in send order.
 #[derive(Serialize, Default)]
-struct Messages {
+struct MessageColumns {
     pair: Vec<usize>,
     name: Vec<usize>,
     kind: Vec<usize>,
     bytes: Vec<u64>,
     sent: Vec<u64>,
-    took: Vec<u64>,
+    #[serde(rename = "took")]
+    latency: Vec<u64>,
     /// 0: arrived, 1: lost, 2: not sent.
-    fate: Vec<u8>,
-    /// Which message's handling sent it, -1 if the trace does not say.
+    #[serde(rename = "fate")]
+    outcome: Vec<u8>,
+    /// The index of the message whose handling sent this one, or -1 if unknown.
     cause: Vec<i64>,
-    /// Numbers the traces: messages of one belong together.
+    /// A trace number, shared by related messages.
     trace: Vec<usize>,
-    /// Why it was not sent.
-    why: BTreeMap<usize, String>,
+    /// For unsent messages, the reason.
+    #[serde(rename = "why")]
+    reasons: BTreeMap<usize, String>,
 }
 
-/// In the order of their times.
+/// Event columns, in time order.
 #[derive(Serialize, Default)]
-struct Events<'a> {
+struct EventColumns<'a> {
     at: Vec<u64>,
     lane: Vec<usize>,
     kind: Vec<usize>,
@@ -88,15 +92,15 @@ struct BarRow<'a> {
     text: &'a str,
 }
 
-/// Gives each thing the number that it got when it was first seen.
-struct Numbers<T>(BTreeMap<T, usize>);
+/// Assigns each distinct value a number, in order of first appearance.
+struct Interner<T>(BTreeMap<T, usize>);
 
-impl<T: Ord + Clone> Numbers<T> {
+impl<T: Ord + Clone> Interner<T> {
     fn new() -> Self {
         Self(BTreeMap::new())
     }
 
-    fn of(&mut self, it: T) -> usize {
+    fn intern(&mut self, it: T) -> usize {
         let next = self.0.len();
         *self.0.entry(it).or_insert(next)
     }
@@ -108,34 +112,42 @@ impl<T: Ord + Clone> Numbers<T> {
     }
 }
 
-fn us(time: Duration) -> u64 {
+fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// What `kactor sim show --html` writes.
+/// Renders the page that `kactor sim show --html` writes.
 ///
 /// # Errors
-/// When there is more than a browser can draw.
-pub fn page(timeline: &Timeline, filter: &Filter, title: &str) -> Result<String, TooMany> {
-    let wanted: Vec<&Event> = timeline.wanted(filter).collect();
-    if wanted.len() > PAGE_EVENTS_MAX {
-        return Err(TooMany { n: wanted.len() });
+/// Fails if there are more events than a browser can draw.
+pub fn render_page(
+    timeline: &Timeline,
+    filter: &TimelineFilter,
+    title: &str,
+) -> Result<String, TooManyEventsError> {
+    let selected: Vec<&TimelineEvent> = timeline.filtered(filter).collect();
+    if selected.len() > PAGE_EVENTS_MAX {
+        return Err(TooManyEventsError { n: selected.len() });
     }
-    let run = serde_json::to_string(&run(timeline, &wanted, filter, title))
-        .expect("texts and numbers are JSON");
-    // Within a string of JSON this is the same character, and the page's parser sees no tag.
-    let run = run.replace('<', "\\u003c");
+    let data = serde_json::to_string(&page_data(timeline, &selected, filter, title))
+        .expect("the page data can be serialized");
+    // The escape is equivalent in a JSON string, and hides tags from the HTML parser.
+    let data = data.replace('<', "\\u003c");
     let title = title.replace('&', "&amp;").replace('<', "&lt;");
-    Ok(fill(PAGE, &[("TITLE", &title), ("STYLE", STYLE), ("RUN", &run), ("SCRIPT", SCRIPT)]))
+    Ok(fill_template(
+        PAGE,
+        &[("TITLE", &title), ("STYLE", STYLE), ("RUN", &data), ("SCRIPT", SCRIPT)],
+    ))
 }
 
-/// Puts each text at its mark, in the order of the marks: what was put in is not looked at again.
-fn fill(page: &str, texts: &[(&str, &str)]) -> String {
+/// Replaces the placeholders in order. Inserted text is not scanned again.
+fn fill_template(page: &str, texts: &[(&str, &str)]) -> String {
     let mut out = String::new();
     let mut rest = page;
     for (name, text) in texts {
-        let (before, after) =
-            rest.split_once(&format!("{{{{{name}}}}}")).expect("the page has its marks in order");
+        let (before, after) = rest
+            .split_once(&format!("{{{{{name}}}}}"))
+            .expect("the template has its placeholders in order");
         out.push_str(before);
         out.push_str(text);
         rest = after;
@@ -143,138 +155,143 @@ fn fill(page: &str, texts: &[(&str, &str)]) -> String {
     out + rest
 }
 
-fn run<'a>(
+fn page_data<'a>(
     timeline: &'a Timeline,
-    wanted: &[&'a Event],
-    filter: &Filter,
+    selected: &[&'a TimelineEvent],
+    filter: &TimelineFilter,
     title: &'a str,
-) -> Run<'a> {
-    let lanes = Lanes::of(timeline, wanted);
-    let (mut pairs, mut names) = (Numbers::new(), Numbers::new());
+) -> PageData<'a> {
+    let lanes = Swimlanes::new(timeline, selected);
+    let (mut pairs, mut names) = (Interner::new(), Interner::new());
     let until = filter.until.unwrap_or(timeline.end).min(timeline.end);
     let bars = timeline.bars.iter().filter(|it| it.from <= until);
     let bars = bars.filter(|it| it.until.is_none_or(|it| it >= filter.from));
-    Run {
+    PageData {
         title,
-        from: us(filter.from),
-        until: us(until.max(filter.from)),
+        from: micros(filter.from),
+        until: micros(until.max(filter.from)),
         hosts: &timeline.hosts,
-        messages: messages(wanted, &lanes, &mut pairs, &mut names),
-        events: events(timeline, wanted, &lanes),
+        messages: message_columns(selected, &lanes, &mut pairs, &mut names),
+        events: event_columns(timeline, selected, &lanes),
         lanes: lanes.rows,
         pairs: pairs.in_order(),
         names: names.in_order(),
-        kinds: MessageKind::ALL.map(MessageKind::word),
-        event_kinds: Kind::ALL.map(Kind::word),
+        kinds: MessageKind::ALL.map(MessageKind::as_str),
+        event_kinds: EventKind::ALL.map(EventKind::as_str),
         bars: bars
             .map(|it| BarRow {
-                kind: match it.lasts {
-                    Lasts::Fault => "fault",
-                    Lasts::Leads => "leads",
-                    Lasts::Off => "off",
+                kind: match it.kind {
+                    BarKind::Fault => "fault",
+                    BarKind::Leader => "leads",
+                    BarKind::Down => "off",
                 },
                 hosts: &it.hosts,
-                from: us(it.from),
-                until: it.until.map(us),
+                from: micros(it.from),
+                until: it.until.map(micros),
                 text: &it.text,
             })
             .collect(),
     }
 }
 
-/// One lane for the run, one for each host, and below it one for each of its actors.
-struct Lanes<'a> {
+/// One swimlane for the run, one for each host, and one for each of its actors.
+struct Swimlanes<'a> {
     rows: Vec<(Option<usize>, Option<&'a str>)>,
-    numbers: BTreeMap<(Option<usize>, Option<&'a str>), usize>,
+    row_indexes: BTreeMap<(Option<usize>, Option<&'a str>), usize>,
     hosts: BTreeMap<&'a str, usize>,
 }
 
-impl<'a> Lanes<'a> {
-    fn of(timeline: &'a Timeline, wanted: &[&'a Event]) -> Self {
-        let hosts = timeline.index();
+impl<'a> Swimlanes<'a> {
+    fn new(timeline: &'a Timeline, selected: &[&'a TimelineEvent]) -> Self {
+        let hosts = timeline.host_indexes();
         let mut numbers = BTreeMap::from([((None, None), 0)]);
         numbers.extend((0..hosts.len()).map(|host| ((Some(host), None), 0)));
-        for Event { line, .. } in wanted {
-            let What::Message(Message { from, to, .. }) = &line.what else { continue };
-            for End { host, actor } in [from, to] {
+        for TimelineEvent { line, .. } in selected {
+            let TraceEntry::Message(TraceMessage { from, to, .. }) = &line.entry else { continue };
+            for TraceEndpoint { host, actor } in [from, to] {
                 numbers.insert((hosts.get(host.as_str()).copied(), actor.as_deref()), 0);
             }
         }
         numbers.values_mut().enumerate().for_each(|(nth, it)| *it = nth);
-        Self { rows: numbers.keys().copied().collect(), numbers, hosts }
+        Self { rows: numbers.keys().copied().collect(), row_indexes: numbers, hosts }
     }
 
-    fn of_end(&self, end: &'a End) -> usize {
-        let host = self.hosts.get(end.host.as_str()).copied();
-        self.numbers.get(&(host, end.actor.as_deref())).copied().unwrap_or(0)
+    fn for_endpoint(&self, endpoint: &'a TraceEndpoint) -> usize {
+        let host = self.hosts.get(endpoint.host.as_str()).copied();
+        self.row_indexes.get(&(host, endpoint.actor.as_deref())).copied().unwrap_or(0)
     }
 
-    fn of_host(&self, host: Option<usize>) -> usize {
-        self.numbers.get(&(host, None)).copied().unwrap_or(0)
+    fn for_host(&self, host: Option<usize>) -> usize {
+        self.row_indexes.get(&(host, None)).copied().unwrap_or(0)
     }
 }
 
-fn messages<'a>(
-    wanted: &[&'a Event],
-    lanes: &Lanes<'a>,
-    pairs: &mut Numbers<(usize, usize)>,
-    names: &mut Numbers<&'a str>,
-) -> Messages {
-    let mut sent: Vec<(&Message, Duration)> = wanted
+fn message_columns<'a>(
+    selected: &[&'a TimelineEvent],
+    lanes: &Swimlanes<'a>,
+    pairs: &mut Interner<(usize, usize)>,
+    names: &mut Interner<&'a str>,
+) -> MessageColumns {
+    let mut sent: Vec<(&TraceMessage, Duration)> = selected
         .iter()
-        .filter_map(|it| match &it.line.what {
-            What::Message(message) => Some((message, it.line.at)),
-            What::Event { .. } => None,
+        .filter_map(|it| match &it.line.entry {
+            TraceEntry::Message(message) => Some((message, it.line.at)),
+            TraceEntry::Event { .. } => None,
         })
         .collect();
-    sent.sort_by_key(|(message, _)| message.sent);
-    let (mut rows, mut traces) = (Messages::default(), Numbers::new());
-    // A letter's number is its sender's own. Within one trace, the actor that took it tells whose is meant.
-    let mut taken: BTreeMap<(u64, u64, usize), i64> = BTreeMap::new();
+    sent.sort_by_key(|(message, _)| message.sent_at);
+    let (mut rows, mut traces) = (MessageColumns::default(), Interner::new());
+    // Message IDs are unique only per sender, so the key also includes the trace and the receiving actor.
+    let mut received: BTreeMap<(u64, u64, usize), i64> = BTreeMap::new();
     for (nth, (message, at)) in sent.into_iter().enumerate() {
-        let (from, to) = (lanes.of_end(&message.from), lanes.of_end(&message.to));
-        let Message { letter, cause, trace, kind, .. } = *message;
-        rows.pair.push(pairs.of((from, to)));
-        rows.name.push(names.of(&message.name));
+        let (from, to) = (lanes.for_endpoint(&message.from), lanes.for_endpoint(&message.to));
+        let TraceMessage { message_id, cause, trace, kind, .. } = *message;
+        rows.pair.push(pairs.intern((from, to)));
+        rows.name.push(names.intern(&message.name));
         rows.kind.push(kind as usize);
         rows.bytes.push(message.n_bytes);
-        rows.sent.push(us(message.sent));
-        rows.took.push(us(at.saturating_sub(message.sent)));
-        rows.fate.push(match &message.fate {
-            Fate::Arrived => 0,
-            Fate::Lost => 1,
-            Fate::NotSent(why) => {
-                rows.why.insert(nth, why.clone());
+        rows.sent.push(micros(message.sent_at));
+        rows.latency.push(micros(at.saturating_sub(message.sent_at)));
+        rows.outcome.push(match &message.outcome {
+            DeliveryOutcome::Arrived => 0,
+            DeliveryOutcome::Lost => 1,
+            DeliveryOutcome::NotSent(reason) => {
+                rows.reasons.insert(nth, reason.clone());
                 2
             }
         });
-        let caused = (cause != 0).then(|| taken.get(&(trace, cause, from)).copied()).flatten();
-        rows.cause.push(caused.unwrap_or(-1));
-        // Without a trace a message belongs to itself alone.
-        rows.trace.push(traces.of(if trace == 0 { (0, nth) } else { (trace, 0) }));
-        if matches!(kind, MessageKind::Tell | MessageKind::Ask) && letter != 0 {
-            taken.insert((trace, letter, to), nth as i64);
+        let cause_index =
+            (cause != 0).then(|| received.get(&(trace, cause, from)).copied()).flatten();
+        rows.cause.push(cause_index.unwrap_or(-1));
+        // A message without a trace ID forms its own trace.
+        rows.trace.push(traces.intern(if trace == 0 { (0, nth) } else { (trace, 0) }));
+        if matches!(kind, MessageKind::Tell | MessageKind::Ask) && message_id != 0 {
+            received.insert((trace, message_id, to), nth as i64);
         }
     }
     rows
 }
 
-fn events<'a>(timeline: &'a Timeline, wanted: &[&'a Event], lanes: &Lanes<'a>) -> Events<'a> {
-    let mut rows = Events::default();
-    for Event { kind, line } in wanted {
-        let What::Event { place, text } = &line.what else { continue };
-        let host = lanes.hosts.get(place.as_str()).copied();
-        // What the network tells of a link stands with the host that it names first.
+fn event_columns<'a>(
+    timeline: &'a Timeline,
+    selected: &[&'a TimelineEvent],
+    lanes: &Swimlanes<'a>,
+) -> EventColumns<'a> {
+    let mut rows = EventColumns::default();
+    for TimelineEvent { kind, line } in selected {
+        let TraceEntry::Event { source, text } = &line.entry else { continue };
+        let host = lanes.hosts.get(source.as_str()).copied();
+        // A connection event is shown on the first host that it mentions.
         let host = host.or_else(|| match kind {
-            Kind::Links => named(text, &timeline.hosts).first().copied(),
+            EventKind::Connections => mentioned_hosts(text, &timeline.hosts).first().copied(),
             _ => None,
         });
-        rows.at.push(us(line.at));
-        rows.lane.push(lanes.of_host(host));
+        rows.at.push(micros(line.at));
+        rows.lane.push(lanes.for_host(host));
         rows.kind.push(*kind as usize);
-        rows.text.push(match host.is_some() || matches!(place.as_str(), "net" | "world") {
+        rows.text.push(match host.is_some() || matches!(source.as_str(), "net" | "world") {
             true => text.into(),
-            false => format!("{place} {text}").into(),
+            false => format!("{source} {text}").into(),
         });
     }
     rows

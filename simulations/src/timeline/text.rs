@@ -1,80 +1,82 @@
-//! A run in a terminal: its picture, what it said most, its turns or the events that were asked for, its broken promises.
+//! Renders a run for a terminal: the plot, the most frequent messages, the major or selected events, and the
+//! violations.
 //!
-//! What matters most stands last, where a terminal shows it. A long trace is summed up, never poured out.
+//! The most important output comes last, where the terminal shows it. A long trace is summarized, never printed in
+//! full.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use super::plot::plot;
-use super::{Event, Filter, Kind, Timeline};
-use crate::trace::{Fate, Line, Message, What};
+use super::plot::render_plot;
+use super::{EventKind, Timeline, TimelineEvent, TimelineFilter};
+use crate::trace::{DeliveryOutcome, TraceEntry, TraceLine, TraceMessage};
 
-/// Events that are listed when a part of the run was asked for, and turns when nothing was.
+/// Maximum number of events listed with a filter, and of major events listed without one.
 const LISTED_MAX: usize = 200;
-const TURNS_MAX: usize = 60;
-/// Names of messages in the table.
+const MAJOR_EVENTS_MAX: usize = 60;
+/// Maximum number of message names in the table.
 const NAMES_MAX: usize = 8;
-/// Broken promises that are told again at the end.
-const BROKEN_MAX: usize = 10;
+/// Maximum number of violations repeated at the end.
+const VIOLATIONS_MAX: usize = 10;
 
-/// What a person needs next who has seen the whole run.
-const CLOSER: &str =
-    "closer: --from 41s --until 42s, --host c2, --only messages; all: --html run.html";
+/// A hint shown after the summary of an entire run.
+const ZOOM_HINT: &str =
+    "zoom in: --from 41s --until 42s, --host c2, --only messages; all: --html run.html";
 
-/// Where it is looked at.
+/// Options for text output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Look {
+pub struct TextOptions {
     pub columns: usize,
-    /// Long lines end at the last column, as a terminal needs them; files and pipes get them whole.
-    pub cuts: bool,
-    pub colours: bool,
+    /// Truncate long lines at the last column. Set for terminals, but not for files and pipes.
+    pub truncate: bool,
+    pub colors: bool,
 }
 
 pub(super) struct Painter {
     pub columns: usize,
-    pub cuts: bool,
-    colours: bool,
+    pub truncate: bool,
+    colors: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Paint {
+pub(super) enum TextStyle {
     Plain,
-    Faint,
+    Dim,
     Good,
     Fault,
     Bad,
 }
 
 impl Painter {
-    pub fn paint(&self, paint: Paint, text: &str) -> String {
-        let code = match paint {
-            Paint::Faint => "2",
-            Paint::Good => "32",
-            Paint::Fault => "33",
-            Paint::Bad => "1;31",
-            Paint::Plain => return text.to_owned(),
+    pub fn style(&self, style: TextStyle, text: &str) -> String {
+        let code = match style {
+            TextStyle::Dim => "2",
+            TextStyle::Good => "32",
+            TextStyle::Fault => "33",
+            TextStyle::Bad => "1;31",
+            TextStyle::Plain => return text.to_owned(),
         };
-        match self.colours && !text.is_empty() {
+        match self.colors && !text.is_empty() {
             true => format!("\x1b[{code}m{text}\x1b[0m"),
             false => text.to_owned(),
         }
     }
 
-    /// A line of the trace's own words.
-    fn line(&self, paint: Paint, text: &str) -> String {
-        let text = harmless(text);
-        let text = if self.cuts { cut(&text, self.columns) } else { text };
-        format!("{}\n", self.paint(paint, &text))
+    /// Formats one line of trace text.
+    fn line(&self, style: TextStyle, text: &str) -> String {
+        let text = sanitize(text);
+        let text = if self.truncate { truncate_to(&text, self.columns) } else { text };
+        format!("{}\n", self.style(style, &text))
     }
 }
 
-/// Without characters that would steer the terminal.
-pub(super) fn harmless(text: &str) -> String {
+/// Replaces control characters, so that they cannot affect the terminal.
+pub(super) fn sanitize(text: &str) -> String {
     text.chars().map(|it| if it.is_control() { '\u{fffd}' } else { it }).collect()
 }
 
-pub(super) fn cut(text: &str, columns: usize) -> String {
+pub(super) fn truncate_to(text: &str, columns: usize) -> String {
     if text.chars().count() <= columns {
         return text.to_owned();
     }
@@ -85,22 +87,22 @@ pub(super) fn seconds(time: Duration) -> String {
     format!("{}.{:06}", time.as_secs(), time.subsec_micros())
 }
 
-/// What `kactor sim show` prints.
-pub fn text(timeline: &Timeline, filter: &Filter, look: &Look) -> String {
-    let Look { columns, cuts, colours } = *look;
-    let painter = Painter { columns: columns.max(40), cuts, colours };
-    let wanted: Vec<&Event> = timeline.wanted(filter).collect();
-    let mut out = plot(timeline, filter, &painter);
+/// Renders the output of `kactor sim show`.
+pub fn render_text(timeline: &Timeline, filter: &TimelineFilter, options: &TextOptions) -> String {
+    let TextOptions { columns, truncate, colors } = *options;
+    let painter = Painter { columns: columns.max(40), truncate, colors };
+    let selected: Vec<&TimelineEvent> = timeline.filtered(filter).collect();
+    let mut out = render_plot(timeline, filter, &painter);
     out.push('\n');
-    out.push_str(&messages(&wanted));
-    out.push_str(&list(&wanted, filter, &painter));
-    out.push_str(&summary(timeline, &wanted, filter, &painter));
+    out.push_str(&message_table(&selected));
+    out.push_str(&event_list(&selected, filter, &painter));
+    out.push_str(&summary(timeline, &selected, filter, &painter));
     out
 }
 
-/// What was sent of one name.
+/// Statistics for one message name.
 #[derive(Default)]
-struct Sent {
+struct MessageStats {
     n: u64,
     n_bytes: u64,
     n_lost: u64,
@@ -108,19 +110,19 @@ struct Sent {
     slowest: Duration,
 }
 
-fn messages(wanted: &[&Event]) -> String {
-    let mut names: BTreeMap<&str, Sent> = BTreeMap::new();
-    for Event { line, .. } in wanted {
-        let What::Message(message) = &line.what else { continue };
-        let sent = names.entry(&message.name).or_default();
-        sent.n += 1;
-        match message.fate {
-            Fate::Arrived => {
-                sent.slowest = sent.slowest.max(line.at.saturating_sub(message.sent));
-                sent.n_bytes += message.n_bytes;
+fn message_table(selected: &[&TimelineEvent]) -> String {
+    let mut names: BTreeMap<&str, MessageStats> = BTreeMap::new();
+    for TimelineEvent { line, .. } in selected {
+        let TraceEntry::Message(message) = &line.entry else { continue };
+        let stats = names.entry(&message.name).or_default();
+        stats.n += 1;
+        match message.outcome {
+            DeliveryOutcome::Arrived => {
+                stats.slowest = stats.slowest.max(line.at.saturating_sub(message.sent_at));
+                stats.n_bytes += message.n_bytes;
             }
-            Fate::Lost => sent.n_lost += 1,
-            Fate::NotSent(_) => sent.n_not_sent += 1,
+            DeliveryOutcome::Lost => stats.n_lost += 1,
+            DeliveryOutcome::NotSent(_) => stats.n_not_sent += 1,
         }
     }
     if names.is_empty() {
@@ -135,8 +137,9 @@ fn messages(wanted: &[&Event]) -> String {
         "messages", "count", "lost", "not sent", "arrived", "slowest"
     );
     for (name, it) in rows.iter().take(NAMES_MAX) {
-        let (name, bytes, slowest) = (harmless(name), bytes(it.n_bytes), short(it.slowest));
-        let Sent { n, n_lost, n_not_sent, .. } = it;
+        let (name, bytes, slowest) =
+            (sanitize(name), format_bytes(it.n_bytes), format_latency(it.slowest));
+        let MessageStats { n, n_lost, n_not_sent, .. } = it;
         let _ = writeln!(
             out,
             "{name:<width$} {n:>9} {n_lost:>7} {n_not_sent:>9} {bytes:>10} {slowest:>9}"
@@ -150,22 +153,25 @@ fn messages(wanted: &[&Event]) -> String {
     out
 }
 
-fn list(wanted: &[&Event], filter: &Filter, painter: &Painter) -> String {
-    let is_short = wanted.len() <= TURNS_MAX;
-    let (mut listed, most): (Vec<&Event>, usize) = match filter.is_all() && !is_short {
-        true => (wanted.iter().copied().filter(|it| it.kind.is_a_turn()).collect(), TURNS_MAX),
-        false => (wanted.to_vec(), LISTED_MAX),
+fn event_list(selected: &[&TimelineEvent], filter: &TimelineFilter, painter: &Painter) -> String {
+    let is_short = selected.len() <= MAJOR_EVENTS_MAX;
+    let (mut listed, limit): (Vec<&TimelineEvent>, usize) = match filter.is_all() && !is_short {
+        true => {
+            (selected.iter().copied().filter(|it| it.kind.is_major()).collect(), MAJOR_EVENTS_MAX)
+        }
+        false => (selected.to_vec(), LISTED_MAX),
     };
-    // A crash is told by the machine and by who watches it.
-    listed.dedup_by(|one, other| one.kind == Kind::Hosts && one.line == other.line);
+    // A crash is recorded twice, by the host and by its observer.
+    listed.dedup_by(|one, other| one.kind == EventKind::Hosts && one.line == other.line);
     let mut out = String::new();
-    for event in listed.iter().take(most) {
-        out.push_str(&painter.line(paint_of(event), &told(&event.line)));
+    for event in listed.iter().take(limit) {
+        out.push_str(&painter.line(style_of(event), &format_line(&event.line)));
     }
-    if listed.len() > most {
-        let n = listed.len() - most;
-        let hint = format!("{n} more: name a part by --from, --until, --host, --actor or --only");
-        out.push_str(&painter.line(Paint::Faint, &hint));
+    if listed.len() > limit {
+        let n = listed.len() - limit;
+        let hint =
+            format!("{n} more: narrow it down with --from, --until, --host, --actor or --only");
+        out.push_str(&painter.line(TextStyle::Dim, &hint));
     }
     if !out.is_empty() {
         out.push('\n');
@@ -173,58 +179,69 @@ fn list(wanted: &[&Event], filter: &Filter, painter: &Painter) -> String {
     out
 }
 
-fn paint_of(event: &Event) -> Paint {
-    match (&event.kind, &event.line.what) {
-        (Kind::Broken, _) => Paint::Bad,
-        (Kind::Faults, _) => Paint::Fault,
-        (Kind::Leaders, _) => Paint::Good,
-        (_, What::Message(Message { fate: Fate::Arrived, .. })) => Paint::Plain,
-        (_, What::Message(_)) => Paint::Fault,
-        _ => Paint::Plain,
+fn style_of(event: &TimelineEvent) -> TextStyle {
+    match (&event.kind, &event.line.entry) {
+        (EventKind::Violations, _) => TextStyle::Bad,
+        (EventKind::Faults, _) => TextStyle::Fault,
+        (EventKind::Leaders, _) => TextStyle::Good,
+        (_, TraceEntry::Message(TraceMessage { outcome: DeliveryOutcome::Arrived, .. })) => {
+            TextStyle::Plain
+        }
+        (_, TraceEntry::Message(_)) => TextStyle::Fault,
+        _ => TextStyle::Plain,
     }
 }
 
-/// One event in words; of a message, when it was sent.
-fn told(line: &Line) -> String {
-    match &line.what {
-        What::Event { place, text } => format!("{:>12} {place} {text}", seconds(line.at)),
-        What::Message(message) => {
-            let Message { from, to, name, kind, n_bytes, sent, fate, .. } = message;
-            let took = short(line.at.saturating_sub(*sent));
-            let fate = match fate {
-                Fate::Arrived => format!("took {took}"),
-                Fate::Lost => format!("LOST after {took}"),
-                Fate::NotSent(why) => format!("NOT SENT: {why}"),
+/// Formats one event. A message is shown at its send time.
+fn format_line(line: &TraceLine) -> String {
+    match &line.entry {
+        TraceEntry::Event { source, text } => {
+            format!("{:>12} {source} {text}", seconds(line.at))
+        }
+        TraceEntry::Message(message) => {
+            let TraceMessage { from, to, name, kind, n_bytes, sent_at: sent, outcome, .. } =
+                message;
+            let latency = format_latency(line.at.saturating_sub(*sent));
+            let outcome = match outcome {
+                DeliveryOutcome::Arrived => format!("took {latency}"),
+                DeliveryOutcome::Lost => format!("LOST after {latency}"),
+                DeliveryOutcome::NotSent(reason) => format!("NOT SENT: {reason}"),
             };
-            let (sent, kind) = (seconds(*sent), kind.word());
-            format!("{sent:>12} {from} → {to} {name} {kind}, {n_bytes} B, {fate}")
+            let (sent, kind) = (seconds(*sent), kind.as_str());
+            format!("{sent:>12} {from} → {to} {name} {kind}, {n_bytes} B, {outcome}")
         }
     }
 }
 
-fn summary(timeline: &Timeline, wanted: &[&Event], filter: &Filter, painter: &Painter) -> String {
+fn summary(
+    timeline: &Timeline,
+    selected: &[&TimelineEvent],
+    filter: &TimelineFilter,
+    painter: &Painter,
+) -> String {
     let mut out = String::new();
-    let broken: Vec<&&Event> = wanted.iter().filter(|it| it.kind == Kind::Broken).collect();
-    // Told in full, whatever the width: nothing else is worth as much.
-    for event in broken.iter().take(BROKEN_MAX) {
-        let told = harmless(told(&event.line).trim_start());
-        let _ = writeln!(out, "{}", painter.paint(Paint::Bad, &format!("✗ {told}")));
+    let violations: Vec<&&TimelineEvent> =
+        selected.iter().filter(|it| it.kind == EventKind::Violations).collect();
+    // Violations are never truncated.
+    for event in violations.iter().take(VIOLATIONS_MAX) {
+        let text = sanitize(format_line(&event.line).trim_start());
+        let _ = writeln!(out, "{}", painter.style(TextStyle::Bad, &format!("✗ {text}")));
     }
-    let mut counts: BTreeMap<Kind, usize> = BTreeMap::new();
-    let others = wanted.iter().filter(|it| !it.kind.is_a_turn());
+    let mut counts: BTreeMap<EventKind, usize> = BTreeMap::new();
+    let others = selected.iter().filter(|it| !it.kind.is_major());
     others.for_each(|it| *counts.entry(it.kind).or_default() += 1);
     let counts: Vec<String> = counts.iter().map(|(kind, n)| format!(", {kind} {n}")).collect();
     let _ = writeln!(out, "{} s{}", seconds(timeline.end), counts.concat());
-    if filter.is_all() && wanted.len() > TURNS_MAX {
-        out.push_str(&painter.line(Paint::Faint, CLOSER));
+    if filter.is_all() && selected.len() > MAJOR_EVENTS_MAX {
+        out.push_str(&painter.line(TextStyle::Dim, ZOOM_HINT));
     }
-    if timeline.n_left_off > 0 {
-        let _ = writeln!(out, "the run had {} events more than its trace", timeline.n_left_off);
+    if timeline.n_omitted > 0 {
+        let _ = writeln!(out, "{} more events were omitted from the trace", timeline.n_omitted);
     }
     out
 }
 
-fn short(time: Duration) -> String {
+fn format_latency(time: Duration) -> String {
     let us = time.as_micros();
     match us {
         0..1000 => format!("{us} us"),
@@ -233,7 +250,7 @@ fn short(time: Duration) -> String {
     }
 }
 
-fn bytes(n: u64) -> String {
+fn format_bytes(n: u64) -> String {
     match n {
         0..10_000 => format!("{n} B"),
         10_000..10_000_000 => format!("{} kB", n / 1000),

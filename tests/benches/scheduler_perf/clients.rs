@@ -1,4 +1,4 @@
-//! Clients that write through the API, many at a time, on the lanes where HTTP requests would be answered.
+//! Concurrent API clients, running on the executors that would handle HTTP requests.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,16 +7,16 @@ use std::time::Duration;
 use anyhow::bail;
 use futures::channel::oneshot;
 use kactor_api::{Operation, Resource};
-use kactor_runtime::env::Lane;
+use kactor_runtime::env::Executor;
 use serde_json::Value;
 
-use crate::subject::{Answer, Subject};
+use crate::target::{BenchResult, BenchTarget};
 
 const CLIENTS: u8 = 64;
 
-/// What was created.
+/// The objects that were created.
 #[derive(Default)]
-pub struct Created {
+pub struct CreatedObjects {
     pub names: Vec<String>,
     /// When the first and the last one were stored, on the monotonic clock.
     pub first: Option<Duration>,
@@ -24,55 +24,56 @@ pub struct Created {
 }
 
 #[derive(Default)]
-struct Shared {
+struct CreateProgress {
     next: AtomicUsize,
-    created: Mutex<Created>,
-    refusal: Mutex<Option<String>>,
+    created: Mutex<CreatedObjects>,
+    error: Mutex<Option<String>>,
 }
 
-/// Creates `n` objects; `make` says each one's body.
-pub async fn create(
-    subject: &Arc<Subject>,
+/// Creates `n` objects; `build_body` returns the body of each.
+pub async fn create_objects(
+    target: &Arc<BenchTarget>,
     resource: &Resource,
     n: usize,
-    make: impl Fn(usize) -> Value + Send + Sync + 'static,
-) -> anyhow::Result<Created> {
-    let (shared, make) = (Arc::new(Shared::default()), Arc::new(make));
+    build_body: impl Fn(usize) -> Value + Send + Sync + 'static,
+) -> anyhow::Result<CreatedObjects> {
+    let (progress, build_body) = (Arc::new(CreateProgress::default()), Arc::new(build_body));
     let mut clients = Vec::new();
     for client in 0..CLIENTS {
-        let (done, ended) = oneshot::channel::<()>();
-        clients.push(ended);
-        let (subject, resource) = (subject.clone(), resource.clone());
-        let (shared, make) = (shared.clone(), make.clone());
-        let lane = Lane::Gateway(client % subject.env.gateway_lanes);
-        let env = subject.env.clone();
-        env.spawn(lane, async move {
+        let (done_sender, done_receiver) = oneshot::channel::<()>();
+        clients.push(done_receiver);
+        let (target, resource) = (target.clone(), resource.clone());
+        let (progress, build_body) = (progress.clone(), build_body.clone());
+        let executor = Executor::Gateway(client % target.env.http_executors);
+        let env = target.env.clone();
+        env.spawn(executor, async move {
             loop {
-                let nth = shared.next.fetch_add(1, Ordering::Relaxed);
+                let nth = progress.next.fetch_add(1, Ordering::Relaxed);
                 if nth >= n {
                     break;
                 }
-                let answer =
-                    subject.ask(resource.clone(), Operation::Create, Some(make(nth))).await;
-                if !shared.note(answer, subject.env.monotonic()) {
+                let result = target
+                    .request(resource.clone(), Operation::Create, Some(build_body(nth)))
+                    .await;
+                if !progress.record(result, target.env.monotonic()) {
                     break;
                 }
             }
-            let _ = done.send(());
+            let _ = done_sender.send(());
         });
     }
     futures::future::join_all(clients).await;
-    if let Some(refusal) = shared.refusal.lock().unwrap_or_else(PoisonError::into_inner).take() {
-        bail!("a create of {} was refused: {refusal}", resource.resource);
+    if let Some(error) = progress.error.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        bail!("failed to create {}: {error}", resource.resource);
     }
-    let mut created = shared.created.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut created = progress.created.lock().unwrap_or_else(PoisonError::into_inner);
     Ok(std::mem::take(&mut *created))
 }
 
-impl Shared {
-    /// Whether to go on.
-    fn note(&self, answer: Answer, now: Duration) -> bool {
-        let refusal = match answer {
+impl CreateProgress {
+    /// Records one result and returns whether to continue.
+    fn record(&self, result: BenchResult, now: Duration) -> bool {
+        let error = match result {
             Ok(name) => {
                 let mut created = self.created.lock().unwrap_or_else(PoisonError::into_inner);
                 created.names.extend(name);
@@ -80,9 +81,9 @@ impl Shared {
                 created.last = now;
                 return true;
             }
-            Err(refusal) => refusal.message,
+            Err(error) => error.message,
         };
-        *self.refusal.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal);
+        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
         false
     }
 }

@@ -1,13 +1,13 @@
-//! Kubernetes' workloads as its files say them, with their numbers put in, and what of them this bench cannot do.
+//! Parses Kubernetes' workload files, substitutes their parameters and detects unsupported features.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use serde_json::{Map, Value};
 
-const FOLDERS: [&str; 4] = ["misc", "affinity", "topology_spreading", "largest"];
+const DIRS: [&str; 4] = ["misc", "affinity", "topology_spreading", "largest"];
 
-/// What is understood of each operation. Anything else is named, and its workload left out.
+/// The supported fields of each operation. A workload that uses anything else is reported and skipped.
 const FIELDS: &[(&str, &[&str])] = &[
     (
         "createNodes",
@@ -28,72 +28,75 @@ const FIELDS: &[(&str, &[&str])] = &[
 /// One workload of one test.
 #[derive(Debug, Clone)]
 pub struct Workload {
-    /// `SchedulingBasic/5000Nodes_10000Pods`
+    /// The test and workload name, such as `SchedulingBasic/5000Nodes_10000Pods`.
     pub name: String,
-    /// Pods per second that Kubernetes' CI demands; the highest of workloads that differ in feature gates alone.
+    /// The Pods per second that Kubernetes' CI requires; the maximum across workloads that differ only in feature
+    /// gates.
     pub threshold: Option<f64>,
     /// Its operations, with counts instead of parameters.
     pub ops: Vec<Value>,
     pub pod_template: Option<String>,
-    /// What the paths of templates begin at.
-    pub folder: PathBuf,
+    /// The base directory of template paths.
+    pub dir: PathBuf,
 }
 
-/// All workloads of the files under `root`, their counts divided by `shrink`.
-pub fn read(root: &Path, shrink: u64) -> anyhow::Result<Vec<Workload>> {
-    let mut all = Vec::new();
-    for folder in FOLDERS {
-        let folder = root.join(folder);
-        let path = folder.join("performance-config.yaml");
-        let tests = yaml(&path)?;
+/// Reads all workloads under `root`, dividing their counts by `shrink`.
+pub fn read_workloads(root: &Path, shrink: u64) -> anyhow::Result<Vec<Workload>> {
+    let mut workloads = Vec::new();
+    for dir in DIRS {
+        let dir = root.join(dir);
+        let path = dir.join("performance-config.yaml");
+        let tests = read_yaml(&path)?;
         for test in tests.as_array().into_iter().flatten() {
-            for it in workloads(test, &folder, shrink)? {
-                add(&mut all, it);
+            for it in parse_workloads(test, &dir, shrink)? {
+                add_or_merge(&mut workloads, it);
             }
         }
     }
-    Ok(all)
+    Ok(workloads)
 }
 
-pub fn yaml(path: &Path) -> anyhow::Result<Value> {
+pub fn read_yaml(path: &Path) -> anyhow::Result<Value> {
     let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
     serde_saphyr::from_str(&text).with_context(|| path.display().to_string())
 }
 
-/// Feature gates are kube-scheduler's own: workloads that differ in nothing else are one.
-fn add(all: &mut Vec<Workload>, workload: Workload) {
-    let test = |it: &Workload| it.name.split('/').next().map(str::to_owned);
-    let same = all.iter_mut().find(|it| test(it) == test(&workload) && it.ops == workload.ops);
-    match same {
-        Some(known) if known.threshold < workload.threshold => {
-            known.threshold = workload.threshold;
+/// Merges workloads that differ only in kube-scheduler's feature gates.
+fn add_or_merge(workloads: &mut Vec<Workload>, workload: Workload) {
+    let test_name = |it: &Workload| it.name.split('/').next().map(str::to_owned);
+    let duplicate = workloads
+        .iter_mut()
+        .find(|it| test_name(it) == test_name(&workload) && it.ops == workload.ops);
+    match duplicate {
+        Some(existing) if existing.threshold < workload.threshold => {
+            existing.threshold = workload.threshold;
         }
         Some(_) => {}
-        None => all.push(workload),
+        None => workloads.push(workload),
     }
 }
 
-fn workloads(test: &Value, folder: &Path, shrink: u64) -> anyhow::Result<Vec<Workload>> {
-    let mut all = Vec::new();
+fn parse_workloads(test: &Value, dir: &Path, shrink: u64) -> anyhow::Result<Vec<Workload>> {
+    let mut parsed = Vec::new();
     let ops = test["workloadTemplate"].as_array().context("a test without operations")?;
     for workload in test["workloads"].as_array().into_iter().flatten() {
         let name = format!("{}/{}", text(test, "name"), text(workload, "name"));
         let params = &workload["params"];
         let ops: anyhow::Result<Vec<Value>> =
-            ops.iter().map(|it| counted(it, params, shrink)).collect();
-        all.push(Workload {
+            ops.iter().map(|it| substitute_counts(it, params, shrink)).collect();
+        parsed.push(Workload {
             ops: ops.with_context(|| name.clone())?,
             name,
             threshold: workload["threshold"].as_f64(),
             pod_template: test["defaultPodTemplatePath"].as_str().map(str::to_owned),
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
         });
     }
-    Ok(all)
+    Ok(parsed)
 }
 
-/// The operation with `count` in the place of `countParam`.
-fn counted(op: &Value, params: &Value, shrink: u64) -> anyhow::Result<Value> {
+/// Replaces `countParam` in an operation with `count`.
+fn substitute_counts(op: &Value, params: &Value, shrink: u64) -> anyhow::Result<Value> {
     let mut filled = Map::new();
     for (field, value) in op.as_object().context("an operation is a map")? {
         match field.as_str() {
@@ -105,7 +108,7 @@ fn counted(op: &Value, params: &Value, shrink: u64) -> anyhow::Result<Value> {
                 filled.insert("count".to_owned(), shrunk.into());
             }
             "createPodsOp" => {
-                filled.insert(field.clone(), counted(value, params, shrink)?);
+                filled.insert(field.clone(), substitute_counts(value, params, shrink)?);
             }
             _ => {
                 filled.insert(field.clone(), value.clone());
@@ -115,46 +118,50 @@ fn counted(op: &Value, params: &Value, shrink: u64) -> anyhow::Result<Value> {
     Ok(Value::Object(filled))
 }
 
-pub fn text<'a>(of: &'a Value, field: &str) -> &'a str {
-    of[field].as_str().unwrap_or_default()
+pub fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+    object[field].as_str().unwrap_or_default()
 }
 
 impl Workload {
-    /// What it asks for that this bench does not do.
+    /// Lists the features that this benchmark does not support.
     pub fn unsupported(&self) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut unsupported = Vec::new();
         for op in &self.ops {
-            self.look(op, &mut found);
+            self.check_op(op, &mut unsupported);
             if let Some(inner) = op.get("createPodsOp") {
-                self.look(inner, &mut found);
+                self.check_op(inner, &mut unsupported);
             }
         }
-        found
+        unsupported
     }
 
-    fn look(&self, op: &Value, found: &mut Vec<String>) {
+    fn check_op(&self, op: &Value, unsupported: &mut Vec<String>) {
         let opcode = text(op, "opcode");
-        let Some((_, known)) = FIELDS.iter().find(|it| it.0 == opcode) else {
-            found.push(format!("the operation {opcode}"));
+        let Some((_, supported)) = FIELDS.iter().find(|it| it.0 == opcode) else {
+            unsupported.push(format!("the operation {opcode}"));
             return;
         };
         for (field, value) in op.as_object().into_iter().flatten() {
-            if field != "opcode" && !known.contains(&field.as_str()) {
-                found.push(format!("{opcode}.{field}"));
+            if field != "opcode" && !supported.contains(&field.as_str()) {
+                unsupported.push(format!("{opcode}.{field}"));
             }
             if field.ends_with("TemplatePath") || field == "templatePath" {
-                self.look_for(value, found);
+                self.check_file(value, unsupported);
             }
             if field == "templatePaths" {
-                value.as_array().into_iter().flatten().for_each(|it| self.look_for(it, found));
+                value
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .for_each(|it| self.check_file(it, unsupported));
             }
         }
     }
 
-    fn look_for(&self, path: &Value, found: &mut Vec<String>) {
+    fn check_file(&self, path: &Value, unsupported: &mut Vec<String>) {
         let path = path.as_str().unwrap_or_default();
-        if !self.folder.join(path).is_file() {
-            found.push(format!("the file {path}"));
+        if !self.dir.join(path).is_file() {
+            unsupported.push(format!("the file {path}"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Objects made of the workloads' templates.
+//! Creates objects from the workloads' templates.
 
 use std::path::Path;
 
@@ -7,51 +7,51 @@ use serde_json::{Value, json};
 
 use crate::config::text;
 
-/// One file, read once; each object gets its index where the file asks for it.
+/// A template file. `{{.Index}}` is replaced with each object's index.
 #[derive(Clone)]
 pub struct Template {
     text: String,
-    tree: Value,
+    json: Value,
 }
 
 impl Template {
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-        let tree = serde_saphyr::from_str(&text.replace("{{.Index}}", "0"));
-        Ok(Self { text, tree: tree.with_context(|| path.display().to_string())? })
+        let json = serde_saphyr::from_str(&text.replace("{{.Index}}", "0"));
+        Ok(Self { text, json: json.with_context(|| path.display().to_string())? })
     }
 
     pub fn kind(&self) -> &str {
-        text(&self.tree, "kind")
+        text(&self.json, "kind")
     }
 
-    pub fn make(&self, index: usize) -> Value {
+    pub fn render(&self, index: usize) -> Value {
         if !self.text.contains("{{.Index}}") {
-            return self.tree.clone();
+            return self.json.clone();
         }
         let text = self.text.replace("{{.Index}}", &index.to_string());
-        serde_saphyr::from_str(&text).expect("it was read with another number")
+        serde_saphyr::from_str(&text).expect("the template parsed with index 0")
     }
 
-    /// `spec.priority`, which the API takes from a PriorityClass alone.
+    /// Returns `spec.priority`, which the API only accepts through a PriorityClass.
     pub fn priority(&self) -> Option<i64> {
-        self.tree["spec"]["priority"].as_i64()
+        self.json["spec"]["priority"].as_i64()
     }
 
-    /// A Pod whose priority has its class.
+    /// Renders a Pod, replacing its priority with the matching PriorityClass.
     pub fn pod(&self, index: usize) -> Value {
-        let mut pod = self.make(index);
+        let mut pod = self.render(index);
         if let Some(priority) = self.priority() {
             let spec = pod["spec"].as_object_mut().expect("a Pod has a spec");
             spec.remove("priority");
-            spec.insert("priorityClassName".to_owned(), class_of(priority).into());
+            spec.insert("priorityClassName".to_owned(), priority_class_name(priority).into());
         }
         pod
     }
 
-    /// A Node with the labels that its own agent and the operation give it.
+    /// Renders a Node with the labels that its agent and the operation would set.
     pub fn node(&self, index: usize, op: &Value) -> Value {
-        let mut node = self.make(index);
+        let mut node = self.render(index);
         let name = match text(&node["metadata"], "name") {
             "" => format!("{}{index}", text(&node["metadata"], "generateName")),
             name => name.to_owned(),
@@ -70,6 +70,6 @@ impl Template {
     }
 }
 
-pub fn class_of(priority: i64) -> String {
+pub fn priority_class_name(priority: i64) -> String {
     format!("scheduler-perf-{priority}")
 }

@@ -1,95 +1,96 @@
-//! The same requests to kactor and to kube-apiserver with its etcd, one after the other: writes, reads, lists, watches, memory.
+//! Sends the same requests to kactor and then to kube-apiserver with etcd: writes, reads, lists, watches and memory
+//! use.
 
 use std::time::{Duration, Instant};
 
 use http::Method;
 use kactor_tests::harness::kubernetes::Kubernetes;
-use kactor_tests::harness::{Access, Call, Cluster, Connection, Runtime};
+use kactor_tests::harness::{ClientAccess, NodeRuntime, RestConnection, RestRequest, TestCluster};
 use serde_json::json;
 
 use crate::pods::{PODS, pod};
-use crate::table::Row;
-use crate::{CONFIGS, config, length, load, send_all, usage};
+use crate::table::ResultRow;
+use crate::{CONFIGMAPS, create_configmap, load, load_duration, send_all, usage};
 
 const CLIENTS: usize = 64;
 const PODS_LISTED: usize = 10_000;
 const WATCHERS: usize = 1_000;
 const CHANGES_WATCHED: usize = 200;
-const FORMS: [(&str, &str); 3] = [
+const FORMATS: [(&str, &str); 3] = [
     ("JSON", "application/json"),
     ("protobuf", "application/vnd.kubernetes.protobuf"),
     ("Table", "application/json;as=Table;v=v1;g=meta.k8s.io"),
 ];
 
-/// What was measured, and what came out.
-type Figures = Vec<(String, String)>;
+/// Pairs of measurement name and result.
+type Results = Vec<(String, String)>;
 
-pub async fn measure(rows: &mut Vec<Row>) {
-    let cluster = Cluster::start(Runtime::None);
-    let own = of(&Access::admin(&cluster), &[cluster.pid()]).await;
+pub async fn measure(rows: &mut Vec<ResultRow>) {
+    let cluster = TestCluster::start(NodeRuntime::None);
+    let kactor = measure_server(&ClientAccess::admin(&cluster), &[cluster.pid()]).await;
     drop(cluster);
-    let peer = match Kubernetes::start().await.unwrap() {
-        Some(peer) => of(&peer.access, &peer.pids()).await,
+    let upstream = match Kubernetes::start().await.unwrap() {
+        Some(upstream) => measure_server(&upstream.access, &upstream.pids()).await,
         None => {
-            println!("KUBERNETES names no folder with a kube-apiserver; it is left out");
+            println!("KUBERNETES is not set to a directory with kube-apiserver; skipping it");
             Vec::new()
         }
     };
-    for (nth, (what, figure)) in own.into_iter().enumerate() {
-        let beside = peer.get(nth).map(|it| format!("kube-apiserver {}", it.1));
-        rows.push(Row::of(&what, figure, &beside.unwrap_or_default()));
+    for (nth, (name, result)) in kactor.into_iter().enumerate() {
+        let baseline = upstream.get(nth).map(|it| format!("kube-apiserver {}", it.1));
+        rows.push(ResultRow::new(&name, result, &baseline.unwrap_or_default()));
     }
 }
 
-/// Memory first, while nothing else was stored.
-async fn of(access: &Access, pids: &[u32]) -> Figures {
-    let mut figures = pods(access, pids).await;
-    figures.push(fan_out(access, pids).await);
-    figures.extend(rates(access).await);
-    figures
+/// Measures memory first, while nothing else is stored.
+async fn measure_server(access: &ClientAccess, pids: &[u32]) -> Results {
+    let mut results = measure_pods(access, pids).await;
+    results.push(measure_fan_out(access, pids).await);
+    results.extend(measure_rates(access).await);
+    results
 }
 
-async fn pods(access: &Access, pids: &[u32]) -> Figures {
-    let mut connection = Connection::open(access).await.unwrap();
-    // The peer has no controller that makes it.
+async fn measure_pods(access: &ClientAccess, pids: &[u32]) -> Results {
+    let mut connection = RestConnection::open(access).await.unwrap();
+    // Create the default ServiceAccount: upstream runs here without the controller that would create it.
     let account = json!({"metadata": {"name": "default"}});
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    connection.send(&Call::post(accounts, &account)).await.unwrap();
-    let (empty, begun) = (usage::resident_mb(pids), Instant::now());
+    connection.send(&RestRequest::post(accounts, &account)).await.unwrap();
+    let (empty_mb, start) = (usage::resident_mb(pids), Instant::now());
     send_all(access, PODS_LISTED, |nth| {
         let mut pod = pod(&format!("p{nth}"), "demo:1");
         pod["spec"]["schedulerName"] = json!("nobody");
-        Call::post(PODS, &pod)
+        RestRequest::post(PODS, &pod)
     })
     .await;
-    let per_second = PODS_LISTED as f64 / begun.elapsed().as_secs_f64();
-    let mut figures =
+    let per_second = PODS_LISTED as f64 / start.elapsed().as_secs_f64();
+    let mut results =
         vec![(format!("Pod creates, {CLIENTS} clients"), format!("{per_second:.0}/s"))];
-    let stored = usage::resident_mb(pids);
-    for (form, accept) in FORMS {
-        let (mut took, mut bytes) = (Vec::new(), 0);
+    let stored_mb = usage::resident_mb(pids);
+    for (format, accept) in FORMATS {
+        let (mut durations, mut bytes) = (Vec::new(), 0);
         for _ in 0..3 {
-            let begun = Instant::now();
-            let list = connection.send(&Call::get(PODS).accepting(accept)).await.unwrap();
-            took.push(begun.elapsed());
+            let start = Instant::now();
+            let list = connection.send(&RestRequest::get(PODS).accepting(accept)).await.unwrap();
+            durations.push(start.elapsed());
             assert!(list.is_ok(), "{}", list.text());
             bytes = list.body.len();
         }
-        took.sort();
-        let text = format!("{} ms, {:.1} MB", took[1].as_millis(), bytes as f64 / 1e6);
-        figures.push((format!("list of {PODS_LISTED} pods in {form}, median of 3"), text));
+        durations.sort();
+        let text = format!("{} ms, {:.1} MB", durations[1].as_millis(), bytes as f64 / 1e6);
+        results.push((format!("list of {PODS_LISTED} pods in {format}, median of 3"), text));
     }
-    let text = format!("{empty:.0} / {stored:.0} / {:.0} MB", usage::resident_mb(pids));
-    figures.push((format!("memory: empty / with {PODS_LISTED} pods / after their lists"), text));
-    figures
+    let text = format!("{empty_mb:.0} / {stored_mb:.0} / {:.0} MB", usage::resident_mb(pids));
+    results.push((format!("memory: empty / with {PODS_LISTED} pods / after their lists"), text));
+    results
 }
 
-async fn fan_out(access: &Access, pids: &[u32]) -> (String, String) {
+async fn measure_fan_out(access: &ClientAccess, pids: &[u32]) -> (String, String) {
     let mut watchers = Vec::new();
-    // Without a version kube-apiserver has each watcher wait until its cache has heard from etcd.
-    let path = format!("{CONFIGS}?watch=1&labelSelector=watched&resourceVersion=0");
+    // Without a resourceVersion, kube-apiserver makes each watcher wait until its cache has synced with etcd.
+    let path = format!("{CONFIGMAPS}?watch=1&labelSelector=watched&resourceVersion=0");
     for _ in 0..WATCHERS {
-        let mut watch = Connection::open(access).await.unwrap().watch(&path).await.unwrap();
+        let mut watch = RestConnection::open(access).await.unwrap().watch(&path).await.unwrap();
         watchers.push(tokio::spawn(async move {
             let mut n_events = 0;
             while n_events < CHANGES_WATCHED && watch.line().await.is_some() {
@@ -98,40 +99,47 @@ async fn fan_out(access: &Access, pids: &[u32]) -> (String, String) {
             n_events
         }));
     }
-    let mut connection = Connection::open(access).await.unwrap();
-    let (before, begun) = (usage::processor(pids), Instant::now());
+    let mut connection = RestConnection::open(access).await.unwrap();
+    let (before, start) = (usage::cpu_time(pids), Instant::now());
     for nth in 0..CHANGES_WATCHED {
         let watched = json!({"metadata": {"name": format!("w{nth}"), "labels": {"watched": ""}}});
-        connection.send(&Call::post(CONFIGS, &watched)).await.unwrap().object();
+        connection.send(&RestRequest::post(CONFIGMAPS, &watched)).await.unwrap().object();
     }
     let mut n_events = 0;
     for watcher in watchers {
         n_events += watcher.await.unwrap();
     }
-    let each = |all: Duration| all.as_secs_f64() / n_events as f64;
-    let (time, busy) = (each(begun.elapsed()), each(usage::processor(pids) - before));
-    let text = format!("{:.0} events/s, {:.1} µs of processor each", 1.0 / time, busy * 1e6);
+    let per_event = |total: Duration| total.as_secs_f64() / n_events as f64;
+    let (seconds_per_event, cpu_per_event) =
+        (per_event(start.elapsed()), per_event(usage::cpu_time(pids) - before));
+    let text = format!(
+        "{:.0} events/s, {:.1} µs of CPU each",
+        1.0 / seconds_per_event,
+        cpu_per_event * 1e6
+    );
     (format!("fan-out to {WATCHERS} watchers"), text)
 }
 
-async fn rates(access: &Access) -> Figures {
-    let creates = load::measure(access, CLIENTS, length(), config).await;
-    let one = format!("{CONFIGS}/w0");
-    let gets = load::measure(access, CLIENTS, length(), move |_, _| Call::get(&one)).await;
-    let applies = load::measure(access, CLIENTS, length(), apply).await;
+async fn measure_rates(access: &ClientAccess) -> Results {
+    let creates = load::measure(access, CLIENTS, load_duration(), create_configmap).await;
+    let path = format!("{CONFIGMAPS}/w0");
+    let gets =
+        load::measure(access, CLIENTS, load_duration(), move |_, _| RestRequest::get(&path)).await;
+    let applies = load::measure(access, CLIENTS, load_duration(), apply).await;
     [("ConfigMap creates", creates), ("gets", gets), ("server-side applies", applies)]
         .map(|(what, rate)| (format!("{what}, {CLIENTS} clients"), rate.to_string()))
         .into()
 }
 
-/// Each client changes an object of its own.
-fn apply(client: usize, step: u64) -> Call {
+/// Each client applies to its own object.
+fn apply(client: usize, step: u64) -> RestRequest {
     let body = json!({
         "apiVersion": "v1",
         "kind": "ConfigMap",
         "metadata": {"name": format!("a{client}")},
         "data": {"step": step.to_string(), "x": "v".repeat(crate::VALUE_BYTES)},
     });
-    let path = format!("{CONFIGS}/a{client}?fieldManager=bench");
-    Call::new(Method::PATCH, &path, body.to_string().into()).of_type("application/apply-patch+yaml")
+    let path = format!("{CONFIGMAPS}/a{client}?fieldManager=bench");
+    RestRequest::new(Method::PATCH, &path, body.to_string().into())
+        .with_content_type("application/apply-patch+yaml")
 }

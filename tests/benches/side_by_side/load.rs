@@ -1,21 +1,22 @@
-//! Closed-loop load: each client sends, waits for the answer, sends again, on a connection of its own.
+//! A closed-loop load generator: each client has its own connection and sends its next request after the previous
+//! response.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kactor_tests::harness::rest::{Access, Call, Connection};
+use kactor_tests::harness::rest::{ClientAccess, RestConnection, RestRequest};
 
-/// What a load came to.
+/// The result of a load test.
 #[derive(Debug, Clone, Copy)]
-pub struct Rate {
+pub struct LoadResult {
     pub per_second: f64,
     pub p50: Duration,
     pub p99: Duration,
     pub n_failed: usize,
 }
 
-impl fmt::Display for Rate {
+impl fmt::Display for LoadResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |it: Duration| it.as_secs_f64() * 1e3;
         write!(
@@ -27,66 +28,70 @@ impl fmt::Display for Rate {
         )?;
         match self.n_failed {
             0 => Ok(()),
-            n => write!(f, ", {n} refused"),
+            n => write!(f, ", {n} failed"),
         }
     }
 }
 
-/// Runs `clients` for `length`; `call` makes request number `step` of a client.
+/// Runs `clients` clients for `duration`. `build_request` builds request number `step` of a client.
 pub async fn measure(
-    access: &Access,
+    access: &ClientAccess,
     clients: usize,
-    length: Duration,
-    call: impl Fn(usize, u64) -> Call + Send + Sync + 'static,
-) -> Rate {
+    duration: Duration,
+    build_request: impl Fn(usize, u64) -> RestRequest + Send + Sync + 'static,
+) -> LoadResult {
     let mut connections = Vec::with_capacity(clients);
     for _ in 0..clients {
-        connections.push(Connection::open(access).await.expect("the server takes connections"));
+        connections
+            .push(RestConnection::open(access).await.expect("the server accepts connections"));
     }
-    let call = Arc::new(call);
-    let begun = Instant::now();
+    let build_request = Arc::new(build_request);
+    let start = Instant::now();
     let tasks: Vec<_> = connections
         .into_iter()
         .enumerate()
         .map(|(client, connection)| {
-            let call = call.clone();
-            let until = begun + length;
-            tokio::spawn(async move { one(connection, until, |step| call(client, step)).await })
+            let build_request = build_request.clone();
+            let deadline = start + duration;
+            tokio::spawn(async move {
+                run_client(connection, deadline, |step| build_request(client, step)).await
+            })
         })
         .collect();
-    let (mut took, mut n_failed) = (Vec::new(), 0);
+    let (mut latencies, mut n_failed) = (Vec::new(), 0);
     for task in tasks {
-        let (of_one, failed) = task.await.expect("a client does not panic");
-        took.extend(of_one);
+        let (client_latencies, failed) = task.await.expect("a client does not panic");
+        latencies.extend(client_latencies);
         n_failed += failed;
     }
-    let elapsed = begun.elapsed();
-    took.sort();
-    let at =
-        |share: f64| took.get((took.len() as f64 * share) as usize).copied().unwrap_or_default();
-    Rate {
-        per_second: took.len() as f64 / elapsed.as_secs_f64(),
-        p50: at(0.5),
-        p99: at(0.99),
+    let elapsed = start.elapsed();
+    latencies.sort();
+    let percentile = |share: f64| {
+        latencies.get((latencies.len() as f64 * share) as usize).copied().unwrap_or_default()
+    };
+    LoadResult {
+        per_second: latencies.len() as f64 / elapsed.as_secs_f64(),
+        p50: percentile(0.5),
+        p99: percentile(0.99),
         n_failed,
     }
 }
 
-/// The times of answered requests, and how many were refused.
-async fn one(
-    mut connection: Connection,
-    until: Instant,
-    call: impl Fn(u64) -> Call,
+/// Returns the latencies of successful requests and the number of failures.
+async fn run_client(
+    mut connection: RestConnection,
+    deadline: Instant,
+    build_request: impl Fn(u64) -> RestRequest,
 ) -> (Vec<Duration>, usize) {
-    let (mut took, mut failed) = (Vec::new(), 0);
+    let (mut latencies, mut failed) = (Vec::new(), 0);
     for step in 0.. {
-        let call = call(step);
-        let begun = Instant::now();
-        if begun >= until {
+        let request = build_request(step);
+        let start = Instant::now();
+        if start >= deadline {
             break;
         }
-        match connection.send(&call).await {
-            Ok(reply) if reply.is_ok() => took.push(begun.elapsed()),
+        match connection.send(&request).await {
+            Ok(reply) if reply.is_ok() => latencies.push(start.elapsed()),
             Ok(_) => failed += 1,
             Err(_) => {
                 failed += 1;
@@ -94,5 +99,5 @@ async fn one(
             }
         }
     }
-    (took, failed)
+    (latencies, failed)
 }

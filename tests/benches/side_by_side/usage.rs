@@ -1,12 +1,12 @@
-//! What processes have used together, read from /proc.
+//! The combined resource usage of processes, read from /proc.
 
 use std::time::Duration;
 
-/// USER_HZ, which the kernel shows to all programs.
+/// USER_HZ, the tick length in /proc.
 const TICK: Duration = Duration::from_millis(10);
 
 /// User and system time.
-pub fn processor(pids: &[u32]) -> Duration {
+pub fn cpu_time(pids: &[u32]) -> Duration {
     let ticks = |pid: &u32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         let fields: Vec<&str> = stat.rsplit(") ").next().unwrap().split(' ').collect();

@@ -1,7 +1,7 @@
-//! Where the kactor binary is that this build made.
+//! Locates the kactor binary of this build.
 //!
-//! `cargo test --workspace` builds it beside the test programs, because cli has an integration test. A run of this
-//! crate's tests alone may find none; then it is built once, whoever comes first, into the same target folder.
+//! `cargo test --workspace` builds it next to the test binaries, because `cli` has an integration test. If only this
+//! crate's tests run, it may be missing; the first test to need it then builds it into the same target directory.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,44 +10,48 @@ use std::sync::OnceLock;
 
 use nix::fcntl::{Flock, FlockArg};
 
-/// The binary under test: `KACTOR_BIN`, else the one of this build.
+/// Returns the binary under test: `KACTOR_BIN` if set, otherwise the one from this build.
 ///
 /// # Panics
-/// When it is missing and cannot be built.
+/// If it is missing and cannot be built.
 pub fn kactor() -> &'static Path {
-    static FOUND: OnceLock<PathBuf> = OnceLock::new();
-    FOUND.get_or_init(find)
+    static BINARY: OnceLock<PathBuf> = OnceLock::new();
+    BINARY.get_or_init(find_or_build)
 }
 
-fn find() -> PathBuf {
-    if let Some(named) = std::env::var_os("KACTOR_BIN") {
-        let path = PathBuf::from(named);
-        assert!(path.is_file(), "KACTOR_BIN names {}, which is no file", path.display());
+fn find_or_build() -> PathBuf {
+    if let Some(configured) = std::env::var_os("KACTOR_BIN") {
+        let path = PathBuf::from(configured);
+        assert!(path.is_file(), "KACTOR_BIN is {}, which is not a file", path.display());
         return path;
     }
-    let profile = profile_folder();
+    let profile = profile_dir();
     let binary = profile.join("kactor");
     let lock =
-        File::create(profile.join(".kactor-tests.lock")).expect("the build folder is writable");
+        File::create(profile.join(".kactor-tests.lock")).expect("the build directory is writable");
     let _lock =
         Flock::lock(lock, FlockArg::LockExclusive).map_err(|(_, it)| it).expect("flock works");
     if !binary.is_file() {
         build(&profile);
     }
-    assert!(binary.is_file(), "cargo built no {}", binary.display());
+    assert!(binary.is_file(), "cargo did not produce {}", binary.display());
     binary
 }
 
-/// `target/debug`: test programs lie in its `deps`.
-fn profile_folder() -> PathBuf {
-    let program = std::env::current_exe().expect("a program knows its path");
-    let deps = program.parent().expect("a program lies in a folder");
-    assert!(deps.ends_with("deps"), "{} is not where cargo puts test programs", program.display());
-    deps.parent().expect("deps lies in the profile's folder").to_path_buf()
+/// Returns the profile directory, such as `target/debug`. Test binaries are in its `deps`.
+fn profile_dir() -> PathBuf {
+    let test_binary = std::env::current_exe().expect("the current executable has a path");
+    let deps = test_binary.parent().expect("the executable has a parent directory");
+    assert!(
+        deps.ends_with("deps"),
+        "{} is not where cargo puts test binaries",
+        test_binary.display()
+    );
+    deps.parent().expect("deps is in the profile directory").to_path_buf()
 }
 
 fn build(profile: &Path) {
-    let target = profile.parent().expect("the profile's folder lies in the target folder");
+    let target = profile.parent().expect("the profile directory is in the target directory");
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command
         .args(["build", "--locked", "-p", "kactor", "--target-dir"])

@@ -1,4 +1,4 @@
-//! An image for real containers without a registry: Debian's busybox-static as a `docker save` tarball.
+//! A test image that needs no registry: Debian's busybox-static as a `docker save` tarball.
 
 use std::path::{Path, PathBuf};
 
@@ -7,9 +7,9 @@ use sha2::{Digest, Sha256};
 
 /// The image's name.
 pub const IMAGE: &str = "busybox:latest";
-/// Debian's package busybox-static.
-pub const PROGRAM: &str = "/bin/busybox";
-/// Commands that tests use; each is a link to the program.
+/// The binary from Debian's busybox-static package.
+pub const BINARY: &str = "/bin/busybox";
+/// The applets that tests use; each is a symlink to the binary.
 const COMMANDS: &[&str] = &[
     "sh",
     "cat",
@@ -52,39 +52,33 @@ const COMMANDS: &[&str] = &[
     "sed",
 ];
 
-/// Whether the image can be made here.
+/// Whether the image can be built on this machine.
 pub fn is_available() -> bool {
-    Path::new(PROGRAM).exists()
+    Path::new(BINARY).exists()
 }
 
-/// Writes the tarball into `folder` and gives its path.
+/// Writes the tarball into `dir` and returns its path.
 ///
 /// # Panics
-/// When files can't be read or written: the test cannot go on.
-pub fn tarball(folder: &Path) -> PathBuf {
-    tarball_of(folder, IMAGE)
+/// If a file cannot be read or written.
+pub fn tarball(dir: &Path) -> PathBuf {
+    tarball_named(dir, IMAGE)
 }
 
-/// The same image under another name.
-///
-/// # Panics
-/// As `tarball`.
-pub fn tarball_of(folder: &Path, image: &str) -> PathBuf {
-    tarball_that_runs(folder, image, &["sh"])
+/// Like `tarball`, with a different image name.
+pub fn tarball_named(dir: &Path, image: &str) -> PathBuf {
+    tarball_with_command(dir, image, &["sh"])
 }
 
-/// The same with another program to run where none is named.
-///
-/// # Panics
-/// As `tarball`.
-pub fn tarball_that_runs(folder: &Path, image: &str, command: &[&str]) -> PathBuf {
-    let path = folder.join("busybox.tar");
-    save(&path, image, &json!({ "Env": ["PATH=/bin"], "Cmd": command }), &[layer()]);
+/// Like `tarball_named`, with a different default command.
+pub fn tarball_with_command(dir: &Path, image: &str, command: &[&str]) -> PathBuf {
+    let path = dir.join("busybox.tar");
+    write_image(&path, image, &json!({ "Env": ["PATH=/bin"], "Cmd": command }), &[layer()]);
     path
 }
 
-/// Writes an image as `docker save` does, from its run configuration and its layers, the lowest first.
-pub(super) fn save(path: &Path, image: &str, config: &Value, layers: &[Vec<u8>]) {
+/// Writes an image in `docker save` format from its config and layers, lowest layer first.
+pub fn write_image(path: &Path, image: &str, config: &Value, layers: &[Vec<u8>]) {
     let digest = |layer: &[u8]| {
         let hex: String = Sha256::digest(layer).iter().map(|it| format!("{it:02x}")).collect();
         format!("sha256:{hex}")
@@ -99,19 +93,19 @@ pub(super) fn save(path: &Path, image: &str, config: &Value, layers: &[Vec<u8>])
     let manifest = json!([{ "Config": "config.json", "RepoTags": [image], "Layers": names }]);
     let mut out = tar::Builder::new(Vec::new());
     for (name, layer) in names.iter().zip(layers) {
-        put(&mut out, name, layer, 0o644);
+        append_file(&mut out, name, layer, 0o644);
     }
-    put(&mut out, "config.json", config.to_string().as_bytes(), 0o644);
-    put(&mut out, "manifest.json", manifest.to_string().as_bytes(), 0o644);
-    let bytes = out.into_inner().expect("a tar in memory ends");
+    append_file(&mut out, "config.json", config.to_string().as_bytes(), 0o644);
+    append_file(&mut out, "manifest.json", manifest.to_string().as_bytes(), 0o644);
+    let bytes = out.into_inner().expect("writing to memory cannot fail");
     std::fs::write(path, bytes).expect("the tarball can be written");
 }
 
-/// The program and its links.
-pub(super) fn layer() -> Vec<u8> {
-    let program = std::fs::read(PROGRAM).expect("busybox-static is installed");
+/// Returns the layer with the binary and its symlinks.
+pub fn layer() -> Vec<u8> {
+    let binary = std::fs::read(BINARY).expect("busybox-static is installed");
     let mut out = tar::Builder::new(Vec::new());
-    put(&mut out, "bin/busybox", &program, 0o755);
+    append_file(&mut out, "bin/busybox", &binary, 0o755);
     for name in COMMANDS {
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(tar::EntryType::Symlink);
@@ -119,15 +113,15 @@ pub(super) fn layer() -> Vec<u8> {
         header.set_mode(0o777);
         out.append_link(&mut header, format!("bin/{name}"), "busybox").expect("a short name fits");
     }
-    put(&mut out, "etc/passwd", b"root:x:0:0::/:/bin/sh\n", 0o644);
-    put(&mut out, "tmp/.keep", b"", 0o666);
-    out.into_inner().expect("a tar in memory ends")
+    append_file(&mut out, "etc/passwd", b"root:x:0:0::/:/bin/sh\n", 0o644);
+    append_file(&mut out, "tmp/.keep", b"", 0o666);
+    out.into_inner().expect("writing to memory cannot fail")
 }
 
-/// Without owner and time, as some programs make tarballs.
-pub(super) fn put(out: &mut tar::Builder<Vec<u8>>, path: &str, content: &[u8], mode: u32) {
+/// Appends a file without owner or mtime, as some image builders do.
+pub fn append_file(out: &mut tar::Builder<Vec<u8>>, path: &str, content: &[u8], mode: u32) {
     let mut header = tar::Header::new_gnu();
     header.set_size(content.len() as u64);
     header.set_mode(mode);
-    out.append_data(&mut header, path, content).expect("a tar in memory grows");
+    out.append_data(&mut header, path, content).expect("writing to memory cannot fail");
 }

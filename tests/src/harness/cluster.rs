@@ -1,7 +1,8 @@
-//! A kactor of a test's own: its data directory, port and kubeconfig; killed and removed when dropped.
+//! A single-host kactor cluster for one test, with its own data directory, port and kubeconfig. It is killed and
+//! removed on drop.
 //!
-//! Its output goes to files outside the data directory, so that looking for a secret on disk looks at what kactor
-//! stores, and it is printed when the test fails.
+//! kactor's output goes to files outside the data directory, so that a search for secrets on disk only sees what kactor
+//! stores. The output is printed if the test fails.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt;
@@ -15,84 +16,84 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use super::binary;
+use super::intercept::{self, InterceptHook, Interceptor};
 use super::network::NetworkSlot;
-use super::patience::{PATIENCE, Patience};
-use super::port::Port;
-use super::process::{self, Answer};
-use super::steps::{self, Ask, Steps};
+use super::port::ReservedPort;
+use super::process::{self, ProcessOutput};
+use super::wait::{PollTimeout, WAIT_TIMEOUT};
 
-/// What the host's node runs pods with.
+/// The container runtime of the host's node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Runtime {
-    /// Pods pretend to run.
+pub enum NodeRuntime {
+    /// Simulated pods.
     Hollow,
     /// A control plane without a node.
     None,
-    /// Real containers: needs root, and `purge` at the end.
+    /// Real containers in kactor's embedded runtime. Needs root, and `kactor down --purge` at the end.
     Embedded,
-    /// The same with the Docker Engine that `DOCKER_HOST` or the default socket leads to.
+    /// Real containers in the Docker Engine at `DOCKER_HOST` or the default socket.
     Docker,
-    /// The same with a runtime that speaks CRI: `--cri-endpoint` names it at the first start.
+    /// Real containers in a CRI runtime, given by `--cri-endpoint` at the first start.
     Cri,
 }
 
-impl Runtime {
-    /// Whether something is made on the host that must be removed.
+impl NodeRuntime {
+    /// Whether the runtime creates resources on the host that must be cleaned up.
     fn is_real(self) -> bool {
-        matches!(self, Runtime::Embedded | Runtime::Docker | Runtime::Cri)
+        matches!(self, NodeRuntime::Embedded | NodeRuntime::Docker | NodeRuntime::Cri)
     }
 
     fn flag(self) -> &'static str {
         match self {
-            Runtime::Cri => "cri",
-            Runtime::Docker => "docker",
-            Runtime::Embedded => "embedded",
-            Runtime::Hollow => "hollow",
-            Runtime::None => "none",
+            NodeRuntime::Cri => "cri",
+            NodeRuntime::Docker => "docker",
+            NodeRuntime::Embedded => "embedded",
+            NodeRuntime::Hollow => "hollow",
+            NodeRuntime::None => "none",
         }
     }
 }
 
-/// The name of a hollow cluster's one node.
+/// The name of the cluster's only node.
 pub const NODE: &str = "host-a";
-/// How much of the output is shown when a test fails.
-const TAIL_BYTES: usize = 16 << 10;
+/// How many bytes from the end of the output are shown when a test fails.
+const OUTPUT_TAIL_BYTES: usize = 16 << 10;
 
-pub struct Cluster {
-    folder: TempDir,
-    port: Port,
-    runtime: Runtime,
+pub struct TestCluster {
+    dir: TempDir,
+    port: ReservedPort,
+    runtime: NodeRuntime,
     node: String,
-    variables: Vec<(String, String)>,
-    /// Only real containers need one.
+    env_vars: Vec<(String, String)>,
+    /// Only needed for real containers.
     network: Option<NetworkSlot>,
     child: Option<Child>,
 }
 
-impl Cluster {
-    /// Boots a new cluster and waits until it serves.
+impl TestCluster {
+    /// Starts a new cluster and waits until it is ready.
     #[track_caller]
-    pub fn start(runtime: Runtime) -> Self {
-        let mut cluster = Self::prepared(runtime);
+    pub fn start(runtime: NodeRuntime) -> Self {
+        let mut cluster = Self::new_stopped(runtime);
         cluster.spawn();
         cluster.wait_ready();
         cluster
     }
 
-    /// A cluster that was never started.
-    pub fn prepared(runtime: Runtime) -> Self {
-        let folder = tempfile::Builder::new().prefix("kactor-test-").tempdir();
-        let folder = folder.expect("a temporary folder can be made");
+    /// Creates a cluster without starting it.
+    pub fn new_stopped(runtime: NodeRuntime) -> Self {
+        let dir = tempfile::Builder::new().prefix("kactor-test-").tempdir();
+        let dir = dir.expect("failed to create a temporary directory");
         for it in ["home", "logs"] {
-            std::fs::create_dir(folder.path().join(it)).expect("the folder is new");
+            std::fs::create_dir(dir.path().join(it)).expect("the directory is new");
         }
-        let network = runtime.is_real().then(NetworkSlot::free);
-        let (port, node, variables) = (Port::free(), NODE.to_owned(), Vec::new());
-        Self { folder, port, runtime, node, variables, network, child: None }
+        let network = runtime.is_real().then(NetworkSlot::reserve);
+        let (port, node, env_vars) = (ReservedPort::reserve(), NODE.to_owned(), Vec::new());
+        Self { dir, port, runtime, node, env_vars, network, child: None }
     }
 
-    /// As a host of that name.
-    pub fn named(mut self, node: &str) -> Self {
+    /// Sets the host name.
+    pub fn with_node_name(mut self, node: &str) -> Self {
         node.clone_into(&mut self.node);
         self
     }
@@ -101,22 +102,31 @@ impl Cluster {
         &self.node
     }
 
-    /// An environment variable of `kactor up`, from its next start on.
-    pub fn set(&mut self, name: &str, value: &str) {
-        self.variables.push((name.to_owned(), value.to_owned()));
+    /// Sets an environment variable for `kactor up`, effective from the next start.
+    pub fn set_env(&mut self, name: &str, value: &str) {
+        self.env_vars.push((name.to_owned(), value.to_owned()));
     }
 
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    /// Switches between two runtimes for real containers, effective from the next start.
+    pub fn set_runtime(&mut self, runtime: NodeRuntime) {
+        assert!(
+            self.runtime.is_real() && runtime.is_real(),
+            "only runtimes for real containers have a pod network"
+        );
+        self.runtime = runtime;
+    }
+
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     pub fn data_dir(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.dir.path().join("data")
     }
 
     /// The administrator's kubeconfig, written by `up --kubeconfig`.
     pub fn kubeconfig(&self) -> PathBuf {
-        self.folder.path().join("admin.kubeconfig")
+        self.dir.path().join("admin.kubeconfig")
     }
 
     pub fn port(&self) -> u16 {
@@ -127,31 +137,36 @@ impl Cluster {
         self.child.as_ref().expect("the cluster was started").id()
     }
 
-    /// `kactor ARGS` in this cluster's surroundings: its HOME, and nobody's kubeconfig.
+    /// Builds `kactor ARGS` with this cluster's HOME and without `KUBECONFIG`.
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(binary::kactor());
-        command.args(args).env("HOME", self.folder.path().join("home")).env_remove("KUBECONFIG");
+        command.args(args).env("HOME", self.dir.path().join("home")).env_remove("KUBECONFIG");
         command
     }
 
-    /// Runs `kactor ARGS --data-dir DIR` to its end.
+    /// Runs `kactor ARGS --data-dir DIR` to completion.
     #[track_caller]
-    pub fn kactor(&self, args: &[&str]) -> Answer {
+    pub fn kactor(&self, args: &[&str]) -> ProcessOutput {
         process::run(self.command(args).arg("--data-dir").arg(self.data_dir()), "")
     }
 
     /// The command that `spawn` runs.
-    pub fn up(&self) -> Command {
+    pub fn up_command(&self) -> Command {
         let listen = format!("127.0.0.1:{}", self.port.number);
         let mut command = self.command(&["up", "--runtime", self.runtime.flag()]);
         command.args(["--listen", &listen, "--node-name", &self.node]);
         command.arg("--data-dir").arg(self.data_dir());
         command.arg("--kubeconfig").arg(self.kubeconfig());
-        // Not the drivers of the machine that runs the tests.
-        command.arg("--kubelet-dir").arg(self.folder.path().join("drivers"));
-        command.envs(self.variables.iter().map(|(name, value)| (name, value)));
+        // Do not use the CSI drivers and device plugins of the machine that runs the tests.
+        command.arg("--kubelet-dir").arg(self.dir.path().join("drivers"));
+        command.envs(self.env_vars.iter().map(|(name, value)| (name, value)));
         if let Some(network) = &self.network {
-            command.args(["--pod-cidr", &network.pods(), "--service-cidr", &network.services()]);
+            command.args([
+                "--pod-cidr",
+                &network.pod_cidr(),
+                "--service-cidr",
+                &network.service_cidr(),
+            ]);
         }
         command
     }
@@ -162,56 +177,63 @@ impl Cluster {
         self.spawn_with(&[]);
     }
 
-    /// With more arguments.
+    /// Like `spawn`, with extra arguments.
     #[track_caller]
     pub fn spawn_with(&mut self, args: &[&str]) {
-        self.spawn_where(args, || Ok(()));
+        self.spawn_with_pre_exec(args, || Ok(()));
     }
 
-    /// Starts it where no process may hold more files open.
+    /// Starts kactor with a limit on open files (`RLIMIT_NOFILE`).
     #[track_caller]
     pub fn spawn_with_open_files(&mut self, limit: u64) {
-        self.spawn_where(&[], move || {
+        self.spawn_with_pre_exec(&[], move || {
             setrlimit(Resource::RLIMIT_NOFILE, limit, limit).map_err(std::io::Error::from)
         });
     }
 
-    /// Starts it where a process that allocates more ends.
+    /// Starts kactor with a memory limit (`RLIMIT_DATA`).
     #[track_caller]
-    pub fn spawn_with_memory(&mut self, bytes: u64) {
-        self.spawn_where(&[], move || {
+    pub fn spawn_with_memory_limit(&mut self, bytes: u64) {
+        self.spawn_with_memory_limit_and_args(bytes, &[]);
+    }
+
+    /// Like `spawn_with_memory_limit`, with extra arguments.
+    #[track_caller]
+    pub fn spawn_with_memory_limit_and_args(&mut self, bytes: u64, args: &[&str]) {
+        self.spawn_with_pre_exec(args, move || {
             setrlimit(Resource::RLIMIT_DATA, bytes, bytes).map_err(std::io::Error::from)
         });
     }
 
-    /// Starts it, and asks before each change that it makes to its data directory.
+    /// Starts kactor and calls `hook` before each change that it makes to its data directory.
     #[track_caller]
-    pub fn spawn_asking(&mut self, args: &[&str], ask: Ask) -> Steps {
-        self.spawn_where(args, steps::listen());
-        Steps::answer(self.pid(), &self.data_dir(), ask)
+    pub fn spawn_intercepted(&mut self, args: &[&str], hook: InterceptHook) -> Interceptor {
+        self.spawn_with_pre_exec(args, intercept::install_filter());
+        Interceptor::attach(self.pid(), &self.data_dir(), hook)
     }
 
-    /// `prepare` runs in the child before it becomes kactor: only what is async-signal-safe.
+    /// `prepare` runs in the child between fork and exec, so it must be async-signal-safe.
     #[track_caller]
-    fn spawn_where(
+    fn spawn_with_pre_exec(
         &mut self,
         args: &[&str],
         prepare: impl Fn() -> std::io::Result<()> + Send + Sync + 'static,
     ) {
-        assert!(self.child.is_none(), "it runs already");
+        assert!(self.child.is_none(), "kactor is already running");
         let log = |name: &str| {
             let mut options = File::options();
-            let opened = options.create(true).append(true).open(self.log(name));
+            let opened = options.create(true).append(true).open(self.log_path(name));
             Stdio::from(opened.expect("the log can be written"))
         };
-        let mut command = self.up();
+        let mut command = self.up_command();
         command.args(args).stdin(Stdio::null()).stdout(log("stdout")).stderr(log("stderr"));
-        // SAFETY: signal and prctl are async-signal-safe and touch no memory of ours.
+        // SAFETY: signal and prctl are async-signal-safe and do not touch our memory.
         unsafe {
             command.pre_exec(move || {
-                // As under nohup: what kactor was started with must not reach its pods.
+                // Ignore SIGHUP, as under nohup. Tests check that pods do not inherit this signal disposition from
+                // kactor.
                 libc::signal(libc::SIGHUP, libc::SIG_IGN);
-                // Dies with the test's thread, however that ends.
+                // Kill the child when the test's thread exits for any reason.
                 libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
                 prepare()
             });
@@ -219,37 +241,37 @@ impl Cluster {
         self.child = Some(command.spawn().expect("kactor can be started"));
     }
 
-    /// Waits through `kactor status --wait` until the cluster serves.
+    /// Waits with `kactor status --wait` until the cluster is ready.
     ///
     /// # Panics
-    /// When kactor ends instead, or does not serve within [`PATIENCE`].
+    /// If kactor exits or is not ready within [`WAIT_TIMEOUT`].
     #[track_caller]
     pub fn wait_ready(&mut self) {
-        if let Err(why) = self.serves(PATIENCE) {
-            panic!("{why}\n{}", self.output());
+        if let Err(error) = self.try_wait_ready(WAIT_TIMEOUT) {
+            panic!("{error}\n{}", self.output());
         }
     }
 
-    /// Waits until it serves, or says why it does not.
+    /// Waits until the cluster is ready, or returns the reason why it is not.
     #[track_caller]
-    pub fn serves(&mut self, within: Duration) -> Result<(), String> {
-        let patience = Patience::of(within);
+    pub fn try_wait_ready(&mut self, time_limit: Duration) -> Result<(), String> {
+        let timeout = PollTimeout::new(time_limit);
         loop {
-            let answer = self.kactor(&["status", "--wait", "--timeout", "2"]);
-            if answer.is_ok() {
+            let result = self.kactor(&["status", "--wait", "--timeout", "2"]);
+            if result.is_ok() {
                 return Ok(());
             }
             if let Some(status) = self.try_wait() {
-                return Err(format!("`kactor up` ended with {status}"));
+                return Err(format!("`kactor up` exited with {status}"));
             }
-            if patience.is_over() {
-                return Err(format!("it does not serve: {}", answer.both()));
+            if timeout.is_expired() {
+                return Err(format!("kactor is not ready: {}", result.combined()));
             }
-            patience.pause();
+            timeout.pause();
         }
     }
 
-    /// Whether it was started and has not ended by itself.
+    /// Whether kactor was started and has not exited.
     pub fn is_running(&mut self) -> bool {
         self.child.is_some() && self.try_wait().is_none()
     }
@@ -259,75 +281,75 @@ impl Cluster {
         child.try_wait().expect("a child can be waited for")
     }
 
-    /// SIGKILL, if it was started and not waited for.
-    pub fn rest(&mut self) {
+    /// Sends SIGKILL if kactor was started and has not been reaped.
+    pub fn kill_if_started(&mut self) {
         if self.child.is_some() {
             self.kill();
         }
     }
 
-    /// SIGKILL, as a crash.
+    /// Sends SIGKILL to simulate a crash.
     pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("the cluster runs");
+        let mut child = self.child.take().expect("the cluster is running");
         child.kill().expect("a child can be killed");
         child.wait().expect("a child can be waited for");
     }
 
-    /// Sends a signal and waits for the end.
+    /// Sends a signal and waits for kactor to exit.
     #[track_caller]
-    pub fn end(&mut self, signal: Signal) -> ExitStatus {
+    pub fn stop_with(&mut self, signal: Signal) -> ExitStatus {
         let pid = i32::try_from(self.pid()).expect("pids are positive");
         kill(Pid::from_raw(pid), signal).expect("a child can be signalled");
-        self.wait_end()
+        self.wait_exit()
     }
 
-    /// Waits until kactor ends by itself.
+    /// Waits until kactor exits by itself.
     #[track_caller]
-    pub fn wait_end(&mut self) -> ExitStatus {
-        let patience = Patience::of(Duration::from_secs(60));
+    pub fn wait_exit(&mut self) -> ExitStatus {
+        let timeout = PollTimeout::new(Duration::from_secs(60));
         loop {
             if let Some(status) = self.try_wait() {
                 self.child = None;
                 return status;
             }
-            assert!(!patience.is_over(), "kactor does not end\n{}", self.output());
-            patience.pause();
+            assert!(!timeout.is_expired(), "kactor did not exit\n{}", self.output());
+            timeout.pause();
         }
     }
 
-    /// Starts it again on the same data directory and port, and waits until it serves.
+    /// Restarts kactor with the same data directory and port, and waits until it is ready.
     #[track_caller]
     pub fn restart(&mut self) {
         self.spawn();
         self.wait_ready();
     }
 
-    fn log(&self, name: &str) -> PathBuf {
-        self.folder.path().join("logs").join(name)
+    fn log_path(&self, name: &str) -> PathBuf {
+        self.dir.path().join("logs").join(name)
     }
 
-    /// All that was printed on stdout, by all starts.
-    pub fn said(&self) -> String {
-        std::fs::read_to_string(self.log("stdout")).unwrap_or_default()
+    /// Returns the stdout of all runs.
+    pub fn stdout(&self) -> String {
+        std::fs::read_to_string(self.log_path("stdout")).unwrap_or_default()
     }
 
-    /// All that was printed on stderr, by all starts.
-    pub fn errors(&self) -> String {
-        std::fs::read_to_string(self.log("stderr")).unwrap_or_default()
+    /// Returns the stderr of all runs.
+    pub fn stderr(&self) -> String {
+        std::fs::read_to_string(self.log_path("stderr")).unwrap_or_default()
     }
 
-    /// The ends of stdout and stderr of all starts.
+    /// Returns the tails of stdout and stderr across all runs.
     pub fn output(&self) -> String {
         let tail = |name: &str| {
-            let bytes = std::fs::read(self.log(name)).unwrap_or_default();
-            let from = bytes.len().saturating_sub(TAIL_BYTES);
-            format!("--- kactor's {name}\n{}\n", String::from_utf8_lossy(&bytes[from..]))
+            let bytes = std::fs::read(self.log_path(name)).unwrap_or_default();
+            let start = bytes.len().saturating_sub(OUTPUT_TAIL_BYTES);
+            format!("--- kactor's {name}\n{}\n", String::from_utf8_lossy(&bytes[start..]))
         };
         tail("stdout") + &tail("stderr")
     }
 }
 
-impl Drop for Cluster {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -336,7 +358,7 @@ impl Drop for Cluster {
         if self.runtime.is_real() {
             let purged = self.kactor(&["down", "--purge"]);
             if !purged.is_ok() && !std::thread::panicking() {
-                panic!("`kactor down --purge` failed: {}", purged.both());
+                panic!("`kactor down --purge` failed: {}", purged.combined());
             }
         }
         if std::thread::panicking() {

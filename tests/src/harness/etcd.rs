@@ -1,4 +1,5 @@
-//! The etcd of PATH as a peer of benches: its data beside kactor's, one member or several, driven over its v3 JSON gateway.
+//! Runs the etcd on PATH as a baseline for benchmarks: one or more members, on the same disk as kactor, accessed
+//! through the v3 JSON gateway.
 
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -8,11 +9,11 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::patience::{PATIENCE, Patience};
-use super::port::Port;
-use super::rest::{Access, Call, Connection};
+use super::port::ReservedPort;
+use super::rest::{ClientAccess, RestConnection, RestRequest};
+use super::wait::{PollTimeout, WAIT_TIMEOUT};
 
-/// Value bytes of each write of a bench, on both sides.
+/// The value size of each benchmark write, for both etcd and kactor.
 pub const VALUE_BYTES: usize = 256;
 
 /// A running member; killed and removed when dropped.
@@ -20,50 +21,50 @@ pub struct Etcd {
     pub address: String,
     name: String,
     peer: String,
-    /// All members, as `--initial-cluster` names them.
+    /// All members, in `--initial-cluster` syntax.
     cluster: String,
     child: Option<Child>,
-    folder: TempDir,
-    _ports: [Port; 2],
+    dir: TempDir,
+    _ports: [ReservedPort; 2],
 }
 
 impl Etcd {
-    /// So many members of one cluster; `None` where no etcd is installed.
+    /// Starts a cluster of `n` members. Returns `None` if etcd is not installed.
     pub async fn cluster(n: usize) -> Option<Vec<Self>> {
-        let mut members: Vec<Self> = (0..n).map(Self::prepared).collect();
-        let named = members.iter().map(|it| format!("{}={}", it.name, it.peer));
-        let cluster = named.collect::<Vec<_>>().join(",");
+        let mut members: Vec<Self> = (0..n).map(Self::new_stopped).collect();
+        let peers = members.iter().map(|it| format!("{}={}", it.name, it.peer));
+        let cluster = peers.collect::<Vec<_>>().join(",");
         for member in &mut members {
             member.cluster.clone_from(&cluster);
             member.spawn()?;
         }
         for member in &members {
-            member.wait().await;
+            member.wait_ready().await;
         }
         Some(members)
     }
 
-    fn prepared(nth: usize) -> Self {
-        let folder = tempfile::Builder::new().prefix("kactor-bench-etcd-").tempdir();
-        let folder = folder.expect("a temporary folder can be made");
-        let ports = [Port::free(), Port::free()];
+    fn new_stopped(index: usize) -> Self {
+        let dir = tempfile::Builder::new().prefix("kactor-bench-etcd-").tempdir();
+        let dir = dir.expect("failed to create a temporary directory");
+        let ports = [ReservedPort::reserve(), ReservedPort::reserve()];
         Self {
             address: format!("127.0.0.1:{}", ports[0].number),
-            name: format!("m{nth}"),
+            name: format!("m{index}"),
             peer: format!("http://127.0.0.1:{}", ports[1].number),
             cluster: String::new(),
             child: None,
-            folder,
+            dir,
             _ports: ports,
         }
     }
 
-    /// Starts it on what its folder holds; `None` where no etcd is installed.
+    /// Starts the member with its existing data. Returns `None` if etcd is not installed.
     pub fn spawn(&mut self) -> Option<()> {
         let client = format!("http://{}", self.address);
         let child = Command::new("etcd")
             .args(["--name", &self.name, "--data-dir"])
-            .arg(self.folder.path())
+            .arg(self.dir.path())
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &self.peer, "--initial-advertise-peer-urls", &self.peer])
             .args(["--initial-cluster", &self.cluster])
@@ -74,28 +75,30 @@ impl Etcd {
         Some(())
     }
 
-    /// Until it takes a write.
-    pub async fn wait(&self) {
-        let patience = Patience::of(PATIENCE);
-        while !self.answers().await {
-            assert!(!patience.is_over(), "etcd does not start");
+    /// Waits until the member accepts a write.
+    pub async fn wait_ready(&self) {
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
+        while !self.accepts_write().await {
+            assert!(!timeout.is_expired(), "etcd did not start");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
-    async fn answers(&self) -> bool {
-        let Ok(mut connection) = Connection::open(&Access::clear(&self.address)).await else {
+    async fn accepts_write(&self) -> bool {
+        let Ok(mut connection) =
+            RestConnection::open(&ClientAccess::plaintext(&self.address)).await
+        else {
             return false;
         };
-        connection.send(&put(0, 0)).await.is_ok_and(|it| it.is_ok())
+        connection.send(&put_request(0, 0)).await.is_ok_and(|it| it.is_ok())
     }
 
-    /// While it runs.
+    /// Returns the process ID while the member is running.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -110,9 +113,9 @@ impl Drop for Etcd {
     }
 }
 
-/// One put of a fresh key.
-pub fn put(client: usize, step: u64) -> Call {
-    let key = STANDARD.encode(format!("/bench/{client}/{step}"));
+/// Builds a put request for a new key.
+pub fn put_request(client: usize, sequence: u64) -> RestRequest {
+    let key = STANDARD.encode(format!("/bench/{client}/{sequence}"));
     let value = STANDARD.encode("v".repeat(VALUE_BYTES));
-    Call::post("/v3/kv/put", &json!({"key": key, "value": value}))
+    RestRequest::post("/v3/kv/put", &json!({"key": key, "value": value}))
 }

@@ -1,17 +1,17 @@
-//! Several hosts on one machine: each a network namespace with an address of its own, a real kactor, its own disk.
+//! Several hosts on one machine, each with its own network namespace, address, kactor process and disk.
 //!
-//! The calling thread enters a namespace of its own, "the outside": the bridge that the hosts hang on stands there,
-//! so clients that the thread starts reach every host, also one that is cut off from the others, and nothing leaves
-//! the machine. Hosts' addresses are 10.203.0.1 and up, the same in every test: each outside is a world of its own.
-//! Everything is gone when the value is dropped, also after a panic; after a SIGKILL of the test, the kernel ends
-//! the processes and with them the namespaces (only the mount of a small disk would stay).
+//! The calling thread enters its own namespace, the client namespace, which contains the bridge that connects the
+//! hosts. Clients started by that thread can therefore reach every host, even a partitioned one, and no traffic leaves
+//! the machine. Host addresses start at 10.203.0.1 in every test, because each client namespace is isolated. Everything
+//! is cleaned up on drop, also after a panic. If the test gets SIGKILL, the kernel kills the processes and removes
+//! their namespaces; only a loop mount would remain.
 
 mod clock;
 mod disk;
 mod host;
-mod line;
+mod link_model;
+mod netns;
 mod relay;
-mod space;
 mod tun;
 
 use std::net::Ipv4Addr;
@@ -20,83 +20,87 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, unshare};
 use tempfile::TempDir;
 
-pub use self::disk::Disk;
-pub use self::host::Host;
-pub use self::line::{Carried, Line};
-use self::relay::Relay;
-use self::space::Space;
-use super::patience::{PATIENCE, Patience};
-use super::process::Answer;
+pub use self::clock::FakeClock;
+pub use self::disk::LoopDisk;
+pub use self::host::TestHost;
+pub use self::link_model::{LinkProfile, LinkStats};
+use self::netns::TestNetns;
+use self::relay::PacketRelay;
+use super::process::ProcessOutput;
 use super::skip::skip;
+use super::wait::{PollTimeout, WAIT_TIMEOUT};
 
-/// Where clients stand.
-const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 203, 0, 254);
+/// The address of the client namespace.
+const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 203, 0, 254);
 
-/// Of the relay's dice. What a run meets depends on time as well, so one seed is as good as another.
+/// The relay's RNG seed. Runs also depend on timing, so any seed will do.
 const RELAY_SEED: u64 = 0x6b61_6374_6f72;
 
-/// The hosts of one test. Their names are host-1, host-2 and so on.
-pub struct Hosts {
-    hosts: Vec<Host>,
-    /// Once a line was asked for.
-    relay: Option<Relay>,
-    _folder: TempDir,
+/// The hosts of one test, named host-1, host-2 and so on.
+pub struct TestHosts {
+    hosts: Vec<TestHost>,
+    /// Started when a link profile is first set.
+    relay: Option<PacketRelay>,
+    _dir: TempDir,
 }
 
-impl Hosts {
-    /// Makes the hosts and their wires; no kactor runs yet. `None`, with the reason said, where that cannot be done.
+impl TestHosts {
+    /// Creates the hosts and their network without starting kactor. If that is not possible here, reports a skip and
+    /// returns `None`.
     ///
     /// # Panics
-    /// When a tool of the machine (`ip`, `nft`) is missing.
+    /// If `ip` or `nft` is missing.
     #[track_caller]
     pub fn new(n: u8) -> Option<Self> {
-        assert!((1..=32).contains(&n), "between 1 and 32 hosts");
+        assert!((1..=32).contains(&n), "the number of hosts must be between 1 and 32");
         if !nix::unistd::geteuid().is_root() {
-            skip("hosts as network namespaces need root");
+            skip("creating a network namespace for each host needs root");
             return None;
         }
-        let folder = tempfile::Builder::new().prefix("kactor-hosts-").tempdir();
-        let folder = folder.expect("a temporary folder can be made");
-        unshare(CloneFlags::CLONE_NEWNET).expect("root may make network namespaces");
-        let outside = Space::of_this_thread();
-        outside.ip("link set lo up");
-        outside.ip("link add hosts address 02:00:0a:cb:00:fe type bridge");
-        outside.ip(&format!("addr add {OUTSIDE}/24 dev hosts"));
-        outside.ip("link set hosts up");
+        let dir = tempfile::Builder::new().prefix("kactor-hosts-").tempdir();
+        let dir = dir.expect("failed to create a temporary directory");
+        unshare(CloneFlags::CLONE_NEWNET).expect("root can create network namespaces");
+        let client_namespace = TestNetns::of_this_thread();
+        client_namespace.ip("link set lo up");
+        client_namespace.ip("link add hosts address 02:00:0a:cb:00:fe type bridge");
+        client_namespace.ip(&format!("addr add {CLIENT_ADDRESS}/24 dev hosts"));
+        client_namespace.ip("link set hosts up");
         let hosts = (1..=n).map(|index| {
-            let space = Space::new();
+            let namespace = TestNetns::new();
             let address = Ipv4Addr::new(10, 203, 0, index);
-            let netns = space.path().display();
-            outside.ip(&format!("link add h{index} type veth peer name eth0 netns {netns}"));
-            outside.ip(&format!("link set h{index} master hosts up"));
-            space.ip("link set lo up");
-            space.ip(&format!("addr add {address}/24 dev eth0"));
-            space.ip("link set eth0 up");
-            space.ip(&format!("route add default via {OUTSIDE}"));
-            space.nft(
+            let netns = namespace.path().display();
+            client_namespace
+                .ip(&format!("link add h{index} type veth peer name eth0 netns {netns}"));
+            client_namespace.ip(&format!("link set h{index} master hosts up"));
+            namespace.ip("link set lo up");
+            namespace.ip(&format!("addr add {address}/24 dev eth0"));
+            namespace.ip("link set eth0 up");
+            namespace.ip(&format!("route add default via {CLIENT_ADDRESS}"));
+            namespace.nft(
                 "table inet kactor_test {
-                    set cut { type ipv4_addr; }
-                    chain input { type filter hook input priority -400; ip saddr @cut drop; }
+                    set blocked { type ipv4_addr; }
+                    chain input { type filter hook input priority -400; ip saddr @blocked drop; }
                 }",
             );
-            Host::new(format!("host-{index}"), address, space, folder.path())
+            TestHost::new(format!("host-{index}"), address, namespace, dir.path())
         });
-        Some(Self { hosts: hosts.collect(), relay: None, _folder: folder })
+        Some(Self { hosts: hosts.collect(), relay: None, _dir: dir })
     }
 
-    /// One cluster of all the hosts: the first begins it, the others join by the token's own line.
+    /// Creates a cluster of `n` hosts: the first bootstraps it, and the others join with the command that `token
+    /// create` prints.
     ///
     /// # Panics
-    /// When a host does not serve in time.
+    /// If a host is not ready in time.
     #[track_caller]
     pub fn cluster(n: u8) -> Option<Self> {
-        let mut all = Self::new(n)?;
-        all.host(0).start();
-        for index in 1..all.len() {
-            all.join(index, "any");
+        let mut hosts = Self::new(n)?;
+        hosts.host(0).start();
+        for index in 1..hosts.len() {
+            hosts.join(index, "any");
         }
-        all.wait_voters(if n >= 3 { 3 } else { 1 });
-        Some(all)
+        hosts.wait_voters(if n >= 3 { 3 } else { 1 });
+        Some(hosts)
     }
 
     pub fn len(&self) -> usize {
@@ -107,70 +111,77 @@ impl Hosts {
         self.hosts.is_empty()
     }
 
-    /// Counted from 0: `host(0)` is host-1.
-    pub fn host(&mut self, index: usize) -> &mut Host {
+    /// Indexes start at 0: `host(0)` is host-1.
+    pub fn host(&mut self, index: usize) -> &mut TestHost {
         &mut self.hosts[index]
     }
 
-    pub fn all(&self) -> &[Host] {
+    pub fn all(&self) -> &[TestHost] {
         &self.hosts
     }
 
-    /// Lets a host in with a new token of that role, made on the first host that runs.
+    /// Joins a host using a new token with this role, created on the first running host.
     #[track_caller]
     pub fn join(&mut self, index: usize, role: &str) {
-        let line = self.token(role);
-        let args: Vec<&str> = line.iter().map(String::as_str).collect();
+        let join_args = self.join_args(role);
+        let args: Vec<&str> = join_args.iter().map(String::as_str).collect();
         self.hosts[index].spawn_with(&args);
         self.hosts[index].wait_ready();
     }
 
-    /// What `kactor token create` tells the next host to say after `kactor up`.
+    /// Returns the `kactor up` arguments that `kactor token create` prints.
     #[track_caller]
-    pub fn token(&mut self, role: &str) -> Vec<String> {
-        let answer = self.speaker().kactor(&["token", "create", "--role", role]);
-        assert!(answer.is_ok(), "no token: {}", answer.both());
-        let line = answer.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
-        let line = line.unwrap_or_else(|| panic!("no line for the next host: {}", answer.both()));
+    pub fn join_args(&mut self, role: &str) -> Vec<String> {
+        let result = self.any_running().kactor(&["token", "create", "--role", role]);
+        assert!(result.is_ok(), "failed to create a join token: {}", result.combined());
+        let line = result.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
+        let line =
+            line.unwrap_or_else(|| panic!("no join command in the output: {}", result.combined()));
         line.split_whitespace().map(str::to_owned).collect()
     }
 
-    /// A host whose kactor runs and is not frozen.
+    /// Returns a host whose kactor is running and not frozen.
     #[track_caller]
-    fn speaker(&self) -> &Host {
-        self.hosts.iter().find(|it| it.is_running()).expect("a host runs")
+    fn any_running(&self) -> &TestHost {
+        self.hosts.iter().find(|it| it.is_running()).expect("at least one host is running")
     }
 
     /// `kactor status -o json` of a host.
     pub fn status(&self, index: usize) -> Result<serde_json::Value, String> {
-        let answer: Answer = self.hosts[index].kactor(&["status", "-o", "json"]);
-        serde_json::from_str(&answer.stdout).map_err(|it| format!("{it}: {}", answer.both()))
+        let result: ProcessOutput = self.hosts[index].kactor(&["status", "-o", "json"]);
+        serde_json::from_str(&result.stdout).map_err(|it| format!("{it}: {}", result.combined()))
     }
 
-    /// Waits until a running host's status shows so many voters and a leader.
+    /// Waits until every running host reports `n` voters and a leader.
     #[track_caller]
     pub fn wait_voters(&self, n: usize) {
-        let patience = Patience::of(PATIENCE);
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
-            let seen: Vec<String> = self.running().map(|it| self.voters_seen(it, n)).collect();
-            if seen.iter().all(String::is_empty) {
+            let mismatches: Vec<String> =
+                self.running().map(|it| self.voter_mismatch(it, n)).collect();
+            if mismatches.iter().all(String::is_empty) {
                 return;
             }
-            assert!(!patience.is_over(), "not {n} voters: {}", seen.join("\n"));
-            patience.pause();
+            assert!(
+                !timeout.is_expired(),
+                "timed out waiting for {n} voters: {}",
+                mismatches.join("\n")
+            );
+            timeout.pause();
         }
     }
 
-    /// Empty if the host knows a leader and so many voters, or is a worker, which is told neither.
-    fn voters_seen(&self, index: usize, n: usize) -> String {
+    /// Returns an empty string if the host reports a leader and `n` voters, or is a worker, which knows neither.
+    /// Otherwise returns what it reports.
+    fn voter_mismatch(&self, index: usize, n: usize) -> String {
         match self.status(index) {
             Ok(status) if status["role"] == "worker" => String::new(),
             Ok(status) => {
                 let voters = roles(&status).filter(|it| *it == "voter").count();
-                let is_led = self.leader_by(&status).is_some();
-                if voters == n && is_led { String::new() } else { format!("{status:#}") }
+                let has_leader = self.leader_in_status(&status).is_some();
+                if voters == n && has_leader { String::new() } else { format!("{status:#}") }
             }
-            Err(why) => why,
+            Err(error) => error,
         }
     }
 
@@ -178,84 +189,91 @@ impl Hosts {
         (0..self.hosts.len()).filter(|it| self.hosts[*it].is_running())
     }
 
-    fn leader_by(&self, status: &serde_json::Value) -> Option<usize> {
+    fn leader_in_status(&self, status: &serde_json::Value) -> Option<usize> {
         let name = status["leader"].as_str()?;
         self.hosts.iter().position(|it| it.name() == name)
     }
 
-    /// The host that the running hosts agree is the leader.
+    /// Waits until the running hosts agree on a leader and returns its index.
     #[track_caller]
     pub fn leader(&self) -> usize {
-        let patience = Patience::of(PATIENCE);
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
-            let said: Vec<Option<usize>> = self
+            let reported: Vec<Option<usize>> = self
                 .running()
-                .map(|it| self.status(it).ok().and_then(|it| self.leader_by(&it)))
+                .map(|it| self.status(it).ok().and_then(|it| self.leader_in_status(&it)))
                 .collect();
-            match said.first() {
+            match reported.first() {
                 Some(Some(leader))
-                    if said.iter().all(|it| it == &said[0]) && self.hosts[*leader].is_running() =>
+                    if reported.iter().all(|it| it == &reported[0])
+                        && self.hosts[*leader].is_running() =>
                 {
                     return *leader;
                 }
-                _ => assert!(!patience.is_over(), "no leader that all know: {said:?}"),
+                _ => assert!(
+                    !timeout.is_expired(),
+                    "the hosts do not agree on a leader: {reported:?}"
+                ),
             }
-            patience.pause();
+            timeout.pause();
         }
     }
 
-    /// What `from` sends does not arrive at `to` any more; the other direction stays as it is.
-    pub fn cut(&self, from: usize, to: usize) {
+    /// Drops all packets from `from` to `to`. The other direction is unaffected.
+    pub fn block_traffic(&self, from: usize, to: usize) {
         let address = self.hosts[from].address();
-        self.hosts[to].space().nft(&format!("add element inet kactor_test cut {{ {address} }}"));
+        self.hosts[to]
+            .namespace()
+            .nft(&format!("add element inet kactor_test blocked {{ {address} }}"));
     }
 
-    /// The host and the others do not hear each other. Clients outside still reach it.
+    /// Partitions the host from all others. Clients can still reach it.
     pub fn isolate(&self, index: usize) {
         for other in (0..self.hosts.len()).filter(|it| *it != index) {
-            self.cut(index, other);
-            self.cut(other, index);
+            self.block_traffic(index, other);
+            self.block_traffic(other, index);
         }
     }
 
-    /// All wires are whole again.
+    /// Removes all partitions.
     pub fn heal(&self) {
         for host in &self.hosts {
-            host.space().nft("flush set inet kactor_test cut");
+            host.namespace().nft("flush set inet kactor_test blocked");
         }
     }
 
-    /// All packets between hosts pass such lines from now on. Clients outside are not concerned.
+    /// Applies `profile` to all traffic between hosts. Client traffic is unaffected.
     #[track_caller]
-    pub fn lines(&mut self, line: Line) {
-        self.relay().set(line, |_, _| true);
+    pub fn set_link_profiles(&mut self, profile: LinkProfile) {
+        self.relay().set(profile, |_, _| true);
     }
 
-    /// Only what `from` sends to `to`.
+    /// Applies `profile` to the traffic from `from` to `to`.
     #[track_caller]
-    pub fn line(&mut self, from: usize, to: usize, line: Line) {
-        self.relay().set(line, |a, b| (a, b) == (from, to));
+    pub fn set_link_profile(&mut self, from: usize, to: usize, profile: LinkProfile) {
+        self.relay().set(profile, |a, b| (a, b) == (from, to));
     }
 
-    /// What became of the packets from one host to another since the first line was asked for.
+    /// Returns the packet counters from one host to another, since the relay was started.
     #[track_caller]
-    pub fn carried(&mut self, from: usize, to: usize) -> Carried {
-        self.relay().carried(from, to)
+    pub fn link_stats(&mut self, from: usize, to: usize) -> LinkStats {
+        self.relay().stats(from, to)
     }
 
     #[track_caller]
-    fn relay(&mut self) -> &Relay {
-        let ends = || self.hosts.iter().map(|it| (it.address(), it.space())).collect::<Vec<_>>();
-        self.relay.get_or_insert_with(|| Relay::between(&ends(), RELAY_SEED))
+    fn relay(&mut self) -> &PacketRelay {
+        let endpoints =
+            || self.hosts.iter().map(|it| (it.address(), it.namespace())).collect::<Vec<_>>();
+        self.relay.get_or_insert_with(|| PacketRelay::start(&endpoints(), RELAY_SEED))
     }
 
-    /// Lets the cluster be for a time in which a fault does its work; no condition tells when it has.
-    pub fn endure(&self, time: Duration) {
-        std::thread::sleep(time);
+    /// Sleeps to let a fault take effect, when there is no condition to wait for.
+    pub fn run_for(&self, duration: Duration) {
+        std::thread::sleep(duration);
     }
 }
 
-/// The roles of all hosts.
+/// Returns the role of each host in the output of `kactor status -o json`.
 pub fn roles(status: &serde_json::Value) -> impl Iterator<Item = &str> {
     let hosts = status["hosts"].as_array().map(Vec::as_slice).unwrap_or_default();
     hosts.iter().filter_map(|it| it["role"].as_str())

@@ -1,4 +1,5 @@
-//! Kubernetes' own control plane as the peer of benches: the programs of the folder that `KUBERNETES` names, over the etcd of PATH.
+//! Runs the upstream Kubernetes control plane as a baseline for benchmarks, using the binaries in the directory
+//! `KUBERNETES` and the etcd on PATH.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -13,75 +14,75 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::etcd::Etcd;
-use super::patience::{PATIENCE, Patience};
-use super::port::Port;
-use super::rest::{Access, Call, Connection};
+use super::port::ReservedPort;
+use super::rest::{ClientAccess, RestConnection, RestRequest};
+use super::wait::{PollTimeout, WAIT_TIMEOUT};
 
-/// Where kube-apiserver and kube-scheduler are, if they are given.
-pub fn folder() -> Option<PathBuf> {
+/// Returns the directory with kube-apiserver and kube-scheduler, if configured.
+pub fn binary_dir() -> Option<PathBuf> {
     std::env::var_os("KUBERNETES").map(PathBuf::from)
 }
 
 /// A kube-apiserver on loopback; killed and removed when dropped.
 pub struct Kubernetes {
-    /// As its administrator.
-    pub access: Access,
-    programs: PathBuf,
+    /// Admin access.
+    pub access: ClientAccess,
+    binary_dir: PathBuf,
     children: Vec<Child>,
     etcd: Etcd,
     files: TempDir,
-    port: Port,
+    port: ReservedPort,
 }
 
 impl Kubernetes {
-    /// `None` where none is given.
+    /// Returns `None` if `KUBERNETES` is not set.
     pub async fn start() -> anyhow::Result<Option<Self>> {
-        let Some(programs) = folder() else { return Ok(None) };
+        let Some(binary_dir) = binary_dir() else { return Ok(None) };
         let etcd = Etcd::cluster(1).await.and_then(|mut it| it.pop());
         let etcd = etcd.context("kube-apiserver needs an etcd on PATH (Debian: etcd-server)")?;
         let files = tempfile::Builder::new().prefix("kactor-bench-kubernetes-").tempdir()?;
-        let port = Port::free();
+        let port = ReservedPort::reserve();
         write_credentials(files.path(), port.number)?;
-        let access = Access::of(&files.path().join("kubeconfig"))?;
-        let mut it = Self { access, programs, children: Vec::new(), etcd, files, port };
+        let access = ClientAccess::from_kubeconfig(&files.path().join("kubeconfig"))?;
+        let mut it = Self { access, binary_dir, children: Vec::new(), etcd, files, port };
         let etcd = format!("--etcd-servers=http://{}", it.etcd.address);
         let port = format!("--secure-port={}", it.port.number);
         it.spawn("kube-apiserver", &[&[etcd.as_str(), port.as_str()], API_FLAGS].concat())?;
-        it.until_ready().await?;
+        it.wait_ready().await?;
         Ok(Some(it))
     }
 
-    /// Without the limit of 50 requests a second that it has by default.
+    /// Starts kube-scheduler without its default limit of 50 requests per second.
     pub fn start_scheduler(&mut self) -> anyhow::Result<()> {
         let unlimited = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
-        let alone = ["--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0"];
-        self.spawn("kube-scheduler", &[&unlimited[..], &alone[..]].concat())
+        let standalone = ["--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0"];
+        self.spawn("kube-scheduler", &[&unlimited[..], &standalone[..]].concat())
     }
 
-    /// Of all its programs, with etcd.
+    /// Returns the PIDs of all its processes, including etcd.
     pub fn pids(&self) -> Vec<u32> {
         self.children.iter().map(Child::id).chain(self.etcd.pid()).collect()
     }
 
     fn spawn(&mut self, name: &str, flags: &[&str]) -> anyhow::Result<()> {
-        let (program, log) = (self.programs.join(name), self.files.path().join(name));
-        let mut command = Command::new(&program);
+        let (binary, log) = (self.binary_dir.join(name), self.files.path().join(name));
+        let mut command = Command::new(&binary);
         command.args(flags).current_dir(self.files.path()).stderr(File::create(log)?);
-        self.children.push(command.spawn().with_context(|| program.display().to_string())?);
+        self.children.push(command.spawn().with_context(|| binary.display().to_string())?);
         Ok(())
     }
 
-    async fn until_ready(&mut self) -> anyhow::Result<()> {
-        let patience = Patience::of(PATIENCE);
+    async fn wait_ready(&mut self) -> anyhow::Result<()> {
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
-            if let Ok(mut connection) = Connection::open(&self.access).await
-                && connection.send(&Call::get("/readyz")).await.is_ok_and(|it| it.is_ok())
+            if let Ok(mut connection) = RestConnection::open(&self.access).await
+                && connection.send(&RestRequest::get("/readyz")).await.is_ok_and(|it| it.is_ok())
             {
                 return Ok(());
             }
-            if patience.is_over() || self.children[0].try_wait()?.is_some() {
+            if timeout.is_expired() || self.children[0].try_wait()?.is_some() {
                 let log = std::fs::read_to_string(self.files.path().join("kube-apiserver"))?;
-                bail!("kube-apiserver does not start: {}", log.lines().last().unwrap_or_default());
+                bail!("kube-apiserver did not start: {}", log.lines().last().unwrap_or_default());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -109,29 +110,29 @@ const API_FLAGS: &[&str] = &[
     "--service-account-issuer=https://kubernetes.default.svc",
     "--service-account-key-file=api.crt",
     "--service-account-signing-key-file=api.key",
-    // No controller would take that taint away again.
+    // No controller is running that would remove the taint.
     "--disable-admission-plugins=TaintNodesByCondition",
 ];
 
-/// An authority, the server's certificate and an administrator's kubeconfig.
-fn write_credentials(folder: &Path, port: u16) -> anyhow::Result<()> {
-    let named = |name: &str, hosts: &[&str]| {
+/// Writes a CA, a server certificate and an admin kubeconfig.
+fn write_credentials(dir: &Path, port: u16) -> anyhow::Result<()> {
+    let new_params = |name: &str, hosts: &[&str]| {
         let hosts: Vec<String> = hosts.iter().map(|it| (*it).to_owned()).collect();
         let mut params = CertificateParams::new(hosts)?;
         params.distinguished_name.push(DnType::CommonName, name);
         anyhow::Ok((params, KeyPair::generate()?))
     };
-    let (mut params, key) = named("authority", &[])?;
+    let (mut params, key) = new_params("authority", &[])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = params.self_signed(&key)?.pem();
+    let ca_pem = params.self_signed(&key)?.pem();
     let issuer = Issuer::new(params, key);
-    std::fs::write(folder.join("ca.crt"), &authority)?;
+    std::fs::write(dir.join("ca.crt"), &ca_pem)?;
 
-    let (params, key) = named("api", &["kubernetes", "127.0.0.1"])?;
-    std::fs::write(folder.join("api.crt"), params.signed_by(&key, &issuer)?.pem())?;
-    std::fs::write(folder.join("api.key"), key.serialize_pem())?;
+    let (params, key) = new_params("api", &["kubernetes", "127.0.0.1"])?;
+    std::fs::write(dir.join("api.crt"), params.signed_by(&key, &issuer)?.pem())?;
+    std::fs::write(dir.join("api.key"), key.serialize_pem())?;
 
-    let (mut params, key) = named("admin", &[])?;
+    let (mut params, key) = new_params("admin", &[])?;
     params.distinguished_name.push(DnType::OrganizationName, "system:masters");
     let kubeconfig = json!({
         "apiVersion": "v1",
@@ -140,12 +141,12 @@ fn write_credentials(folder: &Path, port: u16) -> anyhow::Result<()> {
         "contexts": [{"name": "peer", "context": {"cluster": "peer", "user": "admin"}}],
         "clusters": [{"name": "peer", "cluster": {
             "server": format!("https://127.0.0.1:{port}"),
-            "certificate-authority-data": STANDARD.encode(authority),
+            "certificate-authority-data": STANDARD.encode(ca_pem),
         }}],
         "users": [{"name": "admin", "user": {
             "client-certificate-data": STANDARD.encode(params.signed_by(&key, &issuer)?.pem()),
             "client-key-data": STANDARD.encode(key.serialize_pem()),
         }}],
     });
-    Ok(std::fs::write(folder.join("kubeconfig"), kubeconfig.to_string())?)
+    Ok(std::fs::write(dir.join("kubeconfig"), kubeconfig.to_string())?)
 }

@@ -1,62 +1,65 @@
-//! Networks for pods and services that no other test of this machine has while they are held.
+//! Reserves pod and Service CIDRs that no other test on this machine uses.
 //!
-//! A lock file per slot keeps tests that run at the same time apart, in whatever process; a slot whose addresses the
-//! host routes already (a kactor that a killed test left behind) is passed over.
+//! A lock file per slot separates concurrent tests, across processes. A slot whose addresses are already routed (by a
+//! kactor that a killed test left behind) is skipped.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
 
 use nix::fcntl::{Flock, FlockArg};
 
-/// Pods take `10.64.0.0/16` to `10.127.0.0/16`, services the 64 networks above them.
-const FIRST: u8 = 64;
-const COUNT: u8 = 64;
+/// Pods use `10.64.0.0/16` to `10.127.0.0/16`; Services use the next 64 networks.
+const SECOND_OCTET_MIN: u8 = 64;
+const SLOT_COUNT: u8 = 64;
 
-/// Held as long as the value lives.
+/// The slot is reserved until drop.
 pub struct NetworkSlot {
-    second: u8,
+    second_octet: u8,
     _lock: Flock<File>,
 }
 
 impl NetworkSlot {
     /// # Panics
-    /// When all are taken.
-    pub fn free() -> Self {
-        let folder = std::env::temp_dir().join("kactor-test-networks");
-        std::fs::create_dir_all(&folder).expect("the folder of network locks can be made");
+    /// If all slots are taken.
+    pub fn reserve() -> Self {
+        let dir = std::env::temp_dir().join("kactor-test-networks");
+        std::fs::create_dir_all(&dir).expect("failed to create the network lock directory");
         let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-        let start = u8::try_from(std::process::id() % u32::from(COUNT)).expect("below COUNT");
-        for step in 0..COUNT {
-            let second = FIRST + (start + step) % COUNT;
-            let Ok(file) = File::create(folder.join(second.to_string())) else {
-                continue; // another user's
+        let start = u8::try_from(std::process::id() % u32::from(SLOT_COUNT))
+            .expect("the remainder is less than SLOT_COUNT");
+        for step in 0..SLOT_COUNT {
+            let second_octet = SECOND_OCTET_MIN + (start + step) % SLOT_COUNT;
+            let Ok(file) = File::create(dir.join(second_octet.to_string())) else {
+                continue; // The lock file belongs to another user.
             };
             let Ok(lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else {
                 continue;
             };
-            if !is_routed(&routes, second) {
-                return Self { second, _lock: lock };
+            if !is_routed(&routes, second_octet) {
+                return Self { second_octet, _lock: lock };
             }
         }
-        panic!("all {COUNT} networks for tests are taken: `ip route` shows what was left behind");
+        panic!(
+            "all {SLOT_COUNT} networks for tests are taken: `ip route` shows what was left behind"
+        );
     }
 
-    pub fn pods(&self) -> String {
-        format!("10.{}.0.0/16", self.second)
+    pub fn pod_cidr(&self) -> String {
+        format!("10.{}.0.0/16", self.second_octet)
     }
 
-    pub fn services(&self) -> String {
-        format!("10.{}.0.0/16", self.second + COUNT)
+    pub fn service_cidr(&self) -> String {
+        format!("10.{}.0.0/16", self.second_octet + SLOT_COUNT)
     }
 }
 
-/// Whether a line of `/proc/net/route` (hexadecimal, in network order as this machine stores it) leads to `10.second`.
-fn is_routed(routes: &str, second: u8) -> bool {
+/// Whether `/proc/net/route` (hexadecimal, in network byte order) has a route into `10.SECOND_OCTET.0.0/16`.
+fn is_routed(routes: &str, second_octet: u8) -> bool {
     let destinations = routes.lines().skip(1).filter_map(|it| it.split_whitespace().nth(1));
     let mut addresses = destinations
         .filter_map(|it| u32::from_str_radix(it, 16).ok())
         .map(|it| Ipv4Addr::from(it.to_ne_bytes()));
-    addresses.any(|it| it.octets()[..2] == [10, second])
+    addresses.any(|it| it.octets()[..2] == [10, second_octet])
 }
 
 #[cfg(test)]
@@ -64,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_routed_network_is_seen() {
+    fn detects_routed_network() {
         let destination = u32::from_ne_bytes([10, 70, 3, 0]);
         let table = format!("Iface\tDestination\tGateway\nbr\t{destination:08X}\t00000000\n");
         assert!(is_routed(&table, 70));
@@ -73,8 +76,8 @@ mod tests {
 
     #[test]
     fn two_slots_differ() {
-        let (one, other) = (NetworkSlot::free(), NetworkSlot::free());
-        assert_ne!(one.pods(), other.pods());
-        assert_ne!(one.services(), other.services());
+        let (one, other) = (NetworkSlot::reserve(), NetworkSlot::reserve());
+        assert_ne!(one.pod_cidr(), other.pod_cidr());
+        assert_ne!(one.service_cidr(), other.service_cidr());
     }
 }

@@ -1,33 +1,34 @@
-//! A free loopback port that nobody else takes while it is held, over restarts too.
+//! Reserves a free loopback port, including across restarts of kactor.
 //!
-//! Ports of the kernel's ephemeral range could become some client's source port between two starts of a kactor,
-//! so they come from below it, and a lock file per port keeps tests that run at the same time apart.
+//! An ephemeral port could become a client's source port between two starts, so ports are taken from below the
+//! ephemeral range. A lock file per port separates concurrent tests.
 
 use std::fs::File;
 use std::net::TcpListener;
 
 use nix::fcntl::{Flock, FlockArg};
 
-const FIRST: u16 = 20_000;
-const COUNT: u16 = 9_000;
+const FIRST_PORT: u16 = 20_000;
+const PORT_COUNT: u16 = 9_000;
 
-/// Held as long as the value lives.
-pub struct Port {
+/// The port is reserved until drop.
+pub struct ReservedPort {
     pub number: u16,
     _lock: Flock<File>,
 }
 
-impl Port {
+impl ReservedPort {
     /// # Panics
-    /// When none of the range is free.
-    pub fn free() -> Self {
-        let folder = std::env::temp_dir().join("kactor-test-ports");
-        std::fs::create_dir_all(&folder).expect("the folder of port locks can be made");
-        let start = u16::try_from(std::process::id() % u32::from(COUNT)).expect("below COUNT");
-        for step in 0..COUNT {
-            let number = FIRST + (start + step) % COUNT;
-            let Ok(file) = File::create(folder.join(number.to_string())) else {
-                continue; // another user's
+    /// If no port in the range is free.
+    pub fn reserve() -> Self {
+        let dir = std::env::temp_dir().join("kactor-test-ports");
+        std::fs::create_dir_all(&dir).expect("failed to create the port lock directory");
+        let start = u16::try_from(std::process::id() % u32::from(PORT_COUNT))
+            .expect("the remainder is less than PORT_COUNT");
+        for step in 0..PORT_COUNT {
+            let number = FIRST_PORT + (start + step) % PORT_COUNT;
+            let Ok(file) = File::create(dir.join(number.to_string())) else {
+                continue; // The lock file belongs to another user.
             };
             let Ok(lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else {
                 continue;
@@ -36,6 +37,6 @@ impl Port {
                 return Self { number, _lock: lock };
             }
         }
-        panic!("no port of {FIRST}..{} is free on 127.0.0.1", FIRST + COUNT);
+        panic!("no port of {FIRST_PORT}..{} is free on 127.0.0.1", FIRST_PORT + PORT_COUNT);
     }
 }

@@ -1,4 +1,5 @@
-//! An image of PostgreSQL without a registry: the programs of Debian's package, with an entrypoint like the official one's.
+//! A PostgreSQL image that needs no registry: the binaries of Debian's package, with an entrypoint like the official
+//! image's.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,12 +10,13 @@ use serde_json::json;
 use super::{busybox, process};
 
 /// Where Debian puts each major version.
-const VERSIONS: &str = "/usr/lib/postgresql";
-const PROGRAMS: &[&str] = &["postgres", "initdb", "psql", "pg_isready", "pg_dump", "pg_restore"];
-/// What `initdb` makes every database with.
+const VERSIONS_DIR: &str = "/usr/lib/postgresql";
+const BINARIES: &[&str] = &["postgres", "initdb", "psql", "pg_isready", "pg_dump", "pg_restore"];
+/// The modules that `initdb` needs for every database.
 const MODULES: &[&str] = &["plpgsql.so", "dict_snowball.so"];
 
-/// As much of docker-library/postgres as the examples use. What is quick to make need not be safe from a power cut.
+/// The subset of docker-library/postgres that the examples use. `initdb` skips fsync, because the data is quick to
+/// recreate.
 const ENTRYPOINT: &str = r#"#!/bin/sh
 set -e
 mkdir -p "$PGDATA"
@@ -27,67 +29,67 @@ fi
 exec "$@" -c "listen_addresses=*"
 "#;
 
-/// The newest version that is installed.
+/// Returns the newest installed version.
 fn version() -> Option<u32> {
-    let entries = std::fs::read_dir(VERSIONS).ok()?.filter_map(Result::ok);
+    let entries = std::fs::read_dir(VERSIONS_DIR).ok()?.filter_map(Result::ok);
     let servers = entries.filter(|it| it.path().join("bin/postgres").exists());
     servers.filter_map(|it| it.file_name().to_str()?.parse().ok()).max()
 }
 
-/// Whether the image can be made here.
+/// Whether the image can be built on this machine.
 pub fn is_available() -> bool {
     version().is_some() && busybox::is_available()
 }
 
-/// Writes the tarball into `folder` and gives its path.
+/// Writes the tarball into `dir` and returns its path.
 ///
 /// # Panics
-/// When files can't be read or written: the test cannot go on.
-pub fn tarball_of(folder: &Path, image: &str) -> PathBuf {
+/// If a file cannot be read or written.
+pub fn tarball_named(dir: &Path, image: &str) -> PathBuf {
     let version = version().expect("Debian's package postgresql is installed");
-    let home = format!("{VERSIONS}/{version}");
+    let install_dir = format!("{VERSIONS_DIR}/{version}");
     let config = json!({
-        "Env": [format!("PATH={home}/bin:/bin")],
+        "Env": [format!("PATH={install_dir}/bin:/bin")],
         "Entrypoint": ["/bin/docker-entrypoint.sh"],
         "Cmd": ["postgres"],
         "StopSignal": "SIGINT",
     });
-    let path = folder.join("postgresql.tar");
-    busybox::save(&path, image, &config, &[busybox::layer(), layer(version, &home)]);
+    let path = dir.join("postgresql.tar");
+    busybox::write_image(&path, image, &config, &[busybox::layer(), layer(version, &install_dir)]);
     path
 }
 
-fn layer(version: u32, home: &str) -> Vec<u8> {
-    let programs = PROGRAMS.iter().map(|it| format!("{home}/bin/{it}"));
-    let modules = MODULES.iter().map(|it| format!("{home}/lib/{it}"));
-    let mut files: BTreeSet<String> = programs.chain(modules).collect();
+fn layer(version: u32, install_dir: &str) -> Vec<u8> {
+    let binaries = BINARIES.iter().map(|it| format!("{install_dir}/bin/{it}"));
+    let modules = MODULES.iter().map(|it| format!("{install_dir}/lib/{it}"));
+    let mut files: BTreeSet<String> = binaries.chain(modules).collect();
     files.extend(libraries(&files));
     files.insert("/usr/share/zoneinfo/UTC".to_owned());
     let mut out = tar::Builder::new(Vec::new());
     for file in &files {
         let content = std::fs::read(file).unwrap_or_else(|it| panic!("{file}: {it}"));
-        busybox::put(&mut out, file.trim_start_matches('/'), &content, 0o755);
+        busybox::append_file(&mut out, file.trim_start_matches('/'), &content, 0o755);
     }
     let share = format!("/usr/share/postgresql/{version}");
-    out.append_dir_all(share.trim_start_matches('/'), &share).expect("the package is whole");
-    busybox::put(&mut out, "bin/docker-entrypoint.sh", ENTRYPOINT.as_bytes(), 0o755);
+    out.append_dir_all(share.trim_start_matches('/'), &share).expect("the package is complete");
+    busybox::append_file(&mut out, "bin/docker-entrypoint.sh", ENTRYPOINT.as_bytes(), 0o755);
     let users = b"root:x:0:0::/:/bin/sh\npostgres:x:999:999::/var/lib/postgresql:/bin/sh\n";
-    busybox::put(&mut out, "etc/passwd", users, 0o644);
-    // Where the server's socket is.
+    busybox::append_file(&mut out, "etc/passwd", users, 0o644);
+    // The directory of the server's socket.
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(tar::EntryType::Directory);
     header.set_size(0);
     header.set_mode(0o1777);
     let socket = "var/run/postgresql/";
-    out.append_data(&mut header, socket, std::io::empty()).expect("a tar in memory grows");
-    out.into_inner().expect("a tar in memory ends")
+    out.append_data(&mut header, socket, std::io::empty()).expect("writing to memory cannot fail");
+    out.into_inner().expect("writing to memory cannot fail")
 }
 
-/// What these files are linked with, the loader among it.
-fn libraries(files: &BTreeSet<String>) -> BTreeSet<String> {
-    let answer = process::run(Command::new("ldd").args(files), "");
-    assert!(answer.is_ok() && !answer.stdout.contains("not found"), "{}", answer.both());
+/// Returns the shared libraries that these files need, including the dynamic loader.
+pub fn libraries(files: &BTreeSet<String>) -> BTreeSet<String> {
+    let result = process::run(Command::new("ldd").args(files), "");
+    assert!(result.is_ok() && !result.stdout.contains("not found"), "{}", result.combined());
     // `libz.so.1 => /lib/x86_64-linux-gnu/libz.so.1 (0x…)`, below a line `/usr/lib/postgresql/15/bin/psql:`.
-    let words = answer.stdout.split_whitespace();
+    let words = result.stdout.split_whitespace();
     words.filter(|it| it.starts_with('/') && !it.ends_with(':')).map(str::to_owned).collect()
 }

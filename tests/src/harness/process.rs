@@ -1,71 +1,68 @@
-//! Running a program to its end within a bound, or in the background until it is dropped.
+//! Runs a process to completion with a timeout, or in the background until it is dropped.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread::JoinHandle;
 
-use super::patience::{PATIENCE, Patience};
+use super::wait::{PollTimeout, WAIT_TIMEOUT};
 
-/// How a program ended and what it said.
+/// The exit code and output of a process.
 #[derive(Debug, Clone)]
-pub struct Answer {
-    /// The exit code; -1 after a signal.
+pub struct ProcessOutput {
+    /// The exit code, or -1 if it was killed by a signal.
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
 }
 
-impl Answer {
+impl ProcessOutput {
     pub fn is_ok(&self) -> bool {
         self.code == 0
     }
 
-    /// Both streams, for messages and for looking for words wherever they were said.
-    pub fn both(&self) -> String {
+    /// Returns stdout followed by stderr.
+    pub fn combined(&self) -> String {
         format!("{}{}", self.stdout, self.stderr)
     }
 }
 
-/// Runs a program with `input` on its stdin.
+/// Runs a process with `input` on its stdin.
 ///
 /// # Panics
-/// When it cannot be started, or does not end within [`PATIENCE`] (it is killed then).
+/// If it cannot be started, or does not exit within [`WAIT_TIMEOUT`] (it is then killed).
 #[track_caller]
-pub fn run(command: &mut Command, input: &str) -> Answer {
-    let BytesAnswer { code, stdout, stderr } = run_bytes(command, input.as_bytes());
-    Answer { code, stdout: String::from_utf8_lossy(&stdout).into_owned(), stderr }
+pub fn run(command: &mut Command, input: &str) -> ProcessOutput {
+    let BinaryOutput { code, stdout, stderr } = run_bytes(command, input.as_bytes());
+    ProcessOutput { code, stdout: String::from_utf8_lossy(&stdout).into_owned(), stderr }
 }
 
-/// How a program ended that prints no text.
+/// The exit code and output of a process with binary stdout.
 #[derive(Debug, Clone)]
-pub struct BytesAnswer {
-    /// The exit code; -1 after a signal.
+pub struct BinaryOutput {
+    /// The exit code, or -1 if it was killed by a signal.
     pub code: i32,
     pub stdout: Vec<u8>,
     pub stderr: String,
 }
 
-/// [`run`] for what is no text.
-///
-/// # Panics
-/// As [`run`].
+/// Like [`run`], with binary stdin and stdout.
 #[track_caller]
-pub fn run_bytes(command: &mut Command, input: &[u8]) -> BytesAnswer {
+pub fn run_bytes(command: &mut Command, input: &[u8]) -> BinaryOutput {
     let mut child = spawn(command.stdin(Stdio::piped()));
     let mut stdin = child.stdin.take().expect("stdin is piped");
     let input = input.to_vec();
-    // A program that ends without reading its input is no error.
-    let writer = thread(move || drop(stdin.write_all(&input)));
+    // It is not an error if the process exits without reading its input.
+    let writer = spawn_thread(move || drop(stdin.write_all(&input)));
     let stdout = child.stdout.take().expect("stdout is piped");
     let stderr = child.stderr.take().expect("stderr is piped");
-    let (stdout, stderr) = (thread(|| read(stdout)), thread(|| read(stderr)));
-    let patience = Patience::of(PATIENCE);
+    let (stdout, stderr) = (spawn_thread(|| read_all(stdout)), spawn_thread(|| read_all(stderr)));
+    let timeout = PollTimeout::new(WAIT_TIMEOUT);
     let status = loop {
         if let Some(status) = child.try_wait().expect("a child can be waited for") {
             break Some(status);
         }
-        if patience.is_over() {
+        if timeout.is_expired() {
             child.kill().expect("a child can be killed");
             child.wait().expect("a child can be waited for");
             break None;
@@ -78,98 +75,110 @@ pub fn run_bytes(command: &mut Command, input: &[u8]) -> BytesAnswer {
     let stderr = String::from_utf8_lossy(&stderr).into_owned();
     let Some(status) = status else {
         let stdout = String::from_utf8_lossy(&stdout);
-        panic!("{command:?} did not end within {PATIENCE:?}\n{stdout}\n{stderr}");
+        panic!("{command:?} did not exit within {WAIT_TIMEOUT:?}\n{stdout}\n{stderr}");
     };
-    BytesAnswer { code: status.code().unwrap_or(-1), stdout, stderr }
+    BinaryOutput { code: status.code().unwrap_or(-1), stdout, stderr }
 }
 
 #[track_caller]
 fn spawn(command: &mut Command) -> Child {
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    child.unwrap_or_else(|error| panic!("{command:?} cannot be started: {error}"))
+    child.unwrap_or_else(|error| panic!("failed to start {command:?}: {error}"))
 }
 
-fn read(mut from: impl Read) -> Vec<u8> {
+fn read_all(mut reader: impl Read) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let _ = from.read_to_end(&mut bytes); // What came before an error still counts.
+    let _ = reader.read_to_end(&mut bytes); // Keep whatever was read before an error.
     bytes
 }
 
-fn thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    #[expect(clippy::disallowed_methods, reason = "the harness stands outside the cluster")]
+fn spawn_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    #[expect(clippy::disallowed_methods, reason = "the harness runs outside the cluster")]
     std::thread::spawn(work)
 }
 
-/// A program that runs on, read line by line; killed when dropped.
-pub struct Background {
+/// A background process whose output is read line by line. It is killed on drop.
+pub struct BackgroundProcess {
     child: Child,
     lines: Receiver<String>,
-    seen: String,
+    skipped_output: String,
 }
 
-impl Background {
+impl BackgroundProcess {
     /// # Panics
     /// When it cannot be started.
     #[track_caller]
     pub fn start(command: &mut Command) -> Self {
         let mut child = spawn(command.stdin(Stdio::null()));
-        let (say, lines) = sync_channel(1024);
+        let (sender, lines) = sync_channel(1024);
         let stdout = child.stdout.take().expect("stdout is piped");
         let stderr = child.stderr.take().expect("stderr is piped");
-        let errors = say.clone();
-        thread(move || pass_on(stdout, |line| say.send(line).is_ok()));
-        thread(move || pass_on(stderr, |line| errors.send(line).is_ok()));
-        Self { child, lines, seen: String::new() }
+        let errors = sender.clone();
+        spawn_thread(move || forward_lines(stdout, |line| sender.send(line).is_ok()));
+        spawn_thread(move || forward_lines(stderr, |line| errors.send(line).is_ok()));
+        Self { child, lines, skipped_output: String::new() }
     }
 
-    /// The next line that holds `text`, on either stream.
+    /// Returns the next line of stdout or stderr that contains `text`.
     ///
     /// # Panics
-    /// When the program ends before, or the line does not come within [`PATIENCE`].
+    /// If the process exits first, or the line does not appear within [`WAIT_TIMEOUT`].
     #[track_caller]
-    pub fn until(&mut self, text: &str) -> String {
-        let patience = Patience::of(PATIENCE);
+    pub fn wait_for(&mut self, text: &str) -> String {
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
-            match self.lines.recv_timeout(patience.left()) {
+            match self.lines.recv_timeout(timeout.remaining()) {
                 Ok(line) if line.contains(text) => return line,
                 Ok(line) => {
-                    self.seen.push_str(&line);
-                    self.seen.push('\n');
+                    self.skipped_output.push_str(&line);
+                    self.skipped_output.push('\n');
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    panic!("{text:?} did not come; seen:\n{}", self.seen)
+                    panic!("timed out waiting for {text:?}; output:\n{}", self.skipped_output)
                 }
                 Err(RecvTimeoutError::Disconnected) => {
-                    panic!("it ended before {text:?} came; seen:\n{}", self.seen)
+                    panic!(
+                        "the process exited before printing {text:?}; output:\n{}",
+                        self.skipped_output
+                    )
                 }
             }
         }
     }
 }
 
-impl Background {
-    /// Ends it; all that it said and nobody took by [`Self::until`].
-    pub fn rest(mut self) -> String {
-        let _ = self.child.kill();
-        let mut said = std::mem::take(&mut self.seen);
-        while let Ok(line) = self.lines.recv() {
-            said.push_str(&line);
-            said.push('\n');
+impl BackgroundProcess {
+    /// Whether the output so far contains `text`. Does not block. [`Self::wait_for`] only sees later lines.
+    pub fn has_printed(&mut self, text: &str) -> bool {
+        for line in self.lines.try_iter() {
+            self.skipped_output.push_str(&line);
+            self.skipped_output.push('\n');
         }
-        said
+        self.skipped_output.contains(text)
+    }
+
+    /// Kills the process and returns all output that [`Self::wait_for`] has not returned.
+    pub fn kill_and_collect(mut self) -> String {
+        let _ = self.child.kill();
+        let mut output = std::mem::take(&mut self.skipped_output);
+        while let Ok(line) = self.lines.recv() {
+            output.push_str(&line);
+            output.push('\n');
+        }
+        output
     }
 }
 
-fn pass_on(from: impl Read, mut say: impl FnMut(String) -> bool) {
-    for line in BufReader::new(from).lines() {
+fn forward_lines(reader: impl Read, mut send: impl FnMut(String) -> bool) {
+    for line in BufReader::new(reader).lines() {
         let Ok(line) = line else { return };
-        if !say(line) {
+        if !send(line) {
             return;
         }
     }
 }
 
-impl Drop for Background {
+impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -1,7 +1,7 @@
-//! A plain HTTP/1.1 client with connections that are kept, over TLS to kactor or in clear to etcd.
+//! A minimal HTTP/1.1 client with persistent connections: TLS for kactor, plaintext for etcd.
 //!
-//! One request at a time on each connection, so a bench's number of clients is its number of connections on both
-//! sides, and a test sees the bytes, codes and headers that a real client would not show.
+//! Each connection carries one request at a time, so a benchmark's number of clients equals its number of connections
+//! for both servers. Tests see the bytes, status codes and headers that a real client would hide.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,53 +25,62 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 
-use super::cluster::Cluster;
+use super::cluster::TestCluster;
 
-/// Longest that one answer, or one line of a watch, is waited for.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// The timeout for one response or one line of a watch.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Where a server is and who asks.
+/// A server address and the credentials to use with it.
 #[derive(Clone)]
-pub struct Access {
+pub struct ClientAccess {
     address: String,
     tls: Option<Arc<rustls::ClientConfig>>,
     token: Option<String>,
-    /// Whom the server's certificate must name.
-    name: String,
+    /// The name that the server's certificate must contain.
+    server_name: String,
 }
 
-/// What the API's certificate names, and the administrator asks for.
+/// The name in the API server's certificate.
 const API_NAME: &str = "kubernetes";
 
-impl Access {
-    /// The administrator of a cluster.
+impl ClientAccess {
+    /// Uses a cluster's admin kubeconfig.
     ///
     /// # Panics
-    /// When its kubeconfig is not there or not whole.
-    pub fn admin(cluster: &Cluster) -> Self {
-        Self::of(&cluster.kubeconfig()).expect("kactor writes a whole kubeconfig")
+    /// If the kubeconfig is missing or incomplete.
+    pub fn admin(cluster: &TestCluster) -> Self {
+        Self::from_kubeconfig(&cluster.kubeconfig()).expect("kactor writes a complete kubeconfig")
     }
 
-    /// As a kubeconfig file says.
-    pub fn of(kubeconfig: &Path) -> anyhow::Result<Self> {
-        let document: Value = serde_saphyr::from_str(&std::fs::read_to_string(kubeconfig)?)?;
-        let cluster = &document["clusters"][0]["cluster"];
-        let server = cluster["server"].as_str().context("no server")?;
-        let address = server.strip_prefix("https://").context("not https")?.to_owned();
-        let user = &document["users"][0]["user"];
+    /// Reads a kubeconfig file.
+    pub fn from_kubeconfig(kubeconfig: &Path) -> anyhow::Result<Self> {
+        let config: Value = serde_saphyr::from_str(&std::fs::read_to_string(kubeconfig)?)?;
+        let cluster = &config["clusters"][0]["cluster"];
+        let server = cluster["server"].as_str().context("the kubeconfig has no server")?;
+        let address = server
+            .strip_prefix("https://")
+            .context("the server URL does not use https")?
+            .to_owned();
+        let user = &config["users"][0]["user"];
         let (certificate, key) =
             (pem(user, "client-certificate-data")?, pem(user, "client-key-data")?);
-        let tls = tls(&pem(cluster, "certificate-authority-data")?, Some((&certificate, &key)))?;
+        let tls =
+            tls_config(&pem(cluster, "certificate-authority-data")?, Some((&certificate, &key)))?;
         let name = API_NAME.to_owned();
-        Ok(Self { address, tls: Some(Arc::new(tls)), token: None, name })
+        Ok(Self { address, tls: Some(Arc::new(tls)), token: None, server_name: name })
     }
 
-    /// A server that speaks HTTP in clear.
-    pub fn clear(address: &str) -> Self {
-        Self { address: address.to_owned(), tls: None, token: None, name: API_NAME.to_owned() }
+    /// Connects to a plaintext HTTP server.
+    pub fn plaintext(address: &str) -> Self {
+        Self {
+            address: address.to_owned(),
+            tls: None,
+            token: None,
+            server_name: API_NAME.to_owned(),
+        }
     }
 
-    /// The server of one kubeconfig, asked with the client certificate of another.
+    /// Uses the server of one kubeconfig with the client certificate of another.
     pub fn with_certificate_of(kubeconfig: &Path, other: &Path) -> anyhow::Result<Self> {
         let read = |path: &Path| -> anyhow::Result<Value> {
             Ok(serde_saphyr::from_str(&std::fs::read_to_string(path)?)?)
@@ -80,57 +89,57 @@ impl Access {
         let user = &read(other)?["users"][0]["user"];
         let (certificate, key) =
             (pem(user, "client-certificate-data")?, pem(user, "client-key-data")?);
-        let tls = Some(Arc::new(tls(&ca, Some((&certificate, &key)))?));
-        Ok(Self { tls, ..Self::of(kubeconfig)? })
+        let tls = Some(Arc::new(tls_config(&ca, Some((&certificate, &key)))?));
+        Ok(Self { tls, ..Self::from_kubeconfig(kubeconfig)? })
     }
 
-    /// A connection to write bytes on; `protocol` is what ALPN settles on.
-    pub async fn raw(&self, protocol: &str) -> anyhow::Result<TlsStream<TcpStream>> {
-        let mut tls = self.tls.as_deref().context("not https")?.clone();
+    /// Opens a raw TLS connection that negotiates `protocol` with ALPN.
+    pub async fn dial_with_alpn(&self, protocol: &str) -> anyhow::Result<TlsStream<TcpStream>> {
+        let mut tls = self.tls.as_deref().context("this server does not use TLS")?.clone();
         tls.alpn_protocols = vec![protocol.as_bytes().to_vec()];
         let tcp = TcpStream::connect(&self.address).await?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(tls));
         Ok(connector.connect(ServerName::try_from("kubernetes")?, tcp).await?)
     }
 
-    /// The same server, asked by whom the token names; trust is taken from the kubeconfig.
+    /// Uses the server and CA of the kubeconfig with a bearer token.
     pub fn with_token(kubeconfig: &Path, token: &str) -> anyhow::Result<Self> {
-        let document: Value = serde_saphyr::from_str(&std::fs::read_to_string(kubeconfig)?)?;
-        let ca = pem(&document["clusters"][0]["cluster"], "certificate-authority-data")?;
-        let tls = Some(Arc::new(tls(&ca, None)?));
-        Ok(Self { tls, token: Some(token.to_owned()), ..Self::of(kubeconfig)? })
+        let config: Value = serde_saphyr::from_str(&std::fs::read_to_string(kubeconfig)?)?;
+        let ca = pem(&config["clusters"][0]["cluster"], "certificate-authority-data")?;
+        let tls = Some(Arc::new(tls_config(&ca, None)?));
+        Ok(Self { tls, token: Some(token.to_owned()), ..Self::from_kubeconfig(kubeconfig)? })
     }
 
-    /// The same server, asked by nobody.
+    /// Uses the server and CA of the kubeconfig without credentials.
     pub fn anonymous(kubeconfig: &Path) -> anyhow::Result<Self> {
         Ok(Self { token: None, ..Self::with_token(kubeconfig, "")? })
     }
 
-    async fn reach(&self) -> anyhow::Result<TcpStream> {
+    async fn connect_tcp(&self) -> anyhow::Result<TcpStream> {
         let tcp = TcpStream::connect(&self.address).await?;
         tcp.set_nodelay(true)?;
         Ok(tcp)
     }
 
-    /// A connection after its TLS handshake, to speak on by hand.
+    /// Opens a TLS connection for hand-written requests.
     pub async fn dial(&self) -> anyhow::Result<TlsStream<TcpStream>> {
-        let tls = self.tls.clone().context("this server speaks in clear")?;
-        let name = ServerName::try_from(self.name.clone())?;
-        Ok(tokio_rustls::TlsConnector::from(tls).connect(name, self.reach().await?).await?)
+        let tls = self.tls.clone().context("this server does not use TLS")?;
+        let name = ServerName::try_from(self.server_name.clone())?;
+        Ok(tokio_rustls::TlsConnector::from(tls).connect(name, self.connect_tcp().await?).await?)
     }
 
-    /// The same client at another server of the same cluster.
-    pub fn at(self, address: &str, name: &str) -> Self {
-        Self { address: address.to_owned(), name: name.to_owned(), ..self }
+    /// Returns the same credentials for another server of the cluster.
+    pub fn with_server(self, address: &str, name: &str) -> Self {
+        Self { address: address.to_owned(), server_name: name.to_owned(), ..self }
     }
 }
 
-fn pem(of: &Value, name: &str) -> anyhow::Result<Vec<u8>> {
-    let text = of[name].as_str().with_context(|| format!("the kubeconfig has no {name}"))?;
+fn pem(section: &Value, name: &str) -> anyhow::Result<Vec<u8>> {
+    let text = section[name].as_str().with_context(|| format!("the kubeconfig has no {name}"))?;
     Ok(STANDARD.decode(text)?)
 }
 
-fn tls(ca: &[u8], client: Option<(&[u8], &[u8])>) -> anyhow::Result<rustls::ClientConfig> {
+fn tls_config(ca: &[u8], client: Option<(&[u8], &[u8])>) -> anyhow::Result<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
     for it in CertificateDer::pem_slice_iter(ca) {
         roots.add(it?)?;
@@ -148,7 +157,7 @@ fn tls(ca: &[u8], client: Option<(&[u8], &[u8])>) -> anyhow::Result<rustls::Clie
 
 /// One request.
 #[derive(Clone)]
-pub struct Call {
+pub struct RestRequest {
     pub method: Method,
     pub path: String,
     pub content_type: &'static str,
@@ -158,7 +167,7 @@ pub struct Call {
 
 pub const JSON: &str = "application/json";
 
-impl Call {
+impl RestRequest {
     pub fn get(path: &str) -> Self {
         Self::new(Method::GET, path, Bytes::new())
     }
@@ -179,7 +188,7 @@ impl Call {
         Self { method, path: path.to_owned(), content_type: JSON, accept: None, body }
     }
 
-    pub fn of_type(self, content_type: &'static str) -> Self {
+    pub fn with_content_type(self, content_type: &'static str) -> Self {
         Self { content_type, ..self }
     }
 
@@ -188,20 +197,20 @@ impl Call {
     }
 }
 
-/// What a server answered.
+/// An HTTP response.
 #[derive(Debug, Clone)]
-pub struct Reply {
+pub struct RestResponse {
     pub code: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Reply {
+impl RestResponse {
     /// # Panics
-    /// When the body is no JSON.
+    /// If the body is not JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|_| panic!("no JSON: {}", self.text()))
+        serde_json::from_slice(&self.body).unwrap_or_else(|_| panic!("not JSON: {}", self.text()))
     }
 
     pub fn text(&self) -> String {
@@ -212,22 +221,22 @@ impl Reply {
         (200..300).contains(&self.code)
     }
 
-    /// The object of a success.
+    /// Returns the object of a successful response.
     ///
     /// # Panics
-    /// When it is a refusal.
+    /// If the response is an error.
     #[track_caller]
     pub fn object(&self) -> Value {
         assert!(self.is_ok(), "{}: {}", self.code, self.text());
         self.json()
     }
 
-    /// Reason and message of a refusal, whose Status must agree with the HTTP code.
+    /// Returns the reason and message of an error response.
     ///
     /// # Panics
-    /// When it is no Status of that code.
+    /// If the body is not a Status with the HTTP status code.
     #[track_caller]
-    pub fn refusal(&self) -> (String, String) {
+    pub fn error_status(&self) -> (String, String) {
         let status = self.json();
         assert_eq!(
             (&status["kind"], &status["status"]),
@@ -240,116 +249,123 @@ impl Reply {
     }
 }
 
-/// A connection that is kept.
-pub struct Connection {
+/// A persistent connection.
+pub struct RestConnection {
     sender: SendRequest<Full<Bytes>>,
-    driver: JoinHandle<()>,
+    connection_task: JoinHandle<()>,
     token: Option<String>,
 }
 
-impl Connection {
-    pub async fn open(access: &Access) -> anyhow::Result<Self> {
-        timeout(ANSWER_MAX, Self::connect(access)).await.context("connecting took too long")?
+impl RestConnection {
+    pub async fn open(access: &ClientAccess) -> anyhow::Result<Self> {
+        timeout(RESPONSE_TIMEOUT, Self::connect(access)).await.context("timed out connecting")?
     }
 
-    async fn connect(access: &Access) -> anyhow::Result<Self> {
+    async fn connect(access: &ClientAccess) -> anyhow::Result<Self> {
         let token = access.token.clone();
-        let (sender, driver) = match &access.tls {
+        let (sender, connection_task) = match &access.tls {
             None => {
-                let tcp = access.reach().await?;
+                let tcp = access.connect_tcp().await?;
                 let (sender, connection) = handshake(TokioIo::new(tcp)).await?;
-                (sender, drive(connection))
+                (sender, spawn_connection(connection))
             }
             Some(_) => {
                 let stream = access.dial().await?;
                 let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-                (sender, drive(connection))
+                (sender, spawn_connection(connection))
             }
         };
-        Ok(Self { sender, driver, token })
+        Ok(Self { sender, connection_task, token })
     }
 
-    pub async fn send(&mut self, call: &Call) -> anyhow::Result<Reply> {
+    pub async fn send(&mut self, request: &RestRequest) -> anyhow::Result<RestResponse> {
         let exchange = async {
-            let response = self.ask(call).await?;
+            let response = self.send_request(request).await?;
             let (head, body) = response.into_parts();
             let body = body.collect().await?.to_bytes();
-            anyhow::Ok(Reply { code: head.status.as_u16(), headers: head.headers, body })
+            anyhow::Ok(RestResponse { code: head.status.as_u16(), headers: head.headers, body })
         };
-        timeout(ANSWER_MAX, exchange).await.context("the answer took too long")?
+        timeout(RESPONSE_TIMEOUT, exchange).await.context("timed out waiting for the response")?
     }
 
-    async fn ask(&mut self, call: &Call) -> anyhow::Result<http::Response<Incoming>> {
+    async fn send_request(
+        &mut self,
+        rest_request: &RestRequest,
+    ) -> anyhow::Result<http::Response<Incoming>> {
         let mut request = Request::builder()
-            .method(call.method.clone())
-            .uri(&call.path)
+            .method(rest_request.method.clone())
+            .uri(&rest_request.path)
             .header(HOST, "kubernetes")
-            .header(CONTENT_TYPE, call.content_type);
-        if let Some(accept) = call.accept {
+            .header(CONTENT_TYPE, rest_request.content_type);
+        if let Some(accept) = rest_request.accept {
             request = request.header(ACCEPT, accept);
         }
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         self.sender.ready().await?;
-        Ok(self.sender.send_request(request.body(Full::new(call.body.clone()))?).await?)
+        Ok(self.sender.send_request(request.body(Full::new(rest_request.body.clone()))?).await?)
     }
 
-    /// Starts a watch; the connection is its own from now on.
-    pub async fn watch(mut self, path: &str) -> anyhow::Result<Watch> {
-        let answered = timeout(ANSWER_MAX, self.ask(&Call::get(path))).await;
-        let response = answered.context("the answer took too long")??;
+    /// Starts a watch, which takes over the connection.
+    pub async fn watch(mut self, path: &str) -> anyhow::Result<WatchStream> {
+        let result = timeout(RESPONSE_TIMEOUT, self.send_request(&RestRequest::get(path))).await;
+        let response = result.context("timed out waiting for the response")??;
         if !response.status().is_success() {
             let code = response.status();
             let body = response.into_body().collect().await?.to_bytes();
             bail!("{code}: {}", String::from_utf8_lossy(&body));
         }
-        Ok(Watch { _connection: self, body: response.into_body(), rest: Vec::new() })
+        Ok(WatchStream { _connection: self, body: response.into_body(), buffer: Vec::new() })
     }
 }
 
-impl Drop for Connection {
+impl Drop for RestConnection {
     fn drop(&mut self) {
-        self.driver.abort();
+        self.connection_task.abort();
     }
 }
 
-fn drive<E>(connection: impl Future<Output = Result<(), E>> + Send + 'static) -> JoinHandle<()> {
-    #[expect(clippy::disallowed_methods, reason = "the harness stands outside the cluster")]
+fn spawn_connection<E>(
+    connection: impl Future<Output = Result<(), E>> + Send + 'static,
+) -> JoinHandle<()> {
+    #[expect(clippy::disallowed_methods, reason = "the harness runs outside the cluster")]
     tokio::spawn(async move { drop(connection.await) })
 }
 
 /// The lines of a watch, as JSON.
-pub struct Watch {
-    _connection: Connection,
+pub struct WatchStream {
+    _connection: RestConnection,
     body: Incoming,
-    rest: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Watch {
-    /// The next event; `None` when the stream ended or broke.
+impl WatchStream {
+    /// Returns the next event, or `None` if the stream ended or failed.
     ///
     /// # Panics
-    /// When none comes for [`ANSWER_MAX`], or a line is no JSON.
+    /// If none arrives within [`RESPONSE_TIMEOUT`], or a line is not JSON.
     pub async fn next(&mut self) -> Option<Value> {
         let line = self.line().await?;
         Some(serde_json::from_slice(&line).expect("a watch's line is JSON"))
     }
 
-    /// The same unread, so that a bench measures the server and not its own parser.
+    /// Returns the next line without parsing it, so that a benchmark measures the server and not its own parser.
     ///
     /// # Panics
-    /// When none comes for [`ANSWER_MAX`].
+    /// If none arrives within [`RESPONSE_TIMEOUT`].
     pub async fn line(&mut self) -> Option<Vec<u8>> {
         loop {
-            if let Some(end) = self.rest.iter().position(|it| *it == b'\n') {
-                return Some(self.rest.drain(..=end).collect());
+            if let Some(end) = self.buffer.iter().position(|it| *it == b'\n') {
+                return Some(self.buffer.drain(..=end).collect());
             }
-            let frame = timeout(ANSWER_MAX, self.body.frame()).await.expect("no event came");
+            let frame = timeout(RESPONSE_TIMEOUT, self.body.frame())
+                .await
+                .expect("timed out waiting for a watch event");
             match frame {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
-                        self.rest.extend_from_slice(&data);
+                        self.buffer.extend_from_slice(&data);
                     }
                 }
                 Some(Err(_)) | None => return None,

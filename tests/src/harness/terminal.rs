@@ -1,4 +1,4 @@
-//! A program on a terminal of its own, as under somebody's hands: typing, reading the screen, resizing.
+//! Runs a process on a pseudo-terminal, so that a test can type, read the screen and resize it.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -7,29 +7,29 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 
-use super::patience::{PATIENCE, Patience};
+use super::wait::{PollTimeout, WAIT_TIMEOUT};
 
-/// Killed when dropped.
+/// The process is killed on drop.
 pub struct Terminal {
     child: Child,
     master: File,
     screen: Receiver<Vec<u8>>,
-    seen: String,
-    /// How much of `seen` was waited for already.
-    taken: usize,
+    output: String,
+    /// How much of `output` earlier waits have consumed.
+    consumed: usize,
 }
 
 impl Terminal {
-    /// Starts a program that finds a terminal of this size.
+    /// Starts a process on a terminal of the given size.
     ///
     /// # Panics
-    /// When there is none to be had, or the program cannot be started.
+    /// If no pseudo-terminal is available or the process cannot be started.
     #[track_caller]
     pub fn start(command: &mut Command, rows: u16, columns: u16) -> Self {
         let (mut master, mut slave) = (-1, -1);
         let mut size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         // SAFETY: the two descriptors and the size are live locals; the others may be null.
-        let done = unsafe {
+        let result = unsafe {
             libc::openpty(
                 &raw mut master,
                 &raw mut slave,
@@ -38,13 +38,16 @@ impl Terminal {
                 &raw mut size,
             )
         };
-        assert_eq!(done, 0, "no terminal: {}", std::io::Error::last_os_error());
-        // SAFETY: the kernel just gave us both; nobody else owns them.
+        assert_eq!(result, 0, "openpty failed: {}", std::io::Error::last_os_error());
+        // SAFETY: the kernel has just created both descriptors, and nothing else owns them.
         let (master, slave) = unsafe { (File::from_raw_fd(master), OwnedFd::from_raw_fd(slave)) };
-        // SAFETY: the descriptor is open; else every program that is started meanwhile would keep the terminal open.
-        unsafe { libc::fcntl(master.as_raw_fd(), libc::F_SETFD, libc::FD_CLOEXEC) };
-        let again = || Stdio::from(slave.try_clone().expect("a descriptor can be copied"));
-        command.stdin(again()).stdout(again()).stderr(again());
+        // Without CLOEXEC, every process started meanwhile would keep the terminal open.
+        for descriptor in [master.as_raw_fd(), slave.as_raw_fd()] {
+            // SAFETY: the descriptor is open.
+            unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
+        }
+        let slave_stdio = || Stdio::from(slave.try_clone().expect("a descriptor can be copied"));
+        command.stdin(slave_stdio()).stdout(slave_stdio()).stderr(slave_stdio());
         // SAFETY: both calls are async-signal-safe; descriptor 0 is the terminal by then.
         unsafe {
             command.pre_exec(|| {
@@ -56,81 +59,83 @@ impl Terminal {
             });
         }
         let child = command.spawn();
-        let child = child.unwrap_or_else(|error| panic!("{command:?} cannot be started: {error}"));
-        // The command holds copies of the program's side; with them the screen would never end.
+        let child = child.unwrap_or_else(|error| panic!("failed to start {command:?}: {error}"));
+        // The command holds copies of the slave side, which would keep the master from ever reaching EOF.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         drop(slave);
-        let (say, screen) = sync_channel(1024);
-        let mut from = master.try_clone().expect("a descriptor can be copied");
-        #[expect(clippy::disallowed_methods, reason = "the harness stands outside the cluster")]
+        let (sender, screen) = sync_channel(1024);
+        let mut reader = master.try_clone().expect("a descriptor can be copied");
+        #[expect(clippy::disallowed_methods, reason = "the harness runs outside the cluster")]
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];
-            // A terminal whose last user has gone ends with an error.
-            while let Ok(n @ 1..) = from.read(&mut buffer) {
-                if say.send(buffer[..n].to_vec()).is_err() {
+            // Reading fails once the last slave descriptor is closed.
+            while let Ok(n @ 1..) = reader.read(&mut buffer) {
+                if sender.send(buffer[..n].to_vec()).is_err() {
                     return;
                 }
             }
         });
-        Self { child, master, screen, seen: String::new(), taken: 0 }
+        Self { child, master, screen, output: String::new(), consumed: 0 }
     }
 
     /// # Panics
-    /// When the program's side is closed.
+    /// If the slave side is closed.
     #[track_caller]
     pub fn type_in(&mut self, text: &str) {
-        self.master.write_all(text.as_bytes()).expect("the terminal takes what is typed");
+        self.master.write_all(text.as_bytes()).expect("failed to write to the terminal");
     }
 
-    /// As when somebody draws the window larger.
+    /// Resizes the terminal window.
     ///
     /// # Panics
-    /// When the terminal refuses.
+    /// If the ioctl fails.
     pub fn resize(&self, rows: u16, columns: u16) {
         let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         // SAFETY: the descriptor is open, `size` is a live winsize.
-        let done =
+        let result =
             unsafe { libc::ioctl(self.master.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
-        assert_eq!(done, 0, "the terminal refuses: {}", std::io::Error::last_os_error());
+        assert_eq!(result, 0, "failed to resize the terminal: {}", std::io::Error::last_os_error());
     }
 
-    /// Waits until the screen shows `text`, behind what was waited for before.
+    /// Waits until `text` appears after the text of the previous wait.
     ///
     /// # Panics
-    /// When the program ends before, or the text does not come within [`PATIENCE`].
+    /// If the process exits first, or the text does not appear within [`WAIT_TIMEOUT`].
     #[track_caller]
-    pub fn until(&mut self, text: &str) {
-        let patience = Patience::of(PATIENCE);
+    pub fn wait_for(&mut self, text: &str) {
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
-            if let Some(at) = self.seen[self.taken..].find(text) {
-                self.taken += at + text.len();
+            if let Some(offset) = self.output[self.consumed..].find(text) {
+                self.consumed += offset + text.len();
                 return;
             }
-            match self.screen.recv_timeout(patience.left()) {
-                Ok(bytes) => self.seen.push_str(&String::from_utf8_lossy(&bytes)),
-                Err(RecvTimeoutError::Timeout) => panic!("no {text:?}; seen:\n{}", self.seen),
+            match self.screen.recv_timeout(timeout.remaining()) {
+                Ok(bytes) => self.output.push_str(&String::from_utf8_lossy(&bytes)),
+                Err(RecvTimeoutError::Timeout) => {
+                    panic!("timed out waiting for {text:?}; output:\n{}", self.output)
+                }
                 Err(RecvTimeoutError::Disconnected) => {
-                    panic!("it ended before {text:?} came; seen:\n{}", self.seen)
+                    panic!("the process exited before printing {text:?}; output:\n{}", self.output)
                 }
             }
         }
     }
 
-    /// The exit code; -1 after a signal.
+    /// Returns the exit code, or -1 if the process was killed by a signal.
     ///
     /// # Panics
-    /// When it does not end within [`PATIENCE`].
+    /// If it does not exit within [`WAIT_TIMEOUT`].
     #[track_caller]
     pub fn wait(mut self) -> i32 {
-        let patience = Patience::of(PATIENCE);
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
             if let Some(status) = self.child.try_wait().expect("a child can be waited for") {
                 return status.code().unwrap_or(-1);
             }
-            assert!(!patience.is_over(), "it does not end; seen:\n{}", self.seen);
-            self.seen
+            assert!(!timeout.is_expired(), "the process did not exit; output:\n{}", self.output);
+            self.output
                 .extend(self.screen.try_iter().map(|it| String::from_utf8_lossy(&it).into_owned()));
-            patience.pause();
+            timeout.pause();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A webhook of a test's own: HTTPS on a loopback port, with answers that the test makes up.
+//! A test webhook: an HTTPS server on a loopback port, with responses defined by the test.
 
 use std::sync::Arc;
 
@@ -19,29 +19,29 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio_rustls::TlsAcceptor;
 
-use super::port::Port;
+use super::port::ReservedPort;
 
-/// Where it listens, and whom its certificate names.
+/// The listen address, which is also the name in its certificate.
 const ADDRESS: &str = "127.0.0.1";
 
-/// Gives the AdmissionResponse, but for its uid, to a path and an AdmissionRequest.
-pub type Judge = fn(&str, &Value) -> Value;
+/// Maps a path and an AdmissionRequest to the AdmissionResponse, without its `uid`.
+pub type AdmissionHandler = fn(&str, &Value) -> Value;
 
-/// Gives the whole answer to a path and a body.
-type Program = Arc<dyn Fn(&str, Value) -> Value + Send + Sync>;
+/// Maps a path and a request body to the complete response.
+type WebhookHandler = Arc<dyn Fn(&str, Value) -> Value + Send + Sync>;
 
-pub struct Webhook {
-    port: Port,
+pub struct TestWebhook {
+    port: ReservedPort,
     certificate: String,
-    /// Its connections end with it.
+    /// Dropping the runtime closes all connections.
     runtime: Option<Runtime>,
 }
 
-impl Webhook {
-    /// One for admission.
-    pub fn start(judge: Judge) -> Self {
-        Self::answering(move |path, review| {
-            let mut response = judge(path, &review["request"]);
+impl TestWebhook {
+    /// Starts an admission webhook.
+    pub fn start(handler: AdmissionHandler) -> Self {
+        Self::with_handler(move |path, review| {
+            let mut response = handler(path, &review["request"]);
             response["uid"] = review["request"]["uid"].clone();
             json!({
                 "apiVersion": "admission.k8s.io/v1",
@@ -51,13 +51,14 @@ impl Webhook {
         })
     }
 
-    /// One of any sort: `program` gives the whole answer to a path and a body.
+    /// Starts a webhook of any kind; `handler` returns the complete response.
     ///
     /// # Panics
-    /// When it cannot listen.
-    pub fn answering(program: impl Fn(&str, Value) -> Value + Send + Sync + 'static) -> Self {
-        let made = generate_simple_self_signed([ADDRESS.to_owned()]);
-        let CertifiedKey { cert, signing_key } = made.expect("an address can be certified");
+    /// If it cannot listen.
+    pub fn with_handler(handler: impl Fn(&str, Value) -> Value + Send + Sync + 'static) -> Self {
+        let generated = generate_simple_self_signed([ADDRESS.to_owned()]);
+        let CertifiedKey { cert, signing_key } =
+            generated.expect("a certificate can be generated for an IP address");
         let key = PrivateKeyDer::Pkcs8(signing_key.serialize_der().into());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = ServerConfig::builder_with_provider(provider)
@@ -66,16 +67,16 @@ impl Webhook {
             .with_no_client_auth()
             .with_single_cert(vec![cert.der().clone()], key)
             .expect("key and certificate belong together");
-        let port = Port::free();
+        let port = ReservedPort::reserve();
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a thread can be started");
         let listener = runtime.block_on(TcpListener::bind((ADDRESS, port.number)));
-        let listener = listener.expect("nobody else takes a port that is held");
-        runtime.spawn(serve(listener, TlsAcceptor::from(Arc::new(tls)), Arc::new(program)));
+        let listener = listener.expect("the port is reserved");
+        runtime.spawn(serve(listener, TlsAcceptor::from(Arc::new(tls)), Arc::new(handler)));
         Self { port, certificate: cert.pem(), runtime: Some(runtime) }
     }
 
-    /// The `clientConfig` that leads to one of its paths.
+    /// Returns the `clientConfig` for one of its paths.
     pub fn client_config(&self, path: &str) -> Value {
         json!({
             "url": format!("https://{ADDRESS}:{}{path}", self.port.number),
@@ -83,10 +84,11 @@ impl Webhook {
         })
     }
 
-    /// The kubeconfig that leads to one of its paths.
+    /// Returns a kubeconfig for one of its paths.
     pub fn kubeconfig(&self, path: &str) -> String {
-        let to = self.client_config(path);
-        let cluster = json!({"server": to["url"], "certificate-authority-data": to["caBundle"]});
+        let config = self.client_config(path);
+        let cluster =
+            json!({"server": config["url"], "certificate-authority-data": config["caBundle"]});
         json!({
             "apiVersion": "v1",
             "kind": "Config",
@@ -97,30 +99,30 @@ impl Webhook {
         .to_string()
     }
 
-    /// Ends it. Its port stays held: nobody else answers there.
-    pub fn leave(&mut self) {
+    /// Stops the server. The port stays reserved, so nothing else responds on it.
+    pub fn stop(&mut self) {
         drop(self.runtime.take());
     }
 }
 
-async fn serve(listener: TcpListener, tls: TlsAcceptor, program: Program) {
+async fn serve(listener: TcpListener, tls: TlsAcceptor, handler: WebhookHandler) {
     while let Ok((stream, _)) = listener.accept().await {
-        let (tls, program) = (tls.clone(), program.clone());
-        #[expect(clippy::disallowed_methods, reason = "the harness stands outside the cluster")]
+        let (tls, handler) = (tls.clone(), handler.clone());
+        #[expect(clippy::disallowed_methods, reason = "the harness runs outside the cluster")]
         tokio::spawn(async move {
             let Ok(stream) = tls.accept(stream).await else { return };
-            let service = service_fn(move |request| answer(request, program.clone()));
+            let service = service_fn(move |request| respond(request, handler.clone()));
             let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
         });
     }
 }
 
-async fn answer(
+async fn respond(
     request: Request<Incoming>,
-    program: Program,
+    handler: WebhookHandler,
 ) -> Result<Response<Full<Bytes>>, hyper::Error> {
     let path = request.uri().path().to_owned();
     let body = request.into_body().collect().await?.to_bytes();
-    let answer = program(&path, serde_json::from_slice(&body).unwrap_or_default());
-    Ok(Response::new(Full::new(Bytes::from(answer.to_string()))))
+    let response = handler(&path, serde_json::from_slice(&body).unwrap_or_default());
+    Ok(Response::new(Full::new(Bytes::from(response.to_string()))))
 }

@@ -1,20 +1,20 @@
-//! Hosts that get new addresses: one after the other while the cluster is up, and all at once while it is off.
+//! Hosts that change address: one at a time while the cluster runs, and all at once while it is stopped.
 
-use kactor_tests::harness::{Hosts, wait_until};
+use kactor_tests::harness::{TestHosts, wait_until};
 
-use crate::cluster::scenarios::{CLIENTS, judged};
+use crate::cluster::scenarios::{CLIENTS, verify};
 use crate::cluster::workload::Workload;
 
-/// Waits until a host's own record says where it is now, on every host that runs.
+/// Waits until every running host has the new address in its record of the host `moved`.
 #[track_caller]
-fn wait_known(hosts: &Hosts, moved: usize) {
+fn wait_for_new_address(hosts: &TestHosts, moved: usize) {
     let (name, server) = (hosts.all()[moved].name(), hosts.all()[moved].server());
     for index in hosts.running() {
         wait_until(&format!("host {index} knows that {name} is at {server}"), || {
             let status = hosts.status(index)?;
-            let row =
+            let record =
                 status["hosts"].as_array().into_iter().flatten().find(|it| it["name"] == name);
-            match row.is_some_and(|it| it["address"] == *server) {
+            match record.is_some_and(|it| it["address"] == *server) {
                 true => Ok(()),
                 false => Err(status["hosts"].to_string()),
             }
@@ -23,61 +23,61 @@ fn wait_known(hosts: &Hosts, moved: usize) {
 }
 
 #[test]
-fn three_hosts_get_new_addresses_one_after_the_other_under_load() {
-    let Some(mut hosts) = Hosts::new(3) else { return };
-    (0..3).for_each(|index| hosts.host(index).listen_everywhere());
+fn hosts_change_address_one_by_one_under_load() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
+    (0..3).for_each(|index| hosts.host(index).listen_on_all_addresses());
     hosts.host(0).start();
     hosts.join(1, "any");
     hosts.join(2, "any");
     hosts.wait_voters(3);
     for index in 0..3 {
         let others: Vec<usize> = (0..3).filter(|it| *it != index).collect();
-        let load = Workload::among(&hosts, &others, CLIENTS);
-        load.wait_for(50);
-        hosts.host(index).move_to(index as u8 + 11);
-        load.wait_for(50);
-        wait_known(&hosts, index);
+        let load = Workload::start_on(&hosts, &others, CLIENTS);
+        load.wait_for_writes(50);
+        hosts.host(index).change_address(index as u8 + 11);
+        load.wait_for_writes(50);
+        wait_for_new_address(&hosts, index);
         hosts.wait_voters(3);
-        load.wait_for(50);
-        judged("a host moves", load);
+        load.wait_for_writes(50);
+        verify("one host changes its address", load);
     }
-    // None of them is where it was, and any of them may still be lost.
+    // All hosts have new addresses, and the cluster must still survive the failure of any one.
     let leader = hosts.leader();
     hosts.host(leader).kill();
     let others: Vec<usize> = (0..3).filter(|it| *it != leader).collect();
-    wait_until("another leads", || match hosts.status(others[0])?["serves"] == true {
+    wait_until("another host is the leader", || match hosts.status(others[0])?["serves"] == true {
         true => Ok(()),
-        false => Err("it does not serve yet".to_owned()),
+        false => Err("not serving yet".to_owned()),
     });
-    let load = Workload::among(&hosts, &others, CLIENTS);
-    load.wait_for(50);
-    judged("after all moved", load);
+    let load = Workload::start_on(&hosts, &others, CLIENTS);
+    load.wait_for_writes(50);
+    verify("after all hosts changed their addresses", load);
 }
 
 #[test]
-fn three_hosts_that_all_got_new_addresses_while_off_find_each_other_by_one_word() {
-    let Some(mut hosts) = Hosts::cluster(3) else { return };
+fn hosts_that_all_changed_address_while_stopped_reconnect_with_peer_flag() {
+    let Some(mut hosts) = TestHosts::cluster(3) else { return };
     for index in 0..3 {
         assert!(hosts.host(index).stop().success());
-        hosts.host(index).move_to(index as u8 + 11);
+        hosts.host(index).change_address(index as u8 + 11);
     }
     hosts.host(0).spawn_with(&[]);
-    let wrong = wait_until("the status says what to do", || {
+    let problem = wait_until("the status suggests --peer", || {
         let status = hosts.status(0)?;
-        let wrong = status["wrong"].as_str().unwrap_or_default();
-        if wrong.contains("--peer") { Ok(wrong.to_owned()) } else { Err(wrong.to_owned()) }
+        let problem = status["wrong"].as_str().unwrap_or_default();
+        if problem.contains("--peer") { Ok(problem.to_owned()) } else { Err(problem.to_owned()) }
     });
-    println!("{wrong}");
+    println!("{problem}");
     let [first, second] = [0, 1].map(|it| hosts.all()[it].server());
     hosts.host(1).spawn_with(&["--peer", &first]);
-    // By the second alone: where the first is it hears from that one.
+    // The third host only gets the second host's address, and learns the first host's address from the second.
     hosts.host(2).spawn_with(&["--peer", &second]);
     hosts.wait_voters(3);
-    (0..3).for_each(|index| wait_known(&hosts, index));
+    (0..3).for_each(|index| wait_for_new_address(&hosts, index));
     let load = Workload::start(&hosts, CLIENTS);
-    load.wait_for(50);
-    judged("all moved", load);
-    // From now on the new addresses are what they know.
+    load.wait_for_writes(50);
+    verify("all hosts changed their addresses while stopped", load);
+    // The new addresses are persisted.
     for index in 0..3 {
         assert!(hosts.host(index).stop().success());
     }

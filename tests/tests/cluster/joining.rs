@@ -1,103 +1,103 @@
-//! Who is let in and who is not, by what the refused host is told.
+//! Which hosts may join, and the errors that rejected hosts report.
 
-use kactor_tests::harness::{Hosts, wait_until};
+use kactor_tests::harness::{TestHosts, wait_until};
 
-/// What `kactor up` with these arguments says when it ends.
+/// Runs `kactor up` with these arguments, asserts that it fails and returns its output.
 #[track_caller]
-fn refused(hosts: &mut Hosts, index: usize, args: &[String]) -> String {
+fn failed_join(hosts: &mut TestHosts, index: usize, args: &[String]) -> String {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     hosts.host(index).spawn_with(&args);
-    assert!(!hosts.host(index).wait_end().success(), "it was let in");
+    assert!(!hosts.host(index).wait_exit().success(), "the join unexpectedly succeeded");
     hosts.all()[index].output()
 }
 
 /// The token in `--join HOST --token TOKEN`.
-fn token(line: &mut [String]) -> &mut String {
-    line.last_mut().unwrap()
+fn token(join_args: &mut [String]) -> &mut String {
+    join_args.last_mut().unwrap()
 }
 
 #[test]
-fn a_token_lets_in_as_often_as_it_says_and_not_after_it_was_revoked() {
-    let Some(mut hosts) = Hosts::new(3) else { return };
+fn token_respects_use_limit_and_revocation() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
     hosts.host(0).start();
-    let answer = hosts.host(0).kactor(&["token", "create", "--uses", "1"]);
-    let line = answer.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
-    let line: Vec<String> = line.unwrap().split_whitespace().map(str::to_owned).collect();
-    let args: Vec<&str> = line.iter().map(String::as_str).collect();
+    let result = hosts.host(0).kactor(&["token", "create", "--uses", "1"]);
+    let join_args = result.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
+    let join_args: Vec<String> = join_args.unwrap().split_whitespace().map(str::to_owned).collect();
+    let args: Vec<&str> = join_args.iter().map(String::as_str).collect();
     hosts.host(1).spawn_with(&args);
     hosts.host(1).wait_ready();
-    let said = refused(&mut hosts, 2, &line);
-    assert!(said.contains("1 use(s) and let in host-2"), "{said}");
-    let mut line = hosts.token("any");
-    let id = token(&mut line).split('.').next().unwrap().to_owned();
+    let output = failed_join(&mut hosts, 2, &join_args);
+    assert!(output.contains("1 use(s) and was already used by host-2"), "{output}");
+    let mut join_args = hosts.join_args("any");
+    let id = token(&mut join_args).split('.').next().unwrap().to_owned();
     assert!(hosts.host(0).kactor(&["token", "revoke", &id]).is_ok());
-    let said = refused(&mut hosts, 2, &line);
-    assert!(said.contains("revoked") || said.contains("unknown"), "{said}");
+    let output = failed_join(&mut hosts, 2, &join_args);
+    assert!(output.contains("revoked") || output.contains("unknown"), "{output}");
 }
 
 #[test]
-fn a_token_of_another_authority_sends_no_secret_and_says_so() {
-    let Some(mut hosts) = Hosts::new(3) else { return };
+fn rejects_token_with_other_ca_or_wrong_secret() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
     hosts.host(0).start();
     hosts.host(1).start(); // Another cluster.
-    let mut line = hosts.token("any");
+    let mut join_args = hosts.join_args("any");
     let foreign = hosts.all()[1].server();
-    // The line leads to a host of the other cluster.
-    let at = line.iter().position(|it| it == "--join").unwrap();
-    line[at + 1] = foreign;
-    let said = refused(&mut hosts, 2, &line);
-    assert!(said.contains("authority") || said.contains("CA"), "{said}");
-    // A secret that is not the token's.
-    let mut line = hosts.token("any");
-    let text = token(&mut line).clone();
+    // Point the join command at a host of the other cluster.
+    let index = join_args.iter().position(|it| it == "--join").unwrap();
+    join_args[index + 1] = foreign;
+    let output = failed_join(&mut hosts, 2, &join_args);
+    assert!(output.contains("authority") || output.contains("CA"), "{output}");
+    // A wrong token secret.
+    let mut join_args = hosts.join_args("any");
+    let text = token(&mut join_args).clone();
     let mut parts: Vec<String> = text.split('.').map(str::to_owned).collect();
     parts[1] = parts[1].chars().rev().collect();
-    *token(&mut line) = parts.join(".");
-    let said = refused(&mut hosts, 2, &line);
-    assert!(said.contains("token"), "{said}");
+    *token(&mut join_args) = parts.join(".");
+    let output = failed_join(&mut hosts, 2, &join_args);
+    assert!(output.contains("token"), "{output}");
 }
 
 #[test]
-fn a_host_of_one_cluster_does_not_join_another() {
-    let Some(mut hosts) = Hosts::new(2) else { return };
+fn member_of_one_cluster_cannot_join_another() {
+    let Some(mut hosts) = TestHosts::new(2) else { return };
     hosts.host(0).start();
     hosts.host(1).start();
     assert!(hosts.host(1).stop().success());
-    let line = hosts.token("any");
-    let said = refused(&mut hosts, 1, &line);
-    assert!(said.contains("cluster"), "{said}");
+    let join_args = hosts.join_args("any");
+    let output = failed_join(&mut hosts, 1, &join_args);
+    assert!(output.contains("cluster"), "{output}");
 }
 
 #[test]
-fn a_token_that_expired_lets_nobody_in_and_says_when_it_did() {
-    let Some(mut hosts) = Hosts::new(2) else { return };
+fn rejects_expired_token_with_its_expiry_time() {
+    let Some(mut hosts) = TestHosts::new(2) else { return };
     hosts.host(0).start();
-    let answer = hosts.host(0).kactor(&["token", "create", "--ttl", "1s"]);
-    let line = answer.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
-    let line: Vec<String> = line.unwrap().split_whitespace().map(str::to_owned).collect();
+    let result = hosts.host(0).kactor(&["token", "create", "--ttl", "1s"]);
+    let join_args = result.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
+    let join_args: Vec<String> = join_args.unwrap().split_whitespace().map(str::to_owned).collect();
     wait_until("the token expires", || {
-        let listed = hosts.all()[0].kactor(&["token", "list"]).both();
+        let listed = hosts.all()[0].kactor(&["token", "list"]).combined();
         if listed.contains("expired") { Ok(()) } else { Err(listed) }
     });
-    let said = refused(&mut hosts, 1, &line);
-    assert!(said.contains("the token expired at") && said.contains("token create"), "{said}");
-    // What was refused left nothing that stands in the way of a good token.
+    let output = failed_join(&mut hosts, 1, &join_args);
+    assert!(output.contains("the token expired at") && output.contains("token create"), "{output}");
+    // The failed join left nothing behind that blocks a valid token.
     hosts.join(1, "any");
 }
 
 #[test]
-fn a_token_that_one_host_used_up_is_of_no_use_to_another_and_the_same_host_may_come_again() {
-    let Some(mut hosts) = Hosts::new(3) else { return };
+fn used_up_token_only_readmits_the_same_host() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
     hosts.host(0).start();
-    let answer = hosts.host(0).kactor(&["token", "create", "--uses", "1", "--role", "worker"]);
-    let line = answer.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
-    let line: Vec<String> = line.unwrap().split_whitespace().map(str::to_owned).collect();
-    let args: Vec<&str> = line.iter().map(String::as_str).collect();
+    let result = hosts.host(0).kactor(&["token", "create", "--uses", "1", "--role", "worker"]);
+    let join_args = result.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
+    let join_args: Vec<String> = join_args.unwrap().split_whitespace().map(str::to_owned).collect();
+    let args: Vec<&str> = join_args.iter().map(String::as_str).collect();
     hosts.host(1).spawn_with(&args);
     hosts.host(1).wait_ready();
     assert!(hosts.host(1).stop().success());
-    let said = refused(&mut hosts, 2, &line);
-    assert!(said.contains("1 use(s) and let in host-2"), "{said}");
+    let output = failed_join(&mut hosts, 2, &join_args);
+    assert!(output.contains("1 use(s) and was already used by host-2"), "{output}");
     hosts.host(1).spawn_with(&args);
     hosts.host(1).wait_ready();
 }

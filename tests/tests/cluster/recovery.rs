@@ -1,39 +1,45 @@
-//! Losses that no quorum survives, and a host that was away for too long for the log.
+//! Recovery from quorum loss, and a host that was down for longer than the log is retained.
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use kactor_tests::harness::hosts::Hosts;
-use kactor_tests::harness::{Access, Call, Connection, wait_until};
+use kactor_tests::harness::hosts::TestHosts;
+use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest, wait_until};
 use serde_json::{Value, json};
 
 use crate::cluster::workload::Workload;
 
-const CONFIGS: &str = "/api/v1/namespaces/default/configmaps";
-/// Entries that the journal keeps below a checkpoint, and some.
-const LOG_KEPT: u64 = 1100;
+const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
+/// Slightly more than the number of entries that the journal retains before a checkpoint.
+const LOG_ENTRIES_RETAINED: u64 = 1100;
 
-/// Clients of one host: they write until it does not take it any more, and keep what was acknowledged.
+/// Clients that write to one host until they are stopped, and record the acknowledged writes.
 struct Writers {
     runtime: tokio::runtime::Runtime,
     tasks: Vec<tokio::task::JoinHandle<BTreeMap<String, u64>>>,
+    is_stopped: Arc<AtomicBool>,
 }
 
 fn revision(object: &Value) -> u64 {
     object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
 }
 
-async fn write_on(access: Access, writer: usize) -> BTreeMap<String, u64> {
+async fn write_until_stopped(
+    access: ClientAccess,
+    writer: usize,
+    is_stopped: Arc<AtomicBool>,
+) -> BTreeMap<String, u64> {
     let mut acknowledged = BTreeMap::new();
-    let Ok(mut connection) = Connection::open(&access).await else { return acknowledged };
-    for step in 1_u64.. {
+    let Ok(mut connection) = RestConnection::open(&access).await else { return acknowledged };
+    for step in (1_u64..).take_while(|_| !is_stopped.load(Ordering::SeqCst)) {
         let name = format!("w{writer}-{step}");
         let body = json!({"metadata": {"name": name}});
-        let Ok(reply) = connection.send(&Call::post(CONFIGS, &body)).await else { break };
-        if reply.code != 201 {
-            break;
+        let Ok(reply) = connection.send(&RestRequest::post(CONFIGMAPS, &body)).await else { break };
+        if reply.code == 201 {
+            acknowledged.insert(name, revision(&reply.object()));
         }
-        acknowledged.insert(name, revision(&reply.object()));
     }
     acknowledged
 }
@@ -42,35 +48,52 @@ impl Writers {
     fn start(kubeconfig: &Path, n: usize) -> Self {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().build().unwrap();
-        let access = Access::of(kubeconfig).unwrap();
-        let tasks = (0..n).map(|it| runtime.spawn(write_on(access.clone(), it))).collect();
-        Self { runtime, tasks }
+        let access = ClientAccess::from_kubeconfig(kubeconfig).unwrap();
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let tasks = (0..n)
+            .map(|it| runtime.spawn(write_until_stopped(access.clone(), it, is_stopped.clone())))
+            .collect();
+        Self { runtime, tasks, is_stopped }
     }
 
-    fn acknowledged(self) -> BTreeMap<String, u64> {
-        let all = futures::future::join_all(self.tasks);
-        self.runtime.block_on(all).into_iter().flat_map(Result::unwrap).collect()
+    /// Stops the clients, and returns the revision of each acknowledged write.
+    fn stop(self) -> BTreeMap<String, u64> {
+        self.is_stopped.store(true, Ordering::SeqCst);
+        let results = futures::future::join_all(self.tasks);
+        self.runtime.block_on(results).into_iter().flat_map(Result::unwrap).collect()
     }
 }
 
-/// One request to one host; an error is a refusal too.
-pub fn ask(kubeconfig: &Path, call: &Call) -> Result<Value, String> {
+/// Sends one request to one host. Transport errors and error responses both yield `Err`.
+pub fn request(kubeconfig: &Path, rest_request: &RestRequest) -> Result<Value, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let told = |it: anyhow::Error| format!("{it:#}");
+        let describe = |it: anyhow::Error| format!("{it:#}");
         let mut connection =
-            Connection::open(&Access::of(kubeconfig).unwrap()).await.map_err(told)?;
-        let reply = connection.send(call).await.map_err(told)?;
+            RestConnection::open(&ClientAccess::from_kubeconfig(kubeconfig).unwrap())
+                .await
+                .map_err(describe)?;
+        let reply = connection.send(rest_request).await.map_err(describe)?;
         if reply.is_ok() { Ok(reply.object()) } else { Err(reply.text()) }
     })
 }
 
-/// The code that a watch from there gets.
-fn watched_from(kubeconfig: &Path, from: u64) -> u64 {
+/// Creates a ConfigMap. If it already exists, an earlier attempt with an unknown outcome created it.
+fn create(kubeconfig: &Path, body: &Value) -> Result<(), String> {
+    match request(kubeconfig, &RestRequest::post(CONFIGMAPS, body)) {
+        Err(error) if !error.contains("AlreadyExists") => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the status code of a watch from this revision.
+fn watch_status_code(kubeconfig: &Path, from: u64) -> u64 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let path = format!("{CONFIGS}?watch=true&resourceVersion={from}&timeoutSeconds=60");
+    let path = format!("{CONFIGMAPS}?watch=true&resourceVersion={from}&timeoutSeconds=60");
     runtime.block_on(async {
-        let connection = Connection::open(&Access::of(kubeconfig).unwrap()).await.unwrap();
+        let connection = RestConnection::open(&ClientAccess::from_kubeconfig(kubeconfig).unwrap())
+            .await
+            .unwrap();
         match connection.watch(&path).await {
             Ok(mut watch) => watch.next().await.unwrap()["object"]["code"].as_u64().unwrap_or(200),
             Err(error) => error.to_string().split_whitespace().next().unwrap().parse().unwrap(),
@@ -79,8 +102,8 @@ fn watched_from(kubeconfig: &Path, from: u64) -> u64 {
 }
 
 #[test]
-fn two_hosts_are_lost_for_good_one_is_recovered_and_a_new_pair_takes_their_place() {
-    let Some(mut hosts) = Hosts::new(5) else { return };
+fn recovers_from_one_survivor_and_adds_two_new_hosts() {
+    let Some(mut hosts) = TestHosts::new(5) else { return };
     hosts.host(0).start();
     hosts.join(1, "any");
     hosts.join(2, "any");
@@ -88,41 +111,47 @@ fn two_hosts_are_lost_for_good_one_is_recovered_and_a_new_pair_takes_their_place
     let kubeconfig = hosts.host(2).kubeconfig();
     let writers = Writers::start(&kubeconfig, 4);
     wait_until("writes are acknowledged", || {
-        let list = ask(&kubeconfig, &Call::get(CONFIGS))?;
+        let list = request(&kubeconfig, &RestRequest::get(CONFIGMAPS))?;
         let n = list["items"].as_array().map_or(0, Vec::len);
-        if n >= 200 { Ok(()) } else { Err(n.to_string()) }
+        if n >= 240 { Ok(()) } else { Err(n.to_string()) }
     });
     hosts.host(0).kill();
     hosts.host(1).kill();
-    let acknowledged = writers.acknowledged();
+    let acknowledged = writers.stop();
     assert!(acknowledged.len() >= 190, "{}", acknowledged.len());
     hosts.host(2).kill();
     let recovered = hosts.host(2).kactor(&["recover", "--force-new-cluster", "--yes"]);
-    assert!(recovered.is_ok(), "{}", recovered.both());
+    assert!(recovered.is_ok(), "{}", recovered.combined());
     println!("{}", recovered.stdout);
     hosts.host(2).start();
-    let check = |hosts: &mut Hosts, index: usize| {
+    let check = |hosts: &mut TestHosts, index: usize| {
         let kubeconfig = hosts.host(index).kubeconfig();
-        let list = wait_until("it lists", || ask(&kubeconfig, &Call::get(CONFIGS)));
-        let there: BTreeMap<&str, u64> = list["items"]
+        let list = wait_until("the host serves a list", || {
+            request(&kubeconfig, &RestRequest::get(CONFIGMAPS))
+        });
+        let stored: BTreeMap<&str, u64> = list["items"]
             .as_array()
             .unwrap()
             .iter()
             .map(|it| (it["metadata"]["name"].as_str().unwrap(), revision(it)))
             .collect();
-        for (name, at) in &acknowledged {
-            assert_eq!(there.get(name.as_str()), Some(at), "{name} was acknowledged");
+        for (name, acknowledged_revision) in &acknowledged {
+            assert_eq!(
+                stored.get(name.as_str()),
+                Some(acknowledged_revision),
+                "{name} was acknowledged"
+            );
         }
         revision(&list)
     };
-    let now = check(&mut hosts, 2);
-    let last = *acknowledged.values().max().unwrap();
+    let current_revision = check(&mut hosts, 2);
+    let last_acknowledged = *acknowledged.values().max().unwrap();
     assert!(
-        now > last + 900_000_000,
-        "{now} after {last}: no client holds a revision of this epoch"
+        current_revision > last_acknowledged + 900_000_000,
+        "{current_revision} after {last_acknowledged}: revisions must jump past any that a client holds"
     );
-    assert_eq!(watched_from(&kubeconfig, last), 410, "watchers list anew");
-    // Those that are gone count for nothing: the next two become voters by the same line as always.
+    assert_eq!(watch_status_code(&kubeconfig, last_acknowledged), 410, "watchers must relist");
+    // The failed hosts are no longer members: two new hosts become voters by joining normally.
     hosts.join(3, "any");
     hosts.join(4, "any");
     hosts.wait_voters(3);
@@ -132,12 +161,12 @@ fn two_hosts_are_lost_for_good_one_is_recovered_and_a_new_pair_takes_their_place
     hosts.host(2).kill();
     let kubeconfig = hosts.host(3).kubeconfig();
     let body = json!({"metadata": {"name": "without-the-recovered-one"}});
-    wait_until("the new pair is a quorum", || ask(&kubeconfig, &Call::post(CONFIGS, &body)));
+    wait_until("the two new hosts form a quorum", || create(&kubeconfig, &body));
     println!("{} acknowledged writes were recovered", acknowledged.len());
 }
 
-/// The log's numbers as a host tells them.
-fn log(hosts: &Hosts, index: usize) -> Result<(u64, u64, u64), String> {
+/// Returns a host's last, applied and checkpoint indexes.
+fn log_indexes(hosts: &TestHosts, index: usize) -> Result<(u64, u64, u64), String> {
     let status = hosts.status(index)?;
     let number = |it: &Value| it.as_u64().unwrap_or_default();
     let store = &status["store"];
@@ -145,94 +174,93 @@ fn log(hosts: &Hosts, index: usize) -> Result<(u64, u64, u64), String> {
     Ok((number(&store["log"]["last"]), number(&store["log"]["applied"]), checkpoint))
 }
 
-/// The replica that a host is by the records.
-fn replica_of(hosts: &Hosts, index: usize) -> Result<u64, String> {
+/// Returns a host's replica ID from the host records.
+fn replica_of(hosts: &TestHosts, index: usize) -> Result<u64, String> {
     let status = hosts.status(index)?;
     let name = hosts.all()[index].name();
-    let row = status["hosts"].as_array().into_iter().flatten().find(|it| it["name"] == name);
-    row.and_then(|it| it["replica"].as_u64()).ok_or_else(|| status.to_string())
+    let record = status["hosts"].as_array().into_iter().flatten().find(|it| it["name"] == name);
+    record.and_then(|it| it["replica"].as_u64()).ok_or_else(|| status.to_string())
 }
 
-/// Files, links and rights as they are.
+/// Copies a directory, preserving links and permissions.
 fn copy(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap();
     assert!(copied.success());
 }
 
 #[test]
-fn a_host_whose_disk_was_rolled_back_comes_back_by_itself_as_another_replica() {
-    let Some(mut hosts) = Hosts::cluster(3) else { return };
+fn host_with_rolled_back_disk_rejoins_as_new_replica() {
+    let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, 6);
-    load.wait_for(50);
-    let rolled = (hosts.leader() + 1) % 3;
-    assert!(hosts.host(rolled).stop().success());
-    let data = hosts.host(rolled).data_dir();
-    let before = data.with_file_name("before");
-    copy(&data, &before);
-    hosts.host(rolled).start();
+    load.wait_for_writes(50);
+    let rolled_back = (hosts.leader() + 1) % 3;
+    assert!(hosts.host(rolled_back).stop().success());
+    let data = hosts.host(rolled_back).data_dir();
+    let backup = data.with_file_name("before");
+    copy(&data, &backup);
+    hosts.host(rolled_back).start();
     hosts.wait_voters(3);
-    load.wait_for(50);
-    hosts.host(rolled).kill();
+    load.wait_for_writes(50);
+    hosts.host(rolled_back).kill();
     std::fs::remove_dir_all(&data).unwrap();
-    copy(&before, &data);
-    hosts.host(rolled).start();
-    wait_until("it is another replica", || match replica_of(&hosts, rolled)? {
+    copy(&backup, &data);
+    hosts.host(rolled_back).start();
+    wait_until("the host has a new replica ID", || match replica_of(&hosts, rolled_back)? {
         id if id > 3 => Ok(()),
         id => Err(format!("still replica {id}")),
     });
     hosts.wait_voters(3);
-    load.wait_for(50);
-    let outcome = load.end();
+    load.wait_for_writes(50);
+    let outcome = load.finish();
     println!("disk rolled back: {outcome}");
     assert!(outcome.acknowledged > 0);
 }
 
 #[test]
-fn a_host_that_was_away_while_the_log_was_cut_catches_up_by_a_snapshot_under_load() {
-    let Some(mut hosts) = Hosts::cluster(3) else { return };
+fn host_behind_compacted_log_catches_up_by_snapshot_under_load() {
+    let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, 6);
-    load.wait_for(50);
-    let away = (hosts.leader() + 1) % 3;
-    let (before, _, _) = log(&hosts, away).unwrap();
-    hosts.host(away).kill();
+    load.wait_for_writes(50);
+    let stopped_host = (hosts.leader() + 1) % 3;
+    let (last_index_at_stop, _, _) =
+        wait_until("the host reports its log", || log_indexes(&hosts, stopped_host));
+    hosts.host(stopped_host).kill();
     let leader = hosts.leader();
     let kubeconfig = hosts.host(leader).kubeconfig();
     let text = "x".repeat(200_000);
     for nth in 0..60 {
         let body = json!({"metadata": {"name": format!("large-{nth}")}, "data": {"text": text}});
-        wait_until("a large object is written", || ask(&kubeconfig, &Call::post(CONFIGS, &body)));
+        wait_until("a large object is written", || create(&kubeconfig, &body));
     }
     for round in 0.. {
-        let (last, _, checkpoint) = log(&hosts, leader).unwrap();
-        if checkpoint > before + LOG_KEPT {
+        let (last, _, checkpoint) =
+            wait_until("the host reports its log", || log_indexes(&hosts, leader));
+        if checkpoint > last_index_at_stop + LOG_ENTRIES_RETAINED {
             println!(
-                "away at {before}, the log begins behind {} and ends at {last}",
-                checkpoint - LOG_KEPT
+                "stopped at {last_index_at_stop}; the log starts after {} and ends at {last}",
+                checkpoint - LOG_ENTRIES_RETAINED
             );
             break;
         }
-        load.wait_for(200);
-        // Checkpoints are due by bytes.
+        load.wait_for_writes(200);
+        // Checkpoints are triggered by bytes written.
         for nth in 0..10 {
-            let call = Call::post(
-                CONFIGS,
-                &json!({
-                    "metadata": {"name": format!("more-{round}-{nth}")}, "data": {"text": text},
-                }),
-            );
-            wait_until("a large object is written", || ask(&kubeconfig, &call));
+            let name = format!("more-{round}-{nth}");
+            let body = json!({"metadata": {"name": name}, "data": {"text": text}});
+            wait_until("a large object is written", || create(&kubeconfig, &body));
         }
     }
-    hosts.host(away).start();
+    hosts.host(stopped_host).start();
     hosts.wait_voters(3);
-    let (goal, _, _) = log(&hosts, leader).unwrap();
-    wait_until("it has caught up", || match log(&hosts, away)? {
-        (_, applied, _) if applied >= goal => Ok(()),
-        other => Err(format!("{other:?} of {goal}")),
+    let (leader_last_index, _, _) =
+        wait_until("the host reports its log", || log_indexes(&hosts, leader));
+    wait_until("the host has caught up", || match log_indexes(&hosts, stopped_host)? {
+        (_, applied, _) if applied >= leader_last_index => Ok(()),
+        other => Err(format!("{other:?} of {leader_last_index}")),
     });
-    load.wait_for(100);
-    let said = hosts.all()[away].output();
-    let outcome = load.end();
+    load.wait_for_writes(100);
+    let output = hosts.all()[stopped_host].output();
+    let outcome = load.finish();
     println!("snapshot under load: {outcome}");
-    assert!(outcome.acknowledged > 0, "{said}");
+    assert!(outcome.acknowledged > 0, "{output}");
 }

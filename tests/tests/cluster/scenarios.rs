@@ -1,180 +1,180 @@
-//! Three control hosts under load while something goes wrong. Each ends with the judgement of `workload`.
+//! Three control hosts under load while faults are injected. Each test ends with the consistency checks of `workload`.
 
 use std::time::Duration;
 
-use kactor_tests::harness::Hosts;
+use kactor_tests::harness::TestHosts;
 
 use crate::cluster::workload::Workload;
 
 pub const CLIENTS: usize = 6;
 
-/// How often a fault is repeated: a few times in every run, `full` times with `KACTOR_CLUSTER_FULL=1`.
-pub fn times(full: usize) -> usize {
+/// Returns how often to repeat a fault: at most three times, or `full` times with `KACTOR_CLUSTER_FULL=1`.
+pub fn repetitions(full: usize) -> usize {
     if std::env::var("KACTOR_CLUSTER_FULL").is_ok_and(|it| it == "1") { full } else { full.min(3) }
 }
 
 #[track_caller]
-pub fn judged(what: &str, load: Workload) {
-    let outcome = load.end();
-    println!("{what}: {outcome}");
+pub fn verify(scenario: &str, load: Workload) {
+    let outcome = load.finish();
+    println!("{scenario}: {outcome}");
     assert!(outcome.acknowledged > 0);
 }
 
 #[test]
-fn three_hosts_join_and_each_serves_what_another_took() {
-    let Some(hosts) = Hosts::cluster(3) else { return };
+fn three_hosts_serve_each_others_writes() {
+    let Some(hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
-    load.wait_for(200);
-    judged("no fault", load);
+    load.wait_for_writes(200);
+    verify("no fault", load);
 }
 
 #[test]
-fn a_leader_that_is_killed_again_and_again_loses_no_write() {
-    let Some(mut hosts) = Hosts::cluster(3) else { return };
+fn repeated_leader_kills_lose_no_write() {
+    let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..times(20) {
-        load.wait_for(50);
+    for _ in 0..repetitions(20) {
+        load.wait_for_writes(50);
         let leader = hosts.leader();
         hosts.host(leader).kill();
-        load.wait_for(50);
+        load.wait_for_writes(50);
         hosts.host(leader).start();
         hosts.wait_voters(3);
     }
-    judged("leader killed", load);
+    verify("leader killed", load);
 }
 
 #[test]
-fn a_rolling_restart_of_all_hosts_loses_no_write() {
-    let Some(mut hosts) = Hosts::cluster(3) else { return };
+fn rolling_restart_loses_no_write() {
+    let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
     for index in 0..hosts.len() {
-        load.wait_for(50);
+        load.wait_for_writes(50);
         assert!(hosts.host(index).stop().success());
-        load.wait_for(50);
+        load.wait_for_writes(50);
         hosts.host(index).start();
         hosts.wait_voters(3);
     }
-    judged("rolling restart", load);
+    verify("rolling restart", load);
 }
 
 #[test]
-fn a_leader_that_is_cut_off_acknowledges_nothing_and_comes_back_by_itself() {
-    let Some(mut hosts) = Hosts::cluster(3) else { return };
+fn partitioned_leader_acknowledges_nothing_and_rejoins() {
+    let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..times(5) {
-        load.wait_for(50);
+    for _ in 0..repetitions(5) {
+        load.wait_for_writes(50);
         let leader = hosts.leader();
         hosts.isolate(leader);
-        load.wait_for(50);
+        load.wait_for_writes(50);
         hosts.heal();
         hosts.host(leader).wait_ready();
         hosts.wait_voters(3);
     }
-    judged("leader cut off", load);
+    verify("leader partitioned", load);
 }
 
 #[test]
-fn a_leader_that_is_heard_but_does_not_hear_is_replaced() {
-    let Some(mut hosts) = Hosts::cluster(3) else { return };
+fn leader_that_can_send_but_not_receive_is_replaced() {
+    let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..times(5) {
-        load.wait_for(50);
+    for _ in 0..repetitions(5) {
+        load.wait_for_writes(50);
         let leader = hosts.leader();
         for other in (0..hosts.len()).filter(|it| *it != leader) {
-            hosts.cut(other, leader);
+            hosts.block_traffic(other, leader);
         }
-        load.wait_for(50);
+        load.wait_for_writes(50);
         hosts.heal();
         hosts.host(leader).wait_ready();
         hosts.wait_voters(3);
     }
-    judged("one way", load);
+    verify("one-way partition", load);
 }
 
 #[test]
-fn a_frozen_leader_wakes_up_deposed() {
-    let Some(mut hosts) = Hosts::cluster(3) else { return };
+fn frozen_leader_is_deposed() {
+    let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..times(5) {
-        load.wait_for(50);
+    for _ in 0..repetitions(5) {
+        load.wait_for_writes(50);
         let leader = hosts.leader();
         hosts.host(leader).freeze();
-        load.wait_for(50);
+        load.wait_for_writes(50);
         hosts.host(leader).thaw();
         hosts.host(leader).wait_ready();
         hosts.wait_voters(3);
     }
-    judged("frozen leader", load);
+    verify("frozen leader", load);
 }
 
 #[test]
-fn a_full_disk_of_one_host_stops_no_other() {
-    let Some(mut hosts) = Hosts::new(3) else { return };
-    hosts.host(2).give_disk(1024);
+fn full_disk_on_one_host_does_not_stop_the_others() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
+    hosts.host(2).attach_disk(1024);
     hosts.host(0).start();
     hosts.join(1, "any");
     hosts.join(2, "any");
     hosts.wait_voters(3);
     let load = Workload::start(&hosts, CLIENTS);
-    load.wait_for(50);
+    load.wait_for_writes(50);
     hosts.host(2).disk().fill();
-    load.wait_for(200);
-    hosts.host(2).disk().relieve();
+    load.wait_for_writes(200);
+    hosts.host(2).disk().free_space();
     hosts.host(2).wait_ready();
-    load.wait_for(50);
-    judged("full disk", load);
+    load.wait_for_writes(50);
+    verify("full disk", load);
 }
 
 #[test]
-fn a_disk_that_hangs_makes_one_host_slow_and_not_the_cluster() {
-    let Some(mut hosts) = Hosts::new(3) else { return };
+fn hung_disk_slows_one_host_but_not_the_cluster() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
     for index in 0..3 {
-        hosts.host(index).give_disk(1024);
+        hosts.host(index).attach_disk(1024);
     }
     hosts.host(0).start();
     hosts.join(1, "any");
     hosts.join(2, "any");
     hosts.wait_voters(3);
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..times(5) {
-        load.wait_for(50);
+    for _ in 0..repetitions(5) {
+        load.wait_for_writes(50);
         let leader = hosts.leader();
         hosts.host(leader).disk().freeze();
-        load.wait_for(50);
+        load.wait_for_writes(50);
         hosts.host(leader).disk().thaw();
         hosts.host(leader).wait_ready();
         hosts.wait_voters(3);
     }
-    judged("slow disk", load);
+    verify("slow disk", load);
 }
 
 #[test]
-fn a_clock_that_jumps_moves_no_leader_and_loses_no_write() {
-    let Some(mut hosts) = Hosts::new(3) else { return };
-    hosts.host(1).give_clock();
+fn clock_jump_keeps_leader_and_loses_no_write() {
+    let Some(mut hosts) = TestHosts::new(3) else { return };
+    hosts.host(1).attach_clock();
     hosts.host(0).start();
     hosts.join(1, "any");
     hosts.join(2, "any");
     hosts.wait_voters(3);
     let load = Workload::start(&hosts, CLIENTS);
     for seconds in [1800, -1800, 0] {
-        load.wait_for(50);
-        hosts.host(1).clock().jump(seconds);
-        hosts.endure(Duration::from_secs(2));
+        load.wait_for_writes(50);
+        hosts.host(1).clock().set_offset(seconds);
+        hosts.run_for(Duration::from_secs(2));
     }
-    load.wait_for(50);
-    judged("clock jump", load);
+    load.wait_for_writes(50);
+    verify("clock jump", load);
 }
 
 #[test]
 fn hosts_join_while_clients_write() {
-    let Some(mut hosts) = Hosts::new(3) else { return };
+    let Some(mut hosts) = TestHosts::new(3) else { return };
     hosts.host(0).start();
     let load = Workload::start(&hosts, CLIENTS);
-    load.wait_for(50);
+    load.wait_for_writes(50);
     hosts.join(1, "any");
     hosts.join(2, "any");
     hosts.wait_voters(3);
-    load.wait_for(50);
-    judged("join during load", load);
+    load.wait_for_writes(50);
+    verify("join during load", load);
 }

@@ -1,12 +1,12 @@
-//! Workers: real containers on two of them reach each other and a Service, through whichever host kubectl is given; and pods
-//! that are made while the control host of their node's session is killed run, once.
+//! Workers: real containers on two workers reach each other and a Service, whichever host kubectl uses. Pods that are
+//! created while their node's control host is killed run exactly once.
 
 use std::collections::BTreeMap;
 
-use kactor_tests::harness::{Call, Hosts, Kubectl, busybox, kubectl, skip, wait_until};
+use kactor_tests::harness::{Kubectl, RestRequest, TestHosts, busybox, kubectl, skip, wait_until};
 use serde_json::{Value, json};
 
-use crate::cluster::recovery::ask;
+use crate::cluster::recovery::request;
 
 const PODS: &str = r#"
 apiVersion: v1
@@ -35,114 +35,125 @@ spec:
   ports: [{port: 80, targetPort: 8080}]
 "#;
 
-const NAME: &str = "server.default.svc.cluster.local";
+const SERVER_DNS_NAME: &str = "server.default.svc.cluster.local";
 
-/// What the client's pod gets from there.
-fn fetched(kubectl: &Kubectl, from: &str) -> Result<(), String> {
-    let url = format!("http://{from}/");
+/// Fetches the server's page from the client pod.
+fn fetch_from_client(kubectl: &Kubectl, target: &str) -> Result<(), String> {
+    let url = format!("http://{target}/");
     match kubectl.run(&["exec", "client", "--", "wget", "-q", "-O", "-", &url]) {
         it if it.is_ok() && it.stdout.trim() == "from-host-2" => Ok(()),
-        other => Err(other.both()),
+        other => Err(other.combined()),
     }
 }
 
 #[test]
-fn pods_of_two_workers_reach_each_other_and_a_service_also_after_the_kill_of_a_worker() {
-    let (Some(program), true) = (kubectl::programs().pop(), busybox::is_available()) else {
+fn pods_on_two_workers_reach_each_other_also_after_worker_restart() {
+    let (Some(binary), true) = (kubectl::kubectl_binaries().pop(), busybox::is_available()) else {
         return skip("this needs kubectl and the package busybox-static");
     };
-    let Some(mut hosts) = Hosts::new(3) else { return };
-    hosts.host(0).run_on("none");
+    let Some(mut hosts) = TestHosts::new(3) else { return };
+    hosts.host(0).set_runtime("none");
     hosts.host(0).start();
     for index in [1, 2] {
-        hosts.host(index).run_on("embedded");
+        hosts.host(index).set_runtime("embedded");
         hosts.join(index, "worker");
-        let tarball = busybox::tarball(hosts.all()[index].folder());
+        let tarball = busybox::tarball(hosts.all()[index].dir());
         let imported = hosts.all()[index].kactor(&["image", "import", tarball.to_str().unwrap()]);
-        assert!(imported.is_ok(), "{}", imported.both());
+        assert!(imported.is_ok(), "{}", imported.combined());
     }
-    let kubectl = Kubectl::of_host(program, &hosts.all()[0], "default");
-    kubectl.until(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
-    kubectl.give(PODS);
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
+    kubectl
+        .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
+    kubectl.apply(PODS);
     kubectl.ok(&["wait", "--for=condition=Ready", "pod", "--all", "--timeout=120s"]);
     let address = kubectl.field("pod/server", ".status.podIP");
     let service = kubectl.field("service/server", ".spec.clusterIP");
-    // The certificate that the control host shows names the workers too.
-    let by_worker = kubectl.by(&hosts.all()[2].server());
-    for to in [format!("{address}:8080"), service, NAME.to_owned()] {
-        wait_until(&format!("the pod on host-3 reaches {to}"), || fetched(&by_worker, &to));
+    // The control host's certificate also covers the workers' addresses.
+    let via_worker = kubectl.with_server(&hosts.all()[2].server());
+    for target in [format!("{address}:8080"), service, SERVER_DNS_NAME.to_owned()] {
+        wait_until(&format!("the pod on host-3 reaches {target}"), || {
+            fetch_from_client(&via_worker, &target)
+        });
     }
     let uid = kubectl.field("pod/server", ".metadata.uid");
     hosts.host(1).kill();
-    wait_until("pods outlive their host's kactor", || fetched(&kubectl, NAME));
+    wait_until("pods keep running while their host's kactor is down", || {
+        fetch_from_client(&kubectl, SERVER_DNS_NAME)
+    });
     hosts.host(1).start();
-    wait_until("its streams work again", || {
+    wait_until("exec on the restarted worker works again", || {
         match kubectl.run(&["exec", "server", "--", "cat", "/tmp/w/index.html"]) {
             it if it.is_ok() => Ok(()),
-            other => Err(other.both()),
+            other => Err(other.combined()),
         }
     });
     assert_eq!(kubectl.field("pod/server", ".metadata.uid"), uid);
     assert_eq!(kubectl.field("pod/server", ".status.containerStatuses[0].restartCount"), "0");
-    wait_until("and the service", || fetched(&kubectl, NAME));
+    wait_until("the Service is reachable again", || fetch_from_client(&kubectl, SERVER_DNS_NAME));
 }
 
 #[test]
-fn pods_of_two_hosts_of_a_dual_stack_cluster_reach_each_other_and_a_service_over_ipv6() {
-    let (Some(program), true) = (kubectl::programs().pop(), busybox::is_available()) else {
+fn dual_stack_pods_reach_each_other_and_service_over_ipv6() {
+    let (Some(binary), true) = (kubectl::kubectl_binaries().pop(), busybox::is_available()) else {
         return skip("this needs kubectl and the package busybox-static");
     };
-    let Some(mut hosts) = Hosts::new(2) else { return };
-    let own = [0, 1].map(|index| hosts.all()[index].give_ipv6());
-    (0..2).for_each(|index| hosts.host(index).run_on("embedded"));
+    let Some(mut hosts) = TestHosts::new(2) else { return };
+    let ipv6_addresses = [0, 1].map(|index| hosts.all()[index].add_ipv6());
+    (0..2).for_each(|index| hosts.host(index).set_runtime("embedded"));
     let (pods, services) = ("10.244.0.0/16,fd00:10:244::/56", "10.96.0.0/16,fd00:10:96::/112");
     hosts.host(0).spawn_with(&["--pod-cidr", pods, "--service-cidr", services]);
     hosts.host(0).wait_ready();
-    hosts.join(1, "worker"); // It is told the networks at the door.
+    hosts.join(1, "worker"); // The worker receives the CIDRs when it joins.
     for host in hosts.all() {
-        let tarball = busybox::tarball(host.folder());
+        let tarball = busybox::tarball(host.dir());
         let imported = host.kactor(&["image", "import", tarball.to_str().unwrap()]);
-        assert!(imported.is_ok(), "{}", imported.both());
+        assert!(imported.is_ok(), "{}", imported.combined());
     }
-    let kubectl = Kubectl::of_host(program, &hosts.all()[0], "default");
-    kubectl.until(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
-    // The service, which stands last, has IPv6 alone: its name leads nowhere else.
-    kubectl.give(&format!("{}  ipFamilies: [IPv6]\n", PODS.replace("host-3", "host-1")));
+    let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
+    kubectl
+        .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
+    // The Service (the last object) is IPv6 only, so its name only resolves to IPv6.
+    kubectl.apply(&format!("{}  ipFamilies: [IPv6]\n", PODS.replace("host-3", "host-1")));
     kubectl.ok(&["wait", "--for=condition=Ready", "pod", "--all", "--timeout=120s"]);
     let addresses = kubectl.field("node/host-2", ".status.addresses[*].address");
-    assert_eq!(addresses, format!("{} {} host-2", hosts.all()[1].address(), own[1]));
+    assert_eq!(addresses, format!("{} {} host-2", hosts.all()[1].address(), ipv6_addresses[1]));
     let address = kubectl.field("pod/server", ".status.podIPs[1].ip");
     let service = kubectl.field("service/server", ".spec.clusterIP");
     assert!(address.starts_with("fd00:10:244:") && service.starts_with("fd00:10:96:"));
     let over_ipv4 = format!("{}:8080", kubectl.field("pod/server", ".status.podIP"));
-    for to in [format!("[{address}]:8080"), format!("[{service}]"), NAME.to_owned(), over_ipv4] {
-        wait_until(&format!("the pod on host-1 reaches {to}"), || fetched(&kubectl, &to));
+    for target in
+        [format!("[{address}]:8080"), format!("[{service}]"), SERVER_DNS_NAME.to_owned(), over_ipv4]
+    {
+        wait_until(&format!("the pod on host-1 reaches {target}"), || {
+            fetch_from_client(&kubectl, &target)
+        });
     }
 }
 
 const ALL_PODS: &str = "/api/v1/namespaces/default/pods";
-/// Pods that are made in each state of the cluster.
-const PODS_AT_A_TIME: usize = 10;
+/// The number of pods created in each phase.
+const PODS_PER_PHASE: usize = 10;
 
-/// Makes pods through the control hosts in turn; one that does not answer is passed over.
-fn make_pods(hosts: &Hosts, round: &str) {
-    for nth in 0..PODS_AT_A_TIME {
-        let name = format!("{round}-{nth}");
+/// Creates pods through the control hosts in turn, skipping any that do not respond.
+fn create_pods(hosts: &TestHosts, prefix: &str) {
+    for nth in 0..PODS_PER_PHASE {
+        let name = format!("{prefix}-{nth}");
         let spec = json!({"containers": [{"name": "c", "image": "c:1"}]});
-        let call = Call::post(ALL_PODS, &json!({"metadata": {"name": name}, "spec": spec}));
-        let mut at = nth;
-        wait_until(&format!("pod {name} is made"), || {
-            at += 1;
-            match ask(&hosts.all()[at % 3].kubeconfig(), &call) {
-                Err(why) if !why.contains("AlreadyExists") => Err(why),
-                _ => Ok(()), // Of a try whose answer was lost.
+        let create =
+            RestRequest::post(ALL_PODS, &json!({"metadata": {"name": name}, "spec": spec}));
+        let mut host_index = nth;
+        wait_until(&format!("pod {name} is created"), || {
+            host_index += 1;
+            match request(&hosts.all()[host_index % 3].kubeconfig(), &create) {
+                Err(error) if !error.contains("AlreadyExists") => Err(error),
+                _ => Ok(()), // AlreadyExists comes from an earlier attempt whose response was lost.
             }
         });
     }
 }
 
-/// The control host that a worker's session is with.
-fn session_of(hosts: &Hosts, worker: usize) -> usize {
+/// Returns the control host that holds a worker's session.
+fn session_of(hosts: &TestHosts, worker: usize) -> usize {
     wait_until("the worker has a session", || {
         let status = hosts.status(worker)?;
         let name = status["session"].as_str().ok_or_else(|| status.to_string())?;
@@ -151,9 +162,9 @@ fn session_of(hosts: &Hosts, worker: usize) -> usize {
 }
 
 #[test]
-fn pods_that_are_made_while_their_nodes_session_is_lost_all_run_and_none_is_started_twice() {
-    let Some(mut hosts) = Hosts::new(5) else { return };
-    (0..3).for_each(|index| hosts.host(index).run_on("none"));
+fn pods_created_during_session_loss_start_exactly_once() {
+    let Some(mut hosts) = TestHosts::new(5) else { return };
+    (0..3).for_each(|index| hosts.host(index).set_runtime("none"));
     hosts.host(0).start();
     hosts.join(1, "any");
     hosts.join(2, "any");
@@ -161,21 +172,21 @@ fn pods_that_are_made_while_their_nodes_session_is_lost_all_run_and_none_is_star
     hosts.join(3, "worker");
     hosts.join(4, "worker");
     for round in 0..3 {
-        make_pods(&hosts, &format!("before-{round}"));
+        create_pods(&hosts, &format!("before-{round}"));
         let host = session_of(&hosts, 3 + round % 2);
         hosts.host(host).kill();
-        make_pods(&hosts, &format!("without-{round}"));
+        create_pods(&hosts, &format!("without-{round}"));
         hosts.host(host).start();
-        make_pods(&hosts, &format!("after-{round}"));
+        create_pods(&hosts, &format!("after-{round}"));
         hosts.wait_voters(3);
     }
-    let n_pods = 9 * PODS_AT_A_TIME;
+    let n_pods = 9 * PODS_PER_PHASE;
     let admin = hosts.all()[0].kubeconfig();
     let pods = wait_until("all pods run", || {
-        let list = ask(&admin, &Call::get(ALL_PODS))?;
+        let list = request(&admin, &RestRequest::get(ALL_PODS))?;
         let pods = list["items"].as_array().cloned().unwrap_or_default();
-        let away = pods.iter().filter(|it| it["status"]["phase"] != "Running");
-        let away: Vec<String> = away
+        let not_running = pods.iter().filter(|it| it["status"]["phase"] != "Running");
+        let not_running: Vec<String> = not_running
             .map(|it| {
                 format!(
                     "{} on {}: {}",
@@ -183,21 +194,24 @@ fn pods_that_are_made_while_their_nodes_session_is_lost_all_run_and_none_is_star
                 )
             })
             .collect();
-        match pods.len() == n_pods && away.is_empty() {
+        match pods.len() == n_pods && not_running.is_empty() {
             true => Ok(pods),
-            false => Err(format!("{} of {n_pods}; not running: {}", pods.len(), away.join("\n"))),
+            false => {
+                Err(format!("{} of {n_pods}; not running: {}", pods.len(), not_running.join("\n")))
+            }
         }
     });
     for pod in &pods {
         assert_eq!(pod["status"]["containerStatuses"][0]["restartCount"], 0, "{pod}");
     }
-    let events = ask(&admin, &Call::get("/api/v1/namespaces/default/events")).unwrap();
+    let list_events = RestRequest::get("/api/v1/namespaces/default/events");
+    let events = wait_until("the Events are listed", || request(&admin, &list_events));
     let mut starts: BTreeMap<&str, u64> = BTreeMap::new();
     let is_start = |it: &&Value| it["reason"] == "Started";
     for event in events["items"].as_array().unwrap().iter().filter(is_start) {
         let pod = event["involvedObject"]["name"].as_str().unwrap();
         *starts.entry(pod).or_default() += event["count"].as_u64().unwrap_or(1);
     }
-    let twice: Vec<_> = starts.iter().filter(|(_, n)| **n > 1).collect();
-    assert!(twice.is_empty(), "started more than once: {twice:?}");
+    let started_twice: Vec<_> = starts.iter().filter(|(_, n)| **n > 1).collect();
+    assert!(started_twice.is_empty(), "started more than once: {started_twice:?}");
 }

@@ -1,9 +1,9 @@
-//! Clients that write and read while things go wrong, and the judgement of what they saw.
+//! Clients that write and read during faults, and the consistency checks on their history.
 //!
-//! Each key is one ConfigMap, a register; writers give out every value once. A write is acknowledged, refused (a 4xx:
-//! it did not happen) or of unknown fate. One watcher follows all keys from the first revision on, and resumes after
-//! every break where it was. Afterwards: each key's history is linearizable, no acknowledged write is missing in the
-//! watch, and the watch never went back.
+//! Each key is one ConfigMap used as a register, and each value is written only once. A write is acknowledged, rejected
+//! (a 4xx, so it did not happen) or of unknown outcome. One watcher follows all keys from the first revision and
+//! resumes after each disconnect. At the end, each key's history must be linearizable, the watch must contain every
+//! acknowledged write, and its revisions must only increase.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,8 +13,9 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kactor_simulations::linear::{Call, Op, Verdict, check};
-use kactor_tests::harness::{Hosts, wait_until};
+use kactor_simulations::linearizability::{LinearizabilityResult, RegisterCall, RegisterOp, check};
+use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
+use kactor_tests::harness::{TestHosts, wait_until};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config};
@@ -23,49 +24,49 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 const KEYS: usize = 4;
-/// A client gives up on an answer after this; what became of its write is unknown then.
-const ANSWER: Duration = Duration::from_secs(3);
+/// The request timeout. After it, the outcome of a write is unknown.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What all clients noted.
-struct Notes {
-    began: Instant,
-    next: AtomicU64,
-    ends: AtomicBool,
-    calls: Vec<Mutex<Vec<Call>>>,
-    /// Of acknowledged writes: revision and value.
+/// The history recorded by all clients.
+struct History {
+    start: Instant,
+    next_value: AtomicU64,
+    stop: AtomicBool,
+    calls: Vec<Mutex<Vec<RegisterCall>>>,
+    /// The acknowledged writes: revision to value.
     acknowledged: Mutex<BTreeMap<u64, u64>>,
-    /// What the watch said: revision and value, in its order.
+    /// The watch events as (revision, value), in the order received.
     watched: Mutex<Vec<(u64, u64)>>,
 }
 
-/// Clients at work.
+/// A set of running clients.
 pub struct Workload {
     runtime: Runtime,
-    notes: Arc<Notes>,
+    history: Arc<History>,
     tasks: Vec<JoinHandle<()>>,
     watcher: JoinHandle<()>,
     clients: Vec<Client>,
 }
 
-/// What the clients lived through.
-pub struct Outcome {
+/// A summary of a finished workload.
+pub struct WorkloadSummary {
     pub acknowledged: usize,
     pub unknown: usize,
-    /// Longest time between two acknowledgements.
+    /// The longest time between two acknowledgments.
     pub longest_pause: Duration,
 }
 
-impl fmt::Display for Outcome {
+impl fmt::Display for WorkloadSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { acknowledged, unknown, longest_pause } = self;
-        write!(f, "{acknowledged} writes acknowledged, {unknown} of unknown fate, ")?;
+        write!(f, "{acknowledged} writes acknowledged, {unknown} of unknown outcome, ")?;
         write!(f, "longest pause {} ms", longest_pause.as_millis())
     }
 }
 
-fn client(hosts: &Hosts, index: usize) -> Client {
+fn client(hosts: &TestHosts, index: usize) -> Client {
     let _ = rustls::crypto::ring::default_provider().install_default();
-    // All hosts serve one cluster, so the first host's administrator is known by each.
+    // All hosts serve one cluster, so the first host's admin credentials work on each.
     let mut kubeconfig = Kubeconfig::read_from(hosts.all()[0].kubeconfig()).unwrap();
     let server = format!("https://{}", hosts.all()[index].server());
     for cluster in &mut kubeconfig.clusters {
@@ -77,8 +78,8 @@ fn client(hosts: &Hosts, index: usize) -> Client {
     };
     let mut config = futures::executor::block_on(config);
     config.connect_timeout = Some(Duration::from_secs(1));
-    config.read_timeout = None; // Watches are quiet for long.
-    // A patch that was answered 504 may have been made: kube would send it again, over what others wrote meanwhile.
+    config.read_timeout = None; // Watches can be idle for a long time.
+    // A patch that got a 504 may have been applied, and kube's retry would overwrite later writes.
     config.default_retry = false;
     Client::try_from(config).unwrap()
 }
@@ -96,180 +97,211 @@ fn revision_of(it: &ConfigMap) -> u64 {
 }
 
 impl Workload {
-    /// `n` clients, each on the hosts in turn: it goes to the next when one does not answer.
-    pub fn start(hosts: &Hosts, n: usize) -> Self {
-        let all: Vec<usize> = (0..hosts.len()).collect();
-        Self::among(hosts, &all, n)
+    /// Starts `n` clients. Each moves on to the next host when a request fails.
+    pub fn start(hosts: &TestHosts, n: usize) -> Self {
+        let indexes: Vec<usize> = (0..hosts.len()).collect();
+        Self::start_on(hosts, &indexes, n)
     }
 
-    /// As `start`, on these hosts alone.
-    pub fn among(hosts: &Hosts, served: &[usize], n: usize) -> Self {
+    /// Like `start`, using only these hosts.
+    pub fn start_on(hosts: &TestHosts, indexes: &[usize], n: usize) -> Self {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().build().unwrap();
         let entered = runtime.enter();
-        let clients: Vec<Client> = served.iter().map(|it| client(hosts, *it)).collect();
+        let clients: Vec<Client> = indexes.iter().map(|it| client(hosts, *it)).collect();
         drop(entered);
-        #[expect(clippy::disallowed_methods, reason = "clients stand outside the cluster")]
-        let began = Instant::now();
-        let notes = Arc::new(Notes {
-            began,
-            next: AtomicU64::new(1),
-            ends: AtomicBool::new(false),
+        #[expect(clippy::disallowed_methods, reason = "clients run outside the cluster")]
+        let start = Instant::now();
+        let history = Arc::new(History {
+            start,
+            next_value: AtomicU64::new(1),
+            stop: AtomicBool::new(false),
             calls: (0..KEYS).map(|_| Mutex::default()).collect(),
             acknowledged: Mutex::default(),
             watched: Mutex::default(),
         });
-        let first = runtime.block_on(make_keys(&clients[0]));
-        let watcher = runtime.spawn(notes.clone().watch(clients.clone(), first));
-        let tasks = (0..n).map(|it| runtime.spawn(notes.clone().work(clients.clone(), it)));
+        let start_revision = runtime.block_on(create_registers(&clients[0]));
+        let watcher = runtime.spawn(history.clone().watch(clients.clone(), start_revision));
+        let tasks = (0..n).map(|it| runtime.spawn(history.clone().run_client(clients.clone(), it)));
         let tasks = tasks.collect();
-        Self { runtime, notes, tasks, watcher, clients }
+        Self { runtime, history, tasks, watcher, clients }
     }
 
-    /// How many writes were acknowledged so far.
+    /// Returns the number of writes acknowledged so far.
     pub fn acknowledged(&self) -> usize {
-        self.notes.acknowledged.lock().unwrap().len()
+        self.history.acknowledged.lock().unwrap().len()
     }
 
-    /// Waits until so many more writes were acknowledged.
+    /// Waits until `more` additional writes are acknowledged.
     #[track_caller]
-    pub fn wait_for(&self, more: usize) {
-        let from = self.acknowledged();
-        wait_until("writes go on", || {
-            let now = self.acknowledged();
-            if now >= from + more { Ok(()) } else { Err(format!("{} of {more}", now - from)) }
+    pub fn wait_for_writes(&self, more: usize) {
+        let initial = self.acknowledged();
+        wait_until("writes make progress", || {
+            let current = self.acknowledged();
+            if current >= initial + more {
+                Ok(())
+            } else {
+                Err(format!("{} of {more}", current - initial))
+            }
         });
     }
 
-    /// Ends the clients and judges.
+    /// Stops the clients and verifies the history.
     #[track_caller]
-    pub fn end(self) -> Outcome {
-        self.notes.ends.store(true, Ordering::SeqCst);
-        let Self { runtime, notes, tasks, watcher, clients } = self;
+    pub fn finish(self) -> WorkloadSummary {
+        self.history.stop.store(true, Ordering::SeqCst);
+        let Self { runtime, history, tasks, watcher, clients } = self;
         runtime.block_on(async {
             for task in tasks {
                 task.await.unwrap();
             }
         });
-        notes.read_at_the_end(&runtime, &clients);
-        let newest = notes.acknowledged.lock().unwrap().keys().next_back().copied().unwrap_or(0);
-        wait_until("the watch comes to the newest write", || {
-            let seen = notes.watched.lock().unwrap().last().map_or(0, |it| it.0);
-            if seen >= newest { Ok(()) } else { Err(format!("{seen} of {newest}")) }
+        history.final_reads(&runtime, &clients);
+        let newest = history.acknowledged.lock().unwrap().keys().next_back().copied().unwrap_or(0);
+        wait_until("the watch reaches the newest write", || {
+            let watched_revision = history.watched.lock().unwrap().last().map_or(0, |it| it.0);
+            if watched_revision >= newest {
+                Ok(())
+            } else {
+                Err(format!("{watched_revision} of {newest}"))
+            }
         });
         watcher.abort();
         runtime.shutdown_timeout(Duration::from_secs(5));
-        notes.judge()
+        history.verify()
     }
 }
 
-/// Creates the registers anew; the revision that the watch begins behind.
-async fn make_keys(client: &Client) -> u64 {
+/// Recreates the registers and returns the revision to start the watch from.
+async fn create_registers(client: &Client) -> u64 {
+    let timeout = PollTimeout::new(WAIT_TIMEOUT);
+    loop {
+        match try_create_registers(client).await {
+            Ok(start_revision) => return start_revision,
+            Err(error) => assert!(!timeout.is_expired(), "failed to create the registers: {error}"),
+        }
+        timeout.pause();
+    }
+}
+
+async fn try_create_registers(client: &Client) -> Result<u64, String> {
     let api: Api<ConfigMap> = Api::default_namespaced(client.clone());
     for key in 0..KEYS {
-        let _ = api.delete(&name(key), &DeleteParams::default()).await; // Of a workload before, if any.
+        let _ = api.delete(&name(key), &DeleteParams::default()).await; // Left over from an earlier workload, if any.
     }
-    let mut first = u64::MAX;
+    let mut start_revision = u64::MAX;
     for key in 0..KEYS {
-        let mut made = ConfigMap::default();
-        made.metadata.name = Some(name(key));
-        made.metadata.labels = Some(BTreeMap::from([("register".to_owned(), "yes".to_owned())]));
-        let made = api.create(&PostParams::default(), &made).await.unwrap();
-        first = first.min(revision_of(&made) - 1);
+        let mut config_map = ConfigMap::default();
+        config_map.metadata.name = Some(name(key));
+        config_map.metadata.labels =
+            Some(BTreeMap::from([("register".to_owned(), "yes".to_owned())]));
+        let created = api.create(&PostParams::default(), &config_map).await;
+        let config_map = created.map_err(|it| format!("{it:?}"))?;
+        start_revision = start_revision.min(revision_of(&config_map) - 1);
     }
-    first
+    Ok(start_revision)
 }
 
-/// Whether a call can have to do with what `at` saw: close in time, or the same value at any time.
-fn touches(it: &Call, at: &Call) -> bool {
-    const CLOSE: Duration = Duration::from_millis(50);
-    let value = |it: &Call| match it.op {
-        Op::Write(value) => Some(value),
-        Op::Remove => None,
-        Op::Read(value) => value,
+/// Whether a call is relevant to the `failing` call: close in time, or with the same value.
+fn is_related(it: &RegisterCall, failing: &RegisterCall) -> bool {
+    const TIME_WINDOW: Duration = Duration::from_millis(50);
+    let value = |it: &RegisterCall| match it.op {
+        RegisterOp::Write(value) => Some(value),
+        RegisterOp::Remove => None,
+        RegisterOp::Read(value) => value,
     };
-    let is_close = it.from < at.from + CLOSE && it.until.is_some_and(|it| it + CLOSE > at.from);
-    is_close || value(it) == value(at)
+    let is_close = it.called_at < failing.called_at + TIME_WINDOW
+        && it.returned_at.is_some_and(|it| it + TIME_WINDOW > failing.called_at);
+    is_close || value(it) == value(failing)
 }
 
-impl Notes {
+impl History {
     fn now(&self) -> Duration {
-        self.began.elapsed()
+        self.start.elapsed()
     }
 
-    async fn work(self: Arc<Self>, clients: Vec<Client>, number: usize) {
-        let mut at = number;
+    async fn run_client(self: Arc<Self>, clients: Vec<Client>, number: usize) {
+        let mut host_index = number;
         let mut step = number;
-        while !self.ends.load(Ordering::SeqCst) {
+        while !self.stop.load(Ordering::SeqCst) {
             step += 1;
             let key = step % KEYS;
-            let api: Api<ConfigMap> = Api::default_namespaced(clients[at % clients.len()].clone());
-            let went_well = if step.is_multiple_of(3) {
+            let api: Api<ConfigMap> =
+                Api::default_namespaced(clients[host_index % clients.len()].clone());
+            let succeeded = if step.is_multiple_of(3) {
                 self.read(&api, key).await
             } else {
                 self.write(&api, key).await
             };
-            if !went_well {
-                at += 1;
+            if !succeeded {
+                host_index += 1;
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
     }
 
     async fn write(&self, api: &Api<ConfigMap>, key: usize) -> bool {
-        let value = self.next.fetch_add(1, Ordering::SeqCst);
+        let value = self.next_value.fetch_add(1, Ordering::SeqCst);
         let body = Patch::Merge(json!({"data": {"value": value.to_string()}}));
         let (name, params) = (name(key), PatchParams::default());
-        let from = self.now();
-        let answer = tokio::time::timeout(ANSWER, api.patch(&name, &params, &body)).await;
-        let until = match &answer {
+        let called_at = self.now();
+        let result = tokio::time::timeout(REQUEST_TIMEOUT, api.patch(&name, &params, &body)).await;
+        let returned_at = match &result {
             Ok(Ok(written)) => {
                 self.acknowledged.lock().unwrap().insert(revision_of(written), value);
                 Some(self.now())
             }
-            // The server decided against it. (429: it was not taken.)
+            // The server rejected the write (or, for 429, never started it).
             Ok(Err(kube::Error::Api(it))) if (400..500).contains(&it.code) => return false,
             _ => None,
         };
-        self.calls[key].lock().unwrap().push(Call { op: Op::Write(value), from, until });
-        until.is_some()
+        self.calls[key].lock().unwrap().push(RegisterCall {
+            op: RegisterOp::Write(value),
+            called_at,
+            returned_at,
+        });
+        returned_at.is_some()
     }
 
     async fn read(&self, api: &Api<ConfigMap>, key: usize) -> bool {
         let name = name(key);
-        let from = self.now();
-        let Ok(Ok(found)) = tokio::time::timeout(ANSWER, api.get(&name)).await else {
+        let called_at = self.now();
+        let Ok(Ok(config_map)) = tokio::time::timeout(REQUEST_TIMEOUT, api.get(&name)).await else {
             return false;
         };
-        let value = Some(value_of(&found)).filter(|it| *it != 0);
-        let call = Call { op: Op::Read(value), from, until: Some(self.now()) };
+        let value = Some(value_of(&config_map)).filter(|it| *it != 0);
+        let call =
+            RegisterCall { op: RegisterOp::Read(value), called_at, returned_at: Some(self.now()) };
         self.calls[key].lock().unwrap().push(call);
         true
     }
 
-    /// From every host: what was acknowledged is there.
-    fn read_at_the_end(&self, runtime: &Runtime, clients: &[Client]) {
+    /// Reads every register from every host, so that lost writes show up in the history.
+    fn final_reads(&self, runtime: &Runtime, clients: &[Client]) {
         for client in clients {
             let api: Api<ConfigMap> = Api::default_namespaced(client.clone());
             for key in 0..KEYS {
-                wait_until("every host answers at the end", || {
+                wait_until("every host responds at the end", || {
                     if runtime.block_on(self.read(&api, key)) { Ok(()) } else { Err(name(key)) }
                 });
             }
         }
     }
 
-    /// Follows for ever, on the next host when one lets go.
-    async fn watch(self: Arc<Self>, clients: Vec<Client>, first: u64) {
-        let mut revision = first;
-        for at in 0.. {
-            let api: Api<ConfigMap> = Api::default_namespaced(clients[at % clients.len()].clone());
+    /// Watches forever, switching to the next host after a disconnect.
+    async fn watch(self: Arc<Self>, clients: Vec<Client>, start_revision: u64) {
+        let mut revision = start_revision;
+        for host_index in 0.. {
+            let api: Api<ConfigMap> =
+                Api::default_namespaced(clients[host_index % clients.len()].clone());
             let params = WatchParams::default().labels("register=yes").timeout(20);
-            let behind = revision.to_string();
-            let opened = api.watch(&params, &behind);
-            let Ok(Ok(stream)) = tokio::time::timeout(ANSWER, opened).await else { continue };
+            let from = revision.to_string();
+            let opened = api.watch(&params, &from);
+            let Ok(Ok(stream)) = tokio::time::timeout(REQUEST_TIMEOUT, opened).await else {
+                continue;
+            };
             let mut stream = stream.boxed();
-            // A host that is frozen says nothing and does not hang up: bookmarks or events come within this.
+            // A frozen host neither sends nor closes; a healthy one sends an event or bookmark within this time.
             while let Ok(Some(Ok(event))) =
                 tokio::time::timeout(Duration::from_secs(5), stream.next()).await
             {
@@ -279,7 +311,10 @@ impl Notes {
                         self.watched.lock().unwrap().push((revision, value_of(&it)));
                     }
                     WatchEvent::Error(error) => {
-                        assert_ne!(error.code, 410, "nothing was compacted: {error}");
+                        assert_ne!(
+                            error.code, 410,
+                            "the watch got 410 Gone although nothing was compacted: {error}"
+                        );
                         break;
                     }
                     _ => {}
@@ -289,13 +324,13 @@ impl Notes {
     }
 
     #[track_caller]
-    fn judge(&self) -> Outcome {
+    fn verify(&self) -> WorkloadSummary {
         let acknowledged = self.acknowledged.lock().unwrap().clone();
         let watched = self.watched.lock().unwrap().clone();
         for pair in watched.windows(2) {
-            assert!(pair[0].0 < pair[1].0, "the watch went back: {pair:?}");
+            assert!(pair[0].0 < pair[1].0, "the watch went backwards: {pair:?}");
         }
-        let seen: BTreeMap<u64, u64> = watched.iter().copied().collect();
+        let watched_values: BTreeMap<u64, u64> = watched.iter().copied().collect();
         let mut written = BTreeMap::new();
         for (revision, value) in watched.iter().filter(|it| it.1 != 0) {
             if let Some(before) = written.insert(*value, *revision) {
@@ -303,26 +338,39 @@ impl Notes {
             }
         }
         for (revision, value) in &acknowledged {
-            assert_eq!(seen.get(revision), Some(value), "revision {revision} is not in the watch");
+            assert_eq!(
+                watched_values.get(revision),
+                Some(value),
+                "revision {revision} is not in the watch"
+            );
         }
         let mut unknown = 0;
-        let mut ends = Vec::new();
+        let mut ack_times = Vec::new();
         for (key, calls) in self.calls.iter().enumerate() {
             let calls = calls.lock().unwrap();
-            unknown += calls.iter().filter(|it| it.until.is_none()).count();
-            let writes = calls.iter().filter(|it| matches!(it.op, Op::Write(_)));
-            ends.extend(writes.filter_map(|it| it.until));
-            let verdict = check(&calls);
-            if let Verdict::Broken { at } = &verdict {
-                let near = calls.iter().filter(|it| touches(it, at));
-                let near: Vec<String> = near.map(|it| format!("{it:?}")).collect();
-                panic!("register {key}: nothing explains {at:?} among\n{}", near.join("\n"));
+            unknown += calls.iter().filter(|it| it.returned_at.is_none()).count();
+            let writes = calls.iter().filter(|it| matches!(it.op, RegisterOp::Write(_)));
+            ack_times.extend(writes.filter_map(|it| it.returned_at));
+            let result = check(&calls);
+            if let LinearizabilityResult::NotLinearizable { furthest_call: failing_call } = &result
+            {
+                let related = calls.iter().filter(|it| is_related(it, failing_call));
+                let related: Vec<String> = related.map(|it| format!("{it:?}")).collect();
+                panic!(
+                    "register {key}: no linearization explains {failing_call:?} among\n{}",
+                    related.join("\n")
+                );
             }
-            assert_eq!(verdict, Verdict::Linearizable, "register {key} of {} calls", calls.len());
+            assert_eq!(
+                result,
+                LinearizabilityResult::Linearizable,
+                "register {key} of {} calls",
+                calls.len()
+            );
         }
-        ends.sort();
-        let pauses = ends.windows(2).map(|it| it[1] - it[0]);
+        ack_times.sort();
+        let pauses = ack_times.windows(2).map(|it| it[1] - it[0]);
         let longest_pause = pauses.max().unwrap_or_default();
-        Outcome { acknowledged: acknowledged.len(), unknown, longest_pause }
+        WorkloadSummary { acknowledged: acknowledged.len(), unknown, longest_pause }
     }
 }

@@ -1,7 +1,7 @@
-//! The Debian package and the tarball: what they put where, what they start, and what stays when they go.
+//! The Debian package and the tarball: what they install, what they start, and what remains after removal.
 //!
-//! dpkg works in a folder that plays a machine. The program and `systemctl` are scripts there that note how they are
-//! called. While there is a file `/ends`, the program ends as soon as it is started.
+//! dpkg runs in a chroot directory. There, `kactor` and `systemctl` are scripts that record their calls. While the file
+//! `/start-error` exists, the fake kactor exits immediately after starting.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -12,200 +12,202 @@ use kactor_tests::harness::{busybox, skip};
 
 use super::is_root;
 
-/// Answers what the packaging asks of it, with the C library's version as a real program has it: GLIBC_2.36
-const PROGRAM: &str = r#"#!/bin/sh
+/// A fake kactor for the packaging scripts. It contains a glibc version string, as a real binary does.
+const FAKE_KACTOR: &str = r#"#!/bin/sh
 # GLIBC_2.36
 case $1 in
   version) echo "kactor 0.1.0" ;;
   completion) echo "complete kactor" ;;
-  status) echo "kactor $*" >>/calls; [ ! -e /ends ] ;;
+  status) echo "kactor $*" >>/calls; [ ! -e /start-error ] ;;
   *) echo "kactor $*" >>/calls ;;
 esac
 "#;
 const SYSTEMCTL: &str = r#"#!/bin/sh
 case $1 in
-  is-active) [ ! -e /ends ] ;;
+  is-active) [ ! -e /start-error ] ;;
   show) echo 7 ;;
   *) echo "systemctl $*" >>/calls ;;
 esac
 "#;
-const JOURNALCTL: &str = "#!/bin/sh\ncase $* in *_ID=7) cat /ends ;; esac\n";
-const LOOKS: &str = "kactor status --wait --timeout 1";
+const JOURNALCTL: &str = "#!/bin/sh\ncase $* in *_ID=7) cat /start-error ;; esac\n";
+const STATUS_CHECK: &str = "kactor status --wait --timeout 1";
 
-fn script(path: &Path, text: &str) {
+fn write_script(path: &Path, text: &str) {
     fs::write(path, text).unwrap();
     fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
 }
 
-/// What it says on stderr.
+/// Runs the command, asserts success and returns stderr.
 #[track_caller]
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{command:?}: {told}");
-    told
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{command:?}: {stderr}");
+    stderr
 }
 
-/// The package and the tarball.
-fn build(folder: &Path) -> (PathBuf, PathBuf) {
-    let program = folder.join("program");
-    script(&program, PROGRAM);
+/// Builds the package and the tarball.
+fn build(dir: &Path) -> (PathBuf, PathBuf) {
+    let binary = dir.join("program");
+    write_script(&binary, FAKE_KACTOR);
     let build = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cli/packaging/build");
-    run(Command::new(build).arg("--program").arg(&program).env("CARGO_TARGET_DIR", folder));
-    let mut made: Vec<PathBuf> =
-        fs::read_dir(folder.join("package")).unwrap().map(|it| it.unwrap().path()).collect();
-    made.sort_by_key(|it| it.extension().is_some_and(|it| it == "gz"));
-    let [package, tarball] = &made[..] else { panic!("two files: {made:?}") };
+    run(Command::new(build).arg("--program").arg(&binary).env("CARGO_TARGET_DIR", dir));
+    let mut artifacts: Vec<PathBuf> =
+        fs::read_dir(dir.join("package")).unwrap().map(|it| it.unwrap().path()).collect();
+    artifacts.sort_by_key(|it| it.extension().is_some_and(|it| it == "gz"));
+    let [package, tarball] = &artifacts[..] else {
+        panic!("expected a package and a tarball: {artifacts:?}")
+    };
     (package.clone(), tarball.clone())
 }
 
-/// A machine of folders: `/lib` leads to `/usr/lib`, as on Debian.
-struct Root(PathBuf);
+/// A fake root file system. As on Debian, `/lib` is a symlink to `/usr/lib`.
+struct FakeRoot(PathBuf);
 
-impl Root {
+impl FakeRoot {
     fn new(path: PathBuf) -> Self {
         for name in ["bin", "lib"] {
             fs::create_dir_all(path.join("usr").join(name)).unwrap();
             symlink(format!("usr/{name}"), path.join(name)).unwrap();
         }
         let root = Self(path);
-        let folders =
+        let dirs =
             ["dev", "run/systemd/system", "etc", "var/lib/dpkg/info", "var/lib/dpkg/updates"];
-        for folder in folders {
-            fs::create_dir_all(root.at(folder)).unwrap();
+        for dir in dirs {
+            fs::create_dir_all(root.path(dir)).unwrap();
         }
-        fs::write(root.at("dev/null"), "").unwrap();
-        fs::write(root.at("var/lib/dpkg/status"), "").unwrap();
-        fs::copy(busybox::PROGRAM, root.at("bin/busybox")).unwrap();
+        fs::write(root.path("dev/null"), "").unwrap();
+        fs::write(root.path("var/lib/dpkg/status"), "").unwrap();
+        fs::copy(busybox::BINARY, root.path("bin/busybox")).unwrap();
         for name in ["sh", "rm", "rmdir", "cat", "find", "sed", "tail"] {
-            symlink("busybox", root.at("bin").join(name)).unwrap();
+            symlink("busybox", root.path("bin").join(name)).unwrap();
         }
-        script(&root.at("bin/systemctl"), SYSTEMCTL);
-        script(&root.at("bin/journalctl"), JOURNALCTL);
+        write_script(&root.path("bin/systemctl"), SYSTEMCTL);
+        write_script(&root.path("bin/journalctl"), JOURNALCTL);
         root
     }
 
-    fn at(&self, path: &str) -> PathBuf {
-        self.0.join(path)
+    fn path(&self, relative: &str) -> PathBuf {
+        self.0.join(relative)
     }
 
-    /// What was called meanwhile.
+    /// Runs dpkg and returns the recorded calls.
     #[track_caller]
     fn dpkg(&self, args: &[&str]) -> Vec<String> {
-        let _ = fs::remove_file(self.at("calls"));
-        self.told(args);
-        let calls = fs::read_to_string(self.at("calls")).unwrap_or_default();
+        let _ = fs::remove_file(self.path("calls"));
+        self.dpkg_stderr(args);
+        let calls = fs::read_to_string(self.path("calls")).unwrap_or_default();
         calls.lines().filter(|it| *it != "systemctl daemon-reload").map(str::to_owned).collect()
     }
 
     #[track_caller]
-    fn told(&self, args: &[&str]) -> String {
+    fn dpkg_stderr(&self, args: &[&str]) -> String {
         let root = format!("--root={}", self.0.display());
         run(Command::new("dpkg").args([&root, "--force-depends"]).args(args))
     }
 }
 
 #[test]
-fn a_package_starts_goes_on_and_leaves_nothing_but_the_data() {
+fn package_installs_upgrades_and_removes_but_keeps_data() {
     if !is_root() || !busybox::is_available() {
         return skip::skip("dpkg needs root and the package busybox-static");
     }
     let temp = tempfile::tempdir().unwrap();
     let (package, _) = build(temp.path());
     let package = package.to_str().unwrap();
-    let root = Root::new(temp.path().join("root"));
-    let starts = ["systemctl enable --quiet --now kactor.service", LOOKS];
-    assert_eq!(root.dpkg(&["-i", package]), starts);
-    assert!(root.at("usr/lib/systemd/system/kactor.service").exists());
+    let root = FakeRoot::new(temp.path().join("root"));
+    let start_calls = ["systemctl enable --quiet --now kactor.service", STATUS_CHECK];
+    assert_eq!(root.dpkg(&["-i", package]), start_calls);
+    assert!(root.path("usr/lib/systemd/system/kactor.service").exists());
 
     let flags = "KACTOR_UP_FLAGS=\"--runtime docker\"\n";
-    fs::write(root.at("etc/default/kactor"), flags).unwrap();
-    assert_eq!(root.dpkg(&["-i", package]), ["systemctl try-restart kactor.service", LOOKS]);
+    fs::write(root.path("etc/default/kactor"), flags).unwrap();
+    assert_eq!(root.dpkg(&["-i", package]), ["systemctl try-restart kactor.service", STATUS_CHECK]);
 
-    fs::create_dir_all(root.at("var/lib/kactor")).unwrap();
-    fs::write(root.at("var/lib/kactor/kactor.lock"), "").unwrap();
-    let ends = |data: &str| {
-        let purges = format!("kactor down --purge --keep-data --data-dir {data}");
-        ["systemctl disable --quiet --now kactor.service".to_owned(), purges]
+    fs::create_dir_all(root.path("var/lib/kactor")).unwrap();
+    fs::write(root.path("var/lib/kactor/kactor.lock"), "").unwrap();
+    let removal_calls = |data: &str| {
+        let purge = format!("kactor down --purge --keep-data --data-dir {data}");
+        ["systemctl disable --quiet --now kactor.service".to_owned(), purge]
     };
-    assert_eq!(root.dpkg(&["-r", "kactor"]), ends("/var/lib/kactor"));
-    assert!(!root.at("usr/bin/kactor").exists());
-    assert!(root.at("var/lib/kactor/kactor.lock").exists());
+    assert_eq!(root.dpkg(&["-r", "kactor"]), removal_calls("/var/lib/kactor"));
+    assert!(!root.path("usr/bin/kactor").exists());
+    assert!(root.path("var/lib/kactor/kactor.lock").exists());
 
-    assert_eq!(root.dpkg(&["-i", package]), starts, "a later install goes on with the data");
-    assert_eq!(fs::read_to_string(root.at("etc/default/kactor")).unwrap(), flags);
+    assert_eq!(root.dpkg(&["-i", package]), start_calls, "a later install reuses the data");
+    assert_eq!(fs::read_to_string(root.path("etc/default/kactor")).unwrap(), flags);
     root.dpkg(&["-P", "kactor"]);
     for path in ["var/lib/kactor", "etc/default/kactor", "usr/bin/kactor", "usr/share/doc/kactor"] {
-        assert!(!root.at(path).exists(), "{path} is left");
+        assert!(!root.path(path).exists(), "{path} was not removed");
     }
 }
 
-/// A machine with the package, or `None` where there can be none.
-fn installed(folder: &Path) -> Option<(Root, String)> {
+/// Returns a fake root with the package installed, or `None` if the test must be skipped.
+fn installed(dir: &Path) -> Option<(FakeRoot, String)> {
     if !is_root() || !busybox::is_available() {
         skip::skip("dpkg needs root and the package busybox-static");
         return None;
     }
-    let (package, _) = build(folder);
-    let root = Root::new(folder.join("root"));
+    let (package, _) = build(dir);
+    let root = FakeRoot::new(dir.join("root"));
     let package = package.to_str().unwrap().to_owned();
     root.dpkg(&["-i", &package]);
     Some((root, package))
 }
 
 #[test]
-fn a_program_that_ends_at_once_is_told_with_its_reason() {
+fn install_reports_why_kactor_failed_to_start() {
     let temp = tempfile::tempdir().unwrap();
     let Some((root, package)) = installed(temp.path()) else { return };
-    fs::write(root.at("ends"), "kactor: no cgroups here\n").unwrap();
-    let told = root.told(&["-i", &package]);
-    assert!(told.contains("kactor: no cgroups here\nkactor does not start"), "{told}");
-    // Its flags are mended then, and a start must not be refused for the failures before.
-    let unit = fs::read_to_string(root.at("usr/lib/systemd/system/kactor.service")).unwrap();
+    fs::write(root.path("start-error"), "kactor: no cgroups here\n").unwrap();
+    let stderr = root.dpkg_stderr(&["-i", &package]);
+    assert!(stderr.contains("kactor: no cgroups here\nkactor does not start"), "{stderr}");
+    // After the user fixes the flags, systemd must not refuse the start because of the earlier failures.
+    let unit = fs::read_to_string(root.path("usr/lib/systemd/system/kactor.service")).unwrap();
     assert!(unit.contains("\nStartLimitIntervalSec=0\n"), "{unit}");
 }
 
 #[test]
-fn pods_go_with_the_package_wherever_its_data_is() {
+fn removal_purges_pods_of_custom_data_directory() {
     let temp = tempfile::tempdir().unwrap();
     let Some((root, package)) = installed(temp.path()) else { return };
-    fs::create_dir_all(root.at("srv/k")).unwrap();
-    fs::write(root.at("srv/k/kactor.lock"), "").unwrap();
+    fs::create_dir_all(root.path("srv/k")).unwrap();
+    fs::write(root.path("srv/k/kactor.lock"), "").unwrap();
     for flags in ["\"--runtime docker --data-dir /srv/k\"", "--data-dir=/srv/k --runtime docker"] {
-        fs::write(root.at("etc/default/kactor"), format!("KACTOR_UP_FLAGS={flags}\n")).unwrap();
+        fs::write(root.path("etc/default/kactor"), format!("KACTOR_UP_FLAGS={flags}\n")).unwrap();
         let calls = root.dpkg(&["-r", "kactor"]);
-        let purges = "kactor down --purge --keep-data --data-dir /srv/k";
-        assert!(calls.iter().any(|it| it == purges), "{flags}: {calls:?}");
+        let purge = "kactor down --purge --keep-data --data-dir /srv/k";
+        assert!(calls.iter().any(|it| it == purge), "{flags}: {calls:?}");
         root.dpkg(&["-i", &package]);
     }
 }
 
 #[test]
-fn a_purge_empties_a_folder_that_the_data_has_elsewhere() {
+fn purge_empties_symlinked_data_directory() {
     let temp = tempfile::tempdir().unwrap();
     let Some((root, _)) = installed(temp.path()) else { return };
-    fs::create_dir_all(root.at("srv/disk/store")).unwrap();
-    fs::write(root.at("srv/disk/.hidden"), "").unwrap();
-    symlink("../../srv/disk", root.at("var/lib/kactor")).unwrap();
+    fs::create_dir_all(root.path("srv/disk/store")).unwrap();
+    fs::write(root.path("srv/disk/.hidden"), "").unwrap();
+    symlink("../../srv/disk", root.path("var/lib/kactor")).unwrap();
     root.dpkg(&["-P", "kactor"]);
-    assert_eq!(fs::read_dir(root.at("srv/disk")).unwrap().count(), 0);
-    assert!(root.at("var/lib/kactor").is_symlink(), "it is the operator's");
+    assert_eq!(fs::read_dir(root.path("srv/disk")).unwrap().count(), 0);
+    assert!(root.path("var/lib/kactor").is_symlink(), "the administrator's symlink is kept");
 }
 
 #[test]
-fn a_tarball_is_unpacked_over_a_machine_and_harms_nothing_there() {
+fn tarball_unpacks_over_root_without_damage() {
     if !busybox::is_available() {
-        return skip::skip("a machine of folders needs the package busybox-static");
+        return skip::skip("the fake root needs the package busybox-static");
     }
     let temp = tempfile::tempdir().unwrap();
     let (_, tarball) = build(temp.path());
-    let root = Root::new(temp.path().join("root"));
-    fs::create_dir_all(root.at("etc/default")).unwrap();
-    fs::write(root.at("etc/default/kactor"), "mine").unwrap();
+    let root = FakeRoot::new(temp.path().join("root"));
+    fs::create_dir_all(root.path("etc/default")).unwrap();
+    fs::write(root.path("etc/default/kactor"), "mine").unwrap();
     run(Command::new("tar").arg("-xzf").arg(&tarball).arg("-C").arg(&root.0));
-    assert!(root.at("lib").is_symlink(), "the loader of every program is behind it");
-    assert_eq!(fs::read_to_string(root.at("etc/default/kactor")).unwrap(), "mine");
+    assert!(root.path("lib").is_symlink(), "the dynamic loader is found through this symlink");
+    assert_eq!(fs::read_to_string(root.path("etc/default/kactor")).unwrap(), "mine");
     for path in ["usr/bin/kactor", "lib/systemd/system/kactor.service"] {
-        assert!(root.at(path).exists(), "{path} is not there");
+        assert!(root.path(path).exists(), "{path} is missing");
     }
 }

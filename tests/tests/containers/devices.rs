@@ -1,42 +1,44 @@
-//! Pods with devices: of a plugin, and by claims that a driver prepares.
+//! Pods with devices, from a device plugin and from ResourceClaims that a DRA driver prepares.
 
-use kactor_runtime::env::Machine;
-use kactor_tests::harness::kubectl::newest;
+use kactor_runtime::env::HostRuntime;
+use kactor_tests::harness::kubectl::newest_kubectl;
 
-use super::{cluster, pod, reaches, ready};
+use super::{container_cluster, pod_manifest, wait_pod_field, wait_pod_ready};
 
 #[path = "../../../node/devices/tests/devices/plugin.rs"]
-#[allow(dead_code, reason = "tests of the crate that it belongs to do more with it")]
+#[allow(dead_code, reason = "only the tests of the devices crate use all of this module")]
 mod plugin;
 
-const ONE: &str = "resources: {limits: {example.com/gpu: 1}}";
+const ONE_GPU: &str = "resources: {limits: {example.com/gpu: 1}}";
 
 #[test]
-fn a_pod_has_its_plugins_device_until_it_ends() {
-    let Some(cluster) = cluster() else { return };
-    let Some(kubectl) = newest(&cluster) else { return };
-    let machine = Machine::start();
-    let root = cluster.folder().join("drivers");
-    let started = machine.block_on(plugin::GpuPlugin::start(machine.env(), &root, "gpu0"));
+fn pod_holds_plugin_device_until_deleted() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let runtime = HostRuntime::start();
+    let kubelet_dir = cluster.dir().join("drivers");
+    let started = runtime.block_on(plugin::GpuPlugin::start(runtime.env(), &kubelet_dir, "gpu0"));
     let _plugin = started.unwrap();
-    let offered = r"jsonpath={.status.allocatable.example\.com/gpu}";
-    kubectl.until(&["get", "node", cluster.node(), "-o", offered], |it| it == "1");
+    let allocatable = r"jsonpath={.status.allocatable.example\.com/gpu}";
+    kubectl.wait_for(&["get", "node", cluster.node(), "-o", allocatable], |it| it == "1");
 
-    let script = "echo $GPUS; test -c /dev/gpu0 && echo there; exec sleep 100000";
-    kubectl.give(&pod("first", script, ONE, ""));
-    ready(&kubectl, "first");
-    kubectl.until(&["logs", "first"], |it| it == "gpu0\nthere\n");
-    let past_the_scheduler = format!("nodeName: {}", cluster.node());
-    kubectl.give(&pod("second", script, ONE, &past_the_scheduler));
-    reaches(&kubectl, "second", ".status.reason", |it| it == "UnexpectedAdmissionError");
-    kubectl.give(&pod("third", script, ONE, ""));
-    let why = ".status.conditions[?(@.type==\"PodScheduled\")].message";
-    reaches(&kubectl, "third", why, |it| it.contains("Insufficient example.com/gpu"));
+    let script = "echo $GPUS; test -c /dev/gpu0 && echo exists; exec sleep 100000";
+    kubectl.apply(&pod_manifest("first", script, ONE_GPU, ""));
+    wait_pod_ready(&kubectl, "first");
+    kubectl.wait_for(&["logs", "first"], |it| it == "gpu0\nexists\n");
+    let node_name = format!("nodeName: {}", cluster.node());
+    kubectl.apply(&pod_manifest("second", script, ONE_GPU, &node_name));
+    wait_pod_field(&kubectl, "second", ".status.reason", |it| it == "UnexpectedAdmissionError");
+    kubectl.apply(&pod_manifest("third", script, ONE_GPU, ""));
+    let message_path = ".status.conditions[?(@.type==\"PodScheduled\")].message";
+    wait_pod_field(&kubectl, "third", message_path, |it| {
+        it.contains("Insufficient example.com/gpu")
+    });
     kubectl.ok(&["delete", "pod", "first"]);
-    ready(&kubectl, "third");
+    wait_pod_ready(&kubectl, "third");
 }
 
-const CLAIMED: &str = r#"
+const DRA_OBJECTS: &str = r#"
 apiVersion: resource.k8s.io/v1
 kind: DeviceClass
 metadata: {name: dra.example.com}
@@ -59,24 +61,24 @@ spec: {spec: {devices: {requests: [{name: one, exactly: {deviceClassName: dra.ex
 "#;
 
 #[test]
-fn a_pods_claim_is_made_allocated_prepared_and_given_back() {
-    let Some(cluster) = cluster() else { return };
-    let Some(kubectl) = newest(&cluster) else { return };
-    let machine = Machine::start();
-    let root = cluster.folder().join("drivers");
-    let driver = machine.block_on(plugin::start_driver(machine.env(), &root)).unwrap();
-    kubectl.give(&CLAIMED.replace("NODE", cluster.node()));
+fn resource_claim_is_created_allocated_prepared_and_released() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let runtime = HostRuntime::start();
+    let kubelet_dir = cluster.dir().join("drivers");
+    let driver = runtime.block_on(plugin::start_driver(runtime.env(), &kubelet_dir)).unwrap();
+    kubectl.apply(&DRA_OBJECTS.replace("NODE", cluster.node()));
     let spec = "resourceClaims: [{name: x, resourceClaimTemplateName: one}]";
-    let uses = "resources: {claims: [{name: x}]}";
-    kubectl.give(&pod("claims", "exec sleep 100000", uses, spec));
-    ready(&kubectl, "claims");
+    let container_resources = "resources: {claims: [{name: x}]}";
+    kubectl.apply(&pod_manifest("claims", "exec sleep 100000", container_resources, spec));
+    wait_pod_ready(&kubectl, "claims");
     let claims = ["get", "resourceclaims", "--no-headers"];
     assert!(kubectl.ok(&claims).contains("allocated,reserved"));
     assert_eq!(driver.lock().unwrap().prepared.len(), 1);
     kubectl.ok(&["delete", "pod", "claims"]);
     assert!(
         driver.lock().unwrap().prepared.is_empty(),
-        "a pod goes after its claims were taken back"
+        "a pod is only removed after its claims are unprepared"
     );
-    kubectl.until(&claims, str::is_empty);
+    kubectl.wait_for(&claims, str::is_empty);
 }

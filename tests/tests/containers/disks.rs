@@ -1,39 +1,41 @@
-//! Disks of a node that pods get whole, or with a file system. A disk is a file of the test behind a loop device.
+//! Node disks that pods use as block devices or with a file system. Each disk is a loop device backed by a file.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use kactor_tests::harness::kubectl::newest;
-use kactor_tests::harness::process;
+use kactor_tests::harness::kubectl::newest_kubectl;
+use kactor_tests::harness::{process, wait_until};
 
-use super::{cluster, cluster_with, pod, reaches, ready};
+use super::{
+    container_cluster, container_cluster_with, pod_manifest, wait_pod_field, wait_pod_ready,
+};
 
 const DISK_BYTES: u64 = 64 << 20;
-const WORDS: &str = "hello disk";
+const CONTENT: &str = "hello disk";
 
-/// Let go when it is dropped; what still has it open keeps it as long.
-struct Disk(String);
+/// Detached on drop; the kernel keeps the device while it is still open.
+struct LoopDevice(String);
 
-impl Disk {
+impl LoopDevice {
     #[track_caller]
-    fn over(image: &Path) -> Self {
+    fn attach(image: &Path) -> Self {
         std::fs::File::create(image).unwrap().set_len(DISK_BYTES).unwrap();
-        let answer =
+        let result =
             process::run(Command::new("losetup").args(["--find", "--show"]).arg(image), "");
-        assert!(answer.is_ok(), "{}", answer.both());
-        Self(answer.stdout.trim().to_owned())
+        assert!(result.is_ok(), "{}", result.combined());
+        Self(result.stdout.trim().to_owned())
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDevice {
     fn drop(&mut self) {
         let _ = Command::new("losetup").args(["--detach", &self.0]).status();
     }
 }
 
-/// A PersistentVolume on the disk, and the claim that has it.
-fn claimed(name: &str, mode: &str, disk: &Disk, spec: &str) -> String {
+/// Returns the manifests of a PersistentVolume on the disk and its bound PVC.
+fn pv_and_pvc(name: &str, mode: &str, disk: &LoopDevice, spec: &str) -> String {
     format!(
         "apiVersion: v1\nkind: PersistentVolume\nmetadata: {{name: {name}}}\nspec:\n  \
          capacity: {{storage: 64Mi}}\n  accessModes: [ReadWriteOnce]\n  volumeMode: {mode}\n  \
@@ -47,54 +49,54 @@ fn claimed(name: &str, mode: &str, disk: &Disk, spec: &str) -> String {
     )
 }
 
-fn volumes(claim: &str, more: &str) -> String {
-    format!("volumes: [{{name: v, persistentVolumeClaim: {{claimName: {claim}{more}}}}}]")
+fn volumes(claim: &str, extra_fields: &str) -> String {
+    format!("volumes: [{{name: v, persistentVolumeClaim: {{claimName: {claim}{extra_fields}}}}}]")
 }
 
 #[test]
-fn a_raw_disk_is_a_device_that_a_pod_writes_or_only_reads() {
-    let Some(cluster) = cluster() else { return };
-    let Some(kubectl) = newest(&cluster) else { return };
-    let image = cluster.folder().join("raw.img");
-    let disk = Disk::over(&image);
-    kubectl.give(&claimed("raw", "Block", &disk, ""));
-    let device = "volumeDevices: [{name: v, devicePath: /dev/own}]";
-    let write = format!("printf '{WORDS}' | dd of=/dev/own conv=fsync && exec sleep 100000");
-    kubectl.give(&pod("writes", &write, device, &volumes("raw", "")));
-    ready(&kubectl, "writes");
-    let read =
-        "head -c 10 /dev/own; (echo x > /dev/own) 2>/dev/null || echo ' stays'; exec sleep 100000";
-    kubectl.until(&["exec", "writes", "--", "head", "-c", "10", "/dev/own"], |it| it == WORDS);
-    kubectl.give(&pod("reads", read, device, &volumes("raw", ", readOnly: true")));
+fn block_volume_is_writable_or_read_only() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let image = cluster.dir().join("raw.img");
+    let disk = LoopDevice::attach(&image);
+    kubectl.apply(&pv_and_pvc("raw", "Block", &disk, ""));
+    let device = "volumeDevices: [{name: v, devicePath: /dev/xvda}]";
+    let write = format!("printf '{CONTENT}' | dd of=/dev/xvda conv=fsync && exec sleep 100000");
+    kubectl.apply(&pod_manifest("writer", &write, device, &volumes("raw", "")));
+    wait_pod_ready(&kubectl, "writer");
+    let read = "head -c 10 /dev/xvda; (echo x > /dev/xvda) 2>/dev/null || echo ' read-only'; exec sleep 100000";
+    kubectl
+        .wait_for(&["exec", "writer", "--", "head", "-c", "10", "/dev/xvda"], |it| it == CONTENT);
+    kubectl.apply(&pod_manifest("reader", read, device, &volumes("raw", ", readOnly: true")));
     if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        let why = "a disk can't be given for reading alone";
-        kubectl.until(&["get", "events"], |it| it.contains(why));
+        let message = "read-only block devices are not supported";
+        kubectl.wait_for(&["get", "events"], |it| it.contains(message));
     } else {
-        kubectl.until(&["logs", "reads"], |it| it == "hello disk stays\n");
+        kubectl.wait_for(&["logs", "reader"], |it| it == "hello disk read-only\n");
     }
-    assert!(std::fs::read(&image).unwrap().starts_with(WORDS.as_bytes()));
+    assert!(std::fs::read(&image).unwrap().starts_with(CONTENT.as_bytes()));
 
-    let folder = "volumeMounts: [{name: v, mountPath: /data}]";
-    kubectl.give(&pod("wrong", "exec sleep 100000", folder, &volumes("raw", "")));
-    let why = "has volumeMode Block, but is specified in volumeMounts";
-    kubectl.until(&["get", "events"], |it| it.contains(why));
-    kubectl.ok(&["delete", "pod", "writes", "reads", "wrong"]);
+    let mounts = "volumeMounts: [{name: v, mountPath: /data}]";
+    kubectl.apply(&pod_manifest("mode-mismatch", "exec sleep 100000", mounts, &volumes("raw", "")));
+    let message = "has volumeMode Block, but is specified in volumeMounts";
+    kubectl.wait_for(&["get", "events"], |it| it.contains(message));
+    kubectl.ok(&["delete", "pod", "writer", "reader", "mode-mismatch"]);
 }
 
 #[test]
-fn an_empty_disk_gets_its_file_system_once() {
-    let Some(cluster) = cluster() else { return };
-    let Some(kubectl) = newest(&cluster) else { return };
-    let disk = Disk::over(&cluster.folder().join("files.img"));
-    kubectl.give(&claimed("files", "Filesystem", &disk, "mountOptions: [noatime]"));
-    let folder = "volumeMounts: [{name: v, mountPath: /data}]";
+fn empty_disk_is_formatted_once() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let disk = LoopDevice::attach(&cluster.dir().join("files.img"));
+    kubectl.apply(&pv_and_pvc("files", "Filesystem", &disk, "mountOptions: [noatime]"));
+    let mounts = "volumeMounts: [{name: v, mountPath: /data}]";
     let script = "echo $HOSTNAME >> /data/names; cat /data/names; grep ' /data ext4 ' /proc/mounts \
                   >/dev/null && echo mounted; exec sleep 100000";
     for (name, expected) in [("first", "first\nmounted\n"), ("second", "first\nsecond\nmounted\n")]
     {
-        kubectl.give(&pod(name, script, folder, &volumes("files", "")));
-        reaches(&kubectl, name, ".status.phase", |it| it == "Running");
-        kubectl.until(&["logs", name], |it| it == expected);
+        kubectl.apply(&pod_manifest(name, script, mounts, &volumes("files", "")));
+        wait_pod_field(&kubectl, name, ".status.phase", |it| it == "Running");
+        kubectl.wait_for(&["logs", name], |it| it == expected);
         kubectl.ok(&["delete", "pod", name]);
     }
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
@@ -102,20 +104,20 @@ fn an_empty_disk_gets_its_file_system_once() {
 }
 
 #[test]
-fn an_iscsi_disk_is_logged_in_for_its_pods_and_out_after_a_restart() {
-    let with_stand_in = |cluster: &mut kactor_tests::harness::Cluster| {
-        let programs = cluster.folder().join("programs");
-        std::fs::create_dir_all(&programs).unwrap();
-        let program = programs.join("iscsiadm");
-        std::fs::write(&program, include_str!("disks/iscsiadm.sh")).unwrap();
-        std::fs::set_permissions(program, std::fs::Permissions::from_mode(0o755)).unwrap();
-        cluster.set("PATH", &format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs.display()));
+fn iscsi_logs_in_for_pods_and_out_after_restart() {
+    let with_fake_iscsiadm = |cluster: &mut kactor_tests::harness::TestCluster| {
+        let bin_dir = cluster.dir().join("programs");
+        std::fs::create_dir_all(&bin_dir).unwrap();
+        let script_path = bin_dir.join("iscsiadm");
+        std::fs::write(&script_path, include_str!("disks/iscsiadm.sh")).unwrap();
+        std::fs::set_permissions(script_path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        cluster.set_env("PATH", &format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", bin_dir.display()));
     };
-    let Some(mut cluster) = cluster_with(&[], with_stand_in) else { return };
-    let Some(kubectl) = newest(&cluster) else { return };
-    let (disk, target) =
-        (Disk::over(&cluster.folder().join("lun.img")), cluster.folder().join("programs"));
-    std::fs::write(target.join("disk"), &disk.0).unwrap();
+    let Some(mut cluster) = container_cluster_with(&[], with_fake_iscsiadm) else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let (disk, fake_iscsi_dir) =
+        (LoopDevice::attach(&cluster.dir().join("lun.img")), cluster.dir().join("programs"));
+    std::fs::write(fake_iscsi_dir.join("disk"), &disk.0).unwrap();
     let secret = |password: &str| {
         format!(
             "apiVersion: v1\nkind: Secret\nmetadata: {{name: chap}}\nstringData: \
@@ -128,35 +130,40 @@ fn an_iscsi_disk_is_logged_in_for_its_pods_and_out_after_a_restart() {
         cluster.port()
     );
     let local = format!("local: {{path: {}}}", disk.0);
-    kubectl.give(&secret("wrong"));
-    kubectl.give(&claimed("lun", "Filesystem", &disk, "").replace(&local, &iscsi));
-    let folder = "volumeMounts: [{name: v, mountPath: /data}]";
-    kubectl.give(&pod(
-        "writes",
+    kubectl.apply(&secret("wrong"));
+    kubectl.apply(&pv_and_pvc("lun", "Filesystem", &disk, "").replace(&local, &iscsi));
+    let mounts = "volumeMounts: [{name: v, mountPath: /data}]";
+    kubectl.apply(&pod_manifest(
+        "writer",
         "echo kept > /data/file; exec sleep 100000",
-        folder,
+        mounts,
         &volumes("lun", ""),
     ));
     let events =
-        kubectl.until(&["get", "events"], |it| it.contains("--login failed: exit status 24"));
+        kubectl.wait_for(&["get", "events"], |it| it.contains("--login failed: exit status 24"));
     assert!(!events.contains("sesame") && !cluster.output().contains("sesame"), "{events}");
-    kubectl.ok_with(&["replace", "-f", "-"], &secret("right"));
-    ready(&kubectl, "writes");
+    kubectl.ok_with_stdin(&["replace", "-f", "-"], &secret("right"));
+    wait_pod_ready(&kubectl, "writer");
     assert!(kubectl.ok(&["get", "volumeattachments"]).contains("iscsi.kactor.dev"));
 
-    kubectl.give(&pod(
-        "reads",
+    kubectl.apply(&pod_manifest(
+        "reader",
         "exec sleep 100000",
-        folder,
+        mounts,
         &format!("volumes: [{{name: v, {iscsi}}}]"),
     ));
-    ready(&kubectl, "reads");
-    kubectl.until(&["exec", "reads", "--", "cat", "/data/file"], |it| it == "kept\n");
+    wait_pod_ready(&kubectl, "reader");
+    kubectl.wait_for(&["exec", "reader", "--", "cat", "/data/file"], |it| it == "kept\n");
     cluster.kill();
     cluster.restart();
-    kubectl.ok(&["delete", "pod", "writes"]);
-    assert!(target.join("session").exists());
-    kubectl.until(&["get", "volumeattachments", "-o", "name"], str::is_empty);
-    kubectl.ok(&["delete", "pod", "reads"]);
-    assert!(!target.join("session").exists() && !target.join("record").exists());
+    kubectl.ok(&["delete", "pod", "writer"]);
+    assert!(fake_iscsi_dir.join("session").exists());
+    kubectl.wait_for(&["get", "volumeattachments", "-o", "name"], str::is_empty);
+    kubectl.ok(&["delete", "pod", "reader"]);
+    wait_until("the iSCSI session and record are removed", || {
+        match ["session", "record"].into_iter().find(|it| fake_iscsi_dir.join(it).exists()) {
+            Some(name) => Err(format!("the {name} still exists")),
+            None => Ok(()),
+        }
+    });
 }

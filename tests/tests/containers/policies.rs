@@ -1,10 +1,10 @@
-//! Who reaches a pod that a NetworkPolicy is for.
+//! NetworkPolicy enforcement.
 
-use kactor_tests::harness::kubectl::newest;
+use kactor_tests::harness::kubectl::newest_kubectl;
 
-use super::{cluster, pod, ready, tool};
+use super::{container_cluster, pod_manifest, start_idle_pod, wait_pod_ready};
 
-/// `rules` follow on the pods that the policy is for.
+/// Returns a policy that selects `app`, with `rules` appended to its spec.
 fn policy(name: &str, app: &str, rules: &str) -> String {
     format!(
         "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {{name: {name}}}\nspec: \
@@ -13,32 +13,33 @@ fn policy(name: &str, app: &str, rules: &str) -> String {
 }
 
 #[test]
-fn a_closed_pod_is_reached_by_whom_its_policies_name_and_by_the_probes_of_its_node() {
-    let Some(cluster) = cluster() else { return };
-    let Some(kubectl) = newest(&cluster) else { return };
-    let friend = "from: [{podSelector: {matchLabels: {app: friend}}}], ports: [{port: echo}]";
-    kubectl.give(&policy("echo", "echo", &format!("ingress: [{{{friend}}}]")));
+fn policy_allows_only_listed_peers_and_node_probes() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let ingress_rule =
+        "from: [{podSelector: {matchLabels: {app: allowed}}}], ports: [{port: echo}]";
+    kubectl.apply(&policy("echo", "echo", &format!("ingress: [{{{ingress_rule}}}]")));
     let probe = "readinessProbe: {tcpSocket: {port: echo}, periodSeconds: 1}";
     let container = format!("ports: [{{name: echo, containerPort: 7000}}], {probe}");
-    kubectl.give(&pod("echo", "exec nc -ll -p 7000 -e cat", &container, ""));
-    ready(&kubectl, "echo");
-    tool(&kubectl, "friend");
-    tool(&kubectl, "stranger");
+    kubectl.apply(&pod_manifest("echo", "exec nc -ll -p 7000 -e cat", &container, ""));
+    wait_pod_ready(&kubectl, "echo");
+    start_idle_pod(&kubectl, "allowed");
+    start_idle_pod(&kubectl, "other");
     let address = kubectl.field("pod/echo", ".status.podIP");
-    let ask = format!("echo hello | nc -w 3 {address} 7000");
-    let answers = |from: &str| {
-        kubectl.until(&["exec", from, "--", "sh", "-c", &ask], |it| it == "hello\n");
+    let request = format!("echo hello | nc -w 3 {address} 7000");
+    let assert_allowed = |from: &str| {
+        kubectl.wait_for(&["exec", from, "--", "sh", "-c", &request], |it| it == "hello\n");
     };
-    let waits = |from: &str| {
-        kubectl.until_refused(&["exec", from, "--", "sh", "-c", &ask], "timed out");
+    let assert_blocked = |from: &str| {
+        kubectl.wait_for_failure(&["exec", from, "--", "sh", "-c", &request], "timed out");
     };
-    answers("friend");
-    waits("stranger");
-    kubectl.give(&policy("silence", "friend", "policyTypes: [Egress]"));
-    waits("friend");
+    assert_allowed("allowed");
+    assert_blocked("other");
+    kubectl.apply(&policy("deny-egress", "allowed", "policyTypes: [Egress]"));
+    assert_blocked("allowed");
     kubectl.ok(&["delete", "networkpolicy", "echo"]);
-    answers("stranger");
-    waits("friend");
-    kubectl.ok(&["delete", "networkpolicy", "silence"]);
-    answers("friend");
+    assert_allowed("other");
+    assert_blocked("allowed");
+    kubectl.ok(&["delete", "networkpolicy", "deny-egress"]);
+    assert_allowed("allowed");
 }

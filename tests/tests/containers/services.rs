@@ -1,14 +1,14 @@
-//! How pods are reached: by a service's address and name, by a node's port, and only while they are ready.
+//! Reaching pods through a Service's ClusterIP, DNS name and NodePort, and only while they are ready.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
-use kactor_tests::harness::kubectl::{Kubectl, with_each};
-use kactor_tests::harness::patience::Patience;
+use kactor_tests::harness::kubectl::{Kubectl, with_each_kubectl};
+use kactor_tests::harness::wait::PollTimeout;
 
-use super::{cluster, pod, ready};
+use super::{container_cluster, pod_manifest, wait_pod_ready};
 
 pub const WEB: &str = r#"
 apiVersion: apps/v1
@@ -26,7 +26,7 @@ spec:
         image: busybox:latest
         imagePullPolicy: IfNotPresent
         command: [sh, -c, "mkdir /w; hostname > /w/index.html; httpd -p 80 -h /w; n=0; while true; do n=$((n + 1)); echo line $n; sleep 0.1; done"]
-        readinessProbe: {httpGet: {path: /, port: 80}, periodSeconds: 1}
+        readinessProbe: {httpGet: {path: /, port: 80}, periodSeconds: 1, timeoutSeconds: 30}
 ---
 apiVersion: v1
 kind: Service
@@ -34,26 +34,26 @@ metadata: {name: web}
 spec: {type: NodePort, selector: {app: web}, ports: [{port: 80}]}
 "#;
 
-/// The body of `GET /`; `None` while nobody answers.
+/// Returns the body of `GET /`, or `None` if the request fails.
 pub fn get(address: &str) -> Option<String> {
     let address = address.parse().ok()?;
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(5)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    answer.split_once("\r\n\r\n").map(|(_, body)| body.trim().to_owned())
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    response.split_once("\r\n\r\n").map(|(_, body)| body.trim().to_owned())
 }
 
 #[track_caller]
-pub fn names_until_three(mut ask: impl FnMut() -> Option<String>) -> BTreeSet<String> {
-    let patience = Patience::of(Duration::from_secs(60));
-    let mut seen = BTreeSet::new();
-    while seen.len() < 3 {
-        seen.extend(ask().filter(|it| !it.is_empty()));
-        assert!(!patience.is_over(), "only {seen:?} answered");
+pub fn collect_three_responders(mut fetch: impl FnMut() -> Option<String>) -> BTreeSet<String> {
+    let timeout = PollTimeout::new(Duration::from_secs(60));
+    let mut responders = BTreeSet::new();
+    while responders.len() < 3 {
+        responders.extend(fetch().filter(|it| !it.is_empty()));
+        assert!(!timeout.is_expired(), "only {responders:?} responded");
     }
-    seen
+    responders
 }
 
 pub fn pod_names(kubectl: &Kubectl) -> BTreeSet<String> {
@@ -63,81 +63,87 @@ pub fn pod_names(kubectl: &Kubectl) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_service_reaches_all_its_pods_by_address_name_and_node_port() {
-    let Some(cluster) = cluster() else { return };
-    with_each(&cluster, |kubectl| {
-        kubectl.give(WEB);
+fn service_reaches_all_pods_by_cluster_ip_name_and_node_port() {
+    let Some(cluster) = container_cluster() else { return };
+    with_each_kubectl(&cluster, |kubectl| {
+        kubectl.apply(WEB);
         kubectl.ok(&["rollout", "status", "deployment/web", "--timeout=100s"]);
         let pods = pod_names(kubectl);
         let address = format!("{}:80", kubectl.field("service/web", ".spec.clusterIP"));
-        assert_eq!(names_until_three(|| get(&address)), pods, "from the host");
+        assert_eq!(collect_three_responders(|| get(&address)), pods, "from the host");
         let node =
             kubectl.ok(&["get", "nodes", "-o", "jsonpath={.items[0].status.addresses[0].address}"]);
         let port = kubectl.field("service/web", ".spec.ports[0].nodePort");
-        let address_of_node = format!("{node}:{port}");
-        assert_eq!(names_until_three(|| get(&address_of_node)), pods, "by the node's port");
-        let one = pods.iter().next().unwrap();
+        let node_address = format!("{node}:{port}");
+        assert_eq!(collect_three_responders(|| get(&node_address)), pods, "through the NodePort");
+        let client_pod = pods.iter().next().unwrap();
         let name = format!("web.{}.svc.cluster.local", kubectl.namespace);
         for target in [name.as_str(), address.as_str()] {
             let url = format!("http://{target}/");
-            let ask = ["exec", one, "--", "wget", "-q", "-O", "-", &url];
-            let answered = names_until_three(|| Some(kubectl.run(&ask).stdout.trim().to_owned()));
-            assert_eq!(answered, pods, "from a pod, itself among them, at {target}");
+            let args = ["exec", client_pod, "--", "wget", "-q", "-O", "-", &url];
+            let responders =
+                collect_three_responders(|| Some(kubectl.run(&args).stdout.trim().to_owned()));
+            assert_eq!(responders, pods, "from a pod, including hairpin traffic, to {target}");
         }
         kubectl.ok(&["delete", "deployment,service", "web"]);
-        kubectl.until(&["get", "pods", "-o", "name"], str::is_empty);
+        kubectl.wait_for(&["get", "pods", "-o", "name"], str::is_empty);
     });
 }
 
 #[test]
 fn only_ready_pods_are_endpoints() {
-    let Some(cluster) = cluster() else { return };
-    let Some(kubectl) = kactor_tests::harness::kubectl::newest(&cluster) else { return };
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = kactor_tests::harness::kubectl::newest_kubectl(&cluster) else { return };
     let probe = "readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 1, failureThreshold: 1}";
-    kubectl.give(&pod("gate", "exec sleep 100000", probe, ""));
-    kubectl.ok(&["expose", "pod", "gate", "--port=80"]);
-    let endpoints = ["get", "endpoints", "gate", "-o", "jsonpath={.subsets[0].addresses[*].ip}"];
+    kubectl.apply(&pod_manifest("probed", "exec sleep 100000", probe, ""));
+    kubectl.ok(&["expose", "pod", "probed", "--port=80"]);
+    let endpoints = ["get", "endpoints", "probed", "-o", "jsonpath={.subsets[0].addresses[*].ip}"];
     let conditions =
         ["get", "endpointslices", "-o", "jsonpath={.items[*].endpoints[*].conditions.ready}"];
-    kubectl.until(&["get", "pod", "gate", "-o", "jsonpath={.status.phase}"], |it| it == "Running");
-    kubectl.until(&conditions, |it| it.contains("false"));
+    kubectl.wait_for(&["get", "pod", "probed", "-o", "jsonpath={.status.phase}"], |it| {
+        it == "Running"
+    });
+    kubectl.wait_for(&conditions, |it| it.contains("false"));
     assert_eq!(kubectl.ok(&endpoints), "");
-    kubectl.until(&["get", "events"], |it| it.contains("Readiness probe failed"));
-    kubectl.ok(&["exec", "gate", "--", "touch", "/tmp/ready"]);
-    ready(&kubectl, "gate");
-    let address = kubectl.field("pod/gate", ".status.podIP");
-    kubectl.until(&endpoints, |it| it == address);
-    kubectl.ok(&["exec", "gate", "--", "rm", "/tmp/ready"]);
-    kubectl.until(&endpoints, str::is_empty);
-    kubectl.ok(&["delete", "pod", "gate"]);
+    kubectl.wait_for(&["get", "events"], |it| it.contains("Readiness probe failed"));
+    kubectl.ok(&["exec", "probed", "--", "touch", "/tmp/ready"]);
+    wait_pod_ready(&kubectl, "probed");
+    let address = kubectl.field("pod/probed", ".status.podIP");
+    kubectl.wait_for(&endpoints, |it| it == address);
+    kubectl.ok(&["exec", "probed", "--", "rm", "/tmp/ready"]);
+    kubectl.wait_for(&endpoints, str::is_empty);
+    kubectl.ok(&["delete", "pod", "probed"]);
 }
 
-/// Its nameserver is played by a socket on loopback, which the node's own asks as any other.
+/// A loopback socket acts as the stub domain's nameserver.
 #[test]
-fn a_stub_domain_of_the_config_map_is_asked_of_its_nameserver() {
-    let Some(cluster) = cluster() else { return };
-    let Some(kubectl) = kactor_tests::harness::kubectl::newest(&cluster) else { return };
-    let (stub, client) = (datagrams("127.0.0.1:0"), datagrams("0.0.0.0:0"));
-    let at = stub.local_addr().unwrap();
-    let system = kubectl.within("kube-system");
-    let domains = format!(r#"--from-literal=stubDomains={{"corp.example": ["{at}"]}}"#);
+fn forwards_stub_domain_to_its_nameserver() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = kactor_tests::harness::kubectl::newest_kubectl(&cluster) else { return };
+    let (stub, client) = (udp_socket("127.0.0.1:0"), udp_socket("0.0.0.0:0"));
+    let stub_address = stub.local_addr().unwrap();
+    let system = kubectl.with_namespace("kube-system");
+    let domains = format!(r#"--from-literal=stubDomains={{"corp.example": ["{stub_address}"]}}"#);
     system.ok(&["create", "configmap", "kube-dns", &domains]);
-    system.until(&["get", "services", "-o", "yaml"], |it| it.contains(&at.to_string()));
-    // Nodes hear of services in their order: who knows the later one knows the stub domain.
+    system
+        .wait_for(&["get", "services", "-o", "yaml"], |it| it.contains(&stub_address.to_string()));
+    // Nodes receive Service changes in order, so a node that resolves this Service also has the stub domain.
     kubectl.ok(&["create", "service", "clusterip", "later", "--tcp=80"]);
     let nameserver = system.field("service/kube-dns", ".spec.clusterIP");
     client.connect((nameserver.as_str(), 53)).unwrap();
     let mut buffer = [0; 512];
-    let later = question(&format!("later.{}.svc.cluster.local", kubectl.namespace));
-    let patience = Patience::of(Duration::from_secs(60));
-    let has_address = |it: &[u8]| it[7] == 1;
-    while !(client.send(&later).is_ok() && client.recv(&mut buffer).is_ok() && has_address(&buffer))
+    let marker_query = dns_query(&format!("later.{}.svc.cluster.local", kubectl.namespace));
+    let timeout = PollTimeout::new(Duration::from_secs(60));
+    let has_answer = |it: &[u8]| it[7] == 1;
+    while !(client.send(&marker_query).is_ok()
+        && client.recv(&mut buffer).is_ok()
+        && has_answer(&buffer))
     {
-        assert!(!patience.is_over(), "the node does not know the service");
+        assert!(!timeout.is_expired(), "the node does not resolve the Service");
     }
-    client.send(&question("db.corp.example")).unwrap();
+    client.send(&dns_query("db.corp.example")).unwrap();
     let (len, from) = stub.recv_from(&mut buffer).unwrap();
-    // An answer of one record: the question's name, A, IN, for a minute.
+    // A response with one record: the query's name, type A, class IN, TTL 60 s.
     (buffer[2], buffer[7]) = (buffer[2] | 0x80, 1);
     let record = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 192, 0, 2, 7];
     stub.send_to(&[&buffer[..len], &record[..]].concat(), from).unwrap();
@@ -145,14 +151,14 @@ fn a_stub_domain_of_the_config_map_is_asked_of_its_nameserver() {
     assert!(buffer[..len].ends_with(&[192, 0, 2, 7]), "{:?}", &buffer[..len]);
 }
 
-fn datagrams(at: &str) -> UdpSocket {
-    let socket = UdpSocket::bind(at).unwrap();
+fn udp_socket(address: &str) -> UdpSocket {
+    let socket = UdpSocket::bind(address).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     socket
 }
 
-/// For the name's address.
-fn question(name: &str) -> Vec<u8> {
+/// Builds a DNS query for the name's A record.
+fn dns_query(name: &str) -> Vec<u8> {
     let mut out = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
         out.push(u8::try_from(label.len()).unwrap());

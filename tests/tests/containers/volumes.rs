@@ -1,8 +1,9 @@
-//! What a pod finds in its folders and its environment, and how that follows the objects it comes from.
+//! A pod's volumes and environment, and how they follow their source objects.
 
-use kactor_tests::harness::kubectl::newest;
+use kactor_tests::harness::kubectl::newest_kubectl;
+use kactor_tests::harness::wait_until;
 
-use super::{cluster, pod, reaches, ready};
+use super::{container_cluster, pod_manifest, wait_pod_field, wait_pod_ready};
 
 const OBJECTS: &str = r#"
 apiVersion: v1
@@ -56,11 +57,11 @@ spec:
 "#;
 
 #[test]
-fn a_pod_sees_its_volumes_and_environment_and_its_exit_code_is_kept() {
-    let Some(cluster) = cluster() else { return };
-    let Some(kubectl) = newest(&cluster) else { return };
-    kubectl.give(&format!("{OBJECTS}{CONFIGURED}"));
-    reaches(&kubectl, "configured", ".status.phase", |it| it == "Failed");
+fn pod_sees_volumes_and_environment_and_reports_exit_code() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    kubectl.apply(&format!("{OBJECTS}{CONFIGURED}"));
+    wait_pod_field(&kubectl, "configured", ".status.phase", |it| it == "Failed");
     let code =
         kubectl.field("pod/configured", ".status.containerStatuses[0].state.terminated.exitCode");
     assert_eq!(code, "3");
@@ -71,11 +72,11 @@ fn a_pod_sees_its_volumes_and_environment_and_its_exit_code_is_kept() {
 }
 
 #[test]
-fn files_follow_their_objects_and_a_host_folder_is_the_hosts() {
-    let Some(cluster) = cluster() else { return };
-    let Some(kubectl) = newest(&cluster) else { return };
-    kubectl.give(OBJECTS);
-    let host = cluster.folder().join("shared");
+fn config_map_files_update_and_host_path_is_shared() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    kubectl.apply(OBJECTS);
+    let host = cluster.dir().join("shared");
     std::fs::create_dir(&host).unwrap();
     std::fs::write(host.join("from-host"), "hello").unwrap();
     let mounts = "volumeMounts: [{name: settings, mountPath: /settings}, {name: host, mountPath: /host}, \
@@ -85,55 +86,61 @@ fn files_follow_their_objects_and_a_host_folder_is_the_hosts() {
          {{name: memory, emptyDir: {{medium: Memory, sizeLimit: 1Mi}}}}]",
         host.display()
     );
-    kubectl.give(&pod("mounted", "exec sleep 100000", mounts, &volumes));
-    ready(&kubectl, "mounted");
+    kubectl.apply(&pod_manifest("mounted", "exec sleep 100000", mounts, &volumes));
+    wait_pod_ready(&kubectl, "mounted");
     let exec = |script: &str| kubectl.run(&["exec", "mounted", "--", "sh", "-c", script]);
     assert_eq!(exec("cat /host/from-host; echo back > /host/from-pod").stdout, "hello");
     assert_eq!(std::fs::read_to_string(host.join("from-pod")).unwrap(), "back\n");
-    assert_ne!(exec("dd if=/dev/zero of=/memory/big bs=64k count=64").code, 0, "it is bounded");
+    assert_ne!(
+        exec("dd if=/dev/zero of=/memory/big bs=64k count=64").code,
+        0,
+        "sizeLimit is enforced"
+    );
     assert!(exec("grep ' /memory ' /proc/mounts").stdout.contains("tmpfs"));
     kubectl.ok(&["patch", "configmap", "settings", "-p", r#"{"data":{"colour":"green"}}"#]);
-    kubectl.until(&["exec", "mounted", "--", "cat", "/settings/colour"], |it| it == "green");
+    kubectl.wait_for(&["exec", "mounted", "--", "cat", "/settings/colour"], |it| it == "green");
     kubectl.ok(&["delete", "pod", "mounted"]);
-    assert!(host.join("from-pod").exists(), "a host folder is never emptied");
+    assert!(host.join("from-pod").exists(), "a hostPath directory is never emptied");
 }
 
 #[test]
-fn a_folder_says_whether_its_size_is_kept_and_grows_under_its_pod() {
-    let Some(cluster) = cluster() else { return };
-    let Some(kubectl) = newest(&cluster) else { return };
+fn local_pv_reports_size_enforcement_and_expands_online() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let merge = |object, patch| kubectl.ok(&["patch", object, "--type=merge", "-p", patch]);
     merge("storageclass/local", r#"{"allowVolumeExpansion":true}"#);
-    kubectl.give(
+    kubectl.apply(
         "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: data}\nspec: \
          {accessModes: [ReadWriteOnce], resources: {requests: {storage: 4Mi}}}\n",
     );
     let spec = "volumes: [{name: v, persistentVolumeClaim: {claimName: data}}], \
                 securityContext: {runAsUser: 7, runAsGroup: 8, supplementalGroups: [9]}";
-    kubectl.give(&pod(
+    kubectl.apply(&pod_manifest(
         "db",
         "exec sleep 100000",
         "volumeMounts: [{name: v, mountPath: /data}]",
         spec,
     ));
-    ready(&kubectl, "db");
+    wait_pod_ready(&kubectl, "db");
     let user = kubectl.field("pod/db", ".status.containerStatuses[0].user.linux");
     assert_eq!(user, r#"{"gid":8,"supplementalGroups":[8,9],"uid":7}"#);
 
     let write = ["exec", "db", "--", "dd", "if=/dev/zero", "of=/data/file", "bs=1M", "count=6"];
-    let is_kept = !kubectl.run(&write).is_ok();
-    let events = kubectl.ok(&["get", "events"]);
-    assert_eq!(events.contains("SizeNotEnforced"), !is_kept, "{events}");
-    let why = cluster.kactor(&["why", &format!("pvc/{}/data", kubectl.namespace)]).both();
-    assert_eq!(why.contains("does not keep folder"), !is_kept, "{why}");
+    let is_enforced = !kubectl.run(&write).is_ok();
+    kubectl.wait_for(&["get", "events"], |it| it.contains("SizeNotEnforced") != is_enforced);
+    wait_until("`kactor why` reports whether the size is enforced", || {
+        let why = cluster.kactor(&["why", &format!("pvc/{}/data", kubectl.namespace)]).combined();
+        let has_warning = why.contains("does not enforce the size of directory");
+        if has_warning == is_enforced { Err(why) } else { Ok(()) }
+    });
 
     merge("pvc/data", r#"{"spec":{"resources":{"requests":{"storage":"8Mi"}}}}"#);
     let size = ["get", "pvc/data", "-o", "jsonpath={.status.capacity.storage}"];
-    kubectl.until(&size, |it| it == "8Mi");
+    kubectl.wait_for(&size, |it| it == "8Mi");
     kubectl.ok(&write);
 
-    let astray = format!("nodeName: {}, nodeSelector: {{disk: none}}", cluster.node());
-    kubectl.give(&pod("astray", "exec sleep 100000", "", &astray));
-    reaches(&kubectl, "astray", ".status.reason", |it| it == "NodeAffinity");
-    kubectl.ok(&["delete", "pod", "db", "astray"]);
+    let mismatched = format!("nodeName: {}, nodeSelector: {{disk: none}}", cluster.node());
+    kubectl.apply(&pod_manifest("selector-mismatch", "exec sleep 100000", "", &mismatched));
+    wait_pod_field(&kubectl, "selector-mismatch", ".status.reason", |it| it == "NodeAffinity");
+    kubectl.ok(&["delete", "pod", "db", "selector-mismatch"]);
 }

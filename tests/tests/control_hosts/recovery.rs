@@ -1,9 +1,10 @@
-//! What is left after a loss that no quorum survives: a snapshot on one host, or what one host has. The others come back
-//! by themselves.
+//! Recovery from quorum loss, either from a snapshot or from one host's state. The other hosts rejoin automatically.
+//!
+//! In the output of `kactor status -o json`, the field `wrong` is the summary of the host's problems.
 
 use std::path::{Path, PathBuf};
 
-use kactor_tests::harness::process::Answer;
+use kactor_tests::harness::process::ProcessOutput;
 use kactor_tests::harness::terminal::Terminal;
 
 use super::*;
@@ -11,226 +12,240 @@ use super::*;
 const RECOVER: [&str; 3] = ["recover", "--force-new-cluster", "--yes"];
 
 #[track_caller]
-pub fn refused(answer: &Answer, words: &[&str]) {
-    assert!(!answer.is_ok(), "it was let through: {}", answer.both());
-    for it in words {
-        assert!(answer.stderr.contains(it), "{it:?} is not in {}", answer.both());
+pub fn assert_fails(result: &ProcessOutput, expected: &[&str]) {
+    assert!(!result.is_ok(), "unexpectedly succeeded: {}", result.combined());
+    for it in expected {
+        assert!(result.stderr.contains(it), "{it:?} is not in {}", result.combined());
     }
 }
 
 #[track_caller]
-fn save(host: &Cluster) -> PathBuf {
-    let file = host.folder().join("all.snapshot");
+fn save(host: &TestCluster) -> PathBuf {
+    let file = host.dir().join("all.snapshot");
     let saved = host.kactor(&["snapshot", "save", file.to_str().unwrap()]);
-    assert!(saved.is_ok(), "{}", saved.both());
+    assert!(saved.is_ok(), "{}", saved.combined());
     file
 }
 
 #[track_caller]
-fn restore(host: &Cluster, file: &Path) {
+fn restore(host: &TestCluster, file: &Path) {
     let file = file.to_str().unwrap();
     let restored = host.kactor(&["snapshot", "restore", file, "--force", "--yes"]);
-    assert!(restored.is_ok(), "{}", restored.both());
+    assert!(restored.is_ok(), "{}", restored.combined());
 }
 
-/// The folders of a data directory that begin so.
-fn aside(host: &Cluster, what: &str) -> Vec<PathBuf> {
+/// Lists the entries of the data directory whose names start with `prefix`.
+fn backup_dirs(host: &TestCluster, prefix: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(host.data_dir()).unwrap();
     let paths = entries.map(|it| it.unwrap().path());
-    paths.filter(|it| it.file_name().unwrap().to_string_lossy().starts_with(what)).collect()
+    paths.filter(|it| it.file_name().unwrap().to_string_lossy().starts_with(prefix)).collect()
 }
 
-/// Waits until all of them see the same voters, and nothing is wrong.
+/// Waits until all hosts see the same voters and report no problem.
 #[track_caller]
-fn wait_well(hosts: &[&Cluster], n_voters: usize) {
+fn wait_healthy(hosts: &[&TestCluster], n_voters: usize) {
     for host in hosts {
         wait_for_voters(host, n_voters);
-        wait_until("it is well", || match status(host)? {
-            it if it["wrong"].is_null() => Ok(()),
-            other => Err(other["wrong"].to_string()),
-        });
+        wait_until("the host is healthy", || check_healthy(&status(host)?));
     }
     let clusters: Vec<Value> =
         hosts.iter().map(|it| status(it).unwrap()["cluster"].clone()).collect();
     assert!(clusters.iter().all(|it| *it == clusters[0]), "{clusters:?}");
 }
 
-/// The two others have a quorum of their own when they start: they give way to what was restored all the same.
+/// The other two hosts form a quorum when they start, but they still rejoin the restored host's cluster.
 #[test]
-fn a_snapshot_is_restored_on_one_host_of_three_and_the_others_come_back_by_themselves() {
-    let mut hosts = three();
-    block_on(write(&hosts[2], "kept")).unwrap();
+fn restore_on_one_host_makes_the_others_rejoin() {
+    let mut hosts = start_three_hosts();
+    write_eventually(&hosts[2], "before-snapshot");
     let file = save(&hosts[2]);
-    block_on(write(&hosts[2], "later")).unwrap();
+    write_eventually(&hosts[2], "after-snapshot");
     let before = status(&hosts[0]).unwrap()["cluster"].clone();
-    hosts.iter_mut().for_each(Cluster::kill);
+    hosts.iter_mut().for_each(TestCluster::kill);
     let stopped = hosts[2].kactor(&["snapshot", "save", file.to_str().unwrap(), "--force"]);
-    refused(&stopped, &["may be old"]);
+    assert_fails(&stopped, &["may be stale"]);
     restore(&hosts[2], &file);
     for index in [0, 1] {
         hosts[index].spawn();
     }
     for host in &hosts[..2] {
-        wait_until("the two have a leader of their own", || block_on(read(host, "later")));
+        wait_until("the other two hosts have elected a leader", || {
+            block_on(read(host, "after-snapshot"))
+        });
     }
     let pid = hosts[0].pid();
     hosts[2].spawn();
     hosts[2].wait_ready();
-    block_on(read(&hosts[2], "kept")).unwrap();
-    wait_well(&hosts.iter().collect::<Vec<_>>(), 3);
+    assert!(is_stored(&hosts[2], "before-snapshot"));
+    wait_healthy(&hosts.iter().collect::<Vec<_>>(), 3);
     assert_ne!(status(&hosts[0]).unwrap()["cluster"], before);
-    assert_eq!(hosts[0].pid(), pid, "the same process, for whoever supervises it");
+    assert_eq!(hosts[0].pid(), pid, "the PID must not change, because supervisors track it");
     for host in &hosts {
-        wait_until("what was saved is there", || block_on(read(host, "kept")));
-        let error = block_on(read(host, "later")).unwrap_err();
-        assert!(error.contains("not found"), "{error}");
+        wait_until("the snapshot's objects are readable", || {
+            block_on(read(host, "before-snapshot"))
+        });
+        assert!(!is_stored(host, "after-snapshot"));
     }
     for host in &hosts[..2] {
-        let aside = aside(host, "before-rejoin-");
-        assert_eq!(aside.len(), 1, "what it held is kept");
-        assert!(aside[0].join("store/identity").exists());
+        let backups = backup_dirs(host, "before-rejoin-");
+        assert_eq!(backups.len(), 1, "the host's old state is backed up");
+        assert!(backups[0].join("store/identity").exists());
     }
-    // It is a cluster like any other: it outlives its leader, and a restart is no rejoining.
-    let leader = status(&hosts[0]).unwrap()["leader"].as_str().unwrap().to_owned();
-    let at = hosts.iter().position(|it| it.node() == leader).unwrap();
-    hosts[at].kill();
-    let other = &hosts[(at + 1) % 3];
-    wait_until("a write without the leader", || block_on(write(other, "after")));
-    hosts[at].spawn();
-    hosts[at].wait_ready();
-    wait_well(&hosts.iter().collect::<Vec<_>>(), 3);
-    assert!(hosts[..2].iter().all(|it| aside(it, "before-rejoin-").len() == 1));
+    // The result is an ordinary cluster: it survives leader loss, and a restart does not trigger a rejoin.
+    let leader = wait_for_leader(&hosts[0]);
+    let leader_index = hosts.iter().position(|it| it.node() == leader).unwrap();
+    hosts[leader_index].kill();
+    let other = &hosts[(leader_index + 1) % 3];
+    wait_until("a write succeeds without the old leader", || block_on(write(other, "after")));
+    hosts[leader_index].spawn();
+    hosts[leader_index].wait_ready();
+    wait_healthy(&hosts.iter().collect::<Vec<_>>(), 3);
+    assert!(hosts[..2].iter().all(|it| backup_dirs(it, "before-rejoin-").len() == 1));
 }
 
 #[test]
-fn two_hosts_are_lost_for_good_and_what_the_third_has_is_recovered() {
-    let [mut a, mut b, mut c] = three();
+fn recovers_from_one_host_after_losing_two() {
+    let [mut a, mut b, mut c] = start_three_hosts();
     for nth in 0..20 {
-        block_on(write(&a, &format!("kept-{nth}"))).unwrap();
+        write_eventually(&a, &format!("kept-{nth}"));
     }
-    wait_until("the third has it", || block_on(read(&c, "kept-19")));
-    refused(&c.kactor(&RECOVER), &["stop it first", "kactor down"]);
+    wait_until("host-c has the last write", || block_on(read(&c, "kept-19")));
+    assert_fails(&c.kactor(&RECOVER), &["stop it first", "kactor down"]);
     c.kill();
-    refused(&c.kactor(&RECOVER), &["still answer", "kactor up"]);
+    assert_fails(&c.kactor(&RECOVER), &["still responding", "kactor up"]);
     a.kill();
     b.kill();
-    refused(&c.kactor(&RECOVER[..2]), &["no terminal", "--yes"]);
-    refused(&c.kactor(&["recover"]), &["--force-new-cluster"]);
+    assert_fails(&c.kactor(&RECOVER[..2]), &["not a terminal", "--yes"]);
+    assert_fails(&c.kactor(&["recover"]), &["--force-new-cluster"]);
     let identity = std::fs::read(c.data_dir().join("store/identity")).unwrap();
-    let mut no = Terminal::start(
+    let mut terminal = Terminal::start(
         c.command(&["recover", "--force-new-cluster", "--data-dir"]).arg(c.data_dir()),
         40,
         200,
     );
-    no.until("cluster of one");
-    no.until("are given up");
-    no.until("go on? [y/N]");
-    no.type_in("no\n");
-    no.until("nothing was touched");
-    assert_eq!(no.wait(), 1);
+    terminal.wait_for("single-host cluster");
+    terminal.wait_for("are removed from the membership");
+    terminal.wait_for("continue? [y/N]");
+    terminal.type_in("no\n");
+    terminal.wait_for("nothing was changed");
+    assert_eq!(terminal.wait(), 1);
     assert_eq!(std::fs::read(c.data_dir().join("store/identity")).unwrap(), identity);
 
     let recovered = c.kactor(&RECOVER);
-    assert!(recovered.is_ok(), "{}", recovered.both());
+    assert!(recovered.is_ok(), "{}", recovered.combined());
     assert!(
         recovered.stdout.contains("voters     ") && recovered.stdout.contains("epoch 1"),
         "{}",
         recovered.stdout
     );
-    let kept = aside(&c, "before-recover-");
-    assert_eq!(std::fs::read(kept[0].join("store/identity")).unwrap(), identity);
-    refused(&c.kactor(&RECOVER), &["only voter", "kactor up"]);
+    let backups = backup_dirs(&c, "before-recover-");
+    assert_eq!(std::fs::read(backups[0].join("store/identity")).unwrap(), identity);
+    assert_fails(&c.kactor(&RECOVER), &["only voter", "kactor up"]);
     c.spawn();
     c.wait_ready();
     for nth in 0..20 {
-        block_on(read(&c, &format!("kept-{nth}"))).unwrap();
+        assert!(is_stored(&c, &format!("kept-{nth}")));
     }
-    wait_until("it writes alone", || block_on(write(&c, "alone")));
-    assert_eq!(roles(&c, "former").unwrap(), [a.node(), b.node()], "given up, and remembered");
-    let wrong = status(&c).unwrap()["wrong"].to_string();
-    assert!(wrong.contains("did not come back") && wrong.contains("kactor leave"), "{wrong}");
-    // One comes back after all; a new host takes the other's place.
+    wait_until("the recovered host accepts a write", || block_on(write(&c, "alone")));
+    assert_eq!(
+        hosts_with_role(&c, "former").unwrap(),
+        [a.node(), b.node()],
+        "the failed hosts are recorded as former members"
+    );
+    let problem = status(&c).unwrap()["wrong"].to_string();
+    assert!(problem.contains("did not rejoin") && problem.contains("kactor leave"), "{problem}");
+    // One failed host comes back after all; a new host replaces the other.
     b.spawn();
     b.wait_ready();
-    let words = token(&c, &[]);
-    let mut d = join("host-d", &words);
+    let join_args = create_join_args(&c, &[]);
+    let mut d = join("host-d", &join_args);
     d.wait_ready();
-    let left = c.kactor(&["leave", "--host", a.node(), "--yes"]);
-    assert!(left.is_ok(), "{}", left.both());
-    wait_well(&[&b, &c, &d], 3);
+    let leave = c.kactor(&["leave", "--host", a.node(), "--yes"]);
+    assert!(leave.is_ok(), "{}", leave.combined());
+    wait_healthy(&[&b, &c, &d], 3);
     for host in [&b, &d] {
-        wait_until("what was acknowledged is there", || block_on(read(host, "alone")));
-        block_on(read(host, "kept-7")).unwrap();
+        wait_until("the acknowledged write is readable", || block_on(read(host, "alone")));
+        assert!(is_stored(host, "kept-7"));
     }
-    // The one that was taken out is told so, by a sentence, and gives up nothing.
+    // The removed host reports that it is no longer a member, and keeps its data.
     let before = std::fs::read(a.data_dir().join("store/identity")).unwrap();
     a.spawn();
-    wait_until("it says why it is alone", || {
-        let wrong = status(&a)?["wrong"].to_string();
-        if wrong.contains("in no record of the cluster") { Ok(()) } else { Err(wrong) }
+    wait_until("the host reports that it was removed", || {
+        let problem = status(&a)?["wrong"].to_string();
+        if problem.contains("is not a member of the cluster") { Ok(()) } else { Err(problem) }
     });
     assert_eq!(std::fs::read(a.data_dir().join("store/identity")).unwrap(), before);
 }
 
-/// Whoever recovers a host that was only cut off was wrong: those that still serve keep what they hold.
+/// Recovering a host that was only partitioned is a mistake: the hosts that still have a quorum keep their data.
 #[test]
-fn hosts_that_have_a_quorum_do_not_give_way_to_one_that_was_recovered() {
-    let [mut a, mut b, mut c] = three();
+fn hosts_with_quorum_do_not_rejoin_a_recovered_host() {
+    let [mut a, mut b, mut c] = start_three_hosts();
     let file = save(&c);
     a.kill();
     b.kill();
     c.kill();
     let recovered = c.kactor(&RECOVER);
-    assert!(recovered.is_ok(), "{}", recovered.both());
+    assert!(recovered.is_ok(), "{}", recovered.combined());
     a.spawn();
     b.spawn();
-    wait_until("the two serve", || block_on(write(&a, "theirs")));
+    wait_until("host-a and host-b accept a write", || block_on(write(&a, "with-quorum")));
     let cluster = status(&a).unwrap()["cluster"].clone();
     c.spawn();
     c.wait_ready();
-    wait_until("the two say what is wrong", || {
-        let wrong = status(&a)?["wrong"].to_string();
-        if wrong.contains("was recovered as if") { Ok(()) } else { Err(wrong) }
+    wait_until("host-a reports the conflict", || {
+        let problem = status(&a)?["wrong"].to_string();
+        if problem.contains("was recovered as if the quorum were lost") {
+            Ok(())
+        } else {
+            Err(problem)
+        }
     });
-    block_on(write(&b, "theirs-too")).unwrap();
+    wait_until("host-b rejects writes", || match block_on(write(&b, "after-conflict")) {
+        Ok(()) => Err("the write was accepted".to_owned()),
+        Err(_) => Ok(()),
+    });
     assert_eq!(status(&a).unwrap()["cluster"], cluster);
-    assert!(aside(&a, "before-rejoin-").is_empty() && aside(&b, "before-rejoin-").is_empty());
-    // Nor does the recovered one follow them: its epoch is the later one.
-    assert!(aside(&c, "before-rejoin-").is_empty());
-    // A restore is an order to all: the last one wins, though the save is older than what was recovered.
+    assert!(
+        backup_dirs(&a, "before-rejoin-").is_empty()
+            && backup_dirs(&b, "before-rejoin-").is_empty()
+    );
+    // The recovered host does not rejoin them either, because its restore epoch is higher.
+    assert!(backup_dirs(&c, "before-rejoin-").is_empty());
+    // A restore overrides all hosts: the latest one wins, even though the snapshot is older than the recovered state.
     a.kill();
     b.kill();
     restore(&a, &file);
     a.spawn();
     a.wait_ready();
     let restored = status(&a).unwrap()["cluster"].clone();
-    wait_until("the recovered one follows", || match status(&c)? {
+    wait_until("the recovered host joins the restored cluster", || match status(&c)? {
         it if it["cluster"] == restored => Ok(()),
         it => Err(it["wrong"].to_string()),
     });
-    assert_eq!(aside(&c, "before-rejoin-").len(), 1, "what it held is kept");
-    assert!(aside(&a, "before-rejoin-").is_empty());
+    assert_eq!(backup_dirs(&c, "before-rejoin-").len(), 1, "the host's old state is backed up");
+    assert!(backup_dirs(&a, "before-rejoin-").is_empty());
 }
 
 #[test]
-fn what_is_no_control_host_of_several_is_not_recovered() {
-    let mut alone = Cluster::start(Runtime::None);
-    let words = token(&alone, &["--role", "worker"]);
-    let mut worker = Cluster::prepared(Runtime::Hollow).named("host-w");
-    worker.spawn_with(&words.iter().map(String::as_str).collect::<Vec<_>>());
+fn recover_rejects_workers_single_hosts_and_empty_directories() {
+    let mut single_host = TestCluster::start(NodeRuntime::None);
+    let join_args = create_join_args(&single_host, &["--role", "worker"]);
+    let mut worker = TestCluster::new_stopped(NodeRuntime::Hollow).with_node_name("host-w");
+    worker.spawn_with(&join_args.iter().map(String::as_str).collect::<Vec<_>>());
     worker.wait_ready();
     worker.kill();
-    refused(&worker.kactor(&RECOVER), &["is a worker", "control host"]);
-    alone.kill();
-    refused(&alone.kactor(&RECOVER), &["only voter", "kactor up"]);
-    let empty = Cluster::prepared(Runtime::None);
-    refused(&empty.kactor(&RECOVER), &["holds no cluster"]);
-    assert!(!empty.data_dir().exists(), "nothing was made");
-    refused(&alone.kactor(&["recover", "--force-new-cluster", "--fast"]), &["--fast"]);
-    // A restore that was cut short comes first.
-    std::fs::create_dir(alone.data_dir().join("restore.new")).unwrap();
-    refused(&alone.kactor(&RECOVER), &["cut short"]);
-    std::fs::remove_dir(alone.data_dir().join("restore.new")).unwrap();
-    alone.spawn();
-    alone.wait_ready();
+    assert_fails(&worker.kactor(&RECOVER), &["is a worker", "control host"]);
+    single_host.kill();
+    assert_fails(&single_host.kactor(&RECOVER), &["only voter", "kactor up"]);
+    let empty = TestCluster::new_stopped(NodeRuntime::None);
+    assert_fails(&empty.kactor(&RECOVER), &["contains no cluster"]);
+    assert!(!empty.data_dir().exists(), "nothing was created");
+    assert_fails(&single_host.kactor(&["recover", "--force-new-cluster", "--fast"]), &["--fast"]);
+    // An interrupted restore must be completed first.
+    std::fs::create_dir(single_host.data_dir().join("restore.new")).unwrap();
+    assert_fails(&single_host.kactor(&RECOVER), &["was interrupted"]);
+    std::fs::remove_dir(single_host.data_dir().join("restore.new")).unwrap();
+    single_host.spawn();
+    single_host.wait_ready();
 }

@@ -1,46 +1,108 @@
-//! What released kactors stored opens whole: data folders after a stop, after a crash, of several hosts, and a snapshot.
+//! Data from released versions opens without loss: data directories after a clean stop, after a crash and from several
+//! hosts, and a snapshot.
 //!
-//! The folders are those of `tests/data/released`, whose README says how they were made.
+//! The data is in `tests/data/released`, whose README describes how it was created.
 
 use std::path::Path;
 
 use flate2::read::GzDecoder;
-use kactor_tests::harness::{Access, Call, Cluster, Connection, Runtime, process, wait_until};
+use kactor_tests::harness::health::check_healthy;
+use kactor_tests::harness::{
+    ClientAccess, NodeRuntime, RestConnection, RestRequest, TestCluster, process, wait_until,
+};
 use serde_json::Value;
 
-const STOPPED: &[u8] = include_bytes!("../../data/released/1328346/stopped.tar.gz");
-const KILLED: &[u8] = include_bytes!("../../data/released/1328346/killed.tar.gz");
-const THREE: &[u8] = include_bytes!("../../data/released/1328346/three.tar.gz");
-const SNAPSHOT: &[u8] = include_bytes!("../../data/released/1328346/cluster.snapshot.gz");
-const OBJECTS: &str = include_str!("../../data/released/1328346/objects.json");
-const ACKNOWLEDGED: &str = include_str!("../../data/released/1328346/acknowledged.txt");
-/// The networks that those clusters have.
-const NETWORKS: [&str; 4] = ["--pod-cidr", "10.61.0.0/16", "--service-cidr", "10.62.0.0/16"];
+/// The data that one released version stored. `stopped`, `killed` and `three` are archives of data directories: one
+/// host after a clean stop, one host after SIGKILL, and three control hosts.
+struct Release {
+    stopped: &'static [u8],
+    killed: &'static [u8],
+    three: &'static [u8],
+    snapshot: &'static [u8],
+    objects: &'static str,
+    acknowledged: &'static str,
+    n_acknowledged: usize,
+}
 
-/// A host whose data folder is `folder` of that archive.
-fn host(archive: &[u8], folder: &str, runtime: Runtime) -> Cluster {
-    let host = Cluster::prepared(runtime).named(folder);
-    let unpacked = host.folder().join("unpacked");
+/// Runs every check on the data of one commit.
+macro_rules! release {
+    ($module:ident, $commit:literal, acknowledged: $n_acknowledged:literal) => {
+        mod $module {
+            const RELEASE: super::Release = super::Release {
+                stopped: include_bytes!(concat!(
+                    "../../data/released/",
+                    $commit,
+                    "/stopped.tar.gz"
+                )),
+                killed: include_bytes!(concat!("../../data/released/", $commit, "/killed.tar.gz")),
+                three: include_bytes!(concat!("../../data/released/", $commit, "/three.tar.gz")),
+                snapshot: include_bytes!(concat!(
+                    "../../data/released/",
+                    $commit,
+                    "/cluster.snapshot.gz"
+                )),
+                objects: include_str!(concat!("../../data/released/", $commit, "/objects.json")),
+                acknowledged: include_str!(concat!(
+                    "../../data/released/",
+                    $commit,
+                    "/acknowledged.txt"
+                )),
+                n_acknowledged: $n_acknowledged,
+            };
+
+            #[test]
+            fn data_directory_opens_after_clean_stop() {
+                super::opens_after_a_clean_stop(&RELEASE);
+            }
+
+            #[test]
+            fn data_directory_keeps_acknowledged_writes_after_crash() {
+                super::keeps_acknowledged_writes(&RELEASE);
+            }
+
+            #[test]
+            fn three_hosts_reconnect_and_the_stopped_one_catches_up() {
+                super::three_hosts_reconnect(&RELEASE);
+            }
+
+            #[test]
+            fn restores_snapshot_on_new_host() {
+                super::restores_on_a_blank_host(&RELEASE);
+            }
+        }
+    };
+}
+
+release!(main_1328346, "1328346", acknowledged: 30);
+release!(main_328a32d7, "328a32d7", acknowledged: 59);
+
+/// The CIDRs with which the released data was created.
+const CIDR_FLAGS: [&str; 4] = ["--pod-cidr", "10.61.0.0/16", "--service-cidr", "10.62.0.0/16"];
+
+/// Returns a host whose data directory is `name` from the archive.
+fn host(archive: &[u8], name: &str, runtime: NodeRuntime) -> TestCluster {
+    let host = TestCluster::new_stopped(runtime).with_node_name(name);
+    let unpacked = host.dir().join("unpacked");
     tar::Archive::new(GzDecoder::new(archive)).unpack(&unpacked).unwrap();
-    std::fs::rename(unpacked.join(folder), host.data_dir()).unwrap();
+    std::fs::rename(unpacked.join(name), host.data_dir()).unwrap();
     host
 }
 
-fn get(access: &Access, path: &str) -> Result<Value, String> {
-    let told = |it: anyhow::Error| format!("{it:#}");
-    let asked = async {
-        let mut connection = Connection::open(access).await.map_err(told)?;
-        let reply = connection.send(&Call::get(path)).await.map_err(told)?;
+fn get(access: &ClientAccess, path: &str) -> Result<Value, String> {
+    let describe = |it: anyhow::Error| format!("{it:#}");
+    let request = async {
+        let mut connection = RestConnection::open(access).await.map_err(describe)?;
+        let reply = connection.send(&RestRequest::get(path)).await.map_err(describe)?;
         if reply.code == 200 {
             Ok(reply.object())
         } else {
             Err(format!("{path}: {}", reply.text()))
         }
     };
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(asked)
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(request)
 }
 
-/// Where the API serves an object.
+/// Returns the API path of an object.
 fn path(object: &Value) -> String {
     let text = |it: &Value| it.as_str().unwrap_or_default().to_owned();
     let version = text(&object["apiVersion"]);
@@ -51,127 +113,127 @@ fn path(object: &Value) -> String {
     };
     let resource = match text(&object["kind"]).to_lowercase() {
         it if it == "endpoints" => it,
+        it if it == "networkpolicy" => "networkpolicies".to_owned(),
         it => format!("{it}s"),
     };
     format!("/{root}/{version}{namespace}/{resource}/{}", text(&object["metadata"]["name"]))
 }
 
-/// The first thing of `then` that `now` lacks. What was added since is no loss.
-fn lost(then: &Value, now: &Value, at: &str) -> Option<String> {
-    match (then, now) {
-        (Value::Object(then), Value::Object(now)) => then.iter().find_map(|(name, value)| {
-            let at = format!("{at}.{name}");
-            match now.get(name) {
-                Some(now) => lost(value, now, &at),
-                None => Some(format!("{at} is gone")),
+/// Describes the first part of `before` that is missing in `after`. Additions are allowed.
+fn first_difference(before: &Value, after: &Value, path: &str) -> Option<String> {
+    match (before, after) {
+        (Value::Object(before), Value::Object(after)) => before.iter().find_map(|(name, value)| {
+            let path = format!("{path}.{name}");
+            match after.get(name) {
+                Some(after) => first_difference(value, after, &path),
+                None => Some(format!("{path} is missing")),
             }
         }),
-        (Value::Array(then), Value::Array(now)) if then.len() <= now.len() => {
-            let mut pairs = then.iter().zip(now).enumerate();
-            pairs.find_map(|(nth, (then, now))| lost(then, now, &format!("{at}[{nth}]")))
+        (Value::Array(before), Value::Array(after)) if before.len() <= after.len() => {
+            let mut pairs = before.iter().zip(after).enumerate();
+            pairs.find_map(|(nth, (before, after))| {
+                first_difference(before, after, &format!("{path}[{nth}]"))
+            })
         }
-        _ if then == now => None,
-        _ => Some(format!("{at} was {then}, is {now}")),
+        _ if before == after => None,
+        _ => Some(format!("{path} was {before}, is {after}")),
     }
 }
 
-const KUBERNETES: &str = "/api/v1/namespaces/default/services/kubernetes";
+const KUBERNETES_SERVICE_PATH: &str = "/api/v1/namespaces/default/services/kubernetes";
 
-/// Every object of the first stop is there, with its identity and with what somebody asked for.
+/// Asserts that every object from the clean stop exists with its UID and spec.
 #[track_caller]
-fn holds_all_objects(access: &Access) {
-    let objects: Vec<Value> = serde_json::from_str(OBJECTS).unwrap();
-    assert!(objects.len() > 40, "the file lists what was there");
-    for mut then in objects {
-        let path_of = path(&then);
-        if path_of == KUBERNETES {
-            // The leader's to keep: it leads to the port on which this host listens now.
-            then["spec"].as_object_mut().unwrap().remove("ports");
+fn assert_all_objects(release: &Release, access: &ClientAccess) {
+    let objects: Vec<Value> = serde_json::from_str(release.objects).unwrap();
+    assert!(objects.len() > 40, "objects.json lists the stored objects");
+    for mut before in objects {
+        let object_path = path(&before);
+        if object_path == KUBERNETES_SERVICE_PATH {
+            // The leader updates this Service to point to the port that the host listens on now.
+            before["spec"].as_object_mut().unwrap().remove("ports");
         }
-        let now = get(access, &path_of).unwrap();
-        assert_eq!(then["metadata"]["uid"], now["metadata"]["uid"], "{}", path(&then));
+        let after = get(access, &object_path).unwrap();
+        assert_eq!(before["metadata"]["uid"], after["metadata"]["uid"], "{}", path(&before));
         for field in ["labels", "creationTimestamp"] {
-            let missing = lost(&then["metadata"][field], &now["metadata"][field], field);
-            assert_eq!(missing, None, "{}", path(&then));
+            let missing =
+                first_difference(&before["metadata"][field], &after["metadata"][field], field);
+            assert_eq!(missing, None, "{}", path(&before));
         }
-        // The selector of `kubernetes` and the status of all are kept by controllers.
+        // Status and the selector of `kubernetes` are managed by controllers.
         for field in ["spec", "data", "type", "roleRef", "subjects"] {
-            let missing = lost(&then[field], &now[field], field);
-            assert_eq!(missing, None, "{}", path(&then));
+            let missing = first_difference(&before[field], &after[field], field);
+            assert_eq!(missing, None, "{}", path(&before));
         }
     }
 }
 
-#[test]
-fn a_folder_after_a_clean_stop_opens_whole_and_goes_on() {
-    let mut cluster = host(STOPPED, "one", Runtime::Hollow);
-    cluster.spawn_with(&NETWORKS);
+fn opens_after_a_clean_stop(release: &Release) {
+    let mut cluster = host(release.stopped, "one", NodeRuntime::Hollow);
+    cluster.spawn_with(&CIDR_FLAGS);
     cluster.wait_ready();
-    let access = Access::admin(&cluster);
-    holds_all_objects(&access);
-    wait_until("its pods run again", || {
+    let access = ClientAccess::admin(&cluster);
+    assert_all_objects(release, &access);
+    wait_until("the Deployment's pods are ready again", || {
         let web = get(&access, "/apis/apps/v1/namespaces/shop/deployments/web")?;
-        let (wanted, ready) = (&web["spec"]["replicas"], &web["status"]["readyReplicas"]);
-        if wanted == ready { Ok(()) } else { Err(web["status"].to_string()) }
+        let (desired, ready) = (&web["spec"]["replicas"], &web["status"]["readyReplicas"]);
+        if desired == ready { Ok(()) } else { Err(web["status"].to_string()) }
     });
-    // What this kactor has written on top opens as well.
+    // The directory also opens after this version has written to it.
     cluster.kill();
-    cluster.spawn_with(&NETWORKS);
+    cluster.spawn_with(&CIDR_FLAGS);
     cluster.wait_ready();
-    holds_all_objects(&access);
+    assert_all_objects(release, &access);
 }
 
-#[test]
-fn a_folder_after_a_crash_holds_what_was_acknowledged() {
-    let mut cluster = host(KILLED, "one", Runtime::Hollow);
-    cluster.spawn_with(&NETWORKS);
+fn keeps_acknowledged_writes(release: &Release) {
+    let mut cluster = host(release.killed, "one", NodeRuntime::Hollow);
+    cluster.spawn_with(&CIDR_FLAGS);
     cluster.wait_ready();
-    let access = Access::admin(&cluster);
-    let names: Vec<&str> = ACKNOWLEDGED.lines().collect();
-    assert_eq!(names.len(), 30);
+    let access = ClientAccess::admin(&cluster);
+    let names: Vec<&str> = release.acknowledged.lines().collect();
+    assert_eq!(names.len(), release.n_acknowledged);
     for name in names {
         get(&access, &format!("/api/v1/namespaces/shop/configmaps/{name}")).unwrap();
     }
 }
 
-#[test]
-fn three_hosts_find_each_other_and_the_one_that_was_off_catches_up() {
-    let mut hosts = ["c1", "c2", "c3"].map(|it| host(THREE, it, Runtime::None));
-    // They were on ports that may be taken here: as after a move of all hosts, each is told of another.
-    let ports = [1, 2, 0].map(|next| format!("127.0.0.1:{}", hosts[next].port()));
-    for (host, peer) in hosts.iter_mut().zip(&ports) {
-        host.spawn_with(&[&NETWORKS[..], &["--peer", peer]].concat());
+fn three_hosts_reconnect(release: &Release) {
+    let mut hosts = ["c1", "c2", "c3"].map(|it| host(release.three, it, NodeRuntime::None));
+    // The original ports may be in use here, so each host gets another's new address, as after moving all hosts.
+    let peer_addresses = [1, 2, 0].map(|next| format!("127.0.0.1:{}", hosts[next].port()));
+    for (host, peer) in hosts.iter_mut().zip(&peer_addresses) {
+        host.spawn_with(&[&CIDR_FLAGS[..], &["--peer", peer]].concat());
     }
     for host in &mut hosts {
         host.wait_ready();
     }
     for host in &hosts {
-        let access = Access::admin(host);
-        wait_until("what was written while c3 was off is read everywhere", || {
+        let access = ClientAccess::admin(host);
+        wait_until("every host has the write from while c3 was down", || {
             get(&access, "/api/v1/namespaces/shop/configmaps/after-c3")
         });
     }
-    wait_until("all three vote and nothing is wrong", || {
-        let answer = hosts[2].kactor(&["status", "-o", "json"]);
-        let status: Value = serde_json::from_str(&answer.stdout).map_err(|_| answer.both())?;
-        let all = status["hosts"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let voters = all.iter().filter(|it| it["role"] == "voter").count();
-        if voters == 3 && status["wrong"].is_null() { Ok(()) } else { Err(status.to_string()) }
+    wait_until("there are three voters and the status reports no problem", || {
+        let result = hosts[2].kactor(&["status", "-o", "json"]);
+        let status: Value = serde_json::from_str(&result.stdout).map_err(|_| result.combined())?;
+        let records = status["hosts"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let voters = records.iter().filter(|it| it["role"] == "voter").count();
+        if voters == 3 { check_healthy(&status) } else { Err(status.to_string()) }
     });
 }
 
-#[test]
-fn a_snapshot_is_restored_on_a_blank_host() {
-    let mut cluster = Cluster::prepared(Runtime::Hollow).named("one");
-    let file = cluster.folder().join("cluster.snapshot");
+fn restores_on_a_blank_host(release: &Release) {
+    let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow).with_node_name("one");
+    let file = cluster.dir().join("cluster.snapshot");
     let mut bytes = Vec::new();
-    std::io::Read::read_to_end(&mut GzDecoder::new(SNAPSHOT), &mut bytes).unwrap();
+    std::io::Read::read_to_end(&mut GzDecoder::new(release.snapshot), &mut bytes).unwrap();
     std::fs::write(&file, bytes).unwrap();
     let file: &Path = &file;
     let mut restore = cluster.command(&["snapshot", "restore", "--yes"]);
-    let answer = process::run(restore.arg(file).arg("--data-dir").arg(cluster.data_dir()), "");
-    assert!(answer.is_ok(), "{}", answer.both());
-    cluster.spawn_with(&NETWORKS);
+    let result = process::run(restore.arg(file).arg("--data-dir").arg(cluster.data_dir()), "");
+    assert!(result.is_ok(), "{}", result.combined());
+    cluster.spawn_with(&CIDR_FLAGS);
     cluster.wait_ready();
-    holds_all_objects(&Access::admin(&cluster));
+    assert_all_objects(release, &ClientAccess::admin(&cluster));
 }

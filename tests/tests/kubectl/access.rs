@@ -1,67 +1,67 @@
-//! Who may do what: can-i, impersonation, service-account tokens, RBAC's exact words, secrets that stay secret.
+//! Authorization: can-i, impersonation, service account tokens, RBAC's exact messages and Secret confidentiality.
 
 use base64::Engine;
-use kactor_tests::harness::kubectl::with_each;
-use kactor_tests::{harness::Cluster, harness::Runtime};
+use kactor_tests::harness::kubectl::with_each_kubectl;
+use kactor_tests::{harness::NodeRuntime, harness::TestCluster};
 
 #[test]
-fn can_i_answers_for_the_administrator_and_for_others() {
-    let cluster = Cluster::start(Runtime::None);
-    with_each(&cluster, |kubectl| {
+fn can_i_works_for_admin_and_impersonated_users() {
+    let cluster = TestCluster::start(NodeRuntime::None);
+    with_each_kubectl(&cluster, |kubectl| {
         assert_eq!(kubectl.ok(&["auth", "can-i", "*", "*", "--all-namespaces"]).trim(), "yes");
         let account = format!("--as=system:serviceaccount:{}:default", kubectl.namespace);
-        let no = kubectl.run(&["auth", "can-i", "delete", "pods", &account]);
-        assert_eq!((no.code, no.stdout.trim()), (1, "no"));
+        let denied = kubectl.run(&["auth", "can-i", "delete", "pods", &account]);
+        assert_eq!((denied.code, denied.stdout.trim()), (1, "no"));
         let listed = kubectl.ok(&["auth", "can-i", "--list"]);
         assert!(listed.contains("*.*"), "{listed}");
     });
 }
 
 #[test]
-fn a_service_account_is_refused_by_name_until_a_binding_permits_it() {
-    let cluster = Cluster::start(Runtime::None);
-    with_each(&cluster, |kubectl| {
+fn service_account_is_forbidden_until_bound() {
+    let cluster = TestCluster::start(NodeRuntime::None);
+    with_each_kubectl(&cluster, |kubectl| {
         kubectl.ok(&["create", "serviceaccount", "robot"]);
         let token = kubectl.ok(&["create", "token", "robot"]);
         assert_eq!(token.trim().split('.').count(), 3, "{token}");
         let robot = kubectl.with_token("robot", token.trim());
         let namespace = &kubectl.namespace;
         let name = format!("system:serviceaccount:{namespace}:robot");
-        let words = format!(
+        let message = format!(
             "Error from server (Forbidden): pods is forbidden: User \"{name}\" cannot list resource \
              \"pods\" in API group \"\" in the namespace \"{namespace}\""
         );
-        assert_eq!(robot.refused(&["get", "pods"]).trim(), words);
+        assert_eq!(robot.fails(&["get", "pods"]).trim(), message);
         kubectl.ok(&["create", "role", "reader", "--verb=get,list,watch", "--resource=pods"]);
         let account = format!("--serviceaccount={namespace}:robot");
         kubectl.ok(&["create", "rolebinding", "robot-reads", "--role=reader", &account]);
-        robot.until(&["get", "pods", "-o", "name"], str::is_empty);
-        let refused = robot.refused(&["create", "configmap", "c"]);
-        assert!(refused.contains("cannot create resource \"configmaps\""), "{refused}");
-        assert!(robot.refused(&["get", "pods", "-n", "kube-system"]).contains("is forbidden"));
+        robot.wait_for(&["get", "pods", "-o", "name"], str::is_empty);
+        let error = robot.fails(&["create", "configmap", "c"]);
+        assert!(error.contains("cannot create resource \"configmaps\""), "{error}");
+        assert!(robot.fails(&["get", "pods", "-n", "kube-system"]).contains("is forbidden"));
         kubectl.ok(&["delete", "rolebinding", "robot-reads"]);
-        robot.until_refused(&["get", "pods"], &words);
+        robot.wait_for_failure(&["get", "pods"], &message);
     });
 }
 
 #[test]
-fn a_token_of_a_deleted_account_is_worth_nothing() {
-    let cluster = Cluster::start(Runtime::None);
-    with_each(&cluster, |kubectl| {
+fn token_of_deleted_service_account_is_invalid() {
+    let cluster = TestCluster::start(NodeRuntime::None);
+    with_each_kubectl(&cluster, |kubectl| {
         kubectl.ok(&["create", "serviceaccount", "robot"]);
         let token = kubectl.ok(&["create", "token", "robot"]);
         kubectl.ok(&["delete", "serviceaccount", "robot"]);
         let robot = kubectl.with_token("robot", token.trim());
-        robot.until_refused(&["get", "pods"], "You must be logged in to the server");
+        robot.wait_for_failure(&["get", "pods"], "You must be logged in to the server");
         let nonsense = kubectl.with_token("nobody", "a.b.c");
-        assert!(nonsense.refused(&["get", "pods"]).contains("You must be logged in"));
+        assert!(nonsense.fails(&["get", "pods"]).contains("You must be logged in"));
     });
 }
 
 #[test]
-fn nobody_grants_what_they_do_not_have() {
-    let cluster = Cluster::start(Runtime::None);
-    with_each(&cluster, |kubectl| {
+fn prevents_privilege_escalation() {
+    let cluster = TestCluster::start(NodeRuntime::None);
+    with_each_kubectl(&cluster, |kubectl| {
         kubectl.ok(&[
             "create",
             "role",
@@ -70,72 +70,79 @@ fn nobody_grants_what_they_do_not_have() {
             "--resource=roles.rbac.authorization.k8s.io",
         ]);
         kubectl.ok(&["create", "rolebinding", "jo", "--role=granter", "--user=jo"]);
-        let grab = ["create", "role", "all", "--verb=*", "--resource=secrets", "--as=jo"];
-        kubectl.until_refused(&grab, "attempting to grant RBAC permissions not currently held");
+        let escalate = ["create", "role", "all", "--verb=*", "--resource=secrets", "--as=jo"];
+        kubectl
+            .wait_for_failure(&escalate, "attempting to grant RBAC permissions not currently held");
     });
 }
 
-/// Stands nowhere but in the secrets of the test below.
-const HIDDEN: &str = "xq7ZrPb2-hidden-Wk93vTbQ";
+/// A string that only occurs in the Secrets of the test below.
+const SECRET_VALUE: &str = "xq7ZrPb2-hidden-Wk93vTbQ";
 
 #[test]
-fn a_secret_is_read_back_and_lies_in_clear_neither_on_disk_nor_in_insight_nor_in_logs() {
-    let mut cluster = Cluster::start(Runtime::None);
-    let literal = format!("--from-literal=password={HIDDEN}");
-    with_each(&cluster, |kubectl| {
+fn secret_is_never_in_plaintext_on_disk_in_inspection_or_logs() {
+    let mut cluster = TestCluster::start(NodeRuntime::None);
+    let literal = format!("--from-literal=password={SECRET_VALUE}");
+    with_each_kubectl(&cluster, |kubectl| {
         kubectl.ok(&["create", "secret", "generic", "s", &literal]);
         let decode = "go-template={{.data.password | base64decode}}";
-        assert_eq!(kubectl.ok(&["get", "secret", "s", "-o", decode]), HIDDEN);
+        assert_eq!(kubectl.ok(&["get", "secret", "s", "-o", decode]), SECRET_VALUE);
         kubectl.ok(&["patch", "secret", "s", "-p", r#"{"metadata":{"labels":{"a":"b"}}}"#]);
         kubectl.ok(&["create", "configmap", "plain", "--from-literal=seen=in-clear-on-disk"]);
     });
-    let told = what_insight_tells(&cluster);
-    assert!(cluster.end(nix::sys::signal::Signal::SIGTERM).success());
-    let hidden = [HIDDEN.to_owned(), base64::engine::general_purpose::STANDARD.encode(HIDDEN)];
-    for word in &hidden {
-        assert!(!told.contains(word.as_str()), "insight tells {word}:\n{told}");
-        assert!(!cluster.output().contains(word.as_str()), "the log tells {word}");
+    let output = inspection_output(&cluster);
+    assert!(cluster.stop_with(nix::sys::signal::Signal::SIGTERM).success());
+    let encodings =
+        [SECRET_VALUE.to_owned(), base64::engine::general_purpose::STANDARD.encode(SECRET_VALUE)];
+    for word in &encodings {
+        assert!(!output.contains(word.as_str()), "inspection exposes {word}:\n{output}");
+        assert!(!cluster.output().contains(word.as_str()), "the log exposes {word}");
     }
     let mut plain_seen = false;
     visit(&cluster.data_dir(), &mut |path, bytes| {
-        let holds = |word: &str| bytes.windows(word.len()).any(|it| it == word.as_bytes());
-        hidden.iter().for_each(|word| assert!(!holds(word), "{} holds {word}", path.display()));
-        plain_seen |= holds("in-clear-on-disk");
+        let contains = |word: &str| bytes.windows(word.len()).any(|it| it == word.as_bytes());
+        encodings
+            .iter()
+            .for_each(|word| assert!(!contains(word), "{} holds {word}", path.display()));
+        plain_seen |= contains("in-clear-on-disk");
     });
-    assert!(plain_seen, "the look at the disk would find nothing at all");
+    assert!(plain_seen, "the disk search did not even find the plaintext ConfigMap");
 }
 
-/// Everything that actors recorded of the first namespace's Secret, and of themselves.
-fn what_insight_tells(cluster: &Cluster) -> String {
-    let mut told = String::new();
+/// Collects everything that actors recorded about the first namespace's Secret and about themselves.
+fn inspection_output(cluster: &TestCluster) -> String {
+    let mut output = String::new();
     for args in [["why", "secret/test-0/s"], ["trace", "secret/test-0/s"]] {
-        for form in ["text", "json"] {
-            let answer = cluster.kactor(&[args[0], args[1], "-o", form]);
+        for format in ["text", "json"] {
+            let result = cluster.kactor(&[args[0], args[1], "-o", format]);
             assert!(
-                answer.stdout.contains("secrets by kubernetes-admin"),
-                "{args:?} tells nothing: {answer:?}"
+                result.stdout.contains("secrets by kubernetes-admin"),
+                "{args:?} shows nothing: {result:?}"
             );
-            told.push_str(&answer.both());
+            output.push_str(&result.combined());
         }
     }
     let actors = cluster.kactor(&["actors"]);
     assert!(actors.is_ok(), "{actors:?}");
     for actor in actors.stdout.lines().skip(1).filter_map(|it| it.split_whitespace().next()) {
-        let answer = cluster.kactor(&["inspect", actor]);
-        assert!(answer.is_ok(), "{actor}: {answer:?}");
-        told.push_str(&answer.stdout);
+        let result = cluster.kactor(&["inspect", actor]);
+        // A short-lived actor may have stopped since it was listed.
+        let has_stopped =
+            || !cluster.kactor(&["actors"]).stdout.split_whitespace().any(|it| it == actor);
+        assert!(result.is_ok() || has_stopped(), "{actor}: {result:?}");
+        output.push_str(&result.stdout);
     }
-    told
+    output
 }
 
-fn visit(folder: &std::path::Path, look: &mut impl FnMut(&std::path::Path, &[u8])) {
-    for entry in std::fs::read_dir(folder).unwrap() {
+fn visit(dir: &std::path::Path, visitor: &mut impl FnMut(&std::path::Path, &[u8])) {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         match path.is_dir() {
-            true => visit(&path, look),
+            true => visit(&path, visitor),
             false => {
                 if let Ok(bytes) = std::fs::read(&path) {
-                    look(&path, &bytes);
+                    visitor(&path, &bytes);
                 }
             }
         }

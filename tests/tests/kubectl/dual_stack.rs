@@ -1,11 +1,12 @@
-//! A cluster with IPv4 and IPv6 as its API shows it: nodes' ranges, services of each policy, their endpoints and load balancers.
+//! A dual-stack cluster as seen through the API: node CIDRs, Services of each IP family policy, their endpoints and
+//! load balancers.
 
-use kactor_tests::harness::kubectl::newest;
-use kactor_tests::harness::{Cluster, Kubectl, Runtime, process, wait_until};
+use kactor_tests::harness::kubectl::newest_kubectl;
+use kactor_tests::harness::{Kubectl, NodeRuntime, TestCluster, process, wait_until};
 use nix::sys::signal::Signal;
 
-const PODS: &str = "10.244.0.0/16,fd00:10:244::/56";
-const SERVICES: &str = "10.96.0.0/16,fd00:10:96::/112";
+const POD_CIDRS: &str = "10.244.0.0/16,fd00:10:244::/56";
+const SERVICE_CIDRS: &str = "10.96.0.0/16,fd00:10:96::/112";
 const POOL: &str = "192.0.2.65,2001:db8::65";
 
 const OBJECTS: &str = r#"
@@ -33,14 +34,14 @@ spec:
   ports: [{port: 80}]
 "#;
 
-/// Waits until the service's slices have these addresses, in whatever order.
+/// Waits until the Service's EndpointSlices have these addresses, in any order.
 #[track_caller]
-fn leads_to(kubectl: &Kubectl, service: &str, expected: &[&str]) {
+fn wait_endpoints(kubectl: &Kubectl, service: &str, expected: &[&str]) {
     let label = format!("kubernetes.io/service-name={service}");
     let addresses = "jsonpath={.items[*].endpoints[*].addresses[*]}";
-    kubectl.until(&["get", "endpointslices", "-l", &label, "-o", addresses], |it| {
-        let found: Vec<&str> = it.split_whitespace().collect();
-        found.len() == expected.len() && expected.iter().all(|it| found.contains(it))
+    kubectl.wait_for(&["get", "endpointslices", "-l", &label, "-o", addresses], |it| {
+        let actual: Vec<&str> = it.split_whitespace().collect();
+        actual.len() == expected.len() && expected.iter().all(|it| actual.contains(it))
     });
 }
 
@@ -50,72 +51,80 @@ fn set_policy(kubectl: &Kubectl, policy: &str) {
 }
 
 #[test]
-fn a_dual_stack_cluster_gives_out_both_families_also_after_a_start_without_flags() {
-    let mut cluster = Cluster::prepared(Runtime::Hollow);
+fn allocates_both_families_also_after_restart_without_flags() {
+    let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
     cluster.spawn_with(&[
         "--pod-cidr",
-        PODS,
+        POD_CIDRS,
         "--service-cidr",
-        SERVICES,
+        SERVICE_CIDRS,
         "--load-balancer-pool",
         POOL,
     ]);
     cluster.wait_ready();
-    let Some(kubectl) = newest(&cluster) else { return };
-    kubectl.give(OBJECTS);
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    kubectl.apply(OBJECTS);
     kubectl.ok(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"]);
     let ranges = kubectl.field(&format!("node/{}", cluster.node()), ".spec.podCIDRs[*]");
     assert_eq!(ranges, "10.244.0.0/24 fd00:10:244::/64");
     assert_eq!(
         kubectl.field("servicecidr/kubernetes", ".spec.cidrs[*]"),
-        SERVICES.replace(',', " ")
+        SERVICE_CIDRS.replace(',', " ")
     );
-    let of_pod = kubectl.field("pod/web", ".status.podIPs[*].ip");
-    let (pod4, pod6) = of_pod.split_once(' ').expect("the pod has two addresses");
-    assert!(pod4.starts_with("10.244.0.") && pod6.starts_with("fd00:10:244:"), "{of_pod}");
+    let pod_ips = kubectl.field("pod/web", ".status.podIPs[*].ip");
+    let (pod4, pod6) = pod_ips.split_once(' ').expect("the pod has two addresses");
+    assert!(pod4.starts_with("10.244.0.") && pod6.starts_with("fd00:10:244:"), "{pod_ips}");
 
     let addresses = kubectl.field("service/both", ".spec.clusterIPs[*]");
     assert!(addresses.starts_with("fd00:10:96::") && addresses.contains(" 10.96."), "{addresses}");
-    leads_to(&kubectl, "both", &[pod4, pod6]);
-    leads_to(&kubectl, "plain", &[pod4]);
+    wait_endpoints(&kubectl, "both", &[pod4, pod6]);
+    wait_endpoints(&kubectl, "plain", &[pod4]);
     let first_family = "jsonpath={.subsets[*].addresses[*].ip}";
-    kubectl.until(&["get", "endpoints", "both", "-o", first_family], |it| it == pod6);
-    let outside = "jsonpath={.status.loadBalancer.ingress[*].ip}";
-    kubectl.until(&["get", "service", "both", "-o", outside], |it| it == "2001:db8::65 192.0.2.65");
+    kubectl.wait_for(&["get", "endpoints", "both", "-o", first_family], |it| it == pod6);
+    let external_ips = "jsonpath={.status.loadBalancer.ingress[*].ip}";
+    kubectl.wait_for(&["get", "service", "both", "-o", external_ips], |it| {
+        it == "2001:db8::65 192.0.2.65"
+    });
 
-    cluster.end(Signal::SIGTERM);
-    let others = ["--pod-cidr", PODS, "--service-cidr", "10.96.0.0/16,fd00:1::/112"];
-    let refused = process::run(cluster.up().args(others), "");
-    assert!(!refused.is_ok() && refused.stderr.contains(SERVICES), "{}", refused.both());
+    cluster.stop_with(Signal::SIGTERM);
+    let different_cidrs = ["--pod-cidr", POD_CIDRS, "--service-cidr", "10.96.0.0/16,fd00:1::/112"];
+    let result = process::run(cluster.up_command().args(different_cidrs), "");
+    assert!(!result.is_ok() && result.stderr.contains(SERVICE_CIDRS), "{}", result.combined());
     cluster.restart();
     let status = cluster.kactor(&["status", "-o", "json"]);
-    assert!(status.stdout.contains(PODS) && status.stdout.contains(SERVICES), "{}", status.both());
+    assert!(
+        status.stdout.contains(POD_CIDRS) && status.stdout.contains(SERVICE_CIDRS),
+        "{}",
+        status.combined()
+    );
 
     set_policy(&kubectl, "PreferDualStack");
     let second = format!("ipaddress/{}", kubectl.field("service/plain", ".spec.clusterIPs[1]"));
     assert!(second.starts_with("ipaddress/fd00:10:96::"), "{second}");
     assert_eq!(kubectl.field(&second, ".spec.parentRef.name"), "plain");
     set_policy(&kubectl, "SingleStack");
-    assert!(kubectl.refused(&["get", &second]).contains("NotFound"));
+    assert!(kubectl.fails(&["get", &second]).contains("NotFound"));
     assert_eq!(kubectl.field("service/plain", ".spec.ipFamilies[*]"), "IPv4");
 
-    // An empty folder does not know the networks of what is restored into it.
-    let file = cluster.folder().join("a.snapshot").display().to_string();
+    // An empty data directory does not know the CIDRs of the snapshot that is restored into it.
+    let file = cluster.dir().join("a.snapshot").display().to_string();
     assert!(cluster.kactor(&["snapshot", "save", &file]).is_ok());
-    cluster.end(Signal::SIGTERM);
-    std::fs::remove_dir_all(cluster.data_dir()).expect("it is ours");
+    cluster.stop_with(Signal::SIGTERM);
+    std::fs::remove_dir_all(cluster.data_dir()).expect("failed to remove the data directory");
     assert!(cluster.kactor(&["snapshot", "restore", &file, "--yes"]).is_ok());
-    let refused = process::run(&mut cluster.up(), "");
-    assert!(!refused.is_ok() && refused.stderr.contains(SERVICES), "{}", refused.both());
+    let result = process::run(&mut cluster.up_command(), "");
+    assert!(!result.is_ok() && result.stderr.contains(SERVICE_CIDRS), "{}", result.combined());
 }
 
 #[test]
-fn a_cluster_that_was_made_with_ipv4_alone_is_told_that_it_stays_so() {
-    let mut cluster = Cluster::start(Runtime::None);
-    let kept = cluster.data_dir().join("hosts.json");
-    wait_until("its networks are kept", || if kept.exists() { Ok(()) } else { Err(String::new()) });
-    cluster.end(Signal::SIGTERM);
-    let both = ["--pod-cidr", PODS, "--service-cidr", SERVICES];
-    let refused = process::run(cluster.up().args(both), "");
-    assert!(!refused.is_ok() && refused.stderr.contains("IPv4 alone"), "{}", refused.both());
+fn ipv4_cluster_cannot_become_dual_stack() {
+    let mut cluster = TestCluster::start(NodeRuntime::None);
+    let hosts_file = cluster.data_dir().join("hosts.json");
+    wait_until("the cluster's CIDRs are persisted", || {
+        if hosts_file.exists() { Ok(()) } else { Err(String::new()) }
+    });
+    cluster.stop_with(Signal::SIGTERM);
+    let dual_stack_flags = ["--pod-cidr", POD_CIDRS, "--service-cidr", SERVICE_CIDRS];
+    let result = process::run(cluster.up_command().args(dual_stack_flags), "");
+    assert!(!result.is_ok() && result.stderr.contains("IPv4-only"), "{}", result.combined());
 }

@@ -1,26 +1,26 @@
-//! The rest of what a user types in a day: edit, replace, wait, taint, run, expose, set, undo, explain, describe, who am I.
+//! Other everyday commands: edit, replace, wait, taint, run, expose, set, undo, explain, describe and whoami.
 
 use kactor_tests::harness::cluster::NODE;
-use kactor_tests::harness::kubectl::with_each;
-use kactor_tests::{harness::Cluster, harness::Kubectl, harness::Runtime};
+use kactor_tests::harness::kubectl::with_each_kubectl;
+use kactor_tests::{harness::Kubectl, harness::NodeRuntime, harness::TestCluster};
 
-use crate::kubectl::discovery::assert_as_in_kubernetes;
-use crate::kubectl::reading::{WEB, pod, running};
+use crate::kubectl::discovery::assert_matches_kubernetes;
+use crate::kubectl::reading::{WEB, pod, wait_running};
 
-const ROLLED: [&str; 4] = ["rollout", "status", "deployment/web", "--timeout=100s"];
+const ROLLOUT_STATUS: [&str; 4] = ["rollout", "status", "deployment/web", "--timeout=100s"];
 
 #[test]
-fn every_kind_of_discovery_can_be_explained_listed_and_described() {
-    let cluster = Cluster::start(Runtime::Hollow);
-    with_each(&cluster, |kubectl| {
-        kubectl.give(WEB);
-        kubectl.ok(&ROLLED);
+fn every_kind_can_be_explained_listed_and_described() {
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
+    with_each_kubectl(&cluster, |kubectl| {
+        kubectl.apply(WEB);
+        kubectl.ok(&ROLLOUT_STATUS);
         kubectl.ok(&["create", "pdb", "web", "--min-available=1", "--selector=app=web"]);
-        assert_as_in_kubernetes(kubectl);
-        let of_parts = ["get", "componentstatuses"];
-        kubectl.until(&of_parts, |it| it.matches(" Healthy ").count() == 3);
+        assert_matches_kubernetes(kubectl);
+        let get_components = ["get", "componentstatuses"];
+        kubectl.wait_for(&get_components, |it| it.matches(" Healthy ").count() == 3);
         let warning = "v1 ComponentStatus is deprecated in v1.19+\n";
-        assert!(kubectl.run(&of_parts).stderr.contains(warning));
+        assert!(kubectl.run(&get_components).stderr.contains(warning));
         let resources = kubectl.ok(&["api-resources", "--no-headers"]);
         let mut n_kinds = 0;
         for line in resources.lines() {
@@ -38,24 +38,24 @@ fn every_kind_of_discovery_can_be_explained_listed_and_described() {
         assert!(n_kinds > 20, "{resources}");
         for name in kubectl.ok(&["api-resources", "--verbs=list,get", "-o", "name"]).lines() {
             let listed = kubectl.run(&["get", name, "-A", "-o", "wide"]);
-            assert!(listed.is_ok(), "get {name}: {}", listed.both());
+            assert!(listed.is_ok(), "get {name}: {}", listed.combined());
             let described = kubectl.run(&["describe", name, "-A"]);
-            // The oldest kubectl asks for IPAddresses in an alpha that Kubernetes 1.36 does not serve either.
+            // The oldest kubectl requests an alpha version of IPAddresses that Kubernetes 1.36 does not serve either.
             let is_alpha = name.starts_with("ipaddresses.")
                 && described.stderr.contains("could not find the requested resource");
-            assert!(described.is_ok() || is_alpha, "describe {name}: {}", described.both());
+            assert!(described.is_ok() || is_alpha, "describe {name}: {}", described.combined());
         }
         kubectl.ok(&["delete", "pdb,service,deployment", "web"]);
     });
 }
 
 #[test]
-fn an_object_is_edited_and_replaced_in_place_or_by_force() {
-    let cluster = Cluster::start(Runtime::None);
-    with_each(&cluster, |kubectl| {
-        kubectl.give(WEB);
+fn object_is_edited_and_replaced_in_place_or_by_force() {
+    let cluster = TestCluster::start(NodeRuntime::None);
+    with_each_kubectl(&cluster, |kubectl| {
+        kubectl.apply(WEB);
         let edit = ["edit", "deployment/web"];
-        let edited = kubectl.ok_where(("KUBE_EDITOR", "sed -i s/demo:1/demo:2/"), &edit);
+        let edited = kubectl.ok_with_env(("KUBE_EDITOR", "sed -i s/demo:1/demo:2/"), &edit);
         assert_eq!(edited.trim(), "deployment.apps/web edited");
         let image = |kubectl: &Kubectl| {
             kubectl.field("deployment/web", ".spec.template.spec.containers[0].image")
@@ -63,22 +63,26 @@ fn an_object_is_edited_and_replaced_in_place_or_by_force() {
         assert_eq!(image(kubectl), "demo:2");
         let uid = kubectl.field("deployment/web", ".metadata.uid");
         let mut deployment = kubectl.json(&["get", "deployment", "web"]);
-        // The controller writes too, in its own time.
+        // The controller also writes to the object concurrently.
         deployment["metadata"].as_object_mut().unwrap().remove("resourceVersion");
         let deployment = deployment.to_string();
         let replace = ["replace", "-f", "-"];
         let newer = deployment.replace("demo:2", "demo:3");
-        let replaced = kubectl.ok_with(&replace, &newer);
+        let replaced = kubectl.ok_with_stdin(&replace, &newer);
         assert_eq!(replaced.trim(), "deployment.apps/web replaced");
         assert_eq!(
             (image(kubectl), kubectl.field("deployment/web", ".metadata.uid")),
             ("demo:3".into(), uid.clone())
         );
-        let manifest = kubectl.file("web.yaml", WEB);
+        let manifest = kubectl.write_file("web.yaml", WEB);
         let forced = kubectl.ok(&["replace", "--force", "-f", &manifest]);
         assert!(forced.contains("deployment.apps/web replaced"), "{forced}");
-        assert_ne!(kubectl.field("deployment/web", ".metadata.uid"), uid, "another life");
-        let diff = kubectl.run_with(
+        assert_ne!(
+            kubectl.field("deployment/web", ".metadata.uid"),
+            uid,
+            "the object was recreated"
+        );
+        let diff = kubectl.run_with_stdin(
             &["diff", "--server-side", "--force-conflicts", "-f", "-"],
             &WEB.replace("demo:1", "demo:4"),
         );
@@ -88,16 +92,16 @@ fn an_object_is_edited_and_replaced_in_place_or_by_force() {
 }
 
 #[test]
-fn a_pod_is_run_exposed_waited_for_and_deleted() {
-    let cluster = Cluster::start(Runtime::Hollow);
-    with_each(&cluster, |kubectl| {
+fn pod_is_run_exposed_waited_for_and_deleted() {
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
+    with_each_kubectl(&cluster, |kubectl| {
         assert_eq!(
             kubectl.ok(&["run", "q", "--image=demo:1", "--dry-run=server", "-o", "name"]).trim(),
             "pod/q"
         );
         let run = ["run", "p", "--image=demo:1", "--restart=Never", "--port=80", "--labels=a=b"];
         assert_eq!(kubectl.ok(&run).trim(), "pod/p created");
-        running(kubectl, "p");
+        wait_running(kubectl, "p");
         let phase = "--for=jsonpath={.status.phase}=Running";
         assert_eq!(
             kubectl.ok(&["wait", phase, "pod/p", "--timeout=100s"]).trim(),
@@ -105,12 +109,16 @@ fn a_pod_is_run_exposed_waited_for_and_deleted() {
         );
         assert_eq!(kubectl.ok(&["expose", "pod", "p", "--name=s"]).trim(), "service/s exposed");
         assert_eq!(kubectl.field("service/s", ".spec.selector"), r#"{"a":"b"}"#);
-        let never = kubectl.refused(&["wait", "--for=condition=Nonsense", "pod/p", "--timeout=1s"]);
-        assert!(never.contains("timed out waiting for the condition on pods/p"), "{never}");
+        let timeout_error =
+            kubectl.fails(&["wait", "--for=condition=Nonsense", "pod/p", "--timeout=1s"]);
+        assert!(
+            timeout_error.contains("timed out waiting for the condition on pods/p"),
+            "{timeout_error}"
+        );
         kubectl.ok(&["delete", "pod", "p", "--wait=false"]);
         kubectl.ok(&["wait", "--for=delete", "pod/p", "--timeout=100s"]);
         assert_eq!(
-            kubectl.refused(&["delete", "pod", "p"]).trim(),
+            kubectl.fails(&["delete", "pod", "p"]).trim(),
             "Error from server (NotFound): pods \"p\" not found"
         );
         kubectl.ok(&["delete", "pod", "p", "--ignore-not-found"]);
@@ -118,13 +126,13 @@ fn a_pod_is_run_exposed_waited_for_and_deleted() {
 }
 
 #[test]
-fn a_deployment_that_is_orphaned_or_deleted_in_the_foreground_treats_its_replica_sets_so() {
-    let cluster = Cluster::start(Runtime::Hollow);
-    with_each(&cluster, |kubectl| {
-        kubectl.give(WEB);
-        kubectl.ok(&ROLLED);
+fn deployment_deletion_honors_orphan_and_foreground() {
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
+    with_each_kubectl(&cluster, |kubectl| {
+        kubectl.apply(WEB);
+        kubectl.ok(&ROLLOUT_STATUS);
         kubectl.ok(&["delete", "deployment", "web", "--cascade=orphan"]);
-        let sets = [
+        let owner_references = [
             "get",
             "replicasets",
             "-l",
@@ -132,27 +140,27 @@ fn a_deployment_that_is_orphaned_or_deleted_in_the_foreground_treats_its_replica
             "-o",
             "jsonpath={.items[*].metadata.ownerReferences}",
         ];
-        kubectl.until(&sets, str::is_empty);
+        kubectl.wait_for(&owner_references, str::is_empty);
         assert_eq!(kubectl.ok(&["get", "rs", "-l", "app=web", "-o", "name"]).lines().count(), 1);
-        kubectl.give(WEB);
-        kubectl.until(&sets, |it| it.contains("Deployment"));
-        kubectl.ok(&ROLLED);
+        kubectl.apply(WEB);
+        kubectl.wait_for(&owner_references, |it| it.contains("Deployment"));
+        kubectl.ok(&ROLLOUT_STATUS);
         kubectl.ok(&["delete", "deployment", "web", "--cascade=foreground"]);
-        let left = kubectl.ok(&["get", "replicasets,pods", "-l", "app=web", "-o", "name"]);
-        assert_eq!(left, "", "in the foreground, what is owned goes first");
+        let remaining = kubectl.ok(&["get", "replicasets,pods", "-l", "app=web", "-o", "name"]);
+        assert_eq!(remaining, "", "foreground deletion removes dependents first");
     });
 }
 
 #[test]
 fn set_changes_the_template_and_undo_goes_back_to_any_revision() {
-    let cluster = Cluster::start(Runtime::Hollow);
-    with_each(&cluster, |kubectl| {
-        kubectl.give(WEB);
-        kubectl.ok(&ROLLED);
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
+    with_each_kubectl(&cluster, |kubectl| {
+        kubectl.apply(WEB);
+        kubectl.ok(&ROLLOUT_STATUS);
         let container = ".spec.template.spec.containers[0]";
         kubectl.ok(&["set", "env", "deployment/web", "A=b"]);
         kubectl.ok(&["set", "resources", "deployment/web", "--limits=cpu=100m"]);
-        kubectl.ok(&ROLLED);
+        kubectl.ok(&ROLLOUT_STATUS);
         assert_eq!(
             kubectl.field("deployment/web", &format!("{container}.env")),
             r#"[{"name":"A","value":"b"}]"#
@@ -162,81 +170,94 @@ fn set_changes_the_template_and_undo_goes_back_to_any_revision() {
             "100m"
         );
         kubectl.ok(&["rollout", "undo", "deployment/web", "--to-revision=1"]);
-        kubectl.ok(&ROLLED);
+        kubectl.ok(&ROLLOUT_STATUS);
         assert_eq!(kubectl.field("deployment/web", &format!("{container}.env")), "");
-        let none = kubectl.refused(&["rollout", "undo", "deployment/web", "--to-revision=99"]);
-        assert!(none.contains("unable to find specified revision 99"), "{none}");
-        let wrong = kubectl.refused(&[
-            "scale",
-            "deployment",
-            "web",
-            "--replicas=3",
-            "--current-replicas=7",
-        ]);
-        assert!(wrong.contains("xpected replicas to be 7, was 2"), "{wrong}");
+        let unknown_revision_error =
+            kubectl.fails(&["rollout", "undo", "deployment/web", "--to-revision=99"]);
+        assert!(
+            unknown_revision_error.contains("unable to find specified revision 99"),
+            "{unknown_revision_error}"
+        );
+        let precondition_error =
+            kubectl.fails(&["scale", "deployment", "web", "--replicas=3", "--current-replicas=7"]);
+        assert!(
+            precondition_error.contains("xpected replicas to be 7, was 2"),
+            "{precondition_error}"
+        );
         let paused = kubectl.ok(&["rollout", "pause", "deployment/web"]);
         assert_eq!(paused.trim(), "deployment.apps/web paused");
-        let again = kubectl.refused(&["rollout", "pause", "deployment/web"]);
-        assert!(again.contains("is already paused"), "{again}");
-        let undo = kubectl.refused(&["rollout", "undo", "deployment/web"]);
+        let already_paused_error = kubectl.fails(&["rollout", "pause", "deployment/web"]);
+        assert!(already_paused_error.contains("is already paused"), "{already_paused_error}");
+        let undo = kubectl.fails(&["rollout", "undo", "deployment/web"]);
         assert!(undo.contains("cannot rollback a paused deployment"), "{undo}");
     });
 }
 
 #[test]
-fn a_taint_keeps_pods_away_until_it_is_taken_off() {
-    let cluster = Cluster::start(Runtime::Hollow);
-    with_each(&cluster, |kubectl| {
+fn taint_blocks_scheduling_until_removed() {
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
+    with_each_kubectl(&cluster, |kubectl| {
         let taint = ["taint", "nodes", NODE, "only=others:NoSchedule"];
         assert_eq!(kubectl.ok(&taint).trim(), format!("node/{NODE} tainted"));
-        assert!(kubectl.refused(&taint).contains("taint(s) with same effect(s)"));
-        kubectl.give(&pod("late"));
+        assert!(kubectl.fails(&taint).contains("taint(s) with same effect(s)"));
+        kubectl.apply(&pod("pending"));
         let message = "jsonpath={.status.conditions[?(@.type==\"PodScheduled\")].message}";
-        kubectl.until(&["get", "pod", "late", "-o", message], |it| {
+        kubectl.wait_for(&["get", "pod", "pending", "-o", message], |it| {
             it.contains("0/1 nodes are available") && it.contains("untolerated taint")
         });
         assert_eq!(
             kubectl.ok(&["taint", "nodes", NODE, "only-"]).trim(),
             format!("node/{NODE} untainted")
         );
-        running(kubectl, "late");
-        let described = kubectl.ok(&["describe", "pod", "late"]);
-        assert!(described.contains("FailedScheduling"), "{described}");
+        wait_running(kubectl, "pending");
+        kubectl.wait_for(&["describe", "pod", "pending"], |it| it.contains("FailedScheduling"));
     });
 }
 
-/// What `auth whoami` shows. The oldest kubectl asks for betas that Kubernetes 1.36 does not serve either: for that one
-/// what the review says.
+/// Returns the output of `auth whoami`. The oldest kubectl requests beta APIs that Kubernetes 1.36 does not serve
+/// either, so for it this returns the raw SelfSubjectReview.
 fn who_am_i(kubectl: &Kubectl) -> String {
-    let answer = kubectl.run(&["auth", "whoami"]);
-    if answer.is_ok() {
-        return answer.stdout;
+    let result = kubectl.run(&["auth", "whoami"]);
+    if result.is_ok() {
+        return result.stdout;
     }
-    assert!(answer.stderr.contains("selfsubjectreviews API is not enabled"), "{answer:?}");
+    assert!(result.stderr.contains("selfsubjectreviews API is not enabled"), "{result:?}");
     let review = r#"{"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}"#;
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    kubectl.ok_with(&["create", "--raw", path, "-f", "-"], review)
+    kubectl.ok_with_stdin(&["create", "--raw", path, "-f", "-"], review)
 }
 
 #[test]
-fn who_am_i_what_may_i_and_what_is_there_are_answered() {
-    let cluster = Cluster::start(Runtime::Hollow);
-    with_each(&cluster, |kubectl| {
-        let who = who_am_i(kubectl);
-        assert!(who.contains("kubernetes-admin") && who.contains("system:masters"), "{who}");
-        let mine = kubectl.ok(&["auth", "can-i", "--list"]);
-        assert!(mine.lines().any(|it| it.starts_with("*.*") && it.contains("[*]")), "{mine}");
+fn whoami_can_i_and_cluster_info_commands_work() {
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
+    with_each_kubectl(&cluster, |kubectl| {
+        let identity = who_am_i(kubectl);
+        assert!(
+            identity.contains("kubernetes-admin") && identity.contains("system:masters"),
+            "{identity}"
+        );
+        let admin_rules = kubectl.ok(&["auth", "can-i", "--list"]);
+        assert!(
+            admin_rules.lines().any(|it| it.starts_with("*.*") && it.contains("[*]")),
+            "{admin_rules}"
+        );
         let token = kubectl.ok(&["create", "token", "default", "--duration=1h"]);
         let account = kubectl.with_token("account", token.trim());
-        let who = who_am_i(&account);
+        let identity = who_am_i(&account);
         assert!(
-            who.contains(&format!("system:serviceaccount:{}:default", kubectl.namespace)),
-            "{who}"
+            identity.contains(&format!("system:serviceaccount:{}:default", kubectl.namespace)),
+            "{identity}"
         );
-        let theirs = account.ok(&["auth", "can-i", "--list"]);
-        assert!(!theirs.contains("*.*") && theirs.contains("selfsubjectaccessreviews"), "{theirs}");
-        let short = kubectl.refused(&["create", "token", "default", "--duration=1m"]);
-        assert!(short.contains("may not specify a duration less than 10 minutes"), "{short}");
+        let account_rules = account.ok(&["auth", "can-i", "--list"]);
+        assert!(
+            !account_rules.contains("*.*") && account_rules.contains("selfsubjectaccessreviews"),
+            "{account_rules}"
+        );
+        let too_short_error = kubectl.fails(&["create", "token", "default", "--duration=1m"]);
+        assert!(
+            too_short_error.contains("may not specify a duration less than 10 minutes"),
+            "{too_short_error}"
+        );
         let version = kubectl.ok(&["version"]);
         assert!(version.contains("Server Version:") && version.contains("v1.36"), "{version}");
         assert!(kubectl.ok(&["cluster-info"]).contains("control plane"));
@@ -254,18 +275,17 @@ fn who_am_i_what_may_i_and_what_is_there_are_answered() {
 }
 
 #[test]
-fn a_patch_that_does_not_fit_names_the_field() {
-    let cluster = Cluster::start(Runtime::None);
-    with_each(&cluster, |kubectl| {
-        kubectl.give(WEB);
+fn invalid_patch_error_names_the_field() {
+    let cluster = TestCluster::start(NodeRuntime::None);
+    with_each_kubectl(&cluster, |kubectl| {
+        kubectl.apply(WEB);
         let patch = ["patch", "deployment", "web", "-p", r#"{"spec":{"replicas":"many"}}"#];
-        let refused = kubectl.refused(&patch);
-        assert!(refused.contains("The request is invalid: patch: Invalid value"), "{refused}");
-        assert!(refused.contains("spec.replicas"), "{refused}");
+        let error = kubectl.fails(&patch);
+        assert!(error.contains("The request is invalid: patch: Invalid value"), "{error}");
+        assert!(error.contains("spec.replicas"), "{error}");
         let missing = r#"[{"op":"remove","path":"/spec/nothing"}]"#;
-        let refused =
-            kubectl.refused(&["patch", "deployment", "web", "--type=json", "-p", missing]);
-        assert!(refused.contains("the server rejected our request"), "{refused}");
+        let error = kubectl.fails(&["patch", "deployment", "web", "--type=json", "-p", missing]);
+        assert!(error.contains("the server rejected our request"), "{error}");
         assert_eq!(kubectl.field("deployment/web", ".spec.replicas"), "2");
     });
 }

@@ -1,78 +1,84 @@
-//! Namespaces from first to last, and a cluster that is stopped and started again.
+//! The lifecycle of namespaces, and a cluster that is stopped and restarted.
 
-use kactor_tests::harness::kubectl::with_each;
-use kactor_tests::{harness::Cluster, harness::Runtime};
+use kactor_tests::harness::kubectl::with_each_kubectl;
+use kactor_tests::{harness::NodeRuntime, harness::TestCluster};
 use nix::sys::signal::Signal;
 
-use crate::kubectl::reading::{WEB, pod, running};
+use crate::kubectl::reading::{WEB, pod, wait_running};
 
 #[test]
-fn a_deleted_namespace_takes_everything_in_it_along() {
-    let cluster = Cluster::start(Runtime::Hollow);
-    with_each(&cluster, |kubectl| {
+fn deleting_namespace_deletes_its_contents() {
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
+    with_each_kubectl(&cluster, |kubectl| {
         let name = format!("{}-gone", kubectl.namespace);
         kubectl.ok(&["create", "namespace", &name]);
-        let inside = kubectl.within(&name);
-        inside.until(&["get", "serviceaccount", "default"], |_| true);
-        inside.give(WEB);
-        inside.ok(&["rollout", "status", "deployment/web", "--timeout=100s"]);
-        inside.ok(&["create", "secret", "generic", "s", "--from-literal=a=b"]);
+        let in_namespace = kubectl.with_namespace(&name);
+        in_namespace.wait_for(&["get", "serviceaccount", "default"], |_| true);
+        in_namespace.apply(WEB);
+        in_namespace.ok(&["rollout", "status", "deployment/web", "--timeout=100s"]);
+        in_namespace.ok(&["create", "secret", "generic", "s", "--from-literal=a=b"]);
         kubectl.ok(&["delete", "namespace", &name, "--wait=false"]);
-        let late = inside.refused(&["create", "configmap", "late"]);
-        assert!(late.contains("being terminated") || late.contains("not found"), "{late}");
-        kubectl.until_refused(&["get", "namespace", &name], "not found");
+        let error = in_namespace.fails(&["create", "configmap", "late"]);
+        assert!(error.contains("being terminated") || error.contains("not found"), "{error}");
+        kubectl.wait_for_failure(&["get", "namespace", &name], "not found");
         kubectl.ok(&["create", "namespace", &name]);
-        let left =
-            inside.ok(&["get", "deployments,replicasets,pods,services,secrets", "-o", "name"]);
-        assert_eq!(left, "");
+        let remaining = in_namespace.ok(&[
+            "get",
+            "deployments,replicasets,pods,services,secrets",
+            "-o",
+            "name",
+        ]);
+        assert_eq!(remaining, "");
     });
-    let kept = "Error from server (Forbidden): namespaces \"default\" is forbidden: this namespace may not be deleted";
-    with_default(&cluster, kept);
+    let forbidden = "Error from server (Forbidden): namespaces \"default\" is forbidden: this namespace may not be deleted";
+    assert_default_is_protected(&cluster, forbidden);
 }
 
-/// The namespaces that a cluster cannot be without stay.
-fn with_default(cluster: &Cluster, words: &str) {
-    for program in kactor_tests::harness::kubectl::programs() {
+/// Asserts that the `default` namespace cannot be deleted.
+fn assert_default_is_protected(cluster: &TestCluster, message: &str) {
+    for binary in kactor_tests::harness::kubectl::kubectl_binaries() {
         let admin =
-            kactor_tests::harness::Kubectl::new(program, cluster, &cluster.kubeconfig(), "default");
-        assert_eq!(admin.refused(&["delete", "namespace", "default"]).trim(), words);
+            kactor_tests::harness::Kubectl::new(binary, cluster, &cluster.kubeconfig(), "default");
+        assert_eq!(admin.fails(&["delete", "namespace", "default"]).trim(), message);
     }
 }
 
 #[test]
-fn a_stopped_cluster_comes_back_with_all_objects_and_the_pods_it_left() {
-    let mut cluster = Cluster::start(Runtime::Hollow);
-    let mut started = Vec::new();
-    let started_at = ["get", "pod", "web", "-o", "jsonpath={.metadata.uid}"];
-    with_each(&cluster, |kubectl| {
-        kubectl.give(&pod("web"));
-        running(kubectl, "web");
+fn restarted_cluster_keeps_objects_and_pods() {
+    let mut cluster = TestCluster::start(NodeRuntime::Hollow);
+    let mut uids = Vec::new();
+    let get_uid = ["get", "pod", "web", "-o", "jsonpath={.metadata.uid}"];
+    with_each_kubectl(&cluster, |kubectl| {
+        kubectl.apply(&pod("web"));
+        wait_running(kubectl, "web");
     });
-    for program in kactor_tests::harness::kubectl::programs().into_iter().enumerate() {
-        let namespace = format!("test-{}", program.0);
+    for (index, binary) in
+        kactor_tests::harness::kubectl::kubectl_binaries().into_iter().enumerate()
+    {
+        let namespace = format!("test-{}", index);
         let kubectl = kactor_tests::harness::Kubectl::new(
-            program.1,
+            binary,
             &cluster,
             &cluster.kubeconfig(),
             &namespace,
         );
-        started.push((kubectl.ok(&started_at), kubectl));
+        uids.push((kubectl.ok(&get_uid), kubectl));
     }
     for signal in [Signal::SIGTERM, Signal::SIGINT] {
-        let status = cluster.end(signal);
-        assert!(status.success(), "{signal} ends it cleanly, not with {status}");
+        let status = cluster.stop_with(signal);
+        assert!(status.success(), "{signal} must stop kactor cleanly, but it exited with {status}");
         assert!(!cluster.kactor(&["status"]).is_ok(), "a stopped kactor has no status");
         cluster.restart();
-        for (uid, kubectl) in &started {
-            assert_eq!(&kubectl.ok(&started_at), uid);
-            running(kubectl, "web");
+        for (uid, kubectl) in &uids {
+            assert_eq!(&kubectl.ok(&get_uid), uid);
+            wait_running(kubectl, "web");
         }
     }
     let down = cluster.kactor(&["down"]);
     assert!(down.is_ok(), "{down:?}");
-    assert!(cluster.wait_end().success());
-    let again = cluster.kactor(&["down"]);
-    assert!(again.both().contains("no kactor runs"), "{again:?}");
+    assert!(cluster.wait_exit().success());
+    let second_down = cluster.kactor(&["down"]);
+    assert!(second_down.combined().contains("kactor is not running"), "{second_down:?}");
     let purged = cluster.kactor(&["down", "--purge"]);
     assert!(purged.is_ok(), "{purged:?}");
     assert!(!cluster.data_dir().exists(), "--purge leaves nothing");

@@ -1,21 +1,21 @@
-//! Admission webhooks at a URL: one changes objects, one refuses them, and then both are away.
+//! Admission webhooks at a URL: one mutates, one validates, and then both become unavailable.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kactor_tests::harness::kubectl::newest;
-use kactor_tests::harness::{Cluster, Runtime, Webhook};
+use kactor_tests::harness::kubectl::newest_kubectl;
+use kactor_tests::harness::{NodeRuntime, TestCluster, TestWebhook};
 use serde_json::{Value, json};
 
-/// Paints what it is shown at one path, and judges how loud it is at the other.
-fn judge(path: &str, request: &Value) -> Value {
-    if path == "/paint" {
+/// At `/mutate`, adds a color. At any other path, rejects ConfigMaps whose `data.volume` is "loud".
+fn admit(path: &str, request: &Value) -> Value {
+    if path == "/mutate" {
         let patch = json!([{"op": "add", "path": "/data/color", "value": "red"}]);
         let patch = STANDARD.encode(patch.to_string());
         return json!({"allowed": true, "patchType": "JSONPatch", "patch": patch});
     }
     match request["object"]["data"]["volume"].as_str() {
         Some("loud") => json!({"allowed": false, "status": {"code": 403, "message": "too loud"}}),
-        _ => json!({"allowed": true, "warnings": ["hardly to be heard"]}),
+        _ => json!({"allowed": true, "warnings": ["the volume is low"]}),
     }
 }
 
@@ -30,7 +30,7 @@ fn configuration(kind: &str, name: &str, client_config: &Value) -> String {
         "name": format!("{name}.example.com"),
         "clientConfig": client_config,
         "rules": [rule],
-        "objectSelector": {"matchLabels": {"kind": "song"}},
+        "objectSelector": {"matchLabels": {"kind": "selected"}},
         "failurePolicy": "Fail",
         "sideEffects": "None",
         "admissionReviewVersions": ["v1"],
@@ -44,41 +44,50 @@ fn configuration(kind: &str, name: &str, client_config: &Value) -> String {
     .to_string()
 }
 
-fn song(name: &str, volume: &str) -> String {
+fn config_map(name: &str, volume: &str) -> String {
     format!(
-        "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}, labels: {{kind: song}}}}\n\
-         data: {{volume: {volume}}}\n"
+        "apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}, labels: {{kind: selected}}}}\ndata: \
+             {{volume: {volume}}}\n"
     )
 }
 
 #[test]
-fn webhooks_change_and_refuse_objects_and_their_absence_counts_as_they_say() {
-    let cluster = Cluster::start(Runtime::None);
-    let Some(kubectl) = newest(&cluster) else { return };
-    let mut webhook = Webhook::start(judge);
-    let configurations =
-        [("MutatingWebhookConfiguration", "paint"), ("ValidatingWebhookConfiguration", "judge")];
+fn webhooks_mutate_reject_and_honor_failure_policy() {
+    let cluster = TestCluster::start(NodeRuntime::None);
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let mut webhook = TestWebhook::start(admit);
+    let configurations = [
+        ("MutatingWebhookConfiguration", "mutate"),
+        ("ValidatingWebhookConfiguration", "validate"),
+    ];
     for (kind, name) in configurations {
-        kubectl.give(&configuration(kind, name, &webhook.client_config(&format!("/{name}"))));
+        kubectl.apply(&configuration(kind, name, &webhook.client_config(&format!("/{name}"))));
     }
     let apply = ["apply", "-f", "-"];
-    let soft = kubectl.run_with(&apply, &song("soft", "low"));
-    assert!(soft.is_ok() && soft.stderr.contains("Warning: hardly to be heard"), "{soft:?}");
+    let allowed = kubectl.run_with_stdin(&apply, &config_map("soft", "low"));
+    assert!(
+        allowed.is_ok() && allowed.stderr.contains("Warning: the volume is low"),
+        "{allowed:?}"
+    );
     assert_eq!(kubectl.field("configmap/soft", ".data"), r#"{"color":"red","volume":"low"}"#);
-    let refused = kubectl.refused_with(&apply, &song("hard", "loud"));
-    let words = "admission webhook \"judge.example.com\" denied the request: too loud";
-    assert!(refused.contains(words), "{refused}");
-    kubectl.ok(&["create", "configmap", "talk", "--from-literal=volume=loud"]);
-    assert_eq!(kubectl.field("configmap/talk", ".data"), r#"{"volume":"loud"}"#, "not selected");
+    let error = kubectl.fails_with_stdin(&apply, &config_map("hard", "loud"));
+    let expected = "admission webhook \"validate.example.com\" denied the request: too loud";
+    assert!(error.contains(expected), "{error}");
+    kubectl.ok(&["create", "configmap", "unselected", "--from-literal=volume=loud"]);
+    assert_eq!(
+        kubectl.field("configmap/unselected", ".data"),
+        r#"{"volume":"loud"}"#,
+        "the objectSelector excludes this ConfigMap from the webhooks"
+    );
 
-    webhook.leave();
+    webhook.stop();
     for (kind, name) in configurations {
-        let refused = kubectl.refused_with(&apply, &song("late", "loud"));
-        let words = format!("failed calling webhook \"{name}.example.com\"");
-        assert!(refused.contains(&words), "{refused}");
+        let error = kubectl.fails_with_stdin(&apply, &config_map("after-outage", "loud"));
+        let expected = format!("failed calling webhook \"{name}.example.com\"");
+        assert!(error.contains(&expected), "{error}");
         let ignore = r#"[{"op":"replace","path":"/webhooks/0/failurePolicy","value":"Ignore"}]"#;
         kubectl.ok(&["patch", kind, name, "--type=json", "-p", ignore]);
     }
-    kubectl.give(&song("late", "loud"));
-    assert_eq!(kubectl.field("configmap/late", ".data"), r#"{"volume":"loud"}"#);
+    kubectl.apply(&config_map("after-outage", "loud"));
+    assert_eq!(kubectl.field("configmap/after-outage", ".data"), r#"{"volume":"loud"}"#);
 }

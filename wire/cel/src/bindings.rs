@@ -1,22 +1,22 @@
-//! The values that an expression's variables have for one evaluation.
+//! The values of an expression's variables for one evaluation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::declaration::Type;
-use crate::functions::authorizer::{Authorizer, Check};
 use crate::value::Value;
+use crate::value::authorizer::{Authorizer, AuthorizerCheck};
 
-/// Borrows the trees that it is given; nothing is copied.
+/// Variable bindings. The JSON values are borrowed, not copied.
 #[derive(Debug, Clone, Default)]
 pub struct Bindings<'a> {
-    variables: BTreeMap<String, Bound<'a>>,
+    variables: BTreeMap<String, BoundValue<'a>>,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Bound<'a> {
+pub(crate) enum BoundValue<'a> {
     Json(&'a serde_json::Value, &'a Type),
-    Made(Value<'a>),
+    Computed(Value<'a>),
     Failed(String),
 }
 
@@ -25,35 +25,35 @@ impl<'a> Bindings<'a> {
         Self::default()
     }
 
-    /// A variable that has no value is left out: expressions that read it fail.
+    /// Binds a JSON value. Leave a variable unbound if it has no value; expressions that read it then fail.
     #[must_use]
-    pub fn bind(mut self, name: &str, value: &'a serde_json::Value, kind: &'a Type) -> Self {
-        self.variables.insert(name.to_owned(), Bound::Json(value, kind));
+    pub fn bind(mut self, name: &str, value: &'a serde_json::Value, ty: &'a Type) -> Self {
+        self.variables.insert(name.to_owned(), BoundValue::Json(value, ty));
         self
     }
 
-    /// What another expression gave, such as `variables.replicas`.
+    /// Binds the result of another expression, such as `variables.replicas`.
     #[must_use]
     pub fn bind_value(mut self, name: &str, value: Value<'a>) -> Self {
-        self.variables.insert(name.to_owned(), Bound::Made(value));
+        self.variables.insert(name.to_owned(), BoundValue::Computed(value));
         self
     }
 
-    /// A variable that could not be made: expressions that read it fail for this reason.
+    /// Binds a variable that failed to evaluate. Expressions that read it fail with this error.
     #[must_use]
-    pub fn bind_failure(mut self, name: &str, why: &str) -> Self {
-        self.variables.insert(name.to_owned(), Bound::Failed(why.to_owned()));
+    pub fn bind_failure(mut self, name: &str, error: &str) -> Self {
+        self.variables.insert(name.to_owned(), BoundValue::Failed(error.to_owned()));
         self
     }
 
-    /// Who answers the checks that expressions make with a variable of `Type::AUTHORIZER`.
+    /// Binds the authorizer that performs the checks on a variable of type `Type::AUTHORIZER`.
     #[must_use]
-    pub fn authorizer(self, name: &str, authorizer: &'a dyn Authorizer) -> Self {
-        let check = Check::new(authorizer);
-        self.bind_value(name, Value::Check(Arc::new(check)))
+    pub fn bind_authorizer(self, name: &str, bind_authorizer: &'a dyn Authorizer) -> Self {
+        let check = AuthorizerCheck::new(bind_authorizer);
+        self.bind_value(name, Value::AuthorizerCheck(Arc::new(check)))
     }
 
-    pub(crate) fn find(&self, name: &str) -> Option<&Bound<'a>> {
+    pub(crate) fn find(&self, name: &str) -> Option<&BoundValue<'a>> {
         self.variables.get(name)
     }
 }

@@ -1,30 +1,31 @@
-//! What an evaluation may still spend: Kubernetes' cost units, shared by all expressions of one object.
+//! The run-time cost budget, in Kubernetes' cost units. All expressions for one object share it.
 
-/// Counts down while expressions run; at zero they end with `EvaluateError::Budget`.
+/// The remaining cost, which decreases as expressions run. When it is exhausted, evaluation fails with
+/// `EvaluateError::BudgetExhausted`.
 #[derive(Debug, Clone)]
-pub struct Budget {
-    left: u64,
+pub struct CostBudget {
+    remaining: u64,
     spent: u64,
 }
 
-impl Budget {
+impl CostBudget {
     pub fn new(cost_max: u64) -> Self {
-        Self { left: cost_max, spent: 0 }
+        Self { remaining: cost_max, spent: 0 }
     }
 
-    pub fn left(&self) -> u64 {
-        self.left
+    pub fn remaining(&self) -> u64 {
+        self.remaining
     }
 
     pub fn spent(&self) -> u64 {
         self.spent
     }
 
-    /// False when that is more than is left; then nothing is.
+    /// Charges `cost`. Returns false, and leaves the budget at zero, if it exceeds the remainder.
     pub(crate) fn spend(&mut self, cost: u64) -> bool {
         self.spent = self.spent.saturating_add(cost);
-        let enough = cost <= self.left;
-        self.left = self.left.saturating_sub(cost);
+        let enough = cost <= self.remaining;
+        self.remaining = self.remaining.saturating_sub(cost);
         enough
     }
 }

@@ -1,35 +1,62 @@
-//! Finds types, functions and prices of all parts of an expression, and says what is wrong in cel-go's words.
+//! The type checker: resolves the types and overloads of an expression, estimates its cost, and reports errors with
+//! cel-go's messages.
 
 mod calls;
-mod loops;
+mod comprehensions;
+mod formats;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::cost::{LIST, MAP, MESSAGE};
+use crate::checked_type::CheckedType;
+use crate::cost::{LIST_BASE_COST, MAP_BASE_COST, MESSAGE_BASE_COST};
 use crate::declaration::{Declaration, Type};
-use crate::error::Fault;
-use crate::escape::{escaped, is_reserved};
-use crate::estimate::{self, Price};
-use crate::kind::Kind;
+use crate::error::SourceError;
+use crate::escape::{escape, is_reserved};
+use crate::estimate::{self, CostEstimate};
 use crate::parser;
-use crate::syntax::{Element, Entry, Expression, Field, Node};
+use crate::syntax::{AstNode, Expression, ListElement, MapEntry, MessageField};
 use crate::value::Value;
 
-/// The type of the whole and the most that it can cost. The tree is made ready to run on the way.
-pub(crate) fn check(node: &mut Node, declaration: &Declaration) -> Result<(Type, u64), Vec<Fault>> {
-    let mut checker = Checker { declaration, locals: Vec::new(), faults: Vec::new(), patterns: 0 };
-    let whole = checker.node(node);
-    if checker.faults.is_empty() {
-        Ok((whole.kind.declared(), whole.price.cost))
-    } else {
-        Err(checker.faults)
-    }
+/// The result of successfully checking an expression.
+pub(crate) struct CheckResult {
+    pub(crate) result_type: Type,
+    pub(crate) estimated_cost: u64,
+    /// Errors for constructs that kactor can run but Kubernetes would not compile.
+    pub(crate) nonstandard_errors: Vec<SourceError>,
 }
 
-/// Names that stand for types where no variable has them.
-const TYPES: &[&str] = &[
+/// Type-checks the syntax tree, and rewrites it for evaluation at the same time.
+pub(crate) fn check(
+    node: &mut AstNode,
+    declaration: &Declaration,
+) -> Result<CheckResult, Vec<SourceError>> {
+    let root = declaration.find("self").or_else(|| declaration.find("device"));
+    let mut checker = TypeChecker {
+        declaration,
+        locals: Vec::new(),
+        errors: Vec::new(),
+        nonstandard_errors: Vec::new(),
+        regex_count: 0,
+        root_size: root.map_or(u64::MAX, estimate::size_max),
+        format_depth: 0,
+        last_list_types: Vec::new(),
+    };
+    let checked = checker.check_node(node);
+    if !checker.errors.is_empty() {
+        return Err(checker.errors);
+    }
+    let nonstandard = checker.nonstandard_errors;
+    Ok(CheckResult {
+        result_type: checked.ty.to_declared(),
+        estimated_cost: checked.estimate.cost,
+        nonstandard_errors: nonstandard,
+    })
+}
+
+/// The identifiers that denote types, unless a variable shadows them.
+const TYPE_NAMES: &[&str] = &[
     "null_type",
     "bool",
     "int",
@@ -47,277 +74,357 @@ const TYPES: &[&str] = &[
     "net.CIDR",
 ];
 
-struct Checker<'t> {
+struct TypeChecker<'t> {
     declaration: &'t Declaration,
-    /// Variables of macros, the innermost last.
-    locals: Vec<(Arc<str>, Checked<'t>)>,
-    faults: Vec<Fault>,
-    /// How many were compiled.
-    patterns: usize,
+    /// The variables bound by macros, innermost last.
+    locals: Vec<(Arc<str>, CheckedExpr<'t>)>,
+    errors: Vec<SourceError>,
+    /// Errors for constructs that kactor can run but Kubernetes would not compile. They do not prevent evaluation. See
+    /// `Program::check_standard`.
+    nonstandard_errors: Vec<SourceError>,
+    /// The number of regexes compiled so far.
+    regex_count: usize,
+    /// The size of the variable (`self` or `device`) from which Kubernetes' size estimator resolves all paths.
+    root_size: u64,
+    /// The number of enclosing `format` calls, whose list literals may mix types.
+    format_depth: usize,
+    /// The element types of the most recently checked list literal.
+    last_list_types: Vec<CheckedType<'t>>,
 }
 
 #[derive(Debug, Clone)]
-struct Checked<'t> {
-    kind: Kind<'t>,
-    price: Price<'t>,
+struct CheckedExpr<'t> {
+    ty: CheckedType<'t>,
+    estimate: CostEstimate<'t>,
 }
 
-impl<'t> Checker<'t> {
-    fn fault(&mut self, at: usize, message: String) -> Kind<'t> {
-        self.faults.push(Fault::new(at, message));
-        Kind::Error
+impl<'t> TypeChecker<'t> {
+    fn error(&mut self, offset: usize, message: String) -> CheckedType<'t> {
+        self.errors.push(SourceError::new(offset, message));
+        CheckedType::Error
     }
 
-    fn undeclared(&mut self, at: usize, name: &str) -> Kind<'t> {
-        self.fault(at, format!("undeclared reference to '{name}' (in container '')"))
+    fn record_nonstandard(&mut self, offset: usize, message: impl Into<String>) {
+        self.nonstandard_errors.push(SourceError::new(offset, message));
     }
 
-    fn mismatch(&mut self, at: usize, expected: &Kind<'t>, found: &Kind<'t>) -> Kind<'t> {
-        self.fault(at, format!("expected type '{expected}' but found '{found}'"))
+    fn undeclared_error(&mut self, offset: usize, name: &str) -> CheckedType<'t> {
+        self.error(offset, format!("undeclared reference to '{name}' (in container '')"))
     }
 
-    fn node(&mut self, node: &mut Node) -> Checked<'t> {
-        if let Some(found) = self.named(node) {
-            return found;
+    fn mismatch_error(
+        &mut self,
+        offset: usize,
+        expected: &CheckedType<'t>,
+        actual: &CheckedType<'t>,
+    ) -> CheckedType<'t> {
+        self.error(offset, format!("expected type '{expected}' but found '{actual}'"))
+    }
+
+    fn check_node(&mut self, node: &mut AstNode) -> CheckedExpr<'t> {
+        if let Some(resolved) = self.resolve_name(node) {
+            return resolved;
         }
-        let at = node.at;
+        let offset = node.offset;
         match &mut node.expression {
             Expression::Literal(value) => {
-                Checked { kind: literal(value), price: Price::literal(value) }
+                CheckedExpr { ty: literal_type(value), estimate: CostEstimate::literal(value) }
             }
-            Expression::Name(name) => {
+            Expression::Identifier(name) => {
                 let name = name.clone();
-                Checked { kind: self.undeclared(at, &name), price: Price::sized(1, 1) }
+                CheckedExpr {
+                    ty: self.undeclared_error(offset, &name),
+                    estimate: CostEstimate::sized(1, 1),
+                }
             }
             Expression::Select { operand, field, is_optional } => {
-                self.select(at, operand, field, *is_optional)
+                self.check_select(offset, operand, field, *is_optional)
             }
             Expression::Has { operand, field } => {
-                if let Some(name) = self.dotted(operand, field) {
+                if let Some(name) = self.dotted_variable(operand, field) {
                     node.expression = Expression::HasVariable(name);
-                    return Checked { kind: Kind::Bool, price: Price::sized(1, 1) };
+                    return CheckedExpr {
+                        ty: CheckedType::Bool,
+                        estimate: CostEstimate::sized(1, 1),
+                    };
                 }
-                let selected = self.select(at, operand, field, false);
-                // Upstream asks nothing for the test itself.
-                let cost = selected.price.cost.saturating_sub(1);
-                Checked { kind: Kind::Bool, price: Price::sized(cost, 1) }
+                let selected = self.check_select(offset, operand, field, false);
+                // Upstream charges nothing for the presence test itself.
+                let cost = selected.estimate.cost.saturating_sub(1);
+                CheckedExpr { ty: CheckedType::Bool, estimate: CostEstimate::sized(cost, 1) }
             }
-            Expression::HasVariable(_) => Checked { kind: Kind::Bool, price: Price::sized(1, 1) },
-            Expression::Call(call) => self.call(at, call),
-            Expression::And(terms) | Expression::Or(terms) => self.logical(terms),
-            Expression::Conditional(parts) => self.conditional(at, parts),
-            Expression::List(elements) => self.list(elements),
-            Expression::Map(entries) => self.map(entries),
-            Expression::Message { name, fields } => self.message(at, name, fields),
-            Expression::Fold(fold) => self.fold(fold),
+            Expression::HasVariable(_) => {
+                CheckedExpr { ty: CheckedType::Bool, estimate: CostEstimate::sized(1, 1) }
+            }
+            Expression::Call(call) => self.check_call(offset, call),
+            Expression::And(terms) | Expression::Or(terms) => self.check_logical(terms),
+            Expression::Conditional(operands) => self.check_conditional(offset, operands),
+            Expression::List(elements) => self.check_list(elements),
+            Expression::Map(entries) => self.check_map(entries),
+            Expression::Message { name, fields } => self.check_message(offset, name, fields),
+            Expression::Comprehension(comprehension) => self.check_comprehension(comprehension),
             Expression::Bind { name, value, body } => {
-                let value = self.node(value);
-                let before = value.price.cost.saturating_add(LIST);
-                let body = self.within(vec![(name.clone(), value)], |it| it.node(body));
-                let cost = before.saturating_add(body.price.cost);
-                Checked { kind: body.kind, price: body.price.with_cost(cost) }
+                if !self.declaration.has_bind() {
+                    self.record_nonstandard(
+                        offset,
+                        "undeclared reference to 'bind' (in container '')",
+                    );
+                }
+                let value = self.check_node(value);
+                let value_cost = value.estimate.cost.saturating_add(LIST_BASE_COST);
+                let body = self.with_locals(vec![(name.clone(), value)], |it| it.check_node(body));
+                let cost = value_cost.saturating_add(body.estimate.cost);
+                CheckedExpr { ty: body.ty, estimate: body.estimate.with_cost(cost) }
             }
             Expression::OptionalMap { name, operand, body, is_flat } => {
-                self.optional_map((at, name.clone()), operand, body, *is_flat)
+                self.check_optional_map((offset, name.clone()), operand, body, *is_flat)
             }
         }
     }
 
-    /// A variable, also one with dots in its name, or a type.
-    fn named(&mut self, node: &mut Node) -> Option<Checked<'t>> {
-        let path = parser::path(node)?;
+    /// Resolves a variable, which may have a dotted name, or a type name.
+    fn resolve_name(&mut self, node: &mut AstNode) -> Option<CheckedExpr<'t>> {
+        let path = parser::dotted_name(node)?;
         let root = path.split('.').next().unwrap_or_default();
         if let Some((_, local)) = self.locals.iter().rev().find(|(name, _)| **name == *root) {
-            let price = local.price.with_cost(1);
-            return (path == root).then(|| Checked { kind: local.kind.clone(), price });
+            let estimate = local.estimate.with_cost(1);
+            return (path == root).then(|| CheckedExpr { ty: local.ty.clone(), estimate });
         }
         let declaration: &'t Declaration = self.declaration;
-        if let Some(kind) = declaration.find(&path) {
-            node.expression = Expression::Name(Arc::from(path));
-            return Some(Checked { kind: Kind::of(kind), price: Price::declared(1, kind) });
+        if let Some(ty) = declaration.find(&path) {
+            node.expression = Expression::Identifier(Arc::from(path));
+            return Some(CheckedExpr {
+                ty: CheckedType::from_declared(ty),
+                estimate: CostEstimate::declared(1, ty),
+            });
         }
-        let name = TYPES.iter().find(|it| **it == path)?;
+        let name = TYPE_NAMES.iter().find(|it| **it == path)?;
         node.expression = Expression::Literal(Value::Type(name));
-        Some(Checked { kind: Kind::Type, price: Price::sized(0, 1) })
+        Some(CheckedExpr { ty: CheckedType::Type, estimate: CostEstimate::sized(0, 1) })
     }
 
-    /// The variable whose name is all of `operand.field`.
-    fn dotted(&self, operand: &Node, field: &str) -> Option<Arc<str>> {
-        let path = format!("{}.{field}", parser::path(operand)?);
+    /// The variable whose full name is `operand.field`, if one is declared.
+    fn dotted_variable(&self, operand: &AstNode, field: &str) -> Option<Arc<str>> {
+        let path = format!("{}.{field}", parser::dotted_name(operand)?);
         let root = path.split('.').next().unwrap_or_default();
         let is_local = self.locals.iter().any(|(name, _)| **name == *root);
         let is_declared = !is_local && self.declaration.find(&path).is_some();
         is_declared.then(|| Arc::from(path))
     }
 
-    /// Runs with these variables on top.
-    fn within<R>(
+    /// Calls `run` with these variables in scope.
+    fn with_locals<R>(
         &mut self,
-        variables: Vec<(Arc<str>, Checked<'t>)>,
+        variables: Vec<(Arc<str>, CheckedExpr<'t>)>,
         run: impl FnOnce(&mut Self) -> R,
     ) -> R {
-        let before = self.locals.len();
+        let outer_len = self.locals.len();
         self.locals.extend(variables);
         let result = run(self);
-        self.locals.truncate(before);
+        self.locals.truncate(outer_len);
         result
     }
 
-    fn select(
+    fn check_select(
         &mut self,
-        at: usize,
-        operand: &mut Node,
+        offset: usize,
+        operand: &mut AstNode,
         field: &mut String,
         is_optional: bool,
-    ) -> Checked<'t> {
-        let operand = self.node(operand);
-        let (target, is_inside) = match operand.kind.present() {
-            Kind::Optional(inner) => (inner.present().clone(), true),
+    ) -> CheckedExpr<'t> {
+        let operand = self.check_node(operand);
+        let (target, is_in_optional) = match operand.ty.non_null() {
+            CheckedType::Optional(inner) => (inner.non_null().clone(), true),
             other => (other.clone(), false),
         };
-        let kind = match &target {
-            Kind::Map(_, value) => (**value).clone(),
-            Kind::Object(_, fields) => match field_of(fields, field) {
-                Some((name, kind)) => {
+        let ty = match &target {
+            CheckedType::Map(_, value) => (**value).clone(),
+            CheckedType::Object(_, fields) => match find_field(fields, field) {
+                Some((name, ty)) => {
                     field.clone_from(name);
-                    Kind::of(kind)
+                    CheckedType::from_declared(ty)
                 }
-                None => self.fault(at, format!("undefined field '{field}'")),
+                None => self.error(offset, format!("undefined field '{field}'")),
             },
-            other if other.is_open() => Kind::Dyn,
-            other => self.fault(at, format!("type '{other}' does not support field selection")),
+            other if other.is_dynamic() => CheckedType::Dyn,
+            other => self.error(offset, format!("type '{other}' does not support field selection")),
         };
-        let cost = operand.price.cost.saturating_add(u64::from(!target.is_open()));
-        let kind = if is_optional || is_inside { Kind::Optional(Rc::new(kind)) } else { kind };
-        Checked { kind, price: operand.price.field(cost, field) }
+        let cost = operand.estimate.cost.saturating_add(u64::from(!target.is_dynamic()));
+        let ty =
+            if is_optional || is_in_optional { CheckedType::Optional(Rc::new(ty)) } else { ty };
+        let estimate =
+            operand.estimate.field(cost, field).child_of(&operand.estimate, self.root_size);
+        CheckedExpr { ty, estimate: if is_optional { estimate.without_path() } else { estimate } }
     }
 
-    fn logical(&mut self, terms: &mut [Node]) -> Checked<'t> {
+    fn check_logical(&mut self, terms: &mut [AstNode]) -> CheckedExpr<'t> {
         let mut cost: u64 = 0;
         for term in terms {
-            let checked = self.node(term);
-            self.expect_bool(term.at, &checked.kind);
-            cost = cost.saturating_add(checked.price.cost);
+            let checked = self.check_node(term);
+            self.expect_bool(term.offset, &checked.ty);
+            cost = cost.saturating_add(checked.estimate.cost);
         }
-        Checked { kind: Kind::Bool, price: Price::sized(cost, 1) }
+        CheckedExpr { ty: CheckedType::Bool, estimate: CostEstimate::sized(cost, 1) }
     }
 
-    fn expect_bool(&mut self, at: usize, found: &Kind<'t>) {
-        let found = found.present();
-        if !found.is_open() && !matches!(found, Kind::Bool) {
-            self.mismatch(at, &Kind::Bool, found);
+    fn expect_bool(&mut self, offset: usize, actual: &CheckedType<'t>) {
+        let actual = actual.non_null();
+        if !actual.is_dynamic() && !matches!(actual, CheckedType::Bool) {
+            self.mismatch_error(offset, &CheckedType::Bool, actual);
         }
     }
 
-    fn conditional(&mut self, at: usize, parts: &mut [Node; 3]) -> Checked<'t> {
-        let [condition, then, other] = parts;
-        let (condition, then, other) = (self.node(condition), self.node(then), self.node(other));
-        let is_bool =
-            condition.kind.present().is_open() || matches!(condition.kind.present(), Kind::Bool);
-        let kind = match then.kind.joined(&other.kind) {
-            Some(kind) if is_bool => kind,
+    fn check_conditional(&mut self, offset: usize, operands: &mut [AstNode; 3]) -> CheckedExpr<'t> {
+        let [condition, if_true, if_false] = operands;
+        let (condition, if_true, if_false) =
+            (self.check_node(condition), self.check_node(if_true), self.check_node(if_false));
+        let is_bool = condition.ty.non_null().is_dynamic()
+            || matches!(condition.ty.non_null(), CheckedType::Bool);
+        let ty = match if_true.ty.unify(&if_false.ty) {
+            Some(ty) if is_bool => ty,
             _ => {
-                let applied = format!("({}, {}, {})", condition.kind, then.kind, other.kind);
+                let operand_types = format!("({}, {}, {})", condition.ty, if_true.ty, if_false.ty);
                 let message =
-                    format!("found no matching overload for '_?_:_' applied to '{applied}'");
-                self.fault(at, message)
+                    format!("found no matching overload for '_?_:_' applied to '{operand_types}'");
+                self.error(offset, message)
             }
         };
-        let branch = then.price.cost.max(other.price.cost);
-        let cost = condition.price.cost.saturating_add(branch);
-        Checked { kind, price: then.price.or(&other.price, cost) }
+        let branch_cost = if_true.estimate.cost.max(if_false.estimate.cost);
+        let cost = condition.estimate.cost.saturating_add(branch_cost);
+        CheckedExpr {
+            ty,
+            estimate: if_true.estimate.union(&if_false.estimate, cost).without_path(),
+        }
     }
 
-    /// The type that all parts of a literal have: mixed ones are refused, as Kubernetes asks for.
-    fn common(&mut self, at: usize, before: Option<Kind<'t>>, kind: Kind<'t>) -> Kind<'t> {
-        match before {
-            None => kind,
-            Some(before) => match before.joined(&kind) {
-                Some(joined) => joined,
-                None => self.mismatch(at, &before, &kind),
+    /// The common type of the elements of a literal. Mixed types are rejected, as Kubernetes requires.
+    fn common_type(
+        &mut self,
+        offset: usize,
+        previous: Option<CheckedType<'t>>,
+        ty: CheckedType<'t>,
+    ) -> CheckedType<'t> {
+        match previous {
+            None => ty,
+            Some(previous) => match previous.unify(&ty) {
+                Some(unified) => unified,
+                None if self.format_depth > 0 => CheckedType::Dyn,
+                None => self.mismatch_error(offset, &previous, &ty),
             },
         }
     }
 
-    /// The type of a part that is left out when it is absent.
-    fn present(&mut self, at: usize, is_optional: bool, kind: Kind<'t>) -> Kind<'t> {
-        match (is_optional, kind.present()) {
-            (true, Kind::Optional(inner)) => (**inner).clone(),
-            (true, other) if !other.is_open() => {
-                let expected = Kind::Optional(Rc::new(other.clone()));
-                self.mismatch(at, &expected, other)
+    /// The value type of a literal's element, which is unwrapped if the element is optional.
+    fn unwrap_element(
+        &mut self,
+        offset: usize,
+        is_optional: bool,
+        ty: CheckedType<'t>,
+    ) -> CheckedType<'t> {
+        match (is_optional, ty.non_null()) {
+            (true, CheckedType::Optional(inner)) => (**inner).clone(),
+            (true, other) if !other.is_dynamic() => {
+                let expected = CheckedType::Optional(Rc::new(other.clone()));
+                self.mismatch_error(offset, &expected, other)
             }
-            _ => kind,
+            _ => ty,
         }
     }
 
-    fn list(&mut self, elements: &mut [Element]) -> Checked<'t> {
-        let mut kind: Option<Kind<'t>> = None;
-        let mut prices = Vec::with_capacity(elements.len());
+    fn check_list(&mut self, elements: &mut [ListElement]) -> CheckedExpr<'t> {
+        let mut ty: Option<CheckedType<'t>> = None;
+        let mut estimates = Vec::with_capacity(elements.len());
+        let mut element_types = Vec::with_capacity(elements.len());
         for element in elements {
-            let checked = self.node(&mut element.value);
-            let found = self.present(element.value.at, element.is_optional, checked.kind);
-            kind = Some(self.common(element.value.at, kind, found));
-            prices.push(checked.price);
+            let checked = self.check_node(&mut element.value);
+            let element_type =
+                self.unwrap_element(element.value.offset, element.is_optional, checked.ty);
+            element_types.push(element_type.clone());
+            ty = Some(self.common_type(element.value.offset, ty, element_type));
+            estimates.push(checked.estimate);
         }
-        let kind = Kind::List(Rc::new(kind.unwrap_or(Kind::Free)));
-        Checked { kind, price: estimate::made(LIST, &prices) }
+        self.last_list_types = element_types;
+        let ty = CheckedType::List(Rc::new(ty.unwrap_or(CheckedType::Unconstrained)));
+        CheckedExpr {
+            ty,
+            estimate: estimate::estimate_collection_literal(LIST_BASE_COST, &estimates),
+        }
     }
 
-    fn map(&mut self, entries: &mut [Entry]) -> Checked<'t> {
-        let (mut keys, mut values): (Option<Kind<'t>>, Option<Kind<'t>>) = (None, None);
-        let mut prices = Vec::with_capacity(entries.len());
+    fn check_map(&mut self, entries: &mut [MapEntry]) -> CheckedExpr<'t> {
+        let (mut keys, mut values): (Option<CheckedType<'t>>, Option<CheckedType<'t>>) =
+            (None, None);
+        let mut estimates = Vec::with_capacity(entries.len());
         for entry in entries {
-            let key = self.node(&mut entry.key);
-            keys = Some(self.common(entry.key.at, keys, key.kind));
-            let value = self.node(&mut entry.value);
-            let found = self.present(entry.value.at, entry.is_optional, value.kind);
-            values = Some(self.common(entry.value.at, values, found));
-            let cost = key.price.cost.saturating_add(value.price.cost);
-            prices.push(value.price.with_cost(cost));
+            let key = self.check_node(&mut entry.key);
+            keys = Some(self.common_type(entry.key.offset, keys, key.ty));
+            let value = self.check_node(&mut entry.value);
+            let value_type = self.unwrap_element(entry.value.offset, entry.is_optional, value.ty);
+            values = Some(self.common_type(entry.value.offset, values, value_type));
+            let cost = key.estimate.cost.saturating_add(value.estimate.cost);
+            estimates.push(value.estimate.with_cost(cost));
         }
-        let (key, value) = (keys.unwrap_or(Kind::Free), values.unwrap_or(Kind::Free));
-        // No map has such keys. A type that held another one twice would double with each `.map(x, {x: x})`.
-        let is_nested = matches!(key.present(), Kind::List(_) | Kind::Map(..) | Kind::Optional(_));
-        let key = if is_nested { Kind::Dyn } else { key };
-        let kind = Kind::Map(Rc::new(key), Rc::new(value));
-        Checked { kind, price: estimate::made(MAP, &prices) }
+        let (key, value) = (
+            keys.unwrap_or(CheckedType::Unconstrained),
+            values.unwrap_or(CheckedType::Unconstrained),
+        );
+        // A list, map or optional cannot be a map key, so the key is typed as `dyn`. Otherwise a type that contains
+        // another type twice would double in size with each `.map(x, {x: x})`.
+        let is_nested = matches!(
+            key.non_null(),
+            CheckedType::List(_) | CheckedType::Map(..) | CheckedType::Optional(_)
+        );
+        let key = if is_nested { CheckedType::Dyn } else { key };
+        let ty = CheckedType::Map(Rc::new(key), Rc::new(value));
+        CheckedExpr {
+            ty,
+            estimate: estimate::estimate_collection_literal(MAP_BASE_COST, &estimates),
+        }
     }
 
-    fn message(&mut self, at: usize, name: &str, fields: &mut [Field]) -> Checked<'t> {
-        let mut prices = Vec::with_capacity(fields.len());
+    fn check_message(
+        &mut self,
+        offset: usize,
+        name: &str,
+        fields: &mut [MessageField],
+    ) -> CheckedExpr<'t> {
+        let mut estimates = Vec::with_capacity(fields.len());
         for field in fields {
-            let value = self.node(&mut field.value);
-            self.present(field.value.at, field.is_optional, value.kind);
-            prices.push(value.price);
+            let value = self.check_node(&mut field.value);
+            self.unwrap_element(field.value.offset, field.is_optional, value.ty);
+            estimates.push(value.estimate);
         }
         let is_known = self.declaration.has_message(name);
-        let kind = if is_known { Kind::Dyn } else { self.undeclared(at, name) };
-        Checked { kind, price: estimate::made(MESSAGE, &prices) }
+        let ty = if is_known { CheckedType::Dyn } else { self.undeclared_error(offset, name) };
+        CheckedExpr {
+            ty,
+            estimate: estimate::estimate_collection_literal(MESSAGE_BASE_COST, &estimates),
+        }
     }
 }
 
-fn literal<'t>(value: &Value<'_>) -> Kind<'t> {
+fn literal_type<'t>(value: &Value<'_>) -> CheckedType<'t> {
     match value {
-        Value::Null => Kind::Null,
-        Value::Bool(_) => Kind::Bool,
-        Value::Int(_) => Kind::Int,
-        Value::Uint(_) => Kind::Uint,
-        Value::Double(_) => Kind::Double,
-        Value::Text(_) => Kind::Text,
-        Value::Bytes(_) => Kind::Bytes,
-        Value::Type(_) => Kind::Type,
-        _ => Kind::Dyn,
+        Value::Null => CheckedType::Null,
+        Value::Bool(_) => CheckedType::Bool,
+        Value::Int(_) => CheckedType::Int,
+        Value::Uint(_) => CheckedType::Uint,
+        Value::Double(_) => CheckedType::Double,
+        Value::String(_) => CheckedType::String,
+        Value::Bytes(_) => CheckedType::Bytes,
+        Value::Type(_) => CheckedType::Type,
+        _ => CheckedType::Dyn,
     }
 }
 
-/// The field that is written so: `foo__dash__bar`. A reserved word may also stand as it is.
-fn field_of<'t>(
+/// Finds a field by its escaped name, such as `foo__dash__bar`. A reserved word also matches unescaped.
+fn find_field<'t>(
     fields: &'t BTreeMap<String, Type>,
-    written: &str,
+    escaped_name: &str,
 ) -> Option<(&'t String, &'t Type)> {
-    let is_written = |name: &str| escaped(name).as_deref() == Some(written);
-    let same =
-        fields.get_key_value(written).filter(|(name, _)| is_reserved(name) || is_written(name));
-    same.or_else(|| fields.iter().find(|(name, _)| is_written(name)))
+    let has_escaped_name = |name: &str| escape(name).as_deref() == Some(escaped_name);
+    let exact_match = fields
+        .get_key_value(escaped_name)
+        .filter(|(name, _)| is_reserved(name) || has_escaped_name(name));
+    exact_match.or_else(|| fields.iter().find(|(name, _)| has_escaped_name(name)))
 }

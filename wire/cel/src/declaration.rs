@@ -1,11 +1,11 @@
-//! What an expression may name: variables and their types, as a schema gives them.
+//! CEL types, and the declaration of the variables that an expression may use.
 
 use std::collections::BTreeMap;
 
-/// The type of a value. Fields have the names of their schema; expressions write them escaped (`__dash__`).
+/// The type of a value. Fields have their schema names; expressions use the escaped form (`__dash__`).
 #[derive(Debug, Clone, PartialEq)]
 pub enum Type {
-    /// Anything; operations are checked when they run. An int-or-string is one.
+    /// Any type, checked at run time. Used for int-or-string.
     Dyn,
     Null,
     Bool,
@@ -13,40 +13,40 @@ pub enum Type {
     Uint,
     Double,
     String,
-    /// In JSON a text in base64.
+    /// A base64 string in JSON.
     Bytes,
-    /// In JSON a text such as `1h30m`.
+    /// A string such as `1h30m` in JSON.
     Duration,
-    /// In JSON an RFC 3339 time or date.
+    /// An RFC 3339 timestamp or date in JSON.
     Timestamp,
     List(Box<Type>),
-    /// Entries whose names are free: `additionalProperties`.
+    /// A map with arbitrary keys: `additionalProperties`.
     Map(Box<Type>),
-    /// Types of one name are one type.
+    /// Object types with the same name are the same type.
     Object {
         name: String,
         fields: BTreeMap<String, Type>,
     },
     Nullable(Box<Type>),
-    /// `optionalOldSelf`: JSON's null is `optional.none()`.
+    /// For `optionalOldSelf`. JSON null is `optional.none()`.
     Optional(Box<Type>),
-    /// `x-kubernetes-list-type: set`: order does not count for `==`, and `+` unites.
+    /// `x-kubernetes-list-type: set`: `==` ignores order, and `+` is the union.
     Set(Box<Type>),
-    /// `x-kubernetes-list-type: map`: elements are told apart by these fields.
-    Keyed {
+    /// `x-kubernetes-list-type: map`: elements are identified by these key fields.
+    MapList {
         element: Box<Type>,
         keys: Vec<String>,
     },
-    /// A text, list or map of so many characters or elements at most; `estimate` looks at it.
+    /// A string, list or map with a maximum size, which `estimate` uses.
     AtMost(Box<Type>, u64),
-    /// What only functions make or take, by its name in cel-go: quantities, addresses, the authorizer.
+    /// A type that only functions produce or consume, by its cel-go name: quantities, IP addresses, the authorizer.
     Opaque(&'static str),
 }
 
 pub(crate) static DYN: Type = Type::Dyn;
 
 impl Type {
-    /// `authorizer` of admission policies. Bind it with `Bindings::authorizer`.
+    /// The type of `authorizer` in admission policies. Bind it with `Bindings::authorizer`.
     pub const AUTHORIZER: Type = Type::Opaque("kubernetes.authorization.Authorizer");
 
     #[must_use]
@@ -54,37 +54,41 @@ impl Type {
         Type::AtMost(Box::new(self), size_max)
     }
 
-    /// Without the wrappers that say nothing of a value's form.
-    pub fn plain(&self) -> &Type {
+    /// The type without its `Nullable`, `AtMost` and `Optional` wrappers.
+    pub fn unwrapped(&self) -> &Type {
         match self {
-            Type::Nullable(inner) | Type::AtMost(inner, _) | Type::Optional(inner) => inner.plain(),
+            Type::Nullable(inner) | Type::AtMost(inner, _) | Type::Optional(inner) => {
+                inner.unwrapped()
+            }
             other => other,
         }
     }
 
-    /// What a list or map holds; anything, when that is not said.
+    /// The element type of a list or map, or `dyn` if it is unknown.
     pub(crate) fn element(&self) -> &Type {
-        match self.plain() {
+        match self.unwrapped() {
             Type::List(inner) | Type::Set(inner) | Type::Map(inner) => inner,
-            Type::Keyed { element, .. } => element,
+            Type::MapList { element, .. } => element,
             _ => &DYN,
         }
     }
 
-    /// The field of an object or entry of a map; none for what the schema does not know.
+    /// The type of an object field or map entry. `None` for a field that is not in the schema.
     pub(crate) fn field(&self, name: &str) -> Option<&Type> {
-        match self.plain() {
+        match self.unwrapped() {
             Type::Object { fields, .. } => fields.get(name),
             other => Some(other.element()),
         }
     }
 }
 
-/// The variables of an expression. A name may have dots: `variables.replicas`.
+/// The variables available to an expression, like cel-go's `Env`. A name may contain dots, such as
+/// `variables.replicas`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Declaration {
     variables: BTreeMap<String, Type>,
     messages: Vec<String>,
+    has_bind: bool,
 }
 
 impl Declaration {
@@ -93,16 +97,27 @@ impl Declaration {
     }
 
     #[must_use]
-    pub fn variable(mut self, name: &str, kind: Type) -> Self {
-        self.variables.insert(name.to_owned(), kind);
+    pub fn variable(mut self, name: &str, ty: Type) -> Self {
+        self.variables.insert(name.to_owned(), ty);
         self
     }
 
-    /// Allows `Name{field: value}` and `Name.part{…}`, which give maps: `Object` of mutating policies.
+    /// Allows the literals `Name{field: value}` and `Name.part{…}`, which evaluate to maps. Used for `Object` in
+    /// mutating policies.
     #[must_use]
-    pub fn message(mut self, name: &str) -> Self {
+    pub fn message_type(mut self, name: &str) -> Self {
         self.messages.push(name.to_owned());
         self
+    }
+
+    /// Makes `cel.bind` a standard function, as it is in device selectors.
+    #[must_use]
+    pub fn with_bind(self) -> Self {
+        Self { has_bind: true, ..self }
+    }
+
+    pub(crate) fn has_bind(&self) -> bool {
+        self.has_bind
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<&Type> {

@@ -1,42 +1,42 @@
-//! Why an expression does not compile or does not evaluate, in cel-go's words.
+//! Compile and evaluation errors, with cel-go's messages.
 
 use std::fmt;
 
 use crate::limits::ISSUES_MAX;
 
-/// One fault of an expression. Lines and columns count from 1.
+/// One compile error. Lines and columns start at 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issue {
+pub struct CompileIssue {
     pub line: usize,
     pub column: usize,
     pub message: String,
 }
 
-/// All faults that were found. Prints as cel-go does: each with its line of the text and a mark below the column.
+/// All compile errors of an expression. Displayed as in cel-go: each with its source line and a caret under the column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompileError {
-    pub issues: Vec<Issue>,
+    pub issues: Vec<CompileIssue>,
     source: String,
 }
 
-/// A fault and the byte of the text where it is.
+/// A compile error with its byte offset in the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fault {
-    pub(crate) at: usize,
+pub(crate) struct SourceError {
+    pub(crate) offset: usize,
     pub(crate) message: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EvaluateError {
-    /// This evaluation costs more than one may (`EVALUATION_COST_MAX`).
+    /// This evaluation exceeded the per-expression cost limit (`EVALUATION_COST_MAX`).
     #[error("operation cancelled: actual cost limit exceeded")]
-    Cost,
-    /// The caller's budget is used up, by this evaluation or by those before it.
-    #[error("the budget for expressions is used up")]
-    Budget,
+    CostLimitExceeded,
+    /// The caller's budget is exhausted, by this evaluation or earlier ones.
+    #[error("CEL cost budget exhausted")]
+    BudgetExhausted,
     #[error("a value has more than {len_max} characters or elements")]
     TooLarge { len_max: usize },
-    /// The expression's own fault: `no such key: x`, `division by zero`.
+    /// An error in the expression itself, such as `no such key: x` or `division by zero`.
     #[error("{0}")]
     Failed(String),
 }
@@ -50,47 +50,48 @@ impl EvaluateError {
         Self::failed("no such overload")
     }
 
-    /// True for what ends an evaluation at once; other faults may yet not matter to `||` and `&&`.
-    pub(crate) fn is_final(&self) -> bool {
+    /// Whether the error aborts the evaluation. `||` and `&&` may still ignore other errors.
+    pub(crate) fn is_fatal(&self) -> bool {
         !matches!(self, EvaluateError::Failed(_))
     }
 }
 
-impl Fault {
-    pub(crate) fn new(at: usize, message: impl Into<String>) -> Self {
-        Self { at, message: message.into() }
+impl SourceError {
+    pub(crate) fn new(offset: usize, message: impl Into<String>) -> Self {
+        Self { offset, message: message.into() }
     }
 }
 
 impl CompileError {
-    pub(crate) fn new(source: &str, faults: Vec<Fault>) -> Self {
-        let issues = faults.into_iter().take(ISSUES_MAX).map(|it| issue(source, it)).collect();
-        // A text that is too long is refused before it is looked at, and need not be kept.
-        let kept = source.len() <= crate::limits::SOURCE_BYTES_MAX;
-        Self { issues, source: if kept { source.to_owned() } else { String::new() } }
+    pub(crate) fn new(source: &str, errors: Vec<SourceError>) -> Self {
+        let issues =
+            errors.into_iter().take(ISSUES_MAX).map(|it| locate_error(source, it)).collect();
+        // An oversized source is rejected before parsing and need not be kept.
+        let keep_source = source.len() <= crate::limits::SOURCE_BYTES_MAX;
+        Self { issues, source: if keep_source { source.to_owned() } else { String::new() } }
     }
 }
 
-fn issue(source: &str, fault: Fault) -> Issue {
-    let before = source.get(..fault.at).unwrap_or(source);
-    let line_start = before.rfind('\n').map_or(0, |it| it + 1);
-    Issue {
-        line: before.matches('\n').count() + 1,
-        column: before[line_start..].chars().count() + 1,
-        message: fault.message,
+fn locate_error(source: &str, error: SourceError) -> CompileIssue {
+    let preceding_text = source.get(..error.offset).unwrap_or(source);
+    let line_start = preceding_text.rfind('\n').map_or(0, |it| it + 1);
+    CompileIssue {
+        line: preceding_text.matches('\n').count() + 1,
+        column: preceding_text[line_start..].chars().count() + 1,
+        message: error.message,
     }
 }
 
 impl fmt::Display for CompileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, issue) in self.issues.iter().enumerate() {
-            if at > 0 {
+        for (index, issue) in self.issues.iter().enumerate() {
+            if index > 0 {
                 f.write_str("\n")?;
             }
             write!(f, "ERROR: <input>:{}:{}: {}", issue.line, issue.column, issue.message)?;
             if let Some(line) = self.source.split('\n').nth(issue.line - 1) {
-                let mark = ".".repeat(issue.column - 1);
-                write!(f, "\n | {}\n | {mark}^", line.replace('\t', " "))?;
+                let padding = ".".repeat(issue.column - 1);
+                write!(f, "\n | {}\n | {padding}^", line.replace('\t', " "))?;
             }
         }
         Ok(())

@@ -1,24 +1,24 @@
-//! Names of fields as expressions write them: `foo-bar` is `foo__dash__bar`, `namespace` is `__namespace__`.
+//! Escaping of field names in expressions: `foo-bar` is `foo__dash__bar`, and `namespace` is `__namespace__`.
 
-use crate::parser::RESERVED;
+use crate::parser::RESERVED_WORDS;
 
-/// Whether the word has a meaning of its own, or may get one, so that nothing can be named so.
+/// Whether the name is a CEL keyword or reserved word, which cannot be an identifier.
 pub fn is_reserved(name: &str) -> bool {
-    matches!(name, "true" | "false" | "null" | "in") || RESERVED.contains(&name)
+    matches!(name, "true" | "false" | "null" | "in") || RESERVED_WORDS.contains(&name)
 }
 
-/// None for names that no expression can write.
-pub(crate) fn escaped(name: &str) -> Option<String> {
+/// Escapes a field name. Returns `None` if no expression can refer to it.
+pub(crate) fn escape(name: &str) -> Option<String> {
     if name.is_empty() || name.starts_with(|it: char| it.is_ascii_digit()) {
         return None;
     }
     if is_reserved(name) {
         return Some(format!("__{name}__"));
     }
-    let mut made = String::with_capacity(name.len());
+    let mut result = String::with_capacity(name.len());
     let mut rest = name;
     while let Some(first) = rest.chars().next() {
-        let (taken, written) = match first {
+        let (len, replacement) = match first {
             '_' if rest.starts_with("__") => (2, "__underscores__"),
             '.' => (1, "__dot__"),
             '-' => (1, "__dash__"),
@@ -26,10 +26,10 @@ pub(crate) fn escaped(name: &str) -> Option<String> {
             it if it.is_ascii_alphanumeric() || it == '_' => (1, &rest[..1]),
             _ => return None,
         };
-        made.push_str(written);
-        rest = &rest[taken..];
+        result.push_str(replacement);
+        rest = &rest[len..];
     }
-    Some(made)
+    Some(result)
 }
 
 #[cfg(test)]
@@ -37,8 +37,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_escaped() {
-        for (name, written) in [
+    fn escapes_field_names() {
+        for (name, expected) in [
             ("replicas", Some("replicas")),
             ("namespace", Some("__namespace__")),
             ("namespaces", Some("namespaces")),
@@ -50,7 +50,7 @@ mod tests {
             ("ä", None),
             ("", None),
         ] {
-            assert_eq!(escaped(name).as_deref(), written, "{name}");
+            assert_eq!(escape(name).as_deref(), expected, "{name}");
         }
     }
 }

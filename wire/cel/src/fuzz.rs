@@ -1,26 +1,27 @@
-//! What holds for any expression and any text in one: property tests draw some, cargo-fuzz searches for others (`fuzz/`).
+//! Invariants that hold for any expression and any string value, shared by the property tests and the cargo-fuzz
+//! targets (`fuzz/`).
 
 use serde_json::{Value as Json, json};
 
-use crate::{Bindings, Budget, Declaration, Program, Type};
+use crate::{Bindings, CostBudget, Declaration, Program, Type};
 
 const COST_MAX: u64 = 10_000;
 
-/// An expression is refused, or ends within its budget.
+/// An expression is either rejected or terminates within its budget.
 pub fn expression(source: &str) {
     let object = json!({"name": "web", "replicas": 3, "tags": ["a", "b"], "labels": {"a": "b"}});
     run(source, &object, &Type::Dyn);
 }
 
-/// All functions that read something out of a text take any.
+/// No function that parses a string panics on any input.
 pub fn text(text: &str) {
     let object = Json::from(text);
-    for source in READERS {
+    for source in PARSING_EXPRESSIONS {
         assert!(run(source, &object, &Type::String), "{source} compiles");
     }
 }
 
-const READERS: &[&str] = &[
+const PARSING_EXPRESSIONS: &[&str] = &[
     "bytes(self).size() > 0 && string(bytes(self)) == self",
     "duration(self) > duration('1s')",
     "format.dns1123Subdomain().validate(self).hasValue()",
@@ -43,11 +44,11 @@ const READERS: &[&str] = &[
     "url(self).getQuery().size() > 0",
 ];
 
-/// Whether it compiles.
-fn run(source: &str, object: &Json, kind: &Type) -> bool {
-    let declaration = Declaration::new().variable("self", kind.clone());
+/// Compiles and evaluates the expression. Returns whether it compiled.
+fn run(source: &str, object: &Json, ty: &Type) -> bool {
+    let declaration = Declaration::new().variable("self", ty.clone());
     let Ok(program) = Program::compile(source, &declaration) else { return false };
-    let bindings = Bindings::new().bind("self", object, kind);
-    let _ = program.evaluate(&bindings, &mut Budget::new(COST_MAX));
+    let bindings = Bindings::new().bind("self", object, ty);
+    let _ = program.evaluate(&bindings, &mut CostBudget::new(COST_MAX));
     true
 }

@@ -1,11 +1,12 @@
-//! The Common Expression Language as Kubernetes 1.36 uses it in definitions and admission policies.
+//! The Common Expression Language (CEL), as Kubernetes 1.36 uses it in CRDs and admission policies.
 //!
-//! `Program::compile` parses and checks a text against declared types, `estimate` prices it before anything
-//! runs, `evaluate` runs it over borrowed JSON trees within a budget. Pure and bounded: any text compiles or
-//! gives an error.
+//! `Program::compile` parses and type-checks an expression against declared variables, `estimated_cost` returns its
+//! worst-case cost, and `evaluate` runs it on borrowed JSON values within a cost budget. The crate does no IO and its
+//! work is bounded: any input either compiles or returns an error.
 
 mod bindings;
 mod budget;
+mod checked_type;
 mod checker;
 mod cost;
 mod declaration;
@@ -15,9 +16,9 @@ mod estimate;
 mod evaluate;
 mod functions;
 pub mod fuzz;
-mod kind;
 mod lexer;
 pub mod limits;
+mod overload;
 mod parser;
 mod pattern;
 mod program;
@@ -28,13 +29,13 @@ mod time;
 pub mod value;
 
 pub use bindings::Bindings;
-pub use budget::Budget;
+pub use budget::CostBudget;
 pub use declaration::{Declaration, Type};
-pub use error::{CompileError, EvaluateError, Issue};
+pub use error::{CompileError, CompileIssue, EvaluateError};
 pub use escape::is_reserved;
-pub use functions::authorizer::{Authorizer, Decision, Question};
 pub use program::Program;
 pub use value::Value;
+pub use value::authorizer::{Authorizer, AuthorizerAttributes, AuthorizerDecision};
 
 #[cfg(test)]
 mod tests;

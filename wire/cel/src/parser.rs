@@ -1,32 +1,32 @@
-//! From words to the tree: precedence, calls, selections, literals.
+//! The parser: builds the syntax tree from tokens, handling precedence, calls, field selection and literals.
 
 mod macros;
 
 use std::sync::Arc;
 
-use crate::error::Fault;
-use crate::lexer::{Lexeme, Token, tokens};
+use crate::error::SourceError;
+use crate::lexer::{LexToken, TokenKind, tokenize};
 use crate::limits::{DEPTH_MAX, SOURCE_BYTES_MAX};
-use crate::syntax::{Call, Element, Entry, Expression, Field, Node};
+use crate::syntax::{AstNode, CallExpr, Expression, ListElement, MapEntry, MessageField};
 use crate::value::Value;
 
-pub(crate) fn parse(source: &str) -> Result<Node, Fault> {
+pub(crate) fn parse(source: &str) -> Result<AstNode, SourceError> {
     if source.len() > SOURCE_BYTES_MAX {
         let (len, len_max) = (source.len(), SOURCE_BYTES_MAX);
         let message =
             format!("expression code point size exceeds limit: size: {len}, limit {len_max}");
-        return Err(Fault::new(0, message));
+        return Err(SourceError::new(0, message));
     }
-    let mut parser = Parser { tokens: tokens(source)?, next: 0, depth: 0 };
-    let node = parser.expression()?;
+    let mut parser = ExprParser { tokens: tokenize(source)?, next: 0, depth: 0 };
+    let node = parser.parse_expression()?;
     match parser.peek() {
-        Lexeme::End => Ok(node),
-        _ => Err(parser.unexpected("<EOF>")),
+        TokenKind::End => Ok(node),
+        _ => Err(parser.unexpected_token_error("<EOF>")),
     }
 }
 
-/// Words that the language keeps for itself.
-pub(crate) const RESERVED: &[&str] = &[
+/// CEL's reserved words.
+pub(crate) const RESERVED_WORDS: &[&str] = &[
     "as",
     "break",
     "const",
@@ -46,7 +46,7 @@ pub(crate) const RESERVED: &[&str] = &[
     "while",
 ];
 
-/// Binary operators that are functions, with how closely they bind. `||` is 1 and `&&` is 2.
+/// The binary operators that are functions, with their precedence. `||` has precedence 1 and `&&` has 2.
 const OPERATORS: &[(&str, &str, u8)] = &[
     ("<", "_<_", 3),
     ("<=", "_<=_", 3),
@@ -62,33 +62,37 @@ const OPERATORS: &[(&str, &str, u8)] = &[
     ("%", "_%_", 5),
 ];
 
-struct Parser {
-    /// Ends with `Lexeme::End`.
-    tokens: Vec<Token>,
+struct ExprParser {
+    /// The last token is always `TokenKind::End`.
+    tokens: Vec<LexToken>,
     next: usize,
     depth: u32,
 }
 
-fn too_deep(at: usize) -> Fault {
-    Fault::new(at, format!("expression recursion limit exceeded: {DEPTH_MAX}"))
+fn recursion_limit_error(offset: usize) -> SourceError {
+    SourceError::new(offset, format!("expression recursion limit exceeded: {DEPTH_MAX}"))
 }
 
-fn node(at: usize, depth: u32, expression: Expression) -> Result<Node, Fault> {
-    if depth > DEPTH_MAX { Err(too_deep(at)) } else { Ok(Node { at, depth, expression }) }
+fn new_node(offset: usize, depth: u32, expression: Expression) -> Result<AstNode, SourceError> {
+    if depth > DEPTH_MAX {
+        Err(recursion_limit_error(offset))
+    } else {
+        Ok(AstNode { offset, depth, expression })
+    }
 }
 
-/// The depth of a node above these.
-fn deepest<'n>(nodes: impl Iterator<Item = &'n Node>) -> u32 {
+/// The depth of a node with these children.
+fn parent_depth<'n>(nodes: impl Iterator<Item = &'n AstNode>) -> u32 {
     1 + nodes.map(|it| it.depth).max().unwrap_or(0)
 }
 
-impl Parser {
-    fn peek(&self) -> &Lexeme {
-        &self.tokens[self.next].lexeme
+impl ExprParser {
+    fn peek(&self) -> &TokenKind {
+        &self.tokens[self.next].kind
     }
 
-    fn at(&self) -> usize {
-        self.tokens[self.next].at
+    fn offset(&self) -> usize {
+        self.tokens[self.next].offset
     }
 
     fn advance(&mut self) {
@@ -97,315 +101,347 @@ impl Parser {
         }
     }
 
-    fn sees(&self, symbol: &str) -> bool {
-        matches!(self.peek(), Lexeme::Symbol(it) if *it == symbol)
+    fn is_next(&self, symbol: &str) -> bool {
+        matches!(self.peek(), TokenKind::Symbol(it) if *it == symbol)
     }
 
-    /// Steps over the symbol if it is next.
-    fn takes(&mut self, symbol: &str) -> bool {
-        let seen = self.sees(symbol);
-        if seen {
+    /// Consumes the symbol if it is the next token.
+    fn eat(&mut self, symbol: &str) -> bool {
+        let found = self.is_next(symbol);
+        if found {
             self.advance();
         }
-        seen
+        found
     }
 
-    fn expects(&mut self, symbol: &str) -> Result<(), Fault> {
-        if self.takes(symbol) { Ok(()) } else { Err(self.unexpected(&format!("'{symbol}'"))) }
+    fn expect_symbol(&mut self, symbol: &str) -> Result<(), SourceError> {
+        if self.eat(symbol) {
+            Ok(())
+        } else {
+            Err(self.unexpected_token_error(&format!("'{symbol}'")))
+        }
     }
 
-    fn unexpected(&self, expected: &str) -> Fault {
+    fn unexpected_token_error(&self, expected: &str) -> SourceError {
         let found = match self.peek() {
-            Lexeme::End => "<EOF>".to_owned(),
-            Lexeme::Int(it) | Lexeme::Uint(it) | Lexeme::Double(it) | Lexeme::Name(it) => {
-                it.clone()
-            }
-            Lexeme::Text(it) => format!("\"{it}\""),
-            Lexeme::Bytes(_) => "bytes".to_owned(),
-            Lexeme::Symbol(it) => (*it).to_owned(),
+            TokenKind::End => "<EOF>".to_owned(),
+            TokenKind::Int(it)
+            | TokenKind::Uint(it)
+            | TokenKind::Double(it)
+            | TokenKind::Identifier(it) => it.clone(),
+            TokenKind::String(it) => format!("\"{it}\""),
+            TokenKind::Bytes(_) => "bytes".to_owned(),
+            TokenKind::Symbol(it) => (*it).to_owned(),
         };
         let message = format!("Syntax error: mismatched input '{found}' expecting {expected}");
-        Fault::new(self.at(), message)
+        SourceError::new(self.offset(), message)
     }
 
-    fn expression(&mut self) -> Result<Node, Fault> {
+    fn parse_expression(&mut self) -> Result<AstNode, SourceError> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err(too_deep(self.at()));
+            return Err(recursion_limit_error(self.offset()));
         }
-        let condition = self.binary(1)?;
-        let at = self.at();
-        let whole = if self.takes("?") {
-            let then = self.binary(1)?;
-            self.expects(":")?;
-            let other = self.expression()?;
-            let depth = deepest([&condition, &then, &other].into_iter());
-            node(at, depth, Expression::Conditional(Box::new([condition, then, other])))?
+        let condition = self.parse_binary(1)?;
+        let offset = self.offset();
+        let result = if self.eat("?") {
+            let if_true = self.parse_binary(1)?;
+            self.expect_symbol(":")?;
+            let if_false = self.parse_expression()?;
+            let depth = parent_depth([&condition, &if_true, &if_false].into_iter());
+            new_node(
+                offset,
+                depth,
+                Expression::Conditional(Box::new([condition, if_true, if_false])),
+            )?
         } else {
             condition
         };
         self.depth -= 1;
-        Ok(whole)
+        Ok(result)
     }
 
-    /// Operators that bind at least that closely, from the left.
-    fn binary(&mut self, closeness_min: u8) -> Result<Node, Fault> {
-        let mut left = self.unary()?;
+    /// Parses left-associative binary operators with at least this precedence.
+    fn parse_binary(&mut self, precedence_min: u8) -> Result<AstNode, SourceError> {
+        let mut left = self.parse_unary()?;
         loop {
             let symbol = match self.peek() {
-                Lexeme::Symbol(it) => *it,
-                Lexeme::Name(it) if it == "in" => "in",
+                TokenKind::Symbol(it) => *it,
+                TokenKind::Identifier(it) if it == "in" => "in",
                 _ => return Ok(left),
             };
-            let at = self.at();
-            let (name, closeness) = match symbol {
+            let offset = self.offset();
+            let (name, precedence) = match symbol {
                 "||" => ("||", 1),
                 "&&" => ("&&", 2),
                 _ => match OPERATORS.iter().find(|it| it.0 == symbol) {
-                    Some((_, name, closeness)) => (*name, *closeness),
+                    Some((_, name, precedence)) => (*name, *precedence),
                     None => return Ok(left),
                 },
             };
-            if closeness < closeness_min {
+            if precedence < precedence_min {
                 return Ok(left);
             }
             self.advance();
-            let right = self.binary(closeness + 1)?;
-            left = match closeness {
-                1 | 2 => logical(at, closeness == 1, left, right)?,
-                _ => function(at, name, vec![left, right])?,
+            let right = self.parse_binary(precedence + 1)?;
+            left = match precedence {
+                1 | 2 => logical_node(offset, precedence == 1, left, right)?,
+                _ => function_call(offset, name, vec![left, right])?,
             };
         }
     }
 
-    fn unary(&mut self) -> Result<Node, Fault> {
-        let at = self.at();
+    fn parse_unary(&mut self) -> Result<AstNode, SourceError> {
+        let offset = self.offset();
         let (symbol, name) = match self.peek() {
-            Lexeme::Symbol("!") => ("!", "!_"),
-            Lexeme::Symbol("-") => ("-", "-_"),
-            _ => return self.member(),
+            TokenKind::Symbol("!") => ("!", "!_"),
+            TokenKind::Symbol("-") => ("-", "-_"),
+            _ => return self.parse_member(),
         };
-        let mut times = 0;
-        while self.sees(symbol) {
+        let mut count = 0;
+        while self.is_next(symbol) {
             if symbol == "-" && self.is_number(self.next + 1) {
                 break; // The sign belongs to the literal.
             }
             self.advance();
-            times += 1;
+            count += 1;
         }
-        let operand = self.member()?;
-        if times % 2 == 0 { Ok(operand) } else { function(at, name, vec![operand]) }
+        let operand = self.parse_member()?;
+        if count % 2 == 0 { Ok(operand) } else { function_call(offset, name, vec![operand]) }
     }
 
-    fn is_number(&self, at: usize) -> bool {
-        let lexeme = self.tokens.get(at).map(|it| &it.lexeme);
-        matches!(lexeme, Some(Lexeme::Int(_) | Lexeme::Double(_)))
+    fn is_number(&self, index: usize) -> bool {
+        let kind = self.tokens.get(index).map(|it| &it.kind);
+        matches!(kind, Some(TokenKind::Int(_) | TokenKind::Double(_)))
     }
 
-    /// What is called, selected or indexed, however often.
-    fn member(&mut self) -> Result<Node, Fault> {
-        let mut node = self.primary()?;
+    /// Parses a primary expression followed by any number of calls, selections and indexes.
+    fn parse_member(&mut self) -> Result<AstNode, SourceError> {
+        let mut node = self.parse_primary()?;
         loop {
-            let at = self.at();
-            if self.takes(".") {
-                let is_optional = self.takes("?");
-                let name = self.name()?;
-                let call_at = self.at();
-                if !is_optional && self.takes("(") {
-                    let arguments = self.expressions(")")?;
-                    node = macros::call(call_at, Some(node), name, arguments)?;
-                } else if !is_optional && self.sees("{") && path(&node).is_some() {
-                    let root = path(&node).unwrap_or_default();
-                    node = self.message(format!("{root}.{name}"))?;
+            let offset = self.offset();
+            if self.eat(".") {
+                let is_optional = self.eat("?");
+                let name = self.parse_name()?;
+                let call_offset = self.offset();
+                if !is_optional && self.eat("(") {
+                    let arguments = self.parse_expressions(")")?;
+                    node = macros::expand_call(call_offset, Some(node), name, arguments)?;
+                } else if !is_optional && self.is_next("{") && dotted_name(&node).is_some() {
+                    let root = dotted_name(&node).unwrap_or_default();
+                    node = self.parse_message(format!("{root}.{name}"))?;
                 } else {
                     let depth = node.depth + 1;
                     let operand = Box::new(node);
                     let select = Expression::Select { operand, field: name, is_optional };
-                    node = self::node(at, depth, select)?;
+                    node = self::new_node(offset, depth, select)?;
                 }
-            } else if self.takes("[") {
-                let name = if self.takes("?") { "_[?_]" } else { "_[_]" };
-                let index = self.expression()?;
-                self.expects("]")?;
-                node = function(at, name, vec![node, index])?;
+            } else if self.eat("[") {
+                let name = if self.eat("?") { "_[?_]" } else { "_[_]" };
+                let index = self.parse_expression()?;
+                self.expect_symbol("]")?;
+                node = function_call(offset, name, vec![node, index])?;
             } else {
                 return Ok(node);
             }
         }
     }
 
-    /// The name of a field or method; reserved words may be one, keywords may not.
-    fn name(&mut self) -> Result<String, Fault> {
+    /// Parses a field or method name. Reserved words are allowed, but keywords are not.
+    fn parse_name(&mut self) -> Result<String, SourceError> {
         match self.peek() {
-            Lexeme::Name(it) if !["in", "true", "false", "null"].contains(&it.as_str()) => {
+            TokenKind::Identifier(it)
+                if !["in", "true", "false", "null"].contains(&it.as_str()) =>
+            {
                 let name = it.clone();
                 self.advance();
                 Ok(name)
             }
-            _ => Err(self.unexpected("IDENTIFIER")),
+            _ => Err(self.unexpected_token_error("IDENTIFIER")),
         }
     }
 
-    fn primary(&mut self) -> Result<Node, Fault> {
-        let at = self.at();
-        if self.takes("(") {
-            let inner = self.expression()?;
-            self.expects(")")?;
+    fn parse_primary(&mut self) -> Result<AstNode, SourceError> {
+        let offset = self.offset();
+        if self.eat("(") {
+            let inner = self.parse_expression()?;
+            self.expect_symbol(")")?;
             return Ok(inner);
         }
-        if self.takes("[") {
-            return self.list(at);
+        if self.eat("[") {
+            return self.parse_list(offset);
         }
-        if self.takes("{") {
-            return self.map(at);
+        if self.eat("{") {
+            return self.parse_map(offset);
         }
-        if let Some(value) = self.literal()? {
-            return node(at, 1, Expression::Literal(value));
+        if let Some(value) = self.parse_literal()? {
+            return new_node(offset, 1, Expression::Literal(value));
         }
-        self.takes("."); // A name from the root, which is where all declared ones are.
-        let name = self.name()?;
-        if RESERVED.contains(&name.as_str()) {
-            return Err(Fault::new(at, format!("reserved identifier: {name}")));
+        self.eat("."); // A leading dot selects the root scope, where all variables are declared anyway.
+        let name = self.parse_name()?;
+        if RESERVED_WORDS.contains(&name.as_str()) {
+            return Err(SourceError::new(offset, format!("reserved identifier: {name}")));
         }
-        let call_at = self.at();
-        if self.takes("(") {
-            let arguments = self.expressions(")")?;
-            return macros::call(call_at, None, name, arguments);
+        let call_offset = self.offset();
+        if self.eat("(") {
+            let arguments = self.parse_expressions(")")?;
+            return macros::expand_call(call_offset, None, name, arguments);
         }
-        if self.sees("{") {
-            return self.message(name);
+        if self.is_next("{") {
+            return self.parse_message(name);
         }
-        node(at, 1, Expression::Name(Arc::from(name)))
+        new_node(offset, 1, Expression::Identifier(Arc::from(name)))
     }
 
-    fn literal(&mut self) -> Result<Option<Value<'static>>, Fault> {
-        let at = self.at();
-        let is_negative = self.sees("-") && self.is_number(self.next + 1);
+    fn parse_literal(&mut self) -> Result<Option<Value<'static>>, SourceError> {
+        let offset = self.offset();
+        let is_negative = self.is_next("-") && self.is_number(self.next + 1);
         if is_negative {
             self.advance();
         }
         let sign = if is_negative { "-" } else { "" };
         let value = match self.peek() {
-            Lexeme::Int(digits) => {
-                let value = integer(sign, digits).and_then(|it| i64::try_from(it).ok());
-                Value::Int(value.ok_or_else(|| Fault::new(at, "invalid int literal"))?)
+            TokenKind::Int(digits) => {
+                let value = parse_integer(sign, digits).and_then(|it| i64::try_from(it).ok());
+                Value::Int(value.ok_or_else(|| SourceError::new(offset, "invalid int literal"))?)
             }
-            Lexeme::Uint(digits) => {
-                let value = integer("", digits).and_then(|it| u64::try_from(it).ok());
-                Value::Uint(value.ok_or_else(|| Fault::new(at, "invalid uint literal"))?)
+            TokenKind::Uint(digits) => {
+                let value = parse_integer("", digits).and_then(|it| u64::try_from(it).ok());
+                Value::Uint(value.ok_or_else(|| SourceError::new(offset, "invalid uint literal"))?)
             }
-            Lexeme::Double(digits) => {
+            TokenKind::Double(digits) => {
                 let value: Option<f64> = format!("{sign}{digits}").parse().ok();
                 let value = value.filter(|it| it.is_finite());
-                Value::Double(value.ok_or_else(|| Fault::new(at, "invalid double literal"))?)
+                Value::Double(
+                    value.ok_or_else(|| SourceError::new(offset, "invalid double literal"))?,
+                )
             }
-            Lexeme::Text(it) => Value::text(it.as_str()),
-            Lexeme::Bytes(it) => Value::Bytes(Arc::from(it.as_slice())),
-            Lexeme::Name(it) if it == "true" => Value::Bool(true),
-            Lexeme::Name(it) if it == "false" => Value::Bool(false),
-            Lexeme::Name(it) if it == "null" => Value::Null,
+            TokenKind::String(it) => Value::text(it.as_str()),
+            TokenKind::Bytes(it) => Value::Bytes(Arc::from(it.as_slice())),
+            TokenKind::Identifier(it) if it == "true" => Value::Bool(true),
+            TokenKind::Identifier(it) if it == "false" => Value::Bool(false),
+            TokenKind::Identifier(it) if it == "null" => Value::Null,
             _ => return Ok(None),
         };
         self.advance();
         Ok(Some(value))
     }
 
-    /// Up to the closing symbol; a comma may stand before it.
-    fn expressions(&mut self, close: &str) -> Result<Vec<Node>, Fault> {
+    /// Parses comma-separated expressions up to the closing symbol, allowing a trailing comma.
+    fn parse_expressions(&mut self, close: &str) -> Result<Vec<AstNode>, SourceError> {
         let mut nodes = Vec::new();
-        while !self.takes(close) {
-            nodes.push(self.expression()?);
-            if !self.takes(",") {
-                self.expects(close)?;
+        while !self.eat(close) {
+            nodes.push(self.parse_expression()?);
+            if !self.eat(",") {
+                self.expect_symbol(close)?;
                 break;
             }
         }
         Ok(nodes)
     }
 
-    fn list(&mut self, at: usize) -> Result<Node, Fault> {
+    fn parse_list(&mut self, offset: usize) -> Result<AstNode, SourceError> {
         let mut elements = Vec::new();
-        while !self.takes("]") {
-            let is_optional = self.takes("?");
-            elements.push(Element { is_optional, value: self.expression()? });
-            if !self.takes(",") {
-                self.expects("]")?;
+        // The grammar allows a trailing comma even in an empty list.
+        if self.eat(",") {
+            self.expect_symbol("]")?;
+            return new_node(offset, parent_depth(std::iter::empty()), Expression::List(elements));
+        }
+        while !self.eat("]") {
+            let is_optional = self.eat("?");
+            elements.push(ListElement { is_optional, value: self.parse_expression()? });
+            if !self.eat(",") {
+                self.expect_symbol("]")?;
                 break;
             }
         }
-        let depth = deepest(elements.iter().map(|it| &it.value));
-        node(at, depth, Expression::List(elements))
+        let depth = parent_depth(elements.iter().map(|it| &it.value));
+        new_node(offset, depth, Expression::List(elements))
     }
 
-    fn map(&mut self, at: usize) -> Result<Node, Fault> {
+    fn parse_map(&mut self, offset: usize) -> Result<AstNode, SourceError> {
         let mut entries = Vec::new();
-        while !self.takes("}") {
-            let is_optional = self.takes("?");
-            let key = self.expression()?;
-            self.expects(":")?;
-            entries.push(Entry { is_optional, key, value: self.expression()? });
-            if !self.takes(",") {
-                self.expects("}")?;
+        if self.eat(",") {
+            self.expect_symbol("}")?;
+            return new_node(offset, parent_depth(std::iter::empty()), Expression::Map(entries));
+        }
+        while !self.eat("}") {
+            let is_optional = self.eat("?");
+            let key = self.parse_expression()?;
+            self.expect_symbol(":")?;
+            entries.push(MapEntry { is_optional, key, value: self.parse_expression()? });
+            if !self.eat(",") {
+                self.expect_symbol("}")?;
                 break;
             }
         }
-        let depth = deepest(entries.iter().flat_map(|it| [&it.key, &it.value]));
-        node(at, depth, Expression::Map(entries))
+        let depth = parent_depth(entries.iter().flat_map(|it| [&it.key, &it.value]));
+        new_node(offset, depth, Expression::Map(entries))
     }
 
-    fn message(&mut self, name: String) -> Result<Node, Fault> {
-        let at = self.at();
-        self.expects("{")?;
+    fn parse_message(&mut self, name: String) -> Result<AstNode, SourceError> {
+        let offset = self.offset();
+        self.expect_symbol("{")?;
         let mut fields = Vec::new();
-        while !self.takes("}") {
-            let is_optional = self.takes("?");
-            let name = self.name()?;
-            self.expects(":")?;
-            fields.push(Field { is_optional, name, value: self.expression()? });
-            if !self.takes(",") {
-                self.expects("}")?;
+        while !self.eat("}") {
+            let is_optional = self.eat("?");
+            let name = self.parse_name()?;
+            self.expect_symbol(":")?;
+            fields.push(MessageField { is_optional, name, value: self.parse_expression()? });
+            if !self.eat(",") {
+                self.expect_symbol("}")?;
                 break;
             }
         }
-        let depth = deepest(fields.iter().map(|it| &it.value));
-        node(at, depth, Expression::Message { name, fields })
+        let depth = parent_depth(fields.iter().map(|it| &it.value));
+        new_node(offset, depth, Expression::Message { name, fields })
     }
 }
 
-fn integer(sign: &str, digits: &str) -> Option<i128> {
+fn parse_integer(sign: &str, digits: &str) -> Option<i128> {
     let hexadecimal = digits.strip_prefix("0x").or_else(|| digits.strip_prefix("0X"));
     let (digits, radix) = hexadecimal.map_or((digits, 10), |it| (it, 16));
     i128::from_str_radix(&format!("{sign}{digits}"), radix).ok()
 }
 
-fn function(at: usize, name: &str, arguments: Vec<Node>) -> Result<Node, Fault> {
-    let depth = deepest(arguments.iter());
-    let call = Call { name: name.to_owned(), arguments, is_method: false, overloads: Vec::new() };
-    node(at, depth, Expression::Call(call))
+fn function_call(
+    offset: usize,
+    name: &str,
+    arguments: Vec<AstNode>,
+) -> Result<AstNode, SourceError> {
+    let depth = parent_depth(arguments.iter());
+    let call =
+        CallExpr { name: name.to_owned(), arguments, is_method: false, overloads: Vec::new() };
+    new_node(offset, depth, Expression::Call(call))
 }
 
-/// Long chains become one node, not a deep tree.
-fn logical(at: usize, is_or: bool, left: Node, right: Node) -> Result<Node, Fault> {
+/// Builds an `&&` or `||` node. A long chain becomes one node instead of a deep tree.
+fn logical_node(
+    offset: usize,
+    is_or: bool,
+    left: AstNode,
+    right: AstNode,
+) -> Result<AstNode, SourceError> {
     let depth = 1 + right.depth;
-    let (mut terms, place, depth) = match (left.expression, is_or) {
+    let (mut terms, node_offset, depth) = match (left.expression, is_or) {
         (Expression::Or(terms), true) | (Expression::And(terms), false) => {
-            (terms, left.at, depth.max(left.depth))
+            (terms, left.offset, depth.max(left.depth))
         }
         (expression, _) => {
             let depth = depth.max(left.depth + 1);
-            (vec![Node { at: left.at, depth: left.depth, expression }], at, depth)
+            (vec![AstNode { offset: left.offset, depth: left.depth, expression }], offset, depth)
         }
     };
     terms.push(right);
-    node(place, depth, if is_or { Expression::Or(terms) } else { Expression::And(terms) })
+    new_node(node_offset, depth, if is_or { Expression::Or(terms) } else { Expression::And(terms) })
 }
 
-/// `a.b.c`, if the node is nothing but names.
-pub(crate) fn path(node: &Node) -> Option<String> {
+/// The dotted name `a.b.c`, if the node consists only of identifiers.
+pub(crate) fn dotted_name(node: &AstNode) -> Option<String> {
     match &node.expression {
-        Expression::Name(name) => Some(name.to_string()),
+        Expression::Identifier(name) => Some(name.to_string()),
         Expression::Select { operand, field, is_optional: false } => {
-            path(operand).map(|it| format!("{it}.{field}"))
+            dotted_name(operand).map(|it| format!("{it}.{field}"))
         }
         _ => None,
     }

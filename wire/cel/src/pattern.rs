@@ -1,4 +1,4 @@
-//! A pattern that an expression searches with: its text and what that means.
+//! A compiled regex in an expression.
 
 use regex::Regex;
 
@@ -6,17 +6,17 @@ use crate::error::EvaluateError;
 use crate::limits::PATTERN_BYTES_MAX;
 use crate::re2;
 
-/// A text and what it means as a pattern.
+/// A regex together with its source.
 #[derive(Debug)]
-pub struct Pattern {
+pub struct CompiledRegex {
     text: String,
     regex: Regex,
 }
 
-impl Pattern {
-    pub(crate) fn new(text: &str) -> Result<Pattern, EvaluateError> {
+impl CompiledRegex {
+    pub(crate) fn new(text: &str) -> Result<CompiledRegex, EvaluateError> {
         let regex = re2::compile(text, PATTERN_BYTES_MAX).map_err(EvaluateError::Failed)?;
-        Ok(Pattern { text: text.to_owned(), regex })
+        Ok(CompiledRegex { text: text.to_owned(), regex })
     }
 
     pub(crate) fn as_str(&self) -> &str {

@@ -1,45 +1,61 @@
-//! A compiled expression: checked, priced and ready to run.
+//! A compiled expression: type-checked, with a cost estimate, and ready to evaluate.
 
 use crate::bindings::Bindings;
-use crate::budget::Budget;
-use crate::checker::check;
+use crate::budget::CostBudget;
+use crate::checker::{CheckResult, check};
 use crate::declaration::{Declaration, Type};
 use crate::error::{CompileError, EvaluateError};
-use crate::evaluate::Evaluation;
+use crate::evaluate::Interpreter;
 use crate::parser::parse;
-use crate::syntax::Node;
+use crate::syntax::AstNode;
 use crate::value::Value;
 
 #[derive(Debug)]
 pub struct Program {
-    root: Node,
-    result: Type,
-    estimate: u64,
+    root: AstNode,
+    result_type: Type,
+    estimated_cost: u64,
+    nonstandard_error: Option<CompileError>,
 }
 
 impl Program {
     pub fn compile(source: &str, declaration: &Declaration) -> Result<Program, CompileError> {
-        let mut root = parse(source).map_err(|fault| CompileError::new(source, vec![fault]))?;
-        let (result, estimate) =
-            check(&mut root, declaration).map_err(|faults| CompileError::new(source, faults))?;
-        Ok(Program { root, result, estimate })
+        let mut root = parse(source).map_err(|error| CompileError::new(source, vec![error]))?;
+        let CheckResult {
+            result_type: result,
+            estimated_cost: estimate,
+            nonstandard_errors: nonstandard,
+        } = check(&mut root, declaration).map_err(|errors| CompileError::new(source, errors))?;
+        let nonstandard = (!nonstandard.is_empty()).then(|| CompileError::new(source, nonstandard));
+        Ok(Program {
+            root,
+            result_type: result,
+            estimated_cost: estimate,
+            nonstandard_error: nonstandard,
+        })
     }
 
-    /// The most that an evaluation can cost, by the sizes that the declared types allow.
-    pub fn estimate(&self) -> u64 {
-        self.estimate
+    /// Checks that Kubernetes would compile the expression too. Validation requires this of new expressions, but
+    /// expressions that an earlier kactor release stored still run.
+    pub fn check_standard(&self) -> Result<(), &CompileError> {
+        self.nonstandard_error.as_ref().map_or(Ok(()), Err)
+    }
+
+    /// The worst-case cost of an evaluation, given the sizes that the declared types allow.
+    pub fn estimated_cost(&self) -> u64 {
+        self.estimated_cost
     }
 
     pub fn result_type(&self) -> &Type {
-        &self.result
+        &self.result_type
     }
 
-    /// Runs the expression; what it costs leaves the budget, also when it fails.
+    /// Evaluates the expression. Its cost is charged to the budget even if it fails.
     pub fn evaluate<'a>(
         &'a self,
         bindings: &Bindings<'a>,
-        budget: &mut Budget,
+        budget: &mut CostBudget,
     ) -> Result<Value<'a>, EvaluateError> {
-        Evaluation::new(bindings, budget).value(&self.root)
+        Interpreter::new(bindings, budget).eval(&self.root)
     }
 }

@@ -1,15 +1,15 @@
-//! Regular expressions as they are written for Go's regexp (RE2), for the `regex` crate.
+//! Translates Go regexp (RE2) syntax for the `regex` crate.
 //!
-//! Both take linear time and nearly one syntax; `translate` bridges what differs. In Go `\d`, `\w`, `\s` and `\b` know
-//! ASCII only, `\Q…\E` quotes, `\<` and `\>` are letters, and so are a brace that counts nothing and, in a class, `[`,
-//! `&&`, `--` and `~~`. Octal escapes stay refused.
+//! Both match in linear time and have nearly the same syntax; `translate` handles the differences. In Go, `\d`, `\w`,
+//! `\s` and `\b` are ASCII-only, and `\Q…\E` quotes. `\<` and `\>` are literals, as are a brace that is not a
+//! repetition and, in a class, `[`, `&&`, `--` and `~~`. Octal escapes are not supported.
 
 use regex::{Regex, RegexBuilder};
 
-/// Compiles a pattern that takes so many bytes at most.
+/// Compiles a pattern, limiting its compiled size to `bytes_max`.
 ///
 /// # Errors
-/// What is wrong with it, as Kubernetes words it.
+/// Returns the message that Kubernetes gives for an invalid pattern.
 pub fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, String> {
     RegexBuilder::new(&translate(pattern)).size_limit(bytes_max).build().map_err(|error| {
         let text = error.to_string();
@@ -18,62 +18,107 @@ pub fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, String> {
     })
 }
 
+/// Rejects syntax that `compile` accepts but Go does not: repeat counts above 1000, nested repetition, and `\u`
+/// escapes.
+///
+/// # Errors
+/// Returns the message that Kubernetes gives.
+pub fn check_syntax(pattern: &str) -> Result<(), String> {
+    let reject =
+        |problem: &str, part: &str| Err(format!("error parsing regexp: {problem}: `{part}`"));
+    // After `translate`, every literal brace and bracket is escaped.
+    let pattern = translate(pattern);
+    let (mut rest, mut class_depth, mut previous_repetition) = (pattern.as_str(), 0_usize, "");
+    while let Some(ch) = rest.chars().next() {
+        let mut len = ch.len_utf8();
+        let mut is_repetition = false;
+        match ch {
+            '\\' if rest[1..].starts_with(['u', 'U']) => {
+                return reject("invalid escape sequence", &rest[..2]);
+            }
+            '\\' if ["p{", "P{", "x{"].iter().any(|it| rest[1..].starts_with(it)) => {
+                len = rest.find('}').map_or(rest.len(), |end| end + 1);
+            }
+            '\\' => len += rest[1..].chars().next().map_or(0, char::len_utf8),
+            '[' => class_depth += 1,
+            ']' => class_depth = class_depth.saturating_sub(1),
+            '*' | '+' | '?' | '{' if class_depth == 0 => {
+                len = repetition_len(rest).unwrap_or(1);
+                let mut counts = rest[..len].split(['{', ',', '}']).filter(|it| !it.is_empty());
+                if ch == '{' && counts.any(|it| !it.parse::<u16>().is_ok_and(|it| it <= 1000)) {
+                    return reject("invalid repeat count", &rest[..len]);
+                }
+                if !previous_repetition.is_empty() {
+                    let both = format!("{previous_repetition}{}", &rest[..len]);
+                    return reject("invalid nested repetition operator", &both);
+                }
+                len += usize::from(rest[len..].starts_with('?')); // A trailing `?` makes the repetition non-greedy.
+                is_repetition = true;
+            }
+            _ => {}
+        }
+        previous_repetition = if is_repetition { &rest[..len] } else { "" };
+        rest = &rest[len..];
+    }
+    Ok(())
+}
+
 fn translate(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len() + 8);
     let (mut rest, mut in_class) = (pattern, false);
-    while let Some(letter) = rest.chars().next() {
-        let after = &rest[letter.len_utf8()..];
-        rest = match letter {
-            '\\' => escape(&mut out, after, in_class),
-            '[' if in_class => posix_class(&mut out, after),
+    while let Some(ch) = rest.chars().next() {
+        let after = &rest[ch.len_utf8()..];
+        rest = match ch {
+            '\\' => translate_escape(&mut out, after, in_class),
+            '[' if in_class => translate_bracket_in_class(&mut out, after),
             '[' => {
                 in_class = true;
-                open_class(&mut out, after)
+                translate_class_start(&mut out, after)
             }
             ']' if in_class => {
                 in_class = false;
                 copy(&mut out, rest, 1)
             }
-            '&' | '~' if in_class => literal(&mut out, letter, after),
-            '-' if in_class && after.starts_with('-') => literal(&mut out, letter, after),
-            '{' if !in_class => match repetition(rest) {
+            '&' | '~' if in_class => push_escaped(&mut out, ch, after),
+            '-' if in_class && after.starts_with('-') => push_escaped(&mut out, ch, after),
+            '{' if !in_class => match repetition_len(rest) {
                 Some(len) => copy(&mut out, rest, len),
-                None => literal(&mut out, letter, after),
+                None => push_escaped(&mut out, ch, after),
             },
-            '}' if !in_class => literal(&mut out, letter, after),
-            _ => copy(&mut out, rest, letter.len_utf8()),
+            '}' if !in_class => push_escaped(&mut out, ch, after),
+            _ => copy(&mut out, rest, ch.len_utf8()),
         };
     }
     out
 }
 
-/// Writes the first bytes of a text as they are and gives what follows.
+/// Copies the first `len` bytes unchanged and returns the rest.
 fn copy<'a>(out: &mut String, text: &'a str, len: usize) -> &'a str {
     let (part, after) = text.split_at(len);
     out.push_str(part);
     after
 }
 
-fn literal<'a>(out: &mut String, letter: char, after: &'a str) -> &'a str {
+fn push_escaped<'a>(out: &mut String, ch: char, after: &'a str) -> &'a str {
     out.push('\\');
-    out.push(letter);
+    out.push(ch);
     after
 }
 
-/// Behind a backslash.
-fn escape<'a>(out: &mut String, text: &'a str, in_class: bool) -> &'a str {
-    let Some(letter) = text.chars().next() else {
+/// Translates the text after a backslash.
+fn translate_escape<'a>(out: &mut String, text: &'a str, in_class: bool) -> &'a str {
+    let Some(ch) = text.chars().next() else {
         out.push('\\');
         return text;
     };
-    let after = &text[letter.len_utf8()..];
-    // Each ends with a range, so that a dash behind it is a letter: `[\w-.]`.
-    let class = match letter {
+    let after = &text[ch.len_utf8()..];
+    // Each class ends with a range, so that a following dash is a literal: `[\w-.]`.
+    let class = match ch {
         'd' | 'D' => "0-9",
         'w' | 'W' => "_0-9A-Za-z",
         's' | 'S' => r" \t\n\f-\r",
         'b' | 'B' if !in_class => {
-            out.push_str(if letter == 'b' { r"(?-u:\b)" } else { r"(?-u:\B)" });
+            out.push_str(if ch == 'b' { r"(?-u:\b)" } else { r"(?-u:\B)" });
             return after;
         }
         'Q' if !in_class => {
@@ -82,18 +127,18 @@ fn escape<'a>(out: &mut String, text: &'a str, in_class: bool) -> &'a str {
             return after;
         }
         '<' | '>' => {
-            out.push(letter);
+            out.push(ch);
             return after;
         }
         _ => {
             out.push('\\');
-            // The braces of `\p{Greek}` and `\x{10FFFF}` count nothing either.
-            let braced = after.strip_prefix('{').and_then(|it| it.find('}')).map(|at| at + 2);
-            let braced = braced.filter(|_| matches!(letter, 'p' | 'P' | 'x'));
-            return copy(out, text, letter.len_utf8() + braced.unwrap_or(0));
+            // The braces of `\p{Greek}` and `\x{10FFFF}` are not repetitions either.
+            let braced = after.strip_prefix('{').filter(|_| matches!(ch, 'p' | 'P' | 'x'));
+            let braced = braced.map(|it| it.find('}').map_or(after.len(), |index| index + 2));
+            return copy(out, text, ch.len_utf8() + braced.unwrap_or(0));
         }
     };
-    match (letter.is_ascii_uppercase(), in_class) {
+    match (ch.is_ascii_uppercase(), in_class) {
         (true, _) => out.push_str(&format!("[^{class}]")),
         (false, true) => out.push_str(class),
         (false, false) => out.push_str(&format!("[{class}]")),
@@ -101,8 +146,8 @@ fn escape<'a>(out: &mut String, text: &'a str, in_class: bool) -> &'a str {
     after
 }
 
-/// Behind the bracket that opens a class: a `]` that comes first is a letter.
-fn open_class<'a>(out: &mut String, after: &'a str) -> &'a str {
+/// Translates the start of a class, in which a leading `]` is a literal.
+fn translate_class_start<'a>(out: &mut String, after: &'a str) -> &'a str {
     out.push('[');
     let after = match after.strip_prefix('^') {
         Some(after) => {
@@ -112,25 +157,34 @@ fn open_class<'a>(out: &mut String, after: &'a str) -> &'a str {
         None => after,
     };
     match after.strip_prefix(']') {
-        Some(after) => literal(out, ']', after),
+        Some(after) => push_escaped(out, ']', after),
         None => after,
     }
 }
 
-/// Behind a bracket in a class: `[:alpha:]`, or a letter.
-fn posix_class<'a>(out: &mut String, after: &'a str) -> &'a str {
-    match after.strip_prefix(':').and_then(|name| name.find(":]")) {
+/// Translates a `[` inside a class: a POSIX class such as `[:alpha:]`, or a literal.
+fn translate_bracket_in_class<'a>(out: &mut String, after: &'a str) -> &'a str {
+    let name_len = |name: &str| {
+        let len = name.find(|it: char| !it.is_ascii_lowercase() && it != '^')?;
+        name[len..].starts_with(":]").then_some(len)
+    };
+    match after.strip_prefix(':').and_then(name_len) {
         Some(len) => {
             out.push('[');
             copy(out, after, len + 3)
         }
-        None => literal(out, '[', after),
+        None => push_escaped(out, '[', after),
     }
 }
 
-/// The length of `{2}`, `{2,}` or `{2,5}` at the start.
-fn repetition(text: &str) -> Option<usize> {
-    let end = text.find('}')?;
+/// The length of a leading `{2}`, `{2,}` or `{2,5}`.
+fn repetition_len(text: &str) -> Option<usize> {
+    // Scan only digits and commas, to stay linear on a pattern of a million braces.
+    let after = text.strip_prefix('{')?;
+    let end = 1 + after.find(|it: char| !it.is_ascii_digit() && it != ',')?;
+    if !text[end..].starts_with('}') {
+        return None;
+    }
     let (min, max) = text[1..end].split_once(',').unwrap_or((&text[1..end], ""));
     let is_count = |it: &str| it.bytes().all(|it| it.is_ascii_digit());
     (!min.is_empty() && is_count(min) && is_count(max)).then_some(end + 1)
@@ -141,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_they_mean_in_go() {
+    fn patterns_match_as_in_go() {
         for (pattern, good, bad) in [
             (r"^\d+$", "12", "١٢"),
             (r"^[\w-]+$", "a-b_1", "é"),
@@ -163,11 +217,23 @@ mod tests {
             ("^[^]]+$", "abc", "]"),
         ] {
             let compiled = compile(pattern, 1 << 20).expect(pattern);
+            assert_eq!(check_syntax(pattern), Ok(()), "{pattern:?}");
             assert!(compiled.is_match(good), "{pattern:?} {good}");
             assert!(!compiled.is_match(bad), "{pattern:?} {bad}");
         }
-        for wrong in ["(", "[a", "a{100000}{100000}", "(?=a)", "\\"] {
-            assert!(compile(wrong, 1 << 20).is_err(), "{wrong}");
+        for (pattern, is_valid_in_go) in [
+            ("a{1001}", false),
+            ("a{2,1001}", false),
+            ("a**", false),
+            ("a{2}{3}", false),
+            ("a+??", false),
+            (r"\u0041", false),
+            (r"(?i)a{1000}b+?(?:c*)*[*+]\*+\\u\x{1001}+", true),
+        ] {
+            assert_eq!(check_syntax(pattern).is_ok(), is_valid_in_go, "{pattern}");
+        }
+        for invalid in ["(", "[a", "a{100000}{100000}", "(?=a)", "\\"] {
+            assert!(compile(invalid, 1 << 20).is_err(), "{invalid}");
         }
     }
 }

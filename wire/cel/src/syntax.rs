@@ -1,15 +1,15 @@
-//! The tree of an expression. Macros are nodes of their own, so that each is checked, priced and run directly.
+//! The syntax tree. Macros have their own nodes, so that each is checked, estimated and evaluated directly.
 
 use std::sync::Arc;
 
-use crate::functions::Overload;
+use crate::overload::Overload;
 use crate::value::Value;
 
 #[derive(Debug)]
-pub(crate) struct Node {
-    /// Where cel-go places it: a call at its parenthesis, an operator at its sign, a field at its dot.
-    pub(crate) at: usize,
-    /// Levels below and with this one; bounded, as everything walks the tree by recursion.
+pub(crate) struct AstNode {
+    /// The byte offset that cel-go reports: the parenthesis of a call, the operator, or the dot of a field.
+    pub(crate) offset: usize,
+    /// The height of the subtree, including this node. It is bounded, because all passes are recursive.
     pub(crate) depth: u32,
     pub(crate) expression: Expression,
 }
@@ -17,89 +17,89 @@ pub(crate) struct Node {
 #[derive(Debug)]
 pub(crate) enum Expression {
     Literal(Value<'static>),
-    Name(Arc<str>),
+    Identifier(Arc<str>),
     Select {
-        operand: Box<Node>,
+        operand: Box<AstNode>,
         field: String,
         is_optional: bool,
     },
     Has {
-        operand: Box<Node>,
+        operand: Box<AstNode>,
         field: String,
     },
-    /// `has(variables.replicas)`: that is one variable, which is there if it can be made.
+    /// `has(variables.replicas)` on a single dotted variable, which is present if it evaluates successfully.
     HasVariable(Arc<str>),
-    Call(Call),
-    And(Vec<Node>),
-    Or(Vec<Node>),
-    Conditional(Box<[Node; 3]>),
-    List(Vec<Element>),
-    Map(Vec<Entry>),
-    /// `Object.spec{replicas: 3}` of mutating policies.
+    Call(CallExpr),
+    And(Vec<AstNode>),
+    Or(Vec<AstNode>),
+    Conditional(Box<[AstNode; 3]>),
+    List(Vec<ListElement>),
+    Map(Vec<MapEntry>),
+    /// A message literal in a mutating policy, such as `Object.spec{replicas: 3}`.
     Message {
         name: String,
-        fields: Vec<Field>,
+        fields: Vec<MessageField>,
     },
-    Fold(Box<Fold>),
+    Comprehension(Box<Comprehension>),
     /// `cel.bind(name, value, body)`.
     Bind {
         name: Arc<str>,
-        value: Box<Node>,
-        body: Box<Node>,
+        value: Box<AstNode>,
+        body: Box<AstNode>,
     },
-    /// `operand.optMap(name, body)`, or `optFlatMap`, whose body is optional itself.
+    /// `operand.optMap(name, body)`, or `optFlatMap`, whose body returns an optional.
     OptionalMap {
         name: Arc<str>,
-        operand: Box<Node>,
-        body: Box<Node>,
+        operand: Box<AstNode>,
+        body: Box<AstNode>,
         is_flat: bool,
     },
 }
 
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct CallExpr {
     pub(crate) name: String,
     /// The receiver of a method is the first argument.
-    pub(crate) arguments: Vec<Node>,
+    pub(crate) arguments: Vec<AstNode>,
     pub(crate) is_method: bool,
-    /// What the checker found; the values' types choose among them.
+    /// The candidates that the type checker found. The run-time types of the arguments select one.
     pub(crate) overloads: Vec<&'static Overload>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Element {
+pub(crate) struct ListElement {
     pub(crate) is_optional: bool,
-    pub(crate) value: Node,
+    pub(crate) value: AstNode,
 }
 
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct MapEntry {
     pub(crate) is_optional: bool,
-    pub(crate) key: Node,
-    pub(crate) value: Node,
+    pub(crate) key: AstNode,
+    pub(crate) value: AstNode,
 }
 
 #[derive(Debug)]
-pub(crate) struct Field {
+pub(crate) struct MessageField {
     pub(crate) is_optional: bool,
     pub(crate) name: String,
-    pub(crate) value: Node,
+    pub(crate) value: AstNode,
 }
 
-/// A macro that runs over a list or map.
+/// A macro that iterates over a list or map.
 #[derive(Debug)]
-pub(crate) struct Fold {
-    pub(crate) verb: Verb,
-    pub(crate) range: Node,
-    /// One variable is an element or a key; of two, the first is an index or a key.
+pub(crate) struct Comprehension {
+    pub(crate) kind: ComprehensionKind,
+    pub(crate) range: AstNode,
+    /// A single variable is the list element or map key. With two, the first is the index or key.
     pub(crate) variables: Vec<Arc<str>>,
-    /// Elements that do not fulfil it are left out.
-    pub(crate) condition: Option<Node>,
-    pub(crate) body: Node,
+    /// Elements that fail this filter are skipped.
+    pub(crate) condition: Option<AstNode>,
+    pub(crate) body: AstNode,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verb {
+pub(crate) enum ComprehensionKind {
     All,
     Exists,
     ExistsOne,

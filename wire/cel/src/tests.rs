@@ -1,4 +1,4 @@
-//! What expressions give, cost and are refused for. The behaviour is what Kubernetes documents of CEL.
+//! Tests for the results, costs and errors of expressions. The expected behavior is what Kubernetes documents for CEL.
 
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
@@ -40,7 +40,7 @@ fn object() -> Json {
 }
 
 fn self_type() -> Type {
-    Type::of_schema(&schema(), "self").expect("the schema has a type")
+    Type::from_schema(&schema(), "self").expect("the schema has a type")
 }
 
 fn compile(source: &str) -> Result<Program, CompileError> {
@@ -49,26 +49,26 @@ fn compile(source: &str) -> Result<Program, CompileError> {
     Program::compile(source, &declaration)
 }
 
-/// What the expression gives, if that is true or false, and what it cost.
+/// Evaluates the program, and returns its result (if it is a bool) and its cost.
 fn run(program: &Program, cost_max: u64) -> (Result<Option<bool>, EvaluateError>, u64) {
-    let (object, kind) = (object(), self_type());
-    let bindings = Bindings::new().bind("self", &object, &kind).bind("oldSelf", &object, &kind);
-    let mut budget = Budget::new(cost_max);
+    let (object, ty) = (object(), self_type());
+    let bindings = Bindings::new().bind("self", &object, &ty).bind("oldSelf", &object, &ty);
+    let mut budget = CostBudget::new(cost_max);
     let result = program.evaluate(&bindings, &mut budget).map(|it| it.as_bool());
     (result, budget.spent())
 }
 
 #[track_caller]
-fn holds(sources: &[&str]) {
+fn assert_all_true(sources: &[&str]) {
     for source in sources {
-        let program = compile(source).unwrap_or_else(|why| panic!("{why}"));
+        let program = compile(source).unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(run(&program, OBJECT_COST_MAX).0, Ok(Some(true)), "{source}");
     }
 }
 
 #[test]
-fn rules_read_objects_by_their_schema() {
-    holds(&[
+fn reads_objects_by_schema() {
+    assert_all_true(&[
         "self.minReplicas <= self.replicas && self.replicas <= self.maxReplicas",
         "has(self.name) && !has(self.absent)",
         "self.tags == ['b', 'a']",
@@ -86,14 +86,14 @@ fn rules_read_objects_by_their_schema() {
         "has(self.namespace) && self.namespace == 'prod'",
         "self.__namespace__ == 'prod' && self.foo__dash__bar == 7",
         "self.ratio == 1.0",
-        "self.note == null",
+        "!has(self.note) && !self.?note.hasValue()",
         "self == oldSelf",
     ]);
 }
 
 #[test]
-fn macros_go_through_lists_and_maps() {
-    holds(&[
+fn evaluates_comprehensions() {
+    assert_all_true(&[
         "self.ports.all(p, p.port > 0)",
         "self.ports.exists(p, p.name == 'https' && p.port == 443)",
         "self.ports.exists_one(p, p.port == 80)",
@@ -112,8 +112,8 @@ fn macros_go_through_lists_and_maps() {
 }
 
 #[test]
-fn a_term_that_decides_hides_the_faults_of_others() {
-    holds(&[
+fn short_circuit_suppresses_errors_of_other_terms() {
+    assert_all_true(&[
         "true || 1 / 0 == 1",
         "1 / 0 == 1 || true",
         "!(1 / 0 == 1 && false)",
@@ -124,8 +124,8 @@ fn a_term_that_decides_hides_the_faults_of_others() {
 }
 
 #[test]
-fn optional_values_may_be_absent() {
-    holds(&[
+fn evaluates_optionals() {
+    assert_all_true(&[
         "self.?absent.orValue('x') == 'x'",
         "!self.labels[?'zone'].hasValue()",
         "self.?labels.zone.orValue('none') == 'none'",
@@ -140,8 +140,8 @@ fn optional_values_may_be_absent() {
 }
 
 #[test]
-fn operators_and_conversions_compute() {
-    holds(&[
+fn evaluates_operators_and_conversions() {
+    assert_all_true(&[
         "7 / 2 == 3 && -7 % 3 == -1 && 0x10 == 16 && 2 + 3 * 4 == 14 && 10 - 2 - 3 == 5",
         "1 < 1.5 && 2u > 1 && dyn(1) == 1.0 && -9223372036854775808 < 0",
         "'a' < 'b' && b'a' < b'b' && false < true",
@@ -156,8 +156,8 @@ fn operators_and_conversions_compute() {
 }
 
 #[test]
-fn texts_are_taken_apart() {
-    holds(&[
+fn evaluates_string_functions() {
+    assert_all_true(&[
         "'hello'.charAt(4) == 'o' && 'hello'.charAt(5) == ''",
         "'a-b-c'.split('-') == ['a', 'b', 'c'] && 'a-b-c'.split('-', 2) == ['a', 'b-c']",
         "'abc'.split('') == ['a', 'b', 'c'] && 'abc'.split('', 2) == ['a', 'bc'] && 'a'.split('a', 0) == []",
@@ -175,8 +175,8 @@ fn texts_are_taken_apart() {
 }
 
 #[test]
-fn lists_are_summed_sorted_and_compared_as_sets() {
-    holds(&[
+fn evaluates_list_and_set_functions() {
+    assert_all_true(&[
         "[1, 2, 2].isSorted() && ![2.0, 1.0].isSorted() && [].isSorted()",
         "[3, 1].sum() == 4 && [duration('1m'), duration('1s')].sum() == duration('61s')",
         "[3, 1].min() == 1 && [3, 1].max() == 3",
@@ -189,8 +189,8 @@ fn lists_are_summed_sorted_and_compared_as_sets() {
 }
 
 #[test]
-fn urls_and_addresses_are_read() {
-    holds(&[
+fn evaluates_url_and_ip_functions() {
+    assert_all_true(&[
         "isURL('/absolute') && !isURL('../relative') && !isURL('https://a:b:c/')",
         "url('https://user@example.com:80/').getHost() == 'example.com:80'",
         "url('https://[::1]:80/').getHostname() == '::1' && url('https://[::1]:80/').getPort() == '80'",
@@ -209,8 +209,8 @@ fn urls_and_addresses_are_read() {
 }
 
 #[test]
-fn quantities_versions_and_formats_are_read() {
-    holds(&[
+fn evaluates_quantity_semver_and_format_functions() {
+    assert_all_true(&[
         "quantity('50M').isLessThan(quantity('50Mi')) && quantity('200M').compareTo(quantity('0.2G')) == 0",
         "quantity('50k').add(20).sub(quantity('100k')).sub(-50000) == quantity('20')",
         "isQuantity('1.3Gi') && !isQuantity('200K') && quantity('50k').asInteger() == 50000",
@@ -226,7 +226,7 @@ fn quantities_versions_and_formats_are_read() {
 }
 
 #[test]
-fn evaluations_fail_in_the_words_of_cel_go() {
+fn evaluation_errors_match_cel_go() {
     for (source, message) in [
         ("self.absent == 'x'", "no such key: absent"),
         ("self.created.getHours('Europe/Nowhere') == 1", "unknown time zone Europe/Nowhere"),
@@ -248,15 +248,15 @@ fn evaluations_fail_in_the_words_of_cel_go() {
             "IPv4-mapped IPv6 address \"::ffff:1.2.3.4\" is not allowed",
         ),
     ] {
-        let program = compile(source).unwrap_or_else(|why| panic!("{why}"));
+        let program = compile(source).unwrap_or_else(|error| panic!("{error}"));
         let failed = Err(EvaluateError::Failed(message.to_owned()));
         assert_eq!(run(&program, OBJECT_COST_MAX).0, failed, "{source}");
     }
 }
 
 #[test]
-fn wrong_expressions_are_refused_where_they_are_wrong() {
-    for (source, place, message) in [
+fn compile_errors_have_message_and_position() {
+    for (source, position, message) in [
         ("self.replica > 1", (1, 5), "undefined field 'replica'"),
         ("true &&\nself.oops", (2, 5), "undefined field 'oops'"),
         ("self.__labels__ == 'x'", (1, 5), "undefined field '__labels__'"),
@@ -292,27 +292,31 @@ fn wrong_expressions_are_refused_where_they_are_wrong() {
         ("'abc", (1, 1), "Syntax error: token recognition error at: ''abc'"),
     ] {
         let issues = compile(source).map(|_| ()).expect_err(source).issues;
-        let (line, column) = place;
-        assert_eq!(issues, [Issue { line, column, message: message.to_owned() }], "{source}");
+        let (line, column) = position;
+        assert_eq!(
+            issues,
+            [CompileIssue { line, column, message: message.to_owned() }],
+            "{source}"
+        );
     }
-    let shown = compile("true &&\nself.oops").map(|_| ()).expect_err("no such field").to_string();
-    assert_eq!(shown, "ERROR: <input>:2:5: undefined field 'oops'\n | self.oops\n | ....^");
+    let printed = compile("true &&\nself.oops").map(|_| ()).expect_err("no such field").to_string();
+    assert_eq!(printed, "ERROR: <input>:2:5: undefined field 'oops'\n | self.oops\n | ....^");
 }
 
 #[test]
-fn results_have_types() {
-    for (source, kind) in [
+fn infers_result_types() {
+    for (source, ty) in [
         ("self.replicas > 1", Type::Bool),
         ("'at most ' + string(self.maxReplicas)", Type::String),
         ("self.tags.map(it, it.size())", Type::List(Box::new(Type::Int))),
         ("self.limit", Type::Dyn),
     ] {
-        assert_eq!(compile(source).expect(source).result_type(), &kind, "{source}");
+        assert_eq!(compile(source).expect(source).result_type(), &ty, "{source}");
     }
 }
 
 #[test]
-fn expressions_are_priced_before_and_charged_while_they_run() {
+fn estimates_and_charges_costs() {
     for (source, estimated, spent) in [
         ("self.replicas > 1", 3, 3),
         ("has(self.name)", 1, 1),
@@ -322,65 +326,132 @@ fn expressions_are_priced_before_and_charged_while_they_run() {
     ] {
         let program = compile(source).expect(source);
         assert_eq!(
-            (program.estimate(), run(&program, OBJECT_COST_MAX).1),
+            (program.estimated_cost(), run(&program, OBJECT_COST_MAX).1),
             (estimated, spent),
             "{source}"
         );
     }
     let unbounded = "self.ports.all(a, self.ports.all(b, a.name == b.name || a.port != b.port))";
-    assert!(compile(unbounded).expect(unbounded).estimate() > ESTIMATED_COST_MAX);
+    assert!(compile(unbounded).expect(unbounded).estimated_cost() > ESTIMATED_COST_MAX);
     let message = "'at most ' + string(self.maxReplicas)";
-    assert!(compile(message).expect(message).estimate() < 100);
+    assert!(compile(message).expect(message).estimated_cost() < 100);
 }
 
 #[test]
-fn evaluations_end_at_their_limits() {
+fn estimates_match_kubernetes() {
+    let text = || Box::new(Type::String);
+    let fields = [
+        ("text", Type::String.at_most(1000)),
+        ("map", Type::Map(text()).at_most(10)),
+        ("list", Type::List(text()).at_most(10)),
+        ("times", Type::List(Box::new(Type::Duration)).at_most(10)),
+    ];
+    let fields = fields.map(|(name, it)| (name.to_owned(), it)).into();
+    let declaration =
+        Declaration::new().variable("self", Type::Object { name: "self".into(), fields });
+    for (source, expected) in [
+        ("isURL(self.text)", 3),
+        ("matches(self.text, '^a+$')", 3),
+        ("self.text.matches('^a+$')", 103),
+        ("self.map.all(k, k.matches('^a+$'))", 53),
+        ("self.map.filter(k, true).all(k, k.matches('^a+$'))", 194),
+        ("self.text.split('/', 2).all(it, it.matches('^a+$'))", 213),
+        ("self.text.split('/')[0].matches('^a+$')", 204),
+        ("self.list.slice(1, 3).size() > 0", 17),
+        ("self.times.isSorted()", 12),
+        ("cidr('10.0.0.0/8').containsIP(self.text)", 107),
+    ] {
+        let program = Program::compile(source, &declaration).expect(source);
+        assert_eq!(program.estimated_cost(), expected, "{source}");
+    }
+}
+
+#[test]
+fn nonstandard_expressions_are_reported_but_compile() {
+    for (source, reported) in [
+        ("'%s %d %.2f %%'.format([self.name, 1, 1.5]) != ''", ""),
+        ("'%s'.format([[1, 'a']]) != '' && [,].size() == 0", ""),
+        ("'%d'.format(['a']) == ''", "decimal clause can only be used on integers"),
+        ("'%d %d'.format([1]) == ''", "index 1 out of range"),
+        ("'%d'.format([1, 2]) == ''", "too many arguments"),
+        ("'%z'.format([1]) == ''", "unrecognized formatting clause"),
+        ("cel.bind(a, 1, a) == 1", "undeclared reference"),
+        ("jsonpatch.escapeKey('a') == 'a'", "undeclared reference to 'jsonpatch'"),
+        ("quantity('1').sign() == 1", "no matching overload for 'sign'"),
+        ("int(1e19) > 0", "integer overflow"),
+        ("self.name.matches('a**')", "invalid matches argument"),
+    ] {
+        let program = compile(source).expect(source);
+        let message = program.check_standard().err().map(|it| it.issues[0].message.clone());
+        let message = message.unwrap_or_default();
+        assert!(
+            message.contains(reported) && message.is_empty() == reported.is_empty(),
+            "{source}: {message}"
+        );
+    }
+    assert!(compile("[1, 'a'].size() == 2").is_err());
+}
+
+#[test]
+fn values_print_and_compare_as_in_kubernetes() {
+    assert_all_true(&[
+        "'%f %.0f'.format([1234.5, -123456.0]) == '1,234.500000 -123,456'",
+        "'%e'.format([1234.5]) == '1.234500\u{202f}×\u{202f}10⁰³'",
+        "string(timestamp('2020-03-01T01:02:03-02:30') + duration('1h')) == '2020-03-01T02:02:03-02:30'",
+        "timestamp('2020-03-01T01:00:00+01:00') == timestamp('2020-03-01T00:00:00Z')",
+        "self.tags == ['b', 'a'] && ['b', 'a'] != self.tags",
+        "double('-0x1.8p2') == -6.0",
+    ]);
+}
+
+#[test]
+fn evaluation_stops_at_cost_and_size_limits() {
     let program = compile("self.replicas > 1").expect("a rule");
-    assert_eq!(run(&program, 2).0, Err(EvaluateError::Budget));
+    assert_eq!(run(&program, 2).0, Err(EvaluateError::BudgetExhausted));
     let long = "lists.range(1000).all(x, lists.range(1000).all(y, x + y >= 0))";
     let program = compile(long).expect(long);
-    assert_eq!(run(&program, u64::MAX).0, Err(EvaluateError::Cost));
+    assert_eq!(run(&program, u64::MAX).0, Err(EvaluateError::CostLimitExceeded));
 
     let text = Json::String("a".repeat(2_000_000));
     let declaration = Declaration::new().variable("self", Type::String);
     let source = "self.replace('a', 'aaa').size() > 0";
     let program = Program::compile(source, &declaration).expect(source);
-    let kind = Type::String;
-    let bindings = Bindings::new().bind("self", &text, &kind);
-    let result = program.evaluate(&bindings, &mut Budget::new(OBJECT_COST_MAX));
+    let ty = Type::String;
+    let bindings = Bindings::new().bind("self", &text, &ty);
+    let result = program.evaluate(&bindings, &mut CostBudget::new(OBJECT_COST_MAX));
     assert!(matches!(result, Err(EvaluateError::TooLarge { .. })), "{result:?}");
 }
 
-/// Each step doubles a list without making one: nobody gets to the end of comparing or writing it.
+/// Each step doubles a list by sharing it, so comparing or serializing the result would never finish.
 #[test]
-fn parts_that_are_shared_are_paid_for_each_time() {
-    let vast = format!("optional.of([1]){}", ".optMap(x, [x, x])".repeat(60));
-    let equal = compile(&format!("{vast} == {vast}")).expect("two lists");
-    assert_eq!(run(&equal, OBJECT_COST_MAX).0, Err(EvaluateError::Cost));
-    let united = format!("(self.tags + [dyn({vast}.value())]).size() > 0");
-    let united = compile(&united).expect("a set and a list");
-    let result = run(&united, OBJECT_COST_MAX).0;
+fn shared_values_are_charged_for_each_occurrence() {
+    let huge = format!("optional.of([1]){}", ".optMap(x, [x, x])".repeat(60));
+    let equal = compile(&format!("{huge} == {huge}")).expect("two lists");
+    assert_eq!(run(&equal, OBJECT_COST_MAX).0, Err(EvaluateError::CostLimitExceeded));
+    let union = format!("(self.tags + [dyn({huge}.value())]).size() > 0");
+    let union = compile(&union).expect("a set and a list");
+    let result = run(&union, OBJECT_COST_MAX).0;
     assert!(matches!(result, Err(EvaluateError::TooLarge { .. })), "{result:?}");
     let plain = compile("self.ports == oldSelf.ports").expect("two lists");
     assert_eq!(run(&plain, OBJECT_COST_MAX), (Ok(Some(true)), 5));
 }
 
 #[test]
-fn the_longest_and_the_deepest_expression_are_taken_and_no_longer_or_deeper_one() {
+fn enforces_length_and_depth_limits_exactly() {
     let long = |len: usize| format!("true{}", " ".repeat(len - 4));
     let deep = |levels: usize| format!("{}true{}", "(".repeat(levels), ")".repeat(levels));
-    for (fits, refused, limit) in [
+    for (fits, rejected, limit) in [
         (long(100_000), long(100_001), "limit 100000"),
         (deep(99), deep(100), "recursion limit exceeded: 100"),
     ] {
         assert_eq!(run(&compile(&fits).expect(limit), OBJECT_COST_MAX).0, Ok(Some(true)));
-        let issues = compile(&refused).map(|_| ()).expect_err(limit).issues;
+        let issues = compile(&rejected).map(|_| ()).expect_err(limit).issues;
         assert!(issues[0].message.contains(limit), "{}", issues[0].message);
     }
 }
 
 #[test]
-fn nesting_is_bounded_and_long_chains_are_not() {
+fn limits_nesting_but_not_flat_chains() {
     for deep in ["(", "[", "{1:", "!(", "-(", "a.", "f(", "1+", "a?b:", "x[", "[1].map(x,"] {
         assert!(compile(&deep.repeat(2000)).is_err(), "{deep}");
         assert!(compile(&format!("{}1", deep.repeat(2000))).is_err(), "{deep}");
@@ -391,28 +462,28 @@ fn nesting_is_bounded_and_long_chains_are_not() {
 }
 
 #[derive(Debug)]
-struct OnlyReaders;
+struct ReadOnlyAuthorizer;
 
-impl Authorizer for OnlyReaders {
-    fn decide(&self, question: &Question) -> Decision {
-        let reason = format!("{} {}/{}", question.verb, question.group, question.resource);
-        Decision { allowed: question.verb == "get", reason, error: None }
+impl Authorizer for ReadOnlyAuthorizer {
+    fn decide(&self, attributes: &AuthorizerAttributes) -> AuthorizerDecision {
+        let reason = format!("{} {}/{}", attributes.verb, attributes.group, attributes.resource);
+        AuthorizerDecision { allowed: attributes.verb == "get", reason, error: None }
     }
 }
 
 #[test]
-fn policies_ask_the_authorizer_and_make_objects() {
+fn policies_can_call_authorizer_and_build_objects() {
     let declaration = Declaration::new()
         .variable("authorizer", Type::AUTHORIZER)
         .variable("variables.limit", Type::Int)
         .variable("object", Type::Dyn)
-        .message("Object");
+        .message_type("Object");
     let object = json!({"metadata": {"namespace": "prod"}, "spec": {"replicas": 2}});
-    let anything = Type::Dyn;
+    let dyn_type = Type::Dyn;
     let bindings = Bindings::new()
-        .authorizer("authorizer", &OnlyReaders)
+        .bind_authorizer("authorizer", &ReadOnlyAuthorizer)
         .bind_value("variables.limit", Value::Int(3))
-        .bind("object", &object, &anything);
+        .bind("object", &object, &dyn_type);
     for source in [
         "authorizer.group('apps').resource('deployments').check('get').allowed()",
         "authorizer.group('apps').resource('deployments').check('create').reason() == 'create apps/deployments'",
@@ -421,13 +492,14 @@ fn policies_ask_the_authorizer_and_make_objects() {
         "has(variables.limit) && [object].all(variables, !has(variables.limit))",
         "Object{spec: Object.spec{replicas: 3}}.spec.replicas == 3",
     ] {
-        let program = Program::compile(source, &declaration).unwrap_or_else(|why| panic!("{why}"));
-        let result = program.evaluate(&bindings, &mut Budget::new(OBJECT_COST_MAX));
+        let program =
+            Program::compile(source, &declaration).unwrap_or_else(|error| panic!("{error}"));
+        let result = program.evaluate(&bindings, &mut CostBudget::new(OBJECT_COST_MAX));
         assert_eq!(result.map(|it| it.as_bool()), Ok(Some(true)), "{source}");
     }
 }
 
-const WORDS: &[&str] = &[
+const TOKENS: &[&str] = &[
     "self",
     ".",
     "name",
@@ -470,15 +542,15 @@ const WORDS: &[&str] = &[
 
 proptest! {
     #[test]
-    fn any_text_compiles_or_gives_an_error(text in "\\PC{0,60}") {
+    fn compiling_arbitrary_text_never_panics(text in "\\PC{0,60}") {
         let _ = compile(&text);
         crate::fuzz::expression(&text);
     }
 
     #[test]
-    fn any_words_run_or_give_an_error(words in proptest::collection::vec(proptest::sample::select(WORDS), 0..12)) {
-        for glue in ["", " "] {
-            if let Ok(program) = compile(&words.join(glue)) {
+    fn evaluating_arbitrary_tokens_never_panics(tokens in proptest::collection::vec(proptest::sample::select(TOKENS), 0..12)) {
+        for separator in ["", " "] {
+            if let Ok(program) = compile(&tokens.join(separator)) {
                 let _ = run(&program, 10_000);
             }
         }
@@ -489,12 +561,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_text_can_be_asked_for_what_it_says(text in "\\PC{0,30}") {
+    fn parsing_functions_never_panic(text in "\\PC{0,30}") {
         crate::fuzz::text(&text);
     }
 
     #[test]
-    fn texts_that_nearly_say_something_can_be_asked_too(text in "[0-9]{0,4}[-./:hmsTZ+%a-c0-9]{0,24}") {
+    fn parsing_functions_never_panic_on_almost_valid_input(text in "[0-9]{0,4}[-./:hmsTZ+%a-c0-9]{0,24}") {
         crate::fuzz::text(&text);
     }
 }

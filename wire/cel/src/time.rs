@@ -1,36 +1,65 @@
-//! Durations and instants as Go reads and prints them.
+//! Parses and formats durations and timestamps as Go does.
 //!
-//! The calendar is the proleptic Gregorian one, years 1 to 9999, computed with Howard Hinnant's
-//! `days_from_civil` and its inverse.
+//! Uses the proleptic Gregorian calendar for years 1 to 9999. The calendar comes from jiff, but the text is parsed
+//! here, because jiff also accepts formats that Go does not.
 
+use std::cmp::Ordering;
 use std::fmt;
 
-pub(crate) use kactor_quantity::duration::nanos as parse_duration;
+pub(crate) use kactor_quantity::duration::parse_nanos as parse_duration;
 
-use jiff::Timestamp;
+use jiff::civil::Date;
 use jiff::tz::TimeZoneDatabase;
+use jiff::{SignedDuration, Timestamp};
 
 const SECOND: i128 = 1_000_000_000;
 const DAY: i128 = 86_400 * SECOND;
+const EPOCH: Date = Date::constant(1970, 1, 1);
+/// The calendar, including its weekdays, repeats after 400 years, which have this many days.
+const CYCLE_DAYS: i64 = 146_097;
 /// 0001-01-01T00:00:00Z and the last nanosecond of year 9999.
-const MOMENT_MIN: i128 = -62_135_596_800 * SECOND;
-const MOMENT_MAX: i128 = 253_402_300_800 * SECOND - 1;
+const TIMESTAMP_MIN: i128 = -62_135_596_800 * SECOND;
+const TIMESTAMP_MAX: i128 = 253_402_300_800 * SECOND - 1;
 
-/// Nanoseconds since 1970 in UTC.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment(i128);
+/// A timestamp. Its UTC offset affects only how it is printed.
+#[derive(Debug, Clone, Copy)]
+pub struct CelTimestamp {
+    /// Nanoseconds since the Unix epoch.
+    nanos: i128,
+    offset_seconds: i64,
+}
 
-/// What a clock and a calendar show.
+impl Ord for CelTimestamp {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.nanos.cmp(&other.nanos)
+    }
+}
+
+impl PartialOrd for CelTimestamp {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for CelTimestamp {
+    fn eq(&self, other: &Self) -> bool {
+        self.nanos == other.nanos
+    }
+}
+
+impl Eq for CelTimestamp {}
+
+/// A calendar date and wall-clock time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Civil {
+pub(crate) struct CivilTime {
     pub(crate) year: i64,
-    /// From 1.
+    /// Starts at 1.
     pub(crate) month: i64,
-    /// From 1.
+    /// Starts at 1.
     pub(crate) day: i64,
-    /// From 0.
+    /// Starts at 0.
     pub(crate) day_of_year: i64,
-    /// From 0, which is Sunday.
+    /// 0 is Sunday.
     pub(crate) weekday: i64,
     pub(crate) hour: i64,
     pub(crate) minute: i64,
@@ -38,26 +67,33 @@ pub(crate) struct Civil {
     pub(crate) nanosecond: i64,
 }
 
-impl Moment {
-    pub(crate) fn new(nanos: i128) -> Option<Moment> {
-        (MOMENT_MIN..=MOMENT_MAX).contains(&nanos).then_some(Moment(nanos))
+impl CelTimestamp {
+    pub(crate) fn new(nanos: i128) -> Option<CelTimestamp> {
+        (TIMESTAMP_MIN..=TIMESTAMP_MAX)
+            .contains(&nanos)
+            .then_some(CelTimestamp { nanos, offset_seconds: 0 })
+    }
+
+    /// Adds nanoseconds, keeping the offset. Returns `None` if the result is out of range.
+    pub(crate) fn plus(self, nanos: i128) -> Option<CelTimestamp> {
+        CelTimestamp::new(self.nanos + nanos).map(|it| CelTimestamp { nanos: it.nanos, ..self })
     }
 
     pub(crate) fn nanos(self) -> i128 {
-        self.0
+        self.nanos
     }
 
-    /// Seconds that the clocks of a place such as `Europe/Berlin` are ahead of UTC at this instant.
-    pub(crate) fn offset_in(self, place: &str) -> Option<i64> {
-        let zone = TimeZoneDatabase::bundled().get(place).ok().filter(|it| !it.is_unknown())?;
-        // The database ends a day before the year 9999 does.
-        let second = i64::try_from(self.0.div_euclid(SECOND)).ok()?;
-        let at = Timestamp::from_second(second).unwrap_or(Timestamp::MAX);
-        Some(zone.to_offset(at).seconds().into())
+    /// The UTC offset in seconds of a time zone such as `Europe/Berlin` at this instant.
+    pub(crate) fn offset_in(self, zone_name: &str) -> Option<i64> {
+        let zone = TimeZoneDatabase::bundled().get(zone_name).ok().filter(|it| !it.is_unknown())?;
+        // jiff's range ends a day before the end of year 9999.
+        let second = i64::try_from(self.nanos.div_euclid(SECOND)).ok()?;
+        let instant = Timestamp::from_second(second).unwrap_or(Timestamp::MAX);
+        Some(zone.to_offset(instant).seconds().into())
     }
 
-    /// RFC 3339: `2026-01-02T03:04:05.678Z`, with any offset.
-    pub(crate) fn parse(text: &str) -> Option<Moment> {
+    /// Parses RFC 3339 with any offset, such as `2026-01-02T03:04:05.678Z`.
+    pub(crate) fn parse(text: &str) -> Option<CelTimestamp> {
         let bytes = text.as_bytes();
         if !text.is_ascii() || bytes.len() < 20 || bytes.len() > 64 {
             return None;
@@ -66,9 +102,9 @@ impl Moment {
             return None;
         }
         let date = Self::parse_date(&text[..10])?;
-        let hour = digits(&text[11..13], 0, 23)?;
-        let minute = digits(&text[14..16], 0, 59)?;
-        let second = digits(&text[17..19], 0, 59)?;
+        let hour = parse_digits(&text[11..13], 0, 23)?;
+        let minute = parse_digits(&text[14..16], 0, 59)?;
+        let second = parse_digits(&text[17..19], 0, 59)?;
         let mut rest = &text[19..];
         let mut nanos: i128 = 0;
         if let Some(fraction) = rest.strip_prefix('.') {
@@ -76,38 +112,42 @@ impl Moment {
             if len == 0 {
                 return None;
             }
-            let kept = &fraction[..len.min(9)];
-            nanos = format!("{kept:0<9}").parse().ok()?;
+            let significant = &fraction[..len.min(9)];
+            nanos = format!("{significant:0<9}").parse().ok()?;
             rest = &fraction[len..];
         }
-        let offset = offset_seconds(rest)?;
+        let offset = parse_offset_seconds(rest)?;
         let seconds = i128::from(hour * 3600 + minute * 60 + second - offset);
-        Moment::new(date.0 + seconds * SECOND + nanos)
+        CelTimestamp { offset_seconds: offset, ..date }.plus(seconds * SECOND + nanos)
     }
 
-    /// `2026-01-02`, at midnight in UTC.
-    pub(crate) fn parse_date(text: &str) -> Option<Moment> {
+    /// Parses a date such as `2026-01-02` as midnight UTC.
+    pub(crate) fn parse_date(text: &str) -> Option<CelTimestamp> {
         let bytes = text.as_bytes();
         if !text.is_ascii() || bytes.len() != 10 || bytes[4] != b'-' || bytes[7] != b'-' {
             return None;
         }
-        let year = digits(&text[..4], 1, 9999)?;
-        let month = digits(&text[5..7], 1, 12)?;
-        let day = digits(&text[8..], 1, days_in_month(year, month))?;
-        Moment::new(i128::from(days_from_civil(year, month, day)) * DAY)
+        let year = parse_digits(&text[..4], 1, 9999)?;
+        let month = parse_digits(&text[5..7], 1, 12)?;
+        let day = parse_digits(&text[8..], 1, 31)?;
+        let date = Date::new(year as i16, month as i8, day as i8).ok()?;
+        CelTimestamp::new(date.duration_since(EPOCH).as_nanos())
     }
 
-    pub(crate) fn civil(self, offset_seconds: i64) -> Civil {
-        let local = self.0 + i128::from(offset_seconds) * SECOND;
+    pub(crate) fn civil(self, offset_seconds: i64) -> CivilTime {
+        let local = self.nanos + i128::from(offset_seconds) * SECOND;
         let (days, rest) = (local.div_euclid(DAY) as i64, local.rem_euclid(DAY));
-        let (year, month, day) = civil_from_days(days);
+        // An offset can reach the year 10000, which jiff does not support, so complete 400-year cycles are counted
+        // separately.
+        let date =
+            EPOCH.saturating_add(SignedDuration::from_hours(days.rem_euclid(CYCLE_DAYS) * 24));
         let seconds = (rest / SECOND) as i64;
-        Civil {
-            year,
-            month,
-            day,
-            day_of_year: days - days_from_civil(year, 1, 1),
-            weekday: (days + 4).rem_euclid(7), // 1970 began on a Thursday.
+        CivilTime {
+            year: i64::from(date.year()) + days.div_euclid(CYCLE_DAYS) * 400,
+            month: date.month().into(),
+            day: date.day().into(),
+            day_of_year: i64::from(date.day_of_year()) - 1,
+            weekday: date.weekday().to_sunday_zero_offset().into(),
             hour: seconds / 3600,
             minute: seconds / 60 % 60,
             second: seconds % 60,
@@ -116,28 +156,33 @@ impl Moment {
     }
 }
 
-/// RFC 3339 with as many digits of a fraction as it needs.
-impl fmt::Display for Moment {
+/// Formats as RFC 3339, without trailing zeros in the fraction.
+impl fmt::Display for CelTimestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let it = self.civil(0);
-        write!(f, "{:04}-{:02}-{:02}T", it.year, it.month, it.day)?;
-        write!(f, "{:02}:{:02}:{:02}", it.hour, it.minute, it.second)?;
-        if it.nanosecond != 0 {
-            let fraction = format!("{:09}", it.nanosecond);
+        let civil = self.civil(self.offset_seconds);
+        write!(f, "{:04}-{:02}-{:02}T", civil.year, civil.month, civil.day)?;
+        write!(f, "{:02}:{:02}:{:02}", civil.hour, civil.minute, civil.second)?;
+        if civil.nanosecond != 0 {
+            let fraction = format!("{:09}", civil.nanosecond);
             write!(f, ".{}", fraction.trim_end_matches('0'))?;
         }
-        f.write_str("Z")
+        let (sign, minutes) =
+            (if self.offset_seconds < 0 { '-' } else { '+' }, self.offset_seconds.abs() / 60);
+        match minutes {
+            0 => f.write_str("Z"),
+            _ => write!(f, "{sign}{:02}:{:02}", minutes / 60, minutes % 60),
+        }
     }
 }
 
-fn digits(text: &str, min: i64, max: i64) -> Option<i64> {
-    let all = text.bytes().all(|it| it.is_ascii_digit());
-    let value: i64 = text.parse().ok().filter(|_| all)?;
+fn parse_digits(text: &str, min: i64, max: i64) -> Option<i64> {
+    let is_all_digits = text.bytes().all(|it| it.is_ascii_digit());
+    let value: i64 = text.parse().ok().filter(|_| is_all_digits)?;
     (min..=max).contains(&value).then_some(value)
 }
 
-/// `Z`, `+02:00`, also `02:00` as CEL's time zones have it.
-pub(crate) fn offset_seconds(text: &str) -> Option<i64> {
+/// Parses an offset: `Z`, `+02:00`, or `02:00` as in CEL's time zone arguments.
+pub(crate) fn parse_offset_seconds(text: &str) -> Option<i64> {
     if matches!(text, "Z" | "z" | "UTC") {
         return Some(0);
     }
@@ -149,46 +194,13 @@ pub(crate) fn offset_seconds(text: &str) -> Option<i64> {
     if hours.len() != 2 || minutes.len() != 2 {
         return None;
     }
-    Some(sign * (digits(hours, 0, 23)? * 3600 + digits(minutes, 0, 59)? * 60))
+    Some(sign * (parse_digits(hours, 0, 23)? * 3600 + parse_digits(minutes, 0, 59)? * 60))
 }
 
-fn days_in_month(year: i64, month: i64) -> i64 {
-    let is_leap = (year % 4 == 0 && year % 100 != 0) || year % 400 == 0;
-    match month {
-        2 if is_leap => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
-}
-
-fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    (year, month, day)
-}
-
-/// Seconds, as cel-go prints durations: `5400s`, `0.5s`.
-pub(crate) fn print_duration(nanos: i64) -> String {
-    let (sign, size) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
-    let (seconds, fraction) = (size / 1_000_000_000, size % 1_000_000_000);
+/// Formats a duration in seconds, as cel-go does: `5400s` or `0.5s`.
+pub(crate) fn format_duration(nanos: i64) -> String {
+    let (sign, magnitude) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
+    let (seconds, fraction) = (magnitude / 1_000_000_000, magnitude % 1_000_000_000);
     if fraction == 0 {
         return format!("{sign}{seconds}s");
     }
@@ -201,11 +213,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_read_and_printed() {
-        for (given, printed) in [
+    fn parses_and_formats_timestamps() {
+        for (input, printed) in [
             ("1970-01-01T00:00:00Z", Some("1970-01-01T00:00:00Z")),
             ("2024-02-29T23:59:59.120Z", Some("2024-02-29T23:59:59.12Z")),
-            ("2026-01-01T00:30:00+01:00", Some("2025-12-31T23:30:00Z")),
+            ("2026-01-01T00:30:00+01:00", Some("2026-01-01T00:30:00+01:00")),
             ("1600-03-01T00:00:00Z", Some("1600-03-01T00:00:00Z")),
             ("9999-12-31T23:59:59.999999999Z", Some("9999-12-31T23:59:59.999999999Z")),
             ("0001-01-01T00:00:00+01:00", None),
@@ -214,16 +226,18 @@ mod tests {
             ("2023-01-01 00:00:00Z", None),
             ("2023-01-01T00:00:00", None),
         ] {
-            let found = Moment::parse(given).map(|it| it.to_string());
-            assert_eq!(found.as_deref(), printed, "{given}");
+            let actual = CelTimestamp::parse(input).map(|it| it.to_string());
+            assert_eq!(actual.as_deref(), printed, "{input}");
         }
-        let day = Moment::parse_date("2026-03-01").expect("a date").civil(0);
+        let day = CelTimestamp::parse_date("2026-03-01").expect("a date").civil(0);
         assert_eq!((day.day_of_year, day.weekday), (59, 0), "a Sunday");
+        let last = CelTimestamp::parse("9999-12-31T23:00:00Z").expect("a time").civil(7200);
+        assert_eq!((last.year, last.month, last.day, last.hour), (10_000, 1, 1, 1));
     }
 
     #[test]
-    fn durations_are_read_and_printed() {
-        for (given, printed) in [
+    fn parses_and_formats_durations() {
+        for (input, printed) in [
             ("0", Some("0s")),
             ("1h30m", Some("5400s")),
             ("-1.5s", Some("-1.5s")),
@@ -237,7 +251,7 @@ mod tests {
             ("1.2.3s", None),
             ("", None),
         ] {
-            assert_eq!(parse_duration(given).map(print_duration).as_deref(), printed, "{given}");
+            assert_eq!(parse_duration(input).map(format_duration).as_deref(), printed, "{input}");
         }
     }
 }

@@ -1,11 +1,16 @@
-//! What expressions compute with: scalars, lists and maps that borrow from JSON trees, and Kubernetes' own types.
+//! Run-time values: scalars, lists and maps that borrow from JSON values, and the types of Kubernetes' libraries.
 
+pub(crate) mod authorizer;
+pub(crate) mod cidr;
 mod equality;
 mod json;
 mod list;
 mod map;
-mod parts;
-mod text;
+pub(crate) mod named_format;
+mod nested_size;
+pub(crate) mod semver;
+mod string;
+pub(crate) mod url;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,21 +21,21 @@ use base64::prelude::BASE64_STANDARD;
 use kactor_quantity::Quantity;
 use serde_json::Value as Json;
 
+use self::authorizer::{AuthorizerCheck, AuthorizerDecision};
+use self::cidr::Cidr;
 pub(crate) use self::equality::{compare, equal};
-pub use self::list::List;
-pub use self::map::{Key, Map};
-pub(crate) use self::parts::inner_parts;
-pub use self::text::Text;
+pub use self::list::ListValue;
+pub use self::map::{MapKey, MapValue};
+use self::named_format::NamedFormat;
+pub(crate) use self::nested_size::count_nested;
+use self::semver::Semver;
+pub use self::string::StringValue;
+use self::url::Url;
 use crate::declaration::{DYN, Type};
 use crate::error::EvaluateError;
-use crate::functions::authorizer::{Check, Decision};
-use crate::functions::named_format::NamedFormat;
-use crate::functions::network::Cidr;
-use crate::functions::semver::{self, Version};
-use crate::functions::url::Url;
-use crate::time::{self, Moment};
+use crate::time::{self, CelTimestamp};
 
-/// A value of an evaluation; `'a` is the life of the bound trees. Copies are cheap: what is large is shared.
+/// A CEL value. `'a` is the lifetime of the bound JSON values. Cloning is cheap, because large values are shared.
 #[derive(Debug, Clone)]
 pub enum Value<'a> {
     Null,
@@ -38,55 +43,55 @@ pub enum Value<'a> {
     Int(i64),
     Uint(u64),
     Double(f64),
-    Text(Text<'a>),
+    String(StringValue<'a>),
     Bytes(Arc<[u8]>),
     /// Nanoseconds.
     Duration(i64),
-    Moment(Moment),
-    List(List<'a>),
-    Map(Map<'a>),
+    Timestamp(CelTimestamp),
+    List(ListValue<'a>),
+    Map(MapValue<'a>),
     Optional(Option<Arc<Value<'a>>>),
-    /// A type by its name: `type(1)`, `int`.
+    /// A type, identified by its name: `type(1)` or `int`.
     Type(&'static str),
     Quantity(Quantity),
     Url(Arc<Url>),
     Ip(IpAddr),
     Cidr(Cidr),
-    Version(Arc<Version>),
+    Version(Arc<Semver>),
     Format(&'static NamedFormat),
-    /// The authorizer and what it is to be asked.
-    Check(Arc<Check<'a>>),
-    Decision(Arc<Decision>),
+    /// The authorizer, with the attributes set so far.
+    AuthorizerCheck(Arc<AuthorizerCheck<'a>>),
+    AuthorizerDecision(Arc<AuthorizerDecision>),
 }
 
-/// What every step of an evaluation gives.
-pub(crate) type Made<'a> = Result<Value<'a>, EvaluateError>;
+/// The result of an evaluation step.
+pub(crate) type EvalResult<'a> = Result<Value<'a>, EvaluateError>;
 
 impl<'a> Value<'a> {
     pub fn text(text: impl Into<Arc<str>>) -> Self {
-        Value::Text(Text::Made(text.into()))
+        Value::String(StringValue::Owned(text.into()))
     }
 
     pub fn list(values: Vec<Value<'a>>) -> Self {
-        Value::List(List::Made(Arc::new(values)))
+        Value::List(ListValue::Owned(Arc::new(values)))
     }
 
     pub(crate) fn some(value: Value<'a>) -> Self {
         Value::Optional(Some(Arc::new(value)))
     }
 
-    /// What `quantity(text)` gives.
+    /// The value of `quantity(text)`.
     pub fn quantity(text: &str) -> Option<Self> {
         text.parse().ok().map(Value::Quantity)
     }
 
-    /// What `semver(text)` gives.
+    /// The value of `semver(text)`.
     pub fn version(text: &str) -> Option<Self> {
         semver::parse(text).ok().map(|it| Value::Version(Arc::new(it)))
     }
 
-    pub fn map(entries: BTreeMap<Key, Value<'a>>) -> Self {
-        Value::Map(Map::Made(Arc::new(entries)))
+    pub fn map(entries: BTreeMap<MapKey, Value<'a>>) -> Self {
+        Value::Map(MapValue::Owned(Arc::new(entries)))
     }
 
     pub fn as_bool(&self) -> Option<bool> {
@@ -98,28 +103,28 @@ impl<'a> Value<'a> {
 
     pub fn as_str(&self) -> Option<&str> {
         match self {
-            Value::Text(it) => Some(it.as_str()),
+            Value::String(it) => Some(it.as_str()),
             _ => None,
         }
     }
 
-    /// Reads a part of a tree as its declared type. Lists and maps are read further only when they are used.
-    pub fn of(json: &'a Json, kind: &'a Type) -> Result<Value<'a>, EvaluateError> {
-        match (kind, json) {
-            (Type::AtMost(inner, _), _) => Self::of(json, inner),
+    /// Interprets JSON as its declared type. The contents of lists and maps are converted lazily.
+    pub fn from_json(json: &'a Json, ty: &'a Type) -> Result<Value<'a>, EvaluateError> {
+        match (ty, json) {
+            (Type::AtMost(inner, _), _) => Self::from_json(json, inner),
             (Type::Optional(_), Json::Null) => Ok(Value::Optional(None)),
-            (Type::Optional(inner), _) => Ok(Value::some(Self::of(json, inner)?)),
+            (Type::Optional(inner), _) => Ok(Value::some(Self::from_json(json, inner)?)),
             (Type::Nullable(_) | Type::Dyn | Type::Null, Json::Null) => Ok(Value::Null),
-            (Type::Nullable(inner), _) => Self::of(json, inner),
-            (Type::Dyn, _) => Ok(Self::untyped(json)),
+            (Type::Nullable(inner), _) => Self::from_json(json, inner),
+            (Type::Dyn, _) => Ok(Self::from_untyped_json(json)),
             (_, Json::Null) => {
                 Err(EvaluateError::failed("invalid data, got null for schema with nullable=false"))
             }
-            _ => Self::typed(json, kind).ok_or_else(|| mismatch(json, kind)),
+            _ => Self::from_typed_json(json, ty).ok_or_else(|| type_mismatch_error(json, ty)),
         }
     }
 
-    fn untyped(json: &'a Json) -> Value<'a> {
+    fn from_untyped_json(json: &'a Json) -> Value<'a> {
         match json {
             Json::Null => Value::Null,
             Json::Bool(it) => Value::Bool(*it),
@@ -128,37 +133,37 @@ impl<'a> Value<'a> {
                 (None, Some(it)) => Value::Uint(it),
                 (None, None) => Value::Double(it.as_f64().unwrap_or(f64::NAN)),
             },
-            Json::String(it) => Value::Text(Text::Json(it)),
-            Json::Array(it) => Value::List(List::Json(it, &DYN)),
-            Json::Object(it) => Value::Map(Map::Json(it, &DYN)),
+            Json::String(it) => Value::String(StringValue::Json(it)),
+            Json::Array(it) => Value::List(ListValue::Json(it, &DYN)),
+            Json::Object(it) => Value::Map(MapValue::Json(it, &DYN)),
         }
     }
 
-    fn typed(json: &'a Json, kind: &'a Type) -> Option<Value<'a>> {
-        match (kind, json) {
+    fn from_typed_json(json: &'a Json, ty: &'a Type) -> Option<Value<'a>> {
+        match (ty, json) {
             (Type::Bool, Json::Bool(it)) => Some(Value::Bool(*it)),
             (Type::Int, Json::Number(it)) => it.as_i64().map(Value::Int),
             (Type::Uint, Json::Number(it)) => it.as_u64().map(Value::Uint),
             (Type::Double, Json::Number(it)) => it.as_f64().map(Value::Double),
-            (Type::String, Json::String(it)) => Some(Value::Text(Text::Json(it))),
+            (Type::String, Json::String(it)) => Some(Value::String(StringValue::Json(it))),
             (Type::Bytes, Json::String(it)) => {
                 BASE64_STANDARD.decode(it).ok().map(|it| Value::Bytes(Arc::from(it)))
             }
             (Type::Duration, Json::String(it)) => time::parse_duration(it).map(Value::Duration),
-            (Type::Timestamp, Json::String(it)) => {
-                Moment::parse(it).or_else(|| Moment::parse_date(it)).map(Value::Moment)
-            }
-            (Type::List(_) | Type::Set(_) | Type::Keyed { .. }, Json::Array(it)) => {
-                Some(Value::List(List::Json(it, kind)))
+            (Type::Timestamp, Json::String(it)) => CelTimestamp::parse(it)
+                .or_else(|| CelTimestamp::parse_date(it))
+                .map(Value::Timestamp),
+            (Type::List(_) | Type::Set(_) | Type::MapList { .. }, Json::Array(it)) => {
+                Some(Value::List(ListValue::Json(it, ty)))
             }
             (Type::Map(_) | Type::Object { .. }, Json::Object(it)) => {
-                Some(Value::Map(Map::Json(it, kind)))
+                Some(Value::Map(MapValue::Json(it, ty)))
             }
             _ => None,
         }
     }
 
-    /// The name that `type()` gives.
+    /// The name that `type()` returns.
     pub(crate) fn type_name(&self) -> &'static str {
         match self {
             Value::Null => "null_type",
@@ -166,10 +171,10 @@ impl<'a> Value<'a> {
             Value::Int(_) => "int",
             Value::Uint(_) => "uint",
             Value::Double(_) => "double",
-            Value::Text(_) => "string",
+            Value::String(_) => "string",
             Value::Bytes(_) => "bytes",
             Value::Duration(_) => "google.protobuf.Duration",
-            Value::Moment(_) => "google.protobuf.Timestamp",
+            Value::Timestamp(_) => "google.protobuf.Timestamp",
             Value::List(_) => "list",
             Value::Map(_) => "map",
             Value::Optional(_) => "optional_type",
@@ -180,15 +185,15 @@ impl<'a> Value<'a> {
             Value::Cidr(_) => "net.CIDR",
             Value::Version(_) => "kubernetes.Semver",
             Value::Format(_) => "kubernetes.NamedFormat",
-            Value::Check(it) => it.type_name(),
-            Value::Decision(_) => "kubernetes.authorization.Decision",
+            Value::AuthorizerCheck(it) => it.type_name(),
+            Value::AuthorizerDecision(_) => "kubernetes.authorization.Decision",
         }
     }
 
-    /// Characters, bytes, elements; 1 for what has no size. Costs are counted with it.
+    /// The number of characters, bytes or elements, or 1 for a value without a size. Used to compute costs.
     pub(crate) fn size(&self) -> u64 {
         match self {
-            Value::Text(it) => it.as_str().chars().count() as u64,
+            Value::String(it) => it.as_str().chars().count() as u64,
             Value::Bytes(it) => it.len() as u64,
             Value::List(it) => it.len() as u64,
             Value::Map(it) => it.len() as u64,
@@ -206,8 +211,8 @@ impl<'a> Value<'a> {
     }
 }
 
-fn mismatch(json: &Json, kind: &Type) -> EvaluateError {
-    let found = match json {
+fn type_mismatch_error(json: &Json, ty: &Type) -> EvaluateError {
+    let actual = match json {
         Json::Null => "null",
         Json::Bool(_) => "bool",
         Json::Number(_) => "number",
@@ -215,7 +220,7 @@ fn mismatch(json: &Json, kind: &Type) -> EvaluateError {
         Json::Array(_) => "array",
         Json::Object(_) => "object",
     };
-    let expected = match kind {
+    let expected = match ty {
         Type::Bool => "bool",
         Type::Int | Type::Uint => "int",
         Type::Double => "float",
@@ -226,5 +231,5 @@ fn mismatch(json: &Json, kind: &Type) -> EvaluateError {
         Type::Map(_) | Type::Object { .. } => "a map",
         _ => "an array",
     };
-    EvaluateError::failed(format!("invalid data, expected {expected}, got {found}"))
+    EvaluateError::failed(format!("invalid data, expected {expected}, got {actual}"))
 }

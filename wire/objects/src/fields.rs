@@ -1,75 +1,45 @@
-//! Field selectors: `spec.nodeName=n1,status.phase!=Failed`, by the fields that each kind offers.
+//! Field selectors, such as `spec.nodeName=n1,status.phase!=Failed`.
 //!
-//! A kind's row lists its selectable fields; every kind has `metadata.name` and `metadata.namespace`. Only `=`,
-//! `==` and `!=` exist. An unknown field is refused with upstream's words, never ignored.
+//! A kind's registry entry lists its selectable fields. Every kind supports `metadata.name`, and most support
+//! `metadata.namespace`. The only operators are `=`, `==` and `!=`. An unknown field is rejected with upstream's
+//! message, never ignored.
 
 use serde_json::Value;
 
+use crate::descriptor::Kind;
 use crate::field_error::quote;
-use crate::registry::Kind;
 use crate::status::Status;
-use crate::tree;
+
+pub use crate::descriptor::SelectableField;
 
 const SELECTOR_BYTES_MAX: usize = 64 * 1024;
-
-/// A field that lists and watches can be narrowed by.
-#[derive(Debug, Clone, Copy)]
-pub struct SelectableField {
-    /// The name that clients use.
-    pub label: &'static str,
-    /// Where it stands; the first that is not empty counts.
-    pub paths: &'static [&'static str],
-    /// What it is when absent.
-    pub absent: &'static str,
-}
-
-impl SelectableField {
-    /// A text field whose label is its path.
-    pub const fn text(path: &'static [&'static str; 1]) -> Self {
-        Self { label: path[0], paths: path, absent: "" }
-    }
-
-    /// A field that is never absent: a boolean or number with its zero value.
-    pub const fn or(path: &'static [&'static str; 1], absent: &'static str) -> Self {
-        Self { label: path[0], paths: path, absent }
-    }
-
-    fn value(&self, object: &Value) -> String {
-        let found = self.paths.iter().map(|it| tree::at(object, it));
-        match found.into_iter().find(|it| !tree::is_empty(it)) {
-            Some(Value::String(it)) => it.clone(),
-            Some(it) => it.to_string(),
-            None => self.absent.to_owned(),
-        }
-    }
-}
 
 const NAME: SelectableField = SelectableField::text(&["metadata.name"]);
 const NAMESPACE: SelectableField = SelectableField::text(&["metadata.namespace"]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Comparison {
+pub enum FieldOperator {
     Equal,
     NotEqual,
 }
 
 #[derive(Debug, Clone)]
-pub struct Term {
+pub struct FieldRequirement {
     field: SelectableField,
-    pub comparison: Comparison,
+    pub operator: FieldOperator,
     pub value: String,
 }
 
-impl Term {
+impl FieldRequirement {
     pub fn label(&self) -> &'static str {
         self.field.label
     }
 }
 
-/// All terms must hold; empty selects everything.
+/// All requirements must match. An empty selector matches everything.
 #[derive(Debug, Clone, Default)]
 pub struct FieldSelector {
-    pub terms: Vec<Term>,
+    pub requirements: Vec<FieldRequirement>,
 }
 
 impl FieldSelector {
@@ -77,52 +47,62 @@ impl FieldSelector {
         if text.len() > SELECTOR_BYTES_MAX {
             return Err(Status::bad_request("the field selector is too long"));
         }
-        let mut terms = Vec::new();
-        for part in split_unescaped(text) {
-            if part.is_empty() {
+        let mut requirements = Vec::new();
+        for term in split_unescaped(text) {
+            if term.is_empty() {
                 continue;
             }
-            let (label, comparison, value) = operator(part).ok_or_else(|| {
+            let (label, operator, value) = split_at_operator(term).ok_or_else(|| {
                 Status::bad_request(format!(
-                    "invalid selector: '{text}'; can't understand '{part}'"
+                    "invalid selector: '{text}'; can't understand '{term}'"
                 ))
             })?;
             let value = unescape(value).ok_or_else(|| {
                 Status::bad_request(format!("invalid field selector: invalid escape in '{value}'"))
             })?;
-            terms.push(Term { field: field(kind, label)?, comparison, value });
+            requirements.push(FieldRequirement {
+                field: find_field(kind, label)?,
+                operator,
+                value,
+            });
         }
-        Ok(FieldSelector { terms })
+        Ok(FieldSelector { requirements })
     }
 
     pub fn matches(&self, object: &Value) -> bool {
-        self.terms.iter().all(|it| {
+        self.requirements.iter().all(|it| {
             let equal = it.field.value(object) == it.value;
-            equal == (it.comparison == Comparison::Equal)
+            equal == (it.operator == FieldOperator::Equal)
         })
     }
 
     pub fn is_everything(&self) -> bool {
-        self.terms.is_empty()
+        self.requirements.is_empty()
     }
 
-    /// The value that `label` must equal, if a term says so: lets a list by name read one key.
-    pub fn required(&self, label: &str) -> Option<&str> {
-        self.terms
+    /// The value that `label` is required to equal, if any. This lets a list by name read a single key.
+    pub fn required_value(&self, label: &str) -> Option<&str> {
+        self.requirements
             .iter()
-            .find(|it| it.label() == label && it.comparison == Comparison::Equal)
+            .find(|it| it.label() == label && it.operator == FieldOperator::Equal)
             .map(|it| it.value.as_str())
     }
 }
 
-fn field(kind: &Kind, label: &str) -> Result<SelectableField, Status> {
-    [NAME, NAMESPACE]
-        .iter()
-        .chain(kind.fields)
+fn find_field(kind: &Kind, label: &str) -> Result<SelectableField, Status> {
+    let is_pod = kind.group.is_empty() && kind.resource == "pods";
+    let label = if is_pod && label == "spec.host" { "spec.nodeName" } else { label };
+    // A built-in kind with its own selectable fields accepts only those, and the cluster-scoped ones do not accept a
+    // namespace.
+    let accepts_namespace =
+        kind.is_namespaced() || kind.selectable_fields.is_empty() || kind.custom.is_some();
+    std::iter::once(&NAME)
+        .chain(accepts_namespace.then_some(&NAMESPACE))
+        .chain(kind.selectable_fields)
         .find(|it| it.label == label)
         .copied()
         .ok_or_else(|| {
-            Status::bad_request(match kind.fields {
+            Status::bad_request(match kind.selectable_fields {
                 [] if kind.custom.is_none() => format!(
                     "{} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"",
                     quote(label)
@@ -132,16 +112,16 @@ fn field(kind: &Kind, label: &str) -> Result<SelectableField, Status> {
         })
 }
 
-/// Splits at commas that no backslash escapes.
+/// Splits at unescaped commas.
 fn split_unescaped(text: &str) -> Vec<&str> {
     let (mut parts, mut start, mut escaped) = (Vec::new(), 0, false);
-    for (at, it) in text.char_indices() {
+    for (index, it) in text.char_indices() {
         match it {
             _ if escaped => escaped = false,
             '\\' => escaped = true,
             ',' => {
-                parts.push(&text[start..at]);
-                start = at + 1;
+                parts.push(&text[start..index]);
+                start = index + 1;
             }
             _ => {}
         }
@@ -150,34 +130,34 @@ fn split_unescaped(text: &str) -> Vec<&str> {
     parts
 }
 
-fn operator(part: &str) -> Option<(&str, Comparison, &str)> {
-    let at = part.find(['=', '!'])?;
-    let (label, rest) = part.split_at(at);
-    for (sign, comparison) in
-        [("!=", Comparison::NotEqual), ("==", Comparison::Equal), ("=", Comparison::Equal)]
+fn split_at_operator(term: &str) -> Option<(&str, FieldOperator, &str)> {
+    let index = term.find(['=', '!'])?;
+    let (label, rest) = term.split_at(index);
+    for (sign, operator) in
+        [("!=", FieldOperator::NotEqual), ("==", FieldOperator::Equal), ("=", FieldOperator::Equal)]
     {
         if let Some(value) = rest.strip_prefix(sign) {
-            return Some((label, comparison, value));
+            return Some((label, operator, value));
         }
     }
     None
 }
 
-/// Undoes `\\`, `\,` and `\=`; a bare `=`, `,` or any other escape is refused.
+/// Unescapes `\\`, `\,` and `\=`. Rejects any other escape, and an unescaped `=` or `,`.
 fn unescape(value: &str) -> Option<String> {
-    let mut plain = String::with_capacity(value.len());
+    let mut unescaped = String::with_capacity(value.len());
     let mut chars = value.chars();
     while let Some(it) = chars.next() {
         match it {
             '\\' => match chars.next() {
-                Some(it @ ('\\' | ',' | '=')) => plain.push(it),
+                Some(it @ ('\\' | ',' | '=')) => unescaped.push(it),
                 _ => return None,
             },
             '=' | ',' => return None,
-            it => plain.push(it),
+            it => unescaped.push(it),
         }
     }
-    Some(plain)
+    Some(unescaped)
 }
 
 #[cfg(test)]

@@ -1,35 +1,37 @@
-//! The Kubernetes object model: kind registry, defaults, validation, selectors, quantities, tables.
+//! The Kubernetes object model: kind registry, defaulting, validation, selectors, quantities and table output.
 //!
-//! Pure: objects are JSON trees, time and generated values are passed in, nothing is read or kept. A kind is a
-//! row in `registry`, with its functions under `kinds/`; the api runs every row through the same steps
-//! (`writes`). Adding a kind adds a row and its functions. Facts and wording follow Kubernetes 1.36.
+//! The crate is pure: objects are JSON values, the time and generated values are passed in, and it does no IO. Each
+//! kind has a registry entry and strategy functions in `kinds/`, listed in `registry`; the API server runs every kind
+//! through the same steps (`writes`). To add a kind, add an entry and its functions. Behavior and messages follow
+//! Kubernetes 1.36.
 
-mod address_forms;
 pub mod admission;
-pub mod ages;
+pub mod admission_cel;
+mod annotations;
 pub mod cron;
 pub mod custom;
+mod descriptor;
 pub mod device_selector;
-pub mod field_error;
+mod disabled_fields;
 pub mod fields;
 pub mod fuzz;
+pub mod human_duration;
 pub mod kinds;
-pub mod labels;
 pub mod match_conditions;
 pub mod meta;
-pub mod names;
 pub mod policy;
+mod preparation;
+mod printer;
 pub mod references;
 pub mod registry;
 pub mod scale;
-pub mod seen;
 pub mod status;
-pub mod storage_names;
 pub mod table;
-pub mod tree;
 pub mod writes;
 
-pub use field_error::{FieldError, FieldErrorKind, Path};
-pub use kactor_quantity::{self as quantity, Quantity};
+use kactor_model::ip_warnings;
+
+pub use field_error::{FieldError, FieldErrorKind, FieldPath};
+pub use kactor_model::{Quantity, csi_names, field_error, json, labels, names, quantity};
 pub use registry::{Kind, Registry, Scope, Verb, registry};
-pub use status::{Reason, Status};
+pub use status::{Status, StatusReason};

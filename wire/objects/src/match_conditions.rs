@@ -1,131 +1,142 @@
-//! `matchConditions`: expressions that a request must meet before a webhook is asked, or a policy applies.
+//! `matchConditions`: CEL expressions that a request must satisfy for a webhook to be called or a policy to apply.
 //!
-//! Reference: Kubernetes apiserver pkg/admission/plugin/webhook/matchconditions.
+//! Follows Kubernetes' apiserver pkg/admission/plugin/webhook/matchconditions.
 
-use kactor_cel::{Bindings, Budget, Declaration, Program, Type};
+use kactor_cel::{Bindings, CostBudget, Declaration, Program, Type};
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
+use crate::admission_cel::{self, AdmissionInput, ParamsVariable};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::names;
-use crate::seen::{self, Params, Seen};
-use crate::tree;
 
 const CONDITIONS_MAX: usize = 64;
-/// What all conditions of a webhook may cost for one request, in Kubernetes' units.
+/// The CEL cost budget for all conditions of one webhook in one request.
 const COST_MAX: u64 = 2_500_000;
 
-/// All conditions of one webhook or policy.
+/// The compiled conditions of one webhook or policy.
 #[derive(Debug, Default)]
-pub struct Conditions {
-    each: Vec<Condition>,
+pub struct MatchConditions {
+    conditions: Vec<MatchCondition>,
 }
 
 #[derive(Debug)]
-struct Condition {
+struct MatchCondition {
     text: String,
     program: Result<Program, String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
-    Met,
-    /// One is false, whatever the others are.
-    Unmet,
-    /// None is false, but some could not be evaluated.
+pub enum MatchResult {
+    Matched,
+    /// At least one condition is false, regardless of the others.
+    NotMatched,
+    /// No condition is false, but some failed to evaluate.
     Failed(String),
 }
 
-impl Conditions {
-    pub fn parse(conditions: &[Value], params: Params) -> Self {
+impl MatchConditions {
+    pub fn parse(conditions: &[Value], params: ParamsVariable) -> Self {
         if conditions.is_empty() {
             return Self::default();
         }
-        let named = seen::declaration(params);
+        let declaration = admission_cel::declare_variables(params);
         let parse = |it: &Value| {
-            let text = tree::text(it, "expression").trim().to_owned();
-            Condition { program: compile(&text, &named), text }
+            let text = json::text(it, "expression").trim().to_owned();
+            MatchCondition { program: compile(&text, &declaration), text }
         };
-        Self { each: conditions.iter().map(parse).collect() }
+        Self { conditions: conditions.iter().map(parse).collect() }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.each.is_empty()
+        self.conditions.is_empty()
     }
 
-    pub fn judge(&self, seen: Seen<'_>) -> Verdict {
-        if self.each.is_empty() {
-            return Verdict::Met;
+    pub fn evaluate(&self, input: AdmissionInput<'_>) -> MatchResult {
+        if self.conditions.is_empty() {
+            return MatchResult::Matched;
         }
-        let mut budget = Budget::new(COST_MAX);
-        let mut bindings = seen::bindings(seen);
-        if self.each.iter().any(|it| seen::names_request_resource(&it.text)) {
-            bindings = seen::with_request_resource(bindings);
+        let mut budget = CostBudget::new(COST_MAX);
+        let mut bindings = admission_cel::bindings(input);
+        if self.conditions.iter().any(|it| admission_cel::uses_request_resource(&it.text)) {
+            bindings = admission_cel::with_request_resource(bindings);
         }
         let mut failures = Vec::new();
-        for condition in &self.each {
+        for condition in &self.conditions {
             match condition.evaluate(&bindings, &mut budget) {
                 Ok(true) => {}
-                Ok(false) => return Verdict::Unmet,
-                Err(why) => failures.push(why),
+                Ok(false) => return MatchResult::NotMatched,
+                Err(error) => failures.push(error),
             }
         }
         match failures.as_slice() {
-            [] => Verdict::Met,
-            [one] => Verdict::Failed(one.clone()),
-            many => Verdict::Failed(format!("[{}]", many.join(", "))),
+            [] => MatchResult::Matched,
+            [failure] => MatchResult::Failed(failure.clone()),
+            failures_list => MatchResult::Failed(format!("[{}]", failures_list.join(", "))),
         }
     }
 }
 
-impl Condition {
+impl MatchCondition {
     fn evaluate<'a>(
         &'a self,
         bindings: &Bindings<'a>,
-        budget: &mut Budget,
+        budget: &mut CostBudget,
     ) -> Result<bool, String> {
-        let program = self.program.as_ref().map_err(|why| format!("compilation error: {why}"))?;
-        let failed = |why: String| format!("expression '{}' resulted in error: {why}", self.text);
-        let value = program.evaluate(bindings, budget).map_err(|it| failed(it.to_string()))?;
-        value.as_bool().ok_or_else(|| failed("it gives no bool".to_owned()))
+        let program =
+            self.program.as_ref().map_err(|error| format!("compilation error: {error}"))?;
+        let format_error =
+            |error: String| format!("expression '{}' resulted in error: {error}", self.text);
+        let value =
+            program.evaluate(bindings, budget).map_err(|it| format_error(it.to_string()))?;
+        value.as_bool().ok_or_else(|| format_error("the result is not a bool".to_owned()))
     }
 }
 
-fn compile(text: &str, named: &Declaration) -> Result<Program, String> {
+fn compile(text: &str, declaration: &Declaration) -> Result<Program, String> {
     let program =
-        Program::compile(text, named).map_err(|it| format!("compilation failed: {it}"))?;
-    match program.result_type().plain() {
+        Program::compile(text, declaration).map_err(|it| format!("compilation failed: {it}"))?;
+    match program.result_type().unwrapped() {
         Type::Bool | Type::Dyn => Ok(program),
         _ => Err("must evaluate to bool".to_owned()),
     }
 }
 
-/// What is wrong with a list of conditions.
-pub fn validate(conditions: &[Value], params: Params, path: &Path) -> Vec<FieldError> {
+/// Validates a list of conditions.
+pub fn validate(conditions: &[Value], params: ParamsVariable, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let named = seen::declaration(params);
+    let declaration = admission_cel::declare_variables(params);
     if conditions.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(path.clone(), conditions.len(), CONDITIONS_MAX));
         return errors;
     }
-    for (at, condition) in conditions.iter().enumerate() {
-        let path = path.index(at);
-        let text = tree::text(condition, "expression").trim();
-        let of_text = path.child("expression");
+    for (index, condition) in conditions.iter().enumerate() {
+        let path = path.index(index);
+        let text = json::text(condition, "expression").trim();
+        let expression_path = path.child("expression");
         match text {
-            "" => errors.push(FieldError::required(of_text, "")),
+            "" => errors.push(FieldError::required(expression_path, "")),
             text => {
-                let fault = compile(text, &named).err();
-                errors.extend(fault.map(|why| FieldError::invalid(of_text, text, why)));
+                let compile_error = match compile(text, &declaration) {
+                    Ok(it) => it
+                        .check_standard()
+                        .err()
+                        .map(|error| format!("compilation failed: {error}")),
+                    Err(error) => Some(error),
+                };
+                errors.extend(
+                    compile_error.map(|error| FieldError::invalid(expression_path, text, error)),
+                );
             }
         }
-        let (name, of_name) = (tree::text(condition, "name"), path.child("name"));
+        let (name, name_path) = (json::text(condition, "name"), path.child("name"));
         if name.is_empty() {
-            errors.push(FieldError::required(of_name, ""));
+            errors.push(FieldError::required(name_path, ""));
             continue;
         }
-        errors.extend(FieldError::each_invalid(&of_name, name, names::qualified_name(name)));
-        if conditions[..at].iter().any(|it| tree::text(it, "name") == name) {
-            errors.push(FieldError::duplicate(of_name, name));
+        errors.extend(FieldError::each_invalid(&name_path, name, names::qualified_name(name)));
+        if conditions[..index].iter().any(|it| json::text(it, "name") == name) {
+            errors.push(FieldError::duplicate(name_path, name));
         }
     }
     errors
@@ -136,50 +147,54 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::seen::{Authorizer, Decision, Question};
+    use crate::admission_cel::{Authorizer, AuthorizerAttributes, AuthorizerDecision};
 
-    /// Jane may create pods.
+    /// Allows only creating pods.
     #[derive(Debug)]
-    struct OnlyPods;
+    struct PodCreateAuthorizer;
 
-    impl Authorizer for OnlyPods {
-        fn decide(&self, question: &Question) -> Decision {
-            let allowed = question.resource == "pods" && question.verb == "create";
-            Decision { allowed, ..Decision::default() }
+    impl Authorizer for PodCreateAuthorizer {
+        fn decide(&self, attributes: &AuthorizerAttributes) -> AuthorizerDecision {
+            let allowed = attributes.resource == "pods" && attributes.verb == "create";
+            AuthorizerDecision { allowed, ..AuthorizerDecision::default() }
         }
     }
 
     #[test]
-    fn one_false_condition_counts_more_than_any_that_fails() {
+    fn false_condition_takes_precedence_over_errors() {
         let object = json!({"metadata": {"name": "a"}});
         let request = json!({"resource": {"group": "", "version": "v1", "resource": "pods"}});
         for (expressions, expected) in [
-            (vec![], "Met"),
-            (vec!["object.metadata.name == 'a'", "oldObject == null"], "Met"),
-            (vec!["object.spec.x", "request.resource.resource == 'nodes'"], "Unmet"),
+            (vec![], "Matched"),
+            (vec!["object.metadata.name == 'a'", "oldObject == null"], "Matched"),
+            (vec!["object.spec.x", "request.resource.resource == 'nodes'"], "NotMatched"),
             (vec!["object.spec.x"], "Failed"),
-            (vec!["authorizer.requestResource.check('create').allowed()"], "Met"),
-            (vec!["authorizer.requestResource.check('delete').allowed()"], "Unmet"),
+            (vec!["authorizer.requestResource.check('create').allowed()"], "Matched"),
+            (vec!["authorizer.requestResource.check('delete').allowed()"], "NotMatched"),
         ] {
-            let all: Vec<Value> = expressions.iter().map(|it| json!({"expression": it})).collect();
-            let seen = Seen {
+            let conditions: Vec<Value> =
+                expressions.iter().map(|it| json!({"expression": it})).collect();
+            let input = AdmissionInput {
                 object: Some(&object),
                 old_object: None,
                 request: &request,
                 params: None,
                 namespace: None,
-                authorizer: &OnlyPods,
+                authorizer: &PodCreateAuthorizer,
             };
-            let verdict = format!("{:?}", Conditions::parse(&all, Params::Unknown).judge(seen));
-            assert!(verdict.starts_with(expected), "{expressions:?}: {verdict}");
+            let result = format!(
+                "{:?}",
+                MatchConditions::parse(&conditions, ParamsVariable::Undeclared).evaluate(input)
+            );
+            assert!(result.starts_with(expected), "{expressions:?}: {result}");
         }
     }
 
     #[test]
-    fn conditions_have_names_of_their_own_and_give_a_bool() {
+    fn conditions_need_unique_names_and_bool_results() {
         let condition = |name: &str, text: &str| json!({"name": name, "expression": text});
-        let all = [condition("a", "true"), condition("a", "1"), condition("", " ")];
-        let errors = validate(&all, Params::Unknown, &Path::new("c"));
+        let conditions = [condition("a", "true"), condition("a", "1"), condition("", " ")];
+        let errors = validate(&conditions, ParamsVariable::Undeclared, &FieldPath::new("c"));
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(
             errors,

@@ -1,7 +1,7 @@
-//! Admission policies as programs: their expressions, compiled once, and what these say of a request.
+//! Compiles and evaluates the CEL expressions of admission policies.
 //!
-//! `composition.rs` holds what all expressions of one policy share, and compiles them; checking a policy that is written and
-//! running it are the same code. Which requests a policy is about is kactor-api's business.
+//! `composition.rs` compiles a policy's expressions and holds the state that they share. Validating a new policy and
+//! running it use the same code. Matching requests to policies is done in kactor-api.
 
 mod composition;
 mod kind_types;
@@ -9,6 +9,6 @@ mod mutating;
 pub(crate) mod type_check;
 mod validating;
 
-pub(crate) use composition::{Composition, Wanted};
-pub use mutating::{Change, Mutating};
-pub use validating::{Denial, Judgement, Validating};
+pub(crate) use composition::{ExpressionRole, PolicyCompiler};
+pub use mutating::{CompiledMutatingPolicy, PolicyPatch};
+pub use validating::{CompiledValidatingPolicy, PolicyDenial, PolicyResult};

@@ -1,11 +1,11 @@
-//! References between objects: owner references and the object references inside Events and status.
+//! References between objects: owner references, and the `ObjectReference`s in Events and statuses.
 
 use serde_json::{Value, json};
 
+use crate::json;
 use crate::meta;
-use crate::tree;
 
-/// One entry of `metadata.ownerReferences`, borrowed.
+/// A borrowed entry of `metadata.ownerReferences`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OwnerReference<'a> {
     pub api_version: &'a str,
@@ -18,20 +18,20 @@ pub struct OwnerReference<'a> {
 }
 
 pub fn owners(object: &Value) -> Vec<OwnerReference<'_>> {
-    tree::list(object, "metadata.ownerReferences")
+    json::list(object, "metadata.ownerReferences")
         .iter()
         .map(|it| OwnerReference {
-            api_version: tree::text(it, "apiVersion"),
-            kind: tree::text(it, "kind"),
-            name: tree::text(it, "name"),
-            uid: tree::text(it, "uid"),
-            is_controller: tree::is_true(it, "controller"),
-            blocks_owner_deletion: tree::is_true(it, "blockOwnerDeletion"),
+            api_version: json::text(it, "apiVersion"),
+            kind: json::text(it, "kind"),
+            name: json::text(it, "name"),
+            uid: json::text(it, "uid"),
+            is_controller: json::is_true(it, "controller"),
+            blocks_owner_deletion: json::is_true(it, "blockOwnerDeletion"),
         })
         .collect()
 }
 
-/// The owner that manages the object.
+/// The owner reference with `controller: true`.
 pub fn controller_of(object: &Value) -> Option<OwnerReference<'_>> {
     owners(object).into_iter().find(|it| it.is_controller)
 }
@@ -40,7 +40,7 @@ pub fn is_controlled_by(object: &Value, owner_uid: &str) -> bool {
     controller_of(object).is_some_and(|it| it.uid == owner_uid)
 }
 
-/// The reference that makes `owner` the controller of another object and holds back its foreground deletion.
+/// Builds a reference that makes `owner` the controller of another object and blocks its foreground deletion.
 pub fn controller_reference(owner: &Value) -> Value {
     json!({
         "apiVersion": meta::api_version(owner),
@@ -52,7 +52,7 @@ pub fn controller_reference(owner: &Value) -> Value {
     })
 }
 
-/// The `ObjectReference` to an object, with what is known of it.
+/// Builds an `ObjectReference` from the fields that the object has.
 pub fn object_reference(object: &Value) -> Value {
     let mut reference = json!({});
     for (key, path) in [
@@ -63,7 +63,7 @@ pub fn object_reference(object: &Value) -> Value {
         ("uid", "metadata.uid"),
         ("resourceVersion", "metadata.resourceVersion"),
     ] {
-        let value = tree::text(object, path);
+        let value = json::text(object, path);
         if !value.is_empty() {
             reference[key] = json!(value);
         }
@@ -76,19 +76,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_controller_reference_is_found_again_by_uid() {
+    fn finds_controller_by_uid() {
         let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"name": "web", "uid": "u1"}});
         let pod = json!({"metadata": {"ownerReferences": [
             {"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u0"},
             controller_reference(&owner),
         ]}});
         assert!(is_controlled_by(&pod, "u1"));
-        assert!(!is_controlled_by(&pod, "u0"), "an owner that is no controller");
+        assert!(!is_controlled_by(&pod, "u0"), "an owner that is not the controller");
         assert_eq!(controller_of(&pod).map(|it| it.kind), Some("ReplicaSet"));
     }
 
     #[test]
-    fn an_object_reference_leaves_out_what_is_not_known() {
+    fn object_reference_omits_missing_fields() {
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}});
         assert_eq!(
             object_reference(&node),

@@ -1,27 +1,27 @@
-//! The `scale` subresource: replicas of a workload as an autoscaling/v1 `Scale` object.
+//! The `scale` subresource: a workload's replicas as an autoscaling/v1 `Scale` object.
 
 use serde_json::{Value, json};
 
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::Kind;
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::labels::Selector;
 use crate::meta;
-use crate::registry::Kind;
 use crate::table::{self, Column, Printer};
-use crate::tree;
 
-/// How a `Scale` is shown; no object is of this kind.
+/// The descriptor used to print a `Scale`. No stored object has this kind.
 pub const KIND: Kind =
-    Kind { group: "autoscaling", kind: "Scale", printer: PRINTER, ..Kind::PLAIN };
+    Kind { group: "autoscaling", kind: "Scale", printer: PRINTER, ..Kind::DEFAULT };
 
 const PRINTER: Printer = Printer {
     columns: &[
-        Column::NAME,
-        Column::integer("Desired", "How many replicas there shall be."),
-        Column::integer("Available", "How many replicas there are."),
+        Column { kind: table::ColumnKind::Text, ..Column::NAME },
+        Column::integer("Desired", "Desired number of replicas."),
+        Column::integer("Available", "Current number of replicas."),
         Column::AGE,
     ],
     cells: |scale, now| {
-        let count = |path| json!(tree::integer(scale, path).unwrap_or(0));
+        let count = |path| json!(json::integer(scale, path).unwrap_or(0));
         vec![
             json!(meta::name(scale)),
             count("spec.replicas"),
@@ -31,27 +31,27 @@ const PRINTER: Printer = Printer {
     },
 };
 
-/// The `Scale` of an object: of a built-in kind with `spec.replicas` and a LabelSelector, or of a custom one, whose definition
-/// says where its replicas stand.
-pub fn of(kind: &Kind, object: &Value) -> Value {
+/// Builds the `Scale` of an object. A built-in kind has `spec.replicas` and a label selector; a CRD specifies the
+/// paths.
+pub fn from_object(kind: &Kind, object: &Value) -> Value {
     let mut metadata = json!({});
     for key in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
-        if let Some(value) = tree::at(object, "metadata").get(key) {
+        if let Some(value) = json::get(object, "metadata").get(key) {
             metadata[key] = value.clone();
         }
     }
     let paths = kind.custom.as_ref().and_then(|it| it.scale());
-    let state = paths.map_or("status.replicas", |it| it.status_replicas.as_str());
-    let mut status = json!({ "replicas": tree::integer(object, state).unwrap_or(0) });
+    let status_path = paths.map_or("status.replicas", |it| it.status_replicas.as_str());
+    let mut status = json!({ "replicas": json::integer(object, status_path).unwrap_or(0) });
     let selector = match paths {
-        Some(it) => it.selector.as_ref().map_or("", |it| tree::text(object, it)).to_owned(),
+        Some(it) => it.selector.as_ref().map_or("", |it| json::text(object, it)).to_owned(),
         None => selector_of(object).map(|it| it.to_string()).unwrap_or_default(),
     };
     if !selector.is_empty() {
         status["selector"] = json!(selector);
     }
     let mut spec = json!({});
-    if let Some(replicas @ 1..) = tree::integer(object, wish(kind)) {
+    if let Some(replicas @ 1..) = json::integer(object, spec_replicas_path(kind)) {
         spec["replicas"] = json!(replicas);
     }
     json!({
@@ -63,41 +63,41 @@ pub fn of(kind: &Kind, object: &Value) -> Value {
     })
 }
 
-/// A workload's selector: an object, or the plain map of labels that ReplicationControllers have.
+/// A workload's selector: a `LabelSelector`, or the plain label map of a ReplicationController.
 fn selector_of(object: &Value) -> Option<Selector> {
-    let selector = tree::at(object, "spec.selector");
-    match tree::entries(selector, "").any(|(_, it)| it.is_string()) {
+    let selector = json::get(object, "spec.selector");
+    match json::entries(selector, "").any(|(_, it)| it.is_string()) {
         true => Some(Selector::from_map(selector)),
         false => Selector::from_object(selector).ok(),
     }
 }
 
-/// Writes a `Scale`'s wish into its object, whose revision must be checked by the caller.
+/// Writes the desired replicas of a `Scale` to its object. The caller must check the resource version.
 ///
 /// # Errors
-/// Negative replicas, as field errors of the Scale.
+/// Returns field errors of the `Scale` if the replicas are negative or the name differs.
 pub fn apply(kind: &Kind, object: &mut Value, scale: &Value) -> Result<(), Vec<FieldError>> {
-    let replicas = tree::integer(scale, "spec.replicas").unwrap_or(0);
+    let replicas = json::integer(scale, "spec.replicas").unwrap_or(0);
     if replicas < 0 {
         return Err(vec![FieldError::invalid(
-            Path::new("spec.replicas"),
+            FieldPath::new("spec.replicas"),
             replicas,
             "must be greater than or equal to 0",
         )]);
     }
     if meta::name(scale) != meta::name(object) {
         return Err(vec![FieldError::invalid(
-            Path::new("metadata.name"),
+            FieldPath::new("metadata.name"),
             meta::name(scale),
             "must match the scaled object's name",
         )]);
     }
-    tree::put(object, wish(kind), replicas);
+    json::set(object, spec_replicas_path(kind), replicas);
     Ok(())
 }
 
-/// Where the replicas stand that are wanted.
-fn wish(kind: &Kind) -> &str {
+/// The path of the desired replica count.
+fn spec_replicas_path(kind: &Kind) -> &str {
     let paths = kind.custom.as_ref().and_then(|it| it.scale());
     paths.map_or("spec.replicas", |it| it.spec_replicas.as_str())
 }
@@ -118,15 +118,15 @@ mod tests {
     }
 
     #[test]
-    fn a_scale_shows_wish_state_and_selector_and_no_labels() {
+    fn scale_has_replicas_and_selector_but_no_labels() {
         expect_test::expect![[
             r#"{"apiVersion":"autoscaling/v1","kind":"Scale","metadata":{"name":"web","namespace":"default","resourceVersion":"7","uid":"u"},"spec":{"replicas":3},"status":{"replicas":2,"selector":"app=web"}}"#
         ]]
-        .assert_eq(&of(&Kind::PLAIN, &deployment()).to_string());
+        .assert_eq(&from_object(&Kind::DEFAULT, &deployment()).to_string());
     }
 
     #[test]
-    fn selectors_of_each_form_are_told_as_text() {
+    fn formats_both_selector_forms() {
         for (selector, text) in [
             (json!({"tier": "b", "app": "web"}), "app=web,tier=b"),
             (
@@ -135,21 +135,21 @@ mod tests {
             ),
         ] {
             let workload = json!({"spec": {"selector": selector}});
-            assert_eq!(of(&Kind::PLAIN, &workload)["status"]["selector"], text);
+            assert_eq!(from_object(&Kind::DEFAULT, &workload)["status"]["selector"], text);
         }
     }
 
     #[test]
-    fn scaling_to_zero_is_written_and_below_is_refused() {
+    fn allows_zero_and_rejects_negative_replicas() {
         let mut object = deployment();
-        let mut scale = of(&Kind::PLAIN, &object);
-        tree::remove(&mut scale, "spec.replicas");
-        apply(&Kind::PLAIN, &mut object, &scale).expect("an absent count means zero");
+        let mut scale = from_object(&Kind::DEFAULT, &object);
+        json::remove(&mut scale, "spec.replicas");
+        apply(&Kind::DEFAULT, &mut object, &scale).expect("an absent count means zero");
         assert_eq!(object["spec"]["replicas"], 0);
-        let cells = KIND.cells(&of(&Kind::PLAIN, &object), Timestamp(0));
+        let cells = KIND.cells(&from_object(&Kind::DEFAULT, &object), Timestamp(0));
         assert_eq!(cells, [json!("web"), json!(0), json!(2), json!("<unknown>")]);
         scale["spec"]["replicas"] = json!(-1);
-        let errors = apply(&Kind::PLAIN, &mut object, &scale).expect_err("negative");
+        let errors = apply(&Kind::DEFAULT, &mut object, &scale).expect_err("negative");
         assert_eq!(
             errors[0].to_string(),
             "spec.replicas: Invalid value: -1: must be greater than or equal to 0"

@@ -1,20 +1,20 @@
-//! The Kubernetes `Status` object: how every refused or failed request is answered.
+//! The Kubernetes `Status` object, which is the response to every rejected or failed request.
 //!
-//! Clients switch on `reason`, `code` and causes, and people read `message`, so the texts are upstream's
-//! (apimachinery, api/errors). This crate only builds the object; which error becomes which Status is decided by
-//! the api. In `details`, `kind` is the resource for not-found and conflict, and the kind for invalid objects.
+//! Clients match on `reason`, `code` and the causes, and users read `message`, so the wording is upstream's
+//! (apimachinery, api/errors). This crate only builds the object; the API server maps errors to it. In `details`,
+//! `kind` is the resource for NotFound and Conflict, and the kind for Invalid.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use serde_json::{Value, json};
 
+use crate::descriptor::Kind;
 use crate::field_error::{FieldError, quote};
-use crate::registry::Kind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
-    /// No reason; only successes have it.
+pub enum StatusReason {
+    /// No reason. Only successful statuses have this.
     Unknown,
     Unauthorized,
     Forbidden,
@@ -36,9 +36,9 @@ pub enum Reason {
     ServiceUnavailable,
 }
 
-impl Reason {
-    /// The word on the wire and its HTTP code.
-    fn row(self) -> (&'static str, u16) {
+impl StatusReason {
+    /// The serialized name and the HTTP status code.
+    fn name_and_code(self) -> (&'static str, u16) {
         match self {
             Self::Unknown => ("", 200),
             Self::Unauthorized => ("Unauthorized", 401),
@@ -62,10 +62,10 @@ impl Reason {
         }
     }
 
-    /// By its word; `Unknown` for others.
-    pub fn parse(word: &str) -> Self {
-        use Reason::*;
-        let known = [
+    /// Parses a reason name. Returns `Unknown` for any other string.
+    pub fn parse(name: &str) -> Self {
+        use StatusReason::*;
+        let reasons = [
             Unauthorized,
             Forbidden,
             NotFound,
@@ -85,47 +85,47 @@ impl Reason {
             Expired,
             ServiceUnavailable,
         ];
-        known.into_iter().find(|it| it.as_str() == word).unwrap_or(Unknown)
+        reasons.into_iter().find(|it| it.as_str() == name).unwrap_or(Unknown)
     }
 
     pub fn as_str(self) -> &'static str {
-        self.row().0
+        self.name_and_code().0
     }
 
     pub fn code(self) -> u16 {
-        self.row().1
+        self.name_and_code().1
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Cause {
+pub struct StatusCause {
     pub reason: String,
     pub message: String,
     pub field: String,
 }
 
-/// What a Status is about. Empty members are not printed.
+/// The object that a `Status` refers to. Empty fields are not serialized.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Details {
+pub struct StatusDetails {
     pub name: String,
     pub group: String,
     pub kind: String,
     pub uid: String,
-    pub causes: Vec<Cause>,
+    pub causes: Vec<StatusCause>,
     pub retry_after_seconds: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub code: u16,
-    pub reason: Reason,
+    pub reason: StatusReason,
     pub message: String,
-    pub details: Option<Box<Details>>,
-    /// `metadata.continue`: set when an expired list may go on inconsistently.
+    pub details: Option<Box<StatusDetails>>,
+    /// `metadata.continue`, set when an expired list can be continued inconsistently.
     pub continue_token: Option<String>,
 }
 
-/// The group and resource that an error names: `pods`, `deployments.apps`.
+/// The group and resource named in an error, such as `pods` or `deployments.apps`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupResource<'a> {
     pub group: &'a str,
@@ -148,7 +148,7 @@ impl<'a> From<&'a Kind> for GroupResource<'a> {
 }
 
 impl Status {
-    pub fn new(reason: Reason, message: impl Into<String>) -> Self {
+    pub fn new(reason: StatusReason, message: impl Into<String>) -> Self {
         Self {
             code: reason.code(),
             reason,
@@ -158,185 +158,194 @@ impl Status {
         }
     }
 
-    fn about(reason: Reason, of: GroupResource<'_>, name: &str, message: String) -> Self {
-        let details = Details {
+    fn for_object(
+        reason: StatusReason,
+        resource: GroupResource<'_>,
+        name: &str,
+        message: String,
+    ) -> Self {
+        let details = StatusDetails {
             name: name.to_owned(),
-            group: of.group.to_owned(),
-            kind: of.resource.to_owned(),
-            ..Details::default()
+            group: resource.group.to_owned(),
+            kind: resource.resource.to_owned(),
+            ..StatusDetails::default()
         };
         Self { details: Some(Box::new(details)), ..Self::new(reason, message) }
     }
 
-    /// The answer to a delete that left nothing behind.
+    /// The response to a delete that removed the object immediately.
     pub fn deleted(kind: &Kind, name: &str, uid: &str) -> Self {
-        let mut status = Self::about(Reason::Unknown, kind.into(), name, String::new());
+        let mut status = Self::for_object(StatusReason::Unknown, kind.into(), name, String::new());
         status.details_mut().uid = uid.to_owned();
         status
     }
 
     pub fn success() -> Self {
-        Self::new(Reason::Unknown, "")
+        Self::new(StatusReason::Unknown, "")
     }
 
-    pub fn not_found<'a>(of: impl Into<GroupResource<'a>>, name: &str) -> Self {
-        let of = of.into();
-        let message = format!("{of} {} not found", quote(name));
-        Self::about(Reason::NotFound, of, name, message)
+    pub fn not_found<'a>(resource: impl Into<GroupResource<'a>>, name: &str) -> Self {
+        let resource = resource.into();
+        let message = format!("{resource} {} not found", quote(name));
+        Self::for_object(StatusReason::NotFound, resource, name, message)
     }
 
-    /// No such path: the URL names nothing that is served.
+    /// 404: the URL does not match any served resource.
     pub fn path_not_found() -> Self {
         Self {
             details: Some(Box::default()),
-            ..Self::new(Reason::NotFound, "the server could not find the requested resource")
+            ..Self::new(StatusReason::NotFound, "the server could not find the requested resource")
         }
     }
 
-    pub fn already_exists<'a>(of: impl Into<GroupResource<'a>>, name: &str) -> Self {
-        let of = of.into();
-        let message = format!("{of} {} already exists", quote(name));
-        Self::about(Reason::AlreadyExists, of, name, message)
+    pub fn already_exists<'a>(resource: impl Into<GroupResource<'a>>, name: &str) -> Self {
+        let resource = resource.into();
+        let message = format!("{resource} {} already exists", quote(name));
+        Self::for_object(StatusReason::AlreadyExists, resource, name, message)
     }
 
-    /// Generated names were taken, several times over.
-    pub fn generated_name_exists<'a>(of: impl Into<GroupResource<'a>>, name: &str) -> Self {
-        let of = of.into();
+    /// 409: several generated names in a row were already taken.
+    pub fn generated_name_exists<'a>(resource: impl Into<GroupResource<'a>>, name: &str) -> Self {
+        let resource = resource.into();
         let message = format!(
-            "{of} {} already exists, the server was not able to generate a unique name for the object",
+            "{resource} {} already exists, the server was not able to generate a unique name for the object",
             quote(name)
         );
-        Self::about(Reason::AlreadyExists, of, name, message).retry_after(1)
+        Self::for_object(StatusReason::AlreadyExists, resource, name, message).retry_after(1)
     }
 
-    /// The stored object is newer than the one that the request is based on.
-    pub fn modified<'a>(of: impl Into<GroupResource<'a>>, name: &str) -> Self {
+    /// 409: the stored object is newer than the one that the request is based on.
+    pub fn object_modified<'a>(resource: impl Into<GroupResource<'a>>, name: &str) -> Self {
         Self::conflict(
-            of,
+            resource,
             name,
             "the object has been modified; please apply your changes to the latest version and try again",
         )
     }
 
-    pub fn conflict<'a>(of: impl Into<GroupResource<'a>>, name: &str, why: &str) -> Self {
-        let of = of.into();
-        let message = format!("Operation cannot be fulfilled on {of} {}: {why}", quote(name));
-        Self::about(Reason::Conflict, of, name, message)
+    pub fn conflict<'a>(resource: impl Into<GroupResource<'a>>, name: &str, detail: &str) -> Self {
+        let resource = resource.into();
+        let message =
+            format!("Operation cannot be fulfilled on {resource} {}: {detail}", quote(name));
+        Self::for_object(StatusReason::Conflict, resource, name, message)
     }
 
     pub fn uid_precondition<'a>(
-        of: impl Into<GroupResource<'a>>,
+        resource: impl Into<GroupResource<'a>>,
         name: &str,
-        wanted: &str,
-        found: &str,
+        expected: &str,
+        actual: &str,
     ) -> Self {
-        let why = format!(
-            "Precondition failed: UID in precondition: {wanted}, UID in object meta: {found}"
+        let detail = format!(
+            "Precondition failed: UID in precondition: {expected}, UID in object meta: {actual}"
         );
-        Self::conflict(of, name, &why)
+        Self::conflict(resource, name, &detail)
     }
 
-    pub fn revision_precondition<'a>(
-        of: impl Into<GroupResource<'a>>,
+    pub fn resource_version_precondition<'a>(
+        resource: impl Into<GroupResource<'a>>,
         name: &str,
-        wanted: &str,
-        found: &str,
+        expected: &str,
+        actual: &str,
     ) -> Self {
-        let why = format!(
-            "Precondition failed: ResourceVersion in precondition: {wanted}, ResourceVersion in object meta: {found}"
+        let detail = format!(
+            "Precondition failed: ResourceVersion in precondition: {expected}, ResourceVersion in object meta: {actual}"
         );
-        Self::conflict(of, name, &why)
+        Self::conflict(resource, name, &detail)
     }
 
-    /// Server-side apply met fields that others manage. One cause per field, reason `FieldManagerConflict`.
-    pub fn apply_conflict(message: impl Into<String>, causes: Vec<Cause>) -> Self {
-        Self::new(Reason::Conflict, message).with_causes(causes)
+    /// 409: server-side apply conflicts with other field managers. There is one `FieldManagerConflict` cause per field.
+    pub fn apply_conflict(message: impl Into<String>, causes: Vec<StatusCause>) -> Self {
+        Self::new(StatusReason::Conflict, message).with_causes(causes)
     }
 
-    /// 422 with one cause per field. The same message is said once.
+    /// 422 with one cause per field error. Duplicate messages appear only once.
     pub fn invalid(kind: &Kind, name: &str, errors: &[FieldError]) -> Self {
         let qualified = GroupResource { group: kind.group, resource: kind.kind };
-        let (mut messages, mut said) = (Vec::new(), BTreeSet::new());
+        let (mut messages, mut seen) = (Vec::new(), BTreeSet::new());
         for error in errors {
             let message = error.to_string();
-            if said.insert(message.clone()) {
+            if seen.insert(message.clone()) {
                 messages.push(message);
             }
         }
-        let why = match messages.as_slice() {
+        let detail = match messages.as_slice() {
             [] => String::new(),
-            [one] => format!(": {one}"),
-            many => format!(": [{}]", many.join(", ")),
+            [only_message] => format!(": {only_message}"),
+            all_messages => format!(": [{}]", all_messages.join(", ")),
         };
-        let causes = errors.iter().map(Cause::from).collect();
-        let message = format!("{qualified} {} is invalid{why}", quote(name));
-        Self::about(Reason::Invalid, qualified, name, message).with_causes(causes)
+        let causes = errors.iter().map(StatusCause::from).collect();
+        let message = format!("{qualified} {} is invalid{detail}", quote(name));
+        Self::for_object(StatusReason::Invalid, qualified, name, message).with_causes(causes)
     }
 
-    /// 403. `name` may be empty (lists, creates).
-    pub fn forbidden<'a>(of: impl Into<GroupResource<'a>>, name: &str, why: &str) -> Self {
-        let of = of.into();
-        let message = match (of.resource, name) {
-            ("", _) => format!("forbidden: {why}"),
-            (_, "") => format!("{of} is forbidden: {why}"),
-            _ => format!("{of} {} is forbidden: {why}", quote(name)),
+    /// 403. `name` may be empty, as for lists and creates.
+    pub fn forbidden<'a>(resource: impl Into<GroupResource<'a>>, name: &str, detail: &str) -> Self {
+        let resource = resource.into();
+        let message = match (resource.resource, name) {
+            ("", _) => format!("forbidden: {detail}"),
+            (_, "") => format!("{resource} is forbidden: {detail}"),
+            _ => format!("{resource} {} is forbidden: {detail}", quote(name)),
         };
-        Self::about(Reason::Forbidden, of, name, message)
+        Self::for_object(StatusReason::Forbidden, resource, name, message)
     }
 
     pub fn unauthorized() -> Self {
-        Self::new(Reason::Unauthorized, "Unauthorized")
+        Self::new(StatusReason::Unauthorized, "Unauthorized")
     }
 
     pub fn bad_request(message: impl Into<String>) -> Self {
-        Self::new(Reason::BadRequest, message)
+        Self::new(StatusReason::BadRequest, message)
     }
 
-    /// 405: the resource is there, this verb is not.
-    pub fn method_not_allowed<'a>(of: impl Into<GroupResource<'a>>, action: &str) -> Self {
-        let of = of.into();
-        let message =
-            format!("{action} is not supported on resources of kind {}", quote(&of.to_string()));
-        Self::about(Reason::MethodNotAllowed, of, "", message)
+    /// 405: the resource exists but does not support this verb.
+    pub fn method_not_allowed<'a>(resource: impl Into<GroupResource<'a>>, action: &str) -> Self {
+        let resource = resource.into();
+        let message = format!(
+            "{action} is not supported on resources of kind {}",
+            quote(&resource.to_string())
+        );
+        Self::for_object(StatusReason::MethodNotAllowed, resource, "", message)
     }
 
-    /// 406. The types that would have been accepted, in order of preference.
+    /// 406. `accepted` lists the supported media types in order of preference.
     pub fn not_acceptable(accepted: &[&str]) -> Self {
         let message =
             format!("only the following media types are accepted: {}", accepted.join(", "));
-        Self::new(Reason::NotAcceptable, message)
+        Self::new(StatusReason::NotAcceptable, message)
     }
 
-    /// 415. The types that would have been accepted.
+    /// 415. `accepted` lists the supported media types.
     pub fn unsupported_media_type(accepted: &[&str]) -> Self {
         let message = format!(
             "the body of the request was in an unknown format - accepted media types include: {}",
             accepted.join(", ")
         );
-        Self::new(Reason::UnsupportedMediaType, message)
+        Self::new(StatusReason::UnsupportedMediaType, message)
     }
 
     pub fn request_too_large(bytes_max: usize) -> Self {
         Self::new(
-            Reason::RequestEntityTooLarge,
+            StatusReason::RequestEntityTooLarge,
             format!("Request entity too large: limit is {bytes_max}"),
         )
     }
 
     pub fn gone(message: impl Into<String>) -> Self {
-        Self::new(Reason::Gone, message)
+        Self::new(StatusReason::Gone, message)
     }
 
     pub fn expired(message: impl Into<String>) -> Self {
-        Self::new(Reason::Expired, message)
+        Self::new(StatusReason::Expired, message)
     }
 
-    /// 410: a watch or list asked for a revision that was compacted.
-    pub fn revision_too_old(asked: u64, oldest: u64) -> Self {
-        Self::expired(format!("too old resource version: {asked} ({oldest})"))
+    /// 410: a watch or list requested a resource version that has been compacted.
+    pub fn resource_version_too_old(requested: u64, oldest: u64) -> Self {
+        Self::expired(format!("too old resource version: {requested} ({oldest})"))
     }
 
-    /// 410 for a `continue` token whose revision is gone; `token` lets the client go on without one snapshot.
+    /// 410: the resource version of a `continue` token has been compacted. `token` lets the client continue without a
+    /// consistent snapshot.
     pub fn continue_expired(token: Option<String>) -> Self {
         let message = match token {
             Some(_) => {
@@ -356,13 +365,14 @@ impl Status {
     }
 
     pub fn timeout(message: &str, retry_after_seconds: u32) -> Self {
-        Self::new(Reason::Timeout, format!("Timeout: {message}")).retry_after(retry_after_seconds)
+        Self::new(StatusReason::Timeout, format!("Timeout: {message}"))
+            .retry_after(retry_after_seconds)
     }
 
-    /// 504: this server has not seen revision `asked` yet.
-    pub fn revision_too_large(asked: u64, current: u64) -> Self {
-        let message = format!("Too large resource version: {asked}, current: {current}");
-        Self::timeout(&message, 1).with_causes(vec![Cause {
+    /// 504: this server has not reached the requested resource version yet.
+    pub fn resource_version_too_large(requested: u64, current: u64) -> Self {
+        let message = format!("Too large resource version: {requested}, current: {current}");
+        Self::timeout(&message, 1).with_causes(vec![StatusCause {
             reason: "ResourceVersionTooLarge".to_owned(),
             message: "Too large resource version".to_owned(),
             field: String::new(),
@@ -370,28 +380,29 @@ impl Status {
     }
 
     pub fn server_timeout<'a>(
-        of: impl Into<GroupResource<'a>>,
+        resource: impl Into<GroupResource<'a>>,
         operation: &str,
         retry_after_seconds: u32,
     ) -> Self {
-        let of = of.into();
+        let resource = resource.into();
         let message = format!(
-            "The {operation} operation against {of} could not be completed at this time, please try again."
+            "The {operation} operation against {resource} could not be completed at this time, please try again."
         );
-        Self::about(Reason::ServerTimeout, of, operation, message).retry_after(retry_after_seconds)
+        Self::for_object(StatusReason::ServerTimeout, resource, operation, message)
+            .retry_after(retry_after_seconds)
     }
 
     pub fn too_many_requests(message: impl Into<String>, retry_after_seconds: u32) -> Self {
-        Self::new(Reason::TooManyRequests, message).retry_after(retry_after_seconds)
+        Self::new(StatusReason::TooManyRequests, message).retry_after(retry_after_seconds)
     }
 
-    pub fn service_unavailable(why: impl Into<String>) -> Self {
-        Self::new(Reason::ServiceUnavailable, why)
+    pub fn service_unavailable(detail: impl Into<String>) -> Self {
+        Self::new(StatusReason::ServiceUnavailable, detail)
     }
 
-    pub fn internal(why: &str) -> Self {
-        Self::new(Reason::InternalError, format!("Internal error occurred: {why}"))
-            .with_causes(vec![Cause { message: why.to_owned(), ..Cause::default() }])
+    pub fn internal(detail: &str) -> Self {
+        Self::new(StatusReason::InternalError, format!("Internal error occurred: {detail}"))
+            .with_causes(vec![StatusCause { message: detail.to_owned(), ..StatusCause::default() }])
     }
 
     pub fn retry_after(mut self, seconds: u32) -> Self {
@@ -399,7 +410,7 @@ impl Status {
         self
     }
 
-    pub fn with_causes(mut self, causes: Vec<Cause>) -> Self {
+    pub fn with_causes(mut self, causes: Vec<StatusCause>) -> Self {
         self.details_mut().causes = causes;
         self
     }
@@ -408,11 +419,11 @@ impl Status {
         self.details.as_ref().and_then(|it| it.retry_after_seconds)
     }
 
-    fn details_mut(&mut self) -> &mut Details {
+    fn details_mut(&mut self) -> &mut StatusDetails {
         self.details.get_or_insert_default()
     }
 
-    /// The object on the wire.
+    /// Serializes the status.
     pub fn to_json(&self) -> Value {
         let mut metadata = json!({});
         if let Some(token) = &self.continue_token {
@@ -440,7 +451,7 @@ impl Status {
     }
 }
 
-impl Details {
+impl StatusDetails {
     fn to_json(&self) -> Value {
         let mut details = json!({});
         for (key, value) in
@@ -451,7 +462,7 @@ impl Details {
             }
         }
         if !self.causes.is_empty() {
-            details["causes"] = self.causes.iter().map(Cause::to_json).collect();
+            details["causes"] = self.causes.iter().map(StatusCause::to_json).collect();
         }
         if let Some(seconds @ 1..) = self.retry_after_seconds {
             details["retryAfterSeconds"] = json!(seconds);
@@ -460,7 +471,7 @@ impl Details {
     }
 }
 
-impl Cause {
+impl StatusCause {
     fn to_json(&self) -> Value {
         let mut cause = json!({});
         for (key, value) in
@@ -474,7 +485,7 @@ impl Cause {
     }
 }
 
-impl From<&FieldError> for Cause {
+impl From<&FieldError> for StatusCause {
     fn from(error: &FieldError) -> Self {
         Self {
             reason: error.kind.reason().to_owned(),

@@ -1,10 +1,11 @@
-//! The steps that turn a client's object into one that may be stored, in upstream's order.
+//! The steps that turn a client's object into a storable one, in upstream's order.
 //!
-//! First of all the object becomes what Kubernetes' types would print (`kactor_schema::canonical`), so that programs
-//! which write whole structs mean what a short manifest means. Create: defaults, preparation, metadata, name,
-//! checks. Update: defaults, metadata that only the system sets, preparation, checks against the stored object.
-//! The api runs admission between preparation and checks, so both halves are functions of their own. managedFields
-//! are not touched here (kactor-schema keeps them), and the stored body carries no resourceVersion.
+//! The object is first canonicalized to what Kubernetes' Go types would serialize (`kactor_schema::canonical`), so that
+//! a client that sends full structs gets the same result as one that sends a short manifest. A create then applies
+//! defaults, sets the metadata and name, runs the kind's preparation, and validates. An update applies defaults,
+//! preserves the system-managed metadata, runs the kind's preparation, and validates against the stored object. The API
+//! server runs admission between preparation and validation, so the two halves are separate functions. This module does
+//! not touch managedFields (kactor-schema maintains them), and stored objects have no resourceVersion.
 
 use std::borrow::Cow;
 
@@ -12,122 +13,155 @@ use kactor_protocol::{Timestamp, Uid};
 use kactor_schema::Schema;
 use serde_json::{Value, json};
 
+use crate::descriptor::{Kind, SubresourceAccess};
+use crate::disabled_fields;
 use crate::field_error::FieldError;
+use crate::json;
+use crate::kinds::pod::recent_defaults;
 use crate::meta;
 use crate::names;
-use crate::registry::{Access, Kind};
 use crate::status::Status;
-use crate::tree;
 
-/// What the system decides about a new object.
+/// The server-assigned values of a new object.
 #[derive(Debug, Clone)]
-pub struct Birth<'a> {
-    /// From the URL; empty for cluster-scoped kinds.
+pub struct CreateContext<'a> {
+    /// The namespace from the URL; empty for cluster-scoped kinds.
     pub namespace: &'a str,
     pub uid: Uid,
     pub now: Timestamp,
-    /// `names::GENERATED_SUFFIX_LEN` letters of `names::GENERATED_SUFFIX_ALPHABET`, used with `generateName`.
+    /// The suffix for `generateName`: `names::GENERATED_SUFFIX_LEN` characters from `names::GENERATED_SUFFIX_ALPHABET`.
     pub suffix: &'a str,
 }
 
-/// First half of a create: defaults, metadata and preparation.
+/// Canonicalizes and defaults a decoded object, as Kubernetes' decoder does. Field ownership is computed on the result,
+/// before admission and preparation add anything.
+pub fn normalize(kind: &Kind, object: &mut Value) {
+    canonicalize(kind, object);
+    kind.apply_defaults(object);
+}
+
+/// The first half of a create: defaulting, metadata and preparation.
 ///
 /// # Errors
-/// A namespace that is not the URL's, or a resourceVersion that has no place in a create.
-pub fn prepare_create(kind: &Kind, object: &mut Value, birth: &Birth<'_>) -> Result<(), Status> {
+/// Fails if the namespace differs from the URL's, or if a resourceVersion is set.
+pub fn prepare_create(
+    kind: &Kind,
+    object: &mut Value,
+    context: &CreateContext<'_>,
+) -> Result<(), Status> {
     canonicalize(kind, object);
-    if !matches!(tree::text(object, "metadata.resourceVersion"), "" | "0") {
+    if !matches!(json::text(object, "metadata.resourceVersion"), "" | "0") {
         return Err(Status::bad_request(
             "resourceVersion should not be set on objects to be created",
         ));
     }
-    check_namespace(kind, object, birth.namespace)?;
-    tree::put(object, "apiVersion", kind.api_version());
-    tree::put(object, "kind", kind.kind);
+    check_namespace(kind, object, context.namespace)?;
+    json::set(object, "apiVersion", kind.api_version());
+    json::set(object, "kind", kind.kind);
     for field in [
         "metadata.resourceVersion",
         "metadata.deletionTimestamp",
         "metadata.deletionGracePeriodSeconds",
         "metadata.selfLink",
-        "metadata.generation",
     ] {
-        tree::remove(object, field);
+        json::remove(object, field);
     }
     match kind.is_namespaced() {
-        true => meta::put_namespace(object, birth.namespace),
-        // Charts give everything a namespace; it means nothing to what has none.
-        false => drop(tree::remove(object, "metadata.namespace")),
+        true => meta::set_namespace(object, context.namespace),
+        // Helm charts often set a namespace on everything. It is ignored for cluster-scoped kinds.
+        false => drop(json::remove(object, "metadata.namespace")),
     }
-    let base = meta::generate_name(object);
-    if meta::name(object).is_empty() && !base.is_empty() {
-        let name = names::generated(base, birth.suffix);
-        meta::put_name(object, &name);
+    let prefix = meta::generate_name(object);
+    if meta::name(object).is_empty() && !prefix.is_empty() {
+        let name = names::generate_name(prefix, context.suffix);
+        meta::set_name(object, &name);
     }
-    meta::put_uid(object, &birth.uid);
-    tree::put(object, "metadata.creationTimestamp", birth.now.rfc3339());
-    kind.default(object);
+    meta::set_uid(object, &context.uid);
+    json::set(object, "metadata.creationTimestamp", context.now.rfc3339());
+    kind.apply_defaults(object);
+    disabled_fields::drop_all(&kind.strategy, object, &Value::Null);
     (kind.strategy.prepare_create)(object);
     prune_metadata(object);
     Ok(())
 }
 
-/// Second half of a create. What is never stored (reviews) needs no name, so its metadata is not looked at.
+/// The second half of a create: validation. Kinds that are never stored (reviews) need no name, so their metadata is
+/// not validated.
 pub fn check_create(kind: &Kind, object: &Value) -> Vec<FieldError> {
-    let mut errors = match kind.stored() {
-        Some(_) => meta::validate::on_create(kind, object),
+    let mut errors = match kind.storage_info() {
+        Some(_) => meta::validate::validate_create(kind, object),
         None => Vec::new(),
     };
     errors.extend(kind.validate(object, None));
     errors
 }
 
-/// First half of an update of the main resource.
+/// The first half of an update of the main resource.
 ///
 /// # Errors
-/// A name or namespace that is not the stored object's.
+/// Fails if the name, namespace or UID differs from the stored object's.
 pub fn prepare_update(kind: &Kind, new: &mut Value, old: &Value) -> Result<(), Status> {
-    let old = &*settled(kind, old);
-    keep_identity(kind, new, old)?;
-    kind.default(new);
+    let old = &*canonical_stored(kind, old);
+    preserve_system_metadata(kind, new, old)?;
+    default_update(kind, new, old);
     (kind.strategy.prepare_update)(new, old);
     prune_metadata(new);
     Ok(())
 }
 
-/// Second half of an update of the main resource.
+/// The second half of an update of the main resource: validation.
 pub fn check_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    let old = &*settled(kind, old);
-    let mut errors = meta::validate::on_update(kind, new, old);
+    let old = &*canonical_stored(kind, old);
+    let mut errors = meta::validate::validate_update(kind, new, old);
     errors.extend(kind.validate(new, Some(old)));
     errors
 }
 
-/// First half of an update through a subresource that is the object itself (`Access::Object`).
+/// The first half of an update through a subresource whose body is the object itself (`SubresourceAccess::Object`).
 ///
 /// # Errors
-/// A name or namespace that is not the stored object's, or no such subresource.
+/// Fails if the name, namespace or UID differs from the stored object's, or if there is no such subresource.
 pub fn prepare_subresource(
     kind: &Kind,
     name: &str,
     new: &mut Value,
     old: &Value,
 ) -> Result<(), Status> {
-    let Some(Access::Object(strategy)) = kind.subresource(name).map(|it| it.access) else {
+    let Some(SubresourceAccess::Object(strategy)) = kind.subresource(name).map(|it| it.access)
+    else {
         return Err(Status::path_not_found());
     };
-    let old = &*settled(kind, old);
-    keep_identity(kind, new, old)?;
-    kind.default(new);
+    let old = &*canonical_stored(kind, old);
+    preserve_system_metadata(kind, new, old)?;
+    default_update(kind, new, old);
     (strategy.prepare)(new, old);
     prune_metadata(new);
     Ok(())
 }
 
-/// Second half of an update through a subresource.
+/// Defaults the new object of an update and drops the fields of disabled features.
+fn default_update(kind: &Kind, new: &mut Value, old: &Value) {
+    kind.apply_defaults(new);
+    disabled_fields::drop_all(&kind.strategy, new, old);
+    if let Some(path) = kind.strategy.pod_spec
+        && let Some(spec) = json::find_mut(new, path)
+    {
+        recent_defaults::keep_unset(spec, json::get(old, path));
+    }
+}
+
+/// Sets the server-managed timestamps of a prepared update.
+pub fn set_timestamps(kind: &Kind, new: &mut Value, old: &Value, now: Timestamp) {
+    if let Some(set_timestamps) = kind.strategy.set_timestamps {
+        set_timestamps(new, old, now);
+    }
+}
+
+/// The second half of an update through a subresource: validation.
 pub fn check_subresource(kind: &Kind, name: &str, new: &Value, old: &Value) -> Vec<FieldError> {
-    let old = &*settled(kind, old);
-    let mut errors = meta::validate::on_update(kind, new, old);
-    if let Some(Access::Object(strategy)) = kind.subresource(name).map(|it| it.access) {
+    let old = &*canonical_stored(kind, old);
+    let mut errors = meta::validate::validate_update(kind, new, old);
+    if let Some(SubresourceAccess::Object(strategy)) = kind.subresource(name).map(|it| it.access) {
         errors.extend((strategy.validate)(new, old));
     }
     if let Some(custom) = &kind.custom {
@@ -136,65 +170,73 @@ pub fn check_subresource(kind: &Kind, name: &str, new: &Value, old: &Value) -> V
     errors
 }
 
-/// What a client is told about an object that was taken: `old` is none for a create.
+/// The warnings for an accepted object. `old` is `None` for a create.
 pub fn warnings(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
     kind.warnings(new, old)
 }
 
-/// The same for a write through a subresource: only `status` warns.
+/// The warnings for a subresource update. Only `status` has any.
 pub fn subresource_warnings(kind: &Kind, name: &str, new: &Value) -> Vec<String> {
     if name == "status" { (kind.strategy.status_warnings)(new) } else { Vec::new() }
 }
 
-/// `Err` with the 422 unless `errors` is empty.
-pub fn refuse(kind: &Kind, object: &Value, errors: &[FieldError]) -> Result<(), Status> {
+/// Returns a 422 `Invalid` status unless `errors` is empty.
+pub fn reject_if_invalid(kind: &Kind, object: &Value, errors: &[FieldError]) -> Result<(), Status> {
     match errors {
         [] => Ok(()),
         _ => Err(Status::invalid(kind, meta::name(object), errors)),
     }
 }
 
-/// Whether an update changes nothing: the same but for `managedFields` times and the revision.
+/// Whether an update is a no-op, ignoring `managedFields` and the resource version.
 pub fn is_unchanged(new: &Value, old: &Value) -> bool {
     let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else {
         return new == old;
     };
-    let bare = |metadata: Option<&Value>| {
+    let without_bookkeeping = |metadata: Option<&Value>| {
         let mut metadata = metadata.cloned().unwrap_or(Value::Null);
-        tree::remove(&mut metadata, "resourceVersion");
-        tree::remove(&mut metadata, "managedFields");
+        json::remove(&mut metadata, "resourceVersion");
+        json::remove(&mut metadata, "managedFields");
         metadata
     };
     new.len() == old.len()
         && new.iter().all(|(key, value)| match key.as_str() {
-            "metadata" => bare(Some(value)) == bare(old.get(key)),
+            "metadata" => without_bookkeeping(Some(value)) == without_bookkeeping(old.get(key)),
             _ => old.get(key) == Some(value),
         })
 }
 
-/// Makes the object what Kubernetes' types would print.
+/// Converts the object to what Kubernetes' Go types would serialize.
 fn canonicalize(kind: &Kind, object: &mut Value) {
     match kind.schema() {
-        // Nulls and zero values of custom kinds mean what their definition says; only their metadata is a Go type.
+        // The CRD defines what nulls and zero values mean in a custom resource; only its metadata is a Go type.
         Some(_) if kind.custom.is_some() => {
             let fields = Schema::of("", "v1", "ConfigMap").and_then(|it| it.at("metadata"));
-            if let (Some(fields), Some(metadata)) = (fields, tree::find_mut(object, "metadata")) {
+            if let (Some(fields), Some(metadata)) = (fields, json::find_mut(object, "metadata")) {
                 kactor_schema::drop_zeros(fields, metadata);
             }
         }
-        Some(schema) => kactor_schema::canonicalize(schema, object),
-        None => tree::prune_nulls(object),
+        Some(schema) => {
+            let is_empty =
+                |path: &&&str| json::get(object, path).as_array().is_some_and(Vec::is_empty);
+            let empty: Vec<&&str> = kind.strategy.preserve_empty.iter().filter(is_empty).collect();
+            kactor_schema::canonicalize(schema, object);
+            for path in empty {
+                json::set(object, path, json!([]));
+            }
+        }
+        None => json::prune_nulls(object),
     }
 }
 
-/// The stored object as it would be stored today. Releases before this rule kept zero values: an update of such an object
-/// that says nothing new must not look like a change.
-fn settled<'a>(kind: &Kind, old: &'a Value) -> Cow<'a, Value> {
+/// Returns the stored object in the current canonical form. Older kactor releases stored zero values, and a no-op
+/// update of such an object must not look like a change.
+fn canonical_stored<'a>(kind: &Kind, old: &'a Value) -> Cow<'a, Value> {
     match kind.schema() {
         Some(schema) if kind.custom.is_none() && !kactor_schema::is_canonical(schema, old) => {
             let mut old = old.clone();
             kactor_schema::canonicalize(schema, &mut old);
-            kind.default(&mut old);
+            kind.apply_defaults(&mut old);
             Cow::Owned(old)
         }
         _ => Cow::Borrowed(old),
@@ -202,8 +244,8 @@ fn settled<'a>(kind: &Kind, old: &'a Value) -> Cow<'a, Value> {
 }
 
 fn check_namespace(kind: &Kind, object: &Value, from_url: &str) -> Result<(), Status> {
-    let given = meta::namespace(object);
-    if kind.is_namespaced() && !given.is_empty() && given != from_url {
+    let requested = meta::namespace(object);
+    if kind.is_namespaced() && !requested.is_empty() && requested != from_url {
         return Err(Status::bad_request(
             "the namespace of the provided object does not match the namespace sent on the request",
         ));
@@ -211,8 +253,8 @@ fn check_namespace(kind: &Kind, object: &Value, from_url: &str) -> Result<(), St
     Ok(())
 }
 
-/// What the system set stays, whatever the client sent or left out.
-fn keep_identity(kind: &Kind, new: &mut Value, old: &Value) -> Result<(), Status> {
+/// Preserves the system-managed metadata, whatever the client sent or omitted.
+fn preserve_system_metadata(kind: &Kind, new: &mut Value, old: &Value) -> Result<(), Status> {
     canonicalize(kind, new);
     check_namespace(kind, new, meta::namespace(old))?;
     let name = meta::name(new);
@@ -221,74 +263,39 @@ fn keep_identity(kind: &Kind, new: &mut Value, old: &Value) -> Result<(), Status
             "the name of the object does not match the name on the URL",
         ));
     }
-    let given_uid = meta::uid(new);
-    if !given_uid.is_empty() && given_uid != meta::uid(old) {
-        return Err(Status::uid_precondition(kind, meta::name(old), given_uid, meta::uid(old)));
+    let requested_uid = meta::uid(new);
+    if !requested_uid.is_empty() && requested_uid != meta::uid(old) {
+        return Err(Status::uid_precondition(kind, meta::name(old), requested_uid, meta::uid(old)));
     }
-    tree::put(new, "apiVersion", kind.api_version());
-    tree::put(new, "kind", kind.kind);
+    json::set(new, "apiVersion", kind.api_version());
+    json::set(new, "kind", kind.kind);
     for field in [
         "metadata.name",
         "metadata.namespace",
         "metadata.uid",
         "metadata.creationTimestamp",
         "metadata.generation",
-        "metadata.deletionTimestamp",
-        "metadata.deletionGracePeriodSeconds",
     ] {
-        tree::copy(new, old, field);
+        json::copy(new, old, field);
     }
-    tree::remove(new, "metadata.selfLink");
+    // Only a delete sets these two fields; validation rejects an update that changes them.
+    if meta::is_terminating(old) {
+        json::copy(new, old, "metadata.deletionTimestamp");
+    }
+    if json::get(new, "metadata.deletionGracePeriodSeconds").is_null() {
+        json::copy(new, old, "metadata.deletionGracePeriodSeconds");
+    }
+    json::remove(new, "metadata.selfLink");
     Ok(())
 }
 
-/// Empty metadata fields are never printed, so they are never stored.
+/// Removes empty metadata fields, which are never serialized and so never stored.
 fn prune_metadata(object: &mut Value) {
-    let metadata = tree::object(tree::place(object, "metadata"));
-    metadata.retain(|_, it| !tree::is_empty(it));
+    let metadata = json::ensure_object(json::entry_mut(object, "metadata"));
+    metadata.retain(|_, it| !json::is_empty(it));
 }
 
-/// Raises the generation when `changed`; for `prepare_update` of kinds that have one.
-pub(crate) fn bump_generation(new: &mut Value, old: &Value, changed: bool) {
-    let generation = meta::generation(old) + i64::from(changed);
-    if generation > 0 {
-        meta::put_generation(new, generation);
-    }
-}
-
-/// How `status` is written: `new` keeps its status, labels, annotations and finalizers, as upstream's status
-/// strategies let pass; everything else is the old object's.
-pub(crate) fn only_status(new: &mut Value, old: &Value) {
-    keep_but(new, old, &["metadata", "status"]);
-    let passing = ["labels", "annotations", "finalizers", "managedFields", "resourceVersion"];
-    keep_but(tree::place(new, "metadata"), tree::at(old, "metadata"), &passing);
-}
-
-/// Makes all fields of `new` but these what they are in `old`. Most are already, and are not copied.
-fn keep_but(new: &mut Value, old: &Value, passing: &[&str]) {
-    let (new, passes) = (tree::object(new), |name: &str| passing.contains(&name));
-    new.retain(|name, it| if passes(name) { !it.is_null() } else { old.get(name) == Some(it) });
-    for (name, it) in tree::entries(old, "").filter(|it| !passes(it.0)) {
-        if !new.contains_key(name) {
-            new.insert(name.to_owned(), it.clone());
-        }
-    }
-}
-
-/// How `status` is written where upstream lets nothing of the metadata pass with it.
-pub(crate) fn nothing_but_status(new: &mut Value, old: &Value) {
-    only_status(new, old);
-    for field in ["metadata.labels", "metadata.annotations", "metadata.finalizers"] {
-        tree::copy(new, old, field);
-    }
-}
-
-/// A status that a client sent with a create is dropped.
-pub(crate) fn reset_status(object: &mut Value) {
-    tree::put(object, "status", json!({}));
-}
-
+#[cfg(test)]
+mod round_trip_tests;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod whole_structs;

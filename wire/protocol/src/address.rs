@@ -1,17 +1,18 @@
-//! Where an actor is: (host, name, incarnation).
+//! Actor addresses: (host, name, incarnation).
 //!
-//! The name says which actor, the incarnation which life of it: a message to a life that ended is a dead
-//! letter, never delivered to its successor by accident.
+//! The name identifies the actor and the incarnation identifies one instance of it. A message to an instance that has
+//! stopped becomes a dead letter; it is never delivered to the successor.
 
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Longest host id and actor name. A pod's actor is named by namespace and name (63 + 253) and a prefix.
+/// Maximum length of a host ID or actor name. A pod actor's name consists of a prefix, the namespace (63) and the pod
+/// name (253).
 pub const NAME_BYTES_MAX: usize = 400;
 
-/// Why a text is no host id or actor name.
+/// An invalid host ID or actor name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("the name is empty")]
@@ -19,12 +20,12 @@ pub enum NameError {
     #[error("the name has {len_bytes} bytes; at most {NAME_BYTES_MAX} are allowed")]
     TooLong { len_bytes: usize },
     #[error(
-        "the name has the character {character:?}; only visible ASCII is allowed, without '#' and '@'"
+        "the name contains {character:?}; only printable ASCII other than space, '#' and '@' is allowed"
     )]
     Character { character: char },
 }
 
-fn check_name(text: &str) -> Result<(), NameError> {
+fn validate_name(text: &str) -> Result<(), NameError> {
     if text.is_empty() {
         return Err(NameError::Empty);
     }
@@ -45,7 +46,7 @@ macro_rules! name {
 
         impl $name {
             pub fn new(text: impl AsRef<str>) -> Result<Self, NameError> {
-                check_name(text.as_ref())?;
+                validate_name(text.as_ref())?;
                 Ok(Self(Arc::from(text.as_ref())))
             }
 
@@ -60,11 +61,11 @@ macro_rules! name {
             }
         }
 
-        /// Checked on the way in: a peer can't make a name that `new` would refuse.
+        /// Validates the name, so a peer cannot send one that `new` would reject.
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
                 let text = Arc::<str>::deserialize(input)?;
-                check_name(&text).map_err(serde::de::Error::custom)?;
+                validate_name(&text).map_err(serde::de::Error::custom)?;
                 Ok(Self(text))
             }
         }
@@ -81,8 +82,8 @@ name! {
     ActorName
 }
 
-/// Which life of a host's process or of an actor: grows with every start. A restart after a panic keeps it, because
-/// the mailbox is kept.
+/// Identifies one instance of a host process or actor; increases with every start. A restart after a panic keeps the
+/// incarnation, because the mailbox survives.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -94,7 +95,7 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// One life of one actor on one host.
+/// The address of one actor instance on one host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ActorAddress {
     pub host: HostId,
@@ -102,7 +103,7 @@ pub struct ActorAddress {
     pub incarnation: Incarnation,
 }
 
-/// `name@host#incarnation`, which is what the REPL prints and takes.
+/// Formats as `name@host#incarnation`, the syntax that the REPL prints and accepts.
 impl fmt::Display for ActorAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}#{}", self.name, self.host, self.incarnation)
@@ -127,13 +128,13 @@ mod tests {
     }
 
     #[test]
-    fn a_decoded_name_passes_the_same_check() {
+    fn deserialization_validates_name() {
         assert!(serde_json::from_str::<ActorName>("\"store\"").is_ok());
         assert!(serde_json::from_str::<ActorName>("\"a b\"").is_err());
     }
 
     #[test]
-    fn an_address_prints_as_the_repl_takes_it() {
+    fn address_displays_in_repl_syntax() {
         let address = ActorAddress {
             host: HostId::new("n1").unwrap(),
             name: ActorName::new("store").unwrap(),

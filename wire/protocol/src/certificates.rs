@@ -1,53 +1,54 @@
-//! How a host renews its certificate before it ends, over the link that the present one holds open.
+//! Messages for renewing a host certificate before it expires. They are sent over the mTLS connection that uses the
+//! current certificate.
 
 use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
-/// Certify my key anew.
+/// Requests a new certificate for the sender's key.
 ///
-/// From: any host, about itself. To: `certificates` of a control host. Overload: shed, the host asks another one. The key must
-/// be the one that the host's name is bound to.
+/// A host sends this to the `certificates` actor on a control host to renew its own certificate. An overloaded receiver
+/// rejects it, and the host retries on another control host. The key must be the one bound to the host's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewCertificate {
-    /// PKCS #10, PEM, at most 16 KiB.
+    /// A PEM-encoded PKCS #10 CSR of at most 16 KiB.
     pub request: String,
 }
 
-/// The answer to `RenewCertificate`.
+/// The reply to `RenewCertificate`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewedCertificate {
-    /// PEM.
+    /// The PEM-encoded certificate.
     pub certificate: String,
-    /// The authorities that the cluster trusts from now on, PEM.
+    /// The CA bundle that the cluster trusts from now on, in PEM.
     pub ca: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RenewError {
-    /// Asking again changes nothing.
-    #[error("the certificate is not renewed: {why}")]
-    Refused { why: String },
-    /// Another control host may do it.
-    #[error("no certificate could be issued: {why}")]
-    Unavailable { why: String },
+    /// Retrying does not help.
+    #[error("certificate renewal rejected: {reason}")]
+    Rejected { reason: String },
+    /// Another control host may succeed.
+    #[error("failed to issue certificate: {reason}")]
+    Unavailable { reason: String },
 }
 
-/// When a certificate that is good from `from` until `until` is renewed: after two thirds of its time.
-pub fn renew_at(from: Timestamp, until: Timestamp) -> Timestamp {
-    let time_ms = until.0.saturating_sub(from.0);
-    Timestamp(from.0.saturating_add(time_ms - time_ms / 3))
+/// Returns when to renew a certificate: after two thirds of its lifetime.
+pub fn renewal_time(not_before: Timestamp, not_after: Timestamp) -> Timestamp {
+    let lifetime_ms = not_after.0.saturating_sub(not_before.0);
+    Timestamp(not_before.0.saturating_add(lifetime_ms - lifetime_ms / 3))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::renew_at;
+    use super::renewal_time;
     use crate::time::Timestamp;
 
     #[test]
-    fn a_certificate_is_renewed_after_two_thirds_of_its_time_and_a_wrong_one_at_once() {
-        assert_eq!(renew_at(Timestamp(1_000), Timestamp(4_000)), Timestamp(3_000));
-        assert_eq!(renew_at(Timestamp(5_000), Timestamp(4_000)), Timestamp(5_000));
-        assert_eq!(renew_at(Timestamp(0), Timestamp(u64::MAX)).0 % 2, 0);
+    fn renews_after_two_thirds_of_lifetime_or_immediately_if_invalid() {
+        assert_eq!(renewal_time(Timestamp(1_000), Timestamp(4_000)), Timestamp(3_000));
+        assert_eq!(renewal_time(Timestamp(5_000), Timestamp(4_000)), Timestamp(5_000));
+        assert_eq!(renewal_time(Timestamp(0), Timestamp(u64::MAX)).0 % 2, 0);
     }
 }

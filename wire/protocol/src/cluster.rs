@@ -1,4 +1,4 @@
-//! What hosts say of themselves and hear of each other.
+//! Cluster membership messages: host announcements, rejoining and address discovery.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,23 +6,24 @@ use crate::address::HostId;
 use crate::ids::ReplicaId;
 use crate::time::Timestamp;
 
-/// A worker tells where it is reached and what it runs, and hears of the control hosts.
+/// Reports a worker's address and version. The reply lists the control hosts.
 ///
-/// From: a worker, of itself. To: `hosts` on any control host. Overload: refused at once; said again every few seconds.
+/// A worker sends this about itself to the `hosts` actor on any control host every few seconds. An overloaded receiver
+/// rejects it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnnounceHost {
     pub host: HostId,
-    /// `IP:PORT`, TCP and UDP.
+    /// The `IP:PORT` at which the host listens, on both TCP and UDP.
     pub address: String,
     pub version: String,
-    /// The highest feature level that it knows.
-    pub level: u32,
+    /// The highest feature level that the host supports.
+    pub feature_level: u32,
     pub started_at: Timestamp,
 }
 
-/// The control hosts, as the one that answers knows them.
+/// The control hosts known to the replying host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostsKnown {
+pub struct KnownHosts {
     pub peers: Vec<KnownPeer>,
 }
 
@@ -31,135 +32,141 @@ pub struct HostsKnown {
 pub struct KnownPeer {
     pub host: HostId,
     pub kind: HostKind,
-    /// `IP:PORT`, TCP and UDP.
+    /// The `IP:PORT` at which the host listens, on both TCP and UDP.
     pub address: String,
-    /// SHA-256 of its public key.
+    /// SHA-256 of the host's public key.
     pub key_hash: [u8; 32],
 }
 
-/// What a host was let in as.
+/// The role with which a host joined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostKind {
     Control,
     Worker,
 }
 
-/// Why what a host said was not taken.
+/// Why a host announcement was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum AnnounceError {
-    #[error("the host left the cluster, or was taken out of it")]
+    #[error("the host has left the cluster or was removed from it")]
     Left,
     #[error("{reason}")]
-    Refused { reason: String },
-    #[error("the cluster can't be told now: {reason}")]
+    Rejected { reason: String },
+    #[error("the cluster is unavailable: {reason}")]
     Unavailable { reason: String },
 }
 
-/// A control host asks whether the receiver's cluster is what its own became: after a restore or a recovery the cluster has
-/// another id and a later epoch, and the other hosts' stores are of the past.
+/// Checks whether the receiver's cluster supersedes the sender's. After a restore or recovery the cluster has a new ID
+/// and a higher restore epoch, and the stores of the other hosts are obsolete.
 ///
-/// From: a control host, of itself, also one whose record is of the cluster before. To: `rejoin` on any control host it is
-/// linked to. Overload: refused at once; asked again every few seconds.
+/// A control host sends this about itself to the `rejoin` actor on any connected control host, even if its host record
+/// belongs to the previous cluster. An overloaded receiver rejects it, and the sender retries every few seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejoin {
     pub host: HostId,
-    /// The cluster that its store is of.
+    /// The ID of the cluster that the sender's store belongs to.
     pub cluster: String,
     pub epoch: u64,
-    /// A quorum of that cluster answers.
+    /// Whether a quorum of that cluster is responding.
     pub has_quorum: bool,
-    /// `IP:PORT`, TCP and UDP.
+    /// The `IP:PORT` at which the host listens, on both TCP and UDP.
     pub address: String,
     pub version: String,
-    /// The highest feature level that it knows.
-    pub level: u32,
+    /// The highest feature level that the host supports.
+    pub feature_level: u32,
     pub started_at: Timestamp,
 }
 
-/// What the asker shall do.
+/// What the sender of `Rejoin` must do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RejoinReply {
-    /// Nothing: the receiver is of the same cluster, or of an earlier epoch.
+    /// Nothing: the receiver is in the same cluster, or in an earlier restore epoch.
     Stay,
-    /// Put its store aside and begin anew in this place.
-    Begin(NewPlace),
+    /// Move the store aside and start as a new member with these parameters.
+    Join(RejoinAssignment),
 }
 
-/// A host's place in the cluster that its own became.
+/// The parameters with which a host joins the cluster that superseded its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewPlace {
+pub struct RejoinAssignment {
     pub cluster: String,
-    /// Later than the asker's after a restore or a recovery, or it does not follow.
+    /// The restore epoch. After a restore or recovery it must be higher than the sender's; otherwise the sender does
+    /// not rejoin.
     pub epoch: u64,
     pub replica: ReplicaId,
     /// The control hosts.
     pub peers: Vec<KnownPeer>,
     pub pod_cidr: String,
     pub service_cidr: String,
-    /// SHA-256 of the cluster's keys: they are the ones that the asker holds, or it does not follow.
-    pub keys: [u8; 32],
+    /// SHA-256 of the cluster's keys. The sender only rejoins if it holds the same keys.
+    pub keys_hash: [u8; 32],
 }
 
-/// Why a host is not let in again.
+/// Why a host cannot rejoin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RejoinError {
     #[error(
-        "the cluster there was restored or recovered and does not know this host; `kactor down --purge` here, then join with a token"
+        "the remote cluster was restored or recovered and does not know this host; run `kactor down \
+             --purge` here, then join with a token"
     )]
     Unknown,
     #[error(
-        "the cluster there (`{cluster}`) and this host's both began epoch {epoch}: two hosts were restored. Purge one of them (`kactor down --purge`) and let it join the other with a token"
+        "the remote cluster (`{cluster}`) and this host's cluster both started epoch {epoch}: two hosts \
+             were restored. `kactor status` shows how to choose the cluster to keep"
     )]
-    Twins { cluster: String, epoch: u64 },
+    EpochConflict { cluster: String, epoch: u64 },
     #[error(
-        "the host there was recovered as if the quorum were lost, and this host's cluster has one; purge the recovered host (`kactor down --purge` there) and let it join with a token"
+        "the remote host was recovered from a lost quorum, but this host's cluster still has a quorum; \
+             `kactor status` shows how to choose the cluster to keep"
     )]
-    StillServes,
+    StillHasQuorum,
     #[error(
-        "the cluster there is at feature level {cluster}, this kactor knows up to {ours}; start a newer one here"
+        "the remote cluster is at feature level {cluster}, but this kactor supports up to {ours}; upgrade \
+             kactor on this host"
     )]
     TooOld { cluster: u32, ours: u32 },
     #[error("{reason}")]
-    Refused { reason: String },
-    #[error("the cluster there can't be asked now: {reason}")]
+    Rejected { reason: String },
+    #[error("the remote cluster is unavailable: {reason}")]
     Unavailable { reason: String },
 }
 
-/// A control host whose replica may take part no longer, because its disk was rolled back, asks for a new one in the same
-/// cluster. The former one leaves the membership when the new one has learned.
+/// Requests a new replica ID in the same cluster for a control host whose disk was rolled back, so that its replica
+/// must no longer participate. The old replica is removed from the membership once the new one has caught up.
 ///
-/// From: a control host, of itself. To: `rejoin` on any control host it is linked to. Overload: refused at once; asked again
-/// every few seconds.
+/// A control host sends this about itself to the `rejoin` actor on any connected control host. An overloaded receiver
+/// rejects it, and the sender retries every few seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replace {
+pub struct ReplaceReplica {
     pub host: HostId,
     pub cluster: String,
-    /// The one that is given up.
+    /// The replica to replace.
     pub replica: ReplicaId,
-    /// `IP:PORT`, TCP and UDP.
+    /// The `IP:PORT` at which the host listens, on both TCP and UDP.
     pub address: String,
     pub version: String,
-    /// The highest feature level that it knows.
-    pub level: u32,
+    /// The highest feature level that the host supports.
+    pub feature_level: u32,
     pub started_at: Timestamp,
 }
 
-/// Where are the control hosts that you are linked to? For hosts that are not where the asker's records say: all of them may
-/// have got new addresses while it was off.
+/// Requests the addresses of the control hosts that the receiver is connected to. Used when the sender's host records
+/// are stale: all control hosts may have changed address while the sender was down.
 ///
-/// From: any host. To: `whereabouts` on any host it is linked to. Overload: asked again every few seconds.
+/// Any host may send this to the address discovery actor (`whereabouts`) on any connected host. If the receiver is
+/// overloaded, the sender retries every few seconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindHosts {}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HostsFound {
+pub struct FindHostsReply {
     pub hosts: Vec<FoundHost>,
 }
 
-/// A control host, and where a link to it goes now.
+/// A control host and the address at which it is currently connected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundHost {
     pub host: HostId,
-    /// `IP:PORT`, TCP and UDP.
+    /// The `IP:PORT` at which the host listens, on both TCP and UDP.
     pub address: String,
 }

@@ -1,25 +1,31 @@
-//! The fuzz target: no bytes whatever make a decoder panic, and what decodes encodes to a value that decodes again.
+//! Fuzz target: no input makes a decoder panic, and every decoded value re-encodes to bytes that decode again.
 //!
-//! `tests/fuzz.rs` runs it bounded, with a fixed seed; cargo-fuzz or bolero call `any_bytes` as it is.
+//! `tests/fuzz.rs` runs the target for a bounded time with a fixed seed; cargo-fuzz and bolero call `fuzz_decoders`
+//! directly.
 
 use bytes::Bytes;
 
 use crate::codec::decode;
-use crate::frame::{Frame, Refusal};
+use crate::frame::{Frame, Rejection};
 use crate::store::Key;
 use crate::table::MESSAGES;
 use crate::time::Timestamp;
 
 /// Runs every decoder of this crate over `data`.
-pub fn any_bytes(data: &[u8]) {
-    for row in MESSAGES {
-        for reencode in [row.reencode_request, row.reencode_reply] {
-            if let Ok(again) = reencode(data) {
-                assert_eq!(reencode(&again), Ok(again.clone()), "{}: not stable", row.name);
+pub fn fuzz_decoders(data: &[u8]) {
+    for descriptor in MESSAGES {
+        for reencode in [descriptor.reencode_request, descriptor.reencode_reply] {
+            if let Ok(encoded) = reencode(data) {
+                assert_eq!(
+                    reencode(&encoded),
+                    Ok(encoded.clone()),
+                    "{}: re-encoding changed the bytes",
+                    descriptor.name
+                );
             }
         }
     }
-    let _ = decode::<Refusal>(data);
+    let _ = decode::<Rejection>(data);
     if let Ok(frame) = Frame::decode(Bytes::copy_from_slice(data)) {
         assert_eq!(frame.encode().as_deref(), Ok(data), "a frame has one encoding");
     }

@@ -1,11 +1,11 @@
-//! The ids of the cluster, one newtype each, so that a revision can't be passed where a reign is meant.
+//! ID newtypes, so that a revision cannot be passed where a leader epoch is expected.
 
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The store's one counter: every changed object takes the next one, and it is that object's `resourceVersion`.
+/// The store's global counter. Every changed object takes the next value as its `resourceVersion`.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -20,19 +20,20 @@ impl Revision {
     }
 }
 
-/// Counts leaderships in the log; what a leader actor proposes is refused once a later reign began.
+/// Increases with every new leader in the log. A proposal from a leader-only actor is rejected once a later epoch has
+/// started.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
-pub struct Reign(pub u64);
+pub struct LeaderEpoch(pub u64);
 
-/// A member of the raft group. It belongs to a data directory, not to an address; never used again once removed.
+/// A member of the Raft group. The ID belongs to a data directory, not to an address, and is never reused.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 pub struct ReplicaId(pub u64);
 
-/// Ties together all messages that one request, timer or event led to. 0 means "not traced".
+/// Links all messages caused by one request, timer or event. 0 means "not traced".
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -42,7 +43,7 @@ impl TraceId {
     pub const NONE: TraceId = TraceId(0);
 }
 
-/// Printed as 16 hexadecimal digits, which is also what `kactor trace` takes.
+/// Formats as 16 hex digits, the syntax that `kactor trace` accepts.
 impl fmt::Display for TraceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
@@ -57,21 +58,21 @@ impl std::str::FromStr for TraceId {
     }
 }
 
-/// A message type's stable number (`message.rs` holds the table). Never used again once given.
+/// The stable number of a message type (see `table.rs`). Numbers are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct MessageId(pub u16);
+pub struct MessageTypeId(pub u16);
 
-/// Names one message on the host that sent it, so that what it leads to can say its cause. 0 means "none".
+/// Identifies one message on the host that sent it, so that later messages can name it as their cause. 0 means "none".
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
-pub struct LetterId(pub u64);
+pub struct EnvelopeId(pub u64);
 
-impl LetterId {
-    pub const NONE: LetterId = LetterId(0);
+impl EnvelopeId {
+    pub const NONE: EnvelopeId = EnvelopeId(0);
 }
 
-/// `metadata.uid`: names one life of an object.
+/// `metadata.uid`: distinguishes objects that had the same name at different times.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Uid(pub Arc<str>);
 
@@ -107,4 +108,4 @@ macro_rules! display_inner {
     )*};
 }
 
-display_inner!(Revision, Reign, ReplicaId, MessageId, LetterId, Uid);
+display_inner!(Revision, LeaderEpoch, ReplicaId, MessageTypeId, EnvelopeId, Uid);

@@ -1,17 +1,18 @@
-//! What crosses a boundary: ids, addresses, envelopes, frames, the message table and the codec.
+//! Wire types: IDs, addresses, frames, the message table and the codec.
 //!
-//! This crate owns what is said between actors and into the log; it decides nothing. Shipped structs are
-//! append-only (README.md, "A new message"): bincode cannot skip what it does not know, so a changed struct
-//! is a new message. Only `codec.rs` names bincode.
+//! This crate defines the messages that actors exchange and that are written to the Raft log. It contains no logic that
+//! acts on them. Released structs never change (see README.md): bincode cannot skip unknown fields, so a changed struct
+//! must be a new message. Only `codec.rs` uses bincode.
 
 pub mod address;
 pub mod certificates;
 pub mod cluster;
 pub mod codec;
+mod error_chain;
 pub mod frame;
 pub mod fuzz;
 pub mod ids;
-pub mod insight;
+pub mod inspection;
 pub mod message;
 pub mod node;
 pub mod policies;
@@ -21,6 +22,7 @@ pub mod table;
 pub mod time;
 
 pub use address::{ActorAddress, ActorName, HostId, Incarnation};
-pub use ids::{LetterId, MessageId, Reign, ReplicaId, Revision, TraceId, Uid};
+pub use error_chain::ErrorChain;
+pub use ids::{EnvelopeId, LeaderEpoch, MessageTypeId, ReplicaId, Revision, TraceId, Uid};
 pub use message::Message;
 pub use time::{Deadline, Timestamp};

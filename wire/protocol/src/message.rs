@@ -1,7 +1,7 @@
-//! What a message is: a type, a row in the table (`table.rs`), a reply.
+//! The `Message` trait and message descriptors (the entries of `table.rs`).
 //!
-//! The row says who may send it and what happens when its receiver's mailbox is full. Remoting reads the row by the
-//! id in the frame's header and refuses before it decodes the body.
+//! A descriptor defines the permitted senders and what happens when the receiver's mailbox is full. The transport looks
+//! it up by the type ID in the frame header and rejects a message before decoding its body.
 
 use std::fmt;
 
@@ -11,122 +11,128 @@ use serde::de::DeserializeOwned;
 
 use crate::address::HostId;
 use crate::codec::{CodecError, decode, encode};
-use crate::frame::{PROTOCOL_VERSION, Refusal};
-use crate::ids::MessageId;
+use crate::frame::{PROTOCOL_VERSION, Rejection};
+use crate::ids::MessageTypeId;
 use crate::table;
 
-/// A message that may cross hosts. Implemented by the table's macro, with its row.
+/// A message that can be sent between hosts. The table's macro implements it.
 pub trait Message: Serialize + DeserializeOwned + Send + fmt::Debug + 'static {
     type Reply: Serialize + DeserializeOwned + Send + fmt::Debug + 'static;
-    const ROW: Row;
-    const ID: MessageId = Self::ROW.id;
+    const DESCRIPTOR: MessageDescriptor;
+    const ID: MessageTypeId = Self::DESCRIPTOR.id;
 }
 
-/// What a peer is, as the cluster's own records say; its certificate only says which host it is.
+/// A peer's role according to the cluster's host records. Its certificate only identifies the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
-    /// A member of the raft group.
+pub enum PeerRole {
+    /// A member of the Raft group.
     Replica,
-    /// A control host: its gateway, controllers, scheduler.
+    /// A control host, which runs the API server, the controllers and the scheduler.
     Control,
     /// A worker host.
     Worker,
-    /// A person or tool with the permission to look inside.
-    Operator,
+    /// A user or tool that is authorized for inspection.
+    Admin,
 }
 
-/// Who may send a message.
+/// A class of peers that is permitted to send a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sender {
+pub enum PermittedSender {
     Replica,
     Control,
     /// A worker, in a message about itself: the sender's address must be on the worker's own host.
     WorkerSelf,
-    Operator,
+    Admin,
 }
 
-/// What a full mailbox does with a message.
+/// What happens to a message when the mailbox is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Overload {
+pub enum OverloadPolicy {
     /// A local sender waits; a remote one gets `Overloaded`.
     Wait,
-    /// A newer one replaces one that still waits, so it takes no room.
+    /// A newer message replaces a queued one, so it needs no extra capacity.
     Coalesce,
-    /// The sender gets `Overloaded` at once.
+    /// The sender gets `Overloaded` immediately.
     Shed,
 }
 
-/// Which of a pair's two connections a message takes. Order is kept within a lane only: what must stay in order takes one.
+/// Selects which of the two connections between a pair of hosts carries a message. Order is only preserved within one
+/// priority, so messages that must stay ordered use the same one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
-    /// Raft, heartbeats, control: short and urgent.
+pub enum Priority {
+    /// Small, latency-sensitive messages: Raft, heartbeats and control.
     Latency,
-    /// Snapshots, feeds, logs, exec: long and patient.
+    /// Large transfers: snapshots, node watches, logs and exec.
     Bulk,
 }
 
-impl Lane {
-    pub const ALL: [Lane; 2] = [Lane::Latency, Lane::Bulk];
+impl Priority {
+    pub const ALL: [Priority; 2] = [Priority::Latency, Priority::Bulk];
 }
 
-impl fmt::Display for Lane {
+impl fmt::Display for Priority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Lane::Latency => "latency",
-            Lane::Bulk => "bulk",
+            Priority::Latency => "latency",
+            Priority::Bulk => "bulk",
         })
     }
 }
 
 /// The authenticated other end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub struct PeerIdentity {
     pub host: HostId,
-    pub roles: Vec<Role>,
+    pub roles: Vec<PeerRole>,
 }
 
-/// One row of the table.
+/// An entry of the message table.
 #[derive(Debug, Clone, Copy)]
-pub struct Row {
-    pub id: MessageId,
+pub struct MessageDescriptor {
+    pub id: MessageTypeId,
     pub name: &'static str,
-    pub senders: &'static [Sender],
-    pub overload: Overload,
-    pub lane: Lane,
-    /// Decodes and encodes again: golden files and fuzzing walk the table with these.
+    pub senders: &'static [PermittedSender],
+    pub overload: OverloadPolicy,
+    pub priority: Priority,
+    /// Decodes and re-encodes a value. The golden tests and the fuzzer use these to cover the whole table.
     pub reencode_request: fn(&[u8]) -> Result<Bytes, CodecError>,
     pub reencode_reply: fn(&[u8]) -> Result<Bytes, CodecError>,
 }
 
-impl Row {
-    /// Finds the row of a frame's message id; else what to answer, by both versions.
-    pub fn of(message: MessageId, theirs: u16) -> Result<&'static Row, Refusal> {
-        table::MESSAGES.iter().find(|it| it.id == message).ok_or(Refusal::Unsupported {
+impl MessageDescriptor {
+    /// Looks up the descriptor of a message type. The error for an unknown type carries both protocol versions.
+    pub fn lookup(
+        message: MessageTypeId,
+        peer_version: u16,
+    ) -> Result<&'static MessageDescriptor, Rejection> {
+        table::MESSAGES.iter().find(|it| it.id == message).ok_or(Rejection::Unsupported {
             message,
-            theirs,
+            theirs: peer_version,
             ours: PROTOCOL_VERSION,
         })
     }
 
-    /// Whether `peer` may send this message. `claimed_host` is the host that the message speaks for.
-    pub fn permit(&self, peer: &Peer, claimed_host: &HostId) -> Result<(), Refusal> {
+    /// Checks that `peer` may send this message. `claimed_host` is the host on whose behalf it is sent.
+    pub fn authorize(&self, peer: &PeerIdentity, claimed_host: &HostId) -> Result<(), Rejection> {
         let permitted = self.senders.iter().any(|sender| match sender {
-            Sender::Replica => peer.roles.contains(&Role::Replica),
-            Sender::Control => peer.roles.contains(&Role::Control),
-            Sender::Operator => peer.roles.contains(&Role::Operator),
-            Sender::WorkerSelf => peer.roles.contains(&Role::Worker) && peer.host == *claimed_host,
+            PermittedSender::Replica => peer.roles.contains(&PeerRole::Replica),
+            PermittedSender::Control => peer.roles.contains(&PeerRole::Control),
+            PermittedSender::Admin => peer.roles.contains(&PeerRole::Admin),
+            PermittedSender::WorkerSelf => {
+                peer.roles.contains(&PeerRole::Worker) && peer.host == *claimed_host
+            }
         });
         if permitted {
             return Ok(());
         }
-        Err(Refusal::NotPermitted {
+        Err(Rejection::NotPermitted {
             message: self.name.into(),
             permitted: format!("{:?}", self.senders),
         })
     }
 }
 
-/// For the table's macro alone.
+/// Used only by the table's macro.
 pub(crate) fn reencode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Bytes, CodecError> {
     encode(&decode::<T>(bytes)?)
 }

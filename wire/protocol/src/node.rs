@@ -1,9 +1,9 @@
-//! What a node and its `NodeSession` say to each other.
+//! Messages between a node and its `NodeSession`.
 //!
-//! The session is a node's only door: each `CallApi` becomes an API request as `system:node:NAME`, with its
-//! authorization, restriction and audit. Objects travel as the JSON that the API would serve. A feed resumes by
-//! (incarnation, revision) and never goes back in time; `kactor down`, a lost host and a new leader look the
-//! same to a node: its feed ends and it follows again.
+//! The session is a node's only path to the API: each `CallApi` becomes an API request as `system:node:NAME`, subject
+//! to authorization, NodeRestriction and audit. Objects are sent as the JSON that the API would serve. A watch resumes
+//! from (restore epoch, revision) and never goes backwards. `kactor down`, an unreachable control host and a leader
+//! change all have the same effect on a node: its watches are closed and it subscribes again.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,85 +12,87 @@ use crate::address::Incarnation;
 use crate::ids::{Revision, Uid};
 use crate::time::Timestamp;
 
-/// A Node carries it whose agent resolves the names of its pods.
+/// Label on a Node whose agent serves cluster DNS to its pods.
 pub const SERVES_DNS_LABEL: &str = "kactor.internal/serves-dns";
-/// Who makes folders of nodes into PersistentVolumes. It is also the finalizer by which such a volume waits until its
-/// node has removed the data.
-pub const FOLDER_PROVISIONER: &str = "kactor.dev/folder";
-/// A PersistentVolume that is a folder carries it: the name of the node that has the folder.
-pub const FOLDER_NODE_LABEL: &str = "kactor.dev/node";
-/// A Node says by it where it keeps those folders.
-pub const FOLDERS_ANNOTATION: &str = "kactor.dev/folders";
-/// A Service of type LoadBalancer says by it which node answers for its address.
+/// The provisioner of local PVs, which are backed by directories on nodes. It is also the finalizer that holds such a
+/// PV until its node has deleted the data.
+pub const LOCAL_PV_PROVISIONER: &str = "kactor.dev/folder";
+/// Label on a local PV: the name of the node that holds its directory.
+pub const LOCAL_PV_NODE_LABEL: &str = "kactor.dev/node";
+/// Annotation on a Node: the path under which the node stores the directories of local PVs.
+pub const LOCAL_PV_ROOT_ANNOTATION: &str = "kactor.dev/folders";
+/// Annotation on a LoadBalancer Service: the node that announces its address.
 pub const ANNOUNCED_BY_ANNOTATION: &str = "kactor.dev/announced-by";
-/// The Service `kube-dns` says by it where nodes ask for names that are not the cluster's.
+/// Annotation on the `kube-dns` Service: the upstream nameservers for names outside the cluster.
 pub const NAMESERVERS_ANNOTATION: &str = "kactor.dev/nameservers";
-/// Most changes in one `ObjectsChanged`, so that a frame stays small whatever the cluster's size.
+/// Maximum number of changes in one `ObjectsChanged`. Keeps frames small regardless of cluster size.
 pub const CHANGES_PER_BATCH_MAX: usize = 64;
-/// Most nodes in one `Pulses`.
-pub const NODES_PER_PULSES_MAX: usize = 16_384;
-/// Most bytes in one `StreamData`.
+/// Maximum number of nodes in one `Heartbeats` message.
+pub const NODES_PER_HEARTBEATS_MAX: usize = 16_384;
+/// Maximum payload of one `StreamData`.
 pub const STREAM_CHUNK_BYTES_MAX: usize = 32 * 1024;
-/// What a receiver lets a sender have under way on one channel before it grants more.
+/// The flow-control window: bytes that a sender may have in flight on one channel before it gets more credit.
 pub const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 
-/// Begin a session with this control host, or say that the one that runs is still wanted.
+/// Opens a session with this control host, or keeps the current one alive.
 ///
-/// From: `worker:self`. To: `sessions` of a control host. Overload: shed with an error, and the node asks another
-/// host. Asked again and again: an answer says that the session lives, silence ends it.
+/// A node sends this about itself to the `sessions` actor on a control host. An overloaded receiver rejects it, and the
+/// node tries another host. It is sent periodically: a reply confirms that the session is alive, and the session is
+/// closed if the requests stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenSession {
-    /// The authenticated host's own name, or the session is refused.
+    /// Must be the authenticated host's own name.
     pub node: String,
-    /// This life of the node's process; another one ends the session of the life before.
+    /// The incarnation of the node process. A new incarnation closes the session of the previous one.
     pub incarnation: Incarnation,
 }
 
-/// A session is open: requests go to `session/NODE` of the host that answered.
+/// The session is open. Requests go to `session/NODE` on the replying host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionOpened {
-    /// The life of the session's actor. Another one than before has no feeds yet.
+    /// The incarnation of the session actor. If it has changed, the session has no watches yet.
     pub session: Incarnation,
 }
 
-/// Why a control host opens no session.
+/// Why a control host did not open a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum SessionRefused {
+pub enum OpenSessionError {
     #[error(
-        "host {host} asked for a session of node {node}; a host has the session of its own node alone"
+        "host {host} requested a session for node {node}; a host can only open the session of its own node"
     )]
     OtherNode { host: String, node: String },
-    /// Another control host may; if none does, a session that runs already goes on.
-    #[error("this control host does not serve now: {why}")]
-    NotServing { why: String },
-    #[error("this control host has {limit} sessions already")]
+    /// Another control host may be available. If none is, an existing session continues.
+    #[error("this control host is not serving: {reason}")]
+    NotServing { reason: String },
+    #[error("this control host has reached its limit of {limit} sessions")]
     Full { limit: u32 },
 }
 
-/// Nodes that were heard of on a control host since it told last.
+/// The node heartbeats that a control host has received since its last report.
 ///
-/// From: `control`. To: `pulses` of the leader. The sender gathers for a second; what is not answered is told again.
+/// A control host sends this to the heartbeat actor (named `pulses`) on the leader. The sender batches for one second
+/// and resends unacknowledged entries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pulses {
-    /// At most `NODES_PER_PULSES_MAX`.
-    pub heard: Vec<HeardNode>,
+pub struct Heartbeats {
+    /// At most `NODES_PER_HEARTBEATS_MAX` entries.
+    pub nodes: Vec<NodeHeartbeat>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeardNode {
+pub struct NodeHeartbeat {
     pub node: String,
-    /// How long ago by the sender's clock: two hosts' clocks are never compared.
-    pub ago_ms: u64,
+    /// The heartbeat's age on the sender's clock. Clocks of different hosts are never compared.
+    pub age_ms: u64,
 }
 
-/// Do one API request as the node that sends it.
+/// Performs one API request as the sending node.
 ///
-/// From: `worker:self`. To: the node's session. Overload: the sender waits.
+/// A node sends this to its own session. If the session is overloaded, the sender waits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallApi {
     pub verb: ApiVerb,
     pub target: ApiTarget,
-    /// Options as in a query string, `fieldManager` among them.
+    /// Query parameters, such as `fieldManager`.
     pub options: Vec<(String, String)>,
     /// JSON; empty for reads and plain deletes.
     pub body: Bytes,
@@ -109,7 +111,7 @@ pub enum ApiVerb {
     Delete,
 }
 
-/// Which object or collection.
+/// The object or collection that a request addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiTarget {
     /// Empty for the core group.
@@ -121,87 +123,87 @@ pub struct ApiTarget {
     pub name: Option<String>,
 }
 
-/// The answer to `CallApi`: an object, or a `Status` when `code` says so.
+/// The reply to `CallApi`: an object, or a `Status` if `code` indicates an error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiReply {
-    /// As over HTTP.
+    /// The HTTP status code.
     pub code: u16,
     /// JSON.
     pub body: Bytes,
 }
 
-/// The session could not ask the API; whether the request was carried out is unknown.
+/// The session got no response from the API. The request may or may not have been executed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("the API did not answer in time: {why}")]
-pub struct CallError {
-    pub why: String,
+#[error("the API did not respond in time: {reason}")]
+pub struct CallApiError {
+    pub reason: String,
 }
 
-/// What a node follows.
+/// The kind of objects that a node watches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Feed {
+pub enum NodeWatchKind {
     /// The pods that are bound to this node.
     Pods,
     Services,
     EndpointSlices,
     /// Pod CIDRs and addresses of the other nodes.
     Nodes,
-    /// The PersistentVolumes that are folders of this node.
+    /// The local PVs of this node.
     Volumes,
-    /// What NetworkPolicies say of this node's pods: `policies::Sheet`s.
+    /// The NetworkPolicies that apply to this node's pods, as `policies::PolicyChunk`s.
     Policies,
 }
 
-/// Where a feed stands. A smaller incarnation, or a smaller revision of the same one, is refused by the node.
+/// A position in a node watch. The node rejects a lower restore epoch, or a lower revision of the same epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-pub struct FeedPosition {
-    /// Grows when the cluster was restored from a snapshot.
-    pub incarnation: u64,
+pub struct WatchPosition {
+    /// The restore epoch, which increases when the cluster is restored from a snapshot.
+    pub restore_epoch: u64,
     pub revision: Revision,
 }
 
-/// Send this feed's changes from `resume` on, or everything first.
+/// Starts a node watch, from `resume` or with a full list.
 ///
-/// From: `worker:self`. To: the node's session. Overload: the sender waits. The reply says whether the feed
-/// resumes; if not, an `ObjectsChanged` with `Begin::Anew` comes first.
+/// A node sends this to its own session. If the session is overloaded, the sender waits. The reply reports whether the
+/// watch resumes; if not, the first `ObjectsChanged` has `BatchKind::Relist`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Follow {
-    pub feed: Feed,
-    pub resume: Option<FeedPosition>,
+pub struct StartNodeWatch {
+    pub watch: NodeWatchKind,
+    pub resume: Option<WatchPosition>,
 }
 
-/// The answer to `Follow`.
+/// The reply to `StartNodeWatch`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Following {
-    /// The feed goes on behind the position that the node named.
+pub enum StartNodeWatchReply {
+    /// The watch continues after the requested position.
     Resumed,
-    /// Everything comes anew.
-    Anew,
-    /// The session cannot serve the feed now; the node follows again after a while.
-    Unavailable { why: String },
+    /// All objects are sent again.
+    Relist,
+    /// The session cannot serve the watch now; the node retries after a delay.
+    Unavailable { reason: String },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Begin {
-    /// These changes follow on what was sent.
+pub enum BatchKind {
+    /// These changes follow the previous batch.
     Continue,
-    /// Everything that exists comes in this and the following batches up to `Complete`; what is not among it
-    /// no longer exists.
-    Anew,
-    /// As `Continue`, and with this batch the node has everything up to `position`.
+    /// Starts a full list, which spans this and the following batches up to `Complete`. Objects that are not listed no
+    /// longer exist.
+    Relist,
+    /// Like `Continue`; after this batch the node is synced up to `position`.
     Complete,
 }
 
-/// Changes of one feed, in order.
+/// An ordered batch of changes in one node watch.
 ///
-/// From: `control`. To: the node's agent. Asked, not told: the next batch waits for the answer, and what was not
-/// answered is sent again, so that a full mailbox or a broken link leaves no gap. A node that follows another
-/// host by now does not answer.
+/// A control host sends this to the node agent as an ask: the next batch waits for the reply and an unacknowledged
+/// batch is resent, so a full mailbox or a broken connection leaves no gap. A node that has switched to another control
+/// host does not reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectsChanged {
-    pub feed: Feed,
-    pub begin: Begin,
-    pub position: FeedPosition,
+    pub watch: NodeWatchKind,
+    pub kind: BatchKind,
+    pub position: WatchPosition,
     pub changes: Vec<ObjectChange>,
 }
 
@@ -211,13 +213,13 @@ pub struct ObjectChange {
     pub name: String,
     pub uid: Uid,
     pub revision: Revision,
-    /// The object's JSON; `None` when it is gone.
+    /// The object's JSON, or `None` if it was deleted.
     pub object: Option<Bytes>,
 }
 
-/// The node is alive. Liveness is not state: sessions renew the nodes' leases together.
+/// Reports that the node is alive. It is not stored directly: sessions renew the node Leases in batches.
 ///
-/// From: `worker:self`. To: the node's session. Overload: coalesced, the newest stays.
+/// A node sends this to its own session. If the session is overloaded, only the newest heartbeat is kept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     pub at: Timestamp,
@@ -229,9 +231,9 @@ pub struct Heartbeat {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StreamId(pub u64);
 
-/// Begin a stream. The reply comes when it is open, or says why it cannot be.
+/// Opens a stream. The reply is sent once the stream is open or has failed to open.
 ///
-/// From: `control`. To: the node's agent. Overload: shed with an error.
+/// A control host sends this to the node agent. An overloaded agent rejects it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenStream {
     pub stream: StreamId,
@@ -260,12 +262,17 @@ pub enum StreamPurpose {
         container: String,
         options: LogOptions,
     },
-    /// One HTTP/1.1 connection to the node's kubelet API, in the name of the control plane; `namespace` and `pod`
-    /// are empty.
+    /// One HTTP/1.1 connection to the node's kubelet API on behalf of the control plane. `namespace` and `pod` are
+    /// empty.
     Kubelet,
+    /// One connection from the node's network namespace to a pod address. A node that predates this variant rejects the
+    /// message as malformed.
+    Dial {
+        address: std::net::SocketAddr,
+    },
 }
 
-/// Which channels the client wants.
+/// The channels that the client requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Channels {
     pub stdin: bool,
@@ -274,7 +281,7 @@ pub struct Channels {
     pub tty: bool,
 }
 
-/// `PodLogOptions`, as far as the node serves them.
+/// The subset of `PodLogOptions` that the node implements.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LogOptions {
     pub follow: bool,
@@ -285,7 +292,7 @@ pub struct LogOptions {
     pub limit_bytes: Option<u64>,
 }
 
-/// Why a stream could not be opened; the gateway turns it into a `Status`.
+/// Why a stream could not be opened. The API server converts it into a `Status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum OpenStreamError {
     #[error("pod {namespace}/{pod} is not on this node")]
@@ -298,11 +305,11 @@ pub enum OpenStreamError {
     NoPrevious { pod: String, container: String },
     #[error("{0}")]
     Failed(String),
-    #[error("this node serves {limit} streams already; end some and try again")]
+    #[error("this node has reached its limit of {limit} streams; close some and try again")]
     Overloaded { limit: u32 },
 }
 
-/// Which way and what: 0 stdin, 1 stdout, 2 stderr, as on Kubernetes' WebSocket channels.
+/// A stream channel: 0 stdin, 1 stdout, 2 stderr, as in Kubernetes' WebSocket protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum StreamChannel {
     Stdin,
@@ -315,11 +322,11 @@ pub enum StreamChannel {
 pub struct StreamData {
     pub stream: StreamId,
     pub channel: StreamChannel,
-    /// At most `STREAM_CHUNK_BYTES_MAX`; empty means that this channel ends.
+    /// At most `STREAM_CHUNK_BYTES_MAX` bytes. Empty data closes the channel.
     pub data: Bytes,
 }
 
-/// The receiver has passed on this many bytes; the sender may send as many more.
+/// Flow-control credit: the receiver has consumed this many bytes, so the sender may send that many more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamCredit {
     pub stream: StreamId,
@@ -327,7 +334,7 @@ pub struct StreamCredit {
     pub bytes: u32,
 }
 
-/// The client's terminal has a new size.
+/// The client's terminal was resized.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamResize {
     pub stream: StreamId,
@@ -335,7 +342,7 @@ pub struct StreamResize {
     pub rows: u16,
 }
 
-/// The stream is over on both sides.
+/// Closes the stream in both directions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamEnded {
     pub stream: StreamId,
@@ -344,9 +351,9 @@ pub struct StreamEnded {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamEnd {
-    /// A command's exit code; 0 for everything that just ended.
+    /// The command's exit code, or 0 for any other stream that ended normally.
     Exit(i32),
     Failed(String),
-    /// The client went away.
+    /// The client disconnected.
     Cancelled,
 }

@@ -1,36 +1,44 @@
-//! What a node is told of NetworkPolicies: sheets in which every selector is resolved, as JSON in the feed `Policies`.
+//! NetworkPolicies as sent to a node: chunks with all selectors resolved, encoded as JSON in the `Policies` watch.
 //!
-//! The node's control host writes them and the node's rules are made of them. Each goes alone when it changes, so a pod
-//! that comes or goes costs a node the few addresses around it.
+//! The node's control host produces the chunks and the node builds its firewall rules from them. Each chunk is sent
+//! separately when it changes, so adding or removing a pod only resends the few addresses in its chunk.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-/// One object of the feed.
+/// The key of cluster DNS in every node's `PolicyChunk::Subjects`. Cluster DNS is treated as a pod but has no Pod
+/// object.
+pub const CLUSTER_DNS_UID: &str = "cluster-dns";
+/// The placeholder address that represents cluster DNS in a peer group. No packet has this address.
+pub const CLUSTER_DNS_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+
+/// One object of the `Policies` watch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Sheet {
-    /// The node's own pods, by uid; missing while the cluster has no policy. A pod is in it before it has an address.
-    Subjects(BTreeMap<String, Subject>),
-    Policy(Policy),
-    /// Some of the pods that rules know as `group`, by their addresses of both families.
+pub enum PolicyChunk {
+    /// The node's own pods, by UID. Absent while the cluster has no policy. A pod is listed even before it has an IP
+    /// address.
+    Subjects(BTreeMap<String, PolicySubject>),
+    Policy(ResolvedPolicy),
+    /// A chunk of the IPv4 and IPv6 addresses of the pods in the peer group `group`.
     Peers {
         group: String,
         addresses: BTreeSet<IpAddr>,
     },
-    /// Some of the ports that rules know as `group`: a name has another number in each pod.
+    /// A chunk of the (IP, port) pairs that a named port resolves to in `group`. A named port can have a different
+    /// number in each pod.
     Sockets {
         group: String,
-        /// `TCP`.
+        /// For example `TCP`.
         protocol: String,
         sockets: BTreeSet<SocketAddr>,
     },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Subject {
-    /// `NAMESPACE/NAME` of those that are for this pod.
+pub struct PolicySubject {
+    /// `NAMESPACE/NAME` of the policies that select this pod.
     pub policies: Vec<String>,
     pub ports: Vec<NamedPort>,
 }
@@ -38,41 +46,41 @@ pub struct Subject {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedPort {
     pub name: String,
-    /// `TCP`.
+    /// For example `TCP`.
     pub protocol: String,
     pub port: u16,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Policy {
+pub struct ResolvedPolicy {
     pub namespace: String,
     pub name: String,
     pub uid: String,
-    /// What may come in; `None`: it says nothing of that. Without a rule nothing may.
-    pub ingress: Option<Vec<Rule>>,
-    /// The same of what may go out.
-    pub egress: Option<Vec<Rule>>,
+    /// Allowed incoming traffic. `None` leaves ingress unrestricted; an empty list denies everything.
+    pub ingress: Option<Vec<ResolvedRule>>,
+    /// Allowed outgoing traffic, with the same conventions.
+    pub egress: Option<Vec<ResolvedRule>>,
 }
 
-impl Policy {
-    /// As `Subject` names it.
-    pub fn title(&self) -> String {
+impl ResolvedPolicy {
+    /// Returns `NAMESPACE/NAME`, as used in `PolicySubject`.
+    pub fn qualified_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
 }
 
-/// Lets through what has one of the peers and one of the ports.
+/// Allows traffic that matches one of the peers and one of the ports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
-    /// `None`: everybody.
-    pub peers: Option<Vec<Peer>>,
-    /// `None`: every port of every protocol.
-    pub ports: Option<Vec<Port>>,
+pub struct ResolvedRule {
+    /// `None` matches all peers.
+    pub peers: Option<Vec<ResolvedPeer>>,
+    /// `None` matches all ports of all protocols.
+    pub ports: Option<Vec<ResolvedPort>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Peer {
-    /// The pods of this group.
+pub enum ResolvedPeer {
+    /// The pods of the `PolicyChunk::Peers` group with this name.
     Pods(String),
     Block {
         cidr: String,
@@ -81,17 +89,17 @@ pub enum Peer {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Port {
+pub enum ResolvedPort {
     Numbers {
         protocol: String,
         first: u16,
         last: u16,
     },
-    /// A port that the subject names.
+    /// A named port of the pod that the policy selects.
     Named {
         protocol: String,
         name: String,
     },
-    /// The ports of this group.
+    /// The (IP, port) pairs of the `PolicyChunk::Sockets` group with this name.
     Sockets(String),
 }

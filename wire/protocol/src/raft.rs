@@ -1,8 +1,8 @@
-//! What replicas say to each other, and what control hosts ask the leader: raft's own letters, reads, checksums.
+//! Raft RPCs between replicas, and requests from control hosts to the leader (read index, checksums).
 //!
-//! The log's entries and memberships travel as the bytes of the journal's frozen records, so this crate knows no raft
-//! types; `raft/replica` makes and reads them. Each letter names the cluster and both replicas: after a restore or a
-//! wiped disk a host of the same name is another replica, and must take nothing that was meant for the former one.
+//! Log entries and memberships are sent as encoded journal records, so this crate has no Raft types; `raft/replica`
+//! encodes and decodes them. Each message names the cluster and both replicas: after a restore or a disk wipe, a host
+//! with the same name is a different replica and must not accept messages meant for the old one.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{ReplicaId, Revision};
 use crate::store::Key;
 
-/// Bytes of entries in one `AppendEntries`, unless one entry alone is larger. With a largest entry of about 4 MB beside
-/// them the message stays below the codec's limit.
+/// Maximum bytes of entries in one `AppendEntries`, unless a single entry is larger. Even with one more maximum-size
+/// entry (about 4 MB) the message stays below the codec limit.
 pub const APPEND_BYTES_MAX: usize = 3 << 20;
 
-/// Names an entry of the log: terms have one leader each.
+/// Identifies a log entry. Each term has at most one leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogId {
     pub term: u64,
     pub index: u64,
 }
 
-/// A vote; committed once a quorum gave it, so that it is a leader's.
+/// A Raft vote. It is committed once a quorum has granted it, which makes the candidate the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftVote {
     pub term: u64,
@@ -29,110 +29,112 @@ pub struct RaftVote {
     pub committed: bool,
 }
 
-/// Which replica of which cluster speaks to which.
+/// The cluster, sender and receiver of a Raft message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RaftHead {
+pub struct RaftHeader {
     pub cluster: String,
     pub from: ReplicaId,
     pub to: ReplicaId,
 }
 
-/// Why a replica took nothing of a letter. Raft tries again, or learns that it speaks to the wrong one.
+/// Why a replica rejected a message. The sender either retries or learns that it addressed the wrong replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum RaftRefusal {
+pub enum RaftRejection {
     #[error("the receiver belongs to cluster {ours}")]
     OtherCluster { ours: String },
     #[error("the receiver is replica {}", ours.0)]
     OtherReplica { ours: ReplicaId },
-    /// Its disk is almost full: it takes no entries, and votes all the same.
+    /// The receiver's disk is almost full: it accepts no entries but still votes.
     #[error("the receiver's disk is almost full")]
     Full,
-    #[error("what was sent can't be read: {reason}")]
+    #[error("failed to decode the message: {reason}")]
     Malformed { reason: String },
     #[error("the receiver stopped")]
     Stopped,
-    /// Its journal is as long as it may be, until a checkpoint is written.
+    /// The receiver's journal is at its size limit until a checkpoint is written.
     #[error("the receiver's disk is slow")]
     Slow,
-    /// It has just begun, and the sender has not confirmed that boot yet (`ConfirmBoot`).
+    /// The receiver has just started and the sender has not confirmed that boot yet (`ConfirmBoot`).
     #[error("the receiver's boot is not confirmed yet")]
     Unconfirmed,
 }
 
-/// One life of a replica, from its start to its end.
+/// One run of a replica, from start to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Boot {
-    /// How often the replica began, as its disk counts: raised there before it says a word.
+    /// The boot count on the replica's disk. It is incremented and persisted before the replica sends any message.
     pub number: u64,
-    /// Drawn at the start, because two copies of one disk count alike.
-    pub life: u64,
+    /// Random per boot, because two copies of the same disk have the same count.
+    pub nonce: u64,
 }
 
-/// This replica begins this boot with this on its disk: do you remember more of it?
+/// Reports a replica's boot and on-disk state, so that peers can detect a rolled-back disk.
 ///
-/// From: a replica that has just begun. To: `raft` of every member, before anything else of raft passes between the two. The
-/// receiver has written the boot down when it confirms it. Overload: the sender asks again.
+/// A replica that has just started sends this to the `raft` actor on every member, before any other Raft message
+/// between the two. The receiver persists the boot before confirming it. If the receiver is overloaded, the sender
+/// retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmBoot {
-    pub head: RaftHead,
+    pub header: RaftHeader,
     pub boot: Boot,
     pub vote: Option<RaftVote>,
     pub last: Option<LogId>,
 }
 
-/// Whether the sender's disk is the one that it had last.
+/// Whether the sender's disk is up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootReply {
-    /// As far as the receiver knows.
+    /// The receiver has no evidence of a rollback.
     Confirmed,
-    /// The receiver remembers a boot that this disk knows nothing of.
+    /// The receiver knows of a boot that this disk has not recorded.
     Outdated { known: Boot },
-    /// The sender acknowledged this entry to the receiver, and lacks it.
+    /// The sender acknowledged this entry to the receiver but no longer has it.
     LostEntry { index: u64 },
 }
 
-/// Take these entries after `previous`; without entries it is a heartbeat.
+/// Appends entries after `previous`. With no entries it is a heartbeat.
 ///
-/// From: the leader's replica. To: `raft` of a member. Limit: `APPEND_BYTES_MAX`. Overload: the sender tries again.
+/// The leader sends this to the `raft` actor on a member. The entries are limited to `APPEND_BYTES_MAX`. If the
+/// receiver is overloaded, the leader retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppendEntries {
-    pub head: RaftHead,
+    pub header: RaftHeader,
     pub vote: RaftVote,
     pub previous: Option<LogId>,
     pub committed: Option<LogId>,
-    /// Each a record of the journal.
+    /// Encoded journal (WAL) records.
     pub entries: Vec<Bytes>,
 }
 
-/// What became of `AppendEntries`.
+/// The result of `AppendEntries`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendReply {
-    /// All of it is on the receiver's disk.
+    /// All entries are on the receiver's disk.
     Success,
-    /// The entries up to this one are.
-    Partly { last: Option<LogId> },
+    /// The entries up to `last` are on the receiver's disk.
+    PartialSuccess { last: Option<LogId> },
     /// The receiver has no entry `previous`.
     Conflict,
     /// The receiver knows a later leader or candidate.
     HigherVote { vote: RaftVote },
 }
 
-/// Whether a vote is asked for, or whether it would be given.
+/// Distinguishes a pre-vote from a real vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VoteKind {
-    /// Nothing is promised and nothing written.
+    /// A pre-vote: nothing is promised or persisted.
     Pre,
     Real,
-    /// The leader itself asked for this election: its lease is no reason to refuse.
+    /// The leader requested this election, so its lease does not block the vote.
     Transfer,
 }
 
-/// Vote for me.
+/// Requests a vote.
 ///
-/// From: a candidate's replica. To: `raft` of every voter. Durable there before it is answered.
+/// A candidate sends this to the `raft` actor on every voter, which persists the vote before replying.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestVote {
-    pub head: RaftHead,
+    pub header: RaftHeader,
     pub kind: VoteKind,
     pub vote: RaftVote,
     pub last: Option<LogId>,
@@ -145,51 +147,52 @@ pub struct VoteReply {
     pub last: Option<LogId>,
 }
 
-/// One piece of a whole state, for a member that is too far behind for entries. Pieces of one transfer go in order, each
-/// after the one before was answered; the state is checked whole before it replaces anything.
+/// One chunk of a snapshot, for a member that is too far behind to catch up from the log. Chunks are sent in order,
+/// each after the previous one was acknowledged. The complete snapshot is verified before it is installed.
 ///
-/// From: the leader's replica, on the bulk lane. To: `raft` of a member, which holds one transfer at a time: a later one
-/// ends the earlier.
+/// The leader sends this at bulk priority to the `raft` actor on a member. A member receives one transfer at a time: a
+/// new transfer cancels the previous one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstallSnapshot {
-    pub head: RaftHead,
+    pub header: RaftHeader,
     pub vote: RaftVote,
-    /// Names the transfer among all of this sender.
+    /// Identifies the transfer among those of this sender.
     pub transfer: u64,
-    /// Where in the transfer this piece begins.
+    /// The offset of this chunk in the transfer.
     pub offset: u64,
     pub chunk: Bytes,
-    /// Present in the last piece alone.
+    /// Set only in the last chunk.
     pub end: Option<SnapshotEnd>,
 }
 
-/// What the state of a snapshot belongs to.
+/// Snapshot metadata, sent with the last chunk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotEnd {
     pub last: Option<LogId>,
     pub membership_id: Option<LogId>,
-    /// The journal's record of a membership.
+    /// The membership, as an encoded journal record.
     pub membership: Bytes,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotReply {
-    /// The next piece begins here.
+    /// The offset of the next expected chunk.
     Next { offset: u64 },
-    /// It is installed and durable, or was of a leader that the receiver no longer follows: then the vote is higher.
+    /// The snapshot is installed and durable. If `vote` is higher than the sender's vote, the snapshot was ignored
+    /// instead, because the receiver no longer follows that leader.
     Done { vote: RaftVote },
-    /// The transfer is not known (any more), or a piece is missing: begin again.
+    /// The transfer is unknown or a chunk is missing. The sender must start over.
     Unknown,
-    /// What came is no state; nothing was changed.
+    /// The snapshot is corrupt. Nothing was changed.
     Damaged { reason: String },
 }
 
-/// The leader wants `to` of its head to lead.
+/// Transfers leadership to `successor`.
 ///
-/// From: the leader's replica. To: `raft` of every voter, so that none of them holds on to the leader's lease.
+/// The leader sends this to the `raft` actor on every voter, so that all of them release the leader's lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferLeader {
-    pub head: RaftHead,
+    pub header: RaftHeader,
     pub vote: RaftVote,
     pub successor: ReplicaId,
     pub last: Option<LogId>,
@@ -198,8 +201,8 @@ pub struct TransferLeader {
 /// Whether the successor takes over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransferReply {
-    Taken,
-    /// Another vote was given meanwhile.
+    Accepted,
+    /// The receiver's vote has changed in the meantime.
     VoteChanged {
         vote: RaftVote,
     },
@@ -209,112 +212,115 @@ pub enum TransferReply {
     },
 }
 
-/// Which index must a read that begins now have applied, to see every write acknowledged before?
+/// Requests the log index that a read starting now must wait for in order to see every acknowledged write.
 ///
-/// From: control hosts. To: `store` of the leader, which confirms with a quorum that it still leads.
+/// A control host sends this to the `store` actor on the leader, which confirms its leadership with a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndex {}
 
-/// Why the leader, or who was taken for it, does not say.
+/// Why the presumed leader returned no read index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ReadIndexError {
     #[error("this replica is not the leader")]
     NotLeader { leader: Option<ReplicaId> },
-    #[error("no quorum of replicas answers")]
+    #[error("no quorum of replicas is responding")]
     NoQuorum,
     #[error("the store stopped")]
     Stopped,
 }
 
-/// Tell the checksums of your state as it is right after entry `index`, which is still to come.
+/// Requests the checksums of the state machine as it will be immediately after entry `index` is applied.
 ///
-/// From: the leader's replica. To: `raft` of every member. Answered when that entry is applied, or at the deadline.
+/// The leader sends this to the `raft` actor on every member, which replies when it has applied that entry or at the
+/// deadline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompareState {
-    pub head: RaftHead,
+    pub header: RaftHeader,
     pub index: u64,
-    /// Of each object of this range; of all ranges when there is none.
+    /// If set, requests a checksum for each object with this key prefix; otherwise one for each resource's key range.
     pub range: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum StateSums {
-    /// The receiver is past that entry already.
-    Passed {
+pub enum StateChecksums {
+    /// The receiver has already applied later entries.
+    AlreadyApplied {
         applied: u64,
     },
-    Ranges(Vec<RangeSums>),
-    /// The first `OBJECT_SUMS_MAX` objects of the range, by key.
-    Objects(Vec<ObjectSums>),
+    Ranges(Vec<RangeChecksum>),
+    /// The first `OBJECT_CHECKSUMS_MAX` objects of the range, in key order.
+    Objects(Vec<ObjectChecksumEntry>),
 }
 
-/// Most objects that one answer names.
-pub const OBJECT_SUMS_MAX: usize = 10_000;
+/// Maximum number of objects in one reply.
+pub const OBJECT_CHECKSUMS_MAX: usize = 10_000;
 
-/// The sum over the live objects of one resource, `/{group}/{resource}/`.
+/// The checksum of the live objects of one resource, `/{group}/{resource}/`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RangeSums {
+pub struct RangeChecksum {
     pub range: String,
     pub n_objects: u64,
-    pub sum: u64,
+    #[serde(rename = "sum")]
+    pub checksum: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ObjectSums {
+pub struct ObjectChecksumEntry {
     pub key: Key,
     pub modified: Revision,
     pub hash: u64,
 }
 
-/// Compare the states of all replicas now, and tell the sums of each.
+/// Compares the state machines of all replicas now and returns the checksums of each.
 ///
-/// From: control hosts, for an operator. To: `store` of the leader. Overload: refused at once.
+/// A control host sends this on behalf of an administrator to the `store` actor on the leader. An overloaded receiver
+/// rejects it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompareStates {}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StatesCompared {
-    /// The entry right after which all of them looked.
+pub struct StateComparison {
+    /// The entry after which all replicas computed their checksums.
     pub index: u64,
-    /// The leader's first.
-    pub replicas: Vec<ReplicaSums>,
+    /// The leader comes first.
+    pub replicas: Vec<ReplicaChecksums>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaSums {
+pub struct ReplicaChecksums {
     pub replica: ReplicaId,
     pub host: String,
-    /// `None`: it did not answer, or was past the entry.
-    pub ranges: Option<Vec<RangeSums>>,
-    /// In what it differs from the leader, in a sentence that names the object.
+    /// `None` if the replica did not respond or had already applied later entries.
+    pub ranges: Option<Vec<RangeChecksum>>,
+    /// Describes how the replica differs from the leader, naming the object.
     pub difference: Option<String>,
 }
 
-/// Why nothing was compared.
+/// Why the states could not be compared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CompareError {
-    #[error("only the leader compares states")]
+    #[error("only the leader can compare the replicas' states")]
     NotLeader,
-    #[error("no entry was applied here in time")]
-    Late,
-    #[error("the leader can't be asked: {reason}")]
-    Unreached { reason: String },
+    #[error("timed out waiting for an entry to be applied")]
+    Timeout,
+    #[error("the leader is unreachable: {reason}")]
+    Unreachable { reason: String },
 }
 
-/// These entries are applied nowhere, by an operator's order: do you agree?
+/// Proposes that all replicas skip these log entries, which an administrator has rejected.
 ///
-/// From: a replica that has just begun, behind `ConfirmBoot`. To: `raft` of every member. The receiver has written down what it
-/// did not know when it agrees.
+/// A replica that has just started sends this to the `raft` actor on every member, after `ConfirmBoot`. Before
+/// agreeing, the receiver persists the IDs that it did not know yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgreeOnRejected {
-    pub head: RaftHead,
+    pub header: RaftHeader,
     pub entries: Vec<LogId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RejectedReply {
-    /// With all that the receiver rejects.
+    /// Lists all entries that the receiver rejects.
     Agreed { entries: Vec<LogId> },
-    /// The receiver has applied this entry.
+    /// The receiver cannot agree, because it has already applied this entry.
     Applied { entry: LogId },
 }

@@ -1,8 +1,8 @@
-//! What is proposed to the log, and what comes back: one transaction, its outcome, its refusals.
+//! Store transactions: the proposal, its outcome and its errors.
 //!
-//! These structs stand in the log and in golden files: they are append-only, and a change is a new message.
-//! `apply` (raft/state) is the only judge of a transaction; the checks here are about shape alone, made before
-//! anything is appended.
+//! These structs are stored in the log and in golden files, so they never change; a change requires a new message. Only
+//! `apply` (raft/state) decides whether a transaction commits. The checks here validate its shape before it is
+//! appended.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,40 +10,40 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::ids::{Reign, ReplicaId, Revision, TraceId, Uid};
+use crate::ids::{LeaderEpoch, ReplicaId, Revision, TraceId, Uid};
 use crate::time::Timestamp;
 
-/// Most writes of one transaction, and most guards.
+/// Maximum number of writes in a transaction, and also of guards (preconditions on keys that it only reads).
 pub const WRITES_PER_TRANSACTION_MAX: usize = 128;
-/// Most bytes of keys and bodies in one transaction beside its largest body.
+/// Maximum bytes of keys and bodies in a transaction, excluding its largest body.
 pub const TRANSACTION_BYTES_MAX: usize = 1 << 20;
-/// Largest body of one object. The API refuses it with 413 before it comes here.
+/// Maximum size of an object body. The API rejects larger ones with 413 before they reach the store.
 pub const OBJECT_BYTES_MAX: usize = 3 << 20;
-/// Longest key: group, resource, namespace and name at their Kubernetes limits fit.
+/// Maximum key length. Fits a group, resource, namespace and name at their Kubernetes limits.
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// `/{group}/{resource}/{namespace}/{name}`. The core group is empty (`//pods/default/web`), and so is the
-/// namespace of what has none (`//nodes//n1`).
+/// A store key: `/{group}/{resource}/{namespace}/{name}`. The core group is empty (`//pods/default/web`), as is the
+/// namespace of a cluster-scoped object (`//nodes//n1`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Key(Arc<str>);
 
-/// Why a text is no key.
+/// An invalid store key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     #[error("the key has {len_bytes} bytes; at most {KEY_BYTES_MAX} are allowed")]
     TooLong { len_bytes: usize },
-    #[error("{key:?} is not /group/resource/namespace/name")]
+    #[error("invalid key {key:?}: expected /group/resource/namespace/name")]
     Malformed { key: String },
 }
 
 impl Key {
-    /// Refuses parts with a slash, and an empty resource or name.
+    /// Fails if a part contains a slash, or if the resource or name is empty.
     pub fn new(group: &str, resource: &str, namespace: &str, name: &str) -> Result<Self, KeyError> {
         Self::parse(&format!("/{group}/{resource}/{namespace}/{name}"))
     }
 
     pub fn parse(text: &str) -> Result<Self, KeyError> {
-        check_key(text)?;
+        validate_key(text)?;
         Ok(Self(text.into()))
     }
 
@@ -59,7 +59,7 @@ impl Key {
         self.part(2)
     }
 
-    /// Empty for what has no namespace.
+    /// Empty for a cluster-scoped object.
     pub fn namespace(&self) -> &str {
         self.part(3)
     }
@@ -68,22 +68,22 @@ impl Key {
         self.part(4)
     }
 
-    fn part(&self, nth: usize) -> &str {
-        self.0.split('/').nth(nth).expect("check_key counted the parts")
+    fn part(&self, index: usize) -> &str {
+        self.0.split('/').nth(index).expect("validate_key checked the number of parts")
     }
 
-    /// What all keys of a resource begin with: `/{group}/{resource}/`.
+    /// Returns the key prefix of a resource: `/{group}/{resource}/`.
     pub fn resource_prefix(group: &str, resource: &str) -> String {
         format!("/{group}/{resource}/")
     }
 
-    /// What all keys of a resource in a namespace begin with.
+    /// Returns the key prefix of a resource in a namespace.
     pub fn namespace_prefix(group: &str, resource: &str, namespace: &str) -> String {
         format!("/{group}/{resource}/{namespace}/")
     }
 }
 
-fn check_key(text: &str) -> Result<(), KeyError> {
+fn validate_key(text: &str) -> Result<(), KeyError> {
     if text.len() > KEY_BYTES_MAX {
         return Err(KeyError::TooLong { len_bytes: text.len() });
     }
@@ -106,7 +106,7 @@ impl fmt::Display for Key {
     }
 }
 
-/// Lets a map of keys be searched by text (`map.get("//pods/default/web")`, prefix ranges).
+/// Allows looking up keys by `&str` (`map.get("//pods/default/web")`, prefix ranges).
 impl std::borrow::Borrow<str> for Key {
     fn borrow(&self) -> &str {
         &self.0
@@ -116,35 +116,35 @@ impl std::borrow::Borrow<str> for Key {
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let text = Arc::<str>::deserialize(input)?;
-        check_key(&text).map_err(serde::de::Error::custom)?;
+        validate_key(&text).map_err(serde::de::Error::custom)?;
         Ok(Self(text))
     }
 }
 
-/// What stands under a key. The store reads none of it but the uid.
+/// The value stored under a key. The store only interprets the UID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Value {
-    /// Which shape the body has; readers convert from it.
+    /// The schema version of the body; readers convert from it.
     pub storage_version: u16,
-    /// Bits that belong to the writer (such as "encrypted"); the store keeps them.
+    /// Flags defined by the writer (such as "encrypted"); opaque to the store.
     pub flags: u32,
     pub uid: Uid,
     /// Canonical JSON without `metadata.resourceVersion`, or ciphertext of it.
     pub body: Bytes,
 }
 
-/// What must hold of the very key that is written.
+/// A condition on the key that is written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Precondition {
     None,
-    /// Nothing stands there: a create.
+    /// The key must not exist (a create).
     Absent,
     Revision(Revision),
     Uid(Uid),
     UidAndRevision(Uid, Revision),
 }
 
-/// What must hold of another key that the decision relied on.
+/// A precondition on a key that the writer read but does not write, like a compare in an etcd transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Guard {
     Revision {
@@ -178,7 +178,8 @@ impl Guard {
 /// One change of one key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Write {
-    /// Equal bytes write nothing and answer `Unchanged`. After `expires_at` the leader proposes its deletion.
+    /// Writing identical bytes is a no-op that returns `Unchanged`. After `expires_at` the leader proposes deleting the
+    /// key.
     Put {
         key: Key,
         precondition: Precondition,
@@ -193,7 +194,7 @@ pub enum Write {
     Touch {
         key: Key,
     },
-    /// Adds to the counter under `key`; refused when the sum would be above `at_most`.
+    /// Adds to the counter under `key`. Rejected if the sum would exceed `at_most`.
     Add {
         key: Key,
         delta: i64,
@@ -212,14 +213,14 @@ impl Write {
     }
 }
 
-/// Commit one transaction: all its writes if every precondition and guard holds, else none.
+/// Commits a transaction: all writes if every precondition and guard holds, otherwise none.
 ///
-/// From: control hosts. To: the store's leader (a follower answers `NotLeader`). Limits: `check` names them.
-/// Overload: the sender waits. A retry is recognised by uid and revision.
+/// A control host sends this to the `store` actor on the leader; a follower replies `NotLeader`. `check` enforces the
+/// size limits. If the store is overloaded, the sender waits. A retry is recognized by UID and revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Propose {
-    /// Set by leader actors only: refused once a later reign began.
-    pub reign: Option<Reign>,
+    /// Set only by leader-only actors. The transaction is rejected once a later epoch has started.
+    pub leader_epoch: Option<LeaderEpoch>,
     pub guards: Vec<Guard>,
     /// 1..=WRITES_PER_TRANSACTION_MAX, each key at most once.
     pub writes: Vec<Write>,
@@ -227,12 +228,12 @@ pub struct Propose {
 }
 
 impl Propose {
-    /// One write without guards.
-    pub fn one(write: Write) -> Self {
-        Self { reign: None, guards: Vec::new(), writes: vec![write], trace: TraceId::NONE }
+    /// Creates a transaction with one write and no guards.
+    pub fn single_write(write: Write) -> Self {
+        Self { leader_epoch: None, guards: Vec::new(), writes: vec![write], trace: TraceId::NONE }
     }
 
-    /// The limits of a transaction's shape; made before it is appended to the log.
+    /// Checks the transaction's size limits and shape before it is appended to the log.
     pub fn check(&self) -> Result<(), ProposeError> {
         let too_many = |what: &str, size: usize| ProposeError::TooLarge {
             what: what.into(),
@@ -240,7 +241,9 @@ impl Propose {
             max: WRITES_PER_TRANSACTION_MAX as u64,
         };
         if self.writes.is_empty() {
-            return Err(ProposeError::Invalid { reason: "a transaction needs a write".into() });
+            return Err(ProposeError::Invalid {
+                reason: "a transaction must contain at least one write".into(),
+            });
         }
         if self.writes.len() > WRITES_PER_TRANSACTION_MAX {
             return Err(too_many("writes of one transaction", self.writes.len()));
@@ -276,7 +279,7 @@ impl Propose {
         let total = bodies.sum::<usize>() + keys.map(|it| it.as_str().len()).sum::<usize>();
         if total - largest > TRANSACTION_BYTES_MAX {
             return Err(ProposeError::TooLarge {
-                what: "bytes of one transaction beside its largest object".into(),
+                what: "bytes of one transaction excluding its largest object".into(),
                 size: (total - largest) as u64,
                 max: TRANSACTION_BYTES_MAX as u64,
             });
@@ -285,37 +288,37 @@ impl Propose {
     }
 }
 
-/// A transaction that is on a quorum of disks and applied.
+/// A transaction that is durable on a quorum and applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Committed {
-    /// The store's revision after it.
+pub struct CommitResult {
+    /// The store's revision after the transaction.
     pub revision: Revision,
     /// One for each write, in order.
     pub outcomes: Vec<WriteOutcome>,
 }
 
-/// What became of one write.
+/// The result of one write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteOutcome {
-    /// The key's revision now; of a deletion the one it took.
+    /// The key's current revision, or the revision of its deletion.
     pub revision: Revision,
-    pub changed: Changed,
+    pub effect: WriteEffect,
 }
 
 /// Whether a write changed anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Changed {
-    Yes,
-    /// The same bytes stood there already (also: a retry of what was committed).
+pub enum WriteEffect {
+    Changed,
+    /// The key already held the same bytes, for example because this was a retry of a committed write.
     Unchanged,
 }
 
 /// Which part of a guard did not hold.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GuardFailure {
-    /// `None`: the key is gone.
+    /// `current` is `None` if the key was deleted.
     Revision {
-        assumed: Revision,
+        expected: Revision,
         current: Option<Revision>,
     },
     Present,
@@ -329,11 +332,11 @@ pub enum GuardFailure {
 impl fmt::Display for GuardFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            GuardFailure::Revision { assumed, current: Some(current) } => {
-                write!(f, "it is at revision {current}, {assumed} was assumed")
+            GuardFailure::Revision { expected, current: Some(current) } => {
+                write!(f, "it is at revision {current}, expected {expected}")
             }
-            GuardFailure::Revision { assumed, current: None } => {
-                write!(f, "it is gone, revision {assumed} was assumed")
+            GuardFailure::Revision { expected, current: None } => {
+                write!(f, "it was deleted, expected revision {expected}")
             }
             GuardFailure::Present => f.write_str("it exists"),
             GuardFailure::Absent => f.write_str("it does not exist"),
@@ -344,54 +347,55 @@ impl fmt::Display for GuardFailure {
     }
 }
 
-/// Why a transaction was not committed; only after `Timeout` and `Stopped` it may have been.
+/// Why a transaction failed. After `Timeout` or `Stopped` it may still have been committed; after any other error it
+/// was not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ProposeError {
     #[error("this replica is not the leader")]
     NotLeader { leader: Option<ReplicaId> },
-    /// Somebody else won. Read again and decide again; repeating this write would undo theirs.
-    #[error("{key} is at revision {current}, the write assumed {assumed}")]
-    Conflict { key: Key, assumed: Revision, current: Revision },
+    /// A concurrent write won. Read and decide again; repeating this write would undo the other one.
+    #[error("{key} is at revision {current}, expected {expected}")]
+    Conflict { key: Key, expected: Revision, current: Revision },
     #[error("{key} exists")]
     Exists { key: Key },
     #[error("{key} does not exist")]
     NotFound { key: Key },
-    #[error("{key} has the uid {current}, the write assumed {assumed}")]
-    UidMismatch { key: Key, assumed: Uid, current: Uid },
-    #[error("a guard on {key} failed: {failure}")]
+    #[error("{key} has UID {current}, expected {expected}")]
+    UidMismatch { key: Key, expected: Uid, current: Uid },
+    #[error("precondition on {key} failed: {failure}")]
     GuardFailed { key: Key, failure: GuardFailure },
     #[error("the counter {key} would become {value}, above {at_most}")]
     AboveLimit { key: Key, value: i64, at_most: i64 },
     #[error("{key} holds an object, not a counter")]
     NotCounter { key: Key },
-    #[error("reign {reign} ended; it is reign {current} now")]
-    Deposed { reign: Reign, current: Reign },
+    #[error("leader epoch {leader_epoch} has ended; the current epoch is {current}")]
+    StaleEpoch { leader_epoch: LeaderEpoch, current: LeaderEpoch },
     #[error("{what}: {size}, at most {max} are allowed")]
     TooLarge { what: String, size: u64, max: u64 },
     #[error("the transaction is malformed: {reason}")]
     Invalid { reason: String },
-    #[error("the disk is almost full: writes are refused until there is space")]
+    #[error("the disk is almost full: writes are rejected until space is freed")]
     Full,
-    #[error("too many proposals wait already")]
+    #[error("too many pending proposals")]
     Overloaded,
-    #[error("no quorum of replicas answers")]
+    #[error("no quorum of replicas is responding")]
     NoQuorum,
-    #[error("the deadline passed; the transaction may still be committed")]
+    #[error("deadline exceeded; the transaction may still be committed")]
     Timeout,
     #[error("the store stopped; the transaction may have been committed")]
     Stopped,
 }
 
-/// What the sender of a refused request may do.
+/// How the sender may retry a rejected request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
-    /// The same request at once (perhaps elsewhere).
+    /// Repeat the request immediately, possibly on another host.
     Now,
-    /// The same request after a pause.
+    /// Repeat the request after a delay.
     After { ms: u64 },
-    /// Read first, then decide anew.
-    Replan,
-    /// It will be refused again.
+    /// Read the current state and decide again.
+    AfterReread,
+    /// The request would be rejected again.
     Never,
 }
 
@@ -402,13 +406,17 @@ impl ProposeError {
             NotLeader { leader: Some(_) } => Retry::Now,
             NotLeader { leader: None } | Overloaded | NoQuorum => Retry::After { ms: 100 },
             Full => Retry::After { ms: 5_000 },
-            Conflict { .. } | Exists { .. } | NotFound { .. } | UidMismatch { .. } => Retry::Replan,
-            GuardFailed { .. } | AboveLimit { .. } | Timeout | Stopped => Retry::Replan,
-            NotCounter { .. } | Deposed { .. } | TooLarge { .. } | Invalid { .. } => Retry::Never,
+            Conflict { .. } | Exists { .. } | NotFound { .. } | UidMismatch { .. } => {
+                Retry::AfterReread
+            }
+            GuardFailed { .. } | AboveLimit { .. } | Timeout | Stopped => Retry::AfterReread,
+            NotCounter { .. } | StaleEpoch { .. } | TooLarge { .. } | Invalid { .. } => {
+                Retry::Never
+            }
         }
     }
 
-    /// Whether the transaction may have been committed all the same.
+    /// Whether the transaction may have been committed despite the error.
     pub fn outcome_is_unknown(&self) -> bool {
         matches!(self, ProposeError::Timeout | ProposeError::Stopped)
     }

@@ -1,35 +1,53 @@
-//! The message table: every message that may cross hosts, one row each.
+//! The message table: one entry for every message that can be sent between hosts.
 //!
-//! A new message is a struct in the file of its subject and a row here, with an id that was never used (README.md,
-//! "A new message"). Ids by hundreds: 1 the store, 2 nodes, 3 the cluster, 9 insight. A row is never changed and never removed. A row
-//! that ends with `Bulk` travels beside the urgent ones; all messages of one conversation take the same lane.
+//! To add a message, define a struct in the file for its subject and add an entry here with an unused ID (see
+//! README.md). IDs are grouped by hundreds: 1xx store, 2xx nodes, 3xx cluster, 9xx inspection. Entries are never
+//! changed or removed. An entry that ends with `Bulk` uses the bulk connection instead of the low-latency one; all
+//! messages of one exchange use the same priority.
+//!
+//! A message's name appears in `kactor tap` and in the names of its golden files. It is the name of the type, unless
+//! `as "Name"` gives the name under which the message was released.
 
-use crate::ids::MessageId;
-use crate::message::{Lane, Message, Overload, Row, Sender, reencode};
-use crate::{certificates, cluster, insight, node, raft, store};
+use crate::ids::MessageTypeId;
+use crate::message::{
+    Message, MessageDescriptor, OverloadPolicy, PermittedSender, Priority, reencode,
+};
+use crate::{certificates, cluster, inspection, node, raft, store};
 
-macro_rules! lane {
+macro_rules! priority {
     () => {
-        Lane::Latency
+        Priority::Latency
     };
-    ($lane:ident) => {
-        Lane::$lane
+    ($priority:ident) => {
+        Priority::$priority
+    };
+}
+
+macro_rules! message_name {
+    ($message:ty) => {
+        last_segment(stringify!($message))
+    };
+    ($message:ty, $name:literal) => {
+        $name
     };
 }
 
 macro_rules! messages {
-    ($($id:literal $message:ty => $reply:ty, from [$($sender:ident),+], $overload:ident $(, $lane:ident)?;)*) => {
-        /// All rows, by ascending id.
-        pub const MESSAGES: &[Row] = &[$(<$message as Message>::ROW),*];
+    ($(
+        $id:literal $message:ty $(as $name:literal)? => $reply:ty,
+        from [$($sender:ident),+], $overload:ident $(, $priority:ident)?;
+    )*) => {
+        /// All message descriptors, in ascending ID order.
+        pub const MESSAGES: &[MessageDescriptor] = &[$(<$message as Message>::DESCRIPTOR),*];
 
         $(impl Message for $message {
             type Reply = $reply;
-            const ROW: Row = Row {
-                id: MessageId($id),
-                name: last_segment(stringify!($message)),
-                senders: &[$(Sender::$sender),+],
-                overload: Overload::$overload,
-                lane: lane!($($lane)?),
+            const DESCRIPTOR: MessageDescriptor = MessageDescriptor {
+                id: MessageTypeId($id),
+                name: message_name!($message $(, $name)?),
+                senders: &[$(PermittedSender::$sender),+],
+                overload: OverloadPolicy::$overload,
+                priority: priority!($($priority)?),
                 reencode_request: reencode::<$message>,
                 reencode_reply: reencode::<$reply>,
             };
@@ -38,53 +56,53 @@ macro_rules! messages {
 }
 
 messages! {
-    101 store::Propose => Result<store::Committed, store::ProposeError>, from [Control], Wait;
+    101 store::Propose => Result<store::CommitResult, store::ProposeError>, from [Control], Wait;
     102 raft::ReadIndex => Result<u64, raft::ReadIndexError>, from [Control], Wait;
-    111 raft::AppendEntries => Result<raft::AppendReply, raft::RaftRefusal>, from [Replica], Wait;
-    112 raft::RequestVote => Result<raft::VoteReply, raft::RaftRefusal>, from [Replica], Wait;
-    113 raft::InstallSnapshot => Result<raft::SnapshotReply, raft::RaftRefusal>, from [Replica], Wait, Bulk;
-    114 raft::CompareState => Result<raft::StateSums, raft::RaftRefusal>, from [Replica], Wait;
-    115 raft::TransferLeader => Result<raft::TransferReply, raft::RaftRefusal>, from [Replica], Wait;
-    116 raft::ConfirmBoot => Result<raft::BootReply, raft::RaftRefusal>, from [Replica], Wait;
-    117 raft::CompareStates => Result<raft::StatesCompared, raft::CompareError>, from [Control], Shed;
-    118 raft::AgreeOnRejected => Result<raft::RejectedReply, raft::RaftRefusal>, from [Replica], Wait;
-    201 node::CallApi => Result<node::ApiReply, node::CallError>, from [WorkerSelf], Wait;
-    202 node::Follow => node::Following, from [WorkerSelf], Wait, Bulk;
+    111 raft::AppendEntries => Result<raft::AppendReply, raft::RaftRejection>, from [Replica], Wait;
+    112 raft::RequestVote => Result<raft::VoteReply, raft::RaftRejection>, from [Replica], Wait;
+    113 raft::InstallSnapshot => Result<raft::SnapshotReply, raft::RaftRejection>, from [Replica], Wait, Bulk;
+    114 raft::CompareState => Result<raft::StateChecksums, raft::RaftRejection>, from [Replica], Wait;
+    115 raft::TransferLeader => Result<raft::TransferReply, raft::RaftRejection>, from [Replica], Wait;
+    116 raft::ConfirmBoot => Result<raft::BootReply, raft::RaftRejection>, from [Replica], Wait;
+    117 raft::CompareStates => Result<raft::StateComparison, raft::CompareError>, from [Control], Shed;
+    118 raft::AgreeOnRejected => Result<raft::RejectedReply, raft::RaftRejection>, from [Replica], Wait;
+    201 node::CallApi => Result<node::ApiReply, node::CallApiError>, from [WorkerSelf], Wait;
+    202 node::StartNodeWatch as "Follow" => node::StartNodeWatchReply, from [WorkerSelf], Wait, Bulk;
     203 node::Heartbeat => (), from [WorkerSelf], Coalesce;
-    204 node::OpenSession => Result<node::SessionOpened, node::SessionRefused>, from [WorkerSelf], Shed;
-    205 node::Pulses => (), from [Control], Shed;
+    204 node::OpenSession => Result<node::SessionOpened, node::OpenSessionError>, from [WorkerSelf], Shed;
+    205 node::Heartbeats => (), from [Control], Shed;
     211 node::ObjectsChanged => (), from [Control], Wait, Bulk;
     221 node::OpenStream => Result<(), node::OpenStreamError>, from [Control], Shed, Bulk;
     222 node::StreamData => (), from [Control, WorkerSelf], Wait, Bulk;
     223 node::StreamCredit => (), from [Control, WorkerSelf], Wait, Bulk;
     224 node::StreamResize => (), from [Control], Wait, Bulk;
     225 node::StreamEnded => (), from [Control, WorkerSelf], Wait, Bulk;
-    301 cluster::AnnounceHost => Result<cluster::HostsKnown, cluster::AnnounceError>, from [WorkerSelf], Shed;
+    301 cluster::AnnounceHost => Result<cluster::KnownHosts, cluster::AnnounceError>, from [WorkerSelf], Shed;
     303 certificates::RenewCertificate => Result<certificates::RenewedCertificate, certificates::RenewError>, from [WorkerSelf, Control], Shed;
     304 cluster::Rejoin => Result<cluster::RejoinReply, cluster::RejoinError>, from [WorkerSelf, Control], Shed;
-    305 cluster::Replace => Result<cluster::NewPlace, cluster::RejoinError>, from [Control], Shed;
-    306 cluster::FindHosts => cluster::HostsFound, from [WorkerSelf, Control], Shed;
-    901 insight::Insight => insight::InsightReply, from [Operator], Shed;
-    902 insight::LookInside => insight::InsightReply, from [Control], Shed, Bulk;
+    305 cluster::ReplaceReplica as "Replace" => Result<cluster::RejoinAssignment, cluster::RejoinError>, from [Control], Shed;
+    306 cluster::FindHosts => cluster::FindHostsReply, from [WorkerSelf, Control], Shed;
+    901 inspection::InspectionQuery as "Insight" => inspection::InspectionReply, from [Admin], Shed;
+    902 inspection::ForwardInspection as "LookInside" => inspection::InspectionReply, from [Control], Shed, Bulk;
 }
 
 /// `store::Propose` → `Propose`.
 const fn last_segment(path: &'static str) -> &'static str {
     let bytes = path.as_bytes();
-    let mut at = bytes.len();
-    while at > 0 && bytes[at - 1] != b':' && bytes[at - 1] != b' ' {
-        at -= 1;
+    let mut start = bytes.len();
+    while start > 0 && bytes[start - 1] != b':' && bytes[start - 1] != b' ' {
+        start -= 1;
     }
-    path.split_at(at).1
+    path.split_at(start).1
 }
 
 #[cfg(test)]
 mod tests {
     use super::MESSAGES;
     use crate::address::HostId;
-    use crate::frame::{PROTOCOL_VERSION, Refusal};
-    use crate::ids::MessageId;
-    use crate::message::{Peer, Role, Row, Sender};
+    use crate::frame::{PROTOCOL_VERSION, Rejection};
+    use crate::ids::MessageTypeId;
+    use crate::message::{MessageDescriptor, PeerIdentity, PeerRole, PermittedSender};
 
     #[test]
     fn ids_ascend_and_names_are_unique() {
@@ -96,36 +114,49 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_id_is_unsupported_by_both_versions() {
+    fn unknown_id_is_unsupported_and_reports_both_versions() {
         assert_eq!(
-            Row::of(MessageId(65_000), 7).err(),
-            Some(Refusal::Unsupported {
-                message: MessageId(65_000),
+            MessageDescriptor::lookup(MessageTypeId(65_000), 7).err(),
+            Some(Rejection::Unsupported {
+                message: MessageTypeId(65_000),
                 theirs: 7,
                 ours: PROTOCOL_VERSION
             })
         );
     }
 
-    /// Walks every row with every role: exactly the named senders pass, and a worker only for itself.
+    /// Checks every message with every role: only the listed senders are authorized, and a worker only for itself.
     #[test]
-    fn only_the_named_senders_are_permitted() {
-        let (own, other) = (HostId::new("n1").unwrap(), HostId::new("n2").unwrap());
-        for row in MESSAGES {
+    fn only_listed_senders_are_authorized() {
+        let (peer_host, other_host) = (HostId::new("n1").unwrap(), HostId::new("n2").unwrap());
+        for descriptor in MESSAGES {
             for (role, sender) in [
-                (Role::Replica, Sender::Replica),
-                (Role::Control, Sender::Control),
-                (Role::Worker, Sender::WorkerSelf),
-                (Role::Operator, Sender::Operator),
+                (PeerRole::Replica, PermittedSender::Replica),
+                (PeerRole::Control, PermittedSender::Control),
+                (PeerRole::Worker, PermittedSender::WorkerSelf),
+                (PeerRole::Admin, PermittedSender::Admin),
             ] {
-                let peer = Peer { host: own.clone(), roles: vec![role] };
-                let named = row.senders.contains(&sender);
-                assert_eq!(row.permit(&peer, &own).is_ok(), named, "{} {role:?}", row.name);
-                let for_another = named && role != Role::Worker;
-                assert_eq!(row.permit(&peer, &other).is_ok(), for_another, "{}", row.name);
+                let peer = PeerIdentity { host: peer_host.clone(), roles: vec![role] };
+                let is_listed = descriptor.senders.contains(&sender);
+                assert_eq!(
+                    descriptor.authorize(&peer, &peer_host).is_ok(),
+                    is_listed,
+                    "{} {role:?}",
+                    descriptor.name
+                );
+                let may_send_for_other_host = is_listed && role != PeerRole::Worker;
+                assert_eq!(
+                    descriptor.authorize(&peer, &other_host).is_ok(),
+                    may_send_for_other_host,
+                    "{}",
+                    descriptor.name
+                );
             }
-            let nobody = Peer { host: own.clone(), roles: Vec::new() };
-            assert!(row.permit(&nobody, &own).is_err(), "a certificate alone permits nothing");
+            let without_roles = PeerIdentity { host: peer_host.clone(), roles: Vec::new() };
+            assert!(
+                descriptor.authorize(&without_roles, &peer_host).is_err(),
+                "a certificate alone permits nothing"
+            );
         }
     }
 }

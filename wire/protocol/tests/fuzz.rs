@@ -1,13 +1,13 @@
-//! The fuzz target over random bytes and over damaged golden bytes: bounded, same cases on every run.
+//! Runs the fuzz target on random bytes and on mutated golden files, with fixed seeds.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use kactor_protocol::fuzz::any_bytes;
+use kactor_protocol::fuzz::fuzz_decoders;
 
-/// SplitMix64: enough to draw cases from a fixed seed.
-struct Draw(u64);
+/// SplitMix64, a small seeded RNG.
+struct SplitMix64(u64);
 
-impl Draw {
+impl SplitMix64 {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -22,33 +22,32 @@ impl Draw {
 
 #[test]
 fn random_bytes_never_make_a_decoder_panic() {
-    let mut draw = Draw(1);
+    let mut rng = SplitMix64(1);
     for _ in 0..20_000 {
-        let len = draw.below(96);
-        let bytes: Vec<u8> = (0..len).map(|_| draw.next() as u8).collect();
-        any_bytes(&bytes);
+        let len = rng.below(96);
+        let bytes: Vec<u8> = (0..len).map(|_| rng.next() as u8).collect();
+        fuzz_decoders(&bytes);
     }
 }
 
 #[test]
-fn damaged_golden_bytes_never_make_a_decoder_panic() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
-    let mut files: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()).collect();
+fn mutated_golden_bytes_never_make_a_decoder_panic() {
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
+    let mut files: Vec<_> = std::fs::read_dir(dir).unwrap().map(|it| it.unwrap().path()).collect();
     files.sort();
     let golden: Vec<Vec<u8>> = files.iter().map(|it| std::fs::read(it).unwrap()).collect();
-    let mut draw = Draw(2);
+    let mut rng = SplitMix64(2);
     for _ in 0..20_000 {
-        let mut bytes = golden[draw.below(golden.len())].clone();
-        for _ in 0..=draw.below(3) {
-            let at = draw.below(bytes.len());
-            match draw.below(4) {
-                0 if !bytes.is_empty() => bytes[at] ^= 1 << draw.below(8),
-                1 if !bytes.is_empty() => bytes[at] = [0, 0xff, 0xfb, 0xfc, 0xfd][draw.below(5)],
-                2 => bytes.truncate(at),
-                _ => bytes.insert(at, draw.next() as u8),
+        let mut bytes = golden[rng.below(golden.len())].clone();
+        for _ in 0..=rng.below(3) {
+            let offset = rng.below(bytes.len());
+            match rng.below(4) {
+                0 if !bytes.is_empty() => bytes[offset] ^= 1 << rng.below(8),
+                1 if !bytes.is_empty() => bytes[offset] = [0, 0xff, 0xfb, 0xfc, 0xfd][rng.below(5)],
+                2 => bytes.truncate(offset),
+                _ => bytes.insert(offset, rng.next() as u8),
             }
         }
-        any_bytes(&bytes);
+        fuzz_decoders(&bytes);
     }
 }

@@ -1,9 +1,10 @@
-//! Golden bytes: one encoded example of every message and of every variant it can carry, kept for ever.
+//! Golden files: one encoded example of every message and every variant, kept forever.
 //!
-//! A file that was committed once must decode for all time, to a value that encodes to the same bytes. `UPDATE_EXPECT=1`
-//! writes examples that have no file yet; it never changes one. A test fails for a row without an example.
+//! A committed file must always decode to a value that encodes to the same bytes. `UPDATE_EXPECT=1` writes the examples
+//! that have no file yet; it never changes an existing one. A test fails if a message has no example. The variant names
+//! and sample strings below are part of the committed files, so they cannot be changed.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,10 +12,10 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use kactor_protocol::certificates::*;
 use kactor_protocol::codec::encode;
-use kactor_protocol::frame::{Frame, FrameKind, Header, Party, Refusal};
-use kactor_protocol::ids::LetterId;
-use kactor_protocol::insight::*;
-use kactor_protocol::message::{Message, Row};
+use kactor_protocol::frame::{ActorEndpoint, Frame, FrameHeader, FrameKind, Rejection};
+use kactor_protocol::ids::EnvelopeId;
+use kactor_protocol::inspection::*;
+use kactor_protocol::message::{Message, MessageDescriptor};
 use kactor_protocol::store::*;
 use kactor_protocol::table::MESSAGES;
 use kactor_protocol::*;
@@ -31,15 +32,15 @@ struct Examples(BTreeMap<String, Bytes>);
 
 impl Examples {
     fn request<M: Message>(&mut self, variant: &str, message: &M) {
-        self.add(&M::ROW, "request", variant, encode(message).unwrap());
+        self.add(&M::DESCRIPTOR, "request", variant, encode(message).unwrap());
     }
 
     fn reply<M: Message>(&mut self, variant: &str, reply: &M::Reply) {
-        self.add(&M::ROW, "reply", variant, encode(reply).unwrap());
+        self.add(&M::DESCRIPTOR, "reply", variant, encode(reply).unwrap());
     }
 
-    fn add(&mut self, row: &Row, side: &str, variant: &str, bytes: Bytes) {
-        let name = format!("{:04}-{}.{side}.{variant}.bin", row.id.0, row.name);
+    fn add(&mut self, descriptor: &MessageDescriptor, side: &str, variant: &str, bytes: Bytes) {
+        let name = format!("{:04}-{}.{side}.{variant}.bin", descriptor.id.0, descriptor.name);
         assert!(self.0.insert(name.clone(), bytes).is_none(), "two examples are named {name}");
     }
 }
@@ -51,9 +52,9 @@ fn examples() -> Examples {
     raft_examples::add(&mut out);
     certificate_examples(&mut out);
     cluster_examples::add(&mut out);
-    insight_questions(&mut out);
-    insight_answers(&mut out);
-    looks_inside(&mut out);
+    inspection_queries(&mut out);
+    inspection_replies(&mut out);
+    forward_inspection_examples(&mut out);
     out
 }
 
@@ -82,52 +83,61 @@ fn store_examples(out: &mut Examples) {
     };
     let delete =
         Write::Delete { key: key("web"), precondition: Precondition::Revision(Revision(300)) };
-    let (r, u) = (Revision(70_000), Uid::from("0a1b"));
+    let (revision, uid) = (Revision(70_000), Uid::from("0a1b"));
     for (variant, write) in [
         ("put-absent", put(Precondition::Absent)),
-        ("put-revision", put(Precondition::Revision(r))),
-        ("put-uid", put(Precondition::Uid(u.clone()))),
-        ("put-uid-revision", put(Precondition::UidAndRevision(u.clone(), r))),
+        ("put-revision", put(Precondition::Revision(revision))),
+        ("put-uid", put(Precondition::Uid(uid.clone()))),
+        ("put-uid-revision", put(Precondition::UidAndRevision(uid.clone(), revision))),
         ("put-expiring", expiring),
         ("delete", delete),
         ("touch", Write::Touch { key: key("web") }),
         ("add", Write::Add { key: key("count"), delta: -2, at_most: None }),
         ("add-bounded", Write::Add { key: key("count"), delta: 2, at_most: Some(10) }),
     ] {
-        out.request(variant, &Propose::one(write));
+        out.request(variant, &Propose::single_write(write));
     }
     let guards = vec![
-        Guard::Revision { key: key("a"), revision: r },
+        Guard::Revision { key: key("a"), revision },
         Guard::Absent { key: key("b") },
         Guard::Present { key: key("c") },
         Guard::AtMost { key: key("d"), value: 9 },
     ];
     let writes = vec![Write::Touch { key: key("web") }];
-    out.request("guards", &Propose { reign: Some(Reign(4)), guards, writes, trace: TraceId(5) });
-    propose_answers(out, r, u);
+    out.request(
+        "guards",
+        &Propose { leader_epoch: Some(LeaderEpoch(4)), guards, writes, trace: TraceId(5) },
+    );
+    propose_replies(out, revision, uid);
 }
 
-fn propose_answers(out: &mut Examples, r: Revision, u: Uid) {
+fn propose_replies(out: &mut Examples, revision: Revision, uid: Uid) {
     let outcomes = vec![
-        WriteOutcome { revision: r, changed: Changed::Yes },
-        WriteOutcome { revision: r, changed: Changed::Unchanged },
+        WriteOutcome { revision, effect: WriteEffect::Changed },
+        WriteOutcome { revision, effect: WriteEffect::Unchanged },
     ];
-    out.reply::<Propose>("committed", &Ok(Committed { revision: r, outcomes }));
+    out.reply::<Propose>("committed", &Ok(CommitResult { revision, outcomes }));
     let guard = |failure| ProposeError::GuardFailed { key: key("web"), failure };
-    let k = || key("web");
+    let web_key = || key("web");
     for (variant, error) in [
         ("not-leader", ProposeError::NotLeader { leader: Some(ReplicaId(2)) }),
-        ("conflict", ProposeError::Conflict { key: k(), assumed: Revision(1), current: r }),
-        ("exists", ProposeError::Exists { key: k() }),
-        ("not-found", ProposeError::NotFound { key: k() }),
-        ("uid", ProposeError::UidMismatch { key: k(), assumed: u.clone(), current: u }),
-        ("guard-revision", guard(GuardFailure::Revision { assumed: r, current: None })),
+        (
+            "conflict",
+            ProposeError::Conflict { key: web_key(), expected: Revision(1), current: revision },
+        ),
+        ("exists", ProposeError::Exists { key: web_key() }),
+        ("not-found", ProposeError::NotFound { key: web_key() }),
+        ("uid", ProposeError::UidMismatch { key: web_key(), expected: uid.clone(), current: uid }),
+        ("guard-revision", guard(GuardFailure::Revision { expected: revision, current: None })),
         ("guard-present", guard(GuardFailure::Present)),
         ("guard-absent", guard(GuardFailure::Absent)),
         ("guard-bound", guard(GuardFailure::AboveBound { current: 3, at_most: 2 })),
-        ("above-limit", ProposeError::AboveLimit { key: k(), value: 3, at_most: 2 }),
-        ("not-counter", ProposeError::NotCounter { key: k() }),
-        ("deposed", ProposeError::Deposed { reign: Reign(1), current: Reign(2) }),
+        ("above-limit", ProposeError::AboveLimit { key: web_key(), value: 3, at_most: 2 }),
+        ("not-counter", ProposeError::NotCounter { key: web_key() }),
+        (
+            "deposed",
+            ProposeError::StaleEpoch { leader_epoch: LeaderEpoch(1), current: LeaderEpoch(2) },
+        ),
         ("too-large", ProposeError::TooLarge { what: "writes".into(), size: 129, max: 128 }),
         ("invalid", ProposeError::Invalid { reason: "empty".into() }),
         ("full", ProposeError::Full),
@@ -144,40 +154,46 @@ fn certificate_examples(out: &mut Examples) {
     out.request("renew", &RenewCertificate { request: "-----BEGIN".into() });
     let renewed = RenewedCertificate { certificate: "-----BEGIN C".into(), ca: "CA".into() };
     out.reply::<RenewCertificate>("renewed", &Ok(renewed));
-    let why = || "another key".into();
-    out.reply::<RenewCertificate>("refused", &Err(RenewError::Refused { why: why() }));
-    out.reply::<RenewCertificate>("unavailable", &Err(RenewError::Unavailable { why: why() }));
+    let reason = || "another key".into();
+    out.reply::<RenewCertificate>("refused", &Err(RenewError::Rejected { reason: reason() }));
+    out.reply::<RenewCertificate>(
+        "unavailable",
+        &Err(RenewError::Unavailable { reason: reason() }),
+    );
 }
 
 fn actor(name: &str) -> ActorName {
     ActorName::new(name).unwrap()
 }
 
-fn insight_questions(out: &mut Examples) {
+fn inspection_queries(out: &mut Examples) {
     let key = || "//pods/default/web".to_owned();
-    for (variant, question) in [
-        ("actors", Insight::Actors { prefix: "pod/".into(), limit: 10 }),
-        ("inspect", Insight::Inspect { actor: actor("store") }),
-        ("mailbox", Insight::Mailbox { actor: actor("store"), limit: 10 }),
-        ("tap", Insight::Tap { actor: actor("store"), after: 300, limit: 10 }),
-        ("trace", Insight::Trace { trace: TraceId(7), limit: 10 }),
-        ("trace-of", Insight::TraceOf { key: key(), limit: 10 }),
-        ("why", Insight::Why { key: key(), limit: 10 }),
-        ("dead", Insight::Dead { limit: 10 }),
-        ("top-busy", Insight::Top { by: TopBy::Busy, limit: 10 }),
-        ("top-handled", Insight::Top { by: TopBy::Handled, limit: 10 }),
-        ("top-mailbox", Insight::Top { by: TopBy::Mailbox, limit: 10 }),
-        ("top-oldest-wait", Insight::Top { by: TopBy::OldestWait, limit: 10 }),
-        ("top-restarts", Insight::Top { by: TopBy::Restarts, limit: 10 }),
+    for (variant, query) in [
+        ("actors", InspectionQuery::Actors { prefix: "pod/".into(), limit: 10 }),
+        ("inspect", InspectionQuery::Inspect { actor: actor("store") }),
+        ("mailbox", InspectionQuery::Mailbox { actor: actor("store"), limit: 10 }),
+        ("tap", InspectionQuery::Tap { actor: actor("store"), after: 300, limit: 10 }),
+        ("trace", InspectionQuery::Trace { trace: TraceId(7), limit: 10 }),
+        ("trace-of", InspectionQuery::TraceOf { key: key(), limit: 10 }),
+        ("why", InspectionQuery::Why { key: key(), limit: 10 }),
+        ("dead", InspectionQuery::Dead { limit: 10 }),
+        ("top-busy", InspectionQuery::Top { by: TopSortKey::Busy, limit: 10 }),
+        ("top-handled", InspectionQuery::Top { by: TopSortKey::Handled, limit: 10 }),
+        ("top-mailbox", InspectionQuery::Top { by: TopSortKey::Mailbox, limit: 10 }),
+        ("top-oldest-wait", InspectionQuery::Top { by: TopSortKey::OldestWait, limit: 10 }),
+        ("top-restarts", InspectionQuery::Top { by: TopSortKey::Restarts, limit: 10 }),
     ] {
-        out.request(variant, &question);
+        out.request(variant, &query);
     }
 }
 
-fn looks_inside(out: &mut Examples) {
-    let question = Insight::Inspect { actor: actor("store") };
-    out.request("inspect", &LookInside { question });
-    out.reply::<LookInside>("not-found", &InsightReply::NotFound { what: "actor x".into() });
+fn forward_inspection_examples(out: &mut Examples) {
+    let query = InspectionQuery::Inspect { actor: actor("store") };
+    out.request("inspect", &ForwardInspection { query });
+    out.reply::<ForwardInspection>(
+        "not-found",
+        &InspectionReply::NotFound { what: "actor x".into() },
+    );
 }
 
 fn actor_row(status: ActorStatus) -> ActorRow {
@@ -188,7 +204,7 @@ fn actor_row(status: ActorStatus) -> ActorRow {
             incarnation: Incarnation(2),
         },
         kind: "Store".into(),
-        lane: "Control".into(),
+        executor: "Control".into(),
         status,
         parent: Some(actor("root")),
         mailbox_len: 1,
@@ -201,20 +217,20 @@ fn actor_row(status: ActorStatus) -> ActorRow {
     }
 }
 
-fn insight_answers(out: &mut Examples) {
-    let (at, trace, cause) = (Timestamp(1_795_262_400_000), TraceId(7), LetterId(8));
-    let record = RecordRow {
+fn inspection_replies(out: &mut Examples) {
+    let (at, trace, cause) = (Timestamp(1_795_262_400_000), TraceId(7), EnvelopeId(8));
+    let record = HandledMessageRow {
         sequence: 301,
         at,
         actor: actor("store"),
         from: "api".into(),
         message: "Propose".into(),
-        letter: LetterId(9),
+        envelope_id: EnvelopeId(9),
         trace,
         cause,
-        note: "1 write".into(),
+        summary: "1 write".into(),
     };
-    let note = NoteRow {
+    let trace_event = TraceEventRow {
         at,
         actor: "scheduler".into(),
         key: "//pods/default/web".into(),
@@ -222,15 +238,15 @@ fn insight_answers(out: &mut Examples) {
         cause,
         text: "0/1 nodes fit".into(),
     };
-    let waiting = WaitingRow {
+    let queued = MailboxRow {
         message: "Propose".into(),
         from: "api".into(),
         trace,
         cause,
-        letter: LetterId(9),
-        waits_ms: 4,
+        envelope_id: EnvelopeId(9),
+        queued_ms: 4,
     };
-    let dead = DeadRow {
+    let dead_letter = DeadLetterRow {
         at,
         to: "pod/default/web".into(),
         from: "node".into(),
@@ -241,34 +257,38 @@ fn insight_answers(out: &mut Examples) {
     let report = Box::new(ActorReport {
         row: actor_row(ActorStatus::Running),
         state: Some("{}".into()),
-        handling: Some(HandlingRow { message: "Propose".into(), trace, for_ms: 2 }),
-        last_inputs: vec![record.clone()],
+        handling: Some(HandlingRow { message: "Propose".into(), trace, elapsed_ms: 2 }),
+        recent_messages: vec![record.clone()],
         children: vec![actor("child")],
     });
-    let all = [ActorStatus::Starting, ActorStatus::BackingOff, ActorStatus::Stopped];
-    let (records, notes) = (vec![record], vec![note]);
-    for (variant, answer) in [
-        ("actors", InsightReply::Actors { actors: all.map(actor_row).to_vec() }),
-        ("inspect", InsightReply::Inspect { report }),
-        ("mailbox", InsightReply::Mailbox { letters: vec![waiting] }),
-        ("tap", InsightReply::Tap { records: records.clone(), next: 301 }),
-        ("trace", InsightReply::Trace { records: records.clone(), notes: notes.clone() }),
-        ("trace-of", InsightReply::TraceOf { records, notes: notes.clone() }),
-        ("why", InsightReply::Why { notes }),
-        ("dead", InsightReply::Dead { letters: vec![dead], total: 12 }),
-        ("top", InsightReply::Top { actors: vec![actor_row(ActorStatus::Running)] }),
-        ("not-found", InsightReply::NotFound { what: "actor x".into() }),
+    let statuses = [ActorStatus::Starting, ActorStatus::BackingOff, ActorStatus::Stopped];
+    let (records, trace_events) = (vec![record], vec![trace_event]);
+    for (variant, reply) in [
+        ("actors", InspectionReply::Actors { actors: statuses.map(actor_row).to_vec() }),
+        ("inspect", InspectionReply::Inspect { report }),
+        ("mailbox", InspectionReply::Mailbox { messages: vec![queued] }),
+        ("tap", InspectionReply::Tap { records: records.clone(), next: 301 }),
+        (
+            "trace",
+            InspectionReply::Trace { records: records.clone(), trace_events: trace_events.clone() },
+        ),
+        ("trace-of", InspectionReply::TraceOf { records, trace_events: trace_events.clone() }),
+        ("why", InspectionReply::Why { trace_events }),
+        ("dead", InspectionReply::Dead { dead_letters: vec![dead_letter], total: 12 }),
+        ("top", InspectionReply::Top { actors: vec![actor_row(ActorStatus::Running)] }),
+        ("not-found", InspectionReply::NotFound { what: "actor x".into() }),
     ] {
-        out.reply::<Insight>(variant, &answer);
+        out.reply::<InspectionQuery>(variant, &reply);
     }
 }
 
-fn folder() -> PathBuf {
+fn golden_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-fn committed() -> BTreeMap<String, Vec<u8>> {
-    let entries = std::fs::read_dir(folder()).map(|it| it.collect::<Vec<_>>()).unwrap_or_default();
+fn committed_files() -> BTreeMap<String, Vec<u8>> {
+    let entries =
+        std::fs::read_dir(golden_dir()).map(|it| it.collect::<Vec<_>>()).unwrap_or_default();
     let read = |entry: std::io::Result<std::fs::DirEntry>| {
         let path = entry.unwrap().path();
         (path.file_name().unwrap().to_str().unwrap().to_owned(), std::fs::read(path).unwrap())
@@ -278,14 +298,17 @@ fn committed() -> BTreeMap<String, Vec<u8>> {
 
 #[test]
 fn every_example_encodes_to_its_committed_bytes() {
-    let mut files = committed();
+    let mut files = committed_files();
     let mut missing = Vec::new();
     for (name, bytes) in examples().0 {
         match files.remove(&name) {
-            Some(golden) => assert_eq!(bytes, golden, "{name} changed: add a message instead"),
+            Some(golden) => assert_eq!(
+                bytes, golden,
+                "{name} changed: released messages must not change; add a new message instead"
+            ),
             None if std::env::var_os("UPDATE_EXPECT").is_some() => {
-                std::fs::create_dir_all(folder()).unwrap();
-                std::fs::write(folder().join(&name), &bytes).unwrap();
+                std::fs::create_dir_all(golden_dir()).unwrap();
+                std::fs::write(golden_dir().join(&name), &bytes).unwrap();
             }
             None => missing.push(name),
         }
@@ -295,7 +318,7 @@ fn every_example_encodes_to_its_committed_bytes() {
 
 #[test]
 fn every_file_ever_committed_decodes_and_encodes_identically() {
-    let files = committed();
+    let files = committed_files();
     let mut n_messages = 0;
     for (name, bytes) in files.iter().filter(|(name, _)| name.ends_with(".bin")) {
         if name.starts_with("frame") {
@@ -303,10 +326,14 @@ fn every_file_ever_committed_decodes_and_encodes_identically() {
             assert_eq!(frame.encode().unwrap(), bytes, "{name}");
             continue;
         }
-        let id = MessageId(name[..4].parse().expect(name));
-        let row = Row::of(id, 1).expect("a row is never removed");
-        let reencode =
-            if name.contains(".request.") { row.reencode_request } else { row.reencode_reply };
+        let id = MessageTypeId(name[..4].parse().expect(name));
+        let descriptor =
+            MessageDescriptor::lookup(id, 1).expect("messages are never removed from the table");
+        let reencode = if name.contains(".request.") {
+            descriptor.reencode_request
+        } else {
+            descriptor.reencode_reply
+        };
         assert_eq!(&reencode(bytes).expect(name)[..], bytes, "{name}");
         n_messages += 1;
     }
@@ -314,11 +341,11 @@ fn every_file_ever_committed_decodes_and_encodes_identically() {
 }
 
 #[test]
-fn every_row_has_golden_bytes_of_its_request_and_its_reply() {
-    let files = committed();
-    for row in MESSAGES {
+fn every_message_has_golden_request_and_reply() {
+    let files = committed_files();
+    for descriptor in MESSAGES {
         for side in ["request", "reply"] {
-            let prefix = format!("{:04}-{}.{side}.", row.id.0, row.name);
+            let prefix = format!("{:04}-{}.{side}.", descriptor.id.0, descriptor.name);
             assert!(files.keys().any(|it| it.starts_with(&prefix)), "no file {prefix}*.bin");
         }
     }
@@ -326,38 +353,38 @@ fn every_row_has_golden_bytes_of_its_request_and_its_reply() {
 
 #[test]
 fn frames_have_golden_bytes() {
-    let party = |name| Some(Party { name: actor(name), incarnation: Incarnation(3) });
-    let header = |kind| Header {
-        message: MessageId(101),
+    let endpoint = |name| Some(ActorEndpoint { name: actor(name), incarnation: Incarnation(3) });
+    let header = |kind| FrameHeader {
+        message: MessageTypeId(101),
         kind,
-        letter: LetterId(7),
+        id: EnvelopeId(7),
         trace: TraceId(8),
-        cause: LetterId(6),
+        cause: EnvelopeId(6),
         timeout_ms: 5000,
-        to: party("store"),
+        to: endpoint("store"),
         from: None,
     };
-    let refusals = [
-        ("unsupported", Refusal::Unsupported { message: MessageId(9), theirs: 2, ours: 1 }),
-        ("not-permitted", Refusal::NotPermitted { message: "A".into(), permitted: "B".into() }),
-        ("no-such-actor", Refusal::NoSuchActor { name: "x".into() }),
-        ("not-taken", Refusal::NotTaken { name: "x".into(), message: "A".into() }),
-        ("malformed", Refusal::Malformed { reason: "short".into() }),
-        ("overloaded", Refusal::Overloaded),
-        ("deadline", Refusal::DeadlinePassed),
-        ("ignored", Refusal::Ignored),
-        ("failed", Refusal::Failed),
-        ("stopped", Refusal::Stopped),
-        ("unreachable", Refusal::Unreachable { host: "n2".into(), reason: "no route".into() }),
-        ("lost", Refusal::Lost { host: "n2".into(), reason: "timed out".into() }),
+    let rejections = [
+        ("unsupported", Rejection::Unsupported { message: MessageTypeId(9), theirs: 2, ours: 1 }),
+        ("not-permitted", Rejection::NotPermitted { message: "A".into(), permitted: "B".into() }),
+        ("no-such-actor", Rejection::NoSuchActor { name: "x".into() }),
+        ("not-taken", Rejection::NotHandled { name: "x".into(), message: "A".into() }),
+        ("malformed", Rejection::Malformed { reason: "short".into() }),
+        ("overloaded", Rejection::Overloaded),
+        ("deadline", Rejection::DeadlineExceeded),
+        ("ignored", Rejection::Ignored),
+        ("failed", Rejection::Failed),
+        ("stopped", Rejection::Stopped),
+        ("unreachable", Rejection::Unreachable { host: "n2".into(), reason: "no route".into() }),
+        ("lost", Rejection::Lost { host: "n2".into(), reason: "timed out".into() }),
     ];
     let mut frames = vec![("ask".to_owned(), FrameKind::Ask, Bytes::from_static(b"body"))];
-    for (name, refusal) in refusals {
-        frames.push((format!("refusal-{name}"), FrameKind::Refusal, encode(&refusal).unwrap()));
+    for (name, rejection) in rejections {
+        frames.push((format!("refusal-{name}"), FrameKind::Rejection, encode(&rejection).unwrap()));
     }
     for (name, kind, body) in frames {
         let bytes = Frame { header: header(kind), body }.encode().unwrap();
-        let path = folder().join(format!("frame.{name}.bin"));
+        let path = golden_dir().join(format!("frame.{name}.bin"));
         if !path.exists() && std::env::var_os("UPDATE_EXPECT").is_some() {
             std::fs::write(&path, &bytes).unwrap();
         }

@@ -1,10 +1,10 @@
-//! Lengths of time as Go writes them, in expressions, queries, flags and configuration files.
+//! Parser for Go duration strings, which appear in CEL expressions, query parameters, flags and configuration files.
 
 use std::time::Duration;
 
 const SECOND: i128 = 1_000_000_000;
 
-/// Longer units first, where one begins as another does.
+/// Where one unit is a prefix of another, the longer one comes first.
 const UNITS: &[(&str, i128)] = &[
     ("ns", 1),
     ("us", 1_000),
@@ -16,8 +16,8 @@ const UNITS: &[(&str, i128)] = &[
     ("h", 3600 * SECOND),
 ];
 
-/// `1h30m`, `-1.5s`, `0`: nanoseconds, if they fit.
-pub fn nanos(text: &str) -> Option<i64> {
+/// Parses `1h30m`, `-1.5s` or `0` into nanoseconds. Returns `None` if the input is invalid or overflows.
+pub fn parse_nanos(text: &str) -> Option<i64> {
     let (sign, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (-1, rest),
         None => (1, text.strip_prefix('+').unwrap_or(text)),
@@ -31,25 +31,31 @@ pub fn nanos(text: &str) -> Option<i64> {
     let mut total: i128 = 0;
     while !rest.is_empty() {
         let len = rest.bytes().take_while(|it| it.is_ascii_digit() || *it == b'.').count();
-        let (number, behind) = rest.split_at(len);
-        let (unit, each) = UNITS.iter().find(|(unit, _)| behind.starts_with(unit))?;
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') || whole.len() > 19 {
+        let (number, suffix) = rest.split_at(len);
+        let (unit, unit_nanos) = UNITS.iter().find(|(unit, _)| suffix.starts_with(unit))?;
+        let (integer_part, fraction) = number.split_once('.').unwrap_or((number, ""));
+        if (integer_part.is_empty() && fraction.is_empty())
+            || fraction.contains('.')
+            || integer_part.len() > 19
+        {
             return None;
         }
-        let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        // 18 digits are finer than a nanosecond of an hour.
-        let kept = &fraction[..fraction.len().min(18)];
-        let part: i128 = if kept.is_empty() { 0 } else { kept.parse().ok()? };
-        total += whole * each + part * each / 10_i128.pow(kept.len() as u32);
-        rest = &behind[unit.len()..];
+        let integer_part: i128 =
+            if integer_part.is_empty() { 0 } else { integer_part.parse().ok()? };
+        // 18 fractional digits of an hour are more precise than a nanosecond.
+        let significant = &fraction[..fraction.len().min(18)];
+        let fraction_value: i128 =
+            if significant.is_empty() { 0 } else { significant.parse().ok()? };
+        total += integer_part * unit_nanos
+            + fraction_value * unit_nanos / 10_i128.pow(significant.len() as u32);
+        rest = &suffix[unit.len()..];
     }
     i64::try_from(sign * total).ok()
 }
 
-/// The same where no time is negative.
-pub fn read(text: &str) -> Option<Duration> {
-    u64::try_from(nanos(text)?).ok().map(Duration::from_nanos)
+/// Parses a non-negative duration.
+pub fn parse(text: &str) -> Option<Duration> {
+    u64::try_from(parse_nanos(text)?).ok().map(Duration::from_nanos)
 }
 
 #[cfg(test)]
@@ -57,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_go_reads_them() {
+    fn parses_go_durations() {
         for (text, micros) in [
             ("0", Some(0)),
             ("1m30s", Some(90_000_000)),
@@ -71,7 +77,7 @@ mod tests {
             ("2562048h", None),
             ("", None),
         ] {
-            assert_eq!(read(text), micros.map(Duration::from_micros), "{text}");
+            assert_eq!(parse(text), micros.map(Duration::from_micros), "{text}");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! What holds for any text: property tests draw some, cargo-fuzz searches for others (`fuzz/`).
+//! Invariants that hold for any input, shared by the property tests and the cargo-fuzz targets (`fuzz/`).
 
 use crate::Quantity;
 
-/// A quantity is refused, or its canonical form is read as the same amount and printed alike.
+/// A quantity is either rejected or round-trips through its canonical form.
 pub fn quantity(text: &str) {
-    let Ok(first) = text.parse::<Quantity>() else { return };
-    let printed = first.to_string();
-    let again: Quantity = printed.parse().expect("what was printed parses");
-    assert_eq!((again, again.to_string()), (first, printed), "{text}");
+    let Ok(parsed) = text.parse::<Quantity>() else { return };
+    let printed = parsed.to_string();
+    let reparsed: Quantity = printed.parse().expect("the canonical form should parse");
+    assert_eq!((reparsed, reparsed.to_string()), (parsed, printed), "{text}");
 }

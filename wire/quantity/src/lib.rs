@@ -1,9 +1,10 @@
-//! Resource quantities: `100m`, `1.5Gi`, `12e6`; parsed, compared, added and printed in canonical form.
+//! Resource quantities (`100m`, `1.5Gi`, `12e6`): parsing, comparison, arithmetic and canonical formatting.
 //!
-//! A quantity is a whole number of nanos (10^-9) in an `i128` and the suffix family it was written in. Upstream
-//! (apimachinery, api/resource) falls back to big decimals; here amounts are capped instead, at 10^28 units and
-//! binary ones at 2^63-1 as upstream does. Finer fractions than nano round away from zero, as there: who asks for
-//! something gets something. The canonical form has no fraction, the largest suffix that keeps it whole.
+//! A quantity is an integer number of nano-units (10^-9) in an `i128`, plus the suffix format it was written in.
+//! Upstream (apimachinery, api/resource) falls back to big decimals; this crate caps the amount instead, at 10^28
+//! units, and binary quantities at 2^63-1 as upstream does. Fractions smaller than a nano-unit round away from zero, as
+//! upstream, so a non-zero request never becomes zero. The canonical form has no fraction and uses the largest suffix
+//! that keeps the number an integer.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -13,12 +14,12 @@ pub mod duration;
 pub mod fuzz;
 
 const NANOS: i128 = 1_000_000_000;
-/// The cap: 10^28 units, which leaves room for a sum of two in an `i128`.
+/// Maximum amount: 10^28 units, so that the sum of two quantities fits in an `i128`.
 const NANOS_MAX: i128 = 10_i128.pow(37);
-/// Binary quantities are capped at 2^63-1 units, as upstream caps them.
+/// Binary quantities are capped at 2^63-1 units, as upstream.
 const BINARY_NANOS_MAX: i128 = i64::MAX as i128 * NANOS;
 
-/// Longest text that is parsed: sign, 100 digits and a suffix are far more than any real quantity has.
+/// Maximum input length. A sign, 100 digits and a suffix are far more than any real quantity needs.
 const QUANTITY_BYTES_MAX: usize = 128;
 
 /// The family of suffixes that a quantity is printed with.
@@ -32,7 +33,7 @@ pub enum Format {
     DecimalSi,
 }
 
-/// Equality and order look at the amount only: `1` equals `1000m`.
+/// Equality and ordering compare only the amount: `1` equals `1000m`.
 #[derive(Debug, Clone, Copy)]
 pub struct Quantity {
     nanos: i128,
@@ -62,22 +63,28 @@ impl Quantity {
         Self { nanos: (i128::from(millis) * 1_000_000).clamp(-NANOS_MAX, NANOS_MAX), format }
     }
 
-    /// Whole units, rounded away from zero.
+    /// The amount in units, rounded away from zero.
     pub fn value(self) -> i64 {
-        saturating(divide_up(self.nanos, NANOS))
+        saturate_to_i64(divide_away_from_zero(self.nanos, NANOS))
     }
 
-    /// Thousandths, rounded away from zero; saturates.
+    /// The amount in milli-units, rounded away from zero. Saturates on overflow.
     pub fn milli_value(self) -> i64 {
-        saturating(divide_up(self.nanos, 1_000_000))
+        saturate_to_i64(divide_away_from_zero(self.nanos, 1_000_000))
     }
 
-    /// The whole number of units, if it is one and fits.
+    /// The amount multiplied by `scale`, rounded toward positive infinity. Saturates on overflow.
+    pub fn scaled_value(self, scale: i128) -> i64 {
+        let product = self.nanos.saturating_mul(scale);
+        saturate_to_i64(product.div_euclid(NANOS) + i128::from(product.rem_euclid(NANOS) != 0))
+    }
+
+    /// The amount in units, if it is an integer that fits in an `i64`.
     pub fn exact_value(self) -> Option<i64> {
-        i64::try_from(self.nanos / NANOS).ok().filter(|_| self.is_whole())
+        i64::try_from(self.nanos / NANOS).ok().filter(|_| self.is_integer())
     }
 
-    /// The nearest double.
+    /// The nearest `f64`.
     pub fn approximate_value(self) -> f64 {
         self.nanos as f64 / NANOS as f64
     }
@@ -94,11 +101,11 @@ impl Quantity {
         self.nanos < 0
     }
 
-    pub fn is_whole(self) -> bool {
+    pub fn is_integer(self) -> bool {
         self.nanos % NANOS == 0
     }
 
-    /// Saturates at the cap. A zero takes over the other's format, as upstream's sums do.
+    /// Saturating addition. If `self` is zero, the result has the format of `other`, as upstream.
     #[must_use]
     pub fn plus(self, other: Quantity) -> Quantity {
         Quantity {
@@ -112,16 +119,17 @@ impl Quantity {
         self.plus(Quantity { nanos: -other.nanos, format: other.format })
     }
 
-    /// Rounded up to thousandths, the finest that resource lists keep.
+    /// Rounds up to milli-units, the precision of resource lists.
     #[must_use]
     pub fn rounded_to_milli(self) -> Quantity {
         Quantity {
-            nanos: (divide_up(self.nanos, 1_000_000) * 1_000_000).clamp(-NANOS_MAX, NANOS_MAX),
+            nanos: (divide_away_from_zero(self.nanos, 1_000_000) * 1_000_000)
+                .clamp(-NANOS_MAX, NANOS_MAX),
             ..self
         }
     }
 
-    fn print_decimal(self, f: &mut fmt::Formatter<'_>, format: Format) -> fmt::Result {
+    fn fmt_decimal(self, f: &mut fmt::Formatter<'_>, format: Format) -> fmt::Result {
         let (mut number, mut exponent) = (self.nanos, -9);
         let exponent_max = if format == Format::DecimalExponent { 27 } else { 18 };
         while number % 1000 == 0 && exponent < exponent_max {
@@ -141,7 +149,7 @@ impl Quantity {
         write!(f, "{number}{suffix}")
     }
 
-    fn print_binary(self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt_binary(self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (mut number, mut step) = (self.nanos / NANOS, 0);
         while number % 1024 == 0 && step + 1 < BINARY_SUFFIXES.len() {
             number /= 1024;
@@ -165,19 +173,19 @@ const DECIMAL_SUFFIXES: [(i32, &str); 10] = [
 ];
 const BINARY_SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 
-/// The canonical form.
+/// Formats the quantity in canonical form.
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.nanos == 0 {
             return f.write_str("0");
         }
         match self.format {
-            // Small or broken binary quantities print as decimal ones, so that nothing is lost.
-            Format::BinarySi if self.is_whole() && self.nanos.abs() >= 1024 * NANOS => {
-                self.print_binary(f)
+            // Small or fractional binary quantities are printed as decimal, so that no precision is lost.
+            Format::BinarySi if self.is_integer() && self.nanos.abs() >= 1024 * NANOS => {
+                self.fmt_binary(f)
             }
-            Format::BinarySi => self.print_decimal(f, Format::DecimalSi),
-            format => self.print_decimal(f, format),
+            Format::BinarySi => self.fmt_decimal(f, Format::DecimalSi),
+            format => self.fmt_decimal(f, format),
         }
     }
 }
@@ -197,21 +205,21 @@ impl FromStr for Quantity {
         let number_end =
             rest.find(|it: char| !it.is_ascii_digit() && it != '.').unwrap_or(rest.len());
         let (number, suffix) = rest.split_at(number_end);
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let (integer_part, fraction) = number.split_once('.').unwrap_or((number, ""));
         if fraction.contains('.') || suffix.bytes().any(|it| !SUFFIX_BYTES.contains(&it)) {
             return Err(QuantityError::Format);
         }
-        if whole.is_empty() && fraction.is_empty() {
+        if integer_part.is_empty() && fraction.is_empty() {
             return Err(if number.is_empty() && !suffix.is_empty() {
                 QuantityError::Format
             } else {
                 QuantityError::Number
             });
         }
-        let (base, exponent, format) = interpret(suffix).ok_or(QuantityError::Suffix)?;
+        let (base, exponent, format) = parse_suffix(suffix).ok_or(QuantityError::Suffix)?;
         let nanos = match base {
-            Base::Ten => decimal_nanos(whole, fraction, exponent),
-            Base::Two => binary_nanos(whole, fraction, exponent),
+            Base::Ten => decimal_nanos(integer_part, fraction, exponent),
+            Base::Two => binary_nanos(integer_part, fraction, exponent),
         };
         let format = match format {
             Format::BinarySi if nanos > 0 && nanos < NANOS => Format::DecimalSi,
@@ -229,7 +237,7 @@ enum Base {
     Ten,
 }
 
-fn interpret(suffix: &str) -> Option<(Base, i32, Format)> {
+fn parse_suffix(suffix: &str) -> Option<(Base, i32, Format)> {
     if let Some((exponent, _)) = DECIMAL_SUFFIXES.iter().find(|(_, it)| *it == suffix) {
         return Some((Base::Ten, *exponent, Format::DecimalSi));
     }
@@ -238,29 +246,28 @@ fn interpret(suffix: &str) -> Option<(Base, i32, Format)> {
     }
     let exponent = suffix.strip_prefix(['e', 'E'])?;
     let exponent: i64 = exponent.parse().ok()?;
-    // Past these bounds every amount is the cap or one nano anyway.
+    // Beyond these bounds the amount is either the maximum or one nano-unit anyway.
     let exponent = exponent.clamp(-1000, 1000) as i32;
     Some((Base::Ten, exponent, Format::DecimalExponent))
 }
 
-/// `whole.fraction` × 10^exponent in nanos, rounded up, capped.
-fn decimal_nanos(whole: &str, fraction: &str, exponent: i32) -> i128 {
-    let digits: Vec<i128> =
-        whole.bytes().chain(fraction.bytes()).map(|it| i128::from(it - b'0')).collect();
-    // How many digits stand before the unit of a nano.
-    let kept = whole.len() as i64 + i64::from(exponent) + 9;
+/// Converts `integer_part.fraction` × 10^exponent to nano-units, rounded up and capped.
+fn decimal_nanos(integer_part: &str, fraction: &str, exponent: i32) -> i128 {
+    let digits = integer_part.bytes().chain(fraction.bytes()).map(|it| i128::from(it - b'0'));
+    // The number of digits at or above nano precision.
+    let significant = integer_part.len() as i64 + i64::from(exponent) + 9;
     let mut nanos: i128 = 0;
-    for (at, digit) in digits.iter().enumerate() {
-        if (at as i64) < kept {
+    for (index, digit) in digits.enumerate() {
+        if (index as i64) < significant {
             nanos = (nanos * 10 + digit).min(NANOS_MAX);
-        } else if *digit != 0 {
+        } else if digit != 0 {
             return (nanos + 1).min(NANOS_MAX);
         }
     }
     if nanos == 0 {
         return 0;
     }
-    for _ in digits.len() as i64..kept {
+    for _ in (integer_part.len() + fraction.len()) as i64..significant {
         nanos = (nanos * 10).min(NANOS_MAX);
         if nanos == NANOS_MAX {
             break;
@@ -269,29 +276,30 @@ fn decimal_nanos(whole: &str, fraction: &str, exponent: i32) -> i128 {
     nanos
 }
 
-/// `whole.fraction` × 2^exponent in nanos, rounded up, capped.
-fn binary_nanos(whole: &str, fraction: &str, exponent: i32) -> i128 {
+/// Converts `integer_part.fraction` × 2^exponent to nano-units, rounded up and capped.
+fn binary_nanos(integer_part: &str, fraction: &str, exponent: i32) -> i128 {
     let factor = 1_i128 << exponent;
-    let units =
-        whole.bytes().fold(0_i128, |sum, it| (sum * 10 + i128::from(it - b'0')).min(NANOS_MAX));
+    let units = integer_part
+        .bytes()
+        .fold(0_i128, |sum, it| (sum * 10 + i128::from(it - b'0')).min(NANOS_MAX));
     let units_nanos = units.saturating_mul(NANOS).saturating_mul(factor);
-    // 18 digits of fraction are finer than a nano of an exbi; what is beyond only rounds up.
-    let kept = &fraction[..fraction.len().min(18)];
-    let beyond = fraction.bytes().skip(18).any(|it| it != b'0');
-    let numerator = kept.bytes().fold(0_i128, |sum, it| sum * 10 + i128::from(it - b'0'));
-    let denominator = 10_i128.pow(kept.len() as u32);
-    // (numerator × factor) stays below 10^18 × 2^60, whose nanos would overflow: divide in two steps.
+    // 18 fractional digits are more precise than one nano-unit of an Ei; further digits only round up.
+    let significant = &fraction[..fraction.len().min(18)];
+    let has_more_digits = fraction.bytes().skip(18).any(|it| it != b'0');
+    let numerator = significant.bytes().fold(0_i128, |sum, it| sum * 10 + i128::from(it - b'0'));
+    let denominator = 10_i128.pow(significant.len() as u32);
+    // `numerator × factor` is below 10^18 × 2^60, which would overflow in nano-units, so divide in two steps.
     let scaled = numerator * factor;
     let (high, low) = (scaled / denominator, scaled % denominator);
-    let mut nanos = high * NANOS + divide_up(low * NANOS, denominator);
-    if beyond {
+    let mut nanos = high * NANOS + divide_away_from_zero(low * NANOS, denominator);
+    if has_more_digits {
         nanos += 1;
     }
     units_nanos.saturating_add(nanos).min(BINARY_NANOS_MAX)
 }
 
 /// Rounds away from zero.
-fn divide_up(dividend: i128, divisor: i128) -> i128 {
+fn divide_away_from_zero(dividend: i128, divisor: i128) -> i128 {
     let quotient = dividend / divisor;
     match dividend % divisor {
         0 => quotient,
@@ -299,7 +307,7 @@ fn divide_up(dividend: i128, divisor: i128) -> i128 {
     }
 }
 
-fn saturating(value: i128) -> i64 {
+fn saturate_to_i64(value: i128) -> i64 {
     i64::try_from(value).unwrap_or(if value < 0 { i64::MIN } else { i64::MAX })
 }
 
@@ -323,8 +331,8 @@ impl Ord for Quantity {
     }
 }
 
-/// Reads a quantity out of an object, where it may be a text or a number.
-pub fn of_json(value: &serde_json::Value) -> Result<Quantity, QuantityError> {
+/// Parses a quantity from a JSON string or number.
+pub fn from_json(value: &serde_json::Value) -> Result<Quantity, QuantityError> {
     match value {
         serde_json::Value::String(it) => it.trim().parse(),
         serde_json::Value::Number(it) => it.to_string().parse(),

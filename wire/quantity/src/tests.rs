@@ -1,4 +1,4 @@
-//! Vectors from upstream's quantity_test.go (as facts), and properties.
+//! Test vectors from upstream's quantity_test.go, and property tests.
 
 use super::*;
 use proptest::prelude::*;
@@ -6,13 +6,13 @@ use proptest::prelude::*;
 fn canonical(text: &str) -> String {
     match text.parse::<Quantity>() {
         Ok(it) => it.to_string(),
-        Err(why) => format!("{why:?}"),
+        Err(error) => format!("{error:?}"),
     }
 }
 
 #[test]
 fn quantities_print_canonically() {
-    for (given, printed) in [
+    for (input, printed) in [
         ("0", "0"),
         ("0n", "0"),
         ("-0", "0"),
@@ -55,13 +55,13 @@ fn quantities_print_canonically() {
         ("1000u", "1m"),
         ("9Ei", "9223372036854775807"),
     ] {
-        assert_eq!(canonical(given), printed, "{given}");
+        assert_eq!(canonical(input), printed, "{input}");
     }
 }
 
 #[test]
-fn texts_that_are_no_quantities_are_refused() {
-    for (given, why) in [
+fn rejects_invalid_quantities() {
+    for (input, error) in [
         ("", QuantityError::Format),
         ("abc", QuantityError::Format),
         ("1.1.1", QuantityError::Format),
@@ -76,14 +76,14 @@ fn texts_that_are_no_quantities_are_refused() {
         ("Mi", QuantityError::Format),
         ("١", QuantityError::Format),
     ] {
-        assert_eq!(given.parse::<Quantity>().map(|it| it.to_string()), Err(why), "{given:?}");
+        assert_eq!(input.parse::<Quantity>().map(|it| it.to_string()), Err(error), "{input:?}");
     }
     let long = "1".repeat(QUANTITY_BYTES_MAX + 1);
     assert_eq!(long.parse::<Quantity>().map(|it| it.to_string()), Err(QuantityError::Format));
 }
 
 #[test]
-fn order_and_equality_look_at_the_amount_only() {
+fn ordering_and_equality_ignore_format() {
     let q = |text: &str| text.parse::<Quantity>().expect(text);
     assert_eq!(q("1"), q("1000m"));
     assert_eq!(q("1Ki"), q("1024"));
@@ -93,7 +93,7 @@ fn order_and_equality_look_at_the_amount_only() {
 }
 
 #[test]
-fn sums_keep_the_first_format_unless_it_is_zero() {
+fn sum_keeps_first_format_unless_zero() {
     let q = |text: &str| text.parse::<Quantity>().expect(text);
     assert_eq!(q("1Gi").plus(q("1M")).to_string(), "1074741824");
     assert_eq!(q("1Gi").plus(q("1Gi")).to_string(), "2Gi");
@@ -112,32 +112,32 @@ fn values_round_away_from_zero() {
     assert_eq!(q("2").milli_value(), 2000);
     assert_eq!((q("50k").exact_value(), q("50k").approximate_value()), (Some(50_000), 50_000.0));
     assert_eq!((q("1500m").exact_value(), q("1500m").approximate_value()), (None, 1.5));
-    assert_eq!(q("10E").exact_value(), None, "more than an i64 holds");
+    assert_eq!(q("10E").exact_value(), None, "overflows an i64");
 }
 
 #[test]
-fn json_numbers_are_quantities_too() {
+fn parses_json_numbers() {
     use serde_json::json;
-    assert_eq!(of_json(&json!(1.5)).map(|it| it.to_string()), Ok("1500m".to_owned()));
-    assert_eq!(of_json(&json!(" 2Gi ")).map(|it| it.to_string()), Ok("2Gi".to_owned()));
-    assert_eq!(of_json(&json!(true)).map(|it| it.to_string()), Err(QuantityError::Format));
+    assert_eq!(from_json(&json!(1.5)).map(|it| it.to_string()), Ok("1500m".to_owned()));
+    assert_eq!(from_json(&json!(" 2Gi ")).map(|it| it.to_string()), Ok("2Gi".to_owned()));
+    assert_eq!(from_json(&json!(true)).map(|it| it.to_string()), Err(QuantityError::Format));
 }
 
 proptest! {
     #[test]
-    fn any_text_is_parsed_or_refused_without_panic(text in "\\PC{0,40}") {
+    fn parsing_never_panics(text in "\\PC{0,40}") {
         crate::fuzz::quantity(&text);
     }
 
     #[test]
-    fn the_canonical_form_is_a_fixed_point(
+    fn canonical_form_round_trips(
         text in "[+-]?[0-9]{0,20}(\\.[0-9]{0,25})?(n|u|m||k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|e-?[0-9]{1,3})",
     ) {
         crate::fuzz::quantity(&text);
     }
 
     #[test]
-    fn sums_of_whole_numbers_are_sums(a in -1_000_000_000_i64..1_000_000_000, b in -1_000_000_000_i64..1_000_000_000) {
+    fn arithmetic_matches_integers(a in -1_000_000_000_i64..1_000_000_000, b in -1_000_000_000_i64..1_000_000_000) {
         let (x, y) = (Quantity::from_units(a, Format::DecimalSi), Quantity::from_units(b, Format::DecimalSi));
         prop_assert_eq!(x.plus(y).value(), a + b);
         prop_assert_eq!(x.minus(y).value(), a - b);

@@ -1,4 +1,4 @@
-//! Keeping a lane to a host connected: dial, wait, dial again, with growing pauses.
+//! Keeps a connection to a peer established, redialing with exponential backoff.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -6,78 +6,80 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::HostId;
-use kactor_protocol::message::Lane;
+use kactor_protocol::message::Priority;
 use quinn::Runtime;
 use tokio::sync::watch;
 
-use crate::links::Links;
+use crate::manager::ConnectionManager;
 
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A cut link that heals is found soon: packets to nowhere are sent again ever more rarely within one attempt.
-pub(crate) const DIAL_TIME_MAX: Duration = Duration::from_secs(2);
-/// How long a connection that we gave up waits for the other end to begin to use it, and a stream for the one before it.
-pub(crate) const UNUSED_TIME_MAX: Duration = Duration::from_secs(5);
-/// The host with the larger name dials this much later at first: mostly one connection comes about, not two.
-const COURTESY: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Timeout of one dial attempt. It is short so that a healed partition is noticed quickly: within one attempt QUIC
+/// retransmits less and less often.
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a retired connection waits for the peer to start using it, and how long a stream waits for its predecessor.
+pub(crate) const UNUSED_TIMEOUT: Duration = Duration::from_secs(5);
+/// The host with the larger name delays its first dial by this much, so that usually only one connection is made.
+const FIRST_DIAL_DELAY: Duration = Duration::from_millis(100);
 
-/// What a lane's dialer must know.
+/// The desired and current state that a dialer task watches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Wanted {
-    /// Where to dial; `None`: do not.
+pub(crate) struct DialState {
+    /// The address to dial, or `None` to stay idle.
     pub address: Option<SocketAddr>,
     pub is_live: bool,
-    /// Counts up when a connection with new credentials shall take the place of a live one.
+    /// Incremented when the live connection must be replaced by one with new credentials.
     pub renewal: u64,
 }
 
-/// Runs until the peer is forgotten.
-pub(crate) async fn keep(
-    links: Links,
+/// Runs until the peer is removed.
+pub(crate) async fn maintain_connection(
+    connections: ConnectionManager,
     peer: HostId,
-    lane: Lane,
-    mut wanted: watch::Receiver<Wanted>,
+    priority: Priority,
+    mut dial_state: watch::Receiver<DialState>,
 ) {
-    let mut pause = PAUSE_MIN;
-    let mut renewed = wanted.borrow().renewal;
-    if links.me() > &peer {
-        sleep(links.runtime(), COURTESY).await;
+    let mut backoff = BACKOFF_MIN;
+    let mut completed_renewal = dial_state.borrow().renewal;
+    if connections.local_host() > &peer {
+        sleep(connections.runtime(), FIRST_DIAL_DELAY).await;
     }
     loop {
-        let now = *wanted.borrow_and_update();
-        let address = now.address.filter(|_| !now.is_live || now.renewal != renewed);
+        let state = *dial_state.borrow_and_update();
+        let address =
+            state.address.filter(|_| !state.is_live || state.renewal != completed_renewal);
         let Some(address) = address else {
-            pause = PAUSE_MIN;
-            if wanted.changed().await.is_err() {
+            backoff = BACKOFF_MIN;
+            if dial_state.changed().await.is_err() {
                 return;
             }
             continue;
         };
-        let is_renewal = now.is_live;
-        match links.dial(&peer, lane, address).await {
-            Ok(()) => renewed = now.renewal,
-            Err(error) => links.note_error(&peer, lane, &error.to_string()),
+        let is_renewal = state.is_live;
+        match connections.dial(&peer, priority, address).await {
+            Ok(()) => completed_renewal = state.renewal,
+            Err(error) => connections.record_error(&peer, priority, &error.to_string()),
         }
-        if is_renewal && renewed == now.renewal {
+        if is_renewal && completed_renewal == state.renewal {
             continue;
         }
-        // Even after a success: a connection that is closed at once must not be dialed in a tight loop.
+        // Back off even after a success, so that a connection that closes immediately is not redialed in a tight loop.
         tokio::select! {
             biased;
-            () = sleep(links.runtime(), pause) => {}
-            changed = wanted.wait_for(|it| it.address != now.address) => {
+            () = sleep(connections.runtime(), backoff) => {}
+            changed = dial_state.wait_for(|it| it.address != state.address) => {
                 if changed.is_err() {
                     return;
                 }
-                pause = PAUSE_MIN;
+                backoff = BACKOFF_MIN;
             }
         }
-        pause = (pause * 2).min(PAUSE_MAX);
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }
 
-/// By QUIC's own runtime: links keep its clock.
-pub(crate) async fn sleep(runtime: &Arc<dyn Runtime>, time: Duration) {
-    let mut timer: Pin<Box<dyn quinn::AsyncTimer>> = runtime.new_timer(runtime.now() + time);
+/// Sleeps on quinn's runtime, whose clock all connections use.
+pub(crate) async fn sleep(runtime: &Arc<dyn Runtime>, duration: Duration) {
+    let mut timer: Pin<Box<dyn quinn::AsyncTimer>> = runtime.new_timer(runtime.now() + duration);
     std::future::poll_fn(|context| timer.as_mut().poll(context)).await;
 }

@@ -1,7 +1,7 @@
-//! Who a host is: its certificate of the cluster's CA, and what the other end reads from it.
+//! Host identity: a certificate from the cluster CA, and what the peer reads from it.
 //!
-//! A host's certificate names it as Kubernetes names a kubelet: CN `system:node:NAME`, O `system:nodes`. Addresses are
-//! not checked, because they may change while the cluster runs; the name, the chain, the dates and both purposes are.
+//! A host certificate has the same subject as a kubelet's: CN `system:node:NAME`, O `system:nodes`. The name, chain,
+//! validity period and both key usages are verified. Addresses are not, because they can change while the cluster runs.
 
 use std::sync::Arc;
 
@@ -16,49 +16,50 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 const NODE_PREFIX: &str = "system:node:";
 const NODES_GROUP: &str = "system:nodes";
 
-/// What a host proves itself with, and whom it trusts.
+/// A host's certificate, private key and trusted CAs.
 #[derive(Debug)]
 pub struct Credentials {
-    /// The host's certificate first.
+    /// The certificate chain, starting with the host's own certificate.
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
-    /// The cluster's CA; during its rotation the old and the new one.
+    /// The cluster CA; during a rotation, both the old and the new one.
     pub roots: Arc<RootCertStore>,
 }
 
-/// Why PEM texts are no credentials.
+/// Invalid PEM credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what} can't be read: {reason}")]
+#[error("failed to parse {what}: {reason}")]
 pub struct CredentialsError {
     what: &'static str,
     reason: String,
 }
 
 impl Credentials {
-    /// From PEM texts: the host's chain, its key, the certificates of all CAs that are trusted.
+    /// Parses the host's certificate chain, its key and the bundle of trusted CAs.
     pub fn from_pem(chain: &str, key: &str, roots: &str) -> Result<Self, CredentialsError> {
-        let unread = |what, reason: String| CredentialsError { what, reason };
+        let invalid = |what, reason: String| CredentialsError { what, reason };
         let certificates = |what, pem: &str| {
-            let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-            match found {
-                Ok(found) if found.is_empty() => Err(unread(what, "it is empty".to_owned())),
-                Ok(found) => Ok(found),
-                Err(error) => Err(unread(what, error.to_string())),
+            let parsed: Result<Vec<_>, _> =
+                CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+            match parsed {
+                Ok(parsed) if parsed.is_empty() => Err(invalid(what, "it is empty".to_owned())),
+                Ok(parsed) => Ok(parsed),
+                Err(error) => Err(invalid(what, error.to_string())),
             }
         };
         let chain = certificates("the host's certificate", chain)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|it| unread("the host's key", it.to_string()))?;
+            .map_err(|it| invalid("the host's key", it.to_string()))?;
         let mut trusted = RootCertStore::empty();
         for root in certificates("the cluster's CA", roots)? {
-            trusted.add(root).map_err(|it| unread("the cluster's CA", it.to_string()))?;
+            trusted.add(root).map_err(|it| invalid("the cluster's CA", it.to_string()))?;
         }
         Ok(Self { chain, key, roots: Arc::new(trusted) })
     }
 
-    /// Whom the certificate names, as a peer will read it.
-    pub fn identity(&self) -> Result<Identity, IdentityError> {
-        Identity::of(self.chain.first().ok_or(IdentityError::Absent)?)
+    /// Returns the identity that a peer will read from the certificate.
+    pub fn identity(&self) -> Result<HostIdentity, IdentityError> {
+        HostIdentity::from_certificate(self.chain.first().ok_or(IdentityError::Absent)?)
     }
 }
 
@@ -68,32 +69,32 @@ impl Clone for Credentials {
     }
 }
 
-/// The authenticated other end.
+/// The authenticated identity of a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct HostIdentity {
     pub host: HostId,
-    /// SHA-256 of the public key (its SubjectPublicKeyInfo): a node's name is bound to one key.
+    /// SHA-256 of the public key (SubjectPublicKeyInfo). A node name is bound to one key.
     pub key_hash: [u8; 32],
     pub not_before: Timestamp,
     pub not_after: Timestamp,
 }
 
-/// Why a certificate names no host.
+/// Why a certificate does not identify a host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    #[error("it showed no certificate")]
+    #[error("the peer presented no certificate")]
     Absent,
-    #[error("its certificate can't be read")]
+    #[error("failed to parse the peer's certificate")]
     Unreadable,
     #[error(
-        "its certificate names {subject:?}; a host's has CN {NODE_PREFIX}NAME and O {NODES_GROUP}"
+        "the peer's certificate has subject {subject:?}; expected CN {NODE_PREFIX}NAME and O {NODES_GROUP}"
     )]
-    NoHost { subject: String },
+    NotAHost { subject: String },
 }
 
-impl Identity {
-    /// Reads a leaf certificate whose chain was verified.
-    pub fn of(leaf: &CertificateDer<'_>) -> Result<Self, IdentityError> {
+impl HostIdentity {
+    /// Parses a leaf certificate whose chain has been verified.
+    pub fn from_certificate(leaf: &CertificateDer<'_>) -> Result<Self, IdentityError> {
         let (_, certificate) =
             X509Certificate::from_der(leaf).map_err(|_| IdentityError::Unreadable)?;
         let subject = certificate.subject();
@@ -102,7 +103,7 @@ impl Identity {
         let host = name.and_then(|it| it.strip_prefix(NODE_PREFIX)).filter(|_| is_node);
         let host = host
             .and_then(|it| HostId::new(it).ok())
-            .ok_or_else(|| IdentityError::NoHost { subject: subject.to_string() })?;
+            .ok_or_else(|| IdentityError::NotAHost { subject: subject.to_string() })?;
         let hash = digest(&SHA256, certificate.public_key().raw);
         let seconds = |it: i64| Timestamp::from_seconds(u64::try_from(it).unwrap_or(0));
         let validity = certificate.validity();

@@ -1,29 +1,36 @@
-//! Links between hosts: QUIC connections that carry frames, both ends authenticated by the cluster's CA.
+//! Peer connections: QUIC connections between hosts that carry frames, with both ends authenticated by the cluster CA.
 //!
-//! Two connections per pair of hosts, one per [`Lane`], so that a snapshot delays no heartbeat; on each one long-lived
-//! stream per direction, whose writes are coalesced. What is promised: frames of one sender to one receiver on one lane
-//! arrive in order and at most once; a frame that was refused before it was sent is told apart from one whose fate is
-//! unknown; queues are bounded; a lost host is told once. Who may send what is decided above (`kactor_runtime::remote`):
-//! a certificate says which host speaks, and permits nothing.
+//! Each pair of hosts has two connections, one per [`Priority`], so that a snapshot cannot delay a heartbeat. Each
+//! connection has one long-lived stream per direction, with coalesced writes. Guarantees:
 //!
-//! Beside them, [`pipes`] carry the packets of pods, encrypted.
+//! - Frames with the same sender, receiver and priority arrive in order and at most once.
+//! - A frame that was never sent is distinguishable from one whose delivery is unknown.
+//! - Queues are bounded.
+//! - A disconnected host is reported once.
+//!
+//! Authorization happens in the layer above (`kactor_runtime::remote`): a certificate identifies a host but grants
+//! nothing.
+//!
+//! Separately, [`packet_tunnel`] carries encrypted pod traffic.
 
 mod connection;
 mod dial;
-mod ground;
+mod duplicate_hosts;
+mod env_runtime;
 mod hello;
 mod identity;
-mod lane;
-mod links;
-mod lives;
+mod manager;
+pub mod packet_tunnel;
 mod peer;
-pub mod pipes;
-mod refusals;
+mod priority;
+mod rejections;
 mod settings;
-mod turn;
+mod stream_order;
 
-pub use ground::{Ground, runtime};
-pub use identity::{Credentials, CredentialsError, Identity, IdentityError};
-pub use kactor_protocol::message::Lane;
-pub use links::{Host, LinkError, Links, LinksConfig, LinksError};
-pub use peer::LinkStatus;
+pub use env_runtime::{TransportRuntime, quinn_runtime};
+pub use identity::{Credentials, CredentialsError, HostIdentity, IdentityError};
+pub use kactor_protocol::message::Priority;
+pub use manager::{
+    ConnectionManager, ConnectionManagerConfig, ConnectionSetupError, PeerHandler, PeerSendError,
+};
+pub use peer::PeerConnectionStatus;

@@ -1,13 +1,13 @@
-//! TLS and QUIC settings of both ends.
+//! TLS and QUIC configuration for both ends of a peer connection.
 //!
-//! TLS 1.3 alone; both ends must show a certificate that the cluster's CA signed. The name in the handshake means nothing:
-//! who answered is read from its certificate, so that a host may change its addresses. A certificate that is not valid yet
-//! is taken: it was issued while a clock was ahead, and over its links the host gets another.
+//! Only TLS 1.3 is used, and both ends must present a certificate signed by the cluster CA. The server name (SNI) is
+//! ignored: the peer is identified by its certificate, so hosts can change address. A certificate that is not yet valid
+//! is accepted: it was issued while a clock was ahead, and the host needs a connection to get a new one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::message::Lane;
+use kactor_protocol::message::Priority;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, IdleTimeout, ServerConfig, TransportConfig, VarInt};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -21,23 +21,23 @@ use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureS
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::identity::Credentials;
-use crate::lane::protocol;
-use crate::links::LinksError;
+use crate::manager::ConnectionSetupError;
+use crate::priority::alpn_protocol;
 
-/// Stands in the handshake where a server's name is; nobody reads it.
+/// Placeholder server name (SNI). It is never checked.
 pub(crate) const SERVER_NAME: &str = "host.kactor";
-/// A connection on which nothing arrived for so long is lost.
-const IDLE_MAX: Duration = Duration::from_secs(4);
+/// A connection is considered lost after this long without incoming packets.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// Bytes that one stream may have under way; a frame is at most 8 MiB and must fit.
+/// Maximum bytes in flight per stream. Must fit a frame of up to 8 MiB.
 const STREAM_WINDOW: u32 = 10 << 20;
 const SEND_WINDOW: u64 = 10 << 20;
-/// Streams of the other end at one time: one that is written, one that is read to its end, and slack.
+/// Maximum concurrent streams from the peer: one being written, one being drained, and some slack.
 const STREAMS_MAX: u32 = 8;
 
 fn transport() -> Arc<TransportConfig> {
     let mut transport = TransportConfig::default();
-    let idle = IdleTimeout::try_from(IDLE_MAX).expect("seconds fit");
+    let idle = IdleTimeout::try_from(IDLE_TIMEOUT).expect("the timeout fits in a QUIC varint");
     transport
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(KEEP_ALIVE))
@@ -50,63 +50,77 @@ fn transport() -> Arc<TransportConfig> {
     Arc::new(transport)
 }
 
-pub(crate) fn server(credentials: &Credentials) -> Result<ServerConfig, LinksError> {
+pub(crate) fn server_config(
+    credentials: &Credentials,
+) -> Result<ServerConfig, ConnectionSetupError> {
     let provider = Arc::new(ring::default_provider());
-    let refused = |error: &dyn std::fmt::Display| LinksError::Credentials(error.to_string());
+    let invalid =
+        |error: &dyn std::fmt::Display| ConnectionSetupError::Credentials(error.to_string());
     let verifier =
         WebPkiClientVerifier::builder_with_provider(credentials.roots.clone(), provider.clone())
             .build()
-            .map_err(|it| refused(&it))?;
+            .map_err(|it| invalid(&it))?;
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(|it| refused(&it))?
-        .with_client_cert_verifier(Arc::new(AnyHostThatDials(verifier)))
+        .map_err(|it| invalid(&it))?
+        .with_client_cert_verifier(Arc::new(HostClientVerifier(verifier)))
         .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
-        .map_err(|it| refused(&it))?;
-    tls.alpn_protocols = Lane::ALL.iter().map(|it| protocol(*it).to_vec()).collect();
-    let tls = QuicServerConfig::try_from(tls).map_err(|it| refused(&it))?;
+        .map_err(|it| invalid(&it))?;
+    tls.alpn_protocols = Priority::ALL.iter().map(|it| alpn_protocol(*it).to_vec()).collect();
+    let tls = QuicServerConfig::try_from(tls).map_err(|it| invalid(&it))?;
     let mut config = ServerConfig::with_crypto(Arc::new(tls));
     config.transport_config(transport()).migration(true);
     Ok(config)
 }
 
-/// By lane.
-pub(crate) fn clients(credentials: &Credentials) -> Result<[ClientConfig; 2], LinksError> {
-    Ok([client(credentials, Lane::Latency)?, client(credentials, Lane::Bulk)?])
+/// Returns one client configuration per priority.
+pub(crate) fn client_configs(
+    credentials: &Credentials,
+) -> Result<[ClientConfig; 2], ConnectionSetupError> {
+    Ok([
+        client_config(credentials, Priority::Latency)?,
+        client_config(credentials, Priority::Bulk)?,
+    ])
 }
 
-pub(crate) fn client(credentials: &Credentials, lane: Lane) -> Result<ClientConfig, LinksError> {
+pub(crate) fn client_config(
+    credentials: &Credentials,
+    priority: Priority,
+) -> Result<ClientConfig, ConnectionSetupError> {
     let provider = Arc::new(ring::default_provider());
-    let refused = |error: &dyn std::fmt::Display| LinksError::Credentials(error.to_string());
+    let invalid =
+        |error: &dyn std::fmt::Display| ConnectionSetupError::Credentials(error.to_string());
     let verifier =
-        AnyHostOfTheCluster { roots: credentials.roots.clone(), provider: provider.clone() };
+        HostServerVerifier { roots: credentials.roots.clone(), provider: provider.clone() };
     let mut tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
-        .map_err(|it| refused(&it))?
+        .map_err(|it| invalid(&it))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
-        .map_err(|it| refused(&it))?;
-    tls.alpn_protocols = vec![protocol(lane).to_vec()];
-    let tls = QuicClientConfig::try_from(tls).map_err(|it| refused(&it))?;
+        .map_err(|it| invalid(&it))?;
+    tls.alpn_protocols = vec![alpn_protocol(priority).to_vec()];
+    let tls = QuicClientConfig::try_from(tls).map_err(|it| invalid(&it))?;
     let mut config = ClientConfig::new(Arc::new(tls));
     config.transport_config(transport());
     Ok(config)
 }
 
-/// When a certificate is judged: now, or as it begins if that is still to come. Its end is kept to.
-fn judged_at(leaf: &CertificateDer<'_>, now: UnixTime) -> UnixTime {
-    let read = X509Certificate::from_der(leaf).ok();
-    let begins = read.and_then(|(_, it)| it.validity().not_before.timestamp().try_into().ok());
-    let begins = begins.map(|it| UnixTime::since_unix_epoch(Duration::from_secs(it)));
-    begins.map_or(now, |it| it.max(now))
+/// Returns the time at which to verify a certificate: now, or its `notBefore` if that is in the future. Expiry is still
+/// enforced.
+fn verification_time(leaf: &CertificateDer<'_>, now: UnixTime) -> UnixTime {
+    let parsed = X509Certificate::from_der(leaf).ok();
+    let not_before =
+        parsed.and_then(|(_, it)| it.validity().not_before.timestamp().try_into().ok());
+    let not_before = not_before.map(|it| UnixTime::since_unix_epoch(Duration::from_secs(it)));
+    not_before.map_or(now, |it| it.max(now))
 }
 
-/// Checks chain, dates and purpose of who dials. Who may be linked is asked after the handshake.
+/// Verifies a client's chain, validity period and key usage. Admission is checked after the handshake.
 #[derive(Debug)]
-struct AnyHostThatDials(Arc<dyn ClientCertVerifier>);
+struct HostClientVerifier(Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for AnyHostThatDials {
+impl ClientCertVerifier for HostClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.0.root_hint_subjects()
     }
@@ -117,7 +131,7 @@ impl ClientCertVerifier for AnyHostThatDials {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.0.verify_client_cert(end_entity, intermediates, judged_at(end_entity, now))
+        self.0.verify_client_cert(end_entity, intermediates, verification_time(end_entity, now))
     }
 
     fn verify_tls12_signature(
@@ -143,14 +157,14 @@ impl ClientCertVerifier for AnyHostThatDials {
     }
 }
 
-/// Checks chain, dates and purpose. The dialer compares the host's name after the handshake.
+/// Verifies a server's chain, validity period and key usage. The dialer checks the host name after the handshake.
 #[derive(Debug)]
-struct AnyHostOfTheCluster {
+struct HostServerVerifier {
     roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for AnyHostOfTheCluster {
+impl ServerCertVerifier for HostServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -165,7 +179,7 @@ impl ServerCertVerifier for AnyHostOfTheCluster {
             &leaf,
             &self.roots,
             intermediates,
-            judged_at(end_entity, now),
+            verification_time(end_entity, now),
             algorithms,
         )?;
         Ok(ServerCertVerified::assertion())
@@ -177,7 +191,7 @@ impl ServerCertVerifier for AnyHostOfTheCluster {
         _cert: &CertificateDer<'_>,
         _dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("QUIC has TLS 1.3 only".to_owned()))
+        Err(rustls::Error::General("QUIC requires TLS 1.3".to_owned()))
     }
 
     fn verify_tls13_signature(

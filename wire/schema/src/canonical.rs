@@ -1,134 +1,149 @@
-//! What an object is once Kubernetes' Go types have read and printed it: zero values mean what leaving them out means.
+//! Canonicalizes an object as a round trip through Kubernetes' Go types would, so that zero values equal absent fields.
 //!
-//! Programs that write whole structs (client-go, controller-runtime, Java, Python) send a zero value for every field that
-//! they did not set. Kubernetes cannot tell it from a field that was left out, unless the field is a pointer, and prints
-//! both alike. Objects that are stored as it prints them are equal whoever wrote them, so that no default, comparison or
-//! generation sees a difference. Which field is which is data ([`Unset`]); definitions without such data stay as they are.
-//! Times are printed in UTC, whatever offset they came with, and only a `MicroTime` has a fraction.
+//! Clients that serialize full structs (client-go, controller-runtime, Java, Python) send a zero value for every unset
+//! field. Unless the field is a pointer, Kubernetes cannot distinguish that from an absent field and serializes both
+//! alike. Storing objects in that form makes them equal regardless of the client, so defaulting, comparisons and the
+//! generation see no difference. [`ZeroValue`] describes each field; definitions without that data are left unchanged.
+//! Times are converted to UTC, and only a `MicroTime` keeps its fraction. Quantities become their canonical string, and
+//! bytes one line of base64.
 
-use crate::schema::{Node, Scalar, Schema, Shape, Struct, Unset};
+use crate::bytes;
+use crate::schema::{NodeShape, Scalar, Schema, SchemaNode, StructSchema, ZeroValue};
 use kactor_protocol::Timestamp;
 use serde_json::{Map, Value};
 
-/// Drops zero values and nulls that mean nothing, and adds the fields that are always printed.
+/// Drops nulls and the zero values that Go omits (`omitempty`), and adds the fields that Go always serializes.
 pub fn canonicalize(schema: &Schema, value: &mut Value) {
-    walk(schema.root(), value, Absent::Added);
+    walk(schema.root(), value, MissingFields::Add);
 }
 
 /// Whether [`canonicalize`] would leave the value as it is.
 pub fn is_canonical(schema: &Schema, value: &Value) -> bool {
-    is_printed(schema.root(), value)
+    is_node_canonical(schema.root(), value)
 }
 
-/// Drops zero values and nulls that mean nothing from a part of an object.
-pub fn drop_zeros(node: Node<'_>, value: &mut Value) {
-    walk(node, value, Absent::Left);
+/// Drops nulls and the zero values that Go omits (`omitempty`) from a part of an object.
+pub fn drop_zeros(node: SchemaNode<'_>, value: &mut Value) {
+    walk(node, value, MissingFields::Skip);
 }
 
-/// What becomes of always printed fields that are not there.
+/// Whether to add missing fields that Go always serializes.
 #[derive(Clone, Copy, PartialEq)]
-enum Absent {
-    Added,
-    Left,
+enum MissingFields {
+    Add,
+    Skip,
 }
 
-fn walk(node: Node<'_>, value: &mut Value, absent: Absent) {
+fn walk(node: SchemaNode<'_>, value: &mut Value, missing: MissingFields) {
     match (node.shape(), value) {
-        (Shape::Struct(fields), Value::Object(object)) => {
+        (NodeShape::Struct(fields), Value::Object(object)) => {
             object.retain(|name, value| match fields.field(name) {
                 None => !value.is_null(),
                 Some(field) if value.is_null() => field.node().is_any(),
                 Some(field) => {
-                    walk(field.node(), value, absent);
-                    field.unset() != Unset::Omitted || !is_zero(value)
+                    walk(field.node(), value, missing);
+                    field.zero_value() != ZeroValue::Omitted || !is_zero(value)
                 }
             });
-            if absent == Absent::Added {
-                add_written(fields, object);
+            if missing == MissingFields::Add {
+                add_always_serialized(fields, object);
             }
         }
-        (Shape::Map(of), Value::Object(object)) => {
-            object.values_mut().for_each(|it| walk_element(of, it, absent));
+        (NodeShape::Map(value_node), Value::Object(object)) => {
+            object.values_mut().for_each(|it| walk_element(value_node, it, missing));
         }
-        (Shape::List(list), Value::Array(items)) => {
-            items.iter_mut().for_each(|it| walk_element(list.items, it, absent));
+        (NodeShape::List(list), Value::Array(items)) => {
+            items.iter_mut().for_each(|it| walk_element(list.items, it, missing));
         }
-        (Shape::Scalar(scalar), value) => {
-            if let Some(time) = reprinted_time(scalar, value) {
-                *value = Value::from(time);
+        (NodeShape::Scalar(scalar), value) => {
+            if let Some(text) = canonical_scalar(scalar, value) {
+                *value = Value::from(text);
             }
         }
         _ => {}
     }
 }
 
-/// A time in Kubernetes' print, where it was written otherwise. One that cannot be read stays for the checks.
-fn reprinted_time(scalar: Scalar, value: &Value) -> Option<String> {
+/// Returns a scalar's canonical form if it differs. An invalid value is left for validation to reject.
+fn canonical_scalar(scalar: Scalar, value: &Value) -> Option<String> {
+    match scalar {
+        Scalar::Quantity => {
+            let printed = kactor_quantity::from_json(value).ok()?.to_string();
+            (value.as_str() != Some(&printed)).then_some(printed)
+        }
+        Scalar::Bytes => bytes::to_canonical(value),
+        _ => canonical_time(scalar, value),
+    }
+}
+
+/// Returns a time's canonical form if it differs. An invalid value is left for validation to reject.
+fn canonical_time(scalar: Scalar, value: &Value) -> Option<String> {
     let text = value.as_str()?;
-    let is_printed = match scalar {
+    let is_normalized = match scalar {
         Scalar::Time => text.len() == "2006-01-02T15:04:05Z".len() && text.ends_with('Z'),
         Scalar::MicroTime => text.ends_with('Z'),
         _ => true,
     };
-    if is_printed {
+    if is_normalized {
         return None;
     }
-    let whole = text.parse::<Timestamp>().ok()?.rfc3339();
+    let whole_seconds = text.parse::<Timestamp>().ok()?.rfc3339();
     let fraction = match scalar {
-        // Between the seconds and an offset such as `+02:00`.
+        // The fraction is the text between the seconds and an offset such as `+02:00`.
         Scalar::MicroTime => text.get(19..text.len() - 6)?,
         _ => "",
     };
-    Some(format!("{}{fraction}Z", whole.trim_end_matches('Z')))
+    Some(format!("{}{fraction}Z", whole_seconds.trim_end_matches('Z')))
 }
 
-/// Elements of maps and lists are there because somebody put them there: null is their zero value.
-fn walk_element(node: Node<'_>, value: &mut Value, absent: Absent) {
+/// Elements of maps and lists are never dropped; a null becomes the zero value.
+fn walk_element(node: SchemaNode<'_>, value: &mut Value, missing: MissingFields) {
     if value.is_null() {
         *value = zero_of(node);
     }
-    walk(node, value, absent);
+    walk(node, value, missing);
 }
 
-fn add_written(fields: Struct<'_>, object: &mut Map<String, Value>) {
-    for field in fields.written() {
+fn add_always_serialized(fields: StructSchema<'_>, object: &mut Map<String, Value>) {
+    for field in fields.always_serialized() {
         if !object.contains_key(field.name()) {
             let mut zero = zero_of(field.node());
-            walk(field.node(), &mut zero, Absent::Added);
+            walk(field.node(), &mut zero, MissingFields::Add);
             object.insert(field.name().to_owned(), zero);
         }
     }
 }
 
-/// The read-only half of `walk` with `Absent::Added`: most stored objects need no copy.
-fn is_printed(node: Node<'_>, value: &Value) -> bool {
+/// The read-only counterpart of `walk` with `MissingFields::Add`. It saves a copy for most stored objects.
+fn is_node_canonical(node: SchemaNode<'_>, value: &Value) -> bool {
     match (node.shape(), value) {
-        (Shape::Struct(fields), Value::Object(object)) => {
-            let stays = |(name, value): (&String, &Value)| match fields.field(name) {
+        (NodeShape::Struct(fields), Value::Object(object)) => {
+            let is_kept = |(name, value): (&String, &Value)| match fields.field(name) {
                 None => !value.is_null(),
                 Some(field) if value.is_null() => field.node().is_any(),
                 Some(field) => {
-                    let is_dropped = field.unset() == Unset::Omitted && is_zero(value);
-                    !is_dropped && is_printed(field.node(), value)
+                    let is_dropped = field.zero_value() == ZeroValue::Omitted && is_zero(value);
+                    !is_dropped && is_node_canonical(field.node(), value)
                 }
             };
-            object.iter().all(stays) && fields.written().all(|it| object.contains_key(it.name()))
+            object.iter().all(is_kept)
+                && fields.always_serialized().all(|it| object.contains_key(it.name()))
         }
-        (Shape::Map(of), Value::Object(object)) => {
-            object.values().all(|it| is_element_printed(of, it))
+        (NodeShape::Map(value_node), Value::Object(object)) => {
+            object.values().all(|it| is_element_canonical(value_node, it))
         }
-        (Shape::List(list), Value::Array(items)) => {
-            items.iter().all(|it| is_element_printed(list.items, it))
+        (NodeShape::List(list), Value::Array(items)) => {
+            items.iter().all(|it| is_element_canonical(list.items, it))
         }
-        (Shape::Scalar(scalar), value) => reprinted_time(scalar, value).is_none(),
+        (NodeShape::Scalar(scalar), value) => canonical_scalar(scalar, value).is_none(),
         _ => true,
     }
 }
 
-fn is_element_printed(node: Node<'_>, value: &Value) -> bool {
+fn is_element_canonical(node: SchemaNode<'_>, value: &Value) -> bool {
     match value {
         Value::Null => zero_of(node).is_null(),
-        _ => is_printed(node, value),
+        _ => is_node_canonical(node, value),
     }
 }
 
@@ -143,12 +158,12 @@ fn is_zero(value: &Value) -> bool {
     }
 }
 
-/// The zero value as JSON; null where only its writer knows one.
-pub(crate) fn zero_of(node: Node<'_>) -> Value {
+/// Returns the zero value as JSON, or null for a type without a fixed zero value.
+pub(crate) fn zero_of(node: SchemaNode<'_>) -> Value {
     match node.shape() {
-        Shape::Struct(_) | Shape::Map(_) => Value::Object(Map::new()),
-        Shape::List(_) => Value::Array(Vec::new()),
-        Shape::Scalar(scalar) => match scalar {
+        NodeShape::Struct(_) | NodeShape::Map(_) => Value::Object(Map::new()),
+        NodeShape::List(_) => Value::Array(Vec::new()),
+        NodeShape::Scalar(scalar) => match scalar {
             Scalar::Text | Scalar::Bytes => Value::from(""),
             Scalar::Boolean => Value::from(false),
             Scalar::Int32 | Scalar::Int64 | Scalar::Double | Scalar::IntOrString => Value::from(0),

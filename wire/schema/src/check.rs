@@ -1,27 +1,35 @@
-//! Strict decoding against a schema: unknown fields are pruned and reported, wrong JSON types refuse the object.
+//! Strict decoding against a schema: unknown fields are pruned and reported, and wrong JSON types are errors.
 //!
-//! The texts are those of Kubernetes' decoder (sigs.k8s.io/json), because clients and people match on them. `null`
-//! means absent there: it decodes to a nil or zero value that is not written back, so it is removed here too.
+//! The messages are those of Kubernetes' decoder (sigs.k8s.io/json), because clients and users match on them. That
+//! decoder treats `null` as absent, decoding it to a nil or zero value that is not serialized again, so it is removed
+//! here too.
 
 mod in_order;
 mod json_types;
 mod scalar;
 
 pub use in_order::problems_in_order;
-pub use json_types::{TypeError, check_types};
+pub use json_types::{TypeError, check_converted_types, check_types};
 
 use crate::canonical::zero_of;
-use crate::schema::{Node, Scalar, Schema, Shape};
+use crate::schema::{NodeShape, Scalar, Schema, SchemaNode};
 use serde_json::Value;
 use std::fmt::{self, Write};
 
-/// How many problems are reported; more are still pruned.
+/// Maximum number of reported problems. Further unknown fields are still pruned.
 pub const PROBLEMS_MAX: usize = 100;
 
-/// One thing that a strict decoder refuses and a lenient one drops.
+/// Maximum number of problems examined. This bounds the work for repeated problems, which do not count toward
+/// `PROBLEMS_MAX`.
+pub(crate) const PROBLEMS_SEEN_MAX: usize = 100 * PROBLEMS_MAX;
+
+/// Longer paths are truncated in messages, because one long map key may be part of every problem's path.
+const PATH_CHARS_MAX: usize = 1024;
+
+/// An unknown or duplicate field, which a strict decoder rejects and a lenient one drops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldProblem {
-    /// As Kubernetes writes it: `spec.containers[0].foo`. Of a repeated key of YAML the key alone.
+    /// In Kubernetes' format: `spec.containers[0].foo`. For a duplicate YAML key, only the key.
     pub path: String,
     pub kind: ProblemKind,
 }
@@ -30,8 +38,8 @@ pub struct FieldProblem {
 pub enum ProblemKind {
     Unknown,
     Duplicate,
-    /// A key that comes again in a map of YAML, where lines are told in place of paths.
-    Repeated {
+    /// A duplicate key in a YAML map, reported by line instead of by path.
+    DuplicateYamlKey {
         line: u64,
     },
 }
@@ -41,7 +49,7 @@ impl fmt::Display for FieldProblem {
         let kind = match self.kind {
             ProblemKind::Unknown => "unknown",
             ProblemKind::Duplicate => "duplicate",
-            ProblemKind::Repeated { line } => {
+            ProblemKind::DuplicateYamlKey { line } => {
                 return write!(f, "line {line}: key {:?} already set in map", self.path);
             }
         };
@@ -49,41 +57,43 @@ impl fmt::Display for FieldProblem {
     }
 }
 
-/// The message of a request refused by `fieldValidation=Strict`, without its prefix
-/// (`Pod in version "v1" cannot be handled as a Pod: `).
+/// Returns the error message for `fieldValidation=Strict`, without its prefix (`Pod in version "v1" cannot be handled
+/// as a Pod: `).
 pub fn strict_message(problems: &[FieldProblem]) -> String {
-    let is_repeated = |it: &&FieldProblem| matches!(it.kind, ProblemKind::Repeated { .. });
-    let others = problems.iter().filter(|it| !is_repeated(it)).map(ToString::to_string);
-    let repeated: Vec<FieldProblem> = problems.iter().filter(is_repeated).cloned().collect();
-    let repeated = (!repeated.is_empty()).then(|| yaml_message(&repeated));
-    let shown: Vec<String> = repeated.into_iter().chain(others).collect();
-    format!("strict decoding error: {}", shown.join(", "))
+    let is_duplicate_yaml_key =
+        |it: &&FieldProblem| matches!(it.kind, ProblemKind::DuplicateYamlKey { .. });
+    let others = problems.iter().filter(|it| !is_duplicate_yaml_key(it)).map(ToString::to_string);
+    let duplicate_keys: Vec<FieldProblem> =
+        problems.iter().filter(is_duplicate_yaml_key).cloned().collect();
+    let duplicate_keys = (!duplicate_keys.is_empty()).then(|| yaml_message(&duplicate_keys));
+    let messages: Vec<String> = duplicate_keys.into_iter().chain(others).collect();
+    format!("strict decoding error: {}", messages.join(", "))
 }
 
-/// What a strict decoder of YAML says of keys that come again: one error with a line for each.
-pub fn yaml_message(repeated: &[FieldProblem]) -> String {
-    let lines: String = repeated.iter().map(|it| format!("\n  {it}")).collect();
+/// Returns the strict YAML decoder's message for duplicate keys, with one line for each.
+pub fn yaml_message(duplicate_keys: &[FieldProblem]) -> String {
+    let lines: String = duplicate_keys.iter().map(|it| format!("\n  {it}")).collect();
     format!("yaml: unmarshal errors:{lines}")
 }
 
-/// Removes fields that the schema does not know, and nulls; reports the unknown ones.
+/// Removes nulls and unknown fields, and returns the unknown fields.
 pub fn check_fields(schema: &Schema, value: &mut Value) -> Vec<FieldProblem> {
-    let mut pruning = Pruning { path: FieldPath::default(), problems: Vec::new() };
-    pruning.walk(schema.root(), value);
-    pruning.problems
+    let mut pruner = Pruner { path: FieldPath::default(), problems: Vec::new() };
+    pruner.walk(schema.root(), value);
+    pruner.problems
 }
 
-struct Pruning {
+struct Pruner {
     path: FieldPath,
     problems: Vec<FieldProblem>,
 }
 
-impl Pruning {
-    fn walk(&mut self, node: Node<'_>, value: &mut Value) {
+impl Pruner {
+    fn walk(&mut self, node: SchemaNode<'_>, value: &mut Value) {
         match (node.shape(), value) {
-            (Shape::Struct(fields), Value::Object(object)) => object.retain(|name, value| {
+            (NodeShape::Struct(fields), Value::Object(object)) => object.retain(|name, value| {
                 self.path.push_field(name);
-                let kept = match fields.field(name) {
+                let keep = match fields.field(name) {
                     None => self.report_unknown(),
                     Some(field) if value.is_null() => field.node().is_any(),
                     Some(field) => {
@@ -92,25 +102,25 @@ impl Pruning {
                     }
                 };
                 self.path.pop();
-                kept
+                keep
             }),
-            (Shape::Map(of), Value::Object(object)) => {
+            (NodeShape::Map(value_node), Value::Object(object)) => {
                 for (name, value) in object {
                     self.path.push_field(name);
-                    self.walk(of, value);
+                    self.walk(value_node, value);
                     self.path.pop();
                 }
             }
-            (Shape::List(list), Value::Array(items)) => {
+            (NodeShape::List(list), Value::Array(items)) => {
                 for (index, item) in items.iter_mut().enumerate() {
                     self.path.push_index(index);
                     self.walk(list.items, item);
                     self.path.pop();
                 }
             }
-            // A null that is no field stands in a map or list, where it is the zero value.
+            // A null in a map or a list becomes the zero value.
             (_, value) if value.is_null() => *value = zero_of(node),
-            _ => {} // `check_types` refuses what has the wrong type
+            _ => {} // `check_types` rejects wrong types.
         }
     }
 
@@ -123,9 +133,9 @@ impl Pruning {
     }
 }
 
-impl Node<'_> {
+impl SchemaNode<'_> {
     pub(crate) fn is_any(self) -> bool {
-        matches!(self.shape(), Shape::Scalar(Scalar::Any))
+        matches!(self.shape(), NodeShape::Scalar(Scalar::Any))
     }
 }
 
@@ -133,12 +143,12 @@ impl Node<'_> {
 #[derive(Debug, Default, Clone)]
 pub(crate) struct FieldPath {
     text: String,
-    ends: Vec<usize>,
+    parent_lens: Vec<usize>,
 }
 
 impl FieldPath {
     pub fn push_field(&mut self, name: &str) {
-        self.ends.push(self.text.len());
+        self.parent_lens.push(self.text.len());
         if !self.text.is_empty() {
             self.text.push('.');
         }
@@ -146,19 +156,22 @@ impl FieldPath {
     }
 
     pub fn push_index(&mut self, index: usize) {
-        self.ends.push(self.text.len());
-        write!(self.text, "[{index}]").expect("a String takes every write");
+        self.parent_lens.push(self.text.len());
+        write!(self.text, "[{index}]").expect("writing to a String cannot fail");
     }
 
     pub fn pop(&mut self) {
-        let end = self.ends.pop().expect("every pop follows a push");
-        self.text.truncate(end);
+        let parent_len = self.parent_lens.pop().expect("every pop follows a push");
+        self.text.truncate(parent_len);
     }
 }
 
 impl fmt::Display for FieldPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        match self.text.char_indices().nth(PATH_CHARS_MAX) {
+            Some((end, _)) => write!(f, "{}...", &self.text[..end]),
+            None => f.write_str(&self.text),
+        }
     }
 }
 

@@ -1,20 +1,22 @@
-//! JSON bytes to a tree, noticing what a plain parser hides: keys that come twice, and trees too deep to walk.
+//! Parses JSON into a `Value`, reporting duplicate keys and limiting the depth.
 //!
-//! Kubernetes keeps the last of duplicate keys and reports them when field validation is Warn or Strict; the report
-//! must be made while parsing, because the tree has forgotten. Depth is limited as serde_json limits it, so that every
-//! recursive walk of an accepted tree fits a small stack; the number of bytes is the caller's limit.
+//! Kubernetes keeps the last of duplicate keys and reports them if field validation is Warn or Strict. They must be
+//! detected during parsing, because the parsed value keeps only one. The depth limit is serde_json's, so that every
+//! recursive walk of an accepted value fits on a small stack. The caller limits the size.
 
-use crate::check::{FieldPath, FieldProblem, PROBLEMS_MAX, ProblemKind};
+use crate::check::{FieldPath, FieldProblem, PROBLEMS_MAX, PROBLEMS_SEEN_MAX, ProblemKind};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
+use std::borrow::Cow;
 use std::fmt;
 
-/// How deep a tree may be: what is deeper serde_json refuses, so no patch may make it and nothing may store it.
+/// Maximum nesting depth of a JSON value. serde_json cannot parse anything deeper, so a deeper value must never be
+/// produced by a patch or stored.
 pub const DEPTH_MAX: usize = 127;
 
-/// A parsed document and the keys that came twice in one object.
+/// A parsed document and its duplicate keys.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Decoded {
+pub struct DecodedJson {
     pub value: Value,
     pub duplicates: Vec<FieldProblem>,
 }
@@ -30,7 +32,7 @@ pub enum DecodeError {
 
 impl From<serde_json::Error> for DecodeError {
     fn from(error: serde_json::Error) -> Self {
-        // serde_json has no other sign of it.
+        // serde_json reports the recursion limit only in the error's message.
         match error.to_string().starts_with("recursion limit exceeded") {
             true => Self::Depth(error),
             false => Self::Syntax(error),
@@ -38,18 +40,53 @@ impl From<serde_json::Error> for DecodeError {
     }
 }
 
-/// Parses one JSON value. Errors on syntax, on depth over [`DEPTH_MAX`], and on bytes after the value.
-pub fn decode(bytes: &[u8]) -> Result<Decoded, DecodeError> {
-    let mut duplicates = Duplicates::default();
+/// Parses one JSON value. Fails on a syntax error, a depth over [`DEPTH_MAX`], or bytes after the value.
+pub fn decode(bytes: &[u8]) -> Result<DecodedJson, DecodeError> {
+    decode_without_repair(bytes).or_else(|error| match repair_unicode(bytes) {
+        Cow::Owned(repaired) => decode_without_repair(&repaired),
+        Cow::Borrowed(_) => Err(error),
+    })
+}
+
+/// Replaces invalid UTF-8 and escapes of lone surrogates by U+FFFD, as Go's decoder does.
+pub(crate) fn repair_unicode(bytes: &[u8]) -> Cow<'_, [u8]> {
+    let mut text = match String::from_utf8_lossy(bytes) {
+        Cow::Borrowed(_) => Cow::Borrowed(bytes),
+        Cow::Owned(repaired) => Cow::Owned(repaired.into_bytes()),
+    };
+    let escaped_unit = |text: &[u8], offset: usize| {
+        let digits = text.get(offset..offset + 6)?.strip_prefix(b"\\u")?;
+        u16::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
+    };
+    let mut offset = 0;
+    while offset < text.len() {
+        if text[offset] != b'\\' {
+            offset += 1;
+            continue;
+        }
+        offset += match (escaped_unit(&text, offset), escaped_unit(&text, offset + 6)) {
+            (Some(0xD800..=0xDBFF), Some(0xDC00..=0xDFFF)) => 12,
+            (Some(0xD800..=0xDFFF), _) => {
+                text.to_mut()[offset + 2..offset + 6].copy_from_slice(b"fffd");
+                6
+            }
+            _ => 2,
+        };
+    }
+    text
+}
+
+fn decode_without_repair(bytes: &[u8]) -> Result<DecodedJson, DecodeError> {
+    let mut duplicates = DuplicateTracker::default();
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-    let value = Tree(&mut duplicates)
+    let value = ValueVisitor(&mut duplicates)
         .deserialize(&mut deserializer)
         .and_then(|value| deserializer.end().map(|()| value))
         .map_err(DecodeError::from)?;
-    Ok(Decoded { value, duplicates: duplicates.found })
+    Ok(DecodedJson { value, duplicates: duplicates.problems })
 }
 
-/// How many levels of objects and arrays a value has; a scalar has none.
+/// Returns the nesting depth of a value. A scalar has depth 0.
 pub fn depth(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
@@ -59,14 +96,15 @@ pub fn depth(value: &Value) -> usize {
 }
 
 #[derive(Default)]
-struct Duplicates {
+struct DuplicateTracker {
     path: FieldPath,
-    found: Vec<FieldProblem>,
+    problems: Vec<FieldProblem>,
+    n_seen: usize,
 }
 
-struct Tree<'a>(&'a mut Duplicates);
+struct ValueVisitor<'a>(&'a mut DuplicateTracker);
 
-impl<'de> DeserializeSeed<'de> for Tree<'_> {
+impl<'de> DeserializeSeed<'de> for ValueVisitor<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -74,7 +112,7 @@ impl<'de> DeserializeSeed<'de> for Tree<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Tree<'_> {
+impl<'de> Visitor<'de> for ValueVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -114,7 +152,7 @@ impl<'de> Visitor<'de> for Tree<'_> {
         let mut items = Vec::new();
         loop {
             self.0.path.push_index(items.len());
-            let item = access.next_element_seed(Tree(self.0))?;
+            let item = access.next_element_seed(ValueVisitor(self.0))?;
             self.0.path.pop();
             match item {
                 Some(item) => items.push(item),
@@ -127,14 +165,17 @@ impl<'de> Visitor<'de> for Tree<'_> {
         let mut fields = Map::new();
         while let Some(name) = access.next_key::<String>()? {
             self.0.path.push_field(&name);
-            if fields.contains_key(&name) && self.0.found.len() < PROBLEMS_MAX {
+            let is_below_limit =
+                self.0.problems.len() < PROBLEMS_MAX && self.0.n_seen < PROBLEMS_SEEN_MAX;
+            if is_below_limit && fields.contains_key(&name) {
+                self.0.n_seen += 1;
                 let path = self.0.path.to_string();
                 let problem = FieldProblem { path, kind: ProblemKind::Duplicate };
-                if !self.0.found.contains(&problem) {
-                    self.0.found.push(problem);
+                if !self.0.problems.contains(&problem) {
+                    self.0.problems.push(problem);
                 }
             }
-            let value = access.next_value_seed(Tree(self.0))?;
+            let value = access.next_value_seed(ValueVisitor(self.0))?;
             self.0.path.pop();
             fields.insert(name, value);
         }

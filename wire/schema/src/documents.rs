@@ -1,13 +1,14 @@
-//! What the API says about itself: discovery (both forms), OpenAPI v3 and v2, made from the list of served kinds.
+//! Generates the discovery (legacy and aggregated) and OpenAPI v2 and v3 documents from the list of served kinds.
 //!
-//! Only what is served is described: definitions are the closure of what the served kinds refer to. OpenAPI documents
-//! are large, asked for rarely and often only by their hash; so they are made when first asked for, piece by piece
-//! (never as one tree), and kept compressed. Hashes come from what goes in, not from what comes out: an index costs
-//! no generation. When kinds come or go, the documents of all other groups are taken over.
+//! Only served kinds and the definitions that they reference are included. OpenAPI documents are large and rarely
+//! requested, often only by hash. They are therefore generated on first use, streamed without building one JSON value,
+//! and cached in compressed form. Hashes are computed from the inputs, so serving the `/openapi/v3` index generates no
+//! documents. When kinds change, the documents of unchanged groups are reused.
 
 mod custom;
 mod descriptions;
 mod discovery;
+mod keywords;
 mod openapi_v2;
 mod openapi_v3;
 mod operations;
@@ -22,9 +23,9 @@ use std::io::{Read, Write};
 use std::ops::Range;
 use std::sync::{Arc, LazyLock, OnceLock};
 
-/// One kind that the API serves. A kind served in two versions is two of these.
+/// A kind in one served version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Served {
+pub struct ServedKind {
     /// `""` for the core group.
     pub group: String,
     pub version: String,
@@ -34,100 +35,105 @@ pub struct Served {
     pub namespaced: bool,
     pub short_names: Vec<String>,
     pub categories: Vec<String>,
-    /// create, delete, deletecollection, get, list, patch, update, watch.
+    /// The supported verbs: create, delete, deletecollection, get, list, patch, update or watch.
     pub verbs: Vec<String>,
     pub subresources: Vec<ServedSubresource>,
-    /// Of a kind that a definition made: a text that is another one whenever its schema may be.
+    /// The `apiVersion` and `kind` that the objects are stored as. `None` for a virtual kind.
+    pub stored_as: Option<(String, String)>,
+    /// For a custom resource, a string that changes whenever its CRD schema may have changed. `None` for a built-in
+    /// kind.
     pub custom: Option<String>,
 }
 
-/// Gives the `openAPIV3Schema` of a custom kind. Asked when a document is made, so that nobody holds them all.
-pub type Schemas = Arc<dyn Fn(&Served) -> Option<Value> + Send + Sync>;
+/// Returns a custom resource's `openAPIV3Schema`. It is called during generation, so that the schemas need not be kept
+/// in memory.
+pub type CrdSchemaLookup = Arc<dyn Fn(&ServedKind) -> Option<Value> + Send + Sync>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ServedSubresource {
     /// `status`, `scale`, `log`, …
     pub name: String,
-    /// The group and version of its body's kind, where they are not those of the resource (`autoscaling/v1` Scale).
+    /// The group and version of the subresource's body, if they differ from the resource's (`autoscaling/v1` for
+    /// Scale).
     pub group_version: Option<(String, String)>,
     pub kind: String,
     pub verbs: Vec<String>,
 }
 
-/// Which of the two roots of the API.
+/// One of the two roots of the API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Root {
+pub enum DiscoveryRoot {
     /// `/api`: the core group.
     Core,
     /// `/apis`: all other groups.
     Groups,
 }
 
-/// A document as kept: compressed, with a strong tag of its content.
+/// A gzip-compressed OpenAPI document with a strong ETag.
 #[derive(Debug, Clone)]
-pub struct Document {
+pub struct OpenApiDocument {
     /// Upper-case hex, without the quotes of the HTTP header.
     pub etag: String,
-    /// The gzip stream; may be sent as it is to who accepts it.
+    /// The gzip stream, which can be sent as is to clients that accept gzip.
     pub gzip: Arc<[u8]>,
 }
 
-impl Document {
-    /// The plain bytes.
-    pub fn plain(&self) -> Vec<u8> {
-        let mut plain = Vec::new();
+impl OpenApiDocument {
+    /// Returns the decompressed bytes.
+    pub fn decompressed(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
         flate2::read::GzDecoder::new(&*self.gzip)
-            .read_to_end(&mut plain)
-            .expect("a stream that this process compressed decompresses");
-        plain
+            .read_to_end(&mut bytes)
+            .expect("this process compressed the stream");
+        bytes
     }
 }
 
-/// What other servers say of themselves in OpenAPI v2, for the one document that there is.
+/// The OpenAPI v2 paths and definitions of extension API servers, to merge into the single document.
 #[derive(Debug, Clone, Default)]
-pub struct Others {
+pub struct AggregatedOpenApi {
     pub paths: Map<String, Value>,
     pub definitions: Map<String, Value>,
 }
 
-/// In which form OpenAPI v2 is told.
+/// The encoding of the OpenAPI v2 document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Form {
+pub enum OpenApiEncoding {
     Json,
     Protobuf,
 }
 
-/// All documents about one list of served kinds.
-pub struct Documents {
-    /// Groups stand in the order in which they were given; within one by version and resource.
-    kinds: Vec<Served>,
-    schemas: Schemas,
-    v3: BTreeMap<GroupVersion, Part>,
-    v2: OnceLock<Document>,
-    v2_protobuf: OnceLock<Document>,
+/// The discovery and OpenAPI documents for one list of served kinds.
+pub struct ApiDocuments {
+    /// Groups keep their given order. Within a group, kinds are sorted by version and resource.
+    kinds: Vec<ServedKind>,
+    schemas: CrdSchemaLookup,
+    v3: BTreeMap<GroupVersion, GroupVersionEntry>,
+    v2: OnceLock<OpenApiDocument>,
+    v2_protobuf: OnceLock<OpenApiDocument>,
 }
 
 type GroupVersion = (String, String);
 
-/// The kinds of one version of a group, and what was made of them.
-struct Part {
-    place: Range<usize>,
-    made: Arc<Made>,
+/// The range of one group version's kinds, and its cached document.
+struct GroupVersionEntry {
+    range: Range<usize>,
+    cache: Arc<CachedDocument>,
 }
 
 #[derive(Default)]
-struct Made {
+struct CachedDocument {
     hash: OnceLock<String>,
-    document: OnceLock<Document>,
+    document: OnceLock<OpenApiDocument>,
 }
 
-impl Documents {
-    /// Of built-in kinds alone; custom ones have no fields but metadata.
-    pub fn new(kinds: Vec<Served>) -> Documents {
-        Documents::with_schemas(kinds, Arc::new(|_| None))
+impl ApiDocuments {
+    /// Creates the documents without CRD schemas, so custom resources have only metadata.
+    pub fn new(kinds: Vec<ServedKind>) -> ApiDocuments {
+        ApiDocuments::with_schemas(kinds, Arc::new(|_| None))
     }
 
-    pub fn with_schemas(mut kinds: Vec<Served>, schemas: Schemas) -> Documents {
+    pub fn with_schemas(mut kinds: Vec<ServedKind>, schemas: CrdSchemaLookup) -> ApiDocuments {
         let mut order: BTreeMap<String, usize> = BTreeMap::new();
         for kind in &kinds {
             let next = order.len();
@@ -142,22 +148,22 @@ impl Documents {
         });
         let mut v3 = BTreeMap::new();
         let mut start = 0;
-        for some in kinds.chunk_by(|a, b| (&a.group, &a.version) == (&b.group, &b.version)) {
-            let place = start..start + some.len();
-            start = place.end;
-            let name = (some[0].group.clone(), some[0].version.clone());
-            v3.insert(name, Part { place, made: Arc::default() });
+        for chunk in kinds.chunk_by(|a, b| (&a.group, &a.version) == (&b.group, &b.version)) {
+            let range = start..start + chunk.len();
+            start = range.end;
+            let name = (chunk[0].group.clone(), chunk[0].version.clone());
+            v3.insert(name, GroupVersionEntry { range, cache: Arc::default() });
         }
-        Documents { kinds, schemas, v3, v2: OnceLock::new(), v2_protobuf: OnceLock::new() }
+        ApiDocuments { kinds, schemas, v3, v2: OnceLock::new(), v2_protobuf: OnceLock::new() }
     }
 
-    /// Takes over what `before` has made of groups and versions that are still the same.
-    pub fn after(mut self, before: &Documents) -> Documents {
-        for (name, part) in &mut self.v3 {
-            if let Some(old) = before.v3.get(name)
-                && self.kinds[part.place.clone()] == before.kinds[old.place.clone()]
+    /// Reuses the cached documents of `previous` for unchanged group versions.
+    pub fn with_cache_from(mut self, previous: &ApiDocuments) -> ApiDocuments {
+        for (name, entry) in &mut self.v3 {
+            if let Some(old) = previous.v3.get(name)
+                && self.kinds[entry.range.clone()] == previous.kinds[old.range.clone()]
             {
-                part.made = old.made.clone();
+                entry.cache = old.cache.clone();
             }
         }
         self
@@ -178,21 +184,21 @@ impl Documents {
         discovery::api_group(&self.kinds, group)
     }
 
-    /// `/api/v1` and `/apis/{group}/{version}`: `APIResourceList`.
-    pub fn api_resources(&self, group: &str, version: &str) -> Option<Value> {
-        discovery::api_resources(self.of(group, version).iter())
+    /// `/api/v1` and `/apis/{group}/{version}`: `APIResourceList`, as JSON with Kubernetes' order of keys.
+    pub fn api_resources(&self, group: &str, version: &str) -> Option<Vec<u8>> {
+        discovery::api_resources(self.kinds_in(group, version))
     }
 
     /// `/api` and `/apis` as `application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList`.
-    pub fn aggregated(&self, root: Root) -> Value {
-        discovery::aggregated(&self.kinds, root)
+    pub fn aggregated_discovery(&self, root: DiscoveryRoot) -> Value {
+        discovery::aggregated_discovery(&self.kinds, root)
     }
 
     /// `/openapi/v3`.
     pub fn openapi_v3_index(&self) -> Value {
-        let paths = self.v3.iter().map(|((group, version), part)| {
+        let paths = self.v3.iter().map(|((group, version), entry)| {
             let path = group_version_path(group, version);
-            let hash = self.hash_of(part);
+            let hash = self.hash_of(entry);
             let url = format!("/openapi/v3/{path}?hash={hash}");
             (path, serde_json::json!({ "serverRelativeURL": url }))
         });
@@ -200,88 +206,111 @@ impl Documents {
     }
 
     /// `/openapi/v3/api/v1`, `/openapi/v3/apis/apps/v1`. The etag is the index's hash.
-    pub fn openapi_v3(&self, group: &str, version: &str) -> Option<Document> {
-        let part = self.v3.get(&(group.to_owned(), version.to_owned()))?;
-        let document = part.made.document.get_or_init(|| {
-            let kinds = &self.kinds[part.place.clone()];
+    pub fn openapi_v3(&self, group: &str, version: &str) -> Option<OpenApiDocument> {
+        let entry = self.v3.get(&(group.to_owned(), version.to_owned()))?;
+        let document = entry.cache.document.get_or_init(|| {
+            let kinds = &self.kinds[entry.range.clone()];
             let write = |out: &mut dyn Write| openapi_v3::write(kinds, &self.schemas, out);
-            compressed(self.hash_of(part), write)
+            compress_document(self.hash_of(entry), write)
         });
         Some(document.clone())
     }
 
     /// `/openapi/v2` as JSON.
-    pub fn openapi_v2(&self) -> Document {
-        let made = || self.make_v2(hash(&self.kinds), &Others::default(), Form::Json);
-        self.v2.get_or_init(made).clone()
+    pub fn openapi_v2(&self) -> OpenApiDocument {
+        let generate = || {
+            self.generate_v2(
+                hash(&self.kinds),
+                &AggregatedOpenApi::default(),
+                OpenApiEncoding::Json,
+            )
+        };
+        self.v2.get_or_init(generate).clone()
     }
 
     /// `/openapi/v2` in protobuf.
-    pub fn openapi_v2_protobuf(&self) -> Document {
-        let made = || self.make_v2(hash(&self.kinds), &Others::default(), Form::Protobuf);
-        self.v2_protobuf.get_or_init(made).clone()
+    pub fn openapi_v2_protobuf(&self) -> OpenApiDocument {
+        let generate = || {
+            self.generate_v2(
+                hash(&self.kinds),
+                &AggregatedOpenApi::default(),
+                OpenApiEncoding::Protobuf,
+            )
+        };
+        self.v2_protobuf.get_or_init(generate).clone()
     }
 
-    /// `/openapi/v2` with what others serve; `before` where that still says the same.
+    /// `/openapi/v2` merged with aggregated APIs. Returns `previous` if it is still current.
     pub fn openapi_v2_with(
         &self,
-        others: &Others,
-        form: Form,
-        before: Option<&Document>,
-    ) -> Document {
-        let mut sum = Sha256::new();
-        sum.update(hash(&self.kinds));
-        for part in [&others.paths, &others.definitions] {
-            sum.update(serde_json::to_vec(part).expect("a tree is JSON"));
+        aggregated: &AggregatedOpenApi,
+        encoding: OpenApiEncoding,
+        previous: Option<&OpenApiDocument>,
+    ) -> OpenApiDocument {
+        let mut hasher = Sha256::new();
+        hasher.update(hash(&self.kinds));
+        for entry in [&aggregated.paths, &aggregated.definitions] {
+            hasher.update(serde_json::to_vec(entry).expect("serializing a JSON value cannot fail"));
         }
-        let etag = hexadecimal(sum);
-        match before.filter(|it| it.etag == etag) {
+        let etag = hex_digest(hasher);
+        match previous.filter(|it| it.etag == etag) {
             Some(it) => it.clone(),
-            None => self.make_v2(etag, others, form),
+            None => self.generate_v2(etag, aggregated, encoding),
         }
     }
 
-    fn make_v2(&self, etag: String, others: &Others, form: Form) -> Document {
+    fn generate_v2(
+        &self,
+        etag: String,
+        aggregated: &AggregatedOpenApi,
+        encoding: OpenApiEncoding,
+    ) -> OpenApiDocument {
         let (kinds, schemas) = (&self.kinds, &self.schemas);
-        compressed(etag, |out: &mut dyn Write| match form {
-            Form::Json => openapi_v2::write(kinds, schemas, others, out),
-            Form::Protobuf => out.write_all(&openapi_v2::protobuf(kinds, schemas, others)),
+        compress_document(etag, |out: &mut dyn Write| match encoding {
+            OpenApiEncoding::Json => openapi_v2::write(kinds, schemas, aggregated, out),
+            OpenApiEncoding::Protobuf => {
+                out.write_all(&openapi_v2::protobuf(kinds, schemas, aggregated))
+            }
         })
     }
 
-    fn of(&self, group: &str, version: &str) -> &[Served] {
-        let part = self.v3.get(&(group.to_owned(), version.to_owned()));
-        part.map_or(&[], |it| &self.kinds[it.place.clone()])
+    fn kinds_in(&self, group: &str, version: &str) -> &[ServedKind] {
+        let entry = self.v3.get(&(group.to_owned(), version.to_owned()));
+        entry.map_or(&[], |it| &self.kinds[it.range.clone()])
     }
 
-    fn hash_of(&self, part: &Part) -> String {
-        part.made.hash.get_or_init(|| hash(&self.kinds[part.place.clone()])).clone()
+    fn hash_of(&self, entry: &GroupVersionEntry) -> String {
+        entry.cache.hash.get_or_init(|| hash(&self.kinds[entry.range.clone()])).clone()
     }
 }
 
-fn compressed(etag: String, write: impl FnOnce(&mut dyn Write) -> std::io::Result<()>) -> Document {
+fn compress_document(
+    etag: String,
+    write: impl FnOnce(&mut dyn Write) -> std::io::Result<()>,
+) -> OpenApiDocument {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
     let written = write(&mut encoder).and_then(|()| encoder.finish());
     let gzip = written.expect("writing to memory does not fail");
-    Document { etag, gzip: gzip.into() }
+    OpenApiDocument { etag, gzip: gzip.into() }
 }
 
-/// What a document about these kinds is made from, as one number.
-fn hash(kinds: &[Served]) -> String {
+/// Hashes all inputs of a document for these kinds.
+fn hash(kinds: &[ServedKind]) -> String {
     static SOURCES: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let mut hash = Sha256::new();
         hash.update(env!("CARGO_PKG_VERSION"));
-        hash.update(crate::schema::FACTS);
+        hash.update(crate::schema::SCHEMA_DATA);
         hash.update(descriptions::DESCRIPTIONS);
+        hash.update(keywords::KEYWORDS);
         hash.finalize().to_vec()
     });
     let mut hash = Sha256::new();
     hash.update(&*SOURCES);
-    hash.update(serde_json::to_vec(kinds).expect("strings and flags are JSON"));
-    hexadecimal(hash)
+    hash.update(serde_json::to_vec(kinds).expect("serializing served kinds cannot fail"));
+    hex_digest(hash)
 }
 
-fn hexadecimal(hash: Sha256) -> String {
+fn hex_digest(hash: Sha256) -> String {
     hash.finalize().iter().map(|byte| format!("{byte:02X}")).collect()
 }
 

@@ -1,78 +1,79 @@
-//! Who owns which field: managedFields on every write, and server-side apply.
+//! Field ownership: managedFields on every write, and server-side apply.
 //!
-//! The rules are structured-merge-diff's `merge.Updater` and the field managers of apimachinery around it: an update
-//! takes what it changes from everybody; an apply takes what it names, refuses (or is forced) where another owner's
-//! value would change, and removes what it named before and nobody owns now. All entries are read in the kind's one
-//! served version. Everything is a function of its arguments; time is text, given by the caller.
+//! The rules are those of structured-merge-diff's `merge.Updater` and apimachinery's field managers. An update takes
+//! ownership of the fields that it changes. An apply owns the fields in its configuration, conflicts (unless forced)
+//! where it would change another manager's value, and removes the fields that it applied before and that are now
+//! unowned. All entries are interpreted in the kind's served version. The functions are pure; the caller passes the
+//! time as a string.
 
 mod entries;
 mod field_set;
 mod last_applied;
-mod lay_over;
+mod merge_config;
 mod typed;
 
-pub use field_set::{Element, FieldSet, FieldSetError};
-pub use lay_over::lay_over;
+pub use field_set::{FieldSet, FieldSetError, PathElement};
+pub use merge_config::merge_config;
 
 use crate::schema::Schema;
-use entries::{Identity, Managers, Operation};
+use entries::{ManagedFields, ManagerIdentity, ManagerOperation};
 use serde_json::{Map, Value};
 
-/// Who writes, as what, and when.
+/// The field manager, version, subresource and time of a write.
 #[derive(Debug, Clone, Copy)]
-pub struct Writer<'a> {
+pub struct FieldWriter<'a> {
     pub manager: &'a str,
-    /// The version that the request speaks: `apps/v1`.
+    /// The API version of the request, such as `apps/v1`.
     pub api_version: &'a str,
     /// `""` for the object itself.
     pub subresource: &'a str,
     /// RFC 3339, in seconds.
     pub time: &'a str,
-    /// Fields that this request cannot set (`status` of the object itself): never owned by it.
+    /// The fields that this request cannot set, such as `status` on the main resource. It never owns them.
     pub ignored: &'a FieldSet,
 }
 
-/// What to do when an apply would change what another manager owns.
+/// What to do if an apply would change a field that another manager owns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnConflict {
-    Refuse,
+    Reject,
     Force,
 }
 
-/// An applied object. `changed` is false when neither fields nor owners changed: then nothing need be written.
+/// The result of an apply. If `changed` is false, neither fields nor owners changed, and no write is needed.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Applied {
+pub struct ApplyResult {
     pub object: Value,
     pub changed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// 409 with one cause `FieldManagerConflict` for each.
+    /// 409, with one `FieldManagerConflict` cause per conflict.
     #[error("{}", conflict_message(.0))]
-    Conflicts(Vec<Conflict>),
-    /// 400: the configuration's lists are not sets, or it brings managedFields.
+    Conflicts(Vec<FieldConflict>),
+    /// 400: the configuration has invalid list keys or contains managedFields.
     #[error("{0}")]
     Invalid(String),
 }
 
 /// One field that an apply would change and another manager owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Conflict {
+pub struct FieldConflict {
     /// As printed: `"kubectl-client-side-apply" using apps/v1`.
     pub manager: String,
     /// `.spec.replicas`
     pub field: String,
 }
 
-impl Conflict {
+impl FieldConflict {
     /// The message of the Status cause.
     pub fn message(&self) -> String {
         format!("conflict with {}", self.manager)
     }
 }
 
-fn conflict_message(conflicts: &[Conflict]) -> String {
+fn conflict_message(conflicts: &[FieldConflict]) -> String {
     if let [conflict] = conflicts {
         return format!("Apply failed with 1 conflict: {}: {}", conflict.message(), conflict.field);
     }
@@ -89,70 +90,83 @@ fn conflict_message(conflicts: &[Conflict]) -> String {
     message
 }
 
-/// Records in `new` who owns what after a create (`live` is none), update or patch by `writer`.
+/// Updates the managedFields of `new` after a create (`live` is `None`), update or patch by `writer`.
 ///
-/// `new` is the object as it will be stored, defaults included. Its own managedFields, when they are good, replace
-/// the live ones (that is how clients drop or rename entries; `[{}]` clears them), except in a subresource.
-pub fn update_fields(schema: &Schema, live: Option<&Value>, new: &mut Value, writer: &Writer<'_>) {
-    let mut managers = Managers::requested(live, new, writer.subresource);
-    entries::take(new);
-    let identity = Identity::of(writer, Operation::Update);
-    // The live object's managedFields count as removed, which takes nothing from anybody.
-    let change = Change::between(schema, live.unwrap_or(&Value::Object(Map::new())), new);
-    managers.lose(&change, None);
-    let mut taken = change.taken;
-    taken.remove_below(writer.ignored);
-    managers.take_over(identity, entries::without_stripped(taken), writer);
-    managers.cap();
+/// An existing object without managers gets none until the first apply.
+///
+/// `new` is the decoded object, including defaults. Except for a subresource, its own managedFields replace the live
+/// ones if they are valid. That is how clients drop or rename entries; `[{}]` clears them.
+pub fn update_fields(
+    schema: &Schema,
+    live: Option<&Value>,
+    new: &mut Value,
+    writer: &FieldWriter<'_>,
+) {
+    let mut managers = ManagedFields::from_request(live, new, writer.subresource);
+    entries::take_managed_fields(new);
+    if live.is_some() && managers.is_empty() {
+        return;
+    }
+    let identity = ManagerIdentity::of(writer, ManagerOperation::Update);
+    // The comparison reports the live object's managedFields as removed. That is harmless, because no manager owns that
+    // field.
+    let empty = Value::Object(Map::new());
+    let change = FieldChanges::between(schema, live.unwrap_or(&empty), new, writer.ignored);
+    managers.release_changed(&change, None);
+    managers.take_ownership(identity, entries::without_system_fields(change.changed), writer);
+    managers.cap_update_entries();
     managers.write(new);
 }
 
-/// Lays `config` over `live` as `writer`'s whole intent. `live` is none on a create.
+/// Applies `config` to `live` as the complete set of fields that `writer` wants to own. `live` is `None` for a create.
 pub fn apply(
     schema: &Schema,
     live: Option<&Value>,
     config: &Value,
-    writer: &Writer<'_>,
+    writer: &FieldWriter<'_>,
     on_conflict: OnConflict,
-) -> Result<Applied, ApplyError> {
+) -> Result<ApplyResult, ApplyError> {
     if config.pointer("/metadata/managedFields").is_some_and(|fields| !fields.is_null()) {
         return Err(ApplyError::Invalid("metadata.managedFields must be nil".to_owned()));
     }
-    let before = Managers::of(live);
+    let old_managers = ManagedFields::from_live(live);
     let mut old = live.cloned().unwrap_or_else(|| Value::Object(Map::new()));
-    entries::take(&mut old);
-    let mut managers = before.clone();
+    entries::take_managed_fields(&mut old);
+    let mut managers = old_managers.clone();
     if managers.is_empty() && live.is_some() {
         managers.claim_before_first_apply(schema, &old, writer);
     }
-    let identity = Identity::of(writer, Operation::Apply);
-    let last = managers.fields(&identity);
-    let settable = &strip_ignored(schema, config, writer.ignored);
-    let named = typed::fields_of(schema.root(), settable).map_err(ApplyError::Invalid)?;
-    let named = entries::without_stripped(named.difference_below(writer.ignored));
-    managers.set(identity.clone(), named, writer);
+    let identity = ManagerIdentity::of(writer, ManagerOperation::Apply);
+    let previously_applied = managers.fields(&identity);
+    let settable = &typed::remove(Some(schema.root()), config, writer.ignored);
+    let applied_fields = typed::fields_of(schema.root(), settable).map_err(ApplyError::Invalid)?;
+    let applied_fields =
+        entries::without_system_fields(applied_fields.recursive_difference(writer.ignored));
+    managers.set(identity.clone(), applied_fields, writer);
 
     let merged = typed::merge(Some(schema.root()), &old, settable);
-    let mut object = prune(schema, &merged, &last, &managers);
-    let change = Change::between(schema, &old, &object);
-    if on_conflict == OnConflict::Refuse && !managers.conflicts(&change.taken, &identity).is_empty()
+    let mut object = prune(schema, merged, &previously_applied, &managers);
+    let change = FieldChanges::between(schema, &old, &object, writer.ignored);
+    if on_conflict == OnConflict::Reject
+        && !managers.conflicts(&change.changed, &identity).is_empty()
     {
-        let taken = change.taken.difference(&last_applied::untouched(schema, &old, writer));
-        let conflicts = managers.conflicts(&taken, &identity);
+        let changed =
+            change.changed.difference(&last_applied::unchanged_fields(schema, &old, writer));
+        let conflicts = managers.conflicts(&changed, &identity);
         if !conflicts.is_empty() {
             return Err(ApplyError::Conflicts(conflicts));
         }
     }
-    managers.lose(&change, Some(&identity));
-    last_applied::renew(&mut object, config, writer);
-    if let Some(live) = live.filter(|_| object == old && managers.same_owners(&before)) {
-        return Ok(Applied { object: live.clone(), changed: false });
+    managers.release_changed(&change, Some(&identity));
+    last_applied::update_annotation(&mut object, config, writer);
+    if let Some(live) = live.filter(|_| object == old && managers.has_same_owners(&old_managers)) {
+        return Ok(ApplyResult { object: live.clone(), changed: false });
     }
     managers.write(&mut object);
-    Ok(Applied { object, changed: true })
+    Ok(ApplyResult { object, changed: true })
 }
 
-/// The manager's name when a request names none: what stands before the slash of its user agent.
+/// Returns the default field manager name: the part of the user agent before the first slash.
 pub fn manager_of_user_agent(user_agent: &str) -> String {
     const NAME_BYTES_MAX: usize = 128;
     let mut name = String::new();
@@ -167,33 +181,52 @@ pub fn manager_of_user_agent(user_agent: &str) -> String {
     name
 }
 
-/// What one write did to the fields.
-struct Change {
+/// The fields that a write changed or removed.
+struct FieldChanges {
     /// Added or modified.
-    taken: FieldSet,
+    changed: FieldSet,
     removed: FieldSet,
 }
 
-impl Change {
-    fn between(schema: &Schema, old: &Value, new: &Value) -> Change {
+impl FieldChanges {
+    fn between(schema: &Schema, old: &Value, new: &Value, ignored: &FieldSet) -> FieldChanges {
         let compared = typed::compare(schema.root(), old, new);
-        let mut taken = compared.added.children;
-        taken.add(compared.modified.children);
-        Change { taken, removed: compared.removed.children }
+        let mut changed = compared.added.children;
+        changed.add(compared.modified.children);
+        changed.remove_recursive(ignored);
+        let mut removed = compared.removed.children;
+        removed.remove_recursive(ignored);
+        FieldChanges { changed, removed }
     }
 }
 
-/// Removes what this manager named last time and nobody names now.
-fn prune(schema: &Schema, merged: &Value, last: &FieldSet, managers: &Managers) -> Value {
+/// Removes the fields that this manager applied last time and that no manager owns now.
+///
+/// As in structured-merge-diff, this has three steps: remove all of the manager's previous fields, restore those that
+/// have an owner, and restore those that were removed only because their parent was.
+fn prune(
+    schema: &Schema,
+    merged: Value,
+    previously_applied: &FieldSet,
+    managers: &ManagedFields,
+) -> Value {
     let root = Some(schema.root());
-    let owned = managers.all_fields().with_named_fields(root);
-    let gone = last.with_named_fields(root).difference(&owned);
-    typed::remove(root, merged, &gone).unwrap_or_else(|| Value::Object(Map::new()))
-}
-
-/// The configuration without the fields that this request cannot set.
-fn strip_ignored(schema: &Schema, config: &Value, ignored: &FieldSet) -> Value {
-    typed::remove(Some(schema.root()), config, ignored).unwrap_or_else(|| Value::Object(Map::new()))
+    let previously_applied = previously_applied.with_named_fields(root);
+    let mut kept = managers.all_fields().with_named_fields(root);
+    kept.add(entries::system_fields());
+    if previously_applied.difference(&kept).is_empty() {
+        return merged;
+    }
+    let fields =
+        |value: &Value| typed::fields_of_live(schema.root(), value).with_named_fields(root);
+    let merged_fields = fields(&merged);
+    kept.add(fields(&typed::remove(root, &merged, &previously_applied)));
+    let restored = typed::remove(root, &merged, &merged_fields.difference(&kept));
+    typed::remove(
+        root,
+        &merged,
+        &merged_fields.difference(&fields(&restored)).intersection(&previously_applied),
+    )
 }
 
 #[cfg(test)]

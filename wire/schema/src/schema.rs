@@ -1,51 +1,52 @@
-//! One kind's typed field schema: what each field is, how its lists merge, who its elements are.
+//! The typed field schema of a kind: field types, list types, list keys and patch strategies.
 //!
-//! A schema is a root in a table of nodes, so that 771 definitions that refer to each other (some to themselves)
-//! cost a few hundred kilobytes and no reference counting. The built-in table is made once, from the compressed
-//! facts in data/; a CustomResourceDefinition brings a table of its own (`custom`), which is why `Schema` holds an `Arc`.
+//! A schema is a root index into a table of nodes, so 771 definitions that reference each other, some recursively, take
+//! a few hundred kilobytes and need no reference counting. The built-in table is loaded once from the compressed data
+//! in data/. Each CRD has its own table (`custom`), which is why `Schema` holds an `Arc`.
 
+mod built_in;
 mod custom;
-mod facts;
 
-pub use custom::{Outline, OutlineField};
-pub(crate) use facts::FACTS;
+pub(crate) use built_in::SCHEMA_DATA;
+pub use custom::{OwnershipField, OwnershipSchema};
 
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-/// A kind and the root of its fields.
+/// The schema of one kind.
 #[derive(Debug, Clone)]
 pub struct Schema {
-    table: Arc<Table>,
+    table: Arc<SchemaTable>,
     root: u32,
     pub group: String,
     pub version: String,
     pub kind: String,
 }
 
-static BUILT_IN: LazyLock<Arc<Table>> = LazyLock::new(|| Arc::new(facts::load()));
+static BUILT_IN: LazyLock<Arc<SchemaTable>> = LazyLock::new(|| Arc::new(built_in::load()));
 
-/// Sorted by group, version and kind: every request asks here, so looking up makes no strings.
+/// The built-in schemas, sorted by group, version and kind. Every request does a lookup here, so the lookup must not
+/// allocate.
 static KINDS: LazyLock<Vec<Schema>> = LazyLock::new(|| by_kind(&BUILT_IN));
 
 impl Schema {
-    /// The schema of a kind of Kubernetes 1.36. The core group is `""`. Lists (`PodList`) are kinds too.
+    /// Returns the schema of a Kubernetes 1.36 kind. The core group is `""`. Lists (`PodList`) are kinds too.
     pub fn of(group: &str, version: &str, kind: &str) -> Option<&'static Schema> {
-        let found = KINDS.binary_search_by(|schema| schema.name().cmp(&(group, version, kind)));
-        found.ok().map(|index| &KINDS[index])
+        let index = KINDS.binary_search_by(|schema| schema.name().cmp(&(group, version, kind)));
+        index.ok().map(|index| &KINDS[index])
     }
 
     fn name(&self) -> (&str, &str, &str) {
         (&self.group, &self.version, &self.kind)
     }
 
-    pub fn root(&self) -> Node<'_> {
-        Node { table: &self.table, index: self.root }
+    pub fn root(&self) -> SchemaNode<'_> {
+        SchemaNode { table: &self.table, index: self.root }
     }
 
-    /// The node at a dotted path, through lists: `spec.template.spec.containers.image`.
-    pub fn at(&self, path: &str) -> Option<Node<'_>> {
+    /// Returns the node at a dotted path, descending through lists: `spec.template.spec.containers.image`.
+    pub fn at(&self, path: &str) -> Option<SchemaNode<'_>> {
         path.split('.').try_fold(self.root(), |node, name| node.through_lists().child(name))
     }
 
@@ -58,21 +59,24 @@ impl Schema {
     }
 }
 
-/// All definitions, by name; for documents.
-pub(crate) fn definition(name: &str) -> Option<(&'static Definition, Node<'static>)> {
-    let table: &'static Table = &BUILT_IN;
+/// Looks up a built-in definition by name, for the OpenAPI documents.
+pub(crate) fn definition(name: &str) -> Option<(&'static TypeDefinition, SchemaNode<'static>)> {
+    let table: &'static SchemaTable = &BUILT_IN;
     let index = *table.by_name.get(name)?;
-    Some((&table.definitions[index as usize], Node { table, index: table.node_of[index as usize] }))
+    Some((
+        &table.definitions[index as usize],
+        SchemaNode { table, index: table.definition_nodes[index as usize] },
+    ))
 }
 
-/// The Kubernetes version that the facts come from, for fingerprints of documents.
-pub(crate) fn facts_version() -> &'static str {
+/// Returns the Kubernetes version that the schema data was generated from.
+pub(crate) fn kubernetes_version() -> &'static str {
     &BUILT_IN.version
 }
 
-fn by_kind(table: &Arc<Table>) -> Vec<Schema> {
+fn by_kind(table: &Arc<SchemaTable>) -> Vec<Schema> {
     let mut kinds = Vec::new();
-    for (definition, &root) in table.definitions.iter().zip(&table.node_of) {
+    for (definition, &root) in table.definitions.iter().zip(&table.definition_nodes) {
         for gvk in &definition.kinds {
             let (group, version) = (gvk.group.to_string(), gvk.version.to_string());
             let schema =
@@ -84,21 +88,21 @@ fn by_kind(table: &Arc<Table>) -> Vec<Schema> {
     kinds
 }
 
-/// Every definition and every use of one.
+/// All definitions and schema nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
+pub(crate) struct SchemaTable {
     version: String,
-    rows: Vec<Row>,
-    definitions: Vec<Definition>,
-    node_of: Vec<u32>,
+    nodes: Vec<NodeEntry>,
+    definitions: Vec<TypeDefinition>,
+    definition_nodes: Vec<u32>,
     by_name: BTreeMap<Box<str>, u32>,
 }
 
 #[derive(Debug)]
-enum Row {
+enum NodeEntry {
     Scalar(Scalar),
-    /// Any JSON value whose maps are owned by field: what a definition's schema is silent about.
-    Open,
+    /// A schemaless JSON value whose maps are owned per field.
+    Schemaless,
     Struct {
         definition: u32,
         atomic: bool,
@@ -114,27 +118,29 @@ enum Row {
     },
 }
 
-/// A named type of the API: its fields in order, which are required, and the kinds it stands for.
+/// A named API type: its sorted fields, its required fields, and the kinds that it represents.
 #[derive(Debug)]
-pub(crate) struct Definition {
+pub(crate) struct TypeDefinition {
     pub name: Box<str>,
-    pub kinds: Vec<KindName>,
-    pub fields: Vec<FieldRow>,
+    pub kinds: Vec<GroupVersionKindName>,
+    pub fields: Vec<FieldEntry>,
     pub required: Vec<Box<str>>,
-    /// Places in `fields` of those that are always there.
-    pub written: Box<[u32]>,
+    /// The indices in `fields` of the fields that Go always serializes.
+    pub always_serialized: Box<[u32]>,
     pub atomic: bool,
+    /// The schema node for undeclared fields, if a CRD preserves them.
+    pub unknown_fields: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KindName {
+pub(crate) struct GroupVersionKindName {
     pub group: Box<str>,
     pub version: Box<str>,
     pub kind: Box<str>,
 }
 
 #[derive(Debug)]
-pub(crate) struct FieldRow {
+pub(crate) struct FieldEntry {
     pub name: Box<str>,
     node: u32,
     required: bool,
@@ -142,27 +148,27 @@ pub(crate) struct FieldRow {
     merge_key: Option<Box<str>>,
     default: Option<Value>,
     granular: bool,
-    unset: Unset,
+    zero_value: ZeroValue,
 }
 
-/// What Kubernetes' Go type prints for a field that nobody set.
+/// How Kubernetes' Go type serializes a field that is not set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Unset {
-    /// Nothing, and a zero value is a value: a pointer, or a type that prints itself.
+pub enum ZeroValue {
+    /// An unset field is omitted, but an explicit zero value is kept: a pointer, or a type with custom serialization.
     #[default]
     Kept,
-    /// Nothing, also for its zero value: `""`, `0`, `false`, `[]`, `{}`.
+    /// The zero value is omitted too: `""`, `0`, `false`, `[]`, `{}`.
     Omitted,
-    /// Its zero value: a struct that is no pointer, or a scalar without `omitempty`.
+    /// The zero value is always written: a non-pointer struct, or a scalar without `omitempty`.
     Written,
 }
 
-/// How a value without parts is decoded.
+/// The type of a leaf value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scalar {
     /// Any JSON value.
     Any,
-    /// Any JSON object; its fields belong to its writer (RawExtension, FieldsV1).
+    /// Any JSON object, without a schema (RawExtension, FieldsV1).
     Object,
     Boolean,
     Int32,
@@ -177,122 +183,127 @@ pub enum Scalar {
     IntOrString,
 }
 
-/// Who an element of a list is (`x-kubernetes-list-type`).
+/// How the elements of a list are identified (`x-kubernetes-list-type`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ListType {
-    /// One value, owned whole.
+    /// The list is a single value with one owner.
     Atomic,
-    /// Elements are their value.
+    /// Elements are identified by their value.
     Set,
-    /// Elements are their key fields.
+    /// Elements are identified by their key fields.
     Map,
 }
 
-/// What strategic merge does with a field (`x-kubernetes-patch-strategy`).
+/// How a strategic merge patch treats a field (`x-kubernetes-patch-strategy`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PatchStrategy {
     /// A list is merged by its merge key, or as a set of scalars.
     pub merge: bool,
-    /// A map keeps only what `$retainKeys` names.
+    /// A map keeps only the fields that `$retainKeys` lists.
     pub retain_keys: bool,
-    /// Written `replace` in the document; the default for lists, an exception for maps.
+    /// An explicit `replace` strategy. Lists are replaced by default, maps only with this.
     pub replace: bool,
 }
 
-/// One node of a schema: a cursor, cheap to copy.
+/// A cheap, copyable cursor to one node of a schema.
 #[derive(Debug, Clone, Copy)]
-pub struct Node<'a> {
-    table: &'a Table,
+pub struct SchemaNode<'a> {
+    table: &'a SchemaTable,
     index: u32,
 }
 
-/// What a node is.
+/// The type of a node.
 #[derive(Debug, Clone, Copy)]
-pub enum Shape<'a> {
+pub enum NodeShape<'a> {
     Scalar(Scalar),
-    Struct(Struct<'a>),
-    Map(Node<'a>),
-    List(List<'a>),
+    Struct(StructSchema<'a>),
+    Map(SchemaNode<'a>),
+    List(ListSchema<'a>),
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct List<'a> {
-    pub items: Node<'a>,
+pub struct ListSchema<'a> {
+    pub items: SchemaNode<'a>,
     pub list_type: ListType,
     /// The key fields of a `ListType::Map`.
     pub keys: &'a [Box<str>],
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Struct<'a> {
-    table: &'a Table,
-    definition: &'a Definition,
+pub struct StructSchema<'a> {
+    table: &'a SchemaTable,
+    definition: &'a TypeDefinition,
 }
 
 /// A field of a struct.
 #[derive(Debug, Clone, Copy)]
-pub struct Field<'a> {
-    table: &'a Table,
-    row: &'a FieldRow,
+pub struct FieldSchema<'a> {
+    table: &'a SchemaTable,
+    entry: &'a FieldEntry,
 }
 
-impl<'a> Node<'a> {
-    pub fn shape(self) -> Shape<'a> {
-        let at = |index| Node { table: self.table, index };
-        match &self.table.rows[self.index as usize] {
-            Row::Scalar(scalar) => Shape::Scalar(*scalar),
-            Row::Open => Shape::Scalar(Scalar::Any),
-            Row::Struct { definition, .. } => Shape::Struct(Struct {
+impl<'a> SchemaNode<'a> {
+    pub fn shape(self) -> NodeShape<'a> {
+        let node_at = |index| SchemaNode { table: self.table, index };
+        match &self.table.nodes[self.index as usize] {
+            NodeEntry::Scalar(scalar) => NodeShape::Scalar(*scalar),
+            NodeEntry::Schemaless => NodeShape::Scalar(Scalar::Any),
+            NodeEntry::Struct { definition, .. } => NodeShape::Struct(StructSchema {
                 table: self.table,
                 definition: &self.table.definitions[*definition as usize],
             }),
-            Row::Map { value, .. } => Shape::Map(at(*value)),
-            Row::List { items, list_type, keys } => {
-                Shape::List(List { items: at(*items), list_type: *list_type, keys })
+            NodeEntry::Map { value, .. } => NodeShape::Map(node_at(*value)),
+            NodeEntry::List { items, list_type, keys } => {
+                NodeShape::List(ListSchema { items: node_at(*items), list_type: *list_type, keys })
             }
         }
     }
 
-    /// A map or struct that is owned whole (`x-kubernetes-map-type: atomic`).
+    /// Whether the value is owned as a unit, for example because of `x-kubernetes-map-type: atomic`.
     pub fn is_atomic(self) -> bool {
-        match &self.table.rows[self.index as usize] {
-            Row::Struct { atomic, .. } | Row::Map { atomic, .. } => *atomic,
-            Row::List { list_type, .. } => *list_type == ListType::Atomic,
-            Row::Scalar(_) => true,
-            Row::Open => false,
+        match &self.table.nodes[self.index as usize] {
+            NodeEntry::Struct { atomic, .. } | NodeEntry::Map { atomic, .. } => *atomic,
+            NodeEntry::List { list_type, .. } => *list_type == ListType::Atomic,
+            NodeEntry::Scalar(_) => true,
+            NodeEntry::Schemaless => false,
         }
     }
 
     /// The node of a field of a struct or of a value of a map.
-    pub fn child(self, name: &str) -> Option<Node<'a>> {
+    pub fn child(self, name: &str) -> Option<SchemaNode<'a>> {
         match self.shape() {
-            Shape::Struct(fields) => Some(fields.field(name)?.node()),
-            Shape::Map(value) => Some(value),
-            Shape::Scalar(_) if !self.is_atomic() => Some(self), // what is open stays open below
-            Shape::List(_) | Shape::Scalar(_) => None,
+            NodeShape::Struct(fields) => fields.field(name).map(FieldSchema::node).or_else(|| {
+                fields
+                    .definition
+                    .unknown_fields
+                    .map(|index| SchemaNode { table: self.table, index })
+            }),
+            NodeShape::Map(value) => Some(value),
+            NodeShape::Scalar(_) if !self.is_atomic() => Some(self), // The children of a schemaless value are schemaless too.
+            NodeShape::List(_) | NodeShape::Scalar(_) => None,
         }
     }
 
-    pub fn list(self) -> Option<List<'a>> {
+    pub fn list(self) -> Option<ListSchema<'a>> {
         match self.shape() {
-            Shape::List(list) => Some(list),
+            NodeShape::List(list) => Some(list),
             _ => None,
         }
     }
 
-    /// The definition that this node is a use of.
-    pub(crate) fn definition(self) -> Option<&'a Definition> {
+    /// Returns the definition that this node refers to.
+    pub(crate) fn definition(self) -> Option<&'a TypeDefinition> {
         let definitions = &self.table.definitions;
-        match &self.table.rows[self.index as usize] {
-            Row::Struct { definition, .. } => Some(&definitions[*definition as usize]),
-            // Definitions' own nodes come first in the table, in the definitions' order.
+        match &self.table.nodes[self.index as usize] {
+            NodeEntry::Struct { definition, .. } => Some(&definitions[*definition as usize]),
+            // The first nodes of the table are those of the definitions, in the same order.
             _ => definitions.get(self.index as usize),
         }
     }
 
-    pub(crate) fn through_lists(self) -> Node<'a> {
+    pub(crate) fn through_lists(self) -> SchemaNode<'a> {
         match self.shape() {
-            Shape::List(list) => list.items.through_lists(),
+            NodeShape::List(list) => list.items.through_lists(),
             _ => self,
         }
     }
@@ -300,10 +311,10 @@ impl<'a> Node<'a> {
     /// The Go type's name as its decoder prints it: `int32`, `v1.PodSpec`, `map[string]string`.
     pub fn go_type(self) -> String {
         match self.shape() {
-            Shape::Scalar(scalar) => scalar.go_type().to_owned(),
-            Shape::Struct(it) => format!("{}.{}", it.package(), it.type_name()),
-            Shape::Map(value) => format!("map[string]{}", value.go_type()),
-            Shape::List(list) => format!("[]{}", list.items.go_type()),
+            NodeShape::Scalar(scalar) => scalar.go_type().to_owned(),
+            NodeShape::Struct(it) => format!("{}.{}", it.package(), it.type_name()),
+            NodeShape::Map(value) => format!("map[string]{}", value.go_type()),
+            NodeShape::List(list) => format!("[]{}", list.items.go_type()),
         }
     }
 }
@@ -327,30 +338,31 @@ impl Scalar {
     }
 }
 
-impl<'a> Struct<'a> {
-    pub fn field(self, name: &str) -> Option<Field<'a>> {
-        let fields = &self.definition.fields; // sorted by name
-        let found = fields.binary_search_by(|row| (*row.name).cmp(name)).ok()?;
-        Some(Field { table: self.table, row: &fields[found] })
+impl<'a> StructSchema<'a> {
+    pub fn field(self, name: &str) -> Option<FieldSchema<'a>> {
+        let fields = &self.definition.fields; // The fields are sorted by name.
+        let index = fields.binary_search_by(|entry| (*entry.name).cmp(name)).ok()?;
+        Some(FieldSchema { table: self.table, entry: &fields[index] })
     }
 
-    pub fn fields(self) -> impl Iterator<Item = Field<'a>> {
-        self.definition.fields.iter().map(move |row| Field { table: self.table, row })
+    pub fn fields(self) -> impl Iterator<Item = FieldSchema<'a>> {
+        self.definition.fields.iter().map(move |entry| FieldSchema { table: self.table, entry })
     }
 
-    /// The fields that every value of the type has when Kubernetes prints it.
-    pub fn written(self) -> impl Iterator<Item = Field<'a>> {
-        let Struct { table, definition } = self;
-        let rows = definition.written.iter().map(|at| &definition.fields[*at as usize]);
-        rows.map(move |row| Field { table, row })
+    /// Returns the fields that Go always serializes.
+    pub fn always_serialized(self) -> impl Iterator<Item = FieldSchema<'a>> {
+        let StructSchema { table, definition } = self;
+        let entries =
+            definition.always_serialized.iter().map(|index| &definition.fields[*index as usize]);
+        entries.map(move |entry| FieldSchema { table, entry })
     }
 
-    /// `io.k8s.api.apps.v1.DeploymentSpec`.
+    /// Returns the full name, such as `io.k8s.api.apps.v1.DeploymentSpec`.
     pub fn definition_name(self) -> &'a str {
         &self.definition.name
     }
 
-    /// `DeploymentSpec`.
+    /// Returns the Go type name, such as `DeploymentSpec`.
     pub fn type_name(self) -> &'a str {
         self.definition.name.rsplit('.').next().unwrap_or_default()
     }
@@ -360,40 +372,40 @@ impl<'a> Struct<'a> {
     }
 }
 
-impl<'a> Field<'a> {
+impl<'a> FieldSchema<'a> {
     pub fn name(self) -> &'a str {
-        &self.row.name
+        &self.entry.name
     }
 
-    pub fn node(self) -> Node<'a> {
-        Node { table: self.table, index: self.row.node }
+    pub fn node(self) -> SchemaNode<'a> {
+        SchemaNode { table: self.table, index: self.entry.node }
     }
 
     pub fn required(self) -> bool {
-        self.row.required
+        self.entry.required
     }
 
     pub fn strategy(self) -> PatchStrategy {
-        self.row.strategy
+        self.entry.strategy
     }
 
-    pub fn unset(self) -> Unset {
-        self.row.unset
+    pub fn zero_value(self) -> ZeroValue {
+        self.entry.zero_value
     }
 
     /// The key by which strategic merge finds an element of this list.
     pub fn merge_key(self) -> Option<&'a str> {
-        self.row.merge_key.as_deref()
+        self.entry.merge_key.as_deref()
     }
 
-    /// What an absent key field of a list element stands for.
+    /// Returns the default of a list element's key field.
     pub fn default(self) -> Option<Value> {
-        self.row.default.clone()
+        self.entry.default.clone()
     }
 
-    /// Written `granular`, against an atomic definition.
+    /// Whether the field is marked `granular`, overriding an atomic definition.
     pub(crate) fn granular(self) -> bool {
-        self.row.granular
+        self.entry.granular
     }
 }
 

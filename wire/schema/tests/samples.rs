@@ -1,18 +1,18 @@
-//! Every field of every v1 kind, as Kubernetes itself writes it, passes the checks untouched.
+//! Tests that Kubernetes' own samples of every v1 kind pass the checks unchanged.
 //!
-//! The samples set all fields, so a fact that extraction lost or mistook shows here.
+//! The samples set all fields, so they reveal missing or wrong schema data.
 
-use kactor_schema::managed::{FieldSet, OnConflict, Writer, apply};
+use kactor_schema::managed::{FieldSet, FieldWriter, OnConflict, apply};
 use kactor_schema::patch::strategic_merge;
 use kactor_schema::{Schema, check_fields, check_types, decode};
 use serde_json::Value;
 use std::path::Path;
 
 fn samples() -> Vec<(String, serde_json::Value)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/samples");
-    let mut found: Vec<_> = std::fs::read_dir(folder)
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/samples");
+    let mut samples: Vec<_> = std::fs::read_dir(directory)
         .expect("the samples are committed")
-        .map(|entry| entry.expect("a readable folder").path())
+        .map(|entry| entry.expect("a readable directory").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "json"))
         .map(|path| {
             let bytes = std::fs::read(&path).expect("a readable sample");
@@ -21,19 +21,19 @@ fn samples() -> Vec<(String, serde_json::Value)> {
             (path.display().to_string(), decoded.value)
         })
         .collect();
-    found.sort_by(|a, b| a.0.cmp(&b.0));
-    found
+    samples.sort_by(|a, b| a.0.cmp(&b.0));
+    samples
 }
 
 fn schema_of(path: &str, value: &Value) -> &'static Schema {
     let api_version = value["apiVersion"].as_str().expect("a sample has a version");
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let kind = value["kind"].as_str().expect("a sample has a kind");
-    Schema::of(group, version, kind).unwrap_or_else(|| panic!("{path} has a schema"))
+    Schema::of(group, version, kind).unwrap_or_else(|| panic!("no schema for {path}"))
 }
 
 #[test]
-fn samples_of_all_kinds_have_no_unknown_fields_and_no_wrong_types() {
+fn samples_pass_field_and_type_checks() {
     let samples = samples();
     assert!(samples.len() >= 58, "only {} samples were found", samples.len());
     for (path, mut value) in samples {
@@ -46,27 +46,27 @@ fn samples_of_all_kinds_have_no_unknown_fields_and_no_wrong_types() {
 }
 
 #[test]
-fn samples_applied_are_themselves_and_applied_again_unchanged() {
-    let none = FieldSet::default();
+fn applying_samples_is_lossless_and_idempotent() {
+    let no_fields = FieldSet::default();
     for (path, mut value) in samples() {
         let schema = schema_of(&path, &value);
         if let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("managedFields");
         }
         let api_version = schema.api_version();
-        let writer = Writer {
+        let writer = FieldWriter {
             manager: "test",
             api_version: &api_version,
             subresource: "",
             time: "2026-11-21T12:00:00Z",
-            ignored: &none,
+            ignored: &no_fields,
         };
-        let on = |live: Option<&Value>| {
-            apply(schema, live, &value, &writer, OnConflict::Refuse)
+        let apply_to = |live: Option<&Value>| {
+            apply(schema, live, &value, &writer, OnConflict::Reject)
                 .unwrap_or_else(|error| panic!("{path}: {error}"))
         };
-        let mut first = on(None);
-        assert!(!on(Some(&first.object)).changed, "{path}");
+        let mut first = apply_to(None);
+        assert!(!apply_to(Some(&first.object)).changed, "{path}");
         if let Some(metadata) = first.object["metadata"].as_object_mut() {
             metadata.remove("managedFields");
         }
@@ -82,7 +82,7 @@ fn samples_applied_are_themselves_and_applied_again_unchanged() {
 fn samples_patched_with_themselves_are_unchanged() {
     for (path, mut value) in samples() {
         if let Some(pods) = value.pointer_mut("/status/disruptedPods") {
-            *pods = serde_json::json!({}); // a null in it, which in a patch removes
+            *pods = serde_json::json!({}); // It contains a null, which a patch would treat as a removal.
         }
         let merged = strategic_merge(schema_of(&path, &value), &value, &value)
             .unwrap_or_else(|error| panic!("{path}: {error}"));

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Write data/facts.json.deflate: the typed facts of the Kubernetes API, without its prose.
+"""Write data/facts.json.deflate: the types of the Kubernetes API, without descriptions.
 
-Run by hand when the Kubernetes version changes, never by the build:
+Run it manually when the Kubernetes version changes; it is not part of the build:
     tools/facts.py PATH/TO/swagger.json PATH/TO/api PATH/TO/apimachinery [VERSION]
-The last two are checkouts of github.com/kubernetes/api and github.com/kubernetes/apimachinery at the same version:
-the document does not say which fields are pointers. The format is described in README.md and read by src/facts.rs.
+The last two are checkouts of github.com/kubernetes/api and github.com/kubernetes/apimachinery at the same version.
+They are needed because the OpenAPI document does not show which fields are pointers.
+The output format is described in README.md and parsed by src/schema/facts.rs.
 """
 import json
 import pathlib
@@ -21,7 +22,7 @@ SCALARS = {
     ("number", "double"): "d",
     ("boolean", None): "b",
 }
-# What these definitions accept cannot be read off the document; their Go types decode by hand.
+# These Go types have custom decoders, so the document does not show which values they accept.
 SPECIAL = {
     "io.k8s.apimachinery.pkg.api.resource.Quantity": "quantity",
     "io.k8s.apimachinery.pkg.util.intstr.IntOrString": "int-or-string",
@@ -31,7 +32,7 @@ SPECIAL = {
     "io.k8s.apimachinery.pkg.apis.meta.v1.Patch": "object",
     "io.k8s.apimachinery.pkg.runtime.RawExtension": "object",
 }
-# Defaults of associative-list keys, which the document leaves out (they are in the Go markers).
+# Defaults of associative-list keys, which the document omits (they are in the Go markers).
 KEY_DEFAULTS = {
     ("io.k8s.api.core.v1.ContainerPort", "protocol"): "TCP",
     ("io.k8s.api.core.v1.ServicePort", "protocol"): "TCP",
@@ -55,7 +56,7 @@ def type_of(schema):
         return "a" + type_of(schema["items"])
     if kind == "object":
         if "additionalProperties" not in schema:
-            raise ValueError(f"a free object inside a definition: {schema}")
+            raise ValueError(f"unsupported schemaless object in a definition: {schema}")
         return "m" + type_of(schema["additionalProperties"])
     return SCALARS[kind, schema.get("format")]
 
@@ -98,7 +99,7 @@ def main():
     target = pathlib.Path(__file__).parent.parent / "data" / "facts.json.deflate"
     compressor = zlib.compressobj(9, zlib.DEFLATED, -15)
     target.write_bytes(compressor.compress(text.encode()) + compressor.flush())
-    print(f"{len(rows)} definitions, {len(text)} bytes of facts, {target.stat().st_size} compressed")
+    print(f"{len(rows)} definitions, {len(text)} bytes of JSON, {target.stat().st_size} compressed")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What a field of a Kubernetes type prints when nobody set it: read off the Go declarations.
+"""Determines from the Go declarations how each field of a Kubernetes type is serialized when it is unset.
 
 `Types(API, APIMACHINERY)` takes checkouts (or exports) of github.com/kubernetes/api and
 github.com/kubernetes/apimachinery. Only field names, tags and the shape of types are used.
@@ -9,10 +9,10 @@ import re
 TYPE = re.compile(r"^(?:type )?\s*(\w+)\s+(?:=\s*)?([^=\s].*)$")
 FIELD = re.compile(r"^\s*(?:(\w+)\s+)?(\S.*?)\s+`([^`]*)`")
 IMPORT = re.compile(r'^\s*(?:import )?(?:([\w.]+)\s+)?"(k8s\.io/[^"]+)"')
-TEXTS = {"string", "bool", "byte", "rune"} | {f"{s}int{n}" for s in ("", "u") for n in ("", 8, 16, 32, 64)}
-TEXTS |= {"float32", "float64"}
-# They print themselves; what an unset one stands for is known to the kinds.
-SELF_PRINTING = {"Time", "MicroTime", "Duration", "Quantity", "IntOrString", "RawExtension", "FieldsV1"}
+SCALARS = {"string", "bool", "byte", "rune"} | {f"{s}int{n}" for s in ("", "u") for n in ("", 8, 16, 32, 64)}
+SCALARS |= {"float32", "float64"}
+# Types with custom serialization. The code for each kind handles their unset values.
+CUSTOM_SERIALIZED = {"Time", "MicroTime", "Duration", "Quantity", "IntOrString", "RawExtension", "FieldsV1"}
 
 KEPT, OMITTED, WRITTEN = ".", "o", "w"
 
@@ -23,7 +23,7 @@ class Types:
         self.packages = {}
 
     def letters(self, definition, fields):
-        """One letter a field: `.` what is sent counts, `o` its zero value is left out, `w` it is always written."""
+        """One letter per field: `.` a zero value is kept, `o` it is omitted, `w` it is always written."""
         package, name = self.package_of(definition)
         struct = self.types(package).get(name) if package else None
         if not struct or struct[0] != "struct":
@@ -34,8 +34,8 @@ class Types:
     def package_of(self, definition):
         for prefix, root in (("io.k8s.api.", "k8s.io/api"), ("io.k8s.apimachinery.", "k8s.io/apimachinery")):
             if definition.startswith(prefix):
-                *folders, name = definition.removeprefix(prefix).split(".")
-                return "/".join([root, *folders]), name
+                *directories, name = definition.removeprefix(prefix).split(".")
+                return "/".join([root, *directories]), name
         return None, None
 
     def types(self, package):
@@ -44,10 +44,10 @@ class Types:
             return self.packages[package]
         found = self.packages[package] = {}
         root = next((r for r in self.roots if package.startswith(r + "/")), None)
-        folder = self.roots[root] / package.removeprefix(root + "/") if root else None
-        if not folder or not folder.is_dir():
+        directory = self.roots[root] / package.removeprefix(root + "/") if root else None
+        if not directory or not directory.is_dir():
             return found
-        for path in sorted(folder.glob("*.go")):
+        for path in sorted(directory.glob("*.go")):
             if path.name.endswith("_test.go") or path.name.startswith(("zz_", "generated")):
                 continue
             self.read(path.read_text(), found)
@@ -57,21 +57,21 @@ class Types:
     def read(text, found):
         imports, struct, grouped = {}, None, False
         for line in text.splitlines():
-            bare = line.split("//")[0].rstrip() if "`" not in line else line
+            code = line.split("//")[0].rstrip() if "`" not in line else line
             if struct is not None:
-                if bare == struct[0] + "}":
+                if code == struct[0] + "}":
                     struct = None
-                elif "`" in bare and not bare.lstrip().startswith("//"):
-                    struct[1].append(bare)
+                elif "`" in code and not code.lstrip().startswith("//"):
+                    struct[1].append(code)
                 continue
-            if imported := IMPORT.match(bare):
+            if imported := IMPORT.match(code):
                 alias, path = imported.groups()
                 imports[alias or path.rsplit("/", 1)[-1]] = path
-            elif bare == "type (":
+            elif code == "type (":
                 grouped = True
-            elif bare == ")":
+            elif code == ")":
                 grouped = False
-            elif (bare.startswith("type ") or grouped) and (declared := TYPE.match(bare)):
+            elif (code.startswith("type ") or grouped) and (declared := TYPE.match(code)):
                 name, kind = declared.groups()
                 if kind.startswith("struct"):
                     opened = ("\t" if grouped else "", [])
@@ -104,7 +104,7 @@ class Types:
         if kind == "struct":
             return OMITTED if "omitzero" in options else WRITTEN
         if kind == "many":
-            return OMITTED  # nil prints as null or not at all, and an empty one means the same
+            return OMITTED  # nil is serialized as null or omitted, and an empty value is equivalent
         return OMITTED if {"omitempty", "omitzero"} & set(options) else WRITTEN
 
     def kind(self, package, imports, go_type):
@@ -112,10 +112,10 @@ class Types:
             return "kept"
         if go_type.startswith(("[", "map[")):
             return "many"
-        if go_type in TEXTS:
+        if go_type in SCALARS:
             return "scalar"
         package, name = self.resolve(package, imports, go_type)
-        if name in SELF_PRINTING:
+        if name in CUSTOM_SERIALIZED:
             return "kept"
         declared = self.types(package).get(name)
         if not declared:

@@ -1,28 +1,31 @@
-//! What holds for any bytes from a client: property tests draw some, cargo-fuzz searches for others (`fuzz/`).
+//! Fuzz targets for client input. Both the property tests and cargo-fuzz (`fuzz/`) run them.
 
-use crate::port_forward::{Carrier, PortForward};
-use crate::query::{Plus, Query, decode};
+use crate::port_forward::{ChannelForward, ForwardSession, PortForward, SpdyTransport};
+use crate::query::{PlusDecoding, Query, decode};
+use crate::remote_command::ChannelEncoding;
 use crate::spdy::Spdy;
 use crate::websocket::WebSocket;
 
-/// Frames are understood or end the connection.
+/// Any input is either parsed as SPDY frames or closes the connection.
 pub fn spdy(data: &[u8]) {
     let mut spdy = Spdy::new();
     let _ = spdy.receive(data);
     while spdy.next_event().is_some() {}
-    let _ = PortForward::new(Carrier::Plain).receive(data);
+    let _ = PortForward::new(SpdyTransport::Plain).receive(data);
 }
 
-/// The same for frames of a WebSocket, and for those of SPDY inside of them.
+/// Any input is either parsed as WebSocket frames, possibly with SPDY frames tunneled in them, or closes the
+/// connection.
 pub fn websocket(data: &[u8]) {
     let mut socket = WebSocket::new();
     let _ = socket.receive(data);
     while socket.next_message().is_some() {}
-    let _ = PortForward::new(Carrier::WebSocket).receive(data);
+    let _ = PortForward::new(SpdyTransport::WebSocket).receive(data);
+    let _ = ChannelForward::new(ChannelEncoding::Base64, &[80]).receive(data);
 }
 
-/// Any text is a query, and a part of a path.
+/// Any text can be parsed as a query and decoded as a path segment.
 pub fn query(text: &str) {
     Query::parse(text);
-    decode(text, Plus::Plus);
+    decode(text, PlusDecoding::Literal);
 }

@@ -1,10 +1,11 @@
-//! The HTTP upgrade to SPDY or a WebSocket: what a client offers, what is agreed, and the rest of the connection's life.
+//! The HTTP upgrade to SPDY or WebSocket: protocol negotiation, and serving the upgraded connection.
 //!
-//! Shared by the gateway and the kubelet's API, which speak the same to their clients (kubernetes
-//! staging/src/k8s.io/apimachinery/pkg/util/httpstream). Everything that can be refused is refused here, before the
-//! 101; the caller turns a [`Refused`] into its own answer.
+//! Shared by the API server and the kubelet API, which offer the same protocols (Kubernetes:
+//! staging/src/k8s.io/apimachinery/pkg/util/httpstream). All validation happens here, before the 101 response; the
+//! caller converts an [`UpgradeError`] into its own response.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::io::{AsyncRead, AsyncWrite};
@@ -18,45 +19,57 @@ use crate::node_streams::{
     BoxFuture, ContainerStreams, NodeStreams, PodTarget, PortConnection, PortForwardRequest,
     StdStreams, StreamError,
 };
-use crate::port_forward::{Carrier, PortForward, SPDY_PROTOCOL, TUNNEL_PROTOCOL};
-use crate::remote_command::{
-    CommandSession, Encoding, LOG_PROTOCOLS, SPDY_PROTOCOLS, SpdyCommand, WEBSOCKET_PROTOCOLS,
-    WebSocketCommand, choose_spdy, choose_websocket,
+use crate::port_forward::{
+    CHANNEL_PROTOCOLS, ChannelForward, ForwardSession, PortForward, SPDY_PROTOCOL, SpdyTransport,
+    TUNNEL_PROTOCOL, parse_ports,
 };
-use crate::serve::{ServeError, Sleep, serve_command, serve_log, serve_port_forward};
-use crate::websocket::accept_key;
+use crate::query::Query;
+use crate::remote_command::{
+    ChannelEncoding, CommandSession, LOG_PROTOCOLS, SPDY_PROTOCOLS, SpdyCommand,
+    WEBSOCKET_PROTOCOLS, WebSocketCommand, choose_spdy, choose_websocket,
+};
+use crate::serve::{
+    ServeError, Sleep, serve_command, serve_log, serve_messages, serve_port_forward,
+};
+use crate::websocket::{MessageKind, accept_key};
 
 static STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 const SPDY: &str = "SPDY/3.1";
 
-/// What the client upgrades to.
+/// The protocol that the client upgrades to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Transport {
+pub enum UpgradeProtocol {
     Spdy,
     WebSocket,
 }
 
-/// Why there is no 101.
+/// Why the upgrade was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum UpgradeError {
     /// 400.
     #[error("{0}")]
     BadRequest(String),
-    /// 403, as Kubernetes answers when no protocol is common.
+    /// 403, which Kubernetes returns when there is no common subprotocol.
     #[error("{0}")]
     Forbidden(String),
 }
 
-/// What an upgraded connection carries.
-pub enum Session {
+/// The session that an upgraded connection carries.
+pub enum UpgradedSession {
     Command(Box<dyn CommandSession>, ContainerStreams),
-    PortForward(Box<PortForward>, PodTarget),
-    Log(Encoding, BoxStream<'static, Bytes>),
+    PortForward(Box<dyn ForwardSession>, PodTarget),
+    Log(ChannelEncoding, BoxStream<'static, Bytes>),
+    /// One message per event. A client that reads nothing for `stall_timeout` is disconnected.
+    Watch {
+        kind: MessageKind,
+        events: BoxStream<'static, Bytes>,
+        stall_timeout: Duration,
+    },
 }
 
-impl Session {
-    /// Serves the connection to its end.
-    pub async fn converse<IO>(
+impl UpgradedSession {
+    /// Serves the connection until it closes.
+    pub async fn serve<IO>(
         self,
         io: IO,
         nodes: &Arc<dyn NodeStreams>,
@@ -66,9 +79,14 @@ impl Session {
         IO: AsyncRead + AsyncWrite + Unpin,
     {
         match self {
-            Session::Command(session, streams) => serve_command(io, session, streams, sleep).await,
-            Session::Log(encoding, log) => serve_log(io, encoding, log, sleep).await,
-            Session::PortForward(session, target) => {
+            UpgradedSession::Command(session, streams) => {
+                serve_command(io, session, streams, sleep).await
+            }
+            UpgradedSession::Log(encoding, log) => serve_log(io, encoding, log, sleep).await,
+            UpgradedSession::Watch { kind, events, stall_timeout } => {
+                serve_messages(io, kind, events, Some(stall_timeout), sleep).await
+            }
+            UpgradedSession::PortForward(session, target) => {
                 let connect =
                     move |port| -> BoxFuture<'static, Result<PortConnection, StreamError>> {
                         let (nodes, target) = (Arc::clone(nodes), target.clone());
@@ -76,63 +94,63 @@ impl Session {
                             nodes.open_port_forward(PortForwardRequest { target, port }).await
                         })
                     };
-                serve_port_forward(io, *session, &connect, sleep).await
+                serve_port_forward(io, session, &connect, sleep).await
             }
         }
     }
 }
 
-pub fn transport(headers: &HeaderMap) -> Result<Transport, Refused> {
-    let mentions = |name: HeaderName, word: &str| {
+pub fn requested_protocol(headers: &HeaderMap) -> Result<UpgradeProtocol, UpgradeError> {
+    let has_token = |name: HeaderName, token: &str| {
         headers
             .get_all(name)
             .iter()
             .filter_map(|it| it.to_str().ok())
             .flat_map(|it| it.split(','))
-            .any(|it| it.trim().eq_ignore_ascii_case(word))
+            .any(|it| it.trim().eq_ignore_ascii_case(token))
     };
-    if mentions(CONNECTION, "upgrade") {
-        if mentions(UPGRADE, "websocket") {
-            return Ok(Transport::WebSocket);
+    if has_token(CONNECTION, "upgrade") {
+        if has_token(UPGRADE, "websocket") {
+            return Ok(UpgradeProtocol::WebSocket);
         }
-        if mentions(UPGRADE, SPDY) {
-            return Ok(Transport::Spdy);
+        if has_token(UPGRADE, SPDY) {
+            return Ok(UpgradeProtocol::Spdy);
         }
     }
-    Err(Refused::BadRequest("Upgrade request required".to_owned()))
+    Err(UpgradeError::BadRequest("Upgrade request required".to_owned()))
 }
 
-/// The half of the answer that does not depend on what is carried.
-pub fn shake(
-    transport: Transport,
-    asked: &HeaderMap,
-    answer: &mut HeaderMap,
-) -> Result<(), Refused> {
-    answer.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+/// Sets the upgrade response headers that do not depend on the subprotocol.
+pub fn accept_upgrade(
+    transport: UpgradeProtocol,
+    request: &HeaderMap,
+    response: &mut HeaderMap,
+) -> Result<(), UpgradeError> {
+    response.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     match transport {
-        Transport::Spdy => {
-            answer.insert(UPGRADE, HeaderValue::from_static(SPDY));
+        UpgradeProtocol::Spdy => {
+            response.insert(UPGRADE, HeaderValue::from_static(SPDY));
         }
-        Transport::WebSocket => {
-            let version = asked.get(SEC_WEBSOCKET_VERSION).map(HeaderValue::as_bytes);
-            let key = asked.get(SEC_WEBSOCKET_KEY).and_then(|it| it.to_str().ok());
+        UpgradeProtocol::WebSocket => {
+            let version = request.get(SEC_WEBSOCKET_VERSION).map(HeaderValue::as_bytes);
+            let key = request.get(SEC_WEBSOCKET_KEY).and_then(|it| it.to_str().ok());
             let (Some(b"13"), Some(key)) = (version, key) else {
-                let why = "a WebSocket needs Sec-WebSocket-Version: 13 and a Sec-WebSocket-Key";
-                return Err(Refused::BadRequest(why.to_owned()));
+                let message = "a WebSocket needs Sec-WebSocket-Version: 13 and a Sec-WebSocket-Key";
+                return Err(UpgradeError::BadRequest(message.to_owned()));
             };
             let accept = HeaderValue::from_str(&accept_key(key)).expect("base64 is a header value");
-            answer.insert(UPGRADE, HeaderValue::from_static("websocket"));
-            answer.insert(SEC_WEBSOCKET_ACCEPT, accept);
+            response.insert(UPGRADE, HeaderValue::from_static("websocket"));
+            response.insert(SEC_WEBSOCKET_ACCEPT, accept);
         }
     }
     Ok(())
 }
 
-/// The protocols that the client offers, in its order.
-fn offered(transport: Transport, headers: &HeaderMap) -> Vec<&str> {
+/// Returns the subprotocols that the client offers, in its order of preference.
+fn offered_protocols(transport: UpgradeProtocol, headers: &HeaderMap) -> Vec<&str> {
     let name = match transport {
-        Transport::Spdy => STREAM_PROTOCOL.clone(),
-        Transport::WebSocket => SEC_WEBSOCKET_PROTOCOL,
+        UpgradeProtocol::Spdy => STREAM_PROTOCOL.clone(),
+        UpgradeProtocol::WebSocket => SEC_WEBSOCKET_PROTOCOL,
     };
     headers
         .get_all(name)
@@ -144,73 +162,102 @@ fn offered(transport: Transport, headers: &HeaderMap) -> Vec<&str> {
         .collect()
 }
 
-fn agree(transport: Transport, name: Option<&'static str>, answer: &mut HeaderMap) {
+fn set_protocol_header(
+    transport: UpgradeProtocol,
+    name: Option<&'static str>,
+    response: &mut HeaderMap,
+) {
     if let Some(name) = name {
         let header = match transport {
-            Transport::Spdy => STREAM_PROTOCOL.clone(),
-            Transport::WebSocket => SEC_WEBSOCKET_PROTOCOL,
+            UpgradeProtocol::Spdy => STREAM_PROTOCOL.clone(),
+            UpgradeProtocol::WebSocket => SEC_WEBSOCKET_PROTOCOL,
         };
-        answer.insert(header, HeaderValue::from_static(name));
+        response.insert(header, HeaderValue::from_static(name));
     }
 }
 
-fn no_protocol(offered: &[&str], known: &[&str]) -> Refused {
-    Refused::Forbidden(format!(
-        "unable to negotiate protocol: client supports {offered:?}, server accepts {known:?}"
+fn negotiation_error(offered: &[&str], supported: &[&str]) -> UpgradeError {
+    UpgradeError::Forbidden(format!(
+        "unable to negotiate protocol: client supports {offered:?}, server accepts {supported:?}"
     ))
 }
 
-pub fn agree_on_command(
-    transport: Transport,
+pub fn negotiate_command(
+    transport: UpgradeProtocol,
     headers: &HeaderMap,
     streams: StdStreams,
-    answer: &mut HeaderMap,
-) -> Result<Box<dyn CommandSession>, Refused> {
-    let offered = offered(transport, headers);
+    response: &mut HeaderMap,
+) -> Result<Box<dyn CommandSession>, UpgradeError> {
+    let offered = offered_protocols(transport, headers);
     match transport {
-        Transport::Spdy => {
+        UpgradeProtocol::Spdy => {
             let (name, version) = choose_spdy(&offered)
-                .ok_or_else(|| no_protocol(&offered, &SPDY_PROTOCOLS.map(|it| it.0)))?;
-            agree(transport, name, answer);
+                .ok_or_else(|| negotiation_error(&offered, &SPDY_PROTOCOLS.map(|it| it.0)))?;
+            set_protocol_header(transport, name, response);
             Ok(Box::new(SpdyCommand::new(version, streams)))
         }
-        Transport::WebSocket => {
+        UpgradeProtocol::WebSocket => {
             let (name, version, encoding) = choose_websocket(&offered)
-                .ok_or_else(|| no_protocol(&offered, &WEBSOCKET_PROTOCOLS.map(|it| it.0)))?;
-            agree(transport, name, answer);
+                .ok_or_else(|| negotiation_error(&offered, &WEBSOCKET_PROTOCOLS.map(|it| it.0)))?;
+            set_protocol_header(transport, name, response);
             Ok(Box::new(WebSocketCommand::new(version, encoding, streams)))
         }
     }
 }
 
-pub fn agree_on_port_forward(
-    transport: Transport,
+/// WebSocket channels take their ports from the query parameter `ports_parameter`.
+pub fn negotiate_port_forward(
+    transport: UpgradeProtocol,
     headers: &HeaderMap,
-    answer: &mut HeaderMap,
-) -> Result<Carrier, Refused> {
-    let offered = offered(transport, headers);
-    let (known, carrier) = match transport {
-        Transport::Spdy => (SPDY_PROTOCOL, Carrier::Plain),
-        Transport::WebSocket => (TUNNEL_PROTOCOL, Carrier::WebSocket),
+    (query, ports_parameter): (&Query, &str),
+    response: &mut HeaderMap,
+) -> Result<Box<dyn ForwardSession>, UpgradeError> {
+    let offered = offered_protocols(transport, headers);
+    let (spdy_protocol, spdy_transport) = match transport {
+        UpgradeProtocol::Spdy => (SPDY_PROTOCOL, SpdyTransport::Plain),
+        UpgradeProtocol::WebSocket => (TUNNEL_PROTOCOL, SpdyTransport::WebSocket),
     };
-    if !offered.contains(&known) {
-        return Err(no_protocol(&offered, &[known]));
+    if offered.contains(&spdy_protocol) {
+        set_protocol_header(transport, Some(spdy_protocol), response);
+        return Ok(Box::new(PortForward::new(spdy_transport)));
     }
-    agree(transport, Some(known), answer);
-    Ok(carrier)
+    if transport == UpgradeProtocol::Spdy {
+        return Err(negotiation_error(&offered, &[spdy_protocol]));
+    }
+    let selected =
+        offered.iter().find_map(|name| CHANNEL_PROTOCOLS.into_iter().find(|(it, _)| it == name));
+    if selected.is_none() && !offered.is_empty() {
+        let [(binary, _), (base64, _)] = CHANNEL_PROTOCOLS;
+        return Err(negotiation_error(&offered, &[spdy_protocol, binary, base64]));
+    }
+    let ports = parse_ports(ports_parameter, query.all(ports_parameter))
+        .map_err(UpgradeError::BadRequest)?;
+    set_protocol_header(transport, selected.map(|it| it.0), response);
+    Ok(Box::new(ChannelForward::new(selected.map_or(ChannelEncoding::Binary, |it| it.1), &ports)))
 }
 
-/// For a log on a WebSocket. A client that offers no protocol gets bytes.
-pub fn agree_on_log(headers: &HeaderMap, answer: &mut HeaderMap) -> Result<Encoding, Refused> {
-    let offered = offered(Transport::WebSocket, headers);
-    if offered.is_empty() {
-        return Ok(Encoding::Binary);
+/// Negotiates a watch over WebSocket. The subprotocol is irrelevant, but browsers require one that they offered.
+pub fn negotiate_watch(headers: &HeaderMap, response: &mut HeaderMap) {
+    let offered = offered_protocols(UpgradeProtocol::WebSocket, headers);
+    if let Some(first) = offered.first().and_then(|it| HeaderValue::from_str(it).ok()) {
+        response.insert(SEC_WEBSOCKET_PROTOCOL, first);
     }
-    let known =
+}
+
+/// Negotiates a log over WebSocket. A client that offers no subprotocol gets binary messages.
+pub fn negotiate_log(
+    headers: &HeaderMap,
+    response: &mut HeaderMap,
+) -> Result<ChannelEncoding, UpgradeError> {
+    let offered = offered_protocols(UpgradeProtocol::WebSocket, headers);
+    if offered.is_empty() {
+        return Ok(ChannelEncoding::Binary);
+    }
+    let selected =
         offered.iter().find_map(|name| LOG_PROTOCOLS.into_iter().find(|(it, _)| it == name));
     let (name, encoding) =
-        known.ok_or_else(|| no_protocol(&offered, &LOG_PROTOCOLS.map(|it| it.0)))?;
-    agree(Transport::WebSocket, Some(name), answer);
+        selected.ok_or_else(|| negotiation_error(&offered, &LOG_PROTOCOLS.map(|it| it.0)))?;
+    set_protocol_header(UpgradeProtocol::WebSocket, Some(name), response);
     Ok(encoding)
 }
 
@@ -226,18 +273,18 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_is_answered_with_what_was_agreed() {
+    fn upgrade_response_names_negotiated_protocol() {
         let spdy = headers(&[
             ("connection", "Upgrade"),
             ("upgrade", "SPDY/3.1"),
             ("x-stream-protocol-version", "v4.channel.k8s.io"),
         ]);
-        let mut answer = HeaderMap::new();
-        let found = transport(&spdy).unwrap();
-        shake(found, &spdy, &mut answer).unwrap();
-        agree_on_command(found, &spdy, StdStreams::default(), &mut answer).unwrap();
-        assert_eq!(answer["upgrade"], "SPDY/3.1");
-        assert_eq!(answer["x-stream-protocol-version"], "v4.channel.k8s.io");
+        let mut response = HeaderMap::new();
+        let protocol = requested_protocol(&spdy).unwrap();
+        accept_upgrade(protocol, &spdy, &mut response).unwrap();
+        negotiate_command(protocol, &spdy, StdStreams::default(), &mut response).unwrap();
+        assert_eq!(response["upgrade"], "SPDY/3.1");
+        assert_eq!(response["x-stream-protocol-version"], "v4.channel.k8s.io");
 
         let socket = headers(&[
             ("connection", "keep-alive, Upgrade"),
@@ -246,37 +293,65 @@ mod tests {
             ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
             ("sec-websocket-protocol", "SPDY/3.1+portforward.k8s.io"),
         ]);
-        let mut answer = HeaderMap::new();
-        let found = transport(&socket).unwrap();
-        shake(found, &socket, &mut answer).unwrap();
-        assert_eq!(agree_on_port_forward(found, &socket, &mut answer).unwrap(), Carrier::WebSocket);
-        assert_eq!(answer["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
-        assert_eq!(answer["sec-websocket-protocol"], TUNNEL_PROTOCOL);
+        let mut response = HeaderMap::new();
+        let protocol = requested_protocol(&socket).unwrap();
+        accept_upgrade(protocol, &socket, &mut response).unwrap();
+        negotiate_port_forward(protocol, &socket, (&Query::default(), "ports"), &mut response)
+            .unwrap();
+        assert_eq!(response["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        assert_eq!(response["sec-websocket-protocol"], TUNNEL_PROTOCOL);
     }
 
     #[test]
-    fn a_log_is_sent_as_its_client_reads_it() {
+    fn log_encoding_follows_subprotocol() {
         for (name, expected) in LOG_PROTOCOLS {
-            let mut answer = HeaderMap::new();
-            let asked = headers(&[("sec-websocket-protocol", name)]);
-            assert_eq!(agree_on_log(&asked, &mut answer).unwrap(), expected);
-            assert_eq!(answer["sec-websocket-protocol"], name);
+            let mut response = HeaderMap::new();
+            let request = headers(&[("sec-websocket-protocol", name)]);
+            assert_eq!(negotiate_log(&request, &mut response).unwrap(), expected);
+            assert_eq!(response["sec-websocket-protocol"], name);
         }
         let none = HeaderMap::new();
-        assert_eq!(agree_on_log(&none, &mut HeaderMap::new()).unwrap(), Encoding::Binary);
+        assert_eq!(negotiate_log(&none, &mut HeaderMap::new()).unwrap(), ChannelEncoding::Binary);
         let chat = headers(&[("sec-websocket-protocol", "chat")]);
-        assert!(agree_on_log(&chat, &mut HeaderMap::new()).is_err());
+        assert!(negotiate_log(&chat, &mut HeaderMap::new()).is_err());
     }
 
     #[test]
-    fn what_cannot_be_upgraded_is_refused_before_the_101() {
-        let bad = |it: Refused| matches!(it, Refused::BadRequest(_));
-        assert!(bad(transport(&HeaderMap::new()).unwrap_err()));
-        let old = headers(&[("sec-websocket-version", "8"), ("sec-websocket-key", "x")]);
-        assert!(bad(shake(Transport::WebSocket, &old, &mut HeaderMap::new()).unwrap_err()));
-        let chat = headers(&[("sec-websocket-protocol", "chat")]);
-        let refused =
-            agree_on_port_forward(Transport::WebSocket, &chat, &mut HeaderMap::new()).unwrap_err();
-        assert!(matches!(refused, Refused::Forbidden(_)), "{refused}");
+    fn rejects_invalid_upgrade_before_101() {
+        let is_bad_request = |it: UpgradeError| matches!(it, UpgradeError::BadRequest(_));
+        assert!(is_bad_request(requested_protocol(&HeaderMap::new()).unwrap_err()));
+        let old_version = headers(&[("sec-websocket-version", "8"), ("sec-websocket-key", "x")]);
+        assert!(is_bad_request(
+            accept_upgrade(UpgradeProtocol::WebSocket, &old_version, &mut HeaderMap::new())
+                .unwrap_err()
+        ));
+    }
+
+    #[test]
+    fn channel_port_forward_needs_known_subprotocol_and_ports() {
+        for (offered, query, expected) in [
+            ("v5.channel.k8s.io, v4.channel.k8s.io", "ports=80", "v4.channel.k8s.io"),
+            ("v4.base64.channel.k8s.io", "ports=80,81", "v4.base64.channel.k8s.io"),
+            ("", "ports=80", "none"),
+            ("v4.channel.k8s.io", "", "400"),
+            ("chat", "ports=80", "403"),
+        ] {
+            let request = headers(&[("sec-websocket-protocol", offered)]);
+            let (query, mut response) = (Query::parse(query), HeaderMap::new());
+            let negotiated = negotiate_port_forward(
+                UpgradeProtocol::WebSocket,
+                &request,
+                (&query, "ports"),
+                &mut response,
+            );
+            let outcome = match negotiated {
+                Ok(_) => {
+                    response.get(SEC_WEBSOCKET_PROTOCOL).map_or("none", |it| it.to_str().unwrap())
+                }
+                Err(UpgradeError::BadRequest(_)) => "400",
+                Err(UpgradeError::Forbidden(_)) => "403",
+            };
+            assert_eq!(outcome, expected, "{offered}");
+        }
     }
 }

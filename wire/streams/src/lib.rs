@@ -1,10 +1,11 @@
-//! Talking to a container through an upgraded HTTP connection: exec, attach, port-forward, and logs.
+//! Container streams over upgraded HTTP connections: exec, attach, port-forward and logs.
 //!
-//! Clients of Kubernetes speak SPDY/3.1 or WebSocket after the upgrade. Both are here as machines without IO:
-//! bytes in, events out, bytes out. `serve` is the one thin loop that moves them between a socket and the node,
-//! over the `futures` traits, so that the gateway and the kubelet's API share it. What the node offers is the
-//! trait [`NodeStreams`]. References: SPDY protocol draft 3.1, RFC 6455, kubernetes KEP-4006 (WebSockets).
-//! Invariant: a peer can neither make a decoder panic nor make a buffer grow beyond the constants named `*_MAX`.
+//! After the upgrade, Kubernetes clients use SPDY/3.1 or WebSocket. Both are implemented as sans-IO state machines:
+//! bytes in, events and bytes out. `serve` is the thin loop that moves data between a socket and the node; it uses the
+//! `futures` IO traits so that the gateway and the kubelet API can share it. The node side is the [`NodeStreams`]
+//! trait. References: SPDY draft 3.1, RFC 6455, KEP-4006 (WebSockets).
+//!
+//! Invariant: a peer cannot make a decoder panic or a buffer grow beyond the `*_MAX` constants.
 
 pub mod fuzz;
 pub mod handshake;
@@ -17,7 +18,8 @@ pub mod spdy;
 pub mod websocket;
 
 pub use node_streams::{
-    AttachRequest, BoxFuture, ContainerEnd, ContainerStreams, ContainerTarget, ExecRequest,
-    LogLines, LogRequest, NodeStreams, Outcome, Output, PodTarget, PortConnection, PortEnd,
-    PortForwardRequest, StdStreams, StreamError, TerminalSize,
+    AttachRequest, BoxFuture, CommandOutcome, ContainerOutput, ContainerSideStreams,
+    ContainerStreams, ContainerTarget, DialRequest, ExecRequest, LogRequest, LogStreamFilter,
+    NodeStreams, PodTarget, PortConnection, PortForwardRequest, PortSideStreams, StdStreams,
+    StreamError, TerminalSize,
 };

@@ -1,10 +1,11 @@
-//! `NodeStreams`: what the gateway, and the kubelet's API, ask of the node that runs a pod.
+//! `NodeStreams`: the interface through which the API server and the kubelet API open streams on a pod's node.
 //!
-//! Every channel is bounded, so a slow reader slows the container's writer and nothing is stored between. An end
-//! that is dropped says "closed" to the other: a client that went away ends the exec, a container that ended ends
-//! the connection. Implemented on the node by the driver and on control hosts by the sessions' messages.
+//! All channels are bounded, so a slow reader applies backpressure to the container instead of filling a buffer.
+//! Dropping one side closes the other: a disconnected client terminates the exec, and an exited container closes the
+//! connection. On a node the container runtime driver implements the trait; on a control host, the node sessions do.
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::Pin;
 
 use bytes::Bytes;
@@ -13,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Chunks that wait in one channel.
+/// The capacity of each channel, in chunks.
 pub const CHANNEL_CHUNKS_MAX: usize = 16;
-/// Largest chunk that either side puts into a channel; readers may rely on it.
+/// Maximum size of a chunk in a channel. Readers may rely on it.
 pub const CHUNK_BYTES_MAX: usize = 32 * 1024;
 
 /// A pod, on the node that runs it.
@@ -43,7 +44,7 @@ pub struct StdStreams {
     pub tty: bool,
 }
 
-/// Run a command in a running container.
+/// A request to run a command in a running container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecRequest {
     pub target: ContainerTarget,
@@ -51,39 +52,49 @@ pub struct ExecRequest {
     pub streams: StdStreams,
 }
 
-/// Connect to the main process of a running container.
+/// A request to attach to the main process of a running container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttachRequest {
     pub target: ContainerTarget,
     pub streams: StdStreams,
 }
 
-/// Connect to a port inside a pod's network namespace; one request for each connection.
+/// A request for one connection to a port inside a pod's network namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortForwardRequest {
     pub target: PodTarget,
     pub port: u16,
 }
 
-/// Read a container's log, as `PodLogOptions` asks.
+/// A request to connect from the pod's node to the pod IP, like any other client. The pod's loopback is not reachable
+/// this way.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DialRequest {
+    pub target: PodTarget,
+    pub address: SocketAddr,
+    /// Whether to fall back to port forwarding if the node is too old to support dialing.
+    pub may_fall_back: bool,
+}
+
+/// A request to read a container's log; mirrors `PodLogOptions`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogRequest {
     pub target: ContainerTarget,
     pub follow: bool,
-    /// Of the container's last run before this one.
+    /// Read the log of the container's previous run.
     pub previous: bool,
-    /// Each line begins with its RFC 3339 time and a space.
+    /// Prefix each line with its RFC 3339 timestamp and a space.
     pub timestamps: bool,
     pub tail_lines: Option<u64>,
     pub limit_bytes: Option<u64>,
-    /// Only lines of this instant or later: milliseconds since the Unix epoch.
+    /// Only return lines from this time on, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
-    pub lines: LogLines,
+    pub lines: LogStreamFilter,
 }
 
 /// `PodLogOptions.stream`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum LogLines {
+pub enum LogStreamFilter {
     #[default]
     All,
     Stdout,
@@ -99,100 +110,100 @@ pub struct TerminalSize {
     pub height: u16,
 }
 
-/// What a container wrote.
+/// A chunk of container output.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Output {
+pub enum ContainerOutput {
     Stdout(Bytes),
     Stderr(Bytes),
 }
 
 /// How an exec or attach ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// The process's exit code; 0 is success. An attach that was detached is 0 too.
+pub enum CommandOutcome {
+    /// The process's exit code. A detached attach also reports 0.
     Exited(i32),
-    /// It could not be run or was lost; the text says what, where and why.
+    /// The command could not be started or was lost. Contains the error message.
     Failed(String),
 }
 
-/// The client's end of a running exec or attach. Dropping it ends an exec and detaches an attach.
+/// The client's side of a running exec or attach. Dropping it terminates an exec and detaches an attach.
 #[derive(Debug)]
 pub struct ContainerStreams {
     /// Dropping the sender closes the process's stdin.
     pub stdin: mpsc::Sender<Bytes>,
     pub resize: mpsc::Sender<TerminalSize>,
     /// Ends when stdout and stderr have ended.
-    pub output: mpsc::Receiver<Output>,
-    /// Sent once, after all output was put into `output`.
-    pub outcome: oneshot::Receiver<Outcome>,
+    pub output: mpsc::Receiver<ContainerOutput>,
+    /// Sent once, after all output has been sent to `output`.
+    pub outcome: oneshot::Receiver<CommandOutcome>,
 }
 
-/// The container's end of the same.
+/// The container's side of [`ContainerStreams`].
 #[derive(Debug)]
-pub struct ContainerEnd {
+pub struct ContainerSideStreams {
     pub stdin: mpsc::Receiver<Bytes>,
     pub resize: mpsc::Receiver<TerminalSize>,
-    pub output: mpsc::Sender<Output>,
-    pub outcome: oneshot::Sender<Outcome>,
+    pub output: mpsc::Sender<ContainerOutput>,
+    pub outcome: oneshot::Sender<CommandOutcome>,
 }
 
 impl ContainerStreams {
-    pub fn pair() -> (ContainerStreams, ContainerEnd) {
-        let (stdin, stdin_end) = mpsc::channel(CHANNEL_CHUNKS_MAX);
-        let (resize, resize_end) = mpsc::channel(1);
-        let (output_end, output) = mpsc::channel(CHANNEL_CHUNKS_MAX);
-        let (outcome_end, outcome) = oneshot::channel();
+    pub fn pair() -> (ContainerStreams, ContainerSideStreams) {
+        let (stdin, stdin_receiver) = mpsc::channel(CHANNEL_CHUNKS_MAX);
+        let (resize, resize_receiver) = mpsc::channel(1);
+        let (output_sender, output) = mpsc::channel(CHANNEL_CHUNKS_MAX);
+        let (outcome_sender, outcome) = oneshot::channel();
         (
             ContainerStreams { stdin, resize, output, outcome },
-            ContainerEnd {
-                stdin: stdin_end,
-                resize: resize_end,
-                output: output_end,
-                outcome: outcome_end,
+            ContainerSideStreams {
+                stdin: stdin_receiver,
+                resize: resize_receiver,
+                output: output_sender,
+                outcome: outcome_sender,
             },
         )
     }
 }
 
-/// The client's end of one forwarded connection. A dropped sender is a half close.
+/// The client's side of one forwarded connection. Dropping the sender half-closes it.
 #[derive(Debug)]
 pub struct PortConnection {
     pub to_pod: mpsc::Sender<Bytes>,
-    /// An error ends the connection; its text is told to the client.
+    /// An error closes the connection, and its message is sent to the client.
     pub from_pod: mpsc::Receiver<Result<Bytes, StreamError>>,
 }
 
-/// The pod's end of the same.
+/// The pod's side of [`PortConnection`].
 #[derive(Debug)]
-pub struct PortEnd {
+pub struct PortSideStreams {
     pub from_client: mpsc::Receiver<Bytes>,
     pub to_client: mpsc::Sender<Result<Bytes, StreamError>>,
 }
 
 impl PortConnection {
-    pub fn pair() -> (PortConnection, PortEnd) {
+    pub fn pair() -> (PortConnection, PortSideStreams) {
         let (to_pod, from_client) = mpsc::channel(CHANNEL_CHUNKS_MAX);
         let (to_client, from_pod) = mpsc::channel(CHANNEL_CHUNKS_MAX);
-        (PortConnection { to_pod, from_pod }, PortEnd { from_client, to_client })
+        (PortConnection { to_pod, from_pod }, PortSideStreams { from_client, to_client })
     }
 }
 
-/// Why a stream could not be opened, or broke.
+/// Why a stream could not be opened or failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum StreamError {
-    #[error("node {node:?} cannot be reached: {why}")]
-    NodeUnreachable { node: String, why: String },
-    #[error("{what} is not there: {why}")]
-    NotFound { what: String, why: String },
-    /// The request is understood and cannot be served: 400.
+    #[error("node {node:?} is unreachable: {reason}")]
+    NodeUnreachable { node: String, reason: String },
+    #[error("{what} not found: {reason}")]
+    NotFound { what: String, reason: String },
+    /// The request is valid but cannot be served (400).
     #[error("{0}")]
     BadRequest(String),
-    /// Everything else: 500.
+    /// Any other failure (500).
     #[error("{0}")]
     Failed(String),
 }
 
-/// Opens byte streams to the containers of a node. Each future ends with the opened stream, or says why not.
+/// Opens byte streams to the containers of a node.
 pub trait NodeStreams: Send + Sync {
     fn open_exec(
         &self,
@@ -209,12 +220,15 @@ pub trait NodeStreams: Send + Sync {
         request: PortForwardRequest,
     ) -> BoxFuture<'_, Result<PortConnection, StreamError>>;
 
-    /// The log's bytes; the receiver ends where the log ends (with `follow`: when the container's run is over).
+    fn open_dial(&self, request: DialRequest)
+    -> BoxFuture<'_, Result<PortConnection, StreamError>>;
+
+    /// Streams a log. The receiver closes at the end of the log, or with `follow`, when the container exits.
     fn open_logs(
         &self,
         request: LogRequest,
     ) -> BoxFuture<'_, Result<mpsc::Receiver<Result<Bytes, StreamError>>, StreamError>>;
 
-    /// One HTTP/1.1 connection to the kubelet's API of a node, in the name of the control plane.
+    /// Opens one HTTP/1.1 connection to a node's kubelet API on behalf of the control plane.
     fn open_kubelet(&self, node: String) -> BoxFuture<'_, Result<PortConnection, StreamError>>;
 }

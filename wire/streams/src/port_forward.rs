@@ -1,16 +1,20 @@
-//! Port-forward: pairs of SPDY streams (`error`, `data`) for each connection, plain or inside a WebSocket.
+//! Port-forward: a pair of SPDY streams (`error`, `data`) per connection, either directly or tunneled in a WebSocket.
 //!
-//! kubectl from 1.31 tunnels the same SPDY bytes in binary messages of a WebSocket (KEP-4006, subprotocol
-//! `SPDY/3.1+portforward.k8s.io`). Streams of one pair share a `requestID`; the Go client of old sends none, and
-//! then the data stream's id is the error stream's plus two (kubelet portforward/httpstream.go).
+//! Since 1.31, kubectl tunnels the SPDY bytes in binary WebSocket messages (KEP-4006, subprotocol
+//! `SPDY/3.1+portforward.k8s.io`). The streams of a pair share a `requestID`. Old Go clients send none; then the data
+//! stream's ID is the error stream's plus two (kubelet portforward/httpstream.go). Other clients use `channel_forward`.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use crate::remote_command::SessionError;
-use crate::spdy::{Event, Headers, Spdy, StreamId};
-use crate::websocket::{Kind, Message, WebSocket};
+use crate::remote_command::StreamSessionError;
+use crate::spdy::{Spdy, SpdyEvent, SpdyHeaders, StreamId};
+use crate::websocket::{MessageKind, WebSocket, WebSocketMessage};
+
+mod channel_forward;
+
+pub use channel_forward::{CHANNEL_PROTOCOLS, ChannelForward, parse_ports};
 
 /// `X-Stream-Protocol-Version` over SPDY.
 pub const SPDY_PROTOCOL: &str = "portforward.k8s.io";
@@ -18,11 +22,11 @@ pub const SPDY_PROTOCOL: &str = "portforward.k8s.io";
 pub const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 
 const PROTOCOL_ERROR: u32 = 1;
-/// Error streams whose data stream has not come yet.
-const HALF_PAIRS_MAX: usize = 256;
+/// Maximum number of error streams that are still waiting for their data stream.
+const UNPAIRED_STREAMS_MAX: usize = 256;
 const TUNNEL_OUTPUT_BYTES_MAX: usize = 256 * 1024;
 
-/// What the client did. A connection is named by its data stream.
+/// An event from the client. A connection is identified by its data stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PortForwardEvent {
     Opened {
@@ -37,7 +41,7 @@ pub enum PortForwardEvent {
     Finished {
         connection: StreamId,
     },
-    /// The client gave the connection up.
+    /// The client reset the connection.
     Reset {
         connection: StreamId,
     },
@@ -45,134 +49,159 @@ pub enum PortForwardEvent {
     Closed,
 }
 
-/// One session, without IO.
+/// One port-forward session, without IO.
+pub trait ForwardSession: Send {
+    /// Processes bytes from the client.
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), StreamSessionError>;
+    fn next_event(&mut self) -> Option<PortForwardEvent>;
+    /// Returns false while the output buffer is full because the client is slow.
+    fn can_send(&self) -> bool;
+    fn send(&mut self, connection: StreamId, bytes: Bytes);
+    /// The pod closed the connection.
+    fn finish(&mut self, connection: StreamId);
+    /// Reports that the connection failed. The client prints the message.
+    fn fail(&mut self, connection: StreamId, message: &str);
+    /// Returns the pending bytes for the client, which may be empty.
+    fn take_bytes(&mut self) -> Bytes;
+    /// Whether the server has ended the session and all output has been taken.
+    fn is_finished(&self) -> bool;
+}
+
+/// A port-forward session over SPDY streams.
 pub struct PortForward {
     spdy: Spdy,
     tunnel: Option<WebSocket>,
-    /// Error streams by the key of their pair.
-    half: BTreeMap<String, StreamId>,
-    /// Data stream to error stream.
+    /// Unpaired error streams, by request ID.
+    unpaired: BTreeMap<String, StreamId>,
+    /// Maps each data stream to its error stream.
     pairs: BTreeMap<StreamId, StreamId>,
     events: VecDeque<PortForwardEvent>,
 }
 
-/// What carries the SPDY bytes.
+/// How the SPDY bytes are transported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Carrier {
+pub enum SpdyTransport {
     Plain,
     WebSocket,
 }
 
 impl PortForward {
-    pub fn new(carrier: Carrier) -> Self {
+    pub fn new(transport: SpdyTransport) -> Self {
         Self {
             spdy: Spdy::new(),
-            tunnel: (carrier == Carrier::WebSocket).then(WebSocket::new),
-            half: BTreeMap::new(),
+            tunnel: (transport == SpdyTransport::WebSocket).then(WebSocket::new),
+            unpaired: BTreeMap::new(),
             pairs: BTreeMap::new(),
             events: VecDeque::new(),
         }
     }
+}
 
-    pub fn receive(&mut self, bytes: &[u8]) -> Result<(), SessionError> {
+impl ForwardSession for PortForward {
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), StreamSessionError> {
         match &mut self.tunnel {
             None => self.spdy.receive(bytes)?,
             Some(socket) => {
                 socket.receive(bytes)?;
                 while let Some(message) = socket.next_message() {
                     match message {
-                        Message::Binary(bytes) | Message::Text(bytes) => {
-                            self.spdy.receive(&bytes)?
-                        }
-                        Message::Close => self.events.push_back(PortForwardEvent::Closed),
+                        WebSocketMessage::Binary(bytes)
+                        | WebSocketMessage::Text(bytes)
+                        | WebSocketMessage::Continued(bytes) => self.spdy.receive(&bytes)?,
+                        WebSocketMessage::Close => self.events.push_back(PortForwardEvent::Closed),
                     }
                 }
             }
         }
         while let Some(event) = self.spdy.next_event() {
-            self.take(event);
+            self.handle_event(event);
         }
         Ok(())
     }
 
-    pub fn next_event(&mut self) -> Option<PortForwardEvent> {
+    fn next_event(&mut self) -> Option<PortForwardEvent> {
         self.events.pop_front()
     }
 
-    pub fn takes_data(&self) -> bool {
-        let waiting = self.tunnel.as_ref().map_or(0, WebSocket::output_len);
-        waiting < TUNNEL_OUTPUT_BYTES_MAX && self.spdy.takes_data()
+    fn can_send(&self) -> bool {
+        let buffered = self.tunnel.as_ref().map_or(0, WebSocket::output_len);
+        buffered < TUNNEL_OUTPUT_BYTES_MAX && self.spdy.can_send()
     }
 
-    pub fn send(&mut self, connection: StreamId, bytes: Bytes) {
+    fn send(&mut self, connection: StreamId, bytes: Bytes) {
         self.spdy.send(connection, bytes);
     }
 
-    /// The pod closed the connection.
-    pub fn finish(&mut self, connection: StreamId) {
+    fn finish(&mut self, connection: StreamId) {
         self.spdy.finish(connection);
-        if let Some(error) = self.pairs.remove(&connection) {
-            self.spdy.finish(error);
+        if let Some(error_stream) = self.pairs.remove(&connection) {
+            self.spdy.finish(error_stream);
         }
     }
 
-    /// The connection failed; the client prints the text.
-    pub fn fail(&mut self, connection: StreamId, why: &str) {
-        if let Some(error) = self.pairs.remove(&connection) {
-            self.spdy.send(error, Bytes::from(why.to_owned()));
-            self.spdy.finish(error);
+    fn fail(&mut self, connection: StreamId, message: &str) {
+        if let Some(error_stream) = self.pairs.remove(&connection) {
+            self.spdy.send(error_stream, Bytes::from(message.to_owned()));
+            self.spdy.finish(error_stream);
         }
         self.spdy.finish(connection);
     }
 
-    pub fn take_bytes(&mut self) -> Bytes {
+    fn take_bytes(&mut self) -> Bytes {
         let bytes = self.spdy.take_output();
         match &mut self.tunnel {
             None => bytes,
             Some(socket) => {
                 if !bytes.is_empty() {
-                    socket.send(Kind::Binary, &[&bytes]);
+                    socket.send(MessageKind::Binary, &[&bytes]);
                 }
                 socket.take_output()
             }
         }
     }
 
-    fn take(&mut self, event: Event) {
+    /// The client may always open another connection.
+    fn is_finished(&self) -> bool {
+        false
+    }
+}
+
+impl PortForward {
+    fn handle_event(&mut self, event: SpdyEvent) {
         match event {
-            Event::Opened { stream, headers } => self.opened(stream, &headers),
-            Event::Data { stream, bytes } if self.pairs.contains_key(&stream) => {
+            SpdyEvent::Opened { stream, headers } => self.handle_opened(stream, &headers),
+            SpdyEvent::Data { stream, bytes } if self.pairs.contains_key(&stream) => {
                 self.events.push_back(PortForwardEvent::Data { connection: stream, bytes });
             }
-            Event::Finished { stream } if self.pairs.contains_key(&stream) => {
+            SpdyEvent::Finished { stream } if self.pairs.contains_key(&stream) => {
                 self.events.push_back(PortForwardEvent::Finished { connection: stream });
             }
-            Event::Reset { stream } => {
-                self.half.retain(|_, it| *it != stream);
+            SpdyEvent::Reset { stream } => {
+                self.unpaired.retain(|_, it| *it != stream);
                 if self.pairs.remove(&stream).is_some() {
                     self.events.push_back(PortForwardEvent::Reset { connection: stream });
                 }
             }
-            Event::Data { .. } | Event::Finished { .. } => {} // The client's half of an error stream.
-            Event::GoneAway => self.events.push_back(PortForwardEvent::Closed),
+            SpdyEvent::Data { .. } | SpdyEvent::Finished { .. } => {} // Ignore what the client sends on an error stream.
+            SpdyEvent::GoAway => self.events.push_back(PortForwardEvent::Closed),
         }
     }
 
-    fn opened(&mut self, stream: StreamId, headers: &Headers) {
+    fn handle_opened(&mut self, stream: StreamId, headers: &SpdyHeaders) {
         let port = headers.get("port").and_then(|it| it.parse::<u16>().ok()).filter(|it| *it > 0);
-        let request = headers.get("requestid").map(str::to_owned);
+        let request_id = headers.get("requestid").map(str::to_owned);
         match (headers.get("streamtype"), port) {
-            (Some("error"), Some(_)) if self.half.len() < HALF_PAIRS_MAX => {
-                let key = request.unwrap_or_else(|| stream.to_string());
-                self.half.insert(key, stream);
+            (Some("error"), Some(_)) if self.unpaired.len() < UNPAIRED_STREAMS_MAX => {
+                let key = request_id.unwrap_or_else(|| stream.to_string());
+                self.unpaired.insert(key, stream);
                 self.spdy.accept(stream);
             }
             (Some("data"), Some(port)) => {
-                let key = request.unwrap_or_else(|| stream.saturating_sub(2).to_string());
-                let Some(error) = self.half.remove(&key) else {
+                let key = request_id.unwrap_or_else(|| stream.saturating_sub(2).to_string());
+                let Some(error_stream) = self.unpaired.remove(&key) else {
                     return self.spdy.reset(stream, PROTOCOL_ERROR);
                 };
-                self.pairs.insert(stream, error);
+                self.pairs.insert(stream, error_stream);
                 self.spdy.accept(stream);
                 self.events.push_back(PortForwardEvent::Opened { connection: stream, port });
             }

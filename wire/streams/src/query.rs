@@ -1,6 +1,6 @@
-//! The query of a URL: decoded once, in order, with repeated names kept (`command=ls&command=-l`).
+//! URL query parsing. Parameters are decoded once and keep their order and repetitions (`command=ls&command=-l`).
 
-/// Name and value pairs. Their number is bounded by the bytes of a request's head.
+/// Name-value pairs. The size limit of the request head bounds their number.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query {
     pairs: Vec<(String, String)>,
@@ -12,18 +12,20 @@ impl Query {
             .split('&')
             .filter(|it| !it.is_empty())
             .map(|it| it.split_once('=').unwrap_or((it, "")))
-            .map(|(name, value)| (decode(name, Plus::Space), decode(value, Plus::Space)))
+            .map(|(name, value)| {
+                (decode(name, PlusDecoding::Space), decode(value, PlusDecoding::Space))
+            })
             .collect();
         Self { pairs }
     }
 
-    /// The first value of that name.
+    /// Returns the first value of the parameter.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.pairs.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
     }
 
-    /// The first value, when it is not empty.
-    pub fn text(&self, name: &str) -> Option<String> {
+    /// Returns the first value, unless it is empty.
+    pub fn get_non_empty(&self, name: &str) -> Option<String> {
         self.get(name).filter(|it| !it.is_empty()).map(str::to_owned)
     }
 
@@ -31,12 +33,12 @@ impl Query {
         self.pairs.iter().filter(move |(it, _)| it == name).map(|(_, value)| value.as_str())
     }
 
-    /// As apimachinery converts it: absent is false; `false` and `0` are false; everything else, "" too, is true.
+    /// Parses a boolean like apimachinery: absent, `false` and `0` are false; everything else, including "", is true.
     pub fn flag(&self, name: &str) -> bool {
         self.get(name).is_some_and(|it| !(it.eq_ignore_ascii_case("false") || it == "0"))
     }
 
-    /// Absent, empty, or a number; else the text of Go's error, which is what clients were always told.
+    /// Parses an integer; absent or empty is `None`. The error text is Go's, for compatibility with clients.
     pub fn number(&self, name: &str) -> Result<Option<i64>, String> {
         match self.get(name) {
             None | Some("") => Ok(None),
@@ -48,15 +50,15 @@ impl Query {
     }
 }
 
-/// What `+` means: a space in a query, itself in a path.
+/// How to decode `+`: as a space in a query, literally in a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Plus {
+pub enum PlusDecoding {
     Space,
-    Plus,
+    Literal,
 }
 
-/// Undoes percent encoding. What is no encoding stays as it is; bytes that are no UTF-8 become U+FFFD.
-pub fn decode(text: &str, plus: Plus) -> String {
+/// Percent-decodes `text`. Invalid escapes are left as they are; invalid UTF-8 becomes U+FFFD.
+pub fn decode(text: &str, plus: PlusDecoding) -> String {
     if !text.contains(['%', '+']) {
         return text.to_owned();
     }
@@ -65,8 +67,8 @@ pub fn decode(text: &str, plus: Plus) -> String {
     while let Some((&first, after)) = rest.split_first() {
         rest = after;
         match first {
-            b'+' if plus == Plus::Space => out.push(b' '),
-            b'%' => match escaped(after) {
+            b'+' if plus == PlusDecoding::Space => out.push(b' '),
+            b'%' => match parse_escape(after) {
                 Some(byte) => {
                     out.push(byte);
                     rest = &after[2..];
@@ -80,8 +82,8 @@ pub fn decode(text: &str, plus: Plus) -> String {
         .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
 }
 
-fn escaped(after: &[u8]) -> Option<u8> {
-    let digit = |at: usize| after.get(at).and_then(|it| char::from(*it).to_digit(16));
+fn parse_escape(after: &[u8]) -> Option<u8> {
+    let digit = |index: usize| after.get(index).and_then(|it| char::from(*it).to_digit(16));
     u8::try_from(digit(0)? * 16 + digit(1)?).ok()
 }
 
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_read_as_apimachinery_reads_them() {
+    fn parses_flags_like_apimachinery() {
         for (text, expected) in [
             ("", false),
             ("watch", true),
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_none_is_named() {
+    fn invalid_number_yields_go_error() {
         assert_eq!(Query::parse("limit=5").number("limit"), Ok(Some(5)));
         assert_eq!(Query::parse("limit=").number("limit"), Ok(None));
         let error = Query::parse("limit=abc").number("limit").unwrap_err();
@@ -129,7 +131,7 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_never_panics(text in ".*") {
-            decode(&text, Plus::Space);
+            decode(&text, PlusDecoding::Space);
             Query::parse(&text);
         }
     }

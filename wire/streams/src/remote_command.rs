@@ -1,4 +1,4 @@
-//! Exec and attach: which protocol is spoken, and one machine for each transport with the same events.
+//! Exec and attach: protocol negotiation, and one state machine per transport with a common set of events.
 //!
 //! References: k8s.io/apimachinery pkg/util/remotecommand (versions), k8s.io/kubelet streaming (SPDY streams named by
 //! `streamType`), k8s.io/apiserver wsstream and KEP-4006 (WebSocket channels, CLOSE in v5).
@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::node_streams::{Outcome, Output, StdStreams, TerminalSize};
+use crate::node_streams::{CommandOutcome, ContainerOutput, StdStreams, TerminalSize};
 use crate::spdy::SpdyError;
 use crate::websocket::WebSocketError;
 
@@ -16,9 +16,10 @@ mod websocket_command;
 pub use spdy_command::SpdyCommand;
 pub use websocket_command::WebSocketCommand;
 
-/// What the versions added: 2 fixed half-closing, 3 resizing, 4 the exit code as a Status, 5 closing one channel.
+/// The remote command protocol version. V2 fixed half-close, V3 added resizing, V4 the exit code as a `Status`, and V5
+/// closing a single channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Version {
+pub enum CommandProtocolVersion {
     V1,
     V2,
     V3,
@@ -26,38 +27,39 @@ pub enum Version {
     V5,
 }
 
-/// The names of SPDY's protocols, newest first: `X-Stream-Protocol-Version`.
-pub const SPDY_PROTOCOLS: [(&str, Version); 4] = [
-    ("v4.channel.k8s.io", Version::V4),
-    ("v3.channel.k8s.io", Version::V3),
-    ("v2.channel.k8s.io", Version::V2),
-    ("channel.k8s.io", Version::V1),
+/// The `X-Stream-Protocol-Version` values for SPDY, newest first.
+pub const SPDY_PROTOCOLS: [(&str, CommandProtocolVersion); 4] = [
+    ("v4.channel.k8s.io", CommandProtocolVersion::V4),
+    ("v3.channel.k8s.io", CommandProtocolVersion::V3),
+    ("v2.channel.k8s.io", CommandProtocolVersion::V2),
+    ("channel.k8s.io", CommandProtocolVersion::V1),
 ];
 
-/// How the bytes of a WebSocket channel stand in a message.
+/// How channel data is encoded in a WebSocket message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Encoding {
+pub enum ChannelEncoding {
     Binary,
     Base64,
 }
 
 /// The names of WebSocket subprotocols.
-pub const WEBSOCKET_PROTOCOLS: [(&str, Version, Encoding); 5] = [
-    ("v5.channel.k8s.io", Version::V5, Encoding::Binary),
-    ("v4.channel.k8s.io", Version::V4, Encoding::Binary),
-    ("v4.base64.channel.k8s.io", Version::V4, Encoding::Base64),
-    ("channel.k8s.io", Version::V1, Encoding::Binary),
-    ("base64.channel.k8s.io", Version::V1, Encoding::Base64),
+pub const WEBSOCKET_PROTOCOLS: [(&str, CommandProtocolVersion, ChannelEncoding); 5] = [
+    ("v5.channel.k8s.io", CommandProtocolVersion::V5, ChannelEncoding::Binary),
+    ("v4.channel.k8s.io", CommandProtocolVersion::V4, ChannelEncoding::Binary),
+    ("v4.base64.channel.k8s.io", CommandProtocolVersion::V4, ChannelEncoding::Base64),
+    ("channel.k8s.io", CommandProtocolVersion::V1, ChannelEncoding::Binary),
+    ("base64.channel.k8s.io", CommandProtocolVersion::V1, ChannelEncoding::Base64),
 ];
 
-/// Of logs on a WebSocket, which have no channels.
-pub const LOG_PROTOCOLS: [(&str, Encoding); 2] =
-    [("binary.k8s.io", Encoding::Binary), ("base64.binary.k8s.io", Encoding::Base64)];
+/// The WebSocket subprotocols for logs, which have no channels.
+pub const LOG_PROTOCOLS: [(&str, ChannelEncoding); 2] =
+    [("binary.k8s.io", ChannelEncoding::Binary), ("base64.binary.k8s.io", ChannelEncoding::Base64)];
 
-/// The first that the client offers and that is known. A client that offers none speaks the oldest, unnamed.
-pub fn choose_spdy(offered: &[&str]) -> Option<(Option<&'static str>, Version)> {
+/// Picks the first supported protocol that the client offers. A client that offers none gets the oldest version, with
+/// no protocol name.
+pub fn choose_spdy(offered: &[&str]) -> Option<(Option<&'static str>, CommandProtocolVersion)> {
     if offered.is_empty() {
-        return Some((None, Version::V1));
+        return Some((None, CommandProtocolVersion::V1));
     }
     offered.iter().find_map(|name| {
         let (name, version) = SPDY_PROTOCOLS.iter().find(|(it, _)| it == name)?;
@@ -65,10 +67,12 @@ pub fn choose_spdy(offered: &[&str]) -> Option<(Option<&'static str>, Version)> 
     })
 }
 
-/// The same for WebSocket subprotocols.
-pub fn choose_websocket(offered: &[&str]) -> Option<(Option<&'static str>, Version, Encoding)> {
+/// Like [`choose_spdy`], for WebSocket subprotocols.
+pub fn choose_websocket(
+    offered: &[&str],
+) -> Option<(Option<&'static str>, CommandProtocolVersion, ChannelEncoding)> {
     if offered.is_empty() {
-        return Some((None, Version::V1, Encoding::Binary));
+        return Some((None, CommandProtocolVersion::V1, ChannelEncoding::Binary));
     }
     offered.iter().find_map(|name| {
         let (name, version, encoding) = WEBSOCKET_PROTOCOLS.iter().find(|(it, _, _)| it == name)?;
@@ -76,10 +80,10 @@ pub fn choose_websocket(offered: &[&str]) -> Option<(Option<&'static str>, Versi
     })
 }
 
-/// What the client did.
+/// An event from the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CommandEvent {
-    /// Every stream is there; output may flow.
+    /// All streams are open, so output can be sent.
     Ready,
     Stdin(Bytes),
     StdinClosed,
@@ -89,73 +93,76 @@ pub enum CommandEvent {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SessionError {
+pub enum StreamSessionError {
     #[error(transparent)]
     Spdy(#[from] SpdyError),
     #[error(transparent)]
     WebSocket(#[from] WebSocketError),
-    #[error("the client sent a message on channel {0}, which there is not")]
+    #[error("the client sent a message on unknown channel {0}")]
     Channel(u8),
-    #[error("the client sent base64 that is none")]
+    #[error("the client sent invalid base64")]
     Base64,
 }
 
 /// One exec or attach on one connection, without IO.
 pub trait CommandSession: Send {
-    /// Takes bytes from the client.
-    fn receive(&mut self, bytes: &[u8]) -> Result<(), SessionError>;
+    /// Processes bytes from the client.
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), StreamSessionError>;
     fn next_event(&mut self) -> Option<CommandEvent>;
-    /// Whether more output is welcome; false while the client is slow.
-    fn takes_output(&self) -> bool;
-    /// What the container wrote; of a stream that was not asked for it is dropped.
-    fn write(&mut self, output: Output);
-    /// Ends all streams and says how it ended. Nothing is written after it.
-    fn finish(&mut self, outcome: &Outcome);
-    /// Bytes for the client; empty when there are none.
+    /// Returns false while the output buffer is full because the client is slow.
+    fn can_write(&self) -> bool;
+    /// Writes container output. Output for a stream that was not requested is dropped.
+    fn write(&mut self, output: ContainerOutput);
+    /// Closes all streams and reports the outcome. Nothing is written afterward.
+    fn finish(&mut self, outcome: &CommandOutcome);
+    /// Returns the pending bytes for the client, which may be empty.
     fn take_bytes(&mut self) -> Bytes;
 }
 
-/// With a terminal there is no stderr of its own.
-pub(crate) fn effective(streams: StdStreams) -> StdStreams {
+/// With a TTY there is no separate stderr.
+pub(crate) fn effective_streams(streams: StdStreams) -> StdStreams {
     StdStreams { stderr: streams.stderr && !streams.tty, ..streams }
 }
 
 /// The `Status` that ends a session of version 4 and later.
-pub fn status(outcome: &Outcome) -> Value {
+pub fn status(outcome: &CommandOutcome) -> Value {
     match outcome {
-        Outcome::Exited(0) => json!({"metadata": {}, "status": "Success"}),
-        Outcome::Exited(code) => json!({
+        CommandOutcome::Exited(0) => json!({"metadata": {}, "status": "Success"}),
+        CommandOutcome::Exited(code) => json!({
             "metadata": {},
             "status": "Failure",
             "message": format!("command terminated with non-zero exit code: exit status {code}"),
             "reason": "NonZeroExitCode",
             "details": {"causes": [{"reason": "ExitCode", "message": code.to_string()}]},
         }),
-        Outcome::Failed(why) => {
-            let why = format!("error executing command in container: {why}");
+        CommandOutcome::Failed(message) => {
+            let message = format!("error executing command in container: {message}");
             json!({
                 "metadata": {},
                 "status": "Failure",
-                "message": format!("Internal error occurred: {why}"),
+                "message": format!("Internal error occurred: {message}"),
                 "reason": "InternalError",
-                "details": {"causes": [{"message": why}]},
+                "details": {"causes": [{"message": message}]},
                 "code": 500,
             })
         }
     }
 }
 
-/// What the error stream carries at the end. Before version 4 that is text, and nothing for a success.
-pub(crate) fn last_words(version: Version, outcome: &Outcome) -> Bytes {
+/// Returns the final payload of the error stream. Before version 4 it is plain text, and empty on success.
+pub(crate) fn error_stream_payload(
+    version: CommandProtocolVersion,
+    outcome: &CommandOutcome,
+) -> Bytes {
     let status = status(outcome);
-    if version >= Version::V4 {
+    if version >= CommandProtocolVersion::V4 {
         return Bytes::from(status.to_string());
     }
     Bytes::from(status["message"].as_str().unwrap_or_default().to_owned())
 }
 
-/// `{"Width":80,"Height":24}`; clients end each with a newline.
-pub(crate) fn terminal_size(json: &[u8]) -> Option<TerminalSize> {
+/// Parses `{"Width":80,"Height":24}`. Clients append a newline.
+pub(crate) fn parse_terminal_size(json: &[u8]) -> Option<TerminalSize> {
     serde_json::from_slice(json.trim_ascii()).ok()
 }
 

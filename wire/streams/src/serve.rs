@@ -1,8 +1,9 @@
-//! The one loop between a socket and a container: bytes from here to there, in both directions at once.
+//! The loop that moves bytes between a socket and a container, in both directions.
 //!
-//! Everything is polled in one task, so nothing is spawned and nothing outlives the connection: a client that
-//! leaves drops the container's ends, and that ends the exec. Backpressure goes through: while the container does not
-//! take stdin the socket is not read, while the client does not read the container's output waits in its channel.
+//! Everything is polled in one task, so nothing is spawned and nothing outlives the connection: when the client
+//! disconnects, the container's channels are dropped, which ends the exec. Backpressure propagates: the socket is not
+//! read while the container does not consume stdin, and the container's output waits in its channel while the client
+//! does not read.
 
 use std::io;
 use std::pin::Pin;
@@ -13,93 +14,102 @@ use bytes::{Buf, Bytes};
 use futures::io::{AsyncRead, AsyncWrite};
 
 use crate::node_streams::BoxFuture;
-use crate::remote_command::SessionError;
+use crate::remote_command::StreamSessionError;
 
 mod command;
 mod log;
 mod port_forward;
 
 pub use command::serve_command;
-pub use log::serve_log;
+pub use log::{serve_log, serve_messages};
 pub use port_forward::serve_port_forward;
 
-/// Bytes read from a socket at once.
+/// Size of the socket read buffer.
 const READ_BYTES: usize = 16 * 1024;
-/// Bytes written that the peer has not taken, above which its input waits too: it may be flooding us with pings.
+/// Reading pauses while more than this many bytes are unsent, because the peer may be flooding us with pings.
 const UNSENT_BYTES_MAX: usize = 512 * 1024;
-/// How long after the end the client may take to close; then the socket is dropped.
+/// How long to wait for the client to close after the session ends, before dropping the socket.
 const LINGER: Duration = Duration::from_secs(10);
 /// How long a client may take to open its streams (kubelet: 30 seconds).
-const STREAMS_WAIT_MAX: Duration = Duration::from_secs(30);
+const STREAM_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits by the caller's clock.
+/// A sleep function on the caller's clock.
 pub type Sleep<'a> = &'a (dyn Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    #[error("the client's connection broke")]
+    #[error("the client connection failed")]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Session(#[from] SessionError),
+    Session(#[from] StreamSessionError),
     #[error("the client did not open its streams within 30 seconds")]
     NoStreams,
+    #[error("the client stopped reading")]
+    Stalled,
 }
 
-/// A socket with what waits to be written to it.
-struct Link<IO> {
+/// A socket with its unsent output.
+struct BufferedSocket<IO> {
     io: IO,
     unsent: Bytes,
     buffer: Vec<u8>,
-    /// Nothing more will be read.
-    ended: bool,
+    /// The client has closed its write half.
+    eof: bool,
 }
 
-/// Whether a step got something done; when none does, the task sleeps.
+/// Whether a step made progress. The task sleeps when none does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    Moved,
+enum Progress {
+    Made,
     Idle,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Link<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> BufferedSocket<IO> {
     fn new(io: IO) -> Self {
-        Self { io, unsent: Bytes::new(), buffer: vec![0; READ_BYTES], ended: false }
+        Self { io, unsent: Bytes::new(), buffer: vec![0; READ_BYTES], eof: false }
     }
 
-    /// Writes what `more` gives, as far as the socket takes it.
-    fn write(&mut self, cx: &mut Context<'_>, more: impl FnOnce() -> Bytes) -> io::Result<Step> {
+    /// Writes pending output until the socket blocks. Calls `refill` for more output if none is pending.
+    fn write(
+        &mut self,
+        cx: &mut Context<'_>,
+        refill: impl FnOnce() -> Bytes,
+    ) -> io::Result<Progress> {
         if self.unsent.is_empty() {
-            self.unsent = more();
+            self.unsent = refill();
         }
-        let mut step = Step::Idle;
+        let mut progress = Progress::Idle;
         while !self.unsent.is_empty() {
             match Pin::new(&mut self.io).poll_write(cx, &self.unsent)? {
                 Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(n) => {
                     self.unsent.advance(n);
-                    step = Step::Moved;
+                    progress = Progress::Made;
                 }
                 Poll::Pending => break,
             }
         }
+        if self.unsent.is_empty() {
+            self.unsent = Bytes::new(); // An emptied `Bytes` still holds its allocation.
+        }
         if let Poll::Ready(result) = Pin::new(&mut self.io).poll_flush(cx) {
             result?;
         }
-        Ok(step)
+        Ok(progress)
     }
 
-    fn is_clear(&self) -> bool {
+    fn is_flushed(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// Reads once. `None` when nothing is there, or the end was reached (see `ended`).
+    /// Reads once. Returns `None` if no data is available or at EOF (see `eof`).
     fn read(&mut self, cx: &mut Context<'_>) -> io::Result<Option<usize>> {
-        if self.ended || self.unsent.len() > UNSENT_BYTES_MAX {
+        if self.eof || self.unsent.len() > UNSENT_BYTES_MAX {
             return Ok(None);
         }
         match Pin::new(&mut self.io).poll_read(cx, &mut self.buffer)? {
             Poll::Ready(0) => {
-                self.ended = true;
+                self.eof = true;
                 Ok(None)
             }
             Poll::Ready(n) => Ok(Some(n)),
@@ -107,12 +117,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Link<IO> {
         }
     }
 
-    /// Closes our half and reads until the client closes its own, so that it loses nothing that was sent.
+    /// Closes the write half and reads until the client closes its own, so that the client loses no data.
     async fn close(mut self, sleep: Sleep<'_>) {
-        let mut late = sleep(LINGER);
+        let mut timeout = sleep(LINGER);
         let mut closed = false;
         std::future::poll_fn(|cx| {
-            if late.as_mut().poll(cx).is_ready() {
+            if timeout.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(());
             }
             if !closed {

@@ -1,10 +1,13 @@
-//! SPDY/3.1: frames in, events out, frames out.
+//! A sans-IO SPDY/3.1 connection: frames in, events and frames out.
 //!
-//! Only what Kubernetes uses: the client opens streams, the server answers on them. One zlib stream with SPDY's dictionary
-//! compresses all header blocks of a direction. Flow control: our credit is always given back, and the peer's is
-//! honoured only once it showed that it keeps books (a SETTINGS or WINDOW_UPDATE frame), because the Go client
-//! that all of Kubernetes uses (moby/spdystream) never sends credit and would stall at 64 KiB.
-//! Bounds: frame bytes, header bytes after inflation, streams open at once, bytes waiting to be sent.
+//! Implements only what Kubernetes uses: the client opens streams and the server replies on them. Each direction
+//! compresses all header blocks with one zlib stream and SPDY's dictionary.
+//!
+//! Flow control: received data is always credited back. The peer's window is only enforced once it has shown that it
+//! implements flow control (by a SETTINGS or WINDOW_UPDATE frame), because the Go client used throughout Kubernetes
+//! (moby/spdystream) never sends credit and would stall at 64 KiB.
+//!
+//! Frame size, inflated header size, open streams and buffered output are all bounded.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,70 +16,74 @@ use bytes::{Buf, Bytes, BytesMut};
 mod frame;
 mod header_block;
 
-pub use frame::{Frame, FrameError};
-pub use header_block::{HeaderBlockError, Headers};
+pub use frame::{SpdyFrame, SpdyFrameError};
+pub use header_block::{HeaderBlockError, SpdyHeaders};
 
 use header_block::{Compressor, Decompressor};
 
-/// Largest frame that is taken; the Go client writes at most 32 KiB of data into one.
+/// Maximum accepted frame size. The Go client writes at most 32 KiB of data per frame.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Streams open at once on one connection. A port-forward uses two for each connection through it.
+/// Maximum number of open streams per connection. A port-forward uses two per forwarded connection.
 pub const STREAMS_MAX: usize = 1024;
-/// Data that waits for a slow peer in one connection; `send` asks for no more above it.
+/// Maximum buffered output per connection. Above it, `can_send` returns false.
 pub const OUTPUT_BYTES_MAX: usize = 256 * 1024;
-/// Largest data frame that is written.
+/// Maximum size of an outgoing data frame.
 const DATA_BYTES_MAX: usize = 16 * 1024;
 const WINDOW_BYTES: i64 = 64 * 1024;
+/// Pings get no reply while this much output is buffered.
+const PING_BACKLOG_BYTES_MAX: usize = 1 << 20;
 
 pub type StreamId = u32;
 
-/// What the peer did.
+/// An event from the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
-    /// It opened a stream; answer with [`Spdy::accept`] or [`Spdy::reset`].
+pub enum SpdyEvent {
+    /// The peer opened a stream. Respond with [`Spdy::accept`] or [`Spdy::reset`].
     Opened {
         stream: StreamId,
-        headers: Headers,
+        headers: SpdyHeaders,
     },
     Data {
         stream: StreamId,
         bytes: Bytes,
     },
-    /// It will send nothing more on this stream.
+    /// The peer will send nothing more on this stream.
     Finished {
         stream: StreamId,
     },
-    /// It gave the stream up, both directions.
+    /// The peer reset the stream in both directions.
     Reset {
         stream: StreamId,
     },
-    /// It will open no more streams.
-    GoneAway,
+    /// The peer will open no more streams.
+    GoAway,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpdyError {
     #[error("the peer sent a bad SPDY frame: {0}")]
-    Frame(#[from] FrameError),
+    Frame(#[from] SpdyFrameError),
     #[error("the peer sent a bad SPDY header block: {0}")]
     Headers(#[from] HeaderBlockError),
-    #[error("the peer opened stream {stream} after {last}; ids of a client are odd and grow")]
+    #[error(
+        "the peer opened stream {stream} after {last}; client stream IDs must be odd and increasing"
+    )]
     StreamOrder { stream: StreamId, last: StreamId },
 }
 
 #[derive(Debug)]
-struct Stream {
-    /// What the peer still takes, if it keeps books.
+struct StreamState {
+    /// The peer's remaining window, if it implements flow control.
     credit: i64,
-    /// Data that waits for credit.
+    /// Data that is waiting for credit.
     waiting: VecDeque<Bytes>,
-    /// We have finished, as soon as `waiting` is sent.
+    /// The stream is finished as soon as `waiting` has been sent.
     finishing: bool,
     finished_by_us: bool,
     finished_by_peer: bool,
 }
 
-impl Stream {
+impl StreamState {
     fn new(credit: i64, finished_by_peer: bool) -> Self {
         let waiting = VecDeque::new();
         Self { credit, waiting, finishing: false, finished_by_us: false, finished_by_peer }
@@ -87,15 +94,15 @@ impl Stream {
 pub struct Spdy {
     input: BytesMut,
     output: BytesMut,
-    events: VecDeque<Event>,
-    streams: BTreeMap<StreamId, Stream>,
+    events: VecDeque<SpdyEvent>,
+    streams: BTreeMap<StreamId, StreamState>,
     last_stream: StreamId,
     inflate: Decompressor,
     deflate: Compressor,
-    /// The peer sent SETTINGS or WINDOW_UPDATE, so it counts what it takes.
-    peer_counts: bool,
-    /// We say how much more we take.
-    gives_credit: bool,
+    /// The peer sent SETTINGS or WINDOW_UPDATE, so it implements flow control.
+    peer_has_flow_control: bool,
+    /// Whether to send WINDOW_UPDATE frames.
+    sends_window_updates: bool,
     initial_credit: i64,
     waiting_bytes: usize,
 }
@@ -116,43 +123,43 @@ impl Spdy {
             last_stream: 0,
             inflate: Decompressor::new(),
             deflate: Compressor::new(),
-            peer_counts: false,
-            gives_credit: true,
+            peer_has_flow_control: false,
+            sends_window_updates: true,
             initial_credit: WINDOW_BYTES,
             waiting_bytes: 0,
         }
     }
 
-    /// The client of a container runtime. Its server is the Go library's, which asks for no credit, and what it has not read
-    /// when it closes costs the end of its output: so none is given.
+    /// Creates a client for a container runtime's streaming server. It sends no WINDOW_UPDATE frames: the Go server
+    /// does not need them, and unread input at close would truncate its output.
     pub fn client() -> Self {
-        Self { gives_credit: false, ..Self::new() }
+        Self { sends_window_updates: false, ..Self::new() }
     }
 
-    /// Opens a stream, as only a client does.
-    pub fn open(&mut self, headers: &Headers) -> StreamId {
+    /// Opens a stream. Only clients do this.
+    pub fn open(&mut self, headers: &SpdyHeaders) -> StreamId {
         let stream = if self.last_stream == 0 { 1 } else { self.last_stream + 2 };
         self.last_stream = stream;
         let block = self.deflate.compress(headers);
-        Frame::SynStream { stream, block, finished: false }.encode(&mut self.output);
-        self.streams.insert(stream, Stream::new(self.initial_credit, false));
+        SpdyFrame::SynStream { stream, block, finished: false }.encode(&mut self.output);
+        self.streams.insert(stream, StreamState::new(self.initial_credit, false));
         stream
     }
 
-    /// Takes bytes from the peer. After an error the connection is of no use.
+    /// Processes bytes from the peer. After an error the connection is unusable.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<(), SpdyError> {
         self.input.extend_from_slice(bytes);
-        while let Some(frame) = Frame::decode(&mut self.input)? {
-            self.take(frame)?;
+        while let Some(frame) = SpdyFrame::decode(&mut self.input)? {
+            self.handle_frame(frame)?;
         }
         Ok(())
     }
 
-    pub fn next_event(&mut self) -> Option<Event> {
+    pub fn next_event(&mut self) -> Option<SpdyEvent> {
         self.events.pop_front()
     }
 
-    /// Bytes for the peer; empty when there are none.
+    /// Returns the pending bytes for the peer, which may be empty.
     pub fn take_output(&mut self) -> Bytes {
         self.output.split().freeze()
     }
@@ -161,20 +168,20 @@ impl Spdy {
         !self.output.is_empty()
     }
 
-    /// Whether more data is welcome: false while too much waits.
-    pub fn takes_data(&self) -> bool {
+    /// Returns false while the output buffer is full.
+    pub fn can_send(&self) -> bool {
         self.output.len() + self.waiting_bytes < OUTPUT_BYTES_MAX
     }
 
-    /// Answers an opened stream.
+    /// Accepts a stream that the peer opened.
     pub fn accept(&mut self, stream: StreamId) {
         if self.streams.contains_key(&stream) {
-            let block = self.deflate.compress(&Headers::default());
-            Frame::SynReply { stream, block }.encode(&mut self.output);
+            let block = self.deflate.compress(&SpdyHeaders::default());
+            SpdyFrame::SynReply { stream, block }.encode(&mut self.output);
         }
     }
 
-    /// Puts data on a stream; on one that is gone or finished it is dropped.
+    /// Queues data on a stream. Data for a closed or finished stream is dropped.
     pub fn send(&mut self, stream: StreamId, mut bytes: Bytes) {
         let Some(state) = self.streams.get_mut(&stream).filter(|it| !it.finishing) else {
             return;
@@ -186,7 +193,7 @@ impl Spdy {
         self.flush(stream);
     }
 
-    /// Nothing more comes on this stream from us.
+    /// Half-closes a stream.
     pub fn finish(&mut self, stream: StreamId) {
         if let Some(state) = self.streams.get_mut(&stream) {
             state.finishing = true;
@@ -194,16 +201,16 @@ impl Spdy {
         }
     }
 
-    /// Gives a stream up. `status` is SPDY's: 1 protocol error, 3 refused, 5 cancel.
+    /// Resets a stream with a SPDY status: 1 protocol error, 3 refused, 5 cancel.
     pub fn reset(&mut self, stream: StreamId, status: u32) {
-        if self.forget(stream) {
-            Frame::RstStream { stream, status }.encode(&mut self.output);
+        if self.remove_stream(stream) {
+            SpdyFrame::RstStream { stream, status }.encode(&mut self.output);
         }
     }
 
-    /// Says that no more streams are taken.
+    /// Sends GOAWAY: no more streams are accepted.
     pub fn go_away(&mut self) {
-        Frame::GoAway { last_stream: self.last_stream, status: 0 }.encode(&mut self.output);
+        SpdyFrame::GoAway { last_stream: self.last_stream, status: 0 }.encode(&mut self.output);
     }
 
     pub fn is_open(&self, stream: StreamId) -> bool {
@@ -214,7 +221,7 @@ impl Spdy {
         self.streams.len()
     }
 
-    fn forget(&mut self, stream: StreamId) -> bool {
+    fn remove_stream(&mut self, stream: StreamId) -> bool {
         let Some(state) = self.streams.remove(&stream) else {
             return false;
         };
@@ -222,32 +229,36 @@ impl Spdy {
         true
     }
 
-    fn take(&mut self, frame: Frame) -> Result<(), SpdyError> {
+    fn handle_frame(&mut self, frame: SpdyFrame) -> Result<(), SpdyError> {
         match frame {
-            Frame::SynStream { stream, block, finished } => {
-                self.opened(stream, &block, finished)?
+            SpdyFrame::SynStream { stream, block, finished } => {
+                self.handle_syn_stream(stream, &block, finished)?
             }
-            Frame::SynReply { block, .. } | Frame::Headers { block, .. } => {
-                self.inflate.decompress(&block)?; // Nothing in it matters, but the zlib stream goes on.
+            SpdyFrame::SynReply { block, .. } | SpdyFrame::Headers { block, .. } => {
+                self.inflate.decompress(&block)?; // The headers are unused, but the zlib stream must stay in sync.
             }
-            Frame::Data { stream, bytes, finished } => self.data(stream, bytes, finished),
-            Frame::RstStream { stream, .. } => {
-                if self.forget(stream) {
-                    self.events.push_back(Event::Reset { stream });
+            SpdyFrame::Data { stream, bytes, finished } => {
+                self.handle_data(stream, bytes, finished)
+            }
+            SpdyFrame::RstStream { stream, .. } => {
+                if self.remove_stream(stream) {
+                    self.events.push_back(SpdyEvent::Reset { stream });
                 }
             }
-            // A client's pings are odd; even ones would answer ours.
-            Frame::Ping { id } if id % 2 == 1 => Frame::Ping { id }.encode(&mut self.output),
-            Frame::Ping { .. } | Frame::Unknown => {}
-            Frame::GoAway { .. } => self.events.push_back(Event::GoneAway),
-            Frame::Settings { initial_window } => {
-                self.peer_counts = true;
+            // Client pings have odd IDs; even ones would be replies to server pings.
+            SpdyFrame::Ping { id } if id % 2 == 1 && self.output.len() < PING_BACKLOG_BYTES_MAX => {
+                SpdyFrame::Ping { id }.encode(&mut self.output);
+            }
+            SpdyFrame::Ping { .. } | SpdyFrame::Unknown => {}
+            SpdyFrame::GoAway { .. } => self.events.push_back(SpdyEvent::GoAway),
+            SpdyFrame::Settings { initial_window } => {
+                self.peer_has_flow_control = true;
                 if let Some(window) = initial_window {
                     self.set_initial_credit(i64::from(window));
                 }
             }
-            Frame::WindowUpdate { stream, delta } => {
-                self.peer_counts = true;
+            SpdyFrame::WindowUpdate { stream, delta } => {
+                self.peer_has_flow_control = true;
                 if let Some(state) = self.streams.get_mut(&stream) {
                     state.credit = state.credit.saturating_add(i64::from(delta));
                     self.flush(stream);
@@ -257,40 +268,45 @@ impl Spdy {
         Ok(())
     }
 
-    fn opened(&mut self, stream: StreamId, block: &[u8], finished: bool) -> Result<(), SpdyError> {
+    fn handle_syn_stream(
+        &mut self,
+        stream: StreamId,
+        block: &[u8],
+        finished: bool,
+    ) -> Result<(), SpdyError> {
         let headers = self.inflate.decompress(block)?;
         if stream.is_multiple_of(2) || stream <= self.last_stream {
             return Err(SpdyError::StreamOrder { stream, last: self.last_stream });
         }
         self.last_stream = stream;
         if self.streams.len() >= STREAMS_MAX {
-            Frame::RstStream { stream, status: 3 }.encode(&mut self.output);
+            SpdyFrame::RstStream { stream, status: 3 }.encode(&mut self.output);
             return Ok(());
         }
-        self.streams.insert(stream, Stream::new(self.initial_credit, finished));
-        self.events.push_back(Event::Opened { stream, headers });
+        self.streams.insert(stream, StreamState::new(self.initial_credit, finished));
+        self.events.push_back(SpdyEvent::Opened { stream, headers });
         if finished {
-            self.events.push_back(Event::Finished { stream });
+            self.events.push_back(SpdyEvent::Finished { stream });
         }
         Ok(())
     }
 
-    fn data(&mut self, stream: StreamId, bytes: Bytes, finished: bool) {
+    fn handle_data(&mut self, stream: StreamId, bytes: Bytes, finished: bool) {
         let Some(state) = self.streams.get_mut(&stream).filter(|it| !it.finished_by_peer) else {
-            return; // Late data of a stream that we gave up.
+            return; // Late data for a stream that was reset.
         };
         state.finished_by_peer = finished;
         if !bytes.is_empty() {
-            // Given back at once: the reader of these events bounds them by not reading the socket.
+            // Credit the data back immediately: the consumer applies backpressure by not reading the socket.
             let delta = u32::try_from(bytes.len()).expect("a frame has at most 2^24 bytes");
-            for id in [stream, 0].into_iter().filter(|_| self.gives_credit) {
-                Frame::WindowUpdate { stream: id, delta }.encode(&mut self.output);
+            for id in [stream, 0].into_iter().filter(|_| self.sends_window_updates) {
+                SpdyFrame::WindowUpdate { stream: id, delta }.encode(&mut self.output);
             }
-            self.events.push_back(Event::Data { stream, bytes });
+            self.events.push_back(SpdyEvent::Data { stream, bytes });
         }
         if finished {
-            self.events.push_back(Event::Finished { stream });
-            self.forget_if_done(stream);
+            self.events.push_back(SpdyEvent::Finished { stream });
+            self.remove_if_closed(stream);
         }
     }
 
@@ -306,13 +322,13 @@ impl Spdy {
         }
     }
 
-    /// Writes what the peer takes of a stream's waiting data, and the end behind it.
+    /// Writes as much of a stream's queued data as the window allows, followed by FIN if it is finishing.
     fn flush(&mut self, stream: StreamId) {
         let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
         while let Some(mut chunk) = state.waiting.pop_front() {
-            let allowed = match self.peer_counts {
+            let allowed = match self.peer_has_flow_control {
                 true => usize::try_from(state.credit).unwrap_or(0).min(chunk.len()),
                 false => chunk.len(),
             };
@@ -326,30 +342,31 @@ impl Spdy {
             }
             state.credit -= i64::try_from(part.len()).unwrap_or(i64::MAX);
             self.waiting_bytes -= part.len();
-            Frame::Data { stream, bytes: part, finished: false }.encode(&mut self.output);
+            SpdyFrame::Data { stream, bytes: part, finished: false }.encode(&mut self.output);
         }
         if state.finishing && !state.finished_by_us {
             state.finished_by_us = true;
-            Frame::Data { stream, bytes: Bytes::new(), finished: true }.encode(&mut self.output);
-            self.forget_if_done(stream);
+            SpdyFrame::Data { stream, bytes: Bytes::new(), finished: true }
+                .encode(&mut self.output);
+            self.remove_if_closed(stream);
         }
     }
 
-    fn forget_if_done(&mut self, stream: StreamId) {
+    fn remove_if_closed(&mut self, stream: StreamId) {
         if self.streams.get(&stream).is_some_and(|it| it.finished_by_us && it.finished_by_peer) {
-            self.forget(stream);
+            self.remove_stream(stream);
         }
     }
 }
 
-/// Whether a whole frame lies in `input`: its header says how long it is.
-fn frame_is_whole(input: &BytesMut) -> Result<Option<usize>, FrameError> {
-    let Some(head) = input.get(..8) else {
+/// Returns the payload length if `input` starts with a complete frame.
+fn complete_frame_len(input: &BytesMut) -> Result<Option<usize>, SpdyFrameError> {
+    let Some(header) = input.get(..8) else {
         return Ok(None);
     };
-    let len = (&mut &head[4..8]).get_u32() as usize & 0x00ff_ffff;
+    let len = (&mut &header[4..8]).get_u32() as usize & 0x00ff_ffff;
     if len > FRAME_BYTES_MAX {
-        return Err(FrameError::TooLarge { len });
+        return Err(SpdyFrameError::TooLarge { len });
     }
     Ok((input.len() >= 8 + len).then_some(len))
 }

@@ -1,8 +1,8 @@
-//! WebSocket (RFC 6455), the server's half: bytes in, messages out, and back.
+//! The server side of WebSocket (RFC 6455), sans-IO.
 //!
-//! Fragments are joined up to a limit, pings are answered, a close is echoed. Extensions are never agreed to, so
-//! reserved bits are an error. Invariant: a client's frames are masked, and no message grows beyond
-//! [`MESSAGE_BYTES_MAX`].
+//! Joins fragments, replies to pings and echoes a close. A long message is delivered in chunks as it arrives, so a
+//! connection buffers at most one chunk. No extensions are negotiated, so reserved bits are an error. Client frames
+//! must be masked, and no message may exceed [`MESSAGE_BYTES_MAX`].
 
 use std::collections::VecDeque;
 
@@ -11,24 +11,35 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-/// Largest message after joining. client-go writes at most 32 KiB into one.
-pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
+mod channels;
+
+pub(crate) use channels::{ChannelMessage, ChannelSocket};
+
+/// Maximum message size; the default of golang.org/x/net/websocket, which Kubernetes uses.
+pub const MESSAGE_BYTES_MAX: usize = 32 << 20;
+/// A long message is split into chunks of this size, not counting its first byte (the channel). It is a multiple of
+/// four, so each chunk of base64 decodes on its own.
+const CHUNK_BYTES: usize = 128 * 1024;
+/// Pings get no reply while this much output is buffered (RFC 6455, section 5.5.3).
+const PONG_BACKLOG_BYTES_MAX: usize = 512 * 1024;
 /// RFC 6455, section 5.5.
 const CONTROL_BYTES_MAX: usize = 125;
 const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// What the client sent.
+/// A message from the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Message {
+pub enum WebSocketMessage {
     Text(Bytes),
     Binary(Bytes),
-    /// It closes; the answer is in the output already.
+    /// The next chunk of a long message.
+    Continued(Bytes),
+    /// The client closed the connection. The reply is already in the output.
     Close,
 }
 
-/// Which kind of message is written.
+/// The type of an outgoing message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum MessageKind {
     Text,
     Binary,
 }
@@ -37,9 +48,9 @@ pub enum Kind {
 pub enum WebSocketError {
     #[error("the client sent a message of more than {MESSAGE_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("the client sent a frame that is not masked")]
+    #[error("the client sent an unmasked frame")]
     Unmasked,
-    #[error("the client broke the WebSocket protocol: {0}")]
+    #[error("WebSocket protocol violation: {0}")]
     Protocol(&'static str),
 }
 
@@ -53,17 +64,61 @@ pub fn accept_key(key: &str) -> String {
 pub struct WebSocket {
     input: BytesMut,
     output: BytesMut,
-    messages: VecDeque<Message>,
-    /// The message whose fragments are coming.
-    partial: Option<(Kind, BytesMut)>,
+    messages: VecDeque<WebSocketMessage>,
+    /// The message being received.
+    partial: Option<PartialMessage>,
+    /// The data frame whose payload is being received.
+    payload: Option<PartialPayload>,
     closed: bool,
 }
 
-struct Head {
+#[derive(Debug)]
+struct PartialMessage {
+    /// `None` once the first chunk has been delivered.
+    kind: Option<MessageKind>,
+    undelivered: BytesMut,
+    /// The total length declared by its frames so far.
+    len: usize,
+}
+
+#[derive(Debug)]
+struct PartialPayload {
+    header: WebSocketFrameHeader,
+    n_received: usize,
+}
+
+#[derive(Debug)]
+struct WebSocketFrameHeader {
     fin: bool,
     opcode: u8,
     len: usize,
-    head_len: usize,
+    header_len: usize,
+    mask: [u8; 4],
+}
+
+impl WebSocketFrameHeader {
+    /// `offset` is the position of `bytes` in the frame's payload.
+    fn unmask(&self, bytes: &mut [u8], offset: usize) {
+        for (index, byte) in bytes.iter_mut().enumerate() {
+            *byte ^= self.mask[(offset + index) % 4];
+        }
+    }
+}
+
+impl PartialMessage {
+    fn deliver(&mut self, len: usize) -> WebSocketMessage {
+        let bytes = self.undelivered.split_to(len).freeze();
+        match self.kind.take() {
+            Some(MessageKind::Text) => WebSocketMessage::Text(bytes),
+            Some(MessageKind::Binary) => WebSocketMessage::Binary(bytes),
+            None => WebSocketMessage::Continued(bytes),
+        }
+    }
+
+    fn next_full_chunk(&mut self) -> Option<WebSocketMessage> {
+        let len = CHUNK_BYTES + usize::from(self.kind.is_some());
+        (self.undelivered.len() > len).then(|| self.deliver(len))
+    }
 }
 
 impl WebSocket {
@@ -76,43 +131,44 @@ impl WebSocket {
             return Ok(());
         }
         self.input.extend_from_slice(bytes);
-        while let Some(head) = self.head()? {
-            if self.input.len() < head.head_len + head.len {
+        while self.read_payload() {
+            let Some(header) = self.parse_header()? else { break };
+            if header.opcode < 8 {
+                self.input.advance(header.header_len);
+                self.begin_data_frame(header)?;
+            } else if self.input.len() >= header.header_len + header.len {
+                self.input.advance(header.header_len);
+                let mut payload = self.input.split_to(header.len);
+                header.unmask(&mut payload, 0);
+                self.handle_control(header.opcode, &payload)?;
+            } else {
                 break;
             }
-            self.input.advance(head.head_len - 4);
-            let mask = [self.input[0], self.input[1], self.input[2], self.input[3]];
-            self.input.advance(4);
-            let mut payload = self.input.split_to(head.len);
-            for (at, byte) in payload.iter_mut().enumerate() {
-                *byte ^= mask[at % 4];
-            }
-            self.frame(&head, payload)?;
         }
         Ok(())
     }
 
-    pub fn next_message(&mut self) -> Option<Message> {
+    pub fn next_message(&mut self) -> Option<WebSocketMessage> {
         self.messages.pop_front()
     }
 
     pub fn take_output(&mut self) -> Bytes {
-        self.output.split().freeze()
+        std::mem::take(&mut self.output).freeze()
     }
 
     pub fn output_len(&self) -> usize {
         self.output.len()
     }
 
-    pub fn send(&mut self, kind: Kind, parts: &[&[u8]]) {
+    pub fn send(&mut self, kind: MessageKind, parts: &[&[u8]]) {
         let opcode = match kind {
-            Kind::Text => 1,
-            Kind::Binary => 2,
+            MessageKind::Text => 1,
+            MessageKind::Binary => 2,
         };
         self.write(opcode, parts);
     }
 
-    /// Says goodbye; `code` is 1000 for a normal end.
+    /// Sends a close frame. `code` is 1000 for a normal closure.
     pub fn close(&mut self, code: u16) {
         if !self.closed {
             self.closed = true;
@@ -120,8 +176,8 @@ impl WebSocket {
         }
     }
 
-    /// The next frame's head, once it is there; refuses what can be refused before the payload comes.
-    fn head(&self) -> Result<Option<Head>, WebSocketError> {
+    /// Parses and validates the next frame header, if it is complete.
+    fn parse_header(&self) -> Result<Option<WebSocketFrameHeader>, WebSocketError> {
         let (Some(&first), Some(&second)) = (self.input.first(), self.input.get(1)) else {
             return Ok(None);
         };
@@ -142,61 +198,80 @@ impl WebSocket {
             },
             short => (u64::from(short), 0),
         };
-        let head = Head {
+        let Some(&[a, b, c, d]) = self.input.get(2 + extra..2 + extra + 4) else {
+            return Ok(None);
+        };
+        let header = WebSocketFrameHeader {
+            mask: [a, b, c, d],
             fin: first & 0x80 != 0,
             opcode: first & 0x0f,
             len: usize::try_from(len).unwrap_or(usize::MAX),
-            head_len: 2 + extra + 4,
+            header_len: 2 + extra + 4,
         };
-        let joined = self.partial.as_ref().map_or(0, |(_, it)| it.len());
-        if head.opcode >= 8 && (head.len > CONTROL_BYTES_MAX || !head.fin) {
-            return Err(WebSocketError::Protocol("a control frame is long or in pieces"));
+        let message_len = self.partial.as_ref().map_or(0, |it| it.len);
+        if header.opcode >= 8 && (header.len > CONTROL_BYTES_MAX || !header.fin) {
+            return Err(WebSocketError::Protocol("control frame is too long or fragmented"));
         }
-        if head.len > MESSAGE_BYTES_MAX
-            || (head.opcode < 8 && joined + head.len > MESSAGE_BYTES_MAX)
+        if header.len > MESSAGE_BYTES_MAX
+            || (header.opcode < 8 && message_len + header.len > MESSAGE_BYTES_MAX)
         {
             return Err(WebSocketError::TooLarge);
         }
-        Ok(Some(head))
+        Ok(Some(header))
     }
 
-    fn frame(&mut self, head: &Head, payload: BytesMut) -> Result<(), WebSocketError> {
-        match (head.opcode, self.partial.take()) {
-            (0, Some((kind, mut joined))) => {
-                joined.extend_from_slice(&payload);
-                self.part(head.fin, kind, joined);
+    fn begin_data_frame(&mut self, header: WebSocketFrameHeader) -> Result<(), WebSocketError> {
+        match (header.opcode, &mut self.partial) {
+            (0, Some(partial)) => partial.len += header.len,
+            (0, None) => {
+                return Err(WebSocketError::Protocol("continuation frame without a message"));
             }
-            (0, None) => return Err(WebSocketError::Protocol("a continuation of nothing")),
             (1 | 2, Some(_)) => {
-                return Err(WebSocketError::Protocol("a message inside another"));
+                return Err(WebSocketError::Protocol("new message inside a fragmented message"));
             }
-            (1, None) => self.part(head.fin, Kind::Text, payload),
-            (2, None) => self.part(head.fin, Kind::Binary, payload),
-            (opcode, partial) => {
-                self.partial = partial; // Control frames may stand between fragments.
-                self.control(opcode, &payload)?;
+            (1 | 2, None) => {
+                let kind =
+                    Some(if header.opcode == 1 { MessageKind::Text } else { MessageKind::Binary });
+                self.partial =
+                    Some(PartialMessage { kind, undelivered: BytesMut::new(), len: header.len });
             }
+            _ => return Err(WebSocketError::Protocol("unknown opcode")),
         }
+        self.payload = Some(PartialPayload { header, n_received: 0 });
         Ok(())
     }
 
-    fn part(&mut self, fin: bool, kind: Kind, joined: BytesMut) {
-        match (fin, kind) {
-            (false, _) => self.partial = Some((kind, joined)),
-            (true, Kind::Text) => self.messages.push_back(Message::Text(joined.freeze())),
-            (true, Kind::Binary) => self.messages.push_back(Message::Binary(joined.freeze())),
+    /// Consumes input for the current data frame. Returns false while its payload is incomplete.
+    fn read_payload(&mut self) -> bool {
+        let (Some(payload), Some(partial)) = (&mut self.payload, &mut self.partial) else {
+            return true;
+        };
+        let len = self.input.len().min(payload.header.len - payload.n_received);
+        let mut bytes = self.input.split_to(len);
+        payload.header.unmask(&mut bytes, payload.n_received);
+        payload.n_received += len;
+        partial.undelivered.extend_from_slice(&bytes);
+        self.messages.extend(std::iter::from_fn(|| partial.next_full_chunk()));
+        if payload.n_received < payload.header.len {
+            return false;
         }
+        if payload.header.fin {
+            self.messages.push_back(partial.deliver(partial.undelivered.len()));
+            self.partial = None;
+        }
+        self.payload = None;
+        true
     }
 
-    fn control(&mut self, opcode: u8, payload: &[u8]) -> Result<(), WebSocketError> {
+    fn handle_control(&mut self, opcode: u8, payload: &[u8]) -> Result<(), WebSocketError> {
         match opcode {
             8 => {
                 self.close(1000);
-                self.messages.push_back(Message::Close);
+                self.messages.push_back(WebSocketMessage::Close);
             }
-            9 => self.write(10, &[payload]),
-            10 => {}
-            _ => return Err(WebSocketError::Protocol("an opcode that there is not")),
+            9 if self.output.len() < PONG_BACKLOG_BYTES_MAX => self.write(10, &[payload]),
+            9 | 10 => {}
+            _ => return Err(WebSocketError::Protocol("unknown opcode")),
         }
         Ok(())
     }

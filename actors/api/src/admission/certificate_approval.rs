@@ -1,31 +1,31 @@
-//! Who approves a CertificateSigningRequest may do so for its signer. The API dates what is said of one, where its client does
-//! not.
+//! Requires the `approve` permission on the signer to approve a CertificateSigningRequest. Also fills in missing
+//! condition timestamps.
 //!
 //! Reference: Kubernetes plugin/pkg/admission/certificates/approval.
 
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use serde_json::Value;
 
-use super::{Admission, Plugin};
+use super::plugin::{AdmissionContext, AdmissionPlugin};
+use crate::admission_output::AdmissionOutput;
 use crate::authorize::attributes::Attributes;
 use crate::request::Resource;
-use crate::told::Told;
 
 pub(super) const GROUP: &str = "certificates.k8s.io";
 pub(super) const KIND: &str = "CertificateSigningRequest";
 
 pub(super) struct CertificateApproval;
 
-impl Plugin for CertificateApproval {
-    fn mutate(&self, admission: &Admission<'_>, new: &mut Value) -> Result<(), Status> {
-        if admission.sub.is_none() || !admission.is(GROUP, KIND) {
+impl AdmissionPlugin for CertificateApproval {
+    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+        if admission.subresource.is_none() || !admission.is_kind(GROUP, KIND) {
             return Ok(());
         }
-        let now = admission.api.env().wall().rfc3339();
-        for condition in tree::each_mut(new, "status.conditions") {
+        let now = admission.deps.env.wall().rfc3339();
+        for condition in json::each_mut(new, "status.conditions") {
             for field in ["lastUpdateTime", "lastTransitionTime"] {
-                tree::fill(condition, field, now.as_str());
+                json::default_if_empty(condition, field, now.as_str());
             }
         }
         Ok(())
@@ -33,29 +33,33 @@ impl Plugin for CertificateApproval {
 
     fn validate(
         &self,
-        admission: &Admission<'_>,
+        admission: &AdmissionContext<'_>,
         new: Option<&Value>,
-        _: &mut Told,
+        _: &mut AdmissionOutput,
     ) -> Result<(), Status> {
-        let is_approval = admission.sub.is_some_and(|it| it.name == "approval");
-        let Some(new) = new.filter(|_| is_approval && admission.is(GROUP, KIND)) else {
+        let is_approval = admission.subresource.is_some_and(|it| it.name == "approval");
+        let Some(new) = new.filter(|_| is_approval && admission.is_kind(GROUP, KIND)) else {
             return Ok(());
         };
-        let signer = tree::text(new, "spec.signerName");
-        if may(admission, "approve", signer) {
+        let signer = json::text(new, "spec.signerName");
+        if is_authorized_for_signer(admission, "approve", signer) {
             return Ok(());
         }
-        let why = format!("user not permitted to approve requests with signerName {signer:?}");
-        Err(admission.forbid(meta::name(new), &why))
+        let message = format!("user not permitted to approve requests with signerName {signer:?}");
+        Err(admission.forbid(meta::name(new), &message))
     }
 }
 
-/// Whether the caller has the verb on this signer, or on all of its domain.
-pub(super) fn may(admission: &Admission<'_>, verb: &str, signer: &str) -> bool {
-    let all_of_domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
-    [signer, all_of_domain.as_str()].into_iter().any(|name| {
+/// Whether the caller has the verb on this signer, or on the wildcard for its domain.
+pub(super) fn is_authorized_for_signer(
+    admission: &AdmissionContext<'_>,
+    verb: &str,
+    signer: &str,
+) -> bool {
+    let domain_wildcard = format!("{}/*", signer.split('/').next().unwrap_or_default());
+    [signer, domain_wildcard.as_str()].into_iter().any(|name| {
         let signers = Resource::new(GROUP, "*", "signers").named(name);
-        let question = Attributes::new(&admission.request.caller.user, verb, &signers);
-        admission.rights.decide(admission.api, &question).is_allowed()
+        let attributes = Attributes::new(&admission.request.caller.user, verb, &signers);
+        admission.permissions.authorize(&admission.deps.authorizer, &attributes).is_allowed()
     })
 }

@@ -1,43 +1,44 @@
-//! Who writes a certificate into a CertificateSigningRequest, or says that there will be none, may sign for its signer.
+//! Requires the `sign` permission on the signer to change the certificate or the conditions of a
+//! CertificateSigningRequest.
 //!
 //! Reference: Kubernetes plugin/pkg/admission/certificates/signing.
 
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use serde_json::Value;
 
-use super::certificate_approval::{GROUP, KIND, may};
-use super::{Admission, Plugin};
-use crate::told::Told;
+use super::certificate_approval::{GROUP, KIND, is_authorized_for_signer};
+use super::plugin::{AdmissionContext, AdmissionPlugin};
+use crate::admission_output::AdmissionOutput;
 
 pub(super) struct CertificateSigning;
 
-impl Plugin for CertificateSigning {
+impl AdmissionPlugin for CertificateSigning {
     fn validate(
         &self,
-        admission: &Admission<'_>,
+        admission: &AdmissionContext<'_>,
         new: Option<&Value>,
-        _: &mut Told,
+        _: &mut AdmissionOutput,
     ) -> Result<(), Status> {
-        let is_status = admission.sub.is_some_and(|it| it.name == "status");
+        let is_status = admission.subresource.is_some_and(|it| it.name == "status");
         let (Some(old), Some(new)) = (admission.old, new) else {
             return Ok(());
         };
-        let is_same = |field: &str| {
-            let (was, is) = (tree::at(old, field), tree::at(new, field));
-            was == is || (tree::is_empty(was) && tree::is_empty(is))
+        let is_unchanged = |field: &str| {
+            let (before, after) = (json::get(old, field), json::get(new, field));
+            before == after || (json::is_empty(before) && json::is_empty(after))
         };
         if !is_status
-            || !admission.is(GROUP, KIND)
-            || (is_same("status.certificate") && is_same("status.conditions"))
+            || !admission.is_kind(GROUP, KIND)
+            || (is_unchanged("status.certificate") && is_unchanged("status.conditions"))
         {
             return Ok(());
         }
-        let signer = tree::text(old, "spec.signerName");
-        if may(admission, "sign", signer) {
+        let signer = json::text(old, "spec.signerName");
+        if is_authorized_for_signer(admission, "sign", signer) {
             return Ok(());
         }
-        let why = format!("user not permitted to sign requests with signerName {signer:?}");
-        Err(admission.forbid(meta::name(new), &why))
+        let message = format!("user not permitted to sign requests with signerName {signer:?}");
+        Err(admission.forbid(meta::name(new), &message))
     }
 }

@@ -1,56 +1,72 @@
-//! No client certificate of the API's own signer is asked for in the name of `system:masters`, whom no policy binds.
+//! Rejects requests to the `kube-apiserver-client` signer for the group `system:masters`, which bypasses authorization.
 //!
 //! Reference: Kubernetes plugin/pkg/admission/certificates/subjectrestriction.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_model::well_known::API_SERVER_CLIENT_SIGNER;
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use serde_json::Value;
 use x509_parser::pem::parse_x509_pem;
-use x509_parser::prelude::{FromDer, X509CertificationRequest};
+use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509CertificationRequest};
 
 use super::certificate_approval::{GROUP, KIND};
-use super::{Admission, Plugin};
+use super::plugin::{AdmissionContext, AdmissionPlugin};
+use crate::admission_output::AdmissionOutput;
 use crate::request::GROUP_MASTERS;
-use crate::told::Told;
-
-const SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
 pub(super) struct CertificateSubjectRestriction;
 
-impl Plugin for CertificateSubjectRestriction {
+impl AdmissionPlugin for CertificateSubjectRestriction {
     fn validate(
         &self,
-        admission: &Admission<'_>,
+        admission: &AdmissionContext<'_>,
         new: Option<&Value>,
-        _: &mut Told,
+        _: &mut AdmissionOutput,
     ) -> Result<(), Status> {
-        let is_new = admission.old.is_none() && admission.is(GROUP, KIND);
-        let Some(new) = new.filter(|it| is_new && tree::text(it, "spec.signerName") == SIGNER)
+        let is_new = admission.old.is_none() && admission.is_kind(GROUP, KIND);
+        let Some(new) = new
+            .filter(|it| is_new && json::text(it, "spec.signerName") == API_SERVER_CLIENT_SIGNER)
         else {
             return Ok(());
         };
-        let request = STANDARD.decode(tree::text(new, "spec.request")).unwrap_or_default();
-        let why = match organizations(&request) {
-            Err(why) => format!("failed to parse CSR: {why}"),
-            Ok(all) if all.iter().any(|it| it == GROUP_MASTERS) => {
-                format!("use of {SIGNER} signer with {GROUP_MASTERS} group is not allowed")
+        let message = match CsrSubject::parse(new) {
+            Err(message) => format!("failed to parse CSR: {message}"),
+            Ok(subject) if subject.organizations.iter().any(|it| it == GROUP_MASTERS) => {
+                format!(
+                    "use of {API_SERVER_CLIENT_SIGNER} signer with {GROUP_MASTERS} group is not allowed"
+                )
             }
             Ok(_) => return Ok(()),
         };
-        Err(admission.forbid(meta::name(new), &why))
+        Err(admission.forbid(meta::name(new), &message))
     }
 }
 
-/// What will be the groups of the certificate's user. One that cannot be read is an error: it might be any.
-fn organizations(pem: &[u8]) -> Result<Vec<String>, String> {
-    let (_, pem) = parse_x509_pem(pem).map_err(|error| error.to_string())?;
-    let (_, request) =
-        X509CertificationRequest::from_der(&pem.contents).map_err(|error| error.to_string())?;
-    let subject = &request.certification_request_info.subject;
-    subject
-        .iter_organization()
-        .map(|it| it.as_str().map(str::to_owned).map_err(|error| error.to_string()))
-        .collect()
+/// The subject of a CertificateSigningRequest.
+pub(super) struct CsrSubject {
+    /// The requested user name.
+    pub common_names: Vec<String>,
+    /// The requested groups.
+    pub organizations: Vec<String>,
+}
+
+impl CsrSubject {
+    /// Parses the subject. An attribute that is not a valid string is an error, because it could hide any value.
+    pub fn parse(object: &Value) -> Result<Self, String> {
+        fn attribute_value(attribute: &AttributeTypeAndValue<'_>) -> Result<String, String> {
+            attribute.as_str().map(str::to_owned).map_err(|error| error.to_string())
+        }
+        let pem = STANDARD.decode(json::text(object, "spec.request")).unwrap_or_default();
+        let (_, pem) = parse_x509_pem(&pem).map_err(|error| error.to_string())?;
+        let (_, request) =
+            X509CertificationRequest::from_der(&pem.contents).map_err(|error| error.to_string())?;
+        let subject = &request.certification_request_info.subject;
+        let common_names =
+            subject.iter_common_name().map(attribute_value).collect::<Result<_, _>>()?;
+        let organizations =
+            subject.iter_organization().map(attribute_value).collect::<Result<_, _>>()?;
+        Ok(Self { common_names, organizations })
+    }
 }

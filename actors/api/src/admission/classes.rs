@@ -1,49 +1,49 @@
-//! Classes that objects name, or have by default: of storage, of ingresses, of priorities, of runtimes.
+//! Looks up StorageClasses, IngressClasses, PriorityClasses and RuntimeClasses, and finds the default class.
 
 use std::cmp::Reverse;
 
-use kactor_objects::{meta, tree};
+use kactor_model::well_known::STORAGE_CLASS_ANNOTATION;
+use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use kactor_store::Stored;
+use kactor_store::StoredObject;
 use serde_json::Value;
 
-use crate::api::Api;
+use crate::store_reader::StoreReader;
 
-/// Named the class of a claim before there was `storageClassName`, and still wins.
-const OF_CLAIM: &str = "volume.beta.kubernetes.io/storage-class";
-/// Classes of one kind that are looked at for a default.
-const LOOKED_AT_MAX: usize = 10_000;
+/// Maximum number of classes scanned for a default.
+const CLASSES_SCANNED_MAX: usize = 10_000;
 
-pub(super) fn find(api: &Api, group: &str, resource: &str, name: &str) -> Option<Value> {
-    let stored = api.store().get(&Key::new(group, resource, "", name).ok()?)?;
+pub(super) fn find(store: &StoreReader, group: &str, resource: &str, name: &str) -> Option<Value> {
+    let stored = store.get(&Key::new(group, resource, "", name).ok()?)?;
     serde_json::from_slice(&stored.value.body).ok()
 }
 
-pub(super) fn all(api: &Api, group: &str, resource: &str) -> Vec<Stored> {
-    let page = api.store().range(&Key::resource_prefix(group, resource), None, LOOKED_AT_MAX, None);
+pub(super) fn list(store: &StoreReader, group: &str, resource: &str) -> Vec<StoredObject> {
+    let page = store.range(&Key::resource_prefix(group, resource), None, CLASSES_SCANNED_MAX, None);
     page.map(|it| it.items).unwrap_or_default()
 }
 
-/// The name of the class that one of the annotations marks as the default: of several the newest.
-pub(super) fn default_of(
-    api: &Api,
+/// Returns the name of the newest class that one of the annotations marks as the default.
+pub(super) fn find_default(
+    store: &StoreReader,
     group: &str,
     resource: &str,
     annotations: &[&str],
 ) -> Option<String> {
-    let parse = |it: Stored| serde_json::from_slice::<Value>(&it.value.body).ok();
-    let is_marked =
+    let parse = |it: StoredObject| serde_json::from_slice::<Value>(&it.value.body).ok();
+    let is_default =
         |it: &Value| annotations.iter().any(|key| meta::annotation(it, key) == Some("true"));
-    all(api, group, resource)
+    list(store, group, resource)
         .into_iter()
         .filter_map(parse)
-        .filter(is_marked)
+        .filter(is_default)
         .map(|it| (Reverse(meta::creation_timestamp(&it)), meta::name(&it).to_owned()))
         .min()
         .map(|(_, name)| name)
 }
 
-/// The storage class that a claim asks for: `None` leaves it to the default, an empty one wants none.
-pub(super) fn of_claim(claim: &Value) -> Option<&str> {
-    meta::annotation(claim, OF_CLAIM).or_else(|| tree::at(claim, "spec.storageClassName").as_str())
+/// Returns a PVC's StorageClass name. `None` means the default class, and an empty string means no class.
+pub(super) fn pvc_storage_class(claim: &Value) -> Option<&str> {
+    meta::annotation(claim, STORAGE_CLASS_ANNOTATION)
+        .or_else(|| json::get(claim, "spec.storageClassName").as_str())
 }

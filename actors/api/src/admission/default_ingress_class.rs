@@ -1,33 +1,33 @@
-//! An Ingress that names no class gets the default one, if there is one.
+//! Assigns the default IngressClass, if any, to an Ingress that has no class.
 //!
 //! Reference: Kubernetes plugin/pkg/admission/network/defaultingressclass.
 
+use kactor_model::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION};
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use serde_json::Value;
 
-use super::{Admission, Plugin, classes};
+use super::classes;
+use super::plugin::{AdmissionContext, AdmissionPlugin};
 
-/// Named the class before there was `ingressClassName`.
-const CLASS: &str = "kubernetes.io/ingress.class";
-const ANNOTATIONS: &[&str] = &["ingressclass.kubernetes.io/is-default-class"];
+const DEFAULT_ANNOTATIONS: &[&str] = &[DEFAULT_INGRESS_CLASS_ANNOTATION];
 
 pub(super) struct DefaultIngressClass;
 
-impl Plugin for DefaultIngressClass {
-    fn mutate(&self, admission: &Admission<'_>, new: &mut Value) -> Result<(), Status> {
-        let is_new = admission.old.is_none() && admission.is("networking.k8s.io", "Ingress");
+impl AdmissionPlugin for DefaultIngressClass {
+    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+        let is_new = admission.old.is_none() && admission.is_kind("networking.k8s.io", "Ingress");
         if is_new
-            && tree::at(new, "spec.ingressClassName").is_null()
-            && meta::annotation(new, CLASS).is_none()
-            && let Some(class) = classes::default_of(
-                admission.api,
+            && json::get(new, "spec.ingressClassName").is_null()
+            && meta::annotation(new, INGRESS_CLASS_ANNOTATION).is_none()
+            && let Some(class) = classes::find_default(
+                &admission.deps.store,
                 "networking.k8s.io",
                 "ingressclasses",
-                ANNOTATIONS,
+                DEFAULT_ANNOTATIONS,
             )
         {
-            tree::put(new, "spec.ingressClassName", class);
+            json::set(new, "spec.ingressClassName", class);
         }
         Ok(())
     }

@@ -1,12 +1,13 @@
-//! A claim that names no storage class gets the default one, if there is one.
+//! Assigns the default StorageClass, if any, to a PVC that has no class.
 //!
 //! Reference: Kubernetes plugin/pkg/admission/storage/storageclass/setdefault.
 
+use kactor_objects::json;
 use kactor_objects::status::Status;
-use kactor_objects::tree;
 use serde_json::Value;
 
-use super::{Admission, Plugin, classes};
+use super::classes;
+use super::plugin::{AdmissionContext, AdmissionPlugin};
 
 const ANNOTATIONS: &[&str] = &[
     "storageclass.kubernetes.io/is-default-class",
@@ -15,15 +16,19 @@ const ANNOTATIONS: &[&str] = &[
 
 pub(super) struct DefaultStorageClass;
 
-impl Plugin for DefaultStorageClass {
-    fn mutate(&self, admission: &Admission<'_>, new: &mut Value) -> Result<(), Status> {
-        let is_new = admission.old.is_none() && admission.is("", "PersistentVolumeClaim");
+impl AdmissionPlugin for DefaultStorageClass {
+    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+        let is_new = admission.old.is_none() && admission.is_kind("", "PersistentVolumeClaim");
         if is_new
-            && classes::of_claim(new).is_none()
-            && let Some(class) =
-                classes::default_of(admission.api, "storage.k8s.io", "storageclasses", ANNOTATIONS)
+            && classes::pvc_storage_class(new).is_none()
+            && let Some(class) = classes::find_default(
+                &admission.deps.store,
+                "storage.k8s.io",
+                "storageclasses",
+                ANNOTATIONS,
+            )
         {
-            tree::put(new, "spec.storageClassName", class);
+            json::set(new, "spec.storageClassName", class);
         }
         Ok(())
     }

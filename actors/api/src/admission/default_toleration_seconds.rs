@@ -1,27 +1,27 @@
-//! A pod stays five minutes on a node that became not ready or unreachable, unless it says otherwise.
+//! Adds default five-minute tolerations for the `not-ready` and `unreachable` taints to pods.
 //!
-//! An update says it again: who applies a list of tolerations of their own means to change nothing here. Reference:
-//! Kubernetes plugin/pkg/admission/defaulttolerationseconds.
+//! Updates get them too, so applying a manifest with its own list of tolerations does not remove the defaults.
+//! Reference: Kubernetes plugin/pkg/admission/defaulttolerationseconds.
 
-use kactor_objects::admission::default_tolerations;
+use kactor_objects::admission::add_default_tolerations;
+use kactor_objects::json;
 use kactor_objects::status::Status;
-use kactor_objects::tree;
 use serde_json::Value;
 
-use super::{Admission, Plugin};
+use super::plugin::{AdmissionContext, AdmissionPlugin};
 
 pub(super) struct DefaultTolerationSeconds;
 
-impl Plugin for DefaultTolerationSeconds {
-    fn mutate(&self, admission: &Admission<'_>, new: &mut Value) -> Result<(), Status> {
-        if !admission.is("", "Pod") || admission.sub.is_some() {
+impl AdmissionPlugin for DefaultTolerationSeconds {
+    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+        if !admission.is_kind("", "Pod") || admission.subresource.is_some() {
             return Ok(());
         }
-        let n_given = tree::list(new, "spec.tolerations").len();
-        default_tolerations(new);
-        let is_completed = tree::list(new, "spec.tolerations").len() > n_given;
-        if let Some(old) = admission.old.filter(|_| is_completed) {
-            // What was left out and is back is no change: the generation is counted anew.
+        let n_before = json::list(new, "spec.tolerations").len();
+        add_default_tolerations(new);
+        let added_defaults = json::list(new, "spec.tolerations").len() > n_before;
+        if let Some(old) = admission.old.filter(|_| added_defaults) {
+            // Restoring omitted defaults is not a spec change, so recompute the generation.
             (admission.kind.strategy.prepare_update)(new, old);
         }
         Ok(())

@@ -1,56 +1,61 @@
-//! Whether a claim may have devices that others use: only in namespaces whose label says so.
+//! Allows admin access to devices only in namespaces that have the `admin-access` label.
 //!
 //! Reference: Kubernetes pkg/registry/resource `AuthorizedForAdmin` and `AuthorizedForAdminStatus`.
 
-use kactor_objects::field_error::{FieldError, Path};
+use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use serde_json::Value;
 
-use super::{Admission, Plugin, classes};
-use crate::told::Told;
+use super::classes;
+use super::plugin::{AdmissionContext, AdmissionPlugin};
+use crate::admission_output::AdmissionOutput;
 
 const GROUP: &str = "resource.k8s.io";
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
 pub(super) struct DeviceAdminAccess;
 
-impl Plugin for DeviceAdminAccess {
+impl AdmissionPlugin for DeviceAdminAccess {
     fn validate(
         &self,
-        admission: &Admission<'_>,
+        admission: &AdmissionContext<'_>,
         new: Option<&Value>,
-        _: &mut Told,
+        _: &mut AdmissionOutput,
     ) -> Result<(), Status> {
         let (path, field) = match admission.old {
-            Some(_) if admission.is(GROUP, "ResourceClaim") => {
+            Some(_) if admission.is_kind(GROUP, "ResourceClaim") => {
                 ("status.allocation.devices.results", "adminAccess")
             }
-            // What was asked for never changes.
+            // The spec is immutable.
             Some(_) => return Ok(()),
-            None if admission.is(GROUP, "ResourceClaim") => {
+            None if admission.is_kind(GROUP, "ResourceClaim") => {
                 ("spec.devices.requests", "exactly.adminAccess")
             }
-            None if admission.is(GROUP, "ResourceClaimTemplate") => {
+            None if admission.is_kind(GROUP, "ResourceClaimTemplate") => {
                 ("spec.spec.devices.requests", "exactly.adminAccess")
             }
             None => return Ok(()),
         };
         let Some(new) = new else { return Ok(()) };
-        let has = |of: &Value| tree::list(of, path).iter().any(|it| tree::is_true(it, field));
-        if !has(new) || admission.old.is_some_and(has) || is_granted(admission) {
+        let has_admin_access =
+            |object: &Value| json::list(object, path).iter().any(|it| json::is_true(it, field));
+        if !has_admin_access(new)
+            || admission.old.is_some_and(has_admin_access)
+            || namespace_allows_admin_access(admission)
+        {
             return Ok(());
         }
-        let why = format!(
+        let message = format!(
             "admin access to devices requires the `{LABEL}: true` label on the containing namespace"
         );
-        let error = FieldError::forbidden(Path::new(path), why);
+        let error = FieldError::forbidden(FieldPath::new(path), message);
         Err(Status::invalid(admission.kind, meta::name(new), &[error]))
     }
 }
 
-fn is_granted(admission: &Admission<'_>) -> bool {
+fn namespace_allows_admin_access(admission: &AdmissionContext<'_>) -> bool {
     let name = admission.request.resource.namespace.as_deref().unwrap_or_default();
-    let namespace = classes::find(admission.api, "", "namespaces", name);
+    let namespace = classes::find(&admission.deps.store, "", "namespaces", name);
     namespace.is_some_and(|it| meta::label(&it, LABEL) == Some("true"))
 }

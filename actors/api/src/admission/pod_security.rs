@@ -1,32 +1,32 @@
-//! Pod Security: a namespace's labels say what its pods may ask of their node.
+//! Pod Security admission: namespace labels select the Pod Security Standard that pods must meet.
 //!
-//! A pod that asks for more is refused (`enforce`), told of (`warn`) or noted for the audit log (`audit`). Templates are
-//! never refused, only told of, because their pods will be judged; new labels tell which pods are there already that
-//! would be refused. Reference: k8s.io/pod-security-admission admission/admission.go. Without labels a namespace asks for
-//! nothing; nobody is exempt.
+//! A violation is rejected (`enforce`), returned as a warning (`warn`) or recorded in the audit log (`audit`). Pod
+//! templates are never rejected, because their pods are checked later. Changing the labels warns about existing pods
+//! that violate the new level. A namespace without labels is privileged, and there are no exemptions. Reference:
+//! k8s.io/pod-security-admission admission/admission.go.
 
 use std::collections::BTreeMap;
 
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Admission, Plugin};
-use crate::api::Api;
-use crate::told::Told;
+use super::plugin::{AdmissionContext, AdmissionPlugin};
+use crate::admission_output::AdmissionOutput;
+use crate::store_reader::StoreReader;
 
 mod checks;
 mod policy;
 
-use checks::Pod;
-use policy::{Level, LevelVersion, Policy};
+use checks::PodRef;
+use policy::{LevelVersion, PodSecurityPolicy, SecurityLevel};
 
-/// Pods of a namespace that are looked at when its labels change.
-const PODS_LOOKED_AT_MAX: usize = 3000;
+/// Maximum number of existing pods checked when a namespace's labels change.
+const PODS_CHECKED_MAX: usize = 3000;
 
-/// Where kinds other than Pod keep a pod's template: group, resource, path.
+/// The location of the pod template in workload kinds: group, resource, path.
 const TEMPLATES: &[(&str, &str, &str)] = &[
     ("", "podtemplates", "template"),
     ("", "replicationcontrollers", "spec.template"),
@@ -40,84 +40,96 @@ const TEMPLATES: &[(&str, &str, &str)] = &[
 
 pub(super) struct PodSecurity;
 
-impl Plugin for PodSecurity {
+impl AdmissionPlugin for PodSecurity {
     fn validate(
         &self,
-        admission: &Admission<'_>,
+        admission: &AdmissionContext<'_>,
         new: Option<&Value>,
-        told: &mut Told,
+        output: &mut AdmissionOutput,
     ) -> Result<(), Status> {
         let Some(new) = new else {
             return Ok(());
         };
-        let sub = admission.sub.map(|it| it.name);
-        if admission.is("", "Pod") {
-            // Whatever else may change a pod's spec may change what is asked of the node.
-            let matters = sub != Some("status") && admission.old.is_none_or(|it| differs(new, it));
-            return if matters { judge(admission, new, told) } else { Ok(()) };
+        let subresource = admission.subresource.map(|it| it.name);
+        if admission.is_kind("", "Pod") {
+            // Any subresource other than `status` can change the pod spec.
+            let is_significant = subresource != Some("status")
+                && admission.old.is_none_or(|it| is_significant_update(new, it));
+            return if is_significant { evaluate_pod(admission, new, output) } else { Ok(()) };
         }
-        if sub.is_some() {
+        if subresource.is_some() {
             return Ok(());
         }
-        if admission.is("", "Namespace") {
-            return judge_labels(admission, new, told);
+        if admission.is_kind("", "Namespace") {
+            return validate_namespace_labels(admission, new, output);
         }
         let (group, resource) = (admission.kind.group, admission.kind.resource);
-        let row = TEMPLATES.iter().find(|it| (it.0, it.1) == (group, resource));
-        let template = row.map_or(&Value::Null, |it| tree::at(new, it.2));
+        let entry = TEMPLATES.iter().find(|it| (it.0, it.1) == (group, resource));
+        let template = entry.map_or(&Value::Null, |it| json::get(new, it.2));
         if !template.is_null() {
-            let policy = policy_of(admission);
-            tell(&policy, &pod_of(template), told);
+            let policy = namespace_policy(admission);
+            warn_and_audit(&policy, &as_pod(template), output);
         }
         Ok(())
     }
 }
 
-fn pod_of(object: &Value) -> Pod<'_> {
-    Pod { metadata: tree::at(object, "metadata"), spec: tree::at(object, "spec") }
+fn as_pod(object: &Value) -> PodRef<'_> {
+    PodRef { metadata: json::get(object, "metadata"), spec: json::get(object, "spec") }
 }
 
-/// Refuses the pod, or tells what other levels would say of it.
-fn judge(admission: &Admission<'_>, new: &Value, told: &mut Told) -> Result<(), Status> {
-    let policy = policy_of(admission);
-    if policy == Policy::default() {
+/// Enforces the namespace's policy on a pod, then evaluates the `warn` and `audit` levels.
+fn evaluate_pod(
+    admission: &AdmissionContext<'_>,
+    new: &Value,
+    output: &mut AdmissionOutput,
+) -> Result<(), Status> {
+    let policy = namespace_policy(admission);
+    if policy == PodSecurityPolicy::default() {
         return Ok(());
     }
-    let pod = pod_of(new);
+    let pod = as_pod(new);
     let enforced = policy.enforce;
-    told.annotations.insert(annotation("enforce-policy"), enforced.to_string());
-    let found = checks::forbidden(enforced, &pod);
-    if !found.is_empty() {
-        let why = format!("violates PodSecurity \"{enforced}\": {}", checks::details(&found));
-        return Err(admission.forbid(meta::name(new), &why));
+    output.annotations.insert(audit_annotation_key("enforce-policy"), enforced.to_string());
+    let violations = checks::evaluate(enforced, &pod);
+    if !violations.is_empty() {
+        let message =
+            format!("violates PodSecurity \"{enforced}\": {}", checks::format_details(&violations));
+        return Err(admission.forbid(meta::name(new), &message));
     }
-    tell(&policy, &pod, told);
+    warn_and_audit(&policy, &pod, output);
     Ok(())
 }
 
-fn tell(policy: &Policy, pod: &Pod<'_>, told: &mut Told) {
-    let would = |at: LevelVersion| {
-        let found = checks::forbidden(at, pod);
-        let why = || format!("would violate PodSecurity \"{at}\": {}", checks::details(&found));
-        (!found.is_empty()).then(why)
+fn warn_and_audit(policy: &PodSecurityPolicy, pod: &PodRef<'_>, output: &mut AdmissionOutput) {
+    let violation_message = |level: LevelVersion| {
+        let violations = checks::evaluate(level, pod);
+        let message = || {
+            format!(
+                "would violate PodSecurity \"{level}\": {}",
+                checks::format_details(&violations)
+            )
+        };
+        (!violations.is_empty()).then(message)
     };
-    if let Some(why) = would(policy.audit) {
-        told.annotations.insert(annotation("audit-violations"), why);
+    if let Some(message) = violation_message(policy.audit) {
+        output.annotations.insert(audit_annotation_key("audit-violations"), message);
     }
-    if let Some(why) = would(policy.warn) {
-        told.warn(why);
+    if let Some(message) = violation_message(policy.warn) {
+        output.warn(message);
     }
 }
 
-fn annotation(name: &str) -> String {
+fn audit_annotation_key(name: &str) -> String {
     format!("pod-security.kubernetes.io/{name}")
 }
 
-/// Of what may change in a pod, only containers and their images matter: what they were judged by is fixed.
-fn differs(new: &Value, old: &Value) -> bool {
+/// Whether an update changes containers or their images. All other checked fields are immutable.
+fn is_significant_update(new: &Value, old: &Value) -> bool {
     let images = |pod: &Value, list: &str| -> Vec<(String, String)> {
-        let all = tree::list(tree::at(pod, "spec"), list).iter();
-        all.map(|it| (tree::text(it, "name").to_owned(), tree::text(it, "image").to_owned()))
+        let containers = json::list(json::get(pod, "spec"), list).iter();
+        containers
+            .map(|it| (json::text(it, "name").to_owned(), json::text(it, "image").to_owned()))
             .collect()
     };
     ["initContainers", "containers", "ephemeralContainers"]
@@ -125,75 +137,88 @@ fn differs(new: &Value, old: &Value) -> bool {
         .any(|it| images(new, it) != images(old, it))
 }
 
-/// What the namespace of the request asks for. One that is gone asks for nothing: its objects go too.
-fn policy_of(admission: &Admission<'_>) -> Policy {
+/// Returns the policy of the request's namespace. A deleted namespace gets the default policy, since its objects are
+/// being deleted too.
+fn namespace_policy(admission: &AdmissionContext<'_>) -> PodSecurityPolicy {
     let name = admission.request.resource.namespace.as_deref().unwrap_or_default();
     let stored = Key::new("", "namespaces", "", name).ok();
-    let stored = stored.and_then(|it| admission.api.store().get(&it));
-    let seen: Seen =
+    let stored = stored.and_then(|it| admission.deps.store.get(&it));
+    let namespace: PartialNamespace =
         stored.and_then(|it| serde_json::from_slice(&it.value.body).ok()).unwrap_or_default();
-    let labels = seen.metadata.labels.unwrap_or_default();
-    Policy::of(|it| labels.get(it).map(String::as_str)).0
+    let labels = namespace.metadata.labels.unwrap_or_default();
+    PodSecurityPolicy::from_labels(|it| labels.get(it).map(String::as_str)).0
 }
 
-/// What is looked at of a namespace with every pod that is made in it.
+/// The namespace fields that every pod create checks.
 #[derive(Default, Deserialize)]
-struct Seen {
+struct PartialNamespace {
     #[serde(default)]
-    metadata: SeenMetadata,
+    metadata: PartialMetadata,
 }
 
 #[derive(Default, Deserialize)]
-struct SeenMetadata {
+struct PartialMetadata {
     labels: Option<BTreeMap<String, String>>,
 }
 
-/// Labels that can't be read are refused when they are set; stricter ones tell of pods that would now be refused.
-fn judge_labels(admission: &Admission<'_>, new: &Value, told: &mut Told) -> Result<(), Status> {
-    let (policy, errors) = Policy::of(|it| meta::label(new, it));
-    let before = admission.old.map(|old| Policy::of(|it| meta::label(old, it)));
-    if !errors.is_empty() && before.as_ref().is_none_or(|(_, old)| *old != errors) {
+/// Rejects newly set invalid labels. If the level becomes stricter, warns about existing pods that violate it.
+fn validate_namespace_labels(
+    admission: &AdmissionContext<'_>,
+    new: &Value,
+    output: &mut AdmissionOutput,
+) -> Result<(), Status> {
+    let (policy, errors) = PodSecurityPolicy::from_labels(|it| meta::label(new, it));
+    let old_policy =
+        admission.old.map(|old| PodSecurityPolicy::from_labels(|it| meta::label(old, it)));
+    if !errors.is_empty() && old_policy.as_ref().is_none_or(|(_, old)| *old != errors) {
         return Err(Status::invalid(admission.kind, meta::name(new), &errors));
     }
-    let (now, Some(then)) = (policy.enforce, before.map(|(it, _)| it.enforce)) else {
+    let (new_level, Some(old_level)) = (policy.enforce, old_policy.map(|(it, _)| it.enforce))
+    else {
         return Ok(());
     };
-    let relaxed = now.version == then.version && now.level <= then.level;
-    if now.level != Level::Privileged && !relaxed {
-        violations(admission.api, meta::name(new), now).into_iter().for_each(|it| told.warn(it));
+    let is_relaxed = new_level.version == old_level.version && new_level.level <= old_level.level;
+    if new_level.level != SecurityLevel::Privileged && !is_relaxed {
+        existing_pod_warnings(&admission.deps.store, meta::name(new), new_level)
+            .into_iter()
+            .for_each(|it| output.warn(it));
     }
     Ok(())
 }
 
-/// Which pods are there that the level forbids: one line for each set of reasons.
-fn violations(api: &Api, namespace: &str, enforced: LevelVersion) -> Vec<String> {
+/// Lists existing pods that violate the level, with one warning per set of reasons.
+fn existing_pod_warnings(
+    store: &StoreReader,
+    namespace: &str,
+    enforced: LevelVersion,
+) -> Vec<String> {
     let prefix = Key::namespace_prefix("", "pods", namespace);
-    let Ok(page) = api.store().range(&prefix, None, PODS_LOOKED_AT_MAX, None) else {
+    let Ok(page) = store.range(&prefix, None, PODS_CHECKED_MAX, None) else {
         return vec!["failed to list pods while checking new PodSecurity enforce level".to_owned()];
     };
-    let mut found: BTreeMap<String, (String, usize)> = BTreeMap::new();
+    let mut pods_by_reasons: BTreeMap<String, (String, usize)> = BTreeMap::new();
     for stored in &page.items {
         let pod: Value = serde_json::from_slice(&stored.value.body).unwrap_or_default();
-        let forbidden = checks::forbidden(enforced, &pod_of(&pod));
-        if !forbidden.is_empty() {
+        let violations = checks::evaluate(enforced, &as_pod(&pod));
+        if !violations.is_empty() {
             let first = || (stored.key.name().to_owned(), 0);
-            found.entry(checks::reasons(&forbidden)).or_insert_with(first).1 += 1;
+            pods_by_reasons.entry(checks::format_reasons(&violations)).or_insert_with(first).1 += 1;
         }
     }
     let mut warnings = Vec::new();
     if page.remaining > 0 {
-        let seen = page.items.len();
+        let n_checked = page.items.len();
         warnings.push(format!(
-            "new PodSecurity enforce level only checked against the first {seen} of {} existing pods",
-            seen as u64 + page.remaining
+            "new PodSecurity enforce level only checked against the first {n_checked} of {} existing pods",
+            n_checked as u64 + page.remaining
         ));
     }
-    if !found.is_empty() {
+    if !pods_by_reasons.is_empty() {
         warnings.push(format!(
             "existing pods in namespace {namespace:?} violate the new PodSecurity enforce level \"{enforced}\""
         ));
     }
-    let mut pods: Vec<String> = found
+    let mut pods: Vec<String> = pods_by_reasons
         .into_iter()
         .map(|(reasons, (first, n_pods))| match n_pods {
             1 => format!("{first}: {reasons}"),

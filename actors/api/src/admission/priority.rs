@@ -1,37 +1,38 @@
-//! A pod's priority comes from its PriorityClass, or from the one that is everybody's default.
+//! Sets a pod's priority from its PriorityClass, or from the global default class.
 //!
 //! Reference: Kubernetes plugin/pkg/admission/priority.
 
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
-use kactor_store::Stored;
+use kactor_objects::{json, meta};
+use kactor_store::StoredObject;
 use serde_json::Value;
 
-use super::{Admission, Plugin, classes};
-use crate::api::Api;
-use crate::told::Told;
+use super::classes;
+use super::plugin::{AdmissionContext, AdmissionPlugin};
+use crate::admission_output::AdmissionOutput;
+use crate::store_reader::StoreReader;
 
 const GROUP: &str = "scheduling.k8s.io";
 const RESOURCE: &str = "priorityclasses";
-/// How a stored class says that it is the default; bodies are canonical, so all others are never parsed.
-const IS_DEFAULT: &[u8] = b"\"globalDefault\":true";
-/// What a pod has of its class.
+/// Marks a stored class as the default. Stored bodies are canonical JSON, so other classes need not be parsed.
+const GLOBAL_DEFAULT_JSON: &[u8] = b"\"globalDefault\":true";
+/// The pod fields that come from its PriorityClass.
 const FIELDS: [&str; 2] = ["spec.priority", "spec.preemptionPolicy"];
 
-pub(super) struct Priority;
+pub(super) struct PriorityAdmission;
 
-impl Plugin for Priority {
-    fn mutate(&self, admission: &Admission<'_>, new: &mut Value) -> Result<(), Status> {
-        if !admission.is("", "Pod") || admission.sub.is_some() {
+impl AdmissionPlugin for PriorityAdmission {
+    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+        if !admission.is_kind("", "Pod") || admission.subresource.is_some() {
             return Ok(());
         }
         let Some(old) = admission.old else {
-            return resolve(admission, new);
+            return resolve_priority(admission, new);
         };
-        // Who leaves out what this plugin set does not mean to change it.
+        // An update that omits these fields keeps their old values.
         for field in FIELDS {
-            if tree::at(new, field).is_null() {
-                tree::copy(new, old, field);
+            if json::get(new, field).is_null() {
+                json::copy(new, old, field);
             }
         }
         Ok(())
@@ -39,79 +40,80 @@ impl Plugin for Priority {
 
     fn validate(
         &self,
-        admission: &Admission<'_>,
+        admission: &AdmissionContext<'_>,
         new: Option<&Value>,
-        _: &mut Told,
+        _: &mut AdmissionOutput,
     ) -> Result<(), Status> {
-        let Some(new) = new.filter(|it| tree::is_true(it, "globalDefault")) else {
+        let Some(new) = new.filter(|it| json::is_true(it, "globalDefault")) else {
             return Ok(());
         };
-        if !admission.is(GROUP, "PriorityClass") {
+        if !admission.is_kind(GROUP, "PriorityClass") {
             return Ok(());
         }
         let name = meta::name(new);
-        match default_class(admission.api) {
+        match default_class(&admission.deps.store) {
             Some(other) if meta::name(&other) != name => {
                 let other = meta::name(&other);
-                let why = format!(
+                let message = format!(
                     "PriorityClass {other} is already marked as default. Only one default can exist"
                 );
-                Err(admission.forbid(name, &why))
+                Err(admission.forbid(name, &message))
             }
             _ => Ok(()),
         }
     }
 }
 
-/// Writes into the pod what its class says.
-fn resolve(admission: &Admission<'_>, pod: &mut Value) -> Result<(), Status> {
-    let wanted = tree::text(pod, "spec.priorityClassName").to_owned();
-    let class = if wanted.is_empty() {
-        default_class(admission.api)
+/// Copies the priority and the preemption policy from the class to the pod.
+fn resolve_priority(admission: &AdmissionContext<'_>, pod: &mut Value) -> Result<(), Status> {
+    let class_name = json::text(pod, "spec.priorityClassName").to_owned();
+    let class = if class_name.is_empty() {
+        default_class(&admission.deps.store)
     } else {
-        let Some(found) = classes::find(admission.api, GROUP, RESOURCE, &wanted) else {
-            let why = format!("no PriorityClass with name {wanted} was found");
-            return Err(admission.forbid(meta::name(pod), &why));
+        let Some(class) = classes::find(&admission.deps.store, GROUP, RESOURCE, &class_name) else {
+            let message = format!("no PriorityClass with name {class_name} was found");
+            return Err(admission.forbid(meta::name(pod), &message));
         };
-        Some(found)
+        Some(class)
     };
     let class = class.unwrap_or_default();
-    let priority = tree::integer(&class, "value").unwrap_or(0);
-    let policy = match tree::text(&class, "preemptionPolicy") {
+    let priority = json::integer(&class, "value").unwrap_or(0);
+    let policy = match json::text(&class, "preemptionPolicy") {
         "" => "PreemptLowerPriority",
         policy => policy,
     };
-    if let Some(given) = tree::integer(pod, "spec.priority").filter(|it| *it != priority) {
-        let why = format!(
-            "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller \
+    if let Some(pod_value) = json::integer(pod, "spec.priority").filter(|it| *it != priority) {
+        let message = format!(
+            "the integer value of priority ({pod_value}) must not be provided in pod spec; priority admission controller \
              computed {priority} from the given PriorityClass name"
         );
-        return Err(admission.forbid(meta::name(pod), &why));
+        return Err(admission.forbid(meta::name(pod), &message));
     }
-    let given = tree::text(pod, "spec.preemptionPolicy");
-    if !given.is_empty() && given != policy {
-        let why = format!(
-            "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission \
+    let pod_value = json::text(pod, "spec.preemptionPolicy");
+    if !pod_value.is_empty() && pod_value != policy {
+        let message = format!(
+            "the string value of PreemptionPolicy ({pod_value}) must not be provided in pod spec; priority admission \
              controller computed {policy} from the given PriorityClass name"
         );
-        return Err(admission.forbid(meta::name(pod), &why));
+        return Err(admission.forbid(meta::name(pod), &message));
     }
-    if wanted.is_empty() && !meta::name(&class).is_empty() {
-        tree::put(pod, "spec.priorityClassName", meta::name(&class));
+    if class_name.is_empty() && !meta::name(&class).is_empty() {
+        json::set(pod, "spec.priorityClassName", meta::name(&class));
     }
-    tree::put(pod, "spec.priority", priority);
-    tree::put(pod, "spec.preemptionPolicy", policy);
+    json::set(pod, "spec.priority", priority);
+    json::set(pod, "spec.preemptionPolicy", policy);
     Ok(())
 }
 
-/// The class of pods that name none. Of several, which a race may leave, the lowest counts.
-fn default_class(api: &Api) -> Option<Value> {
-    let is_marked =
-        |it: &Stored| it.value.body.windows(IS_DEFAULT.len()).any(|it| it == IS_DEFAULT);
-    classes::all(api, GROUP, RESOURCE)
+/// Returns the global default class. If a race has left several, the one with the lowest value wins.
+fn default_class(store: &StoreReader) -> Option<Value> {
+    let may_be_default = |it: &StoredObject| {
+        it.value.body.windows(GLOBAL_DEFAULT_JSON.len()).any(|it| it == GLOBAL_DEFAULT_JSON)
+    };
+    classes::list(store, GROUP, RESOURCE)
         .into_iter()
-        .filter(is_marked)
+        .filter(may_be_default)
         .filter_map(|it| serde_json::from_slice::<Value>(&it.value.body).ok())
-        .filter(|it| tree::is_true(it, "globalDefault"))
-        .min_by_key(|it| tree::integer(it, "value").unwrap_or(0))
+        .filter(|it| json::is_true(it, "globalDefault"))
+        .min_by_key(|it| json::integer(it, "value").unwrap_or(0))
 }

@@ -1,46 +1,47 @@
-//! ResourceQuotas: what a write takes from the quotas of its namespace, or gives back, is part of its own transaction.
+//! Enforces ResourceQuotas. The quota usage is updated in the same transaction as the object that is written.
 //!
-//! The transaction writes each such quota's `status.used` at the revision that was looked at, so no two writers use the
-//! same room. A bound that `status` does not count yet is not enforced; whoever would use it touches the quota instead,
-//! and so makes a count that is under way begin again (`count.rs`). Reference: Kubernetes
-//! pkg/admission/plugin/resourcequota. A namespace without quotas costs a look for their keys.
+//! The transaction updates each affected quota's `status.used`, with a precondition on the revision that it read, so
+//! two writers never consume the same capacity. A limit that has no entry in `status.used` yet is not enforced. A write
+//! that affects such a limit bumps the quota's revision instead, which restarts any recount in progress (`count.rs`). A
+//! namespace without quotas costs one prefix scan. Reference: Kubernetes pkg/admission/plugin/resourcequota.
 
 use kactor_objects::quantity::Quantity;
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::store::{Key, Precondition, Value as StoreValue, Write};
-use kactor_store::Stored;
+use kactor_store::StoredObject;
 use serde_json::Value;
 
-use super::amounts::{self, Amounts};
-use super::{Admission, Plugin};
-use crate::representation::print;
-use crate::turns::QUOTAS_PREFIX;
+use super::plugin::{AdmissionContext, AdmissionPlugin};
+use super::resource_list::{self, ResourceList};
+use crate::quota_locks::QUOTAS_PREFIX;
+use crate::representation::to_json_bytes;
 
 mod count;
 mod scopes;
 mod usage;
 
-/// More than a transaction can write: beyond them nothing is admitted, so that none is passed over.
+/// Maximum number of quotas read per namespace. It is more than one transaction can write, so a write fails before any
+/// quota is skipped.
 const QUOTAS_MAX: usize = 1000;
 
 pub(super) struct ResourceQuota;
 
-impl Plugin for ResourceQuota {
-    fn mutate(&self, admission: &Admission<'_>, new: &mut Value) -> Result<(), Status> {
-        let is_status = admission.sub.is_some_and(|it| it.name == "status");
-        if let Some(old) = admission.old.filter(|_| is_status && admission.is("", "ResourceQuota"))
+impl AdmissionPlugin for ResourceQuota {
+    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+        let is_status = admission.subresource.is_some_and(|it| it.name == "status");
+        if let Some(old) =
+            admission.old.filter(|_| is_status && admission.is_kind("", "ResourceQuota"))
         {
-            count::complete(admission.api, new, old);
+            count::fill_status(admission.deps, new, old);
         }
         Ok(())
     }
 }
 
-/// The writes that take what the object uses, or more than before, and give back what it no longer does; `new` is absent
-/// when it goes.
-pub(super) fn account(
-    admission: &Admission<'_>,
+/// Returns the writes that apply the change in the object's usage to the quotas. `new` is `None` for a deletion.
+pub(super) fn update_usage(
+    admission: &AdmissionContext<'_>,
     new: Option<&Value>,
 ) -> Result<Vec<Write>, Status> {
     let (kind, old) = (admission.kind, admission.old);
@@ -49,10 +50,12 @@ pub(super) fn account(
     };
     let namespace = meta::namespace(object);
     let mut writes = Vec::new();
-    if let Some(new) = new.filter(|_| admission.is("", "ResourceQuota") && admission.sub.is_none())
-        && old.is_none_or(|old| tree::at(old, "spec") != tree::at(new, "spec"))
+    if let Some(new) =
+        new.filter(|_| admission.is_kind("", "ResourceQuota") && admission.subresource.is_none())
+        && old.is_none_or(|old| json::get(old, "spec") != json::get(new, "spec"))
     {
-        // Creates that were decided without this quota relied on the namespace as it was.
+        // Creates that were planned before this quota existed have a precondition on the namespace's revision. Bumping
+        // that revision makes them retry, and so they see the quota.
         let key = Key::new("", "namespaces", "", namespace).ok();
         writes.extend(key.map(|key| Write::Touch { key }));
     }
@@ -60,120 +63,127 @@ pub(super) fn account(
         return Ok(writes);
     }
     let prefix = format!("{QUOTAS_PREFIX}{namespace}/");
-    let found = admission.api.store().range(&prefix, None, QUOTAS_MAX, None);
-    for quota in found.map(|it| it.items).unwrap_or_default() {
-        let is_itself = admission.is("", "ResourceQuota") && quota.key.name() == meta::name(object);
-        if !is_itself {
+    let page = admission.deps.store.range(&prefix, None, QUOTAS_MAX, None);
+    for quota in page.map(|it| it.items).unwrap_or_default() {
+        let is_same_object =
+            admission.is_kind("", "ResourceQuota") && quota.key.name() == meta::name(object);
+        if !is_same_object {
             writes.extend(charge(admission, &quota, new)?);
         }
     }
     Ok(writes)
 }
 
-/// What the write does to one quota.
+/// Returns the write, if any, that updates one quota.
 fn charge(
-    admission: &Admission<'_>,
-    stored: &Stored,
+    admission: &AdmissionContext<'_>,
+    stored: &StoredObject,
     new: Option<&Value>,
 ) -> Result<Option<Write>, Status> {
     let mut quota: Value = serde_json::from_slice(&stored.value.body).unwrap_or_default();
-    let change = Change::of(admission, &quota, new);
-    let hard = amounts::read(tree::at(&quota, "status.hard"));
-    let mut used = amounts::read(tree::at(&quota, "status.used"));
-    if let Some(pod) = new.filter(|_| admission.is("", "Pod") && admission.old.is_none())
+    let change = UsageChange::new(admission, &quota, new);
+    let hard = resource_list::parse(json::get(&quota, "status.hard"));
+    let mut used = resource_list::parse(json::get(&quota, "status.used"));
+    if let Some(pod) = new.filter(|_| admission.is_kind("", "Pod") && admission.old.is_none())
         && !change.after.is_empty()
+        && !resource_list::has_pod_level_resources(pod)
     {
-        demand(admission, &quota, &hard, pod)?;
+        require_resources(admission, &quota, &hard, pod)?;
     }
+    // A pod's status reports what its node has already done, such as a resize, so it is counted but never rejected.
+    let is_enforced = !(admission.is_kind("", "Pod")
+        && admission.subresource.is_some_and(|it| it.name == "status"));
     let (mut is_changed, mut exceeded) = (false, Vec::new());
-    for (name, limit) in hard.iter().filter(|(name, _)| change.concerns(name)) {
-        let more = change.amount(name);
-        let Some(sum) = used.get(name).map(|it| it.plus(more)) else {
+    for (name, limit) in hard.iter().filter(|(name, _)| change.affects(name)) {
+        let delta = change.delta(name);
+        let Some(sum) = used.get(name).map(|it| it.plus(delta)) else {
             continue;
         };
-        if !more.is_negative() && sum > *limit {
+        if is_enforced && !delta.is_negative() && sum > *limit {
             exceeded.push(name.as_str());
         }
         is_changed = true;
         used.insert(name.clone(), sum.max(Quantity::ZERO));
     }
     if !exceeded.is_empty() {
-        let before = amounts::read(tree::at(&quota, "status.used"));
-        let list = |amount: &dyn Fn(&str) -> Quantity| {
-            let all: Vec<String> =
+        let before = resource_list::parse(json::get(&quota, "status.used"));
+        let format_amounts = |amount: &dyn Fn(&str) -> Quantity| {
+            let entries: Vec<String> =
                 exceeded.iter().map(|name| format!("{name}={}", amount(name))).collect();
-            all.join(",")
+            entries.join(",")
         };
-        let why = format!(
+        let message = format!(
             "exceeded quota: {}, requested: {}, used: {}, limited: {}",
             meta::name(&quota),
-            list(&|name| change.amount(name)),
-            list(&|name| amounts::get(&before, name)),
-            list(&|name| amounts::get(&hard, name)),
+            format_amounts(&|name| change.delta(name)),
+            format_amounts(&|name| resource_list::get(&before, name)),
+            format_amounts(&|name| resource_list::get(&hard, name)),
         );
-        return Err(admission.forbid(new.map_or("", meta::name), &why));
+        return Err(admission.forbid(new.map_or("", meta::name), &message));
     }
     let key = stored.key.clone();
     if !is_changed {
-        let is_uncounted = |name: &str| !used.contains_key(name) && change.concerns(name);
-        let mut bounds = tree::entries(&quota, "spec.hard").map(|(name, _)| name);
-        return Ok(bounds.any(is_uncounted).then_some(Write::Touch { key }));
+        let is_uncounted = |name: &str| !used.contains_key(name) && change.affects(name);
+        let mut limited_names = json::entries(&quota, "spec.hard").map(|(name, _)| name);
+        return Ok(limited_names.any(is_uncounted).then_some(Write::Touch { key }));
     }
-    tree::put(&mut quota, "status.used", amounts::to_value(&used));
+    json::set(&mut quota, "status.used", resource_list::to_value(&used));
     let precondition = Precondition::UidAndRevision(stored.value.uid.clone(), stored.modified);
-    let value = StoreValue { body: print(&quota).into(), ..stored.value.clone() };
+    let value = StoreValue { body: to_json_bytes(&quota).into(), ..stored.value.clone() };
     Ok(Some(Write::Put { key, precondition, value, expires_at: None }))
 }
 
-/// What the written object uses of one quota before and after.
-struct Change {
-    before: Amounts,
-    after: Amounts,
+/// An object's usage of one quota before and after a write.
+struct UsageChange {
+    before: ResourceList,
+    after: ResourceList,
 }
 
-impl Change {
-    fn of(admission: &Admission<'_>, quota: &Value, new: Option<&Value>) -> Self {
+impl UsageChange {
+    fn new(admission: &AdmissionContext<'_>, quota: &Value, new: Option<&Value>) -> Self {
         let (group, resource) = (admission.kind.group, admission.kind.resource);
-        let left_out = count::left_out(quota);
+        let overdue_cutoff = count::overdue_cutoff(quota);
         let used_by = |object: Option<&Value>| {
             object
-                .filter(|it| scopes::cover(quota, (group, resource), it))
-                .map(|it| usage::of((group, resource), it, left_out))
+                .filter(|it| scopes::matches_all(quota, (group, resource), it))
+                .map(|it| usage::object_usage((group, resource), it, overdue_cutoff))
                 .unwrap_or_default()
         };
         Self { before: used_by(admission.old), after: used_by(new) }
     }
 
-    /// How much more is used than before.
-    fn amount(&self, name: &str) -> Quantity {
-        amounts::get(&self.after, name).minus(amounts::get(&self.before, name))
+    /// Returns the increase in usage.
+    fn delta(&self, name: &str) -> Quantity {
+        resource_list::get(&self.after, name).minus(resource_list::get(&self.before, name))
     }
 
-    fn concerns(&self, name: &str) -> bool {
-        !self.amount(name).is_zero()
+    fn affects(&self, name: &str) -> bool {
+        !self.delta(name).is_zero()
     }
 }
 
-/// Where cpu and memory are bounded, every container of a new pod must say how much it wants.
-fn demand(
-    admission: &Admission<'_>,
+/// If the quota limits CPU or memory, every container of a new pod must specify them, unless the pod sets pod-level
+/// resources.
+fn require_resources(
+    admission: &AdmissionContext<'_>,
     quota: &Value,
-    hard: &Amounts,
+    hard: &ResourceList,
     pod: &Value,
 ) -> Result<(), Status> {
     let missing: Vec<String> = hard
         .keys()
-        .filter(|name| usage::MUST_BE_SAID.contains(&name.as_str()))
+        .filter(|name| usage::REQUIRED_RESOURCES.contains(&name.as_str()))
         .filter_map(|name| {
-            let mut silent = usage::silent_containers(pod, name);
-            silent.sort_unstable();
-            silent.dedup();
-            (!silent.is_empty()).then(|| format!("{name} for: {}", silent.join(",")))
+            let mut containers = usage::containers_missing(pod, name);
+            containers.sort_unstable();
+            containers.dedup();
+            (!containers.is_empty()).then(|| format!("{name} for: {}", containers.join(",")))
         })
         .collect();
     if missing.is_empty() {
         return Ok(());
     }
-    let why = format!("failed quota: {}: must specify {}", meta::name(quota), missing.join("; "));
-    Err(admission.forbid(meta::name(pod), &why))
+    let message =
+        format!("failed quota: {}: must specify {}", meta::name(quota), missing.join("; "));
+    Err(admission.forbid(meta::name(pod), &message))
 }

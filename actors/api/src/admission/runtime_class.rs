@@ -1,80 +1,82 @@
-//! What a pod's RuntimeClass adds to it: what its runtime costs beside the containers, and where that runtime is.
+//! Applies a pod's RuntimeClass: its overhead, node selector and tolerations.
 //!
 //! Reference: Kubernetes plugin/pkg/admission/runtimeclass.
 
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use serde_json::Value;
 
-use super::{Admission, Plugin, amounts, classes};
+use super::plugin::{AdmissionContext, AdmissionPlugin};
+use super::{classes, resource_list};
 
 pub(super) struct RuntimeClass;
 
-impl Plugin for RuntimeClass {
-    fn mutate(&self, admission: &Admission<'_>, new: &mut Value) -> Result<(), Status> {
-        if admission.old.is_some() || !admission.is("", "Pod") {
+impl AdmissionPlugin for RuntimeClass {
+    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+        if admission.old.is_some() || !admission.is_kind("", "Pod") {
             return Ok(());
         }
-        let refuse = |pod: &Value, why: &str| admission.forbid(meta::name(pod), why);
-        let class = match tree::text(new, "spec.runtimeClassName") {
+        let reject = |pod: &Value, message: &str| admission.forbid(meta::name(pod), message);
+        let class = match json::text(new, "spec.runtimeClassName") {
             "" => Value::Null,
-            name => classes::find(admission.api, "node.k8s.io", "runtimeclasses", name)
+            name => classes::find(&admission.deps.store, "node.k8s.io", "runtimeclasses", name)
                 .ok_or_else(|| {
-                    refuse(new, &format!("pod rejected: RuntimeClass {name:?} not found"))
+                    reject(new, &format!("pod rejected: RuntimeClass {name:?} not found"))
                 })?,
         };
-        add_overhead(new, tree::at(&class, "overhead.podFixed")).map_err(|why| refuse(new, why))?;
-        select_nodes(new, tree::at(&class, "scheduling.nodeSelector"))
-            .map_err(|why| refuse(new, &why))?;
-        add_tolerations(new, tree::list(&class, "scheduling.tolerations"));
+        add_overhead(new, json::get(&class, "overhead.podFixed"))
+            .map_err(|message| reject(new, message))?;
+        merge_node_selector(new, json::get(&class, "scheduling.nodeSelector"))
+            .map_err(|message| reject(new, &message))?;
+        add_tolerations(new, json::list(&class, "scheduling.tolerations"));
         Ok(())
     }
 }
 
-/// A pod may say its overhead itself only if it says the same.
+/// A pod may set its own overhead only if it equals that of the RuntimeClass.
 fn add_overhead(pod: &mut Value, overhead: &Value) -> Result<(), &'static str> {
-    let given = tree::at(pod, "spec.overhead");
-    match (given.is_null(), overhead.is_null()) {
+    let pod_overhead = json::get(pod, "spec.overhead");
+    match (pod_overhead.is_null(), overhead.is_null()) {
         (true, true) => Ok(()),
         (false, true) => Err(
             "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
         ),
-        (false, false) if amounts::read(given) != amounts::read(overhead) => {
+        (false, false) if resource_list::parse(pod_overhead) != resource_list::parse(overhead) => {
             Err("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead")
         }
         (_, false) => {
-            tree::put(pod, "spec.overhead", overhead.clone());
+            json::set(pod, "spec.overhead", overhead.clone());
             Ok(())
         }
     }
 }
 
-fn select_nodes(pod: &mut Value, selector: &Value) -> Result<(), String> {
-    for (key, value) in tree::entries(selector, "") {
-        let given = tree::at(pod, "spec.nodeSelector").get(key);
-        if let Some(given) = given.filter(|it| *it != value) {
-            let (value, given) =
-                (value.as_str().unwrap_or_default(), given.as_str().unwrap_or_default());
+fn merge_node_selector(pod: &mut Value, selector: &Value) -> Result<(), String> {
+    for (key, value) in json::entries(selector, "") {
+        let pod_value = json::get(pod, "spec.nodeSelector").get(key);
+        if let Some(pod_value) = pod_value.filter(|it| *it != value) {
+            let (value, pod_value) =
+                (value.as_str().unwrap_or_default(), pod_value.as_str().unwrap_or_default());
             return Err(format!(
-                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {given}"
+                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {pod_value}"
             ));
         }
-        let all = tree::object(tree::place(pod, "spec.nodeSelector"));
-        all.insert(key.to_owned(), value.clone());
+        let node_selector = json::ensure_object(json::entry_mut(pod, "spec.nodeSelector"));
+        node_selector.insert(key.to_owned(), value.clone());
     }
     Ok(())
 }
 
-/// Adds those that the pod does not have already.
+/// Adds the tolerations that the pod does not have yet.
 fn add_tolerations(pod: &mut Value, tolerations: &[Value]) {
-    let mut all = tree::list(pod, "spec.tolerations").to_vec();
-    let n_before = all.len();
+    let mut merged = json::list(pod, "spec.tolerations").to_vec();
+    let n_before = merged.len();
     for it in tolerations {
-        if !all.contains(it) {
-            all.push(it.clone());
+        if !merged.contains(it) {
+            merged.push(it.clone());
         }
     }
-    if all.len() > n_before {
-        tree::put(pod, "spec.tolerations", all);
+    if merged.len() > n_before {
+        json::set(pod, "spec.tolerations", merged);
     }
 }

@@ -1,27 +1,31 @@
-//! Claims, volumes and their classes of attributes are born with a finalizer, so that none goes while it is used.
+//! Adds a protection finalizer to new PVCs, PersistentVolumes and VolumeAttributesClasses, so that they are not deleted
+//! while in use.
 //!
-//! The controllers that protect them take it off. Reference: Kubernetes
+//! The protection controllers remove it. Reference: Kubernetes
 //! plugin/pkg/admission/storage/storageobjectinuseprotection.
 
+use kactor_model::well_known::{
+    PV_PROTECTION_FINALIZER, PVC_PROTECTION_FINALIZER, VAC_PROTECTION_FINALIZER,
+};
 use kactor_objects::meta;
 use kactor_objects::status::Status;
 use serde_json::Value;
 
-use super::{Admission, Plugin};
+use super::plugin::{AdmissionContext, AdmissionPlugin};
 
 /// Group, kind and finalizer.
 const FINALIZERS: &[(&str, &str, &str)] = &[
-    ("", "PersistentVolume", "kubernetes.io/pv-protection"),
-    ("", "PersistentVolumeClaim", "kubernetes.io/pvc-protection"),
-    ("storage.k8s.io", "VolumeAttributesClass", "kubernetes.io/vac-protection"),
+    ("", "PersistentVolume", PV_PROTECTION_FINALIZER),
+    ("", "PersistentVolumeClaim", PVC_PROTECTION_FINALIZER),
+    ("storage.k8s.io", "VolumeAttributesClass", VAC_PROTECTION_FINALIZER),
 ];
 
 pub(super) struct StorageObjectInUseProtection;
 
-impl Plugin for StorageObjectInUseProtection {
-    fn mutate(&self, admission: &Admission<'_>, new: &mut Value) -> Result<(), Status> {
-        let row = FINALIZERS.iter().find(|(group, kind, _)| admission.is(group, kind));
-        if let (None, Some((_, _, finalizer))) = (admission.old, row) {
+impl AdmissionPlugin for StorageObjectInUseProtection {
+    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+        let entry = FINALIZERS.iter().find(|(group, kind, _)| admission.is_kind(group, kind));
+        if let (None, Some((_, _, finalizer))) = (admission.old, entry) {
             meta::add_finalizer(new, finalizer);
         }
         Ok(())

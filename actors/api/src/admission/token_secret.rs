@@ -1,83 +1,97 @@
-//! Secrets of the type `kubernetes.io/service-account-token`: whoever writes one finds the account's token in it.
+//! Populates Secrets of type `kubernetes.io/service-account-token` when the token controller writes them.
 //!
-//! Kubernetes leaves this to a controller with the signing key; here only the API signs, so what is missing is filled in with every
-//! write. The token has no end of its own: it is bound to the Secret and the account, and refused when one of them is gone.
-//! Reference: Kubernetes pkg/controller/serviceaccount/tokens_controller.go.
+//! Only the API server can sign tokens, so the controller's patch acts as the token request. Other writes are not
+//! populated, because the response would reveal the token to a user who may not read the Secret. The token never
+//! expires, but it becomes invalid when the Secret or the ServiceAccount is deleted. Reference: Kubernetes
+//! pkg/controller/serviceaccount/tokens_controller.go.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_model::well_known::{SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION};
 use kactor_objects::kinds::secret::SERVICE_ACCOUNT_TOKEN;
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
-use super::{Admission, Plugin};
+use super::plugin::{AdmissionContext, AdmissionPlugin};
 use crate::request::DryRun;
-use crate::token::{Bound, Reference};
+use crate::token::{BoundObjectRef, KubernetesClaims};
 
-const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
-const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+const CONTROLLER: &str = "system:serviceaccount:kube-system:token-secrets-controller";
 
 pub(super) struct TokenSecret;
 
-impl Plugin for TokenSecret {
-    fn mutate(&self, admission: &Admission<'_>, new: &mut Value) -> Result<(), Status> {
-        if admission.is("", "Secret") { complete(admission, new) } else { Ok(()) }
+impl AdmissionPlugin for TokenSecret {
+    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+        let is_controller = admission.request.caller.user.name == CONTROLLER;
+        if is_controller && admission.is_kind("", "Secret") {
+            populate(admission, new)
+        } else {
+            Ok(())
+        }
     }
 }
 
-/// Fills in what a token Secret lacks, if its ServiceAccount is there.
-fn complete(admission: &Admission<'_>, secret: &mut Value) -> Result<(), Status> {
-    if tree::text(secret, "type") != SERVICE_ACCOUNT_TOKEN || meta::is_terminating(secret) {
+/// Fills in the missing data of a token Secret, if its ServiceAccount exists.
+fn populate(admission: &AdmissionContext<'_>, secret: &mut Value) -> Result<(), Status> {
+    if json::text(secret, "type") != SERVICE_ACCOUNT_TOKEN || meta::is_terminating(secret) {
         return Ok(());
     }
-    let api = admission.api;
+    let deps = admission.deps;
     let namespace = admission.request.resource.namespace.clone().unwrap_or_default();
-    let name = meta::annotation(secret, ACCOUNT_NAME).unwrap_or_default().to_owned();
-    let stored = |resource: &str, namespace: &str, name: &str| {
-        api.store().get(&Key::new("", resource, namespace, name).ok()?)
+    let name =
+        meta::annotation(secret, SERVICE_ACCOUNT_NAME_ANNOTATION).unwrap_or_default().to_owned();
+    let get_stored = |resource: &str, namespace: &str, name: &str| {
+        deps.store.get(&Key::new("", resource, namespace, name).ok()?)
     };
-    let Some(account) = stored("serviceaccounts", &namespace, &name) else {
-        return Ok(()); // The token-secrets controller has it written again, or deletes it.
+    let Some(account) = get_stored("serviceaccounts", &namespace, &name) else {
+        return Ok(()); // The token-secrets controller will retry or delete the Secret.
     };
     let uid = account.value.uid.to_string();
-    if meta::annotation(secret, ACCOUNT_UID).is_some_and(|it| !it.is_empty() && it != uid) {
-        return Ok(()); // Of an earlier life of the account.
+    if meta::annotation(secret, SERVICE_ACCOUNT_UID_ANNOTATION)
+        .is_some_and(|it| !it.is_empty() && it != uid)
+    {
+        return Ok(()); // The Secret belongs to an earlier ServiceAccount of the same name.
     }
-    let annotations = tree::object(tree::place(secret, "metadata.annotations"));
-    annotations.insert(ACCOUNT_UID.to_owned(), uid.clone().into());
-    let lacks = |secret: &Value, key: &str| tree::text(tree::at(secret, "data"), key).is_empty();
+    let annotations = json::ensure_object(json::entry_mut(secret, "metadata.annotations"));
+    annotations.insert(SERVICE_ACCOUNT_UID_ANNOTATION.to_owned(), uid.clone().into());
+    if json::is_true(secret, "immutable") {
+        return Ok(());
+    }
+    let lacks_key =
+        |secret: &Value, key: &str| json::text(json::get(secret, "data"), key).is_empty();
     let put = |secret: &mut Value, key: &str, value: &str| {
-        let data = tree::object(tree::place(secret, "data"));
+        let data = json::ensure_object(json::entry_mut(secret, "data"));
         data.insert(key.to_owned(), STANDARD.encode(value).into());
     };
     if secret.pointer("/data/ca.crt").and_then(Value::as_str).is_none_or(str::is_empty)
-        // A namespace that was just made has no copy of its own yet.
-        && let Some(published) = [&namespace, "kube-system"]
+        // Fall back to the root CA ConfigMap in kube-system, because a new namespace may not have its own copy yet.
+        && let Some(root_ca) = [&namespace, "kube-system"]
             .into_iter()
-            .find_map(|it| stored("configmaps", it, "kube-root-ca.crt"))
+            .find_map(|it| get_stored("configmaps", it, "kube-root-ca.crt"))
     {
-        let map: Value = serde_json::from_slice(&published.value.body).unwrap_or_default();
-        if let Some(authority) = map.pointer("/data/ca.crt").and_then(Value::as_str) {
-            put(secret, "ca.crt", authority);
+        let config_map: Value = serde_json::from_slice(&root_ca.value.body).unwrap_or_default();
+        if let Some(ca_certificate) = config_map.pointer("/data/ca.crt").and_then(Value::as_str) {
+            put(secret, "ca.crt", ca_certificate);
         }
     }
-    if lacks(secret, "namespace") {
+    if lacks_key(secret, "namespace") {
         put(secret, "namespace", &namespace);
     }
-    // Who only tries gets none: it would be good for as long as a Secret that stands already.
-    if lacks(secret, "token") && admission.request.options.dry_run == DryRun::No {
-        let bound = Bound {
+    // A dry run gets no token: if the Secret already exists, the returned token would be valid although it was never
+    // stored.
+    if lacks_key(secret, "token") && admission.request.options.dry_run == DryRun::No {
+        let claims = KubernetesClaims {
             namespace: namespace.clone(),
-            secret: Some(Reference {
+            secret: Some(BoundObjectRef {
                 name: meta::name(secret).to_owned(),
                 uid: meta::uid(secret).to_owned(),
             }),
-            serviceaccount: Reference { name, uid },
-            ..Bound::default()
+            serviceaccount: BoundObjectRef { name, uid },
+            ..KubernetesClaims::default()
         };
-        let token = api.issue_endless(bound)?;
+        let token = deps.tokens.issue_non_expiring_token(claims)?;
         put(secret, "token", &token);
     }
     Ok(())

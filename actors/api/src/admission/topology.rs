@@ -1,57 +1,58 @@
-//! Where a pod runs, as labels of the pod: the zone and region of its node, for the downward API and for selectors.
+//! Copies the node's zone and region labels to its pods, for the downward API and for selectors.
 //!
-//! A binding brings them; a pod that is made for a node has them from the start. What somebody chose stays. Reference:
+//! The labels are added at binding, or at creation if `spec.nodeName` is set. Existing labels are kept. Reference:
 //! Kubernetes plugin/pkg/admission/podtopologylabels.
 
 use std::collections::BTreeMap;
 
+use kactor_model::well_known::{REGION_LABEL, ZONE_LABEL};
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Admission, Plugin};
-use crate::api::Api;
+use super::plugin::{AdmissionContext, AdmissionPlugin};
+use crate::store_reader::StoreReader;
 
-const LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
+const LABELS: [&str; 2] = [ZONE_LABEL, REGION_LABEL];
 
-/// All that is read of a node here: each binding reads one, and its status is long.
+/// Only the labels of a node are parsed: every binding reads a node, and its status is large.
 #[derive(Default, Deserialize)]
-struct Labelled {
-    metadata: Metadata,
+struct PartialNode {
+    metadata: PartialMetadata,
 }
 
 #[derive(Default, Deserialize)]
-struct Metadata {
+struct PartialMetadata {
     #[serde(default)]
     labels: BTreeMap<String, String>,
 }
 
 pub(super) struct PodTopology;
 
-impl Plugin for PodTopology {
-    fn mutate(&self, admission: &Admission<'_>, new: &mut Value) -> Result<(), Status> {
-        if admission.is("", "Pod") && admission.old.is_none() {
-            let node = tree::text(new, "spec.nodeName").to_owned();
-            label_by_node(admission.api, &node, new);
+impl AdmissionPlugin for PodTopology {
+    fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
+        if admission.is_kind("", "Pod") && admission.old.is_none() {
+            let node = json::text(new, "spec.nodeName").to_owned();
+            copy_topology_labels(&admission.deps.store, &node, new);
         }
         Ok(())
     }
 }
 
-/// Gives the object (a pod, or the binding of one) the labels of the node that it lacks. A node that is not there has none.
-pub(crate) fn label_by_node(api: &Api, node: &str, object: &mut Value) {
+/// Adds the node's topology labels to a pod or a binding that lacks them. Does nothing if the node does not exist.
+pub(crate) fn copy_topology_labels(store: &StoreReader, node: &str, object: &mut Value) {
     let key = Key::new("", "nodes", "", node).ok().filter(|_| !node.is_empty());
-    let Some(stored) = key.and_then(|it| api.store().get(&it)) else {
+    let Some(stored) = key.and_then(|it| store.get(&it)) else {
         return;
     };
-    let node: Labelled = serde_json::from_slice(&stored.value.body).unwrap_or_default();
+    let node: PartialNode = serde_json::from_slice(&stored.value.body).unwrap_or_default();
     for key in LABELS {
         if let Some(value) = node.metadata.labels.get(key)
             && meta::label(object, key).is_none()
         {
-            meta::put_label(object, key, value);
+            meta::set_label(object, key, value);
         }
     }
 }

@@ -1,25 +1,25 @@
-//! `audit.k8s.io/v1` Policy: which requests an audit log keeps, and how much of them. The first rule that matches decides.
+//! The `audit.k8s.io/v1` Policy: which requests are logged, and in how much detail. The first matching rule applies.
 //!
 //! Reference: k8s.io/apiserver pkg/audit/policy and pkg/apis/audit/validation.
 
-use kactor_objects::field_error::{FieldError, Path};
+use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::names;
 use serde_json::Value;
 
-use super::{AuditRecord, Stage, event};
-use crate::config_file::{self, ConfigError, Faults, Node};
+use super::{AuditRecord, AuditStage, event};
+use crate::config_file::{self, ConfigError, ConfigErrors, ConfigNode};
 use crate::request::Resource;
 
-/// How much of a request is kept; each has what those before it have.
+/// How much of a request is logged. Each level includes the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Level {
+pub(super) enum AuditLevel {
     None,
     Metadata,
     Request,
     RequestResponse,
 }
 
-impl Level {
+impl AuditLevel {
     const ALL: [Self; 4] = [Self::None, Self::Metadata, Self::Request, Self::RequestResponse];
 
     pub fn as_str(self) -> &'static str {
@@ -32,31 +32,31 @@ impl Level {
     }
 }
 
-/// What one request is worth.
+/// The audit settings for one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Wanted {
-    pub level: Level,
+pub(super) struct RequestAuditConfig {
+    pub level: AuditLevel,
     pub omits_managed_fields: bool,
 }
 
 #[derive(Debug)]
-pub struct Policy {
-    rules: Vec<Rule>,
-    omit_stages: Vec<Stage>,
+pub struct AuditPolicy {
+    rules: Vec<AuditRule>,
+    omit_stages: Vec<AuditStage>,
     omits_managed_fields: bool,
 }
 
-/// Empty lists match everything.
+/// One rule of the policy. An empty list matches everything.
 #[derive(Debug)]
-struct Rule {
-    level: Level,
+struct AuditRule {
+    level: AuditLevel,
     users: Vec<String>,
     groups: Vec<String>,
     verbs: Vec<String>,
     resources: Vec<GroupResources>,
     namespaces: Vec<String>,
-    urls: Vec<String>,
-    omit_stages: Vec<Stage>,
+    non_resource_urls: Vec<String>,
+    omit_stages: Vec<AuditStage>,
     omits_managed_fields: Option<bool>,
 }
 
@@ -67,43 +67,43 @@ struct GroupResources {
     names: Vec<String>,
 }
 
-impl Policy {
-    /// Reads a policy file.
+impl AuditPolicy {
+    /// Parses a policy file.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let tree = config_file::parse(text, "audit.k8s.io/v1", "Policy")?;
-        let (root, mut faults) = (Node::root(&tree), Faults::default());
+        let json = config_file::parse(text, "audit.k8s.io/v1", "Policy")?;
+        let (root, mut errors) = (ConfigNode::root(&json), ConfigErrors::default());
         let fields = ["apiVersion", "kind", "metadata", "rules", "omitStages", "omitManagedFields"];
-        root.check(&fields, &mut faults);
-        let rules = root.items("rules", &mut faults);
+        root.check_fields(&fields, &mut errors);
+        let rules = root.items("rules", &mut errors);
         if rules.is_empty() {
-            let fault = "a policy without rules keeps nothing";
-            faults.add(FieldError::required(Path::new("rules"), fault));
+            let detail = "an audit policy needs at least one rule";
+            errors.add(FieldError::required(FieldPath::new("rules"), detail));
         }
         let policy = Self {
-            rules: rules.iter().map(|it| Rule::read(it, &mut faults)).collect(),
-            omit_stages: stages(&root, &mut faults),
-            omits_managed_fields: root.flag("omitManagedFields", &mut faults).unwrap_or(false),
+            rules: rules.iter().map(|it| AuditRule::parse(it, &mut errors)).collect(),
+            omit_stages: parse_stages(&root, &mut errors),
+            omits_managed_fields: root.boolean("omitManagedFields", &mut errors).unwrap_or(false),
         };
-        faults.end(policy)
+        errors.finish(policy)
     }
 
-    /// The event that the log keeps of this stage, if it keeps any.
+    /// Returns the event to log for this stage, if any.
     pub fn event(&self, record: &AuditRecord<'_>) -> Option<Value> {
-        self.wants(record).map(|wanted| event::event(record, wanted))
+        self.evaluate(record).map(|config| event::build_event(record, config))
     }
 
-    fn wants(&self, record: &AuditRecord<'_>) -> Option<Wanted> {
+    fn evaluate(&self, record: &AuditRecord<'_>) -> Option<RequestAuditConfig> {
         let rule = self.rules.iter().find(|it| it.matches(record))?;
         let omitted = self.omit_stages.contains(&record.stage)
             || rule.omit_stages.contains(&record.stage)
-            || rule.level == Level::None;
+            || rule.level == AuditLevel::None;
         let omits_managed_fields = rule.omits_managed_fields.unwrap_or(self.omits_managed_fields);
-        (!omitted).then_some(Wanted { level: rule.level, omits_managed_fields })
+        (!omitted).then_some(RequestAuditConfig { level: rule.level, omits_managed_fields })
     }
 }
 
-impl Rule {
-    fn read(node: &Node<'_>, faults: &mut Faults) -> Self {
+impl AuditRule {
+    fn parse(node: &ConfigNode<'_>, errors: &mut ConfigErrors) -> Self {
         let fields = [
             "level",
             "users",
@@ -115,26 +115,26 @@ impl Rule {
             "omitStages",
             "omitManagedFields",
         ];
-        node.check(&fields, faults);
-        let resources = node.items("resources", faults);
+        node.check_fields(&fields, errors);
+        let resources = node.items("resources", errors);
         let rule = Self {
-            level: level(node, faults),
-            users: node.texts("users", faults),
-            groups: node.texts("userGroups", faults),
-            verbs: node.texts("verbs", faults),
-            resources: resources.iter().map(|it| GroupResources::read(it, faults)).collect(),
-            namespaces: node.texts("namespaces", faults),
-            urls: node.texts("nonResourceURLs", faults),
-            omit_stages: stages(node, faults),
-            omits_managed_fields: node.flag("omitManagedFields", faults),
+            level: parse_level(node, errors),
+            users: node.strings("users", errors),
+            groups: node.strings("userGroups", errors),
+            verbs: node.strings("verbs", errors),
+            resources: resources.iter().map(|it| GroupResources::parse(it, errors)).collect(),
+            namespaces: node.strings("namespaces", errors),
+            non_resource_urls: node.strings("nonResourceURLs", errors),
+            omit_stages: parse_stages(node, errors),
+            omits_managed_fields: node.boolean("omitManagedFields", errors),
         };
-        rule.check_urls(&node.path.child("nonResourceURLs"), faults);
+        rule.check_urls(&node.path.child("nonResourceURLs"), errors);
         rule
     }
 
-    fn check_urls(&self, path: &Path, faults: &mut Faults) {
-        for (at, url) in self.urls.iter().enumerate().filter(|(_, it)| *it != "*") {
-            let fault = match url.strip_suffix('*').unwrap_or(url) {
+    fn check_urls(&self, path: &FieldPath, errors: &mut ConfigErrors) {
+        for (index, url) in self.non_resource_urls.iter().enumerate().filter(|(_, it)| *it != "*") {
+            let detail = match url.strip_suffix('*').unwrap_or(url) {
                 it if !it.starts_with('/') => {
                     "non-resource URL rules must begin with a '/' character"
                 }
@@ -143,109 +143,113 @@ impl Rule {
                 }
                 _ => continue,
             };
-            faults.add(FieldError::invalid(path.index(at), url.as_str(), fault));
+            errors.add(FieldError::invalid(path.index(index), url.as_str(), detail));
         }
-        let is_of_resources = !self.resources.is_empty() || !self.namespaces.is_empty();
-        if is_of_resources && !self.urls.is_empty() {
-            let fault = "rules cannot apply to both regular resources and non-resource URLs";
-            faults.add(FieldError::invalid(path.clone(), self.urls.clone(), fault));
+        let is_resource_rule = !self.resources.is_empty() || !self.namespaces.is_empty();
+        if is_resource_rule && !self.non_resource_urls.is_empty() {
+            let detail = "rules cannot apply to both regular resources and non-resource URLs";
+            errors.add(FieldError::invalid(path.clone(), self.non_resource_urls.clone(), detail));
         }
     }
 
-    /// Judged by who really asks, not by whom they act as.
+    /// Matches the authenticated user, not the impersonated one.
     fn matches(&self, record: &AuditRecord<'_>) -> bool {
         let caller = record.caller;
         let user = caller.impersonator.as_ref().unwrap_or(&caller.user);
-        let has = |list: &[String], it: &str| list.is_empty() || list.iter().any(|one| one == it);
-        if !has(&self.users, &user.name) || !has(&self.verbs, record.verb) {
+        let list_matches =
+            |list: &[String], it: &str| list.is_empty() || list.iter().any(|entry| entry == it);
+        if !list_matches(&self.users, &user.name) || !list_matches(&self.verbs, record.verb) {
             return false;
         }
-        if !self.groups.is_empty() && !self.groups.iter().any(|it| user.is_in(it)) {
+        if !self.groups.is_empty() && !self.groups.iter().any(|it| user.is_in_group(it)) {
             return false;
         }
-        let of_resources = !self.resources.is_empty() || !self.namespaces.is_empty();
+        let is_resource_rule = !self.resources.is_empty() || !self.namespaces.is_empty();
         match record.resource {
-            Some(it) if of_resources => {
-                has(&self.namespaces, it.namespace.as_deref().unwrap_or_default())
-                    && (self.resources.is_empty() || self.resources.iter().any(|one| one.has(it)))
+            Some(it) if is_resource_rule => {
+                list_matches(&self.namespaces, it.namespace.as_deref().unwrap_or_default())
+                    && (self.resources.is_empty()
+                        || self.resources.iter().any(|entry| entry.matches(it)))
             }
-            None if !of_resources && !self.urls.is_empty() => {
+            None if !is_resource_rule && !self.non_resource_urls.is_empty() => {
                 let uri = caller.origin.as_ref().map_or("", |it| it.uri.as_str());
                 let path = uri.split('?').next().unwrap_or_default();
-                self.urls.iter().any(|it| match it.strip_suffix('*') {
-                    Some(beginning) => path.starts_with(beginning),
+                self.non_resource_urls.iter().any(|it| match it.strip_suffix('*') {
+                    Some(prefix) => path.starts_with(prefix),
                     None => path == it,
                 })
             }
-            _ => !of_resources && self.urls.is_empty(),
+            _ => !is_resource_rule && self.non_resource_urls.is_empty(),
         }
     }
 }
 
 impl GroupResources {
-    fn read(node: &Node<'_>, faults: &mut Faults) -> Self {
-        node.check(&["group", "resources", "resourceNames"], faults);
-        let read = Self {
-            group: node.text("group", faults),
-            resources: node.texts("resources", faults),
-            names: node.texts("resourceNames", faults),
+    fn parse(node: &ConfigNode<'_>, errors: &mut ConfigErrors) -> Self {
+        node.check_fields(&["group", "resources", "resourceNames"], errors);
+        let parsed = Self {
+            group: node.string("group", errors),
+            resources: node.strings("resources", errors),
+            names: node.strings("resourceNames", errors),
         };
-        if !read.group.is_empty() {
-            let wrong = names::dns1123_subdomain(&read.group);
+        if !parsed.group.is_empty() {
+            let problems = names::dns1123_subdomain(&parsed.group);
             let path = node.path.child("group");
-            FieldError::each_invalid(&path, &read.group, wrong)
+            FieldError::each_invalid(&path, &parsed.group, problems)
                 .into_iter()
-                .for_each(|it| faults.add(it));
+                .for_each(|it| errors.add(it));
         }
-        if !read.names.is_empty() && read.resources.is_empty() {
-            let fault = "using resourceNames requires at least one resource";
+        if !parsed.names.is_empty() && parsed.resources.is_empty() {
+            let detail = "using resourceNames requires at least one resource";
             let path = node.path.child("resourceNames");
-            faults.add(FieldError::invalid(path, read.names.clone(), fault));
+            errors.add(FieldError::invalid(path, parsed.names.clone(), detail));
         }
-        read
+        parsed
     }
 
-    /// `pods`, `pods/log`, `pods/*`, `*/scale`, `*`
-    fn has(&self, asked: &Resource) -> bool {
-        if self.group != asked.group {
+    /// Matches patterns such as `pods`, `pods/log`, `pods/*`, `*/scale` and `*`.
+    fn matches(&self, requested: &Resource) -> bool {
+        if self.group != requested.group {
             return false;
         }
-        let name = asked.name.as_deref().unwrap_or_default();
+        let name = requested.name.as_deref().unwrap_or_default();
         if !self.names.is_empty() && !self.names.iter().any(|it| it == name) {
             return false;
         }
-        let sub = asked.subresource.as_deref();
-        let is_meant = |it: &String| match it.split_once('/') {
-            None => it == "*" || (sub.is_none() && *it == asked.resource),
-            Some(("*", of_any)) => sub == Some(of_any),
-            Some((resource, "*")) => resource == asked.resource,
-            Some((resource, one)) => resource == asked.resource && sub == Some(one),
+        let requested_subresource = requested.subresource.as_deref();
+        let is_match = |it: &String| match it.split_once('/') {
+            None => it == "*" || (requested_subresource.is_none() && *it == requested.resource),
+            Some(("*", subresource)) => requested_subresource == Some(subresource),
+            Some((resource, "*")) => resource == requested.resource,
+            Some((resource, subresource)) => {
+                resource == requested.resource && requested_subresource == Some(subresource)
+            }
         };
-        self.resources.is_empty() || self.resources.iter().any(is_meant)
+        self.resources.is_empty() || self.resources.iter().any(is_match)
     }
 }
 
-fn level(rule: &Node<'_>, faults: &mut Faults) -> Level {
-    let (word, path) = (rule.text("level", faults), rule.path.child("level"));
-    if let Some(level) = Level::ALL.into_iter().find(|it| it.as_str() == word) {
+fn parse_level(rule: &ConfigNode<'_>, errors: &mut ConfigErrors) -> AuditLevel {
+    let (name, path) = (rule.string("level", errors), rule.path.child("level"));
+    if let Some(level) = AuditLevel::ALL.into_iter().find(|it| it.as_str() == name) {
         return level;
     }
-    faults.add(match word.as_str() {
+    errors.add(match name.as_str() {
         "" => FieldError::required(path, ""),
-        _ => FieldError::not_supported(path, word, &Level::ALL.map(Level::as_str)),
+        _ => FieldError::not_supported(path, name, &AuditLevel::ALL.map(AuditLevel::as_str)),
     });
-    Level::None
+    AuditLevel::None
 }
 
-fn stages(node: &Node<'_>, faults: &mut Faults) -> Vec<Stage> {
+fn parse_stages(node: &ConfigNode<'_>, errors: &mut ConfigErrors) -> Vec<AuditStage> {
     let mut stages = Vec::new();
-    for (at, word) in node.texts("omitStages", faults).into_iter().enumerate() {
-        match Stage::ALL.into_iter().find(|it| it.as_str() == word) {
+    for (index, name) in node.strings("omitStages", errors).into_iter().enumerate() {
+        match AuditStage::ALL.into_iter().find(|it| it.as_str() == name) {
             Some(stage) => stages.push(stage),
             None => {
-                let path = node.path.child("omitStages").index(at);
-                let known = Stage::ALL.map(Stage::as_str);
-                faults.add(FieldError::not_supported(path, word, &known));
+                let path = node.path.child("omitStages").index(index);
+                let supported = AuditStage::ALL.map(AuditStage::as_str);
+                errors.add(FieldError::not_supported(path, name, &supported));
             }
         }
     }

@@ -1,7 +1,8 @@
-//! Audit events on their way to the operator's webhook: in batches, in order, one batch at a time.
+//! Sends audit events to the audit webhook in order, one batch at a time.
 //!
-//! A request leaves its event in a bounded buffer and goes on. What finds no room there, or is refused again and again, is counted
-//! and told in kactor's own log. A batch whose answer was lost is sent again, so the webhook may hear an event twice.
+//! A request puts its event into a bounded buffer and continues. Events that overflow the buffer or are rejected
+//! repeatedly are counted and reported in kactor's log. A batch whose response was lost is sent again, so the webhook
+//! may receive an event twice.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -12,192 +13,214 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{Either, Shared, select};
-use kactor_runtime::env::{BoxFuture, Env, Lane};
+use kactor_runtime::env::{BoxFuture, Env, Executor};
 use tokio::sync::mpsc;
 
-use crate::outside::{Outside, Unposted};
-use crate::remote::{PostError, Remote, post};
+use crate::egress::{Egress, SendError};
+use crate::webhook_client::{PostError, WebhookEndpoint, post};
 
 const BUFFER_BYTES_MAX: usize = 64 << 20;
-/// A batch is sent when it has grown to this, whatever it counts.
-const BATCH_BYTES: usize = 4 << 20;
-const POST_TIME_MAX: Duration = Duration::from_secs(30);
-/// So often a batch may fail with a webhook that is there: the batch may be the cause, and others wait behind it.
+/// A batch is sent once it reaches this size, regardless of its event count.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+const POST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of attempts for a batch that a reachable webhook rejects. The batch is then dropped, because its
+/// contents may be the cause and it would block all later batches.
 const ATTEMPTS_MAX: u32 = 5;
-/// Pauses grow by half each time, between these.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Longer waits than this are taken for it: no clock overflows.
+/// Bounds of the retry backoff, which grows by a factor of 1.5.
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Cap on configured durations, to avoid clock overflow.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
-/// How long the last events may take when kactor stops.
-const LAST_EVENTS_MAX: Duration = Duration::from_secs(5);
-const LIST_BEGINS: &[u8] =
+/// How long shutdown waits for the remaining events.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+const LIST_PREFIX: &[u8] =
     br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#;
 
 /// kube-apiserver's `--audit-webhook-batch-*` and `--audit-webhook-initial-backoff`.
 #[derive(Debug, Clone, Copy)]
-pub struct Batching {
+pub struct AuditBatchConfig {
     pub buffer_events_max: u32,
     pub batch_events_max: u32,
     /// How long the first event of a batch waits for more.
     pub wait_max: Duration,
-    /// After the first failure.
-    pub pause: Duration,
+    /// The backoff after the first failure.
+    pub initial_backoff: Duration,
 }
 
-/// Over when its sender is dropped.
+/// Completes when its sender is dropped.
 type Signal = Shared<oneshot::Receiver<()>>;
 
 pub struct AuditWebhook {
     events: mpsc::Sender<Vec<u8>>,
-    counts: Arc<Counts>,
-    open: Mutex<Option<oneshot::Sender<()>>>,
-    sent: Signal,
+    counters: Arc<BufferCounters>,
+    shutdown_trigger: Mutex<Option<oneshot::Sender<()>>>,
+    sender_finished: Signal,
 }
 
 #[derive(Default)]
-struct Counts {
-    /// In the buffer, or in the batch that is under way.
-    waiting: AtomicU64,
-    waiting_bytes: AtomicUsize,
-    lost: AtomicU64,
+struct BufferCounters {
+    /// Events in the buffer or in the batch in flight.
+    pending_events: AtomicU64,
+    pending_bytes: AtomicUsize,
+    lost_events: AtomicU64,
 }
 
 impl AuditWebhook {
-    pub fn start(env: &Env, outside: Arc<dyn Outside>, to: Remote, batching: Batching) -> Self {
-        let (events, arriving) = mpsc::channel(batching.buffer_events_max.max(1) as usize);
-        let ((open, closing), (sending, sent)) = (oneshot::channel(), oneshot::channel::<()>());
-        let counts = Arc::new(Counts::default());
-        let courier = Courier {
+    pub fn start(
+        env: &Env,
+        egress: Arc<dyn Egress>,
+        endpoint: WebhookEndpoint,
+        batch_config: AuditBatchConfig,
+    ) -> Self {
+        let (events, receiver) = mpsc::channel(batch_config.buffer_events_max.max(1) as usize);
+        let ((shutdown_trigger, shutdown), (finished_trigger, sender_finished)) =
+            (oneshot::channel(), oneshot::channel::<()>());
+        let counters = Arc::new(BufferCounters::default());
+        let sender = BatchSender {
             env: env.clone(),
-            outside,
-            to: Arc::new(to),
-            batching,
-            arriving,
-            closing: closing.shared(),
-            counts: counts.clone(),
-            n_told: 0,
+            egress,
+            endpoint: Arc::new(endpoint),
+            batch_config,
+            receiver,
+            shutdown: shutdown.shared(),
+            counters: counters.clone(),
+            n_reported_lost: 0,
         };
-        env.spawn(Lane::Control, async move {
-            courier.run().await;
-            drop(sending);
+        env.spawn(Executor::Control, async move {
+            sender.run().await;
+            drop(finished_trigger);
         });
-        Self { events, counts, open: Mutex::new(Some(open)), sent: sent.shared() }
+        Self {
+            events,
+            counters,
+            shutdown_trigger: Mutex::new(Some(shutdown_trigger)),
+            sender_finished: sender_finished.shared(),
+        }
     }
 
-    /// Takes an event, as JSON. It never waits.
+    /// Queues a JSON-encoded event without blocking.
     pub fn send(&self, event: Vec<u8>) {
-        let (counts, len) = (&self.counts, event.len());
-        counts.waiting.fetch_add(1, Ordering::Relaxed);
-        let waiting = counts.waiting_bytes.fetch_add(len, Ordering::Relaxed) + len;
-        if waiting > BUFFER_BYTES_MAX || self.events.try_send(event).is_err() {
-            counts.gone(1, len);
-            counts.lost.fetch_add(1, Ordering::Relaxed);
+        let (counters, len) = (&self.counters, event.len());
+        counters.pending_events.fetch_add(1, Ordering::Relaxed);
+        let pending_bytes = counters.pending_bytes.fetch_add(len, Ordering::Relaxed) + len;
+        if pending_bytes > BUFFER_BYTES_MAX || self.events.try_send(event).is_err() {
+            counters.remove(1, len);
+            counters.lost_events.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Sends what waits, if that does not take too long. Gives the number of events that were lost since the start.
+    /// Flushes the buffered events, with a timeout. Returns the total number of lost events.
     pub async fn finish(&self, env: &Env) -> u64 {
-        drop(self.open.lock().unwrap_or_else(PoisonError::into_inner).take());
-        select(self.sent.clone(), env.sleep(LAST_EVENTS_MAX)).await;
-        let unsent = self.counts.waiting.load(Ordering::Relaxed);
-        let lost_in_all = self.counts.lost.load(Ordering::Relaxed) + unsent;
-        if lost_in_all > 0 {
-            tracing::error!(unsent, lost_in_all, "audit events did not reach the webhook");
+        drop(self.shutdown_trigger.lock().unwrap_or_else(PoisonError::into_inner).take());
+        select(self.sender_finished.clone(), env.sleep(FLUSH_TIMEOUT)).await;
+        let unsent = self.counters.pending_events.load(Ordering::Relaxed);
+        let lost_total = self.counters.lost_events.load(Ordering::Relaxed) + unsent;
+        if lost_total > 0 {
+            tracing::error!(
+                unsent,
+                lost_total,
+                "failed to deliver all audit events to the webhook before shutdown"
+            );
         }
-        lost_in_all
+        lost_total
     }
 }
 
-impl Counts {
-    fn gone(&self, n_events: usize, len_bytes: usize) {
-        self.waiting.fetch_sub(n_events as u64, Ordering::Relaxed);
-        self.waiting_bytes.fetch_sub(len_bytes, Ordering::Relaxed);
+impl BufferCounters {
+    fn remove(&self, n_events: usize, len_bytes: usize) {
+        self.pending_events.fetch_sub(n_events as u64, Ordering::Relaxed);
+        self.pending_bytes.fetch_sub(len_bytes, Ordering::Relaxed);
     }
 }
 
-struct Courier {
+struct BatchSender {
     env: Env,
-    outside: Arc<dyn Outside>,
-    to: Arc<Remote>,
-    batching: Batching,
-    arriving: mpsc::Receiver<Vec<u8>>,
-    closing: Signal,
-    counts: Arc<Counts>,
-    /// Of the lost.
-    n_told: u64,
+    egress: Arc<dyn Egress>,
+    endpoint: Arc<WebhookEndpoint>,
+    batch_config: AuditBatchConfig,
+    receiver: mpsc::Receiver<Vec<u8>>,
+    shutdown: Signal,
+    counters: Arc<BufferCounters>,
+    /// The number of lost events that has already been logged.
+    n_reported_lost: u64,
 }
 
-impl Courier {
+impl BatchSender {
     async fn run(mut self) {
         loop {
-            let events = self.gather().await;
+            let events = self.next_batch().await;
             if events.is_empty() {
                 return;
             }
             let (n_events, len_bytes) = (events.len(), events.iter().map(Vec::len).sum());
-            let list = Bytes::from([LIST_BEGINS, &events.join(&b','), b"]}"].concat());
+            let list = Bytes::from([LIST_PREFIX, &events.join(&b','), b"]}"].concat());
             drop(events);
-            let is_taken = self.deliver(list).await;
-            self.counts.gone(n_events, len_bytes);
-            if !is_taken {
-                self.counts.lost.fetch_add(n_events as u64, Ordering::Relaxed);
+            let is_delivered = self.deliver(list).await;
+            self.counters.remove(n_events, len_bytes);
+            if !is_delivered {
+                self.counters.lost_events.fetch_add(n_events as u64, Ordering::Relaxed);
             }
-            self.tell_losses();
+            self.log_lost_events();
         }
     }
 
-    /// The next batch; empty when kactor stops and nothing waits.
-    async fn gather(&mut self) -> Vec<Vec<u8>> {
+    /// Returns the next batch. It is empty at shutdown once the buffer is drained.
+    async fn next_batch(&mut self) -> Vec<Vec<u8>> {
         let (mut events, mut len_bytes) = (Vec::new(), 0);
-        let mut due: BoxFuture<()> = Box::pin(std::future::pending());
+        let mut batch_timeout: BoxFuture<()> = Box::pin(std::future::pending());
         loop {
-            let enough = select(self.closing.clone(), &mut due);
-            let event = match select(pin!(self.arriving.recv()), enough).await {
+            let flush = select(self.shutdown.clone(), &mut batch_timeout);
+            let event = match select(pin!(self.receiver.recv()), flush).await {
                 Either::Left((event, _)) => event,
                 Either::Right(_) => None,
             };
-            // tokio lets a busy receiver wait although something is there.
-            let Some(event) = event.or_else(|| self.arriving.try_recv().ok()) else {
+            // tokio's cooperative scheduling can suspend a busy receiver even though an event is ready.
+            let Some(event) = event.or_else(|| self.receiver.try_recv().ok()) else {
                 return events;
             };
             len_bytes += event.len();
             events.push(event);
-            if events.len() >= self.batching.batch_events_max as usize || len_bytes >= BATCH_BYTES {
+            if events.len() >= self.batch_config.batch_events_max as usize
+                || len_bytes >= BATCH_BYTES_MAX
+            {
                 return events;
             }
             if events.len() == 1 {
-                due = self.env.sleep(self.batching.wait_max.min(WAIT_MAX));
+                batch_timeout = self.env.sleep(self.batch_config.wait_max.min(WAIT_MAX));
             }
         }
     }
 
-    /// A webhook that is not there is waited for as long as it takes.
+    /// Sends a batch and returns whether it was delivered. Retries until shutdown while the webhook is unreachable.
     async fn deliver(&mut self, list: Bytes) -> bool {
-        let (mut pause, mut n_failed) = (self.batching.pause.min(WAIT_MAX), 0);
+        let (mut backoff, mut n_failed) = (self.batch_config.initial_backoff.min(WAIT_MAX), 0);
         loop {
-            let way = (&self.env, &*self.outside);
-            let Err(why) = post(way, &self.to, list.clone(), POST_TIME_MAX).await else {
+            let client = (&self.env, &*self.egress);
+            let Err(error) = post(client, &self.endpoint, list.clone(), POST_TIMEOUT).await else {
                 return true;
             };
-            if !matches!(why, PostError::Unposted(Unposted::Unreached(_))) {
+            if !matches!(error, PostError::Send(SendError::Unreachable(_))) {
                 n_failed += 1;
             }
-            tracing::error!(url = self.to.url, %why, "the audit webhook did not take a batch");
-            if n_failed == ATTEMPTS_MAX || self.closing.clone().now_or_never().is_some() {
+            tracing::error!(url = self.endpoint.url, %error, "failed to send a batch to the audit webhook");
+            if n_failed == ATTEMPTS_MAX || self.shutdown.clone().now_or_never().is_some() {
                 return false;
             }
-            self.tell_losses();
-            select(self.closing.clone(), self.env.sleep(pause)).await;
-            pause = pause.max((pause * 3 / 2).clamp(PAUSE_MIN, PAUSE_MAX));
+            self.log_lost_events();
+            select(self.shutdown.clone(), self.env.sleep(backoff)).await;
+            backoff = backoff.max((backoff * 3 / 2).clamp(BACKOFF_MIN, BACKOFF_MAX));
         }
     }
 
-    fn tell_losses(&mut self) {
-        let lost_in_all = self.counts.lost.load(Ordering::Relaxed);
-        let lost = lost_in_all - std::mem::replace(&mut self.n_told, lost_in_all);
+    fn log_lost_events(&mut self) {
+        let lost_total = self.counters.lost_events.load(Ordering::Relaxed);
+        let lost = lost_total - std::mem::replace(&mut self.n_reported_lost, lost_total);
         if lost > 0 {
-            tracing::error!(lost, lost_in_all, "audit events were lost on the way to the webhook");
+            tracing::error!(
+                lost,
+                lost_total,
+                "dropped audit events that could not be delivered to the webhook"
+            );
         }
     }
 }
@@ -207,49 +230,49 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::outside::{Pretended, Unanswered};
+    use crate::egress::{EgressError, MockEgress};
 
     const URL: &str = "https://audit.example.com/events";
-    const LONG: Duration = Duration::from_secs(3600);
-    const USUAL: Batching = Batching {
+    const ONE_HOUR: Duration = Duration::from_secs(3600);
+    const DEFAULT_CONFIG: AuditBatchConfig = AuditBatchConfig {
         buffer_events_max: 100,
         batch_events_max: 3,
-        wait_max: LONG,
-        pause: Duration::from_millis(1),
+        wait_max: ONE_HOUR,
+        initial_backoff: Duration::from_millis(1),
     };
 
-    type Answer = Option<Result<Value, Unanswered>>;
+    type MockReply = Option<Result<Value, EgressError>>;
 
-    struct Trial {
+    struct Fixture {
         env: Env,
         webhook: AuditWebhook,
-        heard: mpsc::Receiver<Value>,
+        received: mpsc::Receiver<Value>,
     }
 
-    impl Trial {
-        /// `answer` is told how many posts came before.
-        fn new(batching: Batching, answer: fn(usize) -> Answer) -> Self {
-            let (env, outside, n_posts) =
-                (Env::machine(), Pretended::default(), AtomicUsize::new(0));
-            let (tell, heard) = mpsc::channel(1000);
-            let program = move |list: &Value| {
+    impl Fixture {
+        /// `reply` is called with the number of earlier requests and returns the webhook's response.
+        fn new(batch_config: AuditBatchConfig, reply: fn(usize) -> MockReply) -> Self {
+            let (env, egress, n_posts) = (Env::host(), MockEgress::default(), AtomicUsize::new(0));
+            let (sender, received) = mpsc::channel(1000);
+            let handler = move |list: &Value| {
                 assert_eq!(list["kind"], "EventList");
-                let _ = tell.try_send(list["items"].clone());
-                answer(n_posts.fetch_add(1, Ordering::Relaxed))
+                let _ = sender.try_send(list["items"].clone());
+                reply(n_posts.fetch_add(1, Ordering::Relaxed))
             };
-            outside.put(URL, Arc::new(program));
-            let to = Remote { url: URL.to_owned(), ..Remote::default() };
-            let webhook = AuditWebhook::start(&env, Arc::new(outside), to, batching);
-            Self { env, webhook, heard }
+            egress.register(URL, Arc::new(handler));
+            let endpoint = WebhookEndpoint { url: URL.to_owned(), ..WebhookEndpoint::default() };
+            let webhook = AuditWebhook::start(&env, Arc::new(egress), endpoint, batch_config);
+            Self { env, webhook, received }
         }
 
         fn send(&self, numbers: std::ops::Range<u32>) {
             numbers.for_each(|it| self.webhook.send(it.to_string().into_bytes()));
         }
 
-        async fn hear(&mut self, expected: Value) {
-            let heard = tokio::time::timeout(Duration::from_secs(20), self.heard.recv()).await;
-            assert_eq!(heard, Ok(Some(expected)));
+        async fn expect_batch(&mut self, expected: Value) {
+            let received =
+                tokio::time::timeout(Duration::from_secs(20), self.received.recv()).await;
+            assert_eq!(received, Ok(Some(expected)));
         }
 
         async fn finish(&self) -> u64 {
@@ -257,64 +280,68 @@ mod tests {
         }
     }
 
-    fn taken(_: usize) -> Answer {
+    fn accept(_: usize) -> MockReply {
         Some(Ok(json!({})))
     }
 
     #[tokio::test]
-    async fn a_batch_goes_when_it_is_full_or_has_waited_or_kactor_stops() {
-        let mut trial = Trial::new(USUAL, taken);
-        trial.send(0..7);
-        trial.hear(json!([0, 1, 2])).await;
-        trial.hear(json!([3, 4, 5])).await;
-        assert_eq!(trial.finish().await, 0);
-        trial.hear(json!([6])).await;
+    async fn sends_batch_when_full_on_timeout_or_at_shutdown() {
+        let mut fixture = Fixture::new(DEFAULT_CONFIG, accept);
+        fixture.send(0..7);
+        fixture.expect_batch(json!([0, 1, 2])).await;
+        fixture.expect_batch(json!([3, 4, 5])).await;
+        assert_eq!(fixture.finish().await, 0);
+        fixture.expect_batch(json!([6])).await;
 
-        let mut trial = Trial::new(Batching { wait_max: Duration::from_millis(1), ..USUAL }, taken);
-        trial.send(0..1);
-        trial.hear(json!([0])).await;
+        let mut fixture = Fixture::new(
+            AuditBatchConfig { wait_max: Duration::from_millis(1), ..DEFAULT_CONFIG },
+            accept,
+        );
+        fixture.send(0..1);
+        fixture.expect_batch(json!([0])).await;
     }
 
     #[tokio::test]
-    async fn a_batch_that_is_refused_again_and_again_is_lost_and_the_next_goes() {
-        let refusing = |nth| match nth < ATTEMPTS_MAX as usize {
+    async fn drops_repeatedly_rejected_batch_and_continues() {
+        let rejecting = |nth| match nth < ATTEMPTS_MAX as usize {
             true => Some(Ok(json!({"kind": "Status", "code": 413}))),
-            false => taken(nth),
+            false => accept(nth),
         };
-        let mut trial = Trial::new(USUAL, refusing);
-        trial.send(0..6);
+        let mut fixture = Fixture::new(DEFAULT_CONFIG, rejecting);
+        fixture.send(0..6);
         for _ in 0..ATTEMPTS_MAX {
-            trial.hear(json!([0, 1, 2])).await;
+            fixture.expect_batch(json!([0, 1, 2])).await;
         }
-        trial.hear(json!([3, 4, 5])).await;
-        assert_eq!(trial.finish().await, 3);
+        fixture.expect_batch(json!([3, 4, 5])).await;
+        assert_eq!(fixture.finish().await, 3);
     }
 
     #[tokio::test]
-    async fn a_webhook_that_is_away_gets_all_when_it_is_back() {
-        let away = |nth| match nth <= ATTEMPTS_MAX as usize {
-            true => Some(Err(Unanswered("connection refused".to_owned()))),
-            false => taken(nth),
+    async fn retries_until_webhook_is_reachable() {
+        let unreachable = |nth| match nth <= ATTEMPTS_MAX as usize {
+            true => Some(Err(EgressError("connection refused".to_owned()))),
+            false => accept(nth),
         };
-        let mut trial = Trial::new(USUAL, away);
-        trial.send(0..6);
+        let mut fixture = Fixture::new(DEFAULT_CONFIG, unreachable);
+        fixture.send(0..6);
         for _ in 0..ATTEMPTS_MAX + 2 {
-            trial.hear(json!([0, 1, 2])).await;
+            fixture.expect_batch(json!([0, 1, 2])).await;
         }
-        trial.hear(json!([3, 4, 5])).await;
-        assert_eq!(trial.finish().await, 0);
+        fixture.expect_batch(json!([3, 4, 5])).await;
+        assert_eq!(fixture.finish().await, 0);
     }
 
     #[tokio::test]
-    async fn behind_a_webhook_that_hangs_the_buffer_fills_and_the_rest_is_counted() {
-        let mut trial = Trial::new(USUAL, |_| None);
-        trial.send(0..3);
-        trial.hear(json!([0, 1, 2])).await;
-        trial.webhook.send(vec![b'1'; BUFFER_BYTES_MAX]);
-        trial.send(3..110);
-        let counts = &trial.webhook.counts;
-        let counted = [&counts.waiting, &counts.lost].map(|it| it.load(Ordering::Relaxed));
-        assert_eq!(counted, [103, 8]);
-        assert_eq!(trial.finish().await, 111);
+    async fn counts_overflow_while_webhook_hangs() {
+        let mut fixture = Fixture::new(DEFAULT_CONFIG, |_| None);
+        fixture.send(0..3);
+        fixture.expect_batch(json!([0, 1, 2])).await;
+        fixture.webhook.send(vec![b'1'; BUFFER_BYTES_MAX]);
+        fixture.send(3..110);
+        let counters = &fixture.webhook.counters;
+        let pending_and_lost =
+            [&counters.pending_events, &counters.lost_events].map(|it| it.load(Ordering::Relaxed));
+        assert_eq!(pending_and_lost, [103, 8]);
+        assert_eq!(fixture.finish().await, 111);
     }
 }

@@ -1,36 +1,36 @@
-//! From a token's claims to a user: claims with prefixes or expressions, and the rules that both must keep.
+//! Maps a token's claims to a user, with prefixes or CEL expressions, and checks the claim and user validation rules.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use kactor_cel::limits::OBJECT_COST_MAX;
-use kactor_cel::{Bindings, Budget, Declaration, Program, Type};
+use kactor_cel::{Bindings, CostBudget, Declaration, Program, Type};
 use serde_json::Value;
 
 use crate::request::User;
-use crate::reviews::user_tree;
+use crate::user_info::to_user_info;
 
-/// Anything may be claimed.
+/// Claims can have any type.
 static CLAIMS: LazyLock<Type> = LazyLock::new(|| Type::Map(Box::new(Type::Dyn)));
 static USER: LazyLock<Type> = LazyLock::new(|| {
-    let texts = || Type::List(Box::new(Type::String));
+    let string_list = || Type::List(Box::new(Type::String));
     let fields = BTreeMap::from([
         ("username".to_owned(), Type::String),
         ("uid".to_owned(), Type::String),
-        ("groups".to_owned(), texts()),
-        ("extra".to_owned(), Type::Map(Box::new(texts()))),
+        ("groups".to_owned(), string_list()),
+        ("extra".to_owned(), Type::Map(Box::new(string_list()))),
     ]);
     Type::Object { name: "kubernetes.UserInfo".to_owned(), fields }
 });
 
-/// What an expression is about.
+/// The variable that an expression can use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum About {
+pub(super) enum ExpressionInput {
     Claims,
     User,
 }
 
-impl About {
+impl ExpressionInput {
     fn name(self) -> &'static str {
         match self {
             Self::Claims => "claims",
@@ -38,7 +38,7 @@ impl About {
         }
     }
 
-    fn kind(self) -> &'static Type {
+    fn cel_type(self) -> &'static Type {
         match self {
             Self::Claims => &CLAIMS,
             Self::User => &USER,
@@ -47,144 +47,149 @@ impl About {
 }
 
 #[derive(Debug)]
-pub(super) struct Expression {
+pub(super) struct ClaimExpression {
     pub text: String,
     program: Box<Program>,
-    about: About,
+    input: ExpressionInput,
 }
 
-impl Expression {
-    pub fn compile(text: &str, about: About) -> Result<Self, String> {
-        let named = Declaration::new().variable(about.name(), about.kind().clone());
-        let program = Program::compile(text, &named);
+impl ClaimExpression {
+    pub fn compile(text: &str, input: ExpressionInput) -> Result<Self, String> {
+        let declaration = Declaration::new().variable(input.name(), input.cel_type().clone());
+        let program = Program::compile(text, &declaration);
         let program = program.map_err(|it| format!("compilation failed: {it}"))?;
-        Ok(Self { text: text.to_owned(), program: Box::new(program), about })
+        Ok(Self { text: text.to_owned(), program: Box::new(program), input })
     }
 
-    /// One that is to be true.
-    pub fn compile_rule(text: &str, about: About) -> Result<Self, String> {
-        let rule = Self::compile(text, about)?;
-        match rule.program.result_type().plain() {
+    /// Compiles an expression that must evaluate to a bool.
+    pub fn compile_rule(text: &str, input: ExpressionInput) -> Result<Self, String> {
+        let rule = Self::compile(text, input)?;
+        match rule.program.result_type().unwrapped() {
             Type::Bool => Ok(rule),
             _ => Err("must evaluate to bool".to_owned()),
         }
     }
 
-    fn value(&self, tree: &Value, budget: &mut Budget) -> Result<Value, String> {
-        let bindings = Bindings::new().bind(self.about.name(), tree, self.about.kind());
-        let made = self.program.evaluate(&bindings, budget).and_then(|it| it.to_json());
-        made.map_err(|why| format!("expression '{}' resulted in error: {why}", self.text))
+    fn evaluate(&self, input: &Value, budget: &mut CostBudget) -> Result<Value, String> {
+        let bindings = Bindings::new().bind(self.input.name(), input, self.input.cel_type());
+        let result = self.program.evaluate(&bindings, budget).and_then(|it| it.to_json());
+        result.map_err(|error| format!("expression '{}' resulted in error: {error}", self.text))
     }
 }
 
-/// Where a part of the user comes from.
+/// The source of a user attribute.
 #[derive(Debug)]
-pub(super) enum Source {
+pub(super) enum ClaimSource {
     Claim { name: String, prefix: String },
-    Expression(Expression),
+    Expression(ClaimExpression),
 }
 
 #[derive(Debug)]
-pub(super) enum Rule {
+pub(super) enum ValidationRule {
     /// The claim must have this value.
     Claim { name: String, value: String },
-    /// It must be true; else the message is told.
-    Expression(Expression, String),
+    /// The expression must be true; otherwise the message is returned.
+    Expression(ClaimExpression, String),
 }
 
 #[derive(Debug)]
-pub(super) struct Mappings {
-    pub username: Source,
-    pub groups: Option<Source>,
-    pub uid: Option<Source>,
-    pub extra: Vec<(String, Expression)>,
-    pub claim_rules: Vec<Rule>,
-    pub user_rules: Vec<Rule>,
+pub(super) struct ClaimMappings {
+    pub username: ClaimSource,
+    pub groups: Option<ClaimSource>,
+    pub uid: Option<ClaimSource>,
+    pub extra: Vec<(String, ClaimExpression)>,
+    pub claim_rules: Vec<ValidationRule>,
+    pub user_rules: Vec<ValidationRule>,
 }
 
-impl Mappings {
-    /// The user whom the claims describe, or why there is none.
-    pub fn user(&self, claims: &Value) -> Result<User, String> {
-        let mut budget = Budget::new(OBJECT_COST_MAX);
+impl ClaimMappings {
+    /// Returns the user that the claims describe.
+    pub fn map_to_user(&self, claims: &Value) -> Result<User, String> {
+        let mut budget = CostBudget::new(OBJECT_COST_MAX);
         self.claim_rules.iter().try_for_each(|it| it.check(claims, &mut budget))?;
-        let name = self.username.texts(claims, &mut budget)?;
+        let name = self.username.extract_strings(claims, &mut budget)?;
         let [name] = name.as_slice() else {
-            return Err("the token gives no username, which must be one text".to_owned());
+            return Err("the token's username is missing or is not a single string".to_owned());
         };
         if name.is_empty() {
-            return Err("the token gives an empty username".to_owned());
+            return Err("the token's username is empty".to_owned());
         }
-        if matches!(&self.username, Source::Claim { name, .. } if name == "email")
+        if matches!(&self.username, ClaimSource::Claim { name, .. } if name == "email")
             && claims.get("email_verified").is_some_and(|it| *it != true)
         {
             return Err("the token's email is not verified".to_owned());
         }
         let mut user = User { name: name.clone(), ..User::default() };
         if let Some(groups) = &self.groups {
-            user.groups = groups.texts(claims, &mut budget)?;
+            user.groups = groups.extract_strings(claims, &mut budget)?;
         }
         if let Some(uid) = &self.uid {
-            user.uid = uid.texts(claims, &mut budget)?.into_iter().next().unwrap_or_default();
+            user.uid =
+                uid.extract_strings(claims, &mut budget)?.into_iter().next().unwrap_or_default();
         }
         for (key, expression) in &self.extra {
-            let values = texts(&expression.value(claims, &mut budget)?, &expression.text)?;
+            let values = as_strings(&expression.evaluate(claims, &mut budget)?, &expression.text)?;
             if values.iter().any(|it| !it.is_empty()) {
                 user.extra.insert(key.clone(), values);
             }
         }
         if !self.user_rules.is_empty() {
-            let tree = whole(&user);
-            self.user_rules.iter().try_for_each(|it| it.check(&tree, &mut budget))?;
+            let user_json = user_json_with_all_fields(&user);
+            self.user_rules.iter().try_for_each(|it| it.check(&user_json, &mut budget))?;
         }
         Ok(user)
     }
 }
 
-/// The user with every field, so that rules may read them all.
-fn whole(user: &User) -> Value {
-    let mut tree = user_tree(user);
-    tree["uid"] = user.uid.as_str().into();
-    tree["groups"] = user.groups.clone().into();
-    tree["extra"] = user.extra.iter().map(|(key, it)| (key.clone(), it.clone())).collect();
-    tree
+/// Returns the user with all fields present, so that rules can read any of them.
+fn user_json_with_all_fields(user: &User) -> Value {
+    let mut json = to_user_info(user);
+    json["uid"] = user.uid.as_str().into();
+    json["groups"] = user.groups.clone().into();
+    json["extra"] = user.extra.iter().map(|(key, it)| (key.clone(), it.clone())).collect();
+    json
 }
 
-impl Source {
-    /// One text or several; none where nothing is claimed.
-    fn texts(&self, claims: &Value, budget: &mut Budget) -> Result<Vec<String>, String> {
+impl ClaimSource {
+    /// Returns the string values, or none if the claim is absent.
+    fn extract_strings(
+        &self,
+        claims: &Value,
+        budget: &mut CostBudget,
+    ) -> Result<Vec<String>, String> {
         match self {
-            Self::Expression(it) => texts(&it.value(claims, budget)?, &it.text),
+            Self::Expression(it) => as_strings(&it.evaluate(claims, budget)?, &it.text),
             Self::Claim { name, prefix } => {
-                let found = texts(&claims[name.as_str()], &format!("claim {name}"))?;
-                let found = found.into_iter().filter(|it| !it.is_empty());
-                Ok(found.map(|it| format!("{prefix}{it}")).collect())
+                let values = as_strings(&claims[name.as_str()], &format!("claim {name}"))?;
+                let values = values.into_iter().filter(|it| !it.is_empty());
+                Ok(values.map(|it| format!("{prefix}{it}")).collect())
             }
         }
     }
 }
 
-fn texts(value: &Value, whose: &str) -> Result<Vec<String>, String> {
-    let wrong = || format!("{whose}: wanted are texts, it gives {value}");
+fn as_strings(value: &Value, source: &str) -> Result<Vec<String>, String> {
+    let type_error = || format!("{source}: expected a string or a list of strings, got {value}");
     match value {
         Value::Null => Ok(Vec::new()),
-        Value::String(one) => Ok(vec![one.clone()]),
-        Value::Array(several) => {
-            let text = |it: &Value| it.as_str().map(str::to_owned).ok_or_else(wrong);
-            several.iter().map(text).collect()
+        Value::String(single) => Ok(vec![single.clone()]),
+        Value::Array(list) => {
+            let text = |it: &Value| it.as_str().map(str::to_owned).ok_or_else(type_error);
+            list.iter().map(text).collect()
         }
-        _ => Err(wrong()),
+        _ => Err(type_error()),
     }
 }
 
-impl Rule {
-    fn check(&self, tree: &Value, budget: &mut Budget) -> Result<(), String> {
+impl ValidationRule {
+    fn check(&self, input: &Value, budget: &mut CostBudget) -> Result<(), String> {
         match self {
-            Self::Claim { name, value } => match &tree[name.as_str()] {
+            Self::Claim { name, value } => match &input[name.as_str()] {
                 Value::Null => Err(format!("required claim {name} is not in the token")),
-                found if *found == value.as_str() => Ok(()),
-                found => Err(format!("claim {name} is {found}, required is {value:?}")),
+                actual if *actual == value.as_str() => Ok(()),
+                actual => Err(format!("claim {name} is {actual}, expected {value:?}")),
             },
-            Self::Expression(rule, message) => match rule.value(tree, budget)? {
+            Self::Expression(rule, message) => match rule.evaluate(input, budget)? {
                 Value::Bool(true) => Ok(()),
                 _ if message.is_empty() => {
                     Err(format!("validation expression '{}' failed", rule.text))

@@ -1,105 +1,115 @@
-//! `apiserver.config.k8s.io/v1` AuthenticationConfiguration: read once, with every fault at its place.
+//! Parses and validates an `apiserver.config.k8s.io/v1` AuthenticationConfiguration, reporting every error with its
+//! field path.
 //!
 //! Reference: k8s.io/apiserver pkg/apis/apiserver/validation.
 
-use kactor_objects::field_error::{FieldError, Path};
+use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::names;
 use x509_parser::pem::Pem;
 
-use super::claims::{About, Expression, Mappings, Rule, Source};
-use super::keys::{KeySource, Keys};
-use super::{Authentication, Issuer};
-use crate::config_file::{self, ConfigError, Faults, Node};
+use super::claims::{ClaimExpression, ClaimMappings, ClaimSource, ExpressionInput, ValidationRule};
+use super::keys::{KeyCache, KeySource};
+use super::{AuthenticationConfig, OidcIssuer};
+use crate::config_file::{self, ConfigError, ConfigErrors, ConfigNode};
 
 const ISSUERS_MAX: usize = 64;
 const MATCH_ANY: &str = "MatchAny";
-const ONE_OF_BOTH: &str = "claim and expression can't both be set";
+const BOTH_SET: &str = "claim and expression can't both be set";
 
-impl Authentication {
-    /// Reads a file; `own` is the issuer of service accounts' tokens, whom nobody else may claim to be.
-    pub fn parse(text: &str, own: &str) -> Result<Self, ConfigError> {
+impl AuthenticationConfig {
+    /// Parses a configuration file. No OIDC issuer may have the same URL as `service_account_issuer`.
+    pub fn parse(text: &str, service_account_issuer: &str) -> Result<Self, ConfigError> {
         let kind = "AuthenticationConfiguration";
-        let tree = config_file::parse(text, "apiserver.config.k8s.io/v1", kind)?;
-        let (root, mut faults) = (Node::root(&tree), Faults::default());
-        root.check(&["apiVersion", "kind", "jwt", "anonymous"], &mut faults);
-        let anonymous_paths = anonymous_paths(&root.child("anonymous"), &mut faults);
-        let listed = root.items("jwt", &mut faults);
-        if listed.len() > ISSUERS_MAX {
-            faults.add(FieldError::too_many(Path::new("jwt"), listed.len(), ISSUERS_MAX));
+        let json = config_file::parse(text, "apiserver.config.k8s.io/v1", kind)?;
+        let (root, mut errors) = (ConfigNode::root(&json), ConfigErrors::default());
+        root.check_fields(&["apiVersion", "kind", "jwt", "anonymous"], &mut errors);
+        let anonymous_paths = parse_anonymous_paths(&root.child("anonymous"), &mut errors);
+        let items = root.items("jwt", &mut errors);
+        if items.len() > ISSUERS_MAX {
+            errors.add(FieldError::too_many(FieldPath::new("jwt"), items.len(), ISSUERS_MAX));
         }
-        let mut issuers: Vec<Issuer> = Vec::new();
-        for node in listed.iter().take(ISSUERS_MAX) {
-            let issuer = issuer(node, own, &mut faults);
+        let mut issuers: Vec<OidcIssuer> = Vec::new();
+        for node in items.iter().take(ISSUERS_MAX) {
+            let issuer = parse_jwt_authenticator(node, service_account_issuer, &mut errors);
             let path = node.path.child("issuer");
             if issuers.iter().any(|it| it.url == issuer.url) {
-                faults.add(FieldError::duplicate(path.child("url"), issuer.url.as_str()));
+                errors.add(FieldError::duplicate(path.child("url"), issuer.url.as_str()));
             }
             issuers.push(issuer);
         }
-        faults.end(Self { issuers, anonymous_paths })
+        errors.finish(Self { issuers, anonymous_paths })
     }
 }
 
-/// `None`: all.
-fn anonymous_paths(node: &Node<'_>, faults: &mut Faults) -> Option<Vec<String>> {
-    node.check(&["enabled", "conditions"], faults);
-    let is_enabled = node.flag("enabled", faults).unwrap_or(node.value.is_null());
+/// Parses the `anonymous` section. Returns the paths that allow anonymous requests, or `None` for all paths.
+fn parse_anonymous_paths(node: &ConfigNode<'_>, errors: &mut ConfigErrors) -> Option<Vec<String>> {
+    node.check_fields(&["enabled", "conditions"], errors);
+    let is_enabled = node.boolean("enabled", errors).unwrap_or(node.value.is_null());
     let mut paths = Vec::new();
-    for condition in node.items("conditions", faults) {
-        condition.check(&["path"], faults);
-        let path = condition.text("path", faults);
+    for condition in node.items("conditions", errors) {
+        condition.check_fields(&["path"], errors);
+        let path = condition.string("path", errors);
         if !path.starts_with('/') {
-            let fault = "must be a whole path, such as /readyz";
-            faults.add(FieldError::invalid(condition.path.child("path"), path.as_str(), fault));
+            let detail = "must be an absolute path, such as /readyz";
+            errors.add(FieldError::invalid(condition.path.child("path"), path.as_str(), detail));
         }
         paths.push(path);
     }
     if !is_enabled && !paths.is_empty() {
-        let fault = "may only be given with enabled: true";
-        faults.add(FieldError::forbidden(node.path.child("conditions"), fault));
+        let detail = "may only be set if enabled is true";
+        errors.add(FieldError::forbidden(node.path.child("conditions"), detail));
     }
     (!is_enabled || !paths.is_empty()).then_some(paths)
 }
 
-fn issuer(node: &Node<'_>, own: &str, faults: &mut Faults) -> Issuer {
+fn parse_jwt_authenticator(
+    node: &ConfigNode<'_>,
+    service_account_issuer: &str,
+    errors: &mut ConfigErrors,
+) -> OidcIssuer {
     let fields = ["issuer", "claimValidationRules", "claimMappings", "userValidationRules"];
-    node.check(&fields, faults);
-    let issuer = node.child("issuer");
+    node.check_fields(&fields, errors);
+    let issuer_node = node.child("issuer");
     let fields =
         ["url", "discoveryURL", "certificateAuthority", "audiences", "audienceMatchPolicy"];
-    issuer.check(&fields, faults);
-    let url = issuer.text("url", faults);
-    let of_url = issuer.path.child("url");
+    issuer_node.check_fields(&fields, errors);
+    let url = issuer_node.string("url", errors);
+    let url_path = issuer_node.path.child("url");
     match url.as_str() {
-        "" => faults.add(FieldError::required(of_url, "")),
-        it if it == own => {
-            let fault = format!("URL must not overlap with disallowed issuers: [{own}]");
-            faults.add(FieldError::invalid(of_url, it, fault));
+        "" => errors.add(FieldError::required(url_path, "")),
+        it if it == service_account_issuer => {
+            let detail =
+                format!("URL must not overlap with disallowed issuers: [{service_account_issuer}]");
+            errors.add(FieldError::invalid(url_path, it, detail));
         }
-        it => check_url(it, &of_url, faults),
+        it => check_url(it, &url_path, errors),
     }
-    let mut discovery = issuer.text("discoveryURL", faults);
-    if discovery.is_empty() {
-        discovery = format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'));
+    let mut discovery_url = issuer_node.string("discoveryURL", errors);
+    if discovery_url.is_empty() {
+        discovery_url = format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'));
     } else {
-        let path = issuer.path.child("discoveryURL");
-        if discovery.trim_end_matches('/') == url.trim_end_matches('/') {
-            let fault = "discoveryURL must be different from URL";
-            faults.add(FieldError::invalid(path.clone(), discovery.as_str(), fault));
+        let path = issuer_node.path.child("discoveryURL");
+        if discovery_url.trim_end_matches('/') == url.trim_end_matches('/') {
+            let detail = "discoveryURL must be different from URL";
+            errors.add(FieldError::invalid(path.clone(), discovery_url.as_str(), detail));
         }
-        check_url(&discovery, &path, faults);
+        check_url(&discovery_url, &path, errors);
     }
-    Issuer {
-        audiences: audiences(&issuer, faults),
-        mappings: mappings(node, faults),
-        source: KeySource { issuer: url.clone(), discovery, ca_bundle: authority(&issuer, faults) },
-        keys: Keys::default(),
+    OidcIssuer {
+        audiences: parse_audiences(&issuer_node, errors),
+        mappings: parse_mappings(node, errors),
+        source: KeySource {
+            issuer: url.clone(),
+            discovery_url,
+            ca_bundle: parse_ca_bundle(&issuer_node, errors),
+        },
+        keys: KeyCache::default(),
         url,
     }
 }
 
-fn check_url(url: &str, path: &Path, faults: &mut Faults) {
-    let mut add = |fault: &str| faults.add(FieldError::invalid(path.clone(), url, fault));
+fn check_url(url: &str, path: &FieldPath, errors: &mut ConfigErrors) {
+    let mut add = |detail: &str| errors.add(FieldError::invalid(path.clone(), url, detail));
     let Some(rest) = url.strip_prefix("https://") else {
         return add("URL scheme must be https");
     };
@@ -118,217 +128,242 @@ fn check_url(url: &str, path: &Path, faults: &mut Faults) {
     }
 }
 
-fn audiences(issuer: &Node<'_>, faults: &mut Faults) -> Vec<String> {
-    let (audiences, path) = (issuer.texts("audiences", faults), issuer.path.child("audiences"));
+fn parse_audiences(issuer: &ConfigNode<'_>, errors: &mut ConfigErrors) -> Vec<String> {
+    let (audiences, path) = (issuer.strings("audiences", errors), issuer.path.child("audiences"));
     if audiences.is_empty() {
-        let fault = format!("at least one {path} is required");
-        faults.add(FieldError::required(path, fault));
+        let detail = format!("at least one {path} is required");
+        errors.add(FieldError::required(path, detail));
         return audiences;
     }
-    for (at, audience) in audiences.iter().enumerate() {
+    for (index, audience) in audiences.iter().enumerate() {
         if audience.is_empty() {
-            faults.add(FieldError::required(path.index(at), ""));
+            errors.add(FieldError::required(path.index(index), ""));
         }
-        if audiences[..at].contains(audience) {
-            faults.add(FieldError::duplicate(path.index(at), audience.as_str()));
+        if audiences[..index].contains(audience) {
+            errors.add(FieldError::duplicate(path.index(index), audience.as_str()));
         }
     }
-    let policy = issuer.text("audienceMatchPolicy", faults);
-    let fault = match audiences.len() {
+    let policy = issuer.string("audienceMatchPolicy", errors);
+    let detail = match audiences.len() {
         _ if policy == MATCH_ANY => return audiences,
         1 if policy.is_empty() => return audiences,
         1 => "audienceMatchPolicy must be empty or MatchAny for single audience",
         _ => "audienceMatchPolicy must be MatchAny for multiple audiences",
     };
-    faults.add(FieldError::invalid(issuer.path.child("audienceMatchPolicy"), policy, fault));
+    errors.add(FieldError::invalid(issuer.path.child("audienceMatchPolicy"), policy, detail));
     audiences
 }
 
-fn authority(issuer: &Node<'_>, faults: &mut Faults) -> Vec<u8> {
-    let pem = issuer.text("certificateAuthority", faults).into_bytes();
+fn parse_ca_bundle(issuer: &ConfigNode<'_>, errors: &mut ConfigErrors) -> Vec<u8> {
+    let pem = issuer.string("certificateAuthority", errors).into_bytes();
     let mut blocks = Pem::iter_from_buffer(&pem);
-    let has_one = blocks.any(|it| it.is_ok_and(|it| it.parse_x509().is_ok()));
-    if !pem.is_empty() && !has_one {
+    let has_certificate = blocks.any(|it| it.is_ok_and(|it| it.parse_x509().is_ok()));
+    if !pem.is_empty() && !has_certificate {
         let path = issuer.path.child("certificateAuthority");
-        let fault = "data does not contain any valid RSA or ECDSA certificates";
-        faults.add(FieldError::invalid(path, "<omitted>", fault));
+        let detail = "data does not contain any valid RSA or ECDSA certificates";
+        errors.add(FieldError::invalid(path, "<omitted>", detail));
     }
     pem
 }
 
-fn mappings(node: &Node<'_>, faults: &mut Faults) -> Mappings {
+fn parse_mappings(node: &ConfigNode<'_>, errors: &mut ConfigErrors) -> ClaimMappings {
     let mappings = node.child("claimMappings");
-    mappings.check(&["username", "groups", "uid", "extra"], faults);
-    let username = source(&mappings.child("username"), Prefix::Taken, faults);
+    mappings.check_fields(&["username", "groups", "uid", "extra"], errors);
+    let username = parse_claim_source(&mappings.child("username"), PrefixField::Supported, errors);
     if username.is_none() {
         let path = mappings.path.child("username");
-        faults.add(FieldError::required(path, "claim or expression is required"));
+        errors.add(FieldError::required(path, "claim or expression is required"));
     }
-    let nobody = Source::Claim { name: String::new(), prefix: String::new() };
-    let read = Mappings {
-        username: username.unwrap_or(nobody),
-        groups: source(&mappings.child("groups"), Prefix::Taken, faults),
-        uid: source(&mappings.child("uid"), Prefix::Unknown, faults),
-        extra: extra(&mappings, faults),
-        claim_rules: rules(node, About::Claims, faults),
-        user_rules: rules(node, About::User, faults),
+    let placeholder = ClaimSource::Claim { name: String::new(), prefix: String::new() };
+    let parsed = ClaimMappings {
+        username: username.unwrap_or(placeholder),
+        groups: parse_claim_source(&mappings.child("groups"), PrefixField::Supported, errors),
+        uid: parse_claim_source(&mappings.child("uid"), PrefixField::Unsupported, errors),
+        extra: parse_extra(&mappings, errors),
+        claim_rules: parse_rules(node, ExpressionInput::Claims, errors),
+        user_rules: parse_rules(node, ExpressionInput::User, errors),
     };
-    check_email(&read, &mappings.path.child("username.expression"), faults);
-    read
+    check_email(&parsed, &mappings.path.child("username.expression"), errors);
+    parsed
 }
 
-/// Whether a mapping of a claim has a prefix.
+/// Whether a claim mapping supports a `prefix` field.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Prefix {
-    Taken,
-    Unknown,
+enum PrefixField {
+    Supported,
+    Unsupported,
 }
 
-fn source(node: &Node<'_>, prefix: Prefix, faults: &mut Faults) -> Option<Source> {
+fn parse_claim_source(
+    node: &ConfigNode<'_>,
+    prefix: PrefixField,
+    errors: &mut ConfigErrors,
+) -> Option<ClaimSource> {
     let fields = ["claim", "expression", "prefix"];
-    node.check(if prefix == Prefix::Taken { &fields[..] } else { &fields[..2] }, faults);
-    let (claim, text) = (node.text("claim", faults), node.text("expression", faults));
+    node.check_fields(
+        if prefix == PrefixField::Supported { &fields[..] } else { &fields[..2] },
+        errors,
+    );
+    let (claim, text) = (node.string("claim", errors), node.string("expression", errors));
     let has_prefix = !node.child("prefix").value.is_null();
-    let of_prefix = node.path.child("prefix");
+    let prefix_path = node.path.child("prefix");
     match (claim.is_empty(), text.is_empty()) {
         (true, true) => None,
         (false, false) => {
-            faults.add(FieldError::invalid(node.path.clone(), "", ONE_OF_BOTH));
-            Some(Source::Claim { name: claim, prefix: String::new() })
+            errors.add(FieldError::invalid(node.path.clone(), "", BOTH_SET));
+            Some(ClaimSource::Claim { name: claim, prefix: String::new() })
         }
         (false, true) => {
-            if prefix == Prefix::Taken && !has_prefix {
-                let fault = "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
-                faults.add(FieldError::required(of_prefix, fault));
+            if prefix == PrefixField::Supported && !has_prefix {
+                let detail = "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
+                errors.add(FieldError::required(prefix_path, detail));
             }
-            Some(Source::Claim { name: claim, prefix: node.text("prefix", faults) })
+            Some(ClaimSource::Claim { name: claim, prefix: node.string("prefix", errors) })
         }
         (true, false) => {
-            if prefix == Prefix::Taken && has_prefix {
-                let fault = "may not be specified when expression is set";
-                let given = node.text("prefix", faults);
-                faults.add(FieldError::invalid(of_prefix, given, fault));
+            if prefix == PrefixField::Supported && has_prefix {
+                let detail = "may not be specified when expression is set";
+                let prefix_value = node.string("prefix", errors);
+                errors.add(FieldError::invalid(prefix_path, prefix_value, detail));
             }
-            let compiled = Expression::compile(&text, About::Claims);
-            let compiled = taken(compiled, &text, node.path.child("expression"), faults);
-            // What does not compile is there all the same: only its own fault is told.
-            let failed = Source::Claim { name: String::new(), prefix: String::new() };
-            Some(compiled.map_or(failed, Source::Expression))
+            let compiled = ClaimExpression::compile(&text, ExpressionInput::Claims);
+            let compiled =
+                report_compile_error(compiled, &text, node.path.child("expression"), errors);
+            // Return a placeholder for an expression that does not compile, so that it is not also reported as missing.
+            let placeholder = ClaimSource::Claim { name: String::new(), prefix: String::new() };
+            Some(compiled.map_or(placeholder, ClaimSource::Expression))
         }
     }
 }
 
-fn taken(
-    compiled: Result<Expression, String>,
+fn report_compile_error(
+    compiled: Result<ClaimExpression, String>,
     text: &str,
-    path: Path,
-    faults: &mut Faults,
-) -> Option<Expression> {
-    compiled.map_err(|why| faults.add(FieldError::invalid(path, text, why))).ok()
+    path: FieldPath,
+    errors: &mut ConfigErrors,
+) -> Option<ClaimExpression> {
+    compiled.map_err(|error| errors.add(FieldError::invalid(path, text, error))).ok()
 }
 
-fn extra(mappings: &Node<'_>, faults: &mut Faults) -> Vec<(String, Expression)> {
-    let mut extra: Vec<(String, Expression)> = Vec::new();
-    for node in mappings.items("extra", faults) {
-        node.check(&["key", "valueExpression"], faults);
-        let (key, text) = (node.text("key", faults), node.text("valueExpression", faults));
-        let (of_key, of_text) = (node.path.child("key"), node.path.child("valueExpression"));
+fn parse_extra(
+    mappings: &ConfigNode<'_>,
+    errors: &mut ConfigErrors,
+) -> Vec<(String, ClaimExpression)> {
+    let mut extra: Vec<(String, ClaimExpression)> = Vec::new();
+    for node in mappings.items("extra", errors) {
+        node.check_fields(&["key", "valueExpression"], errors);
+        let (key, text) = (node.string("key", errors), node.string("valueExpression", errors));
+        let (key_path, expression_path) =
+            (node.path.child("key"), node.path.child("valueExpression"));
         let domain = key.split_once('/').filter(|(_, path)| !path.is_empty()).map(|it| it.0);
-        let reserved = |it: &str| {
-            ["k8s.io", "kubernetes.io"].iter().any(|own| {
-                it.strip_suffix(own).is_some_and(|it| it.is_empty() || it.ends_with('.'))
+        let is_reserved = |it: &str| {
+            ["k8s.io", "kubernetes.io"].iter().any(|suffix| {
+                it.strip_suffix(suffix).is_some_and(|it| it.is_empty() || it.ends_with('.'))
             })
         };
-        let fault = match domain {
+        let detail = match domain {
             None => "must be a domain-prefixed path (such as \"acme.io/foo\")",
             Some(_) if key != key.to_lowercase() => "must be lowercase",
             Some(it) if !names::dns1123_subdomain(it).is_empty() => {
-                "must begin with the name of a domain (such as \"acme.io/foo\")"
+                "must start with a valid domain name (such as \"acme.io/foo\")"
             }
-            Some(it) if reserved(it) => {
+            Some(it) if is_reserved(it) => {
                 "k8s.io, kubernetes.io and their subdomains are reserved for Kubernetes use"
             }
             Some(_) => "",
         };
-        if !fault.is_empty() {
-            faults.add(FieldError::invalid(of_key.clone(), key.as_str(), fault));
+        if !detail.is_empty() {
+            errors.add(FieldError::invalid(key_path.clone(), key.as_str(), detail));
         }
         if extra.iter().any(|it| it.0 == key) {
-            faults.add(FieldError::duplicate(of_key, key.as_str()));
+            errors.add(FieldError::duplicate(key_path, key.as_str()));
         }
         if text.is_empty() {
-            faults.add(FieldError::required(of_text, ""));
+            errors.add(FieldError::required(expression_path, ""));
             continue;
         }
-        let compiled = Expression::compile(&text, About::Claims);
-        extra.extend(taken(compiled, &text, of_text, faults).map(|it| (key, it)));
+        let compiled = ClaimExpression::compile(&text, ExpressionInput::Claims);
+        extra.extend(
+            report_compile_error(compiled, &text, expression_path, errors).map(|it| (key, it)),
+        );
     }
     extra
 }
 
-/// `claimValidationRules` and `userValidationRules`: only the former may name a claim.
-fn rules(issuer: &Node<'_>, about: About, faults: &mut Faults) -> Vec<Rule> {
+/// Parses `claimValidationRules` or `userValidationRules`. Only the former may have a `claim` field.
+fn parse_rules(
+    issuer: &ConfigNode<'_>,
+    input: ExpressionInput,
+    errors: &mut ConfigErrors,
+) -> Vec<ValidationRule> {
     let fields = ["expression", "message", "claim", "requiredValue"];
-    let (name, fields) = match about {
-        About::Claims => ("claimValidationRules", &fields[..]),
-        About::User => ("userValidationRules", &fields[..2]),
+    let (name, fields) = match input {
+        ExpressionInput::Claims => ("claimValidationRules", &fields[..]),
+        ExpressionInput::User => ("userValidationRules", &fields[..2]),
     };
     let mut rules = Vec::new();
-    for node in issuer.items(name, faults) {
-        node.check(fields, faults);
-        let mut text = |name: &str| node.text(name, faults);
+    for node in issuer.items(name, errors) {
+        node.check_fields(fields, errors);
+        let mut text = |name: &str| node.string(name, errors);
         let (expression, message) = (text("expression"), text("message"));
         let (claim, value) = (text("claim"), text("requiredValue"));
-        let unfit = |name: &str, value: &str, other: &str| {
-            let fault = format!("may not be specified when {other} is set");
-            FieldError::invalid(node.path.child(name), value, fault)
+        let conflict = |name: &str, value: &str, other: &str| {
+            let detail = format!("may not be specified when {other} is set");
+            FieldError::invalid(node.path.child(name), value, detail)
         };
         match (claim.is_empty(), expression.is_empty()) {
             (false, false) => {
-                faults.add(FieldError::invalid(node.path.clone(), claim, ONE_OF_BOTH));
+                errors.add(FieldError::invalid(node.path.clone(), claim, BOTH_SET));
             }
-            (true, true) if about == About::User => {
-                faults.add(FieldError::required(node.path.child("expression"), ""));
+            (true, true) if input == ExpressionInput::User => {
+                errors.add(FieldError::required(node.path.child("expression"), ""));
             }
             (true, true) => {
-                let fault = "claim or expression is required";
-                faults.add(FieldError::required(node.path.clone(), fault));
+                let detail = "claim or expression is required";
+                errors.add(FieldError::required(node.path.clone(), detail));
             }
             (false, true) => {
                 if !message.is_empty() {
-                    faults.add(unfit("message", &message, "claim"));
+                    errors.add(conflict("message", &message, "claim"));
                 }
-                rules.push(Rule::Claim { name: claim, value });
+                rules.push(ValidationRule::Claim { name: claim, value });
             }
             (true, false) => {
                 if !value.is_empty() {
-                    faults.add(unfit("requiredValue", &value, "expression"));
+                    errors.add(conflict("requiredValue", &value, "expression"));
                 }
-                let compiled = Expression::compile_rule(&expression, about);
-                let compiled = taken(compiled, &expression, node.path.child("expression"), faults);
-                rules.extend(compiled.map(|it| Rule::Expression(it, message)));
+                let compiled = ClaimExpression::compile_rule(&expression, input);
+                let compiled = report_compile_error(
+                    compiled,
+                    &expression,
+                    node.path.child("expression"),
+                    errors,
+                );
+                rules.extend(compiled.map(|it| ValidationRule::Expression(it, message)));
             }
         }
     }
     rules
 }
 
-/// Whoever is known by an email must have shown that it is theirs.
-fn check_email(read: &Mappings, path: &Path, faults: &mut Faults) {
-    let Source::Expression(username) = &read.username else { return };
-    let rules = read.claim_rules.iter().filter_map(|it| match it {
-        Rule::Expression(it, _) => Some(it),
-        Rule::Claim { .. } => None,
+/// Requires a check of `email_verified` if the username expression uses the email claim.
+fn check_email(parsed: &ClaimMappings, path: &FieldPath, errors: &mut ConfigErrors) {
+    let ClaimSource::Expression(username) = &parsed.username else { return };
+    let rules = parsed.claim_rules.iter().filter_map(|it| match it {
+        ValidationRule::Expression(it, _) => Some(it),
+        ValidationRule::Claim { .. } => None,
     });
-    let mut all = rules.chain(read.extra.iter().map(|it| &it.1)).chain([username]);
-    if reads(username, "email") && !all.any(|it| reads(it, "email_verified")) {
-        let fault = "claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression";
-        faults.add(FieldError::invalid(path.clone(), username.text.as_str(), fault));
+    let mut expressions = rules.chain(parsed.extra.iter().map(|it| &it.1)).chain([username]);
+    if references_claim(username, "email")
+        && !expressions.any(|it| references_claim(it, "email_verified"))
+    {
+        let detail = "claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression";
+        errors.add(FieldError::invalid(path.clone(), username.text.as_str(), detail));
     }
 }
 
-/// Whether the expression names `claims.CLAIM`.
-fn reads(expression: &Expression, claim: &str) -> bool {
+/// Whether the expression references `claims.CLAIM`.
+fn references_claim(expression: &ClaimExpression, claim: &str) -> bool {
     let is_word = |it: char| it.is_ascii_alphanumeric() || it == '_';
     expression.text.split("claims.").skip(1).any(|rest| {
         let name = rest.trim_start_matches('?');

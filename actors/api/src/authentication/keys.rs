@@ -1,59 +1,85 @@
-//! An issuer's keys: found by its discovery document, kept, and read anew when they are old or one is missing.
+//! Fetches and caches an OIDC issuer's JWKS through its discovery document. The keys are refreshed when they are stale
+//! or none matches.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use futures::future::{Either, select};
+use kactor_protocol::ErrorChain;
 use kactor_protocol::time::Deadline;
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
 use serde_json::Value;
 
-use super::Unproven;
-use crate::api::Api;
-use crate::outside::{Place, Target};
+use super::UnverifiedJwt;
+use crate::egress::{CallError, EgressAddress, EgressContext, EgressError, EgressTarget};
 
-/// After this the issuer is asked again, so that a key that it took back is forgotten.
+/// Keys are refreshed after this age, so that revoked keys are dropped.
 const AGE_MAX: Duration = Duration::from_secs(15 * 60);
-/// Tokens with unknown keys do not make us ask more often than this.
-const ASK_EVERY: Duration = Duration::from_secs(10);
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Minimum time between fetches, which limits the load from tokens with unknown keys.
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const KEYS_MAX: usize = 64;
 
-/// Where the keys are.
+/// The location of an issuer's keys.
 pub(super) struct KeySource {
     pub issuer: String,
-    /// The discovery document.
-    pub discovery: String,
-    /// Certificates in PEM; empty: those that the host trusts.
+    /// The URL of the discovery document.
+    pub discovery_url: String,
+    /// PEM certificates. If empty, the host's trust store is used.
     pub ca_bundle: Vec<u8>,
 }
 
+/// A token whose signature could not be verified.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SignatureError {
+    #[error("none of the issuer's keys matches the signature")]
+    NoMatchingKey,
+    #[error("no cached key matches the signature, and fetching new keys failed: {0}")]
+    FetchFailed(#[source] Arc<FetchError>),
+}
+
+/// A failure to fetch an issuer's keys.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error("{url}: {source}")]
+    Request { url: String, source: EgressError },
+    #[error("{url}: request timed out")]
+    Timeout { url: String },
+    #[error("{url}: the response is not valid JSON: {source}")]
+    Decode { url: String, source: serde_json::Error },
+    #[error("{url}: the discovery document is for issuer {found}, expected {expected:?}")]
+    WrongIssuer { url: String, found: String, expected: String },
+    #[error("{url}: jwks_uri is not an https URL")]
+    InsecureJwksUri { url: String },
+    #[error("{url}: the JWKS has no keys")]
+    NoKeys { url: String },
+}
+
 #[derive(Default)]
-pub(super) struct Keys {
-    known: Mutex<Known>,
-    /// Whoever holds it asks the issuer; others wait for what comes of it.
-    turn: futures::lock::Mutex<()>,
+pub(super) struct KeyCache {
+    cache: Mutex<CachedKeys>,
+    /// Held while fetching; other requests wait for the result.
+    fetch_lock: futures::lock::Mutex<()>,
 }
 
 #[derive(Clone, Default)]
-struct Known {
-    keys: Arc<Vec<Key>>,
-    read_at: Option<Duration>,
-    asked_at: Option<Duration>,
-    /// Why the last question had no answer.
-    failure: Option<String>,
+struct CachedKeys {
+    keys: Arc<Vec<Jwk>>,
+    fetched_at: Option<Duration>,
+    attempted_at: Option<Duration>,
+    /// The error of the last fetch, if it failed.
+    last_error: Option<Arc<FetchError>>,
 }
 
 #[derive(Debug, PartialEq)]
-struct Key {
+struct Jwk {
     id: Option<String>,
-    material: Material,
+    material: KeyMaterial,
 }
 
 #[derive(Debug, PartialEq)]
-enum Material {
+enum KeyMaterial {
     Rsa {
         modulus: Vec<u8>,
         exponent: Vec<u8>,
@@ -63,112 +89,120 @@ enum Material {
     P384(Vec<u8>),
 }
 
-impl Keys {
-    /// Checks the signature, with new keys where the known ones are not enough.
+impl KeyCache {
+    /// Verifies the signature, refreshing the keys first if they are stale or none matches.
     pub async fn verify(
         &self,
-        api: &Api,
+        client: &EgressContext,
         source: &KeySource,
-        token: &Unproven<'_>,
+        token: &UnverifiedJwt<'_>,
         deadline: Deadline,
-    ) -> Result<(), String> {
-        let now = || api.env().monotonic();
-        let known = self.known();
-        let verdict = known.verify(token);
-        if (verdict.is_ok() && !known.is_old(now())) || !known.may_ask(now()) {
-            return verdict;
+    ) -> Result<(), SignatureError> {
+        let now = || client.env.monotonic();
+        let cache = self.cached();
+        let result = cache.verify(token);
+        if (result.is_ok() && !cache.is_stale(now())) || !cache.may_fetch(now()) {
+            return result;
         }
-        let _turn = self.turn.lock().await;
-        if self.known().may_ask(now()) {
-            let until = Deadline::after(now(), ANSWER_WAIT_MAX).min(deadline);
-            let answer = read(api, source, until).await;
-            let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-            known.asked_at = Some(now());
-            match answer {
+        let _guard = self.fetch_lock.lock().await;
+        if self.cached().may_fetch(now()) {
+            let fetch_deadline = Deadline::after(now(), FETCH_TIMEOUT).min(deadline);
+            let response = fetch_keys(client, source, fetch_deadline).await;
+            let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+            cache.attempted_at = Some(now());
+            match response {
                 Ok(keys) => {
-                    (known.keys, known.read_at) = (Arc::new(keys), known.asked_at);
-                    known.failure = None;
+                    (cache.keys, cache.fetched_at) = (Arc::new(keys), cache.attempted_at);
+                    cache.last_error = None;
                 }
-                Err(why) => {
-                    tracing::warn!(issuer = source.issuer, %why, "the keys of an issuer can't be read");
-                    known.failure = Some(why);
+                Err(error) => {
+                    tracing::warn!(
+                        issuer = source.issuer,
+                        error = %ErrorChain(&error),
+                        "failed to fetch the OIDC issuer's signing keys"
+                    );
+                    cache.last_error = Some(Arc::new(error));
                 }
             }
         }
-        self.known().verify(token)
+        self.cached().verify(token)
     }
 
-    fn known(&self) -> Known {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn cached(&self) -> CachedKeys {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-impl Known {
-    fn is_old(&self, now: Duration) -> bool {
-        self.read_at.is_none_or(|it| now >= it + AGE_MAX)
+impl CachedKeys {
+    fn is_stale(&self, now: Duration) -> bool {
+        self.fetched_at.is_none_or(|it| now >= it + AGE_MAX)
     }
 
-    fn may_ask(&self, now: Duration) -> bool {
-        self.asked_at.is_none_or(|it| now >= it + ASK_EVERY)
+    fn may_fetch(&self, now: Duration) -> bool {
+        self.attempted_at.is_none_or(|it| now >= it + FETCH_INTERVAL_MIN)
     }
 
-    fn verify(&self, token: &Unproven<'_>) -> Result<(), String> {
-        let is_meant = |it: &&Key| token.key_id.is_none() || it.id == token.key_id;
-        if self.keys.iter().filter(is_meant).any(|it| it.has_signed(token)) {
+    fn verify(&self, token: &UnverifiedJwt<'_>) -> Result<(), SignatureError> {
+        let matches_key_id = |it: &&Jwk| token.key_id.is_none() || it.id == token.key_id;
+        if self.keys.iter().filter(matches_key_id).any(|it| it.verify_signature(token)) {
             return Ok(());
         }
-        Err(match &self.failure {
-            Some(why) => format!("no key fits the signature, and new ones can't be read: {why}"),
-            None => "no key of the issuer fits the signature".to_owned(),
-        })
+        Err(self
+            .last_error
+            .clone()
+            .map_or(SignatureError::NoMatchingKey, SignatureError::FetchFailed))
     }
 }
 
-impl Key {
-    /// `None`: of a sort that signs no tokens, or that is unknown here.
+impl Jwk {
+    /// Returns `None` for a key that is not for signing or has an unsupported type.
     fn parse(key: &Value) -> Option<Self> {
         if key["use"].as_str().is_some_and(|it| it != "sig") {
             return None;
         }
-        let part = |name: &str| BASE64.decode(key[name].as_str()?.trim_end_matches('=')).ok();
-        let number = |name: &str| {
-            let bytes = part(name)?;
+        let decode_field =
+            |name: &str| BASE64.decode(key[name].as_str()?.trim_end_matches('=')).ok();
+        let big_integer = |name: &str| {
+            let bytes = decode_field(name)?;
             let zeroes = bytes.iter().take_while(|it| **it == 0).count();
             Some(bytes[zeroes..].to_vec())
         };
-        let point = || Some([vec![4], part("x")?, part("y")?].concat());
+        let point = || Some([vec![4], decode_field("x")?, decode_field("y")?].concat());
         let material = match (key["kty"].as_str()?, key["crv"].as_str()) {
-            ("RSA", _) => Material::Rsa { modulus: number("n")?, exponent: number("e")? },
-            ("EC", Some("P-256")) => Material::P256(point()?),
-            ("EC", Some("P-384")) => Material::P384(point()?),
+            ("RSA", _) => {
+                KeyMaterial::Rsa { modulus: big_integer("n")?, exponent: big_integer("e")? }
+            }
+            ("EC", Some("P-256")) => KeyMaterial::P256(point()?),
+            ("EC", Some("P-384")) => KeyMaterial::P384(point()?),
             _ => return None,
         };
         Some(Self { id: key["kid"].as_str().map(str::to_owned), material })
     }
 
-    fn has_signed(&self, token: &Unproven<'_>) -> bool {
-        let (text, signed) = (token.signed.as_bytes(), token.signature.as_slice());
-        let verdict = match (&self.material, token.algorithm.as_str()) {
-            (Material::Rsa { modulus, exponent }, algorithm) => {
-                let Some(parameters) = rsa(algorithm) else { return false };
+    fn verify_signature(&self, token: &UnverifiedJwt<'_>) -> bool {
+        let (message, signature_bytes) =
+            (token.signing_input.as_bytes(), token.signature.as_slice());
+        let result = match (&self.material, token.algorithm.as_str()) {
+            (KeyMaterial::Rsa { modulus, exponent }, algorithm) => {
+                let Some(parameters) = rsa_parameters(algorithm) else { return false };
                 let key = RsaPublicKeyComponents { n: modulus, e: exponent };
-                key.verify(parameters, text, signed)
+                key.verify(parameters, message, signature_bytes)
             }
-            (Material::P256(point), "ES256") => {
+            (KeyMaterial::P256(point), "ES256") => {
                 UnparsedPublicKey::new(&signature::ECDSA_P256_SHA256_FIXED, point)
-                    .verify(text, signed)
+                    .verify(message, signature_bytes)
             }
-            (Material::P384(point), "ES384") => {
+            (KeyMaterial::P384(point), "ES384") => {
                 UnparsedPublicKey::new(&signature::ECDSA_P384_SHA384_FIXED, point)
-                    .verify(text, signed)
+                    .verify(message, signature_bytes)
             }
             _ => return false,
         };
-        verdict.is_ok()
+        result.is_ok()
     }
 }
 
-fn rsa(algorithm: &str) -> Option<&'static RsaParameters> {
+fn rsa_parameters(algorithm: &str) -> Option<&'static RsaParameters> {
     Some(match algorithm {
         "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
         "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
@@ -180,28 +214,38 @@ fn rsa(algorithm: &str) -> Option<&'static RsaParameters> {
     })
 }
 
-async fn read(api: &Api, source: &KeySource, until: Deadline) -> Result<Vec<Key>, String> {
-    let document = fetch(api, &source.discovery, &source.ca_bundle, until).await?;
+async fn fetch_keys(
+    client: &EgressContext,
+    source: &KeySource,
+    fetch_deadline: Deadline,
+) -> Result<Vec<Jwk>, FetchError> {
+    let document = fetch(client, &source.discovery_url, &source.ca_bundle, fetch_deadline).await?;
+    let url = source.discovery_url.clone();
     if document["issuer"] != source.issuer.as_str() {
-        return Err(format!(
-            "{}: it is the document of issuer {}, wanted is {:?}",
-            source.discovery, document["issuer"], source.issuer
-        ));
+        let (found, expected) = (document["issuer"].to_string(), source.issuer.clone());
+        return Err(FetchError::WrongIssuer { url, found, expected });
     }
-    let place = document["jwks_uri"].as_str().filter(|it| it.starts_with("https://"));
-    let place =
-        place.ok_or_else(|| format!("{}: its jwks_uri is no https URL", source.discovery))?;
-    let set = fetch(api, place, &source.ca_bundle, until).await?;
-    let listed = set["keys"].as_array().ok_or_else(|| format!("{place}: it has no keys"))?;
-    Ok(listed.iter().take(KEYS_MAX).filter_map(Key::parse).collect())
+    let jwks_uri = document["jwks_uri"].as_str().filter(|it| it.starts_with("https://"));
+    let jwks_uri = jwks_uri.ok_or(FetchError::InsecureJwksUri { url })?;
+    let jwks = fetch(client, jwks_uri, &source.ca_bundle, fetch_deadline).await?;
+    let keys =
+        jwks["keys"].as_array().ok_or_else(|| FetchError::NoKeys { url: jwks_uri.to_owned() })?;
+    Ok(keys.iter().take(KEYS_MAX).filter_map(Jwk::parse).collect())
 }
 
-async fn fetch(api: &Api, url: &str, ca: &[u8], until: Deadline) -> Result<Value, String> {
-    let target = Target { place: Place::Url(url.to_owned()), ca_bundle: ca.to_vec() };
-    let late = api.env().clock.sleep_until(until.at());
-    let answer = match select(api.config().outside.fetch(target, until), late).await {
-        Either::Left((answer, _)) => answer.map_err(|why| format!("{url}: {why}"))?,
-        Either::Right(_) => return Err(format!("{url}: no answer in time")),
-    };
-    serde_json::from_slice(&answer).map_err(|why| format!("{url}: the answer is no JSON: {why}"))
+async fn fetch(
+    client: &EgressContext,
+    url: &str,
+    ca: &[u8],
+    fetch_deadline: Deadline,
+) -> Result<Value, FetchError> {
+    let url = url.to_owned();
+    let target = EgressTarget { address: EgressAddress::Url(url.clone()), ca_bundle: ca.to_vec() };
+    match client.fetch(target, fetch_deadline).await {
+        Ok(body) => {
+            serde_json::from_slice(&body).map_err(|source| FetchError::Decode { url, source })
+        }
+        Err(CallError::Egress(source)) => Err(FetchError::Request { url, source }),
+        Err(CallError::DeadlineExceeded) => Err(FetchError::Timeout { url }),
+    }
 }

@@ -1,4 +1,4 @@
-//! Tokens that nobody here knows are shown to the operator's webhook, as a TokenReview.
+//! The authentication webhook: sends a TokenReview for tokens that no local authenticator accepts.
 //!
 //! Reference: k8s.io/apiserver plugin/pkg/authenticator/token/webhook.
 
@@ -10,24 +10,26 @@ use kactor_protocol::time::Deadline;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::api::Api;
-use crate::remote::Remote;
-use crate::remote::reviewer::{Question, ReviewVersion, Reviewer, Terms, Verdict};
+use crate::egress::EgressContext;
 use crate::request::{GROUP_AUTHENTICATED, GROUP_UNAUTHENTICATED, USER_ANONYMOUS, User};
 use crate::service_account::VerifiedToken;
 use crate::token::TOKEN_BYTES_MAX;
+use crate::webhook_client::WebhookEndpoint;
+use crate::webhook_client::reviewer::{
+    ReviewClient, ReviewClientConfig, ReviewRequest, ReviewStatus, ReviewVersion,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Who says whose a token is.
+/// The client of the token authentication webhook.
 pub struct TokenWebhook {
     version: ReviewVersion,
-    reviewer: Reviewer<Said>,
+    reviewer: ReviewClient<TokenReviewStatus>,
 }
 
-/// TokenReviewStatus. Go writes `null` for what is empty.
+/// The webhook's response. Every field is optional, because Go writes `null` for empty values.
 #[derive(Deserialize)]
-struct Said {
+struct TokenReviewStatus {
     authenticated: Option<bool>,
     user: Option<UserInfo>,
     audiences: Option<Vec<String>>,
@@ -43,74 +45,87 @@ struct UserInfo {
 }
 
 impl TokenWebhook {
-    /// Its answers are kept for `life`.
-    pub fn new(remote: Remote, version: ReviewVersion, life: Duration) -> Self {
-        let remote = Arc::new(remote);
-        let terms = Terms { remote, timeout: TIMEOUT, life_of_yes: life, life_of_no: life };
-        Self { version, reviewer: Reviewer::new(terms) }
+    /// Responses are cached for `ttl`.
+    pub fn new(endpoint: WebhookEndpoint, version: ReviewVersion, ttl: Duration) -> Self {
+        let endpoint = Arc::new(endpoint);
+        let config =
+            ReviewClientConfig { endpoint, timeout: TIMEOUT, allowed_ttl: ttl, denied_ttl: ttl };
+        Self { version, reviewer: ReviewClient::new(config) }
     }
 
-    pub(super) async fn prove(
+    pub(super) async fn review(
         &self,
-        api: &Api,
+        client: &EgressContext,
         token: &str,
-        wanted: &[String],
+        api_audiences: &[String],
+        requested_audiences: &[String],
         deadline: Deadline,
     ) -> Result<VerifiedToken, String> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(format!("it is shown no token above {} KiB", TOKEN_BYTES_MAX >> 10));
+            return Err(format!(
+                "tokens larger than {} KiB are not sent to the webhook",
+                TOKEN_BYTES_MAX >> 10
+            ));
         }
-        let question = Question::new(&json!({
+        let review = ReviewRequest::new(&json!({
             "apiVersion": format!("authentication.k8s.io/{}", self.version.as_str()),
-            "kind": Said::KIND,
+            "kind": TokenReviewStatus::KIND,
             "metadata": {},
-            "spec": {"token": token, "audiences": wanted},
+            "spec": {"token": token, "audiences": requested_audiences},
             "status": {"user": {}},
         }));
-        let said = self.reviewer.ask(api, question, deadline).await;
-        said.map_err(|it| it.to_string())?.verified(&api.config().audiences, wanted)
+        let status = self.reviewer.send(client, review, deadline).await;
+        status.map_err(|it| it.to_string())?.to_verified_token(api_audiences, requested_audiences)
     }
 }
 
-impl Verdict for Said {
+impl ReviewStatus for TokenReviewStatus {
     const KIND: &'static str = "TokenReview";
 
-    fn life(&self, terms: &Terms) -> Duration {
+    fn ttl(&self, config: &ReviewClientConfig) -> Duration {
         match self.authenticated {
-            Some(true) => terms.life_of_yes,
-            // It could not judge, and may next time.
+            Some(true) => config.allowed_ttl,
+            // The webhook reported an error, so do not cache the result.
             _ if self.error().is_some() => Duration::ZERO,
-            _ => terms.life_of_no,
+            _ => config.denied_ttl,
         }
     }
 }
 
-impl Said {
+impl TokenReviewStatus {
     fn error(&self) -> Option<&str> {
         self.error.as_deref().filter(|it| !it.is_empty())
     }
 
-    /// A webhook that names no audiences means the API's `own`.
-    fn verified(&self, own: &[String], wanted: &[String]) -> Result<VerifiedToken, String> {
+    /// Converts the response. A response without audiences applies to `api_audiences`.
+    fn to_verified_token(
+        &self,
+        api_audiences: &[String],
+        requested_audiences: &[String],
+    ) -> Result<VerifiedToken, String> {
         if self.authenticated != Some(true) {
-            return Err(self.error().unwrap_or("it does not know the token").to_owned());
+            return Err(self.error().unwrap_or("the token was not authenticated").to_owned());
         }
-        let found = self.audiences.as_deref().filter(|it| !it.is_empty()).unwrap_or(own);
+        let token_audiences =
+            self.audiences.as_deref().filter(|it| !it.is_empty()).unwrap_or(api_audiences);
         let audiences: Vec<String> =
-            wanted.iter().filter(|it| found.contains(it)).cloned().collect();
+            requested_audiences.iter().filter(|it| token_audiences.contains(it)).cloned().collect();
         if audiences.is_empty() {
-            return Err(format!("the token is for {found:?}, not for {wanted:?}"));
+            return Err(format!(
+                "the token is for {token_audiences:?}, not for {requested_audiences:?}"
+            ));
         }
         let UserInfo { username, uid, groups, extra } = self.user.clone().unwrap_or_default();
         let extra = extra.into_iter().flatten();
         let mut user = User {
-            name: username.filter(|it| !it.is_empty()).ok_or("its answer names no user")?,
+            name: username.filter(|it| !it.is_empty()).ok_or("the response has no username")?,
             uid: uid.unwrap_or_default(),
             groups: groups.unwrap_or_default(),
             extra: extra.map(|(key, values)| (key, values.unwrap_or_default())).collect(),
         };
-        let is_placed = user.is_in(GROUP_AUTHENTICATED) || user.is_in(GROUP_UNAUTHENTICATED);
-        if !is_placed && user.name != USER_ANONYMOUS {
+        let has_auth_group =
+            user.is_in_group(GROUP_AUTHENTICATED) || user.is_in_group(GROUP_UNAUTHENTICATED);
+        if !has_auth_group && user.name != USER_ANONYMOUS {
             user.groups.push(GROUP_AUTHENTICATED.to_owned());
         }
         Ok(VerifiedToken { user, audiences })

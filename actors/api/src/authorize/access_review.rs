@@ -1,26 +1,27 @@
-//! A question to the authorizers as the SubjectAccessReview that a webhook is sent and that its conditions see.
+//! Converts authorization attributes to the SubjectAccessReview that is sent to a webhook and that its match conditions
+//! see.
 
 use kactor_objects::labels::{Operator, Selector};
 use serde_json::{Value, json};
 
-use super::attributes::{Attributes, Target};
-use crate::remote::reviewer::ReviewVersion;
+use super::attributes::{Attributes, RequestTarget};
+use crate::webhook_client::reviewer::ReviewVersion;
 
 pub(super) const KIND: &str = "SubjectAccessReview";
 
-/// As conditions see it: of v1, and with every text and list, also the empty ones.
-pub(super) fn spec(attributes: &Attributes) -> Value {
+/// Returns the spec that match conditions see: v1, including empty strings and lists.
+pub(super) fn review_spec(attributes: &Attributes) -> Value {
     let (user, verb) = (&attributes.user, &attributes.verb);
     let mut spec =
         json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
     let it = match &attributes.target {
-        Target::Resource(it) => it,
-        Target::Path(path) => {
+        RequestTarget::Resource(it) => it,
+        RequestTarget::Path(path) => {
             spec["nonResourceAttributes"] = json!({"path": path, "verb": verb});
             return spec;
         }
     };
-    let mut about = json!({
+    let mut resource_attributes = json!({
         "verb": verb,
         "group": it.group,
         "version": it.version,
@@ -30,19 +31,19 @@ pub(super) fn spec(attributes: &Attributes) -> Value {
         "name": it.name.as_deref().unwrap_or_default(),
     });
     for (name, requirements) in [
-        ("fieldSelector", attributes.field_selector.as_deref().and_then(of_fields)),
-        ("labelSelector", attributes.label_selector.as_deref().and_then(of_labels)),
+        ("fieldSelector", attributes.field_selector.as_deref().and_then(field_requirements)),
+        ("labelSelector", attributes.label_selector.as_deref().and_then(label_requirements)),
     ] {
         if let Some(requirements) = requirements.filter(|it| !it.is_empty()) {
-            about[name] = json!({"requirements": requirements});
+            resource_attributes[name] = json!({"requirements": requirements});
         }
     }
-    spec["resourceAttributes"] = about;
+    spec["resourceAttributes"] = resource_attributes;
     spec
 }
 
-/// As it is sent: without what is empty, as Go prints it.
-pub(super) fn posted(mut spec: Value, version: ReviewVersion) -> Value {
+/// Returns the review to send. Empty fields are omitted, as in Go.
+pub(super) fn request_body(mut spec: Value, version: ReviewVersion) -> Value {
     for part in ["/resourceAttributes", "/nonResourceAttributes", ""] {
         if let Some(Value::Object(fields)) = spec.pointer_mut(part) {
             fields.retain(|name, it| match it {
@@ -67,8 +68,9 @@ pub(super) fn posted(mut spec: Value, version: ReviewVersion) -> Value {
     })
 }
 
-/// Selectors only narrow: where one is left out, more is asked for than is meant, never less.
-fn of_fields(selector: &str) -> Option<Vec<Value>> {
+/// Converts a field selector, or returns `None` if that is not possible. Omitting a selector is safe, because the
+/// review then asks for broader access.
+fn field_requirements(selector: &str) -> Option<Vec<Value>> {
     if selector.contains('\\') {
         return None;
     }
@@ -82,7 +84,7 @@ fn of_fields(selector: &str) -> Option<Vec<Value>> {
     selector.split(',').filter(|it| !it.is_empty()).map(requirement).collect()
 }
 
-fn of_labels(selector: &str) -> Option<Vec<Value>> {
+fn label_requirements(selector: &str) -> Option<Vec<Value>> {
     let selector = Selector::parse(selector).ok()?;
     let requirements = selector.requirements().iter().filter_map(|it| {
         let operator = match it.operator {
@@ -103,31 +105,42 @@ mod tests {
     use crate::request::{Resource, User};
 
     #[test]
-    fn a_review_has_no_empty_fields_and_calls_groups_by_its_version() {
+    fn omits_empty_fields_and_names_groups_by_version() {
         let jane = User::authenticated("jane", &[]);
         let logs = Resource::new("", "v1", "pods").in_namespace("a").named("p").subresource("log");
-        let review = posted(spec(&Attributes::new(&jane, "get", &logs)), ReviewVersion::V1);
-        let about = json!({"verb": "get", "version": "v1", "resource": "pods",
+        let review =
+            request_body(review_spec(&Attributes::new(&jane, "get", &logs)), ReviewVersion::V1);
+        let resource_attributes = json!({"verb": "get", "version": "v1", "resource": "pods",
                            "subresource": "log", "namespace": "a", "name": "p"});
         let groups = json!(["system:authenticated"]);
         assert_eq!(
             review["spec"],
-            json!({"user": "jane", "groups": groups, "resourceAttributes": about})
+            json!({"user": "jane", "groups": groups, "resourceAttributes": resource_attributes})
         );
-        let review = posted(spec(&Attributes::path(&jane, "get", "/x")), ReviewVersion::V1beta1);
+        let review = request_body(
+            review_spec(&Attributes::path(&jane, "get", "/x")),
+            ReviewVersion::V1beta1,
+        );
         assert_eq!(review["apiVersion"], "authorization.k8s.io/v1beta1");
-        let about = json!({"path": "/x", "verb": "get"});
+        let resource_attributes = json!({"path": "/x", "verb": "get"});
         assert_eq!(
             review["spec"],
-            json!({"user": "jane", "group": groups, "nonResourceAttributes": about})
+            json!({"user": "jane", "group": groups, "nonResourceAttributes": resource_attributes})
         );
     }
 
     #[test]
-    fn selectors_are_told_as_requirements_or_not_at_all() {
-        let shown = |all: Option<Vec<Value>>| {
-            let one = |it: &Value| format!("{} {} {}", it["key"], it["operator"], it["values"]);
-            all.iter().flatten().map(one).collect::<Vec<_>>().join("; ").replace('"', "")
+    fn converts_selectors_to_requirements_or_omits_them() {
+        let render = |requirements: Option<Vec<Value>>| {
+            let format_requirement =
+                |it: &Value| format!("{} {} {}", it["key"], it["operator"], it["values"]);
+            requirements
+                .iter()
+                .flatten()
+                .map(format_requirement)
+                .collect::<Vec<_>>()
+                .join("; ")
+                .replace('"', "")
         };
         for (fields, expected) in [
             ("a=b,c==,d!=e", "a In [b]; c In []; d NotIn [e]"),
@@ -135,14 +148,14 @@ mod tests {
             ("a=b,c", ""),
             ("a!b", ""),
         ] {
-            assert_eq!(shown(of_fields(fields)), expected, "{fields}");
+            assert_eq!(render(field_requirements(fields)), expected, "{fields}");
         }
         for (labels, expected) in [
             ("a=b,c notin (d,e)", "a In [b]; c NotIn [d,e]"),
             ("a,!b,c>1", "a Exists []; b DoesNotExist []"),
             ("a in (", ""),
         ] {
-            assert_eq!(shown(of_labels(labels)), expected, "{labels}");
+            assert_eq!(render(label_requirements(labels)), expected, "{labels}");
         }
     }
 }

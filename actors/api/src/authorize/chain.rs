@@ -1,42 +1,42 @@
-//! The authorizers that the operator lists, in their order: the first that allows or denies decides.
+//! The configured chain of authorizers. The first one that allows or denies decides.
 //!
-//! Node and RBAC answer at once, and so does a webhook whose conditions are not met or whose answer is kept. Only what is left
-//! then is waited for. Reference: k8s.io/apiserver pkg/authorization/union.
+//! Node and RBAC decide immediately, as does a webhook whose match conditions are not met or whose response is cached.
+//! Only the remaining webhook calls are awaited. Reference: k8s.io/apiserver pkg/authorization/union.
 
 use kactor_protocol::time::Deadline;
 
-use super::attributes::{Attributes, Decision};
-use super::webhook::Webhook;
-use crate::api::Api;
-use crate::remote::reviewer::Question;
+use super::attributes::Attributes;
+use super::builtin::BuiltinAuthorizers;
+use super::decision::AuthorizationDecision;
+use super::webhook::WebhookAuthorizer;
+use crate::egress::EgressContext;
+use crate::webhook_client::reviewer::ReviewRequest;
 
-/// What an `AuthorizationConfiguration` says.
-pub struct Authorization {
+/// A parsed `AuthorizationConfiguration`.
+pub struct AuthorizerChain {
     pub(super) authorizers: Vec<Authorizer>,
 }
 
 pub(super) enum Authorizer {
     Node,
     Rbac,
-    Webhook(Webhook),
+    Webhook(WebhookAuthorizer),
 }
 
-/// A question on its way along the chain.
-struct Walk<'a> {
-    left: std::slice::Iter<'a, Authorizer>,
-    /// Of those that had no opinion.
+/// The progress of one request through the chain.
+struct ChainEvaluation<'a> {
+    remaining: std::slice::Iter<'a, Authorizer>,
+    /// The reasons of the authorizers that had no opinion.
     reasons: Vec<String>,
     errors: Vec<String>,
-    /// What the node authorizer refuses with a reason, no role gives to a node: as without a configuration.
-    skips_rbac: bool,
 }
 
-enum Step<'a> {
-    Decided(Decision),
-    Ask(&'a Webhook, Question),
+enum ChainStep<'a> {
+    Decided(AuthorizationDecision),
+    CallWebhook(&'a WebhookAuthorizer, ReviewRequest),
 }
 
-impl Authorization {
+impl AuthorizerChain {
     pub(crate) fn has_webhook(&self) -> bool {
         self.authorizers.iter().any(|it| matches!(it, Authorizer::Webhook(_)))
     }
@@ -49,71 +49,86 @@ impl Authorization {
         self.authorizers.iter().any(|it| matches!(it, Authorizer::Node))
     }
 
-    /// `None`: a webhook would have to be asked.
-    pub(super) fn decide_at_once(&self, api: &Api, attributes: &Attributes) -> Option<Decision> {
-        match self.walk().go_on(api, attributes) {
-            Step::Decided(decision) => Some(decision),
-            Step::Ask(..) => None,
+    /// Returns `None` if a webhook call is needed.
+    pub(super) fn try_authorize(
+        &self,
+        builtin: &BuiltinAuthorizers,
+        client: &EgressContext,
+        attributes: &Attributes,
+    ) -> Option<AuthorizationDecision> {
+        match self.start_evaluation().advance(builtin, client, attributes) {
+            ChainStep::Decided(decision) => Some(decision),
+            ChainStep::CallWebhook(..) => None,
         }
     }
 
-    pub(super) async fn decide(
+    pub(super) async fn authorize(
         &self,
-        api: &Api,
+        builtin: &BuiltinAuthorizers,
+        client: &EgressContext,
         attributes: &Attributes,
         deadline: Deadline,
-    ) -> Decision {
-        let mut walk = self.walk();
+    ) -> AuthorizationDecision {
+        let mut evaluation = self.start_evaluation();
         loop {
-            let said = match walk.go_on(api, attributes) {
-                Step::Decided(decision) => return decision,
-                Step::Ask(webhook, question) => webhook.ask(api, question, deadline).await,
+            let result = match evaluation.advance(builtin, client, attributes) {
+                ChainStep::Decided(decision) => return decision,
+                ChainStep::CallWebhook(webhook, review) => {
+                    webhook.call(client, review, deadline).await
+                }
             };
-            if let Some(decision) = walk.take(said) {
+            if let Some(decision) = evaluation.record(result) {
                 return decision;
             }
         }
     }
 
-    fn walk(&self) -> Walk<'_> {
-        let left = self.authorizers.iter();
-        Walk { left, reasons: Vec::new(), errors: Vec::new(), skips_rbac: false }
+    fn start_evaluation(&self) -> ChainEvaluation<'_> {
+        let remaining = self.authorizers.iter();
+        ChainEvaluation { remaining, reasons: Vec::new(), errors: Vec::new() }
     }
 }
 
-impl<'a> Walk<'a> {
-    fn go_on(&mut self, api: &Api, attributes: &Attributes) -> Step<'a> {
-        while let Some(authorizer) = self.left.next() {
-            let said = match authorizer {
+impl<'a> ChainEvaluation<'a> {
+    fn advance(
+        &mut self,
+        builtin: &BuiltinAuthorizers,
+        client: &EgressContext,
+        attributes: &Attributes,
+    ) -> ChainStep<'a> {
+        while let Some(authorizer) = self.remaining.next() {
+            let result = match authorizer {
                 Authorizer::Node => {
-                    let Some(said) = api.decide_by_node(attributes) else { continue };
-                    self.skips_rbac = true;
-                    said
+                    let Some(result) = builtin.authorize_by_node(attributes) else { continue };
+                    result
                 }
-                Authorizer::Rbac if self.skips_rbac => continue,
-                Authorizer::Rbac => api.decide_by_rbac(attributes),
-                Authorizer::Webhook(webhook) => match webhook.known(api, attributes) {
-                    Ok(said) => said,
-                    Err(question) => return Step::Ask(webhook, question),
+                Authorizer::Rbac => builtin.authorize_by_rbac(attributes),
+                Authorizer::Webhook(webhook) => match webhook.try_authorize(client, attributes) {
+                    Ok(result) => result,
+                    Err(review) => return ChainStep::CallWebhook(webhook, review),
                 },
             };
-            if let Some(decision) = self.take(said) {
-                return Step::Decided(decision);
+            if let Some(decision) = self.record(result) {
+                return ChainStep::Decided(decision);
             }
         }
         let reason = self.reasons.join("\n");
-        Step::Decided(match self.errors.is_empty() {
-            true => Decision::Refuse { reason },
-            false => Decision::Fail { reason, error: self.errors.join("; "), is_denied: false },
+        ChainStep::Decided(match self.errors.is_empty() {
+            true => AuthorizationDecision::NoOpinion { reason },
+            false => AuthorizationDecision::Fail {
+                reason,
+                error: self.errors.join("; "),
+                is_denied: false,
+            },
         })
     }
 
-    /// `Some`: the walk ends with it.
-    fn take(&mut self, said: Decision) -> Option<Decision> {
-        match said {
-            Decision::Refuse { reason } if reason.is_empty() => {}
-            Decision::Refuse { reason } => self.reasons.push(reason),
-            Decision::Fail { error, is_denied: false, .. } => self.errors.push(error),
+    /// Records one authorizer's result. Returns `Some` if it is final.
+    fn record(&mut self, result: AuthorizationDecision) -> Option<AuthorizationDecision> {
+        match result {
+            AuthorizationDecision::NoOpinion { reason } if reason.is_empty() => {}
+            AuthorizationDecision::NoOpinion { reason } => self.reasons.push(reason),
+            AuthorizationDecision::Fail { error, is_denied: false, .. } => self.errors.push(error),
             decided => return Some(decided),
         }
         None

@@ -1,4 +1,5 @@
-//! `apiserver.config.k8s.io/v1` AuthorizationConfiguration: read once, with every fault at its place.
+//! Parses and validates an `apiserver.config.k8s.io/v1` AuthorizationConfiguration, reporting every error with its
+//! field path.
 //!
 //! Reference: k8s.io/apiserver pkg/apis/apiserver/validation, and v1/defaults.go.
 
@@ -6,19 +7,19 @@ use std::path::Path as FilePath;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_objects::field_error::{FieldError, Path};
+use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::names;
 
-use super::chain::{Authorization, Authorizer};
-use super::conditions::Conditions;
-use super::webhook::{OnFailure, Webhook};
-use crate::config_file::{self, ConfigError, Faults, Node};
-use crate::go_duration::go_duration;
-use crate::remote::Remote;
-use crate::remote::reviewer::{ReviewVersion, Reviewer, Terms};
+use super::chain::{Authorizer, AuthorizerChain};
+use super::conditions::AuthorizerConditions;
+use super::webhook::{AuthorizerFailurePolicy, WebhookAuthorizer};
+use crate::config_file::{self, ConfigError, ConfigErrors, ConfigNode};
+use crate::go_duration::parse_go_duration;
+use crate::webhook_client::WebhookEndpoint;
+use crate::webhook_client::reviewer::{ReviewClient, ReviewClientConfig, ReviewVersion};
 
 const TYPES: [&str; 3] = ["Node", "RBAC", "Webhook"];
-const OF_WEBHOOK: [&str; 10] = [
+const WEBHOOK_FIELDS: [&str; 10] = [
     "timeout",
     "authorizedTTL",
     "cacheAuthorizedRequests",
@@ -35,198 +36,224 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 const AUTHORIZED_TTL: Duration = Duration::from_secs(5 * 60);
 const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
 
-/// Reads a kubeconfig, or says why not.
-type ReadRemote<'a> = &'a dyn Fn(&FilePath) -> Result<Remote, String>;
+/// Loads a kubeconfig file.
+type KubeconfigLoader<'a> = &'a dyn Fn(&FilePath) -> Result<WebhookEndpoint, String>;
 
-impl Authorization {
-    /// Reads a file's text; `remote` is given each `kubeConfigFile`.
-    pub fn parse(text: &str, remote: ReadRemote<'_>) -> Result<Self, ConfigError> {
+impl AuthorizerChain {
+    /// Parses a configuration file. `load_kubeconfig` loads each `kubeConfigFile`.
+    pub fn parse(text: &str, load_kubeconfig: KubeconfigLoader<'_>) -> Result<Self, ConfigError> {
         let kind = "AuthorizationConfiguration";
-        let tree = config_file::parse(text, "apiserver.config.k8s.io/v1", kind)?;
-        let (root, mut faults) = (Node::root(&tree), Faults::default());
-        root.check(&["apiVersion", "kind", "authorizers"], &mut faults);
-        let listed = root.items("authorizers", &mut faults);
-        if listed.is_empty() {
-            let fault = "at least one authorization mode must be defined";
-            faults.add(FieldError::required(Path::new("authorizers"), fault));
+        let json = config_file::parse(text, "apiserver.config.k8s.io/v1", kind)?;
+        let (root, mut errors) = (ConfigNode::root(&json), ConfigErrors::default());
+        root.check_fields(&["apiVersion", "kind", "authorizers"], &mut errors);
+        let items = root.items("authorizers", &mut errors);
+        if items.is_empty() {
+            let detail = "at least one authorization mode must be defined";
+            errors.add(FieldError::required(FieldPath::new("authorizers"), detail));
         }
         let mut authorizers = Vec::new();
-        for (at, node) in listed.iter().enumerate() {
-            authorizers.extend(authorizer(node, &listed[..at], remote, &mut faults));
+        for (index, node) in items.iter().enumerate() {
+            authorizers.extend(parse_authorizer(
+                node,
+                &items[..index],
+                load_kubeconfig,
+                &mut errors,
+            ));
         }
-        faults.end(Self { authorizers })
+        errors.finish(Self { authorizers })
     }
 }
 
-/// `None` comes with a fault.
-fn authorizer(
-    node: &Node<'_>,
-    earlier: &[Node<'_>],
-    remote: ReadRemote<'_>,
-    faults: &mut Faults,
+/// Parses one authorizer. Returns `None` only after reporting an error.
+fn parse_authorizer(
+    node: &ConfigNode<'_>,
+    previous: &[ConfigNode<'_>],
+    load_kubeconfig: KubeconfigLoader<'_>,
+    errors: &mut ConfigErrors,
 ) -> Option<Authorizer> {
-    node.check(&["type", "name", "webhook"], faults);
-    let was = |field: &str| earlier.iter().any(|it| it.value[field] == node.value[field]);
-    let (name, of_name) = (node.text("name", faults), node.path.child("name"));
+    node.check_fields(&["type", "name", "webhook"], errors);
+    let is_duplicate = |field: &str| previous.iter().any(|it| it.value[field] == node.value[field]);
+    let (name, name_path) = (node.string("name", errors), node.path.child("name"));
     if name.is_empty() {
-        faults.add(FieldError::required(of_name, ""));
-    } else if was("name") {
-        faults.add(FieldError::duplicate(of_name, name.as_str()));
+        errors.add(FieldError::required(name_path, ""));
+    } else if is_duplicate("name") {
+        errors.add(FieldError::duplicate(name_path, name.as_str()));
     } else {
-        let wrong = FieldError::each_invalid(&of_name, &name, names::dns1123_subdomain(&name));
-        wrong.into_iter().for_each(|it| faults.add(it));
+        let invalid = FieldError::each_invalid(&name_path, &name, names::dns1123_subdomain(&name));
+        invalid.into_iter().for_each(|it| errors.add(it));
     }
-    let (kind, settings) = (one_of(node, "type", &TYPES, faults)?, node.child("webhook"));
-    let fault = match (kind, settings.value.is_null()) {
+    let (kind, settings) = (one_of(node, "type", &TYPES, errors)?, node.child("webhook"));
+    let error = match (kind, settings.value.is_null()) {
         ("Webhook", false) => {
-            return webhook(name, &settings, remote, faults).map(Authorizer::Webhook);
+            return parse_webhook(name, &settings, load_kubeconfig, errors)
+                .map(Authorizer::Webhook);
         }
         ("Webhook", true) => FieldError::required(settings.path, "required when type=Webhook"),
         (_, false) => {
             FieldError::forbidden(settings.path, "may only be specified when type=Webhook")
         }
-        _ if was("type") => FieldError::duplicate(node.path.child("type"), kind),
+        _ if is_duplicate("type") => FieldError::duplicate(node.path.child("type"), kind),
         ("Node", _) => return Some(Authorizer::Node),
         _ => return Some(Authorizer::Rbac),
     };
-    faults.add(fault);
+    errors.add(error);
     None
 }
 
-fn webhook(
+fn parse_webhook(
     name: String,
-    node: &Node<'_>,
-    remote: ReadRemote<'_>,
-    faults: &mut Faults,
-) -> Option<Webhook> {
-    node.check(&OF_WEBHOOK, faults);
-    let timeout = duration(node, "timeout", faults);
+    node: &ConfigNode<'_>,
+    endpoint: KubeconfigLoader<'_>,
+    errors: &mut ConfigErrors,
+) -> Option<WebhookAuthorizer> {
+    node.check_fields(&WEBHOOK_FIELDS, errors);
+    let timeout = parse_duration(node, "timeout", errors);
     if node.child("timeout").value.is_null() {
-        faults.add(FieldError::required(node.path.child("timeout"), ""));
+        errors.add(FieldError::required(node.path.child("timeout"), ""));
     } else if timeout.is_some_and(|it| it.is_zero() || it > TIMEOUT_MAX) {
-        let Node { value, path } = node.child("timeout");
-        faults.add(FieldError::invalid(path, value.clone(), "must be > 0s and <= 30s"));
+        let ConfigNode { value, path } = node.child("timeout");
+        errors.add(FieldError::invalid(path, value.clone(), "must be > 0s and <= 30s"));
     }
-    let mut life = |ttl: &str, switch: &str, usual: Duration| {
-        // Go can't tell 0s from nothing.
-        let life = duration(node, ttl, faults).filter(|it| !it.is_zero()).unwrap_or(usual);
-        if node.flag(switch, faults) == Some(false) { Duration::ZERO } else { life }
+    let mut cache_ttl = |ttl_field: &str, enabled_field: &str, default: Duration| {
+        // In Go, 0s is indistinguishable from unset.
+        let ttl =
+            parse_duration(node, ttl_field, errors).filter(|it| !it.is_zero()).unwrap_or(default);
+        if node.boolean(enabled_field, errors) == Some(false) { Duration::ZERO } else { ttl }
     };
-    let life_of_yes = life("authorizedTTL", "cacheAuthorizedRequests", AUTHORIZED_TTL);
-    let life_of_no = life("unauthorizedTTL", "cacheUnauthorizedRequests", UNAUTHORIZED_TTL);
-    let version = one_of(node, "subjectAccessReviewVersion", &ReviewVersion::NAMES, faults);
-    let policy = one_of(node, "failurePolicy", &["NoOpinion", "Deny"], faults);
-    let conditions = conditions(node, faults);
-    let remote = Arc::new(connection(&node.child("connectionInfo"), remote, faults)?);
-    Some(Webhook {
+    let allowed_ttl = cache_ttl("authorizedTTL", "cacheAuthorizedRequests", AUTHORIZED_TTL);
+    let denied_ttl = cache_ttl("unauthorizedTTL", "cacheUnauthorizedRequests", UNAUTHORIZED_TTL);
+    let version = one_of(node, "subjectAccessReviewVersion", &ReviewVersion::NAMES, errors);
+    let policy = one_of(node, "failurePolicy", &["NoOpinion", "Deny"], errors);
+    let conditions = parse_conditions(node, errors);
+    let endpoint =
+        Arc::new(parse_connection_info(&node.child("connectionInfo"), endpoint, errors)?);
+    Some(WebhookAuthorizer {
         name,
         version: ReviewVersion::parse(version?)?,
-        on_failure: if policy? == "Deny" { OnFailure::Deny } else { OnFailure::NoOpinion },
+        failure_policy: if policy? == "Deny" {
+            AuthorizerFailurePolicy::Deny
+        } else {
+            AuthorizerFailurePolicy::NoOpinion
+        },
         conditions,
-        reviewer: Reviewer::new(Terms { remote, timeout: timeout?, life_of_yes, life_of_no }),
+        reviewer: ReviewClient::new(ReviewClientConfig {
+            endpoint,
+            timeout: timeout?,
+            allowed_ttl,
+            denied_ttl,
+        }),
     })
 }
 
-fn conditions(webhook: &Node<'_>, faults: &mut Faults) -> Conditions {
+fn parse_conditions(webhook: &ConfigNode<'_>, errors: &mut ConfigErrors) -> AuthorizerConditions {
     const VERSION: &str = "matchConditionSubjectAccessReviewVersion";
-    let listed = webhook.items("matchConditions", faults);
-    if !listed.is_empty() || !webhook.child(VERSION).value.is_null() {
-        one_of(webhook, VERSION, &["v1"], faults);
+    let items = webhook.items("matchConditions", errors);
+    if !items.is_empty() || !webhook.child(VERSION).value.is_null() {
+        one_of(webhook, VERSION, &["v1"], errors);
     }
-    if listed.len() > CONDITIONS_MAX {
+    if items.len() > CONDITIONS_MAX {
         let path = webhook.path.child("matchConditions");
-        faults.add(FieldError::too_many(path, listed.len(), CONDITIONS_MAX));
+        errors.add(FieldError::too_many(path, items.len(), CONDITIONS_MAX));
     }
-    let mut conditions = Conditions::default();
-    for node in listed.iter().take(CONDITIONS_MAX) {
-        node.check(&["expression"], faults);
-        let (text, path) = (node.text("expression", faults), node.path.child("expression"));
+    let mut conditions = AuthorizerConditions::default();
+    for node in items.iter().take(CONDITIONS_MAX) {
+        node.check_fields(&["expression"], errors);
+        let (text, path) = (node.string("expression", errors), node.path.child("expression"));
         if text.trim().is_empty() {
-            faults.add(FieldError::required(path, ""));
-        } else if conditions.has(&text) {
-            faults.add(FieldError::duplicate(path, text));
-        } else if let Err(why) = conditions.add(&text) {
-            faults.add(FieldError::invalid(path, text, why));
+            errors.add(FieldError::required(path, ""));
+        } else if conditions.contains(&text) {
+            errors.add(FieldError::duplicate(path, text));
+        } else if let Err(error) = conditions.add(&text) {
+            errors.add(FieldError::invalid(path, text, error));
         }
     }
     conditions
 }
 
-fn connection(node: &Node<'_>, remote: ReadRemote<'_>, faults: &mut Faults) -> Option<Remote> {
-    node.check(&["type", "kubeConfigFile"], faults);
-    // The API runs in no pod, so there is no InClusterConfig.
-    one_of(node, "type", &["KubeConfigFile"], faults)?;
-    let (file, path) = (node.text("kubeConfigFile", faults), node.path.child("kubeConfigFile"));
-    let read = match FilePath::new(&file) {
-        it if it.is_absolute() => remote(it),
+fn parse_connection_info(
+    node: &ConfigNode<'_>,
+    load_kubeconfig: KubeconfigLoader<'_>,
+    errors: &mut ConfigErrors,
+) -> Option<WebhookEndpoint> {
+    node.check_fields(&["type", "kubeConfigFile"], errors);
+    // InClusterConfig is not supported, because the API server does not run in a pod.
+    one_of(node, "type", &["KubeConfigFile"], errors)?;
+    let (file, path) = (node.string("kubeConfigFile", errors), node.path.child("kubeConfigFile"));
+    let loaded = match FilePath::new(&file) {
+        it if it.is_absolute() => load_kubeconfig(it),
         _ => Err("must be an absolute path".to_owned()),
     };
-    read.map_err(|why| faults.add(FieldError::invalid(path, file, why))).ok()
+    loaded.map_err(|error| errors.add(FieldError::invalid(path, file, error))).ok()
 }
 
-/// A field that must be there.
+/// Reads a required field that must have one of the allowed values.
 fn one_of<'w>(
-    node: &Node<'_>,
+    node: &ConfigNode<'_>,
     field: &str,
-    words: &[&'w str],
-    faults: &mut Faults,
+    allowed: &[&'w str],
+    errors: &mut ConfigErrors,
 ) -> Option<&'w str> {
-    let Node { value, path } = node.child(field);
-    let found = words.iter().copied().find(|it| value.as_str() == Some(it));
-    match found {
-        None if value.is_null() => faults.add(FieldError::required(path, words.join(" or "))),
-        None => faults.add(FieldError::not_supported(path, value.clone(), words)),
+    let ConfigNode { value, path } = node.child(field);
+    let matched = allowed.iter().copied().find(|it| value.as_str() == Some(it));
+    match matched {
+        None if value.is_null() => errors.add(FieldError::required(path, allowed.join(" or "))),
+        None => errors.add(FieldError::not_supported(path, value.clone(), allowed)),
         Some(_) => {}
     }
-    found
+    matched
 }
 
-fn duration(node: &Node<'_>, field: &str, faults: &mut Faults) -> Option<Duration> {
-    let Node { value, path } = node.child(field);
-    let read = value.as_str().and_then(go_duration);
-    if read.is_none() && !value.is_null() {
-        faults.add(FieldError::invalid(path, value.clone(), "must be a time such as 3s or 5m"));
+fn parse_duration(
+    node: &ConfigNode<'_>,
+    field: &str,
+    errors: &mut ConfigErrors,
+) -> Option<Duration> {
+    let ConfigNode { value, path } = node.child(field);
+    let parsed = value.as_str().and_then(parse_go_duration);
+    if parsed.is_none() && !value.is_null() {
+        errors.add(FieldError::invalid(path, value.clone(), "must be a duration such as 3s or 5m"));
     }
-    read
+    parsed
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const GOOD: &str = "apiVersion: apiserver.config.k8s.io/v1
+    const VALID_CONFIG: &str = "apiVersion: apiserver.config.k8s.io/v1
 kind: AuthorizationConfiguration
 authorizers:
 - {type: Node, name: node}
 - type: Webhook
-  name: guard
+  name: authz
   webhook:
     timeout: 3s
     authorizedTTL: 1m30s
     subjectAccessReviewVersion: v1
     matchConditionSubjectAccessReviewVersion: v1
     failurePolicy: Deny
-    connectionInfo: {type: KubeConfigFile, kubeConfigFile: /etc/guard}
+    connectionInfo: {type: KubeConfigFile, kubeConfigFile: /etc/authz}
     matchConditions:
     - expression: has(request.resourceAttributes)
     - expression: request.user != 'joe'
 - {type: RBAC, name: rbac}
 ";
 
-    fn fault(text: &str) -> String {
-        let remote = |file: &FilePath| match file.to_str() {
-            Some("/etc/guard") => Ok(Remote::default()),
+    fn parse_error(text: &str) -> String {
+        let load_kubeconfig = |file: &FilePath| match file.to_str() {
+            Some("/etc/authz") => Ok(WebhookEndpoint::default()),
             _ => Err("no such file".to_owned()),
         };
-        Authorization::parse(text, &remote).map_or_else(|it| it.to_string(), |_| String::new())
+        AuthorizerChain::parse(text, &load_kubeconfig)
+            .map_or_else(|it| it.to_string(), |_| String::new())
     }
 
     #[test]
-    fn each_fault_is_told_once_with_its_place() {
-        assert_eq!(fault(GOOD), "");
-        assert_eq!(fault(&GOOD.replace('\n', "\r\n")), "");
-        const SECOND: &str = "request.user != 'joe'";
-        for (good, bad, words) in [
+    fn reports_each_error_once_with_field_path() {
+        assert_eq!(parse_error(VALID_CONFIG), "");
+        assert_eq!(parse_error(&VALID_CONFIG.replace('\n', "\r\n")), "");
+        const SECOND_CONDITION: &str = "request.user != 'joe'";
+        for (valid, invalid, expected) in [
             ("type: RBAC", "type: ABAC", "authorizers[2].type: Unsupported value: \"ABAC\""),
             ("type: RBAC", "type: Node", "authorizers[2].type: Duplicate"),
             ("type: RBAC", "type: Webhook", "authorizers[2].webhook: Required"),
@@ -237,24 +264,34 @@ authorizers:
             ("    timeout: 3s\n", "", "authorizers[1].webhook.timeout: Required"),
             ("3s", "31s", "timeout: Invalid value: \"31s\": must be > 0s and <= 30s"),
             ("3s", "0s", "must be > 0s"),
-            ("3s", "3", "timeout: Invalid value: 3: must be a time"),
+            ("3s", "3", "timeout: Invalid value: 3: must be a duration"),
             ("1m30s", "-1s", "authorizedTTL: Invalid"),
             ("authorizedTTL", "authorisedTTL", "authorisedTTL: Forbidden"),
             (" subjectAccessReviewVersion: v1", " subjectAccessReviewVersion: v2", "Unsupported"),
             ("    matchConditionSubjectAccessReviewVersion: v1\n", "", "Version: Required"),
             ("    failurePolicy: Deny\n", "", "failurePolicy: Required value: NoOpinion or Deny"),
             ("type: KubeConfigFile", "type: InClusterConfig", "connectionInfo.type: Unsupported"),
-            ("/etc/guard", "guard", "kubeConfigFile: Invalid value: \"guard\": must be an abs"),
-            ("/etc/guard", "/etc/other", "\"/etc/other\": no such file"),
-            (SECOND, "request.user", "[1].expression: Invalid value: \"request.user\": must eval"),
-            (SECOND, "request.usr == 'a'", "compilation failed"),
-            (SECOND, "has(request.resourceAttributes)", "[1].expression: Duplicate"),
-            (SECOND, "' '", "[1].expression: Required"),
+            ("/etc/authz", "authz", "kubeConfigFile: Invalid value: \"authz\": must be an abs"),
+            ("/etc/authz", "/etc/other", "\"/etc/other\": no such file"),
+            (
+                SECOND_CONDITION,
+                "request.user",
+                "[1].expression: Invalid value: \"request.user\": must eval",
+            ),
+            (SECOND_CONDITION, "request.usr == 'a'", "compilation failed"),
+            (SECOND_CONDITION, "has(request.resourceAttributes)", "[1].expression: Duplicate"),
+            (SECOND_CONDITION, "' '", "[1].expression: Required"),
         ] {
-            let said = fault(&GOOD.replace(good, bad));
-            assert!(said.contains(words) && said.matches("authorizers[").count() == 1, "{said}");
+            let actual = parse_error(&VALID_CONFIG.replace(valid, invalid));
+            assert!(
+                actual.contains(expected) && actual.matches("authorizers[").count() == 1,
+                "{actual}"
+            );
         }
-        let none = GOOD.split("- {type: Node").next().unwrap();
-        assert!(fault(none).starts_with("authorizers: Required value: at least one"));
+        let without_authorizers = VALID_CONFIG.split("- {type: Node").next().unwrap();
+        assert!(
+            parse_error(without_authorizers)
+                .starts_with("authorizers: Required value: at least one")
+        );
     }
 }

@@ -1,100 +1,110 @@
-//! Nobody grants what they do not have: the check on writes of roles and bindings.
+//! RBAC privilege escalation prevention for writes of roles and bindings.
 //!
-//! A role may hold only rules that its author holds (or the author may `escalate` it); a binding may grant only a role
-//! whose rules its author holds (or the author may `bind` it). Reference: Kubernetes pkg/registry/rbac and
-//! rbac/policybased. The API's own bootstrap is `system:masters` and passes.
+//! A role may contain only rules that its author holds, unless the author has `escalate`. A binding may grant only a
+//! role whose rules its author holds, unless the author has `bind`. The API's bootstrap runs as `system:masters` and is
+//! exempt. Reference: Kubernetes pkg/registry/rbac and rbac/policybased.
+
+use std::sync::Arc;
 
 use kactor_objects::status::{GroupResource, Status};
 use serde_json::Value;
 
 use super::attributes::Attributes;
+use super::authorizer::RequestAuthorizer;
+use super::coverage::{self, Coverage};
+use super::permission_checks::PermissionChecks;
 use super::policy::RoleRef;
-use super::rights::Rights;
-use super::rule::{Rule, uncovered};
-use crate::api::Api;
+use super::rule::PolicyRule;
 use crate::request::{GROUP_MASTERS, Resource, User};
 
-/// The group of all four kinds.
+/// The API group of roles and bindings.
 pub const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Refuses a role or binding that would grant more than its author has. `old` is what stood before: who only helps the
-/// garbage collector grants nothing. Labels do, for aggregated roles select by them.
+/// Rejects a role or binding that grants more than its author holds.
+///
+/// An update that changes only garbage collection fields (finalizers, owner references) is exempt. A label change is
+/// not exempt, because aggregated ClusterRoles select other roles by label.
 pub(crate) fn check(
-    (api, rights): (&Api, &Rights),
+    (authorizer, permissions): (&RequestAuthorizer, &PermissionChecks),
     user: &User,
     resource: &Resource,
     old: Option<&Value>,
     new: &Value,
 ) -> Result<(), Status> {
-    if resource.group != RBAC_GROUP || user.is_in(GROUP_MASTERS) {
+    if resource.group != RBAC_GROUP || user.is_in_group(GROUP_MASTERS) {
         return Ok(());
     }
     let name = new.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
     let namespace = resource.namespace.as_deref().unwrap_or_default();
-    if old.is_some_and(|it| granting(it) == granting(new)) {
+    if old.is_some_and(|it| strip_gc_fields(it) == strip_gc_fields(new)) {
         return Ok(());
     }
-    let may = |verb: &str, target: &Resource| {
-        rights.decide(api, &Attributes::new(user, verb, target)).is_allowed()
+    let is_allowed = |verb: &str, target: &Resource| {
+        permissions.authorize(authorizer, &Attributes::new(user, verb, target)).is_allowed()
     };
-    let wanted = match resource.resource.as_str() {
+    let granted = match resource.resource.as_str() {
         "roles" | "clusterroles" => {
-            if may("escalate", resource) {
+            if is_allowed("escalate", resource) {
                 return Ok(());
             }
-            let aggregates = |it: &Value| it.get("aggregationRule").is_some_and(|it| !it.is_null());
-            if aggregates(new) || old.is_some_and(aggregates) {
-                return check_aggregation(api, user, resource, name);
+            let is_aggregated =
+                |it: &Value| it.get("aggregationRule").is_some_and(|it| !it.is_null());
+            if is_aggregated(new) || old.is_some_and(is_aggregated) {
+                return check_aggregation(authorizer, user, resource, name);
             }
-            Rule::all_of(new)
+            PolicyRule::from_role(new)
         }
         "rolebindings" | "clusterrolebindings" => {
-            let Some(role) = RoleRef::of(new, namespace) else {
-                return Ok(()); // Validation has refused it.
+            let Some(role) = RoleRef::from_binding(new, namespace) else {
+                return Ok(()); // Validation has already rejected it.
             };
-            if may("bind", &role_resource(&role, namespace)) {
+            if is_allowed("bind", &role_resource(&role, namespace)) {
                 return Ok(());
             }
-            match api.authorizers().with_policy(api.store(), |it| it.rules_of(&role)) {
+            match authorizer.builtin().with_policy(|it| it.rules_of(&role)) {
                 Some(rules) => rules,
                 None => return Err(missing_role(&role)),
             }
         }
         _ => return Ok(()),
     };
-    let owned = api.authorizers().with_policy(api.store(), |it| it.rules_for(user, namespace));
-    let missing = uncovered(&owned, &wanted);
-    if missing.is_empty() {
-        return Ok(());
-    }
-    let lines: Vec<String> = missing.iter().map(Rule::to_string).collect();
+    let held = authorizer.builtin().with_policy(|it| it.rules_for(user, namespace));
     let groups: Vec<String> = user.groups.iter().map(|it| format!("{it:?}")).collect();
-    Err(Status::forbidden(
-        GroupResource { group: &resource.group, resource: &resource.resource },
-        name,
-        &format!(
-            "user {:?} (groups=[{}]) is attempting to grant RBAC permissions not currently held:\n{}",
-            user.name,
-            groups.join(" "),
-            lines.join("\n")
+    let subject = format!("user {:?} (groups=[{}])", user.name, groups.join(" "));
+    let message = match coverage::check(&held, &granted) {
+        Coverage::Complete => return Ok(()),
+        Coverage::Missing { rules, is_truncated } => format!(
+            "{subject} is attempting to grant RBAC permissions not currently held:\n{}{}",
+            rules.join("\n"),
+            if is_truncated { "\n(further permissions are not listed)" } else { "" }
         ),
-    ))
+        Coverage::TooComplex => format!(
+            "{subject} is attempting to grant more RBAC permissions than can be checked; split the role into smaller ones, or have a user with the verb \"escalate\" or \"bind\" write it"
+        ),
+    };
+    let group_resource = GroupResource { group: &resource.group, resource: &resource.resource };
+    Err(Status::forbidden(group_resource, name, &message))
 }
 
-/// An aggregating role may become anything, so only who has everything may write one.
+/// An aggregated role can gain any rule, so only a user with all permissions may write one.
 fn check_aggregation(
-    api: &Api,
+    authorizer: &RequestAuthorizer,
     user: &User,
     resource: &Resource,
     name: &str,
 ) -> Result<(), Status> {
-    let all = || vec!["*".to_owned()];
-    let everything = [
-        Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() },
-        Rule { verbs: all(), non_resource_urls: all(), ..Rule::default() },
+    let wildcard = || vec!["*".to_owned()];
+    let cluster_admin_rules = [
+        PolicyRule {
+            verbs: wildcard(),
+            api_groups: wildcard(),
+            resources: wildcard(),
+            ..PolicyRule::default()
+        },
+        PolicyRule { verbs: wildcard(), non_resource_urls: wildcard(), ..PolicyRule::default() },
     ];
-    let owned = api.authorizers().with_policy(api.store(), |it| it.rules_for(user, ""));
-    if uncovered(&owned, &everything).is_empty() {
+    let held = authorizer.builtin().with_policy(|it| it.rules_for(user, ""));
+    if coverage::check(&held, &cluster_admin_rules.map(Arc::new)) == Coverage::Complete {
         return Ok(());
     }
     Err(Status::forbidden(
@@ -104,20 +114,20 @@ fn check_aggregation(
     ))
 }
 
-/// The object without what its deletion, its owners and the store change.
-fn granting(object: &Value) -> Value {
-    let mut granting = object.clone();
-    if let Some(metadata) = granting.get_mut("metadata").and_then(Value::as_object_mut) {
+/// Returns the object without the metadata that garbage collection and the store change.
+fn strip_gc_fields(object: &Value) -> Value {
+    let mut stripped = object.clone();
+    if let Some(metadata) = stripped.get_mut("metadata").and_then(Value::as_object_mut) {
         for field in
             ["finalizers", "generation", "managedFields", "ownerReferences", "resourceVersion"]
         {
             metadata.remove(field);
         }
     }
-    granting
+    stripped
 }
 
-/// A ClusterRole too is asked for where it is to be bound, so that somebody may bind it in one namespace only.
+/// `bind` on a ClusterRole is checked in the binding's namespace, so that it can be granted for a single namespace.
 fn role_resource(role: &RoleRef, namespace: &str) -> Resource {
     let (resource, name) = match role {
         RoleRef::ClusterRole(name) => ("clusterroles", name),
@@ -127,9 +137,9 @@ fn role_resource(role: &RoleRef, namespace: &str) -> Resource {
 }
 
 fn missing_role(role: &RoleRef) -> Status {
-    let of = |resource| GroupResource { group: RBAC_GROUP, resource };
+    let group_resource = |resource| GroupResource { group: RBAC_GROUP, resource };
     match role {
-        RoleRef::ClusterRole(name) => Status::not_found(of("clusterroles"), name),
-        RoleRef::Role { name, .. } => Status::not_found(of("roles"), name),
+        RoleRef::ClusterRole(name) => Status::not_found(group_resource("clusterroles"), name),
+        RoleRef::Role { name, .. } => Status::not_found(group_resource("roles"), name),
     }
 }

@@ -1,70 +1,75 @@
-//! The node authorizer: a node's agent may read what its own pods need, and nothing of others.
+//! The Node authorizer: a node may read only what its own pods need.
 //!
-//! `NodeGraph` is fed the pods and knows, for each node, which Secrets, ConfigMaps, claims and service accounts its pods
-//! name; it is fed the volumes and knows which of them those claims have, and which are folders of the node. Rights that need no pod are the rules of the role `system:node`, which has no binding. Reference:
-//! Kubernetes plugin/pkg/auth/authorizer/node. Invariant: secrets and configmaps are answered by the graph alone.
+//! `NodeGraph` tracks the Secrets, ConfigMaps, PVCs, volumes and service accounts that each node's pods reference.
+//! `node/rules.rs` authorizes requests from it. Reference: Kubernetes plugin/pkg/auth/authorizer/node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kactor_objects::tree;
-use kactor_protocol::node::FOLDER_NODE_LABEL;
+use kactor_objects::json;
+use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use serde_json::Value;
 
-use super::attributes::{Attributes, Decision};
-use super::policy::{Policy, RoleRef};
-use crate::excerpt::Excerpt::{self, AllBut, Nothing, Only, Whole};
-use crate::request::Resource;
+use crate::field_mask::FieldMask::{self, All, AllBut, Nothing, Only};
 
-/// What the graph reads of a pod, at each change of each.
-pub(super) const NAMING: Excerpt = Only(&[
-    ("metadata", Only(&[("name", Whole)])),
+mod rules;
+
+/// The pod fields that the graph parses on every pod change.
+pub(super) const POD_REFERENCE_FIELDS: FieldMask = Only(&[
+    ("metadata", Only(&[("name", All)])),
     ("spec", AllBut(&[("affinity", Nothing), ("tolerations", Nothing)])),
-    ("status", Only(&[("resourceClaimStatuses", Whole)])),
+    ("status", Only(&[("resourceClaimStatuses", All), ("extendedResourceClaimStatus", All)])),
 ]);
+/// The fields that the graph parses from a VolumeAttachment or a ResourceSlice.
+pub(super) const NODE_NAME_FIELD: FieldMask = Only(&[("spec", Only(&[("nodeName", All)]))]);
+/// In-tree volume types whose `secretRef` the node reads.
+const VOLUME_TYPES_WITH_SECRET_REF: [&str; 7] =
+    ["cephfs", "cinder", "flexVolume", "iscsi", "rbd", "scaleIO", "storageos"];
 
-/// Which pods are on which node, and what they name.
+/// The pods on each node and the objects that they reference.
 #[derive(Debug, Clone, Default)]
 pub struct NodeGraph {
     /// Pod (namespace, name) → node.
-    placed: BTreeMap<(String, String), String>,
-    /// Node → pod (namespace, name) → what it names.
-    nodes: BTreeMap<String, BTreeMap<(String, String), BTreeSet<Named>>>,
-    /// By name.
-    volumes: BTreeMap<String, Volume>,
+    pod_nodes: BTreeMap<(String, String), String>,
+    /// Node → pod (namespace, name) → referenced objects.
+    nodes: BTreeMap<String, BTreeMap<(String, String), BTreeSet<PodReference>>>,
+    /// PersistentVolumes by name.
+    volumes: BTreeMap<String, VolumeRefs>,
     /// VolumeAttachment → node.
     attachments: BTreeMap<String, String>,
+    /// ResourceSlice → node.
+    slices: BTreeMap<String, String>,
 }
 
-/// Whose a PersistentVolume is.
+/// The claim, node and Secrets of a PersistentVolume.
 #[derive(Debug, Clone)]
-struct Volume {
-    /// (namespace, name)
+struct VolumeRefs {
+    /// The namespace and name of the bound PVC.
     claim: (String, String),
-    /// The node that it is a folder of, if one.
+    /// The node of a local PV; empty for other volumes.
     node: String,
-    /// (namespace, name) of those that its driver is told on a node.
+    /// The namespace and name of each Secret that the node passes to the volume's driver.
     secrets: BTreeSet<(String, String)>,
 }
 
-/// Which Secrets of a driver's volume are for nodes. The others are for its controller.
-const SECRETS_OF_NODES: [&str; 3] =
+/// The CSI Secret references that nodes need. The others are for the driver's controller.
+const NODE_SECRET_REFS: [&str; 3] =
     ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
 
-/// Something that a pod names in its own namespace.
+/// An object that a pod references in its own namespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Named {
+pub(crate) enum PodReference {
     Secret(String),
     ConfigMap(String),
-    Claim(String),
+    Pvc(String),
     ServiceAccount(String),
     ResourceClaim(String),
 }
 
 impl NodeGraph {
-    /// Takes in a pod; `None` is its deletion.
-    pub fn set(&mut self, namespace: &str, name: &str, pod: Option<&Value>) {
+    /// Updates a pod; `None` removes it.
+    pub fn set_pod(&mut self, namespace: &str, name: &str, pod: Option<&Value>) {
         let key = (namespace.to_owned(), name.to_owned());
-        if let Some(node) = self.placed.remove(&key)
+        if let Some(node) = self.pod_nodes.remove(&key)
             && let Some(pods) = self.nodes.get_mut(&node)
         {
             pods.remove(&key);
@@ -79,16 +84,16 @@ impl NodeGraph {
         let (Some(pod), false) = (pod, node.is_empty()) else {
             return;
         };
-        self.placed.insert(key.clone(), node.to_owned());
-        self.nodes.entry(node.to_owned()).or_default().insert(key, named_by(pod));
+        self.pod_nodes.insert(key.clone(), node.to_owned());
+        self.nodes.entry(node.to_owned()).or_default().insert(key, pod_references(pod));
     }
 
-    pub fn forget_pods(&mut self) {
-        self.placed.clear();
+    pub fn clear_pods(&mut self) {
+        self.pod_nodes.clear();
         self.nodes.clear();
     }
 
-    /// Takes in a PersistentVolume; `None` is its deletion.
+    /// Updates a PersistentVolume; `None` removes it.
     pub fn set_volume(&mut self, name: &str, volume: Option<&Value>) {
         let Some(volume) = volume else {
             self.volumes.remove(name);
@@ -99,30 +104,31 @@ impl NodeGraph {
             text.unwrap_or_default().to_owned()
         };
         let labels = volume.pointer("/metadata/labels");
-        let node = labels.and_then(|it| it[FOLDER_NODE_LABEL].as_str()).unwrap_or_default();
-        let secrets = SECRETS_OF_NODES.iter().filter_map(|it| {
-            let named = volume.pointer("/spec/csi")?.get(*it)?;
-            let text = |field: &str| named.get(field)?.as_str().map(str::to_owned);
+        let node = labels.and_then(|it| it[LOCAL_PV_NODE_LABEL].as_str()).unwrap_or_default();
+        let secrets = NODE_SECRET_REFS.iter().filter_map(|it| {
+            let reference = volume.pointer("/spec/csi")?.get(*it)?;
+            let text = |field: &str| reference.get(field)?.as_str().map(str::to_owned);
             Some((text("namespace")?, text("name")?))
         });
-        let chap = volume.pointer("/spec/iscsi/secretRef").and_then(|named| {
-            let namespace = named["namespace"].as_str().filter(|it| !it.is_empty());
+        let in_tree = VOLUME_TYPES_WITH_SECRET_REF.iter().filter_map(|source| {
+            let reference = volume.get("spec")?.get(*source)?.get("secretRef")?;
+            let namespace = reference["namespace"].as_str().filter(|it| !it.is_empty());
             let namespace = namespace.map_or_else(|| claim("namespace"), str::to_owned);
-            Some((namespace, named["name"].as_str()?.to_owned()))
+            Some((namespace, reference["name"].as_str()?.to_owned()))
         });
-        let known = Volume {
+        let refs = VolumeRefs {
             claim: (claim("namespace"), claim("name")),
             node: node.to_owned(),
-            secrets: secrets.chain(chap).collect(),
+            secrets: secrets.chain(in_tree).collect(),
         };
-        self.volumes.insert(name.to_owned(), known);
+        self.volumes.insert(name.to_owned(), refs);
     }
 
-    pub fn forget_volumes(&mut self) {
+    pub fn clear_volumes(&mut self) {
         self.volumes.clear();
     }
 
-    /// Takes in a VolumeAttachment; `None` is its deletion.
+    /// Updates a VolumeAttachment; `None` removes it.
     pub fn set_attachment(&mut self, name: &str, attachment: Option<&Value>) {
         let node = attachment.and_then(|it| it.pointer("/spec/nodeName")?.as_str());
         match node {
@@ -131,272 +137,113 @@ impl NodeGraph {
         };
     }
 
-    pub fn forget_attachments(&mut self) {
+    pub fn clear_attachments(&mut self) {
         self.attachments.clear();
+    }
+
+    /// Updates a ResourceSlice; `None` removes it.
+    pub fn set_slice(&mut self, name: &str, slice: Option<&Value>) {
+        match slice.and_then(|it| it.pointer("/spec/nodeName")?.as_str()) {
+            Some(node) => self.slices.insert(name.to_owned(), node.to_owned()),
+            None => self.slices.remove(name),
+        };
+    }
+
+    pub fn clear_slices(&mut self) {
+        self.slices.clear();
     }
 
     /// Whether the pod is on the node.
     pub fn has_pod(&self, node: &str, namespace: &str, name: &str) -> bool {
-        self.placed.get(&(namespace.to_owned(), name.to_owned())).is_some_and(|it| it == node)
+        self.pod_nodes.get(&(namespace.to_owned(), name.to_owned())).is_some_and(|it| it == node)
     }
 
-    /// A refusal without a reason leaves the question to the role; one with a reason is final.
-    pub fn decide(&self, node: &str, attributes: &Attributes) -> Decision {
-        let Some(it) = attributes.resource() else {
-            return Decision::Refuse { reason: String::new() };
-        };
-        let namespace = it.namespace.as_deref().unwrap_or_default();
-        let name = it.name.as_deref().unwrap_or_default();
-        let reads = matches!(attributes.verb.as_str(), "get" | "list" | "watch");
-        match (it.group.as_str(), it.resource.as_str(), it.subresource.as_deref()) {
-            ("", "secrets", None) if reads && self.has_secret(node, namespace, name) => {
-                Decision::Allow { reason: String::new() }
-            }
-            ("", "secrets", None) => {
-                self.decide_named(node, namespace, Named::Secret(name.to_owned()), reads)
-            }
-            ("", "configmaps", None) => {
-                self.decide_named(node, namespace, Named::ConfigMap(name.to_owned()), reads)
-            }
-            ("", "persistentvolumeclaims", None) => self.decide_named(
-                node,
-                namespace,
-                Named::Claim(name.to_owned()),
-                attributes.verb == "get",
-            ),
-            // Of a file system that has grown; admission looks at what is changed.
-            ("", "persistentvolumeclaims", Some("status")) => self.decide_named(
-                node,
-                namespace,
-                Named::Claim(name.to_owned()),
-                matches!(attributes.verb.as_str(), "patch" | "update"),
-            ),
-            ("", "persistentvolumes", None) => {
-                self.decide_volume(node, attributes.verb.as_str(), name)
-            }
-            ("", "serviceaccounts", Some("token")) => {
-                let wanted = Named::ServiceAccount(name.to_owned());
-                self.decide_named(node, namespace, wanted, attributes.verb == "create")
-            }
-            ("", "serviceaccounts", None) => self.decide_named(
-                node,
-                namespace,
-                Named::ServiceAccount(name.to_owned()),
-                attributes.verb == "get",
-            ),
-            ("resource.k8s.io", "resourceclaims", None) => self.decide_named(
-                node,
-                namespace,
-                Named::ResourceClaim(name.to_owned()),
-                attributes.verb == "get",
-            ),
-            // Nodes wait for those that are not there yet.
-            ("storage.k8s.io", "volumeattachments", _)
-                if self.attachments.get(name).is_some_and(|it| it != node) =>
-            {
-                let reason = format!("no relationship found between node '{node}' and this object");
-                Decision::Refuse { reason }
-            }
-            ("storage.k8s.io", "csinodes", _) if !name.is_empty() && name != node => {
-                let reason = "can only access CSINode with the same name as the requesting node";
-                Decision::Refuse { reason: reason.to_owned() }
-            }
-            ("", "pods", _) if reads => self.decide_pods(node, attributes, namespace, name),
-            ("", "nodes", _) => decide_node(node, attributes, name),
-            ("coordination.k8s.io", "leases", None) => decide_lease(node, &attributes.verb, it),
-            _ => Decision::Refuse { reason: String::new() },
-        }
-    }
-
-    fn decide_named(
-        &self,
-        node: &str,
-        namespace: &str,
-        wanted: Named,
-        verb_fits: bool,
-    ) -> Decision {
-        if verb_fits && self.has_named(node, namespace, &wanted) {
-            return Decision::Allow { reason: String::new() };
-        }
-        let reason = if verb_fits {
-            format!("no relationship found between node '{node}' and this object")
-        } else {
-            "node agents may only read this by its name".to_owned()
-        };
-        Decision::Refuse { reason }
-    }
-
-    /// Whether a pod of the node names it.
-    fn has_named(&self, node: &str, namespace: &str, wanted: &Named) -> bool {
+    /// Whether a pod on the node references the object.
+    fn has_reference(&self, node: &str, namespace: &str, reference: &PodReference) -> bool {
         let pods = self.nodes.get(node).into_iter().flatten();
-        pods.filter(|((ns, _), _)| ns == namespace).any(|(_, names)| names.contains(wanted))
+        pods.filter(|((ns, _), _)| ns == namespace).any(|(_, names)| names.contains(reference))
     }
 
-    /// Whether a volume that a pod of the node has names the Secret.
+    /// Whether a PersistentVolume used by a pod on the node references the Secret.
     fn has_secret(&self, node: &str, namespace: &str, name: &str) -> bool {
-        let wanted = (namespace.to_owned(), name.to_owned());
-        let mut volumes = self.volumes.values().filter(|it| it.secrets.contains(&wanted));
-        volumes.any(|it| self.has_named(node, &it.claim.0, &Named::Claim(it.claim.1.clone())))
+        let secret = (namespace.to_owned(), name.to_owned());
+        let mut volumes = self.volumes.values().filter(|it| it.secrets.contains(&secret));
+        volumes
+            .any(|it| self.has_reference(node, &it.claim.0, &PodReference::Pvc(it.claim.1.clone())))
     }
 
-    /// A node reads the volumes that its pods have. Of its own folders it may also say that their data is gone: admission
-    /// looks at what is changed.
-    fn decide_volume(&self, node: &str, verb: &str, name: &str) -> Decision {
-        let volume = self.volumes.get(name);
-        let is_folder = volume.is_some_and(|it| it.node == node);
-        let is_used = volume.is_some_and(|it| {
+    /// Whether the volume is bound to a PVC of a pod on the node.
+    fn has_volume(&self, node: &str, name: &str) -> bool {
+        self.volumes.get(name).is_some_and(|it| {
             let (namespace, claim) = &it.claim;
-            self.has_named(node, namespace, &Named::Claim(claim.clone()))
-        });
-        let reason = match verb {
-            "get" if is_folder || is_used => return Decision::Allow { reason: String::new() },
-            "patch" if is_folder => return Decision::Allow { reason: String::new() },
-            "get" | "patch" => {
-                format!("no relationship found between node '{node}' and this object")
-            }
-            _ => "node agents may only read this by its name".to_owned(),
-        };
-        Decision::Refuse { reason }
+            self.has_reference(node, namespace, &PodReference::Pvc(claim.clone()))
+        })
     }
 
-    fn decide_pods(
-        &self,
-        node: &str,
-        attributes: &Attributes,
-        namespace: &str,
-        name: &str,
-    ) -> Decision {
-        let own = if name.is_empty() {
-            attributes.required("spec.nodeName") == Some(node)
-        } else {
-            self.has_pod(node, namespace, name)
-                || attributes.required("spec.nodeName") == Some(node)
-        };
-        if own {
-            return Decision::Allow { reason: String::new() };
-        }
-        let reason = if name.is_empty() {
-            "can only list/watch pods with spec.nodeName field selector".to_owned()
-        } else {
-            format!("no relationship found between node '{node}' and this object")
-        };
-        Decision::Refuse { reason }
+    /// Whether the volume is a local PV that kactor provisioned on the node.
+    fn has_local_volume(&self, node: &str, name: &str) -> bool {
+        self.volumes.get(name).is_some_and(|it| it.node == node)
     }
 }
 
-fn decide_node(node: &str, attributes: &Attributes, name: &str) -> Decision {
-    let refuse = |reason: &str| Decision::Refuse { reason: reason.to_owned() };
-    match attributes.verb.as_str() {
-        // A create has no name yet in the question; admission compares it.
-        "create" if name.is_empty() || name == node => Decision::Allow { reason: String::new() },
-        "get" | "update" | "patch" | "list" | "watch" if name == node => {
-            Decision::Allow { reason: String::new() }
-        }
-        "get" | "list" | "watch" => refuse("node agents may only read their own Node object"),
-        _ => refuse("node agents may only change their own Node object"),
-    }
-}
-
-fn decide_lease(node: &str, verb: &str, lease: &Resource) -> Decision {
-    let own_namespace = lease.namespace.as_deref() == Some("kube-node-lease");
-    let own_name = lease.name.as_deref().unwrap_or_default() == node;
-    let allowed = match verb {
-        "create" => own_namespace,
-        "get" | "update" | "patch" | "delete" => own_namespace && own_name,
-        _ => false,
-    };
-    if allowed {
-        return Decision::Allow { reason: String::new() };
-    }
-    Decision::Refuse {
-        reason: "can only access the node lease of the same name in kube-node-lease".to_owned(),
-    }
-}
-
-/// What the role `system:node` grants, minus what the graph answers.
-pub(crate) fn decide_by_role(policy: &Policy, attributes: &Attributes) -> Decision {
-    let refuse = Decision::Refuse { reason: String::new() };
-    let Some(it) = attributes.resource() else {
-        return refuse;
-    };
-    let sub = it.subresource.as_deref();
-    let by_graph = match it.group.as_str() {
-        "" => {
-            matches!(
-                (it.resource.as_str(), sub),
-                (
-                    "secrets"
-                        | "configmaps"
-                        | "persistentvolumeclaims"
-                        | "persistentvolumes"
-                        | "serviceaccounts"
-                        | "nodes",
-                    _
-                )
-            ) || (it.resource == "pods"
-                && matches!(attributes.verb.as_str(), "get" | "list" | "watch"))
-        }
-        "coordination.k8s.io" => true,
-        "resource.k8s.io" => it.resource == "resourceclaims",
-        _ => false,
-    };
-    if by_graph {
-        return refuse;
-    }
-    if policy.allows(&RoleRef::ClusterRole("system:node".to_owned()), attributes) {
-        return Decision::Allow { reason: String::new() };
-    }
-    refuse
-}
-
-/// Everything in its own namespace that the pod names.
-pub(crate) fn named_by(pod: &Value) -> BTreeSet<Named> {
-    let mut out = BTreeSet::new();
+/// Returns all objects in the pod's namespace that it references.
+pub(crate) fn pod_references(pod: &Value) -> BTreeSet<PodReference> {
+    let mut references = BTreeSet::new();
     let Some(spec) = pod.get("spec") else {
-        return out;
+        return references;
     };
-    let text = |at: &Value, path: &str| tree::at(at, path).as_str().map(str::to_owned);
-    out.extend(text(spec, "serviceAccountName").map(Named::ServiceAccount));
-    // Those that are made of a template are named in the status.
-    let made = tree::list(pod, "status.resourceClaimStatuses");
-    for claim in tree::list(spec, "resourceClaims").iter().chain(made) {
-        out.extend(text(claim, "resourceClaimName").map(Named::ResourceClaim));
+    let text = |object: &Value, path: &str| json::get(object, path).as_str().map(str::to_owned);
+    references.extend(text(spec, "serviceAccountName").map(PodReference::ServiceAccount));
+    // The status names the ResourceClaims that were generated from templates.
+    let generated = json::list(pod, "status.resourceClaimStatuses");
+    let extended = json::get(pod, "status.extendedResourceClaimStatus");
+    for claim in json::list(spec, "resourceClaims").iter().chain(generated).chain([extended]) {
+        references.extend(text(claim, "resourceClaimName").map(PodReference::ResourceClaim));
     }
-    out.extend(
-        tree::list(spec, "imagePullSecrets")
+    references.extend(
+        json::list(spec, "imagePullSecrets")
             .iter()
             .filter_map(|it| text(it, "name"))
-            .map(Named::Secret),
+            .map(PodReference::Secret),
     );
-    for volume in tree::list(spec, "volumes") {
-        out.extend(text(volume, "secret.secretName").map(Named::Secret));
-        out.extend(text(volume, "configMap.name").map(Named::ConfigMap));
-        out.extend(text(volume, "csi.nodePublishSecretRef.name").map(Named::Secret));
-        out.extend(text(volume, "persistentVolumeClaim.claimName").map(Named::Claim));
-        out.extend(text(volume, "iscsi.secretRef.name").map(Named::Secret));
+    for volume in json::list(spec, "volumes") {
+        references.extend(text(volume, "secret.secretName").map(PodReference::Secret));
+        references.extend(text(volume, "configMap.name").map(PodReference::ConfigMap));
+        references.extend(text(volume, "csi.nodePublishSecretRef.name").map(PodReference::Secret));
+        references.extend(text(volume, "persistentVolumeClaim.claimName").map(PodReference::Pvc));
+        references.extend(text(volume, "azureFile.secretName").map(PodReference::Secret));
+        for source in VOLUME_TYPES_WITH_SECRET_REF {
+            references.extend(
+                text(json::get(volume, source), "secretRef.name").map(PodReference::Secret),
+            );
+        }
         if volume.get("ephemeral").is_some() {
             let name = |it: &Value, path: &str| text(it, path).unwrap_or_default();
             let claim = format!("{}-{}", name(pod, "metadata.name"), name(volume, "name"));
-            out.insert(Named::Claim(claim));
+            references.insert(PodReference::Pvc(claim));
         }
-        for source in tree::list(volume, "projected.sources") {
-            out.extend(text(source, "secret.name").map(Named::Secret));
-            out.extend(text(source, "configMap.name").map(Named::ConfigMap));
+        for source in json::list(volume, "projected.sources") {
+            references.extend(text(source, "secret.name").map(PodReference::Secret));
+            references.extend(text(source, "configMap.name").map(PodReference::ConfigMap));
         }
     }
     for field in ["containers", "initContainers", "ephemeralContainers"] {
-        for container in tree::list(spec, field) {
-            for source in tree::list(container, "envFrom") {
-                out.extend(text(source, "secretRef.name").map(Named::Secret));
-                out.extend(text(source, "configMapRef.name").map(Named::ConfigMap));
+        for container in json::list(spec, field) {
+            for source in json::list(container, "envFrom") {
+                references.extend(text(source, "secretRef.name").map(PodReference::Secret));
+                references.extend(text(source, "configMapRef.name").map(PodReference::ConfigMap));
             }
-            for variable in tree::list(container, "env") {
-                out.extend(text(variable, "valueFrom.secretKeyRef.name").map(Named::Secret));
-                out.extend(text(variable, "valueFrom.configMapKeyRef.name").map(Named::ConfigMap));
+            for variable in json::list(container, "env") {
+                references.extend(
+                    text(variable, "valueFrom.secretKeyRef.name").map(PodReference::Secret),
+                );
+                references.extend(
+                    text(variable, "valueFrom.configMapKeyRef.name").map(PodReference::ConfigMap),
+                );
             }
         }
     }
-    out
+    references
 }
 
 #[cfg(test)]
@@ -404,7 +251,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::request::User;
+    use crate::authorize::attributes::Attributes;
+    use crate::request::{Resource, User};
 
     fn graph() -> NodeGraph {
         let mut graph = NodeGraph::default();
@@ -414,22 +262,22 @@ mod tests {
                         {"projected": {"sources": [{"configMap": {"name": "kube-root-ca.crt"}}]}}],
             "initContainers": [{"env": [{"valueFrom": {"secretKeyRef": {"name": "env"}}}]}],
         }});
-        graph.set("a", "web", Some(&pod));
+        graph.set_pod("a", "web", Some(&pod));
         graph
     }
 
-    fn ask(graph: &NodeGraph, node: &str, verb: &str, resource: &str, name: &str) -> bool {
-        let (resource, sub) = match resource.split_once('/') {
-            Some((it, sub)) => (it, Some(sub.to_owned())),
+    fn is_allowed(graph: &NodeGraph, node: &str, verb: &str, resource: &str, name: &str) -> bool {
+        let (resource, subresource) = match resource.split_once('/') {
+            Some((it, subresource)) => (it, Some(subresource.to_owned())),
             None => (resource, None),
         };
         let mut target = Resource::new("", "v1", resource).in_namespace("a").named(name);
-        target.subresource = sub;
-        graph.decide(node, &Attributes::new(&User::node(node), verb, &target)).is_allowed()
+        target.subresource = subresource;
+        graph.authorize(node, &Attributes::new(&User::node(node), verb, &target)).is_allowed()
     }
 
     #[test]
-    fn a_node_reads_only_what_its_own_pods_name() {
+    fn node_reads_only_objects_referenced_by_its_pods() {
         let graph = graph();
         for (node, verb, resource, name, expected) in [
             ("n1", "get", "secrets", "vol", true),
@@ -447,7 +295,7 @@ mod tests {
             ("n1", "get", "nodes", "n2", false),
         ] {
             assert_eq!(
-                ask(&graph, node, verb, resource, name),
+                is_allowed(&graph, node, verb, resource, name),
                 expected,
                 "{node} {verb} {resource} {name}"
             );
@@ -455,21 +303,21 @@ mod tests {
     }
 
     #[test]
-    fn a_node_reads_the_volumes_of_its_pods_and_frees_those_that_are_its_folders() {
+    fn node_reads_pod_volumes_and_patches_its_local_volumes() {
         let mut graph = NodeGraph::default();
         let pod = json!({"metadata": {"name": "db-0"}, "spec": {"nodeName": "n1", "volumes": [
             {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
             {"name": "scratch", "ephemeral": {}},
         ]}});
-        graph.set("a", "db-0", Some(&pod));
+        graph.set_pod("a", "db-0", Some(&pod));
         for (name, claim, node) in [
             ("used", "data", "n2"),
-            ("own", "db-0-scratch", "n2"),
-            ("folder", "gone", "n1"),
-            ("strange", "other", "n2"),
+            ("ephemeral", "db-0-scratch", "n2"),
+            ("local", "deleted", "n1"),
+            ("unrelated", "other", "n2"),
         ] {
             let volume = json!({
-                "metadata": {"labels": {FOLDER_NODE_LABEL: node}},
+                "metadata": {"labels": {LOCAL_PV_NODE_LABEL: node}},
                 "spec": {"claimRef": {"namespace": "a", "name": claim}},
             });
             graph.set_volume(name, Some(&volume));
@@ -477,50 +325,50 @@ mod tests {
         for (verb, name, expected) in [
             ("get", "used", true),
             ("patch", "used", false),
-            ("get", "own", true),
-            ("get", "folder", true),
-            ("patch", "folder", true),
-            ("delete", "folder", false),
-            ("get", "strange", false),
-            ("patch", "strange", false),
+            ("get", "ephemeral", true),
+            ("get", "local", true),
+            ("patch", "local", true),
+            ("delete", "local", false),
+            ("get", "unrelated", false),
+            ("patch", "unrelated", false),
             ("list", "", false),
         ] {
             assert_eq!(
-                ask(&graph, "n1", verb, "persistentvolumes", name),
+                is_allowed(&graph, "n1", verb, "persistentvolumes", name),
                 expected,
                 "{verb} {name}"
             );
         }
-        assert!(ask(&graph, "n1", "get", "persistentvolumeclaims", "db-0-scratch"));
-        graph.set_volume("folder", None);
-        assert!(!ask(&graph, "n1", "patch", "persistentvolumes", "folder"));
+        assert!(is_allowed(&graph, "n1", "get", "persistentvolumeclaims", "db-0-scratch"));
+        graph.set_volume("local", None);
+        assert!(!is_allowed(&graph, "n1", "patch", "persistentvolumes", "local"));
     }
 
     #[test]
-    fn a_node_reads_the_chap_secrets_of_its_pods_disks() {
+    fn node_reads_chap_secrets_of_its_pods() {
         let mut graph = NodeGraph::default();
         let pod = json!({"spec": {"nodeName": "n1", "volumes": [
             {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
-            {"name": "own", "iscsi": {"secretRef": {"name": "own"}}},
+            {"name": "inline", "iscsi": {"secretRef": {"name": "inline"}}},
         ]}});
-        graph.set("a", "web", Some(&pod));
+        graph.set_pod("a", "web", Some(&pod));
         let claim = json!({"namespace": "a", "name": "data"});
         let volume = json!({"spec": {"claimRef": claim, "iscsi": {"secretRef": {"name": "chap"}}}});
         graph.set_volume("v", Some(&volume));
-        for name in ["own", "chap"] {
-            assert!(ask(&graph, "n1", "get", "secrets", name), "{name}");
-            assert!(!ask(&graph, "n2", "get", "secrets", name), "{name}");
+        for name in ["inline", "chap"] {
+            assert!(is_allowed(&graph, "n1", "get", "secrets", name), "{name}");
+            assert!(!is_allowed(&graph, "n2", "get", "secrets", name), "{name}");
         }
     }
 
     #[test]
-    fn a_node_reads_the_secrets_that_drivers_are_told_for_its_pods() {
+    fn node_reads_csi_node_secrets_of_its_pods() {
         let mut graph = NodeGraph::default();
         let pod = json!({"spec": {"nodeName": "n1", "volumes": [
             {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
-            {"name": "own", "csi": {"driver": "x", "nodePublishSecretRef": {"name": "own"}}},
+            {"name": "inline", "csi": {"driver": "x", "nodePublishSecretRef": {"name": "inline"}}},
         ]}});
-        graph.set("a", "web", Some(&pod));
+        graph.set_pod("a", "web", Some(&pod));
         let secret = |name: &str| json!({"namespace": "a", "name": name});
         let volume = json!({"spec": {"claimRef": {"namespace": "a", "name": "data"}, "csi": {
             "nodeStageSecretRef": secret("stage"),
@@ -528,72 +376,54 @@ mod tests {
         }}});
         graph.set_volume("v", Some(&volume));
         for (node, name, expected) in [
-            ("n1", "own", true),
+            ("n1", "inline", true),
             ("n1", "stage", true),
             ("n1", "attach", false),
             ("n2", "stage", false),
         ] {
-            assert_eq!(ask(&graph, node, "get", "secrets", name), expected, "{node} {name}");
+            assert_eq!(is_allowed(&graph, node, "get", "secrets", name), expected, "{node} {name}");
         }
-        assert!(!ask(&graph, "n1", "delete", "secrets", "stage"));
+        assert!(!is_allowed(&graph, "n1", "delete", "secrets", "stage"));
     }
 
     #[test]
-    fn a_node_reads_the_device_claims_of_its_own_pods() {
+    fn node_reads_resource_claims_of_its_pods() {
         let mut graph = NodeGraph::default();
         let named = json!([{"name": "x", "resourceClaimName": "named"}]);
-        let made = json!([{"name": "y", "resourceClaimName": "made"}]);
+        let generated = json!([{"name": "y", "resourceClaimName": "generated"}]);
         let pod = json!({
             "spec": {"nodeName": "n1", "resourceClaims": named},
-            "status": {"resourceClaimStatuses": made},
+            "status": {"resourceClaimStatuses": generated},
         });
-        graph.set("a", "web", Some(&pod));
+        graph.set_pod("a", "web", Some(&pod));
         let claims = Resource::new("resource.k8s.io", "v1", "resourceclaims").in_namespace("a");
         for (node, name, expected) in [
             ("n1", "named", true),
-            ("n1", "made", true),
+            ("n1", "generated", true),
             ("n1", "other", false),
             ("n2", "named", false),
         ] {
-            let ask = Attributes::new(&User::node(node), "get", &claims.clone().named(name));
-            assert_eq!(graph.decide(node, &ask).is_allowed(), expected, "{node} {name}");
+            let attributes = Attributes::new(&User::node(node), "get", &claims.clone().named(name));
+            assert_eq!(graph.authorize(node, &attributes).is_allowed(), expected, "{node} {name}");
         }
     }
 
     #[test]
-    fn what_a_driver_says_of_a_node_is_not_for_others() {
-        let mut graph = NodeGraph::default();
-        graph.set_attachment("a", Some(&json!({"spec": {"nodeName": "n1"}})));
-        for (node, resource, name, is_refused) in [
-            ("n1", "volumeattachments", "a", false),
-            ("n2", "volumeattachments", "a", true),
-            ("n2", "volumeattachments", "awaited", false),
-            ("n1", "csinodes", "n1", false),
-            ("n2", "csinodes", "n1", true),
-        ] {
-            let target = Resource::new("storage.k8s.io", "v1", resource).named(name);
-            // Without a reason the role decides, which allows it.
-            let decided = graph.decide(node, &Attributes::new(&User::node(node), "get", &target));
-            let is_final = matches!(&decided, Decision::Refuse { reason } if !reason.is_empty());
-            assert_eq!(is_final, is_refused, "{node} {resource} {name}");
-        }
-    }
-
-    #[test]
-    fn a_deleted_pod_takes_the_rights_with_it() {
+    fn deleting_pod_revokes_access() {
         let mut graph = graph();
-        graph.set("a", "web", None);
-        assert!(!ask(&graph, "n1", "get", "secrets", "vol"));
-        assert!(graph.nodes.is_empty() && graph.placed.is_empty());
+        graph.set_pod("a", "web", None);
+        assert!(!is_allowed(&graph, "n1", "get", "secrets", "vol"));
+        assert!(graph.nodes.is_empty() && graph.pod_nodes.is_empty());
     }
 
     #[test]
-    fn pods_are_listed_by_node_only() {
+    fn listing_pods_requires_node_name_selector() {
         let graph = graph();
         let pods = Resource::new("", "v1", "pods");
         let list = |selector| {
-            let ask = Attributes::new(&User::node("n1"), "list", &pods).selecting(selector);
-            graph.decide("n1", &ask).is_allowed()
+            let attributes =
+                Attributes::new(&User::node("n1"), "list", &pods).with_selected_name(selector);
+            graph.authorize("n1", &attributes).is_allowed()
         };
         assert!(list(Some("spec.nodeName=n1")));
         assert!(!list(Some("spec.nodeName=n2")));

@@ -1,110 +1,149 @@
-//! Role-based access control: the roles and bindings of the cluster, and what they say about a request.
+//! RBAC: the cluster's roles and bindings, and their evaluation for a request.
 //!
-//! Pure: `Policy` is fed objects and asked questions. Aggregated roles are computed here from the roles that
-//! their selectors match, so that a new role counts in the very revision that stored it. Reference: Kubernetes
-//! plugin/pkg/auth/authorizer/rbac. Invariant: policy only ever allows; there is no rule that refuses.
+//! `RbacPolicy` does no IO. Aggregated roles are computed here from the roles that their selectors match, so a new role
+//! takes effect at the revision that stored it. RBAC only allows; there are no deny rules. Reference: Kubernetes
+//! plugin/pkg/auth/authorizer/rbac.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use kactor_objects::kinds::service_account::user_name;
+use kactor_objects::labels::Selector;
 use serde_json::Value;
 
-use super::attributes::{Attributes, Decision};
-use super::rule::Rule;
+use super::attributes::Attributes;
+use super::decision::AuthorizationDecision;
+use super::rule::PolicyRule;
 use crate::request::User;
 
-/// All roles and bindings, by key parts. Keyed maps make an update a replacement.
+/// All roles and bindings, by namespace and name.
 #[derive(Debug, Clone, Default)]
-pub struct Policy {
+pub struct RbacPolicy {
     cluster_roles: BTreeMap<String, ClusterRole>,
-    roles: BTreeMap<(String, String), Vec<Rule>>,
-    cluster_bindings: BTreeMap<String, Binding>,
-    bindings: BTreeMap<String, BTreeMap<String, Binding>>,
+    roles: BTreeMap<(String, String), Vec<Arc<PolicyRule>>>,
+    cluster_bindings: BTreeMap<String, RoleBinding>,
+    bindings: BTreeMap<String, BTreeMap<String, RoleBinding>>,
 }
 
 #[derive(Debug, Clone)]
 struct ClusterRole {
     labels: Value,
-    rules: Vec<Rule>,
-    aggregation: Vec<Value>,
+    rules: Vec<Arc<PolicyRule>>,
+    aggregation: Vec<Selector>,
 }
 
 /// A binding's role and subjects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Binding {
+struct RoleBinding {
     role: RoleRef,
-    subjects: Vec<Subject>,
+    subjects: Vec<BindingSubject>,
 }
 
 /// Which role a binding grants.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RoleRef {
     ClusterRole(String),
     Role { namespace: String, name: String },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Subject {
+enum BindingSubject {
     User(String),
     Group(String),
 }
 
-impl Policy {
-    /// Takes in one object of `rbac.authorization.k8s.io`; `None` is its deletion.
+/// A user with sorted groups, for binary search. Both an access review and a binding may list thousands of groups.
+struct IndexedUser<'a> {
+    name: &'a str,
+    groups: Vec<&'a str>,
+}
+
+impl<'a> IndexedUser<'a> {
+    fn new(user: &'a User) -> Self {
+        let mut groups: Vec<&str> = user.groups.iter().map(String::as_str).collect();
+        groups.sort_unstable();
+        Self { name: &user.name, groups }
+    }
+}
+
+impl RbacPolicy {
+    /// Updates one `rbac.authorization.k8s.io` object; `None` removes it.
     pub fn set(&mut self, resource: &str, namespace: &str, name: &str, object: Option<&Value>) {
         let (ns, key) = (namespace.to_owned(), name.to_owned());
         match resource {
-            "clusterroles" => replace(&mut self.cluster_roles, key, object.map(ClusterRole::of)),
-            "roles" => replace(&mut self.roles, (ns, key), object.map(Rule::all_of)),
+            "clusterroles" => {
+                insert_or_remove(&mut self.cluster_roles, key, object.map(ClusterRole::from_object))
+            }
+            "roles" => {
+                insert_or_remove(&mut self.roles, (ns, key), object.map(PolicyRule::from_role))
+            }
             "clusterrolebindings" => {
-                replace(&mut self.cluster_bindings, key, object.and_then(|it| Binding::of(it, "")));
+                insert_or_remove(
+                    &mut self.cluster_bindings,
+                    key,
+                    object.and_then(|it| RoleBinding::from_object(it, "")),
+                );
             }
             "rolebindings" => {
-                let binding = object.and_then(|it| Binding::of(it, namespace));
-                replace(self.bindings.entry(ns).or_default(), key, binding);
+                let binding = object.and_then(|it| RoleBinding::from_object(it, namespace));
+                insert_or_remove(self.bindings.entry(ns).or_default(), key, binding);
             }
             _ => {}
         }
     }
 
-    /// Whether a binding of the user allows it.
-    pub fn decide(&self, attributes: &Attributes) -> Decision {
+    /// Checks whether any of the user's bindings allows the request.
+    pub fn authorize(&self, attributes: &Attributes) -> AuthorizationDecision {
         let namespace =
             attributes.resource().and_then(|it| it.namespace.as_deref()).unwrap_or_default();
+        let user = IndexedUser::new(&attributes.user);
+        // Many bindings may grant the same large role, so evaluate each role once.
+        let mut evaluated_roles = BTreeSet::new();
         for (name, binding) in &self.cluster_bindings {
-            if binding.binds(&attributes.user) && self.allows(&binding.role, attributes) {
-                return allowed("ClusterRoleBinding", name, &binding.role, &attributes.user);
+            let role = &binding.role;
+            if binding.has_subject_matching(&user)
+                && evaluated_roles.insert(role)
+                && self.allows(role, attributes)
+            {
+                return allow_decision("ClusterRoleBinding", name, role, &attributes.user);
             }
         }
         for (name, binding) in self.bindings_in(namespace) {
-            if binding.binds(&attributes.user) && self.allows(&binding.role, attributes) {
+            let role = &binding.role;
+            if binding.has_subject_matching(&user)
+                && evaluated_roles.insert(role)
+                && self.allows(role, attributes)
+            {
                 let name = format!("{name}/{namespace}");
-                return allowed("RoleBinding", &name, &binding.role, &attributes.user);
+                return allow_decision("RoleBinding", &name, role, &attributes.user);
             }
         }
-        Decision::Refuse { reason: self.dangling(&attributes.user, namespace) }
+        AuthorizationDecision::NoOpinion { reason: self.missing_roles_message(&user, namespace) }
     }
 
     /// Everything that bindings grant to the user in `namespace` (and in the cluster).
-    pub fn rules_for(&self, user: &User, namespace: &str) -> Vec<Rule> {
+    pub fn rules_for(&self, user: &User, namespace: &str) -> Vec<Arc<PolicyRule>> {
+        let (indexed_user, mut seen) = (IndexedUser::new(user), BTreeSet::new());
         let cluster = self.cluster_bindings.values();
         let bindings = cluster.chain(self.bindings_in(namespace).map(|(_, it)| it));
-        let roles = bindings.filter(|it| it.binds(user)).map(|it| &it.role);
+        let roles = bindings.filter(|it| it.has_subject_matching(&indexed_user)).map(|it| &it.role);
+        let roles = roles.filter(|it| seen.insert(*it));
         roles.flat_map(|it| self.rules_of(it).unwrap_or_default()).collect()
     }
 
-    /// A role's rules, with those it aggregates. `None`: there is no such role.
-    pub fn rules_of(&self, role: &RoleRef) -> Option<Vec<Rule>> {
+    /// Returns a role's rules, including aggregated ones, or `None` if the role does not exist.
+    pub fn rules_of(&self, role: &RoleRef) -> Option<Vec<Arc<PolicyRule>>> {
         match role {
             RoleRef::Role { namespace, name } => {
                 self.roles.get(&(namespace.clone(), name.clone())).cloned()
             }
             RoleRef::ClusterRole(name) => {
                 let role = self.cluster_roles.get(name)?;
+                let mut seen: BTreeSet<&PolicyRule> = role.rules.iter().map(|it| &**it).collect();
                 let mut rules = role.rules.clone();
-                for rule in self.aggregated(role, 0) {
-                    if !rules.contains(&rule) {
-                        rules.push(rule);
+                for rule in self.aggregated_roles(role).into_iter().flat_map(|it| &it.rules) {
+                    if seen.insert(&**rule) {
+                        rules.push(rule.clone());
                     }
                 }
                 Some(rules)
@@ -112,55 +151,50 @@ impl Policy {
         }
     }
 
-    /// Aggregated roles may themselves be aggregated (admin → edit → view); a cycle ends at the depth.
-    fn aggregated(&self, role: &ClusterRole, depth: u32) -> Vec<Rule> {
-        const AGGREGATION_DEPTH_MAX: u32 = 8;
-        if depth == AGGREGATION_DEPTH_MAX {
-            return Vec::new();
-        }
-        let matching = self.cluster_roles.values().filter(|other| {
-            role.aggregation.iter().any(|selector| selects(selector, &other.labels))
-        });
-        let mut rules: Vec<Rule> = Vec::new();
-        for other in matching {
-            for rule in other.rules.iter().cloned().chain(self.aggregated(other, depth + 1)) {
-                if !rules.contains(&rule) {
-                    rules.push(rule);
+    /// Returns the roles that `role` aggregates, directly or transitively (admin → edit → view), in depth-first order
+    /// and without duplicates.
+    fn aggregated_roles<'a>(&'a self, role: &'a ClusterRole) -> Vec<&'a ClusterRole> {
+        let (mut roles, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut pending = Vec::new();
+        let mut parent = role;
+        loop {
+            if !parent.aggregation.is_empty() {
+                for (name, other) in self.cluster_roles.iter().rev() {
+                    let is_selected = parent.aggregation.iter().any(|it| it.matches(&other.labels));
+                    if is_selected && seen.insert(name) {
+                        pending.push(other);
+                    }
                 }
             }
+            let Some(next) = pending.pop() else { return roles };
+            roles.push(next);
+            parent = next;
         }
-        rules
     }
 
-    pub(super) fn allows(&self, role: &RoleRef, attributes: &Attributes) -> bool {
-        let own = match role {
-            RoleRef::ClusterRole(name) => {
-                self.cluster_roles.get(name).map(|it| (&it.rules, Some(it)))
-            }
+    fn allows(&self, role: &RoleRef, attributes: &Attributes) -> bool {
+        let any_allows = |rules: &[Arc<PolicyRule>]| rules.iter().any(|it| it.allows(attributes));
+        match role {
+            RoleRef::ClusterRole(name) => self.cluster_roles.get(name).is_some_and(|role| {
+                any_allows(&role.rules)
+                    || self.aggregated_roles(role).iter().any(|it| any_allows(&it.rules))
+            }),
             RoleRef::Role { namespace, name } => {
-                self.roles.get(&(namespace.clone(), name.clone())).map(|it| (it, None))
+                self.roles.get(&(namespace.clone(), name.clone())).is_some_and(|it| any_allows(it))
             }
-        };
-        let Some((rules, cluster_role)) = own else {
-            return false;
-        };
-        rules.iter().any(|it| it.allows(attributes))
-            || cluster_role.is_some_and(|it| {
-                !it.aggregation.is_empty()
-                    && self.aggregated(it, 0).iter().any(|it| it.allows(attributes))
-            })
+        }
     }
 
-    fn bindings_in(&self, namespace: &str) -> impl Iterator<Item = (&String, &Binding)> {
+    fn bindings_in(&self, namespace: &str) -> impl Iterator<Item = (&String, &RoleBinding)> {
         self.bindings.get(namespace).into_iter().flatten().filter(move |_| !namespace.is_empty())
     }
 
-    /// Names roles that the user's bindings grant but that do not exist, as Kubernetes adds to a refusal.
-    fn dangling(&self, user: &User, namespace: &str) -> String {
+    /// Lists the missing roles that the user's bindings refer to. Kubernetes appends this to a Forbidden message.
+    fn missing_roles_message(&self, user: &IndexedUser<'_>, namespace: &str) -> String {
         let cluster = self.cluster_bindings.values();
         let bindings = cluster.chain(self.bindings_in(namespace).map(|(_, it)| it));
         let mut missing: Vec<String> = bindings
-            .filter(|it| it.binds(user) && !self.exists(&it.role))
+            .filter(|it| it.has_subject_matching(user) && !self.exists(&it.role))
             .map(|it| match &it.role {
                 RoleRef::ClusterRole(name) => {
                     format!("clusterrole.rbac.authorization.k8s.io {name:?} not found")
@@ -173,8 +207,8 @@ impl Policy {
         missing.dedup();
         match missing.as_slice() {
             [] => String::new(),
-            [one] => format!("RBAC: {one}"),
-            many => format!("RBAC: [{}]", many.join(", ")),
+            [message] => format!("RBAC: {message}"),
+            messages => format!("RBAC: [{}]", messages.join(", ")),
         }
     }
 
@@ -189,20 +223,24 @@ impl Policy {
 }
 
 impl ClusterRole {
-    fn of(object: &Value) -> Self {
+    fn from_object(object: &Value) -> Self {
         let selectors =
             object.pointer("/aggregationRule/clusterRoleSelectors").and_then(Value::as_array);
         Self {
             labels: object.pointer("/metadata/labels").cloned().unwrap_or_default(),
-            rules: Rule::all_of(object),
-            aggregation: selectors.cloned().unwrap_or_default(),
+            rules: PolicyRule::from_role(object),
+            aggregation: selectors
+                .into_iter()
+                .flatten()
+                .filter_map(|it| Selector::from_object(it).ok())
+                .collect(),
         }
     }
 }
 
 impl RoleRef {
     /// The `roleRef` of a binding in `namespace`.
-    pub fn of(binding: &Value, namespace: &str) -> Option<Self> {
+    pub fn from_binding(binding: &Value, namespace: &str) -> Option<Self> {
         let name = binding.pointer("/roleRef/name")?.as_str()?.to_owned();
         match binding.pointer("/roleRef/kind")?.as_str()? {
             "ClusterRole" => Some(Self::ClusterRole(name)),
@@ -212,31 +250,34 @@ impl RoleRef {
     }
 }
 
-impl Binding {
-    fn of(object: &Value, namespace: &str) -> Option<Self> {
+impl RoleBinding {
+    fn from_object(object: &Value, namespace: &str) -> Option<Self> {
         let subjects = object.get("subjects").and_then(Value::as_array);
-        let subjects = subjects.into_iter().flatten().filter_map(|it| Subject::of(it, namespace));
-        Some(Self { role: RoleRef::of(object, namespace)?, subjects: subjects.collect() })
+        let subjects = subjects
+            .into_iter()
+            .flatten()
+            .filter_map(|it| BindingSubject::from_object(it, namespace));
+        Some(Self { role: RoleRef::from_binding(object, namespace)?, subjects: subjects.collect() })
     }
 
-    fn binds(&self, user: &User) -> bool {
+    fn has_subject_matching(&self, user: &IndexedUser<'_>) -> bool {
         self.subjects.iter().any(|it| match it {
-            Subject::User(name) => *name == user.name,
-            Subject::Group(name) => user.is_in(name),
+            BindingSubject::User(name) => *name == user.name,
+            BindingSubject::Group(name) => user.groups.binary_search(&name.as_str()).is_ok(),
         })
     }
 }
 
-impl Subject {
-    fn of(subject: &Value, binding_namespace: &str) -> Option<Self> {
+impl BindingSubject {
+    fn from_object(subject: &Value, binding_namespace: &str) -> Option<Self> {
         let name = subject.get("name")?.as_str()?;
         match subject.get("kind")?.as_str()? {
             "User" => Some(Self::User(name.to_owned())),
             "Group" => Some(Self::Group(name.to_owned())),
             "ServiceAccount" => {
-                let own =
+                let subject_namespace =
                     subject.get("namespace").and_then(Value::as_str).filter(|it| !it.is_empty());
-                let namespace = own.unwrap_or(binding_namespace);
+                let namespace = subject_namespace.unwrap_or(binding_namespace);
                 Some(Self::User(user_name(namespace, name)))
             }
             _ => None,
@@ -244,7 +285,7 @@ impl Subject {
     }
 }
 
-fn replace<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+fn insert_or_remove<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => {
             map.insert(key, value);
@@ -255,38 +296,12 @@ fn replace<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     }
 }
 
-/// `matchLabels` and `matchExpressions` of a LabelSelector; an empty selector selects nothing here.
-fn selects(selector: &Value, labels: &Value) -> bool {
-    let label = |key: &str| labels.get(key).and_then(Value::as_str);
-    let exact = selector.get("matchLabels").and_then(Value::as_object);
-    let expressions = selector.get("matchExpressions").and_then(Value::as_array);
-    if exact.is_none_or(|it| it.is_empty()) && expressions.is_none_or(|it| it.is_empty()) {
-        return false;
-    }
-    let exact_holds = exact.into_iter().flatten().all(|(key, value)| label(key) == value.as_str());
-    exact_holds
-        && expressions.into_iter().flatten().all(|it| {
-            let found = it.get("key").and_then(Value::as_str).and_then(label);
-            let values = it.get("values").and_then(Value::as_array);
-            let listed = found.is_some_and(|found| {
-                values.into_iter().flatten().any(|it| it.as_str() == Some(found))
-            });
-            match it.get("operator").and_then(Value::as_str) {
-                Some("In") => listed,
-                Some("NotIn") => !listed,
-                Some("Exists") => found.is_some(),
-                Some("DoesNotExist") => found.is_none(),
-                _ => false,
-            }
-        })
-}
-
-fn allowed(kind: &str, name: &str, role: &RoleRef, user: &User) -> Decision {
+fn allow_decision(kind: &str, name: &str, role: &RoleRef, user: &User) -> AuthorizationDecision {
     let role = match role {
         RoleRef::ClusterRole(name) => format!("ClusterRole {name:?}"),
         RoleRef::Role { name, .. } => format!("Role {name:?}"),
     };
-    Decision::Allow {
+    AuthorizationDecision::Allow {
         reason: format!("RBAC: allowed by {kind} {name:?} of {role} to {:?}", user.name),
     }
 }
@@ -298,8 +313,8 @@ mod tests {
     use super::*;
     use crate::request::Resource;
 
-    fn policy() -> Policy {
-        let mut policy = Policy::default();
+    fn policy() -> RbacPolicy {
+        let mut policy = RbacPolicy::default();
         let role = |verbs: &[&str]| json!({"rules": [{"verbs": verbs, "apiGroups": [""], "resources": ["pods"]}]});
         let bind = |kind: &str, role: &str, subject: Value| json!({"roleRef": {"kind": kind, "name": role}, "subjects": [subject]});
         policy.set("clusterroles", "", "reader", Some(&role(&["get", "list"])));
@@ -319,13 +334,13 @@ mod tests {
         policy
     }
 
-    fn ask(policy: &Policy, user: &User, verb: &str, namespace: &str) -> bool {
+    fn is_allowed(policy: &RbacPolicy, user: &User, verb: &str, namespace: &str) -> bool {
         let pods = Resource::new("", "v1", "pods").in_namespace(namespace);
-        policy.decide(&Attributes::new(user, verb, &pods)).is_allowed()
+        policy.authorize(&Attributes::new(user, verb, &pods)).is_allowed()
     }
 
     #[test]
-    fn bindings_grant_in_the_cluster_or_in_their_namespace_only() {
+    fn role_bindings_apply_only_in_their_namespace() {
         let policy = policy();
         let ann = User::authenticated("ann", &[]);
         let robot = User::service_account("b", "robot");
@@ -339,7 +354,7 @@ mod tests {
             (&robot, "list", "", false),
         ] {
             assert_eq!(
-                ask(&policy, user, verb, namespace),
+                is_allowed(&policy, user, verb, namespace),
                 expected,
                 "{} {verb} {namespace:?}",
                 user.name
@@ -348,10 +363,10 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_role_that_a_binding_grants_but_nobody_made() {
+    fn reason_names_missing_role() {
         let pods = Resource::new("", "v1", "pods").in_namespace("a");
         let dev = User::authenticated("dev", &["devs"]);
-        let decision = policy().decide(&Attributes::new(&dev, "get", &pods));
+        let decision = policy().authorize(&Attributes::new(&dev, "get", &pods));
         assert_eq!(
             decision.reason(),
             r#"RBAC: role.rbac.authorization.k8s.io "missing" not found"#
@@ -359,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn aggregated_roles_grant_what_they_select_also_through_each_other() {
+    fn aggregation_is_transitive() {
         let mut policy = policy();
         let selecting = |label: &str| {
             json!({"aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {label: "true"}}]},
@@ -374,8 +389,36 @@ mod tests {
                          "subjects": [{"kind": "User", "name": "bob"}]});
         policy.set("clusterrolebindings", "", "b", Some(&bob));
         let bob = User::authenticated("bob", &[]);
-        assert!(ask(&policy, &bob, "delete", "a"));
+        assert!(is_allowed(&policy, &bob, "delete", "a"));
         policy.set("clusterroles", "", "leaf", None);
-        assert!(!ask(&policy, &bob, "delete", "a"), "a deleted role grants no more");
+        assert!(
+            !is_allowed(&policy, &bob, "delete", "a"),
+            "a deleted role no longer grants anything"
+        );
+    }
+
+    #[test]
+    fn empty_selector_aggregates_all_cluster_roles() {
+        let mut policy = policy();
+        let role = json!({"aggregationRule": {"clusterRoleSelectors": [{}]}});
+        policy.set("clusterroles", "", "all", Some(&role));
+        let rules = |name: &str| policy.rules_of(&RoleRef::ClusterRole(name.to_owned())).unwrap();
+        assert_eq!(rules("all").len(), 1);
+        assert_eq!(rules("all"), rules("reader"));
+    }
+
+    #[test]
+    fn aggregation_cycles_terminate() {
+        let mut policy = RbacPolicy::default();
+        for n in 0..40 {
+            let role = json!({
+                "metadata": {"labels": {"all": "true"}},
+                "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"all": "true"}}]},
+                "rules": [{"verbs": [format!("v{n}")], "apiGroups": [""], "resources": ["pods"]}],
+            });
+            policy.set("clusterroles", "", &format!("r{n}"), Some(&role));
+        }
+        let rules = policy.rules_of(&RoleRef::ClusterRole("r0".to_owned()));
+        assert_eq!(rules.unwrap().len(), 40);
     }
 }

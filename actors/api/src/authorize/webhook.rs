@@ -1,4 +1,4 @@
-//! One webhook among the authorizers: whether it wants to be asked, and what its answer or its silence means.
+//! The webhook authorizer: evaluates its match conditions and converts its response or failure to a decision.
 //!
 //! Reference: k8s.io/apiserver plugin/pkg/authorizer/webhook.
 
@@ -8,82 +8,103 @@ use kactor_protocol::time::Deadline;
 use serde::Deserialize;
 
 use super::access_review;
-use super::attributes::{Attributes, Decision};
-use super::conditions::Conditions;
-use crate::api::Api;
-use crate::remote::reviewer::{Question, ReviewVersion, Reviewer, Terms, Unheard, Verdict};
+use super::attributes::Attributes;
+use super::conditions::AuthorizerConditions;
+use super::decision::AuthorizationDecision;
+use crate::egress::EgressContext;
+use crate::webhook_client::reviewer::{
+    ReviewClient, ReviewClientConfig, ReviewError, ReviewRequest, ReviewStatus, ReviewVersion,
+};
 
-pub(super) struct Webhook {
+pub(super) struct WebhookAuthorizer {
     pub name: String,
     pub version: ReviewVersion,
-    pub on_failure: OnFailure,
-    pub conditions: Conditions,
-    pub reviewer: Reviewer<Said>,
+    pub failure_policy: AuthorizerFailurePolicy,
+    pub conditions: AuthorizerConditions,
+    pub reviewer: ReviewClient<SubjectAccessReviewStatus>,
 }
 
-/// `failurePolicy`
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnFailure {
+pub(super) enum AuthorizerFailurePolicy {
     NoOpinion,
     Deny,
 }
 
-/// SubjectAccessReviewStatus
 #[derive(Deserialize)]
-pub(super) struct Said {
+pub(super) struct SubjectAccessReviewStatus {
     allowed: Option<bool>,
     denied: Option<bool>,
     reason: Option<String>,
 }
 
-impl Verdict for Said {
+impl ReviewStatus for SubjectAccessReviewStatus {
     const KIND: &'static str = access_review::KIND;
 
-    fn life(&self, terms: &Terms) -> Duration {
+    fn ttl(&self, config: &ReviewClientConfig) -> Duration {
         match (self.allowed, self.denied) {
-            (Some(true), None | Some(false)) => terms.life_of_yes,
-            _ => terms.life_of_no,
+            (Some(true), None | Some(false)) => config.allowed_ttl,
+            _ => config.denied_ttl,
         }
     }
 }
 
-impl Webhook {
-    /// What it says without being asked; else the question for it.
-    pub fn known(&self, api: &Api, attributes: &Attributes) -> Result<Decision, Question> {
-        let spec = access_review::spec(attributes);
+impl WebhookAuthorizer {
+    /// Returns the decision if no call is needed, and otherwise the review to send.
+    pub fn try_authorize(
+        &self,
+        client: &EgressContext,
+        attributes: &Attributes,
+    ) -> Result<AuthorizationDecision, ReviewRequest> {
+        let spec = access_review::review_spec(attributes);
         match self.conditions.are_met(&spec) {
             Ok(true) => {}
-            Ok(false) => return Ok(Decision::Refuse { reason: String::new() }),
-            Err(why) => return Ok(self.failed(&why, self.on_failure)),
+            Ok(false) => return Ok(AuthorizationDecision::NoOpinion { reason: String::new() }),
+            Err(cause) => return Ok(self.failure_decision(&cause, self.failure_policy)),
         }
-        let question = Question::new(&access_review::posted(spec, self.version));
-        let known = self.reviewer.known(&question, api.env().monotonic());
-        known.map(|it| self.decision(&it)).ok_or(question)
+        let review = ReviewRequest::new(&access_review::request_body(spec, self.version));
+        let cached = self.reviewer.cached(&review, client.env.monotonic());
+        cached.map(|it| self.decision(&it)).ok_or(review)
     }
 
-    pub async fn ask(&self, api: &Api, question: Question, deadline: Deadline) -> Decision {
-        match self.reviewer.ask(api, question, deadline).await {
-            Ok(said) => self.decision(&said),
-            Err(Unheard::Failed(why)) => self.failed(&why, self.on_failure),
-            Err(Unheard::GivenUp(why)) => self.failed(why, OnFailure::Deny),
+    pub async fn call(
+        &self,
+        client: &EgressContext,
+        review: ReviewRequest,
+        deadline: Deadline,
+    ) -> AuthorizationDecision {
+        match self.reviewer.send(client, review, deadline).await {
+            Ok(status) => self.decision(&status),
+            Err(ReviewError::Failed(cause)) => {
+                self.failure_decision(&cause.to_string(), self.failure_policy)
+            }
+            Err(ReviewError::Canceled(cause)) => {
+                self.failure_decision(cause, AuthorizerFailurePolicy::Deny)
+            }
         }
     }
 
-    fn decision(&self, said: &Said) -> Decision {
-        let reason = said.reason.clone().unwrap_or_default();
-        match (said.allowed == Some(true), said.denied == Some(true)) {
-            (true, true) => self.failed("it answered both allowed and denied", OnFailure::Deny),
-            (true, false) => Decision::Allow { reason },
-            (false, true) => Decision::Deny { reason },
-            (false, false) => Decision::Refuse { reason },
+    fn decision(&self, status: &SubjectAccessReviewStatus) -> AuthorizationDecision {
+        let reason = status.reason.clone().unwrap_or_default();
+        match (status.allowed == Some(true), status.denied == Some(true)) {
+            (true, true) => self.failure_decision(
+                "the response sets both allowed and denied",
+                AuthorizerFailurePolicy::Deny,
+            ),
+            (true, false) => AuthorizationDecision::Allow { reason },
+            (false, true) => AuthorizationDecision::Deny { reason },
+            (false, false) => AuthorizationDecision::NoOpinion { reason },
         }
     }
 
-    fn failed(&self, why: &str, then: OnFailure) -> Decision {
-        Decision::Fail {
+    fn failure_decision(
+        &self,
+        cause: &str,
+        policy: AuthorizerFailurePolicy,
+    ) -> AuthorizationDecision {
+        AuthorizationDecision::Fail {
             reason: String::new(),
-            error: format!("authorization webhook {:?}: {why}", self.name),
-            is_denied: then == OnFailure::Deny,
+            error: format!("authorization webhook {:?}: {cause}", self.name),
+            is_denied: policy == AuthorizerFailurePolicy::Deny,
         }
     }
 }

@@ -1,33 +1,35 @@
-//! The class of the built-in controller of Ingresses, where that runs: the default one in a cluster that had no Ingresses before.
+//! Creates the IngressClass of the built-in ingress controller, if that is enabled. It becomes the default class if the
+//! cluster has no Ingresses and no other IngressClasses.
 //!
-//! Like the class of storage it is made once, and a namespace that every cluster has remembers it.
+//! Like the default StorageClass, it is created only once, which an annotation on the kube-system namespace records.
 
+use kactor_model::well_known::DEFAULT_INGRESS_CLASS_ANNOTATION;
 use kactor_objects::status::Status;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::time::Deadline;
 use serde_json::json;
 
 use crate::api::Api;
 use crate::request::{Operation, PatchType, Resource};
 
-const MADE: &str = "kactor.dev/ingress-class";
-const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
+const CREATED_ANNOTATION: &str = "kactor.dev/ingress-class";
 
 impl Api {
-    /// Makes the class `kactor` of this controller, unless this cluster had it before.
-    pub async fn offer_ingress_class(
+    /// Creates the IngressClass `kactor` for this controller, unless it was created before.
+    pub async fn create_ingress_class(
         &self,
         controller: &str,
         deadline: Deadline,
     ) -> Result<(), Status> {
         let namespace = Resource::new("", "v1", "namespaces").named("kube-system");
-        let present = self.own(Operation::Get, &namespace, None, deadline).await?;
-        if meta::annotation(&present.object.to_tree(), MADE).is_some() {
+        let existing =
+            self.request_as_api_server(Operation::Get, &namespace, None, deadline).await?;
+        if meta::annotation(&existing.object.to_json(), CREATED_ANNOTATION).is_some() {
             return Ok(());
         }
         let annotations = match self.has_ingresses(deadline).await? {
             true => json!({}),
-            false => json!({IS_DEFAULT: "true"}),
+            false => json!({DEFAULT_INGRESS_CLASS_ANNOTATION: "true"}),
         };
         let class = json!({
             "apiVersion": "networking.k8s.io/v1",
@@ -35,18 +37,23 @@ impl Api {
             "metadata": {"name": "kactor", "annotations": annotations},
             "spec": {"controller": controller},
         });
-        self.ensure(&class, deadline).await?;
-        let mark = json!({"metadata": {"annotations": {MADE: "kactor"}}});
+        self.ensure_object(&class, deadline).await?;
+        let patch = json!({"metadata": {"annotations": {CREATED_ANNOTATION: "kactor"}}});
         let merge = Operation::Patch(PatchType::Merge);
-        self.own(merge, &namespace, Some(mark), deadline).await.map(drop)
+        self.request_as_api_server(merge, &namespace, Some(patch), deadline).await.map(drop)
     }
 
-    /// Whether somebody may serve Ingresses here already. Those without a class would become ours, with the ports 80 and 443.
+    /// Whether the cluster has any Ingress or IngressClass, in which case another controller may already serve them. A
+    /// new default class would take over the Ingresses without a class, along with ports 80 and 443.
     async fn has_ingresses(&self, deadline: Deadline) -> Result<bool, Status> {
         for resource in ["ingressclasses", "ingresses"] {
-            let all = Resource::new("networking.k8s.io", "v1", resource);
-            let all = self.own(Operation::List, &all, None, deadline).await?.object.to_tree();
-            if !tree::list(&all, "items").is_empty() {
+            let collection = Resource::new("networking.k8s.io", "v1", resource);
+            let list = self
+                .request_as_api_server(Operation::List, &collection, None, deadline)
+                .await?
+                .object
+                .to_json();
+            if !json::list(&list, "items").is_empty() {
                 return Ok(true);
             }
         }

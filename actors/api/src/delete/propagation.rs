@@ -1,4 +1,4 @@
-//! What a deletion means for dependents: the finalizer by which the garbage collector knows.
+//! Deletion propagation: the finalizers that tell the garbage collector what to do with dependents.
 //!
 //! Reference: Kubernetes registry/generic/registry/store.go and the strategies' `DefaultGarbageCollectionPolicy`.
 
@@ -6,39 +6,41 @@ use kactor_objects::meta;
 use kactor_objects::registry::Kind;
 use serde_json::Value;
 
+use crate::kind_rules::KindRules;
 use crate::request::Propagation;
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
-/// Group and kind of those whose dependents stay unless the client says otherwise: older than the garbage collector.
-const ORPHANING: &[(&str, &str)] = &[("", "ReplicationController"), ("batch", "Job")];
-const JOB_WARNING: &str = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning";
 
-/// The policy that counts: the one asked for, then what the object's finalizers say already, then the kind's.
-pub(super) fn of(kind: &Kind, object: &Value, asked: Option<Propagation>) -> Option<Propagation> {
+/// Returns the effective propagation policy. A requested policy wins. Without one, the result is `None` if the object's
+/// finalizers already determine the policy, and otherwise the kind's default.
+pub(super) fn effective_policy(
+    kind: &Kind,
+    object: &Value,
+    requested: Option<Propagation>,
+) -> Option<Propagation> {
     let finalizers = meta::finalizers(object);
-    let is_said = finalizers.iter().any(|it| *it == ORPHAN || *it == FOREGROUND);
-    let is_open = !is_said && !meta::is_terminating(object);
-    let by_kind = is_open && ORPHANING.contains(&(kind.group, kind.kind));
-    asked.or_else(|| by_kind.then_some(Propagation::Orphan))
+    let has_gc_finalizer = finalizers.iter().any(|it| *it == ORPHAN || *it == FOREGROUND);
+    let is_undecided = !has_gc_finalizer && !meta::is_terminating(object);
+    let orphans_by_default = is_undecided && KindRules::of(kind).orphans_by_default;
+    requested.or_else(|| orphans_by_default.then_some(Propagation::Orphan))
 }
 
-/// Empty where there is nothing to warn of.
-pub(super) fn warning(kind: &Kind, asked: Option<Propagation>) -> &'static str {
-    let is_job = (kind.group, kind.kind) == ("batch", "Job");
-    if is_job && asked.is_none() { JOB_WARNING } else { "" }
+/// Returns the kind's warning about its default propagation policy, or an empty string if there is none.
+pub(super) fn warning(kind: &Kind, requested: Option<Propagation>) -> &'static str {
+    if requested.is_none() { KindRules::of(kind).default_propagation_warning } else { "" }
 }
 
-/// Writes the policy's finalizer; without a policy they stay as they are.
-pub(super) fn put(object: &mut Value, propagation: Option<Propagation>) {
+/// Sets the policy's finalizer. Without a policy, the finalizers are unchanged.
+pub(super) fn set_finalizers(object: &mut Value, propagation: Option<Propagation>) {
     let (orphan, foreground) = match propagation {
         None => return,
         Some(Propagation::Orphan) => (true, false),
         Some(Propagation::Foreground) => (false, true),
         Some(Propagation::Background) => (false, false),
     };
-    for (finalizer, wanted) in [(ORPHAN, orphan), (FOREGROUND, foreground)] {
-        if wanted {
+    for (finalizer, is_needed) in [(ORPHAN, orphan), (FOREGROUND, foreground)] {
+        if is_needed {
             meta::add_finalizer(object, finalizer);
         } else {
             meta::remove_finalizer(object, finalizer);
@@ -54,9 +56,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_and_replication_controllers_leave_their_pods_unless_told_otherwise() {
+    fn jobs_and_replication_controllers_orphan_by_default() {
         let background = Some(Propagation::Background);
-        for (group, kind, metadata, asked, expected) in [
+        for (group, kind, metadata, requested, expected) in [
             ("batch", "Job", json!({}), None, json!(["orphan"])),
             ("batch", "Job", json!({}), background, json!(null)),
             ("", "ReplicationController", json!({}), None, json!(["orphan"])),
@@ -69,12 +71,15 @@ mod tests {
             ),
             ("apps", "ReplicaSet", json!({}), None, json!(null)),
         ] {
-            let row = registry().by_kind(group, "v1", kind).unwrap();
+            let registry_entry = registry().by_kind(group, "v1", kind).unwrap();
             let mut object = json!({"metadata": metadata});
-            let policy = of(row, &object, asked);
-            put(&mut object, policy);
-            assert_eq!(object["metadata"]["finalizers"], expected, "{kind} {asked:?}");
-            assert_eq!(warning(row, asked).is_empty(), kind != "Job" || asked.is_some());
+            let policy = effective_policy(registry_entry, &object, requested);
+            set_finalizers(&mut object, policy);
+            assert_eq!(object["metadata"]["finalizers"], expected, "{kind} {requested:?}");
+            assert_eq!(
+                warning(registry_entry, requested).is_empty(),
+                kind != "Job" || requested.is_some()
+            );
         }
     }
 }

@@ -1,52 +1,68 @@
-//! The schemas and levels that every cluster of Kubernetes 1.36 has (k8s.io/apiserver pkg/apis/flowcontrol/bootstrap).
+//! The default FlowSchemas and priority levels of Kubernetes 1.36 (k8s.io/apiserver pkg/apis/flowcontrol/bootstrap).
 //!
-//! Made at start. Those that nobody marked as their own (`apf.kubernetes.io/autoupdate-spec: "false"`) are put right then.
+//! They are created at startup, and restored unless annotated with `apf.kubernetes.io/autoupdate-spec: "false"`.
 
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use serde_json::{Value, json};
 
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
 const AUTOUPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
-pub(super) const SCHEMAS: &str = "flowschemas";
-const LEVELS: &str = "prioritylevelconfigurations";
-/// What people cannot do without: schemas and levels of these names.
+pub(super) const FLOW_SCHEMAS: &str = "flowschemas";
+const PRIORITY_LEVELS: &str = "prioritylevelconfigurations";
+/// The names of the mandatory FlowSchemas and priority levels.
 const MANDATORY: [&str; 2] = ["exempt", "catch-all"];
 
-const MANAGER: Who = Who::User("system:kube-controller-manager");
-const SCHEDULER: Who = Who::User("system:kube-scheduler");
-const NODES: Who = Who::Group("system:nodes");
-const EVERYBODY: &[Who] =
-    &[Who::Group("system:unauthenticated"), Who::Group("system:authenticated")];
-const LEASES: What = What::Kept("coordination.k8s.io", &["leases"]);
+const CONTROLLER_MANAGER: DefaultSubject = DefaultSubject::User("system:kube-controller-manager");
+const SCHEDULER: DefaultSubject = DefaultSubject::User("system:kube-scheduler");
+const NODES: DefaultSubject = DefaultSubject::Group("system:nodes");
+const ALL_USERS: &[DefaultSubject] = &[
+    DefaultSubject::Group("system:unauthenticated"),
+    DefaultSubject::Group("system:authenticated"),
+];
+const LEASES: DefaultRule = DefaultRule::GetCreateUpdate("coordination.k8s.io", &["leases"]);
 
-enum Who {
+enum DefaultSubject {
     User(&'static str),
     Group(&'static str),
     /// A service account in `kube-system`.
-    Account(&'static str),
+    ServiceAccount(&'static str),
 }
 
-enum What {
+enum DefaultRule {
     Everything,
-    Health,
-    /// Objects of a group in namespaces, read and written one by one.
-    Kept(&'static str, &'static [&'static str]),
-    /// The same with any verb, and whether outside of namespaces too.
-    Any(&'static str, &'static [&'static str], bool),
+    HealthEndpoints,
+    /// get, create and update on namespaced resources of a group.
+    GetCreateUpdate(&'static str, &'static [&'static str]),
+    /// Any verb on resources of a group, and whether cluster scope is included.
+    AnyVerb(&'static str, &'static [&'static str], bool),
 }
 
-/// Name, level, precedence, what makes requests one flow, whose they are and what for.
-type Schema = (&'static str, &'static str, i64, &'static str, &'static [Who], &'static [What]);
+/// Name, priority level, precedence, distinguisher method, subjects and rules.
+type DefaultSchema = (
+    &'static str,
+    &'static str,
+    i64,
+    &'static str,
+    &'static [DefaultSubject],
+    &'static [DefaultRule],
+);
 
-const ALL_SCHEMAS: &[Schema] = &[
-    ("exempt", "exempt", 1, "", &[Who::Group("system:masters")], &[What::Everything]),
-    ("probes", "exempt", 2, "", EVERYBODY, &[What::Health]),
+const ALL_SCHEMAS: &[DefaultSchema] = &[
+    (
+        "exempt",
+        "exempt",
+        1,
+        "",
+        &[DefaultSubject::Group("system:masters")],
+        &[DefaultRule::Everything],
+    ),
+    ("probes", "exempt", 2, "", ALL_USERS, &[DefaultRule::HealthEndpoints]),
     (
         "system-leader-election",
         "leader-election",
         100,
         "ByUser",
-        &[MANAGER, SCHEDULER, Who::Account("*")],
+        &[CONTROLLER_MANAGER, SCHEDULER, DefaultSubject::ServiceAccount("*")],
         &[LEASES],
     ),
     (
@@ -55,19 +71,19 @@ const ALL_SCHEMAS: &[Schema] = &[
         150,
         "ByUser",
         &[
-            MANAGER,
-            Who::Account("endpoint-controller"),
-            Who::Account("endpointslicemirroring-controller"),
+            CONTROLLER_MANAGER,
+            DefaultSubject::ServiceAccount("endpoint-controller"),
+            DefaultSubject::ServiceAccount("endpointslicemirroring-controller"),
         ],
-        &[What::Kept("", &["endpoints"])],
+        &[DefaultRule::GetCreateUpdate("", &["endpoints"])],
     ),
     (
         "workload-leader-election",
         "leader-election",
         200,
         "ByUser",
-        &[Who::Account("*")],
-        &[What::Kept("", &["endpoints", "configmaps"]), LEASES],
+        &[DefaultSubject::ServiceAccount("*")],
+        &[DefaultRule::GetCreateUpdate("", &["endpoints", "configmaps"]), LEASES],
     ),
     (
         "system-node-high",
@@ -76,41 +92,48 @@ const ALL_SCHEMAS: &[Schema] = &[
         "ByUser",
         &[NODES],
         &[
-            What::Any("", &["nodes", "nodes/status"], true),
-            What::Any("coordination.k8s.io", &["leases"], false),
+            DefaultRule::AnyVerb("", &["nodes", "nodes/status"], true),
+            DefaultRule::AnyVerb("coordination.k8s.io", &["leases"], false),
         ],
     ),
-    ("system-nodes", "system", 500, "ByUser", &[NODES], &[What::Everything]),
+    ("system-nodes", "system", 500, "ByUser", &[NODES], &[DefaultRule::Everything]),
     (
         "kube-controller-manager",
         "workload-high",
         800,
         "ByNamespace",
-        &[MANAGER],
-        &[What::Everything],
+        &[CONTROLLER_MANAGER],
+        &[DefaultRule::Everything],
     ),
-    ("kube-scheduler", "workload-high", 800, "ByNamespace", &[SCHEDULER], &[What::Everything]),
+    (
+        "kube-scheduler",
+        "workload-high",
+        800,
+        "ByNamespace",
+        &[SCHEDULER],
+        &[DefaultRule::Everything],
+    ),
     (
         "kube-system-service-accounts",
         "workload-high",
         900,
         "ByNamespace",
-        &[Who::Account("*")],
-        &[What::Everything],
+        &[DefaultSubject::ServiceAccount("*")],
+        &[DefaultRule::Everything],
     ),
     (
         "service-accounts",
         "workload-low",
         9000,
         "ByUser",
-        &[Who::Group("system:serviceaccounts")],
-        &[What::Everything],
+        &[DefaultSubject::Group("system:serviceaccounts")],
+        &[DefaultRule::Everything],
     ),
-    ("global-default", "global-default", 9900, "ByUser", EVERYBODY, &[What::Everything]),
-    ("catch-all", "catch-all", 10_000, "ByUser", EVERYBODY, &[What::Everything]),
+    ("global-default", "global-default", 9900, "ByUser", ALL_USERS, &[DefaultRule::Everything]),
+    ("catch-all", "catch-all", 10_000, "ByUser", ALL_USERS, &[DefaultRule::Everything]),
 ];
 
-/// Name, shares, percent that are lent, queues and how many of them a flow uses. All of their queues hold 50 requests.
+/// Name, shares, lendable percent, queues and hand size. Every queue holds 50 requests.
 const QUEUING_LEVELS: &[(&str, u32, u32, u32, u32)] = &[
     ("system", 30, 33, 64, 6),
     ("node-high", 40, 25, 64, 6),
@@ -120,33 +143,37 @@ const QUEUING_LEVELS: &[(&str, u32, u32, u32, u32)] = &[
     ("global-default", 20, 50, 128, 6),
 ];
 
-pub(crate) fn objects() -> Vec<Value> {
-    let queuing = QUEUING_LEVELS.iter().map(|(name, shares, lent, queues, hand)| {
-        let queuing = json!({"queues": queues, "handSize": hand, "queueLengthLimit": 50});
-        let response = json!({"type": "Queue", "queuing": queuing});
-        limited(name, *shares, *lent, &response)
-    });
-    let schemas = ALL_SCHEMAS.iter().map(schema);
-    [exempt(), catch_all()].into_iter().chain(queuing).chain(schemas).collect()
+pub(crate) fn default_objects() -> Vec<Value> {
+    let queuing =
+        QUEUING_LEVELS.iter().map(|(name, shares, lendable_percent, queues, hand_size)| {
+            let queuing = json!({"queues": queues, "handSize": hand_size, "queueLengthLimit": 50});
+            let response = json!({"type": "Queue", "queuing": queuing});
+            limited_level(name, *shares, *lendable_percent, &response)
+        });
+    let schemas = ALL_SCHEMAS.iter().map(flow_schema);
+    [exempt_level(), catch_all_level()].into_iter().chain(queuing).chain(schemas).collect()
 }
 
-/// Resource, name and object of what Kubernetes insists on.
-pub(super) fn mandatory() -> Vec<(&'static str, &'static str, Value)> {
-    let levels = [(LEVELS, "exempt", exempt()), (LEVELS, "catch-all", catch_all())];
+/// Returns the resource, name and object of each mandatory FlowSchema and priority level.
+pub(super) fn mandatory_objects() -> Vec<(&'static str, &'static str, Value)> {
+    let levels = [
+        (PRIORITY_LEVELS, "exempt", exempt_level()),
+        (PRIORITY_LEVELS, "catch-all", catch_all_level()),
+    ];
     let schemas = ALL_SCHEMAS.iter().filter(|it| MANDATORY.contains(&it.0));
-    levels.into_iter().chain(schemas.map(|it| (SCHEMAS, it.0, schema(it)))).collect()
+    levels.into_iter().chain(schemas.map(|it| (FLOW_SCHEMAS, it.0, flow_schema(it)))).collect()
 }
 
-/// Gives a stored object the spec that it should have, unless people keep it as theirs.
-pub(crate) fn repair(object: &mut Value, wanted: &Value) {
-    let is_ours = match meta::annotation(object, AUTOUPDATE) {
-        _ if MANDATORY.contains(&meta::name(wanted)) => true,
-        Some(said) => said == "true",
+/// Restores a stored object's default spec, unless auto-update is disabled for it.
+pub(crate) fn repair(object: &mut Value, desired: &Value) {
+    let is_auto_updated = match meta::annotation(object, AUTOUPDATE) {
+        _ if MANDATORY.contains(&meta::name(desired)) => true,
+        Some(value) => value == "true",
         None => meta::generation(object) == 1,
     };
-    // Of the exempt level people may say what it lends.
-    if is_ours && tree::text(wanted, "spec.type") != "Exempt" {
-        tree::copy(object, wanted, "spec");
+    // Users may change the shares and the lendable percent of the exempt level.
+    if is_auto_updated && json::text(desired, "spec.type") != "Exempt" {
+        json::copy(object, desired, "spec");
     }
 }
 
@@ -155,17 +182,17 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": API_VERSION, "kind": kind, "metadata": metadata, "spec": spec})
 }
 
-fn exempt() -> Value {
+fn exempt_level() -> Value {
     let exempt = json!({"nominalConcurrencyShares": 0, "lendablePercent": 0});
     let spec = json!({"type": "Exempt", "exempt": exempt});
     object("PriorityLevelConfiguration", "exempt", spec)
 }
 
-fn catch_all() -> Value {
-    limited("catch-all", 5, 0, &json!({"type": "Reject"}))
+fn catch_all_level() -> Value {
+    limited_level("catch-all", 5, 0, &json!({"type": "Reject"}))
 }
 
-fn limited(name: &str, shares: u32, lendable_percent: u32, response: &Value) -> Value {
+fn limited_level(name: &str, shares: u32, lendable_percent: u32, response: &Value) -> Value {
     let limited = json!({
         "nominalConcurrencyShares": shares,
         "lendablePercent": lendable_percent,
@@ -175,28 +202,30 @@ fn limited(name: &str, shares: u32, lendable_percent: u32, response: &Value) -> 
     object("PriorityLevelConfiguration", name, spec)
 }
 
-fn schema((name, level, precedence, method, whose, what): &Schema) -> Value {
+fn flow_schema(
+    (name, level, precedence, method, subject_list, rule_list): &DefaultSchema,
+) -> Value {
     let (mut resources, mut paths) = (Vec::new(), Vec::new());
-    for it in *what {
+    for it in *rule_list {
         match it {
-            What::Everything => {
+            DefaultRule::Everything => {
                 resources.push(resource_rule(&["*"], "*", &["*"], true));
                 paths.push(json!({"verbs": ["*"], "nonResourceURLs": ["*"]}));
             }
-            What::Health => {
+            DefaultRule::HealthEndpoints => {
                 let health = ["/healthz", "/readyz", "/livez"];
                 paths.push(json!({"verbs": ["get"], "nonResourceURLs": health}));
             }
-            What::Kept(group, kept) => {
+            DefaultRule::GetCreateUpdate(group, names) => {
                 let verbs = ["get", "create", "update"];
-                resources.push(resource_rule(&verbs, group, kept, false));
+                resources.push(resource_rule(&verbs, group, names, false));
             }
-            What::Any(group, any, covers_cluster) => {
-                resources.push(resource_rule(&["*"], group, any, *covers_cluster));
+            DefaultRule::AnyVerb(group, names, cluster_scope) => {
+                resources.push(resource_rule(&["*"], group, names, *cluster_scope));
             }
         }
     }
-    let subjects: Vec<Value> = whose.iter().map(subject).collect();
+    let subjects: Vec<Value> = subject_list.iter().map(subject).collect();
     let mut rule = json!({ "subjects": subjects });
     for (field, rules) in [("resourceRules", resources), ("nonResourceRules", paths)] {
         if !rules.is_empty() {
@@ -214,22 +243,22 @@ fn schema((name, level, precedence, method, whose, what): &Schema) -> Value {
     object("FlowSchema", name, spec)
 }
 
-fn subject(who: &Who) -> Value {
-    match who {
-        Who::User(name) => json!({"kind": "User", "user": {"name": name}}),
-        Who::Group(name) => json!({"kind": "Group", "group": {"name": name}}),
-        Who::Account(name) => {
+fn subject(subject: &DefaultSubject) -> Value {
+    match subject {
+        DefaultSubject::User(name) => json!({"kind": "User", "user": {"name": name}}),
+        DefaultSubject::Group(name) => json!({"kind": "Group", "group": {"name": name}}),
+        DefaultSubject::ServiceAccount(name) => {
             let account = json!({"name": name, "namespace": "kube-system"});
             json!({"kind": "ServiceAccount", "serviceAccount": account})
         }
     }
 }
 
-fn resource_rule(verbs: &[&str], group: &str, resources: &[&str], covers_cluster: bool) -> Value {
+fn resource_rule(verbs: &[&str], group: &str, resources: &[&str], cluster_scope: bool) -> Value {
     let mut rule = json!({
         "verbs": verbs, "apiGroups": [group], "resources": resources, "namespaces": ["*"],
     });
-    if covers_cluster {
+    if cluster_scope {
         rule["clusterScope"] = json!(true);
     }
     rule

@@ -1,63 +1,63 @@
-//! One PriorityLevelConfiguration: its share of the seats, and what becomes of requests that find none.
+//! A PriorityLevelConfiguration: its share of the seats, and what happens to requests when no seat is free.
 
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use serde_json::Value;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PriorityLevel {
     pub name: String,
     pub uid: String,
-    /// `None`: its requests need no seats.
+    /// `None` for an exempt level, whose requests need no seats.
     pub limit: Option<LevelLimit>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LevelLimit {
-    /// Of the server's seats, as far as the shares of all levels go.
+    /// The level's share of the server's seats, relative to the shares of all levels.
     pub shares: u32,
-    /// How much of its own seats others may use meanwhile.
+    /// The percentage of the level's seats that other levels may borrow.
     pub lendable_percent: u32,
-    /// How much of others' it may use, measured by its own; `None`: as much as they lend.
+    /// How many seats the level may borrow, as a percentage of its own. `None` means no limit.
     pub borrowing_percent: Option<u32>,
-    /// `None`: who finds no seat is refused at once.
-    pub queuing: Option<Queuing>,
+    /// If `None`, a request is rejected immediately when no seat is free.
+    pub queuing: Option<QueuingConfig>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Queuing {
+pub struct QueuingConfig {
     pub queues: u32,
-    /// How many of the queues one flow uses.
+    /// The number of queues that shuffle sharding assigns to each flow.
     pub hand_size: u32,
     pub queue_len_max: u32,
 }
 
 impl PriorityLevel {
-    pub(super) fn read(uid: &str, object: &Value) -> Self {
-        let limited = tree::at(object, "spec.limited");
+    pub(super) fn from_object(uid: &str, object: &Value) -> Self {
+        let limited = json::get(object, "spec.limited");
         Self {
             name: meta::name(object).to_owned(),
             uid: uid.to_owned(),
-            limit: (!limited.is_null()).then(|| LevelLimit::read(limited)),
+            limit: (!limited.is_null()).then(|| LevelLimit::from_spec(limited)),
         }
     }
 }
 
 impl LevelLimit {
-    fn read(limited: &Value) -> Self {
-        let queuing = tree::at(limited, "limitResponse.queuing");
+    fn from_spec(limited: &Value) -> Self {
+        let queuing = json::get(limited, "limitResponse.queuing");
         Self {
-            shares: number(limited, "nominalConcurrencyShares").unwrap_or(30),
-            lendable_percent: number(limited, "lendablePercent").unwrap_or(0),
-            borrowing_percent: number(limited, "borrowingLimitPercent"),
-            queuing: (!queuing.is_null()).then(|| Queuing {
-                queues: number(queuing, "queues").unwrap_or(64),
-                hand_size: number(queuing, "handSize").unwrap_or(8),
-                queue_len_max: number(queuing, "queueLengthLimit").unwrap_or(50),
+            shares: read_u32(limited, "nominalConcurrencyShares").unwrap_or(30),
+            lendable_percent: read_u32(limited, "lendablePercent").unwrap_or(0),
+            borrowing_percent: read_u32(limited, "borrowingLimitPercent"),
+            queuing: (!queuing.is_null()).then(|| QueuingConfig {
+                queues: read_u32(queuing, "queues").unwrap_or(64),
+                hand_size: read_u32(queuing, "handSize").unwrap_or(8),
+                queue_len_max: read_u32(queuing, "queueLengthLimit").unwrap_or(50),
             }),
         }
     }
 }
 
-fn number(value: &Value, path: &str) -> Option<u32> {
-    tree::integer(value, path).and_then(|it| u32::try_from(it).ok())
+fn read_u32(value: &Value, path: &str) -> Option<u32> {
+    json::integer(value, path).and_then(|it| u32::try_from(it).ok())
 }

@@ -1,35 +1,35 @@
-//! One FlowSchema: whose requests it means, for what, and which of them are one flow.
+//! A FlowSchema: the requests that it matches, and how they are divided into flows.
 //!
-//! Follows k8s.io/apiserver pkg/util/flowcontrol (rule.go). What no rule can mean was refused when it was written.
+//! Invalid rules were rejected when the object was written. Follows k8s.io/apiserver pkg/util/flowcontrol (rule.go).
 
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use serde_json::Value;
 
 use crate::request::{Resource, User};
 
-/// A request, as far as schemas ask.
+/// The request attributes that FlowSchemas match on.
 #[derive(Debug, Clone, Copy)]
-pub struct Asking<'a> {
+pub struct RequestDigest<'a> {
     pub user: &'a User,
-    /// Of a resource as authorization knows it, such as `list`; else the method in lower case.
+    /// The authorization verb, such as `list`, or the lowercase HTTP method for a non-resource URL.
     pub verb: &'a str,
-    pub about: About<'a>,
+    pub target: DigestTarget<'a>,
 }
 
-/// An object of the API, or a path beside it.
+/// An API resource or a non-resource URL.
 #[derive(Debug, Clone, Copy)]
-pub enum About<'a> {
+pub enum DigestTarget<'a> {
     Resource(&'a Resource),
     Path(&'a str),
 }
 
-impl<'a> Asking<'a> {
-    /// Empty where there is none. A request for a namespace is one inside it.
+impl<'a> RequestDigest<'a> {
+    /// Returns the namespace, or an empty string. A request for a Namespace counts as a request in it.
     fn namespace(&self) -> &'a str {
-        let About::Resource(it) = self.about else { return "" };
+        let DigestTarget::Resource(it) = self.target else { return "" };
         let is_namespace = it.group.is_empty() && it.resource == "namespaces";
-        let own = it.name.as_deref().filter(|_| is_namespace);
-        it.namespace.as_deref().or(own).unwrap_or_default()
+        let namespace_name = it.name.as_deref().filter(|_| is_namespace);
+        it.namespace.as_deref().or(namespace_name).unwrap_or_default()
     }
 }
 
@@ -39,11 +39,11 @@ pub struct FlowSchema {
     pub uid: String,
     /// The name of its priority level.
     pub level: String,
-    /// Lower ones are asked first.
+    /// Lower values are matched first.
     pub(super) precedence: i64,
-    /// What makes requests one flow, if they are not all one.
+    /// How requests are divided into flows. `None` means a single flow.
     distinguisher: Option<Distinguisher>,
-    rules: Vec<Rule>,
+    rules: Vec<FlowRule>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,77 +53,81 @@ enum Distinguisher {
 }
 
 impl FlowSchema {
-    pub(super) fn read(uid: &str, object: &Value) -> Self {
-        let spec = tree::at(object, "spec");
+    pub(super) fn parse(uid: &str, object: &Value) -> Self {
+        let spec = json::get(object, "spec");
         Self {
             name: meta::name(object).to_owned(),
             uid: uid.to_owned(),
-            level: tree::text(spec, "priorityLevelConfiguration.name").to_owned(),
-            precedence: tree::integer(spec, "matchingPrecedence").unwrap_or(1000),
-            distinguisher: match tree::text(spec, "distinguisherMethod.type") {
+            level: json::text(spec, "priorityLevelConfiguration.name").to_owned(),
+            precedence: json::integer(spec, "matchingPrecedence").unwrap_or(1000),
+            distinguisher: match json::text(spec, "distinguisherMethod.type") {
                 "ByUser" => Some(Distinguisher::User),
                 "ByNamespace" => Some(Distinguisher::Namespace),
                 _ => None,
             },
-            rules: tree::list(spec, "rules").iter().map(Rule::read).collect(),
+            rules: json::list(spec, "rules").iter().map(FlowRule::parse).collect(),
         }
     }
 
-    pub(super) fn means(&self, asking: &Asking<'_>) -> bool {
-        self.rules.iter().any(|it| it.means(asking))
+    pub(super) fn matches(&self, request: &RequestDigest<'_>) -> bool {
+        self.rules.iter().any(|it| it.matches(request))
     }
 
-    /// Requests with the same are one flow.
-    pub fn distinguisher<'a>(&self, asking: &Asking<'a>) -> &'a str {
-        let user: &'a User = asking.user;
+    /// Returns the flow distinguisher. Requests with the same value belong to one flow.
+    pub fn distinguisher<'a>(&self, request: &RequestDigest<'a>) -> &'a str {
+        let user: &'a User = request.user;
         match self.distinguisher {
             None => "",
             Some(Distinguisher::User) => &user.name,
-            Some(Distinguisher::Namespace) => asking.namespace(),
+            Some(Distinguisher::Namespace) => request.namespace(),
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Rule {
-    subjects: Vec<Subject>,
+struct FlowRule {
+    subjects: Vec<FlowSubject>,
     resources: Vec<ResourceRule>,
     paths: Vec<PathRule>,
 }
 
-impl Rule {
-    fn read(rule: &Value) -> Self {
+impl FlowRule {
+    fn parse(rule: &Value) -> Self {
         Self {
-            subjects: tree::list(rule, "subjects").iter().filter_map(Subject::read).collect(),
-            resources: tree::list(rule, "resourceRules").iter().map(ResourceRule::read).collect(),
-            paths: tree::list(rule, "nonResourceRules").iter().map(PathRule::read).collect(),
+            subjects: json::list(rule, "subjects").iter().filter_map(FlowSubject::parse).collect(),
+            resources: json::list(rule, "resourceRules").iter().map(ResourceRule::parse).collect(),
+            paths: json::list(rule, "nonResourceRules").iter().map(PathRule::parse).collect(),
         }
     }
 
-    fn means(&self, asking: &Asking<'_>) -> bool {
-        let is_meant = match asking.about {
-            About::Resource(it) => self.resources.iter().any(|rule| rule.means(asking, it)),
-            About::Path(path) => self.paths.iter().any(|rule| rule.means(asking.verb, path)),
+    fn matches(&self, request: &RequestDigest<'_>) -> bool {
+        let is_match = match request.target {
+            DigestTarget::Resource(it) => {
+                self.resources.iter().any(|rule| rule.matches(request, it))
+            }
+            DigestTarget::Path(path) => {
+                self.paths.iter().any(|rule| rule.matches(request.verb, path))
+            }
         };
-        is_meant && self.subjects.iter().any(|it| it.is(asking.user))
+        is_match && self.subjects.iter().any(|it| it.matches(request.user))
     }
 }
 
-/// A name may be `*`.
+/// A subject of a FlowSchema rule. The name `*` matches any name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Subject {
+enum FlowSubject {
     User(String),
     Group(String),
-    Account { namespace: String, name: String },
+    ServiceAccount { namespace: String, name: String },
 }
 
-impl Subject {
-    fn read(subject: &Value) -> Option<Self> {
-        let text = |path| tree::text(subject, path).to_owned();
-        match tree::text(subject, "kind") {
+impl FlowSubject {
+    fn parse(subject: &Value) -> Option<Self> {
+        let text = |path| json::text(subject, path).to_owned();
+        match json::text(subject, "kind") {
             "User" => Some(Self::User(text("user.name"))),
             "Group" => Some(Self::Group(text("group.name"))),
-            "ServiceAccount" => Some(Self::Account {
+            "ServiceAccount" => Some(Self::ServiceAccount {
                 namespace: text("serviceAccount.namespace"),
                 name: text("serviceAccount.name"),
             }),
@@ -131,15 +135,18 @@ impl Subject {
         }
     }
 
-    fn is(&self, user: &User) -> bool {
+    fn matches(&self, user: &User) -> bool {
         match self {
             Self::User(name) => name == "*" || *name == user.name,
-            Self::Group(name) => name == "*" || user.is_in(name),
-            Self::Account { namespace, name } => {
+            Self::Group(name) => name == "*" || user.is_in_group(name),
+            Self::ServiceAccount { namespace, name } => {
                 let account = user.name.strip_prefix("system:serviceaccount:");
-                account.and_then(|it| it.split_once(':')).is_some_and(|(of, account)| {
-                    of == namespace.as_str() && (name == "*" || account == name.as_str())
-                })
+                account.and_then(|it| it.split_once(':')).is_some_and(
+                    |(account_namespace, account)| {
+                        account_namespace == namespace.as_str()
+                            && (name == "*" || account == name.as_str())
+                    },
+                )
             }
         }
     }
@@ -151,40 +158,40 @@ struct ResourceRule {
     groups: Vec<String>,
     resources: Vec<String>,
     namespaces: Vec<String>,
-    /// Whether it means requests outside of namespaces.
-    covers_cluster: bool,
+    /// Whether it matches cluster-scoped requests.
+    cluster_scope: bool,
 }
 
 impl ResourceRule {
-    fn read(rule: &Value) -> Self {
+    fn parse(rule: &Value) -> Self {
         Self {
-            verbs: texts(rule, "verbs"),
-            groups: texts(rule, "apiGroups"),
-            resources: texts(rule, "resources"),
-            namespaces: texts(rule, "namespaces"),
-            covers_cluster: tree::is_true(rule, "clusterScope"),
+            verbs: strings(rule, "verbs"),
+            groups: strings(rule, "apiGroups"),
+            resources: strings(rule, "resources"),
+            namespaces: strings(rule, "namespaces"),
+            cluster_scope: json::is_true(rule, "clusterScope"),
         }
     }
 
-    fn means(&self, asking: &Asking<'_>, resource: &Resource) -> bool {
-        let is_there = match asking.namespace() {
-            "" => self.covers_cluster,
-            namespace => has(&self.namespaces, namespace),
+    fn matches(&self, request: &RequestDigest<'_>, resource: &Resource) -> bool {
+        let matches_scope = match request.namespace() {
+            "" => self.cluster_scope,
+            namespace => list_matches(&self.namespaces, namespace),
         };
-        is_there
-            && has(&self.verbs, asking.verb)
-            && has(&self.groups, &resource.group)
-            && self.resources.iter().any(|it| is_resource(it, resource))
+        matches_scope
+            && list_matches(&self.verbs, request.verb)
+            && list_matches(&self.groups, &resource.group)
+            && self.resources.iter().any(|it| matches_resource(it, resource))
     }
 }
 
-/// `*`, `pods` or `pods/status`; a resource alone does not mean its subresources.
-fn is_resource(meant: &str, resource: &Resource) -> bool {
-    let (name, sub) = match meant.split_once('/') {
-        Some((name, sub)) => (name, Some(sub)),
-        None => (meant, None),
+/// Matches `*`, `pods` or `pods/status`. A resource does not match its subresources.
+fn matches_resource(pattern: &str, resource: &Resource) -> bool {
+    let (name, subresource) = match pattern.split_once('/') {
+        Some((name, subresource)) => (name, Some(subresource)),
+        None => (pattern, None),
     };
-    meant == "*" || (name == resource.resource && sub == resource.subresource.as_deref())
+    pattern == "*" || (name == resource.resource && subresource == resource.subresource.as_deref())
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -194,23 +201,23 @@ struct PathRule {
 }
 
 impl PathRule {
-    fn read(rule: &Value) -> Self {
-        Self { verbs: texts(rule, "verbs"), paths: texts(rule, "nonResourceURLs") }
+    fn parse(rule: &Value) -> Self {
+        Self { verbs: strings(rule, "verbs"), paths: strings(rule, "nonResourceURLs") }
     }
 
-    fn means(&self, verb: &str, path: &str) -> bool {
+    fn matches(&self, verb: &str, path: &str) -> bool {
         let is_path = |it: &String| match it.strip_suffix('*') {
             Some(prefix) => path.starts_with(prefix),
             None => it == path,
         };
-        has(&self.verbs, verb) && self.paths.iter().any(is_path)
+        list_matches(&self.verbs, verb) && self.paths.iter().any(is_path)
     }
 }
 
-fn texts(value: &Value, path: &str) -> Vec<String> {
-    tree::list(value, path).iter().filter_map(|it| it.as_str().map(str::to_owned)).collect()
+fn strings(value: &Value, path: &str) -> Vec<String> {
+    json::list(value, path).iter().filter_map(|it| it.as_str().map(str::to_owned)).collect()
 }
 
-fn has(meant: &[String], wanted: &str) -> bool {
-    meant.iter().any(|it| it == "*" || it == wanted)
+fn list_matches(allowed: &[String], value: &str) -> bool {
+    allowed.iter().any(|it| it == "*" || it == value)
 }

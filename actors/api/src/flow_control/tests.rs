@@ -1,49 +1,55 @@
-//! Whose requests are of which flow.
+//! Tests of request classification.
 
 use serde_json::json;
 
 use super::*;
 use crate::request::{Resource, User};
 
-fn defaults() -> Said {
-    let mut said = Said::default();
-    for object in defaults::objects() {
+fn defaults() -> StoredFlowConfig {
+    let mut config = StoredFlowConfig::default();
+    for object in defaults::default_objects() {
         let is_schema = object["kind"] == "FlowSchema";
-        said.put(if is_schema { defaults::SCHEMAS } else { "levels" }, "u", &object);
+        config.put(if is_schema { defaults::FLOW_SCHEMAS } else { "levels" }, "u", &object);
     }
-    said
+    config
 }
 
-/// `schema level distinguisher` of a request for `group/resource/subresource` or a path.
-fn flow(control: &FlowControl, user: &User, verb: &str, namespace: &str, what: &str) -> String {
-    let mut parts = what.split('/').filter(|it| !it.is_empty());
+/// Returns `schema level distinguisher` for a request to `group/resource/subresource` or to a path.
+fn classify(
+    flow_control: &FlowControlConfig,
+    user: &User,
+    verb: &str,
+    namespace: &str,
+    target_path: &str,
+) -> String {
+    let mut segments = target_path.split('/').filter(|it| !it.is_empty());
     let mut resource = Resource::new("", "v1", "");
-    let about = if what.starts_with('/') {
-        About::Path(what)
+    let target = if target_path.starts_with('/') {
+        DigestTarget::Path(target_path)
     } else {
-        let group = parts.next().unwrap();
+        let group = segments.next().unwrap();
         resource.group = if group == "core" { String::new() } else { group.to_owned() };
-        resource.resource = parts.next().unwrap().to_owned();
-        resource.subresource = parts.next().map(str::to_owned);
+        resource.resource = segments.next().unwrap().to_owned();
+        resource.subresource = segments.next().map(str::to_owned);
         resource.namespace = (!namespace.is_empty()).then(|| namespace.to_owned());
-        About::Resource(&resource)
+        DigestTarget::Resource(&resource)
     };
-    let asking = Asking { user, verb, about };
-    let Flow { schema, level } = control.classify(&asking);
-    format!("{} {} {}", schema.name, level.name, schema.distinguisher(&asking))
+    let request = RequestDigest { user, verb, target };
+    let FlowClassification { schema, level } = flow_control.classify(&request);
+    format!("{} {} {}", schema.name, level.name, schema.distinguisher(&request))
 }
 
 #[test]
-fn by_default_requests_are_of_the_levels_that_kubernetes_gives_them() {
-    let control = defaults().snapshot(1);
-    let (node, admin, nobody) = (User::node("n1"), User::api(), User::anonymous());
+fn default_schemas_classify_like_kubernetes() {
+    let flow_control = defaults().snapshot(1);
+    let (node, admin, anonymous) = (User::node("n1"), User::api_server(), User::anonymous());
     let jane = User::authenticated("jane", &["dev"]);
     let manager = User::authenticated("system:kube-controller-manager", &[]);
     let (dns, app) = (User::service_account("kube-system", "dns"), User::service_account("a", "b"));
-    for (user, verb, namespace, what, expected) in [
+    for (user, verb, namespace, target_path, expected) in [
         (&admin, "list", "", "core/pods", "exempt exempt "),
-        (&nobody, "get", "", "/readyz", "probes exempt "),
-        (&nobody, "get", "", "/readyz/ping", "global-default global-default system:anonymous"),
+        (&anonymous, "get", "", "/readyz", "probes exempt "),
+        (&anonymous, "get", "", "/readyz/ping", "global-default global-default system:anonymous"),
         (
             &node,
             "update",
@@ -81,17 +87,17 @@ fn by_default_requests_are_of_the_levels_that_kubernetes_gives_them() {
         (&jane, "list", "", "core/pods", "global-default global-default jane"),
     ] {
         assert_eq!(
-            flow(&control, user, verb, namespace, what),
+            classify(&flow_control, user, verb, namespace, target_path),
             expected,
-            "{} {verb} {what}",
+            "{} {verb} {target_path}",
             user.name
         );
     }
 }
 
 #[test]
-fn a_schema_means_what_its_rules_name_and_nothing_without_its_level() {
-    let mut said = defaults();
+fn schema_matches_its_rules_and_requires_its_level() {
+    let mut config = defaults();
     let subjects = json!([{"kind": "User", "user": {"name": "jane"}}]);
     let rules = json!([{
         "subjects": subjects,
@@ -101,18 +107,19 @@ fn a_schema_means_what_its_rules_name_and_nothing_without_its_level() {
         ],
         "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/version", "/open*"]}],
     }]);
-    let schema = json!({"metadata": {"name": "hers"}, "spec": {"matchingPrecedence": 5,
-        "priorityLevelConfiguration": {"name": "hers"}, "rules": rules}});
-    said.put(defaults::SCHEMAS, "u", &schema);
+    let schema = json!({"metadata": {"name": "custom"}, "spec": {"matchingPrecedence": 5,
+        "priorityLevelConfiguration": {"name": "custom"}, "rules": rules}});
+    config.put(defaults::FLOW_SCHEMAS, "u", &schema);
     let jane = User::authenticated("jane", &[]);
-    let asks = |control: &FlowControl, verb: &str, namespace: &str, what: &str| {
-        flow(control, &jane, verb, namespace, what).starts_with("hers ")
-    };
-    assert!(!asks(&said.snapshot(1), "get", "", "/version"), "its level is not there");
-    let level = json!({"metadata": {"name": "hers"}, "spec": {"type": "Limited", "limited": {}}});
-    said.put("levels", "u", &level);
-    let control = said.snapshot(2);
-    for (verb, namespace, what, expected) in [
+    let matches =
+        |flow_control: &FlowControlConfig, verb: &str, namespace: &str, target_path: &str| {
+            classify(flow_control, &jane, verb, namespace, target_path).starts_with("custom ")
+        };
+    assert!(!matches(&config.snapshot(1), "get", "", "/version"), "its priority level is missing");
+    let level = json!({"metadata": {"name": "custom"}, "spec": {"type": "Limited", "limited": {}}});
+    config.put("levels", "u", &level);
+    let flow_control = config.snapshot(2);
+    for (verb, namespace, target_path, expected) in [
         ("list", "a", "apps/deployments", true),
         ("get", "a", "apps/deployments", false),
         ("list", "b", "apps/deployments", false),
@@ -126,21 +133,28 @@ fn a_schema_means_what_its_rules_name_and_nothing_without_its_level() {
         ("get", "", "/openapi/v3", true),
         ("post", "", "/version", false),
     ] {
-        assert_eq!(asks(&control, verb, namespace, what), expected, "{verb} {namespace} {what}");
+        assert_eq!(
+            matches(&flow_control, verb, namespace, target_path),
+            expected,
+            "{verb} {namespace} {target_path}"
+        );
     }
 }
 
 #[test]
-fn what_kubernetes_insists_on_holds_whatever_is_stored() {
-    let mut said = Said::default();
-    let mut spoilt = defaults::objects().pop().unwrap();
-    assert_eq!(spoilt["metadata"]["name"], "catch-all");
-    spoilt["spec"]["rules"] = json!([]);
-    said.put(defaults::SCHEMAS, "stored", &spoilt);
-    let control = said.snapshot(1);
+fn mandatory_schemas_override_stored_ones() {
+    let mut config = StoredFlowConfig::default();
+    let mut modified = defaults::default_objects().pop().unwrap();
+    assert_eq!(modified["metadata"]["name"], "catch-all");
+    modified["spec"]["rules"] = json!([]);
+    config.put(defaults::FLOW_SCHEMAS, "stored", &modified);
+    let flow_control = config.snapshot(1);
     let jane = User::authenticated("jane", &[]);
-    assert_eq!(flow(&control, &jane, "list", "", "core/pods"), "catch-all catch-all jane");
-    assert_eq!(flow(&control, &User::api(), "list", "", "core/pods"), "exempt exempt ");
-    let asking = Asking { user: &jane, verb: "get", about: About::Path("/") };
-    assert_eq!(control.classify(&asking).schema.uid, "stored");
+    assert_eq!(classify(&flow_control, &jane, "list", "", "core/pods"), "catch-all catch-all jane");
+    assert_eq!(
+        classify(&flow_control, &User::api_server(), "list", "", "core/pods"),
+        "exempt exempt "
+    );
+    let request = RequestDigest { user: &jane, verb: "get", target: DigestTarget::Path("/") };
+    assert_eq!(flow_control.classify(&request).schema.uid, "stored");
 }

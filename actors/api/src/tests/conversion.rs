@@ -1,42 +1,43 @@
-//! Conversion webhooks: who reads and writes in another version than the stored one gets and gives that version's fields.
+//! Tests of CRD conversion webhooks.
 
 use std::sync::{Arc, Mutex};
 
 use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
-use super::custom::{asked, at, define, widgets};
-use super::world::{World, names, shown};
+use super::custom_resources::{api_request, store_crd, widget_crd, widgets_resource};
+use super::fixture::{ApiFixture, event_summary, item_names};
 use crate::Operation;
-use crate::outside::Program;
+use crate::egress::MockHandler;
 
 const URL: &str = "https://convert.example.com/";
 
-/// How many objects each call had, in order.
-type Calls = Arc<Mutex<Vec<usize>>>;
+/// The number of objects in each call, in order.
+type CallSizes = Arc<Mutex<Vec<usize>>>;
 
-/// Widgets whose `size` of v1beta1 is the `length` of v1, which is stored; `spoil` changes the webhook's answers.
-async fn world(spoil: fn(&mut Value)) -> (World, Calls) {
-    let world = World::new().await;
-    let mut definition = widgets();
-    definition["spec"]["conversion"] = json!({
+/// Sets up Widgets whose field `size` in v1beta1 is named `length` in the storage version v1. `edit_response` modifies
+/// the webhook's responses.
+async fn fixture_with_conversion_webhook(edit_response: fn(&mut Value)) -> (ApiFixture, CallSizes) {
+    let fixture = ApiFixture::new().await;
+    let mut crd = widget_crd();
+    crd["spec"]["conversion"] = json!({
         "strategy": "Webhook",
         "webhook": {"clientConfig": {"url": URL}, "conversionReviewVersions": ["v2", "v1"]},
     });
     for (index, field) in ["size", "length"].into_iter().enumerate() {
-        let schema = &mut definition["spec"]["versions"][index]["schema"]["openAPIV3Schema"];
+        let schema = &mut crd["spec"]["versions"][index]["schema"]["openAPIV3Schema"];
         schema["properties"]["spec"]["properties"] = json!({field: {"type": "integer"}});
     }
-    define(&world, &definition).await;
-    let calls = Calls::default();
-    let told = calls.clone();
-    let program: Program = Arc::new(move |review: &Value| {
+    store_crd(&fixture, &crd).await;
+    let calls = CallSizes::default();
+    let log = calls.clone();
+    let handler: MockHandler = Arc::new(move |review: &Value| {
         let request = &review["request"];
         let objects = request["objects"].as_array().unwrap();
-        told.lock().unwrap().push(objects.len());
-        let wanted = &request["desiredAPIVersion"];
-        let converted: Vec<Value> = objects.iter().map(|it| convert(it, wanted)).collect();
-        let mut answer = json!({
+        log.lock().unwrap().push(objects.len());
+        let desired_version = &request["desiredAPIVersion"];
+        let converted: Vec<Value> = objects.iter().map(|it| convert(it, desired_version)).collect();
+        let mut response = json!({
             "apiVersion": review["apiVersion"],
             "kind": "ConversionReview",
             "response": {
@@ -45,115 +46,143 @@ async fn world(spoil: fn(&mut Value)) -> (World, Calls) {
                 "convertedObjects": converted,
             },
         });
-        spoil(&mut answer);
-        Some(Ok(answer))
+        edit_response(&mut response);
+        Some(Ok(response))
     });
-    world.outside.put(URL, program);
-    (world, calls)
+    fixture.egress.register(URL, handler);
+    (fixture, calls)
 }
 
-fn convert(object: &Value, wanted: &Value) -> Value {
+fn convert(object: &Value, desired_version: &Value) -> Value {
     let mut object = object.clone();
-    assert_ne!(&object["apiVersion"], wanted, "nobody asks for what is there");
+    assert_ne!(
+        &object["apiVersion"], desired_version,
+        "no conversion to the same version is requested"
+    );
     let (from, to) =
-        if wanted == "example.com/v1" { ("size", "length") } else { ("length", "size") };
+        if desired_version == "example.com/v1" { ("size", "length") } else { ("length", "size") };
     let value = object["spec"][from].clone();
-    object["apiVersion"] = wanted.clone();
+    object["apiVersion"] = desired_version.clone();
     object["spec"] = json!({to: value});
     object["metadata"]["labels"] = json!({"from": from});
     object["metadata"]["generation"] = json!(77);
     object
 }
 
-async fn create(world: &World, version: &str, name: &str, spec: Value) -> Value {
+async fn create(fixture: &ApiFixture, version: &str, name: &str, spec: Value) -> Value {
     let body = json!({"metadata": {"name": name}, "spec": spec});
-    world.ask(asked(world, Operation::Create, at(version), body)).await.unwrap()
+    fixture
+        .send(api_request(fixture, Operation::Create, widgets_resource(version), body))
+        .await
+        .unwrap()
 }
 
-fn stored(world: &World, name: &str) -> Value {
+fn stored(fixture: &ApiFixture, name: &str) -> Value {
     let key = Key::new("example.com", "widgets", "default", name).unwrap();
-    serde_json::from_slice(&world.api.store().get(&key).unwrap().value.body).unwrap()
+    serde_json::from_slice(&fixture.api.store().get(&key).unwrap().value.body).unwrap()
 }
 
 #[tokio::test]
-async fn each_version_is_read_and_written_with_its_own_fields() {
-    let (world, calls) = world(|_| {}).await;
-    create(&world, "v1", "a", json!({"length": 1})).await;
-    assert!(calls.lock().unwrap().is_empty(), "the stored version needs nobody");
+async fn reads_and_writes_each_version_with_its_fields() {
+    let (fixture, calls) = fixture_with_conversion_webhook(|_| {}).await;
+    create(&fixture, "v1", "a", json!({"length": 1})).await;
+    assert!(calls.lock().unwrap().is_empty(), "the storage version needs no conversion");
 
-    let get = || asked(&world, Operation::Get, at("v1beta1").named("a"), Value::Null);
-    let mut old = world.ask(get()).await.unwrap();
-    assert_eq!(old["spec"], json!({"size": 1}));
-    assert_eq!(old["metadata"]["labels"], json!({"from": "length"}));
-    assert_eq!(old["metadata"]["generation"], 1, "of the metadata only labels and annotations");
-    assert_eq!(world.ask(get()).await.unwrap(), old);
+    let get = || {
+        api_request(&fixture, Operation::Get, widgets_resource("v1beta1").named("a"), Value::Null)
+    };
+    let mut beta_object = fixture.send(get()).await.unwrap();
+    assert_eq!(beta_object["spec"], json!({"size": 1}));
+    assert_eq!(beta_object["metadata"]["labels"], json!({"from": "length"}));
+    assert_eq!(
+        beta_object["metadata"]["generation"], 1,
+        "only labels and annotations may change in the metadata"
+    );
+    assert_eq!(fixture.send(get()).await.unwrap(), beta_object);
     assert_eq!(*calls.lock().unwrap(), [1], "an unchanged object is converted once");
 
-    old["spec"]["size"] = json!(2);
-    let update = asked(&world, Operation::Update, at("v1beta1").named("a"), old);
-    assert_eq!(world.ask(update).await.unwrap()["spec"], json!({"size": 2}));
-    let now = stored(&world, "a");
+    beta_object["spec"]["size"] = json!(2);
+    let update = api_request(
+        &fixture,
+        Operation::Update,
+        widgets_resource("v1beta1").named("a"),
+        beta_object,
+    );
+    assert_eq!(fixture.send(update).await.unwrap()["spec"], json!({"size": 2}));
+    let stored_object = stored(&fixture, "a");
     assert_eq!(
-        (&now["apiVersion"], &now["spec"]),
+        (&stored_object["apiVersion"], &stored_object["spec"]),
         (&json!("example.com/v1"), &json!({"length": 2}))
     );
 
-    create(&world, "v1beta1", "b", json!({"size": 3})).await;
-    assert_eq!(stored(&world, "b")["spec"], json!({"length": 3}));
-    let delete = asked(&world, Operation::Delete, at("v1beta1").named("b"), Value::Null);
-    world.ask(delete).await.unwrap();
+    create(&fixture, "v1beta1", "b", json!({"size": 3})).await;
+    assert_eq!(stored(&fixture, "b")["spec"], json!({"length": 3}));
+    let delete = api_request(
+        &fixture,
+        Operation::Delete,
+        widgets_resource("v1beta1").named("b"),
+        Value::Null,
+    );
+    fixture.send(delete).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_list_is_converted_in_pieces_and_once() {
-    let (world, calls) = world(|_| {}).await;
+async fn converts_list_in_batches_and_caches() {
+    let (fixture, calls) = fixture_with_conversion_webhook(|_| {}).await;
     for index in 0..130 {
-        create(&world, "v1", &format!("w{index:03}"), json!({"length": index})).await;
+        create(&fixture, "v1", &format!("w{index:03}"), json!({"length": index})).await;
     }
     for _ in 0..2 {
-        let list = asked(&world, Operation::List, at("v1beta1"), Value::Null);
-        let all = world.ask(list).await.unwrap();
-        assert_eq!(names(&all).len(), 130);
-        assert_eq!(all["items"][129]["spec"], json!({"size": 129}));
+        let list = api_request(&fixture, Operation::List, widgets_resource("v1beta1"), Value::Null);
+        let listed = fixture.send(list).await.unwrap();
+        assert_eq!(item_names(&listed).len(), 130);
+        assert_eq!(listed["items"][129]["spec"], json!({"size": 129}));
     }
     assert_eq!(*calls.lock().unwrap(), [100, 30]);
 }
 
 #[tokio::test]
-async fn a_watch_shows_the_watched_version_from_its_first_object_on() {
-    let (world, _) = world(|_| {}).await;
-    create(&world, "v1", "a", json!({"length": 1})).await;
-    let mut request = world.watch_request("configmaps");
-    request.resource = at("v1beta1");
-    let mut watch = world.api.watch(request).await.unwrap();
+async fn watch_converts_all_events() {
+    let (fixture, _) = fixture_with_conversion_webhook(|_| {}).await;
+    create(&fixture, "v1", "a", json!({"length": 1})).await;
+    let mut request = fixture.watch_request("configmaps");
+    request.resource = widgets_resource("v1beta1");
+    let mut watch = fixture.api.watch(request).await.unwrap();
     let first = watch.next().await.unwrap();
-    create(&world, "v1", "b", json!({"length": 2})).await;
-    let delete = asked(&world, Operation::Delete, at("v1").named("b"), Value::Null);
-    world.ask(delete).await.unwrap();
+    create(&fixture, "v1", "b", json!({"length": 2})).await;
+    let delete =
+        api_request(&fixture, Operation::Delete, widgets_resource("v1").named("b"), Value::Null);
+    fixture.send(delete).await.unwrap();
     let events = [first, watch.next().await.unwrap(), watch.next().await.unwrap()];
     for (event, expected, size) in
         [(&events[0], "ADDED a", 1), (&events[1], "ADDED b", 2), (&events[2], "DELETED b", 2)]
     {
         let object: Value = serde_json::from_slice(&event.object).unwrap();
-        assert_eq!((shown(event).as_str(), &object["spec"]), (expected, &json!({"size": size})));
+        assert_eq!(
+            (event_summary(event).as_str(), &object["spec"]),
+            (expected, &json!({"size": size}))
+        );
     }
 }
 
 #[tokio::test]
-async fn a_bad_answer_refuses_and_says_why() {
-    type Spoil = fn(&mut Value);
-    fn first(answer: &mut Value) -> &mut Value {
-        &mut answer["response"]["convertedObjects"][0]
+async fn rejects_invalid_webhook_response() {
+    type EditResponse = fn(&mut Value);
+    fn first(response: &mut Value) -> &mut Value {
+        &mut response["response"]["convertedObjects"][0]
     }
-    let cases: [(Spoil, &str); 11] = [
+    let cases: [(EditResponse, &str); 11] = [
         (|it| it["response"] = Value::Null, "failed: no response provided"),
         (
             |it| it["kind"] = json!("Review"),
             "failed: expected webhook response of apiextensions.k8s.io/v1, Kind=ConversionReview, got apiextensions.k8s.io/v1, Kind=Review",
         ),
         (
-            |it| it["response"]["result"] = json!({"status": "Failure", "message": "no way"}),
-            "failed: no way",
+            |it| {
+                it["response"]["result"] =
+                    json!({"status": "Failure", "message": "conversion failed"})
+            },
+            "failed: conversion failed",
         ),
         (
             |it| it["response"]["result"] = json!({"status": "Failure"}),
@@ -185,25 +214,31 @@ async fn a_bad_answer_refuses_and_says_why() {
             "returned invalid metadata: metadata.annotations[x] must be a string, but is int64 in converted object",
         ),
     ];
-    for (spoil, why) in cases {
-        let (world, _) = world(spoil).await;
-        create(&world, "v1", "a", json!({"length": 1})).await;
-        let get = asked(&world, Operation::Get, at("v1beta1").named("a"), Value::Null);
-        let refused = world.ask(get).await.unwrap_err();
-        let expected = format!("conversion webhook for example.com/v1, Kind=Widget {why}");
-        assert_eq!((refused.code, refused.message), (500, expected));
+    for (edit_response, message) in cases {
+        let (fixture, _) = fixture_with_conversion_webhook(edit_response).await;
+        create(&fixture, "v1", "a", json!({"length": 1})).await;
+        let get = api_request(
+            &fixture,
+            Operation::Get,
+            widgets_resource("v1beta1").named("a"),
+            Value::Null,
+        );
+        let error = fixture.send(get).await.unwrap_err();
+        let expected = format!("conversion webhook for example.com/v1, Kind=Widget {message}");
+        assert_eq!((error.code, error.message), (500, expected));
     }
 }
 
 #[tokio::test]
-async fn a_write_that_nobody_converts_stores_nothing() {
-    let (world, _) = world(|it| it["response"]["uid"] = json!("another")).await;
+async fn failed_conversion_stores_nothing() {
+    let (fixture, _) =
+        fixture_with_conversion_webhook(|it| it["response"]["uid"] = json!("another")).await;
     let body = json!({"metadata": {"name": "a"}, "spec": {"size": 1}});
-    let create = asked(&world, Operation::Create, at("v1beta1"), body);
-    let refused = world.ask(create).await.unwrap_err();
-    let begins =
+    let create = api_request(&fixture, Operation::Create, widgets_resource("v1beta1"), body);
+    let error = fixture.send(create).await.unwrap_err();
+    let prefix =
         "conversion webhook for example.com/v1beta1, Kind=Widget failed: expected response.uid=";
-    assert!(refused.message.starts_with(begins), "{refused}");
+    assert!(error.message.starts_with(prefix), "{error}");
     let key = Key::new("example.com", "widgets", "default", "a").unwrap();
-    assert!(world.api.store().get(&key).is_none());
+    assert!(fixture.api.store().get(&key).is_none());
 }

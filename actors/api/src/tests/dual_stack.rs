@@ -1,13 +1,13 @@
-//! Services of a cluster with IPv4 and IPv6: which families they get, and that each address is given out once.
+//! Tests of IP family selection and IP allocation in a dual-stack cluster.
 
+use kactor_objects::json;
 use kactor_objects::status::Status;
-use kactor_objects::tree;
 use serde_json::{Value, json};
 
-use super::world::{World, names};
+use super::fixture::{ApiFixture, item_names};
 use crate::PatchType;
 
-const NETWORKS: &str = "10.96.0.0/24,fd00:96::/64";
+const SERVICE_CIDRS: &str = "10.96.0.0/24,fd00:96::/64";
 const PREFER: &str = "PreferDualStack";
 const REQUIRE: &str = "RequireDualStack";
 
@@ -16,37 +16,37 @@ fn service(name: &str, mut spec: Value) -> Value {
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-/// `PreferDualStack IPv4,IPv6 4,6`: policy, families, and those of the addresses. Or the refusal.
-fn shown(outcome: &Result<Value, Status>) -> String {
+/// Returns the policy, the families and the addresses' families (`PreferDualStack IPv4,IPv6 4,6`), or the error.
+fn summary(outcome: &Result<Value, Status>) -> String {
     let spec = match outcome {
         Ok(it) => &it["spec"],
         Err(it) => return format!("{} {}", it.code, it.message),
     };
     assert_eq!(spec["clusterIP"], spec["clusterIPs"][0], "{spec}");
-    let texts = |field| tree::list(spec, field).iter().filter_map(Value::as_str);
+    let strings = |field| json::list(spec, field).iter().filter_map(Value::as_str);
     let family = |it| match it {
         "None" => "None",
         _ if str::starts_with(it, "fd00:96::") => "6",
         _ if str::starts_with(it, "10.96.0.") => "4",
         _ => it,
     };
-    let addresses: Vec<&str> = texts("clusterIPs").map(family).collect();
-    let families: Vec<&str> = texts("ipFamilies").collect();
-    format!("{} {} {}", tree::text(spec, "ipFamilyPolicy"), families.join(","), addresses.join(","))
+    let addresses: Vec<&str> = strings("clusterIPs").map(family).collect();
+    let families: Vec<&str> = strings("ipFamilies").collect();
+    format!("{} {} {}", json::text(spec, "ipFamilyPolicy"), families.join(","), addresses.join(","))
 }
 
 #[track_caller]
-fn check(outcome: &Result<Value, Status>, expected: &str) {
-    let shown = shown(outcome);
-    let is_refused_so = shown.starts_with("422 ") && shown.contains(expected);
-    assert!(shown == expected || is_refused_so, "{shown}\nis not\n{expected}");
+fn assert_summary(outcome: &Result<Value, Status>, expected: &str) {
+    let actual = summary(outcome);
+    let is_expected_error = actual.starts_with("422 ") && actual.contains(expected);
+    assert!(actual == expected || is_expected_error, "{actual}\nis not\n{expected}");
 }
 
 #[tokio::test]
-async fn a_new_service_gets_the_families_of_its_policy_in_its_order() {
-    let world = World::with_services(NETWORKS).await;
+async fn new_service_gets_families_by_policy() {
+    let fixture = ApiFixture::with_service_cidr(SERVICE_CIDRS).await;
     let (both, app) = (json!(["IPv4", "IPv6"]), json!({"app": "a"}));
-    let named = |first: &str, second: &str, policy: &str| json!({"clusterIP": first, "clusterIPs": [first, second], "ipFamilyPolicy": policy});
+    let with_cluster_ips = |first: &str, second: &str, policy: &str| json!({"clusterIP": first, "clusterIPs": [first, second], "ipFamilyPolicy": policy});
     let cases = [
         (json!({}), "SingleStack IPv4 4"),
         (json!({"ipFamilies": ["IPv6"]}), "SingleStack IPv6 6"),
@@ -56,7 +56,7 @@ async fn a_new_service_gets_the_families_of_its_policy_in_its_order() {
             json!({"ipFamilyPolicy": REQUIRE, "ipFamilies": ["IPv6"]}),
             "RequireDualStack IPv6,IPv4 6,4",
         ),
-        (named("fd00:96::6", "10.96.0.6", PREFER), "PreferDualStack IPv6,IPv4 6,4"),
+        (with_cluster_ips("fd00:96::6", "10.96.0.6", PREFER), "PreferDualStack IPv6,IPv4 6,4"),
         (json!({"clusterIP": "None", "selector": app}), "SingleStack IPv4 None"),
         (
             json!({"clusterIP": "None", "selector": app, "ipFamilyPolicy": PREFER}),
@@ -67,34 +67,46 @@ async fn a_new_service_gets_the_families_of_its_policy_in_its_order() {
         (json!({"clusterIP": "None", "ipFamilyPolicy": "SingleStack"}), "SingleStack IPv4 None"),
         (json!({"ipFamilies": both}), "when multiple IP families are specified"),
         (
-            named("10.96.0.7", "fd00:96::7", "SingleStack"),
+            with_cluster_ips("10.96.0.7", "fd00:96::7", "SingleStack"),
             "when multiple cluster IPs are specified",
         ),
-        (named("10.96.0.7", "10.96.0.8", REQUIRE), "no more than one IP for each IP family"),
         (
-            named("10.96.0.7", "x", REQUIRE),
+            with_cluster_ips("10.96.0.7", "10.96.0.8", REQUIRE),
+            "no more than one IP for each IP family",
+        ),
+        (
+            with_cluster_ips("10.96.0.7", "x", REQUIRE),
             "clusterIPs[1]: Invalid value: \"x\": must be a valid IP",
         ),
-        (named("10.96.0.7", "fd00:96:0::5", REQUIRE), "provided IP is already allocated"),
-        (named("10.96.0.7", "fd00:97::5", REQUIRE), "The range of valid IPs is fd00:96::/64"),
+        (
+            with_cluster_ips("10.96.0.7", "fd00:96:0::5", REQUIRE),
+            "provided IP is already allocated",
+        ),
+        (
+            with_cluster_ips("10.96.0.7", "fd00:97::5", REQUIRE),
+            "The range of valid IPs is fd00:96::/64",
+        ),
         (
             json!({"clusterIP": "10.96.0.7", "ipFamilies": ["IPv6"]}),
             "expected an IPv6 value as indicated by `ipFamilies[0]`",
         ),
-        (named("10.96.0.7", "fd00:96::7", REQUIRE), "RequireDualStack IPv4,IPv6 4,6"),
+        (with_cluster_ips("10.96.0.7", "fd00:96::7", REQUIRE), "RequireDualStack IPv4,IPv6 4,6"),
     ];
     for (nth, (spec, expected)) in cases.into_iter().enumerate() {
-        check(&world.create("services", service(&format!("s{nth}"), spec)).await, expected);
+        assert_summary(
+            &fixture.create("services", service(&format!("s{nth}"), spec)).await,
+            expected,
+        );
     }
 }
 
 #[tokio::test]
-async fn the_second_address_comes_and_goes_with_the_policy_and_the_first_stays() {
-    let world = World::with_services(NETWORKS).await;
-    let range = world.get("servicecidrs/kubernetes").await.unwrap();
+async fn policy_adds_and_removes_secondary_address() {
+    let fixture = ApiFixture::with_service_cidr(SERVICE_CIDRS).await;
+    let range = fixture.get("servicecidrs/kubernetes").await.unwrap();
     assert_eq!(range["spec"]["cidrs"], json!(["10.96.0.0/24", "fd00:96::/64"]));
     assert_eq!(range["status"]["conditions"][0]["status"], "True");
-    world.create("services", service("a", json!({"clusterIP": "10.96.0.9"}))).await.unwrap();
+    fixture.create("services", service("a", json!({"clusterIP": "10.96.0.9"}))).await.unwrap();
     let both = json!(["10.96.0.9", "fd00:96::9"]);
     for (spec, expected) in [
         (json!({"ipFamilies": ["IPv4", "IPv6"]}), "when multiple IP families are specified"),
@@ -118,48 +130,66 @@ async fn the_second_address_comes_and_goes_with_the_policy_and_the_first_stays()
         ),
         (json!({"ipFamilyPolicy": PREFER}), "PreferDualStack IPv6,IPv4 6,4"),
     ] {
-        check(&world.patch("services/a", PatchType::Merge, json!({"spec": spec})).await, expected);
-        let stored = world.get("services/a").await.unwrap();
-        let mut has = vec!["10.96.0.1"];
-        has.extend(tree::list(&stored, "spec.clusterIPs").iter().filter_map(Value::as_str));
-        has.sort_unstable();
-        assert_eq!(names(&world.list("ipaddresses", |_| {}).await.unwrap()), has, "{spec}");
+        assert_summary(
+            &fixture.patch("services/a", PatchType::Merge, json!({"spec": spec})).await,
+            expected,
+        );
+        let stored = fixture.get("services/a").await.unwrap();
+        let mut expected_ips = vec!["10.96.0.1"];
+        expected_ips
+            .extend(json::list(&stored, "spec.clusterIPs").iter().filter_map(Value::as_str));
+        expected_ips.sort_unstable();
+        assert_eq!(
+            item_names(&fixture.list("ipaddresses", |_| {}).await.unwrap()),
+            expected_ips,
+            "{spec}"
+        );
     }
-    let before = world.get("services/a").await.unwrap();
-    let replaced = world.update("services/a", service("a", json!({}))).await.unwrap();
-    assert_eq!(replaced["spec"], before["spec"], "what is left out stays");
-    let address = format!("ipaddresses/{}", tree::text(&before, "spec.clusterIP"));
-    let labels = world.get(&address).await.unwrap()["metadata"]["labels"].clone();
+    let before = fixture.get("services/a").await.unwrap();
+    let replaced = fixture.update("services/a", service("a", json!({}))).await.unwrap();
+    assert_eq!(replaced["spec"], before["spec"], "omitted fields are preserved");
+    let address = format!("ipaddresses/{}", json::text(&before, "spec.clusterIP"));
+    let labels = fixture.get(&address).await.unwrap()["metadata"]["labels"].clone();
     assert_eq!(labels["ipaddress.kubernetes.io/ip-family"], "IPv6");
-    world.delete("services/a", json!({})).await.unwrap();
-    world.create("services", service("b", before["spec"].clone())).await.expect("both are free");
+    fixture.delete("services/a", json!({})).await.unwrap();
+    fixture
+        .create("services", service("b", before["spec"].clone()))
+        .await
+        .expect("both addresses were released");
 }
 
 #[tokio::test]
-async fn a_service_that_finds_one_family_full_takes_nothing_of_the_other() {
-    let world = World::with_services("10.96.0.0/24,fd00:96::/124").await;
-    let make = async |nth: usize| {
+async fn exhausted_ipv6_range_fails_without_allocating_ipv4() {
+    let fixture = ApiFixture::with_service_cidr("10.96.0.0/24,fd00:96::/124").await;
+    let create = async |nth: usize| {
         let body = service(&format!("s{nth}"), json!({"ipFamilyPolicy": REQUIRE}));
-        world.create("services", body).await
+        fixture.create("services", body).await
     };
-    // Of 15 addresses the first is given only to who names it.
+    // Of the 15 addresses, the first is allocated only on explicit request.
     for nth in 0..14 {
-        make(nth).await.unwrap();
+        create(nth).await.unwrap();
     }
-    let before = world.api.store().revision();
-    let full = make(14).await.unwrap_err();
+    let before = fixture.api.store().revision();
+    let full = create(14).await.unwrap_err();
     assert!(full.message.contains("range fd00:96::/124 is full"), "{full}");
-    assert_eq!(world.api.store().revision(), before);
+    assert_eq!(fixture.api.store().revision(), before);
 }
 
 #[tokio::test]
-async fn a_service_that_an_early_release_stored_with_ipv6_first_keeps_its_one_address() {
-    let world = World::new().await;
-    let mut old = world.create("services", service("early", json!({}))).await.unwrap();
-    tree::put(&mut old, "spec.ipFamilyPolicy", PREFER);
-    tree::put(&mut old, "spec.ipFamilies", vec!["IPv6", "IPv4"]);
-    let kind = world.api.kind_of(&world.resource("services"), world.deadline()).await.unwrap();
+async fn legacy_ipv6_first_service_keeps_single_address() {
+    let fixture = ApiFixture::new().await;
+    let mut old = fixture.create("services", service("early", json!({}))).await.unwrap();
+    json::set(&mut old, "spec.ipFamilyPolicy", PREFER);
+    json::set(&mut old, "spec.ipFamilies", vec!["IPv6", "IPv4"]);
+    let kind =
+        fixture.api.resolve_kind(&fixture.resource("services"), fixture.deadline()).await.unwrap();
     let mut new = old.clone();
-    crate::allocate::service(&world.api, &kind, Some(&old), &mut new).unwrap();
+    crate::allocate::allocate_service(
+        &fixture.api.admission_deps().allocator,
+        &kind,
+        Some(&old),
+        &mut new,
+    )
+    .unwrap();
     assert_eq!(new, old);
 }

@@ -1,181 +1,192 @@
-//! Deletion in all its ways, namespaces, bindings and evictions.
+//! Tests of deletion, namespaces, bindings and evictions.
 
-use kactor_objects::status::Reason;
+use kactor_objects::status::StatusReason;
 use kactor_protocol::store::{Guard, Key};
 use serde_json::json;
 
-use super::world::{World, config_map, names, pod};
+use super::fixture::{ApiFixture, config_map, item_names, pod};
 use crate::{Operation, PatchType, User, allocation_key};
 
 #[tokio::test]
-async fn a_plain_object_is_gone_at_once() {
-    let world = World::new().await;
-    let made = world.create("configmaps", config_map("a")).await.unwrap();
-    let answer = world.delete("configmaps/a", json!({})).await.unwrap();
-    assert_eq!((&answer["kind"], &answer["status"]), (&json!("Status"), &json!("Success")));
-    assert_eq!(answer["details"]["uid"], made["metadata"]["uid"]);
-    assert_eq!(world.get("configmaps/a").await.unwrap_err().code, 404);
-    assert_eq!(world.delete("configmaps/a", json!({})).await.unwrap_err().code, 404);
+async fn plain_object_is_deleted_immediately() {
+    let fixture = ApiFixture::new().await;
+    let created = fixture.create("configmaps", config_map("a")).await.unwrap();
+    let response = fixture.delete("configmaps/a", json!({})).await.unwrap();
+    assert_eq!((&response["kind"], &response["status"]), (&json!("Status"), &json!("Success")));
+    assert_eq!(response["details"]["uid"], created["metadata"]["uid"]);
+    assert_eq!(fixture.get("configmaps/a").await.unwrap_err().code, 404);
+    assert_eq!(fixture.delete("configmaps/a", json!({})).await.unwrap_err().code, 404);
     let template = json!({"metadata": {"name": "a"}, "template": {"spec": pod("a")["spec"]}});
-    world.create("podtemplates", template).await.unwrap();
-    let answer = world.delete("podtemplates/a", json!({})).await.unwrap();
+    fixture.create("podtemplates", template).await.unwrap();
+    let response = fixture.delete("podtemplates/a", json!({})).await.unwrap();
     assert_eq!(
-        (&answer["kind"], &answer["metadata"]["name"]),
+        (&response["kind"], &response["metadata"]["name"]),
         (&json!("PodTemplate"), &json!("a"))
     );
 }
 
 #[tokio::test]
-async fn some_kinds_answer_what_was_deleted() {
-    let world = World::new().await;
+async fn some_kinds_return_deleted_object() {
+    let fixture = ApiFixture::new().await;
     let quota = json!({"metadata": {"name": "a"}, "spec": {"hard": {"pods": "1"}}});
     let class = json!({"metadata": {"name": "a"}, "provisioner": "example.com/a"});
     for (path, body, kind) in
         [("resourcequotas", quota, "ResourceQuota"), ("storageclasses", class, "StorageClass")]
     {
-        let made = world.create(path, body).await.unwrap();
-        let answer = world.delete(&format!("{path}/a"), json!({})).await.unwrap();
+        let created = fixture.create(path, body).await.unwrap();
+        let response = fixture.delete(&format!("{path}/a"), json!({})).await.unwrap();
         assert_eq!(
-            (&answer["kind"], &answer["metadata"]["uid"]),
-            (&json!(kind), &made["metadata"]["uid"])
+            (&response["kind"], &response["metadata"]["uid"]),
+            (&json!(kind), &created["metadata"]["uid"])
         );
     }
 }
 
 #[tokio::test]
-async fn preconditions_protect_another_life_of_a_name() {
-    let world = World::new().await;
-    let made = world.create("configmaps", config_map("a")).await.unwrap();
+async fn delete_checks_preconditions() {
+    let fixture = ApiFixture::new().await;
+    let created = fixture.create("configmaps", config_map("a")).await.unwrap();
     for (preconditions, code) in [
         (json!({"uid": "other"}), 409),
         (json!({"resourceVersion": "1"}), 409),
         (
-            json!({"uid": made["metadata"]["uid"], "resourceVersion": made["metadata"]["resourceVersion"]}),
+            json!({"uid": created["metadata"]["uid"], "resourceVersion": created["metadata"]["resourceVersion"]}),
             200,
         ),
     ] {
-        let outcome = world.delete("configmaps/a", json!({"preconditions": preconditions})).await;
+        let outcome = fixture.delete("configmaps/a", json!({"preconditions": preconditions})).await;
         assert_eq!(outcome.map_or_else(|it| it.code, |_| 200), code, "{preconditions}");
     }
 }
 
 #[tokio::test]
-async fn finalizers_hold_an_object_until_the_last_is_taken_away() {
-    let world = World::new().await;
+async fn finalizers_block_removal() {
+    let fixture = ApiFixture::new().await;
     let mut body = config_map("a");
     body["metadata"]["finalizers"] = json!(["example.com/hold"]);
-    world.create("configmaps", body).await.unwrap();
-    let marked = world.delete("configmaps/a", json!({})).await.unwrap();
+    fixture.create("configmaps", body).await.unwrap();
+    let marked = fixture.delete("configmaps/a", json!({})).await.unwrap();
     assert!(marked["metadata"]["deletionTimestamp"].is_string());
-    let revision = world.api.store().revision();
-    world.delete("configmaps/a", json!({})).await.unwrap();
-    assert_eq!(world.api.store().revision(), revision, "a second delete adds nothing");
-    let mut change = world.get("configmaps/a").await.unwrap();
+    let revision = fixture.api.store().revision();
+    fixture.delete("configmaps/a", json!({})).await.unwrap();
+    assert_eq!(fixture.api.store().revision(), revision, "a second delete adds nothing");
+    let mut change = fixture.get("configmaps/a").await.unwrap();
     change["metadata"]["finalizers"] = json!(["example.com/hold", "example.com/more"]);
     assert_eq!(
-        world.update("configmaps/a", change.clone()).await.unwrap_err().reason,
-        Reason::Invalid
+        fixture.update("configmaps/a", change.clone()).await.unwrap_err().reason,
+        StatusReason::Invalid
     );
     change["metadata"]["finalizers"] = json!([]);
-    world.update("configmaps/a", change).await.unwrap();
-    assert_eq!(world.get("configmaps/a").await.unwrap_err().code, 404);
+    fixture.update("configmaps/a", change).await.unwrap();
+    assert_eq!(fixture.get("configmaps/a").await.unwrap_err().code, 404);
 }
 
 #[tokio::test]
-async fn the_propagation_policy_becomes_a_finalizer() {
-    let world = World::new().await;
+async fn propagation_policy_adds_finalizer() {
+    let fixture = ApiFixture::new().await;
     for (policy, finalizer) in [("Orphan", "orphan"), ("Foreground", "foregroundDeletion")] {
-        world.create("configmaps", config_map("a")).await.unwrap();
-        world.delete("configmaps/a", json!({"propagationPolicy": policy})).await.unwrap();
-        let mut it = world.get("configmaps/a").await.unwrap();
+        fixture.create("configmaps", config_map("a")).await.unwrap();
+        fixture.delete("configmaps/a", json!({"propagationPolicy": policy})).await.unwrap();
+        let mut it = fixture.get("configmaps/a").await.unwrap();
         assert_eq!(it["metadata"]["finalizers"], json!([finalizer]));
         it["metadata"].as_object_mut().unwrap().remove("finalizers");
-        world.update("configmaps/a", it).await.unwrap();
+        fixture.update("configmaps/a", it).await.unwrap();
     }
-    world.create("configmaps", config_map("a")).await.unwrap();
+    fixture.create("configmaps", config_map("a")).await.unwrap();
     assert_eq!(
-        world.delete("configmaps/a", json!({"propagationPolicy": "Maybe"})).await.unwrap_err().code,
+        fixture
+            .delete("configmaps/a", json!({"propagationPolicy": "Maybe"}))
+            .await
+            .unwrap_err()
+            .code,
         422
     );
-    world.delete("configmaps/a", json!({"propagationPolicy": "Background"})).await.unwrap();
-    assert_eq!(world.get("configmaps/a").await.unwrap_err().code, 404);
+    fixture.delete("configmaps/a", json!({"propagationPolicy": "Background"})).await.unwrap();
+    assert_eq!(fixture.get("configmaps/a").await.unwrap_err().code, 404);
 }
 
-/// A pod that runs on `n1`.
-async fn bound_pod(world: &World, name: &str) {
-    world.create("pods", pod(name)).await.unwrap();
+/// Creates a pod and binds it to `n1`.
+async fn create_bound_pod(fixture: &ApiFixture, name: &str) {
+    fixture.create("pods", pod(name)).await.unwrap();
     let binding = json!({"metadata": {"name": name}, "target": {"kind": "Node", "name": "n1"}});
-    world.create(&format!("pods/{name}/binding"), binding).await.unwrap();
+    fixture.create(&format!("pods/{name}/binding"), binding).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_running_pod_gets_its_grace_and_is_removed_when_the_node_says_so() {
-    let world = World::new().await;
-    bound_pod(&world, "a").await;
-    let marked = world.delete("pods/a", json!({})).await.unwrap();
+async fn bound_pod_is_deleted_gracefully() {
+    let fixture = ApiFixture::new().await;
+    create_bound_pod(&fixture, "a").await;
+    let marked = fixture.delete("pods/a", json!({})).await.unwrap();
     assert_eq!(marked["metadata"]["deletionGracePeriodSeconds"], 30);
-    let longer = world.delete("pods/a", json!({"gracePeriodSeconds": 60})).await.unwrap();
-    assert_eq!(longer["metadata"]["deletionGracePeriodSeconds"], 30, "grace is never lengthened");
-    let shorter = world.delete("pods/a", json!({"gracePeriodSeconds": 5})).await.unwrap();
+    let longer = fixture.delete("pods/a", json!({"gracePeriodSeconds": 60})).await.unwrap();
+    assert_eq!(
+        longer["metadata"]["deletionGracePeriodSeconds"], 30,
+        "the grace period is never extended"
+    );
+    let shorter = fixture.delete("pods/a", json!({"gracePeriodSeconds": 5})).await.unwrap();
     assert_eq!(shorter["metadata"]["deletionGracePeriodSeconds"], 5);
-    world.delete("pods/a", json!({"gracePeriodSeconds": 0})).await.unwrap();
-    assert_eq!(world.get("pods/a").await.unwrap_err().code, 404);
+    fixture.delete("pods/a", json!({"gracePeriodSeconds": 0})).await.unwrap();
+    assert_eq!(fixture.get("pods/a").await.unwrap_err().code, 404);
 }
 
 #[tokio::test]
-async fn a_pod_that_no_node_has_is_gone_at_once() {
-    let world = World::new().await;
-    world.create("pods", pod("a")).await.unwrap();
-    world.delete("pods/a", json!({})).await.unwrap();
-    assert_eq!(world.get("pods/a").await.unwrap_err().code, 404);
+async fn unscheduled_pod_is_deleted_immediately() {
+    let fixture = ApiFixture::new().await;
+    fixture.create("pods", pod("a")).await.unwrap();
+    fixture.delete("pods/a", json!({})).await.unwrap();
+    assert_eq!(fixture.get("pods/a").await.unwrap_err().code, 404);
 }
 
 #[tokio::test]
-async fn a_pod_is_bound_once_and_binding_touches_the_nodes_allocation() {
-    let world = World::new().await;
-    bound_pod(&world, "a").await;
-    let bound = world.get("pods/a").await.unwrap();
+async fn binds_pod_once_and_touches_allocation_key() {
+    let fixture = ApiFixture::new().await;
+    create_bound_pod(&fixture, "a").await;
+    let bound = fixture.get("pods/a").await.unwrap();
     assert_eq!(bound["spec"]["nodeName"], "n1");
     assert_eq!(bound["status"]["conditions"][0]["type"], "PodScheduled");
-    let touched =
-        |world: &World| world.api.store().get(&allocation_key("n1").unwrap()).unwrap().modified;
-    let after_bind = touched(&world);
+    let allocation_revision = |fixture: &ApiFixture| {
+        fixture.api.store().get(&allocation_key("n1").unwrap()).unwrap().modified
+    };
+    let after_bind = allocation_revision(&fixture);
     let again = json!({"metadata": {"name": "a"}, "target": {"name": "n2"}});
-    let status = world.create("pods/a/binding", again.clone()).await.unwrap_err();
+    let status = fixture.create("pods/a/binding", again.clone()).await.unwrap_err();
     assert_eq!(status.code, 409);
     assert!(status.message.contains(r#"pod a is already assigned to node "n1""#), "{status}");
-    world.create("pods", pod("b")).await.unwrap();
+    fixture.create("pods", pod("b")).await.unwrap();
     let guard = Guard::Revision {
         key: allocation_key("n1").unwrap(),
         revision: kactor_protocol::Revision(1),
     };
     let binding = json!({"metadata": {"name": "b"}, "target": {"name": "n1"}});
-    let mut request = world.request(
-        &User::api(),
+    let mut request = fixture.request(
+        &User::api_server(),
         Operation::Create,
-        world.resource("pods/b/binding"),
+        fixture.resource("pods/b/binding"),
         Some(binding),
     );
     request.options.guards = vec![guard];
     assert_eq!(
-        world.ask(request).await.unwrap_err().code,
+        fixture.send(request).await.unwrap_err().code,
         409,
-        "the node changed since the decision"
+        "the node's pods changed after the scheduling decision"
     );
-    assert_eq!(world.get("pods/b").await.unwrap()["spec"].get("nodeName"), None);
-    world.delete("pods/a", json!({"gracePeriodSeconds": 0})).await.unwrap();
-    assert!(touched(&world) > after_bind, "the end of a pod touches it too");
+    assert_eq!(fixture.get("pods/b").await.unwrap()["spec"].get("nodeName"), None);
+    fixture.delete("pods/a", json!({"gracePeriodSeconds": 0})).await.unwrap();
+    assert!(
+        allocation_revision(&fixture) > after_bind,
+        "deleting a pod also bumps the allocation key's revision"
+    );
 }
 
 #[tokio::test]
-async fn an_eviction_is_a_delete_with_its_own_options() {
-    let world = World::new().await;
-    bound_pod(&world, "a").await;
-    let before = world.get("pods/a").await.unwrap();
+async fn eviction_deletes_with_its_options() {
+    let fixture = ApiFixture::new().await;
+    create_bound_pod(&fixture, "a").await;
+    let before = fixture.get("pods/a").await.unwrap();
     let eviction = json!({"metadata": {"name": "a"}, "deleteOptions": {"gracePeriodSeconds": 7}});
-    let answer = world.create("pods/a/eviction", eviction).await.unwrap();
-    assert_eq!(answer["status"], "Success");
-    let evicted = world.get("pods/a").await.unwrap();
+    let response = fixture.create("pods/a/eviction", eviction).await.unwrap();
+    assert_eq!(response["status"], "Success");
+    let evicted = fixture.get("pods/a").await.unwrap();
     assert_eq!(evicted["metadata"]["deletionGracePeriodSeconds"], 7);
     let conditions = evicted["status"]["conditions"].as_array().unwrap();
     let target = conditions.iter().find(|it| it["type"] == "DisruptionTarget").unwrap();
@@ -190,132 +201,133 @@ async fn an_eviction_is_a_delete_with_its_own_options() {
 }
 
 #[tokio::test]
-async fn an_eviction_that_is_tried_or_meant_for_another_life_changes_nothing() {
-    let world = World::new().await;
-    bound_pod(&world, "a").await;
-    let before = world.get("pods/a").await.unwrap();
+async fn dry_run_or_failed_precondition_evicts_nothing() {
+    let fixture = ApiFixture::new().await;
+    create_bound_pod(&fixture, "a").await;
+    let before = fixture.get("pods/a").await.unwrap();
     for (options, code) in [
         (json!({"dryRun": ["All"]}), 200),
         (json!({"preconditions": {"uid": "other"}}), 409),
         (json!({"preconditions": {"resourceVersion": "1"}}), 409),
     ] {
         let eviction = json!({"metadata": {"name": "a"}, "deleteOptions": options});
-        let outcome = world.create("pods/a/eviction", eviction).await;
+        let outcome = fixture.create("pods/a/eviction", eviction).await;
         assert_eq!(outcome.map_or_else(|it| it.code, |_| 200), code, "{options}");
-        assert_eq!(world.get("pods/a").await.unwrap(), before, "{options}");
+        assert_eq!(fixture.get("pods/a").await.unwrap(), before, "{options}");
     }
 }
 
 #[tokio::test]
-async fn a_pod_takes_the_zone_and_region_of_its_node() {
-    let world = World::new().await;
+async fn pod_gets_topology_labels_of_its_node() {
+    let fixture = ApiFixture::new().await;
     let (zone, region) = ("topology.kubernetes.io/zone", "topology.kubernetes.io/region");
     let node =
         json!({"metadata": {"name": "n1", "labels": {zone: "z1", region: "r1", "other": "x"}}});
-    world.create("nodes", node).await.unwrap();
-    bound_pod(&world, "a").await;
+    fixture.create("nodes", node).await.unwrap();
+    create_bound_pod(&fixture, "a").await;
     let labels = json!({"app": "a", zone: "z1", region: "r1"});
-    assert_eq!(world.get("pods/a").await.unwrap()["metadata"]["labels"], labels);
-    let mut placed = pod("b");
-    placed["spec"]["nodeName"] = json!("n1");
-    placed["metadata"]["labels"] = json!({zone: "mine"});
-    let placed = world.create("pods", placed).await.unwrap();
-    assert_eq!(placed["metadata"]["labels"], json!({zone: "mine", region: "r1"}));
+    assert_eq!(fixture.get("pods/a").await.unwrap()["metadata"]["labels"], labels);
+    let mut preassigned = pod("b");
+    preassigned["spec"]["nodeName"] = json!("n1");
+    preassigned["metadata"]["labels"] = json!({zone: "custom"});
+    let preassigned = fixture.create("pods", preassigned).await.unwrap();
+    assert_eq!(preassigned["metadata"]["labels"], json!({zone: "custom", region: "r1"}));
 }
 
 #[tokio::test]
-async fn nothing_is_made_in_a_namespace_that_is_missing_or_ending() {
-    let world = World::new().await;
-    let ask = |body| {
+async fn rejects_create_in_missing_or_terminating_namespace() {
+    let fixture = ApiFixture::new().await;
+    let create = |body| {
         let resource = crate::Resource::new("", "v1", "configmaps").in_namespace("work");
-        world.ask(world.request(&User::api(), Operation::Create, resource, Some(body)))
+        fixture.send(fixture.request(&User::api_server(), Operation::Create, resource, Some(body)))
     };
-    let status = ask(config_map("a")).await.unwrap_err();
+    let status = create(config_map("a")).await.unwrap_err();
     assert_eq!((status.code, status.message.as_str()), (404, r#"namespaces "work" not found"#));
-    world.create("namespaces", json!({"metadata": {"name": "work"}})).await.unwrap();
-    ask(config_map("a")).await.unwrap();
-    let ending = world.delete("namespaces/work", json!({})).await.unwrap();
-    assert_eq!(ending["status"]["phase"], "Terminating");
-    let status = ask(config_map("b")).await.unwrap_err();
-    assert_eq!((status.code, status.reason), (403, Reason::Forbidden));
+    fixture.create("namespaces", json!({"metadata": {"name": "work"}})).await.unwrap();
+    create(config_map("a")).await.unwrap();
+    let terminating = fixture.delete("namespaces/work", json!({})).await.unwrap();
+    assert_eq!(terminating["status"]["phase"], "Terminating");
+    let status = create(config_map("b")).await.unwrap_err();
+    assert_eq!((status.code, status.reason), (403, StatusReason::Forbidden));
     assert!(
         status.message.contains(
             "unable to create new content in namespace work because it is being terminated"
         )
     );
-    let mut finalize = world.get("namespaces/work").await.unwrap();
+    let mut finalize = fixture.get("namespaces/work").await.unwrap();
     finalize["spec"]["finalizers"] = json!([]);
-    world.update("namespaces/work/finalize", finalize).await.unwrap();
-    assert_eq!(world.get("namespaces/work").await.unwrap_err().code, 404);
-    assert_eq!(world.delete("namespaces/default", json!({})).await.unwrap_err().code, 403);
+    fixture.update("namespaces/work/finalize", finalize).await.unwrap();
+    assert_eq!(fixture.get("namespaces/work").await.unwrap_err().code, 404);
+    assert_eq!(fixture.delete("namespaces/default", json!({})).await.unwrap_err().code, 403);
 }
 
 #[tokio::test]
-async fn a_collection_is_deleted_by_its_selector_only() {
-    let world = World::new().await;
+async fn delete_collection_honors_selector() {
+    let fixture = ApiFixture::new().await;
     for name in ["a", "b", "c"] {
         let mut body = config_map(name);
         body["metadata"]["labels"] = json!({"drop": if name == "b" { "no" } else { "yes" }});
-        world.create("configmaps", body).await.unwrap();
+        fixture.create("configmaps", body).await.unwrap();
     }
-    let mut request = world.request(
-        &User::api(),
+    let mut request = fixture.request(
+        &User::api_server(),
         Operation::DeleteCollection,
-        world.resource("configmaps"),
+        fixture.resource("configmaps"),
         None,
     );
     request.options.label_selector = Some("drop=yes".into());
-    assert_eq!(names(&world.ask(request).await.unwrap()), ["a", "c"]);
-    assert_eq!(names(&world.list("configmaps", |_| {}).await.unwrap()), ["b"]);
+    assert_eq!(item_names(&fixture.send(request).await.unwrap()), ["a", "c"]);
+    assert_eq!(item_names(&fixture.list("configmaps", |_| {}).await.unwrap()), ["b"]);
 }
 
 #[tokio::test]
-async fn a_collection_is_deleted_no_further_than_was_asked_for() {
-    let world = World::new().await;
+async fn delete_collection_honors_limit_and_continue() {
+    let fixture = ApiFixture::new().await;
     for name in ["a", "b", "c", "d"] {
-        world.create("configmaps", config_map(name)).await.unwrap();
+        fixture.create("configmaps", config_map(name)).await.unwrap();
     }
-    let page = world.list("configmaps", |it| it.limit = 1).await.unwrap();
-    let all = world.resource("configmaps");
-    let mut request = world.request(&User::api(), Operation::DeleteCollection, all, None);
+    let page = fixture.list("configmaps", |it| it.limit = 1).await.unwrap();
+    let config_maps = fixture.resource("configmaps");
+    let mut request =
+        fixture.request(&User::api_server(), Operation::DeleteCollection, config_maps, None);
     request.options.limit = 2;
     request.options.continue_token = page["metadata"]["continue"].as_str().map(str::to_owned);
-    assert_eq!(names(&world.ask(request).await.unwrap()), ["b", "c"]);
-    assert_eq!(names(&world.list("configmaps", |_| {}).await.unwrap()), ["a", "d"]);
+    assert_eq!(item_names(&fixture.send(request).await.unwrap()), ["b", "c"]);
+    assert_eq!(item_names(&fixture.list("configmaps", |_| {}).await.unwrap()), ["a", "d"]);
 }
 
 #[tokio::test]
-async fn events_end_by_themselves() {
-    let world = World::new().await;
+async fn events_have_ttl() {
+    let fixture = ApiFixture::new().await;
     let event = json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Pod", "name": "a", "namespace": "default"}});
-    world.create("events", event).await.unwrap();
-    let stored = world.api.store().get(&Key::new("", "events", "default", "e").unwrap()).unwrap();
-    assert!(stored.expires_at.is_some_and(|it| it > world.api.env().wall()));
+    fixture.create("events", event).await.unwrap();
+    let stored = fixture.api.store().get(&Key::new("", "events", "default", "e").unwrap()).unwrap();
+    assert!(stored.expires_at.is_some_and(|it| it > fixture.api.env().wall()));
 }
 
 #[tokio::test]
-async fn evictions_leave_as_many_healthy_pods_as_the_budget_asks_for() {
-    let world = World::new().await;
+async fn concurrent_evictions_respect_disruption_budget() {
+    let fixture = ApiFixture::new().await;
     for name in ["a", "b", "c"] {
         let mut body = pod(name);
         body["metadata"]["labels"] = json!({"app": "web"});
-        world.create("pods", body).await.unwrap();
+        fixture.create("pods", body).await.unwrap();
         let binding = json!({"metadata": {"name": name}, "target": {"name": "n1"}});
-        world.create(&format!("pods/{name}/binding"), binding).await.unwrap();
+        fixture.create(&format!("pods/{name}/binding"), binding).await.unwrap();
         let ready = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
-        world.patch(&format!("pods/{name}/status"), PatchType::Strategic, ready).await.unwrap();
+        fixture.patch(&format!("pods/{name}/status"), PatchType::Strategic, ready).await.unwrap();
     }
     let budget = json!({"metadata": {"name": "web"},
                         "spec": {"minAvailable": 2, "selector": {"matchLabels": {"app": "web"}}}});
-    world.create("poddisruptionbudgets", budget).await.unwrap();
+    fixture.create("poddisruptionbudgets", budget).await.unwrap();
     let evict = async |name: &str| {
         let eviction = json!({"metadata": {"name": name}});
-        world.create(&format!("pods/{name}/eviction"), eviction).await
+        fixture.create(&format!("pods/{name}/eviction"), eviction).await
     };
     let outcomes = futures::future::join_all(["a", "b", "c"].map(evict)).await;
-    let refused: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
-    assert_eq!(refused.len(), 2, "of three at once only one may go: {refused:?}");
-    let status = &refused[0];
+    let errors: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
+    assert_eq!(errors.len(), 2, "only one of three concurrent evictions may succeed: {errors:?}");
+    let status = &errors[0];
     assert_eq!(
         (status.code, status.message.as_str()),
         (429, "Cannot evict pod as it would violate the pod's disruption budget.")
@@ -324,54 +336,78 @@ async fn evictions_leave_as_many_healthy_pods_as_the_budget_asks_for() {
         status.details.as_ref().unwrap().causes[0].message,
         "The disruption budget web needs 2 healthy pods and has 2 currently"
     );
-    assert_eq!(status.retry_after_seconds(), None, "a drain says itself what it waits for");
+    assert_eq!(
+        status.retry_after_seconds(),
+        None,
+        "no Retry-After, so that a drain reports the error"
+    );
 }
 
 #[tokio::test]
-async fn what_serves_nobody_needs_no_budget() {
-    let world = World::new().await;
+async fn evicting_unhealthy_pods_follows_policy() {
+    let fixture = ApiFixture::new().await;
     let budget = |policy| {
         json!({"metadata": {"name": "web"}, "spec": {
             "minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}, "unhealthyPodEvictionPolicy": policy}})
     };
     for (name, phase, ready, policy, code) in [
         ("pending", "Pending", "False", "IfHealthyBudget", 200),
-        ("ended", "Succeeded", "False", "IfHealthyBudget", 200),
+        ("succeeded", "Succeeded", "False", "IfHealthyBudget", 200),
         ("starting", "Running", "False", "IfHealthyBudget", 429),
         ("stuck", "Running", "False", "AlwaysAllow", 200),
         ("serving", "Running", "True", "AlwaysAllow", 429),
     ] {
-        world.create("poddisruptionbudgets", budget(policy)).await.unwrap();
+        fixture.create("poddisruptionbudgets", budget(policy)).await.unwrap();
         let mut body = pod(name);
         body["metadata"]["labels"] = json!({"app": "web"});
-        world.create("pods", body).await.unwrap();
+        fixture.create("pods", body).await.unwrap();
         let binding = json!({"metadata": {"name": name}, "target": {"name": "n1"}});
-        world.create(&format!("pods/{name}/binding"), binding).await.unwrap();
+        fixture.create(&format!("pods/{name}/binding"), binding).await.unwrap();
         let status =
             json!({"status": {"phase": phase, "conditions": [{"type": "Ready", "status": ready}]}});
-        world.patch(&format!("pods/{name}/status"), PatchType::Strategic, status).await.unwrap();
+        fixture.patch(&format!("pods/{name}/status"), PatchType::Strategic, status).await.unwrap();
         let eviction = json!({"metadata": {"name": name}});
-        let outcome = world.create(&format!("pods/{name}/eviction"), eviction).await;
+        let outcome = fixture.create(&format!("pods/{name}/eviction"), eviction).await;
         assert_eq!(outcome.map_or_else(|it| it.code, |_| 200), code, "{name}");
-        world.delete("poddisruptionbudgets/web", json!({})).await.unwrap();
-        let _ = world.delete(&format!("pods/{name}"), json!({"gracePeriodSeconds": 0})).await;
+        fixture.delete("poddisruptionbudgets/web", json!({})).await.unwrap();
+        let _ = fixture.delete(&format!("pods/{name}"), json!({"gracePeriodSeconds": 0})).await;
     }
 }
 
 #[tokio::test]
-async fn an_eviction_takes_its_disruption_from_the_budgets_status() {
-    let world = World::new().await;
+async fn eviction_decrements_disruptions_allowed() {
+    let fixture = ApiFixture::new().await;
     let budget = json!({"metadata": {"name": "all"}, "spec": {"minAvailable": 0, "selector": {}}});
-    world.create("poddisruptionbudgets", budget).await.unwrap();
-    let counted = json!({"status": {"disruptionsAllowed": 2}});
-    world.patch("poddisruptionbudgets/all/status", PatchType::Merge, counted).await.unwrap();
-    for (name, left) in [("a", 1), ("b", 0)] {
-        bound_pod(&world, name).await;
+    fixture.create("poddisruptionbudgets", budget).await.unwrap();
+    let status_patch = json!({"status": {"disruptionsAllowed": 2}});
+    fixture.patch("poddisruptionbudgets/all/status", PatchType::Merge, status_patch).await.unwrap();
+    for (name, remaining) in [("a", 1), ("b", 0)] {
+        create_bound_pod(&fixture, name).await;
         let running = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
-        world.patch(&format!("pods/{name}/status"), PatchType::Merge, running).await.unwrap();
+        fixture.patch(&format!("pods/{name}/status"), PatchType::Merge, running).await.unwrap();
         let eviction = json!({"metadata": {"name": name}});
-        world.create(&format!("pods/{name}/eviction"), eviction).await.unwrap();
-        let budget = world.get("poddisruptionbudgets/all").await.unwrap();
-        assert_eq!(budget["status"]["disruptionsAllowed"], left, "after {name}");
+        fixture.create(&format!("pods/{name}/eviction"), eviction).await.unwrap();
+        let budget = fixture.get("poddisruptionbudgets/all").await.unwrap();
+        assert_eq!(budget["status"]["disruptionsAllowed"], remaining, "after {name}");
     }
+}
+
+#[tokio::test]
+async fn accepts_v1_and_v1beta1_evictions() {
+    let fixture = ApiFixture::new().await;
+    for (version, code) in [("policy/v1", None), ("policy/v1beta1", None), ("policy/v2", Some(400))]
+    {
+        fixture.create("pods", pod("a")).await.unwrap();
+        let eviction =
+            json!({"apiVersion": version, "kind": "Eviction", "metadata": {"name": "a"}});
+        let evicted = fixture.create("pods/a/eviction", eviction).await;
+        assert_eq!(evicted.err().map(|it| it.code), code, "{version}");
+        assert_eq!(fixture.get("pods/a").await.is_ok(), code.is_some(), "{version}");
+    }
+    let response = fixture.delete("pods/a", json!({})).await.unwrap();
+    assert_eq!(
+        response["metadata"]["deletionGracePeriodSeconds"], 0,
+        "marked for deletion, although removed immediately"
+    );
+    assert_eq!(response["metadata"]["generation"], 2);
 }

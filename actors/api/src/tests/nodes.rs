@@ -1,98 +1,157 @@
-//! What a node gets for its pods and no more, and what others may not do in its place.
+//! Tests of node restrictions: token audiences, mirror pods, taints and certificates.
 
 use serde_json::{Value, json};
 
-use super::world::{World, pod};
+use super::fixture::{ApiFixture, pod};
 use crate::{Operation, PatchType, Resource, User};
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
 #[tokio::test]
-async fn a_node_gets_tokens_for_the_audiences_that_its_pods_name() {
-    let world = World::new().await;
+async fn node_gets_tokens_only_for_pod_audiences() {
+    let fixture = ApiFixture::new().await;
     for (driver, audience) in [("inline.example.com", "vault"), ("disk.example.com", "disk")] {
         let spec = json!({"tokenRequests": [{"audience": audience}]});
         let body = json!({"metadata": {"name": driver}, "spec": spec});
         let drivers = Resource::new("storage.k8s.io", "v1", "csidrivers");
-        let request = world.request(&User::api(), Operation::Create, drivers, Some(body));
-        world.ask(request).await.unwrap();
+        let request = fixture.request(&User::api_server(), Operation::Create, drivers, Some(body));
+        fixture.send(request).await.unwrap();
     }
     let volume = json!({"metadata": {"name": "v"}, "spec": {
         "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
         "csi": {"driver": "disk.example.com", "volumeHandle": "h"}}});
-    world.create("persistentvolumes", volume).await.unwrap();
+    fixture.create("persistentvolumes", volume).await.unwrap();
     let claim = json!({"metadata": {"name": "c"}, "spec": {
         "volumeName": "v", "accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": "1Gi"}}}});
-    world.create("persistentvolumeclaims", claim).await.unwrap();
-    let mut placed = pod("a");
-    placed["spec"]["nodeName"] = json!("n1");
-    placed["spec"]["volumes"] = json!([
+    fixture.create("persistentvolumeclaims", claim).await.unwrap();
+    let mut bound_pod = pod("a");
+    bound_pod["spec"]["nodeName"] = json!("n1");
+    bound_pod["spec"]["volumes"] = json!([
         {"name": "t", "projected": {"sources": [
             {"serviceAccountToken": {"path": "t", "audience": "bank"}}]}},
         {"name": "i", "csi": {"driver": "inline.example.com"}},
         {"name": "c", "persistentVolumeClaim": {"claimName": "c"}},
     ]);
-    let placed = world.create("pods", placed).await.unwrap();
-    let bound =
-        json!({"kind": "Pod", "apiVersion": "v1", "name": "a", "uid": placed["metadata"]["uid"]});
-    for (audiences, refused) in [
+    let bound_pod = fixture.create("pods", bound_pod).await.unwrap();
+    let bound = json!({"kind": "Pod", "apiVersion": "v1", "name": "a", "uid": bound_pod["metadata"]["uid"]});
+    for (audiences, expected_error) in [
         (json!([]), None),
         (json!(["bank"]), None),
         (json!(["vault"]), None),
         (json!(["disk"]), None),
-        (json!(["else"]), Some("is not authorized to request tokens for audience \"else\"")),
+        (json!(["other"]), Some("is not authorized to request tokens for audience \"other\"")),
         (json!(["bank", "disk"]), Some("node may only request 0 or 1 audiences")),
     ] {
         let body = json!({"spec": {"audiences": audiences, "boundObjectRef": bound}});
         let path = "serviceaccounts/default/token";
-        let answer = world.as_user(&User::node("n1"), Operation::Create, path, Some(body)).await;
-        let why = answer.err().map(|it| it.message).unwrap_or_default();
-        assert_eq!(why.is_empty(), refused.is_none(), "{audiences}: {why}");
-        assert!(why.ends_with(refused.unwrap_or_default()), "{audiences}: {why}");
+        let response =
+            fixture.send_as(&User::node("n1"), Operation::Create, path, Some(body)).await;
+        let message = response.err().map(|it| it.message).unwrap_or_default();
+        assert_eq!(message.is_empty(), expected_error.is_none(), "{audiences}: {message}");
+        assert!(message.ends_with(expected_error.unwrap_or_default()), "{audiences}: {message}");
     }
 }
 
 #[tokio::test]
-async fn nobody_but_a_node_makes_pods_that_stand_for_its_files() {
-    let world = World::new().await;
+async fn only_nodes_create_mirror_pods() {
+    let fixture = ApiFixture::new().await;
     let on_node = |name: &str, annotations: Value| {
         let mut it = pod(name);
         it["metadata"]["annotations"] = annotations;
         it["spec"]["nodeName"] = json!("n1");
         it
     };
-    for (user, code) in [(User::api(), Some(403)), (User::node("n1"), None)] {
-        let mirror = on_node("static", json!({MIRROR: "x"}));
-        let made = world.as_user(&user, Operation::Create, "pods", Some(mirror)).await;
-        assert_eq!(made.err().map(|it| it.code), code, "{}", user.name);
+    let owner = fixture.register_node("n1").await;
+    let mut stale_owner = owner.clone();
+    stale_owner["uid"] = json!("stale");
+    for (user, owners, code) in [
+        (User::api_server(), json!([owner]), Some(403)),
+        (User::node("n1"), json!([]), Some(403)),
+        (User::node("n1"), json!([stale_owner]), Some(403)),
+        (User::node("n1"), json!([owner]), None),
+    ] {
+        let mut mirror = on_node("static", json!({MIRROR: "x"}));
+        mirror["metadata"]["ownerReferences"] = owners;
+        let created = fixture.send_as(&user, Operation::Create, "pods", Some(mirror)).await;
+        assert_eq!(created.err().map(|it| it.code), code, "{}", user.name);
     }
-    world.create("pods", on_node("plain", json!({}))).await.unwrap();
+    fixture.create("pods", on_node("plain", json!({}))).await.unwrap();
     for (name, annotations, code) in [
-        ("plain", json!({MIRROR: "x"}), Some(403)),
-        ("static", json!({MIRROR: null}), Some(403)),
+        ("plain", json!({MIRROR: "x"}), Some(422)),
+        ("static", json!({MIRROR: null}), Some(422)),
         ("static", json!({"note": "y"}), None),
     ] {
         let body = json!({"metadata": {"annotations": annotations}});
-        let patched = world.patch(&format!("pods/{name}"), PatchType::Merge, body).await;
+        let patched = fixture.patch(&format!("pods/{name}"), PatchType::Merge, body).await;
         assert_eq!(patched.err().map(|it| it.code), code, "{name} {annotations}");
     }
 }
 
 #[tokio::test]
-async fn a_node_is_born_not_ready_once() {
-    let world = World::new().await;
+async fn new_node_gets_not_ready_taint_once() {
+    let fixture = ApiFixture::new().await;
     let not_ready = json!({"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"});
-    let own = json!({"key": "own", "effect": "NoSchedule"});
-    for (name, given, expected) in [
+    let custom = json!({"key": "custom", "effect": "NoSchedule"});
+    for (name, taints, expected) in [
         ("a", json!([]), json!([not_ready])),
-        ("b", json!([own]), json!([own, not_ready])),
-        ("c", json!([not_ready, own]), json!([not_ready, own])),
+        ("b", json!([custom]), json!([custom, not_ready])),
+        ("c", json!([not_ready, custom]), json!([not_ready, custom])),
     ] {
-        let node = json!({"metadata": {"name": name}, "spec": {"taints": given}});
-        let made = world.as_user(&User::node(name), Operation::Create, "nodes", Some(node)).await;
-        assert_eq!(made.unwrap()["spec"]["taints"], expected);
+        let node = json!({"metadata": {"name": name}, "spec": {"taints": taints}});
+        let created =
+            fixture.send_as(&User::node(name), Operation::Create, "nodes", Some(node)).await;
+        assert_eq!(created.unwrap()["spec"]["taints"], expected);
     }
-    let freed = world.patch("nodes/a", PatchType::Merge, json!({"spec": {"taints": null}})).await;
-    assert_eq!(freed.unwrap()["spec"]["taints"], Value::Null);
+    let untainted =
+        fixture.patch("nodes/a", PatchType::Merge, json!({"spec": {"taints": null}})).await;
+    assert_eq!(untainted.unwrap()["spec"]["taints"], Value::Null);
+}
+
+/// For `O=system:nodes, CN=system:node:n1`.
+const N1_CSR: &str = "\
+-----BEGIN CERTIFICATE REQUEST-----
+MIHsMIGSAgEAMDAxFTATBgNVBAoMDHN5c3RlbTpub2RlczEXMBUGA1UEAwwOc3lz
+dGVtOm5vZGU6bjEwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAAQUDDcqi+gX7D9M
+UpdF40t3keXiWR9jxezFaR7H70iPwBXEGHXREhOkVkEQwXBzf3PjOLTLS3FwNWMP
+mtTqI8JpoAAwCgYIKoZIzj0EAwIDSQAwRgIhAMkMvjVcfJr9ZJ1PqU3uqV/VeQb1
+Ot4k+RWGVV4JzjQZAiEA//fmzuN6QypDretq5uRZh5HJemXv3kLBMQ8R8gLbZtI=
+-----END CERTIFICATE REQUEST-----
+";
+
+#[tokio::test]
+async fn node_requests_kubelet_certificates_only_for_itself() {
+    use base64::Engine;
+    let fixture = ApiFixture::new().await;
+    let request = base64::engine::general_purpose::STANDARD.encode(N1_CSR);
+    for (node, signer, code) in [
+        ("n1", "kubernetes.io/kube-apiserver-client-kubelet", None),
+        ("n2", "kubernetes.io/kube-apiserver-client-kubelet", Some(403)),
+        ("n2", "kubernetes.io/kubelet-serving", Some(403)),
+        ("n2", "example.com/other", None),
+    ] {
+        let body = json!({"metadata": {"generateName": "r-"}, "spec": {
+            "request": request, "signerName": signer, "usages": ["digital signature", "client auth"],
+        }});
+        let (user, path) = (User::node(node), "certificatesigningrequests");
+        let created = fixture.send_as(&user, Operation::Create, path, Some(body)).await;
+        assert_eq!(created.err().map(|it| it.code), code, "{node} {signer}");
+    }
+}
+
+#[tokio::test]
+async fn node_cannot_bind_or_evict_other_pods_even_with_role() {
+    let fixture = ApiFixture::new().await;
+    let everything = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]);
+    fixture.grant("system:node:n1", everything).await;
+    fixture.create("pods", pod("a")).await.unwrap();
+    let node = User::node("n1");
+    fixture.send_as(&node, Operation::List, "secrets", None).await.unwrap();
+    for (path, body) in [
+        ("pods/a/binding", json!({"metadata": {"name": "a"}, "target": {"name": "n1"}})),
+        ("pods/a/eviction", json!({"metadata": {"name": "a"}})),
+    ] {
+        let created = fixture.send_as(&node, Operation::Create, path, Some(body)).await;
+        assert_eq!(created.unwrap_err().code, 403, "{path}");
+    }
 }

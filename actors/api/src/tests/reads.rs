@@ -1,18 +1,18 @@
-//! Get and list: selectors, pages of one revision, resourceVersion, forms.
+//! Tests of get and list: selectors, pagination, resourceVersion and response formats.
 
 use serde_json::{Value, json};
 
-use super::world::{World, config_map, names, pod};
-use crate::{Form, IncludeObject, Operation, User, VersionMatch};
+use super::fixture::{ApiFixture, config_map, item_names, pod};
+use crate::{IncludeObject, Operation, ResponseFormat, User, VersionMatch};
 
-async fn with_maps(names: &[&str]) -> World {
-    let world = World::new().await;
+async fn fixture_with_config_maps(names: &[&str]) -> ApiFixture {
+    let fixture = ApiFixture::new().await;
     for name in names {
         let mut body = config_map(name);
         body["metadata"]["labels"] = json!({"first": &name[..1]});
-        world.create("configmaps", body).await.unwrap();
+        fixture.create("configmaps", body).await.unwrap();
     }
-    world
+    fixture
 }
 
 fn revision(list: &Value) -> String {
@@ -20,8 +20,8 @@ fn revision(list: &Value) -> String {
 }
 
 #[tokio::test]
-async fn selectors_choose_by_labels_and_fields() {
-    let world = with_maps(&["a1", "a2", "b1"]).await;
+async fn selects_by_labels_and_fields() {
+    let fixture = fixture_with_config_maps(&["a1", "a2", "b1"]).await;
     for (labels, fields, expected) in [
         ("first=a", "", vec!["a1", "a2"]),
         ("first in (b)", "", vec!["b1"]),
@@ -35,121 +35,127 @@ async fn selectors_choose_by_labels_and_fields() {
         ("", "metadata.namespace=default", vec!["a1", "a2", "b1"]),
         ("", "metadata.namespace=other", vec![]),
     ] {
-        let list = world.list("configmaps", |it| {
+        let list = fixture.list("configmaps", |it| {
             it.label_selector = Some(labels.into());
             it.field_selector = Some(fields.into());
         });
-        assert_eq!(names(&list.await.unwrap()), expected, "{labels:?} {fields:?}");
+        assert_eq!(item_names(&list.await.unwrap()), expected, "{labels:?} {fields:?}");
     }
-    let bad = world
+    let error = fixture
         .list("configmaps", |it| it.field_selector = Some("data.k=v".into()))
         .await
         .unwrap_err();
-    assert!(bad.code == 400 && bad.message.contains("data.k"), "{bad}");
-    let bad =
-        world.list("configmaps", |it| it.label_selector = Some("a=(".into())).await.unwrap_err();
-    assert_eq!(bad.code, 400);
+    assert!(error.code == 400 && error.message.contains("data.k"), "{error}");
+    let error =
+        fixture.list("configmaps", |it| it.label_selector = Some("a=(".into())).await.unwrap_err();
+    assert_eq!(error.code, 400);
 }
 
 #[tokio::test]
-async fn a_paged_list_is_of_one_revision_whatever_changes_meanwhile() {
-    let world = with_maps(&["a", "b", "c", "d"]).await;
-    let first = world.list("configmaps", |it| it.limit = 2).await.unwrap();
+async fn pages_share_one_revision() {
+    let fixture = fixture_with_config_maps(&["a", "b", "c", "d"]).await;
+    let first = fixture.list("configmaps", |it| it.limit = 2).await.unwrap();
     assert_eq!(
-        (names(&first), &first["metadata"]["remainingItemCount"]),
+        (item_names(&first), &first["metadata"]["remainingItemCount"]),
         (vec!["a".into(), "b".into()], &json!(2))
     );
-    world.delete("configmaps/c", json!({})).await.unwrap();
-    world.create("configmaps", config_map("bb")).await.unwrap();
+    fixture.delete("configmaps/c", json!({})).await.unwrap();
+    fixture.create("configmaps", config_map("bb")).await.unwrap();
     let token = first["metadata"]["continue"].as_str().unwrap().to_owned();
-    let second = world
+    let second = fixture
         .list("configmaps", |it| {
             it.limit = 2;
             it.continue_token = Some(token);
         })
         .await
         .unwrap();
-    assert_eq!(names(&second), ["c", "d"]);
+    assert_eq!(item_names(&second), ["c", "d"]);
     assert_eq!(revision(&second), revision(&first));
     assert!(second["metadata"].get("continue").is_none());
-    let bad = world
+    let error = fixture
         .list("configmaps", |it| it.continue_token = Some("nonsense".into()))
         .await
         .unwrap_err();
-    assert_eq!(bad.code, 400);
+    assert_eq!(error.code, 400);
 }
 
 #[tokio::test]
-async fn the_past_can_be_read_exactly_and_the_future_is_refused() {
-    let world = with_maps(&["a"]).await;
-    let then = revision(&world.list("configmaps", |_| {}).await.unwrap());
-    world.create("configmaps", config_map("b")).await.unwrap();
-    let exact = world.list("configmaps", |it| {
-        it.resource_version = Some(then.clone());
+async fn reads_past_revision_and_rejects_future_one() {
+    let fixture = fixture_with_config_maps(&["a"]).await;
+    let old_revision = revision(&fixture.list("configmaps", |_| {}).await.unwrap());
+    fixture.create("configmaps", config_map("b")).await.unwrap();
+    let exact = fixture.list("configmaps", |it| {
+        it.resource_version = Some(old_revision.clone());
         it.version_match = Some(VersionMatch::Exact);
     });
-    assert_eq!(names(&exact.await.unwrap()), ["a"]);
-    let newer = world.list("configmaps", |it| it.resource_version = Some(then.clone()));
-    assert_eq!(names(&newer.await.unwrap()), ["a", "b"]);
+    assert_eq!(item_names(&exact.await.unwrap()), ["a"]);
+    let newer = fixture.list("configmaps", |it| it.resource_version = Some(old_revision.clone()));
+    assert_eq!(item_names(&newer.await.unwrap()), ["a", "b"]);
     let mut request =
-        world.request(&User::api(), Operation::List, world.resource("configmaps"), None);
+        fixture.request(&User::api_server(), Operation::List, fixture.resource("configmaps"), None);
     request.options.resource_version = Some("999999".into());
     request.deadline = kactor_protocol::Deadline::after(
-        world.api.env().monotonic(),
+        fixture.api.env().monotonic(),
         std::time::Duration::from_millis(20),
     );
-    let status = world.ask(request).await.unwrap_err();
+    let status = fixture.send(request).await.unwrap_err();
     assert_eq!(status.code, 504);
     assert_eq!(status.details.unwrap().causes[0].reason, "ResourceVersionTooLarge");
 }
 
 #[tokio::test]
-async fn a_list_over_all_namespaces_and_an_empty_one_are_lists() {
-    let world = with_maps(&["a"]).await;
-    let mut everywhere = world.resource("configmaps");
-    everywhere.namespace = None;
-    let list =
-        world.ask(world.request(&User::api(), Operation::List, everywhere, None)).await.unwrap();
-    assert_eq!((&list["kind"], names(&list)), (&json!("ConfigMapList"), vec!["a".to_owned()]));
-    let mut alone = world.get("configmaps/a").await.unwrap();
+async fn lists_all_namespaces_and_empty_collections() {
+    let fixture = fixture_with_config_maps(&["a"]).await;
+    let mut all_namespaces = fixture.resource("configmaps");
+    all_namespaces.namespace = None;
+    let list = fixture
+        .send(fixture.request(&User::api_server(), Operation::List, all_namespaces, None))
+        .await
+        .unwrap();
+    assert_eq!((&list["kind"], item_names(&list)), (&json!("ConfigMapList"), vec!["a".to_owned()]));
+    let mut object = fixture.get("configmaps/a").await.unwrap();
     for field in ["apiVersion", "kind"] {
-        assert!(alone.as_object_mut().unwrap().remove(field).is_some(), "{field}");
+        assert!(object.as_object_mut().unwrap().remove(field).is_some(), "{field}");
     }
-    assert_eq!(list["items"][0], alone, "the list says what its items are");
-    let empty = world.list("secrets", |_| {}).await.unwrap();
+    assert_eq!(list["items"][0], object, "list items omit apiVersion and kind");
+    let empty = fixture.list("secrets", |_| {}).await.unwrap();
     assert_eq!(empty["items"], json!([]));
 }
 
 #[tokio::test]
-async fn a_thousand_objects_come_in_chunks_that_join_to_one_list() {
-    let world = World::new().await;
+async fn large_list_is_returned_in_chunks() {
+    let fixture = ApiFixture::new().await;
     let big = "x".repeat(3000);
     for n in 0..60 {
         let body = json!({"metadata": {"name": format!("m{n:03}")}, "data": {"k": big}});
-        world.create("configmaps", body).await.unwrap();
+        fixture.create("configmaps", body).await.unwrap();
     }
-    let request = world.request(&User::api(), Operation::List, world.resource("configmaps"), None);
-    let response = world.api.handle(request).await.unwrap();
-    assert!(response.object.chunks().len() > 2, "it is never one buffer");
-    assert_eq!(names(&response.object.to_tree()).len(), 60);
+    let request =
+        fixture.request(&User::api_server(), Operation::List, fixture.resource("configmaps"), None);
+    let response = fixture.api.handle(request).await.unwrap();
+    assert!(response.object.chunks().len() > 2, "a large list is not one buffer");
+    assert_eq!(item_names(&response.object.to_json()).len(), 60);
     let (list, items) = response.object.into_list();
     assert_eq!((&list["kind"], items.count()), (&json!("ConfigMapList"), 60));
 }
 
 #[tokio::test]
-async fn tables_and_metadata_are_forms_of_the_same_answer() {
-    let world = World::new().await;
-    world.create("pods", pod("a")).await.unwrap();
-    let table =
-        world.list("pods", |it| it.form = Form::Table(IncludeObject::Metadata)).await.unwrap();
+async fn returns_table_and_metadata_formats() {
+    let fixture = ApiFixture::new().await;
+    fixture.create("pods", pod("a")).await.unwrap();
+    let table = fixture
+        .list("pods", |it| it.format = ResponseFormat::Table(IncludeObject::Metadata))
+        .await
+        .unwrap();
     assert_eq!(table["kind"], "Table");
     assert_eq!(table["columnDefinitions"][0]["name"], "Name");
     assert_eq!(table["rows"][0]["cells"][0], "a");
     assert_eq!(table["rows"][0]["object"]["kind"], "PartialObjectMetadata");
-    let metadata = world.list("pods", |it| it.form = Form::Metadata).await.unwrap();
+    let metadata = fixture.list("pods", |it| it.format = ResponseFormat::Metadata).await.unwrap();
     assert_eq!(metadata["kind"], "PartialObjectMetadataList");
     assert!(metadata["items"][0].get("spec").is_none());
-    let mut one = world.request(&User::api(), Operation::Get, world.resource("pods/a"), None);
-    one.options.form = Form::Table(IncludeObject::None);
-    assert_eq!(world.ask(one).await.unwrap()["rows"][0]["object"], Value::Null);
+    let mut get =
+        fixture.request(&User::api_server(), Operation::Get, fixture.resource("pods/a"), None);
+    get.options.format = ResponseFormat::Table(IncludeObject::None);
+    assert_eq!(fixture.send(get).await.unwrap()["rows"][0]["object"], Value::Null);
 }

@@ -1,4 +1,4 @@
-//! Tokens that others issued, and bootstrap tokens: who they make of a client.
+//! Tests of OIDC and bootstrap tokens.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,8 +9,8 @@ use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use serde_json::{Value, json};
 
-use super::world::World;
-use crate::{Authentication, TokenKeys};
+use super::fixture::ApiFixture;
+use crate::{ApiOptions, AuthenticationConfig, TokenKeys};
 
 const ISSUER: &str = "https://id.example.com";
 const CONFIG: &str = r#"
@@ -23,7 +23,7 @@ jwt:
     groups: {claim: groups, prefix: ""}
 "#;
 
-/// A key of the issuer's.
+/// An issuer's signing key.
 struct Signer {
     id: &'static str,
     pair: EcdsaKeyPair,
@@ -31,14 +31,14 @@ struct Signer {
 
 impl Signer {
     fn new(id: &'static str) -> Self {
-        let document = TokenKeys::generate().unwrap();
+        let pkcs8 = TokenKeys::generate().unwrap();
         let random = SystemRandom::new();
         let pair =
-            EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &document, &random).unwrap();
+            EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &pkcs8, &random).unwrap();
         Self { id, pair }
     }
 
-    fn public(&self) -> Value {
+    fn public_jwk(&self) -> Value {
         let point = self.pair.public_key().as_ref();
         json!({"kty": "EC", "crv": "P-256", "kid": self.id, "use": "sig",
                "x": BASE64.encode(&point[1..33]), "y": BASE64.encode(&point[33..])})
@@ -52,70 +52,74 @@ impl Signer {
     }
 }
 
-async fn review(world: &World, token: &str) -> Value {
-    let posted = json!({"spec": {"token": token}});
-    world.create("tokenreviews", posted).await.unwrap()["status"].clone()
+async fn review(fixture: &ApiFixture, token: &str) -> Value {
+    let body = json!({"spec": {"token": token}});
+    fixture.create("tokenreviews", body).await.unwrap()["status"].clone()
 }
 
 #[tokio::test]
-async fn a_token_of_another_issuer_is_believed_by_the_keys_that_it_shows() {
-    let world = World::new().await;
-    let (known, stranger) = (Signer::new("a"), Signer::new("a"));
-    let n_asked = Arc::new(AtomicUsize::new(0));
-    let (keys, counted) = (json!({"keys": [known.public()]}), n_asked.clone());
+async fn verifies_oidc_token_with_issuer_keys() {
+    let fixture = ApiFixture::new().await;
+    let (issuer_key, unknown_key) = (Signer::new("a"), Signer::new("a"));
+    let n_fetches = Arc::new(AtomicUsize::new(0));
+    let (keys, counter) = (json!({"keys": [issuer_key.public_jwk()]}), n_fetches.clone());
     let document = json!({"issuer": ISSUER, "jwks_uri": format!("{ISSUER}/keys")});
     let discovery = format!("{ISSUER}/.well-known/openid-configuration");
-    world.outside.put(&discovery, Arc::new(move |_: &Value| Some(Ok(document.clone()))));
-    let program = move |_: &Value| {
-        counted.fetch_add(1, Ordering::Relaxed);
+    fixture.egress.register(&discovery, Arc::new(move |_: &Value| Some(Ok(document.clone()))));
+    let handler = move |_: &Value| {
+        counter.fetch_add(1, Ordering::Relaxed);
         Some(Ok(keys.clone()))
     };
-    world.outside.put(&format!("{ISSUER}/keys"), Arc::new(program));
-    let now = world.api.env().wall().seconds();
+    fixture.egress.register(&format!("{ISSUER}/keys"), Arc::new(handler));
+    let now = fixture.api.env().wall().seconds();
     let claims = json!({"iss": ISSUER, "aud": ["cluster", "x"], "exp": now + 600, "sub": "jane",
                         "groups": ["dev"]});
-    let before = review(&world, &known.sign(&claims)).await;
-    assert_eq!(before["authenticated"], false, "nobody said that the issuer is to be believed");
+    let before = review(&fixture, &issuer_key.sign(&claims)).await;
+    assert_eq!(before["authenticated"], Value::Null, "the issuer is not configured yet");
 
-    world.api.believe(Authentication::parse(CONFIG, "https://own.example.com").unwrap());
-    let user = review(&world, &known.sign(&claims)).await["user"].clone();
+    let authentication =
+        Some(AuthenticationConfig::parse(CONFIG, "https://own.example.com").unwrap());
+    let fixture = fixture.with_options(ApiOptions { authentication, ..ApiOptions::default() });
+    let user = review(&fixture, &issuer_key.sign(&claims)).await["user"].clone();
     assert_eq!(user, json!({"username": "id:jane", "groups": ["dev", "system:authenticated"]}));
-    for (signer, field, value, words) in [
-        (&stranger, "sub", json!("jane"), "no key of the issuer fits the signature"),
-        (&known, "exp", json!(now - 1), "the token has expired"),
-        (&known, "exp", json!(null), "the token has expired"),
-        (&known, "nbf", json!(now + 900), "token is not valid yet"),
-        (&known, "aud", json!("other"), "token audiences"),
-        (&known, "sub", json!(""), "the token gives no username"),
-        (&known, "iss", json!("https://else.example.com"), "not a token of this cluster"),
+    for (signer, field, value, expected) in [
+        (&unknown_key, "sub", json!("jane"), "none of the issuer's keys matches the signature"),
+        (&issuer_key, "exp", json!(now - 1), "the token has expired"),
+        (&issuer_key, "exp", json!(null), "the token has expired"),
+        (&issuer_key, "nbf", json!(now + 900), "token is not valid yet"),
+        (&issuer_key, "aud", json!("other"), "token audiences"),
+        (&issuer_key, "sub", json!(""), "username is missing"),
+        (&issuer_key, "iss", json!("https://else.example.com"), "invalid bearer token"),
     ] {
         let mut claims = claims.clone();
         claims[field] = value;
-        let status = review(&world, &signer.sign(&claims)).await;
-        assert_eq!(status["authenticated"], false, "{claims}");
-        let why = status["error"].as_str().unwrap();
-        assert!(why.contains(words), "{claims}: {why}");
+        let status = review(&fixture, &signer.sign(&claims)).await;
+        assert_eq!(status["authenticated"], Value::Null, "{claims}");
+        let message = status["error"].as_str().unwrap();
+        assert!(message.contains(expected), "{claims}: {message}");
     }
-    assert_eq!(n_asked.load(Ordering::Relaxed), 1, "keys are kept");
+    assert_eq!(n_fetches.load(Ordering::Relaxed), 1, "keys are cached");
 }
 
 #[tokio::test]
-async fn an_issuer_that_does_not_answer_is_told_of() {
-    let world = World::new().await;
-    world.api.believe(Authentication::parse(CONFIG, "https://own.example.com").unwrap());
+async fn reports_unreachable_issuer() {
+    let fixture = ApiFixture::new().await;
+    let authentication =
+        Some(AuthenticationConfig::parse(CONFIG, "https://own.example.com").unwrap());
+    let fixture = fixture.with_options(ApiOptions { authentication, ..ApiOptions::default() });
     let claims = json!({"iss": ISSUER, "aud": "cluster", "sub": "jane"});
-    let status = review(&world, &Signer::new("a").sign(&claims)).await;
-    let why = status["error"].as_str().unwrap();
-    assert!(why.contains("/.well-known/openid-configuration: no such host"), "{why}");
+    let status = review(&fixture, &Signer::new("a").sign(&claims)).await;
+    let message = status["error"].as_str().unwrap();
+    assert!(message.contains("/.well-known/openid-configuration: no such host"), "{message}");
 }
 
 #[tokio::test]
-async fn a_bootstrap_token_is_known_by_its_secret() {
-    let world = World::new().await;
-    let request = world.request(
-        &crate::User::api(),
+async fn verifies_bootstrap_token_against_secret() {
+    let fixture = ApiFixture::new().await;
+    let request = fixture.request(
+        &crate::User::api_server(),
         crate::Operation::Create,
-        world.resource("secrets").in_namespace("kube-system"),
+        fixture.resource("secrets").in_namespace("kube-system"),
         Some(json!({
             "metadata": {"name": "bootstrap-token-abcdef"},
             "type": "bootstrap.kubernetes.io/token",
@@ -123,11 +127,11 @@ async fn a_bootstrap_token_is_known_by_its_secret() {
                            "usage-bootstrap-authentication": "true"},
         })),
     );
-    world.ask(request).await.unwrap();
-    let status = review(&world, "abcdef.0123456789abcdef").await;
+    fixture.send(request).await.unwrap();
+    let status = review(&fixture, "abcdef.0123456789abcdef").await;
     assert_eq!(status["user"]["username"], "system:bootstrap:abcdef");
     let groups = json!(["system:bootstrappers", "system:authenticated"]);
     assert_eq!(status["user"]["groups"], groups);
-    let status = review(&world, "abcdef.0123456789abcdeg").await;
-    assert_eq!(status["error"], "bootstrap token abcdef: its secret part is wrong");
+    let status = review(&fixture, "abcdef.0123456789abcdeg").await;
+    assert_eq!(status["error"], "bootstrap token abcdef: the token does not match its Secret");
 }

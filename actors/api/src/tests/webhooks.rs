@@ -1,4 +1,4 @@
-//! Admission webhooks: what they are told, what they change and refuse, and what their silence does.
+//! Tests of admission webhooks: their requests, mutations, denials and timeouts.
 
 use std::sync::{Arc, Mutex};
 
@@ -8,26 +8,27 @@ use futures::FutureExt;
 use kactor_protocol::store::{Key, Propose, Write};
 use serde_json::{Value, json};
 
-use super::world::{World, config_map, deployment, pod};
-use crate::outside::Program;
+use super::fixture::{ApiFixture, config_map, deployment, pod};
+use crate::egress::MockHandler;
 use crate::{DryRun, Operation, User};
 
-/// What a webhook was told, in order.
-type Heard = Arc<Mutex<Vec<Value>>>;
+/// The admission requests that a webhook received, in order.
+type ReceivedRequests = Arc<Mutex<Vec<Value>>>;
 
-/// Configures a webhook for ConfigMaps, with some fields changed. `answer` gives its response; `Null` is silence.
-async fn configure(
-    world: &World,
+/// Configures a webhook for ConfigMaps, with some fields overridden. `reply` returns its response; `Null` makes it
+/// hang.
+async fn configure_webhook(
+    fixture: &ApiFixture,
     (phase, name): (&str, &str),
-    changes: Value,
-    answer: fn(&Value) -> Value,
-) -> Heard {
-    let heard = Heard::default();
-    let told = heard.clone();
-    let program: Program = Arc::new(move |review: &Value| {
+    overrides: Value,
+    reply: fn(&Value) -> Value,
+) -> ReceivedRequests {
+    let received = ReceivedRequests::default();
+    let log = received.clone();
+    let handler: MockHandler = Arc::new(move |review: &Value| {
         let request = &review["request"];
-        told.lock().unwrap().push(request.clone());
-        let mut response = answer(request);
+        log.lock().unwrap().push(request.clone());
+        let mut response = reply(request);
         if response.is_null() {
             return None;
         }
@@ -38,7 +39,7 @@ async fn configure(
         Some(Ok(review))
     });
     let url = format!("https://{name}.example.com/");
-    world.outside.put(&url, program);
+    fixture.egress.register(&url, handler);
     let mut webhook = json!({
         "name": format!("{name}.hooks.example.com"),
         "clientConfig": {"url": url},
@@ -47,12 +48,12 @@ async fn configure(
         "timeoutSeconds": 1,
         "rules": [rule(&["*"], "", "configmaps")],
     });
-    for (key, value) in changes.as_object().unwrap() {
+    for (key, value) in overrides.as_object().unwrap() {
         webhook[key] = value.clone();
     }
     let configuration = json!({"metadata": {"name": name}, "webhooks": [webhook]});
-    world.create(&format!("{phase}webhookconfigurations"), configuration).await.unwrap();
-    heard
+    fixture.create(&format!("{phase}webhookconfigurations"), configuration).await.unwrap();
+    received
 }
 
 fn rule(operations: &[&str], group: &str, resource: &str) -> Value {
@@ -68,35 +69,40 @@ fn allow(_: &Value) -> Value {
     json!({"allowed": true})
 }
 
-fn patch(operations: &Value) -> Value {
+fn patch_response(operations: &Value) -> Value {
     let patch = STANDARD.encode(operations.to_string());
     json!({"allowed": true, "patchType": "JSONPatch", "patch": patch})
 }
 
-fn n_heard(heard: &Heard) -> usize {
-    heard.lock().unwrap().len()
+fn n_received(received: &ReceivedRequests) -> usize {
+    received.lock().unwrap().len()
 }
 
 #[tokio::test]
-async fn a_mutating_webhook_changes_what_is_written_and_may_speak_beside_it() {
-    let world = World::new().await;
-    let heard = configure(&world, ("mutating", "a"), json!({}), |_| {
-        let mut answer = patch(&json!([{"op": "add", "path": "/data/by", "value": "a"}]));
-        answer["warnings"] = json!(["mind the gap"]);
-        answer["auditAnnotations"] = json!({"why": "because"});
-        answer
+async fn mutating_webhook_patches_warns_and_annotates() {
+    let fixture = ApiFixture::new().await;
+    let received = configure_webhook(&fixture, ("mutating", "a"), json!({}), |_| {
+        let mut reply = patch_response(&json!([{"op": "add", "path": "/data/by", "value": "a"}]));
+        reply["warnings"] = json!(["test warning"]);
+        reply["auditAnnotations"] = json!({"why": "because"});
+        reply
     })
     .await;
     let (create, body) = (Operation::Create, config_map("m"));
-    let request = world.request(&User::api(), create, world.resource("configmaps"), Some(body));
-    let response = world.api.handle(request).await.unwrap();
-    assert_eq!(response.warnings, ["mind the gap"]);
+    let request =
+        fixture.request(&User::api_server(), create, fixture.resource("configmaps"), Some(body));
+    let response = fixture.api.handle(request).await.unwrap();
+    assert_eq!(response.warnings, ["test warning"]);
     assert_eq!(response.annotations["a.hooks.example.com/why"], "because");
-    let made = response.object.to_tree();
-    assert_eq!(made["data"], json!({"k": "v", "by": "a"}));
-    assert_eq!(world.get("configmaps/m").await.unwrap(), made, "what was answered stands");
+    let created = response.object.to_json();
+    assert_eq!(created["data"], json!({"k": "v", "by": "a"}));
+    assert_eq!(
+        fixture.get("configmaps/m").await.unwrap(),
+        created,
+        "the response matches the stored object"
+    );
 
-    let told = heard.lock().unwrap()[0].clone();
+    let sent = received.lock().unwrap()[0].clone();
     for (field, expected) in [
         ("operation", json!("CREATE")),
         ("name", json!("m")),
@@ -106,128 +112,130 @@ async fn a_mutating_webhook_changes_what_is_written_and_may_speak_beside_it() {
         ("dryRun", json!(false)),
         ("oldObject", Value::Null),
     ] {
-        assert_eq!(told[field], expected, "{field}");
+        assert_eq!(sent[field], expected, "{field}");
     }
-    assert_eq!(told["userInfo"]["username"], "system:apiserver");
-    assert_eq!(told["options"]["kind"], "CreateOptions");
-    let metadata = &told["object"]["metadata"];
-    assert!(metadata.get("uid").is_none(), "it has no identity yet: {metadata}");
+    assert_eq!(sent["userInfo"]["username"], "system:apiserver");
+    assert_eq!(sent["options"]["kind"], "CreateOptions");
+    let metadata = &sent["object"]["metadata"];
+    assert!(metadata.get("uid").is_none(), "the object has no UID yet: {metadata}");
 }
 
 #[tokio::test]
-async fn a_denial_is_the_answer_and_nothing_is_written() {
-    let world = World::new().await;
-    let heard = configure(&world, ("validating", "a"), json!({}), |request| {
-        let denied = json!({"allowed": false, "status": {"code": 403, "message": "not today"}});
+async fn denial_is_returned_and_nothing_is_written() {
+    let fixture = ApiFixture::new().await;
+    let received = configure_webhook(&fixture, ("validating", "a"), json!({}), |request| {
+        let denied = json!({"allowed": false, "status": {"code": 403, "message": "invalid value"}});
         if request["object"]["data"]["k"] == "bad" { denied } else { allow(request) }
     })
     .await;
-    world.create("configmaps", config_map("m")).await.unwrap();
-    let mut change = world.get("configmaps/m").await.unwrap();
+    fixture.create("configmaps", config_map("m")).await.unwrap();
+    let mut change = fixture.get("configmaps/m").await.unwrap();
     change["data"]["k"] = json!("bad");
-    let before = world.api.store().revision();
-    let denied = world.update("configmaps/m", change).await.unwrap_err();
+    let before = fixture.api.store().revision();
+    let denied = fixture.update("configmaps/m", change).await.unwrap_err();
     assert_eq!(denied.code, 403);
     assert_eq!(
         denied.message,
-        r#"admission webhook "a.hooks.example.com" denied the request: not today"#
+        r#"admission webhook "a.hooks.example.com" denied the request: invalid value"#
     );
-    assert_eq!(world.api.store().revision(), before);
-    let told = heard.lock().unwrap()[1].clone();
+    assert_eq!(fixture.api.store().revision(), before);
+    let sent = received.lock().unwrap()[1].clone();
     assert_eq!(
-        (&told["operation"], &told["oldObject"]["data"]["k"]),
+        (&sent["operation"], &sent["oldObject"]["data"]["k"]),
         (&json!("UPDATE"), &json!("v"))
     );
 }
 
 #[tokio::test]
-async fn silence_refuses_unless_it_is_to_be_ignored() {
-    let world = World::new().await;
+async fn timeout_follows_failure_policy() {
+    let fixture = ApiFixture::new().await;
     let ignore = json!({"failurePolicy": "Ignore"});
-    let ignored = configure(&world, ("mutating", "a"), ignore, |_| Value::Null).await;
-    world.create("configmaps", config_map("m")).await.unwrap();
-    assert_eq!(n_heard(&ignored), 1);
+    let ignored = configure_webhook(&fixture, ("mutating", "a"), ignore, |_| Value::Null).await;
+    fixture.create("configmaps", config_map("m")).await.unwrap();
+    assert_eq!(n_received(&ignored), 1);
 
-    configure(&world, ("validating", "b"), json!({}), |_| Value::Null).await;
-    let failed = world.create("configmaps", config_map("n")).await.unwrap_err();
+    configure_webhook(&fixture, ("validating", "b"), json!({}), |_| Value::Null).await;
+    let failed = fixture.create("configmaps", config_map("n")).await.unwrap_err();
     assert_eq!(failed.code, 500);
     assert_eq!(
         failed.message,
         r#"Internal error occurred: failed calling webhook "b.hooks.example.com": failed to call webhook: Post "https://b.example.com/?timeout=1s": context deadline exceeded"#
     );
-    assert_eq!(world.get("configmaps/n").await.unwrap_err().code, 404);
+    assert_eq!(fixture.get("configmaps/n").await.unwrap_err().code, 404);
 }
 
 #[tokio::test]
-async fn who_wants_to_know_of_later_changes_is_asked_once_more() {
-    let world = World::new().await;
-    // Each copies the word that the last one adds.
-    fn copies(request: &Value) -> Value {
+async fn reinvokes_if_needed_webhook_after_later_change() {
+    let fixture = ApiFixture::new().await;
+    // The first two webhooks copy the value that the last one adds.
+    fn copy_word(request: &Value) -> Value {
         let word = &request["object"]["data"]["word"];
         match word.is_null() {
             true => allow(request),
-            false => patch(&json!([{"op": "add", "path": "/data/copy", "value": word}])),
+            false => patch_response(&json!([{"op": "add", "path": "/data/copy", "value": word}])),
         }
     }
     let if_needed = json!({"reinvocationPolicy": "IfNeeded"});
-    let again = configure(&world, ("mutating", "a"), if_needed, copies).await;
-    let never = configure(&world, ("mutating", "b"), json!({}), copies).await;
-    let last = configure(&world, ("mutating", "c"), json!({}), |_| {
-        patch(&json!([{"op": "add", "path": "/data/word", "value": "w"}]))
+    let reinvoked = configure_webhook(&fixture, ("mutating", "a"), if_needed, copy_word).await;
+    let not_reinvoked = configure_webhook(&fixture, ("mutating", "b"), json!({}), copy_word).await;
+    let last = configure_webhook(&fixture, ("mutating", "c"), json!({}), |_| {
+        patch_response(&json!([{"op": "add", "path": "/data/word", "value": "w"}]))
     })
     .await;
-    let made = world.create("configmaps", config_map("m")).await.unwrap();
-    assert_eq!(made["data"], json!({"k": "v", "word": "w", "copy": "w"}));
-    assert_eq!([&again, &never, &last].map(n_heard), [2, 1, 1]);
+    let created = fixture.create("configmaps", config_map("m")).await.unwrap();
+    assert_eq!(created["data"], json!({"k": "v", "word": "w", "copy": "w"}));
+    assert_eq!([&reinvoked, &not_reinvoked, &last].map(n_received), [2, 1, 1]);
 }
 
 #[tokio::test]
-async fn a_dry_run_is_told_as_one() {
-    let world = World::new().await;
-    let heard = configure(&world, ("validating", "a"), json!({}), allow).await;
+async fn passes_dry_run_flag() {
+    let fixture = ApiFixture::new().await;
+    let received = configure_webhook(&fixture, ("validating", "a"), json!({}), allow).await;
     let (create, body) = (Operation::Create, config_map("m"));
-    let mut request = world.request(&User::api(), create, world.resource("configmaps"), Some(body));
+    let mut request =
+        fixture.request(&User::api_server(), create, fixture.resource("configmaps"), Some(body));
     request.options.dry_run = DryRun::All;
-    world.ask(request).await.unwrap();
-    let told = heard.lock().unwrap()[0].clone();
-    assert_eq!((&told["dryRun"], &told["options"]["dryRun"]), (&json!(true), &json!(["All"])));
-    assert_eq!(world.get("configmaps/m").await.unwrap_err().code, 404);
+    fixture.send(request).await.unwrap();
+    let sent = received.lock().unwrap()[0].clone();
+    assert_eq!((&sent["dryRun"], &sent["options"]["dryRun"]), (&json!(true), &json!(["All"])));
+    assert_eq!(fixture.get("configmaps/m").await.unwrap_err().code, 404);
 }
 
 #[tokio::test]
-async fn a_deletion_and_a_stream_can_be_refused() {
-    let world = World::new().await;
-    world.create("configmaps", config_map("m")).await.unwrap();
+async fn webhook_can_deny_delete_and_connect() {
+    let fixture = ApiFixture::new().await;
+    fixture.create("configmaps", config_map("m")).await.unwrap();
     let deletes = json!({"rules": [rule(&["DELETE"], "", "configmaps")]});
-    let refuse = |_: &Value| json!({"allowed": false});
-    let heard = configure(&world, ("validating", "a"), deletes, refuse).await;
-    let denied = world.delete("configmaps/m", json!({"gracePeriodSeconds": 3})).await.unwrap_err();
+    let deny = |_: &Value| json!({"allowed": false});
+    let received = configure_webhook(&fixture, ("validating", "a"), deletes, deny).await;
+    let denied =
+        fixture.delete("configmaps/m", json!({"gracePeriodSeconds": 3})).await.unwrap_err();
     assert_eq!(
         (denied.code, denied.message.as_str()),
         (400, r#"admission webhook "a.hooks.example.com" denied the request without explanation"#)
     );
-    assert!(world.get("configmaps/m").await.is_ok());
-    let told = heard.lock().unwrap()[0].clone();
-    assert_eq!((&told["object"], &told["oldObject"]["data"]["k"]), (&Value::Null, &json!("v")));
-    assert_eq!(told["options"]["gracePeriodSeconds"], 3);
+    assert!(fixture.get("configmaps/m").await.is_ok());
+    let sent = received.lock().unwrap()[0].clone();
+    assert_eq!((&sent["object"], &sent["oldObject"]["data"]["k"]), (&Value::Null, &json!("v")));
+    assert_eq!(sent["options"]["gracePeriodSeconds"], 3);
 
     let connects = json!({"rules": [rule(&["CONNECT"], "", "pods/exec")]});
-    let heard = configure(&world, ("validating", "b"), connects, refuse).await;
-    let (user, resource) = (User::api(), world.resource("pods/p/exec"));
-    let caller = world.request(&user, Operation::Get, resource.clone(), None).caller;
+    let received = configure_webhook(&fixture, ("validating", "b"), connects, deny).await;
+    let (user, resource) = (User::api_server(), fixture.resource("pods/p/exec"));
+    let caller = fixture.request(&user, Operation::Get, resource.clone(), None).caller;
     let options = json!({"command": ["sh"]});
-    let asked = world.api.admit_connect(&caller, &resource, options, world.deadline()).await;
-    assert_eq!(asked.unwrap_err().code, 400);
-    let told = heard.lock().unwrap()[0].clone();
-    assert_eq!(told["object"]["kind"], "PodExecOptions");
-    assert_eq!((&told["subResource"], &told["name"]), (&json!("exec"), &json!("p")));
+    let result = fixture.api.admit_connect(&caller, &resource, options, fixture.deadline()).await;
+    assert_eq!(result.unwrap_err().code, 400);
+    let sent = received.lock().unwrap()[0].clone();
+    assert_eq!(sent["object"]["kind"], "PodExecOptions");
+    assert_eq!((&sent["subResource"], &sent["name"]), (&json!("exec"), &json!("p")));
 }
 
 #[tokio::test]
-async fn a_webhook_hears_only_of_what_it_selects() {
+async fn calls_webhook_only_for_matching_requests() {
     let labels = |key: &str, value: &str| json!({"matchLabels": {key: value}});
     let condition = |text: &str| json!([{"name": "c", "expression": text}]);
-    for (changes, n) in [
+    for (overrides, expected_calls) in [
         (json!({}), 1),
         (json!({"rules": [rule(&["UPDATE"], "", "configmaps")]}), 0),
         (json!({"rules": [rule(&["CREATE"], "*", "*")]}), 1),
@@ -238,94 +246,119 @@ async fn a_webhook_hears_only_of_what_it_selects() {
         (json!({"matchConditions": condition("object.data.k == 'v'")}), 1),
         (json!({"matchConditions": condition("request.operation == 'DELETE'")}), 0),
     ] {
-        let world = World::new().await;
-        let heard = configure(&world, ("validating", "a"), changes.clone(), allow).await;
+        let fixture = ApiFixture::new().await;
+        let received =
+            configure_webhook(&fixture, ("validating", "a"), overrides.clone(), allow).await;
         let mut body = config_map("m");
         body["metadata"]["labels"] = json!({"app": "web"});
-        world.create("configmaps", body).await.unwrap();
-        assert_eq!(n_heard(&heard), n, "{changes}");
+        fixture.create("configmaps", body).await.unwrap();
+        assert_eq!(n_received(&received), expected_calls, "{overrides}");
     }
 }
 
 #[tokio::test]
-async fn a_rule_means_the_other_versions_of_a_resource_too() {
-    for (policy, n) in [("Equivalent", 1), ("Exact", 0)] {
-        let world = World::new().await;
+async fn equivalent_match_policy_converts_object() {
+    for (policy, expected_calls) in [("Equivalent", 1), ("Exact", 0)] {
+        let fixture = ApiFixture::new().await;
         let rules = [rule(&["CREATE"], "events.k8s.io", "events")];
-        let changes = json!({"rules": rules, "matchPolicy": policy});
-        let heard = configure(&world, ("mutating", "a"), changes, |_| {
-            patch(&json!([{"op": "replace", "path": "/note", "value": "changed"}]))
+        let overrides = json!({"rules": rules, "matchPolicy": policy});
+        let received = configure_webhook(&fixture, ("mutating", "a"), overrides, |_| {
+            patch_response(&json!([{"op": "replace", "path": "/note", "value": "changed"}]))
         })
         .await;
-        let body = json!({"metadata": {"name": "e"}, "reason": "Started", "message": "told", "type": "Normal",
+        let body = json!({"metadata": {"name": "e"}, "reason": "Started", "message": "original", "type": "Normal",
                           "involvedObject": {"kind": "Pod", "name": "a", "namespace": "default"}});
-        let made = world.create("events", body).await.unwrap();
-        assert_eq!(n_heard(&heard), n, "{policy}");
-        assert_eq!(made["message"], if n == 1 { "changed" } else { "told" });
-        for told in &*heard.lock().unwrap() {
-            let groups = (&told["kind"]["group"], &told["requestKind"]["group"]);
+        let created = fixture.create("events", body).await.unwrap();
+        assert_eq!(n_received(&received), expected_calls, "{policy}");
+        assert_eq!(created["message"], if expected_calls == 1 { "changed" } else { "original" });
+        for sent in &*received.lock().unwrap() {
+            let groups = (&sent["kind"]["group"], &sent["requestKind"]["group"]);
             assert_eq!(groups, (&json!("events.k8s.io"), &json!("")));
-            assert_eq!(told["object"]["note"], "told");
+            assert_eq!(sent["object"]["note"], "original");
         }
     }
 }
 
 #[tokio::test]
-async fn a_scale_and_an_action_are_told_as_what_was_sent() {
-    let world = World::new().await;
-    world.create("deployments", deployment("web")).await.unwrap();
+async fn subresources_are_sent_as_their_own_kind() {
+    let fixture = ApiFixture::new().await;
+    fixture.create("deployments", deployment("web")).await.unwrap();
     let scales = json!({"rules": [rule(&["UPDATE"], "apps", "deployments/scale")]});
-    let heard = configure(&world, ("mutating", "a"), scales, |_| {
-        patch(&json!([{"op": "replace", "path": "/spec/replicas", "value": 7}]))
+    let received = configure_webhook(&fixture, ("mutating", "a"), scales, |_| {
+        patch_response(&json!([{"op": "replace", "path": "/spec/replicas", "value": 7}]))
     })
     .await;
-    let mut scale = world.get("deployments/web/scale").await.unwrap();
+    let mut scale = fixture.get("deployments/web/scale").await.unwrap();
     scale["spec"]["replicas"] = json!(4);
-    let answer = world.update("deployments/web/scale", scale).await.unwrap();
-    assert_eq!(answer["spec"]["replicas"], 7);
-    assert_eq!(heard.lock().unwrap()[0]["object"]["spec"]["replicas"], 4);
+    let reply = fixture.update("deployments/web/scale", scale).await.unwrap();
+    assert_eq!(reply["spec"]["replicas"], 7);
+    assert_eq!(received.lock().unwrap()[0]["object"]["spec"]["replicas"], 4);
 
-    world.create("pods", pod("p")).await.unwrap();
+    fixture.create("pods", pod("p")).await.unwrap();
     let evictions = json!({"rules": [rule(&["*"], "", "pods/*")]});
-    let heard = configure(&world, ("validating", "b"), evictions, allow).await;
+    let received = configure_webhook(&fixture, ("validating", "b"), evictions, allow).await;
     let eviction = json!({"metadata": {"name": "p"}});
-    world.create("pods/p/eviction", eviction).await.unwrap();
-    let told = heard.lock().unwrap().clone();
-    let kinds: Vec<&Value> = told.iter().map(|it| &it["object"]["kind"]).collect();
-    assert_eq!(kinds, ["Eviction"], "the deletion that follows was asked about with it");
+    fixture.create("pods/p/eviction", eviction).await.unwrap();
+    let sent = received.lock().unwrap().clone();
+    let kinds: Vec<&Value> = sent.iter().map(|it| &it["object"]["kind"]).collect();
+    assert_eq!(kinds, ["Eviction"], "the resulting deletion is not admitted separately");
 }
 
 #[tokio::test]
-async fn nobody_is_asked_about_webhooks_themselves() {
-    let world = World::new().await;
-    let all = json!({"rules": [rule(&["*"], "*", "*/*")]});
-    let heard = configure(&world, ("validating", "a"), all, |_| json!({"allowed": false})).await;
-    assert_eq!(world.create("configmaps", config_map("m")).await.unwrap_err().code, 400);
-    world.delete("validatingwebhookconfigurations/a", json!({})).await.unwrap();
-    world.create("configmaps", config_map("m")).await.unwrap();
-    assert_eq!(n_heard(&heard), 1);
+async fn webhook_configurations_bypass_webhooks() {
+    let fixture = ApiFixture::new().await;
+    let match_all = json!({"rules": [rule(&["*"], "*", "*/*")]});
+    let received =
+        configure_webhook(&fixture, ("validating", "a"), match_all, |_| json!({"allowed": false}))
+            .await;
+    assert_eq!(fixture.create("configmaps", config_map("m")).await.unwrap_err().code, 400);
+    fixture.delete("validatingwebhookconfigurations/a", json!({})).await.unwrap();
+    fixture.create("configmaps", config_map("m")).await.unwrap();
+    assert_eq!(n_received(&received), 1);
 }
 
 #[tokio::test]
-async fn a_webhook_hears_of_a_generated_name_once_however_often_it_is_decided() {
-    let world = World::new().await;
-    configure(&world, ("validating", "a"), json!({}), allow).await;
-    let (store, deadline) = (world.api.store().clone(), world.deadline());
-    let n_asked = Arc::new(Mutex::new(0));
-    let count = n_asked.clone();
-    let refuse = move |review: &Value| {
+async fn retry_with_generated_name_calls_webhook_once() {
+    let fixture = ApiFixture::new().await;
+    configure_webhook(&fixture, ("validating", "a"), json!({}), allow).await;
+    let (store, deadline) = (fixture.api.store().clone(), fixture.deadline());
+    let n_calls = Arc::new(Mutex::new(0));
+    let count = n_calls.clone();
+    let deny = move |review: &Value| {
         *count.lock().unwrap() += 1;
-        // Others write meanwhile, so the refusal is looked into again.
+        // A concurrent write makes the API retry after the denial.
         let key = Key::new("kactor.internal", "tests", "", "others").unwrap();
-        let other = store.propose(Propose::one(Write::Touch { key }), deadline);
-        other.now_or_never().expect("a store in memory answers at once").unwrap();
+        let other = store.propose(Propose::single_write(Write::Touch { key }), deadline);
+        other.now_or_never().expect("an in-memory store commits immediately").unwrap();
         let status = json!({"reason": "Forbidden", "code": 403});
         let response = json!({"uid": review["request"]["uid"], "allowed": false, "status": status});
         let version = &review["apiVersion"];
         Some(Ok(json!({"apiVersion": version, "kind": "AdmissionReview", "response": response})))
     };
-    world.outside.put("https://a.example.com/", Arc::new(refuse));
+    fixture.egress.register("https://a.example.com/", Arc::new(deny));
     let body = json!({"metadata": {"generateName": "m-"}});
-    assert_eq!(world.create("configmaps", body).await.unwrap_err().code, 403);
-    assert_eq!(*n_asked.lock().unwrap(), 1);
+    assert_eq!(fixture.create("configmaps", body).await.unwrap_err().code, 403);
+    assert_eq!(*n_calls.lock().unwrap(), 1);
+}
+
+#[tokio::test]
+async fn webhooks_see_and_may_remove_resource_version_of_create() {
+    let fixture = ApiFixture::new().await;
+    let mut body = config_map("m");
+    body["metadata"]["resourceVersion"] = json!("7");
+    let received_version = |received: &ReceivedRequests| {
+        received.lock().unwrap().last().unwrap()["object"]["metadata"]["resourceVersion"].clone()
+    };
+    let validating = configure_webhook(&fixture, ("validating", "v"), json!({}), allow).await;
+    let status = fixture.create("configmaps", body.clone()).await.unwrap_err();
+    assert_eq!(status.message, "resourceVersion should not be set on objects to be created");
+    assert_eq!(received_version(&validating), "7");
+
+    let mutating = configure_webhook(&fixture, ("mutating", "a"), json!({}), |_| {
+        patch_response(&json!([{"op": "remove", "path": "/metadata/resourceVersion"}]))
+    })
+    .await;
+    fixture.create("configmaps", body).await.unwrap();
+    assert_eq!(received_version(&mutating), "7");
+    assert_eq!(received_version(&validating), Value::Null);
 }

@@ -1,4 +1,4 @@
-//! What a watch gives, and how it is written into the answer.
+//! Watch events and their wire format.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kactor_protocol::ids::Revision;
@@ -10,7 +10,7 @@ pub enum EventType {
     Modified,
     Deleted,
     Bookmark,
-    /// The object is a `Status`; the watch ends behind it.
+    /// The object is a `Status`, and the watch ends after this event.
     Error,
 }
 
@@ -26,7 +26,7 @@ impl EventType {
     }
 }
 
-/// One event. `object` is JSON with its `resourceVersion` inside.
+/// One watch event. `object` is JSON that includes its `resourceVersion`.
 #[derive(Debug, Clone)]
 pub struct WatchEvent {
     pub event_type: EventType,
@@ -35,7 +35,7 @@ pub struct WatchEvent {
 }
 
 impl WatchEvent {
-    /// The event as one line of the answer: `{"type":"ADDED","object":{…}}` and a newline.
+    /// Encodes the event as one line of the response: `{"type":"ADDED","object":{…}}` and a newline.
     pub fn to_line(&self) -> Bytes {
         let mut line = BytesMut::with_capacity(self.object.len() + 40);
         line.put_slice(b"{\"type\":\"");

@@ -1,287 +1,314 @@
-//! Everybody who has a say in a request, in Kubernetes' order: policies before webhooks, mutating ones one after the other,
-//! validating webhooks side by side.
+//! Runs dynamic admission in Kubernetes' order: policies before webhooks, mutating ones sequentially, and validating
+//! webhooks concurrently.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use kactor_objects::json;
 use kactor_objects::kinds::webhook_configuration::GROUP;
-use kactor_objects::registry::{Access, Kind};
+use kactor_objects::registry::{Kind, SubresourceAccess};
 use kactor_objects::status::Status;
-use kactor_objects::tree;
 use kactor_schema::patch::json_patch;
 use serde_json::Value;
 
-use super::Hooks;
-use super::consult::{Heard, Invited, Occasion};
-use super::hook::{Hook, Subject, Versions};
-use super::rounds::{Member, Rounds};
-use crate::conversion::webhook_of;
+use super::call::{AdmissionAttributes, MatchedWebhook, WebhookResult};
+use super::reinvocation::{MutatorId, ReinvocationTracker};
+use super::webhook::{AdmissionWebhook, MatchPolicy, RuleInput};
+use super::{AdmissionConfig, AdmissionConfigCache};
+use crate::admission_output::AdmissionOutput;
+use crate::conversion::conversion_webhook;
 use crate::fields::{self, BodyKind};
-use crate::told::Told;
 
-/// Who may change the object of a request.
-pub(crate) struct Mutation {
-    hooks: Arc<Hooks>,
-    /// The webhooks that have a rule for the request.
-    invited: Vec<Invited>,
+/// The state of the mutating phase of one request.
+pub(crate) struct MutationState {
+    config: Arc<AdmissionConfig>,
+    /// The webhooks whose rules match the request.
+    matched: Vec<MatchedWebhook>,
     has_policies: bool,
-    rounds: Rounds,
+    reinvocations: ReinvocationTracker,
 }
 
-impl Mutation {
-    pub fn concerns_nobody(&self) -> bool {
-        self.invited.is_empty() && !self.has_policies
+impl MutationState {
+    pub fn is_empty(&self) -> bool {
+        self.matched.is_empty() && !self.has_policies
     }
 
-    /// Somebody else changed the object.
-    pub fn note_change(&mut self) {
-        self.rounds.note_change();
+    /// Records that a built-in plugin changed the object.
+    pub fn record_change(&mut self) {
+        self.reinvocations.record_change();
     }
 }
 
-impl Occasion<'_> {
-    pub fn mutation(&self) -> Mutation {
-        let hooks = self.api.hooks();
-        let invited = self.invited(&hooks.mutating);
-        let has_policies = hooks.policies.may_change(self);
-        Mutation { hooks, invited, has_policies, rounds: Rounds::default() }
+impl AdmissionAttributes<'_> {
+    pub fn start_mutation(&self, configs: &AdmissionConfigCache) -> MutationState {
+        let config = configs.current();
+        let matched = self.match_webhooks(&config.mutating);
+        let has_policies = config.policies.may_mutate(self);
+        MutationState {
+            config,
+            matched,
+            has_policies,
+            reinvocations: ReinvocationTracker::default(),
+        }
     }
 
-    /// One round. True: somebody changed the object.
+    /// Runs one round of mutating policies and webhooks. Returns whether the object changed.
     pub async fn mutate(
         &self,
-        mutation: &mut Mutation,
+        mutation: &mut MutationState,
         object: &mut Option<Value>,
         old: Option<&Value>,
-        told: &mut Told,
+        output: &mut AdmissionOutput,
     ) -> Result<bool, Status> {
-        let Mutation { hooks, invited, has_policies, rounds } = mutation;
+        let MutationState { config, matched, has_policies, reinvocations } = mutation;
         let mut has_changed = false;
         if *has_policies {
-            let mut state = (std::mem::take(rounds), object.take());
-            let changing = self.with_rights(&mut state, |(rounds, object)| {
-                self.change_by_policies(&hooks.policies, rounds, object, old)
-            });
-            let changed = changing.await;
-            (*rounds, *object) = state;
+            let mut state = (std::mem::take(reinvocations), object.take());
+            let apply_policies =
+                self.with_permission_checks(&mut state, |(reinvocations, object)| {
+                    self.apply_mutating_policies(&config.policies, reinvocations, object, old)
+                });
+            let changed = apply_policies.await;
+            (*reinvocations, *object) = state;
             has_changed = changed?;
         }
-        for it in &*invited {
-            let member = Member::Webhook(it.index);
-            if !rounds.asks(&member) {
+        for it in &*matched {
+            let mutator = MutatorId::Webhook(it.index);
+            if !reinvocations.should_invoke(&mutator) {
                 continue;
             }
-            let shown = self.shown(it, object.as_ref()).await?;
-            let before = self.shown(it, old).await?;
-            let asked = self.consult(it, rounds.number(), (shown.as_deref(), before.as_deref()));
-            let Some(heard) = asked.await? else { continue };
-            let changed = self.patched(it, shown.as_deref(), &heard).await?;
-            drop(shown);
-            told.extend(heard.told);
+            let versioned = self.convert_for_webhook(it, object.as_ref()).await?;
+            let versioned_old = self.convert_for_webhook(it, old).await?;
+            let call = self.invoke_webhook(
+                it,
+                reinvocations.round(),
+                (versioned.as_deref(), versioned_old.as_deref()),
+            );
+            let Some(result) = call.await? else { continue };
+            let changed = self.apply_webhook_patch(it, versioned.as_deref(), &result).await?;
+            drop(versioned);
+            output.extend(result.output);
             if changed.is_some() && changed != *object {
                 *object = changed;
                 has_changed = true;
-                rounds.note_change();
+                reinvocations.record_change();
             }
-            rounds.note(member, it.hook.reinvocation);
+            reinvocations.record_invocation(mutator, it.webhook.reinvocation);
         }
-        rounds.end();
+        reinvocations.finish_round();
         Ok(has_changed)
     }
 
-    /// Judges by policies, then asks all webhooks at once; the first refusal in their order counts.
+    /// Evaluates validating policies, then calls all validating webhooks concurrently. Returns the first denial in
+    /// their order.
     pub async fn validate(
         &self,
+        configs: &AdmissionConfigCache,
         object: Option<&Value>,
         old: Option<&Value>,
-        told: &mut Told,
+        output: &mut AdmissionOutput,
     ) -> Result<(), Status> {
-        let hooks = self.api.hooks();
-        self.with_rights(told, |it| self.judge_by_policies(&hooks.policies, object, old, it))
-            .await?;
-        let invited = self.invited(&hooks.validating);
-        if invited.is_empty() {
+        let config = configs.current();
+        self.with_permission_checks(output, |it| {
+            self.evaluate_validating_policies(&config.policies, object, old, it)
+        })
+        .await?;
+        let matched = self.match_webhooks(&config.validating);
+        if matched.is_empty() {
             return Ok(());
         }
-        let mut asked = Vec::with_capacity(invited.len());
-        for it in &invited {
-            asked.push(self.judge(it, object, old));
+        let mut calls = Vec::with_capacity(matched.len());
+        for it in &matched {
+            calls.push(self.call_validating(it, object, old));
         }
-        let mut refusal = None;
-        for heard in join_all(asked).await {
-            match heard {
-                Ok(heard) => heard.into_iter().for_each(|it| told.extend(it.told)),
-                Err(status) => refusal = refusal.or(Some(status)),
+        let mut denial = None;
+        for result in join_all(calls).await {
+            match result {
+                Ok(result) => result.into_iter().for_each(|it| output.extend(it.output)),
+                Err(status) => denial = denial.or(Some(status)),
             }
         }
-        refusal.map_or(Ok(()), Err)
+        denial.map_or(Ok(()), Err)
     }
 
-    async fn judge(
+    async fn call_validating(
         &self,
-        invited: &Invited,
+        matched: &MatchedWebhook,
         object: Option<&Value>,
         old: Option<&Value>,
-    ) -> Result<Option<Heard>, Status> {
-        let shown = self.shown(invited, object).await?;
-        let before = self.shown(invited, old).await?;
-        self.consult(invited, 0, (shown.as_deref(), before.as_deref())).await
+    ) -> Result<Option<WebhookResult>, Status> {
+        let versioned = self.convert_for_webhook(matched, object).await?;
+        let versioned_old = self.convert_for_webhook(matched, old).await?;
+        self.invoke_webhook(matched, 0, (versioned.as_deref(), versioned_old.as_deref())).await
     }
 
-    /// Both phases, about what no plugin changes: deletions, actions, streams.
+    /// Runs both phases for requests that built-in plugins do not mutate: deletions, actions and streams.
     pub async fn admit(
         &self,
+        configs: &AdmissionConfigCache,
         object: &mut Option<Value>,
         old: Option<&Value>,
-    ) -> Result<Told, Status> {
-        let mut told = Told::default();
-        let mut mutation = self.mutation();
-        if !mutation.concerns_nobody() && self.mutate(&mut mutation, object, old, &mut told).await?
-        {
-            self.mutate(&mut mutation, object, old, &mut told).await?;
+    ) -> Result<AdmissionOutput, Status> {
+        let mut output = AdmissionOutput::default();
+        let mut mutation = self.start_mutation(configs);
+        if !mutation.is_empty() && self.mutate(&mut mutation, object, old, &mut output).await? {
+            self.mutate(&mut mutation, object, old, &mut output).await?;
         }
-        self.validate(object.as_ref(), old, &mut told).await?;
-        Ok(told)
+        self.validate(configs, object.as_ref(), old, &mut output).await?;
+        Ok(output)
     }
 
-    /// By rules alone. Nobody is asked about who is asked: a webhook that refuses all could never be removed.
-    fn invited(&self, hooks: &[Arc<Hook>]) -> Vec<Invited> {
-        if hooks.is_empty() || self.kind.group == GROUP {
+    /// Returns the webhooks whose rules match. Webhook configurations are exempt, since a webhook that denies
+    /// everything could otherwise never be removed.
+    fn match_webhooks(&self, webhooks: &[Arc<AdmissionWebhook>]) -> Vec<MatchedWebhook> {
+        if webhooks.is_empty() || self.kind.group == GROUP {
             return Vec::new();
         }
-        let others = self.other_versions();
-        let mut invited = Vec::new();
-        for (index, hook) in hooks.iter().enumerate() {
+        let other_versions = self.other_versions();
+        let mut matched = Vec::new();
+        for (index, webhook) in webhooks.iter().enumerate() {
             let covers = |kind: &Kind| {
-                let subject = self.subject(kind);
-                hook.rules.iter().any(|it| it.covers(subject))
+                let input = self.rule_input(kind);
+                webhook.rules.iter().any(|it| it.matches(input))
             };
-            let version = match hook.versions {
+            let version = match webhook.match_policy {
                 _ if covers(self.kind) => None,
-                Versions::Exact => continue,
-                Versions::Equivalent => match others.iter().find(|it| covers(it)) {
+                MatchPolicy::Exact => continue,
+                MatchPolicy::Equivalent => match other_versions.iter().find(|it| covers(it)) {
                     Some(other) => Some(other.clone()),
                     None => continue,
                 },
             };
-            invited.push(Invited { hook: hook.clone(), index, version });
+            matched.push(MatchedWebhook { webhook: webhook.clone(), index, version });
         }
-        invited
+        matched
     }
 
-    pub(super) fn subject<'k>(&self, kind: &'k Kind) -> Subject<'k> {
-        Subject {
+    pub(super) fn rule_input<'k>(&self, kind: &'k Kind) -> RuleInput<'k> {
+        RuleInput {
             operation: self.operation.as_str(),
             group: kind.group,
             version: kind.version,
             resource: kind.resource,
-            sub: self.sub.map_or("", |it| it.name),
+            subresource: self.subresource.map_or("", |it| it.name),
             scope: kind.scope,
         }
     }
 
-    /// Rows that show the same stored objects.
+    /// Returns the other versions of the kind, which share its stored objects.
     pub(super) fn other_versions(&self) -> Vec<Arc<Kind>> {
-        let Some(stored) = self.kind.stored() else { return Vec::new() };
+        let Some(stored) = self.kind.storage_info() else { return Vec::new() };
         let is_other = |it: &&Arc<Kind>| {
             (it.group, it.version) != (self.kind.group, self.kind.version)
-                && it.stored().is_some_and(|other| {
+                && it.storage_info().is_some_and(|other| {
                     (other.group, other.resource) == (stored.group, stored.resource)
                 })
         };
-        self.api.kinds().iter().filter(is_other).cloned().collect()
+        self.deps.kinds.current().iter().filter(is_other).cloned().collect()
     }
 
-    /// The object in the version that the webhook's rule names.
-    async fn shown<'v>(
+    /// Converts the object to the version that the webhook's rule matches.
+    async fn convert_for_webhook<'v>(
         &self,
-        invited: &Invited,
+        matched: &MatchedWebhook,
         object: Option<&'v Value>,
     ) -> Result<Option<Cow<'v, Value>>, Status> {
         let Some(object) = object else { return Ok(None) };
-        Ok(Some(match invited.version.as_deref().filter(|_| self.is_whole_object()) {
-            Some(version) => Cow::Owned(self.turned(object, self.kind, version).await?),
+        Ok(Some(match matched.version.as_deref().filter(|_| self.is_object_body()) {
+            Some(version) => Cow::Owned(self.convert_version(object, self.kind, version).await?),
             None => Cow::Borrowed(object),
         }))
     }
 
-    /// The object of one version in another, by the conversion webhook where there is one.
-    async fn turned(&self, object: &Value, from: &Kind, to: &Kind) -> Result<Value, Status> {
-        match webhook_of(from) {
+    /// Converts an object between versions, using the conversion webhook if there is one.
+    async fn convert_version(
+        &self,
+        object: &Value,
+        from: &Kind,
+        to: &Kind,
+    ) -> Result<Value, Status> {
+        match conversion_webhook(from) {
             Some(webhook) => {
-                self.api.convert_tree(webhook, &to.api_version(), object.clone()).await
+                self.deps.converter.convert_json(webhook, &to.api_version(), object.clone()).await
             }
-            None => Ok(converted(object, from, to)),
+            None => Ok(convert_via_storage(object, from, to)),
         }
     }
 
-    /// The object in another version than the one that was asked for.
-    pub(super) fn shown_in<'v>(&self, version: Option<&Kind>, object: &'v Value) -> Cow<'v, Value> {
-        match version.filter(|_| self.is_whole_object()) {
-            Some(version) => Cow::Owned(converted(object, self.kind, version)),
+    /// Converts the object from the request's version to `version`, if given.
+    pub(super) fn convert_to<'v>(
+        &self,
+        version: Option<&Kind>,
+        object: &'v Value,
+    ) -> Cow<'v, Value> {
+        match version.filter(|_| self.is_object_body()) {
+            Some(version) => Cow::Owned(convert_via_storage(object, self.kind, version)),
             None => Cow::Borrowed(object),
         }
     }
 
-    /// The way back from `shown_in`.
-    pub(super) fn taken_from(&self, version: Option<&Kind>, object: Value) -> Value {
-        match version.filter(|_| self.is_whole_object()) {
-            Some(version) => converted(&object, version, self.kind),
+    /// The inverse of `convert_to`.
+    pub(super) fn convert_back(&self, version: Option<&Kind>, object: Value) -> Value {
+        match version.filter(|_| self.is_object_body()) {
+            Some(version) => convert_via_storage(&object, version, self.kind),
             None => object,
         }
     }
 
-    /// What the body is, when the object is shown as that kind.
+    /// Returns the kind of the body when the object is presented as `kind`.
     pub(super) fn body_kind<'k>(&self, kind: &'k Kind) -> BodyKind<'k> {
-        match self.sub.filter(|_| !self.is_whole_object()) {
-            Some(sub) => BodyKind::of_subresource(sub),
-            None => BodyKind::of(kind),
+        match self.subresource.filter(|_| !self.is_object_body()) {
+            Some(subresource) => BodyKind::of_subresource(subresource),
+            None => BodyKind::of_kind(kind),
         }
     }
 
-    /// The body is the object itself, not a Scale or an action on it.
-    pub(super) fn is_whole_object(&self) -> bool {
-        self.sub.is_none_or(|it| matches!(it.access, Access::Object(_)))
+    /// Whether the body is the object itself, and not a Scale or an action.
+    pub(super) fn is_object_body(&self) -> bool {
+        self.subresource.is_none_or(|it| matches!(it.access, SubresourceAccess::Object(_)))
     }
 
-    /// The object after the webhook's patch, in the version that was asked for.
-    async fn patched(
+    /// Applies the webhook's patch and returns the object in the request's version.
+    async fn apply_webhook_patch(
         &self,
-        invited: &Invited,
-        shown: Option<&Value>,
-        heard: &Heard,
+        matched: &MatchedWebhook,
+        versioned: Option<&Value>,
+        result: &WebhookResult,
     ) -> Result<Option<Value>, Status> {
-        if heard.patch.is_empty() {
+        if result.patch.is_empty() {
             return Ok(None);
         }
-        let refused = |why: String| Status::internal(&why);
+        let internal = |cause: String| Status::internal(&cause);
         let patch: Value =
-            serde_json::from_slice(&heard.patch).map_err(|it| refused(it.to_string()))?;
+            serde_json::from_slice(&result.patch).map_err(|it| internal(it.to_string()))?;
         if patch.as_array().is_some_and(Vec::is_empty) {
             return Ok(None);
         }
-        let shown = shown.ok_or_else(|| {
-            refused(format!(
+        let versioned = versioned.ok_or_else(|| {
+            internal(format!(
                 "admission webhook {:?} attempted to modify the object, which is not supported for this operation",
-                invited.hook.name
+                matched.webhook.name
             ))
         })?;
-        let mut patched = json_patch(shown, &patch).map_err(|it| refused(it.to_string()))?;
-        let kind = invited.version.as_deref().unwrap_or(self.kind);
-        fields::conform(self.body_kind(kind), &mut patched).map_err(|it| refused(it.message))?;
-        match invited.version.as_deref().filter(|_| self.is_whole_object()) {
-            Some(version) => self.turned(&patched, version, self.kind).await.map(Some),
+        let mut patched = json_patch(versioned, &patch).map_err(|it| internal(it.to_string()))?;
+        let kind = matched.version.as_deref().unwrap_or(self.kind);
+        fields::check_and_prune(self.body_kind(kind), &mut patched)
+            .map_err(|it| internal(it.message))?;
+        match matched.version.as_deref().filter(|_| self.is_object_body()) {
+            Some(version) => self.convert_version(&patched, version, self.kind).await.map(Some),
             None => Ok(Some(patched)),
         }
     }
 }
 
-/// An object of one row as another shows it.
-fn converted(object: &Value, from: &Kind, to: &Kind) -> Value {
-    let (Some(stored), Some(wanted)) = (from.stored(), to.stored()) else { return object.clone() };
-    let mut object = (wanted.from_storage)((stored.to_storage)(object.clone()));
-    tree::put(&mut object, "apiVersion", to.api_version());
-    tree::put(&mut object, "kind", to.kind);
+/// Converts an object between two versions through their storage form.
+fn convert_via_storage(object: &Value, from: &Kind, to: &Kind) -> Value {
+    let (Some(source), Some(target)) = (from.storage_info(), to.storage_info()) else {
+        return object.clone();
+    };
+    let mut object = (target.from_storage)((source.to_storage)(object.clone()));
+    json::set(&mut object, "apiVersion", to.api_version());
+    json::set(&mut object, "kind", to.kind);
     object
 }

@@ -1,91 +1,91 @@
-//! Admission policies: expressions that judge or change what is written, where and with what their bindings say.
+//! CEL admission policies and their bindings.
 //!
-//! `matches.rs` says which requests are meant, `params.rs` finds what a binding refers to, `case.rs` shows a request to
-//! expressions, `validating.rs` and `mutating.rs` do the work. The programs are kactor-objects' `policy`; one is compiled when its
-//! policy is written, and nobody outside is asked.
+//! `matches.rs` matches requests, `params.rs` resolves a binding's parameters, `request.rs` builds the input of
+//! expressions, and `validating.rs` and `mutating.rs` evaluate them. The programs come from the `policy` module of
+//! kactor-objects and are compiled when a policy changes. No external server is called.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_objects::kinds::webhook_configuration::GROUP;
-use kactor_objects::policy::{Mutating, Validating};
+use kactor_objects::policy::{CompiledMutatingPolicy, CompiledValidatingPolicy};
 use kactor_objects::registry::Kind;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
-use super::consult::{Occasion, Operation};
-use super::hook::{OnFailure, Reinvocation};
-use crate::api::Api;
+use super::call::{AdmissionAttributes, AdmissionOperation};
+use super::webhook::{FailurePolicy, ReinvocationPolicy};
+use crate::admission::deps::AdmissionDeps;
 
-mod case;
 mod matches;
 mod mutating;
 mod params;
+mod request;
 mod validating;
 
-use case::Case;
-use matches::Matches;
-use params::{ParamKind, ParamRef, Params};
+use matches::MatchResources;
+use params::{ParamKind, ParamObjects, ParamRef};
+use request::PolicyRequest;
 
-/// What stands, each by its name.
+/// All stored policies and bindings, by name.
 #[derive(Default)]
-pub(super) struct Mirror {
-    validating: Half<Validating>,
-    mutating: Half<Mutating>,
+pub(super) struct PolicyCache {
+    validating: PolicySet<CompiledValidatingPolicy>,
+    mutating: PolicySet<CompiledMutatingPolicy>,
 }
 
 /// Policies of one kind and their bindings.
-struct Half<P> {
-    policies: BTreeMap<String, Arc<Policy<P>>>,
-    bindings: BTreeMap<String, Arc<Binding>>,
+struct PolicySet<P> {
+    policies: BTreeMap<String, Arc<AdmissionPolicy<P>>>,
+    bindings: BTreeMap<String, Arc<PolicyBinding>>,
 }
 
-/// The policies that some binding names; the others do nothing.
+/// The policies that have a binding. The others have no effect.
 #[derive(Default)]
-pub(super) struct Policies {
-    validating: Vec<Bound<Validating>>,
-    mutating: Vec<Bound<Mutating>>,
+pub(super) struct BoundPolicies {
+    validating: Vec<BoundPolicy<CompiledValidatingPolicy>>,
+    mutating: Vec<BoundPolicy<CompiledMutatingPolicy>>,
 }
 
-struct Bound<P> {
-    policy: Arc<Policy<P>>,
-    bindings: Vec<Arc<Binding>>,
+struct BoundPolicy<P> {
+    policy: Arc<AdmissionPolicy<P>>,
+    bindings: Vec<Arc<PolicyBinding>>,
 }
 
-struct Policy<P> {
+struct AdmissionPolicy<P> {
     name: String,
-    /// Both stay when only its status is written.
+    /// The UID and the generation identify the compiled spec, so a status update does not cause a recompile.
     uid: String,
     generation: i64,
-    matches: Matches,
+    match_constraints: MatchResources,
     param_kind: Option<ParamKind>,
-    on_failure: OnFailure,
-    reinvocation: Reinvocation,
+    failure_policy: FailurePolicy,
+    reinvocation: ReinvocationPolicy,
     program: P,
 }
 
-struct Binding {
+struct PolicyBinding {
     name: String,
     policy: String,
-    matches: Matches,
+    match_resources: MatchResources,
     param_ref: Option<ParamRef>,
-    /// `validationActions`; a mutating one has none.
+    /// `validationActions`. Empty for a mutating policy.
     actions: Vec<String>,
 }
 
-impl Mirror {
+impl PolicyCache {
     pub fn put(&mut self, key: &Key, body: &[u8]) {
         let object: Value = serde_json::from_slice(body).unwrap_or_default();
         match key.resource() {
             "validatingadmissionpolicies" => {
-                self.validating.put(key.name(), &object, Validating::parse);
+                self.validating.put(key.name(), &object, CompiledValidatingPolicy::parse);
             }
             "mutatingadmissionpolicies" => {
-                self.mutating.put(key.name(), &object, Mutating::parse);
+                self.mutating.put(key.name(), &object, CompiledMutatingPolicy::parse);
             }
-            "validatingadmissionpolicybindings" => self.validating.bind(key.name(), &object),
-            "mutatingadmissionpolicybindings" => self.mutating.bind(key.name(), &object),
+            "validatingadmissionpolicybindings" => self.validating.put_binding(key.name(), &object),
+            "mutatingadmissionpolicybindings" => self.mutating.put_binding(key.name(), &object),
             _ => {}
         }
     }
@@ -102,104 +102,110 @@ impl Mirror {
         }
     }
 
-    pub fn bound(&self) -> Policies {
-        Policies { validating: self.validating.bound(), mutating: self.mutating.bound() }
+    pub fn bound(&self) -> BoundPolicies {
+        BoundPolicies { validating: self.validating.bound(), mutating: self.mutating.bound() }
     }
 }
 
-impl<P> Default for Half<P> {
+impl<P> Default for PolicySet<P> {
     fn default() -> Self {
         Self { policies: BTreeMap::new(), bindings: BTreeMap::new() }
     }
 }
 
-impl<P> Half<P> {
+impl<P> PolicySet<P> {
     fn put(&mut self, name: &str, policy: &Value, compile: fn(&Value) -> P) {
         let is_compiled = self.policies.get(name).is_some_and(|it| {
             it.uid == meta::uid(policy) && it.generation == meta::generation(policy)
         });
         if !is_compiled {
-            let policy = Policy::parse(name, policy, compile);
+            let policy = AdmissionPolicy::parse(name, policy, compile);
             self.policies.insert(name.to_owned(), Arc::new(policy));
         }
     }
 
-    fn bind(&mut self, name: &str, binding: &Value) {
-        self.bindings.insert(name.to_owned(), Arc::new(Binding::parse(name, binding)));
+    fn put_binding(&mut self, name: &str, binding: &Value) {
+        self.bindings.insert(name.to_owned(), Arc::new(PolicyBinding::parse(name, binding)));
     }
 
-    fn bound(&self) -> Vec<Bound<P>> {
+    fn bound(&self) -> Vec<BoundPolicy<P>> {
         let bound = self.policies.iter().map(|(name, policy)| {
             let bindings = self.bindings.values().filter(|it| it.policy == *name);
-            Bound { policy: policy.clone(), bindings: bindings.cloned().collect() }
+            BoundPolicy { policy: policy.clone(), bindings: bindings.cloned().collect() }
         });
         bound.filter(|it| !it.bindings.is_empty()).collect()
     }
 }
 
-impl<P> Policy<P> {
+impl<P> AdmissionPolicy<P> {
     fn parse(name: &str, policy: &Value, compile: fn(&Value) -> P) -> Self {
-        let spec = tree::at(policy, "spec");
+        let spec = json::get(policy, "spec");
         Self {
             name: name.to_owned(),
             uid: meta::uid(policy).to_owned(),
             generation: meta::generation(policy),
-            matches: Matches::parse(tree::at(spec, "matchConstraints")),
-            param_kind: ParamKind::parse(tree::at(spec, "paramKind")),
-            on_failure: match tree::text(spec, "failurePolicy") {
-                "Ignore" => OnFailure::Ignore,
-                _ => OnFailure::Fail,
+            match_constraints: MatchResources::parse(json::get(spec, "matchConstraints")),
+            param_kind: ParamKind::parse(json::get(spec, "paramKind")),
+            failure_policy: match json::text(spec, "failurePolicy") {
+                "Ignore" => FailurePolicy::Ignore,
+                _ => FailurePolicy::Fail,
             },
-            reinvocation: match tree::text(spec, "reinvocationPolicy") {
-                "IfNeeded" => Reinvocation::IfNeeded,
-                _ => Reinvocation::Never,
+            reinvocation: match json::text(spec, "reinvocationPolicy") {
+                "IfNeeded" => ReinvocationPolicy::IfNeeded,
+                _ => ReinvocationPolicy::Never,
             },
             program: compile(spec),
         }
     }
 
-    /// The row of its parameters' kind, if it takes any.
-    fn param_row(&self, api: &Api) -> Result<Option<Arc<Kind>>, String> {
-        self.param_kind.as_ref().map(|it| it.row(api)).transpose()
+    /// Resolves the policy's `paramKind`, if it has one.
+    fn resolve_param_kind(&self, deps: &AdmissionDeps) -> Result<Option<Arc<Kind>>, String> {
+        self.param_kind.as_ref().map(|it| it.resolve(deps)).transpose()
     }
 }
 
-impl Binding {
+impl PolicyBinding {
     fn parse(name: &str, binding: &Value) -> Self {
-        let spec = tree::at(binding, "spec");
-        let actions = tree::list(spec, "validationActions").iter().filter_map(Value::as_str);
+        let spec = json::get(binding, "spec");
+        let actions = json::list(spec, "validationActions").iter().filter_map(Value::as_str);
         Self {
             name: name.to_owned(),
-            policy: tree::text(spec, "policyName").to_owned(),
-            matches: Matches::parse(tree::at(spec, "matchResources")),
-            param_ref: ParamRef::parse(tree::at(spec, "paramRef")),
+            policy: json::text(spec, "policyName").to_owned(),
+            match_resources: MatchResources::parse(json::get(spec, "matchResources")),
+            param_ref: ParamRef::parse(json::get(spec, "paramRef")),
             actions: actions.map(str::to_owned).collect(),
         }
     }
 
-    /// What the policy runs with here, once for each.
-    fn params(&self, kind: Option<&Kind>, case: &Case<'_>) -> Result<Params, String> {
+    /// Returns the parameter objects. The policy is evaluated once for each.
+    fn params(
+        &self,
+        kind: Option<&Kind>,
+        request: &PolicyRequest<'_>,
+    ) -> Result<ParamObjects, String> {
         match (kind, &self.param_ref) {
-            (Some(kind), Some(wanted)) => wanted.find(case.occasion.api, kind, case.namespace()),
+            (Some(kind), Some(param_ref)) => {
+                param_ref.find(request.attributes.deps, kind, request.namespace())
+            }
             _ => Ok(vec![None]),
         }
     }
 }
 
-impl Policies {
+impl BoundPolicies {
     pub fn is_empty(&self) -> bool {
         self.validating.is_empty() && self.mutating.is_empty()
     }
 
-    /// Whether a mutating policy may have a say; there is nothing to change in a deletion.
-    pub fn may_change(&self, occasion: &Occasion<'_>) -> bool {
+    /// Whether a mutating policy may apply. Deletions are never mutated.
+    pub fn may_mutate(&self, attributes: &AdmissionAttributes<'_>) -> bool {
         !self.mutating.is_empty()
-            && occasion.operation != Operation::Delete
-            && !is_exempt(occasion.kind)
+            && attributes.operation != AdmissionOperation::Delete
+            && !is_exempt(attributes.kind)
     }
 }
 
-/// Nobody is judged for writing policies: one that refuses all could never be removed.
+/// Policies and bindings are exempt, since a policy that denies everything could otherwise never be removed.
 fn is_exempt(kind: &Kind) -> bool {
     kind.group == GROUP && kind.resource.contains("admissionpolic")
 }

@@ -1,86 +1,95 @@
-//! From a new object to the plan that stores it, under a name that is free.
+//! Plans the creation of an object, including name generation.
 
 use kactor_objects::registry::Verb;
 use kactor_objects::status::Status;
-use kactor_objects::writes::Birth;
-use kactor_objects::{meta, names, tree};
+use kactor_objects::writes::CreateContext;
+use kactor_objects::{meta, names};
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition};
 use serde_json::Value;
 
-use super::{Decided, Writing};
-use crate::api::Api;
+use super::{PlannedObject, WriteContext};
+use crate::admission_output::AdmissionOutput;
+use crate::admit::WriteOperation;
 use crate::authorize::attributes::Attributes;
-use crate::commit::Plan;
+use crate::commit::WritePlan;
 use crate::fields;
+use crate::generated_name::random_suffix;
 use crate::identity;
 use crate::kinds;
-use crate::representation::stored_row;
+use crate::representation::storage_of;
 use crate::request::{Operation, Request};
-use crate::settle::Life;
-use crate::told::Told;
 
-impl Writing<'_> {
-    pub async fn decide_create(
+impl WriteContext<'_> {
+    pub async fn plan_create(
         &self,
-        posted: &Value,
+        request_object: &Value,
         uid: &Uid,
         code: u16,
-    ) -> Result<(Plan, Decided), Status> {
-        let mut object = posted.clone();
-        let told = self.create_from(&mut object, uid).await?;
-        fields::track(None, &mut object, &self.author())?;
-        self.plan_create(object, code, told)
+    ) -> Result<(WritePlan, PlannedObject), Status> {
+        let mut object = request_object.clone();
+        let mut output = self.record_field_ownership(None, &mut object)?;
+        output.extend(self.admit_create(&mut object, uid).await?);
+        // Only a POST rejects a resourceVersion, and only after admission, which sees the field and may remove it.
+        let has_revision = meta::resource_version(&object).is_some_and(|it| it.0 != 0);
+        if has_revision && self.request.operation == Operation::Create {
+            let message = "resourceVersion should not be set on objects to be created";
+            return Err(Status::bad_request(message));
+        }
+        self.build_create_plan(object, code, output)
     }
 
-    pub async fn decide_apply_create(
+    pub async fn plan_apply_create(
         &self,
-        patch: &fields::Patch,
+        patch: &fields::ParsedPatch,
         uid: &Uid,
-    ) -> Result<(Plan, Decided), Status> {
-        if !meta::uid(&patch.tree).is_empty() {
+    ) -> Result<(WritePlan, PlannedObject), Status> {
+        if !meta::uid(&patch.value).is_empty() {
             let name = self.request.resource.name.as_deref().unwrap_or_default();
             return Err(Status::conflict(
                 self.kind,
                 name,
-                "uid mismatch: the provided object specified a uid, but there is no object",
+                "uid mismatch: the provided object specified a uid, but the object does not exist",
             ));
         }
-        let mut object = fields::apply(None, &patch.tree, &self.author())?;
-        let managed = tree::at(&object, "metadata.managedFields").clone();
-        let told = self.create_from(&mut object, uid).await?;
-        if !managed.is_null() {
-            tree::put(&mut object, "metadata.managedFields", managed);
-        }
-        self.plan_create(object, 201, told)
+        let mut object = fields::apply(None, &patch.value, &self.field_manager_context())?;
+        let output = self.admit_create(&mut object, uid).await?;
+        self.build_create_plan(object, 201, output)
     }
 
-    /// Preparation, admission and checks of a new object.
-    async fn create_from(&self, object: &mut Value, uid: &Uid) -> Result<Told, Status> {
+    /// Prepares, admits and validates a new object.
+    async fn admit_create(&self, object: &mut Value, uid: &Uid) -> Result<AdmissionOutput, Status> {
         if !self.kind.allows(Verb::Create) {
             return Err(kinds::not_allowed(self.kind, Verb::Create));
         }
         if self.request.operation != Operation::Create {
-            identity::check(&self.request.resource, object)?;
-            // Who may change what is there may not, for that alone, make what is not.
+            identity::check_name_and_namespace(&self.request.resource, object)?;
+            // Creating through an update or an apply also requires the `create` permission.
             let Request { caller, resource, deadline, .. } = self.request;
-            let question = Attributes::new(&caller.user, "create", resource);
-            self.api.permit(caller, question, *deadline).await?;
+            let attributes = Attributes::new(&caller.user, "create", resource);
+            self.api.check_access(caller, attributes, *deadline).await?;
         }
         let namespace = self.request.resource.namespace.as_deref().unwrap_or_default();
         if self.kind.is_namespaced() && namespace.is_empty() {
             return Err(Status::bad_request("an empty namespace may not be set during creation"));
         }
-        let suffix = self.free_suffix(object, namespace)?;
-        let now = self.memory.born;
-        let birth = Birth { namespace, uid: uid.clone(), now, suffix: &suffix };
-        self.settle(object, &Life::Birth(birth)).await
+        self.admission(None).wait_for_dependencies(object).await;
+
+        let suffix = self.unused_name_suffix(object, namespace)?;
+        let now = self.retry_state.started_at;
+        let params = CreateContext { namespace, uid: uid.clone(), now, suffix: &suffix };
+        self.admit(object, &WriteOperation::Create(params)).await
     }
 
-    fn plan_create(&self, object: Value, code: u16, told: Told) -> Result<(Plan, Decided), Status> {
-        let row = stored_row(self.kind)?;
+    fn build_create_plan(
+        &self,
+        object: Value,
+        code: u16,
+        output: AdmissionOutput,
+    ) -> Result<(WritePlan, PlannedObject), Status> {
+        let storage = storage_of(self.kind)?;
         let name = meta::name(&object);
-        let key = Key::new(row.group, row.resource, meta::namespace(&object), name)
+        let key = Key::new(storage.group, storage.resource, meta::namespace(&object), name)
             .map_err(|error| Status::bad_request(error.to_string()))?;
         if self.api.store().get(&key).is_some() {
             return Err(match meta::generate_name(&object) {
@@ -89,43 +98,34 @@ impl Writing<'_> {
             });
         }
         let mut object = object;
-        let mut plan = Plan { guards: self.admission(None).guards(&object)?, writes: Vec::new() };
-        let beside = self.admission(None).allocate(&mut object)?;
+        let mut plan =
+            WritePlan { guards: self.admission(None).guards(&object)?, writes: Vec::new() };
+        let extra_writes = self.admission(None).allocate(&mut object)?;
         plan.writes.push(self.put(&key, &mut object, Precondition::Absent)?);
-        plan.writes.extend(beside);
-        Ok((plan, Decided { object, revision: None, code, told }))
+        plan.writes.extend(extra_writes);
+        Ok((plan, PlannedObject { object, revision: None, code, output }))
     }
 
-    /// Letters for `generateName` whose name is free as far as this host knows.
-    fn free_suffix(&self, object: &Value, namespace: &str) -> Result<String, Status> {
+    /// Returns a `generateName` suffix for which the name is free in the local state.
+    fn unused_name_suffix(&self, object: &Value, namespace: &str) -> Result<String, Status> {
         let base = meta::generate_name(object);
         if !meta::name(object).is_empty() || base.is_empty() {
             return Ok(String::new());
         }
-        let row = stored_row(self.kind)?;
+        let storage = storage_of(self.kind)?;
         for attempt in 0..8 {
-            let drawn = self.api.random_suffix();
+            let generated = random_suffix(self.api.env());
             let suffix = match attempt {
-                0 => self.memory.suffix.get_or_init(|| drawn).clone(),
-                _ => drawn,
+                0 => self.retry_state.generate_name_suffix.get_or_init(|| generated).clone(),
+                _ => generated,
             };
-            let name = names::generated(base, &suffix);
-            let taken = Key::new(row.group, row.resource, namespace, &name)
+            let name = names::generate_name(base, &suffix);
+            let is_taken = Key::new(storage.group, storage.resource, namespace, &name)
                 .is_ok_and(|key| self.api.store().get(&key).is_some());
-            if !taken {
+            if !is_taken {
                 return Ok(suffix);
             }
         }
         Err(Status::generated_name_exists(self.kind, base))
-    }
-}
-
-impl Api {
-    /// Letters for a generated name.
-    pub(crate) fn random_suffix(&self) -> String {
-        let alphabet = names::GENERATED_SUFFIX_ALPHABET.as_bytes();
-        let letter =
-            |_| char::from(alphabet[(self.env().random_u64() % alphabet.len() as u64) as usize]);
-        (0..names::GENERATED_SUFFIX_LEN).map(letter).collect()
     }
 }

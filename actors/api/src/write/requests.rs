@@ -1,140 +1,146 @@
-//! Create, update and patch: what a client sent, decoded once and decided on whatever stands.
+//! The create, update and patch handlers. The body is decoded once and planned against the current state on each
+//! attempt.
 
 use std::sync::{Mutex, PoisonError};
 
-use kactor_objects::registry::{Kind, PutOfAbsent, Subresource};
+use kactor_objects::registry::{CreateOnUpdate, Kind, Subresource};
 use kactor_objects::status::Status;
 use kactor_protocol::ids::Uid;
 use serde_json::Value;
 
-use super::{Decided, Writing};
+use super::{PlannedObject, WriteContext};
 use crate::api::Api;
-use crate::commit::{Decide, Plan};
-use crate::fields::{self, Author, BodyKind};
+use crate::commit::{Transaction, WritePlan};
+use crate::fields::{self, BodyKind, ManagedFieldsOperation};
 use crate::identity;
 use crate::request::{Operation, PatchType, Request, Response};
 
-/// A create of the posted object.
-struct Create<'a> {
-    writing: Writing<'a>,
-    posted: Value,
+struct CreateTransaction<'a> {
+    context: WriteContext<'a>,
+    request_object: Value,
     uid: Uid,
 }
 
-impl Decide for Create<'_> {
-    type Done = Decided;
+impl Transaction for CreateTransaction<'_> {
+    type Output = PlannedObject;
 
-    async fn decide(&self) -> Result<(Plan, Decided), Status> {
-        self.writing.decide_create(&self.posted, &self.uid, 201).await
+    async fn plan(&self) -> Result<(WritePlan, PlannedObject), Status> {
+        self.context.plan_create(&self.request_object, &self.uid, 201).await
     }
 }
 
-/// An update to the posted object. `uid` is for kinds whose absent objects are made by it.
-struct Update<'a> {
-    writing: Writing<'a>,
-    posted: Value,
+/// An update. `uid` is used if the kind allows create on update.
+struct UpdateTransaction<'a> {
+    context: WriteContext<'a>,
+    request_object: Value,
     uid: Uid,
 }
 
-impl Decide for Update<'_> {
-    type Done = Decided;
+impl Transaction for UpdateTransaction<'_> {
+    type Output = PlannedObject;
 
-    async fn decide(&self) -> Result<(Plan, Decided), Status> {
-        let Writing { api, request, kind, sub, .. } = self.writing;
-        let key = api.key_of(request, kind)?;
+    async fn plan(&self) -> Result<(WritePlan, PlannedObject), Status> {
+        let WriteContext { api, request, kind, subresource, .. } = self.context;
+        let key = api.object_key(request, kind)?;
         if let Some(current) = api.store().get(&key) {
-            let shown = api.converted(kind, &current).await?;
-            let make = |_: &Value| Ok(self.posted.clone());
-            let change = self.writing.change(&shown, make, Author::Update)?;
-            return self.writing.decide_update(&current, change).await;
+            let converted = api.converter().convert_object(kind, &current).await?;
+            let build = |_: &Value| Ok(self.request_object.clone());
+            let change =
+                self.context.prepare_update(&converted, build, ManagedFieldsOperation::Update)?;
+            return self.context.plan_update(&current, change).await;
         }
-        if sub.is_none() && kind.strategy.put_of_absent == PutOfAbsent::Create {
-            return self.writing.decide_create(&self.posted, &self.uid, 201).await;
+        if subresource.is_none() && kind.strategy.create_on_update == CreateOnUpdate::Allow {
+            return self.context.plan_create(&self.request_object, &self.uid, 201).await;
         }
         Err(Status::not_found(kind, key.name()))
     }
 }
 
-/// A patch of what stands; an apply makes what does not.
-struct Patching<'a> {
-    writing: Writing<'a>,
-    patch: fields::Patch,
-    author: Author,
+/// A patch. An apply creates the object if it does not exist.
+struct PatchTransaction<'a> {
+    context: WriteContext<'a>,
+    patch: fields::ParsedPatch,
+    operation: ManagedFieldsOperation,
     uid: Uid,
-    /// What the last decision said of the patched object. A lock, not a cell: the request's future moves between threads.
-    noted: Mutex<Vec<String>>,
+    /// The warnings of the last attempt. A mutex instead of a cell, because the request's future moves between threads.
+    warnings: Mutex<Vec<String>>,
 }
 
-impl Decide for Patching<'_> {
-    type Done = Decided;
+impl Transaction for PatchTransaction<'_> {
+    type Output = PlannedObject;
 
-    async fn decide(&self) -> Result<(Plan, Decided), Status> {
-        let (writing, patch) = (&self.writing, &self.patch);
-        let Writing { api, request, kind, sub, .. } = *writing;
-        let key = api.key_of(request, kind)?;
+    async fn plan(&self) -> Result<(WritePlan, PlannedObject), Status> {
+        let (context, patch) = (&self.context, &self.patch);
+        let WriteContext { api, request, kind, subresource, .. } = *context;
+        let key = api.object_key(request, kind)?;
         let Some(current) = api.store().get(&key) else {
-            if request.operation == Operation::Patch(PatchType::Apply) && sub.is_none() {
-                return writing.decide_apply_create(patch, &self.uid).await;
+            if request.operation == Operation::Patch(PatchType::Apply) && subresource.is_none() {
+                return context.plan_apply_create(patch, &self.uid).await;
             }
             return Err(Status::not_found(kind, key.name()));
         };
-        let shown = api.converted(kind, &current).await?;
-        let make = |old: &Value| {
-            let base = writing.shown(old);
-            let (patched, told) = patch.apply_to(&base, request, writing.body_kind())?;
-            *self.noted.lock().unwrap_or_else(PoisonError::into_inner) = told;
+        let converted = api.converter().convert_object(kind, &current).await?;
+        let build = |old: &Value| {
+            let base = context.as_body_kind(old);
+            let (patched, warnings) = patch.apply_to(&base, request, context.body_kind())?;
+            *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
             Ok(patched)
         };
-        let change = writing.change(&shown, make, self.author)?;
-        writing.decide_update(&current, change).await
+        let change = context.prepare_update(&converted, build, self.operation)?;
+        context.plan_update(&current, change).await
     }
 }
 
 impl Api {
     pub(crate) async fn create(&self, request: &Request, kind: &Kind) -> Result<Response, Status> {
-        let writing = Writing::new(self, request, kind, None);
-        let (posted, warnings) = fields::decode(request, BodyKind::of(kind))?;
-        let create = Create { writing, posted, uid: Uid::from(self.env().random_uuid()) };
+        let context = WriteContext::new(self, request, kind, None);
+        let (request_object, warnings) = fields::decode(request, BodyKind::of_kind(kind))?;
+        let create =
+            CreateTransaction { context, request_object, uid: Uid::from(self.env().random_uuid()) };
         let commit = self.commit(request, kind, &create).await?;
-        Ok(create.writing.answer(commit, warnings))
+        Ok(create.context.response(commit, warnings))
     }
 
     pub(crate) async fn update(
         &self,
         request: &Request,
         kind: &Kind,
-        sub: Option<&'static Subresource>,
+        subresource: Option<&'static Subresource>,
     ) -> Result<Response, Status> {
-        let writing = Writing::new(self, request, kind, sub);
-        let (posted, warnings) = fields::decode(request, writing.body_kind())?;
-        identity::check(&request.resource, &posted)?;
-        let update = Update { writing, posted, uid: Uid::from(self.env().random_uuid()) };
+        let context = WriteContext::new(self, request, kind, subresource);
+        let (request_object, warnings) = fields::decode(request, context.body_kind())?;
+        identity::check_name_and_namespace(&request.resource, &request_object)?;
+        let update =
+            UpdateTransaction { context, request_object, uid: Uid::from(self.env().random_uuid()) };
         let commit = self.commit(request, kind, &update).await?;
-        Ok(update.writing.answer(commit, warnings))
+        Ok(update.context.response(commit, warnings))
     }
 
     pub(crate) async fn patch(
         &self,
         request: &Request,
         kind: &Kind,
-        sub: Option<&'static Subresource>,
+        subresource: Option<&'static Subresource>,
         patch_type: PatchType,
     ) -> Result<Response, Status> {
         if patch_type == PatchType::Strategic && kind.custom.is_some() {
-            return Err(fields::no_strategic_merge());
+            return Err(fields::strategic_merge_unsupported());
         }
-        let writing = Writing::new(self, request, kind, sub);
-        let author = match patch_type {
-            PatchType::Json | PatchType::Merge | PatchType::Strategic => Author::Update,
-            PatchType::Apply => Author::Apply,
+        let context = WriteContext::new(self, request, kind, subresource);
+        let operation = match patch_type {
+            PatchType::Json | PatchType::Merge | PatchType::Strategic => {
+                ManagedFieldsOperation::Update
+            }
+            PatchType::Apply => ManagedFieldsOperation::Apply,
         };
-        let patch = fields::decode_patch(request, patch_type, writing.body_kind())?;
+        let patch = fields::decode_patch(request, patch_type, context.body_kind())?;
         let uid = Uid::from(self.env().random_uuid());
-        let patching = Patching { writing, patch, author, uid, noted: Mutex::default() };
-        let commit = self.commit(request, kind, &patching).await?;
-        let Patching { writing, patch, noted, .. } = patching;
+        let transaction =
+            PatchTransaction { context, patch, operation, uid, warnings: Mutex::default() };
+        let commit = self.commit(request, kind, &transaction).await?;
+        let PatchTransaction { context, patch, warnings: patch_warnings, .. } = transaction;
         let mut warnings = patch.warnings;
-        warnings.extend(noted.into_inner().unwrap_or_else(PoisonError::into_inner));
-        Ok(writing.answer(commit, warnings))
+        warnings.extend(patch_warnings.into_inner().unwrap_or_else(PoisonError::into_inner));
+        Ok(context.response(commit, warnings))
     }
 }

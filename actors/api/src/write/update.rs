@@ -1,84 +1,104 @@
-//! From what stands and what shall to the plan that changes it, or that ends a deletion.
+//! Plans an update of an existing object. An update that removes the last finalizer deletes the object.
 
-use kactor_objects::registry::PutWithoutRevision;
+use kactor_objects::registry::UnconditionalUpdate;
 use kactor_objects::status::Status;
-use kactor_objects::{FieldError, Path, meta, scale, tree};
+use kactor_objects::{FieldError, FieldPath, json, meta, scale, writes};
 use kactor_protocol::store::{Precondition, Write};
-use kactor_store::Stored;
+use kactor_store::StoredObject;
 use serde_json::{Value, json};
 
-use super::{Decided, Writing};
+use super::{PlannedObject, WriteContext};
 use crate::admission;
-use crate::commit::Plan;
-use crate::delete::is_finished;
-use crate::fields::{self, Author};
+use crate::admission_output::AdmissionOutput;
+use crate::admit::WriteOperation;
+use crate::commit::WritePlan;
+use crate::delete::is_ready_for_removal;
+use crate::fields::{self, ManagedFieldsOperation};
 use crate::identity;
 use crate::request::Operation;
-use crate::settle::Life;
-use crate::told::Told;
 
-/// What stands and what shall, before anybody has judged it.
-pub(crate) struct Change {
+/// The old and the new object of an update, before admission.
+pub(crate) struct ObjectUpdate {
     old: Value,
     new: Value,
-    author: Author,
+    operation: ManagedFieldsOperation,
 }
 
-impl Writing<'_> {
-    /// What stands, and the object that `make` wants in its place.
-    pub fn change(
+impl WriteContext<'_> {
+    /// Decodes the current object and builds the new one with `build`.
+    pub fn prepare_update(
         &self,
-        current: &Stored,
-        make: impl FnOnce(&Value) -> Result<Value, Status>,
-        author: Author,
-    ) -> Result<Change, Status> {
-        let old = self.api.tree(self.kind, current, current.modified)?;
-        let made = make(&old)?;
-        match author {
-            Author::Update => identity::check(&self.request.resource, &made)?,
-            Author::Apply => identity::check_applied(&self.request.resource, &made)?,
-        }
-        self.check_revision(&made, current)?;
-        let new = match (author, self.scale()) {
-            (Author::Update, None) => made,
-            (Author::Update, Some(_)) => self.scaled(&old, &made)?,
-            (Author::Apply, None) => fields::apply(Some(&old), &made, &self.author())?,
-            (Author::Apply, Some(_)) => {
-                fields::apply(Some(&old), &self.applied_by(&old, made)?, &self.author())?
+        current: &StoredObject,
+        build: impl FnOnce(&Value) -> Result<Value, Status>,
+        operation: ManagedFieldsOperation,
+    ) -> Result<ObjectUpdate, Status> {
+        let old = self.api.codec().decode_object(self.kind, current, current.modified)?;
+        let requested = build(&old)?;
+        match operation {
+            ManagedFieldsOperation::Update => {
+                identity::check_name_and_namespace(&self.request.resource, &requested)?
             }
+            ManagedFieldsOperation::Apply => {
+                identity::check_applied(&self.request.resource, &requested)?
+            }
+        }
+        self.check_revision(&requested, current)?;
+        let (requested_uid, uid) = (meta::uid(&requested), meta::uid(&old));
+        if self.scale_subresource().is_some() && !requested_uid.is_empty() && requested_uid != uid {
+            return Err(Status::uid_precondition(self.kind, meta::name(&old), requested_uid, uid));
+        }
+        let new = match (operation, self.scale_subresource()) {
+            (ManagedFieldsOperation::Update, None) => requested,
+            (ManagedFieldsOperation::Update, Some(_)) => self.apply_scale(&old, &requested)?,
+            (ManagedFieldsOperation::Apply, None) => {
+                fields::apply(Some(&old), &requested, &self.field_manager_context())?
+            }
+            (ManagedFieldsOperation::Apply, Some(_)) => fields::apply(
+                Some(&old),
+                &self.scale_apply_config(&old, requested)?,
+                &self.field_manager_context(),
+            )?,
         };
-        Ok(Change { old, new, author })
+        Ok(ObjectUpdate { old, new, operation })
     }
 
-    /// What an applied `Scale` says of its object: the replicas, if it names them, and nothing else.
-    fn applied_by(&self, old: &Value, mut scale: Value) -> Result<Value, Status> {
-        let mut bare = json!({});
+    /// Converts an applied `Scale` to an applied configuration of its object, with only the replicas, if set.
+    fn scale_apply_config(&self, old: &Value, mut scale: Value) -> Result<Value, Status> {
+        let mut minimal = json!({});
         for field in ["apiVersion", "kind", "metadata.name"] {
-            tree::copy(&mut bare, old, field);
+            json::copy(&mut minimal, old, field);
         }
-        tree::fill(&mut scale, "metadata.name", meta::name(old));
-        match tree::at(&scale, "spec.replicas").is_null() {
-            true => Ok(bare),
-            false => self.scaled(&bare, &scale),
+        json::default_if_empty(&mut scale, "metadata.name", meta::name(old));
+        match json::get(&scale, "spec.replicas").is_null() {
+            true => Ok(minimal),
+            false => self.apply_scale(&minimal, &scale),
         }
     }
 
-    pub async fn decide_update(
+    pub async fn plan_update(
         &self,
-        current: &Stored,
-        change: Change,
-    ) -> Result<(Plan, Decided), Status> {
-        let Change { old, mut new, author } = change;
-        let told = self.settle(&mut new, &Life::Change(&old)).await?;
-        if author == Author::Update {
-            fields::track(Some(&old), &mut new, &self.author())?;
+        current: &StoredObject,
+        change: ObjectUpdate,
+    ) -> Result<(WritePlan, PlannedObject), Status> {
+        let ObjectUpdate { old, mut new, operation } = change;
+        let mut output = match (operation, self.subresource) {
+            (ManagedFieldsOperation::Update, None) => {
+                self.record_field_ownership(Some(&old), &mut new)?
+            }
+            _ => AdmissionOutput::default(),
+        };
+        output.extend(self.admit(&mut new, &WriteOperation::Update(&old)).await?);
+        // A write to a subresource ignores most fields of the request, so compute ownership only after those have been
+        // discarded.
+        if operation == ManagedFieldsOperation::Update && self.subresource.is_some() {
+            fields::update_managed_fields(Some(&old), &mut new, &self.field_manager_context())?;
         }
-        let (plan, decided) = self.plan_update(current, old, new)?;
-        Ok((plan, Decided { told, ..decided }))
+        let (plan, planned) = self.build_update_plan(current, old, new)?;
+        Ok((plan, PlannedObject { output, ..planned }))
     }
 
-    /// The object with the replicas that a `Scale` wishes. A built-in kind's refusal speaks of the `Scale`.
-    pub fn scaled(&self, old: &Value, scale: &Value) -> Result<Value, Status> {
+    /// Returns the object with the replicas of a `Scale`. For a built-in kind, errors refer to the `Scale`.
+    pub fn apply_scale(&self, old: &Value, scale: &Value) -> Result<Value, Status> {
         let mut object = old.clone();
         let kind = self.kind;
         scale::apply(kind, &mut object, scale).map_err(|errors| match kind.custom.is_some() {
@@ -88,58 +108,73 @@ impl Writing<'_> {
         Ok(object)
     }
 
-    fn plan_update(
+    fn build_update_plan(
         &self,
-        current: &Stored,
+        current: &StoredObject,
         old: Value,
         new: Value,
-    ) -> Result<(Plan, Decided), Status> {
+    ) -> Result<(WritePlan, PlannedObject), Status> {
         let mut new = new;
-        let unchanged = Decided {
+        writes::set_timestamps(self.kind, &mut new, &old, self.api.env().wall());
+        let unchanged = PlannedObject {
             object: Value::Null,
             revision: Some(current.modified),
             code: 200,
-            told: Told::default(),
+            output: AdmissionOutput::default(),
         };
-        if fields::is_unchanged(&new, &old) && self.api.is_stored_as_now(self.kind, current) {
-            return Ok((Plan::default(), Decided { object: old, ..unchanged }));
+        if fields::is_unchanged(&new, &old)
+            && self.api.codec().is_in_storage_version(self.kind, current)
+        {
+            return Ok((WritePlan::default(), PlannedObject { object: old, ..unchanged }));
         }
         let precondition =
             Precondition::UidAndRevision(current.value.uid.clone(), current.modified);
-        let mut plan = Plan::default();
-        let beside = self.admission(Some(&old)).allocate(&mut new)?;
-        if is_finished(self.kind, &new) {
+        let mut plan = WritePlan::default();
+        let extra_writes = self.admission(Some(&old)).allocate(&mut new)?;
+        if is_ready_for_removal(self.kind, &new) {
             plan.writes.push(Write::Delete { key: current.key.clone(), precondition });
-            plan.writes.extend(admission::release(self.api, self.kind, &old));
-            plan.writes.extend(self.admission(Some(&old)).give_back()?);
-            return Ok((plan, Decided { object: new, ..unchanged }));
+            plan.writes.extend(admission::release_allocations(
+                self.api.admission_deps(),
+                self.kind,
+                &old,
+            ));
+            plan.writes.extend(self.admission(Some(&old)).release_quota()?);
+            return Ok((plan, PlannedObject { object: new, ..unchanged }));
         }
         plan.writes.push(self.put(&current.key, &mut new, precondition)?);
-        plan.writes.extend(beside);
-        Ok((plan, Decided { object: new, ..unchanged }))
+        plan.writes.extend(extra_writes);
+        Ok((plan, PlannedObject { object: new, ..unchanged }))
     }
 
     /// The client's resourceVersion, if it sent one, must be the stored one.
-    fn check_revision(&self, new: &Value, current: &Stored) -> Result<(), Status> {
+    fn check_revision(&self, new: &Value, current: &StoredObject) -> Result<(), Status> {
         let name = current.key.name();
-        let given = tree::text(new, "metadata.resourceVersion");
-        if given.is_empty() || given == "0" {
-            let refuses = self.kind.strategy.put_without_revision == PutWithoutRevision::Refuse;
-            if refuses && self.sub.is_none() && self.request.operation == Operation::Update {
-                let path = Path::new("metadata.resourceVersion");
+        let requested_version = json::text(new, "metadata.resourceVersion");
+        if requested_version.is_empty() || requested_version == "0" {
+            let is_required =
+                self.kind.strategy.unconditional_update == UnconditionalUpdate::Reject;
+            if is_required
+                && self.subresource.is_none()
+                && self.request.operation == Operation::Update
+            {
+                let path = FieldPath::new("metadata.resourceVersion");
                 let error = FieldError::invalid(path, 0, "must be specified for an update");
                 return Err(Status::invalid(self.kind, name, &[error]));
             }
             return Ok(());
         }
-        if given.parse::<u64>().is_err() {
-            let path = Path::new("metadata.resourceVersion");
-            let error = FieldError::invalid(path, given, "must be a number as the server gave it");
+        if requested_version.parse::<u64>().is_err() {
+            let path = FieldPath::new("metadata.resourceVersion");
+            let error = FieldError::invalid(
+                path,
+                requested_version,
+                "must be a number, as returned by the server",
+            );
             return Err(Status::invalid(self.kind, name, &[error]));
         }
-        if given == current.modified.to_string() {
+        if requested_version == current.modified.to_string() {
             return Ok(());
         }
-        Err(Status::modified(self.kind, name))
+        Err(Status::object_modified(self.kind, name))
     }
 }

@@ -1,114 +1,124 @@
-//! The records on a model store: what two who write at once come to.
+//! Tests for the records on a model store, including concurrent writers.
 
 use kactor_runtime::env::Env;
 
 use super::*;
 
-/// Above what any log here is at.
+/// Higher than the feature level of any log in these tests.
 const LEVEL: u32 = 100;
-const SOON: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-fn records() -> Records {
-    Records::new(Store::in_memory(Env::machine()), "c".to_owned())
+fn records() -> ClusterRecords {
+    ClusterRecords::new(Store::in_memory(Env::host()), "c".to_owned())
 }
 
-fn deadline(records: &Records) -> Deadline {
-    Deadline::after(records.store.env().monotonic(), SOON)
+fn deadline(records: &ClusterRecords) -> Deadline {
+    Deadline::after(records.store.env().monotonic(), TIMEOUT)
 }
 
-async fn token(records: &Records, role: TokenRole, uses: u32) -> Token {
-    let wanted = (role, Duration::from_secs(60), uses);
-    records.create_token(KeyHash::of(b"ca"), wanted, deadline(records)).await.unwrap()
+async fn token(records: &ClusterRecords, role: TokenRole, uses: u32) -> Token {
+    let spec = (role, Duration::from_secs(60), uses);
+    records.create_token(KeyHash::of(b"ca"), spec, deadline(records)).await.unwrap()
 }
 
-fn applicant(name: &str, token: &Token) -> Applicant {
+fn joining_host(name: &str, token: &Token) -> JoiningHost {
     let port = 6000 + name.bytes().map(u16::from).sum::<u16>();
-    Applicant {
+    JoiningHost {
         host: HostId::new(name).unwrap(),
         key_hash: KeyHash::of(name.as_bytes()),
         secret_hash: token.secret_hash(),
         address: ([192, 0, 2, 1], port).into(),
         version: "0.1.0".into(),
-        level: LEVEL,
-        no_worker: None,
+        feature_level: LEVEL,
+        worker_unsupported: None,
     }
 }
 
-async fn join(records: &Records, name: &str, token: &Token) -> Result<HostRecord, RecordError> {
+async fn join(
+    records: &ClusterRecords,
+    name: &str,
+    token: &Token,
+) -> Result<HostRecord, RecordError> {
     let voters = [FIRST_REPLICA].into();
-    records.join(&applicant(name, token), &token.id, &voters, deadline(records)).await
+    records.join(&joining_host(name, token), &token.id, &voters, deadline(records)).await
 }
 
 #[tokio::test]
-async fn hosts_that_join_at_once_get_replica_ids_of_their_own() {
+async fn concurrent_joins_get_distinct_replica_ids() {
     let records = records();
     let token = token(&records, TokenRole::Control, 10).await;
     let (b, c) = tokio::join!(join(&records, "b", &token), join(&records, "c", &token));
     let ids = [b.unwrap().replica.unwrap().0, c.unwrap().replica.unwrap().0];
-    assert_eq!(BTreeSet::from(ids), BTreeSet::from([2, 3]), "1 is the first host's");
+    assert_eq!(BTreeSet::from(ids), BTreeSet::from([2, 3]), "ID 1 belongs to the first host");
     assert_eq!(records.hosts().len(), 2);
     let error = join(&records, "d", &token).await.unwrap_err().to_string();
     assert!(error.contains("(b, c)") && error.contains("kactor leave"), "{error}");
 }
 
 #[tokio::test]
-async fn a_token_for_one_host_lets_in_one_of_many_that_race_for_it() {
+async fn single_use_token_admits_one_of_many_concurrent_joins() {
     let records = records();
     let token = token(&records, TokenRole::Worker, 1).await;
-    let all = ["a", "b", "c", "d"].map(|name| join(&records, name, &token));
-    let outcomes = futures::future::join_all(all).await;
+    let joins = ["a", "b", "c", "d"].map(|name| join(&records, name, &token));
+    let outcomes = futures::future::join_all(joins).await;
     assert_eq!(outcomes.iter().filter(|it| it.is_ok()).count(), 1, "{outcomes:?}");
     assert_eq!(records.hosts().len(), 1);
-    let (_, kept) = records.tokens().pop().unwrap();
-    assert_eq!(kept.used_by.len(), 1);
-    assert_eq!(kept.secret_hash, token.secret_hash(), "and of the secret only the hash");
+    let (_, stored) = records.tokens().pop().unwrap();
+    assert_eq!(stored.used_by.len(), 1);
+    assert_eq!(stored.secret_hash, token.secret_hash(), "only the hash of the secret is stored");
 }
 
 #[tokio::test]
-async fn a_revoked_token_lets_nobody_in_and_an_unknown_one_cannot_be_revoked() {
+async fn revoked_token_is_rejected_and_unknown_token_cannot_be_revoked() {
     let records = records();
     let token = token(&records, TokenRole::Any, 10).await;
     assert!(records.revoke_token(&token.id, deadline(&records)).await.unwrap());
     assert!(!records.revoke_token("00000000", deadline(&records)).await.unwrap());
     let error = join(&records, "b", &token).await.unwrap_err();
-    assert!(matches!(error, RecordError::Refused(JoinRefused::RevokedToken)), "{error}");
+    assert!(matches!(error, RecordError::Rejected(JoinRejection::RevokedToken)), "{error}");
 }
 
 #[tokio::test]
-async fn tokens_that_would_live_too_long_or_let_in_nobody_are_not_made() {
+async fn rejects_tokens_with_invalid_ttl_or_uses() {
     let records = records();
-    let make = |ttl, uses| {
-        let wanted = (TokenRole::Any, ttl, uses);
-        let (records, at) = (records.clone(), deadline(&records));
-        async move { records.create_token(KeyHash::of(b"ca"), wanted, at).await }
+    let create = |ttl, uses| {
+        let spec = (TokenRole::Any, ttl, uses);
+        let (records, deadline_at) = (records.clone(), deadline(&records));
+        async move { records.create_token(KeyHash::of(b"ca"), spec, deadline_at).await }
     };
-    for (ttl, uses) in [(Duration::ZERO, 1), (TTL_MAX + SOON, 1), (SOON, 0), (SOON, 1001)] {
-        assert!(make(ttl, uses).await.is_err(), "{ttl:?} {uses}");
+    for (ttl, uses) in [(Duration::ZERO, 1), (TTL_MAX + TIMEOUT, 1), (TIMEOUT, 0), (TIMEOUT, 1001)]
+    {
+        assert!(create(ttl, uses).await.is_err(), "{ttl:?} {uses}");
     }
     assert!(records.tokens().is_empty());
 }
 
 #[tokio::test]
-async fn a_host_tells_of_itself_only_what_differs_and_an_unknown_one_nothing() {
+async fn update_host_skips_no_op_writes_and_rejects_unknown_hosts() {
     let records = records();
     let token = token(&records, TokenRole::Any, 10).await;
     let host = HostId::new("b").unwrap();
-    let moved = ([192, 0, 2, 99], 6443).into();
-    let unknown = records.update_host(&host, |it| it.address = moved, None, deadline(&records));
+    let new_address = ([192, 0, 2, 99], 6443).into();
+    let unknown =
+        records.update_host(&host, |it| it.address = new_address, None, deadline(&records));
     assert!(unknown.await.is_err());
     join(&records, "b", &token).await.unwrap();
     for _ in 0..2 {
-        let told = records.update_host(&host, |it| it.address = moved, None, deadline(&records));
-        told.await.unwrap();
+        let updated =
+            records.update_host(&host, |it| it.address = new_address, None, deadline(&records));
+        updated.await.unwrap();
     }
-    assert_eq!(records.host(&host).unwrap().address, moved);
+    assert_eq!(records.host(&host).unwrap().address, new_address);
     let before = records.store.revision();
-    records.update_host(&host, |it| it.address = moved, None, deadline(&records)).await.unwrap();
-    assert_eq!(records.store.revision(), before, "the same again writes nothing");
+    records
+        .update_host(&host, |it| it.address = new_address, None, deadline(&records))
+        .await
+        .unwrap();
+    assert_eq!(records.store.revision(), before, "a no-op update must not write");
 }
 
 #[tokio::test]
-async fn the_last_control_host_cannot_leave_and_others_are_forgotten_by_the_leader() {
+async fn last_control_host_cannot_leave_and_only_leader_deletes_hosts() {
     let records = records();
     let token = token(&records, TokenRole::Any, 10).await;
     join(&records, "b", &token).await.unwrap();
@@ -119,74 +129,84 @@ async fn the_last_control_host_cannot_leave_and_others_are_forgotten_by_the_lead
     records.leave(&b, deadline(&records)).await.unwrap();
     assert!(records.host(&b).unwrap().leaving);
     assert!(records.leave(&c, deadline(&records)).await.is_err(), "b is no longer counted");
-    let old = Reign(records.store.reign().0 - 1);
-    assert!(records.forget(&b, old, deadline(&records)).await.is_err(), "a deposed leader's");
-    records.forget(&b, records.store.reign(), deadline(&records)).await.unwrap();
+    let old = LeaderEpoch(records.store.leader_epoch().0 - 1);
+    assert!(
+        records.delete_host(&b, old, deadline(&records)).await.is_err(),
+        "a deposed leader must not delete hosts"
+    );
+    records.delete_host(&b, records.store.leader_epoch(), deadline(&records)).await.unwrap();
     assert_eq!(records.host(&b), None);
 }
 
 #[tokio::test]
-async fn behind_the_bar_no_older_host_joins_or_comes_back_and_one_that_was_there_stays_itself() {
+async fn min_host_level_blocks_older_hosts_but_keeps_existing_ones() {
     let records = records();
     let token = token(&records, TokenRole::Worker, 10).await;
-    let at = deadline(&records);
-    let level = records.store.table().read().feature_level();
-    let older = |name: &str| Applicant { level: level - 1, ..applicant(name, &token) };
-    let newer = |name: &str| Applicant { level: level + 1, ..applicant(name, &token) };
+    let deadline_at = deadline(&records);
+    let level = records.store.shared_state().read().feature_level();
+    let older = |name: &str| JoiningHost { feature_level: level - 1, ..joining_host(name, &token) };
+    let newer = |name: &str| JoiningHost { feature_level: level + 1, ..joining_host(name, &token) };
     let voters = BTreeSet::from([FIRST_REPLICA]);
-    let error = records.join(&older("a"), &token.id, &voters, at).await.unwrap_err();
-    assert!(error.to_string().contains("start a newer one"), "{error}");
-    records.join(&newer("a"), &token.id, &voters, at).await.unwrap();
-    let slipped_in = applicant("b", &token);
-    records.join(&Applicant { level, ..slipped_in }, &token.id, &voters, at).await.unwrap();
-    let reign = records.store.leadership().current().ours.unwrap();
-    records.set_level_bar(level + 1, reign, at).await.unwrap();
-    assert_eq!(records.level_bar(), level + 1);
+    let error = records.join(&older("a"), &token.id, &voters, deadline_at).await.unwrap_err();
+    assert!(error.to_string().contains("upgrade it"), "{error}");
+    records.join(&newer("a"), &token.id, &voters, deadline_at).await.unwrap();
+    let racing = joining_host("b", &token);
+    records
+        .join(&JoiningHost { feature_level: level, ..racing }, &token.id, &voters, deadline_at)
+        .await
+        .unwrap();
+    let epoch = records.store.leadership().current().local_epoch.unwrap();
+    records.set_min_host_level(level + 1, epoch, deadline_at).await.unwrap();
+    assert_eq!(records.min_host_level(), level + 1);
     let (a, b) = (HostId::new("a").unwrap(), HostId::new("b").unwrap());
-    let falls = records.update_host(&a, |it| it.level = level, None, at).await.unwrap_err();
-    assert!(matches!(falls, RecordError::Refused(JoinRefused::TooOld { .. })), "{falls}");
-    let moved = records.update_host(&b, |it| it.version = "0.1.1".into(), None, at).await.unwrap();
-    assert_eq!((moved.level, moved.version.as_str()), (level, "0.1.1"));
-    let late = Applicant { level, ..applicant("c", &token) };
-    records.join(&late, &token.id, &voters, at).await.unwrap_err();
-    records.set_level_bar(level, reign, at).await.unwrap();
-    records.join(&late, &token.id, &voters, at).await.unwrap();
+    let error = records
+        .update_host(&a, |it| it.feature_level = level, None, deadline_at)
+        .await
+        .unwrap_err();
+    assert!(matches!(error, RecordError::Rejected(JoinRejection::TooOld { .. })), "{error}");
+    let updated =
+        records.update_host(&b, |it| it.version = "0.1.1".into(), None, deadline_at).await.unwrap();
+    assert_eq!((updated.feature_level, updated.version.as_str()), (level, "0.1.1"));
+    let late = JoiningHost { feature_level: level, ..joining_host("c", &token) };
+    records.join(&late, &token.id, &voters, deadline_at).await.unwrap_err();
+    records.set_min_host_level(level, epoch, deadline_at).await.unwrap();
+    records.join(&late, &token.id, &voters, deadline_at).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_host_of_the_cluster_before_a_restore_comes_back_as_another_replica_each_time() {
+async fn readmit_assigns_new_replica_id_each_time() {
     let records = records();
     let token = token(&records, TokenRole::Control, 10).await;
     let joined = join(&records, "b", &token).await.unwrap();
-    let restored = Records::new(records.store().clone(), "later".to_owned());
+    let restored = ClusterRecords::new(records.store().clone(), "new-cluster".to_owned());
     let host = HostId::new("b").unwrap();
-    let facts = HostFacts {
+    let info = HostInfo {
         address: joined.address,
         version: "0.2.0".into(),
-        level: joined.level,
+        feature_level: joined.feature_level,
         started_at: Timestamp(7),
     };
-    let of_the_log = records.store().table().read().feature_level();
-    let older = HostFacts { level: of_the_log - 1, ..facts.clone() };
+    let cluster_level = records.store().shared_state().read().feature_level();
+    let older = HostInfo { feature_level: cluster_level - 1, ..info.clone() };
     let error = restored.readmit(&host, &older, deadline(&records)).await.unwrap_err();
-    assert!(matches!(error, RecordError::Refused(JoinRefused::TooOld { .. })), "{error}");
-    let first = restored.readmit(&host, &facts, deadline(&records)).await.unwrap();
-    // The answer was lost on its way.
-    let second = restored.readmit(&host, &facts, deadline(&records)).await.unwrap();
+    assert!(matches!(error, RecordError::Rejected(JoinRejection::TooOld { .. })), "{error}");
+    let first = restored.readmit(&host, &info, deadline(&records)).await.unwrap();
+    // Retry, as if the response had been lost.
+    let second = restored.readmit(&host, &info, deadline(&records)).await.unwrap();
     assert!(joined.replica.unwrap() < first && first < second, "{first:?} {second:?}");
     let record = restored.host(&host).unwrap();
-    assert_eq!((record.replica, record.cluster.as_str()), (Some(second), "later"));
+    assert_eq!((record.replica, record.cluster.as_str()), (Some(second), "new-cluster"));
     assert_eq!((record.key_hash, record.version.as_str()), (joined.key_hash, "0.2.0"));
-    let stranger = HostId::new("z").unwrap();
-    let error = restored.readmit(&stranger, &facts, deadline(&records)).await.unwrap_err();
+    let unknown = HostId::new("z").unwrap();
+    let error = restored.readmit(&unknown, &info, deadline(&records)).await.unwrap_err();
     assert!(matches!(error, RecordError::Invalid { .. }), "{error}");
     let name = HostId::new("a").unwrap();
     let error = restored.leave(&name, deadline(&records)).await.unwrap_err().to_string();
-    assert!(error.contains("a is no host"), "{error}");
+    assert!(error.contains("a is not a member"), "{error}");
 }
 
-/// Writes a record as a later kactor would.
-async fn write_newer(records: &Records, key: &Key, body: &str) {
+/// Writes a record in a newer format.
+async fn write_newer(records: &ClusterRecords, key: &Key, body: &str) {
     let uid = records.store.get(key).map_or("new".to_owned().into(), |it| it.value.uid);
     let body = Bytes::from(body.to_owned());
     let value = Value { storage_version: FORMAT + 1, flags: 0, uid, body };
@@ -196,59 +216,60 @@ async fn write_newer(records: &Records, key: &Key, body: &str) {
 }
 
 #[tokio::test]
-async fn records_of_a_later_format_are_left_as_they_are_and_name_the_kactor_that_is_needed() {
+async fn newer_records_are_preserved_and_errors_name_required_version() {
     let records = records();
     let token = token(&records, TokenRole::Worker, 10).await;
     join(&records, "b", &token).await.unwrap();
-    let (b, at) = (HostId::new("b").unwrap(), deadline(&records));
+    let (b, deadline_at) = (HostId::new("b").unwrap(), deadline(&records));
     let key = HostRecord::key(&b).unwrap();
-    let later = r#"{"version":"0.9.0","role":"witness"}"#;
-    write_newer(&records, &key, later).await;
-    assert!(records.unread().contains_key(&b));
-    assert!(records.hosts().contains_key(&b), "links to it go on as they were");
-    let reign = records.store.reign();
-    let moved = ([192, 0, 2, 99], 6443).into();
-    for refused in [
+    let newer_body = r#"{"version":"0.9.0","role":"witness"}"#;
+    write_newer(&records, &key, newer_body).await;
+    assert!(records.unreadable_hosts().contains_key(&b));
+    assert!(records.hosts().contains_key(&b), "connections to the host must be kept");
+    let epoch = records.store.leader_epoch();
+    let new_address = ([192, 0, 2, 99], 6443).into();
+    for error in [
         join(&records, "b", &token).await.err(),
-        records.update_host(&b, |it| it.address = moved, None, at).await.err(),
-        records.leave(&b, at).await.err(),
-        records.forget(&b, reign, at).await.err(),
+        records.update_host(&b, |it| it.address = new_address, None, deadline_at).await.err(),
+        records.leave(&b, deadline_at).await.err(),
+        records.delete_host(&b, epoch, deadline_at).await.err(),
     ] {
-        let said = refused.unwrap().to_string();
-        assert!(said.contains("format 2") && said.contains("take kactor 0.9.0"), "{said}");
+        let message = error.unwrap().to_string();
+        assert!(message.contains("format 2") && message.contains("use kactor 0.9.0"), "{message}");
     }
-    assert_eq!(records.store.get(&key).unwrap().value.body, later);
-    // The counter too: an id that was given once must not be given again.
+    assert_eq!(records.store.get(&key).unwrap().value.body, newer_body);
+    // The same holds for the counter: a replica ID must never be reused.
     write_newer(&records, &next_replica_key().unwrap(), r#"{"after":7}"#).await;
-    let refused = join(&records, "c", &token).await.unwrap_err().to_string();
-    assert!(refused.contains("take a newer kactor"), "{refused}");
-    // One that can be read again is decided about again.
-    let body = serde_json::to_vec(&record_of(&records, "b")).unwrap();
+    let error = join(&records, "c", &token).await.unwrap_err().to_string();
+    assert!(error.contains("use a newer kactor"), "{error}");
+    // A record that becomes readable again is no longer excluded.
+    let body = serde_json::to_vec(&cached_record(&records, "b")).unwrap();
     let uid = records.store.get(&key).unwrap().value.uid;
     let value = Value { storage_version: FORMAT, flags: 0, uid, body: Bytes::from(body) };
     let write = Write::Put { key, precondition: Precondition::None, value, expires_at: None };
-    records.commit(None, Vec::new(), vec![write], at).await.unwrap();
-    assert!(records.unread().is_empty());
+    records.commit(None, Vec::new(), vec![write], deadline_at).await.unwrap();
+    assert!(records.unreadable_hosts().is_empty());
 }
 
-/// As it was read before it could not be read any more.
-fn record_of(records: &Records, name: &str) -> HostRecord {
+/// Returns the last readable version of the record.
+fn cached_record(records: &ClusterRecords, name: &str) -> HostRecord {
     records.hosts()[&HostId::new(name).unwrap()].clone()
 }
 
 #[tokio::test]
-async fn a_host_is_awaited_until_it_tells_of_itself() {
+async fn host_is_pending_until_it_announces_itself() {
     let records = records();
     let token = token(&records, TokenRole::Worker, 1).await;
     let joined = join(&records, "b", &token).await.unwrap();
-    assert!(joined.awaited);
-    let facts = HostFacts {
+    assert!(joined.is_pending);
+    let info = HostInfo {
         address: joined.address,
         version: joined.version.clone(),
-        level: joined.level,
+        feature_level: joined.feature_level,
         started_at: joined.started_at,
     };
-    let (host, at) = (HostId::new("b").unwrap(), deadline(&records));
-    let told = records.update_host(&host, |it| facts.write_to(it), None, at).await.unwrap();
-    assert!(!told.awaited);
+    let (host, deadline_at) = (HostId::new("b").unwrap(), deadline(&records));
+    let updated =
+        records.update_host(&host, |it| info.write_to(it), None, deadline_at).await.unwrap();
+    assert!(!updated.is_pending);
 }

@@ -1,4 +1,4 @@
-//! Who is let in again, and which invitation is followed.
+//! Tests for the validation of rejoin requests and responses.
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::cluster::{HostKind, KnownPeer};
@@ -11,7 +11,7 @@ fn host(name: &str) -> HostId {
     HostId::new(name).unwrap()
 }
 
-fn asks(epoch: u64) -> Rejoin {
+fn request(epoch: u64) -> Rejoin {
     Rejoin {
         host: host("b"),
         cluster: "old".into(),
@@ -19,7 +19,7 @@ fn asks(epoch: u64) -> Rejoin {
         has_quorum: false,
         address: "192.0.2.2:6443".into(),
         version: "0.1.0".into(),
-        level: 1,
+        feature_level: 1,
         started_at: Timestamp(0),
     }
 }
@@ -32,132 +32,161 @@ fn record(role: HostRole) -> HostRecord {
         cluster: "old".into(),
         address: ([192, 0, 2, 2], 6443).into(),
         version: "0.1.0".into(),
-        level: 1,
+        feature_level: 1,
         joined_at: Timestamp(0),
         started_at: Timestamp(0),
-        awaited: false,
+        is_pending: false,
         leaving: false,
     }
 }
 
-fn judged(asks: &Rejoin, began: How, record: Option<&HostRecord>) -> String {
-    let here = Here { cluster: "new", epoch: 1, began: Some(began), level: 1, record };
-    match judge(asks, &host("b"), here) {
-        Ok(()) => "let in".to_owned(),
+fn outcome(request: &Rejoin, origin: OriginKind, record: Option<&HostRecord>) -> String {
+    let state = ResponderState {
+        cluster: "new",
+        restore_epoch: 1,
+        origin: Some(origin),
+        feature_level: 1,
+        record,
+    };
+    match check_rejoin(request, &host("b"), state) {
+        Ok(()) => "admitted".to_owned(),
         Err(error) => format!("{error:?}").split([' ', '{']).next().unwrap().to_owned(),
     }
 }
 
 #[test]
-fn only_a_host_of_an_earlier_epoch_is_let_in_and_only_by_its_record() {
+fn admits_only_recorded_control_hosts_of_earlier_epoch() {
     let control = record(HostRole::Control);
-    assert_eq!(judged(&asks(0), How::Restored, Some(&control)), "let in");
-    assert_eq!(judged(&asks(1), How::Restored, Some(&control)), "Twins");
-    assert_eq!(judged(&asks(0), How::Restored, None), "Unknown");
+    assert_eq!(outcome(&request(0), OriginKind::Restored, Some(&control)), "admitted");
+    assert_eq!(outcome(&request(1), OriginKind::Restored, Some(&control)), "EpochConflict");
+    assert_eq!(outcome(&request(0), OriginKind::Restored, None), "Unknown");
     let leaving = HostRecord { leaving: true, ..control.clone() };
-    assert_eq!(judged(&asks(0), How::Restored, Some(&leaving)), "Unknown");
-    assert_eq!(judged(&asks(0), How::Restored, Some(&record(HostRole::Worker))), "Refused");
-    let another = Rejoin { host: host("c"), ..asks(0) };
-    assert_eq!(judged(&another, How::Restored, Some(&control)), "Refused");
-    let old = Rejoin { level: 0, ..asks(0) };
-    assert_eq!(judged(&old, How::Restored, Some(&control)), "TooOld");
+    assert_eq!(outcome(&request(0), OriginKind::Restored, Some(&leaving)), "Unknown");
+    assert_eq!(
+        outcome(&request(0), OriginKind::Restored, Some(&record(HostRole::Worker))),
+        "Rejected"
+    );
+    let another = Rejoin { host: host("c"), ..request(0) };
+    assert_eq!(outcome(&another, OriginKind::Restored, Some(&control)), "Rejected");
+    let old = Rejoin { feature_level: 0, ..request(0) };
+    assert_eq!(outcome(&old, OriginKind::Restored, Some(&control)), "TooOld");
 }
 
-/// An operator who restores chose the saved state; one who recovers was wrong if the others still serve.
+/// A restore is a deliberate choice of the saved state. A recovery was a mistake if the other hosts still have a
+/// quorum.
 #[test]
-fn hosts_that_still_serve_give_way_to_a_restore_and_not_to_a_recovery() {
+fn hosts_with_quorum_join_restored_but_not_recovered_cluster() {
     let control = record(HostRole::Control);
-    let serving = Rejoin { has_quorum: true, ..asks(0) };
-    assert_eq!(judged(&serving, How::Restored, Some(&control)), "let in");
-    assert_eq!(judged(&serving, How::Recovered, Some(&control)), "StillServes");
-    assert_eq!(judged(&asks(0), How::Recovered, Some(&control)), "let in");
+    let serving = Rejoin { has_quorum: true, ..request(0) };
+    assert_eq!(outcome(&serving, OriginKind::Restored, Some(&control)), "admitted");
+    assert_eq!(outcome(&serving, OriginKind::Recovered, Some(&control)), "StillHasQuorum");
+    assert_eq!(outcome(&request(0), OriginKind::Recovered, Some(&control)), "admitted");
 }
 
 #[test]
-fn a_host_is_told_to_look_further_by_another_cluster_of_its_own_or_a_later_epoch_alone() {
-    assert!(is_later(&asks(0), "new", 1));
-    assert!(!is_later(&asks(0), "old", 1), "its own cluster");
-    assert!(!is_later(&asks(2), "new", 1), "an older one");
-    assert!(is_later(&asks(1), "new", 1), "twins are worth a word");
+fn later_cluster_is_different_and_has_same_or_later_epoch() {
+    assert!(is_later_cluster(&request(0), "new", 1));
+    assert!(!is_later_cluster(&request(0), "old", 1), "the requester's own cluster");
+    assert!(!is_later_cluster(&request(2), "new", 1), "a cluster with an older epoch");
+    assert!(is_later_cluster(&request(1), "new", 1), "equal epochs must be reported");
 }
 
 #[test]
-fn an_invitation_into_an_epoch_that_is_not_later_or_of_other_keys_is_not_followed() {
+fn rejects_assignment_without_later_epoch_or_with_different_keys() {
     let peer = KnownPeer {
         host: host("a"),
         kind: HostKind::Control,
         address: "192.0.2.1:6443".into(),
         key_hash: [0; 32],
     };
-    let place = NewPlace {
+    let assignment = RejoinAssignment {
         cluster: "new".into(),
         epoch: 2,
         replica: ReplicaId(9),
         peers: vec![peer],
         pod_cidr: String::new(),
         service_cidr: String::new(),
-        keys: [1; 32],
+        keys_hash: [1; 32],
     };
-    let own = Asker { cluster: "old", epoch: 1, keys: &[1; 32] };
-    assert_eq!(accept(&place, own), Ok(()));
+    let requester = RequesterState { cluster: "old", restore_epoch: 1, keys_hash: &[1; 32] };
+    assert_eq!(accept_rejoin(&assignment, requester), Ok(()));
     for epoch in [2, 3] {
-        assert!(accept(&place, Asker { epoch, ..own }).unwrap_err().contains("epoch 2"));
+        assert!(
+            accept_rejoin(&assignment, RequesterState { restore_epoch: epoch, ..requester })
+                .unwrap_err()
+                .contains("epoch 2")
+        );
     }
-    assert!(accept(&place, Asker { cluster: "new", ..own }).is_err());
-    assert!(accept(&place, Asker { keys: &[2; 32], ..own }).unwrap_err().contains("token"));
-    let nobody = NewPlace { peers: Vec::new(), ..place };
-    assert!(accept(&nobody, own).is_err());
+    assert!(accept_rejoin(&assignment, RequesterState { cluster: "new", ..requester }).is_err());
+    assert!(
+        accept_rejoin(&assignment, RequesterState { keys_hash: &[2; 32], ..requester })
+            .unwrap_err()
+            .contains("token")
+    );
+    let no_peers = RejoinAssignment { peers: Vec::new(), ..assignment };
+    assert!(accept_rejoin(&no_peers, requester).is_err());
 }
 
 #[test]
-fn a_host_whose_disk_was_rolled_back_gets_another_replica_in_its_own_cluster_alone() {
+fn replaces_rolled_back_replica_only_within_same_cluster() {
     let control = record(HostRole::Control);
-    let asks = Replace {
+    let request = ReplaceReplica {
         host: host("b"),
         cluster: "c".into(),
         replica: ReplicaId(2),
         address: "192.0.2.2:6443".into(),
         version: "0.1.0".into(),
-        level: 1,
+        feature_level: 1,
         started_at: Timestamp(0),
     };
-    let here = Here { cluster: "c", epoch: 0, began: None, level: 1, record: Some(&control) };
-    let judged = |asks: &Replace, here| judge_replacement(asks, &host("b"), here);
-    assert_eq!(judged(&asks, here), Ok(()));
-    assert_eq!(judged(&asks, Here { record: None, ..here }), Err(RejoinError::Unknown));
+    let state = ResponderState {
+        cluster: "c",
+        restore_epoch: 0,
+        origin: None,
+        feature_level: 1,
+        record: Some(&control),
+    };
+    let result = |request: &ReplaceReplica, state| check_replacement(request, &host("b"), state);
+    assert_eq!(result(&request, state), Ok(()));
+    assert_eq!(
+        result(&request, ResponderState { record: None, ..state }),
+        Err(RejoinError::Unknown)
+    );
     let worker = record(HostRole::Worker);
-    for (asks, here) in [
-        (Replace { cluster: "d".into(), ..asks.clone() }, here),
-        (Replace { host: host("c"), ..asks.clone() }, here),
-        (asks.clone(), Here { record: Some(&worker), ..here }),
+    for (request, state) in [
+        (ReplaceReplica { cluster: "d".into(), ..request.clone() }, state),
+        (ReplaceReplica { host: host("c"), ..request.clone() }, state),
+        (request.clone(), ResponderState { record: Some(&worker), ..state }),
     ] {
-        let judged = judged(&asks, here);
-        assert!(matches!(judged, Err(RejoinError::Refused { .. })), "{judged:?}");
+        let result = result(&request, state);
+        assert!(matches!(result, Err(RejoinError::Rejected { .. })), "{result:?}");
     }
 }
 
 #[test]
-fn another_replica_is_taken_in_the_same_cluster_alone() {
+fn accepts_replacement_only_from_same_cluster() {
     let peer = KnownPeer {
         host: host("a"),
         kind: HostKind::Control,
         address: "192.0.2.1:6443".into(),
         key_hash: [0; 32],
     };
-    let place = NewPlace {
+    let assignment = RejoinAssignment {
         cluster: "c".into(),
         epoch: 1,
         replica: ReplicaId(9),
         peers: vec![peer],
         pod_cidr: String::new(),
         service_cidr: String::new(),
-        keys: [1; 32],
+        keys_hash: [1; 32],
     };
-    let own = Asker { cluster: "c", epoch: 1, keys: &[1; 32] };
-    assert_eq!(accept_replacement(&place, own), Ok(()));
-    for other in
-        [Asker { cluster: "d", ..own }, Asker { epoch: 2, ..own }, Asker { keys: &[2; 32], ..own }]
-    {
-        assert!(accept_replacement(&place, other).is_err(), "{other:?}");
+    let requester = RequesterState { cluster: "c", restore_epoch: 1, keys_hash: &[1; 32] };
+    assert_eq!(accept_replacement(&assignment, requester), Ok(()));
+    for other in [
+        RequesterState { cluster: "d", ..requester },
+        RequesterState { restore_epoch: 2, ..requester },
+        RequesterState { keys_hash: &[2; 32], ..requester },
+    ] {
+        assert!(accept_replacement(&assignment, other).is_err(), "{other:?}");
     }
 }

@@ -1,40 +1,46 @@
-//! Which APIServices there are, and what is said of the servers behind them.
+//! Tests of APIService registration and availability.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
-use kactor_view::fixture::{self, key_of as named};
+use kactor_view::fixture::{self, key_of as fixture_key};
 
 use super::*;
-use crate::plan::{Facts, Refusal};
-use crate::testing::Life;
+use crate::plan::{Observations, RequestFailure};
+use crate::testing::FakeCluster;
 
 fn controller() -> ApiServiceController {
-    ApiServiceController { own: vec![("apps".to_owned(), "v1".to_owned())] }
+    ApiServiceController { built_in: vec![("apps".to_owned(), "v1".to_owned())] }
 }
 
 const SERVER: &str = r#"apiservice/v1.example.com .spec.service={"namespace":"default","name":"server","port":443} <- subject"#;
 
-/// What is written of the server in a cluster with these beside it, or what is asked first.
-fn said(others: &str, answer: Option<Result<(), &str>>) -> String {
-    let world = fixture::parse(&format!("{SERVER}\n{others}"));
-    let mut facts = Facts::default();
-    if let Some(answer) = answer {
-        let refusal = |message: &str| Refusal {
+/// Returns the condition written for the server, or the query that is planned first.
+fn availability(extra_objects: &str, response: Option<Result<(), &str>>) -> String {
+    let fixture = fixture::parse(&format!("{SERVER}\n{extra_objects}"));
+    let mut observations = Observations::default();
+    if let Some(response) = response {
+        let failure = |message: &str| RequestFailure {
             code: 503,
             reason: "ServiceUnavailable".to_owned(),
             message: message.to_owned(),
         };
-        let answer = answer.map(|()| Arc::new(Value::Null)).map_err(refusal);
-        facts.answers = BTreeMap::from([(Question::discovery("example.com", "v1"), answer)]);
+        let response = response.map(|()| Arc::new(Value::Null)).map_err(failure);
+        observations.query_results =
+            BTreeMap::from([(PlanQuery::discovery("example.com", "v1"), response)]);
     }
     let now = Timestamp::from_seconds(100);
-    let pass = Pass { view: world.view(), key: world.subject(), facts: &facts, now };
-    let plan = controller().reconcile(&pass, &mut ());
-    let Some(effect) = plan.effects.first() else { return String::new() };
-    let crate::plan::Request::Patch { patch, .. } = &effect.request else {
-        return effect.to_string();
+    let ctx = ReconcileContext {
+        cache: fixture.cache(),
+        key: fixture.subject(),
+        observations: &observations,
+        now,
+    };
+    let plan = controller().reconcile(&ctx, &mut ());
+    let Some(request) = plan.requests.first() else { return String::new() };
+    let crate::plan::PlanOperation::Patch { patch, .. } = &request.operation else {
+        return request.to_string();
     };
     let condition = &patch["status"]["conditions"][0];
     let text = |field: &str| condition[field].as_str().unwrap_or_default().to_owned();
@@ -42,7 +48,7 @@ fn said(others: &str, answer: Option<Result<(), &str>>) -> String {
 }
 
 #[test]
-fn a_server_is_available_when_it_says_what_it_serves() {
+fn server_is_available_after_discovery_succeeds() {
     let service = r#"svc/server .spec.ports=[{"name":"https","port":443}]"#;
     let slice = |ready: bool| {
         let label = r#".metadata.labels={"kubernetes.io/service-name":"server"}"#;
@@ -50,8 +56,8 @@ fn a_server_is_available_when_it_says_what_it_serves() {
         let endpoints = format!(r#".endpoints=[{{"conditions":{{"ready":{ready}}}}}]"#);
         format!("{service}\nslice/server-1 {label} {ports} {endpoints}")
     };
-    let (up, down) = (slice(true), slice(false));
-    for (others, answer, expected) in [
+    let (ready_slice, unready_slice) = (slice(true), slice(false));
+    for (extra_objects, response, expected) in [
         ("", None, r#"False ServiceNotFound: service/server in "default" is not present"#),
         (
             "svc/server",
@@ -64,39 +70,46 @@ fn a_server_is_available_when_it_says_what_it_serves() {
             r#"False EndpointsNotFound: cannot find endpointslices for service/server in "default""#,
         ),
         (
-            &*down,
+            &*unready_slice,
             None,
             r#"False MissingEndpoints: endpointslices for service/server in "default" have no addresses with port name "https""#,
         ),
-        (&*up, None, "ask discovery of example.com/v1"),
-        (&*up, Some(Err("no answer")), "False FailedDiscoveryCheck: no answer"),
-        (&*up, Some(Ok(())), "True Passed: all checks passed"),
+        (&*ready_slice, None, "query discovery of example.com/v1"),
+        (&*ready_slice, Some(Err("no response")), "False FailedDiscoveryCheck: no response"),
+        (&*ready_slice, Some(Ok(())), "True Passed: all checks passed"),
     ] {
-        assert_eq!(said(others, answer), expected, "{others}");
+        assert_eq!(availability(extra_objects, response), expected, "{extra_objects}");
     }
 }
 
 #[test]
-fn what_is_served_here_has_an_apiservice() {
-    let mut life = Life::new("crd/widgets.example.com\ncrd/gadgets.example.com");
-    let (ours, apps) = (named("apiservice/v1.example.com"), named("apiservice/v1.apps"));
-    life.settle(&controller());
-    assert_eq!(life.world.body(&ours).unwrap()["spec"]["groupPriorityMinimum"], 1000);
+fn registers_locally_served_versions() {
+    let mut fake = FakeCluster::new("crd/widgets.example.com\ncrd/gadgets.example.com");
+    let (custom, apps) =
+        (fixture_key("apiservice/v1.example.com"), fixture_key("apiservice/v1.apps"));
+    fake.settle(&controller());
+    assert_eq!(fake.fixture.body(&custom).unwrap()["spec"]["groupPriorityMinimum"], 1000);
 
-    let mut spec = life.world.body(&ours).unwrap()["spec"].clone();
-    spec["service"] = tree!({"namespace": "a", "name": "b", "port": 443});
-    life.change(&ours, "/spec", spec);
-    life.settle(&controller());
-    assert!(life.world.body(&ours).unwrap()["spec"]["service"].is_null(), "it is put right");
+    let mut spec = fake.fixture.body(&custom).unwrap()["spec"].clone();
+    spec["service"] = json!({"namespace": "a", "name": "b", "port": 443});
+    fake.set_field(&custom, "/spec", spec);
+    fake.settle(&controller());
+    assert!(
+        fake.fixture.body(&custom).unwrap()["spec"]["service"].is_null(),
+        "the manual change is reverted"
+    );
 
-    life.world.delete(&named("crd/widgets.example.com"));
-    life.settle(&controller());
-    assert!(life.world.body(&ours).is_some(), "another kind of the group is left");
-    let gone = life.world.delete(&named("crd/gadgets.example.com"));
-    assert_eq!(controller().wakes(&gone, life.world.view()), std::slice::from_ref(&ours));
-    life.settle(&controller());
-    assert!(life.world.body(&ours).is_none());
+    fake.fixture.delete(&fixture_key("crd/widgets.example.com"));
+    fake.settle(&controller());
+    assert!(fake.fixture.body(&custom).is_some(), "another CRD of the group remains");
+    let deletion = fake.fixture.delete(&fixture_key("crd/gadgets.example.com"));
+    assert_eq!(
+        crate::testing::affected_keys(&controller(), &deletion, fake.fixture.cache()),
+        std::slice::from_ref(&custom)
+    );
+    fake.settle(&controller());
+    assert!(fake.fixture.body(&custom).is_none());
 
-    life.pass(&controller(), &apps);
-    assert!(life.world.body(&apps).is_some(), "what is built in comes back");
+    fake.reconcile(&controller(), &apps);
+    assert!(fake.fixture.body(&apps).is_some(), "built-in APIServices are recreated");
 }

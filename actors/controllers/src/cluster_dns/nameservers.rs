@@ -1,7 +1,8 @@
-//! Stub domains and upstream nameservers: what the ConfigMap `kube-dns` says goes onto the Service of that name.
+//! Stub domains and upstream nameservers: copies the `kube-dns` ConfigMap into an annotation on the `kube-dns` Service.
 //!
-//! Nodes follow all Services already and may read no ConfigMap that no pod of theirs names; and so it is checked in one
-//! place. A ConfigMap with a fault changes nothing, and gets an event. Format: kubernetes/dns pkg/dns/config.
+//! Nodes already watch all Services, and may only read ConfigMaps that their pods reference. This also validates the
+//! configuration in one place. An invalid ConfigMap changes nothing and gets a warning Event. The format is that of
+//! kubernetes/dns pkg/dns/config.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -12,77 +13,91 @@ use kactor_view::Meta;
 use serde_json::{Value, json};
 
 use super::{NAMESPACE, PORT, SERVICE, key};
-use crate::controller::Pass;
-use crate::plan::{Plan, Severity, Verb};
-use crate::question::Question;
+use crate::controller::ReconcileContext;
+use crate::plan::{EventSeverity, Plan, RequestVerb};
+use crate::query::PlanQuery;
 
-/// JSON: addresses with ports by domain, `.` for all others. `node/network/src/dns/forwarders.rs` reads it.
+/// A JSON map from domain to nameserver addresses with ports; `.` is the default. `node/network` reads it for DNS
+/// forwarding.
 pub(super) const ANNOTATION: &str = kactor_protocol::node::NAMESERVERS_ANNOTATION;
 const UPSTREAMS_MAX: usize = 3;
 const STUB_SERVERS_MAX: usize = 8;
-/// So that all fit into an annotation.
+/// Keeps the annotation within the size limit.
 const STUB_DOMAINS_MAX: usize = 256;
-const TRY_AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The pass of the ConfigMap's key. `own` is the cluster's nameserver.
-pub(super) fn reconcile(pass: &Pass<'_>, own: SocketAddr) -> Plan {
+/// Reconciles the ConfigMap. `cluster_dns` is the address of the cluster's own DNS server.
+pub(super) fn reconcile(ctx: &ReconcileContext<'_>, cluster_dns: SocketAddr) -> Plan {
     let mut plan = Plan::new();
-    let Some(service) = pass.view.services().get(&key("", "services")) else { return plan };
-    if pass.facts.refused(Verb::Patch).is_some() {
-        // The read between two tries would count as a success, after which the queue does not back off.
-        plan.again_at(pass.now.plus(TRY_AGAIN));
+    let Some(service) = ctx.cache.services().get(&key("", "services")) else { return plan };
+    if ctx.observations.first_failure(RequestVerb::Patch).is_some() {
+        // Wait before reading the ConfigMap again: a successful read between two failed patches would reset the work
+        // queue's backoff.
+        plan.requeue_at(ctx.now.plus(RETRY_DELAY));
         return plan;
     }
-    let wanted = match pass.view.meta(pass.key) {
+    let desired = match ctx.cache.meta(ctx.key) {
         None => None,
         Some(meta) => {
-            let Some(body) = read(pass, meta, &mut plan) else { return plan };
-            match annotation(&body["data"], own) {
+            let Some(body) = read_config_map(ctx, meta, &mut plan) else { return plan };
+            match build_annotation(&body["data"], cluster_dns) {
                 Ok(text) => text,
-                Err(why) => {
-                    let message = format!("{why}. Names are resolved as before until it is mended");
-                    plan.note(pass.key, Severity::Warning, "InvalidConfiguration", message);
+                Err(error) => {
+                    let message = format!(
+                        "{error}. The previous DNS configuration stays in effect until this is fixed"
+                    );
+                    plan.record_event(
+                        ctx.key,
+                        EventSeverity::Warning,
+                        "InvalidConfiguration",
+                        message,
+                    );
                     return plan;
                 }
             }
         }
     };
-    if service.meta.annotation(ANNOTATION) != wanted.as_deref() {
-        plan.patch(&service.meta, json!({"metadata": {"annotations": {ANNOTATION: wanted}}}));
+    if service.meta.annotation(ANNOTATION) != desired.as_deref() {
+        plan.patch(&service.meta, json!({"metadata": {"annotations": {ANNOTATION: desired}}}));
     }
     plan
 }
 
-/// The ConfigMap, whose data the view does not hold; else the plan asks for it.
-fn read<'a>(pass: &Pass<'a>, meta: &Meta, plan: &mut Plan) -> Option<&'a Value> {
-    let question = question();
-    let is_new = |body: &Value| {
+/// Returns the ConfigMap's body if a query has read it, and otherwise plans that query. The cache holds only a
+/// ConfigMap's metadata.
+fn read_config_map<'a>(
+    ctx: &ReconcileContext<'a>,
+    meta: &Meta,
+    plan: &mut Plan,
+) -> Option<&'a Value> {
+    let query = config_map_query();
+    let is_current = |body: &Value| {
         let revision = body["metadata"]["resourceVersion"].as_str().and_then(|it| it.parse().ok());
         revision.is_some_and(|it: u64| it >= meta.revision.0)
     };
-    match pass.facts.answers.get(&question) {
-        Some(Ok(body)) if is_new(body) => return Some(body),
-        Some(Err(refusal)) => {
-            plan.trace(pass.key, "NotRead", refusal.message.clone());
-            plan.again_at(pass.now.plus(TRY_AGAIN));
+    match ctx.observations.query_results.get(&query) {
+        Some(Ok(body)) if is_current(body) => return Some(body),
+        Some(Err(failure)) => {
+            plan.explain(ctx.key, "NotRead", failure.message.clone());
+            plan.requeue_at(ctx.now.plus(RETRY_DELAY));
         }
-        _ => plan.ask(pass.key, [question]),
+        _ => plan.query(ctx.key, [query]),
     }
     None
 }
 
-fn question() -> Question {
-    Question {
+fn config_map_query() -> PlanQuery {
+    PlanQuery {
         version: "v1".to_owned(),
         resource: "configmaps".to_owned(),
         namespace: NAMESPACE.to_owned(),
         name: SERVICE.to_owned(),
-        ..Question::default()
+        ..PlanQuery::default()
     }
 }
 
-/// `None` if the data name no nameserver.
-fn annotation(data: &Value, own: SocketAddr) -> Result<Option<String>, String> {
+/// Builds the annotation value; `None` if no nameserver is configured.
+fn build_annotation(data: &Value, cluster_dns: SocketAddr) -> Result<Option<String>, String> {
     let text =
         |key: &str, empty| data[key].as_str().filter(|it| !it.trim().is_empty()).unwrap_or(empty);
     let stubs: BTreeMap<String, Vec<String>> = serde_json::from_str(text("stubDomains", "{}"))
@@ -92,37 +107,56 @@ fn annotation(data: &Value, own: SocketAddr) -> Result<Option<String>, String> {
     let upstreams: Vec<String> = serde_json::from_str(text("upstreamNameservers", "[]"))
         .map_err(|it| format!(r#"upstreamNameservers is not JSON like ["192.0.2.1"]: {it}"#))?;
     if stubs.len() > STUB_DOMAINS_MAX {
-        return Err(format!("stubDomains has {} domains, at most {STUB_DOMAINS_MAX}", stubs.len()));
+        return Err(format!(
+            "stubDomains has {} domains; at most {STUB_DOMAINS_MAX} are allowed",
+            stubs.len()
+        ));
     }
-    let mut out = BTreeMap::new();
-    for (domain, texts) in &stubs {
-        let failed = |why: String| format!("stubDomains, {domain}: {why}");
+    let mut servers_by_domain = BTreeMap::new();
+    for (domain, addresses) in &stubs {
+        let with_context = |error: String| format!("stubDomains, {domain}: {error}");
         let name = domain.strip_suffix('.').unwrap_or(domain).to_ascii_lowercase();
         if !dns1123_subdomain(&name).is_empty() || name.split('.').any(|it| it.len() > 63) {
-            return Err(failed("it is no domain like corp.example".to_owned()));
+            return Err(with_context(
+                "invalid domain: expected a name like corp.example".to_owned(),
+            ));
         }
-        out.insert(name, servers(texts, STUB_SERVERS_MAX, own).map_err(failed)?);
+        servers_by_domain.insert(
+            name,
+            parse_nameservers(addresses, STUB_SERVERS_MAX, cluster_dns).map_err(with_context)?,
+        );
     }
     if !upstreams.is_empty() {
-        let all = servers(&upstreams, UPSTREAMS_MAX, own);
-        out.insert(".".to_owned(), all.map_err(|why| format!("upstreamNameservers: {why}"))?);
+        let upstream_servers = parse_nameservers(&upstreams, UPSTREAMS_MAX, cluster_dns);
+        servers_by_domain.insert(
+            ".".to_owned(),
+            upstream_servers.map_err(|error| format!("upstreamNameservers: {error}"))?,
+        );
     }
-    Ok((!out.is_empty()).then(|| json!(out).to_string()))
+    Ok((!servers_by_domain.is_empty()).then(|| json!(servers_by_domain).to_string()))
 }
 
-fn servers(texts: &[String], len_max: usize, own: SocketAddr) -> Result<Vec<SocketAddr>, String> {
-    if !(1..=len_max).contains(&texts.len()) {
-        return Err(format!("name 1 to {len_max} nameservers, not {}", texts.len()));
+fn parse_nameservers(
+    addresses: &[String],
+    len_max: usize,
+    cluster_dns: SocketAddr,
+) -> Result<Vec<SocketAddr>, String> {
+    if !(1..=len_max).contains(&addresses.len()) {
+        return Err(format!("expected 1 to {len_max} nameservers, got {}", addresses.len()));
     }
     let server = |text: &String| {
-        let plain = text.parse().map(|it: IpAddr| SocketAddr::new(it, PORT));
-        match plain.or_else(|_| text.parse()) {
-            Ok(at) if at == own => Err(format!("{text} is the cluster's nameserver itself")),
-            Ok(at) if at.port() != 0 && !at.ip().is_unspecified() => Ok(at),
-            _ => Err(format!("`{text}` is no address like 192.0.2.1 or 192.0.2.1:5353")),
+        let with_default_port = text.parse().map(|it: IpAddr| SocketAddr::new(it, PORT));
+        match with_default_port.or_else(|_| text.parse()) {
+            Ok(address) if address == cluster_dns => {
+                Err(format!("{text} is the cluster's own DNS server"))
+            }
+            Ok(address) if address.port() != 0 && !address.ip().is_unspecified() => Ok(address),
+            _ => Err(format!(
+                "invalid address `{text}`: expected one like 192.0.2.1 or 192.0.2.1:5353"
+            )),
         }
     };
-    texts.iter().map(server).collect()
+    addresses.iter().map(server).collect()
 }
 
 #[cfg(test)]
@@ -132,12 +166,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_data_are_read_as_kube_dns_reads_them_and_faults_are_named() {
+    fn parses_kube_dns_config_and_reports_errors() {
         let line = |(stubs, upstreams): (&str, &str)| {
             let data = json!({"stubDomains": stubs, "upstreamNameservers": upstreams});
-            match annotation(&data, "10.96.0.10:53".parse().unwrap()) {
+            match build_annotation(&data, "10.96.0.10:53".parse().unwrap()) {
                 Ok(text) => format!("{}\n", text.as_deref().unwrap_or("none")),
-                Err(why) => format!("{why}\n"),
+                Err(error) => format!("{error}\n"),
             }
         };
         let lines = [
@@ -159,12 +193,12 @@ mod tests {
             {"corp.example":["192.0.2.1:53","192.0.2.2:5353"]}
             {".":["[2001:db8::1]:53","[2001:db8::2]:54"]}
             stubDomains is not JSON like {"corp.example": ["192.0.2.1"]}: expected value at line 1 column 1
-            stubDomains, *.example: it is no domain like corp.example
-            stubDomains, corp.example: name 1 to 8 nameservers, not 0
-            stubDomains, corp.example: `ns.corp.example` is no address like 192.0.2.1 or 192.0.2.1:5353
-            upstreamNameservers: 10.96.0.10 is the cluster's nameserver itself
-            upstreamNameservers: `192.0.2.1:0` is no address like 192.0.2.1 or 192.0.2.1:5353
-            upstreamNameservers: name 1 to 3 nameservers, not 4
+            stubDomains, *.example: invalid domain: expected a name like corp.example
+            stubDomains, corp.example: expected 1 to 8 nameservers, got 0
+            stubDomains, corp.example: invalid address `ns.corp.example`: expected one like 192.0.2.1 or 192.0.2.1:5353
+            upstreamNameservers: 10.96.0.10 is the cluster's own DNS server
+            upstreamNameservers: invalid address `192.0.2.1:0`: expected one like 192.0.2.1 or 192.0.2.1:5353
+            upstreamNameservers: expected 1 to 3 nameservers, got 4
         "#]]
         .assert_eq(&lines.map(line).concat());
     }

@@ -1,33 +1,34 @@
-//! Tables: which Jobs a CronJob makes, keeps and tells of.
+//! Table tests of Job creation, history limits and status.
 
 use expect_test::{Expect, expect};
 use kactor_protocol::Timestamp;
 use kactor_view::fixture::{self, key_of};
 
 use super::CronJobController;
-use crate::controller::{Controller, Pass};
-use crate::plan::{Facts, Outcome, Request, Verb};
-use crate::testing::{self, Life};
+use crate::controller::{Controller, ReconcileContext};
+use crate::plan::{Observations, PlanOperation, PlannedRequestOutcome, RequestVerb};
+use crate::testing::{self, FakeCluster};
 
 #[track_caller]
 fn check(cluster: &str, now: u64, expect: Expect) {
     expect.assert_eq(&testing::plan(&CronJobController, cluster, now).to_string());
 }
 
-/// A Job as this controller makes it, for the minute in its name.
-fn made(name: &str, words: &str) -> String {
+/// A fixture line for a Job that the controller created for the minute in its name.
+fn scheduled_job(name: &str, attributes: &str) -> String {
     let annotation = r#"{"batch.kubernetes.io/cronjob-scheduled-timestamp":"x"}"#;
-    format!("job/{name} owner=cronjob/c .metadata.annotations={annotation} {words}\n")
+    format!("job/{name} owner=cronjob/c .metadata.annotations={annotation} {attributes}\n")
 }
 
 #[test]
-fn a_job_is_made_when_its_minute_has_come() {
-    let cron = r#"cronjob/c schedule="*/10 * * * *" zone=Europe/Berlin last=600 <- subject"#;
+fn creates_job_at_scheduled_time() {
+    let cron =
+        r#"cronjob/c schedule="*/10 * * * *" zone=Europe/Berlin last-schedule=600 <- subject"#;
     check(
         cron,
         1199,
         expect![[r#"
-        again at 1200s
+        requeue at 1200s
     "#]],
     );
     check(
@@ -35,67 +36,76 @@ fn a_job_is_made_when_its_minute_has_come() {
         1230,
         expect![[r#"
         create job/c-20
-        again at 1800s
+        requeue at 1800s
     "#]],
     );
     let plan = testing::plan(&CronJobController, cron, 1230);
-    let Request::Create { body } = &plan.effects[0].request else { panic!("{plan}") };
+    let PlanOperation::Create { body } = &plan.requests[0].operation else { panic!("{plan}") };
     assert_eq!(
         body["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"],
         "1970-01-01T01:20:00+01:00"
     );
     assert_eq!(body["metadata"]["ownerReferences"][0]["uid"], "uid-cronjob-c");
     assert_eq!(body["spec"]["template"]["spec"]["containers"][0]["image"], "v1");
-    assert_eq!(plan.effects[0].done.as_ref().unwrap().message, "Created job c-20");
+    assert_eq!(plan.requests[0].success_event.as_ref().unwrap().message, "Created job c-20");
 }
 
 #[test]
-fn the_status_follows_the_jobs() {
-    let mut life = Life::new("cronjob/c");
-    life.now = 90;
-    life.settle(&CronJobController);
-    assert_eq!(life.field("jobs", "/metadata/name")[0].0, "c-1");
-    let status = life.world.body(&key_of("cronjob/c")).unwrap()["status"].clone();
+fn status_tracks_jobs() {
+    let mut fake = FakeCluster::new("cronjob/c");
+    fake.now = 90;
+    fake.settle(&CronJobController);
+    assert_eq!(fake.field("jobs", "/metadata/name")[0].0, "c-1");
+    let status = fake.fixture.body(&key_of("cronjob/c")).unwrap()["status"].clone();
     assert_eq!(status["lastScheduleTime"], "1970-01-01T00:01:00Z");
     assert_eq!(status["active"][0]["name"], "c-1");
-    life.world.line(&made("c-1", "uid=uid-of-c-1 is=Complete@100"));
-    life.settle(&CronJobController);
-    let status = life.world.body(&key_of("cronjob/c")).unwrap()["status"].clone();
+    fake.fixture.apply_line(&scheduled_job("c-1", "uid=uid-of-c-1 condition=Complete@100"));
+    fake.settle(&CronJobController);
+    let status = fake.fixture.body(&key_of("cronjob/c")).unwrap()["status"].clone();
     assert!(status["active"].is_null(), "{status}");
     assert_eq!(status["lastSuccessfulTime"], "1970-01-01T00:01:40Z");
-    assert!(life.log.last().unwrap().contains("Saw completed job: c-1, condition: Complete"));
+    assert!(fake.log.last().unwrap().contains("Saw completed job: c-1, condition: Complete"));
 }
 
 #[test]
-fn a_pause_is_kept_to_the_second() {
-    let mut life = Life::new(r#"cronjob/c schedule="@every 90s""#);
+fn interval_schedule_has_second_precision() {
+    let mut fake = FakeCluster::new(r#"cronjob/c schedule="@every 90s""#);
     for (now, n_jobs, last) in [(95, 1, 90), (179, 1, 90), (181, 2, 180)] {
-        life.now = now;
-        life.settle(&CronJobController);
-        assert_eq!(life.field("jobs", "/metadata/name").len(), n_jobs, "at {now}");
-        let status = &life.world.body(&key_of("cronjob/c")).unwrap()["status"];
+        fake.now = now;
+        fake.settle(&CronJobController);
+        assert_eq!(fake.field("jobs", "/metadata/name").len(), n_jobs, "at {now}");
+        let status = &fake.fixture.body(&key_of("cronjob/c")).unwrap()["status"];
         assert_eq!(status["lastScheduleTime"], Timestamp::from_seconds(last).to_string());
     }
 }
 
 #[test]
-fn a_job_that_was_made_and_is_gone_is_not_made_again() {
-    let world = fixture::parse("cronjob/c <- subject");
-    let outcome = Outcome { key: key_of("job/c-1"), verb: Verb::Create, result: Ok(None) };
-    let facts = Facts { outcomes: vec![outcome], ..Facts::default() };
+fn does_not_recreate_deleted_job() {
+    let fixture = fixture::parse("cronjob/c <- subject");
+    let outcome = PlannedRequestOutcome {
+        key: key_of("job/c-1"),
+        verb: RequestVerb::Create,
+        result: Ok(None),
+    };
+    let observations = Observations { outcomes: vec![outcome], ..Observations::default() };
     let now = Timestamp::from_seconds(90);
-    let pass = Pass { view: world.view(), key: world.subject(), facts: &facts, now };
+    let ctx = ReconcileContext {
+        cache: fixture.cache(),
+        key: fixture.subject(),
+        observations: &observations,
+        now,
+    };
     expect![[r#"
         status cronjob/c {"active":null,"lastScheduleTime":"1970-01-01T00:01:00Z","lastSuccessfulTime":null}
-        again at 120s
+        requeue at 120s
     "#]]
-    .assert_eq(&CronJobController.reconcile(&pass, &mut ()).to_string());
+    .assert_eq(&CronJobController.reconcile(&ctx, &mut ()).to_string());
 }
 
 #[test]
-fn another_job_that_still_runs_matters_by_policy() {
-    let running = made("c-1", "");
-    let status = r#"last=60 .status.active=[{"name":"c-1","uid":"uid-job-c-1"}]"#;
+fn applies_concurrency_policy() {
+    let running = scheduled_job("c-1", "");
+    let status = r#"last-schedule=60 .status.active=[{"name":"c-1","uid":"uid-job-c-1"}]"#;
     let cluster =
         |policy: &str| format!("cronjob/c policy={policy} {status} <- subject\n{running}");
     check(
@@ -103,7 +113,7 @@ fn another_job_that_still_runs_matters_by_policy() {
         120,
         expect![[r#"
         create job/c-2
-        again at 180s
+        requeue at 180s
     "#]],
     );
     check(
@@ -111,7 +121,7 @@ fn another_job_that_still_runs_matters_by_policy() {
         120,
         expect![[r#"
         event cronjob/c JobAlreadyActive: Not starting job because prior execution is running and concurrency policy is Forbid
-        again at 180s
+        requeue at 180s
     "#]],
     );
     check(
@@ -120,41 +130,41 @@ fn another_job_that_still_runs_matters_by_policy() {
         expect![[r#"
         delete job/c-1 Background
         status cronjob/c {"active":null,"lastScheduleTime":"1970-01-01T00:01:00Z","lastSuccessfulTime":null}
-        again at 180s
+        requeue at 180s
     "#]],
     );
 }
 
 #[test]
-fn missed_times_lead_to_one_job_unless_it_would_be_too_late() {
+fn missed_times_create_one_job_within_deadline() {
     check(
-        "cronjob/c last=60 <- subject",
+        "cronjob/c last-schedule=60 <- subject",
         60_030,
         expect![[r#"
         create job/c-1000
         warning cronjob/c TooManyMissedTimes: too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew
-        again at 60060s
+        requeue at 60060s
     "#]],
     );
     check(
-        "cronjob/c last=60 deadline=30 <- subject",
+        "cronjob/c last-schedule=60 deadline=30 <- subject",
         60_030,
         expect![[r#"
         create job/c-1000
-        again at 60060s
+        requeue at 60060s
     "#]],
     );
     check(
-        "cronjob/c last=60 deadline=20 <- subject",
+        "cronjob/c last-schedule=60 deadline=20 <- subject",
         60_030,
         expect![[r#"
-        again at 60060s
+        requeue at 60060s
     "#]],
     );
 }
 
 #[test]
-fn what_never_comes_makes_no_jobs() {
+fn suspended_or_invalid_cron_job_creates_no_jobs() {
     check("cronjob/c suspended <- subject", 1000, expect![""]);
     check(
         "cronjob/c zone=Mars/Olympus <- subject",
@@ -168,13 +178,17 @@ fn what_never_comes_makes_no_jobs() {
 }
 
 #[test]
-fn old_jobs_are_cleared_away() {
+fn prunes_old_jobs() {
     let jobs: String = (1..=5)
-        .map(|it| made(&format!("c-{it}"), &format!("started={it} is=Complete@{it}")))
-        .chain((6..=7).map(|it| made(&format!("c-{it}"), &format!("started={it} is=Failed@{it}"))))
+        .map(|it| {
+            scheduled_job(&format!("c-{it}"), &format!("started={it} condition=Complete@{it}"))
+        })
+        .chain((6..=7).map(|it| {
+            scheduled_job(&format!("c-{it}"), &format!("started={it} condition=Failed@{it}"))
+        }))
         .collect();
     let cluster = format!(
-        "cronjob/c suspended last=420 .status.lastSuccessfulTime=1970-01-01T00:00:05Z <- subject\n{jobs}"
+        "cronjob/c suspended last-schedule=420 .status.lastSuccessfulTime=1970-01-01T00:00:05Z <- subject\n{jobs}"
     );
     check(
         &cluster,
@@ -185,7 +199,31 @@ fn old_jobs_are_cleared_away() {
         delete job/c-6 Background
     "#]],
     );
-    let untold = cluster.replace("last=420", "last=360");
-    let planned = testing::plan(&CronJobController, &untold, 500).to_string();
+    let stale_status = cluster.replace("last-schedule=420", "last-schedule=360");
+    let planned = testing::plan(&CronJobController, &stale_status, 500).to_string();
     assert!(planned.starts_with("status cronjob/c ") && !planned.contains("delete"), "{planned}");
+}
+
+#[test]
+fn reports_schedule_that_matches_no_date() {
+    for (schedule, is_invalid) in
+        [("0 6 30 2 *", true), ("0 0 31 4 *", true), ("0 0 29 2 *", false)]
+    {
+        let mut fake = FakeCluster::new("cronjob/c");
+        let key = key_of("cronjob/c");
+        fake.set_field(&key, "/spec/schedule", schedule.into());
+        let (observations, now) = (Observations::default(), Timestamp::from_seconds(1000));
+        let ctx = ReconcileContext {
+            cache: fake.fixture.cache(),
+            key: &key,
+            observations: &observations,
+            now,
+        };
+        let plan = CronJobController.reconcile(&ctx, &mut ());
+        assert_eq!(
+            plan.to_string().contains("warning cronjob/c InvalidSchedule"),
+            is_invalid,
+            "{plan}"
+        );
+    }
 }

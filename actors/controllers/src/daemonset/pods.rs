@@ -1,4 +1,4 @@
-//! Making a DaemonSet's Pods, bound to their nodes, and deleting them.
+//! Creates and deletes a DaemonSet's pods.
 
 use std::collections::BTreeSet;
 
@@ -6,70 +6,82 @@ use kactor_view::daemon_sets::add_tolerations;
 use kactor_view::{DaemonSet, Pod};
 use serde_json::{Value, json};
 
-use super::{Upkeep, claimant_of};
+use super::{DaemonSetSync, ref_manager};
 use crate::owner;
-use crate::plan::{Note, Severity};
+use crate::plan::{EventSeverity, ObjectEvent};
 use crate::revisions::POD_REVISION;
 
-/// Most Pods created, and most deleted, by one pass (upstream's BurstReplicas).
-const PODS_PER_PASS_MAX: usize = 250;
-const GENERATION: &str = "pod-template-generation";
-/// Counts changes of the template, as the API says it.
-const SET_GENERATION: &str = "deprecated.daemonset.template.generation";
+/// Maximum number of creations, and of deletions, per reconcile (Kubernetes' BurstReplicas).
+const BURST_REPLICAS: usize = 250;
+const POD_GENERATION_LABEL: &str = "pod-template-generation";
+/// The annotation in which the API counts template changes.
+const TEMPLATE_GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 
-impl Upkeep<'_> {
-    /// Plans what was found to be lacking and to be too much.
-    pub(super) fn make_and_delete(&mut self) {
-        let set = self.set;
-        let note =
-            |severity, reason, message: String| Note::new(&set.meta.key, severity, reason, message);
+impl DaemonSetSync<'_> {
+    /// Plans the creations in `to_create` and the deletions in `to_delete`.
+    pub(super) fn create_and_delete_pods(&mut self) {
+        let daemon_set = self.daemon_set;
+        let new_event = |severity, reason, message: String| {
+            ObjectEvent::new(&daemon_set.meta.key, severity, reason, message)
+        };
         let mut names: BTreeSet<String> = BTreeSet::new();
-        let generate_name = format!("{}-", set.meta.name());
-        for node in self.lacking.iter().take(PODS_PER_PASS_MAX) {
-            let seed = format!("{}/{}/{node}", set.meta.uid, self.pass.view.revision());
+        let generate_name = format!("{}-", daemon_set.meta.name());
+        for node in self.to_create.iter().take(BURST_REPLICAS) {
+            if self.plan.is_full() {
+                break;
+            }
+            let seed = format!("{}/{}/{node}", daemon_set.meta.uid, self.ctx.cache.revision());
             let name = owner::generated_name(&generate_name, &seed, |it| {
-                let key = owner::sibling(self.pass.key, "", "pods", it);
-                names.contains(it) || self.pass.view.pods().get(&key).is_some()
+                let key = owner::key_in_namespace(self.ctx.key, "", "pods", it);
+                names.contains(it) || self.ctx.cache.pods().get(&key).is_some()
             });
-            let key = owner::sibling(self.pass.key, "", "pods", &name);
-            let mut pod = claimant_of(set).new_pod(&set.template, &generate_name, &name);
-            fit(&mut pod, set, &self.hash, node);
+            let key = owner::key_in_namespace(self.ctx.key, "", "pods", &name);
+            let mut pod =
+                ref_manager(daemon_set).new_pod(&daemon_set.template, &generate_name, &name);
+            prepare_daemon_pod(&mut pod, daemon_set, &self.hash, node);
             let created = format!("Created pod: {name}");
             let failed = "Error creating".to_owned();
             self.plan
                 .create(key, pod)
-                .on_done(note(Severity::Normal, "SuccessfulCreate", created))
-                .on_refused(note(Severity::Warning, "FailedCreate", failed));
+                .on_success(new_event(EventSeverity::Normal, "SuccessfulCreate", created))
+                .on_failure(new_event(EventSeverity::Warning, "FailedCreate", failed));
             names.insert(name);
         }
-        for pod in self.surplus.iter().take(PODS_PER_PASS_MAX) {
-            assert!(pod.meta.is_controlled_by(&set.meta.uid), "a Pod of another was claimed");
+        for pod in self.to_delete.iter().take(BURST_REPLICAS) {
+            assert!(
+                pod.meta.is_controlled_by(&daemon_set.meta.uid),
+                "only pods that this DaemonSet controls may be deleted"
+            );
             let deleted = format!("Deleted pod: {}", pod.name());
             let failed = "Error deleting".to_owned();
             self.plan
                 .delete(&pod.meta)
-                .on_done(note(Severity::Normal, "SuccessfulDelete", deleted))
-                .on_refused(note(Severity::Warning, "FailedDelete", failed));
+                .on_success(new_event(EventSeverity::Normal, "SuccessfulDelete", deleted))
+                .on_failure(new_event(EventSeverity::Warning, "FailedDelete", failed));
         }
     }
 
-    /// Of the present template: by its hash, or by the count of changes.
+    /// Whether the pod has the current template, by hash or by template generation.
     pub(super) fn is_updated(&self, pod: &Pod) -> bool {
-        let says =
+        let has_label =
             |label: &str, value: &str| pod.meta.labels.get(label).is_some_and(|it| it == value);
-        says(POD_REVISION, &self.hash)
-            || self.set.meta.annotation(SET_GENERATION).is_some_and(|it| says(GENERATION, it))
+        has_label(POD_REVISION, &self.hash)
+            || self
+                .daemon_set
+                .meta
+                .annotation(TEMPLATE_GENERATION_ANNOTATION)
+                .is_some_and(|it| has_label(POD_GENERATION_LABEL, it))
     }
 }
 
-/// Makes it a Pod of this template's hash, for this node alone.
-fn fit(pod: &mut Value, set: &DaemonSet, hash: &str, node: &str) {
+/// Adds the default tolerations and revision labels, and pins the pod to the node.
+fn prepare_daemon_pod(pod: &mut Value, daemon_set: &DaemonSet, hash: &str, node: &str) {
     add_tolerations(pod);
     pod["metadata"]["labels"][POD_REVISION] = hash.into();
-    if let Some(generation) = set.meta.annotation(SET_GENERATION) {
-        pod["metadata"]["labels"][GENERATION] = generation.into();
+    if let Some(generation) = daemon_set.meta.annotation(TEMPLATE_GENERATION_ANNOTATION) {
+        pod["metadata"]["labels"][POD_GENERATION_LABEL] = generation.into();
     }
-    // In place of what the template requires: the node was chosen by that.
+    // Replace the template's required node affinity, which was already used to choose the node.
     let this_node = json!({"key": "metadata.name", "operator": "In", "values": [node]});
     pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
         json!({"nodeSelectorTerms": [{"matchFields": [this_node]}]});

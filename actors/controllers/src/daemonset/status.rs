@@ -1,38 +1,38 @@
-//! What a DaemonSet reports: on how many nodes its Pods should be, are, and serve.
+//! Computes a DaemonSet's status.
 
 use kactor_view::daemon_sets::DaemonSetStatus;
 use serde_json::{Value, json};
 
-use super::{Placement, Upkeep};
+use super::{DaemonPlacement, DaemonSetSync};
 
-impl Upkeep<'_> {
-    /// Adds the status if it changed, and a time to look again while Pods wait to become available.
-    pub(super) fn report(&mut self) {
-        let status = self.computed();
-        if status != self.set.status {
-            self.plan.patch_status(&self.set.meta, to_value(&status));
+impl DaemonSetSync<'_> {
+    /// Plans a status update if needed, and requeues for pods that are about to become available.
+    pub(super) fn sync_status(&mut self) {
+        let status = self.compute_status();
+        if status != self.daemon_set.status {
+            self.plan.patch_status(&self.daemon_set.meta, status_to_json(&status));
         }
         for pod in self.pods.values().flatten() {
-            let at = pod.available_at(self.set.min_ready_seconds);
-            if let Some(at) = at.filter(|it| *it > self.pass.now) {
-                self.plan.again_at(at);
+            let available_at = pod.available_at(self.daemon_set.min_ready_seconds);
+            if let Some(available_at) = available_at.filter(|it| *it > self.ctx.now) {
+                self.plan.requeue_at(available_at);
             }
         }
     }
 
-    /// Of several Pods on a node the first one counts.
-    fn computed(&self) -> DaemonSetStatus {
-        let set = self.set;
+    /// Only the first pod on each node counts.
+    fn compute_status(&self) -> DaemonSetStatus {
+        let daemon_set = self.daemon_set;
         let mut status = DaemonSetStatus {
-            observed_generation: set.meta.generation,
-            desired: self.n_wanted(),
-            collision_count: set.status.collision_count,
-            conditions: set.status.conditions.clone(),
+            observed_generation: daemon_set.meta.generation,
+            desired: self.n_desired(),
+            collision_count: daemon_set.status.collision_count,
+            conditions: daemon_set.status.conditions.clone(),
             ..DaemonSetStatus::default()
         };
         for (node, placement) in &self.nodes {
             let Some(pod) = self.pods.get(*node).and_then(|it| it.first()) else { continue };
-            if *placement != Placement::Wanted {
+            if *placement != DaemonPlacement::Required {
                 status.misscheduled += 1;
                 continue;
             }
@@ -46,9 +46,9 @@ impl Upkeep<'_> {
     }
 }
 
-/// Zero counts are absent, as Kubernetes stores them, but for those that it always writes. `collisionCount` is patched where it
-/// is counted.
-fn to_value(status: &DaemonSetStatus) -> Value {
+/// Omits zero counts as Kubernetes does, except for the required fields. `collisionCount` is patched where it is
+/// incremented.
+fn status_to_json(status: &DaemonSetStatus) -> Value {
     let count = |it: i64| if it == 0 { Value::Null } else { it.into() };
     json!({
         "observedGeneration": count(status.observed_generation),

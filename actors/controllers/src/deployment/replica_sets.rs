@@ -1,4 +1,4 @@
-//! A Deployment's ReplicaSets: making the new one, numbering revisions, scaling one, forgetting old ones.
+//! Manages a Deployment's ReplicaSets: creation, revision numbers, scaling and history cleanup.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,17 +7,17 @@ use kactor_view::workloads::POD_TEMPLATE_HASH;
 use kactor_view::{Deployment, Labels, ReplicaSet};
 use serde_json::{Value, json};
 
-use super::{Rollout, max_surge};
+use super::{DeploymentSync, max_surge};
 use crate::owner;
-use crate::plan::{Note, Severity};
+use crate::plan::{EventSeverity, ObjectEvent};
 use crate::revisions;
 
 const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
-/// A Deployment's annotations that its ReplicaSets do not take over.
-const KEPT_BACK: &[&str] = &[
+/// Deployment annotations that are not copied to its ReplicaSets.
+const ANNOTATIONS_TO_SKIP: &[&str] = &[
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     REVISION_HISTORY,
@@ -25,48 +25,48 @@ const KEPT_BACK: &[&str] = &[
     MAX_REPLICAS,
     "deprecated.deployment.rollback.to",
 ];
-/// As much history of revisions as upstream keeps in an annotation.
+/// Maximum length of the revision history annotation, as in Kubernetes.
 const REVISION_HISTORY_BYTES_MAX: usize = 2000;
 
-pub(super) fn desired_annotation(set: &ReplicaSet) -> Option<i64> {
-    set.meta.annotation(DESIRED_REPLICAS)?.parse().ok()
+pub(super) fn desired_replicas_annotation(replica_set: &ReplicaSet) -> Option<i64> {
+    replica_set.meta.annotation(DESIRED_REPLICAS)?.parse().ok()
 }
 
-pub(super) fn max_annotation(set: &ReplicaSet) -> Option<i64> {
-    set.meta.annotation(MAX_REPLICAS)?.parse().ok()
+pub(super) fn max_replicas_annotation(replica_set: &ReplicaSet) -> Option<i64> {
+    replica_set.meta.annotation(MAX_REPLICAS)?.parse().ok()
 }
 
-pub(super) fn revision(set: &ReplicaSet) -> i64 {
-    set.meta.annotation(REVISION).and_then(|it| it.parse().ok()).unwrap_or(0)
+pub(super) fn revision(replica_set: &ReplicaSet) -> i64 {
+    replica_set.meta.annotation(REVISION).and_then(|it| it.parse().ok()).unwrap_or(0)
 }
 
 pub(super) fn template_hash(deployment: &Deployment) -> String {
     revisions::template_hash(&deployment.template, deployment.status.collision_count)
 }
 
-impl Rollout<'_> {
-    /// The new set as it stands; when there is none yet, or its annotations lag, that is planned first.
-    pub(super) fn ensure_new_set(&mut self) -> Option<Arc<ReplicaSet>> {
+impl DeploymentSync<'_> {
+    /// Returns the new ReplicaSet if it exists. Plans its creation, or an update of its annotations.
+    pub(super) fn ensure_new_replica_set(&mut self) -> Option<Arc<ReplicaSet>> {
         if self.new.is_some() {
-            self.sync_new_set_annotations();
+            self.sync_new_replica_set();
         } else {
-            self.create_new_set();
+            self.create_new_replica_set();
         }
         self.new.clone()
     }
 
-    /// Numbers the new set's revision and copies what it takes from the Deployment.
-    pub(super) fn sync_new_set_annotations(&mut self) {
+    /// Updates the new ReplicaSet's revision, annotations and `minReadySeconds` from the Deployment.
+    pub(super) fn sync_new_replica_set(&mut self) {
         let Some(new) = self.new.clone() else { return };
-        let annotations = self.new_set_annotations(Some(&new));
-        let changed: BTreeMap<&String, &String> = annotations
+        let annotations = self.new_replica_set_annotations(Some(&new));
+        let changed_annotations: BTreeMap<&String, &String> = annotations
             .iter()
             .filter(|(key, value)| new.meta.annotations.get(*key) != Some(value))
             .collect();
         let min_ready = self.deployment.min_ready_seconds;
         let mut patch = json!({});
-        if !changed.is_empty() {
-            patch["metadata"]["annotations"] = json!(changed);
+        if !changed_annotations.is_empty() {
+            patch["metadata"]["annotations"] = json!(changed_annotations);
         }
         if new.min_ready_seconds != min_ready {
             patch["spec"]["minReadySeconds"] = min_ready.into();
@@ -82,20 +82,21 @@ impl Rollout<'_> {
         if let Some(revision) = revision
             && deployment.meta.annotation(REVISION) != Some(&revision)
         {
-            // With the status, as upstream: an annotation of its own would count as a change that somebody asked for.
+            // Write through the status subresource, as Kubernetes does. Otherwise the annotation would increment the
+            // generation.
             let annotations = json!({REVISION: revision});
             self.plan.patch_annotations_by_status(&deployment.meta, annotations);
         }
     }
 
-    /// The Deployment's own annotations, the revision, and where it was before a rollback.
-    fn new_set_annotations(&self, new: Option<&ReplicaSet>) -> Labels {
+    /// The Deployment's annotations, plus the revision and, after a rollback, the revision history.
+    fn new_replica_set_annotations(&self, new: Option<&ReplicaSet>) -> Labels {
         let mut annotations: Labels = self
             .deployment
             .meta
             .annotations
             .iter()
-            .filter(|(key, _)| !KEPT_BACK.contains(&key.as_str()))
+            .filter(|(key, _)| !ANNOTATIONS_TO_SKIP.contains(&key.as_str()))
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
         let next = self.old.iter().map(|it| revision(it)).max().unwrap_or(0) + 1;
@@ -116,36 +117,51 @@ impl Rollout<'_> {
         annotations
     }
 
-    fn create_new_set(&mut self) {
+    fn create_new_replica_set(&mut self) {
         let deployment = self.deployment;
         let hash = template_hash(deployment);
         let name = format!("{}-{hash}", deployment.meta.name());
-        let key = owner::sibling(&deployment.meta.key, "apps", "replicasets", &name);
-        if self.pass.view.replica_sets().get(&key).is_some() {
-            // Not ours, or of another template: the hashes collide, the next pass tries another name.
+        let key = owner::key_in_namespace(&deployment.meta.key, "apps", "replicasets", &name);
+        if self.ctx.cache.replica_sets().get(&key).is_some() {
+            // Hash collision with a ReplicaSet of another owner or template. The next reconcile uses a different name.
             let count = deployment.status.collision_count.unwrap_or(0) + 1;
             self.plan.patch_status(&deployment.meta, json!({"collisionCount": count}));
-            self.plan.trace(&deployment.meta.key, "HashCollision", format!("{name} is taken"));
+            self.plan.explain(
+                &deployment.meta.key,
+                "HashCollision",
+                format!("ReplicaSet name {name} is already in use"),
+            );
             return;
         }
-        let replicas = self.new_set_size(0);
-        let annotations = self.new_set_annotations(None);
-        let body = self.new_set_body(&name, &hash, replicas, &annotations);
+        let replicas = self.new_replica_set_size(0);
+        let annotations = self.new_replica_set_annotations(None);
+        let body = self.new_replica_set_body(&name, &hash, replicas, &annotations);
         let message = format!("Scaled up replica set {name} from 0 to {replicas}");
-        let about = &deployment.meta.key;
+        let object = &deployment.meta.key;
         self.plan
             .create(key, body)
-            .on_done(Note::new(about, Severity::Normal, "ScalingReplicaSet", message))
-            .on_refused(Note::new(
-                about,
-                Severity::Warning,
+            .on_success(ObjectEvent::new(
+                object,
+                EventSeverity::Normal,
+                "ScalingReplicaSet",
+                message,
+            ))
+            .on_failure(ObjectEvent::new(
+                object,
+                EventSeverity::Warning,
                 "ReplicaSetCreateError",
                 format!("Failed to create new replica set {name:?}"),
             ));
         self.sync_deployment_revision(annotations.get(REVISION).cloned());
     }
 
-    fn new_set_body(&self, name: &str, hash: &str, replicas: i64, annotations: &Labels) -> Value {
+    fn new_replica_set_body(
+        &self,
+        name: &str,
+        hash: &str,
+        replicas: i64,
+        annotations: &Labels,
+    ) -> Value {
         let deployment = self.deployment;
         let mut annotations = annotations.clone();
         let max = deployment.replicas + max_surge(deployment);
@@ -173,48 +189,48 @@ impl Rollout<'_> {
         })
     }
 
-    /// Gives a set this size, and notes for what size of the Deployment that was.
-    pub(super) fn scale(&mut self, set: &ReplicaSet, replicas: i64) {
+    /// Scales a ReplicaSet, and annotates it with the Deployment's desired and maximum replicas.
+    pub(super) fn scale(&mut self, replica_set: &ReplicaSet, replicas: i64) {
         let deployment = self.deployment;
         let desired = deployment.replicas.to_string();
         let max = (deployment.replicas + max_surge(deployment)).to_string();
-        let is_noted = set.meta.annotation(DESIRED_REPLICAS) == Some(&desired)
-            && set.meta.annotation(MAX_REPLICAS) == Some(&max);
-        if set.replicas == replicas && is_noted {
+        let has_annotations = replica_set.meta.annotation(DESIRED_REPLICAS) == Some(&desired)
+            && replica_set.meta.annotation(MAX_REPLICAS) == Some(&max);
+        if replica_set.replicas == replicas && has_annotations {
             return;
         }
         let mut patch =
             json!({"metadata": {"annotations": {DESIRED_REPLICAS: desired, MAX_REPLICAS: max}}});
-        if set.replicas != replicas {
+        if replica_set.replicas != replicas {
             patch["spec"]["replicas"] = replicas.into();
         }
-        let effect = self.plan.patch(&set.meta, patch);
-        if set.replicas != replicas {
-            let way = if replicas > set.replicas { "up" } else { "down" };
-            let name = set.meta.name();
-            let from = set.replicas;
-            effect.on_done(Note::new(
+        let request = self.plan.patch(&replica_set.meta, patch);
+        if replica_set.replicas != replicas {
+            let direction = if replicas > replica_set.replicas { "up" } else { "down" };
+            let name = replica_set.meta.name();
+            let from = replica_set.replicas;
+            request.on_success(ObjectEvent::new(
                 &deployment.meta.key,
-                Severity::Normal,
+                EventSeverity::Normal,
                 "ScalingReplicaSet",
-                format!("Scaled {way} replica set {name} from {from} to {replicas}"),
+                format!("Scaled {direction} replica set {name} from {from} to {replicas}"),
             ));
         }
     }
 
-    /// Deletes the oldest empty sets beyond the history that is kept.
-    pub(super) fn clean_up(&mut self) {
+    /// Deletes the oldest empty ReplicaSets beyond `revisionHistoryLimit`.
+    pub(super) fn prune_history(&mut self) {
         let Some(limit) = self.deployment.revision_history_limit else { return };
-        let mut kept: Vec<Arc<ReplicaSet>> =
+        let mut candidates: Vec<Arc<ReplicaSet>> =
             self.old.iter().filter(|it| !it.meta.is_terminating()).cloned().collect();
-        kept.sort_by_key(|it| revision(it));
-        let n_surplus = kept.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
-        for set in kept.iter().take(n_surplus) {
-            let is_empty = set.status.replicas == 0
-                && set.replicas == 0
-                && set.meta.generation <= set.status.observed_generation;
+        candidates.sort_by_key(|it| revision(it));
+        let n_surplus = candidates.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
+        for replica_set in candidates.iter().take(n_surplus) {
+            let is_empty = replica_set.status.replicas == 0
+                && replica_set.replicas == 0
+                && replica_set.meta.generation <= replica_set.status.observed_generation;
             if is_empty {
-                self.plan.delete(&set.meta);
+                self.plan.delete(&replica_set.meta);
             }
         }
     }

@@ -1,52 +1,58 @@
-//! When the Deployment's own size changed: one active set takes it all; in the middle of a rollout each takes its share.
+//! Proportional scaling. When `replicas` changes during a rollout, each active ReplicaSet gets a share of the
+//! difference.
 
 use std::sync::Arc;
 
 use kactor_view::ReplicaSet;
-use kactor_view::workloads::Strategy;
+use kactor_view::workloads::DeploymentStrategy;
 
-use super::replica_sets::{desired_annotation, max_annotation};
-use super::{Rollout, Step, max_surge};
+use super::replica_sets::{desired_replicas_annotation, max_replicas_annotation};
+use super::{DeploymentSync, StepResult, max_surge};
 
-impl Rollout<'_> {
-    pub(super) fn scale_proportionally(&mut self) -> Step {
-        let wanted = self.deployment.replicas;
-        let before = self.plan.effects.len();
-        let active: Vec<Arc<ReplicaSet>> = self.active().cloned().collect();
+impl DeploymentSync<'_> {
+    pub(super) fn scale_proportionally(&mut self) -> StepResult {
+        let desired = self.deployment.replicas;
+        let n_requests_before = self.plan.requests.len();
+        let active: Vec<Arc<ReplicaSet>> = self.active_replica_sets().cloned().collect();
         match &active[..] {
             [] => {
                 let latest = self.new.clone().or_else(|| self.old.last().cloned());
-                latest.into_iter().for_each(|it| self.scale(&it, wanted));
+                latest.into_iter().for_each(|it| self.scale(&it, desired));
             }
-            [only] => self.scale(&only.clone(), wanted),
+            [only] => self.scale(&only.clone(), desired),
             _ if self.new_is_saturated() => {
-                for set in self.old.clone().iter().filter(|it| it.replicas > 0) {
-                    self.scale(set, 0);
+                for replica_set in self.old.clone().iter().filter(|it| it.replicas > 0) {
+                    self.scale(replica_set, 0);
                 }
             }
-            _ if matches!(self.deployment.strategy, Strategy::RollingUpdate { .. }) => {
-                self.share_out(active);
+            _ if matches!(self.deployment.strategy, DeploymentStrategy::RollingUpdate { .. }) => {
+                self.distribute_replicas(active);
             }
             _ => {}
         }
-        if self.plan.effects.len() > before { Step::Taken } else { Step::Nothing }
+        if self.plan.requests.len() > n_requests_before {
+            StepResult::Changed
+        } else {
+            StepResult::Unchanged
+        }
     }
 
     fn new_is_saturated(&self) -> bool {
-        let wanted = self.deployment.replicas;
+        let desired = self.deployment.replicas;
         self.new.as_ref().is_some_and(|it| {
-            desired_annotation(it) == Some(wanted)
-                && it.replicas == wanted
-                && it.status.available == wanted
+            desired_replicas_annotation(it) == Some(desired)
+                && it.replicas == desired
+                && it.status.available == desired
         })
     }
 
-    /// Larger sets first, so that rounding's rest falls to them; among equals the newer when growing, else the older.
-    fn share_out(&mut self, mut active: Vec<Arc<ReplicaSet>>) {
+    /// Larger ReplicaSets come first and get the rounding remainder. Ties go to the newer one when scaling up, and to
+    /// the older one when scaling down.
+    fn distribute_replicas(&mut self, mut active: Vec<Arc<ReplicaSet>>) {
         let total: i64 = active.iter().map(|it| it.replicas).sum();
         let allowed = match self.deployment.replicas {
             0 => 0,
-            wanted => wanted + max_surge(self.deployment),
+            desired => desired + max_surge(self.deployment),
         };
         let to_add = allowed - total;
         active.sort_by(|a, b| {
@@ -56,39 +62,41 @@ impl Rollout<'_> {
         });
         let mut added = 0;
         let mut sizes: Vec<i64> = Vec::with_capacity(active.len());
-        for set in &active {
-            let share = self.share(set, to_add, added);
+        for replica_set in &active {
+            let share = self.capped_size_change(replica_set, to_add, added);
             added += share;
-            sizes.push(set.replicas + share);
+            sizes.push(replica_set.replicas + share);
         }
         if let Some(first) = sizes.first_mut() {
             *first = (*first + to_add - added).max(0);
         }
-        for (set, size) in active.iter().zip(sizes) {
-            self.scale(set, size);
+        for (replica_set, size) in active.iter().zip(sizes) {
+            self.scale(replica_set, size);
         }
     }
 
-    fn share(&self, set: &ReplicaSet, to_add: i64, added: i64) -> i64 {
-        let left = to_add - added;
-        if set.replicas == 0 || left == 0 {
+    fn capped_size_change(&self, replica_set: &ReplicaSet, to_add: i64, added: i64) -> i64 {
+        let remaining = to_add - added;
+        if replica_set.replicas == 0 || remaining == 0 {
             return 0;
         }
-        let share = self.fraction(set);
-        if to_add > 0 { share.min(left) } else { share.max(left) }
+        let share = self.proportional_size_change(replica_set);
+        if to_add > 0 { share.min(remaining) } else { share.max(remaining) }
     }
 
-    /// What the set's size becomes in proportion to the Deployment's, less what it has.
-    fn fraction(&self, set: &ReplicaSet) -> i64 {
+    /// The change that keeps the ReplicaSet's size proportional to the Deployment's.
+    fn proportional_size_change(&self, replica_set: &ReplicaSet) -> i64 {
         if self.deployment.replicas == 0 {
-            return -set.replicas;
+            return -replica_set.replicas;
         }
-        let now = self.deployment.replicas + max_surge(self.deployment);
-        let before = max_annotation(set).unwrap_or(self.deployment.status.replicas);
-        if before == 0 {
+        let new_max = self.deployment.replicas + max_surge(self.deployment);
+        let old_max =
+            max_replicas_annotation(replica_set).unwrap_or(self.deployment.status.replicas);
+        if old_max == 0 {
             return 0;
         }
-        // Rounded half away from zero; both factors are not negative.
-        (2 * set.replicas * now + before).div_euclid(2 * before) - set.replicas
+        // Rounds half up; neither factor is negative.
+        (2 * replica_set.replicas * new_max + old_max).div_euclid(2 * old_max)
+            - replica_set.replicas
     }
 }

@@ -1,60 +1,62 @@
-//! Which endpoints a Service should have: one per selected Pod and address family, grouped by the ports that it has.
+//! Computes a Service's desired endpoints: one per selected pod and address family, grouped by resolved ports.
 
 use std::collections::BTreeMap;
 
+pub(super) use kactor_model::well_known::ZONE_LABEL as ZONE;
 use kactor_protocol::store::Key;
 use kactor_view::services::TargetPort;
-use kactor_view::{ClusterView, Pod, Service, ServicePort};
+use kactor_view::{ClusterCache, Pod, Service, ServicePort};
 use serde_json::{Value, json};
 
-pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
-
-/// What all endpoints of one slice share.
+/// The address type and ports that all endpoints of a slice share.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct GroupKey {
+pub(super) struct SliceKey {
     pub(super) address_type: String,
     pub(super) ports: Value,
 }
 
 /// The Services that select the Pod.
-pub(crate) fn services_of(pod: &Pod, view: &ClusterView) -> Vec<Key> {
-    view.services().selecting(&pod.meta).into_iter().map(|it| it.meta.key.clone()).collect()
+pub(crate) fn services_of(pod: &Pod, cache: &ClusterCache) -> Vec<Key> {
+    cache.services().selecting(&pod.meta).into_iter().map(|it| it.meta.key.clone()).collect()
 }
 
-/// Endpoints by their Pod's uid. Every address family has at least one group, so that an empty slice says "nobody".
+/// Endpoints by pod UID. Every address family has at least one group, so that a Service without endpoints gets an empty
+/// slice.
 pub(super) fn groups(
     service: &Service,
-    view: &ClusterView,
-) -> Vec<(GroupKey, BTreeMap<String, Value>)> {
+    cache: &ClusterCache,
+) -> Vec<(SliceKey, BTreeMap<String, Value>)> {
     let Some(selector) = &service.selector else { return Vec::new() };
     let mut families = service.ip_families.clone();
     if families.is_empty() {
         families.push("IPv4".to_owned());
     }
-    let mut groups: Vec<(GroupKey, BTreeMap<String, Value>)> = Vec::new();
+    let mut groups: Vec<(SliceKey, BTreeMap<String, Value>)> = Vec::new();
     for family in families {
-        let mut of_family: BTreeMap<String, (Value, BTreeMap<String, Value>)> = BTreeMap::new();
-        for pod in view.pods().selected(service.meta.namespace(), selector) {
-            let Some(ip) = address(pod, &family).filter(|_| is_served(pod)) else { continue };
+        let mut by_ports: BTreeMap<String, (Value, BTreeMap<String, Value>)> = BTreeMap::new();
+        for pod in cache.pods().selected(service.meta.namespace(), selector) {
+            let Some(ip) = address(pod, &family).filter(|_| is_endpoint_candidate(pod)) else {
+                continue;
+            };
             let ports = slice_ports(service, pod);
-            let endpoint = endpoint(service, pod, ip, view);
-            let group = of_family.entry(ports.to_string()).or_insert((ports, BTreeMap::new()));
+            let endpoint = endpoint(service, pod, ip, cache);
+            let group = by_ports.entry(ports.to_string()).or_insert((ports, BTreeMap::new()));
             group.1.insert(pod.meta.uid.to_string(), endpoint);
         }
         let address_type = family;
-        if of_family.is_empty() {
-            groups.push((GroupKey { address_type, ports: Value::Null }, BTreeMap::new()));
+        if by_ports.is_empty() {
+            groups.push((SliceKey { address_type, ports: Value::Null }, BTreeMap::new()));
             continue;
         }
-        for (ports, endpoints) in of_family.into_values() {
-            groups.push((GroupKey { address_type: address_type.clone(), ports }, endpoints));
+        for (ports, endpoints) in by_ports.into_values() {
+            groups.push((SliceKey { address_type: address_type.clone(), ports }, endpoints));
         }
     }
     groups
 }
 
-/// Pods that ended serve nobody; those that are ending may still.
-pub(crate) fn is_served(pod: &Pod) -> bool {
+/// Whether the pod belongs in endpoints: it has an IP and is not terminal. Terminating pods are included.
+pub(crate) fn is_endpoint_candidate(pod: &Pod) -> bool {
     !pod.is_terminal() && !pod.ips.is_empty()
 }
 
@@ -63,7 +65,7 @@ fn address<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
     pod.ips.iter().map(String::as_str).find(|it| it.contains(':') == is_v6)
 }
 
-/// The Service's ports as this Pod has them; what it does not name, it does not have.
+/// Resolves the Service's target ports for the pod, and omits named ports that it lacks.
 pub(crate) fn resolved_ports<'a>(service: &'a Service, pod: &Pod) -> Vec<(&'a ServicePort, i64)> {
     let resolve = |port: &'a ServicePort| match &port.target {
         TargetPort::Number(number) => Some((port, *number)),
@@ -76,7 +78,7 @@ pub(crate) fn resolved_ports<'a>(service: &'a Service, pod: &Pod) -> Vec<(&'a Se
     service.ports.iter().filter_map(resolve).collect()
 }
 
-/// `null` when it has none, which is how an empty list is stored.
+/// Returns `null` if there are no ports, which is how an empty list is stored.
 fn slice_ports(service: &Service, pod: &Pod) -> Value {
     let port = |(port, number): (&ServicePort, i64)| {
         let mut value = json!({"name": port.name, "port": number, "protocol": port.protocol});
@@ -89,7 +91,7 @@ fn slice_ports(service: &Service, pod: &Pod) -> Value {
     if ports.is_empty() { Value::Null } else { ports.into() }
 }
 
-fn endpoint(service: &Service, pod: &Pod, ip: &str, view: &ClusterView) -> Value {
+fn endpoint(service: &Service, pod: &Pod, ip: &str, cache: &ClusterCache) -> Value {
     let is_terminating = pod.meta.is_terminating();
     let is_serving = pod.is_ready();
     let mut endpoint = json!({
@@ -109,7 +111,7 @@ fn endpoint(service: &Service, pod: &Pod, ip: &str, view: &ClusterView) -> Value
     if let Some(node) = &pod.node {
         endpoint["nodeName"] = (**node).into();
         let key = Key::new("", "nodes", "", node).ok();
-        let zone = key.and_then(|it| view.nodes().get(&it)?.meta.labels.get(ZONE).cloned());
+        let zone = key.and_then(|it| cache.nodes().get(&it)?.meta.labels.get(ZONE).cloned());
         if let Some(zone) = zone {
             endpoint["zone"] = zone.into();
         }
@@ -117,13 +119,13 @@ fn endpoint(service: &Service, pod: &Pod, ip: &str, view: &ClusterView) -> Value
     if !pod.hostname.is_empty() && pod.subdomain == service.meta.name() {
         endpoint["hostname"] = pod.hostname.as_str().into();
     }
-    if let Some(hints) = hints(service, &endpoint).filter(|_| !super::zones::is_wanted(service)) {
+    if let Some(hints) = hints(service, &endpoint).filter(|_| !super::zones::is_enabled(service)) {
         endpoint["hints"] = hints;
     }
     endpoint
 }
 
-/// Who an endpoint is meant for, by the Service's `trafficDistribution`: its own zone, and its node where that is preferred.
+/// The endpoint's hints for the Service's `trafficDistribution`: its zone, and its node for `PreferSameNode`.
 fn hints(service: &Service, endpoint: &Value) -> Option<Value> {
     let prefers_node = match service.traffic_distribution.as_str() {
         "PreferClose" | "PreferSameZone" => false,

@@ -1,12 +1,12 @@
-//! Tables: which of an object's owners hold it, and what follows.
+//! Table tests of owner classification and cascading deletion.
 
 use expect_test::{Expect, expect};
 use kactor_protocol::{Timestamp, Uid};
 use kactor_view::fixture::{self, key_of};
 
 use super::GarbageCollector;
-use crate::controller::{Controller, Pass};
-use crate::plan::{Facts, Outcome, Plan, Refusal, Verb};
+use crate::controller::{Controller, ReconcileContext};
+use crate::plan::{Observations, Plan, PlannedRequestOutcome, RequestFailure, RequestVerb};
 use crate::testing;
 
 #[track_caller]
@@ -14,21 +14,26 @@ fn check(cluster: &str, expect: Expect) {
     expect.assert_eq(&testing::plan(&GarbageCollector, cluster, 100).to_string());
 }
 
-/// Plans knowing what a live read of the owner gave.
-fn plan_with(cluster: &str, owner: &str, result: Result<Option<Uid>, Refusal>) -> Plan {
-    let world = fixture::parse(cluster);
-    let outcome = Outcome { key: key_of(owner), verb: Verb::Get, result };
-    let facts = Facts { outcomes: vec![outcome], ..Facts::default() };
-    let pass = Pass { view: world.view(), key: world.subject(), facts: &facts, now: Timestamp(0) };
-    GarbageCollector.reconcile(&pass, &mut ())
+/// Reconciles with the result of a live read of the owner.
+fn plan_with(cluster: &str, owner: &str, result: Result<Option<Uid>, RequestFailure>) -> Plan {
+    let fixture = fixture::parse(cluster);
+    let outcome = PlannedRequestOutcome { key: key_of(owner), verb: RequestVerb::Get, result };
+    let observations = Observations { outcomes: vec![outcome], ..Observations::default() };
+    let ctx = ReconcileContext {
+        cache: fixture.cache(),
+        key: fixture.subject(),
+        observations: &observations,
+        now: Timestamp(0),
+    };
+    GarbageCollector.reconcile(&ctx, &mut ())
 }
 
-fn refusal(code: u16, reason: &str) -> Refusal {
-    Refusal { code, reason: reason.to_owned(), message: "no".to_owned() }
+fn failure(code: u16, reason: &str) -> RequestFailure {
+    RequestFailure { code, reason: reason.to_owned(), message: "test failure".to_owned() }
 }
 
 #[test]
-fn an_absent_owner_is_read_live_before_anything_is_deleted() {
+fn confirms_missing_owner_before_deleting() {
     let cluster = "pod/a owner=rs/gone <- subject";
     check(
         cluster,
@@ -36,29 +41,29 @@ fn an_absent_owner_is_read_live_before_anything_is_deleted() {
         get rs/gone
     "#]],
     );
-    let told = |result| plan_with(cluster, "rs/gone", result).to_string();
-    assert_eq!(told(Err(refusal(404, "NotFound"))), "delete pod/a Background\n");
-    assert_eq!(told(Ok(Some("another-life".into()))), "delete pod/a Background\n");
-    assert_eq!(told(Ok(Some("uid-rs-gone".into()))), "", "it lives after all");
-    let unsure = told(Err(refusal(503, "ServiceUnavailable")));
-    assert!(unsure.starts_with("note") && !unsure.contains("delete"), "{unsure}");
+    let planned = |result| plan_with(cluster, "rs/gone", result).to_string();
+    assert_eq!(planned(Err(failure(404, "NotFound"))), "delete pod/a Background\n");
+    assert_eq!(planned(Ok(Some("recreated-uid".into()))), "delete pod/a Background\n");
+    assert_eq!(planned(Ok(Some("uid-rs-gone".into()))), "", "the owner exists after all");
+    let on_error = planned(Err(failure(503, "ServiceUnavailable")));
+    assert!(on_error.starts_with("note") && !on_error.contains("delete"), "{on_error}");
 }
 
 #[test]
-fn who_loses_an_object_to_an_owner_in_another_namespace_is_told_why() {
+fn warns_about_owner_in_other_namespace() {
     let cluster = "rs/other/web\npod/a owner=rs/web <- subject";
-    let plan = plan_with(cluster, "rs/web", Err(refusal(404, "NotFound")));
+    let plan = plan_with(cluster, "rs/web", Err(failure(404, "NotFound")));
     assert!(plan.to_string().contains("delete pod/a Background"), "{plan}");
-    assert_eq!(plan.notes[0].reason, "OwnerRefInvalidNamespace");
-    assert!(plan.notes[0].message.ends_with(r#"does not exist in namespace "default""#), "{plan}");
+    assert_eq!(plan.events[0].reason, "OwnerRefInvalidNamespace");
+    assert!(plan.events[0].message.ends_with(r#"does not exist in namespace "default""#), "{plan}");
 }
 
 #[test]
-fn one_living_owner_holds_and_dead_references_are_removed() {
+fn keeps_object_with_live_owner_and_drops_dangling_refs() {
     let plan = plan_with(
         "rs/alive\npod/a owner=rs/alive ref=rs/gone <- subject",
         "rs/gone",
-        Err(refusal(404, "NotFound")),
+        Err(failure(404, "NotFound")),
     );
     expect![[r#"
         patch pod/a {"metadata":{"ownerReferences":[{"apiVersion":"apps/v1","controller":true,"kind":"ReplicaSet","name":"alive","uid":"uid-rs-alive"}]}}
@@ -67,31 +72,31 @@ fn one_living_owner_holds_and_dead_references_are_removed() {
 }
 
 #[test]
-fn foreground_deletion_goes_down_and_comes_up_again() {
+fn foreground_deletion_cascades_then_removes_finalizer() {
     let deploy = "deploy/web deleting=5 finalizer=foregroundDeletion";
     check(
-        &format!("{deploy} <- subject\nrs/web-1 owner=deploy/web blocks"),
+        &format!("{deploy} <- subject\nrs/web-1 owner=deploy/web block-owner-deletion"),
         expect![[r#"
             note deploy/web WaitingForDependents: 1 dependents block its deletion
         "#]],
     );
     check(
         &format!(
-            "{deploy}\nrs/web-1 owner=deploy/web blocks <- subject\npod/a owner=rs/web-1 blocks"
+            "{deploy}\nrs/web-1 owner=deploy/web block-owner-deletion <- subject\npod/a owner=rs/web-1 block-owner-deletion"
         ),
         expect![[r#"
             delete rs/web-1 Foreground
         "#]],
     );
     check(
-        &format!("{deploy}\nrs/web-1 owner=deploy/web blocks <- subject"),
+        &format!("{deploy}\nrs/web-1 owner=deploy/web block-owner-deletion <- subject"),
         expect![[r#"
             delete rs/web-1 Background
         "#]],
     );
-    // What another namespace says is its dependent does not hold it up.
+    // A dependent in another namespace does not block the deletion.
     check(
-        &format!("{deploy} <- subject\nrs/other/web-1 owner=deploy/web blocks"),
+        &format!("{deploy} <- subject\nrs/other/web-1 owner=deploy/web block-owner-deletion"),
         expect![[r#"
         patch deploy/web {"metadata":{"finalizers":[]}}
     "#]],
@@ -99,12 +104,12 @@ fn foreground_deletion_goes_down_and_comes_up_again() {
 }
 
 #[test]
-fn a_circle_of_owners_is_opened() {
+fn breaks_ownership_cycle() {
     check(
         "
-pod/a owner=pod/c blocks deleting=5 finalizer=foregroundDeletion
-pod/b owner=pod/a blocks deleting=5 finalizer=foregroundDeletion
-pod/c owner=pod/b blocks <- subject
+pod/a owner=pod/c block-owner-deletion deleting=5 finalizer=foregroundDeletion
+pod/b owner=pod/a block-owner-deletion deleting=5 finalizer=foregroundDeletion
+pod/c owner=pod/b block-owner-deletion <- subject
 ",
         expect![[r#"
             patch pod/c {"metadata":{"ownerReferences":[{"apiVersion":"v1","controller":true,"kind":"Pod","name":"b","uid":"uid-pod-b"}]}}
@@ -113,7 +118,7 @@ pod/c owner=pod/b blocks <- subject
 }
 
 #[test]
-fn orphans_lose_the_reference_and_then_the_owner_goes() {
+fn orphans_dependents_before_deleting_owner() {
     let rs = "rs/web deleting=5 finalizer=orphan finalizer=example.com/x <- subject";
     check(
         &format!("{rs}\npod/a owner=rs/web"),
@@ -130,8 +135,8 @@ fn orphans_lose_the_reference_and_then_the_owner_goes() {
 }
 
 #[test]
-fn owners_that_cannot_be_reached_delete_nothing() {
-    // One in another namespace is none: what stands under its name here is read live.
+fn unresolvable_owners_cause_no_deletion() {
+    // An owner in another namespace does not count; its name is read live in this namespace.
     check(
         "rs/other/web\npod/a owner=rs/web <- subject",
         expect![[r#"
@@ -141,39 +146,49 @@ fn owners_that_cannot_be_reached_delete_nothing() {
     check(
         "rs/other/web\nnode/a owner=rs/web <- subject",
         expect![[r#"
-            note node/a OwnerUnknown: no kind ReplicaSet in apps/v1 that could own it is known
+            note node/a OwnerUnknown: cannot resolve owner kind ReplicaSet in apps/v1 for this object
         "#]],
     );
     check(
         "pod/a owner=widget/w <- subject",
         expect![[r#"
-            note pod/a OwnerUnknown: no kind Widget in example.com/v1 that could own it is known
+            note pod/a OwnerUnknown: cannot resolve owner kind Widget in example.com/v1 for this object
         "#]],
     );
 }
 
 #[test]
-fn a_deletion_wakes_the_dependents_and_a_dependent_its_waiting_owner() {
-    let mut world = fixture::parse("rs/web\npod/a owner=rs/web\npod/b");
-    let gone = world.delete(&key_of("rs/web"));
-    assert_eq!(GarbageCollector.wakes(&gone, world.view()), [key_of("pod/a")]);
-    let waiting = world.line("rs/web deleting=5 finalizer=foregroundDeletion");
-    assert!(GarbageCollector.wakes(&waiting, world.view()).contains(&key_of("rs/web")));
-    let gone = world.delete(&key_of("pod/a"));
-    assert!(GarbageCollector.wakes(&gone, world.view()).contains(&key_of("rs/web")));
+fn deletion_requeues_dependents_and_waiting_owner() {
+    let mut fixture = fixture::parse("rs/web\npod/a owner=rs/web\npod/b");
+    let deletion = fixture.delete(&key_of("rs/web"));
+    assert_eq!(
+        crate::testing::affected_keys(&GarbageCollector, &deletion, fixture.cache()),
+        [key_of("pod/a")]
+    );
+    let waiting = fixture.apply_line("rs/web deleting=5 finalizer=foregroundDeletion");
+    assert!(
+        crate::testing::affected_keys(&GarbageCollector, &waiting, fixture.cache())
+            .contains(&key_of("rs/web"))
+    );
+    let deletion = fixture.delete(&key_of("pod/a"));
+    assert!(
+        crate::testing::affected_keys(&GarbageCollector, &deletion, fixture.cache())
+            .contains(&key_of("rs/web"))
+    );
 }
 
 #[test]
-fn dependents_wake_when_their_owner_begins_to_wait_and_not_while_it_does() {
-    let mut world = kactor_view::fixture::parse("rs/web\npod/a owner=rs/web blocks");
-    for (words, wakes) in [
-        ("have=1", false),
+fn requeues_dependents_only_when_owner_starts_waiting() {
+    let mut fixture =
+        kactor_view::fixture::parse("rs/web\npod/a owner=rs/web block-owner-deletion");
+    for (attributes, requeues) in [
+        ("status-replicas=1", false),
         ("deleting=5 finalizer=x", true),
         ("deleting=5 finalizer=x finalizer=foregroundDeletion", true),
-        ("deleting=5 finalizer=x finalizer=foregroundDeletion have=1", false),
+        ("deleting=5 finalizer=x finalizer=foregroundDeletion status-replicas=1", false),
     ] {
-        let changed = world.line(&format!("rs/web {words}"));
-        let woken = GarbageCollector.wakes(&changed, world.view());
-        assert_eq!(woken.iter().any(|it| it.name() == "a"), wakes, "{words}");
+        let change = fixture.apply_line(&format!("rs/web {attributes}"));
+        let keys = crate::testing::affected_keys(&GarbageCollector, &change, fixture.cache());
+        assert_eq!(keys.iter().any(|it| it.name() == "a"), requeues, "{attributes}");
     }
 }

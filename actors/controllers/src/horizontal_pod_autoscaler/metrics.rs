@@ -1,94 +1,103 @@
-//! One metric of an autoscaler: how many Pods it wishes for and what the status says of it, or what is wrong with it.
+//! Evaluates one HPA metric into a replica count and a status entry, or an error.
 //!
-//! Reasons and sentences are Kubernetes', among them some that people search for although they are odd.
+//! The reasons and messages are those of Kubernetes, including some odd ones, because users search for them.
 
 use kactor_objects::quantity::{Format, Quantity};
-use kactor_view::{ClusterView, json};
-use serde_json::{Value, json as tree};
+use kactor_view::{ClusterCache, json};
+use serde_json::{Value, json};
 
-use super::replicas::{Crew, Goal, Proposal};
-use super::sources::{self, milli, source_of};
-use crate::plan::Facts;
-use crate::question::Question;
+use super::replicas::{MetricTarget, ReplicaCalculator, ReplicaProposal};
+use super::sources::{self, parse_milli, source_of};
+use crate::plan::Observations;
+use crate::query::PlanQuery;
 
-/// What a metric is judged by.
-pub(super) struct Judge<'a> {
-    pub facts: &'a Facts,
-    pub view: &'a ClusterView,
+/// The inputs for evaluating a metric.
+pub(super) struct MetricEvaluator<'a> {
+    pub observations: &'a Observations,
+    pub cache: &'a ClusterCache,
     pub namespace: &'a str,
-    /// Of the Pods, as a query has it.
+    /// The pods' label selector, in query syntax.
     pub selector: &'a str,
-    pub crew: Crew<'a>,
+    pub calculator: ReplicaCalculator<'a>,
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) struct Judged {
+pub(super) struct EvaluatedMetric {
     pub replicas: i64,
-    /// What events call the metric.
+    /// The metric's description in Events.
     pub name: String,
     /// Its entry of `status.currentMetrics`.
     pub status: Value,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Fault {
+pub(super) struct MetricError {
     pub reason: &'static str,
-    /// What the event and the condition of this metric say.
-    pub why: String,
-    /// What is said of it among others.
-    pub told: String,
+    /// The message of this metric's Event and condition.
+    pub message: String,
+    /// The message used in the summary of all metrics.
+    pub summary: String,
 }
 
-impl Judge<'_> {
-    pub fn question(&self, metric: &Value) -> Option<Question> {
-        sources::question(metric, self.namespace, self.selector, self.view)
+impl MetricEvaluator<'_> {
+    pub fn query(&self, metric: &Value) -> Option<PlanQuery> {
+        sources::metric_query(metric, self.namespace, self.selector, self.cache)
     }
 
-    pub fn judge(&self, metric: &Value) -> Result<Judged, Fault> {
+    pub fn evaluate(&self, metric: &Value) -> Result<EvaluatedMetric, MetricError> {
         let Some(field) = source_of(metric) else {
             let kind = json::text(metric, "/type");
-            let why = format!("unknown metric source type {kind:?}");
-            return Err(Fault { reason: "InvalidMetricSourceType", told: why.clone(), why });
+            let message = format!("unknown metric source type {kind:?}");
+            return Err(MetricError {
+                reason: "InvalidMetricSourceType",
+                summary: message.clone(),
+                message,
+            });
         };
-        let question = self.question(metric);
+        let query = self.query(metric);
         let source = &metric[field];
         match field {
-            "pods" => self.pods(source, question.as_ref()),
-            "object" => self.object(source, question.as_ref()),
-            "external" => self.external(source, question.as_ref()),
-            _ => self.resource(source, field, question.as_ref()),
+            "pods" => self.evaluate_pods(source, query.as_ref()),
+            "object" => self.evaluate_object(source, query.as_ref()),
+            "external" => self.evaluate_external(source, query.as_ref()),
+            _ => self.evaluate_resource(source, field, query.as_ref()),
         }
     }
 
-    fn resource(
+    fn evaluate_resource(
         &self,
         source: &Value,
         field: &str,
-        question: Option<&Question>,
-    ) -> Result<Judged, Fault> {
+        query: Option<&PlanQuery>,
+    ) -> Result<EvaluatedMetric, MetricError> {
         let (resource, container) =
             (json::text(source, "/name"), json::opt_text(source, "/container"));
-        let (reason, kind, of) = match field {
+        let (reason, kind, scope) = match field {
             "resource" => ("FailedGetResourceMetric", "Resource", "resource"),
             _ => ("FailedGetContainerResourceMetric", "ContainerResource", "container"),
         };
-        let fault = |why: String| {
-            let told = format!("failed to get {resource} {of} metric value: {why}");
-            Fault { reason, why, told }
+        let to_error = |message: String| {
+            let summary = format!("failed to get {resource} {scope} metric value: {message}");
+            MetricError { reason, message, summary }
         };
-        let amount = milli(&source["target"]["averageValue"]);
-        let (goal, what) = match (amount, json::int(source, "/target/averageUtilization")) {
-            (Some(amount), _) => (Goal::Amount(amount), "usage"),
-            (None, Some(percent)) => (Goal::Share { percent, container }, "utilization"),
+        let amount = parse_milli(&source["target"]["averageValue"]);
+        let (metric_target, measure) = match (
+            amount,
+            json::int(source, "/target/averageUtilization"),
+        ) {
+            (Some(amount), _) => (MetricTarget::AverageValue(amount), "usage"),
+            (None, Some(percent)) => {
+                (MetricTarget::Utilization { percent, container }, "utilization")
+            }
             (None, None) => {
-                let why = "invalid resource metric source: neither an average utilization target nor an average value (usage) target was set";
-                return Err(fault(why.to_owned()));
+                let message = "invalid resource metric source: neither an average utilization target nor an average value (usage) target was set";
+                return Err(to_error(message.to_owned()));
             }
         };
-        let proposal = sources::resource(self.facts, question, resource, container)
+        let proposal = sources::resource_samples(self.observations, query, resource, container)
             .map_err(|it| format!("unable to get metrics for resource {resource}: {it}"))
-            .and_then(|it| self.crew.by_samples(&it, resource, goal))
-            .map_err(|it| fault(format!("failed to get {resource} {what}: {it}")))?;
+            .and_then(|it| self.calculator.for_pod_samples(&it, resource, metric_target))
+            .map_err(|it| to_error(format!("failed to get {resource} {measure}: {it}")))?;
         let name = match (proposal.percent, field) {
             (None, _) => format!("{resource} resource"),
             (Some(_), "resource") => {
@@ -96,106 +105,131 @@ impl Judge<'_> {
             }
             _ => format!("{resource} container resource utilization (percentage of request)"),
         };
-        let mut current = tree!({"averageValue": written(proposal.average)});
+        let mut current = json!({"averageValue": format_milli(proposal.average)});
         if let Some(percent) = proposal.percent {
             current["averageUtilization"] = percent.into();
         }
-        let mut status = tree!({"name": resource, "current": current});
+        let mut status = json!({"name": resource, "current": current});
         if let Some(container) = container {
             status["container"] = container.into();
         }
-        let status = tree!({"type": kind, field: status});
-        Ok(Judged { replicas: proposal.replicas, name, status })
+        let status = json!({"type": kind, field: status});
+        Ok(EvaluatedMetric { replicas: proposal.replicas, name, status })
     }
 
-    fn pods(&self, source: &Value, question: Option<&Question>) -> Result<Judged, Fault> {
+    fn evaluate_pods(
+        &self,
+        source: &Value,
+        query: Option<&PlanQuery>,
+    ) -> Result<EvaluatedMetric, MetricError> {
         let metric = json::text(source, "/metric/name");
-        let goal = Goal::Amount(milli(&source["target"]["averageValue"]).unwrap_or(0));
-        let proposal = sources::of_pods(self.facts, question)
+        let metric_target =
+            MetricTarget::AverageValue(parse_milli(&source["target"]["averageValue"]).unwrap_or(0));
+        let proposal = sources::pod_samples(self.observations, query)
             .map_err(|it| format!("unable to get metric {metric}: {it}"))
-            .and_then(|it| self.crew.by_samples(&it, "", goal))
-            .map_err(|why| Fault {
+            .and_then(|it| self.calculator.for_pod_samples(&it, "", metric_target))
+            .map_err(|message| MetricError {
                 reason: "FailedGetPodsMetric",
-                told: format!("failed to get pods metric value: {why}"),
-                why,
+                summary: format!("failed to get pods metric value: {message}"),
+                message,
             })?;
-        let current = tree!({"averageValue": written(proposal.average)});
+        let current = json!({"averageValue": format_milli(proposal.average)});
         let status =
-            tree!({"type": "Pods", "pods": {"metric": source["metric"], "current": current}});
-        Ok(Judged { replicas: proposal.replicas, name: format!("pods metric {metric}"), status })
+            json!({"type": "Pods", "pods": {"metric": source["metric"], "current": current}});
+        Ok(EvaluatedMetric {
+            replicas: proposal.replicas,
+            name: format!("pods metric {metric}"),
+            status,
+        })
     }
 
-    fn object(&self, source: &Value, question: Option<&Question>) -> Result<Judged, Fault> {
+    fn evaluate_object(
+        &self,
+        source: &Value,
+        query: Option<&PlanQuery>,
+    ) -> Result<EvaluatedMetric, MetricError> {
         let (metric, target) = (json::text(source, "/metric/name"), &source["target"]);
         let object = &source["describedObject"];
         let (kind, name) = (json::text(object, "/kind"), json::text(object, "/name"));
-        let fault = |why: String| Fault {
+        let to_error = |message: String| MetricError {
             reason: "FailedGetObjectMetric",
-            told: format!("failed to get object metric value: {why}"),
-            why,
+            summary: format!("failed to get object metric value: {message}"),
+            message,
         };
-        let value = sources::of_object(self.facts, question).map_err(|why| {
+        let value = sources::object_value(self.observations, query).map_err(|message| {
             let namespace = self.namespace;
-            fault(format!("unable to get metric {metric}: {kind} on {namespace} {name}/{why}"))
+            to_error(format!(
+                "unable to get metric {metric}: {kind} on {namespace} {name}/{message}"
+            ))
         })?;
-        let what = "invalid object metric source: neither a value target nor an average value target was set";
-        let (proposal, field) = self.shared(value, target, what).map_err(fault)?;
-        let called = match field {
+        let no_target_error = "invalid object metric source: neither a value target nor an average value target was set";
+        let (proposal, field) =
+            self.evaluate_aggregate(value, target, no_target_error).map_err(to_error)?;
+        let description = match field {
             "value" => format!("{kind} metric {metric}"),
-            _ => called(source),
+            _ => describe_external(source),
         };
-        let current = tree!({field: written(proposal.average)});
-        let status = tree!({"type": "Object", "object": {
+        let current = json!({field: format_milli(proposal.average)});
+        let status = json!({"type": "Object", "object": {
             "metric": source["metric"], "describedObject": object, "current": current}});
-        Ok(Judged { replicas: proposal.replicas, name: called, status })
+        Ok(EvaluatedMetric { replicas: proposal.replicas, name: description, status })
     }
 
-    fn external(&self, source: &Value, question: Option<&Question>) -> Result<Judged, Fault> {
+    fn evaluate_external(
+        &self,
+        source: &Value,
+        query: Option<&PlanQuery>,
+    ) -> Result<EvaluatedMetric, MetricError> {
         let (metric, target) = (json::text(source, "/metric/name"), &source["target"]);
-        let fault = |why: String| Fault {
+        let to_error = |message: String| MetricError {
             reason: "FailedGetExternalMetric",
-            told: format!("failed to get {metric} external metric value: {why}"),
-            why,
+            summary: format!("failed to get {metric} external metric value: {message}"),
+            message,
         };
-        let value = sources::external(self.facts, question).map_err(|why| {
+        let value = sources::external_value(self.observations, query).map_err(|message| {
             let (namespace, selector) =
-                (self.namespace, go_selector(&source["metric"]["selector"]));
-            fault(format!("unable to get external metric {namespace}/{metric}/{selector}: {why}"))
+                (self.namespace, format_selector_like_go(&source["metric"]["selector"]));
+            to_error(format!(
+                "unable to get external metric {namespace}/{metric}/{selector}: {message}"
+            ))
         })?;
-        let what = "invalid external metric source: neither a value target nor an average value target was set";
-        let (proposal, field) = self.shared(value, target, what).map_err(fault)?;
-        let current = tree!({field: written(proposal.average)});
-        let status = tree!({"type": "External", "external": {
+        let no_target_error = "invalid external metric source: neither a value target nor an average value target was set";
+        let (proposal, field) =
+            self.evaluate_aggregate(value, target, no_target_error).map_err(to_error)?;
+        let current = json!({field: format_milli(proposal.average)});
+        let status = json!({"type": "External", "external": {
             "metric": source["metric"], "current": current}});
-        Ok(Judged { replicas: proposal.replicas, name: called(source), status })
+        Ok(EvaluatedMetric { replicas: proposal.replicas, name: describe_external(source), status })
     }
 
-    /// A number that is not of single Pods, against either kind of target; and the field that it is told in.
-    fn shared(
+    /// Evaluates a metric that is not per pod against a `value` or `averageValue` target. Also returns the status field
+    /// to report it in.
+    fn evaluate_aggregate(
         &self,
         value: i64,
         target: &Value,
-        otherwise: &str,
-    ) -> Result<(Proposal, &'static str), String> {
-        if let Some(part) = milli(&target["averageValue"]) {
-            return Ok((self.crew.by_part(value, part), "averageValue"));
+        no_target_error: &str,
+    ) -> Result<(ReplicaProposal, &'static str), String> {
+        if let Some(average_target) = parse_milli(&target["averageValue"]) {
+            return Ok((self.calculator.for_average_value(value, average_target), "averageValue"));
         }
-        let whole = milli(&target["value"]).ok_or_else(|| otherwise.to_owned())?;
-        Ok((self.crew.by_whole(value, whole)?, "value"))
+        let value_target =
+            parse_milli(&target["value"]).ok_or_else(|| no_target_error.to_owned())?;
+        Ok((self.calculator.for_value(value, value_target)?, "value"))
     }
 }
 
-fn written(milli: i64) -> String {
+fn format_milli(milli: i64) -> String {
     Quantity::from_millis(milli, Format::DecimalSi).to_string()
 }
 
-fn called(source: &Value) -> String {
-    let selector = go_selector(&source["metric"]["selector"]);
+fn describe_external(source: &Value) -> String {
+    let selector = format_selector_like_go(&source["metric"]["selector"]);
     format!("external metric {}({selector})", json::text(source, "/metric/name"))
 }
 
 /// A selector as Go prints it.
-fn go_selector(selector: &Value) -> String {
+fn format_selector_like_go(selector: &Value) -> String {
     if selector.is_null() {
         return "nil".to_owned();
     }

@@ -1,31 +1,31 @@
-//! Where the numbers of a metric come from: which question is asked for it, and what the answer says.
+//! Builds the query for each type of metric, and parses the response.
 //!
-//! Resource metrics are those of metrics.k8s.io; all others are served by somebody's own API, or not at all.
+//! Resource metrics come from metrics.k8s.io. The other types need an aggregated custom or external metrics API.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_objects::labels::{self, Operator};
 use kactor_protocol::Timestamp;
-use kactor_view::{ClusterView, OwnerRef, Selector, json, quantity};
-use serde_json::{Value, json as tree};
+use kactor_view::{ClusterCache, OwnerRef, Selector, json, quantity};
+use serde_json::{Value, json};
 
-use super::replicas::{Sample, Samples};
-use crate::plan::{Facts, Refusal};
-use crate::question::Question;
+use super::replicas::{PodSample, PodSamples};
+use crate::plan::{Observations, RequestFailure};
+use crate::query::PlanQuery;
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "external.metrics.k8s.io";
-/// How the API says that it does not serve a group.
-const UNSERVED: &str = "the server could not find the requested resource";
+/// The API's message for a group that is not served.
+const NOT_SERVED_MESSAGE: &str = "the server could not find the requested resource";
 
-/// A `Scale`'s selector as the view reads it; an empty `Err`: there is none.
-pub(super) fn selector(text: &str) -> Result<Selector, String> {
+/// Parses a `Scale`'s selector. An empty error message means that the `Scale` has no selector.
+pub(super) fn parse_selector(text: &str) -> Result<Selector, String> {
     if text.is_empty() {
         return Err(String::new());
     }
     let query = labels::Selector::parse(text).map_err(|it| it.to_string())?;
-    let (mut equal, mut terms) = (tree!({}), Vec::new());
+    let (mut equal, mut terms) = (json!({}), Vec::new());
     for it in query.requirements() {
         let operator = match it.operator {
             Operator::Equals | Operator::DoubleEquals => {
@@ -39,12 +39,12 @@ pub(super) fn selector(text: &str) -> Result<Selector, String> {
             Operator::GreaterThan => "Gt",
             Operator::LessThan => "Lt",
         };
-        terms.push(tree!({"key": it.key, "operator": operator, "values": it.values}));
+        terms.push(json!({"key": it.key, "operator": operator, "values": it.values}));
     }
-    Ok(Selector::parse(Some(&tree!({"matchLabels": equal, "matchExpressions": terms}))))
+    Ok(Selector::parse(Some(&json!({"matchLabels": equal, "matchExpressions": terms}))))
 }
 
-/// The field of a metric that describes it, by its type.
+/// The name of the field that holds the metric's source, by its type.
 pub(super) fn source_of(metric: &Value) -> Option<&'static str> {
     match json::text(metric, "/type") {
         "Resource" => Some("resource"),
@@ -56,54 +56,57 @@ pub(super) fn source_of(metric: &Value) -> Option<&'static str> {
     }
 }
 
-/// What must be asked to know a metric of the selected Pods. `None`: nobody could answer.
-pub(super) fn question(
+/// Builds the query for a metric of the selected pods. Returns `None` if its type or object kind is unknown.
+pub(super) fn metric_query(
     metric: &Value,
     namespace: &str,
     selector: &str,
-    view: &ClusterView,
-) -> Option<Question> {
+    cache: &ClusterCache,
+) -> Option<PlanQuery> {
     let source = &metric[source_of(metric)?];
     let name = json::text(source, "/metric/name").to_owned();
-    let own_selector = json::find(source, "/metric/selector").filter(|it| it.is_object());
-    let own_selector = own_selector.and_then(|it| labels::Selector::from_object(it).ok());
-    let own_selector = own_selector.map(|it| it.to_string()).unwrap_or_default();
-    let about = |group: &str, resource: String| Question {
+    let metric_selector = json::find(source, "/metric/selector").filter(|it| it.is_object());
+    let metric_selector = metric_selector.and_then(|it| labels::Selector::from_object(it).ok());
+    let metric_selector = metric_selector.map(|it| it.to_string()).unwrap_or_default();
+    let base_query = |group: &str, resource: String| PlanQuery {
         group: group.to_owned(),
         version: "v1beta1".to_owned(),
         resource,
         namespace: namespace.to_owned(),
-        ..Question::default()
+        ..PlanQuery::default()
     };
     let pods = || "pods".to_owned();
     Some(match json::text(metric, "/type") {
-        "Pods" => Question {
+        "Pods" => PlanQuery {
             name: "*".to_owned(),
             subresource: name,
             label_selector: selector.to_owned(),
-            metric_selector: own_selector,
-            ..about(CUSTOM, pods())
+            metric_selector,
+            ..base_query(CUSTOM, pods())
         },
         "Object" => {
-            let object = described(source);
-            let (key, _) = view.owner_key(&object, namespace)?;
+            let object = described_object(source);
+            let (key, _) = cache.owner_key(&object, namespace)?;
             let group = if key.group().is_empty() { "" } else { "." };
             let resource = format!("{}{group}{}", key.resource(), key.group());
-            Question {
+            PlanQuery {
                 name: object.name,
                 subresource: name,
-                metric_selector: own_selector,
-                ..about(CUSTOM, resource)
+                metric_selector,
+                ..base_query(CUSTOM, resource)
             }
         }
-        "External" => Question { label_selector: own_selector, ..about(EXTERNAL, name) },
-        _ => Question { label_selector: selector.to_owned(), ..about("metrics.k8s.io", pods()) },
+        "External" => PlanQuery { label_selector: metric_selector, ..base_query(EXTERNAL, name) },
+        _ => PlanQuery {
+            label_selector: selector.to_owned(),
+            ..base_query("metrics.k8s.io", pods())
+        },
     })
 }
 
 /// `describedObject`
-fn described(source: &Value) -> OwnerRef {
-    let text = |at| json::text(source, at).to_owned();
+fn described_object(source: &Value) -> OwnerRef {
+    let text = |pointer| json::text(source, pointer).to_owned();
     OwnerRef {
         api_version: text("/describedObject/apiVersion"),
         kind: text("/describedObject/kind"),
@@ -114,31 +117,33 @@ fn described(source: &Value) -> OwnerRef {
     }
 }
 
-/// What each Pod, or one container of it, uses of a resource. A Pod is left out when one of its containers does not tell.
-pub(super) fn resource(
-    facts: &Facts,
-    question: Option<&Question>,
+/// Each pod's (or one container's) usage of a resource. A pod is omitted if one of its containers has no value.
+pub(super) fn resource_samples(
+    observations: &Observations,
+    query: Option<&PlanQuery>,
     resource: &str,
     container: Option<&str>,
-) -> Result<Samples, String> {
-    let list = answer(facts, question).map_err(|it| {
-        let why = told(&it, "pods.metrics.k8s.io");
-        format!("unable to fetch metrics from resource metrics API: {why}")
+) -> Result<PodSamples, String> {
+    let list = query_result(observations, query).map_err(|it| {
+        let message = client_error_message(&it, "pods.metrics.k8s.io");
+        format!("unable to fetch metrics from resource metrics API: {message}")
     })?;
     let items = json::list(&list, "/items");
     if items.is_empty() {
         return Err("no metrics returned from resource metrics API".to_owned());
     }
-    let mut samples = Samples::new();
+    let mut samples = PodSamples::new();
     for item in items {
-        let all = json::list(item, "/containers").iter();
-        let meant = all.filter(|it| container.is_none_or(|name| json::text(it, "/name") == name));
-        let amounts: Option<Vec<i64>> = meant.map(|it| milli(&it["usage"][resource])).collect();
+        let containers = json::list(item, "/containers").iter();
+        let selected =
+            containers.filter(|it| container.is_none_or(|name| json::text(it, "/name") == name));
+        let amounts: Option<Vec<i64>> =
+            selected.map(|it| parse_milli(&it["usage"][resource])).collect();
         let Some(amounts) = amounts.filter(|it| !it.is_empty()) else { continue };
-        let sample = Sample {
+        let sample = PodSample {
             value: amounts.into_iter().fold(0, i64::saturating_add),
-            at: json::time(item, "/timestamp").unwrap_or(Timestamp::EPOCH),
-            window: kactor_quantity::duration::read(json::text(item, "/window"))
+            timestamp: json::time(item, "/timestamp").unwrap_or(Timestamp::EPOCH),
+            window: kactor_quantity::duration::parse(json::text(item, "/window"))
                 .unwrap_or_default(),
         };
         samples.insert(json::text(item, "/metadata/name").to_owned(), sample);
@@ -146,26 +151,32 @@ pub(super) fn resource(
     Ok(samples)
 }
 
-/// A custom metric of each Pod.
-pub(super) fn of_pods(facts: &Facts, question: Option<&Question>) -> Result<Samples, String> {
-    let list = custom(facts, question)?;
-    let mut samples = Samples::new();
+/// A custom metric's value for each pod.
+pub(super) fn pod_samples(
+    observations: &Observations,
+    query: Option<&PlanQuery>,
+) -> Result<PodSamples, String> {
+    let list = custom_metrics(observations, query)?;
+    let mut samples = PodSamples::new();
     for item in json::list(&list, "/items") {
-        let Some(value) = milli(&item["value"]) else { continue };
+        let Some(value) = parse_milli(&item["value"]) else { continue };
         let seconds = json::int(item, "/windowSeconds").and_then(|it| u64::try_from(it).ok());
-        let at = json::time(item, "/timestamp").unwrap_or(Timestamp::EPOCH);
+        let timestamp = json::time(item, "/timestamp").unwrap_or(Timestamp::EPOCH);
         let window = Duration::from_secs(seconds.unwrap_or(60));
         let pod = json::text(item, "/describedObject/name").to_owned();
-        samples.insert(pod, Sample { value, at, window });
+        samples.insert(pod, PodSample { value, timestamp, window });
     }
     Ok(samples)
 }
 
-/// A custom metric of one object.
-pub(super) fn of_object(facts: &Facts, question: Option<&Question>) -> Result<i64, String> {
-    let list = custom(facts, question)?;
+/// A custom metric's value for one object.
+pub(super) fn object_value(
+    observations: &Observations,
+    query: Option<&PlanQuery>,
+) -> Result<i64, String> {
+    let list = custom_metrics(observations, query)?;
     match json::list(&list, "/items") {
-        [only] => Ok(milli(&only["value"]).unwrap_or(0)),
+        [only] => Ok(parse_milli(&only["value"]).unwrap_or(0)),
         items => Err(format!(
             "unable to fetch metrics from custom metrics API: the custom metrics API server returned {} results when we asked for exactly one",
             items.len()
@@ -174,26 +185,32 @@ pub(super) fn of_object(facts: &Facts, question: Option<&Question>) -> Result<i6
 }
 
 /// The sum of an external metric's values.
-pub(super) fn external(facts: &Facts, question: Option<&Question>) -> Result<i64, String> {
-    let list = answer(facts, question).map_err(|it| {
-        let name = question.map_or("", |it| it.resource.as_str());
-        let why = told(&it, &format!("{name}.{EXTERNAL}"));
-        format!("unable to fetch metrics from external metrics API: {why}")
+pub(super) fn external_value(
+    observations: &Observations,
+    query: Option<&PlanQuery>,
+) -> Result<i64, String> {
+    let list = query_result(observations, query).map_err(|it| {
+        let name = query.map_or("", |it| it.resource.as_str());
+        let message = client_error_message(&it, &format!("{name}.{EXTERNAL}"));
+        format!("unable to fetch metrics from external metrics API: {message}")
     })?;
     let items = json::list(&list, "/items");
     if items.is_empty() {
         return Err("no metrics returned from external metrics API".to_owned());
     }
-    Ok(items.iter().filter_map(|it| milli(&it["value"])).fold(0, i64::saturating_add))
+    Ok(items.iter().filter_map(|it| parse_milli(&it["value"])).fold(0, i64::saturating_add))
 }
 
-fn custom(facts: &Facts, question: Option<&Question>) -> Result<Arc<Value>, String> {
-    let list = answer(facts, question).map_err(|it| {
-        let why = match it.message.as_str() {
-            UNSERVED => "no custom metrics API (custom.metrics.k8s.io) registered",
-            why => why,
+fn custom_metrics(
+    observations: &Observations,
+    query: Option<&PlanQuery>,
+) -> Result<Arc<Value>, String> {
+    let list = query_result(observations, query).map_err(|it| {
+        let message = match it.message.as_str() {
+            NOT_SERVED_MESSAGE => "no custom metrics API (custom.metrics.k8s.io) registered",
+            message => message,
         };
-        format!("unable to fetch metrics from custom metrics API: {why}")
+        format!("unable to fetch metrics from custom metrics API: {message}")
     })?;
     if json::list(&list, "/items").is_empty() {
         return Err("no metrics returned from custom metrics API".to_owned());
@@ -201,24 +218,27 @@ fn custom(facts: &Facts, question: Option<&Question>) -> Result<Arc<Value>, Stri
     Ok(list)
 }
 
-fn answer(facts: &Facts, question: Option<&Question>) -> Result<Arc<Value>, Refusal> {
-    let answer = question.and_then(|it| facts.answers.get(it));
-    answer.cloned().unwrap_or_else(|| {
-        let (reason, message) = ("NotFound".to_owned(), UNSERVED.to_owned());
-        Err(Refusal { code: 404, reason, message })
+fn query_result(
+    observations: &Observations,
+    query: Option<&PlanQuery>,
+) -> Result<Arc<Value>, RequestFailure> {
+    let result = query.and_then(|it| observations.query_results.get(it));
+    result.cloned().unwrap_or_else(|| {
+        let (reason, message) = ("NotFound".to_owned(), NOT_SERVED_MESSAGE.to_owned());
+        Err(RequestFailure { code: 404, reason, message })
     })
 }
 
-/// As Kubernetes' clients tell it: what is not served is named.
-fn told(refusal: &Refusal, resource: &str) -> String {
-    match refusal.message.as_str() {
-        UNSERVED => format!("{UNSERVED} (get {resource})"),
-        why => why.to_owned(),
+/// Formats an error as client-go does, naming the resource if it is not served.
+fn client_error_message(failure: &RequestFailure, resource: &str) -> String {
+    match failure.message.as_str() {
+        NOT_SERVED_MESSAGE => format!("{NOT_SERVED_MESSAGE} (get {resource})"),
+        message => message.to_owned(),
     }
 }
 
-/// A quantity in thousandths.
-pub(super) fn milli(value: &Value) -> Option<i64> {
+/// Parses a quantity into milli-units.
+pub(super) fn parse_milli(value: &Value) -> Option<i64> {
     match value {
         Value::String(text) => quantity::parse(text, 1000),
         Value::Number(number) => quantity::parse(&number.to_string(), 1000),

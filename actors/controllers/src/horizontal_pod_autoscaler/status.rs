@@ -1,120 +1,132 @@
-//! What an autoscaler's status, conditions and events say, in Kubernetes' words.
+//! An HPA's status, conditions and Events, in Kubernetes' wording.
 
 use kactor_view::{Condition, json};
-use serde_json::{Value, json as tree};
+use serde_json::{Value, json};
 
-use super::pace::History;
-use super::{ABLE, ACTIVE, Look, Rescale, Said, Step};
+use super::behavior::ScaleHistory;
+use super::{ABLE_TO_SCALE, HpaSync, MetricsResult, PendingRescale, SCALING_ACTIVE, SyncProgress};
 use crate::conditions::{self, WholeSeconds};
 use crate::merge_patch::merge;
-use crate::plan::{Outcome, Severity};
+use crate::plan::{EventSeverity, PlannedRequestOutcome};
 
-impl Look<'_> {
-    pub(super) fn no_selector(&mut self, why: &str) -> Said {
-        if why.is_empty() {
+impl HpaSync<'_> {
+    pub(super) fn report_invalid_selector(&mut self, cause: &str) -> MetricsResult {
+        if cause.is_empty() {
             let missing = "the HPA target's scale is missing a selector";
-            return self.inactive(
+            return self.report_inactive(
                 "SelectorRequired",
                 "InvalidSelector",
                 "selector is required",
                 missing,
             );
         }
-        let why = format!(
-            "couldn't convert selector into a corresponding internal selector object: {why}"
+        let cause = format!(
+            "couldn't convert selector into a corresponding internal selector object: {cause}"
         );
-        self.inactive("InvalidSelector", "InvalidSelector", &why, &why)
+        self.report_inactive("InvalidSelector", "InvalidSelector", &cause, &cause)
     }
 
-    /// It cannot be said which Pods are meant.
-    pub(super) fn inactive(
+    /// Reports that the target's pods cannot be determined.
+    pub(super) fn report_inactive(
         &mut self,
         event: &'static str,
         reason: &str,
-        why: &str,
-        condition: &str,
-    ) -> Said {
-        self.warn(event, why);
-        self.say(ACTIVE, "False", (reason, condition));
-        Said::Nothing { why: why.to_owned(), metrics: Vec::new() }
+        cause: &str,
+        condition_message: &str,
+    ) -> MetricsResult {
+        self.warn(event, cause);
+        self.set_condition(SCALING_ACTIVE, "False", (reason, condition_message));
+        MetricsResult::Failed { message: cause.to_owned(), metrics: Vec::new() }
     }
 
-    pub(super) fn no_scale(&mut self, why: &str) -> Step {
-        self.warn("FailedGetScale", why);
-        let unable =
-            format!("the HPA controller was unable to get the target's current scale: {why}");
-        self.say(ABLE, "False", ("FailedGetScale", &unable));
-        let conditions = tree!({"conditions": conditions::values(&self.conditions)});
-        self.write(conditions);
-        Step::Done
+    pub(super) fn report_failed_get_scale(&mut self, cause: &str) -> SyncProgress {
+        self.warn("FailedGetScale", cause);
+        let message =
+            format!("the HPA controller was unable to get the target's current scale: {cause}");
+        self.set_condition(ABLE_TO_SCALE, "False", ("FailedGetScale", &message));
+        let conditions = json!({"conditions": conditions::values(&self.conditions)});
+        self.write_status(conditions);
+        SyncProgress::Done
     }
 
-    /// Tells what came of a change of the target.
-    pub(super) fn rescaled(&mut self, rescale: Rescale, outcome: &Outcome, history: &mut History) {
-        let Rescale { from, to, metrics, conditions } = rescale;
+    /// Reports the outcome of a scale update.
+    pub(super) fn report_rescale(
+        &mut self,
+        rescale: PendingRescale,
+        outcome: &PlannedRequestOutcome,
+        history: &mut ScaleHistory,
+    ) {
+        let PendingRescale { from, to, metrics, conditions } = rescale;
         self.conditions = conditions;
-        if let Err(refusal) = &outcome.result {
-            let why = &refusal.message;
-            let unable = format!("the HPA controller was unable to update the target scale: {why}");
-            self.say(ABLE, "False", ("FailedUpdateScale", &unable));
-            return self.report(from, self.wished_before(), metrics);
+        if let Err(failure) = &outcome.result {
+            let cause = &failure.message;
+            let message =
+                format!("the HPA controller was unable to update the target scale: {cause}");
+            self.set_condition(ABLE_TO_SCALE, "False", ("FailedUpdateScale", &message));
+            return self.report(from, self.previous_desired(), metrics);
         }
-        let able = format!("the HPA controller was able to update the target scale to {to}");
-        self.say(ABLE, "True", ("SucceededRescale", &able));
-        history.changed(to - from, self.pass.now);
+        let message = format!("the HPA controller was able to update the target scale to {to}");
+        self.set_condition(ABLE_TO_SCALE, "True", ("SucceededRescale", &message));
+        history.record_scale_event(to - from, self.ctx.now);
         let mut status = self.status(from, to, metrics);
-        status["lastScaleTime"] = self.pass.now.to_string().into();
-        self.write(status);
+        status["lastScaleTime"] = self.ctx.now.to_string().into();
+        self.write_status(status);
     }
 
-    pub(super) fn wished_before(&self) -> i64 {
-        json::int(&self.scaler.status, "/desiredReplicas").unwrap_or(0)
+    pub(super) fn previous_desired(&self) -> i64 {
+        json::int(&self.hpa.status, "/desiredReplicas").unwrap_or(0)
     }
 
-    pub(super) fn report(&mut self, n_now: i64, wish: i64, metrics: Vec<Value>) {
-        let status = self.status(n_now, wish, metrics);
-        self.write(status);
+    pub(super) fn report(&mut self, current: i64, desired: i64, metrics: Vec<Value>) {
+        let status = self.status(current, desired, metrics);
+        self.write_status(status);
     }
 
-    fn status(&self, n_now: i64, wish: i64, metrics: Vec<Value>) -> Value {
+    fn status(&self, current: i64, desired: i64, metrics: Vec<Value>) -> Value {
         let metrics = if metrics.is_empty() { Value::Null } else { metrics.into() };
-        tree!({
-            "currentReplicas": n_now,
-            "desiredReplicas": wish,
+        json!({
+            "currentReplicas": current,
+            "desiredReplicas": desired,
             "currentMetrics": metrics,
             "conditions": conditions::values(&self.conditions),
         })
     }
 
-    /// Only what is new.
-    fn write(&mut self, status: Value) {
-        let mut written = self.scaler.status.clone();
-        merge(&mut written, &status);
-        if written != self.scaler.status {
-            self.plan.patch_status(&self.scaler.meta, status);
+    /// Patches the status if it changed.
+    fn write_status(&mut self, status: Value) {
+        let mut merged = self.hpa.status.clone();
+        merge(&mut merged, &status);
+        if merged != self.hpa.status {
+            self.plan.patch_status(&self.hpa.meta, status);
         }
     }
 
-    pub(super) fn warn(&mut self, reason: &'static str, why: &str) {
-        self.plan.note(self.pass.key, Severity::Warning, reason, why);
+    pub(super) fn warn(&mut self, reason: &'static str, cause: &str) {
+        self.plan.record_event(self.ctx.key, EventSeverity::Warning, reason, cause);
     }
 
-    pub(super) fn say(&mut self, kind: &str, status: &str, (reason, message): (&str, &str)) {
-        let before = self.conditions.iter().position(|it| it.kind == kind);
-        let same = before.map(|at| &self.conditions[at]).filter(|it| it.status == status);
-        let since = same.and_then(|it| it.last_transition);
+    pub(super) fn set_condition(
+        &mut self,
+        kind: &str,
+        status: &str,
+        (reason, message): (&str, &str),
+    ) {
+        let position = self.conditions.iter().position(|it| it.kind == kind);
+        let unchanged =
+            position.map(|index| &self.conditions[index]).filter(|it| it.status == status);
+        let since = unchanged.and_then(|it| it.last_transition);
         let condition = Condition {
             kind: kind.to_owned(),
             status: status.to_owned(),
             reason: reason.to_owned(),
             message: message.to_owned(),
-            last_transition: Some(since.unwrap_or(self.pass.now.whole_seconds())),
+            last_transition: Some(since.unwrap_or(self.ctx.now.whole_seconds())),
             last_update: None,
             last_heartbeat: None,
             observed_generation: None,
         };
-        match before {
-            Some(at) => self.conditions[at] = condition,
+        match position {
+            Some(index) => self.conditions[index] = condition,
             None => self.conditions.push(condition),
         }
     }

@@ -1,28 +1,31 @@
-//! `spec.podFailurePolicy`: what a Pod's exit codes and conditions make of its failure. The first rule that fits decides.
+//! Evaluates `spec.podFailurePolicy` against a pod's exit codes and conditions. The first matching rule applies.
 
 use kactor_view::jobs::{FailureAction, FailureCause, FailureRule};
 use kactor_view::{Job, Pod};
 
-/// `None`: no rule fits, so the failure counts.
+/// Returns `None` if no rule matches, in which case the failure counts.
 pub(super) fn action_on(job: &Job, pod: &Pod) -> Option<FailureAction> {
-    job.failure_rules.iter().find(|it| why(it, pod).is_some()).map(|it| it.action)
+    job.failure_rules.iter().find(|it| match_rule(it, pod).is_some()).map(|it| it.action)
 }
 
-/// Why the whole Job has to fail, if the Pod says so.
+/// Returns the failure message if the pod matches a `FailJob` rule.
 pub(super) fn fails_job(job: &Job, pod: &Pod) -> Option<String> {
-    let (at, why) =
-        job.failure_rules.iter().enumerate().find_map(|(at, it)| Some((at, why(it, pod)?)))?;
-    let fails = job.failure_rules[at].action == FailureAction::FailJob;
-    fails.then(|| format!("{why} matching FailJob rule at index {at}"))
+    let (index, message) = job
+        .failure_rules
+        .iter()
+        .enumerate()
+        .find_map(|(index, it)| Some((index, match_rule(it, pod)?)))?;
+    let fails = job.failure_rules[index].action == FailureAction::FailJob;
+    fails.then(|| format!("{message} matching FailJob rule at index {index}"))
 }
 
-fn why(rule: &FailureRule, pod: &Pod) -> Option<String> {
+fn match_rule(rule: &FailureRule, pod: &Pod) -> Option<String> {
     let name = || format!("{}/{}", pod.meta.namespace(), pod.name());
     match &rule.cause {
         FailureCause::Exit { container, is_listed, codes } => {
             let exit = pod.ending.exits.iter().find(|it| {
                 it.code != 0
-                    && container.as_ref().is_none_or(|wanted| *wanted == it.container)
+                    && container.as_ref().is_none_or(|desired| *desired == it.container)
                     && codes.contains(&it.code) == *is_listed
             })?;
             let (container, code) = (&exit.container, exit.code);

@@ -1,83 +1,91 @@
-//! What a Job reports: its counts, whether it is suspended, and its end in two steps.
+//! Computes a Job's status: counts, suspension, and the final conditions.
 //!
-//! First a condition tells how it will end (`SuccessCriteriaMet`, `FailureTarget`); `Complete` or `Failed` follow when no Pod
-//! is left to end or to be counted.
+//! A Job finishes in two steps. `SuccessCriteriaMet` or `FailureTarget` records the outcome; `Complete` or `Failed`
+//! follows once all pods have terminated and been counted.
 
 use kactor_protocol::Timestamp;
 use kactor_view::jobs::JobStatus;
 use kactor_view::{Condition, Job};
 use serde_json::{Value, json};
 
-use super::crew::Crew;
-use super::end::End;
-use super::scene::Scene;
-use super::{event, is_tracked};
+use super::outcome::JobOutcome;
+use super::pods::JobPodCounts;
+use super::snapshot::JobSnapshot;
+use super::{has_tracking_finalizer, new_event};
 use crate::conditions::{self, WholeSeconds};
-use crate::plan::{Note, Plan, Severity};
+use crate::plan::{EventSeverity, ObjectEvent, Plan};
 
-/// `status` has its counters already.
+/// `status` must already have its counters.
 pub(super) fn plan_status(
     plan: &mut Plan,
-    scene: &Scene<'_>,
-    crew: &Crew,
-    end: Option<&End>,
+    snapshot: &JobSnapshot<'_>,
+    counts: &JobPodCounts,
+    outcome: Option<&JobOutcome>,
     mut status: JobStatus,
 ) {
-    let job = scene.job;
-    let now = scene.now.whole_seconds();
-    (status.active, status.ready, status.terminating) = (crew.active, crew.ready, crew.terminating);
-    let said = match end {
-        Some(end) => {
-            status.started = status.started.or(scene.started());
-            conclude(&mut status, scene, end, now)
+    let job = snapshot.job;
+    let now = snapshot.now.whole_seconds();
+    (status.active, status.ready, status.terminating) =
+        (counts.active, counts.ready, counts.terminating);
+    let finish_event = match outcome {
+        Some(outcome) => {
+            status.started = status.started.or(snapshot.started());
+            apply_outcome(&mut status, snapshot, outcome, now)
         }
         None if job.meta.is_terminating() => None,
         None => {
-            status.started = scene.started();
-            suspend(&mut status, job, now)
+            status.started = snapshot.started();
+            sync_suspended_condition(&mut status, job, now)
         }
     };
     if status == job.status {
         return;
     }
-    if let (Some("Completed"), Some(wanted)) = (said.as_ref().map(|it| it.reason), job.completions)
-        && status.succeeded > wanted
+    if let (Some("Completed"), Some(completions)) =
+        (finish_event.as_ref().map(|it| it.reason), job.completions)
+        && status.succeeded > completions
     {
         let message = "Too many succeeded pods running after completion count reached";
-        plan.note(&job.meta.key, Severity::Warning, "TooManySucceededPods", message);
+        plan.record_event(&job.meta.key, EventSeverity::Warning, "TooManySucceededPods", message);
     }
-    // The counters follow from those that are stored: they hold for this very revision.
-    plan.patch_status_exactly(&job.meta, to_value(job, &status)).done = said;
+    // The counters are derived from the stored ones, so the patch requires the observed revision.
+    plan.patch_status_if_unchanged(&job.meta, status_to_json(job, &status)).success_event =
+        finish_event;
 }
 
-/// Tells the end; or, once that is stored and nobody is left, that it has come.
-fn conclude(status: &mut JobStatus, scene: &Scene<'_>, end: &End, now: Timestamp) -> Option<Note> {
-    let (job, reason, message) = (scene.job, &end.reason, &end.message);
-    if !end.is_told {
-        status.conditions.push(condition(end.condition, "True", reason, message, now));
+/// Adds the outcome condition or, once that is stored and no pods are left, the final condition.
+fn apply_outcome(
+    status: &mut JobStatus,
+    snapshot: &JobSnapshot<'_>,
+    outcome: &JobOutcome,
+    now: Timestamp,
+) -> Option<ObjectEvent> {
+    let (job, reason, message) = (snapshot.job, &outcome.reason, &outcome.message);
+    if !outcome.is_stored {
+        status.conditions.push(condition(outcome.condition, "True", reason, message, now));
         return None;
     }
-    let is_somebody_left = status.active > 0
+    let has_pods_left = status.active > 0
         || status.terminating > 0
         || !status.uncounted_succeeded.is_empty()
         || !status.uncounted_failed.is_empty()
-        || scene.pods.iter().any(|it| is_tracked(it));
-    if is_somebody_left {
+        || snapshot.pods.iter().any(|it| has_tracking_finalizer(it));
+    if has_pods_left {
         return None;
     }
-    status.started = status.started.or(Some(now)); // what has finished must have begun
-    if end.is_success() {
+    status.started = status.started.or(Some(now)); // a finished Job must have a start time
+    if outcome.is_success() {
         status.conditions.push(condition("Complete", "True", reason, message, now));
         status.completed = Some(now);
-        return Some(event(job, Severity::Normal, "Completed", "Job completed"));
+        return Some(new_event(job, EventSeverity::Normal, "Completed", "Job completed"));
     }
     status.conditions.push(condition("Failed", "True", reason, message, now));
-    let reason = REASONS.iter().find(|it| *it == reason).copied().unwrap_or("Failed");
-    Some(event(job, Severity::Warning, reason, message.clone()))
+    let reason = FAILURE_REASONS.iter().find(|it| *it == reason).copied().unwrap_or("Failed");
+    Some(new_event(job, EventSeverity::Warning, reason, message.clone()))
 }
 
-/// Why Jobs fail; each is an Event's reason too.
-const REASONS: &[&str] = &[
+/// The failure reasons, which are also used as Event reasons.
+const FAILURE_REASONS: &[&str] = &[
     "PodFailurePolicy",
     "BackoffLimitExceeded",
     "DeadlineExceeded",
@@ -85,21 +93,25 @@ const REASONS: &[&str] = &[
     "FailedIndexes",
 ];
 
-/// A Job that never was suspended does not say so.
-fn suspend(status: &mut JobStatus, job: &Job, now: Timestamp) -> Option<Note> {
+/// Updates the Suspended condition, which a Job that was never suspended does not have.
+fn sync_suspended_condition(
+    status: &mut JobStatus,
+    job: &Job,
+    now: Timestamp,
+) -> Option<ObjectEvent> {
     let (value, reason, message, event_reason) = if job.is_suspended {
         ("True", "JobSuspended", "Job suspended", "Suspended")
     } else {
         ("False", "JobResumed", "Job resumed", "Resumed")
     };
-    let told = status.conditions.iter_mut().find(|it| it.kind == "Suspended");
-    match told {
-        Some(told) if told.status == value => return None,
-        Some(told) => *told = condition("Suspended", value, reason, message, now),
+    let existing = status.conditions.iter_mut().find(|it| it.kind == "Suspended");
+    match existing {
+        Some(existing) if existing.status == value => return None,
+        Some(existing) => *existing = condition("Suspended", value, reason, message, now),
         None if !job.is_suspended => return None,
         None => status.conditions.push(condition("Suspended", value, reason, message, now)),
     }
-    Some(event(job, Severity::Normal, event_reason, message))
+    Some(new_event(job, EventSeverity::Normal, event_reason, message))
 }
 
 fn condition(kind: &str, value: &str, reason: &str, message: &str, now: Timestamp) -> Condition {
@@ -115,12 +127,12 @@ fn condition(kind: &str, value: &str, reason: &str, message: &str, now: Timestam
     }
 }
 
-/// Zero counts and empty lists are absent, as Kubernetes stores them, but for those that tell "none" from "not known".
-fn to_value(job: &Job, status: &JobStatus) -> Value {
+/// Omits zero counts and empty lists as Kubernetes does, except where zero must differ from unknown.
+fn status_to_json(job: &Job, status: &JobStatus) -> Value {
     let count = |it: i64| if it == 0 { Value::Null } else { it.into() };
-    let names = |it: &[kactor_protocol::Uid]| match it {
+    let uids = |it: &[kactor_protocol::Uid]| match it {
         [] => Value::Null,
-        some => some.iter().map(|uid| Value::from(uid.as_str())).collect(),
+        uids_list => uids_list.iter().map(|uid| Value::from(uid.as_str())).collect(),
     };
     let mut conditions = conditions::values(&status.conditions);
     for it in conditions.as_array_mut().into_iter().flatten() {
@@ -139,8 +151,8 @@ fn to_value(job: &Job, status: &JobStatus) -> Value {
         "completedIndexes": completed,
         "failedIndexes": failed,
         "uncountedTerminatedPods": {
-            "succeeded": names(&status.uncounted_succeeded),
-            "failed": names(&status.uncounted_failed),
+            "succeeded": uids(&status.uncounted_succeeded),
+            "failed": uids(&status.uncounted_failed),
         },
         "conditions": conditions,
     })

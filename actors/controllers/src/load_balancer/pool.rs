@@ -1,30 +1,30 @@
-//! The addresses that a cluster may give to load balancers: `192.0.2.64/28,192.0.2.100-192.0.2.120,2001:db8::100/120`.
+//! The pool of load balancer addresses, such as `192.0.2.64/28,192.0.2.100-192.0.2.120,2001:db8::100/120`.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
-use crate::node_ipam::{CidrRange, bits, like};
+use crate::node_ipam::{CidrRange, address_from_bits, address_to_bits};
 
-/// Ranges of addresses of both families, in the order in which they are given out.
+/// IPv4 and IPv6 address ranges, in allocation order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pool {
-    /// First and last address of each, of one family.
+pub struct AddressPool {
+    /// The first and last address of each range, which are of the same family.
     ranges: Vec<(IpAddr, IpAddr)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Family {
+pub enum AddressFamily {
     Ipv4,
     Ipv6,
 }
 
-impl Family {
+impl AddressFamily {
     pub fn of(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::Ipv4 } else { Self::Ipv6 }
     }
 
-    /// As `ipFamilies` has it.
+    /// The name used in `ipFamilies`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Ipv4 => "IPv4",
@@ -33,28 +33,31 @@ impl Family {
     }
 }
 
-impl Pool {
+impl AddressPool {
     pub fn contains(&self, address: impl Into<IpAddr>) -> bool {
         let address = address.into();
         self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&address))
     }
 
-    pub fn has(&self, family: Family) -> bool {
+    pub fn has_family(&self, family: AddressFamily) -> bool {
         self.addresses_of(family).next().is_some()
     }
 
-    /// Those of IPv4.
+    /// The pool's IPv4 addresses.
     pub fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> + '_ {
-        self.addresses_of(Family::Ipv4).filter_map(|it| match it {
+        self.addresses_of(AddressFamily::Ipv4).filter_map(|it| match it {
             IpAddr::V4(it) => Some(it),
             IpAddr::V6(_) => None,
         })
     }
 
-    /// Of IPv6 there may be more than anybody can count.
-    pub fn addresses_of(&self, family: Family) -> impl Iterator<Item = IpAddr> + '_ {
-        let ranges = self.ranges.iter().filter(move |it| Family::of(it.0) == family);
-        ranges.flat_map(|(first, last)| (bits(*first)..=bits(*last)).map(|it| like(*first, it)))
+    /// The addresses of one family. For IPv6, there may be too many to iterate over.
+    pub fn addresses_of(&self, family: AddressFamily) -> impl Iterator<Item = IpAddr> + '_ {
+        let ranges = self.ranges.iter().filter(move |it| AddressFamily::of(it.0) == family);
+        ranges.flat_map(|(first, last)| {
+            (address_to_bits(*first)..=address_to_bits(*last))
+                .map(|it| address_from_bits(*first, it))
+        })
     }
 
     pub fn overlaps(&self, network: CidrRange) -> bool {
@@ -62,26 +65,26 @@ impl Pool {
     }
 }
 
-impl FromStr for Pool {
+impl FromStr for AddressPool {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let ranges = text.split(',').map(|it| range(it.trim()));
+        let ranges = text.split(',').map(|it| parse_range(it.trim()));
         Ok(Self { ranges: ranges.collect::<Result<_, _>>()? })
     }
 }
 
-fn range(text: &str) -> Result<(IpAddr, IpAddr), String> {
+fn parse_range(text: &str) -> Result<(IpAddr, IpAddr), String> {
     let address = |it: &str| it.trim().parse::<IpAddr>().ok();
-    let found = if text.contains('/') {
-        CidrRange::parse(text).map(of_hosts)
+    let range = if text.contains('/') {
+        CidrRange::parse(text).map(host_range)
     } else if let Some((first, last)) = text.split_once('-') {
-        let ends = address(first).zip(address(last));
-        ends.filter(|(first, last)| first <= last && first.is_ipv4() == last.is_ipv4())
+        let bounds = address(first).zip(address(last));
+        bounds.filter(|(first, last)| first <= last && first.is_ipv4() == last.is_ipv4())
     } else {
         address(text).map(|it| (it, it))
     };
-    found.ok_or_else(|| match text.contains(':') {
+    range.ok_or_else(|| match text.contains(':') {
         true => format!(
             "{text:?} is neither an IPv6 network such as 2001:db8::100/120 nor a range such as 2001:db8::100-2001:db8::120"
         ),
@@ -91,21 +94,21 @@ fn range(text: &str) -> Result<(IpAddr, IpAddr), String> {
     })
 }
 
-/// Of a network its own address is left out, and of IPv4 that of all its hosts: no host may have them.
-fn of_hosts(network: CidrRange) -> (IpAddr, IpAddr) {
-    let (first, last) = (bits(network.first), bits(network.last()));
-    let (first, last) = match Family::of(network.first) {
+/// The usable host range: without the network address and, for IPv4, the broadcast address.
+fn host_range(network: CidrRange) -> (IpAddr, IpAddr) {
+    let (first, last) = (address_to_bits(network.first), address_to_bits(network.last()));
+    let (first, last) = match AddressFamily::of(network.first) {
         _ if last - first < 2 => (first, last),
-        Family::Ipv4 => (first + 1, last - 1),
-        Family::Ipv6 => (first + 1, last),
+        AddressFamily::Ipv4 => (first + 1, last - 1),
+        AddressFamily::Ipv6 => (first + 1, last),
     };
-    (like(network.first, first), like(network.first, last))
+    (address_from_bits(network.first, first), address_from_bits(network.first, last))
 }
 
-impl fmt::Display for Pool {
+impl fmt::Display for AddressPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (first, last)) in self.ranges.iter().enumerate() {
-            let comma = if at == 0 { "" } else { "," };
+        for (index, (first, last)) in self.ranges.iter().enumerate() {
+            let comma = if index == 0 { "" } else { "," };
             write!(f, "{comma}{first}-{last}")?;
         }
         Ok(())
@@ -117,8 +120,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn networks_ranges_and_single_addresses_are_read() {
-        for (text, shown) in [
+    fn parses_networks_ranges_and_addresses() {
+        for (text, expected) in [
             ("192.0.2.64/30", "192.0.2.65-192.0.2.66"),
             ("192.0.2.64/31", "192.0.2.64-192.0.2.65"),
             ("192.0.2.7/32, 192.0.2.9", "192.0.2.7-192.0.2.7,192.0.2.9-192.0.2.9"),
@@ -126,16 +129,16 @@ mod tests {
             ("fd00::/64", "fd00::1-fd00::ffff:ffff:ffff:ffff"),
             ("fd00::a-fd00::c,fd00::f/128", "fd00::a-fd00::c,fd00::f-fd00::f"),
         ] {
-            assert_eq!(text.parse::<Pool>().unwrap().to_string(), shown, "{text}");
+            assert_eq!(text.parse::<AddressPool>().unwrap().to_string(), expected, "{text}");
         }
         for text in ["", "192.0.2.1/24", "192.0.2.9-192.0.2.1", "192.0.2.1-fd00::1", "192.0.2.1,"] {
-            assert!(text.parse::<Pool>().is_err(), "{text}");
+            assert!(text.parse::<AddressPool>().is_err(), "{text}");
         }
     }
 
     #[test]
-    fn a_pool_knows_its_addresses_and_neighbours() {
-        let pool: Pool = "192.0.2.10-192.0.2.11,fd00::/64,198.51.100.0/30".parse().unwrap();
+    fn contains_and_overlaps() {
+        let pool: AddressPool = "192.0.2.10-192.0.2.11,fd00::/64,198.51.100.0/30".parse().unwrap();
         assert_eq!(pool.addresses().count(), 4);
         assert!(pool.contains([198, 51, 100, 2]) && !pool.contains([192, 0, 2, 12]));
         let network = |text| CidrRange::parse(text).unwrap();

@@ -1,87 +1,93 @@
-//! A claim: which volume it gets, who makes one if there is none, and whether it still has it.
+//! Reconciles a PVC: finds a volume, requests provisioning, or detects a lost volume.
 
 use kactor_view::persistent_volume_claims::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
-use kactor_view::persistent_volumes::{Place, find_match};
+use kactor_view::persistent_volumes::{VolumeTopology, find_match};
 use kactor_view::storage_classes::default_class;
-use kactor_view::{ClusterView, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
+use kactor_view::{ClusterCache, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
 use serde_json::{Value, json};
 
 use super::volume_key;
-use crate::plan::{Note, Plan, Severity};
+use crate::plan::{EventSeverity, ObjectEvent, Plan};
 
-/// On a claim: whose turn it is to make a volume for it.
+/// The field of a PVC's status with the VolumeAttributesClass that its volume has now.
+const CURRENT_ATTRIBUTES_CLASS: &str = "currentVolumeAttributesClassName";
+
+/// PVC annotation: the provisioner that should create its volume.
 pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const STORAGE_PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
-/// Provisioners of this domain were part of Kubernetes once.
+/// The prefix of Kubernetes' in-tree provisioners.
 const IN_TREE: &str = "kubernetes.io/";
 
-pub(super) fn keep(plan: &mut Plan, claim: &PersistentVolumeClaim, view: &ClusterView) {
+pub(super) fn sync_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, cache: &ClusterCache) {
     let volume = claim.volume.as_deref().and_then(volume_key);
-    let volume = volume.and_then(|it| view.persistent_volumes().get(&it));
+    let volume = volume.and_then(|it| cache.persistent_volumes().get(&it));
     let is_completed = claim.meta.annotation(BIND_COMPLETED).is_some();
     match (&claim.volume, volume) {
         (None, _) if is_completed => {
-            let why =
+            let message =
                 "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!";
-            lose(plan, claim, "ClaimLost", why);
+            mark_lost(plan, claim, "ClaimLost", message);
         }
-        (None, _) => find(plan, claim, view),
+        (None, _) => sync_unbound_claim(plan, claim, cache),
         (Some(_), None) if is_completed => {
-            let why = "Bound claim has lost its PersistentVolume. Data on the volume is lost!";
-            lose(plan, claim, "ClaimLost", why);
+            let message = "Bound claim has lost its PersistentVolume. Data on the volume is lost!";
+            mark_lost(plan, claim, "ClaimLost", message);
         }
         (Some(name), None) => {
-            let message = format!("it asks for PersistentVolume {name}, which is not there");
-            plan.trace(&claim.meta.key, "VolumeIsMissing", message);
+            let message = format!("the requested PersistentVolume {name} does not exist");
+            plan.explain(&claim.meta.key, "VolumeIsMissing", message);
         }
-        (Some(_), Some(volume)) if is_completed => confirm(plan, claim, volume),
-        (Some(_), Some(volume)) => take(plan, claim, volume),
+        (Some(_), Some(volume)) if is_completed => sync_bound_claim(plan, claim, volume),
+        (Some(_), Some(volume)) => bind_requested_volume(plan, claim, volume),
     }
 }
 
-/// It does not matter which one.
-fn find(plan: &mut Plan, claim: &PersistentVolumeClaim, view: &ClusterView) {
+/// Handles a PVC that does not request a specific volume.
+fn sync_unbound_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, cache: &ClusterCache) {
     if claim.meta.is_terminating() {
         return;
     }
     let class = claim.class();
-    let class = view.storage_classes().iter().find(|it| it.meta.name() == class);
+    let class = cache.storage_classes().iter().find(|it| it.meta.name() == class);
     let is_delayed = class.is_some_and(|it| it.is_delayed);
-    let place = if is_delayed { Place::Undecided } else { Place::Anywhere };
-    if let Some(volume) = find_match(claim, view.persistent_volumes().iter(), place) {
+    let topology = if is_delayed { VolumeTopology::Undecided } else { VolumeTopology::Anywhere };
+    if let Some(volume) = find_match(claim, cache.persistent_volumes().iter(), topology) {
         return bind(plan, claim, volume);
     }
     if claim.storage_class.is_none()
-        && let Some(default) = default_class(view.storage_classes())
+        && let Some(default) = default_class(cache.storage_classes())
     {
         plan.patch(&claim.meta, json!({"spec": {"storageClassName": default.meta.name()}}));
         return;
     }
-    let about = &claim.meta.key;
+    let object = &claim.meta.key;
     match class {
         Some(_) if is_delayed && claim.selected_node().is_none() => {
-            let (reason, message) = awaited(claim, view);
-            plan.note(about, Severity::Normal, reason, message);
+            let (reason, message) = delayed_binding_event(claim, cache);
+            plan.record_event(object, EventSeverity::Normal, reason, message);
         }
         Some(class) => provision(plan, claim, class),
         None if claim.class().is_empty() => {
             let message =
                 "no persistent volumes available for this claim and no storage class is set";
-            plan.note(about, Severity::Normal, "FailedBinding", message);
+            plan.record_event(object, EventSeverity::Normal, "FailedBinding", message);
         }
         None => {
             let message = format!("storageclass.storage.k8s.io {:?} not found", claim.class());
-            plan.note(about, Severity::Warning, "ProvisioningFailed", message);
+            plan.record_event(object, EventSeverity::Warning, "ProvisioningFailed", message);
         }
     }
 }
 
-/// What a claim waits for whose volume depends on its first Pod.
-fn awaited(claim: &PersistentVolumeClaim, view: &ClusterView) -> (&'static str, String) {
-    let pods = view.pods().using(claim.meta.namespace(), claim.meta.name());
-    let names = |it: &Pod| it.spec.claims.iter().any(|it| it.name == claim.meta.name());
+/// The Event reason and message for a PVC with `WaitForFirstConsumer` binding.
+fn delayed_binding_event(
+    claim: &PersistentVolumeClaim,
+    cache: &ClusterCache,
+) -> (&'static str, String) {
+    let pods = cache.pods().referring_to(claim.meta.namespace(), claim.meta.name());
+    let uses_claim = |it: &Pod| it.spec.claims.iter().any(|it| it.name == claim.meta.name());
     let waiting: Vec<&str> = pods
-        .filter(|it| it.node.is_none() && it.is_active() && names(it))
+        .filter(|it| it.node.is_none() && it.is_active() && uses_claim(it))
         .map(|it| it.name())
         .collect();
     if waiting.is_empty() {
@@ -92,62 +98,68 @@ fn awaited(claim: &PersistentVolumeClaim, view: &ClusterView) -> (&'static str, 
     ("WaitForPodScheduled", message)
 }
 
-/// Tells the class's provisioner that it is its turn, once.
+/// Annotates the PVC for the class's external provisioner, once.
 fn provision(plan: &mut Plan, claim: &PersistentVolumeClaim, class: &StorageClass) {
-    let (about, by) = (&claim.meta.key, class.provisioner.as_str());
-    if by.starts_with(IN_TREE) {
-        let message = format!("no volume plugin matched name: {by}");
-        plan.note(about, Severity::Warning, "ProvisioningFailed", message);
+    let (object, provisioner) = (&claim.meta.key, class.provisioner.as_str());
+    if provisioner.starts_with(IN_TREE) {
+        let message = format!("no volume plugin matched name: {provisioner}");
+        plan.record_event(object, EventSeverity::Warning, "ProvisioningFailed", message);
         return;
     }
-    if claim.meta.annotation(STORAGE_PROVISIONER) == Some(by) {
-        let message = format!("waiting for a volume from the provisioner {by}");
-        plan.trace(about, "ExternalProvisioning", message);
+    if claim.meta.annotation(STORAGE_PROVISIONER) == Some(provisioner) {
+        let message = format!("waiting for a volume from the provisioner {provisioner}");
+        plan.explain(object, "ExternalProvisioning", message);
         return;
     }
     let message = format!(
-        "Waiting for a volume to be created either by the external provisioner '{by}' or manually by the system \
+        "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system \
          administrator. If volume creation is delayed, please verify that the provisioner is running and correctly \
          registered."
     );
-    let annotations = json!({STORAGE_PROVISIONER: by, STORAGE_PROVISIONER_BETA: by});
-    plan.patch(&claim.meta, json!({"metadata": {"annotations": annotations}})).on_done(Note::new(
-        about,
-        Severity::Normal,
-        "ExternalProvisioning",
-        message,
-    ));
+    let annotations =
+        json!({STORAGE_PROVISIONER: provisioner, STORAGE_PROVISIONER_BETA: provisioner});
+    plan.patch(&claim.meta, json!({"metadata": {"annotations": annotations}})).on_success(
+        ObjectEvent::new(object, EventSeverity::Normal, "ExternalProvisioning", message),
+    );
 }
 
-/// It asks for this very volume.
-fn take(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &PersistentVolume) {
-    let (about, name) = (&claim.meta.key, volume.name());
-    if volume.meta.is_terminating() && !has(claim, volume) {
-        // Its data may be going already.
-        plan.trace(about, "VolumeIsDeleted", format!("PersistentVolume {name} is being deleted"));
+/// Handles a PVC that requests a specific volume.
+fn bind_requested_volume(
+    plan: &mut Plan,
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+) {
+    let (object, name) = (&claim.meta.key, volume.name());
+    if volume.meta.is_terminating() && !is_referenced_by(claim, volume) {
+        // The volume's data may already be in the process of being deleted.
+        plan.explain(
+            object,
+            "VolumeIsDeleted",
+            format!("PersistentVolume {name} is being deleted"),
+        );
         return;
     }
-    if volume.is_held_by(&claim.meta) {
+    if volume.is_bound_to(&claim.meta) {
         return bind(plan, claim, volume);
     }
     if volume.holder.is_some() {
         let message = format!("volume {name:?} already bound to a different claim.");
-        plan.note(about, Severity::Warning, "FailedBinding", message);
+        plan.record_event(object, EventSeverity::Warning, "FailedBinding", message);
         return;
     }
     match volume.mismatch(claim) {
         None => bind(plan, claim, volume),
-        Some(why) => {
-            let message = format!("Cannot bind to requested volume {name:?}: {why}");
-            plan.note(about, Severity::Warning, "VolumeMismatch", message);
+        Some(mismatch) => {
+            let message = format!("Cannot bind to requested volume {name:?}: {mismatch}");
+            plan.record_event(object, EventSeverity::Warning, "VolumeMismatch", message);
         }
     }
 }
 
-/// The next step of a binding whose sides are clear.
+/// Takes the next step of binding the PVC to the volume.
 fn bind(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &PersistentVolume) {
-    if !has(claim, volume) {
-        return hold(plan, claim, volume);
+    if !is_referenced_by(claim, volume) {
+        return set_claim_ref(plan, claim, volume);
     }
     let mut patch = json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}});
     if claim.volume.is_none() {
@@ -157,21 +169,22 @@ fn bind(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &PersistentVolum
     plan.patch(&claim.meta, patch);
 }
 
-/// Whether the volume names this life of the claim.
-fn has(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
+/// Whether the volume's `claimRef` has the PVC's UID.
+fn is_referenced_by(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
     volume.holder.as_ref().is_some_and(|it| it.uid == claim.meta.uid.as_str())
 }
 
-/// The volume names its claim. It must be as it was seen: somebody else may want it, too.
-fn hold(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &PersistentVolume) {
-    let mut patch = json!({"spec": {"claimRef": reference(claim)}});
+/// Sets the volume's `claimRef`. The patch requires the observed revision, because another PVC may compete for the
+/// volume.
+fn set_claim_ref(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &PersistentVolume) {
+    let mut patch = json!({"spec": {"claimRef": claim_ref(claim)}});
     if volume.holder.is_none() {
         patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = "yes".into();
     }
-    plan.patch_exactly(&volume.meta, patch);
+    plan.patch_if_unchanged(&volume.meta, patch);
 }
 
-fn reference(claim: &PersistentVolumeClaim) -> Value {
+fn claim_ref(claim: &PersistentVolumeClaim) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
@@ -181,30 +194,39 @@ fn reference(claim: &PersistentVolumeClaim) -> Value {
     })
 }
 
-/// A bound claim: its status says what it has.
-fn confirm(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &PersistentVolume) {
-    if volume.holder.is_some() && !volume.is_held_by(&claim.meta) {
-        let why = "Two claims are bound to the same volume, this one is bound incorrectly";
-        return lose(plan, claim, "ClaimMisbound", why);
+/// Updates the status of a bound PVC.
+fn sync_bound_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &PersistentVolume) {
+    if volume.holder.is_some() && !volume.is_bound_to(&claim.meta) {
+        let message = "Two claims are bound to the same volume, this one is bound incorrectly";
+        return mark_lost(plan, claim, "ClaimMisbound", message);
     }
-    if !has(claim, volume) {
-        return hold(plan, claim, volume);
+    if !is_referenced_by(claim, volume) {
+        return set_claim_ref(plan, claim, volume);
     }
     let is_new = claim.phase != "Bound";
     if is_new || claim.held_modes != volume.access_modes {
         let mut status = json!({"phase": "Bound", "accessModes": volume.access_modes});
         if is_new {
-            // Later it changes with an expansion alone.
+            // After binding, only volume expansion changes the capacity.
             status["capacity"] = json!({"storage": volume.capacity});
+        }
+        // Only the first binding sets the current class. After that, the CSI driver's resizer owns the field.
+        let has_class =
+            volume.attributes_class.is_some() || !claim.held_attributes_classes.is_empty();
+        if is_new && claim.phase != "Lost" && has_class {
+            status[CURRENT_ATTRIBUTES_CLASS] = json!(volume.attributes_class);
         }
         plan.patch_status(&claim.meta, status);
     }
 }
 
-fn lose(plan: &mut Plan, claim: &PersistentVolumeClaim, reason: &'static str, why: &str) {
+fn mark_lost(plan: &mut Plan, claim: &PersistentVolumeClaim, reason: &'static str, message: &str) {
     if claim.phase != "Lost" {
-        let status = json!({"phase": "Lost", "accessModes": null, "capacity": null});
-        let note = Note::new(&claim.meta.key, Severity::Warning, reason, why);
-        plan.patch_status(&claim.meta, status).on_done(note);
+        let mut status = json!({"phase": "Lost", "accessModes": null, "capacity": null});
+        if !claim.held_attributes_classes.is_empty() {
+            status[CURRENT_ATTRIBUTES_CLASS] = Value::Null;
+        }
+        let event = ObjectEvent::new(&claim.meta.key, EventSeverity::Warning, reason, message);
+        plan.patch_status(&claim.meta, status).on_success(event);
     }
 }

@@ -1,42 +1,60 @@
-//! Tables: what is planned and told of a claim or a volume; and whole bindings.
+//! Tests of the plans and Events for PVCs and PVs, and of complete bindings.
 
 use kactor_view::fixture::{self, key_of};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::testing::{Life, plan};
+use crate::testing::{FakeCluster, plan};
 
 #[track_caller]
-fn check(rows: &[(&str, &str)]) {
-    for (cluster, expected) in rows {
+fn check(cases: &[(&str, &str)]) {
+    for (cluster, expected) in cases {
         let planned = plan(&PersistentVolumeBinder, cluster, 9).to_string();
         assert_eq!(planned.trim_end(), *expected, "{cluster}");
     }
 }
 
 #[test]
-fn one_of_two_claims_gets_the_volume_and_nobody_gets_it_after_that() {
+fn binds_one_of_two_pvcs_and_does_not_rebind() {
     let claim = "size=1Gi mode=ReadWriteOnce";
-    let mut life = Life::new(&format!(
+    let mut fake = FakeCluster::new(&format!(
         "pvc/c {claim}\npvc/d {claim}\npv/v size=2Gi mode=ReadWriteOnce phase=Pending"
     ));
-    life.settle(&PersistentVolumeBinder);
-    let volumes = life.field("persistentvolumeclaims", "/spec/volumeName");
+    fake.settle(&PersistentVolumeBinder);
+    let volumes = fake.field("persistentvolumeclaims", "/spec/volumeName");
     assert_eq!(volumes, [("c".to_owned(), Value::Null), ("d".to_owned(), json!("v"))]);
     let status =
         json!({"phase": "Bound", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "2Gi"}});
-    assert_eq!(life.world.body(&key_of("pvc/d")).unwrap()["status"], status);
-    let phase = |life: &Life| life.field("persistentvolumes", "/status/phase")[0].1.clone();
-    assert_eq!(phase(&life), "Bound");
-    let gone = life.world.delete(&key_of("pvc/d"));
-    let woken = PersistentVolumeBinder.wakes(&gone, life.world.view());
-    assert!(woken.contains(&key_of("pv/v")), "{woken:?}");
-    life.settle(&PersistentVolumeBinder);
-    assert_eq!(phase(&life), "Released");
+    assert_eq!(fake.fixture.body(&key_of("pvc/d")).unwrap()["status"], status);
+    let phase = |fake: &FakeCluster| fake.field("persistentvolumes", "/status/phase")[0].1.clone();
+    assert_eq!(phase(&fake), "Bound");
+    let deletion = fake.fixture.delete(&key_of("pvc/d"));
+    let keys =
+        crate::testing::affected_keys(&PersistentVolumeBinder, &deletion, fake.fixture.cache());
+    assert!(keys.contains(&key_of("pv/v")), "{keys:?}");
+    fake.settle(&PersistentVolumeBinder);
+    assert_eq!(phase(&fake), "Released");
 }
 
 #[test]
-fn a_claim_that_has_no_volume_hears_why() {
+fn sets_current_attributes_class_only_when_binding() {
+    let attributes = "size=1Gi mode=ReadWriteOnce .spec.volumeAttributesClassName=silver";
+    let mut fake =
+        FakeCluster::new(&format!("pvc/c {attributes}\npv/v {attributes} phase=Pending"));
+    let path = "/status/currentVolumeAttributesClassName";
+    let settled = |fake: &mut FakeCluster| {
+        fake.settle(&PersistentVolumeBinder);
+        fake.field("persistentvolumeclaims", path).remove(0).1
+    };
+    assert_eq!(settled(&mut fake), "silver");
+    fake.set_field(&key_of("pvc/c"), path, json!("gold"));
+    assert_eq!(settled(&mut fake), "gold", "the resizer's value stays");
+    fake.fixture.delete(&key_of("pv/v"));
+    assert_eq!(settled(&mut fake), Value::Null, "a lost PVC has no class");
+}
+
+#[test]
+fn reports_why_pvc_is_unbound() {
     check(&[
         (
             "pvc/c <- subject",
@@ -47,15 +65,15 @@ fn a_claim_that_has_no_volume_hears_why() {
             r#"warning pvc/c ProvisioningFailed: storageclass.storage.k8s.io "x" not found"#,
         ),
         (
-            "pvc/c class=s <- subject\nsc/s by=kubernetes.io/no-provisioner",
+            "pvc/c class=s <- subject\nsc/s provisioner=kubernetes.io/no-provisioner",
             "warning pvc/c ProvisioningFailed: no volume plugin matched name: kubernetes.io/no-provisioner",
         ),
         (
-            "pvc/c class=s <- subject\nsc/s by=a/b delayed",
+            "pvc/c class=s <- subject\nsc/s provisioner=a/b wait-for-consumer",
             "event pvc/c WaitForFirstConsumer: waiting for first consumer to be created before binding",
         ),
         (
-            "pvc/c class=s <- subject\nsc/s by=a/b delayed\npod/p claim=c",
+            "pvc/c class=s <- subject\nsc/s provisioner=a/b wait-for-consumer\npod/p claim=c",
             "event pvc/c WaitForPodScheduled: waiting for pod p to be scheduled",
         ),
         (
@@ -74,25 +92,25 @@ fn a_claim_that_has_no_volume_hears_why() {
 }
 
 #[test]
-fn classes_are_given_and_provisioners_are_told() {
+fn assigns_default_class_and_requests_provisioning() {
     check(&[
         (
-            "pvc/c <- subject\nsc/s by=a/b default",
+            "pvc/c <- subject\nsc/s provisioner=a/b default",
             r#"patch pvc/c {"spec":{"storageClassName":"s"}}"#,
         ),
         (
-            "pvc/c class=s at=n <- subject\nsc/s by=a/b delayed",
+            "pvc/c class=s selected-node=n <- subject\nsc/s provisioner=a/b wait-for-consumer",
             r#"patch pvc/c {"metadata":{"annotations":{"volume.beta.kubernetes.io/storage-provisioner":"a/b","volume.kubernetes.io/storage-provisioner":"a/b"}}}"#,
         ),
         (
-            "pvc/c class=s .metadata.annotations={\"volume.kubernetes.io/storage-provisioner\":\"a/b\"} <- subject\nsc/s by=a/b",
+            "pvc/c class=s .metadata.annotations={\"volume.kubernetes.io/storage-provisioner\":\"a/b\"} <- subject\nsc/s provisioner=a/b",
             "note pvc/c ExternalProvisioning: waiting for a volume from the provisioner a/b",
         ),
     ]);
 }
 
 #[test]
-fn a_bound_claim_without_its_volume_is_lost() {
+fn marks_pvc_lost_without_its_volume() {
     let lost = r#"status pvc/c {"accessModes":null,"capacity":null,"phase":"Lost"}"#;
     check(&[
         ("pvc/c bound=v <- subject", lost),
@@ -103,7 +121,7 @@ fn a_bound_claim_without_its_volume_is_lost() {
 }
 
 #[test]
-fn a_volume_without_its_claim_waits_for_its_policy() {
+fn releases_volume_of_deleted_pvc() {
     let phase = |phase: &str, message: &str| {
         format!(
             r#"status pv/v {{"lastPhaseTransitionTime":"1970-01-01T00:00:09Z","message":{message},"phase":"{phase}"}}"#
@@ -117,7 +135,7 @@ fn a_volume_without_its_claim_waits_for_its_policy() {
         ("pv/v claim=default/c@u phase=Bound <- subject", &released),
         ("pv/v claim=default/c@u phase=Bound <- subject\npvc/c uid=another", &released),
         ("pv/v claim=default/c@u phase=Released <- subject", ""),
-        ("pv/v claim=default/c@u phase=Released reclaim=Delete by=a/b <- subject", ""),
+        ("pv/v claim=default/c@u phase=Released reclaim=Delete provisioner=a/b <- subject", ""),
         (
             "pv/v claim=default/c@u phase=Released reclaim=Delete <- subject",
             &phase("Failed", no_plugin),
@@ -127,12 +145,12 @@ fn a_volume_without_its_claim_waits_for_its_policy() {
             r#"patch pv/v {"spec":{"claimRef":{"uid":null}}}"#,
         ),
         (
-            "pv/v claim=default/c@uid-pvc-c phase=Bound by=a/b reclaim=Delete <- subject\npvc/c bound=w",
+            "pv/v claim=default/c@uid-pvc-c phase=Bound provisioner=a/b reclaim=Delete <- subject\npvc/c bound=w",
             &released,
         ),
-        // It was there before, perhaps with data.
+        // The volume existed before it was bound, and may contain data.
         (
-            r#"pv/v claim=default/c@uid-pvc-c .metadata.annotations={"pv.kubernetes.io/bound-by-controller":"yes"} by=a/b reclaim=Delete <- subject
+            r#"pv/v claim=default/c@uid-pvc-c .metadata.annotations={"pv.kubernetes.io/bound-by-controller":"yes"} provisioner=a/b reclaim=Delete <- subject
 pvc/c bound=w"#,
             r#"patch pv/v {"metadata":{"annotations":{"pv.kubernetes.io/bound-by-controller":null}},"spec":{"claimRef":null}}"#,
         ),
@@ -140,10 +158,10 @@ pvc/c bound=w"#,
 }
 
 #[test]
-fn a_claim_that_chose_wakes_all_that_was_kept_for_it() {
-    let held = "claim=default/c@uid-pvc-c";
-    let mut world = fixture::parse(&format!("pvc/c\npv/v {held}\npv/w {held}"));
-    let chosen = world.line("pvc/c bound=w");
-    let woken = PersistentVolumeBinder.wakes(&chosen, world.view());
-    assert!(woken.contains(&key_of("pv/v")), "{woken:?}");
+fn binding_pvc_requeues_other_pre_bound_volumes() {
+    let claim_ref = "claim=default/c@uid-pvc-c";
+    let mut fixture = fixture::parse(&format!("pvc/c\npv/v {claim_ref}\npv/w {claim_ref}"));
+    let change = fixture.apply_line("pvc/c bound=w");
+    let keys = crate::testing::affected_keys(&PersistentVolumeBinder, &change, fixture.cache());
+    assert!(keys.contains(&key_of("pv/v")), "{keys:?}");
 }

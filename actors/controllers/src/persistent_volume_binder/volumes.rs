@@ -1,92 +1,110 @@
-//! A volume: its phase, and what becomes of it when its claim is gone.
+//! Reconciles a PV: updates its phase, and releases it when its PVC is deleted.
 //!
-//! Who made a volume for a claim also takes it away: here it is only said that it is free to go.
+//! The provisioner deletes a volume. This controller only marks it as `Released`.
 
 use kactor_protocol::store::Key;
 use kactor_view::persistent_volume_claims::BOUND_BY_CONTROLLER;
-use kactor_view::persistent_volumes::{Holder, Reclaim};
-use kactor_view::{ClusterView, PersistentVolume};
+use kactor_view::persistent_volumes::{ClaimRef, ReclaimPolicy};
+use kactor_view::{ClusterCache, PersistentVolume};
 use serde_json::json;
 
 use crate::conditions::WholeSeconds;
-use crate::controller::Pass;
-use crate::plan::{Effect, Note, Plan, Severity};
+use crate::controller::ReconcileContext;
+use crate::plan::{EventSeverity, ObjectEvent, Plan, PlannedRequest};
 
-pub(super) fn keep(plan: &mut Plan, volume: &PersistentVolume, pass: &Pass<'_>) {
-    let Some(holder) = volume.holder.as_ref().filter(|it| !it.uid.is_empty()) else {
-        return become_phase(plan, volume, "Available", pass);
+pub(super) fn sync_volume(plan: &mut Plan, volume: &PersistentVolume, ctx: &ReconcileContext<'_>) {
+    let Some(claim_ref) = volume.holder.as_ref().filter(|it| !it.uid.is_empty()) else {
+        return ensure_phase(plan, volume, "Available", ctx);
     };
-    match named_by(holder, pass.view) {
-        None => release(plan, volume, pass),
+    match volume_name_of(claim_ref, ctx.cache) {
+        None => release(plan, volume, ctx),
         Some(None) => {
-            let message = format!("claim {}/{} is about to name it", holder.namespace, holder.name);
-            plan.trace(&volume.meta.key, "BindingIsUnderWay", message);
+            let message = format!(
+                "waiting for PVC {}/{} to reference this volume",
+                claim_ref.namespace, claim_ref.name
+            );
+            plan.explain(&volume.meta.key, "BindingIsUnderWay", message);
         }
-        Some(Some(name)) if name == volume.name() => become_phase(plan, volume, "Bound", pass),
-        Some(Some(_)) if is_made_for_its_claim(volume) && volume.reclaim == Reclaim::Delete => {
-            release(plan, volume, pass); // the claim took another one
+        Some(Some(name)) if name == volume.name() => ensure_phase(plan, volume, "Bound", ctx),
+        Some(Some(_))
+            if is_provisioned_for_claim(volume) && volume.reclaim == ReclaimPolicy::Delete =>
+        {
+            release(plan, volume, ctx); // the PVC is bound to another volume
         }
-        Some(Some(_)) => let_go(plan, volume),
+        Some(Some(_)) => unbind(plan, volume),
     }
 }
 
-/// One that was there before it was chosen may have somebody's data.
-fn is_made_for_its_claim(volume: &PersistentVolume) -> bool {
+/// Whether the volume was provisioned for this PVC. A volume that existed before may contain data.
+fn is_provisioned_for_claim(volume: &PersistentVolume) -> bool {
     volume.provisioner().is_some() && volume.meta.annotation(BOUND_BY_CONTROLLER).is_none()
 }
 
-/// The volume that the holder names, if it names one; `None` if this life of it is over.
-pub(super) fn named_by<'a>(holder: &Holder, view: &'a ClusterView) -> Option<Option<&'a str>> {
-    let key = Key::new("", "persistentvolumeclaims", &holder.namespace, &holder.name).ok()?;
-    let claim = view.persistent_volume_claims().get(&key)?;
-    (claim.meta.uid.as_str() == holder.uid).then_some(claim.volume.as_deref())
+/// Returns the `volumeName` of the referenced PVC, or `None` if no PVC with that UID exists.
+pub(super) fn volume_name_of<'a>(
+    claim_ref: &ClaimRef,
+    cache: &'a ClusterCache,
+) -> Option<Option<&'a str>> {
+    let key = Key::new("", "persistentvolumeclaims", &claim_ref.namespace, &claim_ref.name).ok()?;
+    let claim = cache.persistent_volume_claims().get(&key)?;
+    (claim.meta.uid.as_str() == claim_ref.uid).then_some(claim.volume.as_deref())
 }
 
-fn become_phase(plan: &mut Plan, volume: &PersistentVolume, phase: &str, pass: &Pass<'_>) {
+fn ensure_phase(
+    plan: &mut Plan,
+    volume: &PersistentVolume,
+    phase: &str,
+    ctx: &ReconcileContext<'_>,
+) {
     if volume.phase != phase {
-        say_phase(plan, volume, (phase, None), pass);
+        set_phase(plan, volume, (phase, None), ctx);
     }
 }
 
-fn say_phase<'a>(
+fn set_phase<'a>(
     plan: &'a mut Plan,
     volume: &PersistentVolume,
     (phase, message): (&str, Option<&str>),
-    pass: &Pass<'_>,
-) -> &'a mut Effect {
-    let since = pass.now.whole_seconds().to_string();
+    ctx: &ReconcileContext<'_>,
+) -> &'a mut PlannedRequest {
+    let since = ctx.now.whole_seconds().to_string();
     let status = json!({"phase": phase, "message": message, "lastPhaseTransitionTime": since});
     plan.patch_status(&volume.meta, status)
 }
 
-/// Its claim is gone. Its data is somebody's until the reclaim policy has been carried out.
-fn release(plan: &mut Plan, volume: &PersistentVolume, pass: &Pass<'_>) {
+/// Releases a volume whose PVC is gone. It is not reused, because its data remains until the reclaim policy is applied.
+fn release(plan: &mut Plan, volume: &PersistentVolume, ctx: &ReconcileContext<'_>) {
     if volume.phase != "Released" && volume.phase != "Failed" {
-        say_phase(plan, volume, ("Released", None), pass);
+        set_phase(plan, volume, ("Released", None), ctx);
         return;
     }
-    let (reason, why) = match volume.reclaim {
-        Reclaim::Retain => return,
-        Reclaim::Delete if volume.provisioner().is_some() => return,
-        Reclaim::Delete => {
+    let (reason, message) = match volume.reclaim {
+        ReclaimPolicy::Retain => return,
+        ReclaimPolicy::Delete if volume.provisioner().is_some() => return,
+        ReclaimPolicy::Delete => {
             let name = volume.name();
-            let why = format!(
+            let message = format!(
                 "error getting deleter volume plugin for volume {name:?}: no deletable volume plugin matched"
             );
-            ("VolumeFailedDelete", why)
+            ("VolumeFailedDelete", message)
         }
-        Reclaim::Recycle => {
+        ReclaimPolicy::Recycle => {
             ("VolumeFailedRecycle", "No recycler plugin found for the volume!".to_owned())
         }
     };
     if volume.phase == "Released" && !volume.meta.is_terminating() {
-        let effect = say_phase(plan, volume, ("Failed", Some(&why)), pass);
-        effect.on_done(Note::new(&volume.meta.key, Severity::Warning, reason, why));
+        let request = set_phase(plan, volume, ("Failed", Some(&message)), ctx);
+        request.on_success(ObjectEvent::new(
+            &volume.meta.key,
+            EventSeverity::Warning,
+            reason,
+            message,
+        ));
     }
 }
 
-/// The claim has another one. What somebody kept for it by hand stays kept.
-fn let_go(plan: &mut Plan, volume: &PersistentVolume) {
+/// Unbinds a volume whose PVC is bound elsewhere. A user's pre-binding by name is kept.
+fn unbind(plan: &mut Plan, volume: &PersistentVolume) {
     let patch = match volume.meta.annotation(BOUND_BY_CONTROLLER) {
         Some(_) => json!({
             "metadata": {"annotations": {BOUND_BY_CONTROLLER: null}},
@@ -94,5 +112,5 @@ fn let_go(plan: &mut Plan, volume: &PersistentVolume) {
         }),
         None => json!({"spec": {"claimRef": {"uid": null}}}),
     };
-    plan.patch_exactly(&volume.meta, patch);
+    plan.patch_if_unchanged(&volume.meta, patch);
 }

@@ -1,4 +1,4 @@
-//! What a ReplicaSet reports: counts of its live Pods, and that some could not be made.
+//! Computes a ReplicaSet's status: pod counts and the `ReplicaFailure` condition.
 
 use std::sync::Arc;
 
@@ -8,79 +8,86 @@ use serde_json::{Value, json};
 
 use super::next_available_at;
 use crate::conditions;
-use crate::controller::Pass;
-use crate::plan::{Plan, Verb};
+use crate::controller::ReconcileContext;
+use crate::plan::{Plan, RequestVerb};
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// Adds the status if it changed, and a time to look again while Pods wait to become available.
+/// Plans a status update if needed, and requeues for pods that are about to become available.
 pub(super) fn plan_status(
     plan: &mut Plan,
-    set: &ReplicaSet,
-    live: &[Arc<Pod>],
-    pass: &Pass<'_>,
-    tells_terminating: bool,
+    replica_set: &ReplicaSet,
+    active: &[Arc<Pod>],
+    ctx: &ReconcileContext<'_>,
+    reports_terminating: bool,
 ) {
-    let mut status = computed(set, live, pass);
-    if !tells_terminating {
+    let mut status = compute_status(replica_set, active, ctx);
+    if !reports_terminating {
         status.terminating = None;
     }
-    if status != set.status {
-        let before = &set.status.conditions;
-        let changed = conditions::only_changed(to_value(&status), &status.conditions, before);
-        plan.patch_status(&set.meta, changed);
+    if status != replica_set.status {
+        let current_conditions = &replica_set.status.conditions;
+        let patch = conditions::omit_if_unchanged(
+            status_to_json(&status),
+            &status.conditions,
+            current_conditions,
+        );
+        plan.patch_status(&replica_set.meta, patch);
     }
-    if let Some(at) = next_available_at(live, set.min_ready_seconds, pass.now) {
-        plan.again_at(at);
+    if let Some(available_at) = next_available_at(active, replica_set.min_ready_seconds, ctx.now) {
+        plan.requeue_at(available_at);
     }
 }
 
-fn computed(set: &ReplicaSet, live: &[Arc<Pod>], pass: &Pass<'_>) -> ReplicaSetStatus {
-    let count = |holds: &dyn Fn(&Pod) -> bool| {
-        i64::try_from(live.iter().filter(|it| holds(it)).count()).unwrap_or(i64::MAX)
+fn compute_status(
+    replica_set: &ReplicaSet,
+    active: &[Arc<Pod>],
+    ctx: &ReconcileContext<'_>,
+) -> ReplicaSetStatus {
+    let count = |predicate: &dyn Fn(&Pod) -> bool| {
+        i64::try_from(active.iter().filter(|it| predicate(it)).count()).unwrap_or(i64::MAX)
     };
-    let wanted = &set.template.labels;
+    let desired = &replica_set.template.labels;
     ReplicaSetStatus {
-        observed_generation: set.meta.generation,
+        observed_generation: replica_set.meta.generation,
         replicas: count(&|_| true),
         fully_labeled: count(&|it| {
-            wanted.iter().all(|(key, value)| it.meta.labels.get(key) == Some(value))
+            desired.iter().all(|(key, value)| it.meta.labels.get(key) == Some(value))
         }),
         ready: count(&Pod::is_ready),
-        available: count(&|it| it.is_available(set.min_ready_seconds, pass.now)),
-        terminating: Some(ending(set, pass)),
-        conditions: conditions(set, pass),
+        available: count(&|it| it.is_available(replica_set.min_ready_seconds, ctx.now)),
+        terminating: Some(count_terminating(replica_set, ctx)),
+        conditions: conditions(replica_set, ctx),
     }
 }
 
-/// Its Pods that were told to end and have not.
-fn ending(set: &ReplicaSet, pass: &Pass<'_>) -> i64 {
-    let own = pass.view.pods().owned_by(set.meta.namespace(), &set.meta.uid);
-    let n = own.filter(|it| it.meta.is_terminating() && !it.is_terminal()).count();
+/// Counts the owned pods that are terminating.
+fn count_terminating(replica_set: &ReplicaSet, ctx: &ReconcileContext<'_>) -> i64 {
+    let owned = ctx.cache.pods().owned_by(replica_set.meta.namespace(), &replica_set.meta.uid);
+    let n = owned.filter(|it| it.meta.is_terminating() && !it.is_terminal()).count();
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
-/// `ReplicaFailure` stands while the last plan's creates or deletes were refused.
-fn conditions(set: &ReplicaSet, pass: &Pass<'_>) -> Vec<Condition> {
-    let mut conditions = set.status.conditions.clone();
-    let failed = pass
-        .facts
-        .refused(Verb::Create)
-        .map(|it| ("FailedCreate", it))
-        .or_else(|| pass.facts.refused(Verb::Delete).map(|it| ("FailedDelete", it)));
-    let Some((reason, refusal)) = failed else {
+/// `ReplicaFailure` is set while the last plan's creations or deletions failed.
+fn conditions(replica_set: &ReplicaSet, ctx: &ReconcileContext<'_>) -> Vec<Condition> {
+    let mut conditions = replica_set.status.conditions.clone();
+    let failed =
+        ctx.observations.first_failure(RequestVerb::Create).map(|it| ("FailedCreate", it)).or_else(
+            || ctx.observations.first_failure(RequestVerb::Delete).map(|it| ("FailedDelete", it)),
+        );
+    let Some((reason, failure)) = failed else {
         conditions.retain(|it| it.kind != REPLICA_FAILURE);
         return conditions;
     };
     if Condition::find(&conditions, REPLICA_FAILURE).is_none() {
-        let told = ("True", reason, refusal.message.as_str());
-        conditions::set(&mut conditions, REPLICA_FAILURE, told, pass.now);
+        let condition = ("True", reason, failure.message.as_str());
+        conditions::set(&mut conditions, REPLICA_FAILURE, condition, ctx.now);
     }
     conditions
 }
 
-/// Zero counts are absent, as Kubernetes stores them; `replicas` always stands.
-fn to_value(status: &ReplicaSetStatus) -> Value {
+/// Omits zero counts as Kubernetes does, except for `replicas`.
+fn status_to_json(status: &ReplicaSetStatus) -> Value {
     let count = |it: i64| if it == 0 { Value::Null } else { it.into() };
     json!({
         "replicas": status.replicas,

@@ -1,7 +1,7 @@
-//! Claims of a StatefulSet's Pods: made before their Pod, and owned so that they go when the retention policy says.
+//! A StatefulSet's PVCs. They are created before their pod, and their owner references implement the retention policy.
 //!
-//! A claim that should go with its set is owned by the set; one that should go with a Pod that is scaled away is owned
-//! by that Pod. The garbage collector does the rest.
+//! A PVC that should be deleted with the StatefulSet is owned by it. One that should be deleted on scale-down is owned
+//! by its pod. The garbage collector does the deletion.
 
 use std::sync::Arc;
 
@@ -9,136 +9,157 @@ use kactor_view::stateful_sets::{ClaimTemplate, Retention};
 use kactor_view::{Meta, OwnerRef, PersistentVolumeClaim, Pod, StatefulSet};
 use serde_json::{Value, json};
 
-use super::{Step, Upkeep};
-use crate::owner::{controller_ref, owners_patch, sibling};
-use crate::plan::{Note, Severity};
+use super::{OrdinalProgress, StatefulSetSync};
+use crate::owner::{controller_ref, key_in_namespace, owners_patch};
+use crate::plan::{EventSeverity, ObjectEvent};
 
-impl Upkeep<'_> {
-    /// Plans the claims that an ordinal's Pod lacks. It waits until they are there.
-    pub(super) fn make_claims(&mut self, ordinal: i64) -> Step {
-        let (set, mut step) = (self.set, Step::Next);
-        for template in &set.claim_templates {
-            let name = set.claim_name(template, ordinal);
+impl StatefulSetSync<'_> {
+    /// Creates the PVCs that an ordinal lacks. Returns `Wait` until they all exist.
+    pub(super) fn ensure_claims(&mut self, ordinal: i64) -> OrdinalProgress {
+        let (stateful_set, mut step) = (self.stateful_set, OrdinalProgress::Next);
+        for template in &stateful_set.claim_templates {
+            let name = stateful_set.claim_name(template, ordinal);
             if let Some(claim) = self.claim(&name) {
                 if claim.meta.is_terminating() {
                     let message = format!("pvc {name} is being deleted");
-                    self.plan.trace(&set.meta.key, "ClaimIsDeleted", message);
-                    step = Step::Wait;
+                    self.plan.explain(&stateful_set.meta.key, "ClaimIsDeleted", message);
+                    step = OrdinalProgress::Wait;
                 }
                 continue;
             }
-            let (pod, owner) = (set.pod_name(ordinal), set.meta.name());
-            let done = format!("Create Claim {name} Pod {pod} in StatefulSet {owner} success");
-            let refused =
+            if self.plan.is_full() {
+                return OrdinalProgress::Wait;
+            }
+            let (pod, owner) = (stateful_set.pod_name(ordinal), stateful_set.meta.name());
+            let success_message =
+                format!("Create Claim {name} Pod {pod} in StatefulSet {owner} success");
+            let failure_message =
                 format!("Create Claim {name} for Pod {pod} in StatefulSet {owner} failed error");
-            let about = &set.meta.key;
-            let key = sibling(about, "", "persistentvolumeclaims", &name);
+            let object = &stateful_set.meta.key;
+            let key = key_in_namespace(object, "", "persistentvolumeclaims", &name);
             self.plan
-                .create(key, new_claim(set, template, &name))
-                .on_done(Note::new(about, Severity::Normal, "SuccessfulCreate", done))
-                .on_refused(Note::new(about, Severity::Warning, "FailedCreate", refused));
-            step = Step::Wait;
+                .create(key, new_claim(stateful_set, template, &name))
+                .on_success(ObjectEvent::new(
+                    object,
+                    EventSeverity::Normal,
+                    "SuccessfulCreate",
+                    success_message,
+                ))
+                .on_failure(ObjectEvent::new(
+                    object,
+                    EventSeverity::Warning,
+                    "FailedCreate",
+                    failure_message,
+                ));
+            step = OrdinalProgress::Wait;
         }
         step
     }
 
-    /// Claims that belong to the ordinal's last Pod go with it: the next Pod waits for them to be gone.
-    pub(super) fn frees_claims(&mut self, ordinal: i64) -> Step {
-        let set = self.set;
-        if set.when_scaled == Retention::Retain {
-            return Step::Next;
+    /// PVCs owned by the ordinal's previous pod are being deleted with it. Returns `Wait` until they are gone.
+    pub(super) fn wait_for_stale_claims(&mut self, ordinal: i64) -> OrdinalProgress {
+        let stateful_set = self.stateful_set;
+        if stateful_set.when_scaled == Retention::Retain {
+            return OrdinalProgress::Next;
         }
-        let pod = set.pod_name(ordinal);
-        let goes = |it: &OwnerRef| it.kind == "Pod" && it.name == pod;
-        for template in &set.claim_templates {
-            let claim = self.claim(&set.claim_name(template, ordinal));
-            if claim.is_some_and(|it| it.meta.owners.iter().any(goes)) {
-                let message = format!("a claim of the last Pod {pod} is not gone yet");
-                self.plan.trace(&set.meta.key, "ClaimIsStale", message);
-                return Step::Wait;
+        let pod = stateful_set.pod_name(ordinal);
+        let is_pod_owner = |it: &OwnerRef| it.kind == "Pod" && it.name == pod;
+        for template in &stateful_set.claim_templates {
+            let claim = self.claim(&stateful_set.claim_name(template, ordinal));
+            if claim.is_some_and(|it| it.meta.owners.iter().any(is_pod_owner)) {
+                let message = format!("waiting for a PVC of the previous pod {pod} to be deleted");
+                self.plan.explain(&stateful_set.meta.key, "ClaimIsStale", message);
+                return OrdinalProgress::Wait;
             }
         }
-        Step::Next
+        OrdinalProgress::Next
     }
 
-    /// Gives the Pod's claims the owners that the retention policy asks for; `Wait` if any had others.
-    pub(super) fn own_claims(&mut self, pod: &Pod, ordinal: i64) -> Step {
-        let (set, mut step) = (self.set, Step::Next);
-        for template in &set.claim_templates {
-            let Some(claim) = self.claim(&set.claim_name(template, ordinal)) else { continue };
-            if let Some(patch) = changed_owners(set, &pod.meta, ordinal, &claim.meta) {
-                self.plan.patch_exactly(&claim.meta, patch);
-                step = Step::Wait;
+    /// Sets the owners of the pod's PVCs according to the retention policy. Returns `Wait` if any changed.
+    pub(super) fn sync_claim_owners(&mut self, pod: &Pod, ordinal: i64) -> OrdinalProgress {
+        let (stateful_set, mut step) = (self.stateful_set, OrdinalProgress::Next);
+        for template in &stateful_set.claim_templates {
+            let Some(claim) = self.claim(&stateful_set.claim_name(template, ordinal)) else {
+                continue;
+            };
+            if let Some(patch) = owner_patch(stateful_set, &pod.meta, ordinal, &claim.meta) {
+                self.plan.patch_if_unchanged(&claim.meta, patch);
+                step = OrdinalProgress::Wait;
             }
         }
         step
     }
 
     fn claim(&self, name: &str) -> Option<Arc<PersistentVolumeClaim>> {
-        let key = sibling(self.pass.key, "", "persistentvolumeclaims", name);
-        self.pass.view.persistent_volume_claims().get(&key).cloned()
+        let key = key_in_namespace(self.ctx.key, "", "persistentvolumeclaims", name);
+        self.ctx.cache.persistent_volume_claims().get(&key).cloned()
     }
 }
 
-fn new_claim(set: &StatefulSet, template: &ClaimTemplate, name: &str) -> Value {
-    let described = &template.body;
+fn new_claim(stateful_set: &StatefulSet, template: &ClaimTemplate, name: &str) -> Value {
+    let template_json = &template.body;
     let mut claim = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
-        "metadata": {"name": name, "namespace": set.meta.namespace()},
-        "spec": described["spec"],
+        "metadata": {"name": name, "namespace": stateful_set.meta.namespace()},
+        "spec": template_json["spec"],
     });
     for field in ["labels", "annotations", "finalizers"] {
-        if !described["metadata"][field].is_null() {
-            claim["metadata"][field] = described["metadata"][field].clone();
+        if !template_json["metadata"][field].is_null() {
+            claim["metadata"][field] = template_json["metadata"][field].clone();
         }
     }
-    for (label, value) in set.selector.equalities() {
+    for (label, value) in stateful_set.selector.equalities() {
         claim["metadata"]["labels"][label.as_str()] = value.as_str().into();
     }
-    if set.when_deleted == Retention::Delete {
-        let owner = controller_ref("apps/v1", "StatefulSet", &set.meta);
+    if stateful_set.when_deleted == Retention::Delete {
+        let owner = controller_ref("apps/v1", "StatefulSet", &stateful_set.meta);
         claim["metadata"]["ownerReferences"] = json!([owner]);
     }
     claim
 }
 
-/// A patch if the claim's owners are not what they should be.
+/// Returns a patch if the PVC's owners need to change.
 ///
-/// One whose former owner had the same name is left alone, because the garbage collector comes for it. Where something else
-/// controls the claim, neither set nor Pod owns it.
-fn changed_owners(set: &StatefulSet, pod: &Meta, ordinal: i64, claim: &Meta) -> Option<Value> {
-    let is_ours = |it: &OwnerRef| it.uid == set.meta.uid || it.uid == pod.uid;
-    let is_former = |it: &OwnerRef| {
-        let named = (it.kind == "StatefulSet" && it.name == set.meta.name())
+/// A PVC owned by an earlier object of the same name is left to the garbage collector. A PVC with a foreign controller
+/// is owned by neither the StatefulSet nor the pod.
+fn owner_patch(
+    stateful_set: &StatefulSet,
+    pod: &Meta,
+    ordinal: i64,
+    claim: &Meta,
+) -> Option<Value> {
+    let is_set_or_pod = |it: &OwnerRef| it.uid == stateful_set.meta.uid || it.uid == pod.uid;
+    let is_stale = |it: &OwnerRef| {
+        let has_same_name = (it.kind == "StatefulSet" && it.name == stateful_set.meta.name())
             || (it.kind == "Pod" && it.name == pod.name());
-        named && !is_ours(it)
+        has_same_name && !is_set_or_pod(it)
     };
-    if claim.owners.iter().any(is_former) {
+    if claim.owners.iter().any(is_stale) {
         return None;
     }
-    let is_scaled_away = !set.ordinals().contains(&ordinal);
-    let wanted = if claim.owners.iter().any(|it| it.is_controller && !is_ours(it)) {
+    let is_condemned = !stateful_set.ordinals().contains(&ordinal);
+    let desired = if claim.owners.iter().any(|it| it.is_controller && !is_set_or_pod(it)) {
         None
-    } else if is_scaled_away && set.when_scaled == Retention::Delete {
+    } else if is_condemned && stateful_set.when_scaled == Retention::Delete {
         Some(controller_ref("v1", "Pod", pod))
-    } else if set.when_deleted == Retention::Delete {
-        Some(controller_ref("apps/v1", "StatefulSet", &set.meta))
+    } else if stateful_set.when_deleted == Retention::Delete {
+        Some(controller_ref("apps/v1", "StatefulSet", &stateful_set.meta))
     } else {
         None
     };
-    let ours: Vec<&OwnerRef> = claim.owners.iter().filter(|it| is_ours(it)).collect();
-    let is_right = match (&wanted, ours.as_slice()) {
+    let own_refs: Vec<&OwnerRef> = claim.owners.iter().filter(|it| is_set_or_pod(it)).collect();
+    let is_current = match (&desired, own_refs.as_slice()) {
         (None, []) => true,
-        (Some(wanted), [it]) => it.is_controller && wanted["uid"] == it.uid.as_str(),
+        (Some(desired), [it]) => it.is_controller && desired["uid"] == it.uid.as_str(),
         _ => false,
     };
-    if is_right {
+    if is_current {
         return None;
     }
-    let mut patch = owners_patch(claim, |it| !is_ours(it));
+    let mut patch = owners_patch(claim, |it| !is_set_or_pod(it));
     if let Some(owners) = patch["metadata"]["ownerReferences"].as_array_mut() {
-        owners.extend(wanted);
+        owners.extend(desired);
     }
     Some(patch)
 }

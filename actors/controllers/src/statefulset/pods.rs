@@ -1,100 +1,117 @@
-//! A StatefulSet's Pods: making one for an ordinal, keeping its identity, deleting it; with Kubernetes' events.
+//! Creates, updates and deletes a StatefulSet's pods, with Kubernetes' Events.
+
+use std::collections::BTreeSet;
 
 use kactor_view::stateful_sets::StatefulUpdate;
 use kactor_view::{ControllerRevision, Phase, Pod};
 use serde_json::{Value, json};
 
-use super::{Step, Upkeep, claimant_of};
+use super::{OrdinalProgress, StatefulSetSync, ref_manager};
 use crate::owner;
-use crate::plan::{Note, Severity};
+use crate::plan::{EventSeverity, ObjectEvent};
 use crate::revisions::POD_REVISION;
 
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
-/// What an event calls a request, and the reasons when it was done and when it was refused.
-type Told = (&'static str, &'static str, &'static str);
+/// The verb in an Event's message, and the reasons for success and failure.
+type PodEventText = (&'static str, &'static str, &'static str);
 
-const CREATE: Told = ("Create", "SuccessfulCreate", "FailedCreate");
-const UPDATE: Told = ("Update", "SuccessfulUpdate", "FailedUpdate");
-const DELETE: Told = ("Delete", "SuccessfulDelete", "FailedDelete");
+const CREATE: PodEventText = ("Create", "SuccessfulCreate", "FailedCreate");
+const UPDATE: PodEventText = ("Update", "SuccessfulUpdate", "FailedUpdate");
+const DELETE: PodEventText = ("Delete", "SuccessfulDelete", "FailedDelete");
 
-impl Upkeep<'_> {
-    pub(super) fn create(&mut self, ordinal: i64) -> Step {
-        let name = self.set.pod_name(ordinal);
-        let key = owner::sibling(self.pass.key, "", "pods", &name);
-        if self.pass.view.pods().get(&key).is_some() {
-            let message = format!("another Pod has the name {name}");
-            self.plan.trace(self.pass.key, "NameTaken", message);
-            return Step::Wait;
+impl StatefulSetSync<'_> {
+    pub(super) fn create_pod(&mut self, ordinal: i64) -> OrdinalProgress {
+        let name = self.stateful_set.pod_name(ordinal);
+        let key = owner::key_in_namespace(self.ctx.key, "", "pods", &name);
+        if self.ctx.cache.pods().get(&key).is_some() {
+            let message = format!("pod name {name} is already in use");
+            self.plan.explain(self.ctx.key, "NameTaken", message);
+            return OrdinalProgress::Wait;
         }
-        if self.frees_claims(ordinal) == Step::Wait || self.make_claims(ordinal) == Step::Wait {
-            return Step::Wait;
+        if self.wait_for_stale_claims(ordinal) == OrdinalProgress::Wait
+            || self.ensure_claims(ordinal) == OrdinalProgress::Wait
+        {
+            return OrdinalProgress::Wait;
         }
-        let (done, refused) = self.notes(CREATE, &name);
+        let (on_success, on_failure) = self.outcome_events(CREATE, &name);
         let pod = self.new_pod(ordinal, &name);
-        self.plan.create(key, pod).on_done(done).on_refused(refused);
-        Step::Wait
+        self.plan.create(key, pod).on_success(on_success).on_failure(on_failure);
+        OrdinalProgress::Wait
     }
 
-    /// One that ended makes room for the next of its name.
-    pub(super) fn replace_ended(&mut self, pod: &Pod) -> Step {
+    /// Deletes a terminal pod, so that it can be recreated under the same name.
+    pub(super) fn replace_terminal(&mut self, pod: &Pod) -> OrdinalProgress {
         if !pod.meta.is_terminating() {
-            self.delete(pod);
+            self.delete_pod(pod);
         }
-        Step::Wait
+        OrdinalProgress::Wait
     }
 
-    pub(super) fn maintain(&mut self, pod: &Pod, ordinal: i64) -> Step {
+    pub(super) fn sync_pod(&mut self, pod: &Pod, ordinal: i64) -> OrdinalProgress {
         if pod.phase == Phase::Pending && !pod.meta.is_terminating() {
-            self.make_claims(ordinal); // it waits for one that was deleted
+            self.ensure_claims(ordinal); // the pod may be waiting for a PVC that was deleted
         }
-        if !self.set.is_parallel && !self.is_available(pod) {
-            return Step::Wait;
+        if !self.stateful_set.is_parallel && !self.is_available(pod) {
+            return OrdinalProgress::Wait;
         }
         if pod.meta.labels.get(POD_NAME).map(String::as_str) != Some(pod.name()) {
             let labels = json!({POD_NAME: pod.name(), POD_INDEX: ordinal.to_string()});
-            let (done, refused) = self.notes(UPDATE, pod.name());
+            let (on_success, on_failure) = self.outcome_events(UPDATE, pod.name());
             let patch = json!({"metadata": {"labels": labels}});
-            self.plan.patch(&pod.meta, patch).on_done(done).on_refused(refused);
+            self.plan.patch(&pod.meta, patch).on_success(on_success).on_failure(on_failure);
         }
-        self.own_claims(pod, ordinal);
-        Step::Next
+        self.sync_claim_owners(pod, ordinal);
+        OrdinalProgress::Next
     }
 
-    pub(super) fn delete(&mut self, pod: &Pod) {
-        assert!(pod.meta.is_controlled_by(&self.set.meta.uid), "a Pod of another was claimed");
-        let (done, refused) = self.notes(DELETE, pod.name());
-        self.plan.delete(&pod.meta).on_done(done).on_refused(refused);
+    pub(super) fn delete_pod(&mut self, pod: &Pod) {
+        assert!(
+            pod.meta.is_controlled_by(&self.stateful_set.meta.uid),
+            "only pods that this StatefulSet controls may be deleted"
+        );
+        let (on_success, on_failure) = self.outcome_events(DELETE, pod.name());
+        self.plan.delete(&pod.meta).on_success(on_success).on_failure(on_failure);
     }
 
-    fn notes(&self, told: Told, pod: &str) -> (Note, Note) {
-        let (verb, done, refused) = told;
-        let set = &self.set.meta;
-        let what = format!("{verb} Pod {pod} in StatefulSet {}", set.name());
+    fn outcome_events(&self, action: PodEventText, pod: &str) -> (ObjectEvent, ObjectEvent) {
+        let (verb, success_reason, failure_reason) = action;
+        let set = &self.stateful_set.meta;
+        let action_text = format!("{verb} Pod {pod} in StatefulSet {}", set.name());
         (
-            Note::new(&set.key, Severity::Normal, done, format!("{what} successful")),
-            Note::new(&set.key, Severity::Warning, refused, format!("{what} failed error")),
+            ObjectEvent::new(
+                &set.key,
+                EventSeverity::Normal,
+                success_reason,
+                format!("{action_text} successful"),
+            ),
+            ObjectEvent::new(
+                &set.key,
+                EventSeverity::Warning,
+                failure_reason,
+                format!("{action_text} failed error"),
+            ),
         )
     }
 
-    /// A partition keeps Pods below it as they were, also when they are made anew.
+    /// Pods below the partition keep the current revision, even when they are recreated.
     fn revision_for(&self, ordinal: i64) -> &ControllerRevision {
-        match self.set.update {
+        match self.stateful_set.update {
             StatefulUpdate::RollingUpdate { partition, .. }
-                if ordinal < self.set.first_ordinal.saturating_add(partition) =>
+                if ordinal < self.stateful_set.first_ordinal.saturating_add(partition) =>
             {
-                &self.current
+                &self.current_revision
             }
-            _ => &self.update,
+            _ => &self.update_revision,
         }
     }
 
     fn new_pod(&self, ordinal: i64, name: &str) -> Value {
-        let set = self.set;
+        let set = self.stateful_set;
         let revision = self.revision_for(ordinal);
         let generate_name = format!("{}-", set.meta.name());
-        let mut pod = claimant_of(set).new_pod(&revision.template, &generate_name, name);
+        let mut pod = ref_manager(set).new_pod(&revision.template, &generate_name, name);
         let labels = &mut pod["metadata"]["labels"];
         labels[POD_NAME] = name.into();
         labels[POD_INDEX] = ordinal.to_string().into();
@@ -110,9 +127,9 @@ impl Upkeep<'_> {
         pod
     }
 
-    /// The claims, and the template's own volumes but those that a claim takes the name of.
+    /// The PVC volumes, plus the template's volumes with other names.
     fn volumes(&self, pod: &Value, ordinal: i64) -> Vec<Value> {
-        let set = self.set;
+        let set = self.stateful_set;
         let mut volumes: Vec<Value> = Vec::new();
         for template in &set.claim_templates {
             let claim = set.claim_name(template, ordinal);
@@ -121,8 +138,10 @@ impl Upkeep<'_> {
                 "persistentVolumeClaim": {"claimName": claim},
             }));
         }
+        let claimed: BTreeSet<&str> =
+            set.claim_templates.iter().map(|it| it.name.as_str()).collect();
         for volume in kactor_view::json::list(pod, "/spec/volumes") {
-            if !set.claim_templates.iter().any(|it| volume["name"] == it.name.as_str()) {
+            if !volume["name"].as_str().is_some_and(|it| claimed.contains(it)) {
                 volumes.push(volume.clone());
             }
         }

@@ -1,7 +1,7 @@
-//! The authority's files: whole or absent, readable by their owner only.
+//! Reads and atomically writes PKI files, which only their owner can read.
 //!
-//! The mode is set on the empty file, before the key is in it. A disk that is not the machine's (a simulated one)
-//! has no modes; there the call finds no such file and that is fine.
+//! The mode is set on the empty file, before the key is written. A simulated disk has no modes; there the call finds no
+//! such file, which is ignored.
 
 use std::fs::Permissions;
 use std::io::ErrorKind;
@@ -12,63 +12,61 @@ use kactor_runtime::env::{Disk, Env, OpenMode};
 
 use super::PkiError;
 
-/// Longest file that is read: a chain of certificates is a few kilobytes.
+/// Maximum file size; a certificate chain is only a few kilobytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<String, PkiError> {
-    let failed = |source| PkiError::Disk { what: "reading", path: path.to_path_buf(), source };
+    let disk_error = |source| PkiError::Disk { action: "read", path: path.to_path_buf(), source };
     let unreadable =
         |reason: &str| PkiError::Unreadable { path: path.to_path_buf(), reason: reason.to_owned() };
-    let file = disk.open(path, OpenMode::Read).map_err(failed)?;
-    let len = file.len().map_err(failed)?;
+    let file = disk.open(path, OpenMode::Read).map_err(disk_error)?;
+    let len = file.len().map_err(disk_error)?;
     if len > FILE_BYTES_MAX {
-        return Err(unreadable("it is longer than 1 MiB"));
+        return Err(unreadable("the file is larger than 1 MiB"));
     }
     let mut bytes = vec![0; usize::try_from(len).expect("at most 1 MiB")];
-    let mut at = 0;
-    while at < bytes.len() {
-        let n = file.read_at(at as u64, &mut bytes[at..]).map_err(failed)?;
+    let mut offset = 0;
+    while offset < bytes.len() {
+        let n = file.read_at(offset as u64, &mut bytes[offset..]).map_err(disk_error)?;
         if n == 0 {
-            return Err(unreadable("it ended early"));
+            return Err(unreadable("unexpected end of file"));
         }
-        at += n;
+        offset += n;
     }
-    String::from_utf8(bytes).map_err(|_| unreadable("it is not text"))
+    String::from_utf8(bytes).map_err(|_| unreadable("the file is not valid UTF-8"))
 }
 
-pub(super) fn create_folder(disk: &dyn Disk, folder: &Path) -> Result<(), PkiError> {
-    let failed = |source| PkiError::Disk { what: "making", path: folder.to_path_buf(), source };
-    disk.create_dir_all(folder).map_err(failed)?;
-    restrict(folder, 0o700)
+pub(super) fn create_dir(disk: &dyn Disk, dir: &Path) -> Result<(), PkiError> {
+    let disk_error = |source| PkiError::Disk { action: "create", path: dir.to_path_buf(), source };
+    disk.create_dir_all(dir).map_err(disk_error)?;
+    restrict(dir, 0o700)
 }
 
-/// Writes every file beside its name, syncs it, then renames them in the given order.
+/// Writes and syncs a temporary file for each entry, then renames them in the given order.
 pub(super) async fn write_all(
     env: &Env,
-    folder: &Path,
+    dir: &Path,
     contents: &[(&str, &str)],
 ) -> Result<(), PkiError> {
     let disk = &*env.disk;
     for (name, text) in contents {
-        let path = folder.join(format!("{name}.new"));
-        let failed = |source| PkiError::Disk { what: "writing", path: path.clone(), source };
-        let file = disk.open(&path, OpenMode::ReadWriteCreate).map_err(failed)?;
+        let path = dir.join(format!("{name}.new"));
+        let disk_error = |source| PkiError::Disk { action: "write", path: path.clone(), source };
+        let file = disk.open(&path, OpenMode::ReadWriteCreate).map_err(disk_error)?;
         restrict(&path, 0o600)?;
-        file.truncate(0).map_err(failed)?;
-        file.write_all_at(0, text.as_bytes()).map_err(failed)?;
-        file.sync_data().await.map_err(failed)?;
+        file.truncate(0).map_err(disk_error)?;
+        file.write_all_at(0, text.as_bytes()).map_err(disk_error)?;
+        file.sync_data().await.map_err(disk_error)?;
     }
     for (name, _) in contents {
-        let to = folder.join(name);
-        disk.rename(&folder.join(format!("{name}.new")), &to).map_err(|source| PkiError::Disk {
-            what: "renaming to",
-            path: to,
-            source,
+        let target = dir.join(name);
+        disk.rename(&dir.join(format!("{name}.new")), &target).map_err(|source| {
+            PkiError::Disk { action: "rename a temporary file to", path: target, source }
         })?;
     }
-    disk.sync_dir(folder).await.map_err(|source| PkiError::Disk {
-        what: "syncing",
-        path: folder.to_path_buf(),
+    disk.sync_dir(dir).await.map_err(|source| PkiError::Disk {
+        action: "sync",
+        path: dir.to_path_buf(),
         source,
     })
 }
@@ -77,10 +75,8 @@ fn restrict(path: &Path, mode: u32) -> Result<(), PkiError> {
     match std::fs::set_permissions(path, Permissions::from_mode(mode)) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(PkiError::Disk {
-            what: "restricting the mode of",
-            path: path.to_path_buf(),
-            source,
-        }),
+        Err(source) => {
+            Err(PkiError::Disk { action: "restrict the mode of", path: path.to_path_buf(), source })
+        }
     }
 }

@@ -1,49 +1,51 @@
-//! What this API shows to other API servers, so that they believe it whom it asks for.
+//! The front proxy client certificate, by which aggregated API servers trust the user identity that this API forwards.
 //!
-//! The certificate is made when it is needed and replaced long before it ends: it is in no file, and nobody has to renew it.
+//! The certificate is issued on demand and replaced long before it expires. It is never written to a file and needs no
+//! separate renewal.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use kactor_api::FRONT_PROXY;
+use kactor_api::FRONT_PROXY_COMMON_NAME;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
 use rcgen::ExtendedKeyUsagePurpose;
 
-use super::derived::DerivedAuthority;
-use super::{CERTIFICATE_LIFETIME, Identity, PkiError, issue, params};
+use super::derived::DerivedCa;
+use super::{CERTIFICATE_LIFETIME, PkiError, TlsIdentity, base_params, issue};
 
-/// How long one certificate is shown.
-const SHOWN_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long one certificate is used.
+const REISSUE_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub struct FrontProxy {
-    authority: DerivedAuthority,
-    /// With the time until which it is shown.
-    latest: Mutex<Option<(Timestamp, Identity)>>,
+    ca: DerivedCa,
+    /// The current certificate, and when it must be replaced.
+    latest: Mutex<Option<(Timestamp, TlsIdentity)>>,
 }
 
 impl FrontProxy {
-    pub(super) fn new(authority: DerivedAuthority) -> Self {
-        Self { authority, latest: Mutex::default() }
+    pub(super) fn new(ca: DerivedCa) -> Self {
+        Self { ca, latest: Mutex::default() }
     }
 
-    /// By what other API servers know it.
+    /// The CA that aggregated API servers verify the certificate with.
     pub fn ca_pem(&self) -> &str {
-        &self.authority.pem
+        &self.ca.pem
     }
 
-    pub fn identity(&self, env: &Env) -> Result<Identity, PkiError> {
+    pub fn identity(&self, env: &Env) -> Result<TlsIdentity, PkiError> {
         let now = env.wall();
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        // A clock that was set back makes a certificate one of the future.
-        let is_good = |until: Timestamp| now < until && until <= now.plus(SHOWN_MAX);
-        if let Some((_, identity)) = latest.as_ref().filter(|it| is_good(it.0)) {
+        // Also reissue if the clock was set back, because the certificate may not be valid yet.
+        let is_current =
+            |reissue_at: Timestamp| now < reissue_at && reissue_at <= now.plus(REISSUE_INTERVAL);
+        if let Some((_, identity)) = latest.as_ref().filter(|it| is_current(it.0)) {
             return Ok(identity.clone());
         }
-        let mut params = params(env, FRONT_PROXY, CERTIFICATE_LIFETIME);
+        let mut params = base_params(env, FRONT_PROXY_COMMON_NAME, CERTIFICATE_LIFETIME);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let identity = issue(params, &self.authority.issuer, FRONT_PROXY)?;
-        *latest = Some((now.plus(SHOWN_MAX), identity.clone()));
+        let identity = issue(params, &self.ca.issuer, FRONT_PROXY_COMMON_NAME)?;
+        *latest = Some((now.plus(REISSUE_INTERVAL), identity.clone()));
         Ok(identity)
     }
 }

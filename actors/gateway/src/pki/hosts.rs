@@ -1,9 +1,11 @@
-//! Hosts' certificates: a key that a host makes and keeps, requests to certify it, and what the authority answers.
+//! Host certificates: the key that a host generates and keeps, its CSRs, and the certificates that the CA issues for
+//! them.
 //!
-//! The key never leaves its host, and the host's name is bound to it: a later certificate is for the same key. What clients of
-//! the API trust must not serve where they may dial: a worker stands on an address that kubeconfigs name, because it passes
-//! clients on. So its certificate is for dialing alone, and its kubelet's server has one of another authority, as
-//! Kubernetes keeps the signer of kubelets' servers apart from the API's CA.
+//! The key never leaves its host, and the host's name is bound to it, so every later certificate is for the same key. A
+//! worker proxies API clients, so it listens on an address that kubeconfigs use. It must not have a server certificate
+//! that those clients trust, or it could impersonate the API server. Its certificate is therefore for client
+//! authentication only, and its kubelet has a server certificate from a different CA, just as Kubernetes separates the
+//! kubelet serving signer from the API's CA.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -15,11 +17,12 @@ use rcgen::{
     KeyUsagePurpose, PublicKeyData, SanType,
 };
 use ring::digest::{SHA256, digest};
+use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
-use super::{Pki, PkiError, Subject, files, params};
+use super::{CertificateSubject, Pki, PkiError, base_params, files};
 
-/// An honest request is one kilobyte.
+/// Maximum size of a CSR; a normal one is about one kilobyte.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 const NODES_GROUP: &str = "system:nodes";
 
@@ -27,20 +30,21 @@ const NODES_GROUP: &str = "system:nodes";
 pub struct HostKey(KeyPair);
 
 impl HostKey {
-    /// Loads the key `name` in `folder`, or makes and stores one there. It syncs files.
-    pub async fn open(env: &Env, folder: &Path, name: &str) -> Result<Self, PkiError> {
-        let path = folder.join(name);
+    /// Loads the key `name` from `dir`, or generates and stores one there. This syncs files.
+    pub async fn open(env: &Env, dir: &Path, name: &str) -> Result<Self, PkiError> {
+        let path = dir.join(name);
         if env.disk.exists(&path) {
-            return super::key_from(&*env.disk, &path).map(Self);
+            return super::load_key(&*env.disk, &path).map(Self);
         }
-        let failed = |source| PkiError::Issue { subject: "this host's key".to_owned(), source };
-        let key = KeyPair::generate().map_err(failed)?;
-        files::create_folder(&*env.disk, folder)?;
-        files::write_all(env, folder, &[(name, &key.serialize_pem())]).await?;
+        let issue_error =
+            |source| PkiError::Issue { subject: "this host's key".to_owned(), source };
+        let key = KeyPair::generate().map_err(issue_error)?;
+        files::create_dir(&*env.disk, dir)?;
+        files::write_all(env, dir, &[(name, &key.serialize_pem())]).await?;
         Ok(Self(key))
     }
 
-    /// The private key, PEM.
+    /// The private key, in PEM.
     pub fn pem(&self) -> String {
         self.0.serialize_pem()
     }
@@ -50,101 +54,105 @@ impl HostKey {
         sha256(&self.0.subject_public_key_info())
     }
 
-    /// The request to certify it for the host `name` (PKCS #10, PEM), and for what.
-    pub fn request(&self, name: &str, wanted: Wanted) -> Result<String, PkiError> {
-        let failed = |source| PkiError::Issue { subject: format!("system:node:{name}"), source };
+    /// Returns a CSR (PKCS #10, PEM) for the host `name` and the given usage.
+    pub fn csr(&self, name: &str, usage: RequestedUsage) -> Result<String, PkiError> {
+        let issue_error =
+            |source| PkiError::Issue { subject: format!("system:node:{name}"), source };
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, format!("system:node:{name}"));
         params.distinguished_name.push(DnType::OrganizationName, NODES_GROUP);
-        params.extended_key_usages = match wanted {
-            Wanted::Both => Vec::new(),
-            Wanted::Dial => vec![ExtendedKeyUsagePurpose::ClientAuth],
-            Wanted::Kubelet => vec![ExtendedKeyUsagePurpose::ServerAuth],
+        params.extended_key_usages = match usage {
+            RequestedUsage::Both => Vec::new(),
+            RequestedUsage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            RequestedUsage::Kubelet => vec![ExtendedKeyUsagePurpose::ServerAuth],
         };
-        params.serialize_request(&self.0).and_then(|it| it.pem()).map_err(failed)
+        params.serialize_request(&self.0).and_then(|it| it.pem()).map_err(issue_error)
     }
 }
 
-/// What a host wants a certificate for.
+/// The usage that a host requests for a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
-    /// It does not say: control hosts dial and are dialed, and workers of kactor 0.1.0 have one certificate for everything.
+pub enum RequestedUsage {
+    /// Unspecified. Control hosts are both clients and servers, and kactor 0.1.0 workers use one certificate for
+    /// everything.
     Both,
-    /// Its links and its node at the API.
-    Dial,
-    /// Its kubelet's server.
+    /// Client authentication, for connections to other hosts and for the node's API requests.
+    Client,
+    /// Server authentication for the kubelet.
     Kubelet,
 }
 
-/// What a certificate is good for, in the end.
+/// The usage that a certificate is actually issued for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Granted<'a> {
-    /// As a client, and as a server under the host's name alone.
+pub enum GrantedUsage<'a> {
+    /// Client authentication, and server authentication for the host's name only.
     Both,
-    Dial,
-    /// As a server that is reached at these addresses, for those who trust the kubelets' authority.
+    Client,
+    /// Server authentication for these addresses, issued by the kubelet CA.
     Kubelet(&'a [IpAddr]),
 }
 
-/// A request whose sender holds the key that it is for. Of the rest only what it is wanted for counts.
-pub struct HostRequest {
-    asked: CertificateSigningRequestParams,
+/// A CSR with a verified signature. Only its public key and requested usage are used.
+pub struct HostCsr {
+    params: CertificateSigningRequestParams,
 }
 
-impl HostRequest {
-    /// Reads PKCS #10, PEM.
-    pub fn read(pem: &str) -> Result<Self, PkiError> {
+impl HostCsr {
+    /// Parses a PKCS #10 request in PEM.
+    pub fn parse(pem: &str) -> Result<Self, PkiError> {
         if pem.len() > REQUEST_BYTES_MAX {
-            return Err(PkiError::Request { reason: "it is longer than 16 KiB".to_owned() });
+            return Err(PkiError::InvalidCsr { reason: "it is larger than 16 KiB".to_owned() });
         }
-        let asked = CertificateSigningRequestParams::from_pem(pem);
-        asked.map(|asked| Self { asked }).map_err(|it| PkiError::Request { reason: it.to_string() })
+        let params = CertificateSigningRequestParams::from_pem(pem);
+        params
+            .map(|params| Self { params })
+            .map_err(|it| PkiError::InvalidCsr { reason: it.to_string() })
     }
 
     /// SHA-256 of the public key (SubjectPublicKeyInfo).
     pub fn key_hash(&self) -> [u8; 32] {
-        sha256(&self.asked.public_key.subject_public_key_info())
+        sha256(&self.params.public_key.subject_public_key_info())
     }
 
-    pub fn wanted(&self) -> Wanted {
-        match self.asked.params.extended_key_usages.as_slice() {
-            [ExtendedKeyUsagePurpose::ClientAuth] => Wanted::Dial,
-            [ExtendedKeyUsagePurpose::ServerAuth] => Wanted::Kubelet,
-            _ => Wanted::Both,
+    pub fn usage(&self) -> RequestedUsage {
+        match self.params.params.extended_key_usages.as_slice() {
+            [ExtendedKeyUsagePurpose::ClientAuth] => RequestedUsage::Client,
+            [ExtendedKeyUsagePurpose::ServerAuth] => RequestedUsage::Kubelet,
+            _ => RequestedUsage::Both,
         }
     }
 }
 
-/// What a host gets for its request.
+/// The certificate issued for a host's CSR.
 #[derive(Debug, Clone)]
 pub struct HostCertificate {
     pub pem: String,
     /// SHA-256 of the public key that it certifies.
     pub key_hash: [u8; 32],
-    /// By what it is known, PEM.
+    /// The issuing CA, in PEM.
     pub ca: String,
     pub not_after: Timestamp,
 }
 
 impl Pki {
-    /// Certifies the key of `request` for the host `name`, for what is granted and nothing else.
+    /// Issues a certificate for the key in `request` to the host `name`, with only the granted usage.
     pub fn issue_host(
         &self,
         env: &Env,
         name: &str,
-        request: &HostRequest,
-        granted: Granted<'_>,
+        request: &HostCsr,
+        granted: GrantedUsage<'_>,
     ) -> Result<HostCertificate, PkiError> {
         let subject = format!("system:node:{name}");
-        let mut params = params(env, &subject, self.lifetime);
+        let mut params = base_params(env, &subject, self.lifetime);
         params.distinguished_name.push(DnType::OrganizationName, NODES_GROUP);
         let own_name = || name.try_into().ok().filter(|_| !is_api_name(name)).map(SanType::DnsName);
         let (server, client) =
             (ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth);
         (params.subject_alt_names, params.extended_key_usages) = match granted {
-            Granted::Both => (own_name().into_iter().collect(), vec![server, client]),
-            Granted::Dial => (Vec::new(), vec![client]),
-            Granted::Kubelet(addresses) => {
+            GrantedUsage::Both => (own_name().into_iter().collect(), vec![server, client]),
+            GrantedUsage::Client => (Vec::new(), vec![client]),
+            GrantedUsage::Kubelet(addresses) => {
                 let addresses = addresses.iter().copied().map(SanType::IpAddress);
                 (own_name().into_iter().chain(addresses).collect(), vec![server])
             }
@@ -153,10 +161,10 @@ impl Pki {
         params.use_authority_key_identifier_extension = true;
         let not_after = u64::try_from(params.not_after.unix_timestamp()).unwrap_or(0);
         let (issuer, ca) = match granted {
-            Granted::Kubelet(_) => (&self.kubelets.issuer, &self.kubelets.pem),
-            Granted::Both | Granted::Dial => (&self.ca, &self.ca_pem),
+            GrantedUsage::Kubelet(_) => (&self.kubelet_ca.issuer, &self.kubelet_ca.pem),
+            GrantedUsage::Both | GrantedUsage::Client => (&self.ca, &self.ca_pem),
         };
-        let certificate = params.signed_by(&request.asked.public_key, issuer);
+        let certificate = params.signed_by(&request.params.public_key, issuer);
         let certificate = certificate.map_err(|source| PkiError::Issue { subject, source })?;
         Ok(HostCertificate {
             pem: certificate.pem(),
@@ -167,7 +175,7 @@ impl Pki {
     }
 }
 
-/// Whether clients know the API, or some Service, by this name: no host may have it.
+/// Whether clients use this name for the API or a Service, so that no host may have it.
 pub fn is_api_name(name: &str) -> bool {
     let name = name.trim_end_matches('.');
     ["localhost", "kubernetes"].contains(&name)
@@ -176,8 +184,8 @@ pub fn is_api_name(name: &str) -> bool {
         || name.contains(".svc.")
 }
 
-/// Whether a PEM certificate lets its holder serve.
-pub fn may_serve(certificate: &str) -> bool {
+/// Whether a PEM certificate allows server authentication.
+pub fn allows_server_auth(certificate: &str) -> bool {
     let Ok((pem, _)) = Pem::read(std::io::Cursor::new(certificate.as_bytes())) else {
         return false;
     };
@@ -186,31 +194,49 @@ pub fn may_serve(certificate: &str) -> bool {
     usage.is_none_or(|it| it.value.server_auth || it.value.any)
 }
 
-/// Whether a PEM certificate is the administrator's, by the authority `ca_pem`.
-pub fn is_of_administrator(certificate: &str, ca_pem: &str) -> bool {
+/// The IP addresses in a PEM certificate; empty if it cannot be parsed.
+pub fn ip_addresses(certificate: &str) -> Vec<std::net::IpAddr> {
+    let read = || {
+        let (pem, _) = Pem::read(std::io::Cursor::new(certificate.as_bytes())).ok()?;
+        let certificate = pem.parse_x509().ok()?;
+        let names = certificate.subject_alternative_name().ok()??;
+        let addresses = names.value.general_names.iter().filter_map(|it| {
+            let GeneralName::IPAddress(bytes) = it else { return None };
+            let ipv4 = <[u8; 4]>::try_from(*bytes).map(std::net::IpAddr::from);
+            ipv4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(std::net::IpAddr::from)).ok()
+        });
+        let addresses: Vec<_> = addresses.collect();
+        Some(addresses)
+    };
+    read().unwrap_or_default()
+}
+
+/// Whether a PEM certificate is an admin certificate issued by `ca_pem`.
+pub fn is_admin_certificate(certificate: &str, ca_pem: &str) -> bool {
     let read = |it: &str| Pem::read(std::io::Cursor::new(it.as_bytes())).ok().map(|it| it.0);
     let (Some(certificate), Some(ca)) = (read(certificate), read(ca_pem)) else { return false };
     let (Ok(certificate), Ok(ca)) = (certificate.parse_x509(), ca.parse_x509()) else {
         return false;
     };
-    let admin = Subject::admin();
+    let admin = CertificateSubject::admin();
     let name = certificate.subject().iter_common_name().next().and_then(|it| it.as_str().ok());
     name == Some(admin.user.as_str()) && certificate.verify_signature(Some(ca.public_key())).is_ok()
 }
 
-/// SHA-256 of the public key of a PEM certificate, which is what tokens pin and names are bound to. `None`: it is none.
+/// The SHA-256 of a PEM certificate's public key, which tokens pin and host names are bound to. `None` if it cannot be
+/// parsed.
 pub fn key_hash(certificate: &str) -> Option<[u8; 32]> {
     let (pem, _) = Pem::read(std::io::Cursor::new(certificate.as_bytes())).ok()?;
     let certificate = pem.parse_x509().ok()?;
     Some(sha256(certificate.public_key().raw))
 }
 
-/// SHA-256 of the public key that a request (PKCS #10, PEM) is for, once its signature is checked.
+/// The SHA-256 of the public key in a CSR (PKCS #10, PEM), after verifying its signature.
 pub fn request_key_hash(request: &str) -> Option<[u8; 32]> {
-    HostRequest::read(request).ok().map(|it| it.key_hash())
+    HostCsr::parse(request).ok().map(|it| it.key_hash())
 }
 
-/// From when until when a PEM certificate is good.
+/// The start and end of a PEM certificate's validity.
 pub fn validity(certificate: &str) -> Option<(Timestamp, Timestamp)> {
     let (pem, _) = Pem::read(std::io::Cursor::new(certificate.as_bytes())).ok()?;
     let certificate = pem.parse_x509().ok()?;

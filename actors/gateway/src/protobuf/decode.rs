@@ -1,76 +1,79 @@
-//! From protobuf to JSON: a body becomes the tree that the same client would have sent as JSON.
+//! Decodes protobuf into the JSON value that the same client would have sent as JSON.
 //!
-//! Go writes every field that is no pointer, so a zero is left out where JSON's `omitempty` leaves it out. A number that is
-//! not known is skipped and told, as strict decoding tells unknown fields. Bounds: the body's size (the gateway's), depth.
+//! Go writes every non-pointer field, so zero values are omitted where JSON's `omitempty` would omit them. An unknown
+//! field number is skipped and reported, as strict decoding reports unknown fields. This module limits the body's
+//! depth; `read_body` limits its size.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Number, Value, json};
 use time::OffsetDateTime;
 
-use super::facts::{Field, Form, Shape, Type};
-use super::wire::{self, Wire};
+use super::descriptors::{Cardinality, FieldDescriptor, FieldType, MessageDescriptor};
+use super::wire::{self, WireValue};
 
 const DEPTH_MAX: usize = 64;
-/// A body may have a million fields that nobody knows, and an answer shows few of them.
+/// Maximum number of warnings. A body may have a million unknown fields, and a response shows only a few.
 const WARNINGS_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtobufError {
-    #[error("the body is no Kubernetes protobuf: it does not begin with \"k8s\\0\"")]
-    Magic,
-    #[error("the protobuf of {0} ends early or has a malformed field")]
+    #[error("the body is not Kubernetes protobuf: it does not start with \"k8s\\0\"")]
+    MissingMagic,
+    #[error("the protobuf message {0} is truncated or has a malformed field")]
     Malformed(String),
-    #[error("the protobuf of {0} has a text that is no UTF-8")]
-    Text(String),
-    #[error("the protobuf is nested deeper than {DEPTH_MAX}")]
-    Depth,
+    #[error("the protobuf message {0} has a string that is not valid UTF-8")]
+    InvalidUtf8(String),
+    #[error("the protobuf message is nested deeper than {DEPTH_MAX} levels")]
+    TooDeep,
     #[error("no kind {kind:?} is registered for version {api_version:?} in protobuf; send JSON")]
-    Kind { api_version: String, kind: String },
+    UnknownKind { api_version: String, kind: String },
 }
 
-/// Reads the messages of one body.
-pub(super) struct Reader {
-    /// What the body is, for errors.
-    of: &'static Type,
-    /// `unknown field 42 of k8s.io/api/core/v1.PodSpec`
+/// Decodes the messages of one body.
+pub(super) struct Decoder {
+    /// The body's top-level type, for errors.
+    message_type: &'static MessageDescriptor,
+    /// For example `unknown field 42 of k8s.io/api/core/v1.PodSpec`.
     pub warnings: Vec<String>,
 }
 
-impl Reader {
-    pub fn new(of: &'static Type) -> Self {
-        Self { of, warnings: Vec::new() }
+impl Decoder {
+    pub fn new(message_type: &'static MessageDescriptor) -> Self {
+        Self { message_type, warnings: Vec::new() }
     }
 
-    /// The whole object.
-    pub fn object(&mut self, raw: &[u8]) -> Result<Map<String, Value>, ProtobufError> {
-        self.message(self.of, raw, 0)
+    /// Decodes the top-level object.
+    pub fn decode_object(&mut self, raw: &[u8]) -> Result<Map<String, Value>, ProtobufError> {
+        self.decode_message(self.message_type, raw, 0)
     }
 
     fn malformed(&self) -> ProtobufError {
-        ProtobufError::Malformed(self.of.name.clone())
+        ProtobufError::Malformed(self.message_type.name.clone())
     }
 
     fn text(&self, bytes: &[u8]) -> Result<String, ProtobufError> {
-        String::from_utf8(bytes.to_vec()).map_err(|_| ProtobufError::Text(self.of.name.clone()))
+        String::from_utf8(bytes.to_vec())
+            .map_err(|_| ProtobufError::InvalidUtf8(self.message_type.name.clone()))
     }
 
-    fn message(
+    fn decode_message(
         &mut self,
-        of: &Type,
+        message_type: &MessageDescriptor,
         bytes: &[u8],
         depth: usize,
     ) -> Result<Map<String, Value>, ProtobufError> {
         if depth > DEPTH_MAX {
-            return Err(ProtobufError::Depth);
+            return Err(ProtobufError::TooDeep);
         }
         let mut out = Map::new();
         for item in wire::fields(bytes) {
-            let (number, value) = item.map_err(|()| ProtobufError::Malformed(of.name.clone()))?;
-            match of.field(number) {
-                Some(field) => self.field(field, value, &mut out, depth)?,
+            let (number, value) =
+                item.map_err(|()| ProtobufError::Malformed(message_type.name.clone()))?;
+            match message_type.field(number) {
+                Some(field) => self.decode_field(field, value, &mut out, depth)?,
                 None if self.warnings.len() < WARNINGS_MAX => {
-                    self.warnings.push(format!("unknown field {number} of {}", of.name));
+                    self.warnings.push(format!("unknown field {number} of {}", message_type.name));
                 }
                 None => {}
             }
@@ -78,118 +81,127 @@ impl Reader {
         Ok(out)
     }
 
-    fn field(
+    fn decode_field(
         &mut self,
-        field: &Field,
-        wire: Wire<'_>,
+        field: &FieldDescriptor,
+        wire: WireValue<'_>,
         out: &mut Map<String, Value>,
         depth: usize,
     ) -> Result<(), ProtobufError> {
-        if field.shape == Shape::Map {
-            let (key, value) = self.entry(field, wire, depth)?;
+        if field.cardinality == Cardinality::Map {
+            let (key, value) = self.decode_map_entry(field, wire, depth)?;
             let slot = out.entry(&field.json_name).or_insert_with(|| json!({}));
             slot.as_object_mut().ok_or_else(|| self.malformed())?.insert(key, value);
             return Ok(());
         }
-        let value = self.value(field.form, wire, depth)?;
+        let value = self.decode_value(field.field_type, wire, depth)?;
         if field.inline {
             if let Value::Object(members) = value {
                 out.extend(members);
             }
             return Ok(());
         }
-        if field.shape == Shape::List {
+        if field.cardinality == Cardinality::List {
             let slot = out.entry(&field.json_name).or_insert_with(|| json!([]));
             slot.as_array_mut().ok_or_else(|| self.malformed())?.push(value);
             return Ok(());
         }
-        // What JSON's omitempty leaves out: zeros, but of no struct, and not where a pointer says that they were set.
-        let zero = match &value {
+        // Omit what JSON's omitempty omits: zero values, except structs and pointers that were set.
+        let is_zero = match &value {
             Value::String(it) => it.is_empty(),
             Value::Number(it) => it.as_i64() == Some(0),
             Value::Bool(it) => !it,
             _ => false,
         };
-        if !(zero && field.omit_empty && !field.pointer) {
+        if !(is_zero && field.omit_empty && !field.pointer) {
             out.insert(field.json_name.clone(), value);
         }
         Ok(())
     }
 
-    fn entry(
+    fn decode_map_entry(
         &mut self,
-        field: &Field,
-        entry: Wire<'_>,
+        field: &FieldDescriptor,
+        entry: WireValue<'_>,
         depth: usize,
     ) -> Result<(String, Value), ProtobufError> {
-        let Wire::Bytes(bytes) = entry else {
+        let WireValue::Bytes(bytes) = entry else {
             return Err(self.malformed());
         };
         let mut key = String::new();
         let mut value = None;
         for item in wire::fields(bytes) {
             match item.map_err(|()| self.malformed())? {
-                (1, Wire::Bytes(it)) => key = self.text(it)?,
-                (2, it) => value = Some(self.value(field.form, it, depth)?),
+                (1, WireValue::Bytes(it)) => key = self.text(it)?,
+                (2, it) => value = Some(self.decode_value(field.field_type, it, depth)?),
                 _ => {}
             }
         }
         let value = match value {
             Some(value) => value,
-            None => self.value(field.form, Wire::Bytes(&[]), depth)?,
+            None => self.decode_value(field.field_type, WireValue::Bytes(&[]), depth)?,
         };
         Ok((key, value))
     }
 
-    fn value(&mut self, form: Form, wire: Wire<'_>, depth: usize) -> Result<Value, ProtobufError> {
-        match (form, wire) {
+    fn decode_value(
+        &mut self,
+        field_type: FieldType,
+        wire: WireValue<'_>,
+        depth: usize,
+    ) -> Result<Value, ProtobufError> {
+        match (field_type, wire) {
             // Negative numbers are sign-extended to 64 bits, 32-bit ones too.
-            (Form::Int, Wire::Varint(it)) => Ok(Value::Number(Number::from(it.cast_signed()))),
-            (Form::Double, Wire::Double(it)) => self.double(it),
-            (Form::Bool, Wire::Varint(it)) => Ok(Value::Bool(it != 0)),
-            (Form::Text, Wire::Bytes(it)) => Ok(Value::String(self.text(it)?)),
-            (Form::Bytes, Wire::Bytes(it)) => Ok(Value::String(STANDARD.encode(it))),
-            (Form::Quantity, Wire::Bytes(it)) => {
+            (FieldType::Int, WireValue::Varint(it)) => {
+                Ok(Value::Number(Number::from(it.cast_signed())))
+            }
+            (FieldType::Double, WireValue::Double(it)) => self.double(it),
+            (FieldType::Bool, WireValue::Varint(it)) => Ok(Value::Bool(it != 0)),
+            (FieldType::String, WireValue::Bytes(it)) => Ok(Value::String(self.text(it)?)),
+            (FieldType::Bytes, WireValue::Bytes(it)) => Ok(Value::String(STANDARD.encode(it))),
+            (FieldType::Quantity, WireValue::Bytes(it)) => {
                 let text = self.first_text(it)?;
                 Ok(Value::String(if text.is_empty() { "0".to_owned() } else { text }))
             }
-            (Form::IntOrString, Wire::Bytes(it)) => self.int_or_string(it),
-            (Form::Time, Wire::Bytes(it)) => self.time(it, |whole, _| format!("{whole}Z")),
-            (Form::MicroTime, Wire::Bytes(it)) => {
-                self.time(it, |whole, nanos| format!("{whole}.{:06}Z", nanos / 1000))
+            (FieldType::IntOrString, WireValue::Bytes(it)) => self.int_or_string(it),
+            (FieldType::Time, WireValue::Bytes(it)) => {
+                self.time(it, |date_time, _| format!("{date_time}Z"))
             }
-            (Form::Raw, Wire::Bytes(it)) => {
+            (FieldType::MicroTime, WireValue::Bytes(it)) => {
+                self.time(it, |date_time, nanos| format!("{date_time}.{:06}Z", nanos / 1000))
+            }
+            (FieldType::Raw, WireValue::Bytes(it)) => {
                 let raw = wire::first_bytes(it).ok_or_else(|| self.malformed())?;
                 if raw.is_empty() {
                     return Ok(Value::Null);
                 }
                 serde_json::from_slice(raw).map_err(|_| self.malformed())
             }
-            (Form::Items, Wire::Bytes(it)) => {
+            (FieldType::StringList, WireValue::Bytes(it)) => {
                 let texts: Result<Vec<Value>, ProtobufError> = wire::fields(it)
                     .map(|item| match item {
-                        Ok((1, Wire::Bytes(it))) => Ok(Value::String(self.text(it)?)),
+                        Ok((1, WireValue::Bytes(it))) => Ok(Value::String(self.text(it)?)),
                         _ => Err(self.malformed()),
                     })
                     .collect();
                 Ok(Value::Array(texts?))
             }
-            (Form::Either(place), Wire::Bytes(it)) => {
-                // A schema stands behind the boolean that it makes true.
-                let mut parts = self.message(place.get(), it, depth)?.into_iter();
+            (FieldType::Union(type_index), WireValue::Bytes(it)) => {
+                // Take the last field: a schema comes after the boolean that it sets to true.
+                let mut parts = self.decode_message(type_index.get(), it, depth)?.into_iter();
                 Ok(parts.next_back().map_or(Value::Null, |(_, part)| part))
             }
-            (Form::Message(place), Wire::Bytes(it)) => {
-                Ok(Value::Object(self.message(place.get(), it, depth + 1)?))
+            (FieldType::Message(type_index), WireValue::Bytes(it)) => {
+                Ok(Value::Object(self.decode_message(type_index.get(), it, depth + 1)?))
             }
             _ => Err(self.malformed()),
         }
     }
 
-    /// Go prints a whole number without its fraction.
+    /// Go prints an integral float without a fraction.
     fn double(&self, value: f64) -> Result<Value, ProtobufError> {
-        const WHOLE_MAX: f64 = (1_u64 << 53) as f64;
-        if value.fract() == 0.0 && value.abs() <= WHOLE_MAX {
+        const EXACT_INTEGER_MAX: f64 = (1_u64 << 53) as f64;
+        if value.fract() == 0.0 && value.abs() <= EXACT_INTEGER_MAX {
             return Ok(json!(value as i64));
         }
         Number::from_f64(value).map(Value::Number).ok_or_else(|| self.malformed())
@@ -200,21 +212,22 @@ impl Reader {
         self.text(bytes)
     }
 
-    /// `type` 0 is the number in field 2, 1 the text in field 3.
+    /// `type` 0 selects the integer in field 2, and 1 the string in field 3.
     fn int_or_string(&self, message: &[u8]) -> Result<Value, ProtobufError> {
         let (mut is_text, mut number, mut text) = (false, 0, String::new());
         for item in wire::fields(message) {
             match item.map_err(|()| self.malformed())? {
-                (1, Wire::Varint(it)) => is_text = it == 1,
-                (2, Wire::Varint(it)) => number = it.cast_signed(),
-                (3, Wire::Bytes(it)) => text = self.text(it)?,
+                (1, WireValue::Varint(it)) => is_text = it == 1,
+                (2, WireValue::Varint(it)) => number = it.cast_signed(),
+                (3, WireValue::Bytes(it)) => text = self.text(it)?,
                 _ => {}
             }
         }
         Ok(if is_text { Value::String(text) } else { json!(number) })
     }
 
-    /// Seconds since 1970, which are negative before, and nanoseconds; an empty message is Go's zero time, which JSON prints as null.
+    /// Decodes seconds since 1970 (negative before) and nanoseconds. An empty message is Go's zero time, which is null
+    /// in JSON.
     fn time(
         &self,
         message: &[u8],
@@ -226,19 +239,20 @@ impl Reader {
         let (mut seconds, mut nanos) = (0, 0);
         for item in wire::fields(message) {
             match item.map_err(|()| self.malformed())? {
-                (1, Wire::Varint(it)) => seconds = it.cast_signed(),
-                (2, Wire::Varint(it)) => nanos = it.min(999_999_999),
+                (1, WireValue::Varint(it)) => seconds = it.cast_signed(),
+                (2, WireValue::Varint(it)) => nanos = it.min(999_999_999),
                 _ => {}
             }
         }
-        let at = OffsetDateTime::from_unix_timestamp(seconds).map_err(|_| self.malformed())?;
-        let (year, month, day) = at.to_calendar_date();
+        let timestamp =
+            OffsetDateTime::from_unix_timestamp(seconds).map_err(|_| self.malformed())?;
+        let (year, month, day) = timestamp.to_calendar_date();
         if year < 0 {
             return Err(self.malformed()); // RFC 3339 has no such year.
         }
-        let (hour, minute, second) = at.to_hms();
+        let (hour, minute, second) = timestamp.to_hms();
         let month = u8::from(month);
-        let whole = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}");
-        Ok(Value::String(print(&whole, nanos)))
+        let date_time = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}");
+        Ok(Value::String(print(&date_time, nanos)))
     }
 }

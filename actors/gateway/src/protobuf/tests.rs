@@ -1,14 +1,15 @@
-//! Bodies built by hand, field by field, as client-go writes them; and whether the facts know every kind.
+//! Decodes bodies built by hand, field by field, as client-go writes them, and checks that the descriptors cover every
+//! kind.
 
 use std::collections::BTreeSet;
 
 use kactor_objects::registry::registry;
-use kactor_schema::{Node, Shape};
+use kactor_schema::{NodeShape, SchemaNode};
 use proptest::prelude::*;
 use serde_json::json;
 
 use super::decode::ProtobufError;
-use super::facts::{Field, Form, Type, type_of};
+use super::descriptors::{FieldDescriptor, FieldType, MessageDescriptor, type_of};
 use super::*;
 
 const MAGIC: &[u8] = b"k8s\0";
@@ -25,7 +26,7 @@ fn put(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// A message of these fields.
+/// Encodes a message with these length-delimited fields.
 fn message(fields: &[(u64, &[u8])]) -> Vec<u8> {
     let mut out = Vec::new();
     for (number, bytes) in fields {
@@ -48,7 +49,7 @@ fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
     [MAGIC, &message(&[(1, &type_meta), (2, raw), (3, b""), (4, b"")])].concat()
 }
 
-/// Every text of ObjectMeta is written, empty or not, and a zero time as an empty message.
+/// Go writes every string of ObjectMeta, empty or not, and a zero time as an empty message.
 fn metadata(name: &str) -> Vec<u8> {
     let texts =
         message(&[(1, name.as_bytes()), (2, b""), (3, b"default"), (4, b""), (5, b""), (6, b"")]);
@@ -57,7 +58,7 @@ fn metadata(name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_deployment_is_what_the_client_would_have_sent_as_json() {
+fn deployment_decodes_to_equivalent_json() {
     let quantity = message(&[(1, b"64Mi")]);
     let limit = message(&[(1, b"memory"), (2, &quantity)]);
     let port_of_probe = [int(1, 1), int(2, 0), message(&[(3, b"http")])].concat();
@@ -84,13 +85,13 @@ fn a_deployment_is_what_the_client_would_have_sent_as_json() {
     let decoded = decode(&envelope("apps/v1", "Deployment", &raw)).unwrap();
     assert_eq!(decoded.warnings, Vec::<String>::new());
     assert_eq!(
-        decoded.tree,
+        decoded.object,
         json!({
             "apiVersion": "apps/v1",
             "kind": "Deployment",
             "metadata": {"name": "web", "namespace": "default", "creationTimestamp": null, "labels": {"app": "web"}},
             "spec": {
-                "replicas": 0, // A pointer: this zero was meant.
+                "replicas": 0, // A pointer field, so this zero was set explicitly.
                 "template": {
                     "metadata": {"namespace": "default", "creationTimestamp": null, "labels": {"app": "web"}},
                     "spec": {"containers": [{
@@ -109,40 +110,41 @@ fn a_deployment_is_what_the_client_would_have_sent_as_json() {
 }
 
 #[test]
-fn special_forms_are_read() {
+fn decodes_special_types() {
     let data = message(&[(1, b"k"), (2, b"\x00\xff")]);
     let secret = message(&[(1, &metadata("s")), (2, &data), (3, b"Opaque")]);
-    let tree = decode(&envelope("v1", "Secret", &secret)).unwrap().tree;
-    assert_eq!(tree["data"], json!({"k": "AP8="}));
+    let object = decode(&envelope("v1", "Secret", &secret)).unwrap().object;
+    assert_eq!(object["data"], json!({"k": "AP8="}));
 
-    for (seconds, wanted) in [
+    for (seconds, expected) in [
         (86_400, "1970-01-02T00:00:00.000005Z"),
-        (2 - 62_135_596_800, "0001-01-01T00:00:02.000005Z"), // Go's zero time, and two seconds
+        (2 - 62_135_596_800, "0001-01-01T00:00:02.000005Z"), // Go's zero time plus two seconds.
     ] {
         let time = [int(1, seconds), int(2, 5_000)].concat();
         let lease = message(&[(1, &metadata("l")), (2, &message(&[(1, b"me"), (3, &time)]))]);
-        let tree = decode(&envelope("coordination.k8s.io/v1", "Lease", &lease)).unwrap().tree;
-        assert_eq!(tree["spec"]["acquireTime"], wanted);
+        let object = decode(&envelope("coordination.k8s.io/v1", "Lease", &lease)).unwrap().object;
+        assert_eq!(object["spec"]["acquireTime"], expected);
     }
 
     let options = [int(1, 0), message(&[(4, b"Foreground"), (5, b"All")])].concat();
-    let tree = decode(&envelope("apps/v1", "DeleteOptions", &options)).unwrap().tree;
-    assert_eq!(tree["gracePeriodSeconds"], 0);
+    let object = decode(&envelope("apps/v1", "DeleteOptions", &options)).unwrap().object;
+    assert_eq!(object["gracePeriodSeconds"], 0);
     assert_eq!(
-        (&tree["propagationPolicy"], &tree["dryRun"]),
+        (&object["propagationPolicy"], &object["dryRun"]),
         (&json!("Foreground"), &json!(["All"]))
     );
 
     let extra = message(&[(1, b"scopes"), (2, &message(&[(1, b"a"), (1, b"b")]))]);
     let review = message(&[(1, b""), (2, &message(&[(3, b"jane"), (5, &extra)]))]);
-    let tree =
-        decode(&envelope("authorization.k8s.io/v1", "SubjectAccessReview", &review)).unwrap().tree;
-    assert_eq!(tree["spec"]["extra"], json!({"scopes": ["a", "b"]}));
+    let object = decode(&envelope("authorization.k8s.io/v1", "SubjectAccessReview", &review))
+        .unwrap()
+        .object;
+    assert_eq!(object["spec"]["extra"], json!({"scopes": ["a", "b"]}));
 }
 
-/// As the client of definitions sends one, which prefers protobuf too.
+/// The apiextensions client prefers protobuf too.
 #[test]
-fn a_schema_is_read_with_what_stands_in_place_of_one() {
+fn decodes_crd_schema_with_union_fields() {
     let mut bounds = Vec::new();
     for (number, value) in [(9, 10.0_f64), (11, 0.5)] {
         tag(&mut bounds, number, 1);
@@ -150,8 +152,9 @@ fn a_schema_is_read_with_what_stands_in_place_of_one() {
     }
     let number = [message(&[(1, b""), (5, b"number")]), bounds].concat();
     let any = message(&[(5, b"object"), (30, &int(1, 1))]);
-    let each = [int(1, 1), message(&[(2, &number)])].concat();
-    let map = message(&[(5, b"object"), (8, &message(&[(1, b"{\"a\":1}")])), (30, &each)]);
+    let schema_or_true = [int(1, 1), message(&[(2, &number)])].concat();
+    let map =
+        message(&[(5, b"object"), (8, &message(&[(1, b"{\"a\":1}")])), (30, &schema_or_true)]);
     let list = message(&[(5, b"array"), (24, &message(&[(1, &number)]))]);
     let entry = |name: &[u8], schema: &[u8]| message(&[(1, name), (2, schema)]);
     let properties = [entry(b"any", &any), entry(b"list", &list), entry(b"map", &map)];
@@ -161,7 +164,7 @@ fn a_schema_is_read_with_what_stands_in_place_of_one() {
     let body = envelope("apiextensions.k8s.io/v1", "CustomResourceDefinition", &raw);
     let number = json!({"type": "number", "maximum": 10, "minimum": 0.5});
     assert_eq!(
-        decode(&body).unwrap().tree["spec"]["versions"][0]["schema"]["openAPIV3Schema"],
+        decode(&body).unwrap().object["spec"]["versions"][0]["schema"]["openAPIV3Schema"],
         json!({"properties": {
             "any": {"type": "object", "additionalProperties": true},
             "list": {"type": "array", "items": number},
@@ -171,11 +174,11 @@ fn a_schema_is_read_with_what_stands_in_place_of_one() {
 }
 
 #[test]
-fn what_cannot_be_read_says_what_it_is() {
-    assert_eq!(decode(b"{}"), Err(ProtobufError::Magic));
+fn reports_decode_errors_and_unknown_fields() {
+    assert_eq!(decode(b"{}"), Err(ProtobufError::MissingMagic));
     assert!(matches!(
         decode(&envelope("acme.com/v1", "Thing", b"")),
-        Err(ProtobufError::Kind { .. })
+        Err(ProtobufError::UnknownKind { .. })
     ));
     assert!(matches!(
         decode(&envelope("v1", "Pod", b"\x0a\xff")),
@@ -189,66 +192,78 @@ fn what_cannot_be_read_says_what_it_is() {
 }
 
 #[test]
-fn every_field_of_every_kind_has_a_number() {
+fn every_field_of_every_kind_has_descriptor() {
     let mut seen = BTreeSet::new();
     for kind in registry().iter() {
         let (api_version, name) = (kind.api_version(), kind.kind);
-        let of = type_of(&api_version, name).unwrap_or_else(|| panic!("{api_version} {name}"));
+        let message_type =
+            type_of(&api_version, name).unwrap_or_else(|| panic!("{api_version} {name}"));
         if let Some(schema) = kind.schema() {
-            compare(schema.root(), of, &mut seen);
+            assert_descriptor_covers_schema(schema.root(), message_type, &mut seen);
         }
         for sub in kind.subresources {
             let version = [sub.group, sub.version].join("/");
-            assert!(knows(version.trim_start_matches('/'), sub.kind), "{version} {}", sub.kind);
+            assert!(supports(version.trim_start_matches('/'), sub.kind), "{version} {}", sub.kind);
         }
     }
     assert!(seen.len() > 100, "{}", seen.len());
 }
 
-/// What JSON has and the facts lack would be missing in answers.
-fn compare(node: Node<'_>, of: &'static Type, seen: &mut BTreeSet<&'static str>) {
+/// A JSON field without a descriptor would be missing from protobuf responses.
+fn assert_descriptor_covers_schema(
+    node: SchemaNode<'_>,
+    message_type: &'static MessageDescriptor,
+    seen: &mut BTreeSet<&'static str>,
+) {
     let fields = match node.shape() {
-        Shape::List(it) => return compare(it.items, of, seen),
-        Shape::Map(it) => return compare(it, of, seen),
-        Shape::Scalar(_) => return,
-        Shape::Struct(fields) => fields,
+        NodeShape::List(it) => {
+            return assert_descriptor_covers_schema(it.items, message_type, seen);
+        }
+        NodeShape::Map(it) => return assert_descriptor_covers_schema(it, message_type, seen),
+        NodeShape::Scalar(_) => return,
+        NodeShape::Struct(fields) => fields,
     };
-    if !seen.insert(&of.name) {
+    if !seen.insert(&message_type.name) {
         return;
     }
     for field in fields.fields() {
-        match numbered(of, field.name()).map(|it| it.form) {
-            Some(Form::Message(inner)) => compare(field.node(), inner.get(), seen),
+        match find_field(message_type, field.name()).map(|it| it.field_type) {
+            Some(FieldType::Message(inner)) => {
+                assert_descriptor_covers_schema(field.node(), inner.get(), seen)
+            }
             Some(_) => {}
-            // The envelope has them.
+            // These are in the envelope.
             None if matches!(field.name(), "apiVersion" | "kind") => {}
-            None => panic!("{} has no number for {}", of.name, field.name()),
+            None => panic!("{} has no number for {}", message_type.name, field.name()),
         }
     }
 }
 
-fn numbered(of: &'static Type, name: &str) -> Option<&'static Field> {
-    of.fields.iter().find_map(|it| match it.form {
-        Form::Message(inner) if it.inline => numbered(inner.get(), name),
+fn find_field(
+    message_type: &'static MessageDescriptor,
+    name: &str,
+) -> Option<&'static FieldDescriptor> {
+    message_type.fields.iter().find_map(|it| match it.field_type {
+        FieldType::Message(inner) if it.inline => find_field(inner.get(), name),
         _ => (it.json_name == name).then_some(it),
     })
 }
 
 proptest! {
     #[test]
-    fn no_body_makes_it_panic(raw in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_usize..3) {
+    fn arbitrary_body_does_not_panic(raw in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_usize..3) {
         let (api_version, kind) = [("v1", "Pod"), ("apps/v1", "Deployment"), ("v1", "DeleteOptions")][kind];
-        crate::fuzz::protobuf(&envelope(api_version, kind, &raw));
-        crate::fuzz::protobuf(&[MAGIC, &raw].concat());
+        crate::fuzz::check_protobuf(&envelope(api_version, kind, &raw));
+        crate::fuzz::check_protobuf(&[MAGIC, &raw].concat());
     }
 
     #[test]
-    fn what_is_written_reads_as_it_was(
+    fn encode_and_decode_round_trip(
         labels in proptest::collection::btree_map("[a-z]{1,5}", "\\PC{0,5}", 1..4),
         data in proptest::collection::btree_map("[a-z]{1,5}", "\\PC{0,200}", 1..4),
     ) {
         let metadata = json!({"name": "a", "creationTimestamp": null, "labels": labels});
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-        prop_assert_eq!(decode(&encode(&map).unwrap()).unwrap().tree, map);
+        prop_assert_eq!(decode(&encode(&map).unwrap()).unwrap().object, map);
     }
 }

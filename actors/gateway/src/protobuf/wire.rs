@@ -1,16 +1,16 @@
-//! Protobuf's own encoding: numbered fields that are varints, doubles or bytes. No type is known here.
+//! The protobuf wire format: numbered fields that are varints, doubles or bytes. This module knows no message types.
 
 /// One value on the wire.
-pub(super) enum Wire<'a> {
+pub(super) enum WireValue<'a> {
     Varint(u64),
     Bytes(&'a [u8]),
     Double(f64),
-    /// 32 bits; Kubernetes' kinds have none.
+    /// A 32-bit value; no Kubernetes kind has one.
     Fixed,
 }
 
-/// The fields of a message, in order; an error ends them.
-pub(super) fn fields(mut rest: &[u8]) -> impl Iterator<Item = Result<(u32, Wire<'_>), ()>> {
+/// Iterates over the fields of a message, in order. Stops after an error.
+pub(super) fn fields(mut rest: &[u8]) -> impl Iterator<Item = Result<(u32, WireValue<'_>), ()>> {
     std::iter::from_fn(move || {
         if rest.is_empty() {
             return None;
@@ -23,20 +23,20 @@ pub(super) fn fields(mut rest: &[u8]) -> impl Iterator<Item = Result<(u32, Wire<
     })
 }
 
-fn next_field<'a>(rest: &mut &'a [u8]) -> Option<(u32, Wire<'a>)> {
+fn next_field<'a>(rest: &mut &'a [u8]) -> Option<(u32, WireValue<'a>)> {
     let tag = varint(rest)?;
     let number = u32::try_from(tag >> 3).ok().filter(|it| *it > 0)?;
     let value = match tag & 7 {
-        0 => Wire::Varint(varint(rest)?),
+        0 => WireValue::Varint(varint(rest)?),
         1 => {
             let bytes = <[u8; 8]>::try_from(take(rest, 8)?).ok()?;
-            Wire::Double(f64::from_le_bytes(bytes))
+            WireValue::Double(f64::from_le_bytes(bytes))
         }
         2 => {
             let len = usize::try_from(varint(rest)?).ok()?;
-            Wire::Bytes(take(rest, len)?)
+            WireValue::Bytes(take(rest, len)?)
         }
-        5 => take(rest, 4).map(|_| Wire::Fixed)?,
+        5 => take(rest, 4).map(|_| WireValue::Fixed)?,
         _ => return None,
     };
     Some((number, value))
@@ -61,15 +61,15 @@ fn varint(rest: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// The bytes of field 1; empty where it is not there.
+/// Returns the bytes of field 1, or an empty slice if it is absent.
 pub(super) fn first_bytes(message: &[u8]) -> Option<&[u8]> {
-    let mut found = &[][..];
+    let mut bytes = &[][..];
     for item in fields(message) {
-        if let (1, Wire::Bytes(it)) = item.ok()? {
-            found = it;
+        if let (1, WireValue::Bytes(it)) = item.ok()? {
+            bytes = it;
         }
     }
-    Some(found)
+    Some(bytes)
 }
 
 pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
@@ -80,7 +80,7 @@ pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Negative numbers are sign-extended to 64 bits, 32-bit ones too.
+/// Negative numbers are sign-extended to 64 bits, including 32-bit ones.
 pub(super) fn put_int(out: &mut Vec<u8>, number: u32, value: i64) {
     put_varint(out, u64::from(number) << 3);
     put_varint(out, value.cast_unsigned());
@@ -96,21 +96,21 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, number: u32, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// What comes before this many bytes of a field.
+/// Writes the tag and length that precede `len` bytes of a field.
 pub(super) fn put_length(out: &mut Vec<u8>, number: u32, len: usize) {
     put_varint(out, u64::from(number) << 3 | 2);
     put_varint(out, len as u64);
 }
 
-/// Begins a field that is a message. What is written until [`end`] takes the answer is in it.
+/// Starts a nested message. Everything written until [`end_message`] is called with the returned offset belongs to it.
 #[must_use]
-pub(super) fn begin(out: &mut Vec<u8>, number: u32) -> usize {
+pub(super) fn begin_message(out: &mut Vec<u8>, number: u32) -> usize {
     put_varint(out, u64::from(number) << 3 | 2);
-    out.push(0); // Room for the length of most messages; longer ones are moved on.
+    out.push(0); // One byte holds the length of most messages; longer ones are shifted.
     out.len()
 }
 
-pub(super) fn end(out: &mut Vec<u8>, start: usize) {
+pub(super) fn end_message(out: &mut Vec<u8>, start: usize) {
     let len = out.len() - start;
     if len < 0x80 {
         out[start - 1] = len as u8;

@@ -1,4 +1,4 @@
-//! Bodies and headers of answers.
+//! Tests of response bodies and headers.
 
 use std::io::Read;
 
@@ -18,9 +18,9 @@ fn accepting(encoding: &'static str) -> HeaderMap {
 }
 
 #[test]
-fn a_large_body_is_compressed_chunk_by_chunk_and_reads_back_whole() {
+fn large_body_is_compressed_in_chunks_and_round_trips() {
     let chunks: Vec<Bytes> = (0_u8..20).map(|it| Bytes::from(vec![it; 30_000])).collect();
-    let reply = with_body(200, JSON, ReplyBody::of(chunks.clone()));
+    let reply = with_body(200, JSON, ReplyBody::from_chunks(chunks.clone()));
     let reply = compress(reply, &accepting("deflate, gzip;q=0.9"));
     assert_eq!(reply.headers()[CONTENT_ENCODING], "gzip");
     let mut plain = Vec::new();
@@ -31,9 +31,9 @@ fn a_large_body_is_compressed_chunk_by_chunk_and_reads_back_whole() {
 #[test]
 fn small_bodies_and_clients_without_gzip_get_plain_bytes() {
     let large = vec![b'x'; GZIP_BYTES_MIN];
-    let refuses = "gzip;q=0, identity";
+    let rejects_gzip = "gzip;q=0, identity";
     for (body, encoding) in
-        [(b"{}".to_vec(), "gzip"), (large.clone(), "identity"), (large, refuses)]
+        [(b"{}".to_vec(), "gzip"), (large.clone(), "identity"), (large, rejects_gzip)]
     {
         let reply = compress(bytes(200, JSON, body.clone()), &accepting(encoding));
         assert!(!reply.headers().contains_key(CONTENT_ENCODING));
@@ -42,30 +42,30 @@ fn small_bodies_and_clients_without_gzip_get_plain_bytes() {
 }
 
 #[test]
-fn a_stream_that_breaks_off_or_is_late_is_an_error_and_no_end() {
+fn failed_or_timed_out_stream_yields_error() {
     let first = || stream::iter([Bytes::from_static(b"a")]);
     let end = io::Error::from(io::ErrorKind::UnexpectedEof);
-    let cut = first().map(Ok::<_, io::Error>).chain(stream::iter([Err(end)]));
+    let failing = first().map(Ok::<_, io::Error>).chain(stream::iter([Err(end)]));
     let endless = || ReplyBody::stream(first().chain(stream::pending()));
-    for (body, is_whole) in [
+    for (body, is_complete) in [
         (ReplyBody::stream(first()), true),
-        (ReplyBody::stream(first()).until(std::future::pending()), true),
-        (ReplyBody::passed_on(cut), false),
-        (endless().until(ready(())), false),
+        (ReplyBody::stream(first()).with_timeout(std::future::pending()), true),
+        (ReplyBody::try_stream(failing), false),
+        (endless().with_timeout(ready(())), false),
     ] {
-        assert_eq!(block_on(body.collect()).is_ok(), is_whole);
+        assert_eq!(block_on(body.collect()).is_ok(), is_complete);
     }
 }
 
 #[test]
-fn what_is_compressed_already_is_sent_as_it_is() {
+fn already_encoded_body_is_not_compressed_again() {
     let mut reply = bytes(200, JSON, vec![b'x'; GZIP_BYTES_MIN]);
     reply.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     assert_eq!(collect(compress(reply, &accepting("gzip"))), vec![b'x'; GZIP_BYTES_MIN]);
 }
 
 #[test]
-fn a_refusal_carries_its_code_its_reason_and_when_to_retry() {
+fn error_has_code_reason_and_retry_after() {
     let reply = status(&Status::too_many_requests("too many requests, please try again later", 1));
     assert_eq!(reply.status(), 429);
     assert_eq!(reply.headers()[RETRY_AFTER], "1");
@@ -75,9 +75,9 @@ fn a_refusal_carries_its_code_its_reason_and_when_to_retry() {
 }
 
 #[test]
-fn warnings_are_quoted_so_that_no_text_can_end_the_header() {
+fn warnings_are_escaped_against_header_injection() {
     let mut reply = json(200, &Value::Null);
-    warn(&mut reply, &["unknown field \"spec.x\"\r\nSet-Cookie: a".to_owned()]);
+    add_warnings(&mut reply, &["unknown field \"spec.x\"\r\nSet-Cookie: a".to_owned()]);
     assert_eq!(
         reply.headers()[http::header::WARNING],
         "299 - \"unknown field \\\"spec.x\\\"Set-Cookie: a\""
@@ -85,13 +85,17 @@ fn warnings_are_quoted_so_that_no_text_can_end_the_header() {
 }
 
 #[test]
-fn many_warnings_are_cut_so_that_clients_take_the_headers() {
-    let told = |warnings: &[String]| {
+fn long_warnings_are_truncated() {
+    let header_lengths = |warnings: &[String]| {
         let mut reply = json(200, &Value::Null);
-        warn(&mut reply, warnings);
-        let all = reply.headers().get_all(http::header::WARNING).iter();
-        all.map(|it| it.len() - r#"299 - """#.len()).collect::<Vec<_>>()
+        add_warnings(&mut reply, warnings);
+        let values = reply.headers().get_all(http::header::WARNING).iter();
+        values.map(|it| it.len() - r#"299 - """#.len()).collect::<Vec<_>>()
     };
-    assert_eq!(told(&vec!["x".repeat(40); 100]), [40; 100], "what fits is said whole");
-    assert_eq!(told(&vec!["x".repeat(1000); 100]), [256; 16]);
+    assert_eq!(
+        header_lengths(&vec!["x".repeat(40); 100]),
+        [40; 100],
+        "warnings that fit are not truncated"
+    );
+    assert_eq!(header_lengths(&vec!["x".repeat(1000); 100]), [256; 16]);
 }

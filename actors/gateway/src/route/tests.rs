@@ -1,11 +1,11 @@
-//! Paths and what they name.
+//! Tests of path routing.
 
 use proptest::prelude::*;
 
 use super::*;
 
-fn shown(path: &str) -> String {
-    match route(path) {
+fn describe(path: &str) -> String {
+    match parse_route(path) {
         Route::Resource { resource, prefixed_watch, rest } => {
             let part = |it: Option<String>| it.unwrap_or_else(|| "-".to_owned());
             let watch = if prefixed_watch { " watch" } else { "" };
@@ -20,14 +20,14 @@ fn shown(path: &str) -> String {
                 rest.iter().map(|it| format!(" +{it}")).collect::<String>(),
             )
         }
-        Route::Document(it) => format!("{it:?}"),
-        Route::System(it) => format!("{it:?}"),
+        Route::Discovery(it) => format!("{it:?}"),
+        Route::SystemEndpoint(it) => format!("{it:?}"),
         Route::Unknown => "unknown".to_owned(),
     }
 }
 
 #[test]
-fn every_form_of_path_is_read_as_kubernetes_reads_it() {
+fn parses_every_path_form_like_kubernetes() {
     for (path, expected) in [
         ("/", "Paths"),
         ("/api", "CoreVersions"),
@@ -67,30 +67,30 @@ fn every_form_of_path_is_read_as_kubernetes_reads_it() {
         ("/metrics", "Metrics"),
         ("/.well-known/openid-configuration", "OpenIdConfiguration"),
         ("/openid/v1/jwks", "KeySet"),
-        ("/kactor/v1/insight", "Insight"),
+        ("/kactor/v1/insight", "Inspect"),
         ("/kactor/v1/whatif", "WhatIf"),
         ("/configz", "unknown"),
         ("/favicon.ico", "unknown"),
     ] {
-        assert_eq!(shown(path), expected, "{path}");
+        assert_eq!(describe(path), expected, "{path}");
     }
 }
 
 #[test]
-fn an_endless_path_names_nothing() {
-    assert_eq!(route(&"/a".repeat(100_000)), Route::Unknown);
+fn overlong_path_is_unknown() {
+    assert_eq!(parse_route(&"/a".repeat(100_000)), Route::Unknown);
 }
 
 const QUERY: &str = "(limit|watch|continue|dryRun|force|fieldValidation|gracePeriodSeconds|propagationPolicy|resourceVersion|resourceVersionMatch|sendInitialEvents|timeoutSeconds)=(All|Exact|NotOlderThan|Strict|true|-?[0-9]{1,20}|%[0-9a-f]{2}|)";
 
 proptest! {
     #[test]
-    fn no_path_makes_it_panic(path in "(/[a-z%.0-9:]{0,12}){0,40}") {
-        route(&path);
+    fn arbitrary_path_does_not_panic(path in "(/[a-z%.0-9:]{0,12}){0,40}") {
+        parse_route(&path);
     }
 
     #[test]
-    fn any_url_is_understood_or_refused(path in "(/[a-z0-9]{0,5}){0,6}", query in proptest::collection::vec(QUERY, 0..5)) {
-        crate::fuzz::url(&format!("{path}?{}", query.join("&")));
+    fn arbitrary_url_does_not_panic(path in "(/[a-z0-9]{0,5}){0,6}", query in proptest::collection::vec(QUERY, 0..5)) {
+        crate::fuzz::check_url(&format!("{path}?{}", query.join("&")));
     }
 }

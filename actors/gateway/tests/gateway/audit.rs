@@ -1,30 +1,30 @@
-//! What the audit log hears of HTTP: every request once, whoever answers it.
+//! Tests that every HTTP request is audited exactly once, whichever component responds.
 
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use kactor_api::audit::Policy;
+use kactor_api::audit::AuditPolicy;
 use kactor_api::{AuditRecord, AuditSink};
-use kactor_gateway::Limits;
+use kactor_gateway::ApiServerLimits;
 use serde_json::{Value, json};
 
-use crate::http::{Client, admin, get, request, with_world};
-use crate::proxy::with_pod;
+use crate::http::{TestClient, admin_identity, get, request, with_server};
+use crate::proxy::create_web_pod;
 
-/// Hears nothing before it has a policy.
+/// Records audit events once it has a policy.
 #[derive(Default)]
-pub struct Heard {
-    pub policy: OnceLock<Policy>,
+pub struct AuditRecorder {
+    pub policy: OnceLock<AuditPolicy>,
     pub events: Mutex<Vec<Value>>,
 }
 
-impl AuditSink for Heard {
+impl AuditSink for AuditRecorder {
     fn record(&self, record: &AuditRecord<'_>) {
         let event = self.policy.get().and_then(|it| it.event(record));
         self.events.lock().unwrap().extend(event);
     }
 
-    fn is_on(&self) -> bool {
+    fn is_enabled(&self) -> bool {
         self.policy.get().is_some()
     }
 }
@@ -39,30 +39,30 @@ rules:
 "#;
 
 #[test]
-fn every_request_is_told_once_whoever_answers_it() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
-        with_pod(&client).await;
-        world.heard.policy.set(Policy::parse(POLICY).unwrap()).unwrap();
+fn every_request_is_audited_once() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
+        create_web_pod(&client).await;
+        fixture.audit.policy.set(AuditPolicy::parse(POLICY).unwrap()).unwrap();
         const MAPS: &str = "/api/v1/namespaces/default/configmaps";
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
         client.post(MAPS, &map).await;
-        client.ask(request("POST", MAPS).header("content-type", "text/html"), "x").await;
+        client.send(request("POST", MAPS).header("content-type", "text/html"), "x").await;
         client.get("/version").await;
-        client.ask(get("/api/v1/nodes").header("impersonate-user", "jane"), "").await;
-        let stranger = Client::connect(world, None).await;
-        stranger.ask(get("/readyz").header("authorization", "Bearer nonsense"), "").await;
+        client.send(get("/api/v1/nodes").header("impersonate-user", "jane"), "").await;
+        let anonymous = TestClient::connect(fixture, None).await;
+        anonymous.send(get("/readyz").header("authorization", "Bearer nonsense"), "").await;
         client.get(&format!("{MAPS}?watch=1&timeoutSeconds=1")).await;
 
-        // A stream's end is told when its connection lets it go.
-        let all = async {
-            while world.heard.events.lock().unwrap().len() < 7 {
-                world.machine.env().sleep(Duration::from_millis(10)).await;
+        // The end of a stream is recorded when its connection drops it.
+        let all_recorded = async {
+            while fixture.audit.events.lock().unwrap().len() < 7 {
+                fixture.runtime.env().sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), all).await.unwrap();
-        let events = world.heard.events.lock().unwrap().clone();
-        let shown = events.iter().map(|it| {
+        tokio::time::timeout(Duration::from_secs(10), all_recorded).await.unwrap();
+        let events = fixture.audit.events.lock().unwrap().clone();
+        let lines = events.iter().map(|it| {
             let text = |field: &str| it[field].as_str().unwrap_or_default();
             let code = &it["responseStatus"]["code"];
             format!("{} {} {} {code}\n", text("verb"), text("requestURI"), text("stage"))
@@ -76,7 +76,7 @@ fn every_request_is_told_once_whoever_answers_it() {
             watch /api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=1 ResponseStarted 200
             watch /api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=1 ResponseComplete 200
         "#]]
-        .assert_eq(&shown.collect::<String>());
+        .assert_eq(&lines.collect::<String>());
         assert_eq!(events[0]["requestObject"]["metadata"]["name"], "a");
         assert_eq!(events[0]["objectRef"]["name"], "a");
         assert_eq!(events[0]["sourceIPs"], json!(["127.0.0.1"]));
@@ -87,23 +87,23 @@ fn every_request_is_told_once_whoever_answers_it() {
 }
 
 #[test]
-fn a_log_is_told_when_it_begins_and_when_it_is_over() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
-        with_pod(&client).await;
-        world.heard.policy.set(Policy::parse(POLICY).unwrap()).unwrap();
-        let answer = client.get("/api/v1/namespaces/default/pods/web/log").await;
-        assert_eq!(answer.code, 200);
+fn log_stream_is_audited_at_start_and_end() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
+        create_web_pod(&client).await;
+        fixture.audit.policy.set(AuditPolicy::parse(POLICY).unwrap()).unwrap();
+        let response = client.get("/api/v1/namespaces/default/pods/web/log").await;
+        assert_eq!(response.code, 200);
         let stages = || {
-            let events = world.heard.events.lock().unwrap();
+            let events = fixture.audit.events.lock().unwrap();
             events.iter().map(|it| it["stage"].clone()).collect::<Vec<_>>()
         };
-        let both = async {
+        let both_recorded = async {
             while stages().len() < 2 {
-                world.machine.env().sleep(Duration::from_millis(10)).await;
+                fixture.runtime.env().sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), both).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(10), both_recorded).await.unwrap();
         assert_eq!(stages(), ["ResponseStarted", "ResponseComplete"]);
     });
 }

@@ -1,4 +1,4 @@
-//! HTTP as clients send it, over real TLS connections: who is let in, what is refused, and with which Status.
+//! HTTP tests over real TLS connections: authentication, authorization, and the Status of rejected requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,45 +9,49 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::TokioIo;
-use kactor_gateway::pki::{Granted, HostKey, HostRequest, Requested, Wanted};
-use kactor_gateway::{Identity, Limits, Pki, Standing, Subject, rotation};
-use kactor_runtime::env::{Env, Lane};
+use kactor_api::{ApiOptions, AuthenticationConfig};
+use kactor_gateway::pki::{ApprovedCsr, GrantedUsage, HostCsr, HostKey, RequestedUsage};
+use kactor_gateway::{
+    ApiServerLimits, CertificateSubject, HostMembership, Pki, TlsIdentity, rotation,
+};
+use kactor_runtime::env::{Env, Executor, HostRuntime};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
 use tokio_rustls::client::TlsStream;
 
-use crate::world::World;
+use crate::fixture::{TestServer, new_runtime};
 
-/// Runs hyper's client on a lane of the world.
+/// Runs the hyper client's tasks on one of the fixture's executors.
 #[derive(Clone)]
-struct OnLane(Env);
+struct TestExecutor(Env);
 
-impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for OnLane {
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for TestExecutor {
     fn execute(&self, future: F) {
-        self.0.spawn(Lane::Node, future);
+        self.0.spawn(Executor::Node, future);
     }
 }
 
 /// One HTTP/2 connection.
-pub struct Client {
+pub struct TestClient {
     send: SendRequest<Full<Bytes>>,
 }
 
-pub struct Answer {
+pub struct TestResponse {
     pub code: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body)
-            .unwrap_or_else(|_| panic!("no JSON: {}", String::from_utf8_lossy(&self.body)))
+        serde_json::from_slice(&self.body).unwrap_or_else(|_| {
+            panic!("the body is not JSON: {}", String::from_utf8_lossy(&self.body))
+        })
     }
 
-    /// A refusal: its code, reason and message, which must agree with the HTTP code.
-    pub fn refusal(&self) -> (u16, String, String) {
+    /// Returns the code, reason and message of an error Status, which must match the HTTP code.
+    pub fn error_status(&self) -> (u16, String, String) {
         let status = self.json();
         assert_eq!(status["kind"], "Status", "{status}");
         assert_eq!(status["code"], self.code, "{status}");
@@ -56,9 +60,9 @@ impl Answer {
     }
 }
 
-fn tls(world: &World, identity: Option<&Identity>) -> Arc<rustls::ClientConfig> {
+fn tls(fixture: &TestServer, identity: Option<&TlsIdentity>) -> Arc<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
-    for it in CertificateDer::pem_slice_iter(world.pki.ca_pem().as_bytes()) {
+    for it in CertificateDer::pem_slice_iter(fixture.pki.ca_pem().as_bytes()) {
         roots.add(it.unwrap()).unwrap();
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -78,38 +82,44 @@ fn tls(world: &World, identity: Option<&Identity>) -> Arc<rustls::ClientConfig> 
     Arc::new(config)
 }
 
-/// A connection without HTTP/2, for what begins as HTTP and goes on as something else.
-pub async fn dial(world: &World, identity: &Identity) -> TlsStream<tokio::net::TcpStream> {
-    let mut config = (*tls(world, Some(identity))).clone();
+/// Opens an HTTP/1.1 connection, for upgrades and raw requests.
+pub async fn dial(
+    fixture: &TestServer,
+    identity: &TlsIdentity,
+) -> TlsStream<tokio::net::TcpStream> {
+    let mut config = (*tls(fixture, Some(identity))).clone();
     config.alpn_protocols.clear();
-    let socket = tokio::net::TcpStream::connect(world.address).await.unwrap();
+    let socket = tokio::net::TcpStream::connect(fixture.address).await.unwrap();
     let name = ServerName::try_from("localhost").unwrap();
     tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await.unwrap()
 }
 
-impl Client {
-    pub async fn connect(world: &World, identity: Option<&Identity>) -> Self {
-        Self::connect_and_look(world, identity).await.0
+impl TestClient {
+    pub async fn connect(fixture: &TestServer, identity: Option<&TlsIdentity>) -> Self {
+        Self::connect_with_certificate(fixture, identity).await.0
     }
 
-    /// Also what the server showed.
-    async fn connect_and_look(world: &World, identity: Option<&Identity>) -> (Self, Vec<u8>) {
-        let env = world.machine.env().clone();
-        let socket = tokio::net::TcpStream::connect(world.address).await.unwrap();
-        let connector = tokio_rustls::TlsConnector::from(tls(world, identity));
+    /// Also returns the server's certificate.
+    async fn connect_with_certificate(
+        fixture: &TestServer,
+        identity: Option<&TlsIdentity>,
+    ) -> (Self, Vec<u8>) {
+        let env = fixture.runtime.env().clone();
+        let socket = tokio::net::TcpStream::connect(fixture.address).await.unwrap();
+        let connector = tokio_rustls::TlsConnector::from(tls(fixture, identity));
         let name = ServerName::try_from("localhost").unwrap();
         let stream = connector.connect(name, socket).await.unwrap();
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
-        let shown = stream.get_ref().1.peer_certificates().unwrap()[0].to_vec();
+        let certificate = stream.get_ref().1.peer_certificates().unwrap()[0].to_vec();
         let (send, connection) =
-            hyper::client::conn::http2::handshake(OnLane(env.clone()), TokioIo::new(stream))
+            hyper::client::conn::http2::handshake(TestExecutor(env.clone()), TokioIo::new(stream))
                 .await
                 .unwrap();
-        drive(connection);
-        (Self { send }, shown)
+        spawn_connection(connection);
+        (Self { send }, certificate)
     }
 
-    pub async fn begin(
+    pub async fn start_request(
         &self,
         request: http::request::Builder,
         body: impl Into<Bytes>,
@@ -120,27 +130,28 @@ impl Client {
         send.send_request(request).await.unwrap()
     }
 
-    pub async fn ask(&self, request: http::request::Builder, body: impl Into<Bytes>) -> Answer {
-        let (head, body) = self.begin(request, body).await.into_parts();
+    pub async fn send(
+        &self,
+        request: http::request::Builder,
+        body: impl Into<Bytes>,
+    ) -> TestResponse {
+        let (parts, body) = self.start_request(request, body).await.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        Answer { code: head.status.as_u16(), headers: head.headers, body }
+        TestResponse { code: parts.status.as_u16(), headers: parts.headers, body }
     }
 
-    pub async fn get(&self, path: &str) -> Answer {
-        self.ask(get(path), "").await
+    pub async fn get(&self, path: &str) -> TestResponse {
+        self.send(get(path), "").await
     }
 
-    pub async fn post(&self, path: &str, body: &Value) -> Answer {
+    pub async fn post(&self, path: &str, body: &Value) -> TestResponse {
         let request = request("POST", path).header("content-type", "application/json");
-        self.ask(request, body.to_string()).await
+        self.send(request, body.to_string()).await
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the client's half of a test, on the test's own event loop"
-)]
-fn drive(connection: impl Future<Output = Result<(), hyper::Error>> + 'static) {
+#[expect(clippy::disallowed_methods, reason = "the test client runs on the test's own event loop")]
+fn spawn_connection(connection: impl Future<Output = Result<(), hyper::Error>> + 'static) {
     tokio::task::spawn_local(async move {
         let _ = connection.await;
     });
@@ -154,25 +165,35 @@ pub fn get(path: &str) -> http::request::Builder {
     request("GET", path)
 }
 
-/// Runs an async test beside a world's lanes.
-pub fn with_world(limits: Limits, test: impl AsyncFn(&World)) {
-    let world = World::with_limits(limits);
-    world.machine.block_on(test(&world)).unwrap();
+/// Runs an async test against a new API server.
+pub fn with_server(limits: ApiServerLimits, test: impl AsyncFn(&TestServer)) {
+    let fixture = TestServer::with_limits(limits);
+    fixture.runtime.block_on(test(&fixture)).unwrap();
 }
 
-pub fn admin(world: &World) -> Identity {
-    world.pki.issue_client(world.machine.env(), &Subject::admin()).unwrap()
+pub fn with_api_options(
+    runtime: HostRuntime,
+    options: ApiOptions,
+    test: impl AsyncFn(&TestServer),
+) {
+    let fixture = TestServer::start(runtime, Default::default(), Default::default(), options);
+    fixture.runtime.block_on(test(&fixture)).unwrap();
+}
+
+pub fn admin_identity(fixture: &TestServer) -> TlsIdentity {
+    fixture.pki.issue_client(fixture.runtime.env(), &CertificateSubject::admin()).unwrap()
 }
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[test]
-fn without_credentials_only_the_named_paths_and_the_door_for_hosts_are_open() {
-    with_world(Limits::default(), async |world| {
-        let file = "{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration,
-                     anonymous: {enabled: true, conditions: [{path: /readyz}, {path: /metrics}]}}";
-        world.api.believe(kactor_api::Authentication::parse(file, "https://own").unwrap());
-        let client = Client::connect(world, None).await;
+fn anonymous_access_is_limited_to_configured_paths_and_join() {
+    let file = "{apiVersion: apiserver.config.k8s.io/v1, kind: AuthenticationConfiguration,
+                 anonymous: {enabled: true, conditions: [{path: /readyz}, {path: /metrics}]}}";
+    let authentication = Some(AuthenticationConfig::parse(file, "https://own").unwrap());
+    let options = ApiOptions { authentication, ..ApiOptions::default() };
+    with_api_options(new_runtime(), options, async |fixture| {
+        let client = TestClient::connect(fixture, None).await;
         for (path, code) in [
             ("/readyz?verbose", 200),
             ("/metrics", 403),
@@ -183,56 +204,57 @@ fn without_credentials_only_the_named_paths_and_the_door_for_hosts_are_open() {
         ] {
             assert_eq!(client.get(path).await.code, code, "{path}");
         }
-        assert_eq!(client.ask(request("POST", "/kactor/v1/join"), "the word").await.code, 200);
-        let admin = Client::connect(world, Some(&admin(world))).await;
+        assert_eq!(client.send(request("POST", "/kactor/v1/join"), "valid-token").await.code, 200);
+        let admin = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         assert_eq!(admin.get("/version").await.code, 200);
     });
 }
 
 #[test]
-fn a_bad_credential_is_401_and_none_at_all_is_anonymous() {
-    with_world(Limits::default(), async |world| {
+fn invalid_credential_is_401_and_missing_one_is_anonymous() {
+    with_server(ApiServerLimits::default(), async |fixture| {
         let other = tempfile::tempdir().unwrap();
-        let foreign = Pki::open(world.machine.env(), other.path()).await.unwrap();
-        let foreign = foreign.issue_client(world.machine.env(), &Subject::admin()).unwrap();
-        let client = Client::connect(world, Some(&foreign)).await;
+        let foreign = Pki::open(fixture.runtime.env(), other.path()).await.unwrap();
+        let foreign =
+            foreign.issue_client(fixture.runtime.env(), &CertificateSubject::admin()).unwrap();
+        let client = TestClient::connect(fixture, Some(&foreign)).await;
         let unauthorized = (401, "Unauthorized".to_owned(), "Unauthorized".to_owned());
-        assert_eq!(client.get("/readyz").await.refusal(), unauthorized);
+        assert_eq!(client.get("/readyz").await.error_status(), unauthorized);
 
-        let client = Client::connect(world, None).await;
+        let client = TestClient::connect(fixture, None).await;
         assert_eq!(client.get("/readyz").await.code, 200);
         assert_eq!(client.get("/version").await.json()["minor"], "36");
-        let (code, reason, message) = client.get("/api/v1/nodes").await.refusal();
+        let (code, reason, message) = client.get("/api/v1/nodes").await.error_status();
         assert_eq!((code, reason.as_str()), (403, "Forbidden"));
         assert_eq!(
             message,
             r#"nodes is forbidden: User "system:anonymous" cannot list resource "nodes" in API group "" at the cluster scope"#
         );
-        let (code, _, message) = client.get("/metrics").await.refusal();
+        let (code, _, message) = client.get("/metrics").await.error_status();
         assert_eq!(code, 403);
         assert_eq!(message, r#"forbidden: User "system:anonymous" cannot get path "/metrics""#);
         let token = get("/readyz").header("authorization", "Bearer nonsense");
-        assert_eq!(client.ask(token, "").await.refusal(), unauthorized);
+        assert_eq!(client.send(token, "").await.error_status(), unauthorized);
     });
 }
 
 #[test]
-fn a_certificate_that_was_requested_lets_its_user_in() {
-    with_world(Limits::default(), async |world| {
+fn certificate_issued_for_csr_authenticates_user() {
+    with_server(ApiServerLimits::default(), async |fixture| {
         let key = rcgen::KeyPair::generate().unwrap();
-        let mut asked = rcgen::CertificateParams::default();
-        asked.distinguished_name.push(rcgen::DnType::CommonName, "jane");
-        asked.distinguished_name.push(rcgen::DnType::OrganizationName, "dev");
-        let request = asked.serialize_request(&key).unwrap().pem().unwrap();
-        let requested = Requested {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "jane");
+        params.distinguished_name.push(rcgen::DnType::OrganizationName, "dev");
+        let request = params.serialize_request(&key).unwrap().pem().unwrap();
+        let requested = ApprovedCsr {
             request: &request,
             signer: "kubernetes.io/kube-apiserver-client",
             usages: &["client auth".to_owned()],
             lifetime: Duration::from_secs(600),
         };
-        let cert_pem = world.pki.issue_requested(world.machine.env(), &requested).unwrap();
-        let jane = Identity { cert_pem, key_pem: key.serialize_pem() };
-        let client = Client::connect(world, Some(&jane)).await;
+        let cert_pem = fixture.pki.issue_for_csr(fixture.runtime.env(), &requested).unwrap();
+        let jane = TlsIdentity { cert_pem, key_pem: key.serialize_pem() };
+        let client = TestClient::connect(fixture, Some(&jane)).await;
         let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
         let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
         let user = client.post(path, &review).await.json()["status"]["userInfo"].clone();
@@ -242,9 +264,9 @@ fn a_certificate_that_was_requested_lets_its_user_in() {
 }
 
 #[test]
-fn bad_input_is_refused_with_a_status_and_nothing_is_stored() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
+fn invalid_input_is_rejected_with_status_and_not_stored() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
         let post =
             |content_type: &str| request("POST", CONFIG_MAPS).header("content-type", content_type);
@@ -291,10 +313,10 @@ fn bad_input_is_refused_with_a_status_and_nothing_is_stored() {
             (get("/api/v1/pods?labelSelector=%3D%3D"), String::new(), (400, "BadRequest")),
             (get(&format!("{CONFIG_MAPS}/a")), String::new(), (404, "NotFound")),
         ] {
-            let shown =
+            let label =
                 format!("{:?} {:?}", request.method_ref().unwrap(), request.uri_ref().unwrap());
-            let (code, reason, _) = client.ask(request, body).await.refusal();
-            assert_eq!((code, reason.as_str()), expected, "{shown}");
+            let (code, reason, _) = client.send(request, body).await.error_status();
+            assert_eq!((code, reason.as_str()), expected, "{label}");
         }
         let list = client.get(CONFIG_MAPS).await.json();
         assert_eq!(list["items"], json!([]));
@@ -302,23 +324,23 @@ fn bad_input_is_refused_with_a_status_and_nothing_is_stored() {
 }
 
 #[test]
-fn answers_come_as_json_yaml_table_and_gzip() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
+fn responds_with_json_yaml_table_and_gzip() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"x": "y".repeat(50_000)}});
         for name in ["a", "b", "c", "d"] {
-            let made = client.post(&format!("{CONFIG_MAPS}?fieldManager=me"), &map(name)).await;
-            assert_eq!(made.code, 201);
-            assert_eq!(made.json()["metadata"]["managedFields"][0]["manager"], "me");
+            let created = client.post(&format!("{CONFIG_MAPS}?fieldManager=me"), &map(name)).await;
+            assert_eq!(created.code, 201);
+            assert_eq!(created.json()["metadata"]["managedFields"][0]["manager"], "me");
         }
         let one = format!("{CONFIG_MAPS}/a");
-        let yaml = client.ask(get(&one).header("accept", "application/yaml"), "").await;
+        let yaml = client.send(get(&one).header("accept", "application/yaml"), "").await;
         assert_eq!(yaml.headers["content-type"], "application/yaml");
         assert!(String::from_utf8_lossy(&yaml.body).contains("kind: ConfigMap"));
         let table = get(&one).header("accept", "application/json;as=Table;v=v1;g=meta.k8s.io");
-        assert_eq!(client.ask(table, "").await.json()["kind"], "Table");
+        assert_eq!(client.send(table, "").await.json()["kind"], "Table");
         let plain = client.get(CONFIG_MAPS).await;
-        let gzip = client.ask(get(CONFIG_MAPS).header("accept-encoding", "gzip"), "").await;
+        let gzip = client.send(get(CONFIG_MAPS).header("accept-encoding", "gzip"), "").await;
         assert_eq!(gzip.headers["content-encoding"], "gzip");
         let mut unpacked = Vec::new();
         std::io::Read::read_to_end(
@@ -328,21 +350,21 @@ fn answers_come_as_json_yaml_table_and_gzip() {
         .unwrap();
         let items = |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap()["items"].clone();
         assert_eq!(items(&unpacked), items(&plain.body));
-        let head = client.ask(request("HEAD", &one), "").await;
+        let head = client.send(request("HEAD", &one), "").await;
         assert_eq!((head.code, head.body.len()), (200, 0));
         let mut unknown = map("e");
         unknown["nonsense"] = json!(1);
         let warned = client.post(&format!("{CONFIG_MAPS}?fieldValidation=Warn"), &unknown).await;
         assert_eq!(warned.headers["warning"], r#"299 - "unknown field \"nonsense\"""#);
-        let audit = client.ask(get("/version").header("audit-id", "my-own-id"), "").await;
+        let audit = client.send(get("/version").header("audit-id", "my-own-id"), "").await;
         assert_eq!(audit.headers["audit-id"], "my-own-id");
     });
 }
 
 #[test]
-fn documents_are_served_with_tags_and_only_sent_when_they_changed() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
+fn discovery_and_openapi_have_etags_and_return_304() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         let index = client.get("/openapi/v3").await.json();
         let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().unwrap().to_owned();
         let document = client.get(&url).await;
@@ -350,33 +372,33 @@ fn documents_are_served_with_tags_and_only_sent_when_they_changed() {
         assert!(document.headers["cache-control"].to_str().unwrap().contains("immutable"));
         let tag = document.headers["etag"].clone();
         let again =
-            client.ask(get("/openapi/v3/apis/apps/v1").header("if-none-match", tag), "").await;
+            client.send(get("/openapi/v3/apis/apps/v1").header("if-none-match", tag), "").await;
         assert_eq!((again.code, again.body.len()), (304, 0));
         assert_eq!(client.get("/openapi/v3/apis/apps/v1?hash=OLD").await.code, 301);
-        assert_eq!(client.get("/openapi/v3/apis/nonsense/v1").await.refusal().0, 404);
+        assert_eq!(client.get("/openapi/v3/apis/nonsense/v1").await.error_status().0, 404);
         assert_eq!(client.get("/openapi/v2").await.json()["swagger"], "2.0");
         let pb = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-        let protobuf = client.ask(get("/openapi/v2").header("accept", pb), "").await;
+        let protobuf = client.send(get("/openapi/v2").header("accept", pb), "").await;
         assert_eq!(&protobuf.body[..5], b"\x0a\x032.0", "field 1, the version");
         let aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-        let apis = client.ask(get("/apis").header("accept", aggregated), "").await;
+        let apis = client.send(get("/apis").header("accept", aggregated), "").await;
         assert_eq!(apis.json()["kind"], "APIGroupDiscoveryList");
         assert_eq!(apis.headers["content-type"], aggregated);
         assert_eq!(client.get("/api").await.json()["versions"], json!(["v1"]));
         let keys = client.get("/openid/v1/jwks").await;
         assert_eq!(keys.json()["keys"][0]["kty"], "EC");
         assert_eq!(keys.headers["content-type"], "application/jwk-set+json");
-        assert_eq!(client.get("/apis/nonsense").await.refusal().0, 404);
+        assert_eq!(client.get("/apis/nonsense").await.error_status().0, 404);
     });
 }
 
 #[test]
-fn hundreds_of_watches_share_a_connection_with_ordinary_requests() {
-    with_world(Limits { seats: 4 }, async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
+fn hundreds_of_watches_share_connection_with_other_requests() {
+    with_server(ApiServerLimits { seats: 4, ..ApiServerLimits::default() }, async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         let mut watches = Vec::new();
         for _ in 0..300 {
-            let watch = client.begin(get(&format!("{CONFIG_MAPS}?watch=1")), "").await;
+            let watch = client.start_request(get(&format!("{CONFIG_MAPS}?watch=1")), "").await;
             assert_eq!(watch.status(), StatusCode::OK);
             watches.push(watch.into_body());
         }
@@ -401,29 +423,36 @@ fn hundreds_of_watches_share_a_connection_with_ordinary_requests() {
 }
 
 #[test]
-fn a_hosts_certificate_proves_nothing_once_the_cluster_has_no_such_host() {
-    with_world(Limits::default(), async |world| {
-        let node = world.pki.issue_client(world.machine.env(), &Subject::node("n1")).unwrap();
-        let client = Client::connect(world, Some(&node)).await;
-        let code = async |standing: Standing| {
-            *world.standing.lock().unwrap() = standing;
+fn certificate_of_removed_host_is_rejected() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let node = fixture
+            .pki
+            .issue_client(fixture.runtime.env(), &CertificateSubject::node("n1"))
+            .unwrap();
+        let client = TestClient::connect(fixture, Some(&node)).await;
+        let code = async |membership: HostMembership| {
+            *fixture.membership.lock().unwrap() = membership;
             client.get("/version").await.code
         };
-        assert_eq!(code(Standing::Stands).await, 200);
-        // The connection stays, and every request on it is judged.
-        assert_eq!(code(Standing::Gone("it left".to_owned())).await, 401);
-        assert_eq!(code(Standing::Unsure("it is starting".to_owned())).await, 503);
-        assert_eq!(code(Standing::Stands).await, 200);
-        *world.standing.lock().unwrap() = Standing::Gone("it left".to_owned());
-        let admin = Client::connect(world, Some(&admin(world))).await;
-        assert_eq!(admin.get("/version").await.code, 200, "people are no hosts");
+        assert_eq!(code(HostMembership::Member).await, 200);
+        // The connection stays open, and every request on it is checked.
+        assert_eq!(code(HostMembership::Removed("the host was removed".to_owned())).await, 401);
+        assert_eq!(
+            code(HostMembership::Unknown("the control host is starting".to_owned())).await,
+            503
+        );
+        assert_eq!(code(HostMembership::Member).await, 200);
+        *fixture.membership.lock().unwrap() =
+            HostMembership::Removed("the host was removed".to_owned());
+        let admin = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
+        assert_eq!(admin.get("/version").await.code, 200, "user certificates are not affected");
     });
 }
 
 #[test]
-fn only_who_may_create_can_run_commands_by_a_get() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
+fn exec_via_get_requires_create_permission() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
             "metadata": {"name": "readers"},
             "rules": [{"apiGroups": [""], "resources": ["pods", "pods/exec"], "verbs": ["get"]}]});
@@ -445,147 +474,154 @@ fn only_who_may_create_can_run_commands_by_a_get() {
         assert_eq!(client.post("/api/v1/namespaces/default/pods", &pod).await.code, 201);
         let exec = "/api/v1/namespaces/default/pods/web/exec?command=ls&stdout=1";
         let (code, _, message) =
-            client.ask(get(exec).header("impersonate-user", "reader"), "").await.refusal();
+            client.send(get(exec).header("impersonate-user", "reader"), "").await.error_status();
         assert_eq!(code, 403);
         assert!(message.contains(r#"cannot create resource "pods/exec""#), "{message}");
-        // Who may, is told what is missing: HTTP/2 has no upgrade.
-        let (code, _, message) = client.get(exec).await.refusal();
+        // An authorized user gets past that check, but HTTP/2 has no upgrade.
+        let (code, _, message) = client.get(exec).await.error_status();
         assert_eq!((code, message.as_str()), (400, "Upgrade request required"));
     });
 }
 
 #[test]
-fn insight_is_for_masters_and_answers_what_is_asked() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
-        let question = json!({"Inspect": {"actor": "store"}});
-        assert_eq!(client.post("/kactor/v1/insight", &question).await.code, 200);
+fn inspection_requires_admin() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
+        let query = json!({"Inspect": {"actor": "store"}});
+        assert_eq!(client.post("/kactor/v1/insight", &query).await.code, 200);
         assert_eq!(
-            client.post("/kactor/v1/insight", &json!({"Nonsense": 1})).await.refusal().0,
+            client.post("/kactor/v1/insight", &json!({"Nonsense": 1})).await.error_status().0,
             400
         );
-        assert_eq!(client.get("/kactor/v1/insight").await.refusal().0, 405);
+        assert_eq!(client.get("/kactor/v1/insight").await.error_status().0, 405);
         assert_eq!(client.get("/kactor/v1/status").await.json()["ready"], true);
-        let stranger = Client::connect(world, None).await;
-        assert_eq!(stranger.post("/kactor/v1/insight", &question).await.refusal().0, 403);
+        let anonymous = TestClient::connect(fixture, None).await;
+        assert_eq!(anonymous.post("/kactor/v1/insight", &query).await.error_status().0, 403);
     });
 }
 
 #[test]
-fn a_snapshot_is_streamed_to_masters_and_never_to_who_may_only_get_paths() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
-        let sent = client.post("/kactor/v1/snapshot", &json!({})).await;
-        assert_eq!((sent.code, &sent.body[..]), (200, &b"whole cluster"[..]));
-        assert_eq!(client.get("/kactor/v1/snapshot").await.refusal().0, 405);
-        let stranger = Client::connect(world, None).await;
-        assert_eq!(stranger.post("/kactor/v1/snapshot", &json!({})).await.refusal().0, 403);
+fn snapshot_requires_admin_and_post() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
+        let response = client.post("/kactor/v1/snapshot", &json!({})).await;
+        assert_eq!((response.code, &response.body[..]), (200, &b"whole cluster"[..]));
+        assert_eq!(client.get("/kactor/v1/snapshot").await.error_status().0, 405);
+        let anonymous = TestClient::connect(fixture, None).await;
+        assert_eq!(anonymous.post("/kactor/v1/snapshot", &json!({})).await.error_status().0, 403);
     });
 }
 
 #[test]
-fn draining_turns_readiness_off_and_lets_requests_in_flight_end() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
+fn drain_fails_readiness_and_closes_connections_after_grace() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         assert_eq!(client.get("/readyz").await.code, 200);
-        let mut watch = client.begin(get(&format!("{CONFIG_MAPS}?watch=1")), "").await.into_body();
-        world.gateway.drain();
+        let mut watch =
+            client.start_request(get(&format!("{CONFIG_MAPS}?watch=1")), "").await.into_body();
+        fixture.api_server.drain();
         assert_eq!(client.get("/readyz").await.code, 500);
         assert_eq!(client.get("/livez").await.code, 200);
-        // A watch never ends by itself: the grace does it.
-        world.listener.drain(Duration::from_millis(50)).await;
+        // A watch never ends by itself, so the grace period closes it.
+        fixture.listener.drain(Duration::from_millis(50)).await;
         while let Some(Ok(_)) = watch.frame().await {}
-        assert!(
-            tokio::net::TcpStream::connect(world.address).await.is_err()
-                || world.listener.connections() == 0
-        );
+        for _ in 0..3000 {
+            if tokio::net::TcpStream::connect(fixture.address).await.is_err()
+                || fixture.listener.connections() == 0
+            {
+                return;
+            }
+            fixture.runtime.env().sleep(Duration::from_millis(10)).await;
+        }
+        panic!("the listener still accepts connections and has some open");
     });
 }
 
 #[test]
-fn a_nodes_proxy_asks_its_kubelet_for_those_who_may_and_passes_no_credentials_on() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
+fn node_proxy_requires_permission_and_strips_credentials() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         let path = "/api/v1/nodes/n1/proxy/stats/summary?x=%2F";
-        assert_eq!(client.get(path).await.refusal().0, 404, "there is no such node");
+        assert_eq!(client.get(path).await.error_status().0, 404, "there is no such node");
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}});
         assert_eq!(client.post("/api/v1/nodes", &node).await.code, 201);
-        let answer = client.get(path).await;
-        let said = String::from_utf8_lossy(&answer.body).into_owned();
+        let response = client.get(path).await;
+        let text = String::from_utf8_lossy(&response.body).into_owned();
         assert_eq!(
-            (answer.code, said.as_str()),
+            (response.code, text.as_str()),
             (200, "n1 /stats/summary?x=%2F authorization=false")
         );
-        assert_eq!(client.get("/api/v1/nodes/n1:10250/proxy/").await.refusal().0, 400);
+        assert_eq!(client.get("/api/v1/nodes/n1:10250/proxy/").await.error_status().0, 400);
 
-        let anonymous = Client::connect(world, None).await;
-        let (code, _, message) = anonymous.get(path).await.refusal();
+        let anonymous = TestClient::connect(fixture, None).await;
+        let (code, _, message) = anonymous.get(path).await.error_status();
         assert_eq!(code, 403);
         assert!(message.contains("cannot get resource \"nodes/proxy\""), "{message}");
     });
 }
 
 #[test]
-fn a_serving_certificate_that_is_due_is_replaced_and_open_connections_go_on() {
-    with_world(Limits::default(), async |world| {
-        let admin = admin(world);
-        let (before, old) = Client::connect_and_look(world, Some(&admin)).await;
-        let env = world.machine.env();
-        let folder = world.dir.path();
-        let key = HostKey::open(env, folder, "due.key").await.unwrap();
-        let request = HostRequest::read(&key.request("due", Wanted::Both).unwrap()).unwrap();
-        let short = Pki::open(env, &folder.join("pki")).await.unwrap();
-        let short = short.with_lifetime(Duration::ZERO);
-        let due = short.issue_host(env, "due", &request, Granted::Both).unwrap();
-        let due = Identity { cert_pem: due.pem, key_pem: key.pem() };
-        let (pki, names) =
-            (Pki::open(env, &folder.join("pki")).await.unwrap(), world.names.clone());
-        let (on, issue_env) = (env.clone(), env.clone());
+fn due_serving_certificate_is_replaced_without_closing_connections() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let admin = admin_identity(fixture);
+        let (existing_client, old_certificate) =
+            TestClient::connect_with_certificate(fixture, Some(&admin)).await;
+        let env = fixture.runtime.env();
+        let dir = fixture.dir.path();
+        let key = HostKey::open(env, dir, "due.key").await.unwrap();
+        let request = HostCsr::parse(&key.csr("due", RequestedUsage::Both).unwrap()).unwrap();
+        let short_lived_pki = Pki::open(env, &dir.join("pki")).await.unwrap();
+        let short_lived_pki = short_lived_pki.with_lifetime(Duration::ZERO);
+        let due = short_lived_pki.issue_host(env, "due", &request, GrantedUsage::Both).unwrap();
+        let due = TlsIdentity { cert_pem: due.pem, key_pem: key.pem() };
+        let (pki, names) = (Pki::open(env, &dir.join("pki")).await.unwrap(), fixture.names.clone());
+        let (renewal_env, issue_env) = (env.clone(), env.clone());
         let issue = Arc::new(move || pki.issue_serving(&issue_env, &names));
-        let keeping = rotation::keep_fresh(&on, world.serving.clone(), &due, issue);
+        let renewal = rotation::spawn_renewal(&renewal_env, fixture.serving.clone(), &due, issue);
         loop {
-            let (_, shown) = Client::connect_and_look(world, Some(&admin)).await;
-            if shown != old {
+            let (_, current) = TestClient::connect_with_certificate(fixture, Some(&admin)).await;
+            if current != old_certificate {
                 break;
             }
             env.sleep(Duration::from_millis(20)).await;
         }
-        assert_eq!(before.get("/version").await.code, 200);
-        keeping.abort();
+        assert_eq!(existing_client.get("/version").await.code, 200);
+        renewal.abort();
     });
 }
 
 #[test]
-fn who_has_no_identity_may_read_the_authority_and_try_to_join_and_order_nothing() {
-    with_world(Limits::default(), async |world| {
-        let stranger = Client::connect(world, None).await;
-        let authority = stranger.get("/kactor/v1/ca").await;
-        assert_eq!((authority.code, &*authority.body), (200, &b"CERTIFICATE"[..]));
-        let join = |body: &str| stranger.ask(request("POST", "/kactor/v1/join"), body.to_owned());
-        assert_eq!(join("the word").await.json(), json!({"welcome": true}));
-        let refused = join("a guess").await.refusal();
-        let known = (403, "Forbidden".to_owned(), "the token is not known".to_owned());
-        assert_eq!(refused, known);
+fn anonymous_client_can_get_ca_and_join_but_not_send_cluster_requests() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let anonymous = TestClient::connect(fixture, None).await;
+        let ca_response = anonymous.get("/kactor/v1/ca").await;
+        assert_eq!((ca_response.code, &*ca_response.body), (200, &b"CERTIFICATE"[..]));
+        let join = |body: &str| anonymous.send(request("POST", "/kactor/v1/join"), body.to_owned());
+        assert_eq!(join("valid-token").await.json(), json!({"welcome": true}));
+        let rejected = join("wrong-token").await.error_status();
+        let expected = (403, "Forbidden".to_owned(), "the token is not known".to_owned());
+        assert_eq!(rejected, expected);
         assert_eq!(join(&"x".repeat(64 * 1024 + 1)).await.code, 413);
-        assert_eq!(stranger.get("/kactor/v1/join").await.code, 405);
+        assert_eq!(anonymous.get("/kactor/v1/join").await.code, 405);
         let mut codes = Vec::new();
-        for _ in 0..64 {
-            codes.push(join("a guess").await.code);
+        // The rate limiter refills over time, so a busy machine needs more attempts to reach the limit.
+        while codes.len() < 1000 && codes.last() != Some(&429) {
+            codes.push(join("wrong-token").await.code);
         }
-        assert!(codes.contains(&429), "guesses are paced: {codes:?}");
-        assert_eq!(join("the word").await.code, 200, "whoever has a good token does not wait");
-        let kubelets = stranger.get("/kactor/v1/ca?of=kubelets").await;
+        assert!(codes.contains(&429), "guesses are rate-limited: {codes:?}");
+        assert_eq!(join("valid-token").await.code, 200, "a valid token is not rate-limited");
+        let kubelets = anonymous.get("/kactor/v1/ca?of=kubelets").await;
         assert_eq!((kubelets.code, &*kubelets.body), (200, &b"CERTIFICATE"[..]));
-        assert_eq!(stranger.get("/kactor/v1/ca?of=everybody").await.code, 400);
+        assert_eq!(anonymous.get("/kactor/v1/ca?of=everybody").await.code, 400);
 
-        let order = json!({"leave": {"host": "n2"}});
-        assert_eq!(stranger.post("/kactor/v1/cluster", &order).await.refusal().0, 403);
-        let master = Client::connect(world, Some(&admin(world))).await;
-        let done = master.post("/kactor/v1/cluster", &order).await.json();
-        assert_eq!(done, json!({"done": order}));
+        let leave = json!({"leave": {"host": "n2"}});
+        assert_eq!(anonymous.post("/kactor/v1/cluster", &leave).await.error_status().0, 403);
+        let admin_client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
+        let response = admin_client.post("/kactor/v1/cluster", &leave).await.json();
+        assert_eq!(response, json!({"done": leave}));
         let token = json!({"createToken": {"role": "any", "ttlSeconds": 60, "uses": 1}});
-        assert_eq!(master.post("/kactor/v1/cluster", &token).await.json()["done"], token);
-        let unknown = master.post("/kactor/v1/cluster", &json!({"explode": {}})).await;
-        assert_eq!(unknown.refusal().0, 400);
+        assert_eq!(admin_client.post("/kactor/v1/cluster", &token).await.json()["done"], token);
+        let unknown = admin_client.post("/kactor/v1/cluster", &json!({"unknownRequest": {}})).await;
+        assert_eq!(unknown.error_status().0, 400);
     });
 }

@@ -1,19 +1,20 @@
-//! Stock kubectls, the oldest and the newest that are here, against the gateway.
+//! Runs the oldest and newest available stock kubectl against the API server.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use kactor_gateway::Subject;
+use kactor_gateway::CertificateSubject;
 use serde_json::Value;
 
-use crate::world::World;
+use crate::fixture::TestServer;
 
-/// `kubectl.1.27` or `kubectl-v1.27.4` in the folder `KUBECTLS`, else beside PATH's kubectl; oldest and newest.
+/// Finds the oldest and newest binaries named like `kubectl.1.27` or `kubectl-v1.27.4`, in the directory `KUBECTLS` or
+/// else next to the kubectl in PATH.
 fn kubectls() -> Vec<PathBuf> {
-    let folder = match std::env::var_os("KUBECTLS") {
-        Some(folder) => PathBuf::from(folder),
-        None => match on_path() {
+    let dir = match std::env::var_os("KUBECTLS") {
+        Some(dir) => PathBuf::from(dir),
+        None => match kubectl_in_path() {
             Some(kubectl) => kubectl.canonicalize().unwrap().parent().unwrap().to_path_buf(),
             None => PathBuf::from("/nonexistent"),
         },
@@ -24,51 +25,50 @@ fn kubectls() -> Vec<PathBuf> {
         let (_, after) = rest.split_once("1.")?;
         after.chars().take_while(char::is_ascii_digit).collect::<String>().parse().ok()
     };
-    let mut found: Vec<(u32, PathBuf)> = std::fs::read_dir(folder)
+    let mut versions: Vec<(u32, PathBuf)> = std::fs::read_dir(dir)
         .into_iter()
         .flatten()
         .filter_map(|it| it.ok().map(|it| it.path()))
         .filter_map(|it| minor(&it).map(|minor| (minor, it)))
         .collect();
-    found.sort();
-    let all: Vec<PathBuf> = found.into_iter().map(|(_, path)| path).collect();
-    match all.as_slice() {
-        [] => on_path().into_iter().collect(),
+    versions.sort();
+    let binaries: Vec<PathBuf> = versions.into_iter().map(|(_, path)| path).collect();
+    match binaries.as_slice() {
+        [] => kubectl_in_path().into_iter().collect(),
         [one] => vec![one.clone()],
         [oldest, .., newest] => vec![oldest.clone(), newest.clone()],
     }
 }
 
-fn on_path() -> Option<PathBuf> {
+fn kubectl_in_path() -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|it| it.join("kubectl")).find(|it| it.exists())
 }
 
-/// Runs the test with each kubectl, on a world of its own. Without one it says so, or fails where CI demands it.
-fn with_each(test: impl Fn(&Kubectl)) {
-    let all = kubectls();
-    if all.is_empty() {
-        let demanded = std::env::var("KACTOR_E2E").is_ok_and(|it| it == "1");
-        assert!(!demanded, "KACTOR_E2E=1 and there is no kubectl in KUBECTLS or PATH");
-        println!("skipped: there is no kubectl in the folder KUBECTLS or in PATH");
-        return;
+/// Runs the test with each kubectl, each against a new API server. Without any kubectl it reports a skip, or fails if
+/// CI requires them.
+fn with_each_kubectl(test: impl Fn(&Kubectl)) {
+    let binaries = kubectls();
+    if binaries.is_empty() {
+        return kactor_skip::skip("no kubectl found in the directory KUBECTLS or in PATH");
     }
-    for program in all {
-        let world = World::new();
-        let kubectl = Kubectl { config: world.kubeconfig(&Subject::admin()), program, world };
-        println!("with {}", kubectl.program.display());
-        kubectl.give("apiVersion: v1\nkind: ServiceAccount\nmetadata: {name: default}\n");
+    for binary in binaries {
+        let fixture = TestServer::new();
+        let kubectl =
+            Kubectl { config: fixture.kubeconfig(&CertificateSubject::admin()), binary, fixture };
+        println!("with {}", kubectl.binary.display());
+        kubectl.apply("apiVersion: v1\nkind: ServiceAccount\nmetadata: {name: default}\n");
         test(&kubectl);
     }
 }
 
 struct Kubectl {
-    program: PathBuf,
+    binary: PathBuf,
     config: PathBuf,
-    world: World,
+    fixture: TestServer,
 }
 
-struct Answer {
+struct KubectlOutput {
     code: i32,
     stdout: String,
     stderr: String,
@@ -76,12 +76,12 @@ struct Answer {
 
 impl Kubectl {
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(&self.binary);
         command
             .arg("--kubeconfig")
             .arg(&self.config)
             .args(args)
-            .env("HOME", self.world.dir.path())
+            .env("HOME", self.fixture.dir.path())
             .env_remove("KUBECONFIG")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -89,22 +89,22 @@ impl Kubectl {
         command
     }
 
-    fn run(&self, args: &[&str]) -> Answer {
+    fn run(&self, args: &[&str]) -> KubectlOutput {
         self.run_with(args, "")
     }
 
-    fn run_with(&self, args: &[&str], input: &str) -> Answer {
+    fn run_with(&self, args: &[&str], input: &str) -> KubectlOutput {
         let mut child = self.command(args).stdin(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
         let output = child.wait_with_output().unwrap();
-        Answer {
+        KubectlOutput {
             code: output.status.code().unwrap_or(-1),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
         }
     }
 
-    /// Runs and expects success; answers stdout.
+    /// Runs kubectl, asserts success and returns stdout.
     #[track_caller]
     fn ok(&self, args: &[&str]) -> String {
         self.ok_with(args, "")
@@ -112,13 +112,13 @@ impl Kubectl {
 
     #[track_caller]
     fn ok_with(&self, args: &[&str], input: &str) -> String {
-        let answer = self.run_with(args, input);
-        assert_eq!(answer.code, 0, "kubectl {args:?}\n{}\n{}", answer.stdout, answer.stderr);
-        answer.stdout
+        let result = self.run_with(args, input);
+        assert_eq!(result.code, 0, "kubectl {args:?}\n{}\n{}", result.stdout, result.stderr);
+        result.stdout
     }
 
     #[track_caller]
-    fn give(&self, manifest: &str) -> String {
+    fn apply(&self, manifest: &str) -> String {
         self.ok_with(&["apply", "-f", "-"], manifest)
     }
 
@@ -127,16 +127,16 @@ impl Kubectl {
         serde_json::from_str(&self.ok(&args)).unwrap()
     }
 
-    /// Runs on; killed when dropped.
-    fn start(&self, args: &[&str]) -> Running {
+    /// Starts kubectl in the background. It is killed when the result is dropped.
+    fn start(&self, args: &[&str]) -> KubectlProcess {
         let mut child = self.command(args).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap());
-        Running { child, lines }
+        KubectlProcess { child, lines }
     }
 
-    /// A pod on a node, Running; there is no agent here that would bring it there.
-    fn pod(&self, name: &str) {
-        self.give(&format!(
+    /// Creates a Running pod on a node. There is no agent here, so the status is set directly.
+    fn create_running_pod(&self, name: &str) {
+        self.apply(&format!(
             "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  nodeName: n1\n  containers:\n  - {{name: app, image: demo}}\n"
         ));
         let path = format!("/api/v1/namespaces/default/pods/{name}/status");
@@ -149,22 +149,22 @@ impl Kubectl {
     }
 }
 
-struct Running {
+struct KubectlProcess {
     child: Child,
     lines: BufReader<ChildStdout>,
 }
 
-impl Running {
-    /// The next line that holds `text`; fails when the program ends before.
+impl KubectlProcess {
+    /// Returns the next line that contains `text`. Panics if the process exits first.
     #[track_caller]
-    fn until(&mut self, text: &str) -> String {
+    fn wait_for_line(&mut self, text: &str) -> String {
         let mut seen = String::new();
         loop {
             let mut line = String::new();
             if self.lines.read_line(&mut line).unwrap() == 0 {
                 let mut errors = String::new();
                 let _ = self.child.stderr.take().unwrap().read_to_string(&mut errors);
-                panic!("{text:?} never came; seen:\n{seen}\n{errors}");
+                panic!("{text:?} never appeared; output so far:\n{seen}\n{errors}");
             }
             if line.contains(text) {
                 return line;
@@ -174,24 +174,27 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for KubectlProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-const CONFIG: &str =
+const CONFIG_MAP: &str =
     "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c, labels: {a: b}}\ndata: {x: '1'}\n";
 
 #[test]
-fn objects_are_applied_read_in_every_form_and_deleted() {
-    with_each(|kubectl| {
-        assert_eq!(kubectl.give(CONFIG).trim(), "configmap/c created");
-        assert_eq!(kubectl.give(CONFIG).trim(), "configmap/c unchanged");
-        assert_eq!(kubectl.give(&CONFIG.replace("'1'", "'2'")).trim(), "configmap/c configured");
-        let server_side =
-            kubectl.ok_with(&["apply", "--server-side", "-f", "-"], &CONFIG.replace("'1'", "'3'"));
+fn apply_get_and_delete_objects() {
+    with_each_kubectl(|kubectl| {
+        assert_eq!(kubectl.apply(CONFIG_MAP).trim(), "configmap/c created");
+        assert_eq!(kubectl.apply(CONFIG_MAP).trim(), "configmap/c unchanged");
+        assert_eq!(
+            kubectl.apply(&CONFIG_MAP.replace("'1'", "'2'")).trim(),
+            "configmap/c configured"
+        );
+        let server_side = kubectl
+            .ok_with(&["apply", "--server-side", "-f", "-"], &CONFIG_MAP.replace("'1'", "'3'"));
         assert_eq!(server_side.trim(), "configmap/c serverside-applied");
         assert_eq!(kubectl.json(&["get", "configmap", "c"])["data"]["x"], "3");
         let table = kubectl.ok(&["get", "cm", "c", "-o", "wide"]);
@@ -203,19 +206,27 @@ fn objects_are_applied_read_in_every_form_and_deleted() {
         assert_eq!(kubectl.ok(&["get", "cm", "-l", "a=b", "-o", "name"]).trim(), "configmap/c");
         let created = kubectl.ok(&["create", "configmap", "d", "--from-literal=y=1"]);
         assert_eq!(created.trim(), "configmap/d created");
-        let again = kubectl.run(&["create", "configmap", "d"]);
-        assert_eq!(again.code, 1);
-        assert!(again.stderr.contains("configmaps \"d\" already exists"), "{}", again.stderr);
+        let duplicate = kubectl.run(&["create", "configmap", "d"]);
+        assert_eq!(duplicate.code, 1);
+        assert!(
+            duplicate.stderr.contains("configmaps \"d\" already exists"),
+            "{}",
+            duplicate.stderr
+        );
         assert_eq!(kubectl.ok(&["delete", "cm", "c"]).trim(), "configmap \"c\" deleted");
-        let gone = kubectl.run(&["get", "cm", "c"]);
-        assert!(gone.stderr.contains("(NotFound): configmaps \"c\" not found"), "{}", gone.stderr);
+        let deleted = kubectl.run(&["get", "cm", "c"]);
+        assert!(
+            deleted.stderr.contains("(NotFound): configmaps \"c\" not found"),
+            "{}",
+            deleted.stderr
+        );
     });
 }
 
 #[test]
-fn the_three_patches_change_what_they_say() {
-    with_each(|kubectl| {
-        kubectl.pod("web");
+fn merge_json_and_strategic_patches_apply() {
+    with_each_kubectl(|kubectl| {
+        kubectl.create_running_pod("web");
         for (kind, patch, path, expected) in [
             ("merge", r#"{"metadata":{"labels":{"m":"1"}}}"#, "/metadata/labels/m", "1"),
             (
@@ -235,7 +246,7 @@ fn the_three_patches_change_what_they_say() {
             let pod = kubectl.json(&["get", "pod", "web"]);
             assert_eq!(pod.pointer(path).and_then(Value::as_str), Some(expected), "{kind}");
         }
-        let refused = kubectl.run(&[
+        let rejected = kubectl.run(&[
             "patch",
             "pod",
             "web",
@@ -244,28 +255,28 @@ fn the_three_patches_change_what_they_say() {
             "-p",
             r#"{"spec":{"nodeName":"n2"}}"#,
         ]);
-        assert!(refused.stderr.contains("is invalid"), "{}", refused.stderr);
+        assert!(rejected.stderr.contains("is invalid"), "{}", rejected.stderr);
     });
 }
 
 #[test]
-fn a_watch_tells_of_changes_as_they_happen() {
-    with_each(|kubectl| {
-        kubectl.give(CONFIG);
+fn watch_reports_changes() {
+    with_each_kubectl(|kubectl| {
+        kubectl.apply(CONFIG_MAP);
         let mut watch = kubectl.start(&["get", "configmaps", "-w", "--output-watch-events"]);
-        watch.until("ADDED");
+        watch.wait_for_line("ADDED");
         kubectl.ok(&["create", "configmap", "fresh"]);
-        assert!(watch.until("fresh").starts_with("ADDED"));
+        assert!(watch.wait_for_line("fresh").starts_with("ADDED"));
         kubectl.ok(&["label", "configmap", "fresh", "a=b"]);
-        assert!(watch.until("fresh").starts_with("MODIFIED"));
+        assert!(watch.wait_for_line("fresh").starts_with("MODIFIED"));
         kubectl.ok(&["delete", "configmap", "fresh"]);
-        assert!(watch.until("fresh").starts_with("DELETED"));
+        assert!(watch.wait_for_line("fresh").starts_with("DELETED"));
     });
 }
 
 #[test]
-fn the_api_describes_itself() {
-    with_each(|kubectl| {
+fn discovery_explain_and_version_work() {
+    with_each_kubectl(|kubectl| {
         let resources = kubectl.ok(&["api-resources", "-o", "wide"]);
         for row in ["pods", "deployments", "configmaps", "clusterrolebindings"] {
             assert!(resources.lines().any(|it| it.starts_with(row)), "{row} not in\n{resources}");
@@ -287,31 +298,31 @@ fn the_api_describes_itself() {
 }
 
 #[test]
-fn rights_are_checked_for_users_tokens_and_impersonation() {
-    with_each(|kubectl| {
+fn authorizes_users_tokens_and_impersonation() {
+    with_each_kubectl(|kubectl| {
         assert_eq!(kubectl.ok(&["auth", "can-i", "create", "pods"]).trim(), "yes");
         let nobody = kubectl.run(&["auth", "can-i", "create", "pods", "--as", "nobody"]);
         assert_eq!((nobody.code, nobody.stdout.trim()), (1, "no"));
-        let refused = kubectl.run(&["get", "pods", "--as", "nobody"]);
+        let rejected = kubectl.run(&["get", "pods", "--as", "nobody"]);
         assert!(
-            refused.stderr.contains(
+            rejected.stderr.contains(
                 r#"pods is forbidden: User "nobody" cannot list resource "pods" in API group "" in the namespace "default""#
             ),
             "{}",
-            refused.stderr
+            rejected.stderr
         );
         let token = kubectl.ok(&["create", "token", "default"]);
         assert_eq!(token.trim().split('.').count(), 3, "{token}");
-        let bare = kubectl.world.dir.path().join("bare");
-        let server = format!("https://{}", kubectl.world.address);
-        let ca = kubectl.world.dir.path().join("pki/ca.crt");
-        std::fs::write(&bare, "apiVersion: v1\nkind: Config\n").unwrap();
-        let output = Command::new(&kubectl.program)
+        let empty_kubeconfig = kubectl.fixture.dir.path().join("empty.kubeconfig");
+        let server = format!("https://{}", kubectl.fixture.address);
+        let ca = kubectl.fixture.dir.path().join("pki/ca.crt");
+        std::fs::write(&empty_kubeconfig, "apiVersion: v1\nkind: Config\n").unwrap();
+        let output = Command::new(&kubectl.binary)
             .args(["get", "pods", "--server", &server, "--token", token.trim()])
             .arg("--certificate-authority")
             .arg(&ca)
             .arg("--kubeconfig")
-            .arg(&bare)
+            .arg(&empty_kubeconfig)
             .output()
             .unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -321,7 +332,7 @@ fn rights_are_checked_for_users_tokens_and_impersonation() {
         );
         let strict = kubectl.run_with(
             &["apply", "--validate=strict", "-f", "-"],
-            &CONFIG.replace("\ndata:", "\nnonsense: 1\ndata:"),
+            &CONFIG_MAP.replace("\ndata:", "\nnonsense: 1\ndata:"),
         );
         assert_eq!(strict.code, 1);
         assert!(strict.stderr.contains("unknown field \"nonsense\""), "{}", strict.stderr);
@@ -330,8 +341,8 @@ fn rights_are_checked_for_users_tokens_and_impersonation() {
 
 #[test]
 fn logs_exec_attach_and_port_forward_reach_the_node() {
-    with_each(|kubectl| {
-        kubectl.pod("web");
+    with_each_kubectl(|kubectl| {
+        kubectl.create_running_pod("web");
         assert_eq!(kubectl.ok(&["logs", "web"]), "line 0\nline 1\nline 2\n");
         assert_eq!(kubectl.ok(&["logs", "web", "--tail=1"]), "line 2\n");
         let previous = kubectl.run(&["logs", "web", "--previous"]);
@@ -348,14 +359,14 @@ fn logs_exec_attach_and_port_forward_reach_the_node() {
         assert!(failed.stderr.contains("about to fail"), "{}", failed.stderr);
         assert!(kubectl.ok(&["attach", "web"]).contains("attached"));
         let mut forward = kubectl.start(&["port-forward", "pod/web", ":80"]);
-        let line = forward.until("Forwarding from 127.0.0.1:");
+        let line = forward.wait_for_line("Forwarding from 127.0.0.1:");
         let port = line.split("127.0.0.1:").nth(1).unwrap().split(' ').next().unwrap();
         for _ in 0..3 {
             let mut socket = std::net::TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();
             socket.write_all(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n").unwrap();
-            let mut answer = String::new();
-            socket.read_to_string(&mut answer).unwrap();
-            assert!(answer.ends_with("hello"), "{answer}");
+            let mut result = String::new();
+            socket.read_to_string(&mut result).unwrap();
+            assert!(result.ends_with("hello"), "{result}");
         }
     });
 }

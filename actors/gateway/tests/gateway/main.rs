@@ -1,16 +1,18 @@
-//! The gateway from outside: real connections, real kubectls, an API on a store in memory, a node that pretends.
+//! Black-box tests of the API server's HTTP layer: real connections and real kubectl binaries, against an API with an
+//! in-memory store and a simulated node.
 
-#![expect(clippy::unwrap_used, reason = "a test's helper fails its test")]
+#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
 
+mod aggregated;
 mod audit;
-mod definitions;
-mod delegates;
+mod crds;
 mod fairness;
+mod fixture;
 mod http;
+mod kubeconfig_webhooks;
 mod kubectl;
+mod limits;
 mod node;
 mod protobuf;
 mod proxy;
-mod remotes;
 mod usage;
-mod world;

@@ -1,4 +1,4 @@
-//! A node that pretends: `cat` echoes, `exit N` ends with N, everything else prints its words.
+//! A fake node: `cat` echoes its input, `exit N` exits with N, and any other command prints its arguments.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -8,27 +8,28 @@ use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt};
 use kactor_protocol::time::Timestamp;
-use kactor_runtime::env::{Env, Lane};
+use kactor_runtime::env::{Env, Executor};
 use kactor_streams::{
-    AttachRequest, BoxFuture, ContainerEnd, ContainerStreams, ExecRequest, LogRequest, NodeStreams,
-    Outcome, Output, PortConnection, PortEnd, PortForwardRequest, StreamError,
+    AttachRequest, BoxFuture, CommandOutcome, ContainerOutput, ContainerSideStreams,
+    ContainerStreams, DialRequest, ExecRequest, LogRequest, NodeStreams, PortConnection,
+    PortForwardRequest, PortSideStreams, StreamError,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-pub struct PretendNode {
+pub struct FakeNode {
     pub env: Env,
-    /// A program of the test's own, behind port 443.
+    /// A server started by the test, reachable on port 443.
     pub server: Arc<Mutex<Option<SocketAddr>>>,
 }
 
-impl NodeStreams for PretendNode {
+impl NodeStreams for FakeNode {
     fn open_exec(
         &self,
         request: ExecRequest,
     ) -> BoxFuture<'_, Result<ContainerStreams, StreamError>> {
-        let (streams, end) = ContainerStreams::pair();
-        self.env.spawn(Lane::Node, run(request.command, end));
+        let (streams, container_side) = ContainerStreams::pair();
+        self.env.spawn(Executor::Node, run_command(request.command, container_side));
         Box::pin(async { Ok(streams) })
     }
 
@@ -36,8 +37,8 @@ impl NodeStreams for PretendNode {
         &self,
         _: AttachRequest,
     ) -> BoxFuture<'_, Result<ContainerStreams, StreamError>> {
-        let (streams, end) = ContainerStreams::pair();
-        self.env.spawn(Lane::Node, run(vec!["attached".to_owned()], end));
+        let (streams, container_side) = ContainerStreams::pair();
+        self.env.spawn(Executor::Node, run_command(vec!["attached".to_owned()], container_side));
         Box::pin(async { Ok(streams) })
     }
 
@@ -47,23 +48,35 @@ impl NodeStreams for PretendNode {
     ) -> BoxFuture<'_, Result<PortConnection, StreamError>> {
         let server = *self.server.lock().unwrap();
         if let Some(server) = server.filter(|_| request.port == 443) {
-            let (connection, end) = PortConnection::pair();
-            self.env.spawn(Lane::Node, lead(server, end));
+            let (connection, port_side) = PortConnection::pair();
+            self.env.spawn(Executor::Node, relay(server, port_side));
             return Box::pin(async { Ok(connection) });
         }
         if request.port != 80 {
-            let why = StreamError::Failed("connection refused".to_owned());
-            return Box::pin(async { Err(why) });
+            let error = StreamError::Failed("connection refused".to_owned());
+            return Box::pin(async { Err(error) });
         }
-        let (connection, end) = PortConnection::pair();
-        self.env.spawn(Lane::Node, greet(end));
+        let (connection, port_side) = PortConnection::pair();
+        self.env.spawn(Executor::Node, serve_http(port_side));
         Box::pin(async { Ok(connection) })
     }
 
-    /// Half of a processor is used. Else it says the path that it was asked for, and who it thinks asks.
+    /// Pods listen on their IP addresses as well as on their loopback.
+    fn open_dial(
+        &self,
+        request: DialRequest,
+    ) -> BoxFuture<'_, Result<PortConnection, StreamError>> {
+        assert!(!request.address.ip().is_loopback(), "{request:?}");
+        self.open_port_forward(PortForwardRequest {
+            target: request.target,
+            port: request.address.port(),
+        })
+    }
+
+    /// Reports half a CPU in use. For other paths it echoes the path and whether credentials were forwarded.
     fn open_kubelet(&self, node: String) -> BoxFuture<'_, Result<PortConnection, StreamError>> {
-        let (connection, end) = PortConnection::pair();
-        self.env.spawn(Lane::Node, kubelet(node, self.env.wall(), end));
+        let (connection, port_side) = PortConnection::pair();
+        self.env.spawn(Executor::Node, serve_kubelet(node, self.env.wall(), port_side));
         Box::pin(async { Ok(connection) })
     }
 
@@ -72,55 +85,61 @@ impl NodeStreams for PretendNode {
         request: LogRequest,
     ) -> BoxFuture<'_, Result<mpsc::Receiver<Result<Bytes, StreamError>>, StreamError>> {
         if request.previous {
-            let why =
+            let error =
                 format!("previous terminated container {:?} not found", request.target.container);
-            return Box::pin(async { Err(StreamError::BadRequest(why)) });
+            return Box::pin(async { Err(StreamError::BadRequest(error)) });
         }
         let (mut sender, receiver) = mpsc::channel(4);
         let n_lines = request.tail_lines.unwrap_or(3).min(3);
-        self.env.spawn(Lane::Node, async move {
+        self.env.spawn(Executor::Node, async move {
             for line in 3 - n_lines..3 {
                 let _ = sender.send(Ok(Bytes::from(format!("line {line}\n")))).await;
+            }
+            if request.follow {
+                std::future::pending::<()>().await;
             }
         });
         Box::pin(async { Ok(receiver) })
     }
 }
 
-async fn run(command: Vec<String>, mut end: ContainerEnd) {
-    let words: Vec<&str> = command.iter().map(String::as_str).collect();
+async fn run_command(command: Vec<String>, mut container_side: ContainerSideStreams) {
+    let args: Vec<&str> = command.iter().map(String::as_str).collect();
     let mut code = 0;
-    match words.as_slice() {
+    match args.as_slice() {
         ["cat"] => {
-            while let Some(bytes) = end.stdin.next().await {
-                let _ = end.output.send(Output::Stdout(bytes)).await;
+            while let Some(bytes) = container_side.stdin.next().await {
+                let _ = container_side.output.send(ContainerOutput::Stdout(bytes)).await;
             }
         }
         ["exit", n] => {
             code = n.parse().unwrap();
-            let _ = end.output.send(Output::Stderr(Bytes::from("about to fail\n"))).await;
+            let _ = container_side
+                .output
+                .send(ContainerOutput::Stderr(Bytes::from("about to fail\n")))
+                .await;
         }
-        words => {
-            let line = format!("{}\n", words.join(" "));
-            let _ = end.output.send(Output::Stdout(Bytes::from(line))).await;
+        args => {
+            let line = format!("{}\n", args.join(" "));
+            let _ = container_side.output.send(ContainerOutput::Stdout(Bytes::from(line))).await;
         }
     }
-    drop(end.output);
-    let _ = end.outcome.send(Outcome::Exited(code));
+    drop(container_side.output);
+    let _ = container_side.outcome.send(CommandOutcome::Exited(code));
 }
 
-/// Passes bytes on until one side ends.
-async fn lead(to: SocketAddr, end: PortEnd) {
-    let PortEnd { mut from_client, mut to_client } = end;
-    let (mut read, mut write) = TcpStream::connect(to).await.unwrap().into_split();
-    let there = async {
+/// Relays bytes until either side closes.
+async fn relay(server: SocketAddr, port_side: PortSideStreams) {
+    let PortSideStreams { mut from_client, mut to_client } = port_side;
+    let (mut read, mut write) = TcpStream::connect(server).await.unwrap().into_split();
+    let upstream = async {
         while let Some(bytes) = from_client.next().await {
             if write.write_all(&bytes).await.is_err() {
                 return;
             }
         }
     };
-    let back = async {
+    let downstream = async {
         let mut buffer = vec![0; 16 << 10];
         while let Ok(n @ 1..) = read.read(&mut buffer).await {
             if to_client.send(Ok(Bytes::copy_from_slice(&buffer[..n]))).await.is_err() {
@@ -128,60 +147,60 @@ async fn lead(to: SocketAddr, end: PortEnd) {
             }
         }
     };
-    futures::future::select(pin!(there), pin!(back)).await;
+    futures::future::select(pin!(upstream), pin!(downstream)).await;
 }
 
-/// A program on port 80: greets, links from `/page`, sends away from `/moved`, breaks off at `/cut`, and repeats what else it
-/// is asked.
-async fn greet(mut end: PortEnd) {
-    let mut asked = Vec::new();
-    while !asked.ends_with(b"\r\n\r\n") {
-        match end.from_client.next().await {
-            Some(bytes) => asked.extend_from_slice(&bytes),
+/// The server on port 80: a greeting at `/`, a link at `/page`, a redirect at `/moved`, a truncated response at
+/// `/truncated`, and an echo for anything else.
+async fn serve_http(mut port_side: PortSideStreams) {
+    let mut request = Vec::new();
+    while !request.ends_with(b"\r\n\r\n") {
+        match port_side.from_client.next().await {
+            Some(bytes) => request.extend_from_slice(&bytes),
             None => return,
         }
     }
-    let asked = String::from_utf8(asked).unwrap().to_ascii_lowercase();
-    if asked.starts_with("get /cut ") {
-        let begun = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n";
-        let _ = end.to_client.send(Ok(begun.into())).await;
+    let request = String::from_utf8(request).unwrap().to_ascii_lowercase();
+    if request.starts_with("get /truncated ") {
+        let partial = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n";
+        let _ = port_side.to_client.send(Ok(partial.into())).await;
         return;
     }
-    let (status, body) = match asked.split(' ').nth(1) {
+    let (status, body) = match request.split(' ').nth(1) {
         Some("/") => ("200 OK", "hello"),
         Some("/page") => {
             ("200 OK\r\nContent-Type: text/html; charset=utf-8", r#"<a href="/next">next</a>"#)
         }
         Some("/moved") => ("302 Found\r\nLocation: /elsewhere", ""),
-        _ => ("200 OK", asked.as_str()),
+        _ => ("200 OK", request.as_str()),
     };
     let length = body.len();
-    let answer =
+    let response =
         format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");
-    let _ = end.to_client.send(Ok(answer.into())).await;
+    let _ = port_side.to_client.send(Ok(response.into())).await;
 }
 
-async fn kubelet(node: String, now: Timestamp, mut end: PortEnd) {
+async fn serve_kubelet(node: String, now: Timestamp, mut port_side: PortSideStreams) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
-        match end.from_client.next().await {
+        match port_side.from_client.next().await {
             Some(bytes) => head.extend_from_slice(&bytes),
             None => return,
         }
     }
     let head = String::from_utf8(head).unwrap();
     let path = head.split(' ').nth(1).unwrap();
-    let told = head.to_ascii_lowercase().contains("authorization");
+    let has_authorization = head.to_ascii_lowercase().contains("authorization");
     let body = match path {
         "/metrics/resource" => {
-            let (used, at) = (now.0 as f64 / 2e3, now.0);
+            let (cpu_seconds, timestamp) = (now.0 as f64 / 2e3, now.0);
             format!(
-                "node_cpu_usage_seconds_total {used} {at}\nnode_memory_working_set_bytes 4096 {at}\n"
+                "node_cpu_usage_seconds_total {cpu_seconds} {timestamp}\nnode_memory_working_set_bytes 4096 {timestamp}\n"
             )
         }
-        path => format!("{node} {path} authorization={told}"),
+        path => format!("{node} {path} authorization={has_authorization}"),
     };
     let length = body.len();
-    let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
-    let _ = end.to_client.send(Ok(answer.into())).await;
+    let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
+    let _ = port_side.to_client.send(Ok(response.into())).await;
 }

@@ -1,15 +1,15 @@
-//! metrics.k8s.io as `kubectl top` asks for it: found in discovery, and measured by the nodes' kubelets.
+//! Tests metrics.k8s.io as `kubectl top` uses it: found through discovery, and scraped from the kubelets.
 
-use kactor_gateway::Limits;
+use kactor_gateway::ApiServerLimits;
 use kactor_objects::quantity::Quantity;
 use serde_json::{Value, json};
 
-use crate::http::{Client, admin, with_world};
+use crate::http::{TestClient, admin_identity, with_server};
 
 #[test]
-fn nodes_say_what_they_use() {
-    with_world(Limits::default(), async |world| {
-        let client = Client::connect(world, Some(&admin(world))).await;
+fn reports_node_usage() {
+    with_server(ApiServerLimits::default(), async |fixture| {
+        let client = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         let groups = client.get("/apis").await.json();
         let is_metrics = |it: &&Value| it["name"] == "metrics.k8s.io";
         let group = groups["groups"].as_array().unwrap().iter().find(is_metrics).unwrap();
@@ -22,11 +22,11 @@ fn nodes_say_what_they_use() {
         let nodes = client.get("/apis/metrics.k8s.io/v1beta1/nodes").await.json();
         let usage = &nodes["items"][0]["usage"];
         let cpu: Quantity = usage["cpu"].as_str().unwrap().parse().unwrap();
-        assert!((499..=501).contains(&cpu.milli_value()), "half a processor: {usage}");
+        assert!((499..=501).contains(&cpu.milli_value()), "half a CPU: {usage}");
         assert_eq!(usage["memory"], "4Ki");
         let again = client.get("/apis/metrics.k8s.io/v1beta1/nodes/n1").await.json();
-        assert_eq!(again["timestamp"], nodes["items"][0]["timestamp"], "asked once in a while");
+        assert_eq!(again["timestamp"], nodes["items"][0]["timestamp"], "the result is cached");
         let watch = client.get("/apis/metrics.k8s.io/v1beta1/nodes?watch=1").await;
-        assert_eq!(watch.refusal().0, 405);
+        assert_eq!(watch.error_status().0, 405);
     });
 }

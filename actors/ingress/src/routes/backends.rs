@@ -1,97 +1,97 @@
-//! Where a Service's port leads: the ready endpoints of its slices, and how they are spoken to.
+//! Resolves a Service port to the ready endpoints of its EndpointSlices and their protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::{ClusterView, EndpointSlice, ServicePort, json};
+use kactor_view::{ClusterCache, EndpointSlice, ServicePort, json};
 use serde_json::Value;
 
-use super::Sources;
-use crate::table::Speaks;
+use super::RoutingInputs;
+use crate::route_table::BackendProtocol;
 
-/// `appProtocol` of a port behind which HTTP/2 is spoken in clear (KEP-3726). `kubernetes.io/ws` is HTTP/1.1 with an upgrade.
+/// The `appProtocol` for cleartext HTTP/2 (KEP-3726). `kubernetes.io/ws` is HTTP/1.1 with an upgrade.
 const H2C: &str = "kubernetes.io/h2c";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Port<'a> {
+pub(super) enum BackendPort<'a> {
     Number(i64),
     Name(&'a str),
 }
 
-/// Those of one namespace.
+/// The EndpointSlices of one namespace.
 #[derive(Debug)]
-pub(super) struct Slices {
+pub(super) struct NamespaceSlices {
     by_service: BTreeMap<String, Vec<Arc<EndpointSlice>>>,
-    /// This host's addresses: whoever writes slices must not reach by them what listens here. Where the namespace has a pod on
-    /// the host's network, that reaches it anyway.
-    closed: BTreeSet<IpAddr>,
+    /// This host's addresses, which are excluded so that an EndpointSlice author cannot reach services on the host. An
+    /// address is allowed if the namespace has a host-network pod with it, which can reach them anyway.
+    forbidden: BTreeSet<IpAddr>,
 }
 
-pub(super) fn slices(sources: &Sources<'_>, namespace: &str) -> Slices {
-    let view = sources.view;
-    let mut closed = sources.own.clone();
-    for pod in view.pods().in_namespace(namespace).filter(|it| it.spec.is_host_network) {
+pub(super) fn namespace_slices(inputs: &RoutingInputs<'_>, namespace: &str) -> NamespaceSlices {
+    let cache = inputs.cache;
+    let mut forbidden = inputs.local_addresses.clone();
+    for pod in cache.pods().in_namespace(namespace).filter(|it| it.spec.is_host_network) {
         for address in pod.ips.iter().filter_map(|it| it.parse::<IpAddr>().ok()) {
-            closed.remove(&address);
+            forbidden.remove(&address);
         }
     }
     let mut by_service: BTreeMap<String, Vec<Arc<EndpointSlice>>> = BTreeMap::new();
-    for slice in view.endpoint_slices().in_namespace(namespace) {
-        // Names of hosts are not looked up, and what only looks like an address was not checked as one.
+    for slice in cache.endpoint_slices().in_namespace(namespace) {
+        // FQDN slices are skipped: host names are not resolved, and their addresses were not validated as IPs.
         if let Some(service) = slice.service().filter(|_| slice.address_type != "FQDN") {
             by_service.entry(service.to_owned()).or_default().push(slice.clone());
         }
     }
-    Slices { by_service, closed }
+    NamespaceSlices { by_service, forbidden }
 }
 
-/// `None` without such a Service or port. A Service that is only a name for another host leads nowhere: whoever may write one
-/// could reach what this host reaches.
-pub(super) fn find(
-    view: &ClusterView,
-    slices: &Slices,
+/// Returns `None` if the Service or port does not exist. ExternalName Services are not supported, because their author
+/// could reach anything that this host can reach.
+pub(super) fn resolve_service_port(
+    cache: &ClusterCache,
+    slices: &NamespaceSlices,
     service: &Key,
-    port: Port<'_>,
-) -> Option<(Vec<SocketAddr>, Speaks)> {
-    let found = view.services().get(service).filter(|it| it.kind != "ExternalName")?;
-    let is_named = |it: &&ServicePort| match port {
-        Port::Number(number) => it.port == number,
-        Port::Name(name) => it.name == name,
+    port: BackendPort<'_>,
+) -> Option<(Vec<SocketAddr>, BackendProtocol)> {
+    let cached_service = cache.services().get(service).filter(|it| it.kind != "ExternalName")?;
+    let matches_port = |it: &&ServicePort| match port {
+        BackendPort::Number(number) => it.port == number,
+        BackendPort::Name(name) => it.name == name,
     };
-    let port = found.ports.iter().filter(|it| it.protocol == "TCP").find(is_named)?;
-    let of_service = slices.by_service.get(service.name());
-    let of_service: &[Arc<EndpointSlice>] = of_service.map_or(&[], Vec::as_slice);
-    let those = |condition: &str| -> BTreeSet<SocketAddr> {
-        let all = of_service.iter().flat_map(|it| endpoints(it, &port.name, condition));
-        all.filter(|it| !slices.closed.contains(&it.ip())).collect()
+    let port = cached_service.ports.iter().filter(|it| it.protocol == "TCP").find(matches_port)?;
+    let service_slices = slices.by_service.get(service.name());
+    let service_slices: &[Arc<EndpointSlice>] = service_slices.map_or(&[], Vec::as_slice);
+    let with_condition = |condition: &str| -> BTreeSet<SocketAddr> {
+        let matching = service_slices.iter().flat_map(|it| endpoints(it, &port.name, condition));
+        matching.filter(|it| !slices.forbidden.contains(&it.ip())).collect()
     };
-    let mut endpoints = those("ready");
+    let mut endpoints = with_condition("ready");
     if endpoints.is_empty() {
-        endpoints = those("serving"); // As kube-proxy: who ends but still serves is better than nobody.
+        endpoints = with_condition("serving"); // Like kube-proxy, fall back to terminating endpoints that are still serving.
     }
-    let speaks = match port.app_protocol.as_deref() {
-        Some(H2C) => Speaks::Http2,
-        _ => Speaks::Http1,
+    let protocol = match port.app_protocol.as_deref() {
+        Some(H2C) => BackendProtocol::Http2,
+        _ => BackendProtocol::Http1,
     };
-    Some((endpoints.into_iter().collect(), speaks))
+    Some((endpoints.into_iter().collect(), protocol))
 }
 
-/// Of the port of that name, those for which the condition holds or is not said.
+/// Returns the endpoints for the named port whose condition is true or unset.
 fn endpoints(slice: &EndpointSlice, port: &str, condition: &str) -> Vec<SocketAddr> {
     let port = json::list(&slice.ports, "").iter().find(|it| json::text(it, "/name") == port);
     let number = port.and_then(|it| json::int(it, "/port")).and_then(|it| u16::try_from(it).ok());
     let Some(number) = number else { return Vec::new() };
-    let holds = |it: &&Value| it["conditions"][condition] != false;
+    let has_condition = |it: &&Value| it["conditions"][condition] != false;
     let address = |it: &Value| it["addresses"][0].as_str()?.parse::<IpAddr>().ok();
-    let addresses = slice.endpoints.iter().filter(holds).filter_map(address);
-    let addresses = addresses.map(|it| it.to_canonical()).filter(is_of_a_backend);
+    let addresses = slice.endpoints.iter().filter(has_condition).filter_map(address);
+    let addresses = addresses.map(|it| it.to_canonical()).filter(is_allowed_backend);
     addresses.map(|it| SocketAddr::new(it, number)).collect()
 }
 
-/// Whoever writes slices must not reach what listens for this host alone, also not by an IPv4 address in IPv6 form.
-fn is_of_a_backend(address: &IpAddr) -> bool {
+/// Prevents EndpointSlice authors from reaching host-local services, including through IPv4-mapped IPv6 addresses.
+fn is_allowed_backend(address: &IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(it) => it.is_link_local(),
         IpAddr::V6(it) => it.is_unicast_link_local(),

@@ -1,7 +1,7 @@
-//! Gateways and the HTTPRoutes that hang on them → routes, certificates and status.
+//! Translates Gateways and their attached HTTPRoutes into routes, certificates and status.
 //!
-//! Reference: gateway.networking.k8s.io/v1. All Gateways share this host's two ports: a listener has one of them, or the usual
-//! port of its protocol, and is told apart by its host.
+//! Reference: gateway.networking.k8s.io/v1. All Gateways share this host's two ports. A listener must use one of them
+//! or its protocol's default port, and listeners are distinguished by hostname.
 
 use std::collections::BTreeSet;
 
@@ -9,245 +9,296 @@ use kactor_protocol::store::Key;
 use kactor_view::{Selector, json};
 use serde_json::{Value, json};
 
-use super::grants::Reference;
-use super::http_routes::{Compiled, compile};
-use super::{CONTROLLER, Documents, GATEWAY_GROUP, Made, Sources, Told, key_of, name, namespace};
-use crate::conditions::{Verdict, conditions};
-use crate::table::{Door, Host};
+use super::grants::ObjectRef;
+use super::http_routes::{CompiledRoute, compile};
+use super::{
+    CONTROLLER, DesiredStatus, GATEWAY_GROUP, Routing, RoutingInputs, RoutingObjects, key_of, name,
+    namespace,
+};
+use crate::conditions::{DesiredCondition, conditions};
+use crate::route_table::{Entrypoint, HostMatch};
 
-/// A place of a Gateway where routes hang.
-struct Listener<'a> {
+/// A listener of a Gateway, to which routes attach.
+struct GatewayListener<'a> {
     gateway: &'a Value,
     spec: &'a Value,
-    /// `None`: it is not served, and a verdict says why.
-    door: Option<Door>,
-    verdicts: Vec<Verdict>,
+    /// `None` if the listener is not served; a condition gives the reason.
+    entrypoint: Option<Entrypoint>,
+    conditions: Vec<DesiredCondition>,
     n_attached: usize,
 }
 
-/// GatewayClasses of ours.
-pub(super) fn classes(documents: &Documents) -> Vec<&Value> {
+/// Returns the GatewayClasses of this controller.
+pub(super) fn classes(objects: &RoutingObjects) -> Vec<&Value> {
     let is_ours = |it: &&Value| json::text(it, "/spec/controllerName") == CONTROLLER;
-    documents.living("gatewayclasses").filter(is_ours).collect()
+    objects.undeleted("gatewayclasses").filter(is_ours).collect()
 }
 
-/// Gateways of these classes.
-pub(super) fn ours<'a>(documents: &'a Documents, classes: &[&Value]) -> Vec<&'a Value> {
+/// Returns the Gateways of these classes.
+pub(super) fn managed<'a>(objects: &'a RoutingObjects, classes: &[&Value]) -> Vec<&'a Value> {
     let is_ours = |it: &&Value| {
         let class = json::text(it, "/spec/gatewayClassName");
         classes.iter().any(|it| name(it) == class)
     };
-    documents.living("gateways").filter(is_ours).collect()
+    objects.undeleted("gateways").filter(is_ours).collect()
 }
 
-pub(super) fn make(sources: &Sources<'_>, made: &mut Made) {
-    let classes = classes(sources.documents);
+pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
+    let classes = classes(inputs.objects);
     for class in &classes {
-        let verdicts = [Verdict::yes("Accepted", "Accepted")];
-        tell(
-            made,
+        let desired = [DesiredCondition::satisfied("Accepted", "Accepted")];
+        set_status(
+            routing,
             "gatewayclasses",
             class,
-            json!({"conditions": stated(sources, class, class, &verdicts)}),
+            json!({"conditions": build_conditions(inputs, class, class, &desired)}),
         );
     }
-    let gateways = ours(sources.documents, &classes);
-    let mut listeners: Vec<Listener<'_>> = Vec::new();
+    let gateways = managed(inputs.objects, &classes);
+    let mut listeners: Vec<GatewayListener<'_>> = Vec::new();
     for gateway in gateways.iter().copied() {
-        made.served.extend(key_of(GATEWAY_GROUP, "gateways", gateway));
+        routing.served.extend(key_of(GATEWAY_GROUP, "gateways", gateway));
         for spec in json::list(gateway, "/spec/listeners") {
-            listeners.push(listener(sources, made, gateway, spec));
+            listeners.push(build_listener(inputs, routing, gateway, spec));
         }
     }
-    for route in sources.documents.living("httproutes") {
-        hang(sources, made, route, &mut listeners);
+    for route in inputs.objects.undeleted("httproutes") {
+        attach_route(inputs, routing, route, &mut listeners);
     }
     for gateway in gateways {
-        let of_gateway = listeners.iter().filter(|it| std::ptr::eq(it.gateway, gateway));
-        tell_gateway(sources, made, gateway, &of_gateway.collect::<Vec<_>>());
+        let gateway_listeners = listeners.iter().filter(|it| std::ptr::eq(it.gateway, gateway));
+        set_gateway_status(inputs, routing, gateway, &gateway_listeners.collect::<Vec<_>>());
     }
 }
 
-fn tell(made: &mut Made, resource: &str, object: &Value, status: Value) {
+fn set_status(routing: &mut Routing, resource: &str, object: &Value, status: Value) {
     if let Some(key) = key_of(GATEWAY_GROUP, resource, object) {
-        made.told.push(Told { key, status });
+        routing.statuses.push(DesiredStatus { key, status });
     }
 }
 
-/// Conditions of the object, or of the part of its status that has them already.
-fn stated(sources: &Sources<'_>, object: &Value, part: &Value, all: &[Verdict]) -> Vec<Value> {
-    let at = if std::ptr::eq(object, part) { "/status/conditions" } else { "/conditions" };
+/// Builds the conditions of `object`. `holder` has the current conditions: it is either the object itself or an entry
+/// of its status.
+fn build_conditions(
+    inputs: &RoutingInputs<'_>,
+    object: &Value,
+    holder: &Value,
+    desired: &[DesiredCondition],
+) -> Vec<Value> {
+    let pointer = if std::ptr::eq(object, holder) { "/status/conditions" } else { "/conditions" };
     let generation = json::int(object, "/metadata/generation").unwrap_or(0);
-    conditions(json::list(part, at), all, generation, sources.now)
+    conditions(json::list(holder, pointer), desired, generation, inputs.now)
 }
 
-fn listener<'a>(
-    sources: &Sources<'_>,
-    made: &mut Made,
+fn build_listener<'a>(
+    inputs: &RoutingInputs<'_>,
+    routing: &mut Routing,
     gateway: &'a Value,
     spec: &'a Value,
-) -> Listener<'a> {
-    let door = door(sources, spec);
-    let accepted = match &door {
-        Ok(_) => Verdict::yes("Accepted", "Accepted"),
-        Err(why) => why.clone(),
+) -> GatewayListener<'a> {
+    let entrypoint = listener_entrypoint(inputs, spec);
+    let accepted = match &entrypoint {
+        Ok(_) => DesiredCondition::satisfied("Accepted", "Accepted"),
+        Err(condition) => condition.clone(),
     };
-    let references = match door {
-        Ok(Door::Https) => certify(sources, made, gateway, spec),
-        _ => Verdict::yes("ResolvedRefs", "ResolvedRefs"),
+    let resolved_refs = match entrypoint {
+        Ok(Entrypoint::Https) => resolve_certificates(inputs, routing, gateway, spec),
+        _ => DesiredCondition::satisfied("ResolvedRefs", "ResolvedRefs"),
     };
-    let programmed = match &door {
-        Ok(door) if !sources.open.contains(door) => {
-            let why = format!("port {} is not open", sources.ports.of(*door));
-            Verdict::no("Programmed", "Pending", why)
+    let programmed = match &entrypoint {
+        Ok(entrypoint) if !inputs.open_entrypoints.contains(entrypoint) => {
+            let message = format!("port {} is not open", inputs.ports.port(*entrypoint));
+            DesiredCondition::unsatisfied("Programmed", "Pending", message)
         }
-        Ok(_) if references.is_true => Verdict::yes("Programmed", "Programmed"),
-        _ => Verdict::no("Programmed", "Invalid", "the listener is not valid"),
+        Ok(_) if resolved_refs.is_true => DesiredCondition::satisfied("Programmed", "Programmed"),
+        _ => DesiredCondition::unsatisfied("Programmed", "Invalid", "the listener is not valid"),
     };
-    let verdicts = vec![accepted, programmed, references];
-    Listener { gateway, spec, door: door.ok(), verdicts, n_attached: 0 }
+    let conditions = vec![accepted, programmed, resolved_refs];
+    GatewayListener { gateway, spec, entrypoint: entrypoint.ok(), conditions, n_attached: 0 }
 }
 
-fn door(sources: &Sources<'_>, spec: &Value) -> Result<Door, Verdict> {
-    let (door, usual) = match json::text(spec, "/protocol") {
-        "HTTP" => (Door::Http, 80),
-        "HTTPS" => (Door::Https, 443),
+fn listener_entrypoint(
+    inputs: &RoutingInputs<'_>,
+    spec: &Value,
+) -> Result<Entrypoint, DesiredCondition> {
+    let (listener_entrypoint, default_port) = match json::text(spec, "/protocol") {
+        "HTTP" => (Entrypoint::Http, 80),
+        "HTTPS" => (Entrypoint::Https, 443),
         other => {
-            let why = format!("{other} is not supported; HTTP and HTTPS are");
-            return Err(Verdict::no("Accepted", "UnsupportedProtocol", why));
+            let message = format!("protocol {other} is not supported; use HTTP or HTTPS");
+            return Err(DesiredCondition::unsatisfied("Accepted", "UnsupportedProtocol", message));
         }
     };
-    let (port, own) = (json::int(spec, "/port").unwrap_or(0), sources.ports.of(door));
-    if port != i64::from(own) && port != usual {
-        let why = format!("this protocol is served at port {own} alone");
-        return Err(Verdict::no("Accepted", "PortUnavailable", why));
+    let (port, served_port) =
+        (json::int(spec, "/port").unwrap_or(0), inputs.ports.port(listener_entrypoint));
+    if port != i64::from(served_port) && port != default_port {
+        let message = format!("this protocol is only served on port {served_port}");
+        return Err(DesiredCondition::unsatisfied("Accepted", "PortUnavailable", message));
     }
-    if door == Door::Https && json::opt_text(spec, "/tls/mode").is_some_and(|it| it != "Terminate")
+    if listener_entrypoint == Entrypoint::Https
+        && json::opt_text(spec, "/tls/mode").is_some_and(|it| it != "Terminate")
     {
-        let why = "TLS ends here: only the mode Terminate is supported";
-        return Err(Verdict::no("Accepted", "UnsupportedValue", why));
+        let message = "only TLS mode Terminate is supported";
+        return Err(DesiredCondition::unsatisfied("Accepted", "UnsupportedValue", message));
     }
-    Ok(door)
+    Ok(listener_entrypoint)
 }
 
-/// Shows the listener's certificates.
-fn certify(sources: &Sources<'_>, made: &mut Made, gateway: &Value, spec: &Value) -> Verdict {
-    let no = |reason: &'static str, why: String| Verdict::no("ResolvedRefs", reason, why);
+/// Adds the listener's certificates and returns its ResolvedRefs condition.
+fn resolve_certificates(
+    inputs: &RoutingInputs<'_>,
+    routing: &mut Routing,
+    gateway: &Value,
+    spec: &Value,
+) -> DesiredCondition {
+    let unresolved = |reason: &'static str, message: String| {
+        DesiredCondition::unsatisfied("ResolvedRefs", reason, message)
+    };
     let references = json::list(spec, "/tls/certificateRefs");
     if references.is_empty() {
-        return no("InvalidCertificateRef", "the listener names no certificate".to_owned());
+        return unresolved(
+            "InvalidCertificateRef",
+            "the listener has no certificateRefs".to_owned(),
+        );
     }
-    let mut verdict = Verdict::yes("ResolvedRefs", "ResolvedRefs");
+    let mut condition = DesiredCondition::satisfied("ResolvedRefs", "ResolvedRefs");
     for reference in references {
-        let own = namespace(gateway);
-        let at = json::opt_text(reference, "/namespace").unwrap_or(own);
+        let gateway_namespace = namespace(gateway);
+        let secret_namespace = json::opt_text(reference, "/namespace").unwrap_or(gateway_namespace);
         let secret = json::text(reference, "/name");
-        let refers = Reference { from: ("Gateway", own), to: ("Secret", at, secret) };
+        let grant_request = ObjectRef {
+            from: ("Gateway", gateway_namespace),
+            to: ("Secret", secret_namespace, secret),
+        };
         let is_secret = json::opt_text(reference, "/kind").is_none_or(|it| it == "Secret")
             && json::text(reference, "/group").is_empty();
-        if !refers.is_granted(sources.documents) {
-            verdict =
-                no("RefNotPermitted", format!("no ReferenceGrant lets it refer to {at}/{secret}"));
+        if !grant_request.is_granted(inputs.objects) {
+            condition = unresolved(
+                "RefNotPermitted",
+                format!("no ReferenceGrant permits the reference to {secret_namespace}/{secret}"),
+            );
             continue;
         }
-        let key = Key::new("", "secrets", at, secret).ok().filter(|_| is_secret);
-        if !key.is_some_and(|it| made.certify(sources, it, &[json::text(spec, "/hostname")])) {
-            let why = format!("{at}/{secret} is no Secret with a usable certificate and key");
-            verdict = no("InvalidCertificateRef", why);
+        let key = Key::new("", "secrets", secret_namespace, secret).ok().filter(|_| is_secret);
+        if !key
+            .is_some_and(|it| routing.add_certificate(inputs, it, &[json::text(spec, "/hostname")]))
+        {
+            let message = format!(
+                "{secret_namespace}/{secret} is not a Secret with a usable certificate and key"
+            );
+            condition = unresolved("InvalidCertificateRef", message);
         }
     }
-    verdict
+    condition
 }
 
-/// Hangs a route on the listeners that it names, and says what came of it.
-fn hang(sources: &Sources<'_>, made: &mut Made, route: &Value, listeners: &mut [Listener<'_>]) {
-    let mut compiled: Option<Compiled> = None;
-    let (mut parents, mut doors) = (Vec::new(), BTreeSet::new());
+/// Attaches a route to the listeners that it references, and sets its status.
+fn attach_route(
+    inputs: &RoutingInputs<'_>,
+    routing: &mut Routing,
+    route: &Value,
+    listeners: &mut [GatewayListener<'_>],
+) {
+    let mut compiled: Option<CompiledRoute> = None;
+    let (mut parents, mut bindings) = (Vec::new(), BTreeSet::new());
     for parent in json::list(route, "/spec/parentRefs") {
-        let at = json::opt_text(parent, "/namespace").unwrap_or(namespace(route));
+        let parent_namespace = json::opt_text(parent, "/namespace").unwrap_or(namespace(route));
         let is_gateway = json::opt_text(parent, "/kind").is_none_or(|it| it == "Gateway")
             && json::opt_text(parent, "/group").is_none_or(|it| it == GATEWAY_GROUP);
-        let is_meant = |it: &&mut Listener<'_>| {
+        let is_referenced = |it: &&mut GatewayListener<'_>| {
             is_gateway
-                && namespace(it.gateway) == at
+                && namespace(it.gateway) == parent_namespace
                 && name(it.gateway) == json::text(parent, "/name")
         };
-        let of_gateway: Vec<&mut Listener<'_>> = listeners.iter_mut().filter(is_meant).collect();
-        if of_gateway.is_empty() {
-            continue; // Somebody else's.
+        let gateway_listeners: Vec<&mut GatewayListener<'_>> =
+            listeners.iter_mut().filter(is_referenced).collect();
+        if gateway_listeners.is_empty() {
+            continue; // The Gateway belongs to another controller.
         }
-        let compiled = compiled.get_or_insert_with(|| compile(sources, made, route));
+        let compiled = compiled.get_or_insert_with(|| compile(inputs, routing, route));
         let accepted = match &compiled.routes {
-            Err(what) => {
-                let why = format!("{what} is not supported");
-                Verdict::no("Accepted", "UnsupportedValue", why)
+            Err(feature) => {
+                let message = format!("{feature} is not supported");
+                DesiredCondition::unsatisfied("Accepted", "UnsupportedValue", message)
             }
-            Ok(_) => attach(sources, route, parent, of_gateway, &mut doors),
+            Ok(_) => attach_to_parent(inputs, route, parent, gateway_listeners, &mut bindings),
         };
-        parents.push((parent, [accepted, compiled.references.clone()]));
+        parents.push((parent, [accepted, compiled.resolved_refs.clone()]));
     }
     let Some(compiled) = compiled else {
-        // It has left our Gateways: what was said of them goes.
-        if json::list(route, "/status/parents").iter().any(is_told_by_us) {
-            tell_route(sources, made, route, parents);
+        // The route no longer references one of our Gateways: remove our status entries.
+        if json::list(route, "/status/parents").iter().any(is_our_parent_status) {
+            set_route_status(inputs, routing, route, parents);
         }
         return;
     };
-    for (door, host) in doors.into_iter().map(|(door, host)| (door, host_of(&host))) {
+    for (entrypoint, host) in
+        bindings.into_iter().map(|(entrypoint, host)| (entrypoint, parse_host(&host)))
+    {
         let routes = compiled.routes.iter().flatten().cloned();
-        made.routes.extend(routes.map(|mut it| {
+        routing.routes.extend(routes.map(|mut it| {
             it.host = host.clone();
-            (door, it)
+            (entrypoint, it)
         }));
     }
-    tell_route(sources, made, route, parents);
+    set_route_status(inputs, routing, route, parents);
 }
 
-/// Notes the doors and hosts at which the route is served by one parent.
-fn attach(
-    sources: &Sources<'_>,
+/// Attaches the route to one parent, recording the entrypoints and hostnames at which it is served.
+fn attach_to_parent(
+    inputs: &RoutingInputs<'_>,
     route: &Value,
     parent: &Value,
-    of_gateway: Vec<&mut Listener<'_>>,
-    doors: &mut BTreeSet<(Door, String)>,
-) -> Verdict {
+    gateway_listeners: Vec<&mut GatewayListener<'_>>,
+    bindings: &mut BTreeSet<(Entrypoint, String)>,
+) -> DesiredCondition {
     let hosts = json::texts(route, "/spec/hostnames");
     let hosts = if hosts.is_empty() { vec![String::new()] } else { hosts };
     let (section, port) = (json::opt_text(parent, "/sectionName"), json::int(parent, "/port"));
-    let mut verdict = Verdict::no("Accepted", "NoMatchingParent", "it has no such listener");
-    for listener in of_gateway {
+    let mut condition = DesiredCondition::unsatisfied(
+        "Accepted",
+        "NoMatchingParent",
+        "the Gateway has no matching listener",
+    );
+    for listener in gateway_listeners {
         let spec = listener.spec;
-        let is_named = section.is_none_or(|it| it == json::text(spec, "/name"))
+        let matches_parent_ref = section.is_none_or(|it| it == json::text(spec, "/name"))
             && port.is_none_or(|it| Some(it) == json::int(spec, "/port"));
-        if !is_named {
+        if !matches_parent_ref {
             continue;
         }
-        if !allows(sources, listener, route) {
-            if !verdict.is_true {
-                let why = "the listener does not take routes of this kind from this namespace";
-                verdict = Verdict::no("Accepted", "NotAllowedByListeners", why);
+        if !allows_route(inputs, listener, route) {
+            if !condition.is_true {
+                let message = "the listener does not allow routes of this kind from this namespace";
+                condition =
+                    DesiredCondition::unsatisfied("Accepted", "NotAllowedByListeners", message);
             }
             continue;
         }
-        let own = json::text(spec, "/hostname");
-        let common: Vec<String> = hosts.iter().filter_map(|it| common_host(own, it)).collect();
+        let listener_hostname = json::text(spec, "/hostname");
+        let common: Vec<String> =
+            hosts.iter().filter_map(|it| common_host(listener_hostname, it)).collect();
         if common.is_empty() {
-            if !verdict.is_true {
-                let why = "the listener is for other hosts";
-                verdict = Verdict::no("Accepted", "NoMatchingListenerHostname", why);
+            if !condition.is_true {
+                let message = "no hostname of the route matches the listener";
+                condition = DesiredCondition::unsatisfied(
+                    "Accepted",
+                    "NoMatchingListenerHostname",
+                    message,
+                );
             }
             continue;
         }
         listener.n_attached += 1;
-        verdict = Verdict::yes("Accepted", "Accepted");
-        if let Some(door) = listener.door {
-            doors.extend(common.into_iter().map(|it| (door, it)));
+        condition = DesiredCondition::satisfied("Accepted", "Accepted");
+        if let Some(entrypoint) = listener.entrypoint {
+            bindings.extend(common.into_iter().map(|it| (entrypoint, it)));
         }
     }
-    verdict
+    condition
 }
 
-fn allows(sources: &Sources<'_>, listener: &Listener<'_>, route: &Value) -> bool {
+fn allows_route(inputs: &RoutingInputs<'_>, listener: &GatewayListener<'_>, route: &Value) -> bool {
     let allowed = &listener.spec["allowedRoutes"];
     let kinds = json::list(allowed, "/kinds");
     if !kinds.is_empty() && !kinds.iter().any(|it| json::text(it, "/kind") == "HTTPRoute") {
@@ -259,14 +310,14 @@ fn allows(sources: &Sources<'_>, listener: &Listener<'_>, route: &Value) -> bool
         "Selector" => {
             let selector = Selector::parse(allowed["namespaces"].get("selector"));
             let key = Key::new("", "namespaces", "", namespace(route)).ok();
-            let found = key.and_then(|it| sources.view.namespaces().get(&it));
-            found.is_some_and(|it| selector.matches(&it.meta.labels))
+            let route_namespace = key.and_then(|it| inputs.cache.namespaces().get(&it));
+            route_namespace.is_some_and(|it| selector.matches(&it.meta.labels))
         }
         _ => false,
     }
 }
 
-/// The hosts that both names mean; an empty name means every host.
+/// Returns the intersection of two hostname patterns. An empty name matches every host.
 fn common_host(listener: &str, route: &str) -> Option<String> {
     let is_within = |narrow: &str, wide: &str| match wide.strip_prefix('*') {
         _ if wide.is_empty() || narrow == wide => true,
@@ -284,63 +335,76 @@ fn common_host(listener: &str, route: &str) -> Option<String> {
     }
 }
 
-fn host_of(text: &str) -> Host {
+fn parse_host(text: &str) -> HostMatch {
     match text.strip_prefix('*') {
-        _ if text.is_empty() => Host::Any,
-        Some(suffix) => Host::Under(suffix.to_owned()),
-        None => Host::Exact(text.to_owned()),
+        _ if text.is_empty() => HostMatch::Any,
+        Some(suffix) => HostMatch::MultiLabel(suffix.to_owned()),
+        None => HostMatch::Exact(text.to_owned()),
     }
 }
 
-fn is_told_by_us(parent: &Value) -> bool {
+fn is_our_parent_status(parent: &Value) -> bool {
     json::text(parent, "/controllerName") == CONTROLLER
 }
 
-/// What other controllers say of their own Gateways stays.
-fn tell_route(
-    sources: &Sources<'_>,
-    made: &mut Made,
+/// Sets the route's status, preserving the entries of other controllers.
+fn set_route_status(
+    inputs: &RoutingInputs<'_>,
+    routing: &mut Routing,
     route: &Value,
-    parents: Vec<(&Value, [Verdict; 2])>,
+    parents: Vec<(&Value, [DesiredCondition; 2])>,
 ) {
-    let present = json::list(route, "/status/parents");
-    let mut all: Vec<Value> = present.iter().filter(|it| !is_told_by_us(it)).cloned().collect();
-    for (parent, verdicts) in parents {
-        let before = present.iter().find(|it| is_told_by_us(it) && it["parentRef"] == *parent);
-        let stated = stated(sources, route, before.unwrap_or(&Value::Null), &verdicts);
-        all.push(json!({"parentRef": parent, "controllerName": CONTROLLER, "conditions": stated}));
+    let current = json::list(route, "/status/parents");
+    let mut parent_statuses: Vec<Value> =
+        current.iter().filter(|it| !is_our_parent_status(it)).cloned().collect();
+    for (parent, desired) in parents {
+        let previous =
+            current.iter().find(|it| is_our_parent_status(it) && it["parentRef"] == *parent);
+        let parent_conditions =
+            build_conditions(inputs, route, previous.unwrap_or(&Value::Null), &desired);
+        parent_statuses.push(json!({"parentRef": parent, "controllerName": CONTROLLER, "conditions": parent_conditions}));
     }
-    tell(made, "httproutes", route, json!({"parents": all}));
+    set_status(routing, "httproutes", route, json!({"parents": parent_statuses}));
 }
 
-fn tell_gateway(sources: &Sources<'_>, made: &mut Made, gateway: &Value, all: &[&Listener<'_>]) {
-    let is_well = |it: &&&Listener<'_>| it.verdicts.iter().all(|it| it.is_true);
-    let n_well = all.iter().filter(is_well).count();
-    let accepted = match all.iter().all(|it| it.door.is_some()) {
-        true => Verdict::yes("Accepted", "Accepted"),
+fn set_gateway_status(
+    inputs: &RoutingInputs<'_>,
+    routing: &mut Routing,
+    gateway: &Value,
+    gateway_listeners: &[&GatewayListener<'_>],
+) {
+    let is_healthy = |it: &&&GatewayListener<'_>| it.conditions.iter().all(|it| it.is_true);
+    let n_healthy = gateway_listeners.iter().filter(is_healthy).count();
+    let accepted = match gateway_listeners.iter().all(|it| it.entrypoint.is_some()) {
+        true => DesiredCondition::satisfied("Accepted", "Accepted"),
         false => {
-            let is_any = all.iter().any(|it| it.door.is_some());
-            let why = "not every listener is valid".to_owned();
+            let any_valid = gateway_listeners.iter().any(|it| it.entrypoint.is_some());
+            let message = "not every listener is valid".to_owned();
             let (kind, reason) = ("Accepted", "ListenersNotValid");
-            Verdict { kind, is_true: is_any, reason, message: why }
+            DesiredCondition { kind, is_true: any_valid, reason, message }
         }
     };
-    let programmed = match n_well {
-        0 => Verdict::no("Programmed", "Invalid", "no listener is served"),
-        _ => Verdict::yes("Programmed", "Programmed"),
+    let programmed = match n_healthy {
+        0 => DesiredCondition::unsatisfied("Programmed", "Invalid", "no listener is served"),
+        _ => DesiredCondition::satisfied("Programmed", "Programmed"),
     };
-    let present = json::list(gateway, "/status/listeners");
-    let listeners = all.iter().map(|it| {
+    let current = json::list(gateway, "/status/listeners");
+    let listeners = gateway_listeners.iter().map(|it| {
         let name = json::text(it.spec, "/name");
-        let before = present.iter().find(|it| json::text(it, "/name") == name);
+        let previous = current.iter().find(|it| json::text(it, "/name") == name);
         json!({
             "name": name,
             "supportedKinds": [{"group": GATEWAY_GROUP, "kind": "HTTPRoute"}],
             "attachedRoutes": it.n_attached,
-            "conditions": stated(sources, gateway, before.unwrap_or(&Value::Null), &it.verdicts),
+            "conditions": build_conditions(inputs, gateway, previous.unwrap_or(&Value::Null), &it.conditions),
         })
     });
     let listeners: Vec<Value> = listeners.collect();
-    let stated = stated(sources, gateway, gateway, &[accepted, programmed]);
-    tell(made, "gateways", gateway, json!({"conditions": stated, "listeners": listeners}));
+    let gateway_conditions = build_conditions(inputs, gateway, gateway, &[accepted, programmed]);
+    set_status(
+        routing,
+        "gateways",
+        gateway,
+        json!({"conditions": gateway_conditions, "listeners": listeners}),
+    );
 }

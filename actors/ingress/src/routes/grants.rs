@@ -1,20 +1,20 @@
-//! Whether a namespace lets objects of another one refer to what it holds: ReferenceGrant of the Gateway API.
+//! Checks cross-namespace references against the Gateway API's ReferenceGrants.
 
 use kactor_view::json;
 use serde_json::Value;
 
-use super::{Documents, GATEWAY_GROUP, namespace};
+use super::{GATEWAY_GROUP, RoutingObjects, namespace};
 
 /// A reference from an object of the Gateway API to one of the core group.
-pub(super) struct Reference<'a> {
-    /// Kind and namespace of who refers.
+pub(super) struct ObjectRef<'a> {
+    /// The kind and namespace of the referring object.
     pub from: (&'a str, &'a str),
-    /// Kind, namespace and name of what is meant.
+    /// The kind, namespace and name of the referenced object.
     pub to: (&'a str, &'a str, &'a str),
 }
 
-impl Reference<'_> {
-    pub fn is_granted(&self, documents: &Documents) -> bool {
+impl ObjectRef<'_> {
+    pub fn is_granted(&self, objects: &RoutingObjects) -> bool {
         let (from_kind, from_namespace) = self.from;
         let (to_kind, to_namespace, to_name) = self.to;
         let is_from = |it: &Value| {
@@ -28,7 +28,7 @@ impl Reference<'_> {
                 && json::opt_text(it, "/name").is_none_or(|it| it == to_name)
         };
         from_namespace == to_namespace
-            || documents.living("referencegrants").any(|it| {
+            || objects.undeleted("referencegrants").any(|it| {
                 namespace(it) == to_namespace
                     && json::list(it, "/spec/from").iter().any(is_from)
                     && json::list(it, "/spec/to").iter().any(is_to)

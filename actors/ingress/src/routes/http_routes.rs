@@ -1,71 +1,78 @@
-//! The rules of an HTTPRoute → routes without a host: conditions, filters, weighted backends.
+//! Compiles the rules of an HTTPRoute into routes without a host: matches, filters and weighted backends.
 //!
-//! Reference: gateway.networking.k8s.io/v1. What is not supported refuses the whole HTTPRoute, so that nothing is served
-//! without the filter or condition that its author relied on.
+//! Reference: gateway.networking.k8s.io/v1. Any unsupported feature rejects the whole HTTPRoute, so that no traffic is
+//! served without a filter or match that its author relied on.
 
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use kactor_view::json;
 use serde_json::Value;
 
-use super::backends::Port;
-use super::grants::Reference;
-use super::{Made, Sources, UNAVAILABLE, created, name, namespace};
-use crate::conditions::Verdict;
-use crate::table::{Backend, HeaderChanges, Host, PathChange, PathMatch, Redirect, Route};
+use super::backends::BackendPort;
+use super::grants::ObjectRef;
+use super::{Routing, RoutingInputs, UNAVAILABLE, creation_time, name, namespace};
+use crate::conditions::DesiredCondition;
+use crate::route_table::{
+    Backend, HeaderChanges, HostMatch, PathMatch, PathRewrite, Redirect, Route,
+};
 
-/// Say where a message ends: with another's word for it, a second request could hide in the first.
-const FRAMING: [&str; 4] = ["connection", "content-length", "transfer-encoding", "upgrade"];
+/// Headers that determine message framing. Changing them would allow request smuggling.
+const FRAMING_HEADERS: [&str; 4] = ["connection", "content-length", "transfer-encoding", "upgrade"];
 
-pub(super) struct Compiled {
-    /// `Err` says what is not supported.
+pub(super) struct CompiledRoute {
+    /// `Err` names the unsupported feature. The caller appends "is not supported" for the route's Accepted condition.
     pub routes: Result<Vec<Route>, String>,
-    /// ResolvedRefs.
-    pub references: Verdict,
+    /// The ResolvedRefs condition.
+    pub resolved_refs: DesiredCondition,
 }
 
-pub(super) fn compile(sources: &Sources<'_>, made: &mut Made, object: &Value) -> Compiled {
-    let mut references = Verdict::yes("ResolvedRefs", "ResolvedRefs");
+pub(super) fn compile(
+    inputs: &RoutingInputs<'_>,
+    routing: &mut Routing,
+    object: &Value,
+) -> CompiledRoute {
+    let mut resolved_refs = DesiredCondition::satisfied("ResolvedRefs", "ResolvedRefs");
     let mut routes = Vec::new();
     for rule in json::list(object, "/spec/rules") {
         let backends = json::list(rule, "/backendRefs").iter();
-        let backends = backends.map(|it| match backend(sources, made, object, it) {
+        let backends = backends.map(|it| match resolve_backend(inputs, routing, object, it) {
             Ok(backend) => backend,
-            Err(why) => {
-                references = why;
-                // The share of a reference that leads nowhere is an error, not somebody else's.
-                Backend::missing(weight(it), StatusCode::INTERNAL_SERVER_ERROR)
+            Err(error) => {
+                resolved_refs = error;
+                // An unresolved reference keeps its share of the traffic, which gets errors instead of going to other
+                // backends.
+                Backend::without_endpoints(weight(it), StatusCode::INTERNAL_SERVER_ERROR)
             }
         });
         let backends: Vec<Backend> = backends.collect();
-        match routes_of(object, rule, &backends) {
-            Ok(some) => routes.extend(some),
-            Err(why) => return Compiled { routes: Err(why), references },
+        match compile_rule(object, rule, &backends) {
+            Ok(rule_routes) => routes.extend(rule_routes),
+            Err(error) => return CompiledRoute { routes: Err(error), resolved_refs },
         }
     }
-    Compiled { routes: Ok(routes), references }
+    CompiledRoute { routes: Ok(routes), resolved_refs }
 }
 
-fn routes_of(object: &Value, rule: &Value, backends: &[Backend]) -> Result<Vec<Route>, String> {
-    let from = format!("httproute {}/{}", namespace(object), name(object));
-    let everything = [Value::Null];
+fn compile_rule(object: &Value, rule: &Value, backends: &[Backend]) -> Result<Vec<Route>, String> {
+    let source = format!("httproute {}/{}", namespace(object), name(object));
+    let match_all = [Value::Null];
     let matches: &[Value] = match json::list(rule, "/matches") {
-        [] => &everything,
-        some => some,
+        [] => &match_all,
+        matches => matches,
     };
     let mut routes = Vec::new();
     for it in matches {
-        let mut route = Route::new(&from, created(object), Host::Any, path(it)?);
+        let mut route = Route::new(&source, creation_time(object), HostMatch::Any, path_match(it)?);
         let method = json::opt_text(it, "/method").map(|it| Method::from_bytes(it.as_bytes()));
-        route.method = method.transpose().map_err(|_| "a method that is none".to_owned())?;
-        for (name, value) in exact(it, "/headers")? {
+        route.method = method.transpose().map_err(|_| "an invalid method".to_owned())?;
+        for (name, value) in exact_matches(it, "/headers")? {
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(|it| it.to_string())?;
             route.headers.push((name, value.to_owned()));
         }
-        for (name, value) in exact(it, "/queryParams")? {
+        for (name, value) in exact_matches(it, "/queryParams")? {
             route.query.push((name.to_owned(), value.to_owned()));
         }
         for it in json::list(rule, "/filters") {
-            filter(&mut route, it)?;
+            apply_filter(&mut route, it)?;
         }
         route.backends = backends.to_vec();
         routes.push(route);
@@ -73,126 +80,139 @@ fn routes_of(object: &Value, rule: &Value, backends: &[Backend]) -> Result<Vec<R
     Ok(routes)
 }
 
-fn path(of: &Value) -> Result<PathMatch, String> {
-    let value = json::opt_text(of, "/path/value").unwrap_or("/");
-    match json::opt_text(of, "/path/type").unwrap_or("PathPrefix") {
+fn path_match(spec: &Value) -> Result<PathMatch, String> {
+    let value = json::opt_text(spec, "/path/value").unwrap_or("/");
+    match json::opt_text(spec, "/path/type").unwrap_or("PathPrefix") {
         "PathPrefix" => Ok(PathMatch::prefix(value)),
         "Exact" => Ok(PathMatch::Exact(value.to_owned())),
-        other => Err(format!("a path match of type {other}")),
+        other => Err(format!("path match type {other}")),
     }
 }
 
-/// Name and value of each entry.
-fn exact<'a>(of: &'a Value, at: &str) -> Result<Vec<(&'a str, &'a str)>, String> {
+/// Returns the name and value of each exact match.
+fn exact_matches<'a>(spec: &'a Value, pointer: &str) -> Result<Vec<(&'a str, &'a str)>, String> {
     let entry = |it: &'a Value| match json::opt_text(it, "/type").unwrap_or("Exact") {
         "Exact" => Ok((json::text(it, "/name"), json::text(it, "/value"))),
-        other => Err(format!("a match of type {other} in {}", &at[1..])),
+        other => Err(format!("match type {other} in {}", &pointer[1..])),
     };
-    json::list(of, at).iter().map(entry).collect()
+    json::list(spec, pointer).iter().map(entry).collect()
 }
 
-fn filter(route: &mut Route, filter: &Value) -> Result<(), String> {
+fn apply_filter(route: &mut Route, filter: &Value) -> Result<(), String> {
     match json::text(filter, "/type") {
         "RequestHeaderModifier" => {
             route.request_headers = header_changes(&filter["requestHeaderModifier"])?;
         }
         "ResponseHeaderModifier" => {
-            route.reply_headers = header_changes(&filter["responseHeaderModifier"])?;
+            route.response_headers = header_changes(&filter["responseHeaderModifier"])?;
         }
         "RequestRedirect" => {
-            let said = &filter["requestRedirect"];
-            let code = json::int(said, "/statusCode").and_then(|it| u16::try_from(it).ok());
+            let config = &filter["requestRedirect"];
+            let code = json::int(config, "/statusCode").and_then(|it| u16::try_from(it).ok());
             route.redirect = Some(Redirect {
-                scheme: json::opt_text(said, "/scheme").map(str::to_owned),
-                host: json::opt_text(said, "/hostname").map(str::to_owned),
-                port: json::int(said, "/port").and_then(|it| u16::try_from(it).ok()),
-                path: path_change(said),
+                scheme: json::opt_text(config, "/scheme").map(str::to_owned),
+                host: json::opt_text(config, "/hostname").map(str::to_owned),
+                port: json::int(config, "/port").and_then(|it| u16::try_from(it).ok()),
+                path: parse_path_rewrite(config),
                 code: code
                     .and_then(|it| StatusCode::from_u16(it).ok())
                     .unwrap_or(StatusCode::FOUND),
             });
         }
         "URLRewrite" => {
-            let said = &filter["urlRewrite"];
-            let host = json::opt_text(said, "/hostname").map(HeaderValue::from_str);
+            let config = &filter["urlRewrite"];
+            let host = json::opt_text(config, "/hostname").map(HeaderValue::from_str);
             route.rewritten_host = host.transpose().map_err(|it| it.to_string())?;
-            route.rewritten_path = path_change(said);
+            route.rewritten_path = parse_path_rewrite(config);
         }
-        other => return Err(format!("a filter of type {other}")),
+        other => return Err(format!("filter type {other}")),
     }
     Ok(())
 }
 
-fn path_change(of: &Value) -> Option<PathChange> {
-    match json::text(of, "/path/type") {
+fn parse_path_rewrite(value: &Value) -> Option<PathRewrite> {
+    match json::text(value, "/path/type") {
         "ReplaceFullPath" => {
-            Some(PathChange::Whole(json::text(of, "/path/replaceFullPath").to_owned()))
+            Some(PathRewrite::Full(json::text(value, "/path/replaceFullPath").to_owned()))
         }
         "ReplacePrefixMatch" => {
-            Some(PathChange::Prefix(json::text(of, "/path/replacePrefixMatch").to_owned()))
+            Some(PathRewrite::Prefix(json::text(value, "/path/replacePrefixMatch").to_owned()))
         }
         _ => None,
     }
 }
 
-fn changed_header(name: &str) -> Result<HeaderName, String> {
+fn parse_modifiable_header(name: &str) -> Result<HeaderName, String> {
     let name = HeaderName::from_bytes(name.as_bytes()).map_err(|it| it.to_string())?;
-    match FRAMING.contains(&name.as_str()) {
-        true => Err(format!("a change of the header {name}")),
+    match FRAMING_HEADERS.contains(&name.as_str()) {
+        true => Err(format!("modifying the header {name}")),
         false => Ok(name),
     }
 }
 
-fn header_changes(of: &Value) -> Result<HeaderChanges, String> {
+fn header_changes(spec: &Value) -> Result<HeaderChanges, String> {
     let header = |it: &Value| -> Result<(HeaderName, HeaderValue), String> {
         let value = HeaderValue::from_str(json::text(it, "/value"));
-        Ok((changed_header(json::text(it, "/name"))?, value.map_err(|it| it.to_string())?))
+        Ok((parse_modifiable_header(json::text(it, "/name"))?, value.map_err(|it| it.to_string())?))
     };
-    let all = |at: &str| json::list(of, at).iter().map(header).collect::<Result<Vec<_>, _>>();
-    let removed = json::texts(of, "/remove");
-    let removed = removed.iter().map(|it| changed_header(it));
+    let headers_at =
+        |pointer: &str| json::list(spec, pointer).iter().map(header).collect::<Result<Vec<_>, _>>();
+    let removed = json::texts(spec, "/remove");
+    let removed = removed.iter().map(|it| parse_modifiable_header(it));
     Ok(HeaderChanges {
-        set: all("/set")?,
-        add: all("/add")?,
+        set: headers_at("/set")?,
+        add: headers_at("/add")?,
         remove: removed.collect::<Result<_, _>>()?,
     })
 }
 
-fn weight(of: &Value) -> u32 {
-    json::int(of, "/weight").and_then(|it| u32::try_from(it).ok()).unwrap_or(1)
+fn weight(value: &Value) -> u32 {
+    json::int(value, "/weight").and_then(|it| u32::try_from(it).ok()).unwrap_or(1)
 }
 
-fn backend(
-    sources: &Sources<'_>,
-    made: &mut Made,
+fn resolve_backend(
+    inputs: &RoutingInputs<'_>,
+    routing: &mut Routing,
     object: &Value,
     reference: &Value,
-) -> Result<Backend, Verdict> {
-    let no = |reason: &'static str, why: String| -> Result<Backend, Verdict> {
-        Err(Verdict::no("ResolvedRefs", reason, why))
+) -> Result<Backend, DesiredCondition> {
+    let unresolved = |reason: &'static str, message: String| -> Result<Backend, DesiredCondition> {
+        Err(DesiredCondition::unsatisfied("ResolvedRefs", reason, message))
     };
     let kind = json::opt_text(reference, "/kind").unwrap_or("Service");
     if kind != "Service" || !json::text(reference, "/group").is_empty() {
-        return no("InvalidKind", format!("a {kind} is no backend here; a Service is"));
+        return unresolved(
+            "InvalidKind",
+            format!("backend kind {kind} is not supported; use a Service"),
+        );
     }
     if !json::list(reference, "/filters").is_empty() {
-        return no("UnsupportedValue", "filters of a single backend are not supported".to_owned());
+        return unresolved("UnsupportedValue", "per-backend filters are not supported".to_owned());
     }
-    let own = namespace(object);
-    let at = json::opt_text(reference, "/namespace").unwrap_or(own);
+    let route_namespace = namespace(object);
+    let service_namespace = json::opt_text(reference, "/namespace").unwrap_or(route_namespace);
     let service = json::text(reference, "/name");
-    let refers = Reference { from: ("HTTPRoute", own), to: ("Service", at, service) };
-    if !refers.is_granted(sources.documents) {
-        let why = format!("no ReferenceGrant of namespace {at} lets this route refer to {service}");
-        return no("RefNotPermitted", why);
+    let grant_request = ObjectRef {
+        from: ("HTTPRoute", route_namespace),
+        to: ("Service", service_namespace, service),
+    };
+    if !grant_request.is_granted(inputs.objects) {
+        let message = format!(
+            "no ReferenceGrant in namespace {service_namespace} permits this route to refer to {service}"
+        );
+        return unresolved("RefNotPermitted", message);
     }
     let port = json::int(reference, "/port").unwrap_or(0);
-    match made.endpoints(sources, (at, service), Port::Number(port)) {
-        Some((endpoints, speaks)) => {
-            Ok(Backend { weight: weight(reference), endpoints, speaks, without: UNAVAILABLE })
-        }
-        None => {
-            no("BackendNotFound", format!("there is no service {at}/{service} with port {port}"))
-        }
+    match routing.endpoints(inputs, (service_namespace, service), BackendPort::Number(port)) {
+        Some((endpoints, protocol)) => Ok(Backend {
+            weight: weight(reference),
+            endpoints,
+            protocol,
+            empty_status: UNAVAILABLE,
+        }),
+        None => unresolved(
+            "BackendNotFound",
+            format!("there is no service {service_namespace}/{service} with port {port}"),
+        ),
     }
 }

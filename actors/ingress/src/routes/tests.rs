@@ -1,27 +1,27 @@
-//! Objects as people write them, and where requests go because of them.
+//! Tests of the routing that results from Ingress and Gateway API objects.
 
 use http::{HeaderMap, Method, Uri};
 use kactor_view::fixture;
 use serde_json::json;
 
 use super::*;
-use crate::table::Asked;
+use crate::route_table::RouteRequest;
 
-/// The Service `web` with a plain port and one for gRPC, `ends` whose only pod is ending, and `idle` without any.
+/// Services: `web` has an HTTP and a gRPC port, the only pod of `draining` is terminating, and `idle` has no pods.
 const SERVICES: &str = r#"
 svc/web       .spec.ports=[{"name":"http","port":80},{"name":"grpc","port":90,"appProtocol":"kubernetes.io/h2c"}]
 slice/web-1   .metadata.labels={"kubernetes.io/service-name":"web"} .ports=[{"name":"http","port":8080},{"name":"grpc","port":9090}] .endpoints=[{"addresses":["10.0.0.2"],"conditions":{"ready":true}},{"addresses":["10.0.0.3"],"conditions":{"ready":false,"serving":true}}]
 slice/web-2   .metadata.labels={"kubernetes.io/service-name":"web"} .ports=[{"name":"http","port":8081}] .endpoints=[{"addresses":["10.0.0.1"]},{"addresses":["::ffff:127.0.0.1"]}]
-svc/ends      .spec.ports=[{"port":80}]
-slice/ends-1  .metadata.labels={"kubernetes.io/service-name":"ends"} .ports=[{"port":8080}] .endpoints=[{"addresses":["10.0.0.4"],"conditions":{"ready":false,"serving":true}}]
+svc/draining      .spec.ports=[{"port":80}]
+slice/draining-1  .metadata.labels={"kubernetes.io/service-name":"draining"} .ports=[{"port":8080}] .endpoints=[{"addresses":["10.0.0.4"],"conditions":{"ready":false,"serving":true}}]
 svc/idle      .spec.ports=[{"port":80}]
-svc/elsewhere .spec.type="ExternalName" .spec.ports=[{"port":80}]
+svc/external .spec.type="ExternalName" .spec.ports=[{"port":80}]
 svc/host      .spec.ports=[{"port":80}]
 slice/host-1  .metadata.labels={"kubernetes.io/service-name":"host"} .ports=[{"port":80}] .endpoints=[{"addresses":["192.0.2.1"]},{"addresses":["192.0.2.2"]}]
 pod/on-host   ip=192.0.2.2 .spec.hostNetwork=true
 svc/shop/cart .spec.ports=[{"port":80}]
 "#;
-const PORTS: Ports = Ports { http: 8000, https: 8443 };
+const PORTS: IngressPorts = IngressPorts { http: 8000, https: 8443 };
 
 fn class(name: &str, controller: &str, is_default: &str) -> Value {
     let annotations = json!({"ingressclass.kubernetes.io/is-default-class": is_default});
@@ -31,39 +31,39 @@ fn class(name: &str, controller: &str, is_default: &str) -> Value {
     })
 }
 
-fn made(resources: &[(&'static str, Value)], certificates: &[&str]) -> Made {
-    let world = fixture::parse(SERVICES);
-    let mut documents = Documents::default();
-    for &(resource, ref all) in resources {
-        documents.put(resource, all.as_array().unwrap().clone());
+fn build_routing(resources: &[(&'static str, Value)], certificates: &[&str]) -> Routing {
+    let cluster = fixture::parse(SERVICES);
+    let mut objects = RoutingObjects::default();
+    for &(resource, ref items) in resources {
+        objects.put(resource, items.as_array().unwrap().clone());
     }
     let certificates = certificates.iter().map(|it| fixture::key_of(&format!("secret/{it}")));
-    make(&Sources {
-        view: world.view(),
-        documents: &documents,
+    build(&RoutingInputs {
+        cache: cluster.cache(),
+        objects: &objects,
         certificates: &certificates.collect(),
-        open: &BTreeSet::from(Door::ALL),
+        open_entrypoints: &BTreeSet::from(Entrypoint::ALL),
         ports: PORTS,
-        own: &BTreeSet::from(["192.0.2.1", "192.0.2.2"].map(|it| it.parse().unwrap())),
+        local_addresses: &BTreeSet::from(["192.0.2.1", "192.0.2.2"].map(|it| it.parse().unwrap())),
         now: Timestamp::from_seconds(1),
     })
 }
 
-/// `8080 of two` hosts as text, or the code that is answered.
-fn leads(made: &Made, door: Door, host: &str, path: &str) -> String {
+/// Returns the endpoints for a request as text, or the status code if there are none.
+fn resolve(routing: &Routing, entrypoint: Entrypoint, host: &str, path: &str) -> String {
     let uri: Uri = path.parse().unwrap();
     let (method, headers) = (Method::GET, HeaderMap::new());
-    let asked = Asked { door, host, method: &method, uri: &uri, headers: &headers };
-    let Some(route) = made.table.find(&asked) else { return "404".to_owned() };
+    let request = RouteRequest { entrypoint, host, method: &method, uri: &uri, headers: &headers };
+    let Some(route) = routing.table.find(&request) else { return "404".to_owned() };
     let backend = route.choose(0).unwrap();
     if backend.endpoints.is_empty() {
-        return backend.without.as_u16().to_string();
+        return backend.empty_status.as_u16().to_string();
     }
-    let all: Vec<String> = backend.endpoints.iter().map(ToString::to_string).collect();
-    all.join(" ")
+    let addresses: Vec<String> = backend.endpoints.iter().map(ToString::to_string).collect();
+    addresses.join(" ")
 }
 
-fn ingress(name: &str, spec: Value) -> Value {
+fn namespaced_object(name: &str, spec: Value) -> Value {
     json!({"metadata": {"name": name, "namespace": "default"}, "spec": spec})
 }
 
@@ -73,56 +73,73 @@ fn path(path: &str, service: &str, port: Value) -> Value {
 }
 
 #[test]
-fn an_ingress_leads_to_ready_endpoints() {
+fn ingress_routes_to_ready_endpoints() {
     let paths = json!([
         path("/", "web", json!({"name": "http"})),
         path("/grpc", "web", json!({"number": 90})),
-        path("/ends", "ends", json!({"number": 80})),
+        path("/draining", "draining", json!({"number": 80})),
         path("/idle", "idle", json!({"number": 80})),
         path("/port", "web", json!({"number": 81})),
         path("/host", "host", json!({"number": 80})),
         path("/none", "none", json!({"number": 80})),
-        path("/name", "elsewhere", json!({"number": 80})),
+        path("/name", "external", json!({"number": 80})),
     ]);
     let spec = json!({
         "rules": [{"host": "A.example.com", "http": {"paths": paths}}],
         "tls": [{"secretName": "good"}, {"secretName": "bad", "hosts": ["b.example.com"]}],
     });
-    let rest = json!({"defaultBackend": {"service": {"name": "idle", "port": {"number": 80}}}});
-    let made = made(
+    let default_backend =
+        json!({"defaultBackend": {"service": {"name": "idle", "port": {"number": 80}}}});
+    let routing = build_routing(
         &[
             ("ingressclasses", json!([class("kactor", CONTROLLER, "true")])),
-            ("ingresses", json!([ingress("a", spec), ingress("rest", rest)])),
+            (
+                "ingresses",
+                json!([
+                    namespaced_object("a", spec),
+                    namespaced_object("fallback", default_backend)
+                ]),
+            ),
         ],
         &["good"],
     );
-    for (at, expected) in [
+    for (request_path, expected) in [
         ("/", "10.0.0.1:8081 10.0.0.2:8080"),
         ("/grpc/x", "10.0.0.2:9090"),
-        ("/ends", "10.0.0.4:8080"),
+        ("/draining", "10.0.0.4:8080"),
         ("/idle", "503"),
         ("/port", "503"),
         ("/host", "192.0.2.2:80"),
         ("/none", "503"),
         ("/name", "503"),
     ] {
-        for door in Door::ALL {
-            assert_eq!(leads(&made, door, "a.example.com", at), expected, "{at}");
+        for entrypoint in Entrypoint::ALL {
+            assert_eq!(
+                resolve(&routing, entrypoint, "a.example.com", request_path),
+                expected,
+                "{request_path}"
+            );
         }
     }
-    assert_eq!(leads(&made, Door::Http, "other", "/"), "503", "the default backend");
+    assert_eq!(resolve(&routing, Entrypoint::Http, "other", "/"), "503", "the default backend");
     let good = BTreeMap::from([("a.example.com".to_owned(), fixture::key_of("secret/good"))]);
-    assert_eq!(made.certificates, good);
-    assert_eq!(made.secrets.len(), 2, "one that is not there yet is waited for");
-    assert!(made.services.contains(&fixture::key_of("svc/none")), "so is a service");
-    let idle = "no pod of service \"idle\" is ready: 503";
-    assert!(made.notes.iter().any(|it| it.message == idle), "{:?}", made.notes);
-    let told = made.notes.iter().find(|it| it.severity == Severity::Warning).unwrap();
-    assert!(told.reason == "InvalidCertificate" && told.message.contains("\"bad\""), "{told}");
+    assert_eq!(routing.certificates, good);
+    assert_eq!(routing.secrets.len(), 2, "a missing Secret is still watched");
+    assert!(
+        routing.services.contains(&fixture::key_of("svc/none")),
+        "a missing Service is still watched"
+    );
+    let idle = "Service \"idle\" has no ready endpoints; requests get 503";
+    assert!(routing.problems.iter().any(|it| it.message == idle), "{:?}", routing.problems);
+    let warning = routing.problems.iter().find(|it| it.severity == EventSeverity::Warning).unwrap();
+    assert!(
+        warning.reason == "InvalidCertificate" && warning.message.contains("\"bad\""),
+        "{warning}"
+    );
 }
 
 #[test]
-fn no_ingress_has_a_certificate_for_every_host() {
+fn ingress_cannot_set_catch_all_certificate() {
     for (host, hosts, expected) in [
         (None, json!([]), None),
         (None, json!(["a.example.com"]), Some("a.example.com")),
@@ -130,58 +147,63 @@ fn no_ingress_has_a_certificate_for_every_host() {
     ] {
         let spec =
             json!({"rules": [{"host": host}], "tls": [{"secretName": "good", "hosts": hosts}]});
-        let made = made(
+        let routing = build_routing(
             &[
                 ("ingressclasses", json!([class("kactor", CONTROLLER, "true")])),
-                ("ingresses", json!([ingress("a", spec)])),
+                ("ingresses", json!([namespaced_object("a", spec)])),
             ],
             &["good"],
         );
-        let shown: Vec<&str> = made.certificates.keys().map(String::as_str).collect();
-        assert_eq!(shown, expected.into_iter().collect::<Vec<_>>(), "{host:?}");
-        assert_eq!(made.notes.iter().any(|it| it.reason == "NoHosts"), expected.is_none());
+        let certificate_hosts: Vec<&str> =
+            routing.certificates.keys().map(String::as_str).collect();
+        assert_eq!(certificate_hosts, expected.into_iter().collect::<Vec<_>>(), "{host:?}");
+        assert_eq!(routing.problems.iter().any(|it| it.reason == "NoHosts"), expected.is_none());
     }
 }
 
 #[test]
-fn an_ingress_is_ours_by_its_class_or_by_default() {
+fn selects_ingress_by_class_or_default() {
     let annotated = json!({"kubernetes.io/ingress.class": "kactor"});
-    let unnamed = "it names no class, and kactor's is not the default one";
-    for (is_default, class_name, annotations, is_ours, why) in [
+    let no_class = "the Ingress has no class, and kactor is not the default IngressClass";
+    for (is_default, class_name, annotations, is_ours, message) in [
         ("true", None, Value::Null, true, None),
-        ("false", None, Value::Null, false, Some(unnamed)),
+        ("false", None, Value::Null, false, Some(no_class)),
         ("false", Some("kactor"), Value::Null, true, None),
         ("true", Some("nginx"), Value::Null, false, None),
         ("true", Some("gone"), Value::Null, false, Some("there is no IngressClass \"gone\"")),
         ("false", None, annotated, true, None),
     ] {
-        let mut object = ingress("a", json!({"ingressClassName": class_name}));
+        let mut object = namespaced_object("a", json!({"ingressClassName": class_name}));
         object["metadata"]["annotations"] = annotations;
         let classes = json!([
             class("kactor", CONTROLLER, is_default),
             class("nginx", "k8s.io/nginx", "false")
         ]);
-        let made = made(&[("ingressclasses", classes), ("ingresses", json!([object]))], &[]);
-        assert_eq!(made.served.len(), usize::from(is_ours), "{is_default} {class_name:?}");
-        assert_eq!(made.notes.first().map(|it| it.message.as_str()), why);
+        let routing =
+            build_routing(&[("ingressclasses", classes), ("ingresses", json!([object]))], &[]);
+        assert_eq!(routing.served.len(), usize::from(is_ours), "{is_default} {class_name:?}");
+        assert_eq!(routing.problems.first().map(|it| it.message.as_str()), message);
     }
 }
 
-/// A Gateway with a listener for each door, and routes of these specs in the namespace `default`.
-fn gateway(routes: &[Value], grants: Value) -> Made {
+/// Builds a Gateway with an HTTP and an HTTPS listener, and routes with these specs in the namespace `default`.
+fn build_gateway_routing(routes: &[Value], grants: Value) -> Routing {
     let listeners = json!([
         {"name": "web", "protocol": "HTTP", "port": 80, "hostname": "*.example.com"},
         {"name": "tls", "protocol": "HTTPS", "port": 8443,
          "tls": {"certificateRefs": [{"name": "good"}]}},
-        {"name": "odd", "protocol": "TCP", "port": 80},
+        {"name": "tcp", "protocol": "TCP", "port": 80},
     ]);
     let class = json!({"metadata": {"name": "kactor"}, "spec": {"controllerName": CONTROLLER}});
     let spec = json!({"gatewayClassName": "kactor", "listeners": listeners});
-    let routes = routes.iter().enumerate().map(|(at, it)| ingress(&format!("r{at}"), it.clone()));
-    made(
+    let routes = routes
+        .iter()
+        .enumerate()
+        .map(|(index, it)| namespaced_object(&format!("r{index}"), it.clone()));
+    build_routing(
         &[
             ("gatewayclasses", json!([class])),
-            ("gateways", json!([ingress("gate", spec)])),
+            ("gateways", json!([namespaced_object("gate", spec)])),
             ("httproutes", routes.collect()),
             ("referencegrants", grants),
         ],
@@ -189,75 +211,87 @@ fn gateway(routes: &[Value], grants: Value) -> Made {
     )
 }
 
-fn condition<'a>(all: &'a Value, kind: &str) -> (&'a str, &'a str) {
-    let all = all.as_array().unwrap();
-    let found = all.iter().find(|it| it["type"] == kind).unwrap();
-    (found["status"].as_str().unwrap(), found["reason"].as_str().unwrap())
+fn condition<'a>(conditions: &'a Value, kind: &str) -> (&'a str, &'a str) {
+    let conditions = conditions.as_array().unwrap();
+    let condition = conditions.iter().find(|it| it["type"] == kind).unwrap();
+    (condition["status"].as_str().unwrap(), condition["reason"].as_str().unwrap())
 }
 
-/// Accepted and ResolvedRefs of the only parent of a route.
-fn verdicts<'a>(made: &'a Made, route: &str) -> [(&'a str, &'a str); 2] {
-    let told = made.told.iter().find(|it| it.key.name() == route).unwrap();
-    let all = &told.status["parents"][0]["conditions"];
-    [condition(all, "Accepted"), condition(all, "ResolvedRefs")]
+/// Returns the Accepted and ResolvedRefs conditions of a route's only parent.
+fn route_conditions<'a>(routing: &'a Routing, route: &str) -> [(&'a str, &'a str); 2] {
+    let update = routing.statuses.iter().find(|it| it.key.name() == route).unwrap();
+    let conditions = &update.status["parents"][0]["conditions"];
+    [condition(conditions, "Accepted"), condition(conditions, "ResolvedRefs")]
 }
 
 #[test]
-fn routes_hang_on_the_listeners_that_take_them() {
-    let to = |service: &str| json!([{"backendRefs": [{"name": service, "port": 80}]}]);
-    let by = |section: Value| json!([{"name": "gate", "sectionName": section}]);
-    let made = gateway(
+fn routes_attach_to_matching_listeners() {
+    let rules_for = |service: &str| json!([{"backendRefs": [{"name": service, "port": 80}]}]);
+    let parent_refs = |section: Value| json!([{"name": "gate", "sectionName": section}]);
+    let routing = build_gateway_routing(
         &[
-            json!({"parentRefs": by(Value::Null), "hostnames": ["a.example.com"], "rules": to("web")}),
-            json!({"parentRefs": by("web".into()), "rules": to("idle")}),
-            json!({"parentRefs": by("web".into()), "hostnames": ["example.org"], "rules": to("web")}),
-            json!({"parentRefs": by("none".into()), "rules": to("web")}),
-            json!({"parentRefs": by("tls".into()), "hostnames": ["c.org"], "rules": to("none")}),
+            json!({"parentRefs": parent_refs(Value::Null), "hostnames": ["a.example.com"], "rules": rules_for("web")}),
+            json!({"parentRefs": parent_refs("web".into()), "rules": rules_for("idle")}),
+            json!({"parentRefs": parent_refs("web".into()), "hostnames": ["example.org"], "rules": rules_for("web")}),
+            json!({"parentRefs": parent_refs("none".into()), "rules": rules_for("web")}),
+            json!({"parentRefs": parent_refs("tls".into()), "hostnames": ["c.org"], "rules": rules_for("none")}),
         ],
         json!([]),
     );
-    for (door, host, expected) in [
-        (Door::Http, "a.example.com", "10.0.0.1:8081 10.0.0.2:8080"),
-        (Door::Https, "a.example.com", "10.0.0.1:8081 10.0.0.2:8080"),
-        (Door::Http, "x.b.example.com", "503"),
-        (Door::Https, "x.b.example.com", "404"),
-        (Door::Http, "example.org", "404"),
-        (Door::Https, "c.org", "500"),
+    for (entrypoint, host, expected) in [
+        (Entrypoint::Http, "a.example.com", "10.0.0.1:8081 10.0.0.2:8080"),
+        (Entrypoint::Https, "a.example.com", "10.0.0.1:8081 10.0.0.2:8080"),
+        (Entrypoint::Http, "x.b.example.com", "503"),
+        (Entrypoint::Https, "x.b.example.com", "404"),
+        (Entrypoint::Http, "example.org", "404"),
+        (Entrypoint::Https, "c.org", "500"),
     ] {
-        assert_eq!(leads(&made, door, host, "/"), expected, "{door:?} {host}");
+        assert_eq!(resolve(&routing, entrypoint, host, "/"), expected, "{entrypoint:?} {host}");
     }
-    let good = [("True", "Accepted"), ("True", "ResolvedRefs")];
-    assert_eq!(verdicts(&made, "r0"), good);
-    assert_eq!(verdicts(&made, "r2")[0], ("False", "NoMatchingListenerHostname"));
-    assert_eq!(verdicts(&made, "r3")[0], ("False", "NoMatchingParent"));
-    assert_eq!(verdicts(&made, "r4"), [("True", "Accepted"), ("False", "BackendNotFound")]);
-    let gate = made.told.iter().find(|it| it.key.name() == "gate").unwrap();
-    assert_eq!(condition(&gate.status["conditions"], "Accepted"), ("True", "ListenersNotValid"));
-    assert_eq!(condition(&gate.status["conditions"], "Programmed"), ("True", "Programmed"));
-    let odd = &gate.status["listeners"][2]["conditions"];
-    assert_eq!(condition(odd, "Accepted"), ("False", "UnsupportedProtocol"));
-    assert_eq!(gate.status["listeners"][0]["attachedRoutes"], 2);
-    assert_eq!(made.certificates.keys().collect::<Vec<_>>(), [""]);
+    let all_true = [("True", "Accepted"), ("True", "ResolvedRefs")];
+    assert_eq!(route_conditions(&routing, "r0"), all_true);
+    assert_eq!(route_conditions(&routing, "r2")[0], ("False", "NoMatchingListenerHostname"));
+    assert_eq!(route_conditions(&routing, "r3")[0], ("False", "NoMatchingParent"));
+    assert_eq!(
+        route_conditions(&routing, "r4"),
+        [("True", "Accepted"), ("False", "BackendNotFound")]
+    );
+    let gateway_status = routing.statuses.iter().find(|it| it.key.name() == "gate").unwrap();
+    assert_eq!(
+        condition(&gateway_status.status["conditions"], "Accepted"),
+        ("True", "ListenersNotValid")
+    );
+    assert_eq!(
+        condition(&gateway_status.status["conditions"], "Programmed"),
+        ("True", "Programmed")
+    );
+    let tcp_conditions = &gateway_status.status["listeners"][2]["conditions"];
+    assert_eq!(condition(tcp_conditions, "Accepted"), ("False", "UnsupportedProtocol"));
+    assert_eq!(gateway_status.status["listeners"][0]["attachedRoutes"], 2);
+    assert_eq!(routing.certificates.keys().collect::<Vec<_>>(), [""]);
 }
 
 #[test]
-fn a_route_that_has_left_our_gateways_is_not_told_of_any_more() {
-    let by =
+fn removes_status_of_route_that_left_our_gateways() {
+    let parent_status =
         |controller: &str| json!({"parentRef": {"name": "gate"}, "controllerName": controller});
     for (before, expected) in [
-        (json!([by(CONTROLLER), by("example.com/other")]), Some(json!([by("example.com/other")]))),
-        (json!([by("example.com/other")]), None),
+        (
+            json!([parent_status(CONTROLLER), parent_status("example.com/other")]),
+            Some(json!([parent_status("example.com/other")])),
+        ),
+        (json!([parent_status("example.com/other")]), None),
     ] {
-        let mut route = ingress("r", json!({"parentRefs": [{"name": "elsewhere"}]}));
+        let mut route = namespaced_object("r", json!({"parentRefs": [{"name": "other-gateway"}]}));
         route["status"] = json!({"parents": before});
-        let made = made(&[("httproutes", json!([route]))], &[]);
-        let told = made.told.first().map(|it| it.status["parents"].clone());
-        assert_eq!(told, expected);
+        let routing = build_routing(&[("httproutes", json!([route]))], &[]);
+        let update = routing.statuses.first().map(|it| it.status["parents"].clone());
+        assert_eq!(update, expected);
     }
 }
 
 #[test]
-fn another_namespace_must_grant_a_reference_and_filters_must_be_known() {
+fn requires_reference_grant_and_supported_filters() {
     let grant = json!({
         "metadata": {"name": "g", "namespace": "shop"},
         "spec": {
@@ -274,19 +308,19 @@ fn another_namespace_must_grant_a_reference_and_filters_must_be_known() {
             }],
         })
     };
-    for (grants, filter, expected, answered) in [
+    for (grants, filter, expected, status_code) in [
         (json!([]), "URLRewrite", [("True", "Accepted"), ("False", "RefNotPermitted")], "500"),
         (json!([grant]), "URLRewrite", [("True", "Accepted"), ("True", "ResolvedRefs")], "503"),
         (json!([grant]), "CORS", [("False", "UnsupportedValue"), ("True", "ResolvedRefs")], "404"),
     ] {
-        let made = gateway(&[route(filter)], grants);
-        assert_eq!(verdicts(&made, "r0"), expected);
-        assert_eq!(leads(&made, Door::Https, "any", "/"), answered);
+        let routing = build_gateway_routing(&[route(filter)], grants);
+        assert_eq!(route_conditions(&routing, "r0"), expected);
+        assert_eq!(resolve(&routing, Entrypoint::Https, "any", "/"), status_code);
     }
 }
 
 #[test]
-fn a_filter_does_not_say_where_a_message_ends() {
+fn rejects_filters_on_framing_headers() {
     for (header, expected) in [
         ("X-Team", "Accepted"),
         ("Content-Length", "UnsupportedValue"),
@@ -296,7 +330,7 @@ fn a_filter_does_not_say_where_a_message_ends() {
         let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": change});
         let rule = json!({"filters": [filter], "backendRefs": [{"name": "web", "port": 80}]});
         let route = json!({"parentRefs": [{"name": "gate"}], "rules": [rule]});
-        let made = gateway(&[route], json!([]));
-        assert_eq!(verdicts(&made, "r0")[0].1, expected, "{header}");
+        let routing = build_gateway_routing(&[route], json!([]));
+        assert_eq!(route_conditions(&routing, "r0")[0].1, expected, "{header}");
     }
 }

@@ -1,8 +1,9 @@
-//! Starting a process that is not ours: forked twice with a session of its own, so init reaps it, not kactor. And running one that
-//! answers: it has a process group of its own, by which it is ended with its children.
+//! Starts child processes on a real host. A detached process is double-forked into its own session, so init reaps it
+//! rather than kactor. A process whose output is captured gets its own process group, so it can be killed with its
+//! children.
 //!
-//! The shim of a pod must outlive kactor's crash and upgrade. std's `Command` does the first fork and exec (and
-//! reports a failed exec); its `pre_exec` does the second fork and sends the grandchild's id back through a pipe.
+//! A pod's shim must survive a crash or upgrade of kactor. std's `Command` does the first fork and the exec (and
+//! reports a failed exec); its `pre_exec` hook does the second fork and sends the grandchild's PID back through a pipe.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -16,33 +17,33 @@ use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::ChildStdin;
 
-use super::{BoxFuture, Command, Ended, Processes};
+use super::{BoxFuture, Command, ProcessOutput, Processes};
 
-pub(crate) struct MachineProcesses;
+pub(crate) struct HostProcesses;
 
-impl Processes for MachineProcesses {
+impl Processes for HostProcesses {
     fn id(&self) -> u32 {
         std::process::id()
     }
 
     fn spawn_detached(&self, command: &Command) -> io::Result<u32> {
-        let (id_in, id_out) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
-        let mut start = std::process::Command::new(&command.program);
-        start.args(&command.args).envs(command.env.iter().map(|(name, value)| (name, value)));
-        start.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let (pid_reader, pid_writer) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
+        let mut builder = std::process::Command::new(&command.program);
+        builder.args(&command.args).envs(command.env.iter().map(|(name, value)| (name, value)));
+        builder.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         if let Some(dir) = &command.dir {
-            start.current_dir(dir);
+            builder.current_dir(dir);
         }
-        let id_out_fd = id_out.as_raw_fd();
-        // SAFETY: `leave_parent` makes async-signal-safe calls only and allocates nothing.
-        unsafe { start.pre_exec(move || leave_parent(id_out_fd)) };
-        let mut between = start.spawn().map_err(|error| {
+        let pid_writer_fd = pid_writer.as_raw_fd();
+        // SAFETY: `daemonize` makes only async-signal-safe calls and does not allocate.
+        unsafe { builder.pre_exec(move || daemonize(pid_writer_fd)) };
+        let mut intermediate = builder.spawn().map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", command.program.display()))
         })?;
-        between.wait()?; // It ended right after the second fork.
-        drop(id_out); // Else a failed fork would leave the read below waiting for ever.
+        intermediate.wait()?; // The intermediate process exits right after the second fork.
+        drop(pid_writer); // Otherwise a failed fork would block the read below forever.
         let mut id = [0; 4];
-        File::from(id_in).read_exact(&mut id)?;
+        File::from(pid_reader).read_exact(&mut id)?;
         Ok(u32::from_ne_bytes(id))
     }
 
@@ -51,71 +52,78 @@ impl Processes for MachineProcesses {
         command: &Command,
         input: Vec<u8>,
         output_bytes_max: usize,
-    ) -> BoxFuture<io::Result<Ended>> {
+    ) -> BoxFuture<io::Result<ProcessOutput>> {
         let command = command.clone();
-        // Started inside the future: a child belongs to the event loop that polls it.
+        // Spawn inside the future: a child belongs to the event loop that polls it.
         Box::pin(run(command, input, output_bytes_max))
     }
 }
 
-async fn run(command: Command, input: Vec<u8>, output_bytes_max: usize) -> io::Result<Ended> {
-    let mut start = tokio::process::Command::new(&command.program);
-    start.args(&command.args).envs(command.env.iter().map(|(name, value)| (name, value)));
-    start.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    start.process_group(0);
+async fn run(
+    command: Command,
+    input: Vec<u8>,
+    output_bytes_max: usize,
+) -> io::Result<ProcessOutput> {
+    let mut builder = tokio::process::Command::new(&command.program);
+    builder.args(&command.args).envs(command.env.iter().map(|(name, value)| (name, value)));
+    builder.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    builder.process_group(0);
     if let Some(dir) = &command.dir {
-        start.current_dir(dir);
+        builder.current_dir(dir);
     }
-    let mut child = start.spawn().map_err(|error| {
+    let mut child = builder.spawn().map_err(|error| {
         io::Error::new(error.kind(), format!("{}: {error}", command.program.display()))
     })?;
-    let mut group = Group(child.id().and_then(|it| i32::try_from(it).ok()));
+    let mut group = ProcessGroupGuard(child.id().and_then(|it| i32::try_from(it).ok()));
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let ((), stdout, stderr, status) = futures::join!(
-        feed(stdin, input),
-        hear(stdout, output_bytes_max),
-        hear(stderr, output_bytes_max),
+        write_stdin(stdin, input),
+        read_capped(stdout, output_bytes_max),
+        read_capped(stderr, output_bytes_max),
         child.wait(),
     );
     let status = status?;
     group.0 = None;
-    Ok(Ended { code: status.code(), stdout: stdout?, stderr: stderr? })
+    Ok(ProcessOutput { code: status.code(), stdout: stdout?, stderr: stderr? })
 }
 
-/// A process that reads nothing, or not to the end, may be right to.
-async fn feed(stdin: Option<ChildStdin>, input: Vec<u8>) {
+/// Write errors are ignored: a process is free not to read all of its input.
+async fn write_stdin(stdin: Option<ChildStdin>, input: Vec<u8>) {
     if let Some(mut stdin) = stdin {
         let _ = stdin.write_all(&input).await;
     }
 }
 
-/// To the end, or a process that says too much would wait for ever.
-async fn hear(stream: Option<impl AsyncRead + Unpin>, bytes_max: usize) -> io::Result<Vec<u8>> {
+/// Reads to EOF even past the limit; otherwise a process with a lot of output would block forever.
+async fn read_capped(
+    stream: Option<impl AsyncRead + Unpin>,
+    bytes_max: usize,
+) -> io::Result<Vec<u8>> {
     let Some(mut stream) = stream else { return Ok(Vec::new()) };
-    let (mut out, mut part) = (Vec::new(), vec![0; 8192]);
+    let (mut out, mut chunk) = (Vec::new(), vec![0; 8192]);
     loop {
-        let len = stream.read(&mut part).await?;
+        let len = stream.read(&mut chunk).await?;
         if len == 0 {
             return Ok(out);
         }
-        let kept = len.min(bytes_max - out.len());
-        out.extend_from_slice(&part[..kept]);
+        let n_to_keep = len.min(bytes_max - out.len());
+        out.extend_from_slice(&chunk[..n_to_keep]);
     }
 }
 
-/// Ends a process and all of its group, unless it has ended by itself.
-struct Group(Option<i32>);
+/// Kills a process group on drop, unless its leader has already exited.
+struct ProcessGroupGuard(Option<i32>);
 
-impl Drop for Group {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         if let Some(id) = self.0 {
-            let _ = killpg(Pid::from_raw(id), Signal::SIGKILL); // Gone already is as good.
+            let _ = killpg(Pid::from_raw(id), Signal::SIGKILL); // The group may already be gone.
         }
     }
 }
 
-/// Runs in the forked child: a new session, a second fork, and only the grandchild goes on to exec.
-fn leave_parent(id_out_fd: i32) -> io::Result<()> {
+/// Runs in the forked child: creates a new session and forks again. Only the grandchild continues to exec.
+fn daemonize(pid_writer_fd: i32) -> io::Result<()> {
     // SAFETY: setsid has no preconditions.
     if unsafe { libc::setsid() } < 0 {
         return Err(io::Error::last_os_error());
@@ -127,10 +135,10 @@ fn leave_parent(id_out_fd: i32) -> io::Result<()> {
             // SAFETY: getpid has no preconditions.
             let id = unsafe { libc::getpid() }.to_ne_bytes();
             // SAFETY: `id` lives through the call; the descriptor is the parent's, open until exec.
-            let n = unsafe { libc::write(id_out_fd, id.as_ptr().cast(), id.len()) };
+            let n = unsafe { libc::write(pid_writer_fd, id.as_ptr().cast(), id.len()) };
             if n == id.len() as isize { Ok(()) } else { Err(io::Error::last_os_error()) }
         }
-        // SAFETY: ends this process without running the destructors of its parent's state.
+        // SAFETY: exits this process without running the destructors of the state inherited from its parent.
         _ => unsafe { libc::_exit(0) },
     }
 }

@@ -1,62 +1,62 @@
-//! A sink for the tasks that an actor or a connection spawns: when it is dropped, they are too.
+//! `TaskSet` owns the tasks that an actor or a connection spawns, and aborts them when it is dropped.
 //!
-//! Work that belongs to an actor but runs on another lane (a mount on `Lane::Blocking`) must not outlive it: a restarted actor
-//! would find two of itself at work. Bounded, because nothing grows without limit.
+//! Work that belongs to an actor but runs on another executor (such as a mount on `Executor::Blocking`) must not
+//! outlive the actor, or it would run concurrently with the restarted actor's work. The set is bounded.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Env, Lane, TaskHandle};
+use super::{Env, Executor, TaskHandle};
 
-/// Keeps tasks until they end; drops those that still run when it is dropped.
-pub struct TaskSink {
+/// A bounded set of tasks. Dropping it aborts those that are still running.
+pub struct TaskSet {
     tasks: Vec<(Arc<AtomicBool>, TaskHandle)>,
     len_max: usize,
 }
 
-/// The sink is full; the future was dropped without a start.
+/// The set is full; the future was dropped without being started.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{len_max} tasks run already")]
+#[error("too many tasks: the limit is {len_max}")]
 pub struct TooManyTasks {
     pub len_max: usize,
 }
 
-/// Set when the task's future is gone, however it went.
-struct Ended(Arc<AtomicBool>);
+/// Sets its flag when the task's future is dropped, whether it completed or was aborted.
+struct CompletionGuard(Arc<AtomicBool>);
 
-impl Drop for Ended {
+impl Drop for CompletionGuard {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Release);
     }
 }
 
-impl TaskSink {
+impl TaskSet {
     pub fn new(len_max: usize) -> Self {
         Self { tasks: Vec::new(), len_max }
     }
 
-    /// Runs `future` on `lane` until it is done or the sink is dropped.
-    pub fn spawn<F>(&mut self, env: &Env, lane: Lane, future: F) -> Result<(), TooManyTasks>
+    /// Runs `future` on `executor` until it completes or the set is dropped.
+    pub fn spawn<F>(&mut self, env: &Env, executor: Executor, future: F) -> Result<(), TooManyTasks>
     where
         F: Future<Output = ()> + Send + 'static,
     {
         if self.len() == self.len_max {
             return Err(TooManyTasks { len_max: self.len_max });
         }
-        let ended = Arc::new(AtomicBool::new(false));
-        let guard = Ended(ended.clone());
-        let task = env.spawn(lane, async move {
+        let is_finished = Arc::new(AtomicBool::new(false));
+        let guard = CompletionGuard(is_finished.clone());
+        let task = env.spawn(executor, async move {
             let _guard = guard;
             future.await;
         });
-        self.tasks.push((ended, task));
+        self.tasks.push((is_finished, task));
         Ok(())
     }
 
-    /// How many still run.
+    /// Returns the number of tasks that are still running.
     pub fn len(&mut self) -> usize {
-        self.tasks.retain(|(ended, _)| !ended.load(Ordering::Acquire));
+        self.tasks.retain(|(is_finished, _)| !is_finished.load(Ordering::Acquire));
         self.tasks.len()
     }
 
@@ -65,7 +65,7 @@ impl TaskSink {
     }
 }
 
-impl Drop for TaskSink {
+impl Drop for TaskSet {
     fn drop(&mut self) {
         self.tasks.iter().for_each(|(_, task)| task.abort());
     }
@@ -76,32 +76,33 @@ mod tests {
     use std::sync::mpsc::sync_channel;
     use std::time::Duration;
 
-    use super::{TaskSink, TooManyTasks};
-    use crate::env::{Lane, Machine};
+    use super::{TaskSet, TooManyTasks};
+    use crate::env::{Executor, HostRuntime};
 
     #[test]
-    fn tasks_end_with_their_sink_and_ended_ones_make_room() {
-        let machine = Machine::start();
-        let (sender, ends) = sync_channel::<()>(1);
-        let mut sink = TaskSink::new(1);
-        let waits = async move {
-            let _sender = sender; // Dropped with the task: then `ends` is closed.
+    fn drop_aborts_tasks_and_finished_tasks_free_capacity() {
+        let runtime = HostRuntime::start();
+        let (sender, receiver) = sync_channel::<()>(1);
+        let mut tasks = TaskSet::new(1);
+        let pending_task = async move {
+            let _sender = sender; // Dropped with the task, which disconnects `receiver`.
             std::future::pending::<()>().await;
         };
-        sink.spawn(machine.env(), Lane::Node, waits).unwrap();
-        let refused = sink.spawn(machine.env(), Lane::Node, async {});
-        assert_eq!(refused, Err(TooManyTasks { len_max: 1 }));
-        drop(sink);
+        tasks.spawn(runtime.env(), Executor::Node, pending_task).unwrap();
+        let rejected = tasks.spawn(runtime.env(), Executor::Node, async {});
+        assert_eq!(rejected, Err(TooManyTasks { len_max: 1 }));
+        drop(tasks);
         assert!(
-            ends.recv_timeout(Duration::from_secs(20))
+            receiver
+                .recv_timeout(Duration::from_secs(20))
                 .is_err_and(|it| { it == std::sync::mpsc::RecvTimeoutError::Disconnected })
         );
 
-        let (sender, ends) = sync_channel::<()>(1);
-        let mut sink = TaskSink::new(1);
-        sink.spawn(machine.env(), Lane::Node, async move { drop(sender) }).unwrap();
-        assert!(ends.recv().is_err());
-        while !sink.is_empty() {
+        let (sender, receiver) = sync_channel::<()>(1);
+        let mut tasks = TaskSet::new(1);
+        tasks.spawn(runtime.env(), Executor::Node, async move { drop(sender) }).unwrap();
+        assert!(receiver.recv().is_err());
+        while !tasks.is_empty() {
             std::thread::yield_now();
         }
     }

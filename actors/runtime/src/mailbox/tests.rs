@@ -1,143 +1,143 @@
-//! The mailbox against a plain model: order, bound, coalescing, closing.
+//! Property test of the mailbox against a simple model: ordering, capacity, coalescing and closing.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler};
-use kactor_protocol::message::Overload;
-use kactor_protocol::{LetterId, TraceId};
+use kactor_protocol::message::OverloadPolicy;
+use kactor_protocol::{EnvelopeId, TraceId};
 use proptest::prelude::*;
 
-use super::{Envelope, Mailbox, Next, NoRoom, Told, seal_tell};
-use crate::letter::{Letter, Origin, Tell, Trail};
+use super::{Envelope, Mailbox, MailboxItem, ReserveError, TellPayload, tell_envelope};
+use crate::message::{ActorMessage, MessageOrigin, Tell, TraceContext};
 
-struct Nobody;
+struct NoopActor;
 
-impl Actor for Nobody {
+impl Actor for NoopActor {
     type Context = Context<Self>;
 }
 
 struct Plain(u32);
 
-impl Letter for Plain {
+impl ActorMessage for Plain {
     type Reply = ();
     const NAME: &'static str = "Plain";
 }
 
-struct Newest {
+struct Coalescing {
     key: u64,
     value: u32,
 }
 
-impl Letter for Newest {
+impl ActorMessage for Coalescing {
     type Reply = ();
-    const NAME: &'static str = "Newest";
-    const OVERLOAD: Overload = Overload::Coalesce;
+    const NAME: &'static str = "Coalescing";
+    const OVERLOAD: OverloadPolicy = OverloadPolicy::Coalesce;
 
     fn coalesce_key(&self) -> u64 {
         self.key
     }
 }
 
-impl Handler<Tell<Plain>> for Nobody {
+impl Handler<Tell<Plain>> for NoopActor {
     type Result = ();
 
     fn handle(&mut self, _: Tell<Plain>, _: &mut Context<Self>) {}
 }
 
-impl Handler<Tell<Newest>> for Nobody {
+impl Handler<Tell<Coalescing>> for NoopActor {
     type Result = ();
 
-    fn handle(&mut self, _: Tell<Newest>, _: &mut Context<Self>) {}
+    fn handle(&mut self, _: Tell<Coalescing>, _: &mut Context<Self>) {}
 }
 
 #[derive(Debug, Clone)]
 enum Op {
     Plain,
-    Newest { key: u64, host: Option<&'static str> },
+    Coalescing { key: u64, host: Option<&'static str> },
     Take,
     Close,
 }
 
-fn op() -> impl Strategy<Value = Op> {
+fn op_strategy() -> impl Strategy<Value = Op> {
     let host = prop_oneof![Just(None), Just(Some("n1")), Just(Some("n2"))];
     prop_oneof![
         6 => Just(Op::Plain),
-        6 => (0..2_u64, host).prop_map(|(key, host)| Op::Newest { key, host }),
+        6 => (0..2_u64, host).prop_map(|(key, host)| Op::Coalescing { key, host }),
         6 => Just(Op::Take),
         1 => Just(Op::Close),
     ]
 }
 
-/// What a letter is to the model: which others it replaces, and its value.
-type Expected = (Option<(u64, Option<&'static str>)>, u32);
+/// A message in the model: its coalesce key and its value.
+type ModelMessage = (Option<(u64, Option<&'static str>)>, u32);
 
-fn trail(host: Option<&str>) -> Trail {
+fn trace_context(host: Option<&str>) -> TraceContext {
     let from = match host {
-        None => Origin::Local(None),
+        None => MessageOrigin::Local(None),
         Some(host) => {
-            Origin::Peer { host: kactor_protocol::HostId::new(host).unwrap(), actor: None }
+            MessageOrigin::Peer { host: kactor_protocol::HostId::new(host).unwrap(), actor: None }
         }
     };
-    Trail { trace: TraceId(1), letter: LetterId(1), cause: LetterId(0), from }
+    TraceContext { trace: TraceId(1), message_id: EnvelopeId(1), cause: EnvelopeId(0), from }
 }
 
-fn value(mut envelope: Envelope<Nobody>) -> u32 {
-    let contents = envelope.contents.as_any();
-    if let Some(plain) = contents.downcast_mut::<Told<Plain>>() {
+fn message_value(mut envelope: Envelope<NoopActor>) -> u32 {
+    let payload = envelope.payload.as_any();
+    if let Some(plain) = payload.downcast_mut::<TellPayload<Plain>>() {
         return plain.0.take().unwrap().0;
     }
-    contents.downcast_mut::<Told<Newest>>().unwrap().0.take().unwrap().value
+    payload.downcast_mut::<TellPayload<Coalescing>>().unwrap().0.take().unwrap().value
 }
 
 proptest! {
     #[test]
-    fn a_mailbox_is_a_bounded_queue_in_which_newer_wake_ups_replace_older(
-        ops in proptest::collection::vec(op(), 1..80),
+    fn behaves_like_bounded_coalescing_queue(
+        ops in proptest::collection::vec(op_strategy(), 1..80),
         len_max in 1_u32..6,
     ) {
-        let mailbox = Mailbox::<Nobody>::new(len_max);
-        let mut model: VecDeque<Expected> = VecDeque::new();
+        let mailbox = Mailbox::<NoopActor>::new(len_max);
+        let mut model: VecDeque<ModelMessage> = VecDeque::new();
         let mut closed = false;
-        for (nth, op) in (0_u32..).zip(ops) {
+        for (index, op) in (0_u32..).zip(ops) {
             let (envelope, expected) = match op {
                 Op::Plain => {
-                    (seal_tell(Plain(nth), trail(None), Duration::ZERO), (None, nth))
+                    (tell_envelope(Plain(index), trace_context(None), Duration::ZERO), (None, index))
                 }
-                Op::Newest { key, host } => {
-                    let letter = Newest { key, value: nth };
-                    (seal_tell(letter, trail(host), Duration::ZERO), (Some((key, host)), nth))
+                Op::Coalescing { key, host } => {
+                    let message = Coalescing { key, value: index };
+                    (tell_envelope(message, trace_context(host), Duration::ZERO), (Some((key, host)), index))
                 }
                 Op::Take => {
                     let taken = mailbox.next(std::task::Waker::noop());
                     let taken = taken.map(|it| match it {
-                        Next::Letter(envelope) => value(envelope),
-                        Next::Control(_) => unreachable!("the test sends none"),
+                        MailboxItem::Message(envelope) => message_value(envelope),
+                        MailboxItem::Control(_) => unreachable!("the test sends none"),
                     });
                     prop_assert_eq!(taken, model.pop_front().map(|it| it.1));
                     continue;
                 }
                 Op::Close => {
-                    let left: Vec<u32> = mailbox.close().into_iter().map(value).collect();
-                    prop_assert_eq!(left, model.drain(..).map(|it| it.1).collect::<Vec<_>>());
+                    let remaining: Vec<u32> = mailbox.close().into_iter().map(message_value).collect();
+                    prop_assert_eq!(remaining, model.drain(..).map(|it| it.1).collect::<Vec<_>>());
                     closed = true;
                     continue;
                 }
             };
             let replaced = model.iter_mut().find(|it| it.0.is_some() && it.0 == expected.0);
-            let Some(envelope) = mailbox.absorb(envelope) else {
-                replaced.expect("it absorbs only what the model replaces").1 = nth;
+            let Some(envelope) = mailbox.coalesce(envelope) else {
+                replaced.expect("the mailbox coalesced a message that the model did not").1 = index;
                 continue;
             };
             prop_assert!(replaced.is_none());
-            match mailbox.try_room() {
-                Ok(room) => {
+            match mailbox.try_reserve() {
+                Ok(permit) => {
                     prop_assert!(!closed && model.len() < len_max as usize);
-                    prop_assert!(mailbox.push(envelope, room).is_ok());
+                    prop_assert!(mailbox.push(envelope, permit).is_ok());
                     model.push_back(expected);
                 }
-                Err(NoRoom::Full) => prop_assert!(!closed && model.len() == len_max as usize),
-                Err(NoRoom::Closed) => prop_assert!(closed),
+                Err(ReserveError::Full) => prop_assert!(!closed && model.len() == len_max as usize),
+                Err(ReserveError::Closed) => prop_assert!(closed),
             }
             prop_assert_eq!(mailbox.len(), model.len());
         }

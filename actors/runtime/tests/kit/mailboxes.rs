@@ -1,146 +1,151 @@
-//! Bounds, order and answers.
+//! Tests of mailbox capacity, ordering and replies.
 
 use std::time::Duration;
 
-use kactor_protocol::insight::{Insight, InsightReply};
+use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::store::{Propose, ProposeError};
 use kactor_protocol::{Revision, TraceId};
-use kactor_runtime::env::Lane;
+use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 
-use crate::probe::*;
+use crate::test_actor::*;
 
-async fn blocked(actor: &ActorRef<Probe>, outside: &Outside, system: &ActorSystem) {
+async fn block_actor(actor: &ActorRef<TestActor>, handle: &TestActorHandle, system: &ActorSystem) {
     actor.tell(Block {}).await.unwrap();
-    until(system, async || outside.lines().contains(&"blocked".to_owned())).await;
+    wait_until(system, async || handle.lines().contains(&"blocked".to_owned())).await;
 }
 
 #[test]
-fn a_full_mailbox_gives_the_letter_back_and_makes_a_sender_wait() {
+fn full_mailbox_rejects_try_tell_and_blocks_tell() {
     block_on(async |system| {
-        let (actor, outside) = probe(&system, 2);
-        blocked(&actor, &outside, &system).await;
-        actor.try_tell(say("a")).unwrap();
-        actor.try_tell(say("b")).unwrap();
-        let refused = actor.try_tell(say("c")).unwrap_err();
-        assert_eq!((refused.body.text.as_str(), refused.reason), ("c", Refusal::Overloaded));
+        let (actor, handle) = start_default_actor(&system, 2);
+        block_actor(&actor, &handle, &system).await;
+        actor.try_tell(log_message("a")).unwrap();
+        actor.try_tell(log_message("b")).unwrap();
+        let rejected = actor.try_tell(log_message("c")).unwrap_err();
+        assert_eq!((rejected.body.text.as_str(), rejected.reason), ("c", Rejection::Overloaded));
 
-        let mut waits = Box::pin(actor.tell(say("d")));
-        assert!(futures::poll!(&mut waits).is_pending(), "there is no room");
-        outside.gate.add_permits(1);
-        waits.await.unwrap();
-        until(&system, async || outside.lines().len() == 6).await;
-        assert_eq!(outside.lines(), ["born", "blocked", "unblocked", "a", "b", "d"]);
+        let mut pending_send = Box::pin(actor.tell(log_message("d")));
+        assert!(futures::poll!(&mut pending_send).is_pending(), "the mailbox is full");
+        handle.gate.add_permits(1);
+        pending_send.await.unwrap();
+        wait_until(&system, async || handle.lines().len() == 6).await;
+        assert_eq!(handle.lines(), ["created", "blocked", "unblocked", "a", "b", "d"]);
     });
 }
 
 #[test]
-fn letters_that_shed_are_refused_at_once_and_buried() {
+fn shed_messages_are_rejected_immediately_as_dead_letters() {
     block_on(async |system| {
-        let (actor, outside) = probe(&system, 1);
-        blocked(&actor, &outside, &system).await;
-        let shed = || SayOrShed { text: "x".into() };
+        let (actor, handle) = start_default_actor(&system, 1);
+        block_actor(&actor, &handle, &system).await;
+        let shed = || LogOrShed { text: "x".into() };
         actor.tell(shed()).await.unwrap();
-        assert_eq!(actor.tell(shed()).await, Err(Refusal::Overloaded));
-        let InsightReply::Dead { letters, total } =
-            system.insight(Insight::Dead { limit: 9 }).await
+        assert_eq!(actor.tell(shed()).await, Err(Rejection::Overloaded));
+        let InspectionReply::Dead { dead_letters: messages, total } =
+            system.query(InspectionQuery::Dead { limit: 9 }).await
         else {
-            panic!("another answer")
+            panic!("unexpected reply")
         };
-        assert_eq!((total, letters[0].message.as_str()), (1, "SayOrShed"));
-        assert!(letters[0].to.starts_with("probe@n1#"), "{}", letters[0].to);
+        assert_eq!((total, messages[0].message.as_str()), (1, "LogOrShed"));
+        assert!(messages[0].to.starts_with("probe@n1#"), "{}", messages[0].to);
     });
 }
 
 #[test]
-fn of_letters_that_coalesce_only_the_newest_waits_and_takes_one_place() {
+fn coalescing_keeps_only_newest_message_in_one_slot() {
     block_on(async |system| {
-        let (actor, outside) = probe(&system, 2);
-        blocked(&actor, &outside, &system).await;
+        let (actor, handle) = start_default_actor(&system, 2);
+        block_actor(&actor, &handle, &system).await;
         for n in 0..50 {
-            actor.tell(Wake { text: format!("wake {n}") }).await.unwrap();
+            actor.tell(LogCoalesced { text: format!("wake {n}") }).await.unwrap();
         }
-        actor.try_tell(say("behind")).unwrap();
-        outside.gate.add_permits(1);
-        until(&system, async || outside.lines().len() == 5).await;
-        assert_eq!(outside.lines()[3..], ["wake 49", "behind"]);
-        actor.tell(Wake { text: "again".into() }).await.unwrap();
-        until(&system, async || outside.lines().len() == 6).await;
-        assert_eq!(outside.lines()[5], "again");
+        actor.try_tell(log_message("queued later")).unwrap();
+        handle.gate.add_permits(1);
+        wait_until(&system, async || handle.lines().len() == 5).await;
+        assert_eq!(handle.lines()[3..], ["wake 49", "queued later"]);
+        actor.tell(LogCoalesced { text: "again".into() }).await.unwrap();
+        wait_until(&system, async || handle.lines().len() == 6).await;
+        assert_eq!(handle.lines()[5], "again");
     });
 }
 
 #[test]
-fn letters_of_one_sender_arrive_in_order_also_when_it_has_to_wait() {
+fn messages_from_one_sender_stay_ordered_under_backpressure() {
     block_on(async |system| {
-        let (actor, outside) = probe(&system, 3);
+        let (actor, handle) = start_default_actor(&system, 3);
         for n in 0..500 {
-            actor.tell(say(n)).await.unwrap();
+            actor.tell(log_message(n)).await.unwrap();
         }
-        let length = actor.ask(Length {}, system.deadline(PATIENCE)).await.unwrap();
+        let length = actor.ask(GetLineCount {}, system.deadline(TIMEOUT)).await.unwrap();
         assert_eq!(length, 501);
         let sent: Vec<String> = (0..500).map(|it| it.to_string()).collect();
-        assert_eq!(outside.lines()[1..], sent);
+        assert_eq!(handle.lines()[1..], sent);
     });
 }
 
 #[test]
-fn an_ask_that_is_not_answered_ends_at_its_deadline() {
+fn unanswered_ask_fails_at_deadline() {
     block_on(async |system| {
-        let (actor, _) = probe(&system, 4);
-        let soon = system.deadline(Duration::from_millis(5));
-        assert_eq!(actor.ask(Keep {}, soon).await, Err(Refusal::DeadlinePassed));
+        let (actor, _) = start_default_actor(&system, 4);
+        let short_deadline = system.deadline(Duration::from_millis(5));
+        assert_eq!(actor.ask(HoldReply {}, short_deadline).await, Err(Rejection::DeadlineExceeded));
     });
 }
 
 #[test]
-fn an_ask_whose_deadline_passed_in_the_mailbox_is_not_handled() {
+fn ask_that_expired_in_mailbox_is_not_handled() {
     block_on(async |system| {
-        let (actor, outside) = probe(&system, 4);
-        blocked(&actor, &outside, &system).await;
-        let soon = system.deadline(Duration::from_millis(5));
-        assert_eq!(actor.ask(Panic {}, soon).await, Err(Refusal::DeadlinePassed));
-        outside.gate.add_permits(1);
-        assert_eq!(actor.ask(Length {}, system.deadline(PATIENCE)).await, Ok(3));
-        assert_eq!(outside.lines(), ["born", "blocked", "unblocked"], "it did not panic");
+        let (actor, handle) = start_default_actor(&system, 4);
+        block_actor(&actor, &handle, &system).await;
+        let short_deadline = system.deadline(Duration::from_millis(5));
+        assert_eq!(actor.ask(Panic {}, short_deadline).await, Err(Rejection::DeadlineExceeded));
+        handle.gate.add_permits(1);
+        assert_eq!(actor.ask(GetLineCount {}, system.deadline(TIMEOUT)).await, Ok(3));
+        assert_eq!(
+            handle.lines(),
+            ["created", "blocked", "unblocked"],
+            "the expired message must not be handled"
+        );
     });
 }
 
 #[test]
-fn an_ask_waits_for_room_no_longer_than_its_deadline() {
+fn ask_waits_for_capacity_only_until_deadline() {
     block_on(async |system| {
-        let (actor, outside) = probe(&system, 1);
-        blocked(&actor, &outside, &system).await;
-        actor.try_tell(say("takes the room")).unwrap();
-        let soon = system.deadline(Duration::from_millis(5));
-        assert_eq!(actor.ask(Length {}, soon).await, Err(Refusal::Overloaded));
+        let (actor, handle) = start_default_actor(&system, 1);
+        block_actor(&actor, &handle, &system).await;
+        actor.try_tell(log_message("fills the mailbox")).unwrap();
+        let short_deadline = system.deadline(Duration::from_millis(5));
+        assert_eq!(actor.ask(GetLineCount {}, short_deadline).await, Err(Rejection::Overloaded));
     });
 }
 
 #[test]
-fn a_dropped_reply_token_says_ignored() {
+fn dropped_reply_sender_yields_ignored() {
     block_on(async |system| {
-        let (actor, _) = probe(&system, 4);
-        let answer = actor.ask(Ignore {}, system.deadline(PATIENCE)).await;
-        assert_eq!(answer, Err(Refusal::Ignored));
+        let (actor, _) = start_default_actor(&system, 4);
+        let reply = actor.ask(Ignore {}, system.deadline(TIMEOUT)).await;
+        assert_eq!(reply, Err(Rejection::Ignored));
     });
 }
 
 #[test]
-fn many_askers_each_get_their_own_answer_once() {
+fn concurrent_asks_each_get_their_own_reply() {
     block_on(async |system| {
-        let (actor, _) = probe(&system, 8);
-        let asks = (0..64_u64).map(|n| {
+        let (actor, _) = start_default_actor(&system, 8);
+        let pending_ask = (0..64_u64).map(|n| {
             let touch = |it| kactor_protocol::store::Write::Touch {
                 key: kactor_protocol::store::Key::new("", "pods", "a", &format!("p{it}")).unwrap(),
             };
             let writes = (0..n).map(touch).collect();
-            let propose = Propose { reign: None, guards: Vec::new(), writes, trace: TraceId(n) };
-            actor.ask(propose, system.deadline(PATIENCE))
+            let propose =
+                Propose { leader_epoch: None, guards: Vec::new(), writes, trace: TraceId(n) };
+            actor.ask(propose, system.deadline(TIMEOUT))
         });
-        let answers = futures::future::join_all(asks).await;
-        for (n, answer) in answers.into_iter().enumerate() {
-            match (n, answer.unwrap()) {
+        let replies = futures::future::join_all(pending_ask).await;
+        for (n, reply) in replies.into_iter().enumerate() {
+            match (n, reply.unwrap()) {
                 (0, Err(ProposeError::Invalid { .. })) => {}
                 (n, Ok(committed)) => assert_eq!(committed.revision, Revision(n as u64)),
                 (n, other) => panic!("{n}: {other:?}"),
@@ -150,70 +155,80 @@ fn many_askers_each_get_their_own_answer_once() {
 }
 
 #[test]
-fn a_letter_to_an_actor_that_stopped_is_a_dead_letter() {
+fn message_to_stopped_actor_is_dead_letter() {
     block_on(async |system| {
-        let (actor, outside) = probe(&system, 4);
-        blocked(&actor, &outside, &system).await;
-        actor.try_tell(say("waits")).unwrap();
-        let mut asks = Box::pin(actor.ask(Length {}, system.deadline(PATIENCE)));
-        assert!(futures::poll!(&mut asks).is_pending());
-        outside.gate.add_permits(1);
-        system.stop(&name("probe")).await;
-        let late = actor.tell(say("late")).await;
-        assert_eq!(late, Err(Refusal::Stopped));
-        assert!(matches!(asks.await, Ok(4 | 3) | Err(Refusal::Stopped)), "answered or refused");
-        let InsightReply::Dead { letters, .. } = system.insight(Insight::Dead { limit: 9 }).await
+        let (actor, handle) = start_default_actor(&system, 4);
+        block_actor(&actor, &handle, &system).await;
+        actor.try_tell(log_message("queued")).unwrap();
+        let mut pending_ask = Box::pin(actor.ask(GetLineCount {}, system.deadline(TIMEOUT)));
+        assert!(futures::poll!(&mut pending_ask).is_pending());
+        handle.gate.add_permits(1);
+        system.stop(&actor_name("probe")).await;
+        let late = actor.tell(log_message("late")).await;
+        assert_eq!(late, Err(Rejection::Stopped));
+        assert!(
+            matches!(pending_ask.await, Ok(4 | 3) | Err(Rejection::Stopped)),
+            "the ask must get a reply or be rejected"
+        );
+        let InspectionReply::Dead { dead_letters: messages, .. } =
+            system.query(InspectionQuery::Dead { limit: 9 }).await
         else {
-            panic!("another answer")
+            panic!("unexpected reply")
         };
-        assert_eq!(letters.last().unwrap().message, "Say");
-        assert!(system.find::<Probe>("probe").is_none(), "its name is free again");
+        assert_eq!(messages.last().unwrap().message, "Log");
+        assert!(system.find::<TestActor>("probe").is_none(), "a stopped actor is unregistered");
     });
 }
 
 #[test]
-fn what_a_handler_sends_follows_its_trail() {
+fn handler_receives_trace_context_of_sender() {
     block_on(async |system| {
-        let (actor, outside) = probe(&system, 4);
-        let deadline = system.deadline(PATIENCE);
+        let (actor, handle) = start_default_actor(&system, 4);
+        let deadline = system.deadline(TIMEOUT);
         let trace = TraceId(0xabc);
         let _ = kactor_runtime::traced(trace, async {
             actor
-                .ask(Propose { reign: None, guards: vec![], writes: vec![], trace }, deadline)
+                .ask(
+                    Propose { leader_epoch: None, guards: vec![], writes: vec![], trace },
+                    deadline,
+                )
                 .await
         })
         .await
         .unwrap();
-        assert_eq!(outside.lines()[1], "propose from - trace 0000000000000abc");
+        assert_eq!(handle.lines()[1], "propose from - trace 0000000000000abc");
     });
 }
 
 #[test]
-fn an_actor_sends_on_from_its_handler_and_takes_no_letters_while_the_receiver_is_full() {
+fn tell_from_pauses_sender_while_receiver_is_full() {
     block_on(async |system| {
-        let (slow, slow_side) = start(&system, Child::new("slow", Lane::Node).mailbox(1));
-        blocked(&slow, &slow_side, &system).await;
-        let relayed = Outside::new();
+        let (slow, slow_handle) = start_test_actor(
+            &system,
+            ChildSpec::new("slow", Executor::Node).with_mailbox_capacity(1),
+        );
+        block_actor(&slow, &slow_handle, &system).await;
+        let relayed = TestActorHandle::new();
         let relay = system
-            .start(Child::new("relay", Lane::Control), {
+            .start(ChildSpec::new("relay", Executor::Control), {
                 let (slow, relayed) = (slow.clone(), relayed.clone());
-                move || Relay { to: slow.clone(), outside: relayed.clone() }
+                move || Relay { to: slow.clone(), handle: relayed.clone() }
             })
             .unwrap();
         for n in 0..4 {
-            relay.tell(say(n)).await.unwrap();
+            relay.tell(log_message(n)).await.unwrap();
         }
-        until(&system, async || relayed.lines().len() == 2).await;
-        slow_side.gate.add_permits(1);
-        until(&system, async || slow_side.lines().len() == 7).await;
-        assert_eq!(slow_side.lines()[3..], ["0", "1", "2", "3"]);
+        wait_until(&system, async || relayed.lines().len() == 2).await;
+        slow_handle.gate.add_permits(1);
+        wait_until(&system, async || slow_handle.lines().len() == 7).await;
+        assert_eq!(slow_handle.lines()[3..], ["0", "1", "2", "3"]);
     });
 }
 
-/// Passes on what it is told.
+/// Forwards every message that it receives.
 struct Relay {
-    to: ActorRef<Probe>,
-    outside: Outside,
+    to: ActorRef<TestActor>,
+    handle: TestActorHandle,
 }
 
 impl Actor for Relay {
@@ -228,11 +243,11 @@ impl Inspect for Relay {
     }
 }
 
-impl Handler<Tell<Say>> for Relay {
+impl Handler<Tell<Log>> for Relay {
     type Result = ();
 
-    fn handle(&mut self, tell: Tell<Say>, ctx: &mut Context<Self>) {
-        self.outside.write(&tell.body.text);
+    fn handle(&mut self, tell: Tell<Log>, ctx: &mut Context<Self>) {
+        self.handle.write(&tell.body.text);
         self.to.tell_from(self, ctx, tell.body);
     }
 }

@@ -1,11 +1,12 @@
-//! The promises of the actor kit, each by its name: bounds, replies, order, supervision, insight, other hosts.
+//! Integration tests of the actor runtime: mailbox bounds, replies, ordering, supervision, inspection and remoting.
 //!
-//! On a real machine, waiting for conditions and never for time; the simulations crate runs actors under the seeded clock.
+//! They run on a real host and wait for conditions, never for fixed times. The simulations crate runs actors on a
+//! virtual clock.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-mod insight;
+mod inspection;
 mod mailboxes;
-mod probe;
 mod remoting;
 mod supervision;
+mod test_actor;

@@ -1,25 +1,28 @@
-//! A scheduler plugin of its own crate, as an example to copy: Pods get nodes with GPUs of their type, the fullest first.
+//! An example of a scheduler plugin in its own crate. It places pods on nodes with the requested GPU type, and prefers
+//! the fullest node.
 //!
-//! It knows no more than `kactor-scheduler` shows to everybody. The binary registers it; a profile has it once a
+//! It uses only the public API of `kactor-scheduler`. The binary registers it, and a profile uses it if the
 //! `KubeSchedulerConfiguration` enables `Gpu`.
 
 use std::sync::Arc;
 
-use kactor_scheduler::arguments::{self, Fault};
-use kactor_scheduler::framework::{Hint, Prepared, SCORE_MAX, Scored, Seeker};
-use kactor_scheduler::{Columns, Filter, Plugin, Score, Verdict};
+use kactor_scheduler::arguments::{self, ConfigFieldError};
+use kactor_scheduler::framework::{
+    PendingPod, PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX,
+};
+use kactor_scheduler::{Filter, NodeInfoCache, Plugin, Score, Verdict};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The arguments are the plugin itself.
+/// The plugin, which is deserialized directly from its arguments.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Gpu {
-    /// What device plugins call GPUs.
+    /// The extended resource names of GPUs.
     resources: Vec<String>,
-    /// The label by which a node says the type of its GPUs.
+    /// The node label with the GPU type.
     node_label: String,
-    /// The label by which a Pod says which type it wants; without it any will do.
+    /// The pod label that selects a GPU type. A pod without it accepts any type.
     pod_label: String,
 }
 
@@ -34,10 +37,10 @@ impl Default for Gpu {
 }
 
 impl Gpu {
-    /// The GPUs that the Pod asks for: resource and count.
-    fn wanted(&self, pod: &Seeker) -> Vec<(String, i64)> {
-        let counted = self.resources.iter().map(|it| (it.clone(), pod.spec.requests.get(it)));
-        counted.filter(|it| it.1 > 0).collect()
+    /// The pod's GPU requests, as resource name and count.
+    fn gpu_requests(&self, pod: &PendingPod) -> Vec<(String, i64)> {
+        let requests = self.resources.iter().map(|it| (it.clone(), pod.spec.requests.get(it)));
+        requests.filter(|it| it.1 > 0).collect()
     }
 }
 
@@ -46,7 +49,7 @@ impl Plugin for Gpu {
         "Gpu"
     }
 
-    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, Fault> {
+    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
         Ok(Arc::new(arguments::read::<Self>(args)?))
     }
 
@@ -60,45 +63,51 @@ impl Plugin for Gpu {
 }
 
 impl Filter for Gpu {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
-        let wanted = self.wanted(pod);
-        if wanted.is_empty() {
-            return Prepared::Skip;
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
+        let requests = self.gpu_requests(pod);
+        if requests.is_empty() {
+            return PreFilterResult::Skip;
         }
-        let (label, kind) = (self.node_label.clone(), pod.labels.get(&self.pod_label));
-        // Neither a node's name nor who runs there matters: nodes that look alike are judged once.
-        Prepared::Alike(Box::new(move |node| {
-            if let Some(kind) = kind
-                && nodes.labels[node].get(&label) != Some(kind)
+        let (label, gpu_type) = (self.node_label.clone(), pod.labels.get(&self.pod_label));
+        // The result depends neither on the node's name nor on which pods run there, so equivalent nodes are evaluated
+        // once.
+        PreFilterResult::Alike(Box::new(move |node| {
+            if let Some(gpu_type) = gpu_type
+                && nodes.labels[node].get(&label) != Some(gpu_type)
             {
-                return Verdict::refused(format!("node(s) had no GPU of type {kind}"));
+                return Verdict::rejected(format!("node(s) had no GPU of type {gpu_type}"));
             }
-            let has_room = |(name, count): &(String, i64)| {
+            let has_capacity = |(name, count): &(String, i64)| {
                 nodes.allocatable[node].get(name) - nodes.requested[node].get(name) >= *count
             };
-            Verdict::fits_if(wanted.iter().all(has_room), "node(s) had too few free GPUs")
+            Verdict::fits_if(requests.iter().all(has_capacity), "node(s) had too few free GPUs")
         }))
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged, Hint::PodLeft]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::NodeChanged, QueueingHint::PodLeft]
     }
 }
 
-/// The fuller a node's GPUs are with the Pod, the better: whole nodes stay free for those who need many.
+/// Prefers nodes with higher GPU utilization, so that whole nodes stay free for pods that need many GPUs.
 impl Score for Gpu {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns, _: &'a [usize]) -> Scored<'a> {
-        let wanted = self.wanted(pod);
-        if wanted.is_empty() {
-            return Scored::Skip;
+    fn prepare<'a>(
+        &self,
+        pod: &'a PendingPod,
+        nodes: &'a NodeInfoCache,
+        _: &'a [usize],
+    ) -> PreScoreResult<'a> {
+        let requests = self.gpu_requests(pod);
+        if requests.is_empty() {
+            return PreScoreResult::Skip;
         }
-        Scored::Alike(Box::new(move |node| {
-            let (mut taken, mut all) = (0_i64, 0_i64);
-            for (name, count) in &wanted {
-                taken += nodes.requested[node].get(name) + count;
-                all += nodes.allocatable[node].get(name);
+        PreScoreResult::Alike(Box::new(move |node| {
+            let (mut used, mut total) = (0_i64, 0_i64);
+            for (name, count) in &requests {
+                used += nodes.requested[node].get(name) + count;
+                total += nodes.allocatable[node].get(name);
             }
-            (taken * SCORE_MAX / all.max(1)).clamp(0, SCORE_MAX)
+            (used * SCORE_MAX / total.max(1)).clamp(0, SCORE_MAX)
         }))
     }
 

@@ -1,8 +1,8 @@
-//! Which node a Pod gets of those with GPUs, and in which words it is refused.
+//! Tests of node selection and unschedulable messages for GPU pods.
 
-use kactor_scheduler::cycle::{Choice, Evaluations, choose};
-use kactor_scheduler::{Configuration, Registry};
-use kactor_view::{Changed, fixture};
+use kactor_scheduler::cycle::{EvaluationState, ScheduleResult, schedule_pod};
+use kactor_scheduler::{PluginRegistry, SchedulerConfiguration};
+use kactor_view::{ObjectChange, fixture};
 use serde_json::json;
 
 use super::*;
@@ -15,14 +15,14 @@ node/t  label=gpu:t4   .status.allocatable={"cpu":"64","memory":"64Gi","pods":"9
 pod/x   node=a .spec.containers.0.resources={"requests":{"nvidia.com/gpu":"2"}}
 "#;
 
-/// The node, or why there is none, for a Pod that asks for so many GPUs.
-fn chosen(count: i64, words: &str) -> String {
-    let asks =
+/// Schedules a pod that requests `count` GPUs, and returns its node or the failure message.
+fn schedule(count: i64, attributes: &str) -> String {
+    let requests =
         format!(r#".spec.containers.0.resources={{"requests":{{"nvidia.com/gpu":"{count}"}}}}"#);
-    let world = fixture::parse(&format!("{NODES}\npod/p {asks} {words} <- subject"));
-    let mut registry = Registry::default();
+    let fixture = fixture::parse(&format!("{NODES}\npod/p {requests} {attributes} <- subject"));
+    let mut registry = PluginRegistry::default();
     registry.register(Arc::new(Gpu::default()));
-    let document = json!({"profiles": [{
+    let config_file = json!({"profiles": [{
         "plugins": {
             "multiPoint": {"enabled": [{"name": "Gpu"}]},
             "score": {"enabled": [{"name": "Gpu"}], "disabled": [{"name": "*"}]},
@@ -30,23 +30,24 @@ fn chosen(count: i64, words: &str) -> String {
         "pluginConfig": [{"name": "Gpu", "args": {"nodeLabel": "gpu"}}],
     }]});
     let no_files = |_: &str| -> Result<String, String> { Err("there are no files".to_owned()) };
-    let configuration = Configuration::read(&document, &registry, &no_files).unwrap();
-    let mut nodes = Columns::default();
-    for object in world.view().objects() {
-        nodes.apply(&Changed::appeared(object.clone()));
+    let configuration = SchedulerConfiguration::read(&config_file, &registry, &no_files).unwrap();
+    let mut nodes = NodeInfoCache::default();
+    for object in fixture.cache().objects() {
+        nodes.apply(&ObjectChange::added(object.clone()));
     }
-    let mut pod = Seeker::new(world.view().pods().get(world.subject()).unwrap(), Vec::new());
+    let mut pod =
+        PendingPod::new(fixture.cache().pods().get(fixture.subject()).unwrap(), Vec::new());
     let profile = &configuration.profiles[0];
-    profile.complete(&mut pod);
-    match choose(profile, &pod, &mut nodes, &mut Evaluations::default(), 7) {
-        Choice::Node { node, .. } => nodes.name(node).to_string(),
-        Choice::Nowhere(refusals) => refusals.to_string(),
+    profile.apply_defaults(&mut pod);
+    match schedule_pod(profile, &pod, &mut nodes, &mut EvaluationState::default(), 7) {
+        ScheduleResult::Node { node, .. } => nodes.name(node).to_string(),
+        ScheduleResult::Nowhere(fit_error) => fit_error.to_string(),
     }
 }
 
 #[test]
-fn pods_get_gpus_of_their_type_where_the_fewest_stay_free() {
-    for (count, words, expected) in [
+fn prefers_fullest_node_with_matching_gpu_type() {
+    for (count, attributes, expected) in [
         (1, "", "t"),
         (1, "labels=gpu-type:a100", "a"),
         (2, "", "a"),
@@ -57,6 +58,6 @@ fn pods_get_gpus_of_their_type_where_the_fewest_stay_free() {
             "0/4 nodes are available: 1 Insufficient nvidia.com/gpu, 3 node(s) had no GPU of type h100.",
         ),
     ] {
-        assert_eq!(chosen(count, words), expected, "{count} {words}");
+        assert_eq!(schedule(count, attributes), expected, "{count} {attributes}");
     }
 }

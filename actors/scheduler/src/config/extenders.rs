@@ -1,4 +1,4 @@
-//! The extenders of a configuration.
+//! Parses the `extenders` section of the scheduler configuration.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use base64::engine::general_purpose::STANDARD;
 use kactor_quantity::duration;
 use serde::Deserialize;
 
-use super::{ReadFile, SECONDS_MAX};
-use crate::arguments::Fault;
+use super::{BACKOFF_SECONDS_MAX, ReadFile};
+use crate::arguments::ConfigFieldError;
 use crate::extender::Extender;
 
-const TIMEOUT: Duration = Duration::from_secs(5);
-const TIMEOUT_MAX: Duration = Duration::from_secs(SECONDS_MAX.unsigned_abs());
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT_MAX: Duration = Duration::from_secs(BACKOFF_SECONDS_MAX.unsigned_abs());
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct ExtenderSaid {
+pub(super) struct RawExtender {
     url_prefix: String,
     filter_verb: String,
     preempt_verb: String,
@@ -27,16 +27,16 @@ pub(super) struct ExtenderSaid {
     bind_verb: String,
     #[serde(rename = "enableHTTPS")]
     enable_https: bool,
-    tls_config: TlsSaid,
+    tls_config: RawTlsConfig,
     http_timeout: String,
     node_cache_capable: bool,
-    managed_resources: Vec<ResourceSaid>,
+    managed_resources: Vec<RawManagedResource>,
     ignorable: bool,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-struct TlsSaid {
+struct RawTlsConfig {
     insecure: bool,
     server_name: String,
     cert_file: String,
@@ -49,98 +49,117 @@ struct TlsSaid {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct ResourceSaid {
+struct RawManagedResource {
     name: String,
     #[serde(default)]
     ignored_by_scheduler: bool,
 }
 
-/// The extenders, and the resources whose room they look after alone.
-pub(super) fn read(
-    said: Vec<ExtenderSaid>,
-    file: ReadFile<'_>,
-) -> Result<(Vec<Arc<Extender>>, BTreeSet<String>), Fault> {
-    let n_binders = said.iter().filter(|it| !it.bind_verb.is_empty()).count();
+/// Returns the extenders, and the managed resources with `ignoredByScheduler` set.
+pub(super) fn parse(
+    raw: Vec<RawExtender>,
+    read_file: ReadFile<'_>,
+) -> Result<(Vec<Arc<Extender>>, BTreeSet<String>), ConfigFieldError> {
+    let n_binders = raw.iter().filter(|it| !it.bind_verb.is_empty()).count();
     if n_binders > 1 {
-        return Err(Fault::new("extenders", "only one extender can implement bind"));
+        return Err(ConfigFieldError::new("extenders", "only one extender can implement bind"));
     }
     let (mut managed, mut ignored) = (BTreeSet::new(), BTreeSet::new());
     let mut extenders = Vec::new();
-    for (at, it) in said.into_iter().enumerate() {
-        let place = format!("extenders[{at}]");
-        for (at, resource) in it.managed_resources.iter().enumerate() {
-            let (name, place) =
-                (resource.name.clone(), format!("{place}.managedResources[{at}].name"));
+    for (index, it) in raw.into_iter().enumerate() {
+        let path = format!("extenders[{index}]");
+        for (index, resource) in it.managed_resources.iter().enumerate() {
+            let (name, path) =
+                (resource.name.clone(), format!("{path}.managedResources[{index}].name"));
             if !name.contains('/') || name.contains("kubernetes.io/") {
-                let why = format!("{name:?} is an invalid extended resource name");
-                return Err(Fault::new(place, why));
+                let message = format!("{name:?} is an invalid extended resource name");
+                return Err(ConfigFieldError::new(path, message));
             }
             if resource.ignored_by_scheduler {
                 ignored.insert(name.clone());
             }
             if !managed.insert(name) {
-                return Err(Fault::new(place, "duplicate extender managed resource name"));
+                return Err(ConfigFieldError::new(
+                    path,
+                    "duplicate extender managed resource name",
+                ));
             }
         }
-        extenders.push(Arc::new(made(it, file).map_err(|it| it.within(&place))?));
+        extenders.push(Arc::new(build_extender(it, read_file).map_err(|it| it.within(&path))?));
     }
     Ok((extenders, ignored))
 }
 
-fn made(said: ExtenderSaid, file: ReadFile<'_>) -> Result<Extender, Fault> {
-    let url = said.url_prefix.trim_end_matches('/').to_owned();
+fn build_extender(raw: RawExtender, read_file: ReadFile<'_>) -> Result<Extender, ConfigFieldError> {
+    let url = raw.url_prefix.trim_end_matches('/').to_owned();
     let is_secure = url.starts_with("https://");
     if !is_secure && !url.starts_with("http://") {
-        let why = format!("{url:?} does not begin with http:// or https://");
-        return Err(Fault::new("urlPrefix", why));
+        let message = format!("{url:?} does not start with http:// or https://");
+        return Err(ConfigFieldError::new("urlPrefix", message));
     }
-    if said.enable_https && !is_secure {
-        return Err(Fault::new("enableHTTPS", "wants an urlPrefix that begins with https://"));
+    if raw.enable_https && !is_secure {
+        return Err(ConfigFieldError::new(
+            "enableHTTPS",
+            "requires a urlPrefix that starts with https://",
+        ));
     }
-    if !said.prioritize_verb.is_empty() && said.weight <= 0 {
-        return Err(Fault::new("weight", "must have a positive weight applied to it"));
+    if !raw.prioritize_verb.is_empty() && raw.weight <= 0 {
+        return Err(ConfigFieldError::new("weight", "must have a positive weight applied to it"));
     }
-    let timeout = match said.http_timeout.as_str() {
-        "" | "0" => TIMEOUT,
-        text => duration::read(text).map(|it| it.min(TIMEOUT_MAX)).ok_or_else(|| {
-            Fault::new("httpTimeout", format!("{text:?} is no duration such as 5s or 100ms"))
+    let timeout = match raw.http_timeout.as_str() {
+        "" | "0" => DEFAULT_TIMEOUT,
+        text => duration::parse(text).map(|it| it.min(TIMEOUT_MAX)).ok_or_else(|| {
+            ConfigFieldError::new(
+                "httpTimeout",
+                format!("invalid duration {text:?}: expected a value such as 5s or 100ms"),
+            )
         })?,
     };
     Ok(Extender {
-        ca_bundle: authority(&said.tls_config, file).map_err(|it| it.within("tlsConfig"))?,
+        ca_bundle: read_ca_bundle(&raw.tls_config, read_file)
+            .map_err(|it| it.within("tlsConfig"))?,
         url,
-        filter: said.filter_verb,
-        prioritize: said.prioritize_verb,
-        preempt: said.preempt_verb,
-        bind: said.bind_verb,
-        weight: said.weight,
-        timeout: if timeout.is_zero() { TIMEOUT } else { timeout },
-        knows_nodes: said.node_cache_capable,
-        is_ignorable: said.ignorable,
-        resources: said.managed_resources.into_iter().map(|it| it.name).collect(),
+        filter: raw.filter_verb,
+        prioritize: raw.prioritize_verb,
+        preempt: raw.preempt_verb,
+        bind: raw.bind_verb,
+        weight: raw.weight,
+        timeout: if timeout.is_zero() { DEFAULT_TIMEOUT } else { timeout },
+        knows_nodes: raw.node_cache_capable,
+        is_ignorable: raw.ignorable,
+        resources: raw.managed_resources.into_iter().map(|it| it.name).collect(),
     })
 }
 
-/// Who vouches for the extender, in PEM. It is not shown who we are.
-fn authority(said: &TlsSaid, file: ReadFile<'_>) -> Result<Vec<u8>, Fault> {
-    for (field, is_said) in [
-        ("insecure", said.insecure),
-        ("serverName", !said.server_name.is_empty()),
-        ("certFile", !said.cert_file.is_empty()),
-        ("certData", !said.cert_data.is_empty()),
-        ("keyFile", !said.key_file.is_empty()),
-        ("keyData", !said.key_data.is_empty()),
+/// Returns the extender's CA bundle as PEM. Client certificates are not supported.
+fn read_ca_bundle(
+    raw: &RawTlsConfig,
+    read_file: ReadFile<'_>,
+) -> Result<Vec<u8>, ConfigFieldError> {
+    for (field, is_set) in [
+        ("insecure", raw.insecure),
+        ("serverName", !raw.server_name.is_empty()),
+        ("certFile", !raw.cert_file.is_empty()),
+        ("certData", !raw.cert_data.is_empty()),
+        ("keyFile", !raw.key_file.is_empty()),
+        ("keyData", !raw.key_data.is_empty()),
     ] {
-        if is_said {
-            return Err(Fault::new(field, "is not supported; caFile and caData are"));
+        if is_set {
+            return Err(ConfigFieldError::new(
+                field,
+                "is not supported; only caFile and caData are supported",
+            ));
         }
     }
-    if !said.ca_data.is_empty() {
-        let decoded = STANDARD.decode(&said.ca_data);
-        return decoded.map_err(|it| Fault::new("caData", format!("is no base64: {it}")));
+    if !raw.ca_data.is_empty() {
+        let decoded = STANDARD.decode(&raw.ca_data);
+        return decoded
+            .map_err(|it| ConfigFieldError::new("caData", format!("invalid base64: {it}")));
     }
-    match said.ca_file.as_str() {
+    match raw.ca_file.as_str() {
         "" => Ok(Vec::new()),
-        name => file(name).map(String::into_bytes).map_err(|it| Fault::new("caFile", it)),
+        name => read_file(name)
+            .map(String::into_bytes)
+            .map_err(|it| ConfigFieldError::new("caFile", it)),
     }
 }

@@ -1,22 +1,22 @@
-//! Files as people have them: what they make of a scheduler, and what is refused with its place.
+//! Tests of parsing and validating scheduler configuration files.
 
-use kactor_view::{Changed, fixture};
+use kactor_view::{ObjectChange, fixture};
 use serde_json::json;
 
 use super::*;
-use crate::scheduler::{Scheduler, Told};
+use crate::scheduler::{Scheduler, SchedulingOutcome};
 
-fn read(document: &Value) -> Result<Configuration, Fault> {
-    let file = |name: &str| match name {
+fn parse_config(config_file: &Value) -> Result<SchedulerConfiguration, ConfigFieldError> {
+    let read_file = |name: &str| match name {
         "/ca.pem" => Ok("PEM".to_owned()),
         _ => Err(format!("{name}: no such file")),
     };
-    Configuration::read(document, &Registry::default(), &file)
+    SchedulerConfiguration::read(config_file, &PluginRegistry::default(), &read_file)
 }
 
 #[test]
-fn a_file_of_kube_scheduler_works_as_it_is() {
-    let made = read(&json!({
+fn accepts_kube_scheduler_config_unchanged() {
+    let config = parse_config(&json!({
         "apiVersion": API_VERSION,
         "kind": KIND,
         "leaderElection": {"leaderElect": true},
@@ -48,29 +48,29 @@ fn a_file_of_kube_scheduler_works_as_it_is() {
         ],
     }))
     .unwrap();
-    let [default, packed] = &made.profiles[..] else { panic!("there are two profiles") };
+    let [default, packed] = &config.profiles[..] else { panic!("expected two profiles") };
     assert_eq!([default.nodes_percent, packed.nodes_percent], [30, 70]);
     assert_eq!(
-        made.back_off,
+        config.back_off,
         BackOff { min: Duration::from_secs(2), max: Duration::from_secs(10) }
     );
     assert_eq!(packed.filters().map(|it| it.0).collect::<Vec<_>>(), ["NodeResourcesFit"]);
     assert_eq!(packed.scores().map(|it| it.1).collect::<Vec<_>>(), [5]);
     assert_eq!(
-        made.notes,
+        config.notes,
         [
-            "leaderElection has no meaning here",
-            "parallelism has no meaning here",
-            "profiles[1]: GangScheduling is no plugin here, and can't be set or left out",
+            "leaderElection is ignored",
+            "parallelism is ignored",
+            "profiles[1]: GangScheduling is not a plugin in kactor and cannot be configured or disabled",
         ]
     );
-    let least = read(&json!({})).unwrap();
-    assert_eq!(least.profiles[0].scheduler_name, DEFAULT_SCHEDULER);
-    assert_eq!((least.back_off, least.notes.len()), (BackOff::default(), 0));
+    let minimal = parse_config(&json!({})).unwrap();
+    assert_eq!(minimal.profiles[0].scheduler_name, DEFAULT_SCHEDULER);
+    assert_eq!((minimal.back_off, minimal.notes.len()), (BackOff::default(), 0));
 }
 
 #[test]
-fn arguments_of_built_in_plugins_are_read() {
+fn validates_built_in_plugin_args() {
     let affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [
         {"matchExpressions": [{"key": "a", "operator": "Exists"}]}]}});
     let spread =
@@ -119,33 +119,37 @@ fn arguments_of_built_in_plugins_are_read() {
             "resources[0].weight: must be 1",
         ),
     ] {
-        let with = |args: &Value| {
-            read(&json!({"profiles": [{"pluginConfig": [{"name": name, "args": args}]}]}))
+        let parse_with_args = |args: &Value| {
+            parse_config(&json!({"profiles": [{"pluginConfig": [{"name": name, "args": args}]}]}))
         };
-        assert_eq!(with(&good).err(), None, "{name}");
-        let fault = with(&bad).err().map(|it| it.to_string()).unwrap_or_default();
+        assert_eq!(parse_with_args(&good).err(), None, "{name}");
+        let error = parse_with_args(&bad).err().map(|it| it.to_string()).unwrap_or_default();
         let expected = format!("profiles[0].pluginConfig[0].args.{expected}");
-        assert!(fault.starts_with(&expected), "{fault}");
+        assert!(error.starts_with(&expected), "{error}");
     }
 }
 
-/// Which node the one Pod without any gets when a plugin has these arguments, or why none.
-fn placed(plugin: &str, args: &Value, cluster: &str) -> String {
-    let made = read(&json!({"profiles": [{"pluginConfig": [{"name": plugin, "args": args}]}]}));
-    let mut scheduler = Scheduler::configured(made.unwrap(), 1);
-    let world = fixture::parse(cluster);
-    let all: Vec<Changed> = world.view().objects().cloned().map(Changed::appeared).collect();
-    scheduler.changed(&all, world.view());
-    let step = scheduler.step(world.view(), Duration::from_secs(1));
+/// Schedules the one pending pod with these plugin arguments, and returns its node or the failure message.
+fn schedule_with_args(plugin: &str, args: &Value, fixture_text: &str) -> String {
+    let config =
+        parse_config(&json!({"profiles": [{"pluginConfig": [{"name": plugin, "args": args}]}]}));
+    let mut scheduler = Scheduler::configured(config.unwrap(), 1);
+    let fixture = fixture::parse(fixture_text);
+    let changes: Vec<ObjectChange> =
+        fixture.cache().objects().cloned().map(ObjectChange::added).collect();
+    scheduler.apply_changes(&changes, fixture.cache());
+    let step = scheduler.step(fixture.cache(), Duration::from_secs(1));
     match (&step.binds[..], &step.told[..]) {
         ([bind], []) => bind.node.to_string(),
-        ([], [Told::Unschedulable { refusals, .. }]) => refusals.to_string(),
+        ([], [SchedulingOutcome::Unschedulable { refusals: fit_error, .. }]) => {
+            fit_error.to_string()
+        }
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn arguments_decide_where_pods_go() {
+fn plugin_args_affect_placement() {
     let only_ssd = json!({"addedAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {
         "nodeSelectorTerms": [{"matchExpressions": [{"key": "disk", "operator": "Exists"}]}]}}});
     let spread = json!({"defaultingType": "List", "defaultConstraints": [
@@ -154,7 +158,7 @@ fn arguments_decide_where_pods_go() {
     let two_zones =
         "svc/web\nnode/a zone=x\nnode/b zone=y unschedulable\npod/w app=web node=a\npod/p app=web";
     let gpu = r#"pod/p .spec.containers.0.resources={"requests":{"a.com/gpu":"1"}}"#;
-    for (plugin, args, cluster, expected) in [
+    for (plugin, args, fixture_text, expected) in [
         ("NodeAffinity", &only_ssd, "node/a\nnode/b label=disk:ssd\npod/p", "b"),
         (
             "NodeAffinity",
@@ -184,19 +188,22 @@ fn arguments_decide_where_pods_go() {
              1 node(s) were unschedulable.",
         ),
     ] {
-        let got = placed(plugin, args, cluster);
-        assert!(got.starts_with(expected), "{plugin} {args}: {got}");
+        let actual = schedule_with_args(plugin, args, fixture_text);
+        assert!(actual.starts_with(expected), "{plugin} {args}: {actual}");
     }
 }
 
 #[test]
-fn what_is_wrong_is_refused_with_its_place() {
-    let profile = |said: Value| json!({"profiles": [said]});
-    let two = |more: Value| json!({"profiles": [{"schedulerName": "a"}, more]});
-    let extender = |said: Value| json!({"extenders": [said]});
-    for (document, expected) in [
+fn rejects_invalid_config_with_field_path() {
+    let profile = |value: Value| json!({"profiles": [value]});
+    let two_profiles = |second: Value| json!({"profiles": [{"schedulerName": "a"}, second]});
+    let extender = |value: Value| json!({"extenders": [value]});
+    for (config_file, expected) in [
         (json!({"profile": []}), "profile: unknown field `profile`"),
-        (profile(json!({"plugins": {"scores": {}}})), "profiles[0].plugins.scores: there is no"),
+        (
+            profile(json!({"plugins": {"scores": {}}})),
+            "profiles[0].plugins.scores: unknown extension point",
+        ),
         (
             profile(json!({"plugins": {"score": {"enabled": [{"nam": "x"}]}}})),
             "profiles[0].plugins.score.enabled[0].nam: unknown field",
@@ -215,14 +222,17 @@ fn what_is_wrong_is_refused_with_its_place() {
         ),
         (
             profile(json!({"pluginConfig": [{"name": "NodePorts", "args": {"kind": "X"}}]})),
-            "profiles[0].pluginConfig[0].args.kind: is \"X\", and must be \"NodePortsArgs\"",
+            "profiles[0].pluginConfig[0].args.kind: must be \"NodePortsArgs\", but is \"X\"",
         ),
-        (two(json!({})), "profiles[1].schedulerName: Required value"),
-        (two(json!({"schedulerName": "a"})), "profiles[1].schedulerName: Duplicate value: \"a\""),
+        (two_profiles(json!({})), "profiles[1].schedulerName: Required value"),
+        (
+            two_profiles(json!({"schedulerName": "a"})),
+            "profiles[1].schedulerName: Duplicate value: \"a\"",
+        ),
         (json!({"percentageOfNodesToScore": 101}), "percentageOfNodesToScore: 101 is not in"),
         (json!({"podInitialBackoffSeconds": 0}), "podInitialBackoffSeconds: must be greater"),
         (json!({"podMaxBackoffSeconds": 0}), "podMaxBackoffSeconds: must be greater than or"),
-        (extender(json!({"urlPrefix": "x:1"})), "extenders[0].urlPrefix: \"x:1\" does not begin"),
+        (extender(json!({"urlPrefix": "x:1"})), "extenders[0].urlPrefix: \"x:1\" does not start"),
         (
             extender(json!({"urlPrefix": "http://x", "prioritizeVerb": "p"})),
             "extenders[0].weight: must have a positive weight",
@@ -240,14 +250,14 @@ fn what_is_wrong_is_refused_with_its_place() {
             "extenders[0].tlsConfig.insecure: is not supported",
         ),
     ] {
-        let fault = read(&document).err().map(|it| it.to_string()).unwrap_or_default();
-        assert!(fault.starts_with(expected), "{document}: {fault}");
+        let error = parse_config(&config_file).err().map(|it| it.to_string()).unwrap_or_default();
+        assert!(error.starts_with(expected), "{config_file}: {error}");
     }
 }
 
 #[test]
-fn extenders_say_whom_they_concern_and_who_vouches_for_them() {
-    let made = read(&json!({"extenders": [{
+fn parses_extender_resources_and_ca_bundle() {
+    let config = parse_config(&json!({"extenders": [{
         "urlPrefix": "https://gpu.example:9/scheduler/",
         "filterVerb": "filter",
         "preemptVerb": "preempt",
@@ -272,6 +282,6 @@ fn extenders_say_whom_they_concern_and_who_vouches_for_them() {
         resources: vec!["a.com/gpu".to_owned()],
         ca_bundle: b"PEM".to_vec(),
     };
-    assert_eq!(made.extenders, [Arc::new(expected)]);
-    assert_eq!(made.notes, [""; 0]);
+    assert_eq!(config.extenders, [Arc::new(expected)]);
+    assert_eq!(config.notes, [""; 0]);
 }

@@ -1,50 +1,56 @@
-//! Tables: which node a Pod gets, and in which words it is refused.
+//! Table tests of node selection and unschedulable messages.
 
 use expect_test::{Expect, expect};
-use kactor_view::Changed;
+use kactor_view::ObjectChange;
 use kactor_view::fixture;
 use proptest::prelude::*;
 
 use super::*;
 
-fn columns(world: &fixture::World) -> Columns {
-    let mut columns = Columns::default();
-    for object in world.view().objects() {
-        columns.apply(&Changed::appeared(object.clone()));
+fn build_node_cache(fixture: &fixture::ClusterFixture) -> NodeInfoCache {
+    let mut nodes = NodeInfoCache::default();
+    for object in fixture.cache().objects() {
+        nodes.apply(&ObjectChange::added(object.clone()));
     }
-    columns
+    nodes
 }
 
-fn seeker(world: &fixture::World) -> Seeker {
-    let pod = world.view().pods().get(world.subject()).unwrap();
-    Seeker::new(pod, Vec::new())
+fn pending_pod(fixture: &fixture::ClusterFixture) -> PendingPod {
+    let pod = fixture.cache().pods().get(fixture.subject()).unwrap();
+    PendingPod::new(pod, Vec::new())
 }
 
-fn chosen(cluster: &str, seed: u64) -> String {
-    let world = fixture::parse(cluster);
-    let (mut nodes, profile) = (columns(&world), Profile::default_scheduler());
-    match choose(&profile, &seeker(&world), &mut nodes, &mut Evaluations::default(), seed) {
-        Choice::Node { node, .. } => nodes.name(node).to_string(),
-        Choice::Nowhere(refusals) => refusals.to_string(),
+fn schedule(fixture_text: &str, seed: u64) -> String {
+    let fixture = fixture::parse(fixture_text);
+    let (mut nodes, profile) = (build_node_cache(&fixture), Profile::default_scheduler());
+    match schedule_pod(
+        &profile,
+        &pending_pod(&fixture),
+        &mut nodes,
+        &mut EvaluationState::default(),
+        seed,
+    ) {
+        ScheduleResult::Node { node, .. } => nodes.name(node).to_string(),
+        ScheduleResult::Nowhere(fit_error) => fit_error.to_string(),
     }
 }
 
 #[track_caller]
-fn check(cluster: &str, expect: Expect) {
-    expect.assert_eq(&chosen(cluster, 7));
+fn check(fixture_text: &str, expect: Expect) {
+    expect.assert_eq(&schedule(fixture_text, 7));
 }
 
 #[test]
-fn refusals_are_told_as_kube_scheduler_tells_them() {
+fn fit_error_matches_kube_scheduler_format() {
     check(
         "
-pod/p   cpu=2 memory=9Gi selects=disk:ssd   <- subject
+pod/p   cpu=2 memory=9Gi node-selector=disk:ssd   <- subject
 node/a  taint=dedicated=db:NoSchedule
 node/b  label=disk:ssd cpu=1
 node/c  unschedulable
 node/d
 node/e  label=disk:ssd pods=0 memory=32Gi
-node/f  taint=gone:NoExecute
+node/f  taint=failed:NoExecute
 ",
         expect![
             "0/6 nodes are available: 1 Insufficient cpu, 1 Insufficient memory, 1 Too many pods, 1 node(s) didn't match Pod's node affinity/selector, 1 node(s) were unschedulable, 2 node(s) had untolerated taint(s)."
@@ -54,7 +60,7 @@ node/f  taint=gone:NoExecute
 }
 
 #[test]
-fn what_runs_on_a_node_takes_its_room_and_ports() {
+fn existing_pods_use_resources_and_host_ports() {
     check(
         "
 pod/p   cpu=3 hostport=80   <- subject
@@ -71,37 +77,37 @@ pod/z   node=b cpu=4 phase=Succeeded
 }
 
 #[test]
-fn affinities_name_namespaces_and_select_them_by_labels() {
-    let away = |more: &str| {
+fn affinity_matches_namespaces_by_name_and_selector() {
+    let anti_affinity = |extra_fields: &str| {
         format!(
-            r#".spec.affinity={{"podAntiAffinity":{{"requiredDuringSchedulingIgnoredDuringExecution":[{{"topologyKey":"kubernetes.io/hostname","labelSelector":{{"matchLabels":{{"app":"db"}}}}{more}}}]}}}}"#
+            r#".spec.affinity={{"podAntiAffinity":{{"requiredDuringSchedulingIgnoredDuringExecution":[{{"topologyKey":"kubernetes.io/hostname","labelSelector":{{"matchLabels":{{"app":"db"}}}}{extra_fields}}}]}}}}"#
         )
     };
     let others = "node/a\nns/default\nns/shop label=tier:a\npod/shop/db app=db node=a";
-    let refused = "0/1 nodes are available: 1 node(s) didn't match pod anti-affinity rules.";
-    for (more, answer) in [
-        (r#","namespaceSelector":{"matchLabels":{"tier":"a"}}"#, refused),
+    let rejected = "0/1 nodes are available: 1 node(s) didn't match pod anti-affinity rules.";
+    for (extra_fields, expected) in [
+        (r#","namespaceSelector":{"matchLabels":{"tier":"a"}}"#, rejected),
         (r#","namespaceSelector":{"matchLabels":{"tier":"b"}}"#, "a"),
-        (r#","namespaceSelector":{"matchLabels":{"tier":"b"}},"namespaces":["shop"]"#, refused),
-        (r#","namespaceSelector":{}"#, refused),
-        (r#","namespaces":["shop"]"#, refused),
+        (r#","namespaceSelector":{"matchLabels":{"tier":"b"}},"namespaces":["shop"]"#, rejected),
+        (r#","namespaceSelector":{}"#, rejected),
+        (r#","namespaces":["shop"]"#, rejected),
         ("", "a"),
     ] {
-        let cluster = format!("pod/p {} <- subject\n{others}", away(more));
-        assert_eq!(chosen(&cluster, 7), answer, "{more}");
+        let cluster = format!("pod/p {} <- subject\n{others}", anti_affinity(extra_fields));
+        assert_eq!(schedule(&cluster, 7), expected, "{extra_fields}");
     }
-    // The other way round: who is placed keeps the newcomer away.
-    let placed = away(r#","namespaceSelector":{"matchLabels":{"tier":"a"}}"#);
+    // The reverse: an existing pod's anti-affinity rejects the incoming pod.
+    let existing_rule = anti_affinity(r#","namespaceSelector":{"matchLabels":{"tier":"a"}}"#);
     let cluster = format!(
-        "pod/shop/db app=db <- subject\nnode/a\nns/shop label=tier:a\npod/p node=a {placed}"
+        "pod/shop/db app=db <- subject\nnode/a\nns/shop label=tier:a\npod/p node=a {existing_rule}"
     );
-    let refused =
+    let rejected =
         "0/1 nodes are available: 1 node(s) didn't satisfy existing pods anti-affinity rules.";
-    assert_eq!(chosen(&cluster, 7), refused);
+    assert_eq!(schedule(&cluster, 7), rejected);
 }
 
 #[test]
-fn a_pod_goes_to_a_node_that_declares_what_it_needs() {
+fn requires_declared_node_features() {
     let pod = r#"pod/p .spec.containers=[{"restartPolicyRules":[{"action":"RestartAllContainers"}]}] <- subject"#;
     let new = r#"node/new .status.declaredFeatures=["A","RestartAllContainersOnContainerExits"]"#;
     check(&format!("{pod}\nnode/old\n{new}\npod/x cpu=1 node=new"), expect!["new"]);
@@ -112,11 +118,13 @@ fn a_pod_goes_to_a_node_that_declares_what_it_needs() {
 }
 
 #[test]
-fn a_disk_that_pods_name_has_one_writer_on_a_node() {
-    let iscsi = |iqn: &str, reads: bool| format!(r#""iscsi":{{"iqn":"{iqn}","readOnly":{reads}}}"#);
+fn inline_disk_has_one_writer_per_node() {
+    let iscsi = |iqn: &str, is_read_only: bool| {
+        format!(r#""iscsi":{{"iqn":"{iqn}","readOnly":{is_read_only}}}"#)
+    };
     let rbd = |monitors: &str| format!(r#""rbd":{{"monitors":[{monitors}],"image":"i"}}"#);
     let ebs = || r#""awsElasticBlockStore":{"volumeID":"v","readOnly":true}"#.to_owned();
-    for (ours, theirs, fits) in [
+    for (incoming, existing, fits) in [
         (iscsi("a", false), iscsi("a", true), false),
         (iscsi("a", true), iscsi("a", false), false),
         (iscsi("a", true), iscsi("a", true), true),
@@ -126,15 +134,15 @@ fn a_disk_that_pods_name_has_one_writer_on_a_node() {
         (ebs(), ebs(), false),
     ] {
         let cluster = format!(
-            "pod/p .spec.volumes=[{{{ours}}}] <- subject\nnode/a\npod/x node=a .spec.volumes=[{{{theirs}}}]"
+            "pod/p .spec.volumes=[{{{incoming}}}] <- subject\nnode/a\npod/x node=a .spec.volumes=[{{{existing}}}]"
         );
-        let refusal = "0/1 nodes are available: 1 node(s) had no available disk.";
-        assert_eq!(chosen(&cluster, 1), if fits { "a" } else { refusal }, "{cluster}");
+        let rejected = "0/1 nodes are available: 1 node(s) had no available disk.";
+        assert_eq!(schedule(&cluster, 1), if fits { "a" } else { rejected }, "{cluster}");
     }
 }
 
 #[test]
-fn the_emptier_node_is_better() {
+fn prefers_least_allocated_node() {
     check(
         "pod/p cpu=1 memory=1Gi <- subject\nnode/a\nnode/b\npod/x node=a cpu=2 memory=4Gi",
         expect!["b"],
@@ -142,7 +150,7 @@ fn the_emptier_node_is_better() {
 }
 
 #[test]
-fn preferred_taints_and_labels_weigh() {
+fn scores_soft_taints_and_preferred_affinity() {
     check("pod/p tolerates=x <- subject\nnode/a taint=y:PreferNoSchedule\nnode/b", expect!["b"]);
     check(
         r#"
@@ -155,7 +163,7 @@ node/b  label=disk:ssd
 }
 
 #[test]
-fn hard_spreading_keeps_the_skew() {
+fn hard_spread_enforces_max_skew() {
     check(
         "
 pod/p   app=web spread=topology.kubernetes.io/zone:1   <- subject
@@ -180,7 +188,7 @@ pod/x   app=web node=a
 }
 
 #[test]
-fn soft_and_default_spreading_prefer_the_less_crowded() {
+fn soft_spread_prefers_fewer_matching_pods() {
     check(
         "
 pod/p   app=web spread=kubernetes.io/hostname:1:soft   <- subject
@@ -194,156 +202,169 @@ pod/y   app=db  node=b cpu=1
 }
 
 #[test]
-fn pods_attract_and_repel_by_topology() {
-    let near = r#".spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution=[{"topologyKey":"topology.kubernetes.io/zone","labelSelector":{"matchLabels":{"app":"db"}}}]"#;
+fn enforces_pod_affinity_and_anti_affinity() {
+    let affinity = r#".spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution=[{"topologyKey":"topology.kubernetes.io/zone","labelSelector":{"matchLabels":{"app":"db"}}}]"#;
     let nodes = "node/a zone=z1\nnode/b zone=z2\nnode/c zone=z2";
-    check(&format!("pod/p {near} <- subject\n{nodes}\npod/x app=db node=a"), expect!["a"]);
+    check(&format!("pod/p {affinity} <- subject\n{nodes}\npod/x app=db node=a"), expect!["a"]);
     check(
-        &format!("pod/p {near} <- subject\n{nodes}"),
+        &format!("pod/p {affinity} <- subject\n{nodes}"),
         expect!["0/3 nodes are available: 3 node(s) didn't match pod affinity rules."],
     );
     assert!(
-        ["a", "b", "c"].contains(&&*chosen(&format!("pod/p app=db {near} <- subject\n{nodes}"), 1)),
-        "the first of its group"
+        ["a", "b", "c"]
+            .contains(&&*schedule(&format!("pod/p app=db {affinity} <- subject\n{nodes}"), 1)),
+        "the first pod of a self-affine group may go anywhere"
     );
-    let away = near.replace("podAffinity", "podAntiAffinity");
+    let anti_affinity = affinity.replace("podAffinity", "podAntiAffinity");
     check(
-        &format!("pod/p {away} <- subject\n{nodes}\npod/x app=db node=a\npod/y app=db node=b"),
+        &format!(
+            "pod/p {anti_affinity} <- subject\n{nodes}\npod/x app=db node=a\npod/y app=db node=b"
+        ),
         expect!["0/3 nodes are available: 3 node(s) didn't match pod anti-affinity rules."],
     );
-    check(&format!("pod/p app=db <- subject\n{nodes}\npod/x app=x {away} node=b"), expect!["a"]);
+    check(
+        &format!("pod/p app=db <- subject\n{nodes}\npod/x app=x {anti_affinity} node=b"),
+        expect!["a"],
+    );
 }
 
 #[test]
-fn volumes_decide_where_a_pod_may_run() {
-    let none = |why: &str| format!("0/2 nodes are available: {why}.");
-    let static_class = "pvc/c class=s\nsc/s by=kubernetes.io/no-provisioner delayed";
+fn volumes_restrict_feasible_nodes() {
+    let unschedulable = |reason: &str| format!("0/2 nodes are available: {reason}.");
+    let static_class =
+        "pvc/c class=s\nsc/s provisioner=kubernetes.io/no-provisioner wait-for-consumer";
     for (storage, expected) in [
-        ("", none(r#"persistentvolumeclaim "c" not found"#)),
-        ("pvc/c class=x", none("pod has unbound immediate PersistentVolumeClaims")),
-        ("pvc/c bound=v deleting=5\npv/v", none(r#"persistentvolumeclaim "c" is being deleted"#)),
-        ("pvc/c bound=v\npv/v on=a", "a".to_owned()),
+        ("", unschedulable(r#"persistentvolumeclaim "c" not found"#)),
+        ("pvc/c class=x", unschedulable("pod has unbound immediate PersistentVolumeClaims")),
         (
-            "pvc/c bound=v\npv/v on=x",
-            none("2 node(s) didn't match PersistentVolume's node affinity"),
+            "pvc/c bound=v deleting=5\npv/v",
+            unschedulable(r#"persistentvolumeclaim "c" is being deleted"#),
+        ),
+        ("pvc/c bound=v\npv/v node=a", "a".to_owned()),
+        (
+            "pvc/c bound=v\npv/v node=x",
+            unschedulable("2 node(s) didn't match PersistentVolume's node affinity"),
         ),
         (
             "pvc/c bound=v",
-            none("2 node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)"),
+            unschedulable(
+                "2 node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)",
+            ),
         ),
         ("pvc/c bound=v\npv/v label=topology.kubernetes.io/zone:z2__z3", "b".to_owned()),
         (
             "pvc/c bound=v\npv/v label=topology.kubernetes.io/zone:z4",
-            none("2 node(s) had no available volume zone"),
+            unschedulable("2 node(s) had no available volume zone"),
         ),
-        (static_class, none("2 node(s) didn't find available persistent volumes to bind")),
-        (&*format!("{static_class}\npv/v class=s on=b phase=Available"), "b".to_owned()),
-        ("pvc/c class=s at=b\nsc/s by=x/y delayed", "b".to_owned()),
+        (static_class, unschedulable("2 node(s) didn't find available persistent volumes to bind")),
+        (&*format!("{static_class}\npv/v class=s node=b phase=Available"), "b".to_owned()),
+        ("pvc/c class=s selected-node=b\nsc/s provisioner=x/y wait-for-consumer", "b".to_owned()),
         (
             "pvc/c bound=v mode=ReadWriteOncePod\npv/v\npod/q claim=c node=a",
-            none(
+            unschedulable(
                 "2 node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod",
             ),
         ),
     ] {
         let cluster =
             format!("pod/p claim=c <- subject\nnode/a zone=z1\nnode/b zone=z2\n{storage}");
-        assert_eq!(chosen(&cluster, 7), expected, "{storage}");
+        assert_eq!(schedule(&cluster, 7), expected, "{storage}");
     }
     let ephemeral = "pod/p ephemeral=c <- subject\nnode/a\nnode/b";
-    let why =
+    let reason =
         r#"waiting for ephemeral volume controller to create the persistentvolumeclaim "p-c""#;
-    assert_eq!(chosen(ephemeral, 7), none(why));
+    assert_eq!(schedule(ephemeral, 7), unschedulable(reason));
 }
 
 #[test]
-fn volumes_are_made_where_their_driver_tells_of_room() {
-    let full = "0/2 nodes are available: 2 node(s) did not have enough free storage.";
+fn provisioning_respects_csi_storage_capacity() {
+    let no_space = "0/2 nodes are available: 2 node(s) did not have enough free storage.";
     let zones = r#".nodeTopology={"matchExpressions":[{"key":"topology.kubernetes.io/zone","operator":"In","values":["z2"]}]}"#;
     for (storage, expected) in [
-        ("", full),
-        ("capacity/k class=s on=b size=2Gi", "b"),
-        ("capacity/other/k class=s on=b size=2Gi", "b"),
-        ("capacity/k class=s on=b size=1Gi\ncapacity/l class=s on=b size=1Gi", full),
-        ("capacity/k class=t on=b size=9Gi", full),
-        ("capacity/k class=s on=b", full),
-        ("capacity/k class=s on=b size=9Gi .maximumVolumeSize=1Gi", full),
-        ("capacity/k class=s on=b size=1Gi .maximumVolumeSize=2Gi", "b"),
-        ("capacity/k class=s size=9Gi", full),
+        ("", no_space),
+        ("capacity/k class=s node=b size=2Gi", "b"),
+        ("capacity/other/k class=s node=b size=2Gi", "b"),
+        ("capacity/k class=s node=b size=1Gi\ncapacity/l class=s node=b size=1Gi", no_space),
+        ("capacity/k class=t node=b size=9Gi", no_space),
+        ("capacity/k class=s node=b", no_space),
+        ("capacity/k class=s node=b size=9Gi .maximumVolumeSize=1Gi", no_space),
+        ("capacity/k class=s node=b size=1Gi .maximumVolumeSize=2Gi", "b"),
+        ("capacity/k class=s size=9Gi", no_space),
         ("capacity/k class=s size=9Gi .nodeTopology={}", "a"),
         (&*format!("capacity/k class=s size=9Gi {zones}"), "b"),
         ("csidriver/x.io", "a"),
-        ("sc/s by=y.io delayed", "a"),
+        ("sc/s provisioner=y.io wait-for-consumer", "a"),
         ("pvc/c class=s", "a"),
-        ("pv/v class=s size=2Gi on=b phase=Available", "b"),
-        ("pvc/c class=s size=2Gi at=b", "b"),
+        ("pv/v class=s size=2Gi node=b phase=Available", "b"),
+        ("pvc/c class=s size=2Gi selected-node=b", "b"),
     ] {
-        // Left alone it goes to the larger node.
+        // Without constraints, the pod goes to the larger node.
         let cluster = format!(
             "pod/p claim=c <- subject\nnode/a zone=z1 cpu=64 memory=1Ti\nnode/b zone=z2\npvc/c class=s size=2Gi\n\
-             sc/s by=x.io delayed\ncsidriver/x.io measured\n{storage}"
+             sc/s provisioner=x.io wait-for-consumer\ncsidriver/x.io storage-capacity\n{storage}"
         );
-        assert_eq!(chosen(&cluster, 7), expected, "{storage}");
+        assert_eq!(schedule(&cluster, 7), expected, "{storage}");
     }
 }
 
 #[test]
-fn a_node_has_as_many_volumes_as_their_driver_allows() {
-    let full = "0/1 nodes are available: 1 node(s) exceed max volume count.";
+fn enforces_csi_volume_limits() {
+    let over_limit = "0/1 nodes are available: 1 node(s) exceed max volume count.";
     let attached = |volume: &str, node: &str| {
         format!("attachment/t .spec.nodeName={node} .spec.source.persistentVolumeName={volume}")
     };
     let other = "pvc/d bound=w\npv/w csi=x.io^2";
     for (storage, expected) in [
-        (format!("{other}\npod/q claim=d node=a\ncsinode/a most=x.io:1"), full),
-        (format!("{other}\npod/q claim=d node=a\ncsinode/a most=x.io:2"), "a"),
-        (format!("{other}\npod/q claim=d node=a\ncsinode/a most=y.io:1"), "a"),
+        (format!("{other}\npod/q claim=d node=a\ncsinode/a volume-limit=x.io:1"), over_limit),
+        (format!("{other}\npod/q claim=d node=a\ncsinode/a volume-limit=x.io:2"), "a"),
+        (format!("{other}\npod/q claim=d node=a\ncsinode/a volume-limit=y.io:1"), "a"),
         (format!("{other}\npod/q claim=d node=a"), "a"),
-        ("pod/q claim=c node=a\ncsinode/a most=x.io:1".to_owned(), "a"),
-        ("csinode/a most=x.io:0".to_owned(), full),
-        ("pod/q claim=c node=a\ncsinode/a most=x.io:0".to_owned(), "a"),
-        (format!("{other}\n{}\ncsinode/a most=x.io:1", attached("w", "a")), full),
-        (format!("{other}\n{}\ncsinode/a most=x.io:1", attached("w", "b")), "a"),
-        (format!("{}\ncsinode/a most=x.io:1", attached("v", "a")), "a"),
+        ("pod/q claim=c node=a\ncsinode/a volume-limit=x.io:1".to_owned(), "a"),
+        ("csinode/a volume-limit=x.io:0".to_owned(), over_limit),
+        ("pod/q claim=c node=a\ncsinode/a volume-limit=x.io:0".to_owned(), "a"),
+        (format!("{other}\n{}\ncsinode/a volume-limit=x.io:1", attached("w", "a")), over_limit),
+        (format!("{other}\n{}\ncsinode/a volume-limit=x.io:1", attached("w", "b")), "a"),
+        (format!("{}\ncsinode/a volume-limit=x.io:1", attached("v", "a")), "a"),
     ] {
         let cluster =
             format!("pod/p claim=c <- subject\nnode/a\npvc/c bound=v\npv/v csi=x.io^1\n{storage}");
-        assert_eq!(chosen(&cluster, 7), expected, "{storage}");
+        assert_eq!(schedule(&cluster, 7), expected, "{storage}");
     }
 }
 
 #[test]
-fn promised_room_is_left_to_whom_it_was_promised() {
-    let promised = "cpu=1 .spec.priority=5 .status.nominatedNodeName=a";
+fn reserves_capacity_for_nominated_pods() {
+    let nominated = "cpu=1 .spec.priority=5 .status.nominatedNodeName=a";
     let nodes = "node/a cpu=1";
-    for (cluster, answer) in [
+    for (cluster, expected) in [
         (
-            format!("pod/q cpu=1 <- subject\n{nodes}\npod/p {promised}"),
+            format!("pod/q cpu=1 <- subject\n{nodes}\npod/p {nominated}"),
             "0/1 nodes are available: 1 Insufficient cpu.",
         ),
-        (format!("pod/q cpu=1 .spec.priority=9 <- subject\n{nodes}\npod/p {promised}"), "a"),
-        (format!("pod/p {promised} <- subject\n{nodes}\nnode/b cpu=9"), "a"),
+        (format!("pod/q cpu=1 .spec.priority=9 <- subject\n{nodes}\npod/p {nominated}"), "a"),
+        (format!("pod/p {nominated} <- subject\n{nodes}\nnode/b cpu=9"), "a"),
     ] {
-        assert_eq!(chosen(&cluster, 7), answer, "{cluster}");
+        assert_eq!(schedule(&cluster, 7), expected, "{cluster}");
     }
 }
 
 #[test]
-fn a_node_that_has_the_image_is_better() {
+fn prefers_node_with_image() {
     let image = r#".status.images=[{"names":["v1:latest"],"sizeBytes":800000000}]"#;
     check(&format!("pod/p <- subject\nnode/a {image}\nnode/b"), expect!["a"]);
     check(&format!("pod/p <- subject\nnode/a\nnode/b {image}"), expect!["b"]);
 }
 
 #[test]
-fn equal_nodes_are_chosen_by_the_seed() {
+fn seed_breaks_ties() {
     let cluster = "pod/p <- subject\nnode/a\nnode/b\nnode/c\nnode/d";
-    assert_eq!(chosen(cluster, 1), chosen(cluster, 1));
-    let seen: std::collections::BTreeSet<_> = (0..30).map(|seed| chosen(cluster, seed)).collect();
-    assert!(seen.len() > 1, "{seen:?}");
+    assert_eq!(schedule(cluster, 1), schedule(cluster, 1));
+    let chosen_nodes: std::collections::BTreeSet<_> =
+        (0..30).map(|seed| schedule(cluster, seed)).collect();
+    assert!(chosen_nodes.len() > 1, "{chosen_nodes:?}");
 }
 
-/// Nodes in three zones, every fourth with a disk, half of them with a Pod.
+/// Nodes in three zones; every fourth has a disk label, and every second runs a pod.
 fn many_nodes(pod: &str, n_nodes: usize) -> String {
     let mut text = format!("pod/p {pod} <- subject\n");
     for n in 0..n_nodes {
@@ -358,106 +379,108 @@ fn many_nodes(pod: &str, n_nodes: usize) -> String {
 }
 
 #[test]
-fn the_best_of_alike_nodes_is_the_best_of_all() {
-    let kin = |which: &str, label: &str| {
+fn class_evaluation_finds_the_best_node() {
+    let affinity_to_self = |affinity_kind: &str, label: &str| {
         format!(
-            r#"app=web .spec.affinity.{which}.requiredDuringSchedulingIgnoredDuringExecution=[{{"topologyKey":"{label}","labelSelector":{{"matchLabels":{{"app":"web"}}}}}}]"#
+            r#"app=web .spec.affinity.{affinity_kind}.requiredDuringSchedulingIgnoredDuringExecution=[{{"topologyKey":"{label}","labelSelector":{{"matchLabels":{{"app":"web"}}}}}}]"#
         )
     };
     for pod in [
         "cpu=1".to_owned(),
-        "cpu=1 selects=disk:ssd".to_owned(),
+        "cpu=1 node-selector=disk:ssd".to_owned(),
         "app=web spread=topology.kubernetes.io/zone:1".to_owned(),
         "app=web spread=topology.kubernetes.io/zone:1:soft".to_owned(),
         "app=web spread=kubernetes.io/hostname:1".to_owned(),
         "app=web spread=kubernetes.io/hostname:1:soft".to_owned(),
-        kin("podAntiAffinity", "kubernetes.io/hostname"),
-        kin("podAffinity", "topology.kubernetes.io/zone"),
+        affinity_to_self("podAntiAffinity", "kubernetes.io/hostname"),
+        affinity_to_self("podAffinity", "topology.kubernetes.io/zone"),
     ] {
-        let world = fixture::parse(&many_nodes(&pod, 150));
-        let (mut nodes, profile, seeker) =
-            (columns(&world), Profile::default_scheduler(), seeker(&world));
-        nodes.look(seeker.topology_labels());
-        let choice = by_looks(&profile, &seeker, &nodes, &mut Evaluations::default(), 1);
-        let Some(Choice::Node { node, .. }) = choice else { panic!("{pod}: {choice:?}") };
-        let fits = |it: &usize| verdict_on(&profile, &seeker, &nodes, *it) == Verdict::Fits;
-        let fitting: Vec<usize> = nodes.nodes().filter(fits).collect();
-        let scores = score(&profile, &seeker, &nodes, &fitting);
-        let place = fitting.iter().position(|it| *it == node).expect("the chosen node fits");
-        assert_eq!(Some(&scores[place]), scores.iter().max(), "{pod}");
+        let fixture = fixture::parse(&many_nodes(&pod, 150));
+        let (mut nodes, profile, pending_pod) =
+            (build_node_cache(&fixture), Profile::default_scheduler(), pending_pod(&fixture));
+        nodes.refresh_node_classes(pending_pod.topology_labels());
+        let result =
+            choose_by_class(&profile, &pending_pod, &nodes, &mut EvaluationState::default(), 1);
+        let Some(ScheduleResult::Node { node, .. }) = result else { panic!("{pod}: {result:?}") };
+        let fits = |it: &usize| filter_node(&profile, &pending_pod, &nodes, *it) == Verdict::Fits;
+        let feasible: Vec<usize> = nodes.nodes().filter(fits).collect();
+        let scores = score_nodes(&profile, &pending_pod, &nodes, &feasible);
+        let position = feasible.iter().position(|it| *it == node).expect("the chosen node fits");
+        assert_eq!(Some(&scores[position]), scores.iter().max(), "{pod}");
     }
 }
 
 #[test]
-fn alike_nodes_are_judged_once() {
+fn evaluates_equivalent_nodes_once() {
     let mut text = String::from("pod/p cpu=100m <- subject\n");
     (0..150).for_each(|n| text.push_str(&format!("node/n{n}\n")));
-    let world = fixture::parse(&text);
-    let (mut nodes, profile) = (columns(&world), Profile::default_scheduler());
-    let mut evaluations = Evaluations::default();
-    choose(&profile, &seeker(&world), &mut nodes, &mut evaluations, 1);
+    let fixture = fixture::parse(&text);
+    let (mut nodes, profile) = (build_node_cache(&fixture), Profile::default_scheduler());
+    let mut evaluations = EvaluationState::default();
+    schedule_pod(&profile, &pending_pod(&fixture), &mut nodes, &mut evaluations, 1);
     assert_eq!((evaluations.n_found, evaluations.n_reused), (1, 149));
-    nodes.assume(world.view().pods().get(world.subject()).unwrap(), "n7");
-    choose(&profile, &seeker(&world), &mut nodes, &mut evaluations, 1);
-    assert_eq!(evaluations.n_found, 3, "one more looks otherwise");
+    nodes.assume(fixture.cache().pods().get(fixture.subject()).unwrap(), "n7");
+    schedule_pod(&profile, &pending_pod(&fixture), &mut nodes, &mut evaluations, 1);
+    assert_eq!(evaluations.n_found, 3, "the node with the assumed pod forms a second class");
 }
 
 #[test]
-fn the_one_liked_node_among_many_is_found_by_looking_at_a_hundred() {
-    const LIKES: &str = r#".spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution=[{"weight":9,"podAffinityTerm":{"topologyKey":"kubernetes.io/hostname","labelSelector":{"matchLabels":{"app":"cache"}}}}]"#;
-    let mut text = format!("pod/p {LIKES} <- subject\npod/c app=cache cpu=10m node=n777\n");
+fn sampling_finds_single_preferred_node() {
+    const PREFERS_CACHE: &str = r#".spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution=[{"weight":9,"podAffinityTerm":{"topologyKey":"kubernetes.io/hostname","labelSelector":{"matchLabels":{"app":"cache"}}}}]"#;
+    let mut text = format!("pod/p {PREFERS_CACHE} <- subject\npod/c app=cache cpu=10m node=n777\n");
     (0..1000).for_each(|n| text.push_str(&format!("node/n{n}\n")));
-    let world = fixture::parse(&text);
-    let (mut nodes, profile) = (columns(&world), Profile::default_scheduler());
+    let fixture = fixture::parse(&text);
+    let (mut nodes, profile) = (build_node_cache(&fixture), Profile::default_scheduler());
     for seed in 0..5 {
-        let mut evaluations = Evaluations::default();
-        let choice = choose(&profile, &seeker(&world), &mut nodes, &mut evaluations, seed);
-        let Choice::Node { node, .. } = choice else { panic!("{choice:?}") };
+        let mut evaluations = EvaluationState::default();
+        let result =
+            schedule_pod(&profile, &pending_pod(&fixture), &mut nodes, &mut evaluations, seed);
+        let ScheduleResult::Node { node, .. } = result else { panic!("{result:?}") };
         assert_eq!((&**nodes.name(node), evaluations.n_found), ("n777", 2 + 100));
     }
 }
 
 #[test]
-fn hard_spreading_over_hosts_says_the_same_with_looks_as_by_counting_all() {
-    // With a host that has no kin, and without one.
+fn hostname_spread_agrees_with_and_without_classes() {
+    // With `step` 2, every second node has no matching pod; with `step` 1, every node has one.
     for step in [2, 1] {
         let mut text = String::from("pod/p app=web spread=kubernetes.io/hostname:1 <- subject\n");
         (0..120).for_each(|n| text.push_str(&format!("node/n{n}\n")));
         for n in (0..120).step_by(step).chain([0, 4]) {
             text.push_str(&format!("pod/x{} app=web node=n{n}\n", text.len()));
         }
-        let world = fixture::parse(&text);
+        let fixture = fixture::parse(&text);
         let (mut nodes, profile, pod) =
-            (columns(&world), Profile::default_scheduler(), seeker(&world));
-        let verdicts = |nodes: &Columns| -> Vec<Verdict> {
-            nodes.nodes().map(|it| verdict_on(&profile, &pod, nodes, it)).collect()
+            (build_node_cache(&fixture), Profile::default_scheduler(), pending_pod(&fixture));
+        let verdicts = |nodes: &NodeInfoCache| -> Vec<Verdict> {
+            nodes.nodes().map(|it| filter_node(&profile, &pod, nodes, it)).collect()
         };
-        let counted = verdicts(&nodes);
-        let n_fit = counted.iter().filter(|it| **it == Verdict::Fits).count();
+        let without_classes = verdicts(&nodes);
+        let n_fit = without_classes.iter().filter(|it| **it == Verdict::Fits).count();
         assert_eq!(n_fit, if step == 2 { 60 } else { 118 });
-        nodes.look(pod.topology_labels());
-        assert_eq!(verdicts(&nodes), counted);
+        nodes.refresh_node_classes(pod.topology_labels());
+        assert_eq!(verdicts(&nodes), without_classes);
     }
 }
 
 #[test]
-fn where_a_profile_says_how_many_nodes_each_search_begins_where_the_last_one_ended() {
-    let world = fixture::parse(&many_nodes("app=web spread=kubernetes.io/hostname:1:soft", 300));
-    let (mut nodes, mut profile) = (columns(&world), Profile::default_scheduler());
+fn search_resumes_where_previous_one_stopped() {
+    let fixture = fixture::parse(&many_nodes("app=web spread=kubernetes.io/hostname:1:soft", 300));
+    let (mut nodes, mut profile) = (build_node_cache(&fixture), Profile::default_scheduler());
     profile.nodes_percent = 48;
-    let mut evaluations = Evaluations::default();
-    for begin in [144, 288, 132] {
-        choose(&profile, &seeker(&world), &mut nodes, &mut evaluations, 1);
-        assert_eq!(evaluations.begin, begin);
+    let mut evaluations = EvaluationState::default();
+    for expected_start in [144, 288, 132] {
+        schedule_pod(&profile, &pending_pod(&fixture), &mut nodes, &mut evaluations, 1);
+        assert_eq!(evaluations.next_start_index, expected_start);
     }
     let sizes = [(50, 50), (100, 100), (101, 100), (1000, 420), (5000, 500), (20_000, 1000)];
-    for (n_nodes, n_enough) in sizes {
-        assert_eq!(enough(n_nodes, 0), n_enough, "{n_nodes} nodes");
+    for (n_nodes, expected) in sizes {
+        assert_eq!(feasible_nodes_to_find(n_nodes, 0), expected, "{n_nodes} nodes");
     }
 }
 
 /// A random cluster as text.
-fn cluster() -> impl Strategy<Value = String> {
+fn random_cluster() -> impl Strategy<Value = String> {
     let node = (1..5_u8, 0..3_u8, any::<bool>());
     let pod = (0..6_u8, 100..2500_u16, 0..3_u8);
     (prop::collection::vec(node, 1..6), prop::collection::vec(pod, 0..12)).prop_map(
@@ -479,25 +502,25 @@ fn cluster() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn the_chosen_node_is_one_that_fits(text in cluster()) {
-        let world = fixture::parse(&text);
-        let (mut nodes, profile, pod) = (columns(&world), Profile::default_scheduler(), seeker(&world));
-        let fits: Vec<usize> = nodes.nodes().filter(|it| verdict_on(&profile, &pod, &nodes, *it) == Verdict::Fits).collect();
-        match choose(&profile, &pod, &mut nodes, &mut Evaluations::default(), 3) {
-            Choice::Node { node, .. } => prop_assert!(fits.contains(&node)),
-            Choice::Nowhere(refusals) => {
+    fn chosen_node_is_feasible(text in random_cluster()) {
+        let fixture = fixture::parse(&text);
+        let (mut nodes, profile, pod) = (build_node_cache(&fixture), Profile::default_scheduler(), pending_pod(&fixture));
+        let fits: Vec<usize> = nodes.nodes().filter(|it| filter_node(&profile, &pod, &nodes, *it) == Verdict::Fits).collect();
+        match schedule_pod(&profile, &pod, &mut nodes, &mut EvaluationState::default(), 3) {
+            ScheduleResult::Node { node, .. } => prop_assert!(fits.contains(&node)),
+            ScheduleResult::Nowhere(fit_error) => {
                 prop_assert!(fits.is_empty());
-                prop_assert_eq!(refusals.by_node.len(), nodes.n_nodes());
+                prop_assert_eq!(fit_error.by_node.len(), nodes.n_nodes());
             }
         }
     }
 
     #[test]
-    fn the_choice_does_not_depend_on_the_order_in_which_things_came(text in cluster(), turn in 0..20_usize) {
+    fn result_is_independent_of_object_order(text in random_cluster(), rotation in 0..20_usize) {
         let mut lines: Vec<&str> = text.lines().collect();
         let n = lines.len();
-        let one = chosen(&text, 5);
-        lines.rotate_left(turn % n);
-        prop_assert_eq!(one, chosen(&lines.join("\n"), 5));
+        let original = schedule(&text, 5);
+        lines.rotate_left(rotation % n);
+        prop_assert_eq!(original, schedule(&lines.join("\n"), 5));
     }
 }

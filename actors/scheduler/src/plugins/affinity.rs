@@ -1,8 +1,8 @@
-//! InterPodAffinity: near these Pods, away from those, by topology.
+//! The InterPodAffinity plugin.
 //!
-//! Follows kubernetes plugins/interpodaffinity. Required terms filter (also those of Pods that are placed already and
-//! keep the newcomer away), preferred terms score. A first Pod of a group that asks to be near itself may go anywhere.
-//! Placed Pods are asked by their herds (`herds.rs`), nodes by the values of their topology labels.
+//! Follows Kubernetes' plugins/interpodaffinity. Required terms filter nodes, including the anti-affinity terms of
+//! existing pods; preferred terms score them. The first pod of a group with affinity to itself may go anywhere.
+//! Existing pods are checked per group of equivalent pods (`pod_groups.rs`), and nodes by their topology domains.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,24 +12,28 @@ use kactor_view::scheduling::{HOSTNAME, PodTerm};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::arguments::{self, Fault, check_range};
-use crate::columns::{Columns, Placed};
-use crate::framework::{Filter, Hint, Plugin, Prepared, SCORE_MAX, Score, Scored, Seeker, Verdict};
-use crate::herds::{Herd, Herds, Places};
+use crate::arguments::{self, ConfigFieldError, check_range};
+use crate::framework::{
+    Filter, PendingPod, Plugin, PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX, Score,
+    Verdict,
+};
+use crate::node_cache::{NodeInfoCache, PlacedPod};
+use crate::pod_groups::{DomainCounts, PodGroup, PodGroups};
 
-const AFFINITY: &str = "node(s) didn't match pod affinity rules";
-const ANTI_AFFINITY: &str = "node(s) didn't match pod anti-affinity rules";
-const EXISTING: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
-/// Herds that are asked one by one at each place; of more the sums are made first.
-const ASKED_MAX: usize = 8;
+const AFFINITY_MISMATCH: &str = "node(s) didn't match pod affinity rules";
+const ANTI_AFFINITY_MISMATCH: &str = "node(s) didn't match pod anti-affinity rules";
+const EXISTING_ANTI_AFFINITY_MISMATCH: &str =
+    "node(s) didn't satisfy existing pods anti-affinity rules";
+/// Up to this many groups are looked up individually per domain; further groups are summed in advance.
+const LOOKUP_GROUPS_MAX: usize = 8;
 
 /// InterPodAffinityArgs.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct InterPodAffinity {
-    /// How much a placed Pod's required affinity to the newcomer counts.
+    /// The score weight of an existing pod's required affinity to the incoming pod.
     hard_pod_affinity_weight: i64,
-    /// Placed Pods' wishes do not count for a newcomer that has none.
+    /// Ignore existing pods' preferred terms if the incoming pod has none.
     ignore_preferred_terms_of_existing_pods: bool,
 }
 
@@ -44,7 +48,7 @@ impl Plugin for InterPodAffinity {
         "InterPodAffinity"
     }
 
-    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, Fault> {
+    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
         let plugin: Self = arguments::read(args)?;
         check_range("hardPodAffinityWeight", plugin.hard_pod_affinity_weight, 0, 100)?;
         Ok(Arc::new(plugin))
@@ -59,39 +63,47 @@ impl Plugin for InterPodAffinity {
     }
 }
 
-fn matches(term: &PodTerm, pod: &Placed, nodes: &Columns) -> bool {
+fn matches(term: &PodTerm, pod: &PlacedPod, nodes: &NodeInfoCache) -> bool {
     term.matches(nodes.namespace(&pod.key), &pod.labels)
 }
 
-/// What placed Pods weigh at the values of topology labels.
+/// The weights of existing pods, per topology key and domain.
 #[derive(Default)]
-struct Weights<'a> {
-    by_label: BTreeMap<&'a str, AtLabel<'a>>,
+struct TopologyWeights<'a> {
+    by_topology_key: BTreeMap<&'a str, DomainWeights<'a>>,
 }
 
 #[derive(Default)]
-struct AtLabel<'a> {
-    herds: Vec<(i64, &'a Places)>,
+struct DomainWeights<'a> {
+    groups: Vec<(i64, &'a DomainCounts)>,
     sums: BTreeMap<&'a str, i64>,
 }
 
-impl<'a> Weights<'a> {
-    /// Each Pod of the herd weighs this much where it is, by the term's topology label.
-    fn add(&mut self, herd: &'a Herd, term: &'a PodTerm, weight: i64, nodes: &'a Columns) {
-        let label = term.topology_key.as_str();
-        let at = self.by_label.entry(label).or_default();
-        match herd.places(label) {
-            Some(places) if places.is_empty() => {}
-            Some(places) if at.herds.len() < ASKED_MAX => at.herds.push((weight, places)),
-            Some(places) => {
-                for (place, n) in places {
-                    *at.sums.entry(place).or_insert(0) += weight * n;
+impl<'a> TopologyWeights<'a> {
+    /// Adds `weight` for each pod of the group to its domain under the term's topology key.
+    fn add(
+        &mut self,
+        group: &'a PodGroup,
+        term: &'a PodTerm,
+        weight: i64,
+        nodes: &'a NodeInfoCache,
+    ) {
+        let topology_key = term.topology_key.as_str();
+        let weights = self.by_topology_key.entry(topology_key).or_default();
+        match group.domains(topology_key) {
+            Some(domains) if domains.is_empty() => {}
+            Some(domains) if weights.groups.len() < LOOKUP_GROUPS_MAX => {
+                weights.groups.push((weight, domains))
+            }
+            Some(domains) => {
+                for (domain, n) in domains {
+                    *weights.sums.entry(domain).or_insert(0) += weight * n;
                 }
             }
             None => {
-                for (node, n) in herd.nodes() {
-                    if let Some(place) = nodes.labels[node].get(label) {
-                        *at.sums.entry(place).or_insert(0) += weight * n;
+                for (node, n) in group.nodes() {
+                    if let Some(domain) = nodes.labels[node].get(topology_key) {
+                        *weights.sums.entry(domain).or_insert(0) += weight * n;
                     }
                 }
             }
@@ -99,122 +111,150 @@ impl<'a> Weights<'a> {
     }
 
     fn is_empty(&self) -> bool {
-        self.by_label.values().all(|it| it.herds.is_empty() && it.sums.is_empty())
+        self.by_topology_key.values().all(|it| it.groups.is_empty() && it.sums.is_empty())
     }
 
-    /// Whether nodes that differ in nothing but their names may weigh differently.
-    fn reads_names(&self) -> bool {
-        self.by_label.contains_key(HOSTNAME)
+    /// Whether nodes that differ only in their names can have different weights.
+    fn depends_on_node_name(&self) -> bool {
+        self.by_topology_key.contains_key(HOSTNAME)
     }
 
-    /// At the node's value of this label.
-    fn at(&self, label: &str, node: &Labels) -> i64 {
-        let (Some(at), Some(place)) = (self.by_label.get(label), node.get(label)) else { return 0 };
-        let of_herd = |it: &(i64, &Places)| it.0 * it.1.get(place.as_str()).copied().unwrap_or(0);
-        let sum = at.sums.get(place.as_str()).copied().unwrap_or(0);
-        at.herds.iter().map(of_herd).sum::<i64>() + sum
+    /// The weight of the node's domain under this topology key.
+    fn domain_weight(&self, topology_key: &str, node: &Labels) -> i64 {
+        let (Some(weights), Some(domain)) =
+            (self.by_topology_key.get(topology_key), node.get(topology_key))
+        else {
+            return 0;
+        };
+        let group_weight =
+            |it: &(i64, &DomainCounts)| it.0 * it.1.get(domain.as_str()).copied().unwrap_or(0);
+        let sum = weights.sums.get(domain.as_str()).copied().unwrap_or(0);
+        weights.groups.iter().map(group_weight).sum::<i64>() + sum
     }
 
-    /// At the node's values of all labels.
+    /// The sum over all topology keys.
     fn total(&self, node: &Labels) -> i64 {
-        self.by_label.keys().map(|label| self.at(label, node)).sum()
+        self.by_topology_key.keys().map(|topology_key| self.domain_weight(topology_key, node)).sum()
     }
 }
 
 impl Filter for InterPodAffinity {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
-        let (near, away) = (&pod.spec.required_affinity, &pod.spec.required_anti_affinity);
-        let newcomer = nodes.namespace(&pod.key);
-        let mut forbidden = Weights::default();
-        for herd in nodes.herds.choosy() {
-            for term in &herd.one.spec.required_anti_affinity {
-                if term.matches(newcomer, &pod.labels) {
-                    forbidden.add(herd, term, 1, nodes);
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
+        let (affinity, anti_affinity) =
+            (&pod.spec.required_affinity, &pod.spec.required_anti_affinity);
+        let incoming_namespace = nodes.namespace(&pod.key);
+        let mut forbidden = TopologyWeights::default();
+        for group in nodes.herds.with_affinity_terms() {
+            for term in &group.one.spec.required_anti_affinity {
+                if term.matches(incoming_namespace, &pod.labels) {
+                    forbidden.add(group, term, 1, nodes);
                 }
             }
         }
-        if forbidden.is_empty() && near.is_empty() && away.is_empty() {
-            return Prepared::Skip;
+        if forbidden.is_empty() && affinity.is_empty() && anti_affinity.is_empty() {
+            return PreFilterResult::Skip;
         }
-        let (mut near_to, mut away_from) = (Weights::default(), Weights::default());
-        let asked = if near.is_empty() && away.is_empty() { None } else { Some(&nodes.herds) };
-        for herd in asked.into_iter().flat_map(Herds::iter) {
-            let meets = |term: &&'a PodTerm| matches(term, &herd.one, nodes);
-            // A Pod must match all affinity terms at once to count for any of them.
-            if near.iter().all(|it| meets(&it)) {
-                near.iter().for_each(|it| near_to.add(herd, it, 1, nodes));
+        let (mut affinity_counts, mut anti_affinity_counts) =
+            (TopologyWeights::default(), TopologyWeights::default());
+        let candidates =
+            if affinity.is_empty() && anti_affinity.is_empty() { None } else { Some(&nodes.herds) };
+        for group in candidates.into_iter().flat_map(PodGroups::iter) {
+            let matches_group = |term: &&'a PodTerm| matches(term, &group.one, nodes);
+            // An existing pod counts only if it matches all affinity terms.
+            if affinity.iter().all(|it| matches_group(&it)) {
+                affinity.iter().for_each(|it| affinity_counts.add(group, it, 1, nodes));
             }
-            away.iter().filter(meets).for_each(|it| away_from.add(herd, it, 1, nodes));
+            anti_affinity
+                .iter()
+                .filter(matches_group)
+                .for_each(|it| anti_affinity_counts.add(group, it, 1, nodes));
         }
-        let is_first =
-            near_to.is_empty() && near.iter().all(|it| it.matches(newcomer, &pod.labels));
-        let reads_names = [&forbidden, &near_to, &away_from].iter().any(|it| it.reads_names())
-            || near.iter().any(|it| it.topology_key == HOSTNAME);
-        let ask = Box::new(move |node: usize| {
+        let is_first_of_group = affinity_counts.is_empty()
+            && affinity.iter().all(|it| it.matches(incoming_namespace, &pod.labels));
+        let depends_on_node_name = [&forbidden, &affinity_counts, &anti_affinity_counts]
+            .iter()
+            .any(|it| it.depends_on_node_name())
+            || affinity.iter().any(|it| it.topology_key == HOSTNAME);
+        let filter = Box::new(move |node: usize| {
             let labels = &nodes.labels[node];
-            let is_near = |term: &PodTerm| {
-                near_to.at(&term.topology_key, labels) > 0
-                    || (is_first && labels.contains_key(&term.topology_key))
+            let is_satisfied = |term: &PodTerm| {
+                affinity_counts.domain_weight(&term.topology_key, labels) > 0
+                    || (is_first_of_group && labels.contains_key(&term.topology_key))
             };
-            if !near.iter().all(is_near) {
-                return Verdict::refused(AFFINITY);
+            if !affinity.iter().all(is_satisfied) {
+                return Verdict::rejected(AFFINITY_MISMATCH);
             }
-            if away_from.total(labels) > 0 {
-                return Verdict::refused(ANTI_AFFINITY);
+            if anti_affinity_counts.total(labels) > 0 {
+                return Verdict::rejected(ANTI_AFFINITY_MISMATCH);
             }
-            Verdict::fits_if(forbidden.total(labels) == 0, EXISTING)
+            Verdict::fits_if(forbidden.total(labels) == 0, EXISTING_ANTI_AFFINITY_MISMATCH)
         });
-        if reads_names { Prepared::Ask(ask) } else { Prepared::Alike(ask) }
+        if depends_on_node_name {
+            PreFilterResult::Ask(filter)
+        } else {
+            PreFilterResult::Alike(filter)
+        }
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged, Hint::PodLeft, Hint::PodPlaced]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[
+            QueueingHint::NodeAdded,
+            QueueingHint::NodeChanged,
+            QueueingHint::PodLeft,
+            QueueingHint::PodPlaced,
+        ]
     }
 }
 
 impl Score for InterPodAffinity {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns, _: &'a [usize]) -> Scored<'a> {
-        let (likes, dislikes) = (&pod.spec.preferred_affinity, &pod.spec.preferred_anti_affinity);
-        let wishes_nothing = likes.is_empty() && dislikes.is_empty();
-        if wishes_nothing && self.ignore_preferred_terms_of_existing_pods {
-            return Scored::Skip;
+    fn prepare<'a>(
+        &self,
+        pod: &'a PendingPod,
+        nodes: &'a NodeInfoCache,
+        _: &'a [usize],
+    ) -> PreScoreResult<'a> {
+        let (affinity, anti_affinity) =
+            (&pod.spec.preferred_affinity, &pod.spec.preferred_anti_affinity);
+        let has_no_preferences = affinity.is_empty() && anti_affinity.is_empty();
+        if has_no_preferences && self.ignore_preferred_terms_of_existing_pods {
+            return PreScoreResult::Skip;
         }
-        let mut weights = Weights::default();
-        // Where the newcomer wishes nothing, only those that wish something are asked.
-        let all = (!wishes_nothing).then_some(&nodes.herds);
-        for herd in all.into_iter().flat_map(Herds::iter) {
-            for (terms, sign) in [(likes, 1), (dislikes, -1)] {
-                for term in terms.iter().filter(|it| matches(it, &herd.one, nodes)) {
-                    weights.add(herd, term, sign * term.weight, nodes);
+        let mut weights = TopologyWeights::default();
+        // If the incoming pod has no preferred terms, only the groups with terms of their own matter.
+        let all_groups = (!has_no_preferences).then_some(&nodes.herds);
+        for group in all_groups.into_iter().flat_map(PodGroups::iter) {
+            for (terms, sign) in [(affinity, 1), (anti_affinity, -1)] {
+                for term in terms.iter().filter(|it| matches(it, &group.one, nodes)) {
+                    weights.add(group, term, sign * term.weight, nodes);
                 }
             }
         }
-        let newcomer = nodes.namespace(&pod.key);
-        for herd in nodes.herds.choosy() {
-            let spec = &herd.one.spec;
-            let liked = spec.preferred_affinity.iter().map(|it| (it, it.weight));
-            let disliked = spec.preferred_anti_affinity.iter().map(|it| (it, -it.weight));
-            let needed =
+        let incoming_namespace = nodes.namespace(&pod.key);
+        for group in nodes.herds.with_affinity_terms() {
+            let spec = &group.one.spec;
+            let preferred = spec.preferred_affinity.iter().map(|it| (it, it.weight));
+            let avoided = spec.preferred_anti_affinity.iter().map(|it| (it, -it.weight));
+            let required =
                 spec.required_affinity.iter().map(|it| (it, self.hard_pod_affinity_weight));
-            for (term, weight) in liked.chain(disliked).chain(needed) {
-                if weight != 0 && term.matches(newcomer, &pod.labels) {
-                    weights.add(herd, term, weight, nodes);
+            for (term, weight) in preferred.chain(avoided).chain(required) {
+                if weight != 0 && term.matches(incoming_namespace, &pod.labels) {
+                    weights.add(group, term, weight, nodes);
                 }
             }
         }
         if weights.is_empty() {
-            return Scored::Skip;
+            return PreScoreResult::Skip;
         }
-        let reads_names = weights.reads_names();
-        let ask = Box::new(move |node: usize| weights.total(&nodes.labels[node]));
-        if reads_names { Scored::Ask(ask) } else { Scored::Alike(ask) }
+        let depends_on_node_name = weights.depends_on_node_name();
+        let score = Box::new(move |node: usize| weights.total(&nodes.labels[node]));
+        if depends_on_node_name { PreScoreResult::Ask(score) } else { PreScoreResult::Alike(score) }
     }
 
     fn normalise(&self, scores: &mut [i64]) {
-        let least = scores.iter().copied().min().unwrap_or(0);
-        let most = scores.iter().copied().max().unwrap_or(0);
+        let min = scores.iter().copied().min().unwrap_or(0);
+        let max = scores.iter().copied().max().unwrap_or(0);
         for score in scores {
-            *score = if most == least { 0 } else { SCORE_MAX * (*score - least) / (most - least) };
+            *score = if max == min { 0 } else { SCORE_MAX * (*score - min) / (max - min) };
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Devices that a Pod claims decide where it may run; its claims get them, and are reserved for it, before it is bound.
+//! The DynamicResources plugin (DRA): filters nodes by a pod's ResourceClaims, and allocates and reserves the claims
+//! before binding.
 //!
-//! Follows kubernetes scheduler framework/plugins/dynamicresources, with its words.
+//! Follows Kubernetes' framework/plugins/dynamicresources, including its messages.
 
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
@@ -8,14 +9,17 @@ use kactor_view::devices::{CLAIM_FINALIZER, DeviceClaim};
 use kactor_view::{Meta, ResourceClaim};
 use serde_json::{Value, json};
 
-use crate::columns::Columns;
-use crate::devices::search::{Found, Wishes};
-use crate::framework::{Before, Change, Filter, Hint, Plugin, PreBind, Prepared, Seeker, Verdict};
-use crate::refusal::{Refusal, Refusals};
+use crate::devices::allocator::{ClaimAllocation, DeviceAllocator};
+use crate::fit_error::{FitError, NodeRejection};
+use crate::framework::{
+    Filter, PendingPod, Plugin, PreBind, PreBindPatch, PreBindStatus, PreFilterResult,
+    QueueingHint, Verdict,
+};
+use crate::node_cache::NodeInfoCache;
 
-const NOT_HERE: &str = "resourceclaim not available on the node";
-const NOT_ENOUGH: &str = "cannot allocate all claims";
-/// Pods that may share a claim (resource/v1, ResourceClaimReservedForMaxSize).
+const NOT_AVAILABLE_ON_NODE: &str = "resourceclaim not available on the node";
+const CANNOT_ALLOCATE: &str = "cannot allocate all claims";
+/// Maximum number of pods that can share a claim (ResourceClaimReservedForMaxSize in resource/v1).
 const RESERVED_MAX: usize = 256;
 
 pub struct DynamicResources;
@@ -34,36 +38,38 @@ impl Plugin for DynamicResources {
     }
 }
 
-/// A Pod's claims.
-struct Claims<'a> {
-    /// They have their devices.
-    held: Vec<&'a ResourceClaim>,
-    /// They must get some.
-    open: Vec<&'a ResourceClaim>,
+/// A pod's ResourceClaims.
+struct PodResourceClaims<'a> {
+    allocated: Vec<&'a ResourceClaim>,
+    unallocated: Vec<&'a ResourceClaim>,
 }
 
-fn find<'a>(
-    pod: &Seeker,
-    nodes: &'a Columns,
-    named: &DeviceClaim,
+fn find_claim<'a>(
+    pod: &PendingPod,
+    nodes: &'a NodeInfoCache,
+    entry: &DeviceClaim,
 ) -> Result<&'a ResourceClaim, String> {
     let (devices, namespace) = (&nodes.storage.devices, pod.key.namespace());
-    if let Some(name) = &named.name {
+    if let Some(name) = &entry.name {
         let key = Key::new("resource.k8s.io", "resourceclaims", namespace, name).ok();
         let claim = key.and_then(|it| devices.claim(&it));
         return claim.map(|it| &**it).ok_or_else(|| format!("resourceclaim {name:?} not found"));
     }
-    let made = devices.made_for(&Uid::from(pod.uid.as_str()), namespace, &named.alias);
+    let generated = devices.generated_claim(&Uid::from(pod.uid.as_str()), namespace, &entry.alias);
     let name = pod.key.name();
-    made.map(|it| &**it)
+    generated
+        .map(|it| &**it)
         .ok_or_else(|| format!("pod \"{namespace}/{name}\": ResourceClaim not created yet"))
 }
 
-/// Refused with what holds wherever the Pod would run.
-fn claims<'a>(pod: &Seeker, nodes: &'a Columns) -> Result<Claims<'a>, String> {
-    let mut claims = Claims { held: Vec::new(), open: Vec::new() };
-    for named in &pod.spec.device_claims {
-        let claim = find(pod, nodes, named)?;
+/// Collects the pod's claims. An error makes the pod unschedulable on every node.
+fn collect_claims<'a>(
+    pod: &PendingPod,
+    nodes: &'a NodeInfoCache,
+) -> Result<PodResourceClaims<'a>, String> {
+    let mut claims = PodResourceClaims { allocated: Vec::new(), unallocated: Vec::new() };
+    for entry in &pod.spec.device_claims {
+        let claim = find_claim(pod, nodes, entry)?;
         let name = claim.meta.name();
         if claim.meta.is_terminating() {
             return Err(format!("resourceclaim {name:?} is being deleted"));
@@ -71,11 +77,12 @@ fn claims<'a>(pod: &Seeker, nodes: &'a Columns) -> Result<Claims<'a>, String> {
         if !claim.is_reserved_for(&pod.uid) && claim.reserved.len() >= RESERVED_MAX {
             return Err("resourceclaim in use".to_owned());
         }
-        if !claim.is_allocated() && nodes.storage.devices.is_promised(&claim.meta.key) {
+        if !claim.is_allocated() && nodes.storage.devices.is_assumed(&claim.meta.key) {
             return Err(format!("resource claim {name:?} is in the process of being allocated"));
         }
-        let list = if claim.is_allocated() { &mut claims.held } else { &mut claims.open };
-        // A Pod may name one claim twice.
+        let list =
+            if claim.is_allocated() { &mut claims.allocated } else { &mut claims.unallocated };
+        // A pod may reference the same claim twice.
         if !list.iter().any(|it| it.meta.key == claim.meta.key) {
             list.push(claim);
         }
@@ -83,249 +90,290 @@ fn claims<'a>(pod: &Seeker, nodes: &'a Columns) -> Result<Claims<'a>, String> {
     Ok(claims)
 }
 
-/// What the open claims get on the node, or why the Pod cannot run there.
-fn found(
-    claims: &Claims<'_>,
-    wishes: &Wishes<'_>,
-    nodes: &Columns,
+/// Returns the allocations for the unallocated claims on the node, or why the pod cannot run there.
+fn allocate_on_node(
+    claims: &PodResourceClaims<'_>,
+    allocator: &DeviceAllocator<'_>,
+    nodes: &NodeInfoCache,
     node: usize,
-) -> Result<Vec<Found>, String> {
+) -> Result<Vec<ClaimAllocation>, String> {
     let (name, labels) = (&**nodes.name(node), &nodes.labels[node]);
-    if !claims.held.iter().all(|it| it.is_reached_from(name, labels)) {
-        return Err(NOT_HERE.to_owned());
+    if !claims.allocated.iter().all(|it| it.is_available_on(name, labels)) {
+        return Err(NOT_AVAILABLE_ON_NODE.to_owned());
     }
-    if claims.open.is_empty() {
+    if claims.unallocated.is_empty() {
         return Ok(Vec::new());
     }
-    wishes.search(name, labels)?.ok_or_else(|| NOT_ENOUGH.to_owned())
+    allocator.allocate(name, labels)?.ok_or_else(|| CANNOT_ALLOCATE.to_owned())
 }
 
-/// Takes a claim's devices back that keep the Pod from a node and that nobody else uses: it may get others elsewhere.
-pub(crate) fn freed(pod: &Seeker, nodes: &Columns, refusals: &Refusals) -> Option<Change> {
+/// Deallocates a claim that keeps the pod off a node and that no other pod uses, so that it can be allocated elsewhere.
+pub(crate) fn deallocate_blocking_claim(
+    pod: &PendingPod,
+    nodes: &NodeInfoCache,
+    fit_error: &FitError,
+) -> Option<PreBindPatch> {
     if pod.spec.device_claims.is_empty() {
         return None;
     }
-    let is_ours = |it: &Refusal| it.reasons.iter().any(|reason| reason == NOT_HERE);
-    let away = refusals.by_node.iter().filter(|it| is_ours(it));
-    let away: Vec<usize> = away.filter_map(|it| nodes.number(&it.node)).collect();
-    let claims = claims(pod, nodes).ok()?;
-    let claim = claims.held.iter().find(|claim| {
-        let is_alone = claim.reserved.is_empty()
+    let is_caused_by_claim =
+        |it: &NodeRejection| it.reasons.iter().any(|reason| reason == NOT_AVAILABLE_ON_NODE);
+    let rejected = fit_error.by_node.iter().filter(|it| is_caused_by_claim(it));
+    let rejected: Vec<usize> = rejected.filter_map(|it| nodes.index_of(&it.node)).collect();
+    let claims = collect_claims(pod, nodes).ok()?;
+    let claim = claims.allocated.iter().find(|claim| {
+        let is_unshared = claim.reserved.is_empty()
             || (claim.reserved.len() == 1 && claim.is_reserved_for(&pod.uid));
-        let reaches = |it: &usize| claim.is_reached_from(nodes.name(*it), &nodes.labels[*it]);
-        is_alone && !away.iter().all(reaches)
+        let is_available = |it: &usize| claim.is_available_on(nodes.name(*it), &nodes.labels[*it]);
+        is_unshared && !rejected.iter().all(is_available)
     })?;
     let status = json!({"allocation": null, "reservedFor": null, "devices": null});
-    Some(of_status(&claim.meta, &status))
+    Some(status_patch(&claim.meta, &status))
 }
 
 impl Filter for DynamicResources {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
         if pod.spec.device_claims.is_empty() {
-            return Prepared::Skip;
+            return PreFilterResult::Skip;
         }
-        let claims = match claims(pod, nodes) {
+        let claims = match collect_claims(pod, nodes) {
             Ok(claims) => claims,
-            Err(reason) => return Prepared::Nowhere(reason),
+            Err(reason) => return PreFilterResult::Nowhere(reason),
         };
-        let wishes = match Wishes::read(claims.open.clone(), &nodes.storage.devices) {
-            Ok(wishes) => wishes,
-            Err(reason) => return Prepared::Nowhere(reason),
-        };
-        Prepared::Ask(Box::new(move |node| match found(&claims, &wishes, nodes, node) {
-            Ok(_) => Verdict::Fits,
-            Err(reason) => Verdict::refused(reason),
+        let allocator =
+            match DeviceAllocator::for_claims(claims.unallocated.clone(), &nodes.storage.devices) {
+                Ok(allocator) => allocator,
+                Err(reason) => return PreFilterResult::Nowhere(reason),
+            };
+        PreFilterResult::Ask(Box::new(move |node| {
+            match allocate_on_node(&claims, &allocator, nodes, node) {
+                Ok(_) => Verdict::Fits,
+                Err(reason) => Verdict::rejected(reason),
+            }
         }))
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged, Hint::StorageChanged]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::NodeChanged, QueueingHint::StorageChanged]
     }
 }
 
 impl PreBind for DynamicResources {
-    fn before(&self, pod: &Seeker, nodes: &Columns, node: usize) -> Before {
+    fn before(&self, pod: &PendingPod, nodes: &NodeInfoCache, node: usize) -> PreBindStatus {
         if pod.spec.device_claims.is_empty() {
-            return Before::Ready;
+            return PreBindStatus::Ready;
         }
-        let Ok(claims) = claims(pod, nodes) else { return Before::Never };
-        let wishes = Wishes::read(claims.open.clone(), &nodes.storage.devices);
-        let found = wishes.and_then(|wishes| found(&claims, &wishes, nodes, node));
-        let Ok(found) = found else { return Before::Never };
-        let mut changes = Vec::new();
-        for (claim, found) in claims.open.iter().zip(found) {
+        let Ok(claims) = collect_claims(pod, nodes) else { return PreBindStatus::Never };
+        let allocator =
+            DeviceAllocator::for_claims(claims.unallocated.clone(), &nodes.storage.devices);
+        let allocations =
+            allocator.and_then(|allocator| allocate_on_node(&claims, &allocator, nodes, node));
+        let Ok(allocations) = allocations else { return PreBindStatus::Never };
+        let mut patches = Vec::new();
+        for (claim, allocation) in claims.unallocated.iter().zip(allocations) {
             if !claim.meta.has_finalizer(CLAIM_FINALIZER) {
-                changes.push(protected(&claim.meta));
+                patches.push(add_finalizer_patch(&claim.meta));
             }
-            let status =
-                json!({"allocation": found.allocation, "reservedFor": reserved(claim, pod)});
-            changes.push(Change { takes: found.devices, ..of_status(&claim.meta, &status) });
+            let status = json!({"allocation": allocation.allocation, "reservedFor": reserved_for_with(claim, pod)});
+            patches.push(PreBindPatch {
+                takes: allocation.devices,
+                ..status_patch(&claim.meta, &status)
+            });
         }
-        for claim in claims.held.iter().filter(|it| !it.is_reserved_for(&pod.uid)) {
-            changes.push(of_status(&claim.meta, &json!({"reservedFor": reserved(claim, pod)})));
+        for claim in claims.allocated.iter().filter(|it| !it.is_reserved_for(&pod.uid)) {
+            patches.push(status_patch(
+                &claim.meta,
+                &json!({"reservedFor": reserved_for_with(claim, pod)}),
+            ));
         }
-        if changes.is_empty() { Before::Ready } else { Before::Waits(changes) }
+        if patches.is_empty() { PreBindStatus::Ready } else { PreBindStatus::Waits(patches) }
     }
 }
 
-/// A claim with devices stays until they are given back.
-fn protected(claim: &Meta) -> Change {
+/// Adds the finalizer that keeps an allocated claim until it is deallocated.
+fn add_finalizer_patch(claim: &Meta) -> PreBindPatch {
     let mut finalizers: Vec<&str> = claim.finalizers.iter().map(String::as_str).collect();
     finalizers.push(CLAIM_FINALIZER);
-    Change::new(claim, json!({"metadata": {"finalizers": finalizers}}))
+    PreBindPatch::new(claim, json!({"metadata": {"finalizers": finalizers}}))
 }
 
-fn of_status(claim: &Meta, status: &Value) -> Change {
-    Change { subresource: Some("status"), ..Change::new(claim, json!({ "status": status })) }
+fn status_patch(claim: &Meta, status: &Value) -> PreBindPatch {
+    PreBindPatch {
+        subresource: Some("status"),
+        ..PreBindPatch::new(claim, json!({ "status": status }))
+    }
 }
 
-fn reserved(claim: &ResourceClaim, pod: &Seeker) -> Vec<Value> {
-    let mut users = claim.reserved.clone();
-    users.push(json!({"resource": "pods", "name": pod.key.name(), "uid": pod.uid}));
-    users
+fn reserved_for_with(claim: &ResourceClaim, pod: &PendingPod) -> Vec<Value> {
+    let mut consumers = claim.reserved.clone();
+    consumers.push(json!({"resource": "pods", "name": pod.key.name(), "uid": pod.uid}));
+    consumers
 }
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::Changed;
+    use kactor_view::ObjectChange;
     use kactor_view::devices::POD_CLAIM_NAME;
-    use kactor_view::fixture::{self, World};
+    use kactor_view::fixture::{self, ClusterFixture};
 
     use super::*;
 
-    /// Two devices on `a`, one on `b`, one that every node reaches.
+    /// Two devices on `a`, one on `b`, and one that is available on all nodes.
     const DEVICES: &str = r#"
 node/a
 node/b
 deviceclass/gpu .spec={"selectors":[{"cel":{"expression":"device.driver == 'x.y'"}}],"config":[{"opaque":{"driver":"x.y","parameters":{}}}]}
 deviceclass/net .spec={"selectors":[{"cel":{"expression":"device.driver == 'net.y'"}}]}
 devices/a .spec={"driver":"x.y","nodeName":"a","pool":{"name":"a","generation":2,"resourceSliceCount":1},"devices":[{"name":"small","attributes":{"rack":{"int":1},"version":{"version":"1.2.0"}},"capacity":{"memory":{"value":"10Gi"}}},{"name":"big","attributes":{"rack":{"int":2},"version":{"version":"2.0.0"}},"capacity":{"memory":{"value":"40Gi"}}}]}
-devices/old .spec={"driver":"x.y","nodeName":"b","pool":{"name":"a","generation":1,"resourceSliceCount":1},"devices":[{"name":"gone"},{"name":"gone2"}]}
+devices/old .spec={"driver":"x.y","nodeName":"b","pool":{"name":"a","generation":1,"resourceSliceCount":1},"devices":[{"name":"stale"},{"name":"stale2"}]}
 devices/b .spec={"driver":"x.y","nodeName":"b","pool":{"name":"b","generation":1,"resourceSliceCount":1},"devices":[{"name":"only","attributes":{"rack":{"int":1}},"taints":[{"key":"hot","effect":"NoSchedule"}]}]}
 devices/net .spec={"driver":"net.y","allNodes":true,"pool":{"name":"n","generation":1,"resourceSliceCount":1},"devices":[{"name":"port"}]}
 "#;
 
-    fn columns(world: &World) -> Columns {
-        let mut columns = Columns::default();
-        for object in world.view().objects() {
-            columns.apply(&Changed::appeared(object.clone()));
+    fn build_node_cache(fixture: &ClusterFixture) -> NodeInfoCache {
+        let mut nodes = NodeInfoCache::default();
+        for object in fixture.cache().objects() {
+            nodes.apply(&ObjectChange::added(object.clone()));
         }
-        columns
+        nodes
     }
 
-    fn seeker(world: &World) -> Seeker {
-        let pod = world.view().pods().get(world.subject()).unwrap();
-        Seeker::new(pod, Vec::new())
+    fn pending_pod(fixture: &ClusterFixture) -> PendingPod {
+        let pod = fixture.cache().pods().get(fixture.subject()).unwrap();
+        PendingPod::new(pod, Vec::new())
     }
 
-    /// `requests` is JSON, `more` other lines of the cluster.
-    fn world(requests: &str, more: &str) -> World {
+    /// `requests` is JSON; `extra_lines` are additional fixture lines.
+    fn cluster_with_claim(requests: &str, extra_lines: &str) -> ClusterFixture {
         fixture::parse(&format!(
-            "{DEVICES}{more}\nclaim/c .spec={{\"devices\":{{\"requests\":{requests}}}}}\n\
+            "{DEVICES}{extra_lines}\nclaim/c .spec={{\"devices\":{{\"requests\":{requests}}}}}\n\
              pod/p .spec.resourceClaims=[{{\"name\":\"g\",\"resourceClaimName\":\"c\"}}] <- subject"
         ))
     }
 
-    fn one(more: &str) -> String {
-        format!(r#"[{{"name":"g","exactly":{{"deviceClassName":"gpu"{more}}}}}]"#)
+    fn gpu_request(extra_fields: &str) -> String {
+        format!(r#"[{{"name":"g","exactly":{{"deviceClassName":"gpu"{extra_fields}}}}}]"#)
     }
 
-    /// The devices that the claim gets on `a` and `b`, or why it gets none.
-    fn gets(world: &World) -> String {
-        let (nodes, pod) = (columns(world), seeker(world));
-        let on =
-            |node: &str| match DynamicResources.before(&pod, &nodes, nodes.number(node).unwrap()) {
-                Before::Waits(changes) => {
+    /// Returns the devices allocated on `a` and `b`, or the reason why the pod is unschedulable.
+    fn allocated_devices(fixture: &ClusterFixture) -> String {
+        let (nodes, pod) = (build_node_cache(fixture), pending_pod(fixture));
+        let allocated_on =
+            |node: &str| match DynamicResources.before(&pod, &nodes, nodes.index_of(node).unwrap())
+            {
+                PreBindStatus::Waits(changes) => {
                     let names = changes.iter().flat_map(|it| &it.takes).map(|it| it.name.as_str());
                     names.collect::<Vec<_>>().join("+")
                 }
                 _ => "-".to_owned(),
             };
         match Filter::prepare(&DynamicResources, &pod, &nodes) {
-            Prepared::Nowhere(why) => why,
-            Prepared::Ask(ask) => {
+            PreFilterResult::Nowhere(reason) => reason,
+            PreFilterResult::Ask(filter) => {
                 for node in ["a", "b"] {
-                    let fits = ask(nodes.number(node).unwrap()) == Verdict::Fits;
-                    assert_eq!(fits, on(node) != "-", "the filter and the choice agree on {node}");
+                    let fits = filter(nodes.index_of(node).unwrap()) == Verdict::Fits;
+                    assert_eq!(
+                        fits,
+                        allocated_on(node) != "-",
+                        "Filter and PreBind must agree on {node}"
+                    );
                 }
-                format!("{} {}", on("a"), on("b"))
+                format!("{} {}", allocated_on("a"), allocated_on("b"))
             }
-            _ => "not asked".to_owned(),
+            _ => "skipped".to_owned(),
         }
     }
 
     #[test]
-    fn a_claim_gets_devices_that_do() {
-        let cel =
-            |text: &str| one(&format!(r#","selectors":[{{"cel":{{"expression":"{text}"}}}}]"#));
-        // One line, as the fixture wants it.
+    fn allocates_matching_devices() {
+        let cel = |text: &str| {
+            gpu_request(&format!(r#","selectors":[{{"cel":{{"expression":"{text}"}}}}]"#))
+        };
+        // The fixture format needs a single line.
         let alternatives = r#"[{"name":"g","firstAvailable":[{"name":"many","deviceClassName":"gpu","count":5},
             {"name":"one","deviceClassName":"gpu"}]},{"name":"n","exactly":{"deviceClassName":"net"}}]"#
             .replace('\n', "");
-        let hot = r#","tolerations":[{"key":"hot","operator":"Exists"}]"#;
+        let tolerates_hot = r#","tolerations":[{"key":"hot","operator":"Exists"}]"#;
         for (requests, expected) in [
-            (one(""), "small -"),
-            (one(hot), "small only"),
-            (one(r#","count":2"#), "small+big -"),
-            (one(r#","count":3"#), "- -"),
-            (one(r#","allocationMode":"All""#), "small+big -"),
+            (gpu_request(""), "small -"),
+            (gpu_request(tolerates_hot), "small only"),
+            (gpu_request(r#","count":2"#), "small+big -"),
+            (gpu_request(r#","count":3"#), "- -"),
+            (gpu_request(r#","allocationMode":"All""#), "small+big -"),
             (cel("device.attributes['x.y'].rack == 2"), "big -"),
             (cel("device.capacity['x.y'].memory.compareTo(quantity('20Gi')) > 0"), "big -"),
             (cel("device.attributes['x.y'].version.isGreaterThan(semver('1.9.9'))"), "big -"),
             (cel("'z' in device.attributes['net.y']"), "- -"),
             (alternatives, "small+port -"),
         ] {
-            assert_eq!(gets(&world(&requests, "")), expected, "{requests}");
+            assert_eq!(
+                allocated_devices(&cluster_with_claim(&requests, "")),
+                expected,
+                "{requests}"
+            );
         }
-        let no_class = one("").replace("\"gpu\"", "\"none\"");
-        assert_eq!(gets(&world(&no_class, "")), "request g: device class none does not exist");
-        assert!(gets(&world(&cel("device.foo("), "")).contains("CEL compile error"));
+        let no_class = gpu_request("").replace("\"gpu\"", "\"none\"");
+        assert_eq!(
+            allocated_devices(&cluster_with_claim(&no_class, "")),
+            "request g: device class none does not exist"
+        );
+        assert!(
+            allocated_devices(&cluster_with_claim(&cel("device.foo("), ""))
+                .contains("CEL compile error")
+        );
     }
 
     #[test]
-    fn a_search_ends_however_many_ways_there_are() {
+    fn search_is_bounded() {
         const N_REQUESTS: usize = 20;
-        let wish = |rack: usize| {
+        let alternative = |rack: usize| {
             json!({"name": "w", "deviceClassName": "gpu", "allocationMode": "All",
                 "selectors": [{"cel": {"expression": format!("device.attributes['x.y'].rack == {rack}")}}]})
         };
         let racks = 10..10 + N_REQUESTS;
         let device = |rack: usize| json!({"name": format!("d{rack}"), "attributes": {"rack": {"int": rack}}});
         let devices: Vec<Value> = racks.clone().map(device).collect();
-        let more = json!({"driver": "x.y", "nodeName": "a", "devices": devices,
+        let slice_spec = json!({"driver": "x.y", "nodeName": "a", "devices": devices,
             "pool": {"name": "more", "generation": 1, "resourceSliceCount": 1}});
-        // Each has its device in eight ways, and the last one has none.
-        let request = |rack: usize| json!({"name": format!("r{rack}"), "firstAvailable": vec![wish(rack); 8]});
+        // Each request has eight satisfiable alternatives, except the last, which has none.
+        let request = |rack: usize| json!({"name": format!("r{rack}"), "firstAvailable": vec![alternative(rack); 8]});
         let requests: Vec<Value> = racks.chain([99]).map(request).collect();
-        let world = world(&json!(requests).to_string(), &format!("devices/more .spec={more}"));
-        assert_eq!(gets(&world), "- -");
+        let fixture = cluster_with_claim(
+            &json!(requests).to_string(),
+            &format!("devices/more .spec={slice_spec}"),
+        );
+        assert_eq!(allocated_devices(&fixture), "- -");
     }
 
     #[test]
-    fn devices_of_others_are_not_given_and_constraints_hold() {
+    fn skips_allocated_devices_and_honors_constraints() {
         let other = r#"claim/d .status={"allocation":{"devices":{"results":[{"request":"g","driver":"x.y","pool":"a","device":"small"}]}}}"#;
-        assert_eq!(gets(&world(&one(""), other)), "big -");
-        let two = one(r#","count":2"#);
+        assert_eq!(allocated_devices(&cluster_with_claim(&gpu_request(""), other)), "big -");
+        let two_gpus = gpu_request(r#","count":2"#);
         for (constraint, expected) in
             [("matchAttribute", "- -"), ("distinctAttribute", "small+big -")]
         {
-            let requests = format!(r#"{two},"constraints":[{{"{constraint}":"x.y/rack"}}]"#);
-            assert_eq!(gets(&world(&requests, "")), expected, "{constraint}");
+            let requests = format!(r#"{two_gpus},"constraints":[{{"{constraint}":"x.y/rack"}}]"#);
+            assert_eq!(
+                allocated_devices(&cluster_with_claim(&requests, "")),
+                expected,
+                "{constraint}"
+            );
         }
     }
 
     #[test]
-    fn a_claim_is_protected_then_allocated_and_reserved() {
-        let mut world = world(&one(""), "");
-        let (nodes, pod) = (columns(&world), seeker(&world));
-        let a = nodes.number("a").unwrap();
-        let Before::Waits(changes) = DynamicResources.before(&pod, &nodes, a) else {
-            panic!("it needs devices")
+    fn adds_finalizer_then_allocates_and_reserves() {
+        let mut fixture = cluster_with_claim(&gpu_request(""), "");
+        let (nodes, pod) = (build_node_cache(&fixture), pending_pod(&fixture));
+        let a = nodes.index_of("a").unwrap();
+        let PreBindStatus::Waits(changes) = DynamicResources.before(&pod, &nodes, a) else {
+            panic!("expected patches that allocate the devices")
         };
-        let [protected, allocated] = &changes[..] else { panic!("{changes:?}") };
-        assert_eq!(protected.patch["metadata"]["finalizers"], json!([CLAIM_FINALIZER]));
-        assert_eq!(allocated.subresource, Some("status"));
-        let status = &allocated.patch["status"];
+        let [finalizer_patch, allocation_patch] = &changes[..] else { panic!("{changes:?}") };
+        assert_eq!(finalizer_patch.patch["metadata"]["finalizers"], json!([CLAIM_FINALIZER]));
+        assert_eq!(allocation_patch.subresource, Some("status"));
+        let status = &allocation_patch.patch["status"];
         assert_eq!(status["reservedFor"][0]["uid"], "uid-pod-p");
         let devices = &status["allocation"]["devices"];
         let result = json!({"request": "g", "driver": "x.y", "pool": "a", "device": "small"});
@@ -334,27 +382,27 @@ devices/net .spec={"driver":"net.y","allNodes":true,"pool":{"name":"n","generati
         let term = &status["allocation"]["nodeSelector"]["nodeSelectorTerms"][0];
         assert_eq!(term["matchFields"][0]["values"], json!(["a"]));
 
-        let mut claim = world.body(&fixture::key_of("claim/c")).unwrap().clone();
+        let mut claim = fixture.body(&fixture::key_of("claim/c")).unwrap().clone();
         claim["status"] = status.clone();
-        world.put(&fixture::key_of("claim/c"), claim);
-        let nodes = columns(&world);
-        assert_eq!(DynamicResources.before(&pod, &nodes, a), Before::Ready);
-        let b = nodes.number("b").unwrap();
-        assert_eq!(DynamicResources.before(&pod, &nodes, b), Before::Never);
+        fixture.put(&fixture::key_of("claim/c"), claim);
+        let nodes = build_node_cache(&fixture);
+        assert_eq!(DynamicResources.before(&pod, &nodes, a), PreBindStatus::Ready);
+        let b = nodes.index_of("b").unwrap();
+        assert_eq!(DynamicResources.before(&pod, &nodes, b), PreBindStatus::Never);
     }
 
     #[test]
-    fn a_claim_of_a_template_is_waited_for() {
-        let cluster = format!(
+    fn waits_for_claim_generated_from_template() {
+        let fixture_text = format!(
             r#"{DEVICES}
 pod/p .spec.resourceClaims=[{{"name":"g","resourceClaimTemplateName":"t"}}] <- subject"#
         );
-        let mut world = fixture::parse(&cluster);
-        assert_eq!(gets(&world), "pod \"default/p\": ResourceClaim not created yet");
-        let requests = one("");
-        world.line(&format!(
+        let mut fixture = fixture::parse(&fixture_text);
+        assert_eq!(allocated_devices(&fixture), "pod \"default/p\": ResourceClaim not created yet");
+        let requests = gpu_request("");
+        fixture.apply_line(&format!(
             r#"claim/p-g-x owner=pod/p .metadata.annotations={{"{POD_CLAIM_NAME}":"g"}} .spec={{"devices":{{"requests":{requests}}}}}"#
         ));
-        assert_eq!(gets(&world), "small -");
+        assert_eq!(allocated_devices(&fixture), "small -");
     }
 }

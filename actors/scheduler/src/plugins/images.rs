@@ -1,12 +1,13 @@
-//! ImageLocality: nodes that have the Pod's images already, unless few have them, lest all Pods go there.
+//! The ImageLocality plugin: prefers nodes that already have the pod's images. Images that few nodes have count less,
+//! so that pods do not pile up there.
 
-use crate::columns::Columns;
-use crate::framework::{Plugin, SCORE_MAX, Score, Scored, Seeker};
+use crate::framework::{PendingPod, Plugin, PreScoreResult, SCORE_MAX, Score};
+use crate::node_cache::NodeInfoCache;
 
 const MIB: i64 = 1024 * 1024;
-/// Less is not worth a point (kubernetes plugins/imagelocality).
+/// A node whose matching images are smaller than this in total scores 0 (Kubernetes' plugins/imagelocality).
 const BYTES_MIN: i64 = 23 * MIB;
-/// More than this counts no further, for each container.
+/// The size per container at which the score reaches its maximum.
 const BYTES_MAX: i64 = 1000 * MIB;
 
 pub struct ImageLocality;
@@ -26,20 +27,26 @@ impl Score for ImageLocality {
         true
     }
 
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns, _: &'a [usize]) -> Scored<'a> {
+    fn prepare<'a>(
+        &self,
+        pod: &'a PendingPod,
+        nodes: &'a NodeInfoCache,
+        _: &'a [usize],
+    ) -> PreScoreResult<'a> {
         let images = &pod.spec.images;
         if images.iter().all(|it| nodes.n_with_image(*it) == 0) {
-            return Scored::Skip;
+            return PreScoreResult::Skip;
         }
         let n_nodes = i64::try_from(nodes.n_nodes()).unwrap_or(i64::MAX).max(1);
-        let most = BYTES_MAX * i64::try_from(images.len()).unwrap_or(1);
-        Scored::Ask(Box::new(move |node| {
-            let here = images.iter().filter_map(|it| {
+        let max_bytes = BYTES_MAX * i64::try_from(images.len()).unwrap_or(1);
+        PreScoreResult::Ask(Box::new(move |node| {
+            let sizes = images.iter().filter_map(|it| {
                 let bytes = i128::from(*nodes.images[node].get(it)?);
                 Some(bytes * i128::from(nodes.n_with_image(*it)) / i128::from(n_nodes))
             });
-            let sum = i64::try_from(here.sum::<i128>()).unwrap_or(i64::MAX).clamp(BYTES_MIN, most);
-            SCORE_MAX * (sum - BYTES_MIN) / (most - BYTES_MIN)
+            let sum =
+                i64::try_from(sizes.sum::<i128>()).unwrap_or(i64::MAX).clamp(BYTES_MIN, max_bytes);
+            SCORE_MAX * (sum - BYTES_MIN) / (max_bytes - BYTES_MIN)
         }))
     }
 }

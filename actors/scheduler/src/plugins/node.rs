@@ -1,21 +1,21 @@
-//! Filters and scores that read the Node: its name, schedulability, taints, labels and ports.
+//! Plugins based on a node's properties: schedulability, declared features, taints, labels and host ports.
 
 use std::sync::Arc;
 
+use kactor_model::well_known::UNSCHEDULABLE_TAINT;
 use kactor_view::scheduling::NodeTerm;
 use kactor_view::{Labels, PodSpec, Taint, TaintEffect};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::arguments::{self, Fault};
-use crate::columns::Columns;
+use crate::arguments::{self, ConfigFieldError};
 use crate::framework::{
-    Filter, Hint, Most, Plugin, Prepared, Score, Scored, Seeker, Verdict, normalise_by_largest,
+    Filter, HighestScore, PendingPod, Plugin, PreFilterResult, PreScoreResult, QueueingHint, Score,
+    Verdict, normalize_by_max,
 };
+use crate::node_cache::NodeInfoCache;
 
-const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
-
-/// `spec.unschedulable`, unless the Pod tolerates the taint that says the same.
+/// Rejects cordoned nodes (`spec.unschedulable`), unless the pod tolerates the corresponding taint.
 pub struct NodeUnschedulable;
 
 impl Plugin for NodeUnschedulable {
@@ -29,7 +29,7 @@ impl Plugin for NodeUnschedulable {
 }
 
 impl Filter for NodeUnschedulable {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
         let taint = Taint {
             key: UNSCHEDULABLE_TAINT.to_owned(),
             value: String::new(),
@@ -37,19 +37,19 @@ impl Filter for NodeUnschedulable {
             added: None,
         };
         if pod.spec.tolerates(&taint) {
-            return Prepared::Skip;
+            return PreFilterResult::Skip;
         }
-        Prepared::Alike(Box::new(|node| {
+        PreFilterResult::Alike(Box::new(|node| {
             Verdict::fits_if(!nodes.is_unschedulable[node], "node(s) were unschedulable")
         }))
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::NodeChanged]
     }
 }
 
-/// What a Pod needs of a node's agent and not every version has: while hosts are upgraded, it goes to those that are.
+/// Rejects nodes that do not declare a feature that the pod needs, such as nodes that are not upgraded yet.
 pub struct NodeDeclaredFeatures;
 
 impl Plugin for NodeDeclaredFeatures {
@@ -63,23 +63,24 @@ impl Plugin for NodeDeclaredFeatures {
 }
 
 impl Filter for NodeDeclaredFeatures {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
         if pod.spec.features.is_empty() {
-            return Prepared::Skip;
+            return PreFilterResult::Skip;
         }
-        Prepared::Alike(Box::new(|node| {
-            let is_declared = |wanted: &&str| nodes.features[node].iter().any(|it| it == wanted);
+        PreFilterResult::Alike(Box::new(|node| {
+            let is_declared =
+                |required: &&str| nodes.features[node].iter().any(|it| it == required);
             let fits = pod.spec.features.iter().all(is_declared);
             Verdict::fits_if(fits, "node(s) didn't match Pod's required features")
         }))
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::NodeChanged]
     }
 }
 
-/// Taints: `NoSchedule` and `NoExecute` refuse, `PreferNoSchedule` counts against.
+/// Filters by `NoSchedule` and `NoExecute` taints, and scores by `PreferNoSchedule` taints.
 pub struct TaintToleration;
 
 impl Plugin for TaintToleration {
@@ -96,8 +97,8 @@ impl Plugin for TaintToleration {
     }
 }
 
-/// The first taint that keeps the Pod away.
-pub(crate) fn untolerated<'a>(spec: &PodSpec, taints: &'a [Taint]) -> Option<&'a Taint> {
+/// Returns the first `NoSchedule` or `NoExecute` taint that the pod does not tolerate.
+pub(crate) fn find_untolerated_taint<'a>(spec: &PodSpec, taints: &'a [Taint]) -> Option<&'a Taint> {
     taints
         .iter()
         .filter(|it| it.effect != TaintEffect::PreferNoSchedule)
@@ -105,50 +106,55 @@ pub(crate) fn untolerated<'a>(spec: &PodSpec, taints: &'a [Taint]) -> Option<&'a
 }
 
 impl Filter for TaintToleration {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
-        Prepared::Alike(Box::new(|node| {
-            // Which one is not told: who may read a Pod need not be allowed to read Nodes.
-            let fits = untolerated(&pod.spec, &nodes.taints[node]).is_none();
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
+        PreFilterResult::Alike(Box::new(|node| {
+            // Do not name the taint: a user who can read the pod may not be allowed to read Nodes.
+            let fits = find_untolerated_taint(&pod.spec, &nodes.taints[node]).is_none();
             Verdict::fits_if(fits, "node(s) had untolerated taint(s)")
         }))
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::NodeChanged]
     }
 }
 
 impl Score for TaintToleration {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns, _: &'a [usize]) -> Scored<'a> {
-        Scored::Alike(Box::new(|node| {
-            let disliked = nodes.taints[node]
+    fn prepare<'a>(
+        &self,
+        pod: &'a PendingPod,
+        nodes: &'a NodeInfoCache,
+        _: &'a [usize],
+    ) -> PreScoreResult<'a> {
+        PreScoreResult::Alike(Box::new(|node| {
+            let intolerable = nodes.taints[node]
                 .iter()
                 .filter(|it| it.effect == TaintEffect::PreferNoSchedule && !pod.spec.tolerates(it));
-            i64::try_from(disliked.count()).unwrap_or(i64::MAX)
+            i64::try_from(intolerable.count()).unwrap_or(i64::MAX)
         }))
     }
 
     fn normalise(&self, scores: &mut [i64]) {
-        normalise_by_largest(scores, Most::Worst);
+        normalize_by_max(scores, HighestScore::Worst);
     }
 }
 
 /// `nodeSelector` and node affinity.
 #[derive(Default)]
 pub struct NodeAffinity {
-    /// What every Pod has beside its own, as the spec of a Pod that has nothing else.
+    /// The profile's `addedAffinity`, stored as an otherwise empty pod spec.
     added: Option<Arc<PodSpec>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct AffinityArgs {
-    added_affinity: Option<Added>,
+    added_affinity: Option<AddedAffinity>,
 }
 
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-struct Added {
+struct AddedAffinity {
     #[serde(
         rename = "requiredDuringSchedulingIgnoredDuringExecution",
         skip_serializing_if = "Option::is_none"
@@ -202,7 +208,7 @@ impl Plugin for NodeAffinity {
         "NodeAffinity"
     }
 
-    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, Fault> {
+    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
         let args: AffinityArgs = arguments::read(args)?;
         let added = args.added_affinity.map(|it| {
             let pod = json!({"spec": {"affinity": {"nodeAffinity": it}}});
@@ -221,50 +227,61 @@ impl Plugin for NodeAffinity {
 }
 
 impl Filter for NodeAffinity {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
         let added = self.added.clone().filter(|it| it.demands_affinity);
         if pod.spec.node_selector.is_empty() && !pod.spec.demands_affinity && added.is_none() {
-            return Prepared::Skip;
+            return PreFilterResult::Skip;
         }
-        let reads_names =
-            pod.spec.reads_names() || added.as_ref().is_some_and(|it| it.reads_names());
-        let ask = Box::new(move |node: usize| {
+        let depends_on_node_name = pod.spec.depends_on_node_name()
+            || added.as_ref().is_some_and(|it| it.depends_on_node_name());
+        let filter = Box::new(move |node: usize| {
             let accepts = |it: &PodSpec| it.accepts_node(nodes.name(node), &nodes.labels[node]);
             if added.as_ref().is_some_and(|it| !accepts(it)) {
-                return Verdict::refused("node(s) didn't match scheduler-enforced node affinity");
+                return Verdict::rejected("node(s) didn't match scheduler-enforced node affinity");
             }
             let reason = "node(s) didn't match Pod's node affinity/selector";
             Verdict::fits_if(accepts(&pod.spec), reason)
         });
-        if reads_names { Prepared::Ask(ask) } else { Prepared::Alike(ask) }
+        if depends_on_node_name {
+            PreFilterResult::Ask(filter)
+        } else {
+            PreFilterResult::Alike(filter)
+        }
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::NodeChanged]
     }
 }
 
 impl Score for NodeAffinity {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns, _: &'a [usize]) -> Scored<'a> {
+    fn prepare<'a>(
+        &self,
+        pod: &'a PendingPod,
+        nodes: &'a NodeInfoCache,
+        _: &'a [usize],
+    ) -> PreScoreResult<'a> {
         let added = self.added.as_ref().map(|it| it.preferred_nodes.clone()).unwrap_or_default();
         if pod.spec.preferred_nodes.is_empty() && added.is_empty() {
-            return Scored::Skip;
+            return PreScoreResult::Skip;
         }
-        let reads_names = pod.spec.preferred_nodes.iter().chain(&added).any(NodeTerm::reads_names);
-        let ask = Box::new(move |node: usize| {
-            let all = pod.spec.preferred_nodes.iter().chain(&added);
-            let met = all.filter(|it| it.matches(nodes.name(node), &nodes.labels[node]));
-            met.map(|it| it.weight).sum::<i64>()
+        let depends_on_node_name =
+            pod.spec.preferred_nodes.iter().chain(&added).any(NodeTerm::depends_on_node_name);
+        let score = Box::new(move |node: usize| {
+            let terms = pod.spec.preferred_nodes.iter().chain(&added);
+            let matching = terms.filter(|it| it.matches(nodes.name(node), &nodes.labels[node]));
+            matching.map(|it| it.weight).sum::<i64>()
         });
-        if reads_names { Scored::Ask(ask) } else { Scored::Alike(ask) }
+        if depends_on_node_name { PreScoreResult::Ask(score) } else { PreScoreResult::Alike(score) }
     }
 
     fn normalise(&self, scores: &mut [i64]) {
-        normalise_by_largest(scores, Most::Best);
+        normalize_by_max(scores, HighestScore::Best);
     }
 }
 
-/// Host ports: two Pods cannot have the same one on a node. (NodeName is decided before the queue: such a Pod is bound.)
+/// Rejects nodes with a conflicting host port. (There is no NodeName plugin: a pod with `nodeName` is already bound and
+/// is never queued.)
 pub struct NodePorts;
 
 impl Plugin for NodePorts {
@@ -278,20 +295,20 @@ impl Plugin for NodePorts {
 }
 
 impl Filter for NodePorts {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
         if pod.spec.host_ports.is_empty() {
-            return Prepared::Skip;
+            return PreFilterResult::Skip;
         }
-        Prepared::Ask(Box::new(|node| {
-            let mut taken = nodes.pods[node].values().flat_map(|it| &it.spec.host_ports);
-            let conflicts =
-                taken.any(|it| pod.spec.host_ports.iter().any(|mine| mine.conflicts(it)));
+        PreFilterResult::Ask(Box::new(|node| {
+            let mut used_ports = nodes.pods[node].values().flat_map(|it| &it.spec.host_ports);
+            let conflicts = used_ports
+                .any(|it| pod.spec.host_ports.iter().any(|requested| requested.conflicts(it)));
             let reason = "node(s) didn't have free ports for the requested pod ports";
             Verdict::fits_if(!conflicts, reason)
         }))
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::PodLeft]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::PodLeft]
     }
 }

@@ -1,9 +1,10 @@
-//! DefaultPreemption: the node where the least is lost if Pods of lower priority make room.
+//! The DefaultPreemption plugin: picks the node where preempting lower-priority pods costs the least.
 //!
-//! Follows kubernetes plugins/defaultpreemption and framework/preemption. First everything of lower priority is taken
-//! off a node; if the Pod fits then, as many as possible come back, those that a disruption budget protects first.
+//! Follows Kubernetes' plugins/defaultpreemption and framework/preemption. It first removes all lower-priority pods
+//! from a node. If the pod then fits, it adds back as many as possible, starting with those protected by a
+//! PodDisruptionBudget.
 
-mod displace;
+mod explain;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,24 +13,27 @@ use std::sync::Arc;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 use kactor_view::json::fingerprint;
-use kactor_view::{ClusterView, Labels, Pod};
+use kactor_view::{ClusterCache, Labels, Pod};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::arguments::{self, Fault, check_range};
-use crate::columns::{Placed, placed};
-use crate::framework::{Hint, Plugin, PostFilter, Verdict};
-use crate::refusal::{Refusal, counted};
-use crate::trial::{Attempt, Preemption, Room};
+use crate::arguments::{self, ConfigFieldError, check_range};
+use crate::dry_run::{PreemptionCandidate, PreemptionContext, PreemptionResult};
+use crate::fit_error::{NodeRejection, format_reason_counts};
+use crate::framework::{Plugin, PostFilter, QueueingHint, Verdict};
+use crate::node_cache::{PlacedPod, to_placed_pod};
 
-pub use displace::prospects;
+pub use explain::explain_preemption;
 
-/// Added to each victim's priority before they are summed, so that fewer victims never weigh more.
+#[allow(deprecated)]
+pub use crate::deprecated::prospects;
+
+/// Added to each victim's priority before summing, so that negative priorities cannot make more victims look cheaper.
 const PRIORITY_OFFSET: i64 = i32::MAX as i64 + 1;
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
-/// DefaultPreemptionArgs: how many nodes are compared, whichever is more.
+/// DefaultPreemptionArgs. The number of candidate nodes is the larger of the two limits.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct DefaultPreemption {
@@ -45,8 +49,8 @@ impl Default for DefaultPreemption {
 
 impl DefaultPreemption {
     fn candidates_max(&self, n_nodes: usize) -> usize {
-        let part = n_nodes * self.min_candidate_nodes_percentage as usize / 100;
-        part.max(self.min_candidate_nodes_absolute as usize)
+        let by_percentage = n_nodes * self.min_candidate_nodes_percentage as usize / 100;
+        by_percentage.max(self.min_candidate_nodes_absolute as usize)
     }
 }
 
@@ -55,13 +59,14 @@ impl Plugin for DefaultPreemption {
         "DefaultPreemption"
     }
 
-    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, Fault> {
+    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
         let plugin: Self = arguments::read(args)?;
-        let (at, percent) = ("minCandidateNodesPercentage", plugin.min_candidate_nodes_percentage);
-        check_range(at, i64::from(percent), 0, 100)?;
+        let (path, percent) =
+            ("minCandidateNodesPercentage", plugin.min_candidate_nodes_percentage);
+        check_range(path, i64::from(percent), 0, 100)?;
         if percent == 0 && plugin.min_candidate_nodes_absolute == 0 {
-            let why = "cannot be zero at the same time as minCandidateNodesAbsolute";
-            return Err(Fault::new(at, why));
+            let reason = "cannot be zero at the same time as minCandidateNodesAbsolute";
+            return Err(ConfigFieldError::new(path, reason));
         }
         Ok(Arc::new(plugin))
     }
@@ -71,130 +76,154 @@ impl Plugin for DefaultPreemption {
     }
 }
 
-/// Who has not started yet counts as the latest.
-type Started = (bool, Option<Timestamp>);
+/// A pod's start time. Pods that have not started sort last.
+type StartOrder = (bool, Option<Timestamp>);
 
 #[derive(Debug)]
 struct Victim {
     key: Key,
     labels: Arc<Labels>,
     priority: i64,
-    started: Started,
+    started: StartOrder,
 }
 
 #[derive(Debug)]
-struct Candidate {
+struct NodeVictims {
     node: usize,
-    /// The most important first within those that a budget protects, and within the others.
+    /// PDB-violating victims first, then the others; each part is sorted by descending importance.
     victims: Vec<Victim>,
-    n_budgets_broken: usize,
+    n_pdb_violations: usize,
 }
 
-/// The least is the best.
-fn loss(victims: &[Victim], n_budgets_broken: usize) -> (usize, i64, i64, usize, Reverse<Started>) {
+/// The cost of preempting these victims. Lower is better.
+fn preemption_cost(
+    victims: &[Victim],
+    n_pdb_violations: usize,
+) -> (usize, i64, i64, usize, Reverse<StartOrder>) {
     let highest = victims.iter().map(|it| it.priority).max().unwrap_or(i64::MIN);
     let sum = victims.iter().map(|it| it.priority + PRIORITY_OFFSET).sum();
-    let foremost = victims.iter().filter(|it| it.priority == highest);
-    let earliest = foremost.map(|it| it.started).min().unwrap_or_default();
-    (n_budgets_broken, highest, sum, victims.len(), Reverse(earliest))
+    let highest_priority = victims.iter().filter(|it| it.priority == highest);
+    let earliest = highest_priority.map(|it| it.started).min().unwrap_or_default();
+    (n_pdb_violations, highest, sum, victims.len(), Reverse(earliest))
 }
 
-impl Candidate {
+impl NodeVictims {
     fn keys(&self) -> Vec<Key> {
         self.victims.iter().map(|it| it.key.clone()).collect()
     }
 }
 
 impl PostFilter for DefaultPreemption {
-    fn preempt(&self, at: &mut Attempt<'_>) -> Preemption {
-        let all = match self.candidates(at) {
-            Ok(all) => all,
-            Err(nothing) => return nothing,
+    fn preempt(&self, context: &mut PreemptionContext<'_>) -> PreemptionResult {
+        let candidates = match self.candidates(context) {
+            Ok(candidates) => candidates,
+            Err(failure) => return failure,
         };
-        let best = all.iter().min_by_key(|it| loss(&it.victims, it.n_budgets_broken));
-        let best = best.expect("without a candidate it says why");
-        Preemption::Room { node: best.node, victims: best.keys() }
+        let best =
+            candidates.iter().min_by_key(|it| preemption_cost(&it.victims, it.n_pdb_violations));
+        let best = best.expect("candidates() never returns an empty list");
+        PreemptionResult::Room { node: best.node, victims: best.keys() }
     }
 
-    fn rooms(&self, at: &mut Attempt<'_>) -> Result<Vec<Room>, Preemption> {
-        let all = self.candidates(at)?;
-        Ok(all.iter().map(|it| at.room(it.node, &it.keys(), it.n_budgets_broken)).collect())
+    fn rooms(
+        &self,
+        context: &mut PreemptionContext<'_>,
+    ) -> Result<Vec<PreemptionCandidate>, PreemptionResult> {
+        let candidates = self.candidates(context)?;
+        Ok(candidates
+            .iter()
+            .map(|it| context.candidate(it.node, &it.keys(), it.n_pdb_violations))
+            .collect())
     }
 
-    fn rank(&self, rooms: &mut [Room], view: &ClusterView) {
-        rooms.sort_by_cached_key(|room| {
-            let pods = room.victims.iter().filter_map(|it| view.pods().get(&it.0));
-            let victims: Vec<Victim> = pods.map(|it| victim(&placed(it), view)).collect();
-            loss(&victims, room.n_budgets_broken)
+    fn rank(&self, candidates: &mut [PreemptionCandidate], cache: &ClusterCache) {
+        candidates.sort_by_cached_key(|candidate| {
+            let pods = candidate.victims.iter().filter_map(|it| cache.pods().get(&it.0));
+            let victims: Vec<Victim> =
+                pods.map(|it| to_victim(&to_placed_pod(it), cache)).collect();
+            preemption_cost(&victims, candidate.n_budgets_broken)
         });
     }
 }
 
 impl DefaultPreemption {
-    /// At least one, or why there is none.
-    fn candidates(&self, at: &mut Attempt<'_>) -> Result<Vec<Candidate>, Preemption> {
-        if at.pod.spec.never_preempts {
-            let why = "not eligible due to preemptionPolicy=Never.";
-            return Err(Preemption::NotEligible(why.to_owned()));
+    /// Returns at least one candidate, or the reason why there is none.
+    fn candidates(
+        &self,
+        context: &mut PreemptionContext<'_>,
+    ) -> Result<Vec<NodeVictims>, PreemptionResult> {
+        if context.pod.spec.never_preempts {
+            let reason = "not eligible due to preemptionPolicy=Never.";
+            return Err(PreemptionResult::NotEligible(reason.to_owned()));
         }
-        if waits_for_victims(at) {
-            let why = "not eligible due to a terminating pod on the nominated node.";
-            return Err(Preemption::NotEligible(why.to_owned()));
+        if waits_for_victims(context) {
+            let reason = "not eligible due to a terminating pod on the nominated node.";
+            return Err(PreemptionResult::NotEligible(reason.to_owned()));
         }
-        let (pod, refusals) = (at.pod, at.refusals);
-        let yielding = yielding_plugins(at);
-        let with_lower: BTreeSet<usize> = at.nodes.nodes_below(pod.spec.priority).collect();
-        let n_nodes = refusals.by_node.len();
-        let n_max = self.candidates_max(n_nodes).max(1);
-        // Each Pod begins elsewhere, so that not all look at the same nodes.
-        let from = fingerprint(pod.uid.as_bytes()) % (n_nodes.max(1) as u64);
-        let (before, after) = refusals.by_node.split_at(from as usize);
-        let (mut n_not_helped, mut n_without_victims) = (0, 0);
+        let (pod, fit_error) = (context.pod, context.refusals);
+        let resolvable = resolvable_plugins(context);
+        let nodes_with_lower_priority: BTreeSet<usize> =
+            context.nodes.nodes_with_lower_priority_pods(pod.spec.priority).collect();
+        let n_nodes = fit_error.by_node.len();
+        let candidates_max = self.candidates_max(n_nodes).max(1);
+        // Start at a different node for each pod, so that pods do not all examine the same nodes.
+        let offset = fingerprint(pod.uid.as_bytes()) % (n_nodes.max(1) as u64);
+        let (before, after) = fit_error.by_node.split_at(offset as usize);
+        let (mut n_not_helpful, mut n_without_victims) = (0, 0);
         let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
-        let mut candidates: Vec<Candidate> = Vec::new();
-        for refusal in after.iter().chain(before) {
-            if candidates.len() >= n_max {
+        let mut candidates: Vec<NodeVictims> = Vec::new();
+        for rejection in after.iter().chain(before) {
+            if candidates.len() >= candidates_max {
                 break;
             }
-            let node = at.nodes.number(&refusal.node);
-            let node = node
-                .filter(|it| refusals.of_pod.is_none() && may_help(at, refusal, *it, &yielding));
+            let node = context.nodes.index_of(&rejection.node);
+            let node = node.filter(|it| {
+                fit_error.of_pod.is_none()
+                    && preemption_may_help(context, rejection, *it, &resolvable)
+            });
             match node {
-                None => n_not_helped += 1,
-                Some(node) if with_lower.contains(&node) => match victims_on(at, node) {
-                    Ok(candidate) => candidates.push(candidate),
-                    Err(why) => {
-                        why.into_iter().for_each(|it| *reasons.entry(it).or_insert(0) += 1);
+                None => n_not_helpful += 1,
+                Some(node) if nodes_with_lower_priority.contains(&node) => {
+                    match select_victims(context, node) {
+                        Ok(candidate) => candidates.push(candidate),
+                        Err(node_reasons) => {
+                            node_reasons
+                                .into_iter()
+                                .for_each(|it| *reasons.entry(it).or_insert(0) += 1);
+                        }
                     }
-                },
+                }
                 Some(_) => n_without_victims += 1,
             }
         }
         if !candidates.is_empty() {
             return Ok(candidates);
         }
-        for (why, n) in [(NOT_HELPFUL, n_not_helped), (NO_VICTIMS, n_without_victims)] {
+        for (reason, n) in [(NOT_HELPFUL, n_not_helpful), (NO_VICTIMS, n_without_victims)] {
             if n > 0 {
-                *reasons.entry(why.to_owned()).or_insert(0) += n;
+                *reasons.entry(reason.to_owned()).or_insert(0) += n;
             }
         }
-        Err(Preemption::Nowhere(counted(n_nodes, &reasons)))
+        Err(PreemptionResult::Nowhere(format_reason_counts(n_nodes, &reasons)))
     }
 }
 
-/// Whether Pods that had to go for it are still on their way out.
-fn waits_for_victims(at: &Attempt<'_>) -> bool {
-    let node = at.nodes.nominated.node_of(&at.pod.key).and_then(|it| at.nodes.number(it));
+/// Whether preempted pods are still terminating on the pod's nominated node.
+fn waits_for_victims(context: &PreemptionContext<'_>) -> bool {
+    let node =
+        context.nodes.nominated.node_of(&context.pod.key).and_then(|it| context.nodes.index_of(it));
     let Some(node) = node else { return false };
-    // Not where it could not run even then, as on a node that was cordoned meanwhile.
-    let refusal = at.refusals.by_node.iter().find(|it| it.node == *at.nodes.name(node));
-    if refusal.is_some_and(|it| !may_help(at, it, node, &yielding_plugins(at))) {
+    // Do not wait if the pod could not run there anyway, for example because the node was cordoned.
+    let rejection = context.refusals.by_node.iter().find(|it| it.node == *context.nodes.name(node));
+    if rejection
+        .is_some_and(|it| !preemption_may_help(context, it, node, &resolvable_plugins(context)))
+    {
         return false;
     }
-    let mut lower =
-        at.nodes.pods[node].values().filter(|it| it.spec.priority < at.pod.spec.priority);
-    lower.any(|it| {
-        it.is_terminating && at.view.pods().get(&it.key).is_some_and(|it| is_preempted(it))
+    let mut lower_priority_pods =
+        context.nodes.pods[node].values().filter(|it| it.spec.priority < context.pod.spec.priority);
+    lower_priority_pods.any(|it| {
+        it.is_terminating && context.view.pods().get(&it.key).is_some_and(|it| is_preempted(it))
     })
 }
 
@@ -203,60 +232,67 @@ fn is_preempted(pod: &Pod) -> bool {
     target.is_some_and(|it| it.reason == "PreemptionByScheduler")
 }
 
-/// The filters that may change their mind when Pods leave.
-fn yielding_plugins(at: &Attempt<'_>) -> BTreeSet<&'static str> {
-    let filters = at.profile.filters().filter(|it| it.1.hints().contains(&Hint::PodLeft));
+/// The filter plugins whose rejections can be resolved by removing pods.
+fn resolvable_plugins(context: &PreemptionContext<'_>) -> BTreeSet<&'static str> {
+    let filters =
+        context.profile.filters().filter(|it| it.1.hints().contains(&QueueingHint::PodLeft));
     filters.map(|it| it.0).collect()
 }
 
-/// An empty node would have to do.
-fn may_help(
-    at: &Attempt<'_>,
-    refusal: &Refusal,
+/// Whether preemption can resolve this rejection, and the pod would fit on the empty node.
+fn preemption_may_help(
+    context: &PreemptionContext<'_>,
+    rejection: &NodeRejection,
     node: usize,
-    yielding: &BTreeSet<&'static str>,
+    resolvable: &BTreeSet<&'static str>,
 ) -> bool {
-    let allocatable = &at.nodes.allocatable[node];
-    yielding.contains(refusal.plugin)
-        && at.pod.spec.requests.iter().all(|(name, it)| it <= 0 || it <= allocatable.get(name))
+    let allocatable = &context.nodes.allocatable[node];
+    resolvable.contains(rejection.plugin)
+        && context.pod.spec.requests.iter().all(|(name, it)| it <= 0 || it <= allocatable.get(name))
 }
 
-/// Who has to go so that the Pod fits on this node, or why that does not help.
-fn victims_on(at: &mut Attempt<'_>, node: usize) -> Result<Candidate, Vec<String>> {
-    let view = at.view;
-    let priority = at.pod.spec.priority;
-    let lower = at.nodes.pods[node].values().filter(|it| it.spec.priority < priority);
-    let mut lower: Vec<Victim> = lower.map(|it| victim(it, view)).collect();
-    lower.sort_by(|a, b| {
+/// Selects the victims on a node, or returns why the pod would not fit even without them.
+fn select_victims(
+    context: &mut PreemptionContext<'_>,
+    node: usize,
+) -> Result<NodeVictims, Vec<String>> {
+    let cache = context.view;
+    let priority = context.pod.spec.priority;
+    let potential_victims =
+        context.nodes.pods[node].values().filter(|it| it.spec.priority < priority);
+    let mut potential_victims: Vec<Victim> =
+        potential_victims.map(|it| to_victim(it, cache)).collect();
+    potential_victims.sort_by(|a, b| {
         let rank = |it: &Victim| (Reverse(it.priority), it.started);
         rank(a).cmp(&rank(b)).then_with(|| a.key.cmp(&b.key))
     });
-    let mut trial = at.trial(node);
-    lower.iter().for_each(|it| trial.take_off(&it.key));
-    if let Verdict::Refused(reasons) = trial.verdict() {
+    let mut dry_run = context.dry_run(node);
+    potential_victims.iter().for_each(|it| dry_run.remove_pod(&it.key));
+    if let Verdict::Refused(reasons) = dry_run.verdict() {
         return Err(reasons);
     }
-    let mut allowed = BTreeMap::new();
-    let (guarded, others): (Vec<Victim>, Vec<Victim>) =
-        lower.into_iter().partition(|it| breaks_budget(it, view, &mut allowed));
-    let (n_guarded, mut n_budgets_broken) = (guarded.len(), 0);
+    let mut disruptions_allowed = BTreeMap::new();
+    let (violating, others): (Vec<Victim>, Vec<Victim>) = potential_victims
+        .into_iter()
+        .partition(|it| violates_pdb(it, cache, &mut disruptions_allowed));
+    let (n_violating, mut n_pdb_violations) = (violating.len(), 0);
     let mut victims = Vec::new();
-    for (place, victim) in guarded.into_iter().chain(others).enumerate() {
-        trial.put_back(&victim.key);
-        if trial.verdict() != Verdict::Fits {
-            trial.take_off(&victim.key);
-            n_budgets_broken += usize::from(place < n_guarded);
+    for (index, victim) in violating.into_iter().chain(others).enumerate() {
+        dry_run.restore_pod(&victim.key);
+        if dry_run.verdict() != Verdict::Fits {
+            dry_run.remove_pod(&victim.key);
+            n_pdb_violations += usize::from(index < n_violating);
             victims.push(victim);
         }
     }
     if victims.is_empty() {
         return Err(vec![NO_VICTIMS.to_owned()]);
     }
-    Ok(Candidate { node, victims, n_budgets_broken })
+    Ok(NodeVictims { node, victims, n_pdb_violations })
 }
 
-fn victim(pod: &Placed, view: &ClusterView) -> Victim {
-    let started = view.pods().get(&pod.key).and_then(|it| it.started);
+fn to_victim(pod: &PlacedPod, cache: &ClusterCache) -> Victim {
+    let started = cache.pods().get(&pod.key).and_then(|it| it.started);
     Victim {
         key: pod.key.clone(),
         labels: pod.labels.clone(),
@@ -265,14 +301,20 @@ fn victim(pod: &Placed, view: &ClusterView) -> Victim {
     }
 }
 
-/// Whether a budget has nothing left for this Pod, after those that were asked about before it.
-fn breaks_budget(pod: &Victim, view: &ClusterView, allowed: &mut BTreeMap<Key, i64>) -> bool {
-    let budgets = view.disruption_budgets().in_namespace(pod.key.namespace());
-    let mut breaks = false;
-    for budget in budgets.filter(|it| it.selector.matches(&pod.labels)) {
-        let left = allowed.entry(budget.meta.key.clone()).or_insert(budget.status.allowed);
-        *left -= 1;
-        breaks |= *left < 0;
+/// Whether evicting this pod violates a PodDisruptionBudget, given the evictions already subtracted from
+/// `disruptions_allowed`.
+fn violates_pdb(
+    pod: &Victim,
+    cache: &ClusterCache,
+    disruptions_allowed: &mut BTreeMap<Key, i64>,
+) -> bool {
+    let pdbs = cache.disruption_budgets().in_namespace(pod.key.namespace());
+    let mut violates = false;
+    for pdb in pdbs.filter(|it| it.selector.matches(&pod.labels)) {
+        let remaining =
+            disruptions_allowed.entry(pdb.meta.key.clone()).or_insert(pdb.status.allowed);
+        *remaining -= 1;
+        violates |= *remaining < 0;
     }
-    breaks
+    violates
 }

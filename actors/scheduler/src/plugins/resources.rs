@@ -1,4 +1,4 @@
-//! Room on a node: enough of everything (filter), as much left as is liked (`scoring.rs`), left in balance.
+//! The NodeResourcesFit plugin (scoring strategies are in `scoring.rs`) and the NodeResourcesBalancedAllocation plugin.
 
 mod scoring;
 
@@ -9,29 +9,32 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use self::scoring::{ResourceSpec, Scoring, ScoringStrategy, is_scalar};
-use crate::arguments::{self, Fault};
-use crate::columns::Columns;
-use crate::framework::{Filter, Hint, Plugin, Prepared, SCORE_MAX, Score, Scored, Seeker, Verdict};
+use crate::arguments::{self, ConfigFieldError};
+use crate::framework::{
+    Filter, PendingPod, Plugin, PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX, Score,
+    Verdict,
+};
+use crate::node_cache::NodeInfoCache;
 
-/// Fractions are counted in millionths: integers compare alike everywhere.
-const WHOLE: i64 = 1_000_000;
+/// Fractions are in millionths, because integer arithmetic gives the same result on every host.
+const FRACTION_SCALE: i64 = 1_000_000;
 
-/// `Insufficient …` and `Too many pods`; by default, the less is taken, the better.
+/// Rejects nodes with `Insufficient …` or `Too many pods`. By default, it prefers the least allocated node.
 #[derive(Default)]
 pub struct NodeResourcesFit {
-    ignored: Arc<Ignored>,
+    ignored: Arc<IgnoredResources>,
     scoring: Arc<Scoring>,
 }
 
-/// Extended resources whose room somebody else looks after, by name and by what stands before the slash.
+/// Extended resources that the filter ignores, by name and by group (the part before the slash).
 #[derive(Default)]
-struct Ignored {
+struct IgnoredResources {
     names: BTreeSet<String>,
     groups: BTreeSet<String>,
 }
 
-impl Ignored {
-    fn holds(&self, resource: &str) -> bool {
+impl IgnoredResources {
+    fn contains(&self, resource: &str) -> bool {
         let Some((group, _)) = resource.split_once('/') else { return false };
         self.names.contains(resource) || self.groups.contains(group)
     }
@@ -50,16 +53,18 @@ impl Plugin for NodeResourcesFit {
         "NodeResourcesFit"
     }
 
-    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, Fault> {
+    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
         let args: FitArgs = arguments::read(args)?;
         if let Some(group) = args.ignored_resource_groups.iter().find(|it| it.contains('/')) {
-            let why = format!("{group:?}: resource group name can't contain '/'");
-            return Err(Fault::new("ignoredResourceGroups", why));
+            let reason = format!("{group:?}: resource group name can't contain '/'");
+            return Err(ConfigFieldError::new("ignoredResourceGroups", reason));
         }
         let scoring = Scoring::new(args.scoring_strategy);
         let scoring = scoring.map_err(|it| it.within("scoringStrategy"))?;
-        let ignored =
-            Ignored { names: args.ignored_resources, groups: args.ignored_resource_groups };
+        let ignored = IgnoredResources {
+            names: args.ignored_resources,
+            groups: args.ignored_resource_groups,
+        };
         Ok(Arc::new(Self { ignored: Arc::new(ignored), scoring: Arc::new(scoring) }))
     }
 
@@ -73,9 +78,9 @@ impl Plugin for NodeResourcesFit {
 }
 
 impl Filter for NodeResourcesFit {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
         let ignored = self.ignored.clone();
-        Prepared::Alike(Box::new(move |node| {
+        PreFilterResult::Alike(Box::new(move |node| {
             let (allocatable, requested) = (&nodes.allocatable[node], &nodes.requested[node]);
             let mut reasons = Vec::new();
             let n_pods = i64::try_from(nodes.pods[node].len()).unwrap_or(i64::MAX);
@@ -83,8 +88,8 @@ impl Filter for NodeResourcesFit {
                 reasons.push("Too many pods".to_owned());
             }
             for (name, amount) in pod.spec.requests.iter().filter(|it| it.1 > 0) {
-                let left = allocatable.get(name).saturating_sub(requested.get(name));
-                if amount > left && !ignored.holds(name) {
+                let available = allocatable.get(name).saturating_sub(requested.get(name));
+                if amount > available && !ignored.contains(name) {
                     reasons.push(format!("Insufficient {name}"));
                 }
             }
@@ -92,8 +97,8 @@ impl Filter for NodeResourcesFit {
         }))
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged, Hint::PodLeft]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::NodeChanged, QueueingHint::PodLeft]
     }
 }
 
@@ -102,13 +107,18 @@ impl Score for NodeResourcesFit {
         true
     }
 
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns, _: &'a [usize]) -> Scored<'a> {
+    fn prepare<'a>(
+        &self,
+        pod: &'a PendingPod,
+        nodes: &'a NodeInfoCache,
+        _: &'a [usize],
+    ) -> PreScoreResult<'a> {
         let scoring = self.scoring.clone();
-        Scored::Alike(Box::new(move |node| scoring.score(pod, nodes, node)))
+        PreScoreResult::Alike(Box::new(move |node| scoring.score(pod, nodes, node)))
     }
 }
 
-/// The nearer to each other the Pod brings the taken fractions of these resources, the better.
+/// Prefers nodes where the pod brings the utilization of these resources closer together.
 pub struct NodeResourcesBalancedAllocation {
     resources: Arc<[String]>,
 }
@@ -130,16 +140,19 @@ impl Plugin for NodeResourcesBalancedAllocation {
         "NodeResourcesBalancedAllocation"
     }
 
-    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, Fault> {
+    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
         let args: BalanceArgs = arguments::read(args)?;
         let mut resources: Vec<String> = Vec::new();
-        for (at, it) in args.resources.into_iter().enumerate() {
+        for (index, it) in args.resources.into_iter().enumerate() {
             if !(0..=1).contains(&it.weight) {
-                return Err(Fault::new(format!("resources[{at}].weight"), "must be 1"));
+                return Err(ConfigFieldError::new(
+                    format!("resources[{index}].weight"),
+                    "must be 1",
+                ));
             }
             if resources.contains(&it.name) {
-                let why = format!("Duplicate value: {:?}", it.name);
-                return Err(Fault::new(format!("resources[{at}].name"), why));
+                let reason = format!("Duplicate value: {:?}", it.name);
+                return Err(ConfigFieldError::new(format!("resources[{index}].name"), reason));
             }
             resources.push(it.name);
         }
@@ -160,35 +173,42 @@ impl Score for NodeResourcesBalancedAllocation {
         true
     }
 
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns, _: &'a [usize]) -> Scored<'a> {
+    fn prepare<'a>(
+        &self,
+        pod: &'a PendingPod,
+        nodes: &'a NodeInfoCache,
+        _: &'a [usize],
+    ) -> PreScoreResult<'a> {
         if self.resources.iter().all(|it| pod.spec.requests.get(it) == 0) {
-            return Scored::Skip; // a Pod that asks for nothing balances nothing
+            return PreScoreResult::Skip; // a pod without requests does not change the balance
         }
         let resources = self.resources.clone();
-        Scored::Alike(Box::new(move |node| {
-            let fraction = |name: &String, n_times: i64| {
+        PreScoreResult::Alike(Box::new(move |node| {
+            let fraction = |name: &String, n_incoming_pods: i64| {
                 let capacity = nodes.allocatable[node].get(name);
-                let wanted = pod.spec.requests.get(name);
-                if capacity <= 0 || (wanted == 0 && is_scalar(name)) {
+                let pod_request = pod.spec.requests.get(name);
+                if capacity <= 0 || (pod_request == 0 && is_scalar(name)) {
                     return None;
                 }
-                let taken = nodes.requested[node].get(name).saturating_add(wanted * n_times);
-                let fraction = i128::from(taken) * i128::from(WHOLE) / i128::from(capacity);
-                Some(i64::try_from(fraction).unwrap_or(WHOLE).min(WHOLE))
+                let requested =
+                    nodes.requested[node].get(name).saturating_add(pod_request * n_incoming_pods);
+                let fraction =
+                    i128::from(requested) * i128::from(FRACTION_SCALE) / i128::from(capacity);
+                Some(i64::try_from(fraction).unwrap_or(FRACTION_SCALE).min(FRACTION_SCALE))
             };
-            let [without, with] = [0, 1].map(|n_times| {
+            let [score_without_pod, score_with_pod] = [0, 1].map(|n_incoming_pods| {
                 let fractions: Vec<i64> =
-                    resources.iter().filter_map(|it| fraction(it, n_times)).collect();
-                (WHOLE - deviation(&fractions)) * SCORE_MAX / WHOLE
+                    resources.iter().filter_map(|it| fraction(it, n_incoming_pods)).collect();
+                (FRACTION_SCALE - standard_deviation(&fractions)) * SCORE_MAX / FRACTION_SCALE
             });
-            // Both lie in the upper half, and so does this: 75 where nothing changes.
-            SCORE_MAX / 2 + (SCORE_MAX / 2 + with - without) / 2
+            // Both scores are in 50..=100, and so is the result; it is 75 if the balance does not change.
+            SCORE_MAX / 2 + (SCORE_MAX / 2 + score_with_pod - score_without_pod) / 2
         }))
     }
 }
 
-/// The standard deviation; of two it is half their distance.
-fn deviation(fractions: &[i64]) -> i64 {
+/// The standard deviation. For two values, it is half their difference.
+fn standard_deviation(fractions: &[i64]) -> i64 {
     match fractions {
         [] | [_] => 0,
         [a, b] => (a - b).abs() / 2,
@@ -205,42 +225,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn balance_is_how_little_fractions_differ() {
-        let table: [(&[i64], i64); 4] =
+    fn computes_standard_deviation() {
+        let cases: [(&[i64], i64); 4] =
             [(&[], 0), (&[5], 0), (&[200, 800], 300), (&[100, 400, 700], 244)];
-        for (fractions, expected) in table {
-            assert_eq!(deviation(fractions), expected, "{fractions:?}");
+        for (fractions, expected) in cases {
+            assert_eq!(standard_deviation(fractions), expected, "{fractions:?}");
         }
     }
 
     #[test]
-    fn a_node_is_scored_by_how_the_pod_changes_its_balance() {
-        for (there, pod, expected) in [
+    fn scores_by_change_in_balance() {
+        for (existing, pod, expected) in [
             ("", "cpu=1 memory=2Gi", 75),
             ("cpu=2", "cpu=1 memory=2Gi", 75),
             ("cpu=2", "memory=4Gi", 87),
             ("", "cpu=4", 50),
         ] {
-            let world = kactor_view::fixture::parse(&format!(
-                "node/a\npod/x node=a {there}\npod/p {pod} <- subject"
+            let fixture = kactor_view::fixture::parse(&format!(
+                "node/a\npod/x node=a {existing}\npod/p {pod} <- subject"
             ));
-            let mut nodes = Columns::default();
-            world
-                .view()
+            let mut nodes = NodeInfoCache::default();
+            fixture
+                .cache()
                 .objects()
-                .for_each(|it| nodes.apply(&kactor_view::Changed::appeared(it.clone())));
-            let seeker = Seeker::new(world.view().pods().get(world.subject()).unwrap(), Vec::new());
+                .for_each(|it| nodes.apply(&kactor_view::ObjectChange::added(it.clone())));
+            let pending_pod =
+                PendingPod::new(fixture.cache().pods().get(fixture.subject()).unwrap(), Vec::new());
             let plugin = NodeResourcesBalancedAllocation::default();
-            let Scored::Alike(ask) = plugin.prepare(&seeker, &nodes, &[0]) else { panic!("{pod}") };
-            assert_eq!(ask(0), expected, "{there}; {pod}");
+            let PreScoreResult::Alike(score) = plugin.prepare(&pending_pod, &nodes, &[0]) else {
+                panic!("{pod}")
+            };
+            assert_eq!(score(0), expected, "{existing}; {pod}");
         }
     }
 
     #[test]
-    fn only_extended_resources_are_left_to_others() {
+    fn ignores_only_extended_resources() {
         let names = ["a.com/gpu".to_owned(), "cpu".to_owned()].into();
-        let ignored = Ignored { names, groups: ["b.com".to_owned()].into() };
-        let held = ["a.com/gpu", "a.com/fpga", "b.com/x", "cpu"].map(|it| ignored.holds(it));
-        assert_eq!(held, [true, false, true, false]);
+        let ignored = IgnoredResources { names, groups: ["b.com".to_owned()].into() };
+        let is_ignored =
+            ["a.com/gpu", "a.com/fpga", "b.com/x", "cpu"].map(|it| ignored.contains(it));
+        assert_eq!(is_ignored, [true, false, true, false]);
     }
 }

@@ -1,22 +1,25 @@
-//! PodTopologySpread: kin in as many places as there are; hard constraints filter, soft ones score.
+//! The PodTopologySpread plugin. Hard constraints filter nodes; soft constraints score them.
 //!
-//! Follows kubernetes plugins/podtopologyspread. A Pod without constraints of its own is spread softly over hosts and
-//! zones with the Pods that the same Services and owners select (system defaulting).
+//! Follows Kubernetes' plugins/podtopologyspread. A pod without constraints gets soft constraints over hostnames and
+//! zones, which count the pods selected by its Services and owner (system defaulting).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_view::scheduling::{HOSTNAME, SpreadConstraint, Unsatisfiable, ZONE};
+use kactor_view::scheduling::{HOSTNAME, SpreadConstraint, UnsatisfiableAction, ZONE};
 use kactor_view::{Labels, PodSpec, Selector};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::node::untolerated;
-use crate::arguments::{self, Fault, check_range};
-use crate::columns::Columns;
-use crate::framework::{Filter, Hint, Plugin, Prepared, SCORE_MAX, Score, Scored, Seeker, Verdict};
-use crate::herds::Places;
-use crate::looks::Crowd;
+use super::node::find_untolerated_taint;
+use crate::arguments::{self, ConfigFieldError, check_range};
+use crate::framework::{
+    Filter, PendingPod, Plugin, PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX, Score,
+    Verdict,
+};
+use crate::node_cache::NodeInfoCache;
+use crate::node_classes::NodeClass;
+use crate::pod_groups::DomainCounts;
 
 const MISMATCH: &str = "node(s) didn't match pod topology spread constraints";
 const MISSING_LABEL: &str =
@@ -24,19 +27,19 @@ const MISSING_LABEL: &str =
 
 #[derive(Default)]
 pub struct PodTopologySpread {
-    /// For Pods without constraints of their own, over their kin; `None`: the system's.
+    /// The configured constraints for pods that have none; `None` means the system defaults.
     defaults: Option<Vec<SpreadConstraint>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct SpreadArgs {
-    default_constraints: Vec<Constraint>,
-    defaulting_type: Defaulting,
+    default_constraints: Vec<RawConstraint>,
+    defaulting_type: DefaultingType,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq, Deserialize)]
-enum Defaulting {
+enum DefaultingType {
     #[default]
     System,
     List,
@@ -44,43 +47,43 @@ enum Defaulting {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct Constraint {
+struct RawConstraint {
     max_skew: i64,
     topology_key: String,
-    when_unsatisfiable: Action,
+    when_unsatisfiable: RawUnsatisfiableAction,
     #[serde(default)]
     min_domains: Option<i64>,
     #[serde(default)]
-    node_affinity_policy: Option<Policy>,
+    node_affinity_policy: Option<NodeInclusionPolicy>,
     #[serde(default)]
-    node_taints_policy: Option<Policy>,
+    node_taints_policy: Option<NodeInclusionPolicy>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-enum Action {
+enum RawUnsatisfiableAction {
     DoNotSchedule,
     ScheduleAnyway,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-enum Policy {
+enum NodeInclusionPolicy {
     Honor,
     Ignore,
 }
 
-impl Constraint {
-    fn made(self) -> SpreadConstraint {
+impl RawConstraint {
+    fn into_constraint(self) -> SpreadConstraint {
         SpreadConstraint {
             max_skew: self.max_skew,
             topology_key: self.topology_key,
             when_unsatisfiable: match self.when_unsatisfiable {
-                Action::DoNotSchedule => Unsatisfiable::DoNotSchedule,
-                Action::ScheduleAnyway => Unsatisfiable::ScheduleAnyway,
+                RawUnsatisfiableAction::DoNotSchedule => UnsatisfiableAction::DoNotSchedule,
+                RawUnsatisfiableAction::ScheduleAnyway => UnsatisfiableAction::ScheduleAnyway,
             },
             selector: Selector::nothing(),
             min_domains: self.min_domains.unwrap_or(1),
-            honors_affinity: self.node_affinity_policy != Some(Policy::Ignore),
-            honors_taints: self.node_taints_policy == Some(Policy::Honor),
+            honors_affinity: self.node_affinity_policy != Some(NodeInclusionPolicy::Ignore),
+            honors_taints: self.node_taints_policy == Some(NodeInclusionPolicy::Honor),
         }
     }
 }
@@ -90,48 +93,54 @@ impl Plugin for PodTopologySpread {
         "PodTopologySpread"
     }
 
-    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, Fault> {
+    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
         let SpreadArgs { default_constraints, defaulting_type } = arguments::read(args)?;
-        if defaulting_type == Defaulting::System {
+        if defaulting_type == DefaultingType::System {
             return match default_constraints.is_empty() {
                 true => Ok(Arc::new(Self::default())),
                 false => {
-                    let why = "must be List when .defaultConstraints are not empty";
-                    Err(Fault::new("defaultingType", why))
+                    let message = "must be List when .defaultConstraints are not empty";
+                    Err(ConfigFieldError::new("defaultingType", message))
                 }
             };
         }
         let mut defaults: Vec<SpreadConstraint> = Vec::new();
-        for (at, it) in default_constraints.into_iter().enumerate() {
-            let place = format!("defaultConstraints[{at}]");
-            check_range(&format!("{place}.maxSkew"), it.max_skew, 1, i64::from(i32::MAX))?;
+        for (index, it) in default_constraints.into_iter().enumerate() {
+            let path = format!("defaultConstraints[{index}]");
+            check_range(&format!("{path}.maxSkew"), it.max_skew, 1, i64::from(i32::MAX))?;
             if it.topology_key.is_empty() {
-                return Err(Fault::new(format!("{place}.topologyKey"), "can not be empty"));
+                return Err(ConfigFieldError::new(
+                    format!("{path}.topologyKey"),
+                    "can not be empty",
+                ));
             }
-            let it = it.made();
+            let it = it.into_constraint();
             let is_same = |other: &SpreadConstraint| {
                 other.topology_key == it.topology_key
                     && other.when_unsatisfiable == it.when_unsatisfiable
             };
             if defaults.iter().any(is_same) {
-                return Err(Fault::new(place, format!("Duplicate value: {:?}", it.topology_key)));
+                return Err(ConfigFieldError::new(
+                    path,
+                    format!("Duplicate value: {:?}", it.topology_key),
+                ));
             }
             defaults.push(it);
         }
         Ok(Arc::new(Self { defaults: Some(defaults) }))
     }
 
-    /// From here on the configured constraints are the Pod's own.
-    fn complete(&self, pod: &mut Seeker) {
+    /// Turns the configured default constraints into the pod's own.
+    fn complete(&self, pod: &mut PendingPod) {
         let Some(defaults) = &self.defaults else { return };
-        let kin = std::mem::take(&mut pod.kin);
-        if !pod.spec.spread.is_empty() || kin.is_empty() || defaults.is_empty() {
+        let selectors = std::mem::take(&mut pod.kin);
+        if !pod.spec.spread.is_empty() || selectors.is_empty() || defaults.is_empty() {
             return;
         }
-        let selector = kin.iter().fold(Selector::default(), Selector::and);
-        let of_kin =
+        let selector = selectors.iter().fold(Selector::default(), Selector::and);
+        let with_selector =
             |it: &SpreadConstraint| SpreadConstraint { selector: selector.clone(), ..it.clone() };
-        let spread = defaults.iter().map(of_kin).collect();
+        let spread = defaults.iter().map(with_selector).collect();
         pod.spec = Arc::new(PodSpec { spread, ..(*pod.spec).clone() });
     }
 
@@ -144,197 +153,230 @@ impl Plugin for PodTopologySpread {
     }
 }
 
-/// One constraint with what was counted for it.
-struct Counted<'a> {
+/// A constraint with its counts of matching pods.
+struct ConstraintCounts<'a> {
     constraint: &'a SpreadConstraint,
-    /// Kin by the place's name; places without kin stand with 0.
-    by_place: BTreeMap<&'a str, i64>,
-    /// In its place, where kin are not summed up because some place is known to have none.
-    herds: Vec<&'a Places>,
-    counts_itself: bool,
+    /// Matching pods per domain, including domains with 0.
+    by_domain: BTreeMap<&'a str, i64>,
+    /// The counts of each matching pod group. Used instead of `by_domain` if some domain is known to be empty, because
+    /// the minimum is then 0 and the domains need not be summed in advance.
+    groups: Vec<&'a DomainCounts>,
+    matches_incoming_pod: bool,
 }
 
-impl Counted<'_> {
-    fn at(&self, place: &str) -> i64 {
-        self.by_place.get(place).copied().unwrap_or_else(|| kin_at(&self.herds, place))
+impl ConstraintCounts<'_> {
+    fn count_in(&self, domain: &str) -> i64 {
+        self.by_domain.get(domain).copied().unwrap_or_else(|| sum_in_domain(&self.groups, domain))
     }
 
-    fn fewest(&self) -> i64 {
-        let n_places = i64::try_from(self.by_place.len()).unwrap_or(i64::MAX);
-        if n_places < self.constraint.min_domains {
+    fn min_count(&self) -> i64 {
+        let n_domains = i64::try_from(self.by_domain.len()).unwrap_or(i64::MAX);
+        if n_domains < self.constraint.min_domains {
             return 0;
         }
-        self.by_place.values().copied().min().unwrap_or(0)
+        self.by_domain.values().copied().min().unwrap_or(0)
     }
 }
 
 impl Filter for PodTopologySpread {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
         let hard: Vec<&SpreadConstraint> = pod
             .spec
             .spread
             .iter()
-            .filter(|it| it.when_unsatisfiable == Unsatisfiable::DoNotSchedule)
+            .filter(|it| it.when_unsatisfiable == UnsatisfiableAction::DoNotSchedule)
             .collect();
         if hard.is_empty() {
-            return Prepared::Skip;
+            return PreFilterResult::Skip;
         }
-        let counted: Vec<(Counted<'a>, i64)> = hard
+        let counts: Vec<(ConstraintCounts<'a>, i64)> = hard
             .iter()
             .map(|constraint| {
-                let counted = count_hard(pod, nodes, constraint, &hard);
-                let fewest = counted.fewest();
-                (counted, fewest)
+                let counts = count_for_hard_constraint(pod, nodes, constraint, &hard);
+                let min_count = counts.min_count();
+                (counts, min_count)
             })
             .collect();
-        let reads_names = hard.iter().any(|it| it.topology_key == HOSTNAME);
-        let ask = Box::new(move |node: usize| {
-            for (counted, fewest) in &counted {
-                let Some(place) = nodes.labels[node].get(&counted.constraint.topology_key) else {
-                    return Verdict::refused(MISSING_LABEL);
+        let depends_on_node_name = hard.iter().any(|it| it.topology_key == HOSTNAME);
+        let filter = Box::new(move |node: usize| {
+            for (counts, min_count) in &counts {
+                let Some(domain) = nodes.labels[node].get(&counts.constraint.topology_key) else {
+                    return Verdict::rejected(MISSING_LABEL);
                 };
-                let skew = counted.at(place) + i64::from(counted.counts_itself) - fewest;
-                if skew > counted.constraint.max_skew {
-                    return Verdict::refused(MISMATCH);
+                let skew =
+                    counts.count_in(domain) + i64::from(counts.matches_incoming_pod) - min_count;
+                if skew > counts.constraint.max_skew {
+                    return Verdict::rejected(MISMATCH);
                 }
             }
             Verdict::Fits
         });
-        if reads_names { Prepared::Ask(ask) } else { Prepared::Alike(ask) }
+        if depends_on_node_name {
+            PreFilterResult::Ask(filter)
+        } else {
+            PreFilterResult::Alike(filter)
+        }
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged, Hint::PodLeft, Hint::PodPlaced]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[
+            QueueingHint::NodeAdded,
+            QueueingHint::NodeChanged,
+            QueueingHint::PodLeft,
+            QueueingHint::PodPlaced,
+        ]
     }
 }
 
-/// Counts on nodes that have all the keys of the hard constraints and that the constraint's policies include.
-fn count_hard<'a>(
-    pod: &'a Seeker,
-    nodes: &'a Columns,
+/// Counts matching pods on the nodes that have the topology keys of all hard constraints and pass the node inclusion
+/// policies.
+fn count_for_hard_constraint<'a>(
+    pod: &'a PendingPod,
+    nodes: &'a NodeInfoCache,
     constraint: &'a SpreadConstraint,
-    all: &[&SpreadConstraint],
-) -> Counted<'a> {
-    let counts_itself = constraint.selector.matches(&pod.labels);
-    if let Some(by_place) = count_by_looks(pod, nodes, constraint, all) {
-        return Counted { constraint, by_place, herds: Vec::new(), counts_itself };
+    hard_constraints: &[&SpreadConstraint],
+) -> ConstraintCounts<'a> {
+    let matches_incoming_pod = constraint.selector.matches(&pod.labels);
+    if let Some(by_domain) = count_by_class(pod, nodes, constraint, hard_constraints) {
+        return ConstraintCounts {
+            constraint,
+            by_domain,
+            groups: Vec::new(),
+            matches_incoming_pod,
+        };
     }
-    let mut by_place = BTreeMap::new();
-    if let Some(herds) = kin_beside_an_empty_host(pod, nodes, constraint, all) {
-        return Counted { constraint, by_place, herds, counts_itself };
+    let mut by_domain = BTreeMap::new();
+    if let Some(groups) = groups_if_any_host_is_empty(pod, nodes, constraint, hard_constraints) {
+        return ConstraintCounts { constraint, by_domain, groups, matches_incoming_pod };
     }
-    let kin = nodes.crowd(pod.key.namespace(), |it| constraint.selector.matches(it));
+    let matching =
+        nodes.count_matching_pods(pod.key.namespace(), |it| constraint.selector.matches(it));
     for node in nodes.nodes() {
         let labels = &nodes.labels[node];
-        let has_all = all.iter().all(|it| labels.contains_key(&it.topology_key));
-        let is_in = has_all && includes(pod, nodes, constraint, node);
-        let Some(place) = labels.get(&constraint.topology_key).filter(|_| is_in) else { continue };
-        *by_place.entry(place.as_str()).or_insert(0) += kin.get(&node).copied().unwrap_or(0);
+        let has_all_keys = hard_constraints.iter().all(|it| labels.contains_key(&it.topology_key));
+        let is_eligible = has_all_keys && passes_inclusion_policies(pod, nodes, constraint, node);
+        let Some(domain) = labels.get(&constraint.topology_key).filter(|_| is_eligible) else {
+            continue;
+        };
+        *by_domain.entry(domain.as_str()).or_insert(0) += matching.get(&node).copied().unwrap_or(0);
     }
-    Counted { constraint, by_place, herds: Vec::new(), counts_itself }
+    ConstraintCounts { constraint, by_domain, groups: Vec::new(), matches_incoming_pod }
 }
 
-fn kin_at(herds: &[&Places], place: &str) -> i64 {
-    herds.iter().filter_map(|it| it.get(place)).sum()
+fn sum_in_domain(groups: &[&DomainCounts], domain: &str) -> i64 {
+    groups.iter().filter_map(|it| it.get(domain)).sum()
 }
 
-/// Kin by host, if a few nodes of each look show a host that counts and has none: then that is the fewest, whatever others have.
-fn kin_beside_an_empty_host<'a>(
-    pod: &'a Seeker,
-    nodes: &'a Columns,
+/// Returns the matching pod groups' per-host counts if a sample from the node equivalence classes contains an eligible
+/// host without matching pods. The global minimum is then 0, so the other hosts need not be counted.
+fn groups_if_any_host_is_empty<'a>(
+    pod: &'a PendingPod,
+    nodes: &'a NodeInfoCache,
     constraint: &'a SpreadConstraint,
-    all: &[&SpreadConstraint],
-) -> Option<Vec<&'a Places>> {
-    const TRIES_PER_LOOK: usize = 8;
-    let looks = nodes.fresh_looks().filter(|_| constraint.topology_key == HOSTNAME)?;
-    let herds = nodes.herds.kin(pod.key.namespace(), |it| constraint.selector.matches(it));
-    let herds: Vec<&Places> = herds.map(|it| it.places(HOSTNAME)).collect::<Option<_>>()?;
+    hard_constraints: &[&SpreadConstraint],
+) -> Option<Vec<&'a DomainCounts>> {
+    const SAMPLES_PER_CLASS: usize = 8;
+    let classes = nodes.current_node_classes().filter(|_| constraint.topology_key == HOSTNAME)?;
+    let groups = nodes.herds.matching(pod.key.namespace(), |it| constraint.selector.matches(it));
+    let groups: Vec<&DomainCounts> =
+        groups.map(|it| it.domains(HOSTNAME)).collect::<Option<_>>()?;
     let is_empty = |node: usize| {
         let labels = &nodes.labels[node];
-        all.iter().all(|it| labels.contains_key(&it.topology_key))
-            && labels.get(HOSTNAME).is_some_and(|it| kin_at(&herds, it) == 0)
-            && includes(pod, nodes, constraint, node)
+        hard_constraints.iter().all(|it| labels.contains_key(&it.topology_key))
+            && labels.get(HOSTNAME).is_some_and(|it| sum_in_domain(&groups, it) == 0)
+            && passes_inclusion_policies(pod, nodes, constraint, node)
     };
-    let mut tried = looks.crowds().flat_map(|it| it.circle(0).take(TRIES_PER_LOOK));
-    tried.any(|it| is_empty(it.1)).then_some(herds)
+    let mut samples = classes.classes().flat_map(|it| it.iter_from(0).take(SAMPLES_PER_CLASS));
+    samples.any(|it| is_empty(it.1)).then_some(groups)
 }
 
-/// The same without a look at each node. `None` where names decide, and where a place has nodes that do not count.
-fn count_by_looks<'a>(
-    pod: &'a Seeker,
-    nodes: &'a Columns,
+/// Counts per domain without visiting each node. Returns `None` if the result depends on node names, or if a domain has
+/// ineligible nodes.
+fn count_by_class<'a>(
+    pod: &'a PendingPod,
+    nodes: &'a NodeInfoCache,
     constraint: &'a SpreadConstraint,
-    all: &[&SpreadConstraint],
+    hard_constraints: &[&SpreadConstraint],
 ) -> Option<BTreeMap<&'a str, i64>> {
-    let looks = nodes.fresh_looks()?;
-    if pod.spec.reads_names() || all.iter().any(|it| it.topology_key == HOSTNAME) {
+    let classes = nodes.current_node_classes()?;
+    if pod.spec.depends_on_node_name()
+        || hard_constraints.iter().any(|it| it.topology_key == HOSTNAME)
+    {
         return None;
     }
-    let mut by_place: BTreeMap<&str, i64> = BTreeMap::new();
-    for node in looks.crowds().map(Crowd::one) {
+    let mut by_domain: BTreeMap<&str, i64> = BTreeMap::new();
+    for node in classes.classes().map(NodeClass::representative) {
         let labels = &nodes.labels[node];
-        let Some(place) = labels.get(&constraint.topology_key) else { continue };
-        let has_all = all.iter().all(|it| labels.contains_key(&it.topology_key));
-        if !has_all || !includes(pod, nodes, constraint, node) {
+        let Some(domain) = labels.get(&constraint.topology_key) else { continue };
+        let has_all_keys = hard_constraints.iter().all(|it| labels.contains_key(&it.topology_key));
+        if !has_all_keys || !passes_inclusion_policies(pod, nodes, constraint, node) {
             return None;
         }
-        by_place.entry(place).or_insert(0);
+        by_domain.entry(domain).or_insert(0);
     }
-    for herd in nodes.herds.kin(pod.key.namespace(), |it| constraint.selector.matches(it)) {
-        add_places(&mut by_place, herd.places(&constraint.topology_key)?);
+    for group in nodes.herds.matching(pod.key.namespace(), |it| constraint.selector.matches(it)) {
+        add_domain_counts(&mut by_domain, group.domains(&constraint.topology_key)?);
     }
-    Some(by_place)
+    Some(by_domain)
 }
 
-/// Those at places that count.
-fn add_places(by_place: &mut BTreeMap<&str, i64>, places: &Places) {
-    // The shorter of both is gone through.
-    if by_place.len() < places.len() {
-        for (place, kin) in by_place {
-            *kin += places.get(*place).copied().unwrap_or(0);
+/// Adds the counts of the domains that are already in `by_domain`.
+fn add_domain_counts(by_domain: &mut BTreeMap<&str, i64>, domains: &DomainCounts) {
+    // Iterate over the smaller map.
+    if by_domain.len() < domains.len() {
+        for (domain, matching) in by_domain {
+            *matching += domains.get(*domain).copied().unwrap_or(0);
         }
         return;
     }
-    for (place, n) in places {
-        if let Some(kin) = by_place.get_mut(&**place) {
-            *kin += n;
+    for (domain, n) in domains {
+        if let Some(matching) = by_domain.get_mut(&**domain) {
+            *matching += n;
         }
     }
 }
 
-fn includes(pod: &Seeker, nodes: &Columns, constraint: &SpreadConstraint, node: usize) -> bool {
+fn passes_inclusion_policies(
+    pod: &PendingPod,
+    nodes: &NodeInfoCache,
+    constraint: &SpreadConstraint,
+    node: usize,
+) -> bool {
     let accepts =
         !constraint.honors_affinity || pod.spec.accepts_node(nodes.name(node), &nodes.labels[node]);
-    accepts && (!constraint.honors_taints || untolerated(&pod.spec, &nodes.taints[node]).is_none())
+    accepts
+        && (!constraint.honors_taints
+            || find_untolerated_taint(&pod.spec, &nodes.taints[node]).is_none())
 }
 
-/// What is softly asked for: the Pod's own soft constraints, or the system's.
-struct Soft<'a> {
+/// A soft constraint: the pod's own or a system default.
+struct SoftConstraint<'a> {
     topology_key: &'a str,
     max_skew: i64,
     selectors: Vec<&'a Selector>,
-    /// Own constraints leave out nodes that lack the label; the system's do not.
-    is_own: bool,
+    /// Whether the constraint is in the pod's spec. Such constraints exclude nodes without the topology label; the
+    /// system defaults do not.
+    is_explicit: bool,
 }
 
-impl Soft<'_> {
+impl SoftConstraint<'_> {
     fn matches(&self, labels: &Labels) -> bool {
         self.selectors.iter().all(|it| it.matches(labels))
     }
 }
 
-fn soft_constraints(pod: &Seeker) -> Vec<Soft<'_>> {
+fn soft_constraints(pod: &PendingPod) -> Vec<SoftConstraint<'_>> {
     if !pod.spec.spread.is_empty() {
         return pod
             .spec
             .spread
             .iter()
-            .filter(|it| it.when_unsatisfiable == Unsatisfiable::ScheduleAnyway)
-            .map(|it| Soft {
+            .filter(|it| it.when_unsatisfiable == UnsatisfiableAction::ScheduleAnyway)
+            .map(|it| SoftConstraint {
                 topology_key: &it.topology_key,
                 max_skew: it.max_skew,
                 selectors: vec![&it.selector],
-                is_own: true,
+                is_explicit: true,
             })
             .collect();
     }
@@ -343,80 +385,89 @@ fn soft_constraints(pod: &Seeker) -> Vec<Soft<'_>> {
     }
     [(HOSTNAME, 3), (ZONE, 5)]
         .into_iter()
-        .map(|(topology_key, max_skew)| Soft {
+        .map(|(topology_key, max_skew)| SoftConstraint {
             topology_key,
             max_skew,
             selectors: pod.kin.iter().collect(),
-            is_own: false,
+            is_explicit: false,
         })
         .collect()
 }
 
 impl Score for PodTopologySpread {
-    /// A raw score is the crowd of kin, weighed by how many places there are; `normalise` turns it around.
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns, fitting: &'a [usize]) -> Scored<'a> {
+    /// The raw score is the number of matching pods, weighted by the number of domains. `normalise` inverts it.
+    fn prepare<'a>(
+        &self,
+        pod: &'a PendingPod,
+        nodes: &'a NodeInfoCache,
+        feasible: &'a [usize],
+    ) -> PreScoreResult<'a> {
         let soft = soft_constraints(pod);
         if soft.is_empty() {
-            return Scored::Skip;
+            return PreScoreResult::Skip;
         }
-        let mut counted: Vec<(Soft<'a>, BTreeMap<&'a str, i64>, i64)> = Vec::new();
+        let mut counts: Vec<(SoftConstraint<'a>, BTreeMap<&'a str, i64>, i64)> = Vec::new();
         for constraint in soft {
-            let mut by_place: BTreeMap<&str, i64> = BTreeMap::new();
-            for &node in fitting {
-                if let Some(place) = nodes.labels[node].get(constraint.topology_key) {
-                    by_place.entry(place).or_insert(0);
+            let mut by_domain: BTreeMap<&str, i64> = BTreeMap::new();
+            for &node in feasible {
+                if let Some(domain) = nodes.labels[node].get(constraint.topology_key) {
+                    by_domain.entry(domain).or_insert(0);
                 }
             }
-            for herd in nodes.herds.kin(pod.key.namespace(), |it| constraint.matches(it)) {
-                if let Some(places) = herd.places(constraint.topology_key) {
-                    add_places(&mut by_place, places);
+            for group in nodes.herds.matching(pod.key.namespace(), |it| constraint.matches(it)) {
+                if let Some(domains) = group.domains(constraint.topology_key) {
+                    add_domain_counts(&mut by_domain, domains);
                     continue;
                 }
-                for (node, n) in herd.nodes() {
-                    let place = nodes.labels[node].get(constraint.topology_key);
-                    if let Some(kin) = place.and_then(|it| by_place.get_mut(it.as_str())) {
-                        *kin += n;
+                for (node, n) in group.nodes() {
+                    let domain = nodes.labels[node].get(constraint.topology_key);
+                    if let Some(matching) = domain.and_then(|it| by_domain.get_mut(it.as_str())) {
+                        *matching += n;
                     }
                 }
             }
-            let weight = weight_of(by_place.len());
-            counted.push((constraint, by_place, weight));
+            let weight = topology_weight(by_domain.len());
+            counts.push((constraint, by_domain, weight));
         }
-        let reads_names = counted.iter().any(|it| it.0.topology_key == HOSTNAME);
-        let ask = Box::new(move |node: usize| {
+        let depends_on_node_name = counts.iter().any(|it| it.0.topology_key == HOSTNAME);
+        let score_node = Box::new(move |node: usize| {
             let mut score = 0;
-            for (constraint, by_place, weight) in &counted {
+            for (constraint, by_domain, weight) in &counts {
                 match nodes.labels[node].get(constraint.topology_key) {
-                    Some(place) => {
-                        let kin = by_place.get(place.as_str()).copied().unwrap_or(0);
-                        score += kin * weight + (constraint.max_skew - 1) * 1000;
+                    Some(domain) => {
+                        let matching = by_domain.get(domain.as_str()).copied().unwrap_or(0);
+                        score += matching * weight + (constraint.max_skew - 1) * 1000;
                     }
-                    None if constraint.is_own => return IGNORED,
+                    None if constraint.is_explicit => return IGNORED_NODE_SCORE,
                     None => {}
                 }
             }
             score
         });
-        if reads_names { Scored::Ask(ask) } else { Scored::Alike(ask) }
+        if depends_on_node_name {
+            PreScoreResult::Ask(score_node)
+        } else {
+            PreScoreResult::Alike(score_node)
+        }
     }
 
     fn normalise(&self, scores: &mut [i64]) {
-        let counted = || scores.iter().copied().filter(|it| *it != IGNORED);
-        let (least, most) = (counted().min().unwrap_or(0), counted().max().unwrap_or(0));
+        let scored = || scores.iter().copied().filter(|it| *it != IGNORED_NODE_SCORE);
+        let (min, max) = (scored().min().unwrap_or(0), scored().max().unwrap_or(0));
         for score in scores {
             *score = match *score {
-                IGNORED => 0,
-                _ if most == 0 => SCORE_MAX,
-                it => SCORE_MAX * (most + least - it) / most,
+                IGNORED_NODE_SCORE => 0,
+                _ if max == 0 => SCORE_MAX,
+                it => SCORE_MAX * (max + min - it) / max,
             };
         }
     }
 }
 
-/// The node lacks a label that the Pod's own soft constraint names: it gets nothing.
-const IGNORED: i64 = i64::MIN;
+/// The raw score of a node that lacks the topology label of one of the pod's own soft constraints. It normalizes to 0.
+const IGNORED_NODE_SCORE: i64 = i64::MIN;
 
-/// ln(places + 2) in thousandths: more places weigh more, because crowding one of many is worse.
-fn weight_of(n_places: usize) -> i64 {
-    ((n_places as f64 + 2.0).ln() * 1000.0).round() as i64
+/// ln(domains + 2), in thousandths, so that topologies with more domains weigh more.
+fn topology_weight(n_domains: usize) -> i64 {
+    ((n_domains as f64 + 2.0).ln() * 1000.0).round() as i64
 }

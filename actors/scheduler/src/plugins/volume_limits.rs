@@ -1,13 +1,14 @@
-//! A storage driver may limit how many of its volumes a node can have.
+//! The NodeVolumeLimits plugin: enforces each CSI driver's limit of volumes per node.
 //!
-//! Follows kubernetes scheduler framework/plugins/nodevolumelimits. A claim that has no volume yet counts as one of its class's driver.
+//! Follows Kubernetes' framework/plugins/nodevolumelimits. An unbound PVC counts as one volume of its class's
+//! provisioner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_protocol::store::Key;
 
-use crate::columns::Columns;
-use crate::framework::{Filter, Hint, Plugin, Prepared, Seeker, Verdict};
+use crate::framework::{Filter, PendingPod, Plugin, PreFilterResult, QueueingHint, Verdict};
+use crate::node_cache::NodeInfoCache;
 
 const TOO_MANY: &str = "node(s) exceed max volume count";
 
@@ -23,15 +24,15 @@ impl Plugin for NodeVolumeLimits {
     }
 }
 
-/// Drivers with what tells their volumes apart: several Pods may use one.
-type Volumes<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+/// Unique volume IDs per driver, because several pods may share a volume.
+type VolumesByDriver<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// Adds the volumes of a Pod's claims.
-fn add<'a>(
-    out: &mut Volumes<'a>,
+/// Adds the volumes of a pod's PVCs.
+fn add_volumes<'a>(
+    out: &mut VolumesByDriver<'a>,
     pod: &Key,
     claims: impl Iterator<Item = &'a str>,
-    nodes: &'a Columns,
+    nodes: &'a NodeInfoCache,
 ) {
     for claim in claims {
         let key = Key::new("", "persistentvolumeclaims", pod.namespace(), claim).ok();
@@ -50,37 +51,42 @@ fn add<'a>(
 }
 
 impl Filter for NodeVolumeLimits {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
-        let mut wanted = Volumes::new();
-        add(&mut wanted, &pod.key, pod.spec.claims.iter().map(|it| it.name.as_str()), nodes);
-        if wanted.is_empty() {
-            return Prepared::Skip;
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
+        let mut requested = VolumesByDriver::new();
+        add_volumes(
+            &mut requested,
+            &pod.key,
+            pod.spec.claims.iter().map(|it| it.name.as_str()),
+            nodes,
+        );
+        if requested.is_empty() {
+            return PreFilterResult::Skip;
         }
-        Prepared::Ask(Box::new(move |node| {
+        PreFilterResult::Ask(Box::new(move |node| {
             let Some(limits) = nodes.storage.limits(nodes.name(node)) else { return Verdict::Fits };
-            if !wanted.keys().any(|it| limits.contains_key(*it)) {
+            if !requested.keys().any(|it| limits.contains_key(*it)) {
                 return Verdict::Fits;
             }
-            let mut here = Volumes::new();
+            let mut on_node = VolumesByDriver::new();
             for other in nodes.pods[node].values() {
                 let claims = other.spec.claims.iter().map(|it| it.name.as_str());
-                add(&mut here, &other.key, claims, nodes);
+                add_volumes(&mut on_node, &other.key, claims, nodes);
             }
-            // Those of Pods that are gone keep their place until they are detached.
+            // Volumes of deleted pods count until they are detached.
             for it in nodes.storage.attached(nodes.name(node)).filter_map(|it| it.driven.as_ref()) {
-                here.entry(it.driver.as_str()).or_default().insert(it.handle.as_str());
+                on_node.entry(it.driver.as_str()).or_default().insert(it.handle.as_str());
             }
-            let fits = wanted.iter().all(|(driver, volumes)| {
-                let here = here.entry(driver).or_default();
-                let n_new = volumes.difference(here).count();
-                let count = i64::try_from(here.len() + n_new).unwrap_or(i64::MAX);
-                n_new == 0 || limits.get(*driver).is_none_or(|most| count <= *most)
+            let fits = requested.iter().all(|(driver, volumes)| {
+                let on_node = on_node.entry(driver).or_default();
+                let n_new = volumes.difference(on_node).count();
+                let count = i64::try_from(on_node.len() + n_new).unwrap_or(i64::MAX);
+                n_new == 0 || limits.get(*driver).is_none_or(|limit| count <= *limit)
             });
             Verdict::fits_if(fits, TOO_MANY)
         }))
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::PodLeft, Hint::StorageChanged]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::PodLeft, QueueingHint::StorageChanged]
     }
 }

@@ -1,47 +1,51 @@
-//! A Pod's claims decide where it may run: where its volumes are, or where they can be.
+//! The VolumeBinding, VolumeRestrictions and VolumeZone plugins.
 //!
-//! Follows kubernetes scheduler framework/plugins/{volumebinding,volumerestrictions,volumezone}, with their words. A claim
-//! that waits for its first Pod is told the node, and the Pod is bound there once the claim has its volume.
+//! They follow Kubernetes' framework/plugins/{volumebinding,volumerestrictions,volumezone}, including the messages. A
+//! `WaitForFirstConsumer` PVC is annotated with the selected node, and the pod is bound once the PVC has its volume.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::Uid;
-use kactor_protocol::node::FOLDER_PROVISIONER;
+use kactor_protocol::node::LOCAL_PV_PROVISIONER;
 use kactor_protocol::store::Key;
 use kactor_view::persistent_volume_claims::{BOUND_BY_CONTROLLER, PodClaim, SELECTED_NODE};
-use kactor_view::persistent_volumes::{Place, find_match};
+use kactor_view::persistent_volumes::{VolumeTopology, find_match};
 use kactor_view::{Labels, Meta, PersistentVolume, PersistentVolumeClaim};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::arguments::{self, Fault};
-use crate::columns::Columns;
-use crate::framework::{Before, Change, Filter, Hint, Plugin, PreBind, Prepared, Seeker, Verdict};
+use crate::arguments::{self, ConfigFieldError};
+use crate::framework::{
+    Filter, PendingPod, Plugin, PreBind, PreBindPatch, PreBindStatus, PreFilterResult,
+    QueueingHint, Verdict,
+};
+use crate::node_cache::NodeInfoCache;
 
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 const NO_SPACE: &str = "node(s) did not have enough free storage";
 const WRONG_NODE: &str = "node(s) didn't match PersistentVolume's node affinity";
-const GONE: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
+const PV_MISSING: &str =
+    "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 const WRONG_ZONE: &str = "node(s) had no available volume zone";
-const TAKEN: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
+const READ_WRITE_ONCE_POD_IN_USE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
 const NO_DISK: &str = "node(s) had no available disk";
 const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 
-fn claim_key(pod: &Seeker, claim: &PodClaim) -> Option<Key> {
+fn claim_key(pod: &PendingPod, claim: &PodClaim) -> Option<Key> {
     Key::new("", "persistentvolumeclaims", pod.key.namespace(), &claim.name).ok()
 }
 
-/// The claims of the Pod that are there.
+/// The pod's PVCs that exist.
 fn claims_of<'a>(
-    pod: &'a Seeker,
-    nodes: &'a Columns,
+    pod: &'a PendingPod,
+    nodes: &'a NodeInfoCache,
 ) -> impl Iterator<Item = &'a PersistentVolumeClaim> {
     let keys = pod.spec.claims.iter().filter_map(move |it| claim_key(pod, it));
     keys.filter_map(move |it| nodes.storage.claim(&it)).map(|it| &**it)
 }
 
-/// A claim with the access mode `ReadWriteOncePod` has one Pod in the whole cluster, a disk that Pods name one writer on a node.
+/// Allows one pod per cluster for a `ReadWriteOncePod` PVC, and one writer per node for an inline disk.
 pub struct VolumeRestrictions;
 
 impl Plugin for VolumeRestrictions {
@@ -55,41 +59,43 @@ impl Plugin for VolumeRestrictions {
 }
 
 impl Filter for VolumeRestrictions {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
-        let is_alone = |it: &&PersistentVolumeClaim| {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
+        let is_exclusive = |it: &&PersistentVolumeClaim| {
             it.access_modes.iter().any(|mode| mode == "ReadWriteOncePod")
         };
-        let alone: Vec<&str> =
-            claims_of(pod, nodes).filter(is_alone).map(|it| it.meta.name()).collect();
-        let is_taken = !alone.is_empty()
+        let exclusive: Vec<&str> =
+            claims_of(pod, nodes).filter(is_exclusive).map(|it| it.meta.name()).collect();
+        let is_in_use = !exclusive.is_empty()
             && nodes.nodes().flat_map(|it| nodes.pods[it].values()).any(|other| {
                 other.key != pod.key
                     && other.key.namespace() == pod.key.namespace()
-                    && other.spec.claims.iter().any(|it| alone.contains(&it.name.as_str()))
+                    && other.spec.claims.iter().any(|it| exclusive.contains(&it.name.as_str()))
             });
-        if !is_taken && pod.spec.disks.is_empty() {
-            return Prepared::Skip;
+        if !is_in_use && pod.spec.disks.is_empty() {
+            return PreFilterResult::Skip;
         }
-        Prepared::Ask(Box::new(move |node| {
+        PreFilterResult::Ask(Box::new(move |node| {
             let others = nodes.pods[node].values().filter(|it| it.key != pod.key);
-            let mut in_use = others.flat_map(|it| &it.spec.disks);
-            if in_use.any(|theirs| pod.spec.disks.iter().any(|it| it.excludes(theirs))) {
-                return Verdict::refused(NO_DISK);
+            let mut disks_in_use = others.flat_map(|it| &it.spec.disks);
+            if disks_in_use
+                .any(|other_disk| pod.spec.disks.iter().any(|it| it.conflicts_with(other_disk)))
+            {
+                return Verdict::rejected(NO_DISK);
             }
-            Verdict::fits_if(!is_taken, TAKEN)
+            Verdict::fits_if(!is_in_use, READ_WRITE_ONCE_POD_IN_USE)
         }))
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::PodLeft, Hint::StorageChanged]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::PodLeft, QueueingHint::StorageChanged]
     }
 }
 
-/// Volumes of a zone or region are mounted on its nodes only.
+/// Restricts zonal and regional volumes to nodes in their zone or region.
 pub struct VolumeZone;
 
-/// Each with its older name.
-const ZONES: [(&str, &str); 2] = [
+/// The topology labels, each with its deprecated name.
+const TOPOLOGY_LABELS: [(&str, &str); 2] = [
     ("topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone"),
     ("topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/region"),
 ];
@@ -105,41 +111,47 @@ impl Plugin for VolumeZone {
 }
 
 impl Filter for VolumeZone {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
         let volumes = claims_of(pod, nodes).filter_map(|it| it.volume.as_deref());
         let labels: Vec<&Labels> = volumes
             .filter_map(|it| nodes.storage.volume(it))
             .map(|it| &it.meta.labels)
-            .filter(|it| ZONES.iter().any(|zone| label(it, *zone).is_some()))
+            .filter(|it| TOPOLOGY_LABELS.iter().any(|label| topology_label(it, *label).is_some()))
             .collect();
         if labels.is_empty() {
-            return Prepared::Skip;
+            return PreFilterResult::Skip;
         }
-        Prepared::Ask(Box::new(move |node| {
-            let here = &nodes.labels[node];
-            // A cluster of one zone may have no labels at all.
-            let is_anywhere = ZONES.iter().all(|zone| label(here, *zone).is_none());
-            let fits = labels.iter().all(|it| ZONES.iter().all(|zone| is_in(here, it, *zone)));
-            Verdict::fits_if(is_anywhere || fits, WRONG_ZONE)
+        PreFilterResult::Ask(Box::new(move |node| {
+            let node_labels = &nodes.labels[node];
+            // Nodes of a single-zone cluster may have no topology labels.
+            let has_no_topology =
+                TOPOLOGY_LABELS.iter().all(|label| topology_label(node_labels, *label).is_none());
+            let fits = labels
+                .iter()
+                .all(|it| TOPOLOGY_LABELS.iter().all(|label| is_in_zone(node_labels, it, *label)));
+            Verdict::fits_if(has_no_topology || fits, WRONG_ZONE)
         }))
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged, Hint::StorageChanged]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::NodeChanged, QueueingHint::StorageChanged]
     }
 }
 
-fn label<'a>(labels: &'a Labels, (name, older): (&str, &str)) -> Option<&'a String> {
-    labels.get(name).or_else(|| labels.get(older))
+fn topology_label<'a>(
+    labels: &'a Labels,
+    (name, deprecated_name): (&str, &str),
+) -> Option<&'a String> {
+    labels.get(name).or_else(|| labels.get(deprecated_name))
 }
 
-/// A volume of several zones names them all: `a__b`.
-fn is_in(node: &Labels, volume: &Labels, zone: (&str, &str)) -> bool {
-    let Some(wanted) = label(volume, zone) else { return true };
-    label(node, zone).is_some_and(|it| wanted.split("__").any(|one| one == it))
+/// A multi-zone volume lists its zones as `a__b`.
+fn is_in_zone(node: &Labels, volume: &Labels, label: (&str, &str)) -> bool {
+    let Some(zones) = topology_label(volume, label) else { return true };
+    topology_label(node, label).is_some_and(|it| zones.split("__").any(|candidate| candidate == it))
 }
 
-/// Bound volumes must be reachable, and unbound claims must be able to get theirs.
+/// Requires that bound volumes are accessible from the node, and that unbound PVCs can be bound or provisioned there.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct VolumeBinding {
@@ -157,7 +169,7 @@ impl Plugin for VolumeBinding {
         "VolumeBinding"
     }
 
-    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, Fault> {
+    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
         Ok(Arc::new(arguments::read::<Self>(args)?))
     }
 
@@ -170,36 +182,39 @@ impl Plugin for VolumeBinding {
     }
 }
 
-/// What a Pod's claims are, in so far as it may run at all.
+/// A pod's PVCs, by binding state.
 #[derive(Default)]
-struct Wanted<'a> {
+struct PodVolumeClaims<'a> {
     bound: Vec<&'a PersistentVolumeClaim>,
-    /// They wait for a node.
-    open: Vec<Open<'a>>,
+    /// Unbound `WaitForFirstConsumer` PVCs.
+    unbound: Vec<UnboundClaim<'a>>,
 }
 
-struct Open<'a> {
+struct UnboundClaim<'a> {
     claim: &'a PersistentVolumeClaim,
-    /// Those that it may get, if they are reached from the node. None once somebody makes one for it.
+    /// Candidate PVs, before checking node affinity. Empty once provisioning has started.
     volumes: Vec<&'a Arc<PersistentVolume>>,
 }
 
-/// How an open claim gets its volume on a node.
-enum Way<'a> {
-    /// It gets this one, which is there.
-    Volume(&'a PersistentVolume),
-    /// Its class makes one.
-    Made,
+/// How an unbound PVC gets its volume on a node.
+enum ClaimBinding<'a> {
+    /// Bind this existing PV.
+    Static(&'a PersistentVolume),
+    /// Provision a new volume from the PVC's class.
+    Provision,
 }
 
-/// Refused with what holds wherever the Pod would run.
-fn wanted<'a>(pod: &Seeker, nodes: &'a Columns) -> Result<Wanted<'a>, String> {
-    let mut wanted = Wanted::default();
-    for named in &pod.spec.claims {
-        let name = &named.name;
-        let found = claim_key(pod, named).and_then(|it| nodes.storage.claim(&it));
-        let Some(claim) = found else {
-            return Err(match named.is_ephemeral {
+/// Collects the pod's PVCs. An error makes the pod unschedulable on every node.
+fn collect_claims<'a>(
+    pod: &PendingPod,
+    nodes: &'a NodeInfoCache,
+) -> Result<PodVolumeClaims<'a>, String> {
+    let mut claims = PodVolumeClaims::default();
+    for reference in &pod.spec.claims {
+        let name = &reference.name;
+        let existing = claim_key(pod, reference).and_then(|it| nodes.storage.claim(&it));
+        let Some(claim) = existing else {
+            return Err(match reference.is_ephemeral {
                 true => format!(
                     "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
                 ),
@@ -215,7 +230,7 @@ fn wanted<'a>(pod: &Seeker, nodes: &'a Columns) -> Result<Wanted<'a>, String> {
         if claim.meta.is_terminating() {
             return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
         }
-        if named.is_ephemeral && !claim.meta.is_controlled_by(&Uid::from(pod.uid.as_str())) {
+        if reference.is_ephemeral && !claim.meta.is_controlled_by(&Uid::from(pod.uid.as_str())) {
             let namespace = pod.key.namespace();
             return Err(format!(
                 "PVC {namespace}/{name} was not created for pod {namespace}/{} (pod is not owner)",
@@ -224,44 +239,44 @@ fn wanted<'a>(pod: &Seeker, nodes: &'a Columns) -> Result<Wanted<'a>, String> {
         }
         let class = nodes.storage.class(claim.class());
         if claim.is_bound() {
-            wanted.bound.push(claim);
+            claims.bound.push(claim);
         } else if claim.volume.is_none() && class.is_some_and(|it| it.is_delayed) {
             let volumes = match claim.selected_node() {
                 Some(_) => Vec::new(),
                 None => nodes.storage.volumes_for(claim),
             };
-            wanted.open.push(Open { claim, volumes });
+            claims.unbound.push(UnboundClaim { claim, volumes });
         } else {
             return Err(UNBOUND.to_owned());
         }
     }
-    // Small ones first, so that they leave the large volumes to the others.
-    wanted.open.sort_by_key(|it| it.claim.requested_bytes);
-    Ok(wanted)
+    // Match small PVCs first, so that large volumes remain for large PVCs.
+    claims.unbound.sort_by_key(|it| it.claim.requested_bytes);
+    Ok(claims)
 }
 
-/// How each open claim gets its volume on the node, or why the Pod cannot run there.
-fn ways<'a>(
-    wanted: &Wanted<'a>,
-    nodes: &'a Columns,
+/// Returns a binding for each unbound PVC on the node, or the reasons why the pod cannot run there.
+fn find_bindings<'a>(
+    claims: &PodVolumeClaims<'a>,
+    nodes: &'a NodeInfoCache,
     node: usize,
-) -> Result<Vec<(&'a PersistentVolumeClaim, Way<'a>)>, Vec<String>> {
+) -> Result<Vec<(&'a PersistentVolumeClaim, ClaimBinding<'a>)>, Vec<String>> {
     let (name, labels) = (&**nodes.name(node), &nodes.labels[node]);
     let mut reasons: Vec<&str> = Vec::new();
-    for claim in &wanted.bound {
+    for claim in &claims.bound {
         match claim.volume.as_deref().and_then(|it| nodes.storage.volume(it)) {
-            None => reasons.push(GONE),
-            Some(volume) if !volume.is_reached_from(name, labels) => reasons.push(WRONG_NODE),
+            None => reasons.push(PV_MISSING),
+            Some(volume) if !volume.is_accessible_from(name, labels) => reasons.push(WRONG_NODE),
             Some(_) => {}
         }
     }
-    let mut ways: Vec<(&PersistentVolumeClaim, Way<'_>)> = Vec::new();
-    for open in &wanted.open {
+    let mut bindings: Vec<(&PersistentVolumeClaim, ClaimBinding<'_>)> = Vec::new();
+    for unbound in &claims.unbound {
         let is_used = |volume: &PersistentVolume| {
-            ways.iter().any(|(_, way)| matches!(way, Way::Volume(it) if it.name() == volume.name()))
+            bindings.iter().any(|(_, binding)| matches!(binding, ClaimBinding::Static(it) if it.name() == volume.name()))
         };
-        match way(open, nodes, node, is_used) {
-            Ok(way) => ways.push((open.claim, way)),
+        match find_binding(unbound, nodes, node, is_used) {
+            Ok(binding) => bindings.push((unbound.claim, binding)),
             Err(reason) => {
                 reasons.push(reason);
                 break;
@@ -271,51 +286,58 @@ fn ways<'a>(
     reasons.sort_unstable();
     reasons.dedup();
     if reasons.is_empty() {
-        Ok(ways)
+        Ok(bindings)
     } else {
         Err(reasons.into_iter().map(str::to_owned).collect())
     }
 }
 
-fn way<'a>(
-    Open { claim, volumes }: &Open<'a>,
-    nodes: &'a Columns,
+fn find_binding<'a>(
+    UnboundClaim { claim, volumes }: &UnboundClaim<'a>,
+    nodes: &'a NodeInfoCache,
     node: usize,
     is_used: impl Fn(&PersistentVolume) -> bool,
-) -> Result<Way<'a>, &'static str> {
+) -> Result<ClaimBinding<'a>, &'static str> {
     let (name, labels) = (&**nodes.name(node), &nodes.labels[node]);
     if let Some(selected) = claim.selected_node() {
-        // Somebody makes its volume there, and may tell already that the room for it is gone.
-        return (selected == name).then_some(Way::Made).ok_or(NO_VOLUME);
+        // Provisioning has started, and the driver may already have deducted the volume from its capacity.
+        return (selected == name).then_some(ClaimBinding::Provision).ok_or(NO_VOLUME);
     }
     let free = volumes.iter().copied().filter(|it| !is_used(it));
-    if let Some(volume) = find_match(claim, free, Place::Node(name, labels)) {
-        return Ok(Way::Volume(volume));
+    if let Some(volume) = find_match(claim, free, VolumeTopology::Node(name, labels)) {
+        return Ok(ClaimBinding::Static(volume));
     }
     let class = nodes.storage.class(claim.class()).ok_or(NO_VOLUME)?;
-    let is_able = class.provisioner != FOLDER_PROVISIONER || nodes.keeps_folders[node];
-    if !is_able || !class.provisions_for(labels) {
+    let is_supported = class.provisioner != LOCAL_PV_PROVISIONER || nodes.keeps_folders[node];
+    if !is_supported || !class.provisions_for(labels) {
         return Err(NO_VOLUME);
     }
-    nodes.storage.capacities.suffice(claim, class, labels).then_some(Way::Made).ok_or(NO_SPACE)
+    nodes
+        .storage
+        .capacities
+        .has_capacity(claim, class, labels)
+        .then_some(ClaimBinding::Provision)
+        .ok_or(NO_SPACE)
 }
 
 impl Filter for VolumeBinding {
-    fn prepare<'a>(&self, pod: &'a Seeker, nodes: &'a Columns) -> Prepared<'a> {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
         if pod.spec.claims.is_empty() {
-            return Prepared::Skip;
+            return PreFilterResult::Skip;
         }
-        match wanted(pod, nodes) {
-            Err(reason) => Prepared::Nowhere(reason),
-            Ok(wanted) => Prepared::Ask(Box::new(move |node| match ways(&wanted, nodes, node) {
-                Ok(_) => Verdict::Fits,
-                Err(reasons) => Verdict::Refused(reasons),
+        match collect_claims(pod, nodes) {
+            Err(reason) => PreFilterResult::Nowhere(reason),
+            Ok(claims) => PreFilterResult::Ask(Box::new(move |node| {
+                match find_bindings(&claims, nodes, node) {
+                    Ok(_) => Verdict::Fits,
+                    Err(reasons) => Verdict::Refused(reasons),
+                }
             })),
         }
     }
 
-    fn hints(&self) -> &'static [Hint] {
-        &[Hint::NodeAdded, Hint::NodeChanged, Hint::StorageChanged]
+    fn hints(&self) -> &'static [QueueingHint] {
+        &[QueueingHint::NodeAdded, QueueingHint::NodeChanged, QueueingHint::StorageChanged]
     }
 }
 
@@ -324,38 +346,44 @@ impl PreBind for VolumeBinding {
         Duration::from_secs(self.bind_timeout_seconds.into())
     }
 
-    fn before(&self, pod: &Seeker, nodes: &Columns, node: usize) -> Before {
-        let Ok(wanted) = wanted(pod, nodes) else { return Before::Never };
-        let Ok(ways) = ways(&wanted, nodes, node) else { return Before::Never };
-        if ways.is_empty() {
-            return Before::Ready;
+    fn before(&self, pod: &PendingPod, nodes: &NodeInfoCache, node: usize) -> PreBindStatus {
+        let Ok(claims) = collect_claims(pod, nodes) else { return PreBindStatus::Never };
+        let Ok(bindings) = find_bindings(&claims, nodes, node) else { return PreBindStatus::Never };
+        if bindings.is_empty() {
+            return PreBindStatus::Ready;
         }
         let name = nodes.name(node);
-        let changes = ways.into_iter().filter_map(|(claim, way)| match way {
-            Way::Volume(volume) => hold(claim, volume),
-            Way::Made if claim.selected_node().is_some() => None,
-            Way::Made => {
+        let changes = bindings.into_iter().filter_map(|(claim, binding)| match binding {
+            ClaimBinding::Static(volume) => pre_bind_volume(claim, volume),
+            ClaimBinding::Provision if claim.selected_node().is_some() => None,
+            ClaimBinding::Provision => {
                 let patch = json!({"metadata": {"annotations": {SELECTED_NODE: &**name}}});
-                Some(Change::new(&claim.meta, patch))
+                Some(PreBindPatch::new(&claim.meta, patch))
             }
         });
-        Before::Waits(changes.collect())
+        PreBindStatus::Waits(changes.collect())
     }
 }
 
-/// The volume names the claim; the binder does the rest.
-fn hold(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<Change> {
-    if volume.is_held_by(&claim.meta) {
+/// Sets the PV's `claimRef`; the PV binder completes the binding.
+fn pre_bind_volume(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+) -> Option<PreBindPatch> {
+    if volume.is_bound_to(&claim.meta) {
         return None;
     }
     let patch = json!({
         "metadata": {"annotations": {BOUND_BY_CONTROLLER: "yes"}},
-        "spec": {"claimRef": reference(&claim.meta)},
+        "spec": {"claimRef": claim_ref(&claim.meta)},
     });
-    Some(Change { promises: Some(claim.meta.key.clone()), ..Change::new(&volume.meta, patch) })
+    Some(PreBindPatch {
+        promises: Some(claim.meta.key.clone()),
+        ..PreBindPatch::new(&volume.meta, patch)
+    })
 }
 
-fn reference(claim: &Meta) -> Value {
+fn claim_ref(claim: &Meta) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",

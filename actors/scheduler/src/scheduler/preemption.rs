@@ -1,141 +1,162 @@
-//! Room for a Pod that fits nowhere: which Pods have to go, and what is remembered until they are gone.
+//! Preemption for unschedulable pods: selects the victims and nominates the pod to their node.
 
 use std::sync::Arc;
 
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
-use kactor_view::ClusterView;
+use kactor_view::ClusterCache;
 
-use super::{Scheduler, Step};
-use crate::framework::{Hint, Seeker};
+use super::{Scheduler, SchedulerStep};
+use crate::dry_run::{PreemptionContext, PreemptionResult};
+use crate::fit_error::FitError;
+use crate::framework::{PendingPod, QueueingHint};
 use crate::profile::Profile;
-use crate::refusal::Refusals;
-use crate::trial::{Attempt, Preemption};
 
-/// What is asked of the API so that a Pod gets room. It is not tried again before the answer.
+/// The API writes of one preemption. The pod is not retried before they complete.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PreemptRequest {
     pub pod: Key,
     pub uid: Uid,
-    /// The scheduler's name, as the Pod says it.
+    /// The pod's `schedulerName`.
     pub scheduler: String,
     pub node: Arc<str>,
-    /// These are deleted. Each is told so as of the generation that was looked at.
+    /// The pods to delete, each with the generation to report in its `DisruptionTarget` condition.
     pub victims: Vec<(Key, Uid, i64)>,
-    /// Pods of lower priority that were promised room there: the promise is taken back.
+    /// Lower-priority pods nominated to the node, whose nomination must be cleared.
     pub displaced: Vec<(Key, Uid)>,
 }
 
 impl PreemptRequest {
-    /// Nobody has to go for a Pod that went, or got a node, before its turn came.
-    pub(crate) fn is_wanted(&self, view: &ClusterView) -> bool {
-        let pod = view.pods().get(&self.pod).filter(|it| it.meta.uid == self.uid);
+    /// Whether the pod is still pending. It may have been deleted or bound while the request was queued.
+    pub(crate) fn is_still_needed(&self, cache: &ClusterCache) -> bool {
+        let pod = cache.pods().get(&self.pod).filter(|it| it.meta.uid == self.uid);
         pod.is_some_and(|it| it.node.is_none() && it.is_active())
     }
 }
 
 impl Scheduler {
-    /// No node would do: looks for one where others make room.
-    pub(super) fn make_room(
+    /// Runs PostFilter for a pod that fits on no node.
+    pub(super) fn run_post_filter(
         &mut self,
         profile: &Profile,
-        seeker: &Seeker,
-        view: &ClusterView,
-        refusals: Refusals,
-        step: &mut Step,
+        pending_pod: &PendingPod,
+        cache: &ClusterCache,
+        fit_error: FitError,
+        step: &mut SchedulerStep,
     ) {
-        let plugin = profile.post_filters().next().filter(|_| !refusals.by_node.is_empty());
-        let Some(plugin) = plugin else { return self.turn_away(seeker, refusals, None, step) };
-        let judges = self.inquiries.judges_of_victims(seeker);
-        if !judges.is_empty() && self.inquiries.defers(seeker) {
+        let plugin = profile.post_filters().next().filter(|_| !fit_error.by_node.is_empty());
+        let Some(plugin) = plugin else {
+            return self.handle_unschedulable(pending_pod, fit_error, None, step);
+        };
+        let extenders = self.extender_calls.preemption_extenders(pending_pod);
+        if !extenders.is_empty() && self.extender_calls.defer_if_busy(pending_pod) {
             return;
         }
-        let nodes = &mut self.columns;
-        let mut attempt = Attempt { profile, pod: seeker, nodes, view, refusals: &refusals };
-        let found = if judges.is_empty() {
-            plugin.preempt(&mut attempt)
+        let nodes = &mut self.nodes;
+        let mut context = PreemptionContext {
+            profile,
+            pod: pending_pod,
+            nodes,
+            view: cache,
+            refusals: &fit_error,
+        };
+        let result = if extenders.is_empty() {
+            plugin.preempt(&mut context)
         } else {
-            match plugin.rooms(&mut attempt) {
-                Ok(rooms) => {
-                    return self.inquire_rooms(seeker, judges, rooms, refusals, view, step);
+            match plugin.rooms(&mut context) {
+                Ok(candidates) => {
+                    return self.query_preemption_extenders(
+                        pending_pod,
+                        extenders,
+                        candidates,
+                        fit_error,
+                        cache,
+                        step,
+                    );
                 }
-                Err(nothing) => nothing,
+                Err(failure) => failure,
             }
         };
-        self.preempt(seeker, found, view, refusals, step);
+        self.preempt(pending_pod, result, cache, fit_error, step);
     }
 
-    /// Asks for the room that was found, or says in the refusals why there is none.
+    /// Requests the preemption that was found, or records in `fit_error` why there is none.
     pub(super) fn preempt(
         &mut self,
-        seeker: &Seeker,
-        found: Preemption,
-        view: &ClusterView,
-        mut refusals: Refusals,
-        step: &mut Step,
+        pending_pod: &PendingPod,
+        result: PreemptionResult,
+        cache: &ClusterCache,
+        mut fit_error: FitError,
+        step: &mut SchedulerStep,
     ) {
-        let before = self.columns.nominated.node_of(&seeker.key).cloned();
-        let request = match found {
-            Preemption::Room { node, victims } => {
-                let node = self.columns.name(node).clone();
-                self.promise(seeker, &node, &victims, view)
+        let previous_nomination = self.nodes.nominated.node_of(&pending_pod.key).cloned();
+        let request = match result {
+            PreemptionResult::Room { node, victims } => {
+                let node = self.nodes.name(node).clone();
+                self.nominate(pending_pod, &node, &victims, cache)
             }
-            Preemption::NotEligible(why) => {
-                refusals.preemption = Some(why);
+            PreemptionResult::NotEligible(reason) => {
+                fit_error.preemption = Some(reason);
                 None
             }
-            Preemption::Nowhere(why) => {
-                refusals.preemption = Some(why);
-                self.columns.nominated.remove(&seeker.key);
+            PreemptionResult::Nowhere(reason) => {
+                fit_error.preemption = Some(reason);
+                self.nodes.nominated.remove(&pending_pod.key);
                 None
             }
         };
-        if before.is_some() && before.as_ref() != self.columns.nominated.node_of(&seeker.key) {
-            self.wake(Hint::PodLeft); // the room that was kept for it until now
+        if previous_nomination.is_some()
+            && previous_nomination.as_ref() != self.nodes.nominated.node_of(&pending_pod.key)
+        {
+            self.requeue_for(QueueingHint::PodLeft); // the pod's previous nomination no longer reserves capacity
         }
-        self.turn_away(seeker, refusals, request, step);
+        self.handle_unschedulable(pending_pod, fit_error, request, step);
     }
 
-    fn promise(
+    fn nominate(
         &mut self,
-        seeker: &Seeker,
+        pending_pod: &PendingPod,
         node: &Arc<str>,
         victims: &[Key],
-        view: &ClusterView,
+        cache: &ClusterCache,
     ) -> Option<PreemptRequest> {
-        let pod = view.pods().get(&seeker.key)?;
-        let uid_of = |key: &Key| Some((key.clone(), view.pods().get(key)?.meta.uid.clone()));
-        let lower = self.columns.nominated.on(node);
-        let lower = lower.filter(|it| it.spec.priority < seeker.spec.priority);
-        let displaced: Vec<(Key, Uid)> = lower.filter_map(|it| uid_of(&it.key)).collect();
-        displaced.iter().for_each(|it| self.columns.nominated.remove(&it.0));
-        self.columns.nominated.put(pod, node);
-        let leaves = |key: &&Key| view.pods().get(key).is_some_and(|it| it.meta.is_terminating());
-        let as_seen = |key: &Key| {
-            let meta = &view.pods().get(key)?.meta;
+        let pod = cache.pods().get(&pending_pod.key)?;
+        let uid_of = |key: &Key| Some((key.clone(), cache.pods().get(key)?.meta.uid.clone()));
+        let lower_priority_pods = self.nodes.nominated.on(node);
+        let lower_priority_pods =
+            lower_priority_pods.filter(|it| it.spec.priority < pending_pod.spec.priority);
+        let displaced: Vec<(Key, Uid)> =
+            lower_priority_pods.filter_map(|it| uid_of(&it.key)).collect();
+        displaced.iter().for_each(|it| self.nodes.nominated.remove(&it.0));
+        self.nodes.nominated.put(pod, node);
+        let is_terminating =
+            |key: &&Key| cache.pods().get(key).is_some_and(|it| it.meta.is_terminating());
+        let identify = |key: &Key| {
+            let meta = &cache.pods().get(key)?.meta;
             Some((key.clone(), meta.uid.clone(), meta.generation))
         };
         let victims: Vec<(Key, Uid, i64)> =
-            victims.iter().filter(|it| !leaves(it)).filter_map(as_seen).collect();
+            victims.iter().filter(|it| !is_terminating(it)).filter_map(identify).collect();
         if victims.is_empty() && displaced.is_empty() {
-            return None; // all are leaving already
+            return None; // all victims are already terminating
         }
         Some(PreemptRequest {
-            pod: seeker.key.clone(),
+            pod: pending_pod.key.clone(),
             uid: pod.meta.uid.clone(),
-            scheduler: seeker.spec.scheduler_name.clone(),
+            scheduler: pending_pod.spec.scheduler_name.clone(),
             node: node.clone(),
             victims,
             displaced,
         })
     }
 
-    /// The API has answered, whatever it said: the Pod is tried after its back-off, and waits if victims are still leaving.
-    pub fn preemption_ended(&mut self, request: &PreemptRequest) {
-        // Another of the same name may have come meanwhile, and have its own answer to wait for.
+    /// Handles the end of a preemption, successful or not. The pod is retried after its backoff, and waits if victims
+    /// are still terminating.
+    pub fn finish_preemption(&mut self, request: &PreemptRequest) {
+        // The pod may have been replaced by one of the same name, which waits for its own request.
         if self.queue.get(&request.pod).is_some_and(|it| it.uid == request.uid.as_str()) {
-            self.queue.put_back(&request.pod);
+            self.queue.requeue(&request.pod);
         }
-        request.displaced.iter().for_each(|it| self.queue.wake(&it.0));
+        request.displaced.iter().for_each(|it| self.queue.requeue_if_unschedulable(&it.0));
     }
 }

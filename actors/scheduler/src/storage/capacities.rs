@@ -1,51 +1,53 @@
-//! Where storage drivers have room for new volumes (CSIStorageCapacity).
+//! An index of CSIStorageCapacity objects.
 //!
-//! Drivers of local disks tell of each node by itself. So capacities are kept under one of the labels that they select by, and
-//! a node costs as much as it has labels, however many others there are.
+//! Drivers of local disks publish one object per node. Each object is therefore indexed by one of the labels that it
+//! selects, so a lookup's cost depends on the node's labels and not on the number of nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::json::{fingerprint, fingerprint_on};
-use kactor_view::{Changed, Labels, Object, PersistentVolumeClaim, StorageCapacity, StorageClass};
+use kactor_view::json::{extend_fingerprint, fingerprint};
+use kactor_view::{
+    Labels, Object, ObjectChange, PersistentVolumeClaim, StorageCapacity, StorageClass,
+};
 
 #[derive(Debug, Default)]
-pub struct Capacities {
-    /// The drivers that tell.
+pub struct CapacityIndex {
+    /// The drivers with `storageCapacity: true`.
     drivers: BTreeSet<Box<str>>,
-    by_place: BTreeMap<u64, BTreeMap<Key, Arc<StorageCapacity>>>,
+    by_bucket: BTreeMap<u64, BTreeMap<Key, Arc<StorageCapacity>>>,
 }
 
-impl Capacities {
-    pub fn apply(&mut self, changed: &Changed) {
-        match &changed.before {
+impl CapacityIndex {
+    pub fn apply(&mut self, change: &ObjectChange) {
+        match &change.before {
             Some(Object::StorageDriver(it)) => drop(self.drivers.remove(it.meta.name())),
             Some(Object::StorageCapacity(it)) => {
-                let place = place_of(it);
-                let here = self.by_place.entry(place).or_default();
-                here.remove(&changed.key);
-                if here.is_empty() {
-                    self.by_place.remove(&place);
+                let bucket = bucket_of(it);
+                let entries = self.by_bucket.entry(bucket).or_default();
+                entries.remove(&change.key);
+                if entries.is_empty() {
+                    self.by_bucket.remove(&bucket);
                 }
             }
             _ => {}
         }
-        match &changed.after {
+        match &change.after {
             Some(Object::StorageDriver(it)) if it.tells_capacity => {
                 self.drivers.insert(it.meta.name().into());
             }
             Some(Object::StorageCapacity(it)) => {
-                let here = self.by_place.entry(place_of(it)).or_default();
-                here.insert(changed.key.clone(), it.clone());
+                let entries = self.by_bucket.entry(bucket_of(it)).or_default();
+                entries.insert(change.key.clone(), it.clone());
             }
             _ => {}
         }
     }
 
-    /// Whether the claim's volume can be made for a node with these labels, as far as its driver tells. Nothing is taken off for
-    /// volumes on their way: only the driver knows what they cost, and it sends the Pod back if it has no room after all.
-    pub fn suffice(
+    /// Whether the driver reports enough capacity for the PVC on a node with these labels. Volumes being provisioned
+    /// are not deducted: only the driver knows their cost, and it triggers rescheduling if space runs out.
+    pub fn has_capacity(
         &self,
         claim: &PersistentVolumeClaim,
         class: &StorageClass,
@@ -55,23 +57,23 @@ impl Capacities {
             return true;
         }
         let class = class.meta.name();
-        let places = node.iter().map(Some).chain([None]).map(|it| place(class, it));
-        places.filter_map(|it| self.by_place.get(&it)).flat_map(BTreeMap::values).any(|it| {
+        let buckets = node.iter().map(Some).chain([None]).map(|it| bucket(class, it));
+        buckets.filter_map(|it| self.by_bucket.get(&it)).flat_map(BTreeMap::values).any(|it| {
             it.class == class
-                && it.volume_bytes_max.is_some_and(|most| claim.requested_bytes <= most)
+                && it.volume_bytes_max.is_some_and(|max_bytes| claim.requested_bytes <= max_bytes)
                 && it.topology.matches(node)
         })
     }
 }
 
-fn place_of(capacity: &StorageCapacity) -> u64 {
-    place(&capacity.class, capacity.topology.equalities().first_key_value())
+fn bucket_of(capacity: &StorageCapacity) -> u64 {
+    bucket(&capacity.class, capacity.topology.equalities().first_key_value())
 }
 
-/// Two places of one fingerprint do no harm: what is found there is looked at.
-fn place(class: &str, label: Option<(&String, &String)>) -> u64 {
+/// Hash collisions are harmless, because every entry of a bucket is checked.
+fn bucket(class: &str, label: Option<(&String, &String)>) -> u64 {
     let class = fingerprint(class.as_bytes());
     label.map_or(class, |(label, value)| {
-        fingerprint_on(fingerprint_on(class, label.as_bytes()), value.as_bytes())
+        extend_fingerprint(extend_fingerprint(class, label.as_bytes()), value.as_bytes())
     })
 }

@@ -1,4 +1,4 @@
-//! Who is told what, by clusters in words.
+//! Tests of which chunks each node receives, using text fixtures of clusters.
 
 use kactor_view::fixture;
 
@@ -10,38 +10,39 @@ ns/shop      label=team:a
 pod/db       ip=10.244.0.2 node=n1 port=sql:5432
 pod/web      ip=10.244.1.2 node=n2 port=http:8080
 pod/shop/cart app=web ip=10.244.1.3 node=n2 port=http:80
-pod/shop/till ip=10.244.2.3 node=n3
+pod/shop/checkout ip=10.244.2.3 node=n3
 pod/host     app=web ip=192.0.2.1 node=n2 .spec.hostNetwork=true
-pod/ended    app=web ip=10.244.1.9 node=n2 phase=Succeeded
-pod/begins   app=db node=n1
+pod/succeeded    app=web ip=10.244.1.9 node=n2 phase=Succeeded
+pod/creating   app=db node=n1
 "#;
 
-/// What a node hears while there is this policy for `db`, a line for each sheet.
-fn told(spec: &str, node: &str) -> Vec<String> {
+/// Returns a node's chunks, one line each, when `db` has a policy with this spec.
+fn describe_chunks(spec: &str, node: &str) -> Vec<String> {
     let selector = r#""podSelector":{"matchLabels":{"app":"db"}}"#;
-    let world = fixture::parse(&format!("{CLUSTER}netpol/db .spec={{{selector},{spec}}}"));
-    let sheets = Roster::of(world.view()).picture().sheets_for(node);
-    let words = |sheet: &Bytes| match serde_json::from_slice(sheet).unwrap() {
-        Sheet::Subjects(all) => {
-            let word = |(uid, it): (&String, &Subject)| format!("{uid}({})", it.policies.join(" "));
-            all.iter().map(word).collect::<Vec<_>>().join(" ")
+    let cluster = fixture::parse(&format!("{CLUSTER}netpol/db .spec={{{selector},{spec}}}"));
+    let chunks = PolicyResolver::from_cache(cluster.cache()).snapshot().chunks_for(node);
+    let describe = |chunk: &Bytes| match serde_json::from_slice(chunk).unwrap() {
+        PolicyChunk::Subjects(subjects) => {
+            let label =
+                |(uid, it): (&String, &PolicySubject)| format!("{uid}({})", it.policies.join(" "));
+            subjects.iter().map(label).collect::<Vec<_>>().join(" ")
         }
-        Sheet::Policy(it) => it.title(),
-        Sheet::Peers { addresses, .. } => joined(&addresses),
-        Sheet::Sockets { sockets, .. } => joined(&sockets),
+        PolicyChunk::Policy(it) => it.qualified_name(),
+        PolicyChunk::Peers { addresses, .. } => joined(&addresses),
+        PolicyChunk::Sockets { sockets, .. } => joined(&sockets),
     };
-    sheets.values().map(words).collect()
+    chunks.values().map(describe).collect()
 }
 
-fn joined<T: ToString>(all: &BTreeSet<T>) -> String {
-    all.iter().map(T::to_string).collect::<Vec<_>>().join(" ")
+fn joined<T: ToString>(items: &BTreeSet<T>) -> String {
+    items.iter().map(T::to_string).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn a_node_hears_of_policies_for_its_own_pods_and_of_the_addresses_that_they_name() {
+fn node_gets_only_its_policies_and_their_peers() {
     let web = r#""podSelector":{"matchLabels":{"app":"web"}}"#;
     let team = r#""namespaceSelector":{"matchLabels":{"team":"a"}}"#;
-    let subjects = "uid-pod-begins(default/db) uid-pod-db(default/db)";
+    let subjects = "uid-pod-creating(default/db) uid-pod-db(default/db)";
     for (peer, addresses) in [
         (web.to_owned(), vec!["10.244.1.2"]),
         (r#""podSelector":{}"#.to_owned(), vec!["10.244.0.2", "10.244.1.2"]),
@@ -55,55 +56,89 @@ fn a_node_hears_of_policies_for_its_own_pods_and_of_the_addresses_that_they_name
     ] {
         let spec = format!(r#""ingress":[{{"from":[{{{peer}}}]}}]"#);
         let expected = [&addresses[..], &["default/db", subjects]].concat();
-        assert_eq!(told(&spec, "n1"), expected, "{peer}");
-        assert_eq!(told(&spec, "n2"), ["uid-pod-cart() uid-pod-web()"], "{peer}");
+        assert_eq!(describe_chunks(&spec, "n1"), expected, "{peer}");
+        assert_eq!(describe_chunks(&spec, "n2"), ["uid-pod-cart() uid-pod-web()"], "{peer}");
     }
 }
 
 #[test]
-fn a_port_by_name_is_told_as_every_pod_has_it() {
-    let out = r#""egress":[{"ports":[{"port":"http","protocol":"TCP"}]}]"#;
-    let all = told(out, "n1");
-    assert_eq!(all[0], "10.244.1.2:8080 10.244.1.3:80");
-    assert_eq!(all.len(), 3);
-    let own = r#""ingress":[{"ports":[{"port":"sql","protocol":"TCP"}]}]"#;
-    assert_eq!(told(own, "n1").len(), 2, "a subject's own ports are with the subject");
+fn named_egress_port_resolves_per_pod() {
+    let egress = r#""egress":[{"ports":[{"port":"http","protocol":"TCP"}]}]"#;
+    let chunks = describe_chunks(egress, "n1");
+    assert_eq!(chunks[0], "10.244.1.2:8080 10.244.1.3:80");
+    assert_eq!(chunks.len(), 3);
+    let ingress = r#""ingress":[{"ports":[{"port":"sql","protocol":"TCP"}]}]"#;
+    assert_eq!(
+        describe_chunks(ingress, "n1").len(),
+        2,
+        "named ingress ports are sent with the pod itself and need no extra chunk"
+    );
 }
 
 #[test]
-fn a_pod_of_both_families_is_told_with_both_in_sheets_of_one_family() {
+fn dual_stack_pod_gets_one_chunk_per_family() {
     let pod =
         r#"pod/web node=n2 port=http:80 .status.podIPs=[{"ip":"10.244.1.2"},{"ip":"fd00::2"}]"#;
     let rules =
         r#""egress":[{"to":[{"podSelector":{}}]},{"ports":[{"port":"http","protocol":"TCP"}]}]"#;
-    let world = fixture::parse(&format!(
+    let cluster = fixture::parse(&format!(
         "ns/default\n{pod}\nnetpol/all .spec={{\"podSelector\":{{}},{rules}}}"
     ));
-    let sheets = Roster::of(world.view()).picture().sheets_for("n2");
-    let all: String = sheets.values().map(|it| String::from_utf8_lossy(it)).collect();
-    for alone in ["10.244.1.2", "fd00::2", "10.244.1.2:80", "[fd00::2]:80"] {
-        assert!(all.contains(&format!(r#"["{alone}"]"#)), "{alone}: {all}");
+    let chunks = PolicyResolver::from_cache(cluster.cache()).snapshot().chunks_for("n2");
+    let json: String = chunks.values().map(|it| String::from_utf8_lossy(it)).collect();
+    for address in ["10.244.1.2", "fd00::2", "10.244.1.2:80", "[fd00::2]:80"] {
+        assert!(json.contains(&format!(r#"["{address}"]"#)), "{address}: {json}");
     }
 }
 
 #[test]
-fn without_a_policy_nodes_are_told_nothing() {
-    let world = fixture::parse(CLUSTER);
-    assert_eq!(Roster::of(world.view()).picture().sheets_for("n1"), Sheets::new());
+fn cluster_dns_is_selected_like_kube_system_pod() {
+    let system = r#""namespaceSelector":{"matchLabels":{"team":"system"}}"#;
+    let app = |name: &str| format!(r#""podSelector":{{"matchLabels":{{"k8s-app":"{name}"}}}}"#);
+    let chunks = |policy: &str| {
+        let cluster =
+            fixture::parse(&format!("{CLUSTER}ns/kube-system label=team:system\n{policy}"));
+        let chunks = PolicyResolver::from_cache(cluster.cache()).snapshot().chunks_for("n1");
+        chunks.values().map(|it| String::from_utf8_lossy(it)).collect::<String>()
+    };
+    for (rule, is_member) in [
+        (format!(r#""to":[{{{system}}}]"#), true),
+        (format!(r#""to":[{{{system},{}}}]"#, app("kube-dns")), true),
+        (format!(r#""to":[{{{system},{}}}]"#, app("other")), false),
+        (format!(r#""to":[{{{}}}]"#, app("kube-dns")), false),
+        (r#""ports":[{"port":"dns","protocol":"UDP"}]"#.to_owned(), true),
+        (r#""ports":[{"port":"dns","protocol":"TCP"}]"#.to_owned(), false),
+    ] {
+        let json =
+            chunks(&format!(r#"netpol/egress .spec={{"podSelector":{{}},"egress":[{{{rule}}}]}}"#));
+        assert_eq!(json.contains(r#"["0.0.0.0"#), is_member, "{rule}: {json}");
+    }
+    let json = chunks(r#"netpol/kube-system/deny-all .spec={"podSelector":{}}"#);
+    assert!(json.contains(r#""cluster-dns":{"policies":["kube-system/deny-all"]"#), "{json}");
+    assert!(json.contains(r#""name":"deny-all""#), "every node gets the policy: {json}");
 }
 
 #[test]
-fn a_picture_that_follows_changes_is_what_a_look_at_everything_gives() {
-    let of = |pods: &str, peer: &str| {
+fn sends_nothing_without_policies() {
+    let cluster = fixture::parse(CLUSTER);
+    assert_eq!(
+        PolicyResolver::from_cache(cluster.cache()).snapshot().chunks_for("n1"),
+        EncodedChunks::new()
+    );
+}
+
+#[test]
+fn incremental_snapshot_equals_full_recompute() {
+    let policy_spec = |pods: &str, peer: &str| {
         format!(r#".spec={{"podSelector":{pods},"ingress":[{{"from":[{{{peer}}}]}}]}}"#)
     };
     let web = r#"{"matchLabels":{"app":"web"}}"#;
     let team = r#""namespaceSelector":{"matchLabels":{"team":"a"}}"#;
-    let mut world = fixture::parse(CLUSTER);
-    let mut roster = Roster::of(world.view());
+    let mut cluster = fixture::parse(CLUSTER);
+    let mut resolver = PolicyResolver::from_cache(cluster.cache());
     for line in [
-        format!("netpol/web {}", of(web, &format!(r#""podSelector":{web}"#))),
-        format!("netpol/all {}", of("{}", team)),
+        format!("netpol/web {}", policy_spec(web, &format!(r#""podSelector":{web}"#))),
+        format!("netpol/all {}", policy_spec("{}", team)),
         "pod/more app=web node=n3".to_owned(),
         r#"pod/more app=web node=n3 .status.podIPs=[{"ip":"10.244.2.4"},{"ip":"fd00::4"}]"#
             .to_owned(),
@@ -113,41 +148,50 @@ fn a_picture_that_follows_changes_is_what_a_look_at_everything_gives() {
         "ns/shop label=team:b".to_owned(),
         "ns/default label=team:a".to_owned(),
         "pod/web app=web ip=10.244.1.2 node=n2 phase=Failed".to_owned(),
-        r#"netpol/out .spec={"podSelector":{},"egress":[{"ports":[{"port":"http"}]}]}"#.to_owned(),
-        format!("netpol/web {}", of("{}", r#""podSelector":{}"#)),
+        r#"netpol/egress .spec={"podSelector":{},"egress":[{"ports":[{"port":"http"}]}]}"#
+            .to_owned(),
+        format!("netpol/web {}", policy_spec("{}", r#""podSelector":{}"#)),
+        "ns/kube-system label=team:a".to_owned(),
+        format!("netpol/kube-system/dns {}", policy_spec("{}", team)),
+        "ns/kube-system label=team:b".to_owned(),
+        "- netpol/kube-system/dns".to_owned(),
         "- netpol/all".to_owned(),
         "- pod/db".to_owned(),
-        "- netpol/out".to_owned(),
+        "- netpol/egress".to_owned(),
         "- netpol/web".to_owned(),
     ] {
-        let changed = match line.strip_prefix("- ") {
-            Some(gone) => world.delete(&fixture::key_of(gone)),
-            None => world.line(&line),
+        let change = match line.strip_prefix("- ") {
+            Some(deleted) => cluster.delete(&fixture::key_of(deleted)),
+            None => cluster.apply_line(&line),
         };
-        roster.follow(&[changed], world.view());
-        assert_eq!(roster.picture(), Roster::of(world.view()).picture(), "{line}");
+        resolver.apply_changes(&[change], cluster.cache());
+        assert_eq!(
+            resolver.snapshot(),
+            PolicyResolver::from_cache(cluster.cache()).snapshot(),
+            "{line}"
+        );
     }
 }
 
 #[test]
-fn a_pod_elsewhere_that_nobody_names_is_no_news_for_a_node() {
+fn unreferenced_pod_on_other_node_changes_nothing() {
     let policy = r#"netpol/db .spec={"podSelector":{"matchLabels":{"app":"db"}},"ingress":[{"from":[{"podSelector":{"matchLabels":{"app":"web"}}}]}]}"#;
-    let mut world = fixture::parse(&format!("{CLUSTER}{policy}"));
-    let mut roster = Roster::of(world.view());
+    let mut cluster = fixture::parse(&format!("{CLUSTER}{policy}"));
+    let mut resolver = PolicyResolver::from_cache(cluster.cache());
     for (line, expected) in [
         ("pod/other ip=10.244.1.7 node=n2", [true, false]),
         ("pod/web-2 app=web ip=10.244.1.8 node=n2", [false, false]),
-        ("pod/own node=n1", [false, true]),
+        ("pod/local node=n1", [false, true]),
     ] {
-        let before = roster.picture().clone();
-        roster.follow(&[world.line(line)], world.view());
-        let is_same = ["n1", "n2"].map(|it| before.is_same_for(roster.picture(), it));
+        let before = resolver.snapshot().clone();
+        resolver.apply_changes(&[cluster.apply_line(line)], cluster.cache());
+        let is_same = ["n1", "n2"].map(|it| before.is_same_for(resolver.snapshot(), it));
         assert_eq!(is_same, expected, "{line}");
     }
 }
 
 #[test]
-fn only_what_may_change_an_answer_is_looked_at() {
+fn only_relevant_changes_affect_policies() {
     for (line, expected) in [
         ("pod/db ip=10.244.0.2 node=n1 ready=5", false),
         ("pod/db ip=10.244.0.3 node=n1", true),
@@ -159,6 +203,6 @@ fn only_what_may_change_an_answer_is_looked_at() {
         ("netpol/db", true),
         ("svc/db", false),
     ] {
-        assert_eq!(matters(&fixture::parse(CLUSTER).line(line)), expected, "{line}");
+        assert_eq!(affects_policies(&fixture::parse(CLUSTER).apply_line(line)), expected, "{line}");
     }
 }

@@ -1,91 +1,95 @@
-//! One bounded queue of notes for a host's leader actors, and the task that writes them as Events, one after the other.
+//! A bounded queue of events from the controllers and the scheduler, and the task that writes them as Kubernetes Events
+//! one at a time.
 //!
-//! Saying something never waits: when the queue is full the note is dropped and counted. How a write reaches the API is
-//! given by who starts it, because this crate does not know the API.
+//! Recording never blocks: if the queue is full, the event is dropped and counted. The caller supplies the function
+//! that sends a write, because this crate does not depend on the API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kactor_runtime::env::{BoxFuture, Env, Lane};
+use kactor_runtime::env::{BoxFuture, Env, Executor};
 use tokio::sync::mpsc;
 
-use super::{EventLog, EventWrite, Note, Regarding, Severity};
-use crate::feed::SharedView;
+use super::{EventCorrelator, EventSeverity, EventWrite, InvolvedObject, ObjectEvent};
+use crate::reflector::SharedCache;
 
 const QUEUE_LEN_MAX: usize = 1024;
 
-/// What became of a write.
+/// The result of an Event write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Written {
-    Yes,
-    /// The Event to count up is not there any more.
-    Gone,
-    Refused,
+pub enum EventWriteResult {
+    Written,
+    /// The Event to increment no longer exists.
+    NotFound,
+    Rejected,
 }
 
-/// Sends one write to the API as this reporter.
-pub type Write = Arc<dyn Fn(Arc<str>, EventWrite) -> BoxFuture<Written> + Send + Sync>;
+/// Sends one write to the API on behalf of the given reporting controller.
+pub type EventWriteFn =
+    Arc<dyn Fn(Arc<str>, EventWrite) -> BoxFuture<EventWriteResult> + Send + Sync>;
 
-struct Said {
+struct QueuedEvent {
     reporter: Arc<str>,
-    note: Note,
-    regarding: Regarding,
+    event: ObjectEvent,
+    regarding: InvolvedObject,
 }
 
-/// A clone speaks into the same queue.
+/// Records Kubernetes Events. Clones share the queue.
 #[derive(Clone)]
 pub struct EventWriter {
-    view: SharedView,
-    queue: mpsc::Sender<Said>,
+    cache: SharedCache,
+    queue: mpsc::Sender<QueuedEvent>,
     n_dropped: Arc<AtomicU64>,
 }
 
 impl EventWriter {
-    /// Its task ends with the last clone.
-    pub fn start(env: &Env, view: SharedView, write: Write) -> Self {
-        let (queue, said) = mpsc::channel(QUEUE_LEN_MAX);
-        env.spawn(Lane::Api, write_all(env.clone(), said, write));
-        Self { view, queue, n_dropped: Arc::default() }
+    /// Spawns the writer task, which exits when the last clone is dropped.
+    pub fn start(env: &Env, cache: SharedCache, write: EventWriteFn) -> Self {
+        let (queue, receiver) = mpsc::channel(QUEUE_LEN_MAX);
+        env.spawn(Executor::Api, write_events(env.clone(), receiver, write));
+        Self { cache, queue, n_dropped: Arc::default() }
     }
 
-    /// Becomes an Event soon, unless it is a trace, or about nothing that exists.
-    pub fn say(&self, reporter: &Arc<str>, note: &Note) {
-        if note.severity == Severity::Trace {
+    /// Queues the event, unless its severity is `Trace` or its object does not exist.
+    pub fn record(&self, reporter: &Arc<str>, event: &ObjectEvent) {
+        if event.severity == EventSeverity::Trace {
             return;
         }
-        let Some(meta) = self.view.snapshot().meta(&note.about).cloned() else { return };
-        let regarding = Regarding {
+        let Some(meta) = self.cache.snapshot().meta(&event.object).cloned() else { return };
+        let regarding = InvolvedObject {
             api_version: meta.api_version.clone(),
             kind: meta.kind.clone(),
             uid: meta.uid.clone(),
             resource_version: meta.revision.to_string(),
         };
-        let said = Said { reporter: reporter.clone(), note: note.clone(), regarding };
-        if self.queue.try_send(said).is_err() {
+        let queued = QueuedEvent { reporter: reporter.clone(), event: event.clone(), regarding };
+        if self.queue.try_send(queued).is_err() {
             self.n_dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Notes that found no room.
+    /// The number of events dropped because the queue was full.
     pub fn n_dropped(&self) -> u64 {
         self.n_dropped.load(Ordering::Relaxed)
     }
 }
 
-async fn write_all(env: Env, mut said: mpsc::Receiver<Said>, write: Write) {
-    let mut log = EventLog::default();
-    while let Some(Said { reporter, note, regarding }) = said.recv().await {
-        let Some(event) = log.record(&reporter, &note, &regarding, env.wall()) else { continue };
-        let key = match &event {
-            EventWrite::Create { key, .. } | EventWrite::CountUp { key, .. } => key.clone(),
+async fn write_events(env: Env, mut receiver: mpsc::Receiver<QueuedEvent>, write: EventWriteFn) {
+    let mut correlator = EventCorrelator::default();
+    while let Some(QueuedEvent { reporter, event, regarding }) = receiver.recv().await {
+        let Some(event_write) = correlator.record(&reporter, &event, &regarding, env.wall()) else {
+            continue;
         };
-        match write(reporter.clone(), event).await {
-            Written::Yes => {}
-            Written::Refused => log.lost(&key),
-            Written::Gone => {
-                log.lost(&key);
-                if let Some(anew) = log.record(&reporter, &note, &regarding, env.wall()) {
-                    write(reporter, anew).await;
+        let key = match &event_write {
+            EventWrite::Create { key, .. } | EventWrite::Increment { key, .. } => key.clone(),
+        };
+        match write(reporter.clone(), event_write).await {
+            EventWriteResult::Written => {}
+            EventWriteResult::Rejected => correlator.forget_event(&key),
+            EventWriteResult::NotFound => {
+                correlator.forget_event(&key);
+                if let Some(retry) = correlator.record(&reporter, &event, &regarding, env.wall()) {
+                    write(reporter, retry).await;
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! What the agent shows of itself to `kactor inspect`.
+//! The agent's state as shown by `kactor inspect`.
 
 use std::collections::BTreeMap;
 
@@ -11,32 +11,37 @@ impl Inspect for AgentActor {
     const KIND: &'static str = "NodeAgent";
 
     fn state(&self) -> Value {
-        let feeds: BTreeMap<String, Value> = self
-            .feeds
+        let watches: BTreeMap<String, Value> = self
+            .watches
             .iter()
-            .map(|(feed, it)| {
+            .map(|(watch_kind, it)| {
                 let state = json!({ "revision": it.position().map(|it| it.revision.0), "complete": it.is_complete() });
-                (format!("{feed:?}"), state)
+                (format!("{watch_kind:?}"), state)
             })
             .collect();
         let mut state = json!({
-            "node": self.host.config.node_name,
+            "node": self.deps.config.node_name,
             "session": self.session.host().map(|it| it.to_string()),
-            "driver": self.host.driver.name(),
+            // The container runtime.
+            "driver": self.deps.driver.name(),
             "registered": self.registered,
-            "unregistered": self.unregistered,
-            "not_ready": self.health.not_ready,
+            // Why the Node could not be registered.
+            "unregistered": self.registration_error,
+            "not_ready": self.node_state.not_ready_reason,
             "pods": self.pods.values().map(|it| format!("{}/{}", it.key.0, it.key.1)).collect::<Vec<_>>(),
-            "waiting_for_their_name": self.queued.len(),
-            "feeds": feeds,
+            // Pods that wait for an older pod with the same name to be removed.
+            "waiting_for_their_name": self.waiting_for_name.len(),
+            // The state of each watch.
+            "feeds": watches,
         });
-        if crate::processors::rules(&self.host).is_some() {
-            let given = self.host.processors.given().into_iter();
-            let named = given.filter_map(|(uid, own)| {
+        if self.deps.kubelet_config.static_cpu_policy().is_some() {
+            let assignments = self.deps.cpu_manager.assignments().into_iter();
+            let by_pod_name = assignments.filter_map(|(uid, cpus)| {
                 let (namespace, name) = &self.pods.get(&uid)?.key;
-                Some((format!("{namespace}/{name}"), json!(own)))
+                Some((format!("{namespace}/{name}"), json!(cpus)))
             });
-            state["own_cpus"] = named.collect();
+            // The exclusive CPUs of each pod.
+            state["own_cpus"] = by_pod_name.collect();
         }
         state
     }

@@ -1,69 +1,71 @@
-//! What a node has of pods that are not its own any more.
+//! Cleans up after pods that are no longer on this node.
 
 use std::collections::BTreeSet;
 
 use futures::future::join;
-use kactor_drivers::spec::SandboxId;
+use kactor_protocol::ErrorChain;
 use kactor_protocol::node::ObjectChange;
 use kactor_runtime::prelude::*;
 
-use super::notify_gone::NotifyGone;
-use super::{AgentActor, network_look};
-use crate::perform::{Host, take_back_left};
-use crate::pod_logs::PodLogs;
-use crate::storage_news;
+use super::notify_deleted::NotifyDeleted;
+use super::{AgentActor, network_status};
+use crate::dependencies::AgentDependencies;
+use crate::pod_actions::{ActionError, detach_and_remove_sandbox};
+use crate::resources::devices::release_orphaned_devices;
+use crate::volumes::csi_node_info;
 
 impl AgentActor {
-    /// What the driver runs and no actor has ends: its pod was deleted, or was over, while we were away.
-    pub(super) fn remove_orphans(&mut self, named: BTreeSet<String>, ctx: &mut Context<Self>) {
-        self.objects.retain(|uid, _| named.contains(uid));
-        for (uid, running) in &self.pods {
-            if !named.contains(uid) {
+    /// Removes sandboxes that have no pod actor: their pods were deleted or terminated while the agent was down.
+    pub(super) fn remove_orphans(&mut self, listed: BTreeSet<String>, ctx: &mut Context<Self>) {
+        self.pod_objects.retain(|uid, _| listed.contains(uid));
+        for (uid, entry) in &self.pods {
+            if !listed.contains(uid) {
                 let change = ObjectChange {
-                    namespace: running.key.0.clone(),
-                    name: running.key.1.clone(),
+                    namespace: entry.key.0.clone(),
+                    name: entry.key.1.clone(),
                     uid: uid.as_str().into(),
                     revision: Default::default(),
                     object: None,
                 };
-                ctx.notify_gone(change);
+                ctx.notify_deleted(change);
             }
         }
-        let host = self.host.clone();
+        let deps = self.deps.clone();
         let live: BTreeSet<String> =
-            self.pods.keys().chain(self.doubts.pods.keys()).cloned().collect();
-        let left = storage_news::left(&host, &live);
-        let equipped = take_back_left(&host, &live);
-        let logs = PodLogs::of(&host);
-        let loose = network_look::loose(&host, &live);
+            self.pods.keys().chain(self.pending_admission.pods.keys()).cloned().collect();
+        let orphaned_volumes = csi_node_info::orphaned_pods(&deps.volume_context(), &live);
+        let release_devices = release_orphaned_devices(&deps.device_context(), &live);
+        let logs = deps.logs();
+        let leaked = network_status::leaked_attachments(&deps, &live);
         let sweep = async move {
-            // Both at once: a pod that comes while old logs are removed is none of `live`.
-            let known = live.iter().cloned().chain(named).collect();
-            let (here, ()) = join(host.driver.list(), logs.forget_all_but(known)).await;
-            // Of a pod that is over nothing but its logs is kept.
-            for sandbox in here.unwrap_or_default() {
+            // List the sandboxes concurrently with the log cleanup, not after it. A pod that arrives during the cleanup
+            // is not in `live`, so its sandbox would be taken for an orphan.
+            let known_pods = live.iter().cloned().chain(listed).collect();
+            let (sandboxes, ()) =
+                join(deps.driver.list(), logs.remove_all_except(known_pods)).await;
+            // Only the logs of a terminated pod are kept.
+            for sandbox in sandboxes.unwrap_or_default() {
                 let uid = sandbox.spec.id.0.clone();
                 if !live.contains(&uid)
-                    && let Err(why) = remove_everything(&host, &uid).await
+                    && let Err(error) = remove_orphan(&deps, &uid).await
                 {
                     tracing::warn!(
-                        uid,
-                        why,
-                        "an orphaned pod could not be removed; tried again at the next start"
-                    );
+                                            uid,
+                    error = %ErrorChain(&error),
+                                            "failed to remove orphaned pod; will retry on the next start"
+                                        );
                 }
             }
-            storage_news::take_back(&host, left).await;
-            network_look::take_back(&host, loose).await;
-            equipped.await;
+            csi_node_info::unmount_orphans(&deps.volume_context(), orphaned_volumes).await;
+            network_status::detach_leaked(&deps, leaked).await;
+            release_devices.await;
         };
         ctx.spawn(sweep.into_actor(self));
-        self.follow_manifests(ctx);
+        self.start_static_pod_sync(ctx);
     }
 }
 
-async fn remove_everything(host: &Host, uid: &str) -> Result<(), String> {
-    host.plumbing.detach(uid).await.map_err(|it| it.to_string())?;
-    host.driver.remove_sandbox(&SandboxId(uid.to_owned())).await.map_err(|it| it.to_string())?;
-    host.volumes.unmount(uid).await.map_err(|it| it.to_string())
+async fn remove_orphan(deps: &AgentDependencies, uid: &str) -> Result<(), ActionError> {
+    detach_and_remove_sandbox(deps, uid).await?;
+    Ok(deps.volumes.unmount(uid).await?)
 }

@@ -1,127 +1,168 @@
-//! The agent and its pods' actors at work, with pods that pretend and a control plane that notes what it is told.
+//! Tests of the agent and pod actors, with simulated pods and a fake control plane that records requests.
 
 use std::sync::Mutex;
 
 use async_trait::async_trait;
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::{ContainerState, Driver, SandboxId};
-use kactor_protocol::node::{Begin, FeedPosition};
+use kactor_pod::downward::NodeValues;
+use kactor_ports::{ControlPlaneClient, TerminationCounts};
+use kactor_protocol::node::{BatchKind, WatchPosition};
 use kactor_protocol::{HostId, Incarnation, Revision};
-use kactor_runtime::Delivery;
+use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::{self, Env};
 
 use super::*;
-use crate::care::Care;
-use crate::downward::NodeFacts;
-use crate::perform::NodeConfig;
-use crate::ports::ControlPlane;
-use crate::start::{AGENT, NodeParts};
+use crate::kubelet_config::KubeletConfig;
+use crate::node::node_config::NodeConfig;
+use crate::start::{AGENT, NodeBackends};
 
-mod doubts;
-mod going_down;
-mod own_cpus;
-mod own_status;
-mod rounds;
+mod cpu_manager;
+mod node_shutdown;
+mod node_status;
+mod pending_admission;
+mod restart_all;
+mod terminations;
 
-/// Takes every write, and keeps it: the name of its object, or its resource where it has none yet. Writes wait while a test holds the lock.
-/// Whoever asks for the node gets the last field.
+/// Accepts and records every write. `writes` holds each body under the object's name, or under its resource if it has
+/// no name yet. Requests block while a test holds the write lock of `request_gate`. A GET of the node returns
+/// `node_object`.
 #[derive(Default)]
-struct Notes(Mutex<Vec<(String, Value)>>, tokio::sync::RwLock<()>, Mutex<Value>);
+struct FakeControlPlane {
+    writes: Mutex<Vec<(String, Value)>>,
+    request_gate: tokio::sync::RwLock<()>,
+    node_object: Mutex<Value>,
+}
 
 #[async_trait]
-impl ControlPlane for Notes {
-    async fn call(&self, call: CallApi) -> Result<ApiReply, Unanswered> {
-        let _turn = self.1.read().await;
+impl ControlPlaneClient for FakeControlPlane {
+    async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
+        let _guard = self.request_gate.read().await;
         if call.verb == ApiVerb::Get && call.target.resource == "nodes" {
-            return Ok(ApiReply { code: 200, body: self.2.lock().unwrap().to_string().into() });
+            return Ok(ApiReply {
+                code: 200,
+                body: self.node_object.lock().unwrap().to_string().into(),
+            });
         }
         let body = serde_json::from_slice(&call.body).unwrap_or_default();
-        self.0.lock().unwrap().push((call.target.name.unwrap_or(call.target.resource), body));
+        self.writes.lock().unwrap().push((call.target.name.unwrap_or(call.target.resource), body));
         Ok(ApiReply { code: 200, body: Bytes::new() })
     }
 }
 
 #[async_trait]
-impl Session for Notes {
-    async fn follow(&self, _: Follow) -> Result<Following, Unanswered> {
-        Ok(Following::Anew)
+impl SessionClient for FakeControlPlane {
+    async fn start_watch(&self, _: StartNodeWatch) -> Result<StartNodeWatchReply, NoResponseError> {
+        Ok(StartNodeWatchReply::Relist)
     }
 
     fn host(&self) -> Option<HostId> {
         None
     }
 
-    async fn beat(&self, _: Heartbeat) {}
+    async fn send_heartbeat(&self, _: Heartbeat) {}
 }
 
-/// One life of the node `n`.
-struct Node {
+/// A running agent for the node named `n`.
+struct TestNode {
     env: Env,
     system: ActorSystem,
     agent: ActorRef<AgentActor>,
-    driver: Arc<HollowDriver>,
-    notes: Arc<Notes>,
+    runtime: Arc<HollowDriver>,
+    api: Arc<FakeControlPlane>,
+    terminations: Arc<TerminationCounts>,
     revision: u64,
 }
 
-/// Runs a test on a machine with a driver of its own.
-fn with_driver(test: impl AsyncFnOnce(Env, Arc<HollowDriver>)) {
-    let machine = env::Machine::start();
-    let driver = Arc::new(HollowDriver::new(machine.env().clone()));
-    driver.set_pod_cidr("10.9.8.0/24").unwrap();
-    machine.block_on(test(machine.env().clone(), driver)).unwrap();
+/// Runs a test with its own `Env` and a hollow container runtime.
+fn with_hollow_runtime(test: impl AsyncFnOnce(Env, Arc<HollowDriver>)) {
+    let host_runtime = env::HostRuntime::start();
+    let runtime = Arc::new(HollowDriver::new(host_runtime.env().clone()));
+    runtime.set_pod_cidr("10.9.8.0/24").unwrap();
+    host_runtime.block_on(test(host_runtime.env().clone(), runtime)).unwrap();
 }
 
-/// A pod of one container `main`, with more fields of that and of its spec.
+/// Builds a pod with one container, `main`, from extra container and spec fields.
 fn pod(name: &str, mut container: Value, mut spec: Value) -> Value {
     (container["name"], container["image"]) = (json!("main"), json!("i"));
     spec["containers"] = json!([container]);
     json!({ "metadata": { "namespace": "d", "name": name, "uid": name }, "spec": spec })
 }
 
-impl Node {
-    /// It has these pods from the beginning.
-    async fn start(env: &Env, driver: &Arc<HollowDriver>, care: Care, pods: &[Value]) -> Self {
-        let mut node = Self::unfed(env, driver, care);
-        let own = json!({ "metadata": { "name": "n", "uid": "n" }, "spec": { "podCIDR": "10.9.8.0/24" } });
-        for (feed, objects) in [(Feed::Nodes, &[own][..]), (Feed::Pods, pods)] {
-            node.feed(feed, Begin::Anew, objects).await;
-            node.feed(feed, Begin::Complete, &[]).await;
+impl TestNode {
+    /// Starts a node whose initial pod list is `pods`.
+    async fn start(
+        env: &Env,
+        runtime: &Arc<HollowDriver>,
+        kubelet_config: KubeletConfig,
+        pods: &[Value],
+    ) -> Self {
+        let mut node = Self::start_unsynced(env, runtime, kubelet_config);
+        let node_object = json!({ "metadata": { "name": "n", "uid": "n" }, "spec": { "podCIDR": "10.9.8.0/24" } });
+        for (watch_kind, objects) in
+            [(NodeWatchKind::Nodes, &[node_object][..]), (NodeWatchKind::Pods, pods)]
+        {
+            node.send_watch_batch(watch_kind, BatchKind::Relist, objects).await;
+            node.send_watch_batch(watch_kind, BatchKind::Complete, &[]).await;
         }
         node
     }
 
-    /// It has heard of nothing yet.
-    fn unfed(env: &Env, driver: &Arc<HollowDriver>, care: Care) -> Self {
+    /// Starts a node that has not received any watch batch yet.
+    fn start_unsynced(
+        env: &Env,
+        runtime: &Arc<HollowDriver>,
+        kubelet_config: KubeletConfig,
+    ) -> Self {
         let name = HostId::new("n").unwrap();
-        let system = ActorSystem::new(env.clone(), name, Incarnation(1), Delivery::Moved);
-        let facts = NodeFacts {
+        let system = ActorSystem::new(env.clone(), name, Incarnation(1), LocalDelivery::ByValue);
+        let node_values = NodeValues {
             allocatable_cpu_milli: 64_000,
             allocatable_memory_bytes: 1 << 40,
-            ..NodeFacts::default()
+            ..NodeValues::default()
         };
         let config = NodeConfig {
             node_name: "n".to_owned(),
-            domain: "cluster.local".to_owned(),
-            pod_logs: "/nonexistent/logs".into(),
+            cluster_domain: "cluster.local".to_owned(),
+            pod_logs_dir: "/nonexistent/logs".into(),
             host_resolver: Default::default(),
-            facts,
+            node_values,
             memory_bytes: 1 << 40,
         };
-        let (parts, notes) = (NodeParts::pretending(driver.clone()), Arc::new(Notes::default()));
-        let host = Host { care: Arc::new(care), ..parts.host(env, notes.clone(), config) };
-        let (own, session) = ((system.clone(), AGENT.to_owned()), notes.clone());
-        let machine = Arc::new(Machine { cpus: 12, ..Machine::default() });
-        let make = move || {
-            let network = parts.network.clone();
-            AgentActor::new(host.clone(), own.clone(), session.clone(), network, machine.clone())
+        let (backends, api) = (
+            NodeBackends::with_hollow_driver(runtime.clone()),
+            Arc::new(FakeControlPlane::default()),
+        );
+        let deps = AgentDependencies {
+            kubelet_config: Arc::new(kubelet_config),
+            ..backends.agent_dependencies(env, api.clone(), config)
         };
-        let agent = system.start(Child::new(AGENT, Lane::Node).mailbox(64), make).unwrap();
-        let (env, driver) = (env.clone(), driver.clone());
-        Self { env, system, agent, driver, notes, revision: 0 }
+        let terminations = deps.termination_counts.clone();
+        let (identity, session) = ((system.clone(), AGENT.to_owned()), api.clone());
+        let machine_info = Arc::new(MachineInfo { cpus: 12, ..MachineInfo::default() });
+        let factory = move || {
+            let network = backends.network.clone();
+            AgentActor::new(
+                deps.clone(),
+                identity.clone(),
+                session.clone(),
+                network,
+                machine_info.clone(),
+            )
+        };
+        let agent = system
+            .start(ChildSpec::new(AGENT, Executor::Node).with_mailbox_capacity(64), factory)
+            .unwrap();
+        let (env, runtime) = (env.clone(), runtime.clone());
+        Self { env, system, agent, runtime, api, terminations, revision: 0 }
     }
 
-    async fn feed(&mut self, feed: Feed, begin: Begin, objects: &[Value]) {
+    async fn send_watch_batch(
+        &mut self,
+        watch_kind: NodeWatchKind,
+        kind: BatchKind,
+        objects: &[Value],
+    ) {
         self.revision += 1;
         let revision = Revision(self.revision);
         let change = |it: &Value| {
@@ -135,63 +176,80 @@ impl Node {
                 object,
             }
         };
-        let position = FeedPosition { incarnation: 1, revision };
-        let batch =
-            ObjectsChanged { feed, begin, position, changes: objects.iter().map(change).collect() };
+        let position = WatchPosition { restore_epoch: 1, revision };
+        let batch = ObjectsChanged {
+            watch: watch_kind,
+            kind,
+            position,
+            changes: objects.iter().map(change).collect(),
+        };
         self.agent.ask(batch, self.system.deadline(Duration::from_secs(60))).await.unwrap();
     }
 
-    async fn give(&mut self, pod: &Value) {
-        self.feed(Feed::Pods, Begin::Continue, std::slice::from_ref(pod)).await;
+    async fn send_pod(&mut self, pod: &Value) {
+        self.send_watch_batch(NodeWatchKind::Pods, BatchKind::Continue, std::slice::from_ref(pod))
+            .await;
     }
 
-    /// The first status of an object that is so, and its place among all that was written.
-    fn said(&self, name: &str, holds: impl Fn(&Value) -> bool) -> Option<(usize, Value)> {
-        let notes = self.notes.0.lock().unwrap();
-        let at = notes.iter().position(|(of, body)| of == name && holds(&body["status"]))?;
-        Some((at, notes[at].1["status"].clone()))
+    /// Returns the first reported status of an object that matches, and its index among all writes.
+    fn find_status(
+        &self,
+        name: &str,
+        predicate: impl Fn(&Value) -> bool,
+    ) -> Option<(usize, Value)> {
+        let writes = self.api.writes.lock().unwrap();
+        let index = writes
+            .iter()
+            .position(|(object, body)| object == name && predicate(&body["status"]))?;
+        Some((index, writes[index].1["status"].clone()))
     }
 
-    async fn until<T>(&self, what: &str, look: impl AsyncFn() -> Option<T>) -> T {
+    async fn wait_until<T>(&self, description: &str, poll: impl AsyncFn() -> Option<T>) -> T {
         for _ in 0..6000 {
-            if let Some(found) = look().await {
-                return found;
+            if let Some(value) = poll().await {
+                return value;
             }
             self.env.sleep(Duration::from_millis(10)).await;
         }
-        panic!("waited in vain for {what}: {:#?}", self.notes.0.lock().unwrap());
+        panic!("timed out waiting for {description}: {:#?}", self.api.writes.lock().unwrap());
     }
 
-    async fn reaches(&self, pod: &str, phase: &str) -> Value {
-        self.until(phase, async || self.said(pod, |it| it["phase"] == phase)).await.1
+    async fn wait_for_phase(&self, pod: &str, phase: &str) -> Value {
+        self.wait_until(phase, async || self.find_status(pod, |it| it["phase"] == phase)).await.1
     }
 
-    /// The pod's container, if it runs.
-    async fn running(&self, pod: &str) -> Option<kactor_drivers::ContainerSpec> {
-        let found = self.driver.sandbox(&SandboxId(pod.to_owned())).await.ok()?.containers.pop()?;
-        matches!(found.state, ContainerState::Running { .. }).then_some(found.spec)
+    /// Returns the pod's container if it is running.
+    async fn running_container(&self, pod: &str) -> Option<kactor_drivers::ContainerSpec> {
+        let container =
+            self.runtime.sandbox(&SandboxId(pod.to_owned())).await.ok()?.containers.pop()?;
+        matches!(container.state, ContainerState::Running { .. }).then_some(container.spec)
     }
 }
 
 fn condition(status: &Value, kind: &str) -> Value {
-    let mut all = status["conditions"].as_array().into_iter().flatten();
-    all.find(|it| it["type"] == kind).cloned().unwrap_or_default()
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    conditions.find(|it| it["type"] == kind).cloned().unwrap_or_default()
 }
 
 #[test]
-fn a_mount_that_insists_on_what_the_driver_cannot_do_keeps_its_container_waiting() {
-    with_driver(async |env, driver| {
-        let of = |name: &str, mode: &str| {
+fn unsupported_recursive_read_only_mount_keeps_container_waiting() {
+    with_hollow_runtime(async |env, runtime| {
+        let pod_with_mode = |name: &str, mode: &str| {
             let mount = json!({ "name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": mode });
             let volumes = json!({ "volumes": [{ "name": "v", "emptyDir": {} }] });
             pod(name, json!({ "volumeMounts": [mount] }), volumes)
         };
-        let pods = [of("insists", "Enabled"), of("asks", "IfPossible")];
-        let node = Node::start(&env, &driver, Care::default(), &pods).await;
-        node.reaches("asks", "Running").await;
-        let waits = |it: &Value| it["containerStatuses"][0]["state"]["waiting"].clone();
-        let is_refused = |it: &Value| waits(it)["reason"] == "CreateContainerConfigError";
-        let (_, status) = node.until("a refusal", async || node.said("insists", is_refused)).await;
-        assert!(waits(&status)["message"].as_str().unwrap().contains("recursive read-only"));
+        let pods = [
+            pod_with_mode("requires-recursive", "Enabled"),
+            pod_with_mode("prefers-recursive", "IfPossible"),
+        ];
+        let node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        node.wait_for_phase("prefers-recursive", "Running").await;
+        let waiting = |it: &Value| it["containerStatuses"][0]["state"]["waiting"].clone();
+        let is_rejected = |it: &Value| waiting(it)["reason"] == "CreateContainerConfigError";
+        let (_, status) = node
+            .wait_until("a rejection", async || node.find_status("requires-recursive", is_rejected))
+            .await;
+        assert!(waiting(&status)["message"].as_str().unwrap().contains("recursive read-only"));
     });
 }

@@ -1,30 +1,30 @@
-//! The node's word to a pod's actor that the pod makes room for others.
+//! The message that evicts a pod.
 
+use kactor_pod::termination::TerminationReason;
 use kactor_runtime::prelude::*;
 
 use super::PodActor;
-use crate::eviction::GRACE_SECONDS;
-use crate::machine::Doom;
+use crate::eviction::storage_eviction::GRACE_SECONDS;
 
-/// The pod ends, although its object stays.
+/// Terminates the pod without deleting its object.
 #[derive(Debug, Clone)]
 pub struct Evict {
-    pub doom: Doom,
-    /// What its containers get to end by themselves.
+    pub reason: TerminationReason,
+    /// The grace period for its containers.
     pub grace_seconds: u64,
 }
 
 impl Evict {
-    /// Of a pod that must not write on.
-    pub fn at_once(doom: Doom) -> Self {
-        Self { doom, grace_seconds: GRACE_SECONDS }
+    /// An eviction with the minimum grace period, for a pod that must stop writing.
+    pub fn immediate(reason: TerminationReason) -> Self {
+        Self { reason, grace_seconds: GRACE_SECONDS }
     }
 }
 
-impl Letter for Evict {
+impl ActorMessage for Evict {
     type Reply = ();
     const NAME: &'static str = "Evict";
-    const OVERLOAD: Overload = Overload::Coalesce;
+    const OVERLOAD: OverloadPolicy = OverloadPolicy::Coalesce;
 }
 
 impl Handler<Tell<Evict>> for PodActor {

@@ -1,46 +1,49 @@
-//! What a pod's actor shows of itself to `kactor inspect`.
+//! The pod actor's state as shown by `kactor inspect`.
 
 use std::collections::BTreeMap;
 
+use kactor_pod::state_machine::{AttemptState, ObservedSandbox};
 use kactor_runtime::prelude::*;
 use serde_json::{Value, json};
 
 use super::PodActor;
-use crate::machine::{Run, Sandbox};
 
 impl Inspect for PodActor {
     const KIND: &'static str = "Pod";
 
     fn state(&self) -> Value {
         let containers: BTreeMap<&String, Value> = self
-            .seen
+            .observed
             .containers
             .iter()
             .map(|(name, it)| {
-                let run = match &it.run {
-                    Run::NotStarted => "not started",
-                    Run::Running { .. } => "running",
-                    Run::Ended(_) => "ended",
+                let attempt_state = match &it.attempt {
+                    AttemptState::NotStarted => "not started",
+                    AttemptState::Running { .. } => "running",
+                    AttemptState::Terminated(_) => "ended",
                 };
-                let refused = it.refused.as_ref().map(|it| it.reason);
-                (name, json!({ "run": run, "refused": refused, "restarts": it.restarts, "ready": it.ready, "failures": it.failures }))
+                let create_failure_reason = it.create_failure.as_ref().map(|it| it.reason);
+                // `run` is the state of the latest attempt, and `failures` counts consecutive exits.
+                (name, json!({ "run": attempt_state, "refused": create_failure_reason, "restarts": it.restarts, "ready": it.ready, "failures": it.consecutive_exits }))
             })
             .collect();
-        let sandbox = match &self.seen.sandbox {
-            Sandbox::Absent => "absent".to_owned(),
-            Sandbox::Ready { addresses, .. } => format!("ready {}", addresses.join(",")),
-            Sandbox::Dead { .. } => "dead".to_owned(),
-            Sandbox::Failed { message, .. } => format!("failed: {message}"),
+        let sandbox = match &self.observed.sandbox {
+            ObservedSandbox::Absent => "absent".to_owned(),
+            ObservedSandbox::Ready { addresses, .. } => format!("ready {}", addresses.join(",")),
+            ObservedSandbox::Dead { .. } => "dead".to_owned(),
+            ObservedSandbox::Failed { message, .. } => format!("failed: {message}"),
         };
-        let busy: Vec<String> = self.seen.busy.iter().map(|it| format!("{it:?}")).collect();
+        let actions_in_flight: Vec<String> =
+            self.observed.actions_in_flight.iter().map(|it| format!("{it:?}")).collect();
         json!({
-            "uid": self.wanted.as_ref().map(|it| it.pod.metadata.uid.clone()),
-            "phase": self.published["phase"],
-            "volumes": format!("{:?}", self.seen.volumes),
+            "uid": self.desired.as_ref().map(|it| it.pod.metadata.uid.clone()),
+            "phase": self.published_status["phase"],
+            "volumes": format!("{:?}", self.observed.volumes),
             "sandbox": sandbox,
             "containers": containers,
-            "round": self.seen.round,
-            "busy": busy,
+            // The `RestartAllContainers` generation.
+            "round": self.observed.restart_generation,
+            "busy": actions_in_flight,
         })
     }
 }

@@ -1,44 +1,47 @@
-//! A pod's probes: each run of a container has its own, and what they say changes the picture.
+//! Runs a pod's probes. Each container attempt has its own probe state, and the results update the observed state.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_drivers::spec::ContainerId;
+use kactor_pod::event::PodEvent;
+use kactor_pod::observe;
+use kactor_pod::probes::{ContainerProbes, ProbeChange, ProbeKind, ProbeOutcome};
+use kactor_pod::spec::Pod;
+use kactor_pod::state_machine::{
+    AttemptState, KillRequest, LifecycleStage, is_awaiting_post_start, lifecycle_stage,
+};
+use kactor_pod::status::recovery::reported_status;
 use kactor_runtime::prelude::*;
 
 use super::PodActor;
-use crate::machine::{Course, MustRestart, Run, awaits_hook, course};
-use crate::perform::Happened;
-use crate::probes::{ProbeChange, ProbeKind, ProbeOutcome, Probes};
-use crate::recall::reported;
-use crate::spec::Pod;
-use crate::{hooks, observe};
+use crate::lifecycle::hooks;
 
 impl PodActor {
-    /// Gives each running container its probes: new ones for a new run, those of the status for one that an earlier
-    /// life of this agent has probed.
-    pub(super) fn follow_runs(&mut self, pod: &Pod) {
+    /// Creates the probe state of each running container: fresh for a new attempt, or restored from the pod's status
+    /// for one that was probed before an agent restart.
+    pub(super) fn sync_probes(&mut self, pod: &Pod) {
         let Some(sandbox) = &self.sandbox else { return self.probes.clear() };
-        let (now, wall) = (self.host.env.monotonic(), self.host.env.wall());
+        let (now, wall) = (self.deps.env.monotonic(), self.deps.env.wall());
         for container in pod.spec.all_containers() {
             let name = &container.name;
-            let state = self.seen.containers.get_mut(name);
-            let id = observe::current(sandbox, name);
+            let state = self.observed.containers.get_mut(name);
+            let id = observe::latest_attempt(sandbox, name);
             let (Some(state), Some(id)) = (state, id) else {
                 self.probes.remove(name);
                 continue;
             };
-            let Run::Running { id: external, started } = &state.run else {
+            let AttemptState::Running { id: container_id, started } = &state.attempt else {
                 self.probes.remove(name);
                 continue;
             };
-            if self.probes.get(name).is_some_and(|(of, _)| *of == id) {
+            if self.probes.get(name).is_some_and(|(probed_id, _)| *probed_id == id) {
                 continue;
             }
-            let mut probes = Probes::new(container, now, wall.since(*started));
-            if let Some(earlier) = reported(&self.published, name, external) {
-                let is = |key: &str| earlier[key] == true;
-                probes.resume(is("ready"), is("started"));
+            let mut probes = ContainerProbes::new(container, now, wall.since(*started));
+            if let Some(reported) = reported_status(&self.published_status, name, container_id) {
+                let was_reported = |key: &str| reported[key] == true;
+                probes.resume(was_reported("ready"), was_reported("started"));
             }
             (state.ready, state.startup_passed) = (probes.is_ready(), probes.startup_passed);
             self.probes.insert(name.clone(), (id, probes));
@@ -46,86 +49,90 @@ impl PodActor {
     }
 
     /// Runs the probes that are due.
-    pub(super) fn probe(&mut self, pod: &Arc<Pod>, ctx: &mut Context<Self>) {
-        let now = self.host.env.monotonic();
-        let address = hooks::address(&self.host, pod, &self.seen);
+    pub(super) fn run_due_probes(&mut self, pod: &Arc<Pod>, ctx: &mut Context<Self>) {
+        let now = self.deps.env.monotonic();
+        let address = hooks::pod_address(&self.deps.addresses, pod, &self.observed);
         let mut due = Vec::new();
-        let is_alive = course(pod, &self.seen) == Course::Alive;
-        for container in pod.spec.all_containers().filter(|it| !awaits_hook(it, &self.seen)) {
+        let is_active = lifecycle_stage(pod, &self.observed) == LifecycleStage::Active;
+        for container in
+            pod.spec.all_containers().filter(|it| !is_awaiting_post_start(it, &self.observed))
+        {
             let Some((id, probes)) = self.probes.get_mut(&container.name) else { continue };
-            // A pod that ends is not started again: only whether it still serves matters (kubelet StopLivenessAndStartup).
+            // A terminating pod is not restarted, so only readiness still matters (kubelet StopLivenessAndStartup).
             let due_now = probes.take_due(container, now).into_iter();
-            for kind in due_now.filter(|it| is_alive || *it == ProbeKind::Readiness) {
+            for kind in due_now.filter(|it| is_active || *it == ProbeKind::Readiness) {
                 due.push((container.clone(), id.clone(), kind));
             }
         }
         for (container, id, kind) in due {
-            let (host, address) = (self.host.clone(), address.clone());
+            let (deps, address) = (self.deps.clone(), address.clone());
             let name = container.name.clone();
-            let of = id.clone();
+            let probed_id = id.clone();
             let run = async move {
-                match kind.of(&container) {
+                match kind.probe_spec(&container) {
                     Some(probe) => {
                         let outcome =
-                            host.prober.probe(&id, &container, probe, address.as_deref()).await;
-                        host.probe_counts.count(&id, kind, &outcome);
+                            deps.prober.probe(&id, &container, probe, address.as_deref()).await;
+                        deps.probe_counts.count(&id, kind, &outcome);
                         outcome
                     }
                     None => ProbeOutcome::Success,
                 }
             };
             ctx.spawn(run.into_actor(self).map(move |outcome, actor, ctx| {
-                actor.probed((&name, &of), kind, &outcome, ctx);
+                actor.handle_probe_result((&name, &probed_id), kind, &outcome, ctx);
             }));
         }
     }
 
-    fn probed(
+    fn handle_probe_result(
         &mut self,
-        of: (&str, &ContainerId),
+        target: (&str, &ContainerId),
         kind: ProbeKind,
         outcome: &ProbeOutcome,
         ctx: &mut Context<Self>,
     ) {
-        let (name, id) = of;
+        let (name, id) = target;
         let Some(pod) = self.pod() else { return };
         let Some(container) = pod.spec.all_containers().find(|it| it.name == name) else { return };
         let Some((current, probes)) = self.probes.get_mut(name) else { return };
         if current != id {
-            return; // The run that was asked is over.
+            return; // The probed attempt has been replaced.
         }
         let change = probes.record(container, kind, outcome);
         let (ready, started) = (probes.is_ready(), probes.startup_passed);
-        let kind_name = kind.title();
-        let told = match outcome {
+        let kind_name = kind.display_name();
+        let event = match outcome {
             ProbeOutcome::Success => None,
-            ProbeOutcome::Warning(what) => {
-                Some(("ProbeWarning", format!("{kind_name} probe warning: {what}")))
+            ProbeOutcome::Warning(output) => {
+                Some(("ProbeWarning", format!("{kind_name} probe warning: {output}")))
             }
-            ProbeOutcome::Failure(why) => {
-                Some(("Unhealthy", format!("{kind_name} probe failed: {why}")))
+            ProbeOutcome::Failure(output) => {
+                Some(("Unhealthy", format!("{kind_name} probe failed: {output}")))
             }
         };
-        if let Some((reason, message)) = told {
+        if let Some((reason, message)) = event {
             let container = Some(name.to_owned());
-            self.tell_people(&pod, Happened { normal: false, reason, message, container }, ctx);
+            self.record_event(&pod, PodEvent { is_normal: false, reason, message, container }, ctx);
         }
         if change == ProbeChange::None {
             return;
         }
-        self.note(&pod, &format!("{} probe of {name}: {change}", kind.title()));
-        if let Some(state) = self.seen.containers.get_mut(name) {
+        self.trace_pod(&pod, &format!("{} probe of {name}: {change}", kind.display_name()));
+        if let Some(state) = self.observed.containers.get_mut(name) {
             (state.ready, state.startup_passed) = (ready, started);
             if change == ProbeChange::MustRestart {
-                let what = kind.title().to_lowercase();
-                let why = format!("Container {name} failed {what} probe, will be restarted");
-                let own = kind.of(container).and_then(|it| it.termination_grace_period_seconds);
-                let grace = own.map(Duration::from_secs);
-                state.must_restart = Some(MustRestart { why, grace });
+                let probe_name = kind.display_name().to_lowercase();
+                let reason =
+                    format!("Container {name} failed {probe_name} probe, will be restarted");
+                let probe_grace =
+                    kind.probe_spec(container).and_then(|it| it.termination_grace_period_seconds);
+                let grace = probe_grace.map(Duration::from_secs);
+                state.kill_request = Some(KillRequest { reason, grace });
             }
         }
-        if !self.is_looked_at_anew(&pod) {
-            self.decide(&pod, ctx);
+        if !self.is_syncing_new_spec(&pod) {
+            self.run_state_machine(&pod, ctx);
         }
     }
 }

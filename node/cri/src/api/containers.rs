@@ -1,10 +1,10 @@
-//! Messages about containers.
+//! CRI container messages.
 
 use std::collections::BTreeMap;
 
 use prost::Message;
 
-use super::{IdMapping, ImageSpec, NamespaceOption, Number, PodSandboxConfig};
+use super::{IdMapping, ImageSpec, Int64Value, NamespaceOption, PodSandboxConfig};
 
 #[derive(Clone, PartialEq, Message)]
 pub struct CreateContainerRequest {
@@ -38,7 +38,7 @@ pub struct ContainerConfig {
     pub labels: BTreeMap<String, String>,
     #[prost(btree_map = "string, string", tag = "10")]
     pub annotations: BTreeMap<String, String>,
-    /// Below the sandbox's `log_directory`.
+    /// Relative to the sandbox's `log_directory`.
     #[prost(string, tag = "11")]
     pub log_path: String,
     #[prost(bool, tag = "12")]
@@ -59,7 +59,7 @@ pub struct Device {
     pub container_path: String,
     #[prost(string, tag = "2")]
     pub host_path: String,
-    /// Some of `rwm`.
+    /// A subset of `rwm`.
     #[prost(string, tag = "3")]
     pub permissions: String,
 }
@@ -112,7 +112,7 @@ pub struct LinuxContainerConfig {
     pub security_context: Option<LinuxContainerSecurityContext>,
 }
 
-/// Zero is: not set.
+/// Zero means unset.
 #[derive(Clone, PartialEq, Message)]
 pub struct LinuxContainerResources {
     #[prost(int64, tag = "1")]
@@ -129,17 +129,17 @@ pub struct LinuxContainerResources {
     pub cpuset_cpus: String,
     #[prost(message, repeated, tag = "8")]
     pub hugepage_limits: Vec<HugepageLimit>,
-    /// Files of cgroup v2 with their texts.
+    /// cgroup v2 file names and their contents.
     #[prost(btree_map = "string, string", tag = "9")]
     pub unified: BTreeMap<String, String>,
-    /// Of memory and swap together.
+    /// The limit on memory plus swap.
     #[prost(int64, tag = "10")]
     pub memory_swap_limit_in_bytes: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct HugepageLimit {
-    /// As cgroups name it: `2MB`.
+    /// In cgroup notation, such as `2MB`.
     #[prost(string, tag = "1")]
     pub page_size: String,
     #[prost(uint64, tag = "2")]
@@ -157,7 +157,7 @@ pub struct LinuxContainerSecurityContext {
     #[prost(message, optional, tag = "4")]
     pub selinux_options: Option<SelinuxOption>,
     #[prost(message, optional, tag = "5")]
-    pub run_as_user: Option<Number>,
+    pub run_as_user: Option<Int64Value>,
     #[prost(string, tag = "6")]
     pub run_as_username: String,
     #[prost(bool, tag = "7")]
@@ -167,7 +167,7 @@ pub struct LinuxContainerSecurityContext {
     #[prost(bool, tag = "11")]
     pub no_new_privs: bool,
     #[prost(message, optional, tag = "12")]
-    pub run_as_group: Option<Number>,
+    pub run_as_group: Option<Int64Value>,
     #[prost(string, repeated, tag = "13")]
     pub masked_paths: Vec<String>,
     #[prost(string, repeated, tag = "14")]
@@ -212,7 +212,7 @@ pub struct SecurityProfile {
 pub struct StopContainerRequest {
     #[prost(string, tag = "1")]
     pub container_id: String,
-    /// In seconds; zero kills at once.
+    /// In seconds. Zero kills immediately.
     #[prost(int64, tag = "2")]
     pub timeout: i64,
 }
@@ -257,7 +257,7 @@ pub struct ContainerStatusResponse {
     pub info: BTreeMap<String, String>,
 }
 
-/// Times are nanoseconds since 1970; zero is: never.
+/// Times are Unix nanoseconds. Zero means never.
 #[derive(Clone, PartialEq, Message)]
 pub struct ContainerStatus {
     #[prost(int32, tag = "3")]
@@ -274,7 +274,7 @@ pub struct ContainerStatus {
     pub reason: String,
     #[prost(string, tag = "11")]
     pub message: String,
-    /// From containerd 2.0 on.
+    /// Since containerd 2.0.
     #[prost(message, optional, tag = "18")]
     pub user: Option<ContainerUser>,
 }
@@ -318,5 +318,5 @@ pub struct ContainerStats {
 #[derive(Clone, PartialEq, Message)]
 pub struct FilesystemUsage {
     #[prost(message, optional, tag = "3")]
-    pub used_bytes: Option<Number>,
+    pub used_bytes: Option<Int64Value>,
 }

@@ -1,4 +1,4 @@
-//! Messages of the service that keeps images.
+//! CRI ImageService messages.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,8 @@ pub struct ImageSpec {
     pub image: String,
 }
 
-/// Of one image: to remove it.
 #[derive(Clone, PartialEq, Message)]
-pub struct OfImage {
+pub struct RemoveImageRequest {
     #[prost(message, optional, tag = "1")]
     pub image: Option<ImageSpec>,
 }
@@ -59,8 +58,8 @@ pub struct PullImageRequest {
     pub auth: Option<AuthConfig>,
 }
 
-/// Its `server_address` is left out: containerd compares it with a URL's host and drops the rest where it is none. `Debug`
-/// never prints it.
+/// Registry credentials, which `Debug` never prints. `server_address` is omitted: containerd compares it with the
+/// registry's host, and ignores the credentials if it is not a URL.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub struct AuthConfig {

@@ -1,4 +1,4 @@
-//! Messages about commands in containers and their streams.
+//! CRI exec and attach messages.
 
 use prost::Message;
 
@@ -50,9 +50,9 @@ pub struct AttachRequest {
     pub stderr: bool,
 }
 
-/// Where an exec's or attach's streams are served.
+/// The URL of the streams of an exec or attach.
 #[derive(Clone, PartialEq, Message)]
-pub struct StreamsAt {
+pub struct StreamingUrlResponse {
     #[prost(string, tag = "1")]
     pub url: String,
 }

@@ -1,4 +1,4 @@
-//! A containerd for a test: its own folder, socket and networks. It ends with the test.
+//! A private containerd for one test, with its own directory, socket and CNI configuration. It stops when dropped.
 
 use std::fs::File;
 use std::os::unix::net::UnixStream;
@@ -10,95 +10,99 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-/// What sandboxes are made of: to be imported first.
+/// The sandbox image. Import it before creating a pod.
 pub const PAUSE_IMAGE: &str = "docker.io/kactor/pause:test";
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
-const LOOKS_MAX: u32 = 600;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLLS_MAX: u32 = 600;
 
 pub struct Containerd {
     child: Child,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Containerd {
-    /// `None` where the test cannot run; under KACTOR_E2E=1 that is a failure.
+    /// `None` if the test cannot run here; with `KACTOR_E2E=1` that fails the test instead.
     pub fn start_or_skip() -> Option<Self> {
-        let has = |program: &str| {
-            let asked = Command::new(program).arg("--version").stdout(Stdio::null()).status();
-            asked.is_ok_and(|it| it.success())
+        let is_installed = |program: &str| {
+            let status = Command::new(program).arg("--version").stdout(Stdio::null()).status();
+            status.is_ok_and(|it| it.success())
         };
-        let why = match () {
-            () if !nix::unistd::geteuid().is_root() => "it needs root",
+        let reason = match () {
+            () if !nix::unistd::geteuid().is_root() => "requires root",
             () if !Path::new("/bin/busybox").exists() => {
-                "it needs /bin/busybox: apt-get install busybox-static"
+                "requires /bin/busybox: apt-get install busybox-static"
             }
-            () if !has("containerd") || !has("ctr") || !has("runc") => {
-                "it needs containerd: apt-get install containerd"
+            () if !is_installed("containerd") || !is_installed("ctr") || !is_installed("runc") => {
+                "requires containerd: apt-get install containerd"
             }
             () => return Some(Self::start()),
         };
-        assert!(std::env::var_os("KACTOR_E2E").is_none(), "skipped under KACTOR_E2E=1: {why}");
-        eprintln!("skipped: {why}");
+        kactor_skip::skip(reason);
         None
     }
 
     fn start() -> Self {
-        let folder = tempfile::Builder::new().prefix("kactor-containerd-").tempdir().unwrap();
-        let config = config(&folder.path().display().to_string());
-        std::fs::write(folder.path().join("config.toml"), config).unwrap();
-        let log = File::create(folder.path().join("log")).unwrap();
+        let dir = tempfile::Builder::new().prefix("kactor-containerd-").tempdir().unwrap();
+        let config = config(&dir.path().display().to_string());
+        std::fs::write(dir.path().join("config.toml"), config).unwrap();
+        let log = File::create(dir.path().join("log")).unwrap();
         let mut child = Command::new("containerd")
             .arg("--config")
-            .arg(folder.path().join("config.toml"))
+            .arg(dir.path().join("config.toml"))
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
             .spawn()
             .unwrap();
-        let socket = folder.path().join("containerd.sock");
-        for _ in 0..LOOKS_MAX {
+        let socket = dir.path().join("containerd.sock");
+        for _ in 0..POLLS_MAX {
             if UnixStream::connect(&socket).is_ok() {
-                return Self { child, folder };
+                return Self { child, dir };
             }
             if child.try_wait().unwrap().is_some() {
                 break;
             }
-            std::thread::sleep(LOOK_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let _ = child.kill();
-        let said = std::fs::read_to_string(folder.path().join("log")).unwrap_or_default();
-        panic!("containerd does not answer: {said}");
+        let output = std::fs::read_to_string(dir.path().join("log")).unwrap_or_default();
+        panic!("containerd did not start: {output}");
     }
 
     pub fn socket(&self) -> PathBuf {
-        self.folder.path().join("containerd.sock")
+        self.dir.path().join("containerd.sock")
     }
 }
 
 impl Drop for Containerd {
     fn drop(&mut self) {
         let pid = i32::try_from(self.child.id()).expect("pids are positive");
-        let _ = kill(Pid::from_raw(pid), Signal::SIGTERM); // It may have ended by itself.
+        let _ = kill(Pid::from_raw(pid), Signal::SIGTERM); // It may already have exited.
         let _ = self.child.wait();
     }
 }
 
-/// Where the machine withholds CAP_SYS_RESOURCE, no score can be lowered.
-fn config(folder: &str) -> String {
+/// Sets `restrict_oom_score_adj`, because OOM scores cannot be lowered on hosts without `CAP_SYS_RESOURCE`.
+fn config(dir: &str) -> String {
     format!(
         r#"version = 2
-root = "{folder}/root"
-state = "{folder}/state"
+root = "{dir}/root"
+state = "{dir}/state"
 [grpc]
-  address = "{folder}/containerd.sock"
+  address = "{dir}/containerd.sock"
 [plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = "{PAUSE_IMAGE}"
   restrict_oom_score_adj = true
+  [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+    runtime_type = "io.containerd.runc.v2"
+  [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.without-devices]
+    runtime_type = "io.containerd.runc.v2"
+    privileged_without_host_devices = true
   [plugins."io.containerd.grpc.v1.cri".cni]
-    bin_dir = "{folder}/cni/bin"
-    conf_dir = "{folder}/cni/net.d"
+    bin_dir = "{dir}/cni/bin"
+    conf_dir = "{dir}/cni/net.d"
 [plugins."io.containerd.internal.v1.opt"]
-  path = "{folder}/opt"
+  path = "{dir}/opt"
 "#
     )
 }

@@ -1,4 +1,4 @@
-//! A storage driver for tests: keeps the specification's order, answers repeated calls alike, and fails as it is told.
+//! A fake CSI driver: it enforces the specification's call order, is idempotent, and injects faults on request.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,62 +11,78 @@ use kactor_csi::messages::{
     NodeGetInfoResponse, NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse,
     NodePublishVolumeRequest, NodeRpc, NodeServiceCapability, NodeStageVolumeRequest,
     NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest, PluginInfo, RegistrationStatus, Topology,
-    VolumeUsage,
+    VolumeCapability, VolumeUsage,
 };
-use kactor_plugins::{Answered, Code, serve};
-use kactor_runtime::env::{Env, Lane};
+use kactor_plugins::{GrpcCode, GrpcResponse, serve};
+use kactor_runtime::env::{Env, Executor};
 use tokio::net::UnixListener;
 
 pub const NAME: &str = "test.csi.example";
 
-/// What happens to the next call that changes something.
+/// The fault to inject into the next mutating call.
 #[derive(Debug, Clone, Copy)]
-pub enum Fault {
-    /// It is refused, and nothing is done.
-    Refused(Code),
-    /// It is done, and the answer says otherwise.
-    Done(Code),
+pub enum InjectedFault {
+    /// The call fails without any effect.
+    FailBefore(GrpcCode),
+    /// The call takes effect but returns an error.
+    FailAfter(GrpcCode),
 }
 
 #[derive(Default)]
-pub struct State {
-    /// Volume → where.
+pub struct FakeState {
+    /// Volume ID → staging path.
     staged: BTreeMap<String, String>,
-    /// Where → volume.
+    /// Target path → volume ID.
     published: BTreeMap<String, String>,
-    /// Every call that changes something, by the last parts of its method and its target.
+    /// Every mutating call, as a short method name and its pod.
     pub calls: Vec<String>,
-    pub fault: Option<Fault>,
-    /// Of each volume's 100 bytes; `None`: it can't tell.
+    pub fault: Option<InjectedFault>,
+    /// The used part of each volume's 100 bytes; `None` makes the stats call fail.
     pub used_bytes: Option<i64>,
-    /// What the node said of the registration.
-    pub was_taken: Option<bool>,
+    /// The registration status that the node reported.
+    pub is_registered: Option<bool>,
+    /// Whether the driver advertises VOLUME_MOUNT_GROUP.
+    pub supports_mount_group: bool,
+    /// The `volume_mount_group` of each stage and publish call.
+    pub mount_groups: Vec<String>,
 }
 
-type Refusal = (Code, String);
+type CallStatus = (GrpcCode, String);
 
-fn refuse<T>(why: &str) -> Result<T, Refusal> {
-    Err((Code::FAILED_PRECONDITION, why.to_owned()))
+fn reject<T>(reason: &str) -> Result<T, CallStatus> {
+    Err((GrpcCode::FAILED_PRECONDITION, reason.to_owned()))
 }
 
-impl State {
-    fn stage(&mut self, it: NodeStageVolumeRequest) -> Result<Empty, Refusal> {
-        if !Path::new(&it.staging_target_path).is_dir() {
-            return refuse("the folder to stage in is not there");
-        }
-        let at = self.staged.entry(it.volume_id).or_insert(it.staging_target_path.clone());
-        if *at == it.staging_target_path { Ok(Empty {}) } else { refuse("staged elsewhere") }
+impl FakeState {
+    fn record_mount_group(&mut self, capability: Option<&VolumeCapability>) {
+        let mount = capability.and_then(|it| it.mount.as_ref());
+        self.mount_groups.extend(mount.map(|it| it.volume_mount_group.clone()));
     }
 
-    fn publish(&mut self, it: NodePublishVolumeRequest) -> Result<Empty, Refusal> {
+    fn stage(&mut self, it: NodeStageVolumeRequest) -> Result<Empty, CallStatus> {
+        self.record_mount_group(it.volume_capability.as_ref());
+        if !Path::new(&it.staging_target_path).is_dir() {
+            return reject("the staging directory does not exist");
+        }
+        let staging_path =
+            self.staged.entry(it.volume_id).or_insert(it.staging_target_path.clone());
+        if *staging_path == it.staging_target_path {
+            Ok(Empty {})
+        } else {
+            reject("staged elsewhere")
+        }
+    }
+
+    fn publish(&mut self, it: NodePublishVolumeRequest) -> Result<Empty, CallStatus> {
+        self.record_mount_group(it.volume_capability.as_ref());
         let target = PathBuf::from(&it.target_path);
-        // A volume without a place to stage in is a pod's own.
+        // A volume without a staging path is an ephemeral one.
         let staged = self.staged.get(&it.volume_id);
         if !it.staging_target_path.is_empty() && staged != Some(&it.staging_target_path) {
-            return refuse("it is not staged there");
+            return reject("the volume is not staged at that path");
         }
         if !target.parent().is_some_and(Path::is_dir) {
-            return refuse("the folder around the target is not there");
+            return reject("the target's parent directory does not exist");
         }
         match it.volume_capability.is_some_and(|it| it.block.is_some() && it.mount.is_none()) {
             true => fs::write(&target, "").unwrap(),
@@ -76,7 +92,7 @@ impl State {
         Ok(Empty {})
     }
 
-    fn unpublish(&mut self, it: NodeUnpublishVolumeRequest) -> Result<Empty, Refusal> {
+    fn unpublish(&mut self, it: NodeUnpublishVolumeRequest) -> Result<Empty, CallStatus> {
         if self.published.remove(&it.target_path).is_some() {
             let target = Path::new(&it.target_path);
             let removed =
@@ -86,17 +102,20 @@ impl State {
         Ok(Empty {})
     }
 
-    fn unstage(&mut self, it: NodeUnstageVolumeRequest) -> Result<Empty, Refusal> {
+    fn unstage(&mut self, it: NodeUnstageVolumeRequest) -> Result<Empty, CallStatus> {
         if self.published.values().any(|volume| *volume == it.volume_id) {
-            return refuse("it is still published");
+            return reject("the volume is still published");
         }
         self.staged.remove(&it.volume_id);
         Ok(Empty {})
     }
 
-    fn expand(&mut self, it: NodeExpandVolumeRequest) -> Result<NodeExpandVolumeResponse, Refusal> {
+    fn expand(
+        &mut self,
+        it: NodeExpandVolumeRequest,
+    ) -> Result<NodeExpandVolumeResponse, CallStatus> {
         if !self.published.contains_key(&it.volume_path) {
-            return refuse("it is not published there");
+            return reject("the volume is not published at that path");
         }
         let capacity_bytes = it.capacity_range.map_or(0, |it| it.required_bytes);
         Ok(NodeExpandVolumeResponse { capacity_bytes })
@@ -105,81 +124,82 @@ impl State {
     fn measure(
         &self,
         it: NodeGetVolumeStatsRequest,
-    ) -> Result<NodeGetVolumeStatsResponse, Refusal> {
-        let is_there = self.published.get(&it.volume_path) == Some(&it.volume_id)
+    ) -> Result<NodeGetVolumeStatsResponse, CallStatus> {
+        let is_mounted = self.published.get(&it.volume_path) == Some(&it.volume_id)
             && self.staged.get(&it.volume_id) == Some(&it.staging_target_path);
-        let Some(used) = self.used_bytes.filter(|_| is_there) else {
-            return refuse("it can't tell");
+        let Some(used) = self.used_bytes.filter(|_| is_mounted) else {
+            return reject("stats are unavailable");
         };
         let bytes =
             VolumeUsage { available: 100 - used, total: 100, used, unit: VolumeUsage::BYTES };
-        let nonsense = VolumeUsage { available: -1, total: 1, used: 2, unit: VolumeUsage::INODES };
-        Ok(NodeGetVolumeStatsResponse { usage: vec![nonsense, bytes] })
+        let invalid = VolumeUsage { available: -1, total: 1, used: 2, unit: VolumeUsage::INODES };
+        Ok(NodeGetVolumeStatsResponse { usage: vec![invalid, bytes] })
     }
 
-    /// Writes the call down and does it, or not, as the next fault says.
-    fn change<T>(
+    /// Records the call and executes it, subject to the pending fault.
+    fn run_mutating_call<T>(
         &mut self,
         call: String,
-        work: impl FnOnce(&mut Self) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
+        work: impl FnOnce(&mut Self) -> Result<T, CallStatus>,
+    ) -> Result<T, CallStatus> {
         self.calls.push(call);
         match self.fault.take() {
             None => work(self),
-            Some(Fault::Refused(code)) => Err((code, "as it was told".to_owned())),
-            Some(Fault::Done(code)) => {
+            Some(InjectedFault::FailBefore(code)) => Err((code, "injected fault".to_owned())),
+            Some(InjectedFault::FailAfter(code)) => {
                 work(self)?;
-                Err((code, "as it was told".to_owned()))
+                Err((code, "injected fault".to_owned()))
             }
         }
     }
 
-    /// Whether nothing is left of any volume.
+    /// Whether no volume is staged or published.
     pub fn is_empty(&self) -> bool {
         self.staged.is_empty() && self.published.is_empty()
     }
 }
 
 #[derive(Clone)]
-pub struct Driver {
-    state: Arc<Mutex<State>>,
-    pub registrar: PathBuf,
+pub struct FakeCsiDriver {
+    state: Arc<Mutex<FakeState>>,
+    pub registration_socket: PathBuf,
     pub endpoint: PathBuf,
 }
 
-impl Driver {
-    /// Listens below the kubelet's folder `root`.
+impl FakeCsiDriver {
+    /// Listens under the kubelet directory `root`.
     pub fn start(env: &Env, root: &Path) -> Self {
-        let (registry, own) = (root.join("plugins_registry"), root.join("plugins").join(NAME));
+        let (registry, plugin_dir) =
+            (root.join("plugins_registry"), root.join("plugins").join(NAME));
         fs::create_dir_all(&registry).unwrap();
-        fs::create_dir_all(&own).unwrap();
+        fs::create_dir_all(&plugin_dir).unwrap();
         let driver = Self {
             state: Arc::default(),
-            registrar: registry.join("test-reg.sock"),
-            endpoint: own.join("csi.sock"),
+            registration_socket: registry.join("test-reg.sock"),
+            endpoint: plugin_dir.join("csi.sock"),
         };
-        for socket in [&driver.registrar, &driver.endpoint] {
+        for socket in [&driver.registration_socket, &driver.endpoint] {
             let listener = UnixListener::bind(socket).unwrap();
-            let answering = driver.clone();
-            let answer = move |method: &str, request| answering.answer(method, request);
-            env.spawn(Lane::Node, serve(env.clone(), listener, answer));
+            let server = driver.clone();
+            let handler = move |method: &str, request| server.handle(method, request);
+            env.spawn(Executor::Node, serve(env.clone(), listener, handler));
         }
         driver
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, FakeState> {
         self.state.lock().unwrap()
     }
 
-    /// The calls since the last time.
+    /// Returns the calls since the previous invocation.
     pub fn calls(&self) -> Vec<String> {
         std::mem::take(&mut self.state().calls)
     }
 
-    fn answer(&self, method: &str, request: Bytes) -> Answered {
+    fn handle(&self, method: &str, request: Bytes) -> GrpcResponse {
         let mut state = self.state();
         match method.rsplit('/').next().unwrap_or_default() {
-            "GetInfo" => Answered::with(request, |_: Empty| {
+            "GetInfo" => GrpcResponse::unary(request, |_: Empty| {
                 Ok(PluginInfo {
                     kind: "CSIPlugin".to_owned(),
                     name: NAME.to_owned(),
@@ -187,11 +207,11 @@ impl Driver {
                     supported_versions: vec!["1.0.0".to_owned()],
                 })
             }),
-            "NotifyRegistrationStatus" => Answered::with(request, |it: RegistrationStatus| {
-                state.was_taken = Some(it.plugin_registered);
+            "NotifyRegistrationStatus" => GrpcResponse::unary(request, |it: RegistrationStatus| {
+                state.is_registered = Some(it.plugin_registered);
                 Ok(Empty {})
             }),
-            "NodeGetInfo" => Answered::with(request, |_: Empty| {
+            "NodeGetInfo" => GrpcResponse::unary(request, |_: Empty| {
                 let segments = [("zone.example".to_owned(), "a".to_owned())].into();
                 Ok(NodeGetInfoResponse {
                     node_id: "node-7".to_owned(),
@@ -199,42 +219,46 @@ impl Driver {
                     accessible_topology: Some(Topology { segments }),
                 })
             }),
-            "NodeGetCapabilities" => Answered::with(request, |_: Empty| {
-                let all = [
+            "NodeGetCapabilities" => GrpcResponse::unary(request, |_: Empty| {
+                let rpcs = [
                     NodeRpc::STAGE_UNSTAGE_VOLUME,
                     NodeRpc::EXPAND_VOLUME,
                     NodeRpc::GET_VOLUME_STATS,
                 ];
-                let skill = |kind| NodeServiceCapability { rpc: Some(NodeRpc { kind }) };
-                Ok(NodeGetCapabilitiesResponse { capabilities: all.map(skill).to_vec() })
+                let capability = |kind| NodeServiceCapability { rpc: Some(NodeRpc { kind }) };
+                let mount_group = state.supports_mount_group.then_some(NodeRpc::VOLUME_MOUNT_GROUP);
+                let capabilities = rpcs.into_iter().chain(mount_group).map(capability).collect();
+                Ok(NodeGetCapabilitiesResponse { capabilities })
             }),
-            "NodeStageVolume" => {
-                Answered::with(request, |it| state.change("stage".to_owned(), |at| at.stage(it)))
+            "NodeStageVolume" => GrpcResponse::unary(request, |it| {
+                state.run_mutating_call("stage".to_owned(), |fake| fake.stage(it))
+            }),
+            "NodeUnstageVolume" => GrpcResponse::unary(request, |it| {
+                state.run_mutating_call("unstage".to_owned(), |fake| fake.unstage(it))
+            }),
+            "NodePublishVolume" => GrpcResponse::unary(request, |it: NodePublishVolumeRequest| {
+                let call = format!("publish {}", pod_uid_from_target(&it.target_path));
+                state.run_mutating_call(call, |fake| fake.publish(it))
+            }),
+            "NodeUnpublishVolume" => {
+                GrpcResponse::unary(request, |it: NodeUnpublishVolumeRequest| {
+                    let call = format!("unpublish {}", pod_uid_from_target(&it.target_path));
+                    state.run_mutating_call(call, |fake| fake.unpublish(it))
+                })
             }
-            "NodeUnstageVolume" => Answered::with(request, |it| {
-                state.change("unstage".to_owned(), |at| at.unstage(it))
+            "NodeExpandVolume" => GrpcResponse::unary(request, |it| {
+                state.run_mutating_call("expand".to_owned(), |fake| fake.expand(it))
             }),
-            "NodePublishVolume" => Answered::with(request, |it: NodePublishVolumeRequest| {
-                let call = format!("publish {}", pod_of(&it.target_path));
-                state.change(call, |at| at.publish(it))
-            }),
-            "NodeUnpublishVolume" => Answered::with(request, |it: NodeUnpublishVolumeRequest| {
-                let call = format!("unpublish {}", pod_of(&it.target_path));
-                state.change(call, |at| at.unpublish(it))
-            }),
-            "NodeExpandVolume" => {
-                Answered::with(request, |it| state.change("expand".to_owned(), |at| at.expand(it)))
-            }
-            "NodeGetVolumeStats" => Answered::with(request, |it| state.measure(it)),
-            other => Answered::unknown(other),
+            "NodeGetVolumeStats" => GrpcResponse::unary(request, |it| state.measure(it)),
+            other => GrpcResponse::unimplemented(other),
         }
     }
 }
 
-/// `ROOT/pods/UID/volumes/…` → `UID`; of a device `…/publish/NAME/UID`.
-fn pod_of(target: &str) -> &str {
+/// Extracts the pod UID from `ROOT/pods/UID/volumes/…`, or `…/publish/NAME/UID` for a block device.
+fn pod_uid_from_target(target: &str) -> &str {
     match target.split_once("/pods/") {
-        Some((_, behind)) => behind.split('/').next().unwrap_or_default(),
+        Some((_, rest)) => rest.split('/').next().unwrap_or_default(),
         None => target.rsplit('/').next().unwrap_or_default(),
     }
 }

@@ -1,4 +1,5 @@
-//! Messages of the kubelet's pod resources (v1), numbered as there. Those of memory and NUMA nodes are never sent.
+//! Messages of the kubelet's pod resources API (v1), with upstream's field numbers. Memory and NUMA fields are never
+//! sent.
 
 use prost::Message;
 

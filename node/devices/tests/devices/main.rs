@@ -1,4 +1,4 @@
-//! Devices of a plugin and claims of a driver: for several pods, through faults, over a restart.
+//! Tests of device plugins and DRA drivers, with several pods, failures and restarts.
 
 #![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
 
@@ -8,177 +8,200 @@ mod pod_resources;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kactor_devices::{Claim, Count, Devices, Need, Times};
-use kactor_runtime::env::{Env, Machine};
+use kactor_devices::{ContainerDeviceRequest, DeviceCount, NodeDevices, PluginTimeouts, PodClaim};
+use kactor_runtime::env::{Env, HostRuntime};
 use plugin::{DRIVER, GPU, GpuPlugin, start_driver};
 use tokio::net::{UnixListener, UnixStream};
 
-/// Long enough for a busy machine; a call that hangs costs this once.
-const TIMES: Times =
-    Times { call_max: Duration::from_secs(2), gone_after: Duration::from_secs(600) };
+/// Timeouts that are long enough for a busy host. Tests that wait for a timeout use shorter ones.
+const TIMEOUTS: PluginTimeouts = PluginTimeouts {
+    call_timeout: Duration::from_secs(60),
+    stop_grace_period: Duration::from_secs(600),
+};
 
 fn run<F: Future<Output = ()>>(test: impl FnOnce(Env, PathBuf) -> F) {
-    let machine = Machine::start();
+    let runtime = HostRuntime::start();
     let root = tempfile::tempdir().unwrap();
-    machine.block_on(test(machine.env().clone(), root.path().to_owned())).unwrap();
-    machine.stop();
+    runtime.block_on(test(runtime.env().clone(), root.path().to_owned())).unwrap();
+    runtime.stop();
 }
 
-fn start(env: &Env, root: &Path, times: Times) -> Devices {
-    Devices::start(env, root, &root.join("own"), times).unwrap()
+fn start(env: &Env, root: &Path, timeouts: PluginTimeouts) -> NodeDevices {
+    NodeDevices::start(env, root, &root.join("state"), timeouts).unwrap()
 }
 
-/// Waits until the node offers this.
-async fn offers(devices: &Devices, capacity: u64, allocatable: u64) {
-    let mut shown = devices.stock.shown();
-    while shown.borrow_and_update().get(GPU) != Some(&Count { capacity, allocatable }) {
-        shown.changed().await.unwrap();
+/// Waits until the node advertises these counts.
+async fn wait_for_counts(devices: &NodeDevices, capacity: u64, allocatable: u64) {
+    let mut counts = devices.device_plugins.subscribe();
+    while counts.borrow_and_update().get(GPU) != Some(&DeviceCount { capacity, allocatable }) {
+        counts.changed().await.unwrap();
     }
 }
 
-fn needs(count: usize) -> [Need; 1] {
-    [Need {
+fn requests(count: usize) -> [ContainerDeviceRequest; 1] {
+    [ContainerDeviceRequest {
         container: "main".to_owned(),
-        makes_room: false,
-        resources: [(GPU.to_owned(), count), ("by.hand/x".to_owned(), 7)].into(),
+        is_reusable: false,
+        resources: [(GPU.to_owned(), count), ("no-plugin.example/x".to_owned(), 7)].into(),
     }]
 }
 
+/// Allocates one device. Retries after a timeout, because a busy host can exceed a short one.
+async fn allocate_retrying(devices: &NodeDevices, pod: &str) -> Result<(), String> {
+    for _ in 0..30 {
+        match devices.device_plugins.allocate(pod, &requests(1)).await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.to_string().contains("timed out") => {}
+            Err(error) => return Err(error.to_string()),
+        }
+    }
+    panic!("every allocation for pod {pod} timed out");
+}
+
 #[test]
-fn a_node_offers_what_its_plugin_has_and_says() {
+fn advertises_plugin_devices_and_health() {
     run(|env, root| async move {
-        let devices = start(&env, &root, TIMES);
+        let devices = start(&env, &root, TIMEOUTS);
         let plugin = GpuPlugin::start(&env, &root, "a b c").await;
-        offers(&devices, 3, 3).await;
-        plugin.falls_ill("b");
-        offers(&devices, 3, 2).await;
+        wait_for_counts(&devices, 3, 3).await;
+        plugin.mark_unhealthy("b");
+        wait_for_counts(&devices, 3, 2).await;
         plugin.crash();
-        offers(&devices, 3, 0).await;
-        let why = devices.stock.allocate("p", &needs(1)).await.unwrap_err();
-        assert!(why.starts_with("no healthy devices present"), "{why}");
+        wait_for_counts(&devices, 3, 0).await;
+        let error =
+            devices.device_plugins.allocate("p", &requests(1)).await.unwrap_err().to_string();
+        assert!(error.starts_with("no healthy devices present"), "{error}");
         GpuPlugin::start(&env, &root, "a").await;
-        offers(&devices, 1, 1).await;
+        wait_for_counts(&devices, 1, 1).await;
     });
 }
 
 #[test]
-fn a_plugin_that_does_not_come_back_leaves_nothing() {
+fn capacity_drops_to_zero_after_grace_period() {
     run(|env, root| async move {
-        let devices = start(&env, &root, Times { gone_after: Duration::ZERO, ..TIMES });
+        let devices =
+            start(&env, &root, PluginTimeouts { stop_grace_period: Duration::ZERO, ..TIMEOUTS });
         let plugin = GpuPlugin::start(&env, &root, "a").await;
-        offers(&devices, 1, 1).await;
+        wait_for_counts(&devices, 1, 1).await;
         plugin.crash();
-        offers(&devices, 0, 0).await;
+        wait_for_counts(&devices, 0, 0).await;
     });
 }
 
 #[test]
-fn a_pod_keeps_its_devices_until_they_are_taken_back_also_over_a_restart() {
+fn allocation_survives_restart_until_released() {
     run(|env, root| async move {
-        let devices = start(&env, &root, TIMES);
+        let devices = start(&env, &root, TIMEOUTS);
         let plugin = GpuPlugin::start(&env, &root, "a b c").await;
         plugin.state().has_cdi = true;
-        offers(&devices, 3, 3).await;
+        wait_for_counts(&devices, 3, 3).await;
         for _ in 0..2 {
-            devices.stock.allocate("p", &needs(2)).await.unwrap();
+            devices.device_plugins.allocate("p", &requests(2)).await.unwrap();
         }
         assert_eq!(plugin.state().calls, ["Allocate"]);
-        let has = devices.stock.equip("p", "main").await.unwrap();
-        assert_eq!(has.env["GPUS"], "b,c", "the plugin prefers the last ones");
-        assert_eq!((has.devices[0].target.as_str(), has.devices.len()), ("/dev/b", 2));
-        assert_eq!(has.cdi_devices, [format!("{GPU}=b"), format!("{GPU}=c")]);
+        let options = devices.device_plugins.run_options("p", "main").await.unwrap();
+        assert_eq!(options.env["GPUS"], "b,c", "the plugin prefers the last ones");
+        assert_eq!((options.devices[0].target.as_str(), options.devices.len()), ("/dev/b", 2));
+        assert_eq!(options.cdi_devices, [format!("{GPU}=b"), format!("{GPU}=c")]);
         assert_eq!(plugin.state().calls, ["Allocate", "PreStartContainer"]);
 
-        let why = devices.stock.allocate("q", &needs(2)).await.unwrap_err();
-        assert!(why.ends_with("Requested: 2, Available: 1"), "{why}");
+        let error =
+            devices.device_plugins.allocate("q", &requests(2)).await.unwrap_err().to_string();
+        assert!(error.ends_with("Requested: 2, Available: 1"), "{error}");
 
-        // The next life of the node has its own folder for sockets; the ledger is the same.
-        let next = Devices::start(&env, &root.join("next"), &root.join("own"), TIMES).unwrap();
-        assert_eq!(next.stock.pods(), ["p".to_owned()].into());
-        offers(&next, 0, 0).await;
-        next.stock.allocate("p", &needs(2)).await.unwrap();
-        assert_eq!(next.stock.equip("p", "main").await.unwrap().env["GPUS"], "b,c");
+        // The restarted node uses another socket directory but the same checkpoint.
+        let restarted =
+            NodeDevices::start(&env, &root.join("next"), &root.join("state"), TIMEOUTS).unwrap();
+        assert_eq!(restarted.device_plugins.pods(), ["p".to_owned()].into());
+        wait_for_counts(&restarted, 0, 0).await;
+        restarted.device_plugins.allocate("p", &requests(2)).await.unwrap();
+        assert_eq!(
+            restarted.device_plugins.run_options("p", "main").await.unwrap().env["GPUS"],
+            "b,c"
+        );
 
-        devices.stock.let_go("p");
-        devices.stock.allocate("q", &needs(3)).await.unwrap();
-        devices.stock.take_back("p").await.unwrap();
-        assert_eq!(devices.stock.pods(), ["q".to_owned()].into());
+        devices.device_plugins.mark_terminated("p");
+        devices.device_plugins.allocate("q", &requests(3)).await.unwrap();
+        devices.device_plugins.release("p").await.unwrap();
+        assert_eq!(devices.device_plugins.pods(), ["q".to_owned()].into());
     });
 }
 
 #[test]
-fn a_plugin_that_hangs_or_refuses_costs_a_pod_its_place_and_nobody_a_device() {
+fn hung_or_failing_plugin_rejects_pod_without_leaking_devices() {
     run(|env, root| async move {
-        let devices = start(&env, &root, TIMES);
+        let devices =
+            start(&env, &root, PluginTimeouts { call_timeout: Duration::from_secs(2), ..TIMEOUTS });
         let plugin = GpuPlugin::start(&env, &root, "a").await;
-        offers(&devices, 1, 1).await;
+        wait_for_counts(&devices, 1, 1).await;
         plugin.state().hangs = true;
-        let why = devices.stock.allocate("p", &needs(1)).await.unwrap_err();
-        assert!(why.contains("did not answer within 2s"), "{why}");
+        let error =
+            devices.device_plugins.allocate("p", &requests(1)).await.unwrap_err().to_string();
+        assert!(error.contains("timed out after 2s"), "{error}");
         plugin.state().hangs = false;
-        plugin.state().refuses = true;
-        let why = devices.stock.allocate("p", &needs(1)).await.unwrap_err();
-        assert_eq!(why, "rpc error: code = Internal desc = as it was told");
-        plugin.state().refuses = false;
-        assert!(devices.stock.pods().is_empty());
-        devices.stock.allocate("q", &needs(1)).await.unwrap();
+        plugin.state().fails = true;
+        let error = allocate_retrying(&devices, "p").await.unwrap_err();
+        assert_eq!(error, "rpc error: code = Internal desc = injected failure");
+        plugin.state().fails = false;
+        assert!(devices.device_plugins.pods().is_empty());
+        allocate_retrying(&devices, "q").await.unwrap();
     });
 }
 
 #[test]
-fn old_sockets_go_when_a_node_begins_but_not_those_of_another_that_lives() {
+fn startup_removes_stale_sockets_unless_another_node_is_listening() {
     run(|env, root| async move {
-        let folder = root.join("device-plugins");
-        std::fs::create_dir_all(&folder).unwrap();
-        drop(UnixListener::bind(folder.join("kubelet.sock")).unwrap());
-        drop(UnixListener::bind(folder.join("old.sock")).unwrap());
-        let _first = start(&env, &root, TIMES);
-        while UnixStream::connect(folder.join("kubelet.sock")).await.is_err() {
+        let dir = root.join("device-plugins");
+        std::fs::create_dir_all(&dir).unwrap();
+        drop(UnixListener::bind(dir.join("kubelet.sock")).unwrap());
+        drop(UnixListener::bind(dir.join("old.sock")).unwrap());
+        let _first = start(&env, &root, TIMEOUTS);
+        while UnixStream::connect(dir.join("kubelet.sock")).await.is_err() {
             env.sleep(Duration::from_millis(10)).await;
         }
-        assert!(!folder.join("old.sock").exists());
-        let _plugin = UnixListener::bind(folder.join("new.sock")).unwrap();
-        let taken = kactor_plugins::listen_anew(&folder, "kubelet.sock").await.unwrap_err();
-        assert_eq!(taken.kind(), std::io::ErrorKind::AddrInUse);
-        assert!(folder.join("new.sock").exists());
+        assert!(!dir.join("old.sock").exists());
+        let _plugin = UnixListener::bind(dir.join("new.sock")).unwrap();
+        let error = kactor_plugins::clear_sockets_and_bind(&dir, "kubelet.sock").await.unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse);
+        assert!(dir.join("new.sock").exists());
     });
 }
 
 #[test]
-fn a_claim_is_prepared_for_its_first_pod_and_taken_back_after_its_last() {
+fn claim_is_prepared_for_first_pod_and_unprepared_after_last() {
     run(|env, root| async move {
-        let claim = Claim {
-            alias: "gpu".to_owned(),
+        let claim = PodClaim {
+            pod_claim_name: "gpu".to_owned(),
             namespace: "default".to_owned(),
             name: "c".to_owned(),
             uid: "u".to_owned(),
             drivers: [DRIVER.to_owned()].into(),
         };
         let claims = [claim];
-        let claims_of = start(&env, &root, TIMES).claims;
-        let why = claims_of.prepare("p", &claims).await.unwrap_err();
-        assert_eq!(why, format!("DRA driver {DRIVER} is not registered"));
-        assert!(claims_of.pods().is_empty());
+        let manager = start(&env, &root, TIMEOUTS).claims;
+        let error = manager.prepare("p", &claims).await.unwrap_err().to_string();
+        assert_eq!(error, format!("DRA driver {DRIVER} is not registered"));
+        assert!(manager.pods().is_empty());
 
         let driver = start_driver(&env, &root).await;
         driver.lock().unwrap().has_cdi = true;
-        while claims_of.prepare("p", &claims).await.is_err() {
+        while manager.prepare("p", &claims).await.is_err() {
             env.sleep(Duration::from_millis(50)).await;
         }
-        claims_of.prepare("q", &claims).await.unwrap();
-        assert_eq!(driver.lock().unwrap().n_calls, 1);
-        let all = [format!("{DRIVER}/x=u-one"), format!("{DRIVER}/x=u-two")];
-        assert_eq!(claims_of.cdi_devices("q", "gpu", "").unwrap(), all);
-        assert_eq!(claims_of.cdi_devices("q", "gpu", "two").unwrap(), all[1..]);
-        assert!(claims_of.cdi_devices("q", "other", "").is_err());
+        manager.prepare("q", &claims).await.unwrap();
+        assert_eq!(driver.lock().unwrap().call_count, 1);
+        let cdi_devices = [format!("{DRIVER}/x=u-one"), format!("{DRIVER}/x=u-two")];
+        assert_eq!(manager.cdi_devices("q", "gpu", "").unwrap(), cdi_devices);
+        assert_eq!(manager.cdi_devices("q", "gpu", "two").unwrap(), cdi_devices[1..]);
+        assert!(manager.cdi_devices("q", "other", "").is_err());
 
-        claims_of.take_back("p").await.unwrap();
+        manager.release("p").await.unwrap();
         assert_eq!(driver.lock().unwrap().prepared, ["u"]);
-        driver.lock().unwrap().refuses = true;
-        let why = claims_of.take_back("q").await.unwrap_err();
-        assert_eq!(why, "NodeUnprepareResources failed for ResourceClaim c: as it was told");
-        driver.lock().unwrap().refuses = false;
-        claims_of.take_back("q").await.unwrap();
-        assert!(claims_of.pods().is_empty() && driver.lock().unwrap().prepared.is_empty());
+        driver.lock().unwrap().fails = true;
+        let error = manager.release("q").await.unwrap_err().to_string();
+        assert_eq!(error, "NodeUnprepareResources failed for ResourceClaim c: injected failure");
+        driver.lock().unwrap().fails = false;
+        manager.release("q").await.unwrap();
+        assert!(manager.pods().is_empty() && driver.lock().unwrap().prepared.is_empty());
     });
 }

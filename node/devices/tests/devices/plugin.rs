@@ -1,4 +1,4 @@
-//! A device plugin and a driver of dynamic resources for tests: they do as they are told, also badly.
+//! A fake device plugin and a fake DRA driver, with fault injection.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,132 +14,133 @@ use kactor_devices::messages::{
     NodeUnprepareResourcesResponse, PluginDevice, PluginInfo, PreferredAllocationRequest,
     PreferredAllocationResponse, PreparedDevice, RegisterRequest, RegistrationStatus,
 };
-use kactor_plugins::{Answered, Code, Plugin, Teller, serve};
-use kactor_runtime::env::{Env, Lane};
+use kactor_plugins::{GrpcCode, GrpcResponse, GrpcStreamSender, PluginClient, serve};
+use kactor_runtime::env::{Env, Executor};
 use tokio::net::UnixListener;
 
 pub const GPU: &str = "example.com/gpu";
 pub const DRIVER: &str = "dra.example.com";
 
 #[derive(Default)]
-pub struct State {
-    /// With whether they are well.
+pub struct FakePluginState {
+    /// Device IDs, each with whether it is healthy.
     devices: BTreeMap<String, bool>,
-    /// Who follows the list.
-    lists: Vec<Teller>,
-    /// Calls that get no answer.
-    open: Vec<Teller>,
+    /// The open `ListAndWatch` streams.
+    watchers: Vec<GrpcStreamSender>,
+    /// Calls that never get a response.
+    hung_calls: Vec<GrpcStreamSender>,
     pub calls: Vec<String>,
     pub hangs: bool,
-    pub refuses: bool,
-    /// Its devices have CDI names, too.
+    pub fails: bool,
+    /// Whether the devices also have CDI names.
     pub has_cdi: bool,
 }
 
-impl State {
+impl FakePluginState {
     fn list(&self) -> ListAndWatchResponse {
-        let device = |(id, is_well): (&String, &bool)| PluginDevice {
+        let device = |(id, is_healthy): (&String, &bool)| PluginDevice {
             id: id.clone(),
-            health: if *is_well { "Healthy" } else { "Unhealthy" }.to_owned(),
+            health: if *is_healthy { "Healthy" } else { "Unhealthy" }.to_owned(),
         };
         ListAndWatchResponse { devices: self.devices.iter().map(device).collect() }
     }
 
-    fn equipment(&self, ids: &[String]) -> ContainerAllocateResponse {
+    fn allocate_response(&self, ids: &[String]) -> ContainerAllocateResponse {
         let device = |id: &String| DeviceSpec {
             container_path: format!("/dev/{id}"),
             host_path: "/dev/null".to_owned(),
             permissions: "rw".to_owned(),
         };
-        let named = ids.iter().filter(|_| self.has_cdi);
+        let cdi_ids = ids.iter().filter(|_| self.has_cdi);
         ContainerAllocateResponse {
             envs: [("GPUS".to_owned(), ids.join(","))].into(),
             devices: ids.iter().map(device).collect(),
-            cdi_devices: named.map(|it| CdiDevice { name: format!("{GPU}={it}") }).collect(),
+            cdi_devices: cdi_ids.map(|it| CdiDevice { name: format!("{GPU}={it}") }).collect(),
             ..ContainerAllocateResponse::default()
         }
     }
 
-    /// Writes the call down; an answer, if it is to be none of the ordinary ones.
-    fn called(&mut self, call: String) -> Option<Answered> {
+    /// Records the call. Returns a response if a fault is injected.
+    fn record_call(&mut self, call: String) -> Option<GrpcResponse> {
         self.calls.push(call);
         if self.hangs {
-            let (teller, answered) = Answered::many();
-            self.open.push(teller);
-            return Some(answered);
+            let (sender, response) = GrpcResponse::streaming();
+            self.hung_calls.push(sender);
+            return Some(response);
         }
-        let refuse = |_: Empty| Err::<Empty, _>((Code::INTERNAL, "as it was told".to_owned()));
-        self.refuses.then(|| Answered::with(Bytes::from_static(&[0; 5]), refuse))
+        let fail = |_: Empty| Err::<Empty, _>((GrpcCode::INTERNAL, "injected failure".to_owned()));
+        self.fails.then(|| GrpcResponse::unary(Bytes::from_static(&[0; 5]), fail))
     }
 
-    fn answer(&mut self, method: &str, request: Bytes) -> Answered {
+    fn handle(&mut self, method: &str, request: Bytes) -> GrpcResponse {
         let call = method.rsplit('/').next().unwrap().to_owned();
         match call.as_str() {
             "ListAndWatch" => {
-                let (teller, answered) = Answered::many();
-                assert!(teller.tell(&self.list()));
-                self.lists.push(teller);
-                answered
+                let (sender, response) = GrpcResponse::streaming();
+                assert!(sender.send(&self.list()));
+                self.watchers.push(sender);
+                response
             }
             "GetPreferredAllocation" => {
-                Answered::with(request, |it: PreferredAllocationRequest| {
-                    let asked = &it.container_requests[0];
-                    let size = usize::try_from(asked.size).unwrap();
-                    // The last ones.
-                    let ids = asked.available.iter().rev().take(size).cloned().collect();
+                GrpcResponse::unary(request, |it: PreferredAllocationRequest| {
+                    let container_request = &it.container_requests[0];
+                    let size = usize::try_from(container_request.size).unwrap();
+                    // Prefer the last devices.
+                    let ids =
+                        container_request.available.iter().rev().take(size).cloned().collect();
                     Ok(PreferredAllocationResponse { container_responses: vec![DeviceIds { ids }] })
                 })
             }
-            "Allocate" => match self.called(call) {
-                Some(odd) => odd,
-                None => Answered::with(request, |it: AllocateRequest| {
+            "Allocate" => match self.record_call(call) {
+                Some(fault) => fault,
+                None => GrpcResponse::unary(request, |it: AllocateRequest| {
                     let ids = &it.container_requests[0].ids;
-                    Ok(AllocateResponse { container_responses: vec![self.equipment(ids)] })
+                    Ok(AllocateResponse { container_responses: vec![self.allocate_response(ids)] })
                 }),
             },
             "PreStartContainer" => {
                 self.calls.push(call);
-                Answered::with(request, |_: DeviceIds| Ok(Empty {}))
+                GrpcResponse::unary(request, |_: DeviceIds| Ok(Empty {}))
             }
-            other => Answered::unknown(other),
+            other => GrpcResponse::unimplemented(other),
         }
     }
 }
 
-/// Serves at a socket for as long as the lanes live; comes back when somebody can connect.
-async fn listen<F>(env: &Env, socket: &Path, answer: F)
+/// Serves a socket until the executors stop. Returns once the socket exists.
+async fn listen<F>(env: &Env, socket: &Path, handler: F)
 where
-    F: Fn(&str, Bytes) -> Answered + Send + Sync + 'static,
+    F: Fn(&str, Bytes) -> GrpcResponse + Send + Sync + 'static,
 {
     let _ = fs::remove_file(socket);
-    let (of, at) = (env.clone(), socket.to_owned());
-    env.spawn(Lane::Node, async move {
-        let listener = UnixListener::bind(at).unwrap();
-        serve(of, listener, answer).await;
+    let (task_env, path) = (env.clone(), socket.to_owned());
+    env.spawn(Executor::Node, async move {
+        let listener = UnixListener::bind(path).unwrap();
+        serve(task_env, listener, handler).await;
     });
     while !socket.exists() {
         env.sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Has devices that are called `a`, `b` and so on.
+/// A fake device plugin with devices named `a`, `b` and so on.
 pub struct GpuPlugin {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<FakePluginState>>,
 }
 
 impl GpuPlugin {
-    /// Listens, and registers as soon as the node takes that.
+    /// Starts listening, and registers as soon as the node's socket exists.
     pub async fn start(env: &Env, root: &Path, devices: &str) -> Self {
-        let folder = root.join("device-plugins");
-        let kubelet = Plugin::new(env.clone(), folder.join("kubelet.sock"));
+        let dir = root.join("device-plugins");
+        let kubelet = PluginClient::new(env.clone(), dir.join("kubelet.sock"));
         let devices = devices.split(' ').map(|it| (it.to_owned(), true)).collect();
-        let state = Arc::new(Mutex::new(State { devices, ..State::default() }));
-        while !folder.join("kubelet.sock").exists() {
+        let state = Arc::new(Mutex::new(FakePluginState { devices, ..FakePluginState::default() }));
+        while !dir.join("kubelet.sock").exists() {
             env.sleep(Duration::from_millis(10)).await;
         }
-        let of = state.clone();
-        let answer = move |method: &str, request| of.lock().unwrap().answer(method, request);
-        listen(env, &folder.join("gpu.sock"), answer).await;
+        let shared = state.clone();
+        let handler = move |method: &str, request| shared.lock().unwrap().handle(method, request);
+        listen(env, &dir.join("gpu.sock"), handler).await;
         let request = RegisterRequest {
             version: "v1beta1".to_owned(),
             endpoint: "gpu.sock".to_owned(),
@@ -154,56 +155,58 @@ impl GpuPlugin {
         Self { state }
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, FakePluginState> {
         self.state.lock().unwrap()
     }
 
-    pub fn falls_ill(&self, id: &str) {
+    pub fn mark_unhealthy(&self, id: &str) {
         let mut state = self.state();
         state.devices.insert(id.to_owned(), false);
         let list = state.list();
-        assert!(state.lists.iter().all(|it| it.tell(&list)));
+        assert!(state.watchers.iter().all(|it| it.send(&list)));
     }
 
-    /// Ends what it had under way.
+    /// Closes all open streams and calls.
     pub fn crash(&self) {
         let mut state = self.state();
-        state.lists.clear();
-        state.open.clear();
+        state.watchers.clear();
+        state.hung_calls.clear();
     }
 }
 
-/// Prepares claims, and remembers which.
+/// The state of the fake DRA driver.
 #[derive(Default)]
 pub struct DraState {
     pub prepared: Vec<String>,
-    pub n_calls: usize,
-    pub refuses: bool,
+    pub call_count: usize,
+    pub fails: bool,
     pub has_cdi: bool,
 }
 
 impl DraState {
-    fn answer(&mut self, method: &str, request: Bytes) -> Answered {
-        let error = if self.refuses { "as it was told" } else { "" }.to_owned();
+    fn handle(&mut self, method: &str, request: Bytes) -> GrpcResponse {
+        let error = if self.fails { "injected failure" } else { "" }.to_owned();
         match method {
-            "/pluginregistration.Registration/GetInfo" => Answered::with(request, |_: Empty| {
-                Ok(PluginInfo {
-                    kind: "DRAPlugin".to_owned(),
-                    name: DRIVER.to_owned(),
-                    endpoint: String::new(),
-                    supported_versions: vec!["v1.DRAPlugin".to_owned()],
+            "/pluginregistration.Registration/GetInfo" => {
+                GrpcResponse::unary(request, |_: Empty| {
+                    Ok(PluginInfo {
+                        kind: "DRAPlugin".to_owned(),
+                        name: DRIVER.to_owned(),
+                        endpoint: String::new(),
+                        supported_versions: vec!["v1.DRAPlugin".to_owned()],
+                    })
                 })
-            }),
+            }
             "/pluginregistration.Registration/NotifyRegistrationStatus" => {
-                Answered::with(request, |it: RegistrationStatus| {
+                GrpcResponse::unary(request, |it: RegistrationStatus| {
                     assert!(it.plugin_registered, "{}", it.error);
                     Ok(Empty {})
                 })
             }
             "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin/NodePrepareResources" => {
-                Answered::with(request, |it: ClaimsRequest| {
+                GrpcResponse::unary(request, |it: ClaimsRequest| {
                     let uid = it.claims[0].uid.clone();
-                    self.n_calls += 1;
+                    self.call_count += 1;
                     self.prepared.push(uid.clone());
                     let has_cdi = self.has_cdi;
                     let device = |request: &str| PreparedDevice {
@@ -216,32 +219,32 @@ impl DraState {
                         device_name: request.to_owned(),
                     };
                     let devices = vec![device("one"), device("two")];
-                    let said = NodePrepareResourceResponse { devices, error };
-                    Ok(NodePrepareResourcesResponse { claims: [(uid, said)].into() })
+                    let response = NodePrepareResourceResponse { devices, error };
+                    Ok(NodePrepareResourcesResponse { claims: [(uid, response)].into() })
                 })
             }
             "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin/NodeUnprepareResources" => {
-                Answered::with(request, |it: ClaimsRequest| {
+                GrpcResponse::unary(request, |it: ClaimsRequest| {
                     let uid = it.claims[0].uid.clone();
-                    self.n_calls += 1;
+                    self.call_count += 1;
                     if error.is_empty() {
                         self.prepared.retain(|it| *it != uid);
                     }
-                    let said = NodeUnprepareResourceResponse { error };
-                    Ok(NodeUnprepareResourcesResponse { claims: [(uid, said)].into() })
+                    let response = NodeUnprepareResourceResponse { error };
+                    Ok(NodeUnprepareResourcesResponse { claims: [(uid, response)].into() })
                 })
             }
-            other => Answered::unknown(other),
+            other => GrpcResponse::unimplemented(other),
         }
     }
 }
 
 pub async fn start_driver(env: &Env, root: &Path) -> Arc<Mutex<DraState>> {
-    let folder = root.join("plugins_registry");
-    fs::create_dir_all(&folder).unwrap();
+    let dir = root.join("plugins_registry");
+    fs::create_dir_all(&dir).unwrap();
     let state = Arc::new(Mutex::new(DraState::default()));
-    let of = state.clone();
-    let answer = move |method: &str, request| of.lock().unwrap().answer(method, request);
-    listen(env, &folder.join("dra-reg.sock"), answer).await;
+    let shared = state.clone();
+    let handler = move |method: &str, request| shared.lock().unwrap().handle(method, request);
+    listen(env, &dir.join("dra-reg.sock"), handler).await;
     state
 }

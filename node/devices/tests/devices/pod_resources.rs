@@ -1,4 +1,4 @@
-//! Who has what, as a program hears it at the socket for pod resources.
+//! Tests of the pod resources API, as a client of its socket.
 
 use std::sync::Arc;
 
@@ -8,21 +8,21 @@ use kactor_devices::pod_resources::messages::{
     AllocatableResourcesResponse, ContainerDevices, GetPodResourcesRequest,
     GetPodResourcesResponse, ListPodResourcesResponse,
 };
-use kactor_devices::pod_resources::{Resident, ResidentContainer, Roster};
+use kactor_devices::pod_resources::{ActiveContainer, ActivePod, PodsProvider};
 use kactor_drivers::CpuSet;
-use kactor_plugins::Plugin;
-use kactor_runtime::env::Lane;
+use kactor_plugins::PluginClient;
+use kactor_runtime::env::Executor;
 
 use super::*;
 
 const LIST: &str = "/v1.PodResourcesLister/List";
-const WITHIN: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Fixed(Result<Vec<Resident>, String>);
+struct FixedPods(Result<Vec<ActivePod>, String>);
 
 #[async_trait]
-impl Roster for Fixed {
-    async fn pods(&self) -> Result<Vec<Resident>, String> {
+impl PodsProvider for FixedPods {
+    async fn pods(&self) -> Result<Vec<ActivePod>, String> {
         self.0.clone()
     }
 
@@ -31,14 +31,18 @@ impl Roster for Fixed {
     }
 }
 
-async fn listening(env: &Env, root: &Path, roster: Fixed) -> (Arc<Devices>, Plugin) {
-    let devices = Arc::new(start(env, root, TIMES));
-    env.spawn(Lane::Node, devices.clone().tell_pod_resources(env.clone(), Arc::new(roster)));
+async fn start_server(
+    env: &Env,
+    root: &Path,
+    provider: FixedPods,
+) -> (Arc<NodeDevices>, PluginClient) {
+    let devices = Arc::new(start(env, root, TIMEOUTS));
+    env.spawn(Executor::Node, devices.clone().serve_pod_resources(env.clone(), Arc::new(provider)));
     let socket = root.join("pod-resources/kubelet.sock");
     while UnixStream::connect(&socket).await.is_err() {
         env.sleep(Duration::from_millis(10)).await;
     }
-    (devices, Plugin::new(env.clone(), socket))
+    (devices, PluginClient::new(env.clone(), socket))
 }
 
 fn ids(devices: &[ContainerDevices]) -> Vec<String> {
@@ -47,31 +51,37 @@ fn ids(devices: &[ContainerDevices]) -> Vec<String> {
 }
 
 #[test]
-fn a_reader_hears_which_devices_processors_and_claims_each_container_has() {
+fn lists_devices_cpus_and_claims_of_each_container() {
     run(|env, root| async move {
         let text = |it: &str| it.to_owned();
         let (cpus, claims) = ((2..4).collect(), [text("gpu")].into());
         let containers = vec![
-            ResidentContainer { name: text("main"), cpus, claims },
-            ResidentContainer { name: text("plain"), ..ResidentContainer::default() },
+            ActiveContainer { name: text("main"), cpus, claims },
+            ActiveContainer { name: text("plain"), ..ActiveContainer::default() },
         ];
-        let pod = Resident { uid: text("p"), namespace: text("d"), name: text("web"), containers };
-        let (devices, node) = listening(&env, &root, Fixed(Ok(vec![pod]))).await;
+        let pod = ActivePod { uid: text("p"), namespace: text("d"), name: text("web"), containers };
+        let (devices, node) = start_server(&env, &root, FixedPods(Ok(vec![pod]))).await;
         let plugin = GpuPlugin::start(&env, &root, "a b c").await;
-        offers(&devices, 3, 3).await;
-        devices.stock.allocate("p", &needs(2)).await.unwrap();
-        plugin.falls_ill("a");
-        offers(&devices, 3, 2).await;
+        wait_for_counts(&devices, 3, 3).await;
+        devices.device_plugins.allocate("p", &requests(2)).await.unwrap();
+        plugin.mark_unhealthy("a");
+        wait_for_counts(&devices, 3, 2).await;
         start_driver(&env, &root).await.lock().unwrap().has_cdi = true;
-        let (alias, drivers) = (text("gpu"), [text(DRIVER)].into());
-        let claim =
-            [Claim { alias, namespace: text("d"), name: text("c"), uid: text("u"), drivers }];
+        let (pod_claim_name, drivers) = (text("gpu"), [text(DRIVER)].into());
+        let claim = [PodClaim {
+            pod_claim_name,
+            namespace: text("d"),
+            name: text("c"),
+            uid: text("u"),
+            drivers,
+        }];
         while devices.claims.prepare("p", &claim).await.is_err() {
             env.sleep(Duration::from_millis(50)).await;
         }
 
-        let all: ListPodResourcesResponse = node.call(LIST, &Empty {}, WITHIN).await.unwrap();
-        let [pod] = all.pod_resources.as_slice() else { panic!("{all:?}") };
+        let response: ListPodResourcesResponse =
+            node.call(LIST, &Empty {}, CALL_TIMEOUT).await.unwrap();
+        let [pod] = response.pod_resources.as_slice() else { panic!("{response:?}") };
         let [main, plain] = pod.containers.as_slice() else { panic!("{pod:?}") };
         assert_eq!((pod.namespace.as_str(), pod.name.as_str()), ("d", "web"));
         assert_eq!((ids(&main.devices), &main.cpu_ids), (vec![text("b"), text("c")], &vec![2, 3]));
@@ -86,29 +96,39 @@ fn a_reader_hears_which_devices_processors_and_claims_each_container_has() {
         assert_eq!(second.cdi_devices[0].name, format!("{DRIVER}/x=u-two"));
 
         let get = async |namespace: &str| {
-            let asked =
+            let request =
                 GetPodResourcesRequest { pod_name: text("web"), pod_namespace: text(namespace) };
-            node.call::<GetPodResourcesResponse>("/v1.PodResourcesLister/Get", &asked, WITHIN).await
+            node.call::<GetPodResourcesResponse>(
+                "/v1.PodResourcesLister/Get",
+                &request,
+                CALL_TIMEOUT,
+            )
+            .await
         };
         assert_eq!(get("d").await.unwrap().pod_resources.as_ref(), Some(pod));
-        let why = get("other").await.unwrap_err().to_string();
-        assert!(why.contains("pod web in namespace other not found"), "{why}");
+        let error = get("other").await.unwrap_err().to_string();
+        assert!(error.contains("pod web in namespace other not found"), "{error}");
 
         let method = "/v1.PodResourcesLister/GetAllocatableResources";
-        let has: AllocatableResourcesResponse = node.call(method, &Empty {}, WITHIN).await.unwrap();
-        assert_eq!((ids(&has.devices), has.cpu_ids), (vec![text("b"), text("c")], vec![1, 2, 3]));
+        let allocatable: AllocatableResourcesResponse =
+            node.call(method, &Empty {}, CALL_TIMEOUT).await.unwrap();
+        assert_eq!(
+            (ids(&allocatable.devices), allocatable.cpu_ids),
+            (vec![text("b"), text("c")], vec![1, 2, 3])
+        );
     });
 }
 
 #[test]
-fn a_node_that_does_not_know_its_pods_says_so_and_lists_none() {
+fn returns_error_when_pods_are_unknown() {
     run(|env, root| async move {
-        let (_, node) = listening(&env, &root, Fixed(Err("not yet".to_owned()))).await;
+        let (_, node) = start_server(&env, &root, FixedPods(Err("not yet".to_owned()))).await;
         for (method, cause) in
             [(LIST, "not yet"), ("/v1alpha1.PodResourcesLister/List", "unknown method")]
         {
-            let why = node.call::<Empty>(method, &Empty {}, WITHIN).await.unwrap_err().to_string();
-            assert!(why.contains(cause), "{why}");
+            let error =
+                node.call::<Empty>(method, &Empty {}, CALL_TIMEOUT).await.unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
         }
     });
 }

@@ -1,4 +1,4 @@
-//! The pause program by itself, for the tests of this crate; in the product it is `kactor pause`.
+//! The pause process as a standalone binary, for this crate's tests. In production it is `kactor pause`.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! What dockerd is asked for, by its JSON.
+//! Tests of the JSON sent to dockerd.
 
 use expect_test::{Expect, expect};
 use kactor_drivers::{ContainerId, ImageConfig, Resources, Security};
@@ -25,62 +25,62 @@ fn spec() -> ContainerSpec {
     ContainerSpec::new(id, "x", "/logs/0.log")
 }
 
-fn made(
+fn request(
     pod: &SandboxSpec,
     spec: &ContainerSpec,
     image: &Image,
 ) -> Result<serde_json::Value, DriverError> {
-    made_without(pod, spec, image, &LeftOut::default())
+    request_with_fallbacks(pod, spec, image, &StartFallbacks::default())
 }
 
-fn made_without(
+fn request_with_fallbacks(
     pod: &SandboxSpec,
     spec: &ContainerSpec,
     image: &Image,
-    left_out: &LeftOut,
+    fallbacks: &StartFallbacks,
 ) -> Result<serde_json::Value, DriverError> {
-    let around = Surroundings {
-        instance: "i",
+    let context = DockerContainerContext {
+        node_id: "i",
         pod,
-        pause: "PAUSE",
+        pause_id: "PAUSE",
         image,
         cgroup_parent: "/parent",
         seccomp_profile: None,
-        left_out,
+        fallbacks,
     };
-    let mut body = container(spec, &around)?;
+    let mut body = container_request(spec, &context)?;
     body.labels = None;
     Ok(serde_json::to_value(body).unwrap())
 }
 
 #[track_caller]
-fn check(value: &serde_json::Value, wanted: Expect) {
-    wanted.assert_eq(&serde_json::to_string_pretty(value).unwrap());
+fn check(value: &serde_json::Value, expected: Expect) {
+    expected.assert_eq(&serde_json::to_string_pretty(value).unwrap());
 }
 
 #[test]
-fn a_container_is_labelled_with_what_its_image_can_be_pulled_by() {
+fn labels_container_with_pullable_image_id() {
     let label = |image: &Image| {
         let pod = SandboxSpec::new("u-1", "d", "p");
-        let left_out = LeftOut::default();
-        let around = Surroundings {
-            instance: "i",
+        let fallbacks = StartFallbacks::default();
+        let context = DockerContainerContext {
+            node_id: "i",
             pod: &pod,
-            pause: "PAUSE",
+            pause_id: "PAUSE",
             image,
             cgroup_parent: "/parent",
             seccomp_profile: None,
-            left_out: &left_out,
+            fallbacks: &fallbacks,
         };
-        container(&spec(), &around).unwrap().labels.unwrap()[labels::IMAGE].clone()
+        container_request(&spec(), &context).unwrap().labels.unwrap()[labels::IMAGE].clone()
     };
     let pulled = Image { digests: vec!["r.io/x@sha256:2".to_owned()], ..image("") };
     assert_eq!([label(&image("")), label(&pulled)], ["sha256:1", "r.io/x@sha256:2"]);
 }
 
 #[test]
-fn a_plain_container_shares_its_pods_namespaces_and_docker_does_nothing_by_itself() {
-    let body = made(&SandboxSpec::new("u-1", "d", "p"), &spec(), &image("")).unwrap();
+fn joins_pod_namespaces_and_disables_docker_defaults() {
+    let body = request(&SandboxSpec::new("u-1", "d", "p"), &spec(), &image("")).unwrap();
     check(
         &body,
         expect![[r#"
@@ -126,7 +126,7 @@ fn a_plain_container_shares_its_pods_namespaces_and_docker_does_nothing_by_itsel
 }
 
 #[test]
-fn limits_and_security_are_translated() {
+fn translates_limits_and_security_context() {
     let mut pod = SandboxSpec::new("u-1", "d", "p");
     (pod.network, pod.pid, pod.ipc) = (NetworkMode::Host, PidMode::Pod, IpcMode::Host);
     let mut spec = spec();
@@ -146,7 +146,7 @@ fn limits_and_security_are_translated() {
         no_new_privileges: true,
         ..Security::default()
     };
-    let body = made(&pod, &spec, &image("5:6")).unwrap();
+    let body = request(&pod, &spec, &image("5:6")).unwrap();
     assert_eq!(body["User"], "1000");
     check(
         &body["HostConfig"],
@@ -193,50 +193,55 @@ fn limits_and_security_are_translated() {
 }
 
 #[test]
-fn what_the_machine_refuses_is_left_out_once_and_said() {
+fn applies_each_fallback_once_with_warning() {
     let mut spec = spec();
     spec.security.privileged = true;
     spec.resources.oom_score_adj = Some(-998);
-    let have = || Privileges {
+    let available = || HostPrivileges {
         capabilities: vec!["CAP_BPF".to_owned(), "CAP_SYS_ADMIN".to_owned()],
         devices: vec!["/dev/fuse".to_owned()],
     };
-    let nothing = LeftOut::default();
-    assert_eq!(nothing.after(&spec, "no such file", have), None);
-    let said = "runc: write /proc/self/oom_score_adj: permission denied";
-    let less = nothing.after(&spec, said, have).unwrap();
-    assert_eq!(less.after(&spec, said, have), None);
-    let said = "unable to apply caps: operation not permitted";
-    let least = less.after(&spec, said, have).unwrap();
-    assert_eq!(least.after(&spec, said, have), None);
-    assert_eq!(least.warnings.len(), 2);
-    let body = made_without(&SandboxSpec::new("u-1", "d", "p"), &spec, &image(""), &least);
-    let host = &body.unwrap()["HostConfig"];
-    assert_eq!((&host["Privileged"], &host["OomScoreAdj"]), (&false.into(), &().into()));
-    assert_eq!(host["CapAdd"], serde_json::json!(["CAP_SYS_ADMIN"]));
-    assert_eq!(host["Devices"][0]["PathOnHost"], "/dev/fuse");
+    let no_fallbacks = StartFallbacks::default();
+    assert_eq!(no_fallbacks.after_error(&spec, "no such file", available), None);
+    let error = "runc: write /proc/self/oom_score_adj: permission denied";
+    let first = no_fallbacks.after_error(&spec, error, available).unwrap();
+    assert_eq!(first.after_error(&spec, error, available), None);
+    let error = "unable to apply caps: operation not permitted";
+    let second = first.after_error(&spec, error, available).unwrap();
+    assert_eq!(second.after_error(&spec, error, available), None);
+    assert_eq!(second.warnings.len(), 2);
+    let body =
+        request_with_fallbacks(&SandboxSpec::new("u-1", "d", "p"), &spec, &image(""), &second);
+    let host_config = &body.unwrap()["HostConfig"];
+    assert_eq!(
+        (&host_config["Privileged"], &host_config["OomScoreAdj"]),
+        (&false.into(), &().into())
+    );
+    assert_eq!(host_config["CapAdd"], serde_json::json!(["CAP_SYS_ADMIN"]));
+    assert_eq!(host_config["Devices"][0]["PathOnHost"], "/dev/fuse");
 }
 
 #[test]
-fn root_is_found_out_also_behind_a_name() {
+fn run_as_non_root_rejects_root_and_named_users() {
     let pod = SandboxSpec::new("u-1", "d", "p");
     let mut spec = spec();
     spec.security.run_as_non_root = true;
-    for (user, is_fine) in [("", false), ("0", false), ("root", false), ("web", false), ("5", true)]
+    for (user, is_allowed) in
+        [("", false), ("0", false), ("root", false), ("web", false), ("5", true)]
     {
-        assert_eq!(made(&pod, &spec, &image(user)).is_ok(), is_fine, "{user:?}");
+        assert_eq!(request(&pod, &spec, &image(user)).is_ok(), is_allowed, "{user:?}");
     }
     spec.security.run_as_user = Some(7);
-    assert!(made(&pod, &spec, &image("root")).is_ok());
+    assert!(request(&pod, &spec, &image("root")).is_ok());
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_by_its_field() {
+fn invalid_spec_error_names_field() {
     let pod = SandboxSpec::new("u-1", "d", "p");
     let mut bad = spec();
     bad.working_dir = Some("relative".to_owned());
-    let said = made(&pod, &bad, &image("")).unwrap_err().to_string();
-    assert!(said.contains("workingDir"), "{said}");
+    let error = request(&pod, &bad, &image("")).unwrap_err().to_string();
+    assert!(error.contains("workingDir"), "{error}");
     let mut bad = spec();
     bad.mounts.push(Mount {
         source: MountSource::Memory { bytes_max: None },
@@ -246,22 +251,22 @@ fn what_makes_no_sense_is_refused_by_its_field() {
         no_exec: false,
         recursive_read_only: false,
     });
-    let said = made(&pod, &bad, &image("")).unwrap_err().to_string();
-    assert!(said.contains("mountPath"), "{said}");
+    let error = request(&pod, &bad, &image("")).unwrap_err().to_string();
+    assert!(error.contains("mountPath"), "{error}");
     let mut empty = image("");
     empty.config.cmd.clear();
-    let said = made(&pod, &spec(), &empty).unwrap_err().to_string();
-    assert!(said.contains("command"), "{said}");
+    let error = request(&pod, &spec(), &empty).unwrap_err().to_string();
+    assert!(error.contains("command"), "{error}");
 }
 
 #[test]
-fn a_pods_cgroup_has_the_name_that_the_driver_of_dockerd_wants() {
+fn pod_cgroup_name_follows_cgroup_driver() {
     let id = SandboxId("0c9b-1".to_owned());
-    let of = |driver| pod_cgroup(driver, "i-1", QosClass::Burstable, &id);
-    let plain = of(CgroupDriver::Cgroupfs);
-    assert_eq!(plain.parent, "/kactor-i-1/kubepods/burstable/pod0c9b-1");
-    assert_eq!(plain.parent, plain.path);
-    let slice = of(CgroupDriver::Systemd);
+    let cgroup_for = |driver| pod_cgroup(driver, "i-1", QosClass::Burstable, &id);
+    let cgroupfs = cgroup_for(CgroupDriver::Cgroupfs);
+    assert_eq!(cgroupfs.parent, "/kactor-i-1/kubepods/burstable/pod0c9b-1");
+    assert_eq!(cgroupfs.parent, cgroupfs.path);
+    let slice = cgroup_for(CgroupDriver::Systemd);
     assert_eq!(slice.parent, "kactor-i_1-burstable-pod0c9b_1.slice");
     assert_eq!(
         slice.path,
@@ -270,7 +275,7 @@ fn a_pods_cgroup_has_the_name_that_the_driver_of_dockerd_wants() {
 }
 
 #[test]
-fn devices_are_given_by_path_or_by_the_name_that_dockerd_looks_up() {
+fn passes_devices_by_path_and_cdi_name() {
     let mut spec = spec();
     spec.devices = vec![DeviceNode {
         source: "/dev/fuse".into(),
@@ -278,11 +283,11 @@ fn devices_are_given_by_path_or_by_the_name_that_dockerd_looks_up() {
         access: "rw".to_owned(),
     }];
     spec.cdi_devices = vec!["example.com/gpu=a".to_owned()];
-    let made = made(&SandboxSpec::new("u-1", "n", "p"), &spec, &image("")).unwrap();
-    let host = &made["HostConfig"];
+    let body = request(&SandboxSpec::new("u-1", "n", "p"), &spec, &image("")).unwrap();
+    let host_config = &body["HostConfig"];
     let device = serde_json::json!(
         {"PathOnHost": "/dev/fuse", "PathInContainer": "/dev/f", "CgroupPermissions": "rw"}
     );
-    assert_eq!(host["Devices"], serde_json::json!([device]));
-    assert_eq!(host["DeviceRequests"][0]["DeviceIDs"][0], "example.com/gpu=a");
+    assert_eq!(host_config["Devices"], serde_json::json!([device]));
+    assert_eq!(host_config["DeviceRequests"][0]["DeviceIDs"][0], "example.com/gpu=a");
 }

@@ -1,4 +1,4 @@
-//! A dockerd for a test: the machine's, as DOCKER_HOST or the default socket names it.
+//! Finds the host's dockerd for a test, through DOCKER_HOST or the default socket.
 
 use std::path::{Path, PathBuf};
 
@@ -7,27 +7,23 @@ pub struct Dockerd {
 }
 
 impl Dockerd {
-    /// `None` where the test cannot run; under KACTOR_E2E=1 that is a failure.
+    /// Returns `None` if the test cannot run here. With `KACTOR_E2E=1`, that fails the test instead.
     pub fn find_or_skip() -> Option<Self> {
         let host = std::env::var("DOCKER_HOST").ok();
         let socket = kactor_docker::socket_path(host.as_deref()).expect("DOCKER_HOST is usable");
-        let why = match () {
-            () if !nix::unistd::geteuid().is_root() => Some("it needs root".to_owned()),
+        let reason = match () {
+            () if !nix::unistd::geteuid().is_root() => Some("requires root".to_owned()),
             () if !Path::new("/bin/busybox").exists() => {
-                Some("it needs /bin/busybox: apt-get install busybox-static".to_owned())
+                Some("requires /bin/busybox: apt-get install busybox-static".to_owned())
             }
             () => std::os::unix::net::UnixStream::connect(&socket)
                 .err()
-                .map(|it| format!("it needs dockerd at {}: {it}", socket.display())),
+                .map(|it| format!("requires dockerd at {}: {it}", socket.display())),
         };
-        match why {
+        match reason {
             None => Some(Self { socket }),
-            Some(why) => {
-                assert!(
-                    std::env::var_os("KACTOR_E2E").is_none(),
-                    "skipped under KACTOR_E2E=1: {why}"
-                );
-                eprintln!("skipped: {why}");
+            Some(reason) => {
+                kactor_skip::skip(&reason);
                 None
             }
         }

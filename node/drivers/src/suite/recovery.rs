@@ -1,46 +1,48 @@
-//! Cases: a new agent finds what an old one left.
+//! Recovery cases: after a restart, the agent finds the containers that it started earlier.
 
 use super::*;
 
-pub(super) async fn found_again(stage: &Stage<'_>) -> Checked {
-    let mut spec =
-        stage.shell("main", "n=0; while true; do n=$((n+1)); echo tick $n; sleep 0.05; done");
-    spec.annotations.insert("note".to_owned(), "kept".to_owned());
-    stage.make_pod(&stage.pod()).await?;
-    stage.begin(&spec).await?;
-    stage.log_has(&spec, "tick 1").await?;
-    let before = stage.status(&spec.id).await?;
-    let driver = (stage.subject.restart)().await;
-    let listed = driver.list().await.map_err(said)?;
-    let pod = listed.into_iter().find(|it| it.spec.id == stage.pod().id);
+pub(super) async fn recovers_running_container(ctx: &CaseContext<'_>) -> CaseResult {
+    let mut spec = ctx
+        .shell_container("main", "n=0; while true; do n=$((n+1)); echo tick $n; sleep 0.05; done");
+    spec.annotations.insert("example".to_owned(), "value".to_owned());
+    ctx.create_pod(&ctx.sandbox_spec()).await?;
+    ctx.start(&spec).await?;
+    ctx.wait_for_log(&spec, "tick 1").await?;
+    let before = ctx.status(&spec.id).await?;
+    let driver = (ctx.fixture.restart)().await;
+    let listed = driver.list().await.map_err(error_message)?;
+    let pod = listed.into_iter().find(|it| it.spec.id == ctx.sandbox_spec().id);
     let pod = pod.ok_or("the pod is not listed")?;
-    ensure(pod.spec == stage.pod(), || format!("its spec changed: {:?}", pod.spec))?;
+    ensure(pod.spec == ctx.sandbox_spec(), || {
+        format!("the sandbox's spec changed: {:?}", pod.spec)
+    })?;
     ensure(pod.containers == [before.clone()], || {
         format!("{:?} became {:?}", before.state, pod.containers)
     })?;
-    let n_lines = text_of(&spec.log_path).lines().count();
-    stage.log_has(&spec, &format!("tick {}", n_lines + 3)).await?;
-    // The new one has the same power over it.
-    driver.stop_container(&spec.id, Duration::ZERO).await.map_err(said)?;
-    let state = stage.status(&spec.id).await?.state;
+    let n_lines = read_log(&spec.log_path).lines().count();
+    ctx.wait_for_log(&spec, &format!("tick {}", n_lines + 3)).await?;
+    // The new driver can stop the container.
+    driver.stop_container(&spec.id, Duration::ZERO).await.map_err(error_message)?;
+    let state = ctx.status(&spec.id).await?.state;
     ensure(matches!(state, ContainerState::Exited { exit_code: 137, .. }), || format!("{state:?}"))
 }
 
-pub(super) async fn ended_while_away(stage: &Stage<'_>) -> Checked {
-    let dir = stage.dir().join("go");
+pub(super) async fn recovers_exited_container(ctx: &CaseContext<'_>) -> CaseResult {
+    let dir = ctx.dir().join("sync");
     std::fs::create_dir_all(&dir).map_err(|it| it.to_string())?;
-    let script = "while [ ! -e /go/on ]; do sleep 0.02; done; echo last words; exit 9";
-    let mut spec = stage.shell("main", script);
-    spec.mounts.push(isolation::host_mount(&dir, "/go"));
-    stage.make_pod(&stage.pod()).await?;
-    stage.begin(&spec).await?;
-    // Nobody asks the driver anything while it ends; the log is the container's own sign.
-    std::fs::write(dir.join("on"), "").map_err(|it| it.to_string())?;
-    stage.log_has(&spec, "last words").await?;
-    let driver = (stage.subject.restart)().await;
-    let state = stage
-        .until("the new driver knows the end", async || {
-            let pod = driver.sandbox(&spec.id.sandbox).await.map_err(said)?;
+    let script = "while [ ! -e /sync/continue ]; do sleep 0.02; done; echo final output; exit 9";
+    let mut spec = ctx.shell_container("main", script);
+    spec.mounts.push(isolation::host_mount(&dir, "/sync"));
+    ctx.create_pod(&ctx.sandbox_spec()).await?;
+    ctx.start(&spec).await?;
+    // Do not call the driver while the container exits; watch its log instead.
+    std::fs::write(dir.join("continue"), "").map_err(|it| it.to_string())?;
+    ctx.wait_for_log(&spec, "final output").await?;
+    let driver = (ctx.fixture.restart)().await;
+    let state = ctx
+        .wait_until("the new driver reports the exit", async || {
+            let pod = driver.sandbox(&spec.id.sandbox).await.map_err(error_message)?;
             let state = pod.containers.into_iter().next().map(|it| it.state);
             Ok(state.filter(|it| matches!(it, ContainerState::Exited { .. })))
         })

@@ -1,188 +1,201 @@
-//! Cases: exec, attach, terminals.
+//! Streaming cases: exec, attach and terminals.
 
 use futures::future::{Either, select};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::driver::exec_to_end;
-use crate::session::{AttachSpec, ExecSession, ExecSpec, WhenDropped, WindowSize};
+use crate::driver::exec_sync;
+use crate::session::{AttachSpec, ExecSession, ExecSpec, OnDrop, WindowSize};
 use crate::spec::{Stdin, Terminal};
 
 type Reader = Box<dyn AsyncRead + Send + Unpin>;
 
-/// A pod with a container that stays.
-async fn sleeper(stage: &Stage<'_>) -> Result<ContainerSpec, String> {
-    let mut spec = stage.shell("main", "exec sleep 100000");
+/// Starts a pod with one long-running container.
+async fn start_sleeper(ctx: &CaseContext<'_>) -> Result<ContainerSpec, String> {
+    let mut spec = ctx.shell_container("main", "exec sleep 100000");
     spec.env = vec![("SUITE".to_owned(), "yes".to_owned())];
-    stage.make_pod(&stage.pod()).await?;
-    stage.begin(&spec).await?;
+    ctx.create_pod(&ctx.sandbox_spec()).await?;
+    ctx.start(&spec).await?;
     Ok(spec)
 }
 
-fn command(script: &str) -> Vec<String> {
+fn shell_command(script: &str) -> Vec<String> {
     ["/bin/sh", "-c", script].map(str::to_owned).to_vec()
 }
 
-/// Reads until the text has come, or the stream ends.
-async fn read_until(stage: &Stage<'_>, stream: &mut Reader, text: &str) -> Result<String, String> {
-    let mut seen = Vec::new();
+/// Reads until `text` appears or the stream ends.
+async fn read_until(
+    ctx: &CaseContext<'_>,
+    stream: &mut Reader,
+    text: &str,
+) -> Result<String, String> {
+    let mut output = Vec::new();
     let mut buffer = [0_u8; 1024];
-    let give_up = stage.subject.env.sleep(LOOK_PAUSE * LOOKS_MAX);
-    let mut give_up = std::pin::pin!(give_up);
+    let timeout = ctx.fixture.env.sleep(POLL_INTERVAL * POLLS_MAX);
+    let mut timeout = std::pin::pin!(timeout);
     loop {
         let read = std::pin::pin!(stream.read(&mut buffer));
-        match select(read, give_up.as_mut()).await {
-            Either::Left((Ok(n @ 1..), _)) => seen.extend_from_slice(&buffer[..n]),
+        match select(read, timeout.as_mut()).await {
+            Either::Left((Ok(n @ 1..), _)) => output.extend_from_slice(&buffer[..n]),
             Either::Left(_) | Either::Right(_) => {
-                let seen = String::from_utf8_lossy(&seen);
-                return Err(format!("the stream ended without {text:?}: {seen:?}"));
+                let output = String::from_utf8_lossy(&output);
+                return Err(format!("the stream ended without {text:?}: {output:?}"));
             }
         }
-        let so_far = String::from_utf8_lossy(&seen);
-        if so_far.contains(text) {
-            return Ok(so_far.into_owned());
+        let output_text = String::from_utf8_lossy(&output);
+        if output_text.contains(text) {
+            return Ok(output_text.into_owned());
         }
     }
 }
 
-async fn finish(session: ExecSession) -> Result<i32, String> {
+async fn close_and_wait(session: ExecSession) -> Result<i32, String> {
     let ExecSession { stdin, stdout, stderr, window, exit } = session;
     drop((stdin, stdout, stderr, window));
-    exit.await.map(|it| it.code).map_err(said)
+    exit.await.map(|it| it.code).map_err(error_message)
 }
 
-pub(super) async fn exec(stage: &Stage<'_>) -> Checked {
-    let spec = sleeper(stage).await?;
+pub(super) async fn exec(ctx: &CaseContext<'_>) -> CaseResult {
+    let spec = start_sleeper(ctx).await?;
     let script = "echo $SUITE; echo bad >&2; exit 9";
-    let done = exec_to_end(stage.driver(), &spec.id, command(script)).await.map_err(said)?;
-    let found = (done.stdout.as_slice(), done.stderr.as_slice(), done.code);
-    ensure(found == (b"yes\n", b"bad\n", 9), || format!("exec gave {done:?}"))?;
+    let output =
+        exec_sync(ctx.driver(), &spec.id, shell_command(script)).await.map_err(error_message)?;
+    let actual = (output.stdout.as_slice(), output.stderr.as_slice(), output.code);
+    ensure(actual == (b"yes\n", b"bad\n", 9), || format!("exec returned {output:?}"))?;
 
     let request = ExecSpec {
-        command: command("cat; exit 4"),
+        command: shell_command("cat; exit 4"),
         stdin: Stdin::Open,
         terminal: Terminal::None,
         size: None,
-        when_dropped: WhenDropped::GoesOn,
+        on_drop: OnDrop::Detach,
     };
-    let mut session = stage.driver().exec(&spec.id, &request).await.map_err(said)?;
+    let mut session = ctx.driver().exec(&spec.id, &request).await.map_err(error_message)?;
     let mut stdin = session.stdin.take().ok_or("no stdin")?;
     let mut stdout = session.stdout.take().ok_or("no stdout")?;
     let large = vec![b'x'; 300_000]; // More than a pipe holds.
-    let written = async {
+    let write_stdin = async {
         stdin.write_all(&large).await.map_err(|it| it.to_string())?;
         stdin.shutdown().await.map_err(|it| it.to_string())?;
         drop(stdin);
         Ok::<(), String>(())
     };
-    let mut got = Vec::new();
-    let (wrote, read) = futures::join!(written, stdout.read_to_end(&mut got));
-    wrote?;
-    read.map_err(|it| it.to_string())?;
-    ensure(got == large, || format!("{} of {} bytes came back", got.len(), large.len()))?;
-    let code = finish(session).await?;
+    let mut echoed = Vec::new();
+    let (write_result, read_result) = futures::join!(write_stdin, stdout.read_to_end(&mut echoed));
+    write_result?;
+    read_result.map_err(|it| it.to_string())?;
+    ensure(echoed == large, || format!("{} of {} bytes were echoed", echoed.len(), large.len()))?;
+    let code = close_and_wait(session).await?;
     ensure(code == 4, || format!("exit code {code}"))
 }
 
-pub(super) async fn exec_failure(stage: &Stage<'_>) -> Checked {
-    let spec = sleeper(stage).await?;
+pub(super) async fn exec_failure(ctx: &CaseContext<'_>) -> CaseResult {
+    let spec = start_sleeper(ctx).await?;
     let missing = vec!["/bin/no-such-program".to_owned()];
-    match exec_to_end(stage.driver(), &spec.id, missing).await {
-        Err(DriverError::Start { why, .. }) => {
-            ensure(why.contains("no-such-program"), || format!("it says only {why:?}"))?;
+    match exec_sync(ctx.driver(), &spec.id, missing).await {
+        Err(DriverError::Start { reason, .. }) => {
+            ensure(reason.contains("no-such-program"), || {
+                format!("the error does not name the command: {reason:?}")
+            })?;
         }
-        other => return Err(format!("exec answered {other:?}")),
+        other => return Err(format!("exec returned {other:?}")),
     }
-    stage.driver().stop_container(&spec.id, Duration::ZERO).await.map_err(said)?;
-    match exec_to_end(stage.driver(), &spec.id, command("true")).await {
+    ctx.driver().stop_container(&spec.id, Duration::ZERO).await.map_err(error_message)?;
+    match exec_sync(ctx.driver(), &spec.id, shell_command("true")).await {
         Err(DriverError::WrongState { .. }) => Ok(()),
-        other => Err(format!("exec in an ended container answered {other:?}")),
+        other => Err(format!("exec in an exited container returned {other:?}")),
     }
 }
 
-/// A probe that is over its time must not stay, nor what it started.
-pub(super) async fn exec_dropped(stage: &Stage<'_>) -> Checked {
-    let spec = sleeper(stage).await?;
+/// A probe that timed out must be killed, along with its children.
+pub(super) async fn exec_dropped(ctx: &CaseContext<'_>) -> CaseResult {
+    let spec = start_sleeper(ctx).await?;
     let n_running = async || {
-        let looked = command("ps | grep -c 'sleep [8]6421'");
-        let seen = exec_to_end(stage.driver(), &spec.id, looked).await.map_err(said)?;
-        Ok::<_, String>(String::from_utf8_lossy(&seen.stdout).trim().to_owned())
+        let count_command = shell_command("ps | grep -c 'sleep [8]6421'");
+        let output =
+            exec_sync(ctx.driver(), &spec.id, count_command).await.map_err(error_message)?;
+        Ok::<_, String>(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    let probe = exec_to_end(stage.driver(), &spec.id, command("sleep 86421; true"));
-    let both_run = stage.until("the shell and its command run", async || {
+    let probe = exec_sync(ctx.driver(), &spec.id, shell_command("sleep 86421; true"));
+    let wait_until_running = ctx.wait_until("the shell and its child are running", async || {
         Ok((n_running().await? == "2").then_some(()))
     });
-    match select(Box::pin(probe), Box::pin(both_run)).await {
-        Either::Left((ended, _)) => return Err(format!("it ended by itself: {ended:?}")),
-        Either::Right((seen, probe)) => {
+    match select(Box::pin(probe), Box::pin(wait_until_running)).await {
+        Either::Left((result, _)) => {
+            return Err(format!("the probe exited unexpectedly: {result:?}"));
+        }
+        Either::Right((wait_result, probe)) => {
             drop(probe);
-            seen?;
+            wait_result?;
         }
     }
-    stage.until("both are gone", async || Ok((n_running().await? == "0").then_some(()))).await
+    ctx.wait_until("the shell and its child have exited", async || {
+        Ok((n_running().await? == "0").then_some(()))
+    })
+    .await
 }
 
-pub(super) async fn exec_terminal(stage: &Stage<'_>) -> Checked {
-    let spec = sleeper(stage).await?;
+pub(super) async fn exec_terminal(ctx: &CaseContext<'_>) -> CaseResult {
+    let spec = start_sleeper(ctx).await?;
     let request = ExecSpec {
-        command: command("tty; echo TERM=$TERM; echo ready; read go; stty size; exit 5"),
+        command: shell_command("tty; echo TERM=$TERM; echo ready; read go; stty size; exit 5"),
         stdin: Stdin::Open,
         terminal: Terminal::Tty,
         size: Some(WindowSize { columns: 80, rows: 24 }),
-        when_dropped: WhenDropped::GoesOn,
+        on_drop: OnDrop::Detach,
     };
-    let mut session = stage.driver().exec(&spec.id, &request).await.map_err(said)?;
+    let mut session = ctx.driver().exec(&spec.id, &request).await.map_err(error_message)?;
     let mut stdin = session.stdin.take().ok_or("no stdin")?;
     let mut stdout = session.stdout.take().ok_or("no stdout")?;
-    ensure(session.stderr.is_none(), || "a terminal has no stderr".to_owned())?;
-    let seen = read_until(stage, &mut stdout, "ready").await?;
-    let knows_terminal = seen.contains("/dev/") && seen.contains("TERM=xterm");
-    ensure(knows_terminal, || format!("tty and TERM said {seen:?}"))?;
+    ensure(session.stderr.is_none(), || "a terminal session must not have stderr".to_owned())?;
+    let output = read_until(ctx, &mut stdout, "ready").await?;
+    let has_terminal = output.contains("/dev/") && output.contains("TERM=xterm");
+    ensure(has_terminal, || format!("unexpected tty and TERM: {output:?}"))?;
     let window = session.window.as_ref().ok_or("no window")?;
-    window.resize(WindowSize { columns: 123, rows: 45 }).map_err(said)?;
+    window.resize(WindowSize { columns: 123, rows: 45 }).map_err(error_message)?;
     stdin.write_all(b"go\n").await.map_err(|it| it.to_string())?;
-    read_until(stage, &mut stdout, "45 123").await?;
+    read_until(ctx, &mut stdout, "45 123").await?;
     session.stdin = Some(stdin);
     session.stdout = Some(stdout);
-    let exit = session.exit.await.map_err(said)?;
+    let exit = session.exit.await.map_err(error_message)?;
     ensure(exit.code == 5, || format!("exit code {}", exit.code))
 }
 
-pub(super) async fn attach(stage: &Stage<'_>) -> Checked {
+pub(super) async fn attach(ctx: &CaseContext<'_>) -> CaseResult {
     let mut spec =
-        stage.shell("main", "echo ready; while read line; do echo got $line; done; exit 6");
+        ctx.shell_container("main", "echo ready; while read line; do echo got $line; done; exit 6");
     spec.stdin = Stdin::Once;
-    stage.make_pod(&stage.pod()).await?;
-    stage.begin(&spec).await?;
-    stage.log_has(&spec, "ready").await?;
+    ctx.create_pod(&ctx.sandbox_spec()).await?;
+    ctx.start(&spec).await?;
+    ctx.wait_for_log(&spec, "ready").await?;
     let request = AttachSpec { stdin: Stdin::Open };
-    let mut session = stage.driver().attach(&spec.id, &request).await.map_err(said)?;
+    let mut session = ctx.driver().attach(&spec.id, &request).await.map_err(error_message)?;
     let mut stdin = session.stdin.take().ok_or("no stdin")?;
     let mut stdout = session.stdout.take().ok_or("no stdout")?;
     stdin.write_all(b"one\n").await.map_err(|it| it.to_string())?;
-    read_until(stage, &mut stdout, "got one\n").await?;
-    stage.log_has(&spec, "got one").await?; // The log has it as well.
+    read_until(ctx, &mut stdout, "got one\n").await?;
+    ctx.wait_for_log(&spec, "got one").await?; // The output also goes to the log.
     stdin.shutdown().await.map_err(|it| it.to_string())?;
-    drop(stdin); // stdinOnce: the container sees the end of its input.
-    let exit = session.exit.await.map_err(said)?;
+    drop(stdin); // With stdinOnce, the container sees EOF.
+    let exit = session.exit.await.map_err(error_message)?;
     ensure(exit.code == 6, || format!("exit code {}", exit.code))
 }
 
-pub(super) async fn container_terminal(stage: &Stage<'_>) -> Checked {
-    let mut spec = stage.shell("main", "tty; read go; stty size; exit 2");
+pub(super) async fn container_terminal(ctx: &CaseContext<'_>) -> CaseResult {
+    let mut spec = ctx.shell_container("main", "tty; read go; stty size; exit 2");
     spec.stdin = Stdin::Open;
     spec.terminal = Terminal::Tty;
-    stage.make_pod(&stage.pod()).await?;
-    stage.begin(&spec).await?;
-    stage.log_has(&spec, "/dev/").await?;
+    ctx.create_pod(&ctx.sandbox_spec()).await?;
+    ctx.start(&spec).await?;
+    ctx.wait_for_log(&spec, "/dev/").await?;
     let request = AttachSpec { stdin: Stdin::Open };
-    let mut session = stage.driver().attach(&spec.id, &request).await.map_err(said)?;
+    let mut session = ctx.driver().attach(&spec.id, &request).await.map_err(error_message)?;
     let window = session.window.as_ref().ok_or("no window")?;
-    window.resize(WindowSize { columns: 99, rows: 33 }).map_err(said)?;
+    window.resize(WindowSize { columns: 99, rows: 33 }).map_err(error_message)?;
     let mut stdin = session.stdin.take().ok_or("no stdin")?;
     let mut stdout = session.stdout.take().ok_or("no stdout")?;
     stdin.write_all(b"go\n").await.map_err(|it| it.to_string())?;
-    read_until(stage, &mut stdout, "33 99").await?;
-    let exit = session.exit.await.map_err(said)?;
+    read_until(ctx, &mut stdout, "33 99").await?;
+    let exit = session.exit.await.map_err(error_message)?;
     ensure(exit.code == 2, || format!("exit code {}", exit.code))
 }

@@ -1,4 +1,4 @@
-//! The shim as a program of its own: for tests, which have no kactor binary to re-execute.
+//! The shim as a standalone binary. Tests use it because they have no kactor binary to re-execute.
 
 use std::process::ExitCode;
 

@@ -1,133 +1,149 @@
-//! From rules for devices to the steps of the kernel's machine (eBPF).
+//! Compiles device rules to eBPF instructions.
 //!
-//! Who opens a device to read and write asks for two things at once. Each is decided by the last rule that names it, so a
-//! ban on writing holds for them too.
+//! Opening a device read-write requests two permissions at once. Each is decided by the last rule that covers it, so
+//! denying writes also denies read-write access.
 
-/// `struct bpf_insn`. `registers` is the one that is changed or looked at, and 16 times the one that is read.
+/// `struct bpf_insn`. `registers` has the destination register in its low 4 bits and the source register in its high 4
+/// bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(C)]
-pub struct Step {
+pub struct BpfInstruction {
     code: u8,
     registers: u8,
-    /// Steps to leave out; for `LOAD` the place in what the kernel tells.
-    skip: i16,
+    /// The number of instructions to skip, or for `LOAD` the offset in the context.
+    offset: i16,
     operand: i32,
 }
 
 const LOAD: u8 = 0x61;
 const AND: u8 = 0x57;
 const SHIFT_RIGHT: u8 = 0x77;
-const SET: u8 = 0xb7;
-const SKIP: u8 = 0x05;
-const SKIP_IF_ANY: u8 = 0x45;
-const SKIP_UNLESS_EQUAL: u8 = 0x55;
-const RETURN: u8 = 0x95;
+const MOV: u8 = 0xb7;
+const JUMP: u8 = 0x05;
+const JUMP_IF_ANY_BIT_SET: u8 = 0x45;
+const JUMP_IF_NOT_EQUAL: u8 = 0x55;
+const EXIT: u8 = 0x95;
 
-const ANSWER: u8 = 0;
-/// Points to `struct bpf_cgroup_dev_ctx` when the program begins.
-const REQUEST: u8 = 1;
-/// What is asked for and not yet allowed.
-const WANTED: u8 = 2;
-const KIND: u8 = 3;
-const MAJOR: u8 = 4;
-const MINOR: u8 = 5;
+const REG_RESULT: u8 = 0;
+/// Points to `struct bpf_cgroup_dev_ctx` on entry.
+const REG_CONTEXT: u8 = 1;
+/// The requested permissions that no rule has allowed yet.
+const REG_PENDING_ACCESS: u8 = 2;
+const REG_DEVICE_TYPE: u8 = 3;
+const REG_MAJOR: u8 = 4;
+const REG_MINOR: u8 = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum DeviceType {
     Block = 1,
     Character = 2,
 }
 
-/// Kinds of access, as the kernel counts them.
-pub const MAKE: i32 = 1;
+/// Access bits (BPF_DEVCG_ACC_*).
+pub const MKNOD: i32 = 1;
 pub const READ: i32 = 2;
 pub const WRITE: i32 = 4;
 
-/// What is `None` fits every device.
+/// A device rule. `None` matches any value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rule {
+pub struct DeviceRule {
     pub allow: bool,
-    pub kind: Option<Kind>,
+    pub kind: Option<DeviceType>,
     pub major: Option<i32>,
     pub minor: Option<i32>,
     pub access: i32,
 }
 
-const fn step(code: u8, registers: u8, skip: i16, operand: i32) -> Step {
-    Step { code, registers, skip, operand }
+const fn instruction(code: u8, registers: u8, offset: i16, operand: i32) -> BpfInstruction {
+    BpfInstruction { code, registers, offset, operand }
 }
 
-const fn load(to: u8, place: i16) -> Step {
-    step(LOAD, to | (REQUEST << 4), place, 0)
+const fn load(register: u8, offset: i16) -> BpfInstruction {
+    instruction(LOAD, register | (REG_CONTEXT << 4), offset, 0)
 }
 
-/// Ends the program.
-pub const fn answer(is_allowed: bool) -> [Step; 2] {
-    [step(SET, ANSWER, 0, is_allowed as i32), step(RETURN, 0, 0, 0)]
+/// Returns instructions that exit with the given verdict.
+pub const fn exit_with(is_allowed: bool) -> [BpfInstruction; 2] {
+    [instruction(MOV, REG_RESULT, 0, is_allowed as i32), instruction(EXIT, 0, 0, 0)]
 }
 
-/// What no rule allows is refused.
-pub fn program(rules: &[Rule]) -> Vec<Step> {
+/// Compiles the rules. Anything that no rule allows is denied.
+pub fn compile(rules: &[DeviceRule]) -> Vec<BpfInstruction> {
     let mut out = vec![
-        // One number holds both: the access above, the kind below.
-        load(WANTED, 0),
-        step(SHIFT_RIGHT, WANTED, 0, 16),
-        load(KIND, 0),
-        step(AND, KIND, 0, 0xffff),
-        load(MAJOR, 4),
-        load(MINOR, 8),
+        // `access_type` has the access in its high 16 bits and the device type in its low 16 bits.
+        load(REG_PENDING_ACCESS, 0),
+        instruction(SHIFT_RIGHT, REG_PENDING_ACCESS, 0, 16),
+        load(REG_DEVICE_TYPE, 0),
+        instruction(AND, REG_DEVICE_TYPE, 0, 0xffff),
+        load(REG_MAJOR, 4),
+        load(REG_MINOR, 8),
     ];
-    out.extend(rules.iter().rev().flat_map(judge));
-    out.extend(answer(false));
+    out.extend(rules.iter().rev().flat_map(compile_rule));
+    out.extend(exit_with(false));
     out
 }
 
-/// Goes on behind these steps if the rule leaves something open.
-fn judge(rule: &Rule) -> Vec<Step> {
-    let [set, end] = answer(rule.allow);
+/// Compiles one rule. Execution falls through if the rule does not decide the request.
+fn compile_rule(rule: &DeviceRule) -> Vec<BpfInstruction> {
+    let [set_result, exit] = exit_with(rule.allow);
     let mut out = match rule.allow {
         true => {
             vec![
-                step(AND, WANTED, 0, !rule.access),
-                step(SKIP_UNLESS_EQUAL, WANTED, 2, 0),
-                set,
-                end,
+                instruction(AND, REG_PENDING_ACCESS, 0, !rule.access),
+                instruction(JUMP_IF_NOT_EQUAL, REG_PENDING_ACCESS, 2, 0),
+                set_result,
+                exit,
             ]
         }
-        false => vec![step(SKIP_IF_ANY, WANTED, 1, rule.access), step(SKIP, 0, 2, 0), set, end],
+        false => vec![
+            instruction(JUMP_IF_ANY_BIT_SET, REG_PENDING_ACCESS, 1, rule.access),
+            instruction(JUMP, 0, 2, 0),
+            set_result,
+            exit,
+        ],
     };
     let kind = rule.kind.map(|it| it as i32);
-    let mut way = 4; // All of the above.
-    for (register, value) in [(MINOR, rule.minor), (MAJOR, rule.major), (KIND, kind)] {
+    let mut n_skipped = 4; // The length of the block above.
+    for (register, value) in
+        [(REG_MINOR, rule.minor), (REG_MAJOR, rule.major), (REG_DEVICE_TYPE, kind)]
+    {
         if let Some(value) = value {
-            out.insert(0, step(SKIP_UNLESS_EQUAL, register, way, value));
-            way += 1;
+            out.insert(0, instruction(JUMP_IF_NOT_EQUAL, register, n_skipped, value));
+            n_skipped += 1;
         }
     }
     out
 }
 
-/// What a program answers: the same machine as the kernel's, for the kinds of steps that are used here.
+/// Interprets a program for tests. Supports only the instructions generated here.
 #[cfg(test)]
-pub fn run(program: &[Step], kind: Kind, (major, minor): (i64, i64), access: i32) -> bool {
+pub fn run(
+    program: &[BpfInstruction],
+    kind: DeviceType,
+    (major, minor): (i64, i64),
+    access: i32,
+) -> bool {
     let request = [i64::from((access << 16) | kind as i32), major, minor];
     let mut registers = [0_i64; 6];
-    let mut at = 0;
+    let mut program_counter = 0;
     loop {
-        let Step { code, registers: named, skip, operand } = program[at];
-        let register = &mut registers[usize::from(named & 15)];
-        let (skip, operand) = (usize::try_from(skip).unwrap(), i64::from(operand));
-        at += 1;
+        let BpfInstruction { code, registers: register_pair, offset, operand } =
+            program[program_counter];
+        let register = &mut registers[usize::from(register_pair & 15)];
+        let (offset, operand) = (usize::try_from(offset).unwrap(), i64::from(operand));
+        program_counter += 1;
         match code {
-            LOAD => *register = request[skip / 4],
+            LOAD => *register = request[offset / 4],
             AND => *register &= operand,
             SHIFT_RIGHT => *register >>= operand,
-            SET => *register = operand,
-            SKIP => at += skip,
-            SKIP_IF_ANY => at += if *register & operand != 0 { skip } else { 0 },
-            SKIP_UNLESS_EQUAL => at += if *register != operand { skip } else { 0 },
-            RETURN => return *register == 1,
-            other => panic!("{other:#x} is no step that is used here"),
+            MOV => *register = operand,
+            JUMP => program_counter += offset,
+            JUMP_IF_ANY_BIT_SET => {
+                program_counter += if *register & operand != 0 { offset } else { 0 }
+            }
+            JUMP_IF_NOT_EQUAL => program_counter += if *register != operand { offset } else { 0 },
+            EXIT => return *register == 1,
+            other => panic!("unsupported opcode {other:#x}"),
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Programs for devices against their rules, and before this machine's kernel.
+//! Tests of device filter programs against a reference implementation and the host's kernel.
 
 use serde_json::json;
 
-use super::program::{answer, program, run};
+use super::program::{compile, exit_with, run};
 use super::*;
 
-/// `+ c 1:3 rw` allows, `- a *:* rwm` forbids.
+/// Parses a rule: `+ c 1:3 rw` allows, `- a *:* rwm` denies.
 fn parse(text: &str) -> LinuxDeviceCgroup {
     let words: Vec<&str> = text.split(' ').collect();
     let (major, minor) = words[2].split_once(':').unwrap();
@@ -22,29 +22,29 @@ fn parse_all(texts: &[&str]) -> Vec<LinuxDeviceCgroup> {
 }
 
 fn bits(access: &str) -> i32 {
-    [('m', MAKE), ('r', READ), ('w', WRITE)]
+    [('m', MKNOD), ('r', READ), ('w', WRITE)]
         .into_iter()
-        .filter(|(letter, _)| access.contains(*letter))
+        .filter(|(permission, _)| access.contains(*permission))
         .map(|(_, bit)| bit)
         .sum()
 }
 
-/// The same in plain words: each letter is up to the last rule that has it and fits the device.
-fn is_allowed(rules: &[LinuxDeviceCgroup], kind: &str, at: (i64, i64), access: &str) -> bool {
-    access.chars().all(|letter| {
+/// The reference implementation: each permission is decided by the last matching rule that covers it.
+fn is_allowed(rules: &[LinuxDeviceCgroup], kind: &str, numbers: (i64, i64), access: &str) -> bool {
+    access.chars().all(|permission| {
         let last = rules.iter().rev().find(|it| {
-            let of = it.typ().unwrap_or_default();
-            (of.as_str() == "a" || of.as_str() == kind)
-                && it.major().is_none_or(|it| it == at.0)
-                && it.minor().is_none_or(|it| it == at.1)
-                && it.access().as_deref().unwrap_or_default().contains(letter)
+            let rule_type = it.typ().unwrap_or_default();
+            (rule_type.as_str() == "a" || rule_type.as_str() == kind)
+                && it.major().is_none_or(|it| it == numbers.0)
+                && it.minor().is_none_or(|it| it == numbers.1)
+                && it.access().as_deref().unwrap_or_default().contains(permission)
         });
         last.is_some_and(|it| it.allow())
     })
 }
 
 #[test]
-fn the_program_says_what_the_rules_say() {
+fn program_matches_reference_implementation() {
     const NUMBERS: [(i64, i64); 6] = [(1, 3), (1, 5), (8, 0), (8, 1), (136, 3), (4095, 1_048_575)];
     let lists: [&[&str]; 8] = [
         &[],
@@ -58,14 +58,15 @@ fn the_program_says_what_the_rules_say() {
     ];
     for rules in lists {
         let parsed = parse_all(rules);
-        let made: Vec<Rule> = parsed.iter().map(|it| rule(it).unwrap()).collect();
-        let program = program(&made);
-        for (name, kind) in [("b", Kind::Block), ("c", Kind::Character)] {
-            for at in NUMBERS {
+        let converted: Vec<DeviceRule> =
+            parsed.iter().map(|it| convert_rule(it).unwrap()).collect();
+        let program = compile(&converted);
+        for (name, kind) in [("b", DeviceType::Block), ("c", DeviceType::Character)] {
+            for numbers in NUMBERS {
                 for access in ["m", "r", "w", "rw", "rm", "wm", "rwm"] {
-                    let wanted = is_allowed(&parsed, name, at, access);
-                    let said = run(&program, kind, at, bits(access));
-                    assert_eq!(said, wanted, "{name} {at:?} {access} under {rules:?}");
+                    let expected = is_allowed(&parsed, name, numbers, access);
+                    let actual = run(&program, kind, numbers, bits(access));
+                    assert_eq!(actual, expected, "{name} {numbers:?} {access} under {rules:?}");
                 }
             }
         }
@@ -73,76 +74,88 @@ fn the_program_says_what_the_rules_say() {
 }
 
 #[test]
-fn a_container_makes_any_node_and_opens_its_own() {
+fn allows_mknod_but_opens_only_assigned_devices() {
     let (disk, gpu, null, terminal) = ((8, 0), (195, 0), (1, 3), (136, 9));
-    let own = &["- a *:* rwm", "+ c 195:0 rw"][..];
+    let assigned = &["- a *:* rwm", "+ c 195:0 rw"][..];
     let privileged = &["+ a *:* rwm"][..];
-    for (rules, kind, at, access, wanted) in [
-        (own, Kind::Block, disk, "m", true),
-        (own, Kind::Block, disk, "r", false),
-        (own, Kind::Block, disk, "rw", false),
-        (own, Kind::Character, gpu, "rw", true),
-        (own, Kind::Block, gpu, "r", false),
-        (own, Kind::Character, null, "rw", true),
-        (own, Kind::Character, terminal, "rw", true),
-        (privileged, Kind::Block, disk, "rwm", true),
+    for (rules, kind, numbers, access, expected) in [
+        (assigned, DeviceType::Block, disk, "m", true),
+        (assigned, DeviceType::Block, disk, "r", false),
+        (assigned, DeviceType::Block, disk, "rw", false),
+        (assigned, DeviceType::Character, gpu, "rw", true),
+        (assigned, DeviceType::Block, gpu, "r", false),
+        (assigned, DeviceType::Character, null, "rw", true),
+        (assigned, DeviceType::Character, terminal, "rw", true),
+        (privileged, DeviceType::Block, disk, "rwm", true),
     ] {
-        let program = program(&with_usual(&parse_all(rules)).unwrap());
-        let said = run(&program, kind, at, bits(access));
-        assert_eq!(said, wanted, "{kind:?} {at:?} {access} under {rules:?}");
+        let program = compile(&with_defaults(&parse_all(rules)).unwrap());
+        let actual = run(&program, kind, numbers, bits(access));
+        assert_eq!(actual, expected, "{kind:?} {numbers:?} {access} under {rules:?}");
     }
 }
 
 #[test]
-fn what_is_no_rule_is_named() {
+fn rejects_invalid_rules() {
     for text in ["+ p 1:3 rw", "+ c 1:3 rx", "+ c -1:3 r", "- c 1:4294967296 r", "- c 1:3 "] {
-        let why = rule(&parse(text)).unwrap_err();
-        assert_eq!(why, format!("{} is no rule for devices", &text[2..]));
+        let error = convert_rule(&parse(text)).unwrap_err();
+        assert_eq!(error.to_string(), format!("invalid device rule {}", &text[2..]));
     }
 }
 
 #[test]
-fn rules_are_left_to_libcontainer_where_it_has_files_for_them() {
-    let group = tempfile::tempdir().unwrap();
-    std::fs::write(group.path().join("devices.allow"), "").unwrap();
-    guard(&[group.path().to_owned()], &parse_all(&["+ p 1:3 rw"])).unwrap();
+fn leaves_cgroup_v1_rules_to_libcontainer() {
+    let cgroup = tempfile::tempdir().unwrap();
+    std::fs::write(cgroup.path().join("devices.allow"), "").unwrap();
+    enforce(&[cgroup.path().to_owned()], &parse_all(&["+ p 1:3 rw"])).unwrap();
+}
+
+/// Returns the cgroup v2 mount point, or `None` after reporting a skip.
+fn cgroup_v2_root() -> Option<&'static Path> {
+    // SAFETY: geteuid has no preconditions.
+    if unsafe { libc::geteuid() } != 0 {
+        kactor_skip::skip("loading BPF programs needs root");
+        return None;
+    }
+    let mounts = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(Path::new);
+    let root = mounts.into_iter().find(|it| it.join("cgroup.controllers").exists());
+    if root.is_none() {
+        kactor_skip::skip_for_kernel(kactor_skip::KernelFeature::CgroupV2);
+    }
+    root
 }
 
 #[test]
-fn the_kernel_takes_the_programs() {
-    if let Err(error) = load(&answer(true)) {
-        eprintln!("skipped: this kernel or user has no programs for devices: {error}");
+fn kernel_accepts_programs() {
+    if cgroup_v2_root().is_none() {
         return;
     }
+    load(&exit_with(true)).unwrap();
     let mut rules = parse_all(&["+ a *:* rwm", "- b 8:* w", "- a *:* rwm"]);
     for n_devices in [0, 1, 200] {
         rules.extend((0..n_devices).map(|it| parse(&format!("+ c 195:{it} rw"))));
-        load(&program(&with_usual(&rules).unwrap())).unwrap();
+        load(&compile(&with_defaults(&rules).unwrap())).unwrap();
     }
 }
 
 #[test]
-fn processes_of_a_group_are_held_to_its_rules() {
-    let trees = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(Path::new);
-    let tree = trees.into_iter().find(|it| it.join("cgroup.controllers").exists());
-    let group = tree.map(|it| it.join(format!("kactor-test-{}", std::process::id())));
-    let Some(group) = group.filter(|it| std::fs::create_dir(it).is_ok()) else {
-        eprintln!("skipped: no cgroup v2 to write to");
-        return;
-    };
-    let folder = tempfile::tempdir().unwrap();
-    let disk = folder.path().join("disk");
-    let guarded = guard(std::slice::from_ref(&group), &parse_all(&["- a *:* rwm"]));
+fn filter_applies_to_processes_in_cgroup() {
+    let Some(root) = cgroup_v2_root() else { return };
+    let cgroup = root.join(format!("kactor-test-{}", std::process::id()));
+    std::fs::create_dir(&cgroup).unwrap();
+    // Not in /tmp, which Debian 13 mounts with `nodev`.
+    let dir = tempfile::tempdir_in("/dev").unwrap();
+    let disk = dir.path().join("disk");
+    let result = enforce(std::slice::from_ref(&cgroup), &parse_all(&["- a *:* rwm"]));
     let script = "echo $$ > $0/cgroup.procs && mknod $1 b 7 0 && head -c 1 /dev/zero | wc -c && exec head -c 1 $1";
-    let said = std::process::Command::new("sh")
+    let output = std::process::Command::new("sh")
         .args(["-c", script])
-        .args([&group, &disk])
+        .args([&cgroup, &disk])
         .env("LC_ALL", "C")
         .output()
         .unwrap();
-    std::fs::remove_dir(&group).unwrap();
-    guarded.unwrap();
-    assert_eq!(String::from_utf8_lossy(&said.stdout).trim(), "1", "{said:?}");
-    let why = String::from_utf8_lossy(&said.stderr).into_owned();
-    assert!(why.contains("Operation not permitted"), "{why}");
+    std::fs::remove_dir(&cgroup).unwrap();
+    result.unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "1", "{output:?}");
+    let error = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(error.contains("Operation not permitted"), "{error}");
 }

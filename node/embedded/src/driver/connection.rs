@@ -1,4 +1,4 @@
-//! One connection to a pod's shim: frames out, frames and descriptors in.
+//! A connection to a pod's shim: sends request frames, and receives reply frames and file descriptors.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,45 +11,51 @@ use kactor_runtime::env::Env;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-use super::ANSWER_TIMEOUT;
+use super::REPLY_TIMEOUT;
 use crate::layout::PodLayout;
-use crate::protocol::wire::{Inbox, frame, send};
-use crate::protocol::{Reply, Request};
+use crate::protocol::wire::{FrameReader, frame, send};
+use crate::protocol::{ShimReply, ShimRequest};
 
-pub struct Connection {
+pub struct ShimConnection {
     stream: UnixStream,
-    inbox: Inbox,
-    whom: String,
+    reader: FrameReader,
+    shim_name: String,
 }
 
-impl Connection {
-    /// Needs a tokio runtime around it.
+impl ShimConnection {
+    /// Must be called within a tokio runtime.
     pub fn open(pod: &PodLayout, id: &SandboxId) -> Result<Self, DriverError> {
-        let whom = format!("the shim of pod {id}");
+        let shim_name = format!("the shim of pod {id}");
         let opened = open_socket(pod);
-        let stream = opened
-            .map_err(|it| DriverError::Unreachable { whom: whom.clone(), why: it.to_string() })?;
-        Ok(Self { stream, inbox: Inbox::default(), whom })
+        let stream = opened.map_err(|it| DriverError::Unreachable {
+            service: shim_name.clone(),
+            reason: it.to_string(),
+        })?;
+        Ok(Self { stream, reader: FrameReader::default(), shim_name })
     }
 
-    fn broken(&self, why: impl ToString) -> DriverError {
-        DriverError::Unreachable { whom: self.whom.clone(), why: why.to_string() }
+    fn unreachable_error(&self, reason: impl ToString) -> DriverError {
+        DriverError::Unreachable { service: self.shim_name.clone(), reason: reason.to_string() }
     }
 
-    pub fn unexpected(&self, reply: &Reply) -> DriverError {
+    pub fn unexpected_reply_error(&self, reply: &ShimReply) -> DriverError {
         match reply {
-            Reply::Refused { why, .. } => {
-                DriverError::Runtime { doing: self.whom.clone(), why: why.clone() }
+            ShimReply::Rejected { reason, .. } => {
+                DriverError::Runtime { operation: self.shim_name.clone(), reason: reason.clone() }
             }
-            other => self.broken(format!("it answered {other:?}")),
+            other => self.unreachable_error(format!("unexpected reply {other:?}")),
         }
     }
 
-    /// One request, one answer, within `ANSWER_TIMEOUT`.
-    pub async fn ask(&mut self, request: &Request, env: &Env) -> Result<Reply, DriverError> {
-        let whom = self.whom.clone();
-        let mut sleep = env.sleep(ANSWER_TIMEOUT).fuse();
-        let mut answer = std::pin::pin!(
+    /// Sends a request and waits up to `REPLY_TIMEOUT` for the reply.
+    pub async fn call(
+        &mut self,
+        request: &ShimRequest,
+        env: &Env,
+    ) -> Result<ShimReply, DriverError> {
+        let shim_name = self.shim_name.clone();
+        let mut sleep = env.sleep(REPLY_TIMEOUT).fuse();
+        let mut reply = std::pin::pin!(
             async {
                 self.send(request).await?;
                 self.receive().await
@@ -57,58 +63,59 @@ impl Connection {
             .fuse()
         );
         futures::select_biased! {
-            answer = answer => answer,
+            reply = reply => reply,
             () = sleep => Err(DriverError::Timeout {
-                doing: format!("waiting for {whom}"),
-                limit_ms: ANSWER_TIMEOUT.as_millis() as u64,
+                operation: format!("waiting for {shim_name}"),
+                limit_ms: REPLY_TIMEOUT.as_millis() as u64,
             }),
         }
     }
 
-    pub async fn send(&mut self, request: &Request) -> Result<(), DriverError> {
-        let body = serde_json::to_vec(request).map_err(|it| self.broken(it))?;
+    pub async fn send(&mut self, request: &ShimRequest) -> Result<(), DriverError> {
+        let body = serde_json::to_vec(request).map_err(|it| self.unreachable_error(it))?;
         let bytes = frame(&body);
         let mut sent = 0;
         while sent < bytes.len() {
-            self.stream.writable().await.map_err(|it| self.broken(it))?;
-            let wrote = self
+            self.stream.writable().await.map_err(|it| self.unreachable_error(it))?;
+            let result = self
                 .stream
                 .try_io(Interest::WRITABLE, || send(self.stream.as_fd(), &bytes[sent..], &[]));
-            match wrote {
+            match result {
                 Ok(n) => sent += n,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(self.broken(error)),
+                Err(error) => return Err(self.unreachable_error(error)),
             }
         }
         Ok(())
     }
 
-    pub async fn receive(&mut self) -> Result<Reply, DriverError> {
+    pub async fn receive(&mut self) -> Result<ShimReply, DriverError> {
         loop {
-            if let Some(body) = self.inbox.frame().map_err(|it| self.broken(it))? {
-                return serde_json::from_slice(&body).map_err(|it| self.broken(it));
+            if let Some(body) = self.reader.next_frame().map_err(|it| self.unreachable_error(it))? {
+                return serde_json::from_slice(&body).map_err(|it| self.unreachable_error(it));
             }
-            self.stream.readable().await.map_err(|it| self.broken(it))?;
-            let (stream, inbox) = (&self.stream, &mut self.inbox);
-            match stream.try_io(Interest::READABLE, || inbox.fill(stream.as_fd())) {
+            self.stream.readable().await.map_err(|it| self.unreachable_error(it))?;
+            let (stream, reader) = (&self.stream, &mut self.reader);
+            match stream.try_io(Interest::READABLE, || reader.fill(stream.as_fd())) {
                 Ok(true) => {}
-                Ok(false) => return Err(self.broken("it hung up")),
+                Ok(false) => return Err(self.unreachable_error("connection closed")),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(self.broken(error)),
+                Err(error) => return Err(self.unreachable_error(error)),
             }
         }
     }
 
-    /// Those that came with the replies so far.
+    /// Returns the file descriptors received so far.
     pub fn take_descriptors(&mut self) -> VecDeque<OwnedFd> {
-        std::iter::from_fn(|| self.inbox.take_descriptor()).collect()
+        std::iter::from_fn(|| self.reader.take_descriptor()).collect()
     }
 }
 
-/// Through the folder's descriptor: a path may be longer than a socket's address.
+/// Connects through the directory's descriptor, because the full path may exceed the socket address limit.
 fn open_socket(pod: &PodLayout) -> io::Result<UnixStream> {
     let mut options = std::fs::OpenOptions::new();
-    let dir = options.read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(&pod.run)?;
+    let dir =
+        options.read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(&pod.run_dir)?;
     let name = pod.socket();
     let name = name.file_name().expect("the socket has a name").to_string_lossy().into_owned();
     let path = format!("/proc/self/fd/{}/{name}", dir.as_raw_fd());

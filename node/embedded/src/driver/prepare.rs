@@ -1,4 +1,4 @@
-//! Making a sandbox's and a container's folders: everything that stands before the shim is asked.
+//! Prepares the directories, cgroups and launch files of sandboxes and containers before the shim is involved.
 
 use std::fs;
 use std::io;
@@ -10,66 +10,75 @@ use kactor_drivers::{
     ContainerSpec, DriverError, IpcMode, NetworkMode, PidMode, SandboxSpec, Seccomp, Security,
     Stdin, Terminal,
 };
-use kactor_drivers::{checks, devices};
+use kactor_drivers::{devices, validation};
 use kactor_images::error::driver_error;
-use kactor_images::rooted::{Rooted, normal};
+use kactor_images::rooted_dir::{RootedDir, normalize_path};
 use kactor_images::{command, store};
 
-use super::Inner;
-use super::resize::with_shim;
-use super::status::is_alive;
-use super::users::show;
+use super::resize::with_shim_overhead;
+use super::status::is_shim_alive;
+use super::user_namespace::bind_idmapped;
+use super::{EmbeddedDriverInner, declared_volumes};
+use crate::apparmor::AppArmorConfinement;
 use crate::cdi;
 use crate::cgroups::Hierarchy;
 use crate::config_json::{
-    DRIVER, Device, NamespacePaths, OwnGroup, Prepared, config_json, has_filter,
+    ContainerCgroupMounts, DeviceNode, NamespacePaths, RUNTIME_NAME, RuntimeSpecInput,
+    build_config_json, has_seccomp_filter,
 };
 use crate::layout::{ContainerLayout, PodLayout, container_dir_name, write_json};
 use crate::protocol::{
-    ContainerLaunch, PidScope, PodLaunch, Scope, SeccompMode, StdinMode, VERSION,
+    ContainerLaunchConfig, NamespaceScope, PidScope, SeccompMode, ShimConfig, StdinMode, VERSION,
 };
-use crate::records::{self, ContainerRecord, FORMAT, SandboxRecord};
-use crate::seccomp::{Step, read_profile};
-use crate::user::identity;
+use crate::records::{self, ContainerRecord, FORMAT_VERSION, SandboxRecord};
+use crate::seccomp::{SockFilter, read_profile};
+use crate::user::resolve_user;
 
-fn doing(what: impl Into<String>) -> impl FnOnce(io::Error) -> DriverError {
-    let what = what.into();
-    move |error| DriverError::io(what, error)
+fn io_error(context: impl Into<String>) -> impl FnOnce(io::Error) -> DriverError {
+    let context = context.into();
+    move |error| DriverError::io(context, error)
 }
 
-impl Inner {
+impl EmbeddedDriverInner {
     pub(super) fn prepare_sandbox(&self, spec: &SandboxSpec) -> Result<(), DriverError> {
-        checks::sandbox(DRIVER, spec)?;
-        if spec.own_users && spec.pid == PidMode::Pod {
+        validation::validate_sandbox(RUNTIME_NAME, spec)?;
+        if spec.user_namespace && spec.pid == PidMode::Pod {
             return Err(DriverError::Unsupported {
-                driver: DRIVER,
+                driver: RUNTIME_NAME,
                 field: "spec.shareProcessNamespace",
-                why: "not together with hostUsers: false".to_owned(),
+                reason: "cannot be combined with hostUsers: false".to_owned(),
             });
         }
         let pod = self.layout.pod(&spec.id);
         if pod.sandbox_json().exists() {
-            return Err(DriverError::Exists { what: format!("sandbox {}", spec.id) });
+            return Err(DriverError::AlreadyExists { what: format!("sandbox {}", spec.id) });
         }
-        if pod.state.exists() {
-            self.remove_sandbox(&spec.id)?; // The leftover of a crash before its record was written.
+        if pod.state_dir.exists() {
+            self.remove_sandbox(&spec.id)?; // Left over from a crash before its record was written.
         }
-        for dir in [pod.containers(), pod.run.clone()] {
-            fs::create_dir_all(&dir).map_err(doing(format!("making {}", dir.display())))?;
+        for dir in [pod.containers(), pod.run_dir.clone()] {
+            fs::create_dir_all(&dir).map_err(io_error(format!("creating {}", dir.display())))?;
         }
-        let _turn = self.sharing_users.lock().unwrap_or_else(PoisonError::into_inner);
-        let first_user = spec.own_users.then(|| self.free_users()).transpose()?;
-        let record = SandboxRecord { format: FORMAT, spec: spec.clone(), created: self.env.wall() };
-        write_json(&pod.sandbox_json(), &record).map_err(doing("writing sandbox.json"))?;
-        let group = self.cgroup(spec);
-        let limits = with_shim(&spec.resources);
-        self.hierarchy.create(&group, &limits).map_err(doing("making the Pod's cgroup"))?;
-        let own = format!("{group}/shim");
-        make_leaf(&self.hierarchy, &own).map_err(doing("making the shim's cgroup"))?;
-        let scope = |is_own: bool| if is_own { Scope::Pod } else { Scope::Host };
-        let launch = PodLaunch {
+        let _guard = self.id_range_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let userns_host_id_base =
+            spec.user_namespace.then(|| self.find_free_id_range()).transpose()?;
+        let record =
+            SandboxRecord { format: FORMAT_VERSION, spec: spec.clone(), created: self.env.wall() };
+        write_json(&pod.sandbox_json(), &record).map_err(io_error("writing sandbox.json"))?;
+        let pod_cgroup = self.cgroup(spec);
+        let limits = with_shim_overhead(&spec.resources);
+        self.hierarchy
+            .create(&pod_cgroup, &limits)
+            .map_err(io_error("creating the pod's cgroup"))?;
+        let shim_cgroup = format!("{pod_cgroup}/shim");
+        create_leaf_cgroup(&self.hierarchy, &shim_cgroup)
+            .map_err(io_error("creating the shim's cgroup"))?;
+        let scope = |is_pod_scoped: bool| {
+            if is_pod_scoped { NamespaceScope::Pod } else { NamespaceScope::Host }
+        };
+        let launch = ShimConfig {
             version: VERSION,
-            run: pod.run.clone(),
+            run_dir: pod.run_dir.clone(),
             hostname: spec.hostname.clone(),
             network: scope(spec.network == NetworkMode::Pod),
             ipc: scope(spec.ipc == IpcMode::Pod),
@@ -79,136 +88,158 @@ impl Inner {
                 PidMode::Host => PidScope::Host,
             },
             sysctls: spec.sysctls.clone(),
-            cgroups: self.hierarchy.own_dirs(&own),
-            first_user,
+            cgroups: self.hierarchy.managed_dirs(&shim_cgroup),
+            userns_host_id_base,
         };
-        write_json(&pod.shim_json(), &launch).map_err(doing("writing shim.json"))
+        write_json(&pod.shim_json(), &launch).map_err(io_error("writing shim.json"))?;
+        super::run_dir::restrict(&pod)
     }
 
-    pub(super) fn prepare_container(&self, spec: &ContainerSpec) -> Result<(), DriverError> {
+    pub(super) fn prepare_container(
+        &self,
+        spec: &ContainerSpec,
+        apparmor: AppArmorConfinement,
+    ) -> Result<(), DriverError> {
         let pod = self.layout.pod(&spec.id.sandbox);
         let sandbox: Option<SandboxRecord> = records::read(&pod.sandbox_json())?;
-        let sandbox = sandbox.ok_or_else(|| DriverError::NoSandbox(spec.id.sandbox.clone()))?.spec;
-        if !is_alive(&pod) {
-            let what = format!("sandbox {}", spec.id.sandbox);
-            return Err(DriverError::WrongState { what, state: "lost", wanted: "ready" });
+        let sandbox =
+            sandbox.ok_or_else(|| DriverError::SandboxNotFound(spec.id.sandbox.clone()))?.spec;
+        if !is_shim_alive(&pod) {
+            let description = format!("sandbox {}", spec.id.sandbox);
+            return Err(DriverError::WrongState {
+                what: description,
+                state: "lost",
+                wanted: "ready",
+            });
         }
         check_container(spec)?;
         let layout = pod.container(&spec.id);
         if layout.container_json().exists() {
-            return Err(DriverError::Exists { what: format!("container {}", spec.id) });
+            return Err(DriverError::AlreadyExists { what: format!("container {}", spec.id) });
         }
         if layout.dir.exists() {
-            self.remove_container(&spec.id)?; // The leftover of a crash before its record was written.
+            self.remove_container(&spec.id)?; // Left over from a crash before its record was written.
         }
-        let _hold = self.images.hold();
-        let found = self.images.find(&spec.image).map_err(|it| driver_error(&spec.image, it))?;
-        let image = found.ok_or_else(|| DriverError::NoImage { reference: spec.image.clone() })?;
-        let done = self.make_container(spec, &sandbox, &pod, &layout, &image);
-        if done.is_err() {
-            // The first error is the one to tell; leftovers are removed by the next attempt or with the pod.
+        let _gc_guard = self.images.block_gc();
+        let resolved = self.images.find(&spec.image).map_err(|it| driver_error(&spec.image, it))?;
+        let image =
+            resolved.ok_or_else(|| DriverError::ImageNotFound { reference: spec.image.clone() })?;
+        let result = self.create_container_files(spec, &sandbox, &pod, &layout, &image, apparmor);
+        if result.is_err() {
+            // Report the first error. Leftovers are removed by the next attempt or with the pod.
             let _ = self.remove_container(&spec.id);
         }
-        done
+        result
     }
 
-    fn make_container(
+    fn create_container_files(
         &self,
         spec: &ContainerSpec,
         sandbox: &SandboxSpec,
         pod: &PodLayout,
         layout: &ContainerLayout,
-        image: &store::Resolved,
+        image: &store::ResolvedImage,
+        apparmor: AppArmorConfinement,
     ) -> Result<(), DriverError> {
-        let target = self.target(spec, sandbox, pod)?;
-        let sandbox = target.as_ref().map_or(sandbox, |it| &it.sandbox);
+        let pid_target = self.pid_target(spec, sandbox, pod)?;
+        let sandbox = pid_target.as_ref().map_or(sandbox, |it| &it.sandbox);
         let bundle = layout.bundle();
-        fs::create_dir_all(&bundle).map_err(doing(format!("making {}", bundle.display())))?;
-        let users = self.users(sandbox, pod)?;
-        self.lay_out(image, &layout.dir, users.as_ref())
+        fs::create_dir_all(&bundle).map_err(io_error(format!("creating {}", bundle.display())))?;
+        let user_namespace = self.user_namespace(sandbox, pod)?;
+        self.prepare_rootfs(image, &layout.dir, user_namespace.as_ref())
             .map_err(|it| driver_error(&spec.image, it))?;
-        let run = image.config.run();
-        checks::program(spec, &run)?;
-        let args = command::command_line(&run, &spec.command, &spec.args);
-        let stop_signal = spec.stop_signal.as_deref().or(run.stop_signal.as_deref());
-        let identity = identity(&layout.rootfs(), &run.user, &spec.security)?;
+        let image_config = image.config.to_image_config();
+        validation::validate_command(spec, &image_config)?;
+        let args = command::command_line(&image_config, &spec.command, &spec.args);
+        let stop_signal = spec.stop_signal.as_deref().or(image_config.stop_signal.as_deref());
+        let identity = resolve_user(&layout.rootfs(), &image_config.user, &spec.security)?;
         let record = ContainerRecord {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             spec: spec.clone(),
+            reported_container_id: Some(
+                (0..4).map(|_| format!("{:016x}", self.env.random_u64())).collect(),
+            ),
             image_id: image.id().to_string(),
-            public_image_id: self
+            reported_image_id: self
                 .images
-                .public_id(image)
+                .reported_image_id(image)
                 .map_err(|it| driver_error(&spec.image, it))?,
             created: self.env.wall(),
             stop_signal: signal_number(stop_signal)?,
-            warnings: Vec::new(),
-            user: Some(identity.shown()),
+            warnings: apparmor.warning.into_iter().collect(),
+            user: Some(identity.to_container_user()),
         };
         let cgroup = format!("{}/{}", self.cgroup(sandbox), container_dir_name(&spec.id));
-        let working_dir = working_dir(&layout.rootfs(), spec, &run.working_dir)?;
-        let shown = users.as_ref().map(|it| show(it, pod, layout, spec)).transpose()?;
-        let prepared = Prepared {
+        let root_uid = user_namespace.as_ref().map_or(0, |it| it.host_id_base);
+        let spec = &declared_volumes::add_mounts(spec, &image.config.volumes(), layout, root_uid)?;
+        let working_dir = working_dir(&layout.rootfs(), spec, &image_config.working_dir)?;
+        let idmapped =
+            user_namespace.as_ref().map(|it| bind_idmapped(it, pod, layout, spec)).transpose()?;
+        let spec_input = RuntimeSpecInput {
             sandbox,
-            container: shown.as_ref().map_or(spec, |(_, it)| it),
+            container: idmapped.as_ref().map_or(spec, |(_, it)| it),
             args,
-            env: command::environment(&run, &spec.env),
+            env: command::environment(&image_config, &spec.env),
             working_dir,
             identity,
-            rootfs: shown.as_ref().map_or_else(|| layout.rootfs(), |(root, _)| root.clone()),
+            rootfs: idmapped.as_ref().map_or_else(|| layout.rootfs(), |(root, _)| root.clone()),
             cgroup: cgroup.clone(),
-            namespace: target.as_ref().map_or(pod as &dyn NamespacePaths, |it| it),
-            bounding: self.bounding.clone(),
-            devices: given_devices(spec, &self.hierarchy)?,
+            namespace_paths: pid_target.as_ref().map_or(pod as &dyn NamespacePaths, |it| it),
+            bounding_set: self.bounding_set.clone(),
+            devices: container_devices(spec, &self.hierarchy)?,
             shm: match sandbox.ipc {
                 IpcMode::Pod => pod.shm(),
                 IpcMode::Host => PathBuf::from("/dev/shm"),
             },
-            own_group: self.own_group(sandbox, pod, &cgroup)?,
-            masked: thermal_interrupts(),
+            cgroup_mounts: self.cgroup_mounts(sandbox, pod, &cgroup)?,
+            masked_paths: thermal_throttle_paths(),
+            apparmor_profile: apparmor.profile,
         };
-        let mut document = config_json(&prepared)?;
-        cdi::add(&mut document, &spec.cdi_devices, &cdi::FOLDERS.map(Path::new))?;
-        write_json(&layout.config_json(), &document).map_err(doing("writing config.json"))?;
-        let launch = ContainerLaunch {
-            filter: local_filter(&spec.security)?,
-            ..self.launch(spec, sandbox, &cgroup, record.stop_signal)
+        let mut runtime_spec = build_config_json(&spec_input)?;
+        cdi::inject_devices(&mut runtime_spec, &spec.cdi_devices, &cdi::SPEC_DIRS.map(Path::new))?;
+        write_json(&layout.config_json(), &runtime_spec)
+            .map_err(io_error("writing config.json"))?;
+        let launch = ContainerLaunchConfig {
+            seccomp_filter: localhost_seccomp_filter(&spec.security)?,
+            ..self.container_launch(spec, sandbox, &cgroup, record.stop_signal)
         };
-        write_json(&layout.launch_json(), &launch).map_err(doing("writing launch.json"))?;
-        write_json(&layout.container_json(), &record).map_err(doing("writing container.json"))
+        write_json(&layout.launch_json(), &launch).map_err(io_error("writing launch.json"))?;
+        write_json(&layout.container_json(), &record).map_err(io_error("writing container.json"))
     }
 
-    /// The container's group itself is made by libcontainer before it mounts.
-    fn own_group(
+    /// Determines how the container's cgroup is mounted. libcontainer creates the cgroup itself before it mounts.
+    fn cgroup_mounts(
         &self,
         sandbox: &SandboxSpec,
         pod: &PodLayout,
         cgroup: &str,
-    ) -> Result<OwnGroup, DriverError> {
-        let mounts = self.hierarchy.own_mounts(cgroup);
-        let frame = matches!(self.hierarchy, Hierarchy::V1(_)).then(|| pod.cgroup_frame());
-        if let Some(frame) = &frame {
+    ) -> Result<ContainerCgroupMounts, DriverError> {
+        let mounts = self.hierarchy.container_mounts(cgroup);
+        let mount_points_dir =
+            matches!(self.hierarchy, Hierarchy::V1(_)).then(|| pod.cgroup_mount_points());
+        if let Some(mount_points_dir) = &mount_points_dir {
             for (name, _) in &mounts {
-                let place = frame.join(name);
-                fs::create_dir_all(&place).map_err(doing(format!("making {}", place.display())))?;
+                let mount_point = mount_points_dir.join(name);
+                fs::create_dir_all(&mount_point)
+                    .map_err(io_error(format!("creating {}", mount_point.display())))?;
             }
         }
-        Ok(OwnGroup {
-            frame,
+        Ok(ContainerCgroupMounts {
+            mount_points_dir,
             mounts,
-            swap: self.hierarchy.swap(&self.cgroup(sandbox)),
-            counts_huge_pages: self.hierarchy.counts_huge_pages(),
+            swap: self.hierarchy.swap_accounting(&self.cgroup(sandbox)),
+            has_hugetlb: self.hierarchy.has_hugetlb(),
         })
     }
 
-    fn launch(
+    fn container_launch(
         &self,
         spec: &ContainerSpec,
         sandbox: &SandboxSpec,
         cgroup: &str,
         stop_signal: i32,
-    ) -> ContainerLaunch {
-        ContainerLaunch {
+    ) -> ContainerLaunchConfig {
+        ContainerLaunchConfig {
             version: VERSION,
             log_path: spec.log_path.clone(),
             log_bytes_max: spec.log_bytes_max,
@@ -221,31 +252,31 @@ impl Inner {
             },
             cgroups: self.hierarchy.dirs(cgroup),
             oom_file: self.hierarchy.oom_file(cgroup),
-            kills_leftovers: sandbox.pid != PidMode::Container,
+            kill_all_on_exit: sandbox.pid != PidMode::Container,
             seccomp: match &spec.security.seccomp {
-                _ if !has_filter(&spec.security) => SeccompMode::Unconfined,
-                Seccomp::Localhost(_) => SeccompMode::Given,
+                _ if !has_seccomp_filter(&spec.security) => SeccompMode::Unconfined,
+                Seccomp::Localhost(_) => SeccompMode::Localhost,
                 Seccomp::RuntimeDefault | Seccomp::Unconfined => SeccompMode::Default,
             },
             oom_score_adj: spec.resources.oom_score_adj,
             stop_signal,
-            filter: Vec::new(),
+            seccomp_filter: Vec::new(),
             has_cpuset: spec.cpus.is_some(),
         }
     }
 }
 
-/// Of a profile of the host; empty if the container has none.
-fn local_filter(security: &Security) -> Result<Vec<Step>, DriverError> {
+/// Compiles the container's `Localhost` seccomp profile. Empty if it has none.
+fn localhost_seccomp_filter(security: &Security) -> Result<Vec<SockFilter>, DriverError> {
     let Seccomp::Localhost(path) = &security.seccomp else { return Ok(Vec::new()) };
-    if !has_filter(security) {
+    if !has_seccomp_filter(security) {
         return Ok(Vec::new());
     }
     read_profile(path).map_err(|error| {
         let cause = std::error::Error::source(&error).map(|it| format!(": {it}"));
         DriverError::Invalid {
             field: "securityContext.seccompProfile.localhostProfile",
-            why: format!("{}: {error}{}", path.display(), cause.unwrap_or_default()),
+            reason: format!("{}: {error}{}", path.display(), cause.unwrap_or_default()),
         }
     })
 }
@@ -257,34 +288,46 @@ impl NamespacePaths for PodLayout {
 }
 
 fn check_container(spec: &ContainerSpec) -> Result<(), DriverError> {
-    if spec.security.selinux.is_some() && Path::new("/sys/fs/selinux/enforce").exists() {
+    let security = &spec.security;
+    let needs_label =
+        !security.privileged && security.selinux.as_ref().is_some_and(|it| it.is_confining());
+    if needs_label && Path::new("/sys/fs/selinux/enforce").exists() {
         return Err(DriverError::Unsupported {
-            driver: DRIVER,
+            driver: RUNTIME_NAME,
             field: "securityContext.seLinuxOptions",
-            why: "this host has SELinux, and containers here get no labels of their own".to_owned(),
+            reason:
+                "this runtime does not label containers; remove the options or use --runtime cri"
+                    .to_owned(),
         });
     }
-    super::features_here().check_mounts(DRIVER, spec, "Linux 5.12")?;
-    checks::container(spec)
+    super::host_features().check_mounts(RUNTIME_NAME, spec, "Linux 5.12")?;
+    validation::validate_container(spec)
 }
 
-/// The container's, else the image's, else `/`; made in the root if the image has no such folder.
-fn working_dir(root: &Path, spec: &ContainerSpec, image: &str) -> Result<String, DriverError> {
-    let dir = spec.working_dir.as_deref().filter(|it| !it.is_empty()).unwrap_or(image);
+/// Returns the container's working directory, else the image's, else `/`. Creates it in the root file system if it is
+/// missing.
+fn working_dir(
+    root: &Path,
+    spec: &ContainerSpec,
+    image_working_dir: &str,
+) -> Result<String, DriverError> {
+    let dir = spec.working_dir.as_deref().filter(|it| !it.is_empty()).unwrap_or(image_working_dir);
     let dir = if dir.is_empty() { "/" } else { dir };
-    let invalid = |why: String| DriverError::Invalid { field: "containers[].workingDir", why };
+    let invalid =
+        |reason: String| DriverError::Invalid { field: "containers[].workingDir", reason };
     if !dir.starts_with('/') {
         return Err(invalid(format!("{dir:?} is not absolute")));
     }
-    let inside = normal(dir.as_bytes()).map_err(|it| invalid(format!("{dir:?}: {}", it.why())))?;
-    let rooted = Rooted::open(root).map_err(doing(format!("opening {}", root.display())))?;
-    match rooted.make_dir_all(&inside) {
+    let relative = normalize_path(dir.as_bytes())
+        .map_err(|it| invalid(format!("{dir:?}: {}", it.reason())))?;
+    let rooted = RootedDir::open(root).map_err(io_error(format!("opening {}", root.display())))?;
+    match rooted.resolve(&relative).and_then(|it| rooted.create_dir_all(&it)) {
         Ok(_) => Ok(dir.to_owned()),
-        Err(error) => Err(invalid(format!("{dir:?} cannot be made in the image: {error}"))),
+        Err(error) => Err(invalid(format!("failed to create {dir:?} in the image: {error}"))),
     }
 }
 
-/// `SIGTERM`, `TERM`, `15`; nothing is SIGTERM.
+/// Parses a signal such as `SIGTERM`, `TERM` or `15`. The default is SIGTERM.
 fn signal_number(name: Option<&str>) -> Result<i32, DriverError> {
     const NAMES: &[(&str, i32)] = &[
         ("HUP", libc::SIGHUP),
@@ -319,75 +362,83 @@ fn signal_number(name: Option<&str>) -> Result<i32, DriverError> {
     let by_number = || short.parse::<i32>().ok().filter(|it| (1..=64).contains(it));
     by_name.or_else(by_number).or_else(realtime).ok_or_else(|| DriverError::Invalid {
         field: "lifecycle.stopSignal",
-        why: format!("{name:?} is no signal"),
+        reason: format!("unknown signal {name:?}"),
     })
 }
 
-/// What tells one container of another's work by the processors' heat (kubelet `defaultMaskedPaths`).
-fn thermal_interrupts() -> Vec<String> {
+/// Returns the `thermal_throttle` paths to mask, which are a side channel between containers (kubelet
+/// `defaultMaskedPaths`).
+fn thermal_throttle_paths() -> Vec<String> {
     let entries = fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
-    let found = entries.map(|it| it.path().join("thermal_throttle")).filter(|it| it.exists());
-    let mut found: Vec<String> = found.map(|it| it.display().to_string()).collect();
-    found.sort();
-    found
+    let paths = entries.map(|it| it.path().join("thermal_throttle")).filter(|it| it.exists());
+    let mut paths: Vec<String> = paths.map(|it| it.display().to_string()).collect();
+    paths.sort();
+    paths
 }
 
-/// Those that the container was given, and all others for a privileged one.
-fn given_devices(spec: &ContainerSpec, hierarchy: &Hierarchy) -> Result<Vec<Device>, DriverError> {
-    let mut given: Vec<Device> = Vec::new();
+/// Returns the container's assigned devices, plus all host devices if it is privileged.
+fn container_devices(
+    spec: &ContainerSpec,
+    hierarchy: &Hierarchy,
+) -> Result<Vec<DeviceNode>, DriverError> {
+    let mut assigned: Vec<DeviceNode> = Vec::new();
     for it in &spec.devices {
-        // A folder stands for the devices in it.
+        // A source that is a directory stands for all devices in it.
         let sources = match it.source.is_dir() {
-            true => devices::below(&it.source),
+            true => devices::devices_under(&it.source),
             false => vec![it.source.clone()],
         };
         for source in sources {
             let target = match source.strip_prefix(&it.source) {
-                Ok(inside) if !inside.as_os_str().is_empty() => Path::new(&it.target).join(inside),
+                Ok(relative) if !relative.as_os_str().is_empty() => {
+                    Path::new(&it.target).join(relative)
+                }
                 _ => PathBuf::from(&it.target),
             };
-            let what = format!("looking at the device {}", source.display());
-            let about = fs::metadata(&source).map_err(doing(what))?;
-            if !about.file_type().is_char_device() && !about.file_type().is_block_device() {
-                let why = format!("{} is no device", source.display());
-                return Err(DriverError::Invalid { field: "devices", why });
+            let context = format!("inspecting device {}", source.display());
+            let metadata = fs::metadata(&source).map_err(io_error(context))?;
+            if !metadata.file_type().is_char_device() && !metadata.file_type().is_block_device() {
+                let reason = format!("{} is not a device", source.display());
+                return Err(DriverError::Invalid { field: "devices", reason });
             }
-            let is_disk_to_read = about.file_type().is_block_device() && !it.access.contains('w');
-            if is_disk_to_read && matches!(hierarchy, Hierarchy::V2(_)) {
-                // libcontainer has no rules for devices there (feature `cgroupsv2_devices`).
-                let why = "with cgroup v2 a disk can't be given for reading alone".to_owned();
+            let is_read_only_disk =
+                metadata.file_type().is_block_device() && !it.access.contains('w');
+            if is_read_only_disk && matches!(hierarchy, Hierarchy::V2(_)) {
+                // libcontainer has no device rules for cgroup v2 without its `cgroupsv2_devices` feature.
+                let reason = "read-only block devices are not supported with cgroup v2".to_owned();
                 let field = "spec.containers[].volumeDevices";
-                return Err(DriverError::Unsupported { driver: DRIVER, field, why });
+                return Err(DriverError::Unsupported { driver: RUNTIME_NAME, field, reason });
             }
-            given.push(device(target, &about, &it.access));
+            assigned.push(device(target, &metadata, &it.access));
         }
     }
-    let all = if spec.security.privileged { devices::of_machine() } else { Vec::new() };
-    for path in all {
-        let Ok(about) = fs::symlink_metadata(&path) else { continue }; // It may have gone.
-        if !given.iter().any(|it| it.path == path) {
-            given.push(device(path, &about, "rwm"));
+    let host_devices = if spec.security.privileged { devices::host_devices() } else { Vec::new() };
+    for path in host_devices {
+        let Ok(metadata) = fs::symlink_metadata(&path) else { continue }; // The device may have been removed.
+        if !assigned.iter().any(|it| it.path == path) {
+            assigned.push(device(path, &metadata, "rwm"));
         }
     }
-    Ok(given)
+    Ok(assigned)
 }
 
-fn device(path: PathBuf, about: &fs::Metadata, access: &str) -> Device {
-    Device {
+fn device(path: PathBuf, metadata: &fs::Metadata, access: &str) -> DeviceNode {
+    DeviceNode {
         path,
-        kind: if about.file_type().is_char_device() { 'c' } else { 'b' },
-        major: libc::major(about.rdev()),
-        minor: libc::minor(about.rdev()),
-        mode: about.mode() & 0o777,
-        uid: about.uid(),
-        gid: about.gid(),
+        kind: if metadata.file_type().is_char_device() { 'c' } else { 'b' },
+        major: libc::major(metadata.rdev()),
+        minor: libc::minor(metadata.rdev()),
+        mode: metadata.mode() & 0o777,
+        uid: metadata.uid(),
+        gid: metadata.gid(),
         access: access.to_owned(),
     }
 }
 
-/// A group for processes. Under v2 one that passes controllers on, as a Pod's does, can hold none: joining it fails with EBUSY.
-fn make_leaf(hierarchy: &Hierarchy, group: &str) -> io::Result<()> {
-    hierarchy.own_dirs(group).iter().try_for_each(fs::create_dir_all)
+/// Creates a leaf cgroup for processes. In cgroup v2, a cgroup that enables controllers for its children, like a pod's,
+/// cannot hold processes (EBUSY).
+fn create_leaf_cgroup(hierarchy: &Hierarchy, cgroup: &str) -> io::Result<()> {
+    hierarchy.managed_dirs(cgroup).iter().try_for_each(fs::create_dir_all)
 }
 
 #[cfg(test)]
@@ -395,25 +446,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shims_group_passes_no_controllers_on() {
+    fn shim_cgroup_enables_no_subtree_controllers() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("cgroup.controllers"), "cpu memory pids\n").unwrap();
         let v2 = Hierarchy::V2(root.path().to_owned());
         v2.create("/pod", &kactor_drivers::Resources::default()).unwrap();
-        make_leaf(&v2, "/pod/shim").unwrap();
+        create_leaf_cgroup(&v2, "/pod/shim").unwrap();
         assert!(root.path().join("pod/cgroup.subtree_control").exists());
         assert_eq!(fs::read_dir(root.path().join("pod/shim")).unwrap().count(), 0);
     }
 
     #[test]
-    fn signals_are_known_by_name_and_number() {
+    fn parses_signal_names_and_numbers() {
         for (name, number) in
             [(None, 15), (Some("SIGQUIT"), 3), (Some("int"), 2), (Some("9"), 9), (Some(""), 15)]
         {
             assert_eq!(signal_number(name).unwrap(), number, "{name:?}");
         }
         assert_eq!(signal_number(Some("SIGRTMIN+3")).unwrap(), libc::SIGRTMIN() + 3);
-        for bad in ["SIGNOPE", "0", "65", "RTMIN+99"] {
+        for bad in ["SIGINVALID", "0", "65", "RTMIN+99"] {
             assert!(signal_number(Some(bad)).is_err(), "{bad}");
         }
     }

@@ -1,7 +1,8 @@
-//! Taking things away, to the last: processes, mounts, cgroups, folders. Also what a dead kactor left.
+//! Removes pods and containers completely: processes, mounts, cgroups and directories, including those left by a
+//! crashed kactor.
 //!
-//! Works from folders and cgroups alone, so that it needs no shim and no memory of what was made. Everything may be
-//! repeated; what is gone is fine. Blocks.
+//! Relies only on directories and cgroups, so it needs neither a shim nor in-memory state. All operations are
+//! idempotent, and all block.
 
 use std::ffi::CString;
 use std::fs;
@@ -13,41 +14,47 @@ use std::time::Duration;
 use kactor_drivers::{ContainerId, DriverError, QosClass, SandboxId};
 use kactor_images::rootfs;
 
-use super::Inner;
-use super::status::is_alive;
-use super::users::{hide, hide_below};
+use super::EmbeddedDriverInner;
+use super::status::is_shim_alive;
+use super::user_namespace::{unbind_idmapped, unmount_tree};
 use crate::cgroups::{Hierarchy, instance_path, pod_path};
-use crate::layout::{ContainerLayout, Layout, PodLayout, container_dir_name};
+use crate::layout::{ContainerLayout, NodeLayout, PodLayout, container_dir_name};
 
-/// A killed process is gone within this many looks, or something holds it in the kernel.
-const TRIES: u32 = 2000;
-const PAUSE: Duration = Duration::from_millis(5);
+/// How many times to poll for killed processes to exit. A process that is still alive after that is stuck in the
+/// kernel.
+const POLLS_MAX: u32 = 2000;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-const CLASSES: [QosClass; 3] = [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
+const QOS_CLASSES: [QosClass; 3] =
+    [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
 
-impl Inner {
+impl EmbeddedDriverInner {
     pub(super) fn remove_sandbox(&self, id: &SandboxId) -> Result<(), DriverError> {
         let pod = self.layout.pod(id);
-        remove_pod(&pod, id, &self.hierarchy, &self.instance)
+        remove_pod(&pod, id, &self.hierarchy, &self.node_id)?;
+        self.unsaved_exits.remove_matching(|it| it.sandbox == *id);
+        Ok(())
     }
 
-    /// The container does not run any more.
+    /// Removes a container that is no longer running.
     pub(super) fn remove_container(&self, id: &ContainerId) -> Result<(), DriverError> {
         let pod = self.layout.pod(&id.sandbox);
         let layout = pod.container(id);
-        for class in CLASSES {
-            let pod_group = pod_path(&self.instance, class, &id.sandbox);
-            end_group(&self.hierarchy, &format!("{pod_group}/{}", container_dir_name(id)))?;
+        for class in QOS_CLASSES {
+            let pod_cgroup = pod_path(&self.node_id, class, &id.sandbox);
+            destroy_cgroup(&self.hierarchy, &format!("{pod_cgroup}/{}", container_dir_name(id)))?;
         }
-        hide(&pod, id)?;
-        remove_container_dir(&layout)
+        unbind_idmapped(&pod, id)?;
+        remove_container_dir(&layout)?;
+        self.unsaved_exits.remove_matching(|it| it == id);
+        Ok(())
     }
 }
 
 pub(super) fn remove_container_dir(layout: &ContainerLayout) -> Result<(), DriverError> {
-    rootfs::release(&layout.dir).map_err(|it| DriverError::Runtime {
-        doing: format!("removing {}", layout.dir.display()),
-        why: it.to_string(),
+    rootfs::unmount_rootfs(&layout.dir).map_err(|it| DriverError::Runtime {
+        operation: format!("removing {}", layout.dir.display()),
+        reason: it.to_string(),
     })?;
     remove_dir(&layout.dir)
 }
@@ -56,52 +63,60 @@ fn remove_pod(
     pod: &PodLayout,
     id: &SandboxId,
     hierarchy: &Hierarchy,
-    instance: &str,
+    node_id: &str,
 ) -> Result<(), DriverError> {
-    for class in CLASSES {
-        end_group(hierarchy, &pod_path(instance, class, id))?;
+    for class in QOS_CLASSES {
+        destroy_cgroup(hierarchy, &pod_path(node_id, class, id))?;
     }
-    for _ in 0..TRIES {
-        if !is_alive(pod) {
+    for _ in 0..POLLS_MAX {
+        if !is_shim_alive(pod) {
             break;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    if is_alive(pod) {
-        let limit_ms = (PAUSE * TRIES).as_millis() as u64;
+    if is_shim_alive(pod) {
+        let limit_ms = (POLL_INTERVAL * POLLS_MAX).as_millis() as u64;
         return Err(DriverError::Timeout {
-            doing: format!("ending the shim of pod {id}"),
+            operation: format!("stopping the shim of pod {id}"),
             limit_ms,
         });
     }
-    hide_below(&pod.shown_all())?;
-    for folder in [pod.containers(), pod.image_volumes()] {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    unmount_tree(&pod.idmapped_root())?;
+    for dir in [pod.containers(), pod.image_volumes()] {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             remove_container_dir(&ContainerLayout::new(entry.path()))?;
         }
+    }
+    let named_netns = crate::named_netns::path(pod);
+    unmount(&named_netns)?;
+    // An entry that another process has mounted over must not block the pod's removal.
+    if let Err(error) = fs::remove_file(&named_netns)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %named_netns.display(), %error, "failed to remove a network namespace");
     }
     for kind in ["user", "net", "uts", "ipc", "pid"] {
         unmount(&pod.namespace(kind))?;
     }
     unmount(&pod.shm())?;
-    remove_dir(&pod.run)?;
-    // The record goes first: a folder without it is known to be a leftover.
+    remove_dir(&pod.run_dir)?;
+    // Remove the record first, so that a remaining directory is recognized as a leftover.
     match fs::remove_file(pod.sandbox_json()) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(DriverError::io(format!("removing pod {id}"), error))
         }
-        _ => remove_dir(&pod.state),
+        _ => remove_dir(&pod.state_dir),
     }
 }
 
-/// Kills all in a cgroup until it is empty, then removes it.
-fn end_group(hierarchy: &Hierarchy, path: &str) -> Result<(), DriverError> {
-    for _ in 0..TRIES {
+/// Kills all processes in a cgroup until it is empty, then removes it.
+fn destroy_cgroup(hierarchy: &Hierarchy, path: &str) -> Result<(), DriverError> {
+    for _ in 0..POLLS_MAX {
         let pids = hierarchy.pids(path);
         if pids.is_empty() {
             match hierarchy.remove(path) {
                 Ok(()) => return Ok(()),
-                // The last process has left it, but not quite.
+                // The last process is still exiting.
                 Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
                 Err(error) => {
                     return Err(DriverError::io(format!("removing cgroup {path}"), error));
@@ -109,36 +124,36 @@ fn end_group(hierarchy: &Hierarchy, path: &str) -> Result<(), DriverError> {
             }
         }
         for pid in pids.into_iter().filter(|it| *it > 1) {
-            // SAFETY: kill takes integers.
+            // SAFETY: `kill` takes only integers.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    let limit_ms = (PAUSE * TRIES).as_millis() as u64;
-    Err(DriverError::Timeout { doing: format!("emptying cgroup {path}"), limit_ms })
+    let limit_ms = (POLL_INTERVAL * POLLS_MAX).as_millis() as u64;
+    Err(DriverError::Timeout { operation: format!("emptying cgroup {path}"), limit_ms })
 }
 
 fn unmount(path: &Path) -> Result<(), DriverError> {
-    let doing = || format!("unmounting {}", path.display());
+    let context = || format!("unmounting {}", path.display());
     let name = CString::new(path.as_os_str().as_bytes())
-        .map_err(|it| DriverError::io(doing(), it.into()))?;
+        .map_err(|it| DriverError::io(context(), it.into()))?;
     loop {
         // SAFETY: the path is NUL-terminated and outlives the call.
         if unsafe { libc::umount2(name.as_ptr(), libc::MNT_DETACH | libc::UMOUNT_NOFOLLOW) } == 0 {
-            continue; // Mounts stack.
+            continue; // Mounts can be stacked.
         }
         let error = io::Error::last_os_error();
         return match error.raw_os_error() {
             Some(libc::EINVAL | libc::ENOENT) => Ok(()),
-            _ => Err(DriverError::io(doing(), error)),
+            _ => Err(DriverError::io(context(), error)),
         };
     }
 }
 
-/// What is still mounted inside belongs to the host or to a volume: it is unmounted, never emptied.
+/// Removes a directory tree. Mounts inside it belong to the host or a volume, so they are unmounted and never emptied.
 fn remove_dir(dir: &Path) -> Result<(), DriverError> {
-    hide_below(dir)?;
-    match fs::remove_dir_all(dir) {
+    unmount_tree(dir)?;
+    match kactor_runtime::env::tree::remove(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(DriverError::io(format!("removing {}", dir.display()), error))
         }
@@ -146,32 +161,32 @@ fn remove_dir(dir: &Path) -> Result<(), DriverError> {
     }
 }
 
-/// All pods and the tree above them; images are the caller's.
+/// Removes all pods, and this node's cgroup and directories. The caller removes the images.
 pub(super) fn purge(
-    layout: &Layout,
+    layout: &NodeLayout,
     hierarchy: &Hierarchy,
-    instance: &str,
+    node_id: &str,
 ) -> Result<(), DriverError> {
     let mut ids = std::collections::BTreeSet::new();
-    for dir in [layout.pods(), layout.run.join("pods")] {
+    for dir in [layout.pods(), layout.run_dir.join("pods")] {
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
         ids.extend(entries.filter_map(|it| it.file_name().into_string().ok()));
     }
     for id in ids.into_iter().map(SandboxId) {
-        remove_pod(&layout.pod(&id), &id, hierarchy, instance)?;
+        remove_pod(&layout.pod(&id), &id, hierarchy, node_id)?;
     }
-    end_group(hierarchy, &instance_path(instance))?;
+    destroy_cgroup(hierarchy, &instance_path(node_id))?;
     remove_dir(&layout.pods())?;
-    remove_dir(&layout.run)
+    remove_dir(&layout.run_dir)
 }
 
-/// `down --purge` without a running kactor: kills and removes what an instance's driver made. Images lie in the data
-/// folder and go with it.
-pub fn purge_instance(instance: &str, state_dir: &Path, run_dir: &Path) -> Result<(), DriverError> {
-    let layout = Layout { state: state_dir.to_owned(), run: run_dir.to_owned() };
-    let hierarchy = Hierarchy::detect().map_err(|it| DriverError::io("looking for cgroups", it))?;
+/// Kills and removes everything that the embedded runtime created for a node, for `kactor down --purge` when kactor is
+/// not running. Images are removed with the data directory.
+pub fn purge_node(node_id: &str, state_dir: &Path, run_dir: &Path) -> Result<(), DriverError> {
+    let layout = NodeLayout { state_dir: state_dir.to_owned(), run_dir: run_dir.to_owned() };
+    let hierarchy = Hierarchy::detect().map_err(|it| DriverError::io("detecting cgroups", it))?;
     match hierarchy {
-        Some(hierarchy) => purge(&layout, &hierarchy, instance),
+        Some(hierarchy) => purge(&layout, &hierarchy, node_id),
         None => Ok(()), // Without cgroups the driver never started.
     }
 }

@@ -1,21 +1,23 @@
-//! Other limits for a pod or a container that runs: in its cgroup first, then in its record, so that what is listed holds.
+//! Changes the limits of a running pod or container: first in its cgroup, then in its record, so that the listed limits
+//! are always in effect.
 
 use kactor_drivers::{ContainerId, CpuSet, DriverError, Resources, SandboxId};
 
-use super::Inner;
+use super::EmbeddedDriverInner;
 use crate::layout::{container_dir_name, write_json};
 use crate::records::{self, ContainerRecord, SandboxRecord};
 
-/// The shim runs in the pod's group, and is none of its containers.
-const SHIM_BYTES: i64 = 16 << 20;
+/// Memory allowance for the shim, which runs in the pod's cgroup next to the containers.
+const SHIM_OVERHEAD_BYTES: i64 = 16 << 20;
 
-/// What the pod's group gets so that its containers have what they may.
-pub(super) fn with_shim(limits: &Resources) -> Resources {
-    let memory_limit_bytes = limits.memory_limit_bytes.map(|it| it.saturating_add(SHIM_BYTES));
+/// Adds the shim's allowance to a pod's limits, so that its containers get their full share.
+pub(super) fn with_shim_overhead(limits: &Resources) -> Resources {
+    let memory_limit_bytes =
+        limits.memory_limit_bytes.map(|it| it.saturating_add(SHIM_OVERHEAD_BYTES));
     Resources { memory_limit_bytes, ..limits.clone() }
 }
 
-impl Inner {
+impl EmbeddedDriverInner {
     pub(super) fn resize_sandbox(
         &self,
         id: &SandboxId,
@@ -23,35 +25,40 @@ impl Inner {
     ) -> Result<(), DriverError> {
         let file = self.layout.pod(id).sandbox_json();
         let record: Option<SandboxRecord> = records::read(&file)?;
-        let mut record = record.ok_or_else(|| DriverError::NoSandbox(id.clone()))?;
-        let failed = |it| DriverError::io(format!("changing the limits of pod {id}"), it);
-        let group = self.cgroup(&record.spec);
-        self.hierarchy.change(&group, &with_shim(limits)).map_err(failed)?;
+        let mut record = record.ok_or_else(|| DriverError::SandboxNotFound(id.clone()))?;
+        let io_error = |it| DriverError::io(format!("changing the limits of pod {id}"), it);
+        let cgroup = self.cgroup(&record.spec);
+        self.hierarchy.update(&cgroup, &with_shim_overhead(limits)).map_err(io_error)?;
         record.spec.resources = limits.clone();
-        write_json(&file, &record).map_err(failed)
+        write_json(&file, &record).map_err(io_error)
     }
 
-    /// Its record stays: the agent knows who has which, and says it again after a restart.
-    pub(super) fn confine(&self, id: &ContainerId, cpus: &CpuSet) -> Result<(), DriverError> {
+    /// Pins a container to `cpus`. The record is not updated: the agent tracks CPU assignments and reapplies them after
+    /// a restart.
+    pub(super) fn set_cpuset(&self, id: &ContainerId, cpus: &CpuSet) -> Result<(), DriverError> {
         let sandbox: Option<SandboxRecord> =
             records::read(&self.layout.pod(&id.sandbox).sandbox_json())?;
-        let sandbox = sandbox.ok_or_else(|| DriverError::NoSandbox(id.sandbox.clone()))?;
-        let group = format!("{}/{}", self.cgroup(&sandbox.spec), container_dir_name(id));
-        let failed = |it| DriverError::io(format!("moving {id} to the processors {cpus}"), it);
-        self.hierarchy.confine(&group, cpus).map_err(failed)
+        let sandbox = sandbox.ok_or_else(|| DriverError::SandboxNotFound(id.sandbox.clone()))?;
+        let cgroup = format!("{}/{}", self.cgroup(&sandbox.spec), container_dir_name(id));
+        let io_error = |it| DriverError::io(format!("pinning {id} to CPUs {cpus}"), it);
+        self.hierarchy.set_cpuset(&cgroup, cpus).map_err(io_error)
     }
 
-    pub(super) fn resize(&self, id: &ContainerId, limits: &Resources) -> Result<(), DriverError> {
+    pub(super) fn resize_container(
+        &self,
+        id: &ContainerId,
+        limits: &Resources,
+    ) -> Result<(), DriverError> {
         let pod = self.layout.pod(&id.sandbox);
         let sandbox: Option<SandboxRecord> = records::read(&pod.sandbox_json())?;
-        let sandbox = sandbox.ok_or_else(|| DriverError::NoSandbox(id.sandbox.clone()))?;
+        let sandbox = sandbox.ok_or_else(|| DriverError::SandboxNotFound(id.sandbox.clone()))?;
         let file = pod.container(id).container_json();
         let record: Option<ContainerRecord> = records::read(&file)?;
-        let mut record = record.ok_or_else(|| DriverError::NoContainer(id.clone()))?;
-        let group = format!("{}/{}", self.cgroup(&sandbox.spec), container_dir_name(id));
-        let failed = |it| DriverError::io(format!("changing the limits of {id}"), it);
-        self.hierarchy.change(&group, limits).map_err(failed)?;
+        let mut record = record.ok_or_else(|| DriverError::ContainerNotFound(id.clone()))?;
+        let cgroup = format!("{}/{}", self.cgroup(&sandbox.spec), container_dir_name(id));
+        let io_error = |it| DriverError::io(format!("changing the limits of {id}"), it);
+        self.hierarchy.update(&cgroup, limits).map_err(io_error)?;
         record.spec.resources = limits.clone();
-        write_json(&file, &record).map_err(failed)
+        write_json(&file, &record).map_err(io_error)
     }
 }

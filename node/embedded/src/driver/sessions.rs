@@ -1,4 +1,4 @@
-//! Exec and attach: the descriptors that the shim sends, as asynchronous streams.
+//! Exec and attach sessions: wraps the file descriptors sent by the shim as async streams.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -12,53 +12,58 @@ use kactor_drivers::{
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{EmbeddedDriver, refused};
-use crate::protocol::{Reply, Request};
+use super::{EmbeddedDriver, shim_error};
+use crate::protocol::{ShimReply, ShimRequest};
 
 impl EmbeddedDriver {
-    pub(super) async fn session(
+    pub(super) async fn open_session(
         &self,
         id: &ContainerId,
-        request: Request,
+        request: ShimRequest,
         stdin: Stdin,
     ) -> Result<ExecSession, DriverError> {
         let mut connection = self.connect(&id.sandbox)?;
-        let reply = connection.ask(&request, &self.inner.env).await?;
+        let reply = connection.call(&request, &self.inner.env).await?;
         let (has_stdin, has_stdout, has_stderr, terminal) = match reply {
-            Reply::Streams { stdin, stdout, stderr, terminal } => (stdin, stdout, stderr, terminal),
-            Reply::Refused { kind, why } => return Err(refused(id, kind, why)),
-            other => return Err(connection.unexpected(&other)),
+            ShimReply::Streams { stdin, stdout, stderr, terminal } => {
+                (stdin, stdout, stderr, terminal)
+            }
+            ShimReply::Rejected { kind, reason } => return Err(shim_error(id, kind, reason)),
+            other => return Err(connection.unexpected_reply_error(&other)),
         };
         let mut descriptors = connection.take_descriptors();
-        let io = |it| DriverError::io(format!("opening a session in {id}"), it);
-        let mut next = |present: bool| -> Result<Option<OwnedFd>, DriverError> {
+        let io_error = |it| DriverError::io(format!("opening a session in {id}"), it);
+        let mut next_descriptor = |present: bool| -> Result<Option<OwnedFd>, DriverError> {
             match (present, present.then(|| descriptors.pop_front()).flatten()) {
                 (true, None) => Err(DriverError::Runtime {
-                    doing: format!("opening a session in {id}"),
-                    why: "the shim sent fewer streams than it said".to_owned(),
+                    operation: format!("opening a session in {id}"),
+                    reason: "the shim sent fewer file descriptors than it announced".to_owned(),
                 }),
                 (_, it) => Ok(it),
             }
         };
-        let first = next(has_stdin)?;
-        let (stdout, stderr) = (next(has_stdout)?, next(has_stderr)?);
-        let window = match (&first, terminal) {
-            (Some(master), true) => Some(Terminal { master: master.try_clone().map_err(io)? }),
+        let stdin_or_master = next_descriptor(has_stdin)?;
+        let (stdout, stderr) = (next_descriptor(has_stdout)?, next_descriptor(has_stderr)?);
+        let window = match (&stdin_or_master, terminal) {
+            (Some(master), true) => {
+                Some(PtyMaster { master: master.try_clone().map_err(io_error)? })
+            }
             _ => None,
         };
-        // A terminal of exec is read from its master itself.
-        let stdout = match (stdout, &first) {
-            (None, Some(master)) if terminal => Some(master.try_clone().map_err(io)?),
+        // For exec with a terminal, stdout is read from the PTY master.
+        let stdout = match (stdout, &stdin_or_master) {
+            (None, Some(master)) if terminal => Some(master.try_clone().map_err(io_error)?),
             (it, _) => it,
         };
-        let stdin = first.filter(|_| stdin != Stdin::Closed);
-        let stream = |it: Option<OwnedFd>| it.map(Descriptor::new).transpose().map_err(io);
+        let stdin = stdin_or_master.filter(|_| stdin != Stdin::Closed);
+        let stream =
+            |it: Option<OwnedFd>| it.map(AsyncDescriptor::new).transpose().map_err(io_error);
         let id = id.clone();
         let exit = async move {
             match connection.receive().await? {
-                Reply::Exited { exit, .. } => Ok(ExecExit { code: exit.code }),
-                Reply::Refused { kind, why } => Err(refused(&id, kind, why)),
-                other => Err(connection.unexpected(&other)),
+                ShimReply::Exited { exit, .. } => Ok(ExecExit { code: exit.code }),
+                ShimReply::Rejected { kind, reason } => Err(shim_error(&id, kind, reason)),
+                other => Err(connection.unexpected_reply_error(&other)),
             }
         };
         Ok(ExecSession {
@@ -71,15 +76,15 @@ impl EmbeddedDriver {
     }
 }
 
-struct Terminal {
+struct PtyMaster {
     master: OwnedFd,
 }
 
-impl SessionWindow for Terminal {
+impl SessionWindow for PtyMaster {
     fn resize(&self, size: WindowSize) -> Result<(), DriverError> {
         let WindowSize { columns, rows } = size;
         let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-        // SAFETY: the descriptor is open, `size` is a live winsize.
+        // SAFETY: the descriptor is open and `size` is a valid `winsize`.
         match unsafe { libc::ioctl(self.master.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) } {
             0 => Ok(()),
             _ => Err(DriverError::io("resizing the terminal", io::Error::last_os_error())),
@@ -87,27 +92,27 @@ impl SessionWindow for Terminal {
     }
 }
 
-/// A pipe's end or a terminal's master.
-struct Descriptor {
+/// One end of a pipe, or a PTY master.
+struct AsyncDescriptor {
     fd: AsyncFd<OwnedFd>,
 }
 
-impl Descriptor {
+impl AsyncDescriptor {
     fn new(fd: OwnedFd) -> io::Result<Self> {
         // SAFETY: the descriptor is open; both commands take integers.
-        let done = unsafe {
+        let result = unsafe {
             let flags = libc::fcntl(fd.as_raw_fd(), libc::F_GETFL);
             libc::fcntl(fd.as_raw_fd(), libc::F_SETFL, flags | libc::O_NONBLOCK)
         };
-        match done {
-            // SAFETY: an OwnedFd keeps its descriptor open until it is dropped, and always names the same one.
+        match result {
+            // SAFETY: an `OwnedFd` keeps its descriptor open until it is dropped, and always refers to the same one.
             0.. => Ok(Self { fd: unsafe { AsyncFd::register(fd) }? }),
             _ => Err(io::Error::last_os_error()),
         }
     }
 }
 
-impl AsyncRead for Descriptor {
+impl AsyncRead for AsyncDescriptor {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -115,19 +120,19 @@ impl AsyncRead for Descriptor {
     ) -> Poll<io::Result<()>> {
         loop {
             let mut guard = ready!(self.fd.poll_read_ready(context))?;
-            let room = out.initialize_unfilled();
-            let done = guard.try_io(|it| {
+            let buffer = out.initialize_unfilled();
+            let result = guard.try_io(|it| {
                 let fd = it.get_ref().as_fd().as_raw_fd();
-                // SAFETY: `room` is writable and its length is given.
-                let n = unsafe { libc::read(fd, room.as_mut_ptr().cast(), room.len()) };
+                // SAFETY: `buffer` is writable for the given length.
+                let n = unsafe { libc::read(fd, buffer.as_mut_ptr().cast(), buffer.len()) };
                 usize::try_from(n).map_err(|_| io::Error::last_os_error())
             });
-            match done {
+            match result {
                 Ok(Ok(n)) => {
                     out.advance(n);
                     return Poll::Ready(Ok(()));
                 }
-                // A terminal ends so when the last program has left it.
+                // A PTY master returns EIO once the last process has closed the terminal.
                 Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => {
                     return Poll::Ready(Ok(()));
                 }
@@ -139,7 +144,7 @@ impl AsyncRead for Descriptor {
     }
 }
 
-impl AsyncWrite for Descriptor {
+impl AsyncWrite for AsyncDescriptor {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -147,15 +152,15 @@ impl AsyncWrite for Descriptor {
     ) -> Poll<io::Result<usize>> {
         loop {
             let mut guard = ready!(self.fd.poll_write_ready(context))?;
-            let done = guard.try_io(|it| {
+            let result = guard.try_io(|it| {
                 let fd = it.get_ref().as_fd().as_raw_fd();
-                // SAFETY: the slice is live and its length is given.
+                // SAFETY: the slice is valid for the given length.
                 let n = unsafe { libc::write(fd, bytes.as_ptr().cast(), bytes.len()) };
                 usize::try_from(n).map_err(|_| io::Error::last_os_error())
             });
-            match done {
+            match result {
                 Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
-                Ok(done) => return Poll::Ready(done),
+                Ok(result) => return Poll::Ready(result),
                 Err(_would_block) => {}
             }
         }
@@ -165,7 +170,7 @@ impl AsyncWrite for Descriptor {
         Poll::Ready(Ok(()))
     }
 
-    /// The end of a pipe is its drop.
+    /// Does nothing: a pipe is closed by dropping it.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

@@ -1,6 +1,6 @@
-//! Frames and descriptors on a unix socket: the only unsafe part of the protocol.
+//! Sends and receives frames and file descriptors on a Unix socket. This is the only unsafe part of the protocol.
 //!
-//! The reading side is a buffer machine (`Inbox`) that never allocates more than one frame; who reads decides when.
+//! `FrameReader` buffers at most one frame, and the caller decides when to read.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,36 +8,36 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 use super::{DESCRIPTORS_MAX, FRAME_BYTES_MAX};
 
-/// Bytes and descriptors that came, until they make a frame.
+/// Buffers received bytes and descriptors until they form a frame.
 #[derive(Default)]
-pub struct Inbox {
+pub struct FrameReader {
     bytes: Vec<u8>,
     descriptors: VecDeque<OwnedFd>,
-    ended: bool,
+    is_eof: bool,
 }
 
-/// Room for the control message of `DESCRIPTORS_MAX` descriptors, aligned as cmsghdr wants.
+/// Size of the control buffer for `DESCRIPTORS_MAX` descriptors, in words so that it is aligned for `cmsghdr`.
 const CONTROL_WORDS: usize = 8;
 
-impl Inbox {
-    /// Reads once. `Ok(false)` at the end of the stream; `WouldBlock` is the caller's to wait for.
+impl FrameReader {
+    /// Reads once. Returns `Ok(false)` at the end of the stream. The caller handles `WouldBlock`.
     pub fn fill(&mut self, socket: BorrowedFd<'_>) -> io::Result<bool> {
         let mut buffer = [0_u8; 4096];
         let n = receive(socket.as_raw_fd(), &mut buffer, &mut self.descriptors)?;
         self.bytes.extend_from_slice(&buffer[..n]);
-        self.ended = n == 0;
+        self.is_eof = n == 0;
         Ok(n > 0)
     }
 
-    /// The next whole frame's body.
-    pub fn frame(&mut self) -> io::Result<Option<Vec<u8>>> {
+    /// Returns the body of the next complete frame.
+    pub fn next_frame(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some(header) = self.bytes.first_chunk::<4>() else {
             return Ok(None);
         };
         let len = u32::from_be_bytes(*header) as usize;
         if len > FRAME_BYTES_MAX {
-            let why = format!("a frame of {len} bytes; at most {FRAME_BYTES_MAX} are allowed");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            let message = format!("frame of {len} bytes exceeds the limit of {FRAME_BYTES_MAX}");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         if self.bytes.len() < 4 + len {
             return Ok(None);
@@ -52,29 +52,34 @@ impl Inbox {
     }
 }
 
-/// Length and body.
+/// Prefixes `body` with its length.
 pub fn frame(body: &[u8]) -> Vec<u8> {
-    let len = u32::try_from(body.len()).expect("bodies are made by serde from bounded messages");
+    let len = u32::try_from(body.len()).expect("message sizes are bounded");
     let mut bytes = len.to_be_bytes().to_vec();
     bytes.extend_from_slice(body);
     bytes
 }
 
-/// Sends some of `bytes`, with the descriptors on the first; how many bytes went.
-pub fn send(socket: BorrowedFd<'_>, bytes: &[u8], with: &[BorrowedFd<'_>]) -> io::Result<usize> {
-    assert!(with.len() <= DESCRIPTORS_MAX);
+/// Sends a prefix of `bytes`, with `descriptors` attached to the first byte. Returns the number of bytes sent.
+pub fn send(
+    socket: BorrowedFd<'_>,
+    bytes: &[u8],
+    descriptors: &[BorrowedFd<'_>],
+) -> io::Result<usize> {
+    assert!(descriptors.len() <= DESCRIPTORS_MAX);
     let mut control = [0_u64; CONTROL_WORDS];
-    let mut part = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
-    // SAFETY: msghdr is plain pointers and integers; all are set below.
+    let mut iov = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
+    // SAFETY: `msghdr` is plain data, and its fields are set below.
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
-    message.msg_iov = &raw mut part;
+    message.msg_iov = &raw mut iov;
     message.msg_iovlen = 1;
-    if !with.is_empty() {
-        let raw: Vec<RawFd> = with.iter().map(|it| it.as_raw_fd()).collect();
-        let n_bytes = u32::try_from(size_of_val(raw.as_slice())).expect("three descriptors");
+    if !descriptors.is_empty() {
+        let raw: Vec<RawFd> = descriptors.iter().map(|it| it.as_raw_fd()).collect();
+        let n_bytes =
+            u32::try_from(size_of_val(raw.as_slice())).expect("at most three descriptors");
         message.msg_control = control.as_mut_ptr().cast();
-        // SAFETY: CMSG_SPACE and CMSG_LEN only compute; the control buffer is aligned, zeroed and larger than
-        // the space for DESCRIPTORS_MAX descriptors (24 + 16 bytes), so the first header and its data are in it.
+        // SAFETY: CMSG_SPACE and CMSG_LEN only compute sizes. The control buffer is aligned, zeroed and larger than
+        // needed for `DESCRIPTORS_MAX` descriptors (24 + 16 bytes), so it contains the first header and its data.
         unsafe {
             message.msg_controllen = libc::CMSG_SPACE(n_bytes) as _;
             let header = libc::CMSG_FIRSTHDR(&raw const message);
@@ -99,18 +104,18 @@ fn receive(
     descriptors: &mut VecDeque<OwnedFd>,
 ) -> io::Result<usize> {
     let mut control = [0_u64; CONTROL_WORDS];
-    let mut part = libc::iovec { iov_base: out.as_mut_ptr().cast(), iov_len: out.len() };
-    // SAFETY: msghdr is plain pointers and integers; all that matter are set below.
+    let mut iov = libc::iovec { iov_base: out.as_mut_ptr().cast(), iov_len: out.len() };
+    // SAFETY: `msghdr` is plain data, and the relevant fields are set below.
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
-    message.msg_iov = &raw mut part;
+    message.msg_iov = &raw mut iov;
     message.msg_iovlen = 1;
     message.msg_control = control.as_mut_ptr().cast();
     message.msg_controllen = size_of_val(&control) as _;
     // SAFETY: `message` points to buffers that outlive the call.
     let n = unsafe { libc::recvmsg(socket, &raw mut message, libc::MSG_CMSG_CLOEXEC) };
     let n = usize::try_from(n).map_err(|_| io::Error::last_os_error())?;
-    // SAFETY: the kernel filled the control buffer and its length; the CMSG macros walk within it. Each descriptor
-    // in an SCM_RIGHTS message is new and ours alone.
+    // SAFETY: the kernel filled the control buffer and its length, and the CMSG macros stay within it. Each descriptor
+    // in an SCM_RIGHTS message is new and has no other owner.
     unsafe {
         let mut header = libc::CMSG_FIRSTHDR(&raw const message);
         while !header.is_null() {

@@ -1,31 +1,34 @@
-//! Linux's system calls: their numbers, and who may make them under `RuntimeDefault`.
+//! The table of Linux system calls, with their numbers and their rules under `RuntimeDefault`.
 //!
-//! A row of `calls.txt` is a name, a rule, and numbers for x86_64, i386, the 64-bit architectures that came later
-//! (aarch64, riscv64) and arm; `.` where there is none. The rule is `+` for everybody, `-` for nobody, the capabilities of which
-//! one opens it, or a small word for a call that is judged by its arguments (`default_profile`).
+//! Each line of `calls.txt` has a name, a rule, and the numbers for x86_64, i386, the newer 64-bit architectures
+//! (aarch64, riscv64) and arm, with `.` for a missing call. The rule is `+` (allowed), `-` (denied), a list of
+//! capabilities of which any one allows the call, or a lowercase keyword for a call that is filtered by its arguments
+//! (see `default_profile`).
 
 const TABLE: &str = include_str!("calls.txt");
 
-/// Whose numbers and registers a program has.
+/// A system call ABI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Architecture {
-    /// AUDIT_ARCH_*, as the kernel names it to a filter.
-    pub audit: u32,
-    /// In profiles.
+    /// The AUDIT_ARCH_* value that the kernel passes to a filter.
+    pub audit_arch: u32,
+    /// The name used in seccomp profiles.
     pub name: &'static str,
-    column: usize,
+    table_column: usize,
 }
 
 const X86_64: Architecture =
-    Architecture { audit: 0xc000_003e, name: "SCMP_ARCH_X86_64", column: 0 };
-const I386: Architecture = Architecture { audit: 0x4000_0003, name: "SCMP_ARCH_X86", column: 1 };
+    Architecture { audit_arch: 0xc000_003e, name: "SCMP_ARCH_X86_64", table_column: 0 };
+const I386: Architecture =
+    Architecture { audit_arch: 0x4000_0003, name: "SCMP_ARCH_X86", table_column: 1 };
 const AARCH64: Architecture =
-    Architecture { audit: 0xc000_00b7, name: "SCMP_ARCH_AARCH64", column: 2 };
+    Architecture { audit_arch: 0xc000_00b7, name: "SCMP_ARCH_AARCH64", table_column: 2 };
 const RISCV64: Architecture =
-    Architecture { audit: 0xc000_00f3, name: "SCMP_ARCH_RISCV64", column: 2 };
-const ARM: Architecture = Architecture { audit: 0x4000_0028, name: "SCMP_ARCH_ARM", column: 3 };
+    Architecture { audit_arch: 0xc000_00f3, name: "SCMP_ARCH_RISCV64", table_column: 2 };
+const ARM: Architecture =
+    Architecture { audit_arch: 0x4000_0028, name: "SCMP_ARCH_ARM", table_column: 3 };
 
-/// This machine's own, then that of 32-bit programs if it runs them.
+/// Returns the host's native architecture, followed by its 32-bit one if it has one.
 pub fn architectures() -> &'static [Architecture] {
     if cfg!(target_arch = "x86_64") {
         &[X86_64, I386]
@@ -37,19 +40,19 @@ pub fn architectures() -> &'static [Architecture] {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Call {
+pub struct Syscall {
     pub name: &'static str,
     pub rule: &'static str,
     pub number: u32,
 }
 
-/// Those that an architecture has.
-pub fn of(architecture: Architecture) -> impl Iterator<Item = Call> {
+/// Returns the system calls of an architecture.
+pub fn for_architecture(architecture: Architecture) -> impl Iterator<Item = Syscall> {
     TABLE.lines().filter_map(move |line| {
-        let mut words = line.split(' ');
-        let (name, rule) = (words.next()?, words.next()?);
-        let number = words.nth(architecture.column)?.parse().ok()?;
-        Some(Call { name, rule, number })
+        let mut fields = line.split(' ');
+        let (name, rule) = (fields.next()?, fields.next()?);
+        let number = fields.nth(architecture.table_column)?.parse().ok()?;
+        Some(Syscall { name, rule, number })
     })
 }
 
@@ -58,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_agrees_with_this_machine() {
+    fn table_matches_host_syscall_numbers() {
         for line in TABLE.lines() {
             assert_eq!(line.split(' ').count(), 6, "{line}");
         }
@@ -70,8 +73,8 @@ mod tests {
             ("keyctl", libc::SYS_keyctl),
             ("openat2", libc::SYS_openat2),
         ] {
-            let found = of(native).find(|it| it.name == name).unwrap();
-            assert_eq!(i64::from(found.number), number, "{name}");
+            let syscall = for_architecture(native).find(|it| it.name == name).unwrap();
+            assert_eq!(i64::from(syscall.number), number, "{name}");
         }
     }
 }

@@ -1,209 +1,273 @@
-//! One container of the pod: its start, its output on the way to log and attached clients, its end.
+//! One container in the shim: starts it, copies its output to the log and to attached clients, and records its exit.
 //!
-//! Output is read only when every attached client has room for it: a client that stalls stalls the container's
-//! output, as under containerd, and needs no buffer here. Chunks are at most PIPE_BUF, so that a pipe with room
-//! takes one whole.
+//! Output is read only when every attached client can accept it. As in containerd, a stalled client stalls the
+//! container's output, so no buffer is needed. Chunks are at most PIPE_BUF bytes, so a writable pipe accepts a whole
+//! chunk.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::PathBuf;
 
-use kactor_drivers::error::chain;
+use kactor_protocol::ErrorChain;
 use libcontainer::container::builder::ContainerBuilder;
+use libcontainer::error::LibcontainerError;
 use libcontainer::oci_spec::runtime::Spec;
 use libcontainer::syscall::syscall::SyscallType;
+use serde_json::Value;
 
-use super::console::Console;
-use super::errors;
-use super::execute::Execute;
-use super::log::{Line, Log};
-use super::poll::{PollSet, Ready, has_room};
+use super::console::ConsoleSocket;
+use super::error_capture;
+use super::execute::CommandExecutor;
+use super::log::{ContainerLogWriter, LineBuffer};
+use super::mount_plan::{HOOK_FLAG, has_dev_volume, runtime_spec};
+use super::poll::{PollEvent, PollSet, is_writable};
+use super::stdio::{chown_terminal, host_uid, open_host_pty, owned_pipe};
 use super::{now_ms, pipe, set_nonblocking};
-use crate::cgroups::keyed;
+use crate::cgroups::parse_keyed_value;
 use crate::device_filter;
 use crate::layout::{ContainerLayout, read_json, write_json};
-use crate::protocol::{ContainerLaunch, Exit, Record, StdinMode, VERSION};
+use crate::protocol::{ContainerLaunchConfig, ProcessExit, ShimRecord, StdinMode, VERSION};
 
 const CHUNK_BYTES: usize = 4096;
-/// Output that is drained when the container ends, so that a holder of its pipe cannot keep us here.
+/// Limit on the output drained at exit, so that another process holding the pipe cannot block the shim.
 const DRAIN_BYTES_MAX: usize = 1 << 20;
 
-pub struct Container {
+pub struct ShimContainer {
     name: String,
     layout: ContainerLayout,
-    launch: ContainerLaunch,
-    record: Record,
-    log: Log,
-    streams: Vec<Stream>,
-    /// Our end of its stdin; for a terminal its master.
+    launch: ContainerLaunchConfig,
+    record: ShimRecord,
+    /// The last attempt to write `record` failed.
+    is_unsaved: bool,
+    log: ContainerLogWriter,
+    streams: Vec<OutputStream>,
+    /// The write end of the container's stdin, or the PTY master.
     stdin: Option<OwnedFd>,
-    attached: Vec<Attached>,
+    attached: Vec<AttachedClient>,
 }
 
-struct Stream {
-    from: OwnedFd,
-    output: Output,
-    line: Line,
-    /// The client that has no room.
+struct OutputStream {
+    reader: OwnedFd,
+    kind: OutputKind,
+    line: LineBuffer,
+    /// The attached client whose pipe is full.
     blocked_on: Option<u64>,
-    ended: bool,
+    is_eof: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Output {
+enum OutputKind {
     Stdout,
     Stderr,
 }
 
-impl Output {
+impl OutputKind {
     fn name(self) -> &'static str {
         match self {
-            Output::Stdout => "stdout",
-            Output::Stderr => "stderr",
+            OutputKind::Stdout => "stdout",
+            OutputKind::Stderr => "stderr",
         }
     }
 }
 
-struct Attached {
-    client: u64,
+struct AttachedClient {
+    client_id: u64,
     stdout: Option<OwnedFd>,
     stderr: Option<OwnedFd>,
 }
 
-/// Descriptors for a client that attaches.
-pub struct Streams {
+/// The descriptors sent to an attaching client.
+pub struct AttachStreams {
     pub stdin: Option<OwnedFd>,
     pub stdout: OwnedFd,
     pub stderr: Option<OwnedFd>,
     pub terminal: bool,
 }
 
-/// What is given to the container's process, and what stays here.
-struct Stdio {
+/// The container process's ends of its standard streams.
+struct ChildStdio {
     stdin: OwnedFd,
     stdout: OwnedFd,
     stderr: OwnedFd,
 }
 
-impl Container {
-    /// Runs it. A failure is written down as its end.
+/// Failure to create or start a container.
+#[derive(Debug, thiserror::Error)]
+enum ContainerStartError {
+    #[error("config.json is missing or malformed")]
+    InvalidConfig,
+    #[error("failed to reset the CPU affinity")]
+    CpuAffinity(#[source] io::Error),
+    #[error("libcontainer returned no PID")]
+    NoPid,
+    #[error(transparent)]
+    Libcontainer(#[from] Box<LibcontainerError>),
+    #[error(transparent)]
+    DeviceFilter(#[from] device_filter::DeviceFilterError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl ShimContainer {
+    /// Starts the container. A failure is recorded as its exit.
     pub fn start(
         name: &str,
         layout: ContainerLayout,
-        launch: ContainerLaunch,
-        console: Option<Console>,
-    ) -> Result<Self, (String, Option<Exit>)> {
-        let log = Log::open(&launch.log_path, launch.log_bytes_max, launch.log_files_max)
-            .map_err(|it| (format!("opening {}: {it}", launch.log_path.display()), None))?;
+        launch: ContainerLaunchConfig,
+        console: Option<ConsoleSocket>,
+        userns_host_id_base: Option<u32>,
+    ) -> Result<Self, (String, Option<ProcessExit>)> {
+        let log =
+            ContainerLogWriter::open(&launch.log_path, launch.log_bytes_max, launch.log_files_max)
+                .map_err(|it| (format!("opening {}: {it}", launch.log_path.display()), None))?;
         let mut container = Self {
             name: name.to_owned(),
             layout,
             launch,
-            record: Record { version: VERSION, ..Record::default() },
+            record: ShimRecord { version: VERSION, ..ShimRecord::default() },
+            is_unsaved: false,
             log,
             streams: Vec::new(),
             stdin: None,
             attached: Vec::new(),
         };
-        errors::clear();
-        match container.run(console) {
+        error_capture::clear();
+        match container.run(console, userns_host_id_base) {
             Ok(()) => Ok(container),
-            Err(why) => {
-                let why = with_account(why);
-                let exit = Exit { finished_ms: now_ms(), code: 128, ..Exit::default() };
-                container.record.failed = Some(why.clone());
+            Err(error) => {
+                let hook_error = fs::read_to_string(container.layout.mount_error()).ok();
+                let reason = hook_error
+                    .filter(|it| !it.is_empty())
+                    .unwrap_or_else(|| error_capture::root_cause(ErrorChain(&error).to_string()));
+                let exit =
+                    ProcessExit { finished_ms: now_ms(), code: 128, ..ProcessExit::default() };
+                container.record.start_error = Some(reason.clone());
                 container.record.exit = Some(exit.clone());
                 container.save();
-                Err((why, Some(exit)))
+                Err((reason, Some(exit)))
             }
         }
     }
 
-    fn run(&mut self, console: Option<Console>) -> Result<(), String> {
-        let said = |it: io::Error| it.to_string();
-        let root = self.layout.runtime();
-        fs::create_dir_all(&root).map_err(said)?;
+    fn run(
+        &mut self,
+        console: Option<ConsoleSocket>,
+        userns_host_id_base: Option<u32>,
+    ) -> Result<(), ContainerStartError> {
+        let root = self.layout.libcontainer_state_dir();
+        fs::create_dir_all(&root)?;
+        let spec: Value =
+            read_json(&self.layout.config_json()).ok_or(ContainerStartError::InvalidConfig)?;
+        let uid = host_uid(&spec["process"], userns_host_id_base);
+        let uses_host_pty = console.is_some() && has_dev_volume(&spec);
+        let console = console.filter(|_| !uses_host_pty);
+        let bundle = self.write_runtime_bundle(spec)?;
         if self.launch.has_cpuset {
-            forget_affinity().map_err(|it| format!("leaving kactor's own processors: {it}"))?;
+            reset_cpu_affinity().map_err(ContainerStartError::CpuAffinity)?;
         }
         let mut builder = ContainerBuilder::new(self.name.clone(), SyscallType::default())
             .with_root_path(root)
-            .map_err(|it| chain(&it))?
-            .with_executor(Execute::of(&self.launch));
+            .map_err(Box::new)?
+            .with_executor(
+                CommandExecutor::new(&self.launch).with_controlling_terminal(uses_host_pty),
+            );
         match &console {
             Some(console) => builder = builder.with_console_socket(Some(console.path())),
+            None if uses_host_pty => {
+                let (master, [stdin, stdout, stderr]) = open_host_pty(uid)?;
+                self.register_pty_master(master)?;
+                builder = builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr);
+            }
             None => {
-                let stdio = self.open_stdio().map_err(said)?;
+                let stdio = self.open_stdio(uid)?;
                 builder = builder
                     .with_stdin(stdio.stdin)
                     .with_stdout(stdio.stdout)
                     .with_stderr(stdio.stderr);
             }
         }
-        let built =
-            builder.as_init(self.layout.bundle()).with_systemd(false).with_detach(true).build();
-        let mut built = built.map_err(|it| chain(&it))?;
+        let container = builder.as_init(bundle).with_systemd(false).with_detach(true).build();
+        let mut container = container.map_err(Box::new)?;
         if let Some(console) = console {
-            let master = console.master().map_err(said)?;
-            self.take_terminal(master).map_err(said)?;
+            let master = console.receive_master()?;
+            chown_terminal(&master, uid)?;
+            self.register_pty_master(master)?;
         }
-        let pid = built.pid().ok_or("libcontainer named no process")?.as_raw();
+        let pid = container.pid().ok_or(ContainerStartError::NoPid)?.as_raw();
         self.adjust_oom_score(pid);
-        if let Err(why) = self.guard_devices() {
-            self.kill_all(libc::SIGKILL); // Its process waits for the start.
-            return Err(why);
+        if let Err(error) = self.enforce_device_rules() {
+            self.kill_all(libc::SIGKILL); // The container's init process is still waiting to be started.
+            return Err(error);
         }
-        built.start().map_err(|it| chain(&it))?;
+        container.start().map_err(Box::new)?;
         self.record.pid = u32::try_from(pid).ok();
         self.record.started_ms = Some(now_ms());
         self.save();
         Ok(())
     }
 
-    fn open_stdio(&mut self) -> io::Result<Stdio> {
+    fn write_runtime_bundle(&self, spec: Value) -> io::Result<PathBuf> {
+        // The hook is this executable, with another flag and directory in place of `--pod DIR`.
+        let mut args: Vec<String> = std::env::args().collect();
+        args.truncate(args.len().saturating_sub(2));
+        args.extend([HOOK_FLAG.to_owned(), self.layout.dir.display().to_string()]);
+        let bundle = self.layout.runtime_bundle();
+        fs::create_dir_all(&bundle)?;
+        write_json(&bundle.join("config.json"), &runtime_spec(spec, &args))?;
+        Ok(bundle)
+    }
+
+    fn open_stdio(&mut self, uid: u32) -> io::Result<ChildStdio> {
         let stdin = match self.launch.stdin {
             StdinMode::Closed => OwnedFd::from(File::open("/dev/null")?),
             StdinMode::Open | StdinMode::Once => {
-                let (reader, writer) = pipe()?;
+                let (reader, writer) = owned_pipe(uid)?;
                 self.stdin = Some(writer);
                 reader
             }
         };
-        let (stdout_from, stdout) = pipe()?;
-        let (stderr_from, stderr) = pipe()?;
-        self.add_stream(stdout_from, Output::Stdout)?;
-        self.add_stream(stderr_from, Output::Stderr)?;
-        Ok(Stdio { stdin, stdout, stderr })
+        let (stdout_reader, stdout) = owned_pipe(uid)?;
+        let (stderr_reader, stderr) = owned_pipe(uid)?;
+        self.add_stream(stdout_reader, OutputKind::Stdout)?;
+        self.add_stream(stderr_reader, OutputKind::Stderr)?;
+        Ok(ChildStdio { stdin, stdout, stderr })
     }
 
-    fn take_terminal(&mut self, master: OwnedFd) -> io::Result<()> {
+    fn register_pty_master(&mut self, master: OwnedFd) -> io::Result<()> {
         self.stdin = Some(master.try_clone()?);
-        self.add_stream(master, Output::Stdout)
+        self.add_stream(master, OutputKind::Stdout)
     }
 
-    fn add_stream(&mut self, from: OwnedFd, output: Output) -> io::Result<()> {
-        set_nonblocking(from.as_raw_fd())?;
-        let line = Line::default();
-        self.streams.push(Stream { from, output, line, blocked_on: None, ended: false });
+    fn add_stream(&mut self, reader: OwnedFd, output: OutputKind) -> io::Result<()> {
+        set_nonblocking(reader.as_raw_fd())?;
+        let line = LineBuffer::default();
+        self.streams.push(OutputStream {
+            reader,
+            kind: output,
+            line,
+            blocked_on: None,
+            is_eof: false,
+        });
         Ok(())
     }
 
-    /// Its nodes are made by now, and its program does not run yet.
-    fn guard_devices(&self) -> Result<(), String> {
+    /// Enforces the device rules, after the device nodes are created and before the command runs.
+    fn enforce_device_rules(&self) -> Result<(), ContainerStartError> {
         let spec: Option<Spec> = read_json(&self.layout.config_json());
-        let spec = spec.ok_or("config.json is absent or malformed")?;
+        let spec = spec.ok_or(ContainerStartError::InvalidConfig)?;
         let resources = spec.linux().as_ref().and_then(|it| it.resources().as_ref());
         let rules = resources.and_then(|it| it.devices().as_deref());
-        device_filter::guard(&self.launch.cgroups, rules.unwrap_or_default())
+        Ok(device_filter::enforce(&self.launch.cgroups, rules.unwrap_or_default())?)
     }
 
-    /// In the container's process, not in ours: it would stay with every later container.
+    /// Sets `oom_score_adj` on the container's process. If it were set on the shim, later containers would inherit it.
     fn adjust_oom_score(&mut self, pid: i32) {
-        let Some(wanted) = self.launch.oom_score_adj else {
+        let Some(score) = self.launch.oom_score_adj else {
             return;
         };
-        if let Err(error) = fs::write(format!("/proc/{pid}/oom_score_adj"), wanted.to_string()) {
-            let warning = format!("oom_score_adj {wanted} was left out: {error}");
+        if let Err(error) = set_oom_score(pid, score) {
+            let warning = format!("failed to set oom_score_adj {score}: {error}");
             self.record.warnings.push(warning);
         }
     }
@@ -212,15 +276,15 @@ impl Container {
         &self.name
     }
 
-    pub fn exit(&self) -> Option<&Exit> {
+    pub fn exit(&self) -> Option<&ProcessExit> {
         self.record.exit.as_ref()
     }
 
-    pub fn runs_as(&self, pid: i32) -> bool {
+    pub fn has_pid(&self, pid: i32) -> bool {
         self.record.exit.is_none() && self.pid() == Some(pid)
     }
 
-    /// Of the process that runs; `None` once it was reaped, when the number may be another's.
+    /// Returns the PID of the running process, or `None` once it has been reaped and the PID may be reused.
     pub fn pid(&self) -> Option<i32> {
         match self.record.exit {
             None => self.record.pid.and_then(|it| i32::try_from(it).ok()),
@@ -228,7 +292,7 @@ impl Container {
         }
     }
 
-    pub fn launch(&self) -> &ContainerLaunch {
+    pub fn launch(&self) -> &ContainerLaunchConfig {
         &self.launch
     }
 
@@ -236,28 +300,28 @@ impl Container {
         &self.layout
     }
 
-    /// Asks its first process to end.
+    /// Sends the stop signal to the container's init process.
     pub fn stop(&self) {
         if let Some(pid) = self.pid() {
-            // SAFETY: kill takes integers; the pid is our unreaped child's, so it is no other's.
+            // SAFETY: `kill` takes only integers. The PID is an unreaped child, so it cannot have been reused.
             unsafe { libc::kill(pid, self.launch.stop_signal) };
         }
     }
 
-    /// Everything in its cgroup, whoever started it there.
+    /// Signals every process in the container's cgroup.
     pub fn kill_all(&self, signal: i32) {
-        for group in &self.launch.cgroups {
-            let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+        for cgroup in &self.launch.cgroups {
+            let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
             for pid in text.lines().filter_map(|it| it.parse::<i32>().ok()).filter(|it| *it > 1) {
-                // SAFETY: kill takes integers.
+                // SAFETY: `kill` takes only integers.
                 unsafe { libc::kill(pid, signal) };
             }
         }
     }
 
-    /// Its first process was reaped: takes the last of its output and writes its end down.
-    pub fn ended(&mut self, mut exit: Exit) -> Exit {
-        if self.launch.kills_leftovers {
+    /// Handles the exit of the init process: drains the remaining output and records the exit.
+    pub fn handle_exit(&mut self, mut exit: ProcessExit) -> ProcessExit {
+        if self.launch.kill_all_on_exit {
             self.kill_all(libc::SIGKILL);
         }
         for index in 0..self.streams.len() {
@@ -270,37 +334,52 @@ impl Container {
             }
         }
         let oom_kills = self.launch.oom_file.as_ref().and_then(|it| fs::read_to_string(it).ok());
-        let oom_kills = oom_kills.and_then(|it| keyed(&it, "oom_kill")).unwrap_or_default();
+        let oom_kills =
+            oom_kills.and_then(|it| parse_keyed_value(&it, "oom_kill")).unwrap_or_default();
         exit.oom_killed = oom_kills > 0 && exit.code != 0;
         self.record.exit = Some(exit.clone());
         self.save();
         self.stdin = None;
-        self.attached.clear(); // Their streams end.
+        self.attached.clear(); // Closes their streams.
         exit
     }
 
-    fn save(&self) {
-        // A full disk must not end the pod: the agent then sees the container as it was before.
-        let _ = write_json(&self.layout.state_json(), &self.record);
+    /// Writes the record. A full disk must not terminate the pod, so a failure is left to `retry_save`.
+    fn save(&mut self) {
+        self.is_unsaved = write_json(&self.layout.state_json(), &self.record).is_err();
     }
 
-    pub fn add_to(&self, set: &mut PollSet) {
-        for (index, stream) in self.streams.iter().enumerate().filter(|(_, it)| !it.ended) {
-            let held_up = stream.blocked_on.and_then(|it| self.end_of(it, stream.output));
-            match held_up {
-                Some(end) => set.writable(end.as_fd(), Ready::Room(self.name.clone(), index)),
+    /// Retries a failed save, and returns whether the record is still unsaved.
+    pub fn retry_save(&mut self) -> bool {
+        if self.is_unsaved {
+            self.save();
+        }
+        self.is_unsaved
+    }
+
+    pub fn add_to_poll_set(&self, set: &mut PollSet) {
+        for (index, stream) in self.streams.iter().enumerate().filter(|(_, it)| !it.is_eof) {
+            let blocking_pipe = stream.blocked_on.and_then(|it| self.client_pipe(it, stream.kind));
+            match blocking_pipe {
+                Some(client_end) => set.add_writable(
+                    client_end.as_fd(),
+                    PollEvent::ClientWritable(self.name.clone(), index),
+                ),
                 None => {
-                    set.readable(stream.from.as_fd(), Ready::Output(self.name.clone(), index));
+                    set.add_readable(
+                        stream.reader.as_fd(),
+                        PollEvent::Output(self.name.clone(), index),
+                    );
                 }
             }
         }
     }
 
-    fn end_of(&self, client: u64, output: Output) -> Option<&OwnedFd> {
-        let attached = self.attached.iter().find(|it| it.client == client)?;
+    fn client_pipe(&self, client: u64, output: OutputKind) -> Option<&OwnedFd> {
+        let attached = self.attached.iter().find(|it| it.client_id == client)?;
         match output {
-            Output::Stdout => attached.stdout.as_ref(),
-            Output::Stderr => attached.stderr.as_ref(),
+            OutputKind::Stdout => attached.stdout.as_ref(),
+            OutputKind::Stderr => attached.stderr.as_ref(),
         }
     }
 
@@ -310,75 +389,78 @@ impl Container {
         }
     }
 
-    /// Moves one chunk, if all who listen have room.
-    pub fn output_ready(&mut self, index: usize) {
+    /// Copies one chunk, if all attached clients can accept it.
+    pub fn handle_output(&mut self, index: usize) {
         let Some(stream) = self.streams.get_mut(index) else {
             return;
         };
-        let output = stream.output;
+        let output = stream.kind;
         for attached in &mut self.attached {
-            let end = attached.end_mut(output);
-            match end.as_ref().map(|it| has_room(it.as_fd())) {
+            let client_end = attached.pipe_mut(output);
+            match client_end.as_ref().map(|it| is_writable(it.as_fd())) {
                 Some(Some(false)) => {
-                    stream.blocked_on = Some(attached.client);
+                    stream.blocked_on = Some(attached.client_id);
                     return;
                 }
-                Some(None) => *end = None, // Its reader is gone.
+                Some(None) => *client_end = None, // The client closed its end.
                 Some(Some(true)) | None => {}
             }
         }
         self.read(index);
     }
 
-    /// Reads one chunk into log and attached pipes; `None` when there is no more for now.
+    /// Copies one chunk to the log and the attached clients. Returns `None` if no data is available.
     fn read(&mut self, index: usize) -> Option<usize> {
         let stream = &mut self.streams[index];
-        if stream.ended {
+        if stream.is_eof {
             return None;
         }
         let mut buffer = [0_u8; CHUNK_BYTES];
-        let n = match io::Read::read(&mut File::from(stream.from.try_clone().ok()?), &mut buffer) {
+        let n = match io::Read::read(&mut File::from(stream.reader.try_clone().ok()?), &mut buffer)
+        {
             Ok(n) => n,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return None,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Some(0),
-            Err(_) => 0, // EIO: a terminal whose last user has gone.
+            Err(_) => 0, // EIO means that the last process has closed the terminal.
         };
-        let name = stream.output.name();
+        let name = stream.kind.name();
         if n == 0 {
             self.log.finish(name, &mut stream.line);
-            stream.ended = true;
+            stream.is_eof = true;
             return None;
         }
-        self.log.take(name, &mut stream.line, &buffer[..n]);
+        self.log.append(name, &mut stream.line, &buffer[..n]);
         for attached in &mut self.attached {
-            let end = attached.end_mut(stream.output);
-            let gone = end.as_ref().is_some_and(|it| write_once(it, &buffer[..n]).is_err());
-            if gone {
-                *end = None;
+            let client_end = attached.pipe_mut(stream.kind);
+            let is_closed =
+                client_end.as_ref().is_some_and(|it| write_once(it, &buffer[..n]).is_err());
+            if is_closed {
+                *client_end = None;
             }
         }
         Some(n)
     }
 
-    pub fn drop_ended_streams(&mut self) {
-        self.streams.retain(|it| !it.ended);
+    pub fn drop_closed_streams(&mut self) {
+        self.streams.retain(|it| !it.is_eof);
     }
 
     pub fn rotate_log(&mut self) -> io::Result<()> {
         self.log.rotate()
     }
 
-    /// New pipes for a client; stdin is the container's own, so that its pace is the container's.
-    pub fn attach(&mut self, client: u64, wants_stdin: bool) -> io::Result<Streams> {
+    /// Creates output pipes for a client. The client gets the container's stdin pipe itself, so its writes block when
+    /// the container does not read.
+    pub fn attach(&mut self, client: u64, wants_stdin: bool) -> io::Result<AttachStreams> {
         let terminal = self.launch.terminal;
         let stdin = match (wants_stdin || terminal, self.launch.stdin) {
             (false, _) => None,
             (true, StdinMode::Once) if !terminal => self.stdin.take(),
             (true, _) => self.stdin.as_ref().map(OwnedFd::try_clone).transpose()?,
         };
-        let (stdout, stdout_to) = pipe()?;
-        set_nonblocking(stdout_to.as_raw_fd())?;
-        let (stderr, stderr_to) = match terminal {
+        let (stdout, stdout_writer) = pipe()?;
+        set_nonblocking(stdout_writer.as_raw_fd())?;
+        let (stderr, stderr_writer) = match terminal {
             true => (None, None),
             false => {
                 let (reader, writer) = pipe()?;
@@ -386,12 +468,16 @@ impl Container {
                 (Some(reader), Some(writer))
             }
         };
-        self.attached.push(Attached { client, stdout: Some(stdout_to), stderr: stderr_to });
-        Ok(Streams { stdin, stdout, stderr, terminal })
+        self.attached.push(AttachedClient {
+            client_id: client,
+            stdout: Some(stdout_writer),
+            stderr: stderr_writer,
+        });
+        Ok(AttachStreams { stdin, stdout, stderr, terminal })
     }
 
     pub fn detach(&mut self, client: u64) {
-        self.attached.retain(|it| it.client != client);
+        self.attached.retain(|it| it.client_id != client);
         for stream in &mut self.streams {
             if stream.blocked_on == Some(client) {
                 stream.blocked_on = None;
@@ -400,44 +486,42 @@ impl Container {
     }
 }
 
-impl Attached {
-    fn end_mut(&mut self, output: Output) -> &mut Option<OwnedFd> {
+impl AttachedClient {
+    fn pipe_mut(&mut self, output: OutputKind) -> &mut Option<OwnedFd> {
         match output {
-            Output::Stdout => &mut self.stdout,
-            Output::Stderr => &mut self.stderr,
+            OutputKind::Stdout => &mut self.stdout,
+            OutputKind::Stderr => &mut self.stderr,
         }
     }
 }
 
-/// A chunk of at most PIPE_BUF goes whole or not at all.
-fn write_once(to: &OwnedFd, bytes: &[u8]) -> io::Result<()> {
-    // SAFETY: the slice is live and its length is given.
-    let n = unsafe { libc::write(to.as_raw_fd(), bytes.as_ptr().cast(), bytes.len()) };
+/// Writes a chunk of at most PIPE_BUF bytes, which is atomic.
+fn write_once(pipe_fd: &OwnedFd, bytes: &[u8]) -> io::Result<()> {
+    // SAFETY: the slice is valid for the given length.
+    let n = unsafe { libc::write(pipe_fd.as_raw_fd(), bytes.as_ptr().cast(), bytes.len()) };
     match n {
         0.. => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// The last of an error's chain, with what was logged on the way to it.
-pub fn with_account(why: String) -> String {
-    match errors::account() {
-        account if account.is_empty() => why,
-        account => format!("{why} ({account})"),
-    }
+pub fn set_oom_score(pid: i32, score: i32) -> io::Result<()> {
+    fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string())
 }
 
-/// A container that this shim was told of before: whether it ran.
-pub fn earlier_record(layout: &ContainerLayout) -> Option<Record> {
+/// Reads the record of a container that was started before, if any.
+pub fn read_existing_record(layout: &ContainerLayout) -> Option<ShimRecord> {
     read_json(&layout.state_json())
 }
 
-/// kactor may be kept to the reserved processors. Children inherit that, and since Linux 6.2 it holds within their cpusets too.
-fn forget_affinity() -> io::Result<()> {
-    let all = [u64::MAX; 128]; // A bit for each processor of the largest Linux.
-    // SAFETY: the kernel reads so many bytes of the mask, which outlives the call.
-    match unsafe { libc::syscall(libc::SYS_sched_setaffinity, 0, size_of_val(&all), all.as_ptr()) }
-    {
+/// Resets the CPU affinity. kactor may be pinned to the reserved CPUs; children inherit that, and since Linux 6.2 it
+/// also applies within their cpusets.
+fn reset_cpu_affinity() -> io::Result<()> {
+    let all_cpus = [u64::MAX; 128]; // One bit for each CPU of the largest kernel configuration.
+    // SAFETY: the kernel reads the given number of bytes from the mask, which outlives the call.
+    match unsafe {
+        libc::syscall(libc::SYS_sched_setaffinity, 0, size_of_val(&all_cpus), all_cpus.as_ptr())
+    } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }

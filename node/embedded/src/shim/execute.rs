@@ -1,122 +1,197 @@
-//! The last steps before a container's program: found, filtered, and started with a clean slate of signals.
+//! The last steps before a container's command runs: path lookup, the seccomp filter, and resetting signals.
 //!
-//! libcontainer is built without libseccomp (a C library), so filters are installed here. That needs
-//! CAP_SYS_ADMIN unless no_new_privs is set: `config_json` adds it to the permitted set only, outside of the bounding
-//! set, so that it is gone with the execve that follows.
+//! libcontainer is built without the C library libseccomp, so filters are installed here. That needs CAP_SYS_ADMIN
+//! unless no_new_privs is set. `config_json` adds it to the permitted and effective sets but not the bounding set, so
+//! the following execve drops it.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::ffi::CString;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::{FromRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use libcontainer::oci_spec::runtime::{Process, Spec};
 use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
 
-use crate::protocol::{ContainerLaunch, SeccompMode};
-use crate::seccomp::{self, Step};
+use crate::protocol::{ContainerLaunchConfig, SeccompMode};
+use crate::seccomp::{self, SockFilter};
 
 #[derive(Clone)]
-pub struct Execute {
+pub struct CommandExecutor {
     seccomp: SeccompMode,
-    filter: Vec<Step>,
+    filter: Vec<SockFilter>,
+    start_signal_fd: Option<RawFd>,
+    sets_controlling_terminal: bool,
 }
 
-impl Execute {
-    pub fn of(launch: &ContainerLaunch) -> Self {
-        Self { seccomp: launch.seccomp, filter: launch.filter.clone() }
+/// runc's exit code when execve fails.
+const EXEC_FAILED: i32 = 255;
+
+impl CommandExecutor {
+    pub fn new(launch: &ContainerLaunchConfig) -> Self {
+        Self {
+            seccomp: launch.seccomp,
+            filter: launch.seccomp_filter.clone(),
+            start_signal_fd: None,
+            sets_controlling_terminal: false,
+        }
     }
 
-    /// `None`: every call is allowed.
-    fn filter(&self, process: Option<&Process>) -> Option<Vec<Step>> {
+    /// Makes the process wait for a byte on `start_signal_fd` before it runs its command. libcontainer starts an exec
+    /// process immediately, but the shim must first set the process's OOM score and the owner of its terminal.
+    pub fn with_start_signal(self, start_signal_fd: RawFd) -> Self {
+        Self { start_signal_fd: Some(start_signal_fd), ..self }
+    }
+
+    /// Sets whether the process makes its stdin its controlling terminal, which libcontainer does only for terminals
+    /// that it creates.
+    pub fn with_controlling_terminal(self, sets_controlling_terminal: bool) -> Self {
+        Self { sets_controlling_terminal, ..self }
+    }
+
+    /// Executes the command. Returns only on failure.
+    fn execute(&self, process: Option<&Process>) -> Result<Infallible, String> {
+        let program = find_executable(process)?;
+        let to_message =
+            |error: io::Error| format!("exec {}: {}", program.display(), describe(&error));
+        let args = process.and_then(|it| it.args().as_ref()).cloned().unwrap_or_default();
+        let args: Result<Vec<CString>, _> = args.into_iter().map(CString::new).collect();
+        let args = args.map_err(|it| to_message(it.into()))?;
+        let mut pointers: Vec<*const libc::c_char> = args.iter().map(|it| it.as_ptr()).collect();
+        pointers.push(std::ptr::null());
+        let path =
+            CString::new(program.as_os_str().as_bytes()).map_err(|it| to_message(it.into()))?;
+        if let Some(start_signal_fd) = self.start_signal_fd {
+            wait_for_start_signal(start_signal_fd).map_err(to_message)?;
+        }
+        // SAFETY: the request takes an integer and affects only this process.
+        if self.sets_controlling_terminal && unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) } != 0 {
+            return Err(format!(
+                "failed to set the controlling terminal: {}",
+                io::Error::last_os_error()
+            ));
+        }
+        reset_process_state();
+        if let Some(filter) = self.filter(process) {
+            let to_message = |it| format!("failed to install the seccomp filter: {it}");
+            seccomp::install(&filter).map_err(to_message)?;
+        }
+        // SAFETY: the path and arguments are NUL-terminated, the array ends with a null pointer, and all outlive the
+        // call.
+        unsafe { libc::execv(path.as_ptr(), pointers.as_ptr()) };
+        Err(to_message(io::Error::last_os_error()))
+    }
+
+    /// Returns the seccomp filter, or `None` if the container is unconfined.
+    fn filter(&self, process: Option<&Process>) -> Option<Vec<SockFilter>> {
         match self.seccomp {
             SeccompMode::Unconfined => None,
-            SeccompMode::Given => Some(self.filter.clone()),
+            SeccompMode::Localhost => Some(self.filter.clone()),
             SeccompMode::Default => {
-                let held = process.and_then(|it| it.capabilities().as_ref());
-                let held = held.and_then(|it| it.bounding().as_ref());
-                let held: Option<BTreeSet<String>> =
-                    held.map(|it| it.iter().map(|it| it.to_string()).collect());
-                Some(seccomp::default_profile(&held.unwrap_or_default()))
+                let capabilities = process.and_then(|it| it.capabilities().as_ref());
+                let capabilities = capabilities.and_then(|it| it.bounding().as_ref());
+                let capabilities: Option<BTreeSet<String>> =
+                    capabilities.map(|it| it.iter().map(|it| it.to_string()).collect());
+                Some(seccomp::default_profile(&capabilities.unwrap_or_default()))
             }
         }
     }
 }
 
-impl Executor for Execute {
-    /// Runs in the container: an error here reaches the agent before anything was started.
+impl Executor for CommandExecutor {
+    /// Runs inside the container. An error here reaches the agent before the container counts as started.
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let process = spec.process().as_ref();
-        find(process).map(|_| ()).map_err(ExecutorValidationError::ArgValidationError)
+        find_executable(process).map(drop).map_err(|reason| {
+            tracing::error!("{reason}"); // The shim reports the first logged line.
+            ExecutorValidationError::ArgValidationError(reason)
+        })
     }
 
+    /// Runs the command. The container already counts as started, so a failure goes to its stderr, as in runc.
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
-        let process = spec.process().as_ref();
-        let program = find(process).map_err(ExecutorError::Other)?;
-        let args = process.and_then(|it| it.args().as_ref()).cloned().unwrap_or_default();
-        let args: Result<Vec<CString>, _> = args.into_iter().map(CString::new).collect();
-        let args = args.map_err(|_| ExecutorError::InvalidArg)?;
-        let mut pointers: Vec<*const libc::c_char> = args.iter().map(|it| it.as_ptr()).collect();
-        pointers.push(std::ptr::null());
-        let path = CString::new(program.as_os_str().as_bytes());
-        let path = path.map_err(|_| ExecutorError::InvalidArg)?;
-        clean_slate();
-        if let Some(filter) = self.filter(process) {
-            let failed = |it| ExecutorError::Other(format!("installing the seccomp filter: {it}"));
-            seccomp::install(&filter).map_err(failed)?;
-        }
-        // SAFETY: path and arguments are NUL-terminated, the array ends with null; all outlive the call.
-        unsafe { libc::execv(path.as_ptr(), pointers.as_ptr()) };
-        let error = io::Error::last_os_error();
-        Err(ExecutorError::Other(format!("exec {}: {error}", program.display())))
+        let Err(reason) = self.execute(spec.process().as_ref());
+        let _ = io::stderr().write_all(format!("{reason}\n").as_bytes()); // If the write fails, the exit code still reports the failure.
+        // SAFETY: exits without running destructors, whose descriptors may already be closed.
+        unsafe { libc::_exit(EXEC_FAILED) }
     }
 }
 
-/// The highest signal there is; SIGKILL and SIGSTOP refuse a change, they have none but the default.
+/// Closes all descriptors except the standard streams and `start_signal_fd`, and then waits for one byte on the latter.
+/// Closing them lets the libcontainer call in the shim return.
+fn wait_for_start_signal(start_signal_fd: RawFd) -> io::Result<()> {
+    const START_SIGNAL_FD: RawFd = 3;
+    // SAFETY: the calls take integers. The caller executes a program or exits, so the owners of the closed descriptors
+    // never run again; nothing else owns `START_SIGNAL_FD`.
+    let mut start_signal_fd = unsafe {
+        if libc::dup2(start_signal_fd, START_SIGNAL_FD) < 0
+            || libc::syscall(libc::SYS_close_range, START_SIGNAL_FD + 1, u32::MAX, 0) < 0
+        {
+            return Err(io::Error::last_os_error());
+        }
+        File::from_raw_fd(START_SIGNAL_FD)
+    };
+    start_signal_fd.read_exact(&mut [0])
+}
+
+/// Formats an error in Go's wording, which is what people search for: `no such file or directory`.
+fn describe(error: &io::Error) -> String {
+    let text = error.to_string().to_lowercase();
+    text.split(" (os error").next().unwrap_or_default().to_owned()
+}
+
+/// The highest signal number. Resetting SIGKILL and SIGSTOP fails harmlessly.
 const LAST_SIGNAL: libc::c_long = 64;
 /// The kernel's `struct sigaction`, zeroed: SIG_DFL, no flags, no restorer, an empty mask.
 const DEFAULT_ACTION: [u64; 4] = [0; 4];
 
-/// What the shim blocks and ignores, or whoever started kactor did (`nohup`, a service manager), the program must not;
-/// and it ends when the shim does.
-fn clean_slate() {
-    // SAFETY: sigset_t is initialised by sigemptyset before use; the calls concern this process only, and the
-    // action outlives them.
+/// Resets the signal mask and dispositions inherited from the shim or its ancestors (`nohup`, a service manager), and
+/// makes the process die with the shim.
+fn reset_process_state() {
+    // SAFETY: `sigemptyset` initializes the set before use. The calls affect only this process, and the action outlives
+    // them.
     unsafe {
-        let mut none: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&raw mut none);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const none, std::ptr::null_mut());
-        // Asked of the kernel: libc refuses to touch 32 and 33, its own, which come ignored from some ancestors.
+        let mut empty_set: libc::sigset_t = std::mem::zeroed();
+        libc::sigemptyset(&raw mut empty_set);
+        libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, std::ptr::null_mut());
+        // Use the raw system call: libc refuses to change its internal signals 32 and 33, which some ancestors leave
+        // ignored.
         for signal in 1..=LAST_SIGNAL {
             let (size, old) = (size_of::<u64>(), std::ptr::null_mut::<u64>());
             libc::syscall(libc::SYS_rt_sigaction, signal, DEFAULT_ACTION.as_ptr(), old, size);
         }
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0);
-        // kactor's allocator has switched huge pages off, which a program inherits.
+        // kactor's allocator disables transparent huge pages, and the command would inherit that.
         libc::prctl(libc::PR_SET_THP_DISABLE, 0_u64, 0_u64, 0_u64, 0_u64);
     }
 }
 
-/// The program's path, by PATH of its own environment, in the words that runc uses.
-fn find(process: Option<&Process>) -> Result<PathBuf, String> {
+/// Resolves the command using the PATH of its own environment. Errors use runc's wording.
+fn find_executable(process: Option<&Process>) -> Result<PathBuf, String> {
     let process = process.ok_or("no process is configured")?;
     let args = process.args().as_ref();
     let name = args.and_then(|it| it.first()).filter(|it| !it.is_empty());
     let name = name.ok_or("no command specified")?;
     if name.contains('/') {
-        // A relative path is taken from the working folder.
-        return match executable(PathBuf::from(name)) {
+        // A relative path is resolved against the working directory.
+        return match check_executable(PathBuf::from(name)) {
             Ok(path) => Ok(path),
-            Err(why) => Err(format!("exec: {name:?}: {why}")),
+            Err(reason @ "no such file or directory") => {
+                Err(format!("exec: {name:?}: stat {}: {reason}", name.escape_debug()))
+            }
+            Err(reason) => Err(format!("exec: {name:?}: {reason}")),
         };
     }
     let env = process.env().iter().flatten();
     let path = env.filter_map(|it| it.strip_prefix("PATH=")).next_back().unwrap_or_default();
     let mut denied = false;
     for dir in path.split(':').filter(|it| !it.is_empty()) {
-        match executable(PathBuf::from(dir).join(name)) {
+        match check_executable(PathBuf::from(dir).join(name)) {
             Ok(path) => return Ok(path),
-            Err(why) => denied |= why == "permission denied",
+            Err(reason) => denied |= reason == "permission denied",
         }
     }
     match denied {
@@ -125,18 +200,18 @@ fn find(process: Option<&Process>) -> Result<PathBuf, String> {
     }
 }
 
-fn executable(path: PathBuf) -> Result<PathBuf, &'static str> {
-    let about = std::fs::metadata(&path).map_err(|error| match error.kind() {
+fn check_executable(path: PathBuf) -> Result<PathBuf, &'static str> {
+    let metadata = std::fs::metadata(&path).map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied => "permission denied",
         io::ErrorKind::NotADirectory => "not a directory",
         _ => "no such file or directory",
     })?;
-    if about.is_dir() {
+    if metadata.is_dir() {
         return Err("is a directory");
     }
     let name =
         CString::new(path.as_os_str().as_bytes()).map_err(|_| "no such file or directory")?;
-    // SAFETY: the name is NUL-terminated. AT_EACCESS: the effective ids are what counts at exec.
+    // SAFETY: the name is NUL-terminated. AT_EACCESS checks the effective IDs, as exec does.
     match unsafe { libc::faccessat(libc::AT_FDCWD, name.as_ptr(), libc::X_OK, libc::AT_EACCESS) } {
         0 => Ok(path),
         _ => Err("permission denied"),

@@ -1,4 +1,4 @@
-//! From what a container writes to the entries of its log file: lines, and parts of lines that are too long.
+//! Splits a container's output into CRI log entries: full lines, and partial entries for long lines.
 
 use std::io;
 use std::path::Path;
@@ -8,25 +8,25 @@ use kactor_drivers::cri_log::CriLog;
 pub use kactor_drivers::cri_log::LINE_BYTES_MAX;
 use kactor_protocol::Timestamp;
 
-pub struct Log {
+pub struct ContainerLogWriter {
     file: CriLog,
 }
 
-/// One stream's unfinished line.
+/// The incomplete line of one stream.
 #[derive(Default)]
-pub struct Line {
+pub struct LineBuffer {
     bytes: Vec<u8>,
 }
 
-impl Log {
+impl ContainerLogWriter {
     pub fn open(path: &Path, bytes_max: u64, files_max: u32) -> io::Result<Self> {
         Ok(Self { file: CriLog::open(path, bytes_max, files_max)? })
     }
 
-    /// Takes output as it comes; whole lines go out. A disk that refuses loses the line, never the container.
-    pub fn take(&mut self, stream: &str, line: &mut Line, bytes: &[u8]) {
-        for piece in bytes.split_inclusive(|it| *it == b'\n') {
-            let mut rest = piece;
+    /// Buffers output and writes the complete lines. A write error loses the line but never affects the container.
+    pub fn append(&mut self, stream: &str, line: &mut LineBuffer, bytes: &[u8]) {
+        for chunk in bytes.split_inclusive(|it| *it == b'\n') {
+            let mut rest = chunk;
             while line.bytes.len() + rest.len() > LINE_BYTES_MAX {
                 let (head, tail) = rest.split_at(LINE_BYTES_MAX - line.bytes.len());
                 line.bytes.extend_from_slice(head);
@@ -41,15 +41,15 @@ impl Log {
         }
     }
 
-    /// The stream ended: what is left is a last line without its end, and is marked so (as containerd does).
-    pub fn finish(&mut self, stream: &str, line: &mut Line) {
+    /// Flushes an unterminated last line as a partial entry, as containerd does.
+    pub fn finish(&mut self, stream: &str, line: &mut LineBuffer) {
         if !line.bytes.is_empty() {
             self.write(stream, 'P', &std::mem::take(&mut line.bytes));
         }
     }
 
     fn write(&mut self, stream: &str, tag: char, text: &[u8]) {
-        let _ = self.file.write(&nano(SystemTime::now()), stream, tag, text);
+        let _ = self.file.write(&format_rfc3339_nano(SystemTime::now()), stream, tag, text);
     }
 
     pub fn rotate(&mut self) -> io::Result<()> {
@@ -57,7 +57,7 @@ impl Log {
     }
 }
 
-fn nano(time: SystemTime) -> String {
+fn format_rfc3339_nano(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let seconds = Timestamp::from_seconds(since.as_secs()).to_string();
     format!("{}.{:09}Z", seconds.trim_end_matches('Z'), since.subsec_nanos())
@@ -69,72 +69,72 @@ mod tests {
 
     use super::*;
 
-    fn open(dir: &Path, files_max: u32) -> Log {
-        Log::open(&dir.join("deep/0.log"), 0, files_max).unwrap()
+    fn open(dir: &Path, files_max: u32) -> ContainerLogWriter {
+        ContainerLogWriter::open(&dir.join("pod/0.log"), 0, files_max).unwrap()
     }
 
-    /// Without the times.
+    /// Returns the log entries without their timestamps.
     fn lines(path: &Path) -> Vec<String> {
         let text = fs::read_to_string(path).unwrap();
         text.lines().map(|it| it.split_once(' ').unwrap().1.to_owned()).collect()
     }
 
     #[test]
-    fn lines_come_out_whole_however_they_come_in() {
+    fn reassembles_lines_across_chunks() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = open(dir.path(), 1);
-        let (mut out, mut err) = (Line::default(), Line::default());
-        log.take("stdout", &mut out, b"one\ntw");
-        log.take("stderr", &mut err, b"bad\n\n");
-        log.take("stdout", &mut out, b"o\nlast");
+        let (mut out, mut err) = (LineBuffer::default(), LineBuffer::default());
+        log.append("stdout", &mut out, b"one\ntw");
+        log.append("stderr", &mut err, b"bad\n\n");
+        log.append("stdout", &mut out, b"o\nlast");
         log.finish("stdout", &mut out);
         log.finish("stderr", &mut err);
-        let found = lines(&dir.path().join("deep/0.log"));
+        let entries = lines(&dir.path().join("pod/0.log"));
         assert_eq!(
-            found,
+            entries,
             ["stdout F one", "stderr F bad", "stderr F ", "stdout F two", "stdout P last"]
         );
     }
 
     #[test]
-    fn long_lines_are_cut_into_marked_parts() {
+    fn splits_long_lines_into_partial_entries() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = open(dir.path(), 1);
-        let mut line = Line::default();
+        let mut line = LineBuffer::default();
         let mut long = vec![b'x'; LINE_BYTES_MAX + 5];
         long.push(b'\n');
-        log.take("stdout", &mut line, &long);
-        let found = lines(&dir.path().join("deep/0.log"));
-        assert_eq!(found.len(), 2);
-        assert!(found[0].starts_with("stdout P xxx"));
-        assert_eq!(found[1], "stdout F xxxxx");
+        log.append("stdout", &mut line, &long);
+        let entries = lines(&dir.path().join("pod/0.log"));
+        assert_eq!(entries.len(), 2);
+        assert!(entries[0].starts_with("stdout P xxx"));
+        assert_eq!(entries[1], "stdout F xxxxx");
     }
 
     #[test]
-    fn the_log_never_outgrows_its_files() {
+    fn rotation_bounds_file_count_and_size() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = open(dir.path(), 2);
-        let mut line = Line::default();
+        let mut line = LineBuffer::default();
         for n in 0..100 {
             let text = format!("{n} {}\n", "y".repeat(2000));
-            log.take("stdout", &mut line, text.as_bytes());
+            log.append("stdout", &mut line, text.as_bytes());
         }
-        let mut names: Vec<_> = fs::read_dir(dir.path().join("deep"))
+        let mut names: Vec<_> = fs::read_dir(dir.path().join("pod"))
             .unwrap()
             .map(|it| it.unwrap().file_name().into_string().unwrap())
             .collect();
         names.sort();
         assert_eq!(names, ["0.log", "0.log.1", "0.log.2"]);
         for name in names {
-            let len = fs::metadata(dir.path().join("deep").join(name)).unwrap().len();
+            let len = fs::metadata(dir.path().join("pod").join(name)).unwrap().len();
             assert!(len <= LINE_BYTES_MAX as u64 * 2);
         }
-        assert!(lines(&dir.path().join("deep/0.log")).last().unwrap().contains(" 99 "));
+        assert!(lines(&dir.path().join("pod/0.log")).last().unwrap().contains(" 99 "));
     }
 
     #[test]
-    fn times_have_nine_digits() {
+    fn timestamps_have_nanoseconds() {
         let time = UNIX_EPOCH + Duration::new(1_000_000_000, 7);
-        assert_eq!(nano(time), "2001-09-09T01:46:40.000000007Z");
+        assert_eq!(format_rfc3339_nano(time), "2001-09-09T01:46:40.000000007Z");
     }
 }

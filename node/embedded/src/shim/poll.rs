@@ -1,72 +1,74 @@
-//! Waiting for many descriptors at once, and for ended children among them.
+//! The shim's poll(2) loop primitives, including signals through a signalfd.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::time::Duration;
 
-/// What can be gone on with.
+/// An event that the shim can handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ready {
+pub enum PollEvent {
     Signals,
     Listener,
     Client(u64),
-    /// A container's output stream has something.
+    /// A container's output stream is readable.
     Output(String, usize),
-    /// An attached reader that held up a stream has room, or is gone.
-    Room(String, usize),
+    /// An attached client that blocked a stream can accept data again, or has disconnected.
+    ClientWritable(String, usize),
 }
 
-/// Descriptors with what each stands for; made anew for each wait, for there are few.
+/// Descriptors and their events. Rebuilt for each wait, since there are few.
 #[derive(Default)]
 pub struct PollSet {
     raw: Vec<libc::pollfd>,
-    meaning: Vec<Ready>,
+    events: Vec<PollEvent>,
 }
 
 impl PollSet {
-    pub fn readable(&mut self, fd: BorrowedFd<'_>, ready: Ready) {
-        self.add(fd, libc::POLLIN, ready);
+    pub fn add_readable(&mut self, fd: BorrowedFd<'_>, event: PollEvent) {
+        self.add(fd, libc::POLLIN, event);
     }
 
-    pub fn writable(&mut self, fd: BorrowedFd<'_>, ready: Ready) {
-        self.add(fd, libc::POLLOUT, ready);
+    pub fn add_writable(&mut self, fd: BorrowedFd<'_>, event: PollEvent) {
+        self.add(fd, libc::POLLOUT, event);
     }
 
-    fn add(&mut self, fd: BorrowedFd<'_>, events: i16, ready: Ready) {
-        self.raw.push(libc::pollfd { fd: fd.as_raw_fd(), events, revents: 0 });
-        self.meaning.push(ready);
+    fn add(&mut self, fd: BorrowedFd<'_>, mask: i16, event: PollEvent) {
+        self.raw.push(libc::pollfd { fd: fd.as_raw_fd(), events: mask, revents: 0 });
+        self.events.push(event);
     }
 
-    /// Blocks until something is ready.
-    pub fn wait(mut self) -> io::Result<Vec<Ready>> {
+    /// Blocks until something is ready, or `timeout` has passed.
+    pub fn wait(mut self, timeout: Option<Duration>) -> io::Result<Vec<PollEvent>> {
+        let timeout_ms = timeout.map_or(-1, |it| i32::try_from(it.as_millis()).unwrap_or(i32::MAX));
         let n = self.raw.len() as libc::nfds_t;
-        // SAFETY: `raw` is a live array of `n` pollfds.
-        if unsafe { libc::poll(self.raw.as_mut_ptr(), n, -1) } < 0 {
+        // SAFETY: `raw` is a valid array of `n` pollfds.
+        if unsafe { libc::poll(self.raw.as_mut_ptr(), n, timeout_ms) } < 0 {
             let error = io::Error::last_os_error();
             return match error.kind() {
                 io::ErrorKind::Interrupted => Ok(Vec::new()),
                 _ => Err(error),
             };
         }
-        let pairs = self.raw.iter().zip(self.meaning);
-        Ok(pairs.filter(|(raw, _)| raw.revents != 0).map(|(_, meaning)| meaning).collect())
+        let pairs = self.raw.iter().zip(self.events);
+        Ok(pairs.filter(|(raw, _)| raw.revents != 0).map(|(_, event)| event).collect())
     }
 }
 
-/// Whether a pipe takes a whole `PIPE_BUF` now; `None` if its reader is gone.
-pub fn has_room(fd: BorrowedFd<'_>) -> Option<bool> {
-    let mut one = libc::pollfd { fd: fd.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
-    // SAFETY: `one` is a live pollfd.
-    unsafe { libc::poll(&raw mut one, 1, 0) };
-    match one.revents & (libc::POLLERR | libc::POLLHUP | libc::POLLNVAL) {
-        0 => Some(one.revents & libc::POLLOUT != 0),
+/// Returns whether a pipe can accept `PIPE_BUF` bytes now, or `None` if its reader is gone.
+pub fn is_writable(fd: BorrowedFd<'_>) -> Option<bool> {
+    let mut entry = libc::pollfd { fd: fd.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
+    // SAFETY: `entry` is a valid pollfd.
+    unsafe { libc::poll(&raw mut entry, 1, 0) };
+    match entry.revents & (libc::POLLERR | libc::POLLHUP | libc::POLLNVAL) {
+        0 => Some(entry.revents & libc::POLLOUT != 0),
         _ => None,
     }
 }
 
-/// SIGCHLD as a descriptor. It stays blocked: programs get their own mask back in `execute`.
-pub fn signals() -> io::Result<OwnedFd> {
-    // SAFETY: sigset_t is plain integers and is initialised by sigemptyset before use; the kernel hands us a new
-    // descriptor.
+/// Returns a signalfd for SIGCHLD and SIGTERM. Both stay blocked in the shim; the `execute` module resets the signal
+/// mask for containers.
+pub fn open_signalfd() -> io::Result<OwnedFd> {
+    // SAFETY: `sigemptyset` initializes the set before use, and the returned descriptor is new.
     unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&raw mut set);
@@ -80,19 +82,19 @@ pub fn signals() -> io::Result<OwnedFd> {
     }
 }
 
-/// Takes the signals that came, and says whether one asks this process to end; children are asked for with waitpid.
-pub fn told_to_end(signals: &OwnedFd) -> bool {
+/// Drains the pending signals and returns whether one was SIGTERM. Exited children are found with waitpid.
+pub fn received_sigterm(signals: &OwnedFd) -> bool {
     const SIZE: usize = size_of::<libc::signalfd_siginfo>();
-    let (mut is_told, mut buffer) = (false, [0_u8; 8 * SIZE]);
+    let (mut has_sigterm, mut buffer) = (false, [0_u8; 8 * SIZE]);
     loop {
-        // SAFETY: the buffer is writable and its length is given.
+        // SAFETY: the buffer is writable for the given length.
         let n =
             unsafe { libc::read(signals.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len()) };
-        let Some(came) = usize::try_from(n).ok().filter(|it| *it > 0) else {
-            return is_told;
+        let Some(len) = usize::try_from(n).ok().filter(|it| *it > 0) else {
+            return has_sigterm;
         };
-        // Each record begins with the signal's number.
-        let numbers = buffer[..came].chunks_exact(SIZE).filter_map(|it| it.first_chunk::<4>());
-        is_told |= numbers.map(|it| i32::from_ne_bytes(*it)).any(|it| it == libc::SIGTERM);
+        // Each record starts with the signal number.
+        let numbers = buffer[..len].chunks_exact(SIZE).filter_map(|it| it.first_chunk::<4>());
+        has_sigterm |= numbers.map(|it| i32::from_ne_bytes(*it)).any(|it| it == libc::SIGTERM);
     }
 }

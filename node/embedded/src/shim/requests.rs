@@ -1,130 +1,146 @@
-//! What each request of the protocol does.
+//! Handlers for the shim's requests.
 
 use std::fs::File;
-use std::io;
-use std::os::fd::OwnedFd;
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, OwnedFd};
 
-use kactor_drivers::error::chain;
+use kactor_protocol::ErrorChain;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::syscall::syscall::SyscallType;
 use serde_json::{Value, json};
 
-use super::console::{self, Console};
-use super::container::{Container, earlier_record, with_account};
-use super::errors;
-use super::execute::Execute;
-use super::{Exec, Shim, Waits, pipe};
+use super::console::{self, ConsoleSocket};
+use super::container::{ShimContainer, read_existing_record, set_oom_score};
+use super::error_capture;
+use super::execute::CommandExecutor;
+use super::mount_plan::has_dev_volume;
+use super::stdio::{chown_terminal, host_uid, open_host_pty, owned_pipe};
+use super::{ExecProcess, ExitSubscription, Shim, pipe};
 use crate::layout::{read_json, write_json};
-use crate::protocol::{ContainerLaunch, KillScope, RefusedKind, Reply, Request, VERSION};
+use crate::protocol::{
+    ContainerLaunchConfig, KillScope, ShimErrorKind, ShimReply, ShimRequest, VERSION,
+};
 
-type Refusal = (RefusedKind, String);
+type ShimRequestError = (ShimErrorKind, String);
 
-pub fn handle(shim: &mut Shim, client: u64, request: Request) {
-    let done = match request {
-        Request::Hello => {
-            let reply = Reply::Hello { version: VERSION, pid: std::process::id() };
+pub fn handle(shim: &mut Shim, client: u64, request: ShimRequest) {
+    let result = match request {
+        ShimRequest::Hello => {
+            let reply = ShimReply::Hello { version: VERSION, pid: std::process::id() };
             return shim.reply(client, &reply, &[]);
         }
-        Request::Watch => {
-            wait_for(shim, client, Waits::All);
+        ShimRequest::Watch => {
+            subscribe(shim, client, ExitSubscription::All);
             Ok(())
         }
-        Request::Wait { container } => return wait(shim, client, container),
-        Request::Exec { .. } => return exec(shim, client, request),
-        Request::Attach { container, stdin } => return attach(shim, client, container, stdin),
-        Request::Start { container } => start(shim, &container),
-        Request::Kill { container, signal, scope } => kill(shim, &container, signal, scope),
-        Request::RotateLog { container } => match find(shim, &container) {
-            Ok(it) => it.rotate_log().map_err(|it| (RefusedKind::Failed, it.to_string())),
-            Err(refusal) => Err(refusal),
+        ShimRequest::Wait { container } => return wait(shim, client, container),
+        ShimRequest::Exec { .. } => return exec(shim, client, request),
+        ShimRequest::Attach { container, stdin } => return attach(shim, client, container, stdin),
+        ShimRequest::Start { container } => start(shim, &container),
+        ShimRequest::Kill { container, signal, scope } => kill(shim, &container, signal, scope),
+        ShimRequest::RotateLog { container } => match find(shim, &container) {
+            Ok(it) => it.rotate_log().map_err(|it| (ShimErrorKind::Failed, it.to_string())),
+            Err(error) => Err(error),
         },
-        Request::Forget { container } => forget(shim, &container),
+        ShimRequest::Forget { container } => forget(shim, &container),
     };
-    match done {
-        Ok(()) => shim.reply(client, &Reply::Done, &[]),
-        Err((kind, why)) => shim.refuse(client, kind, why),
+    match result {
+        Ok(()) => shim.reply(client, &ShimReply::Done, &[]),
+        Err((kind, reason)) => shim.reply_error(client, kind, reason),
     }
 }
 
-fn find<'a>(shim: &'a mut Shim, name: &str) -> Result<&'a mut Container, Refusal> {
-    let missing = || (RefusedKind::NoContainer, format!("no container {name} was started here"));
+fn find<'a>(shim: &'a mut Shim, name: &str) -> Result<&'a mut ShimContainer, ShimRequestError> {
+    let missing =
+        || (ShimErrorKind::NoContainer, format!("container {name} was not started by this shim"));
     shim.containers.get_mut(name).ok_or_else(missing)
 }
 
-fn wait_for(shim: &mut Shim, client: u64, what: Waits) {
+fn subscribe(shim: &mut Shim, client: u64, subscription: ExitSubscription) {
     if let Some(client) = shim.clients.get_mut(&client) {
-        client.waits = what;
+        client.subscription = subscription;
     }
 }
 
-fn start(shim: &mut Shim, name: &str) -> Result<(), Refusal> {
-    let failed = |it: &dyn ToString| (RefusedKind::Failed, it.to_string());
-    if shim.is_ending {
-        return Err((RefusedKind::Failed, "the shim was told to end: nothing starts".to_owned()));
+fn start(shim: &mut Shim, name: &str) -> Result<(), ShimRequestError> {
+    let to_failure = |it: &dyn ToString| (ShimErrorKind::Failed, it.to_string());
+    if shim.is_terminating {
+        return Err((ShimErrorKind::Failed, "the shim is shutting down".to_owned()));
     }
     if name.contains('/') || name.starts_with('.') {
-        return Err((RefusedKind::NoContainer, format!("{name:?} is no container's folder")));
+        return Err((
+            ShimErrorKind::NoContainer,
+            format!("invalid container directory name {name:?}"),
+        ));
     }
     let layout = shim.container_layout(name);
-    let launch: Option<ContainerLaunch> = read_json(&layout.launch_json());
+    let launch: Option<ContainerLaunchConfig> = read_json(&layout.launch_json());
     let launch =
-        launch.ok_or_else(|| (RefusedKind::NoContainer, format!("{name} has no launch.json")))?;
-    if shim.containers.contains_key(name) || earlier_record(&layout).is_some() {
-        return Err((RefusedKind::AlreadyStarted, format!("{name} was started before")));
+        launch.ok_or_else(|| (ShimErrorKind::NoContainer, format!("{name} has no launch.json")))?;
+    if shim.containers.contains_key(name) || read_existing_record(&layout).is_some() {
+        return Err((ShimErrorKind::AlreadyStarted, format!("{name} was already started")));
     }
     let console = match launch.terminal {
-        true => Some(new_console(shim).map_err(|it| failed(&it))?),
+        true => Some(new_console(shim).map_err(|it| to_failure(&it))?),
         false => None,
     };
-    match Container::start(name, layout, launch, console) {
+    match ShimContainer::start(name, layout, launch, console, shim.config.userns_host_id_base) {
         Ok(container) => {
             shim.containers.insert(name.to_owned(), container);
             Ok(())
         }
-        Err((why, exit)) => {
+        Err((reason, exit)) => {
             if let Some(exit) = exit {
-                shim.tell_exit(name, &exit);
+                shim.notify_exit(name, &exit);
             }
-            Err((RefusedKind::Start, why))
+            Err((ShimErrorKind::StartFailed, reason))
         }
     }
 }
 
-fn new_console(shim: &mut Shim) -> io::Result<Console> {
+fn new_console(shim: &mut Shim) -> io::Result<ConsoleSocket> {
     shim.n_consoles += 1;
-    Console::listen(&shim.launch.run, shim.n_consoles)
+    ConsoleSocket::listen(&shim.config.run_dir, shim.n_consoles)
 }
 
-fn kill(shim: &mut Shim, name: &str, signal: i32, scope: KillScope) -> Result<(), Refusal> {
+fn kill(
+    shim: &mut Shim,
+    name: &str,
+    signal: i32,
+    scope: KillScope,
+) -> Result<(), ShimRequestError> {
     let container = find(shim, name)?;
     match (scope, container.pid()) {
         (KillScope::All, _) => container.kill_all(signal),
-        (KillScope::First, Some(pid)) => {
-            // SAFETY: kill takes integers; the pid is our unreaped child's, so it is no other's.
+        (KillScope::InitProcess, Some(pid)) => {
+            // SAFETY: `kill` takes only integers. The PID is an unreaped child, so it cannot have been reused.
             if unsafe { libc::kill(pid, signal) } != 0 {
                 let error = io::Error::last_os_error();
                 if error.raw_os_error() != Some(libc::ESRCH) {
-                    return Err((RefusedKind::Failed, format!("signal {signal}: {error}")));
+                    return Err((
+                        ShimErrorKind::Failed,
+                        format!("failed to send signal {signal}: {error}"),
+                    ));
                 }
             }
         }
-        (KillScope::First, None) => {}
+        (KillScope::InitProcess, None) => {}
     }
     Ok(())
 }
 
 fn wait(shim: &mut Shim, client: u64, name: String) {
     match find(shim, &name).map(|it| it.exit().cloned()) {
-        Err((kind, why)) => shim.refuse(client, kind, why),
-        Ok(Some(exit)) => shim.reply(client, &Reply::Exited { container: name, exit }, &[]),
-        Ok(None) => wait_for(shim, client, Waits::Container(name)),
+        Err((kind, reason)) => shim.reply_error(client, kind, reason),
+        Ok(Some(exit)) => shim.reply(client, &ShimReply::Exited { container: name, exit }, &[]),
+        Ok(None) => subscribe(shim, client, ExitSubscription::Container(name)),
     }
 }
 
-fn forget(shim: &mut Shim, name: &str) -> Result<(), Refusal> {
+fn forget(shim: &mut Shim, name: &str) -> Result<(), ShimRequestError> {
     match shim.containers.get(name) {
         Some(it) if it.exit().is_none() => {
-            Err((RefusedKind::Failed, format!("{name} is still running")))
+            Err((ShimErrorKind::Failed, format!("{name} is still running")))
         }
         _ => {
             shim.containers.remove(name);
@@ -135,108 +151,141 @@ fn forget(shim: &mut Shim, name: &str) -> Result<(), Refusal> {
 
 fn attach(shim: &mut Shim, client: u64, name: String, stdin: bool) {
     let attached = find(shim, &name).and_then(|it| match it.exit() {
-        Some(_) => Err((RefusedKind::NotRunning, format!("{name} has ended"))),
-        None => it.attach(client, stdin).map_err(|it| (RefusedKind::Failed, it.to_string())),
+        Some(_) => Err((ShimErrorKind::NotRunning, format!("{name} has exited"))),
+        None => it.attach(client, stdin).map_err(|it| (ShimErrorKind::Failed, it.to_string())),
     });
     match attached {
-        Err((kind, why)) => shim.refuse(client, kind, why),
+        Err((kind, reason)) => shim.reply_error(client, kind, reason),
         Ok(streams) => {
-            let reply = Reply::Streams {
+            let reply = ShimReply::Streams {
                 stdin: streams.stdin.is_some(),
                 stdout: true,
                 stderr: streams.stderr.is_some(),
                 terminal: streams.terminal,
             };
-            wait_for(shim, client, Waits::Container(name));
-            let all = [streams.stdin.as_ref(), Some(&streams.stdout), streams.stderr.as_ref()];
-            let all: Vec<&OwnedFd> = all.into_iter().flatten().collect();
-            shim.reply(client, &reply, &all);
+            subscribe(shim, client, ExitSubscription::Container(name));
+            let descriptors =
+                [streams.stdin.as_ref(), Some(&streams.stdout), streams.stderr.as_ref()];
+            let descriptors: Vec<&OwnedFd> = descriptors.into_iter().flatten().collect();
+            shim.reply(client, &reply, &descriptors);
         }
     }
 }
 
-fn exec(shim: &mut Shim, client: u64, request: Request) {
-    let dies_with_client = matches!(request, Request::Exec { dies_with_client: true, .. });
+fn exec(shim: &mut Shim, client: u64, request: ShimRequest) {
+    let kill_on_disconnect = matches!(request, ShimRequest::Exec { kill_on_disconnect: true, .. });
     match try_exec(shim, request) {
-        Err((kind, why)) => shim.refuse(client, kind, why),
+        Err((kind, reason)) => shim.reply_error(client, kind, reason),
         Ok((pid, reply, descriptors)) => {
-            // Known before the answer goes out: a client that has left meanwhile is found out by that.
-            shim.execs.insert(pid, Exec { client, dies_with_client });
+            // Register the process before replying, so that a failed reply kills it if the client has already
+            // disconnected.
+            shim.execs.insert(pid, ExecProcess { client_id: client, kill_on_disconnect });
             shim.reply(client, &reply, &descriptors.iter().collect::<Vec<_>>());
         }
     }
 }
 
-/// A program on a terminal must know which, or `top`, `vi` and `clear` refuse; what the container says itself stays.
-fn name_terminal(env: &mut Value) {
+/// Sets a default TERM unless the container has one. `top`, `vi` and `clear` fail without it.
+fn set_default_term(env: &mut Value) {
     let Some(env) = env.as_array_mut() else { return };
     if !env.iter().any(|it| it.as_str().is_some_and(|it| it.starts_with("TERM="))) {
         env.push(json!("TERM=xterm"));
     }
 }
 
-/// Its pid, and what the client gets.
-fn try_exec(shim: &mut Shim, request: Request) -> Result<(i32, Reply, Vec<OwnedFd>), Refusal> {
-    let Request::Exec { container: name, args, stdin, terminal, columns, rows, .. } = request
+/// Starts an exec process. Returns its PID, and the reply and descriptors for the client.
+fn try_exec(
+    shim: &mut Shim,
+    request: ShimRequest,
+) -> Result<(i32, ShimReply, Vec<OwnedFd>), ShimRequestError> {
+    let ShimRequest::Exec { container: name, args, stdin, terminal, columns, rows, .. } = request
     else {
         unreachable!("only Exec is handled here");
     };
-    let failed = |it: io::Error| (RefusedKind::Failed, it.to_string());
+    let to_failure = |it: io::Error| (ShimErrorKind::Failed, it.to_string());
     let container = find(shim, &name)?;
     if container.pid().is_none() {
-        return Err((RefusedKind::NotRunning, format!("{name} is not running")));
+        return Err((ShimErrorKind::NotRunning, format!("{name} is not running")));
     }
     let layout = container.layout().clone();
-    let execute = Execute::of(container.launch());
+    let oom_score = container.launch().oom_score_adj;
+    // The process waits for a byte on this pipe. If this function returns early, the process reads EOF and exits.
+    let (start_reader, start_writer) = pipe().map_err(to_failure)?;
+    let executor =
+        CommandExecutor::new(container.launch()).with_start_signal(start_reader.as_raw_fd());
     shim.n_consoles += 1;
-    let file = shim.launch.run.join(format!("exec-{}.json", shim.n_consoles));
+    let file = shim.config.run_dir.join(format!("exec-{}.json", shim.n_consoles));
     let config: Option<Value> = read_json(&layout.config_json());
-    let config = config.ok_or_else(|| (RefusedKind::Failed, "no config.json".to_owned()))?;
+    let config = config
+        .ok_or_else(|| (ShimErrorKind::Failed, "config.json is missing or malformed".to_owned()))?;
     let mut process = config["process"].clone();
+    let uid = host_uid(&process, shim.config.userns_host_id_base);
     process["args"] = json!(args);
-    process["terminal"] = json!(terminal);
+    let uses_host_pty = terminal && has_dev_volume(&config);
+    process["terminal"] = json!(terminal && !uses_host_pty);
     if terminal {
-        name_terminal(&mut process["env"]);
+        set_default_term(&mut process["env"]);
     }
-    write_json(&file, &process).map_err(failed)?;
+    write_json(&file, &process).map_err(to_failure)?;
 
     let mut builder = ContainerBuilder::new(name, SyscallType::default())
-        .with_root_path(layout.runtime())
-        .map_err(|it| (RefusedKind::Failed, chain(&it)))?
-        .with_executor(execute);
-    let console = match terminal {
-        true => Some(new_console(shim).map_err(failed)?),
+        .with_root_path(layout.libcontainer_state_dir())
+        .map_err(|it| (ShimErrorKind::Failed, ErrorChain(&it).to_string()))?
+        .with_executor(executor.with_controlling_terminal(uses_host_pty));
+    let console = match terminal && !uses_host_pty {
+        true => Some(new_console(shim).map_err(to_failure)?),
         false => None,
     };
     let mut descriptors = Vec::new();
+    let mut master = None;
     if let Some(console) = &console {
         builder = builder.with_console_socket(Some(console.path()));
+    } else if uses_host_pty {
+        let (opened, [stdin, stdout, stderr]) = open_host_pty(uid).map_err(to_failure)?;
+        master = Some(opened);
+        builder = builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr);
     } else {
-        let theirs = match stdin {
+        let child_stdin = match stdin {
             true => {
-                let (reader, writer) = pipe().map_err(failed)?;
+                let (reader, writer) = owned_pipe(uid).map_err(to_failure)?;
                 descriptors.push(writer);
                 reader
             }
-            false => File::open("/dev/null").map_err(failed)?.into(),
+            false => File::open("/dev/null").map_err(to_failure)?.into(),
         };
-        let (stdout, stdout_to) = pipe().map_err(failed)?;
-        let (stderr, stderr_to) = pipe().map_err(failed)?;
+        let (stdout, stdout_writer) = owned_pipe(uid).map_err(to_failure)?;
+        let (stderr, stderr_writer) = owned_pipe(uid).map_err(to_failure)?;
         descriptors.extend([stdout, stderr]);
-        builder = builder.with_stdin(theirs).with_stdout(stdout_to).with_stderr(stderr_to);
+        builder =
+            builder.with_stdin(child_stdin).with_stdout(stdout_writer).with_stderr(stderr_writer);
     }
-    errors::clear();
+    error_capture::clear();
     let built = builder.as_tenant().with_detach(true).with_process(Some(&file)).build();
-    let _ = std::fs::remove_file(&file); // Else it goes with the pod.
-    let pid = built.map_err(|it| (RefusedKind::Start, with_account(chain(&it))))?;
+    let _ = std::fs::remove_file(&file); // On failure, the file is removed with the pod.
+    let pid = built.map_err(|it| {
+        (ShimErrorKind::StartFailed, error_capture::root_cause(ErrorChain(&it).to_string()))
+    })?;
     if let Some(console) = console {
-        let master = console.master().map_err(failed)?;
+        let received = console.receive_master().map_err(to_failure)?;
+        chown_terminal(&received, uid).map_err(to_failure)?;
+        master = Some(received);
+    }
+    if let Some(master) = master {
         if columns > 0 && rows > 0 {
-            console::resize(&master, columns, rows).map_err(failed)?;
+            console::resize(&master, columns, rows).map_err(to_failure)?;
         }
         descriptors.push(master);
     }
-    let reply =
-        Reply::Streams { stdin: stdin || terminal, stdout: !terminal, stderr: !terminal, terminal };
+    if let Some(score) = oom_score {
+        // If the host rejects the score, the container's status already has a warning.
+        let _ = set_oom_score(pid.as_raw(), score);
+    }
+    File::from(start_writer).write_all(&[1]).map_err(to_failure)?;
+    let reply = ShimReply::Streams {
+        stdin: stdin || terminal,
+        stdout: !terminal,
+        stderr: !terminal,
+        terminal,
+    };
     Ok((pid.as_raw(), reply, descriptors))
 }

@@ -1,4 +1,4 @@
-//! Pull secrets as people and tools write them.
+//! Tests of pull secret formats and matching.
 
 use super::*;
 use base64::engine::general_purpose::{STANDARD as PADDED, STANDARD_NO_PAD as UNPADDED};
@@ -12,18 +12,18 @@ fn secret(name: &str, auths: Value) -> Value {
     })
 }
 
-/// `user:password` of each try, `-` for an anonymous one, `token …` for a bearer.
-fn tries(secrets: &[Value], image: &str) -> Vec<String> {
-    let told = |it: Try| match it.auth {
+/// Describes each attempt as `user:password`, `-` (anonymous) or `token …` (bearer).
+fn attempts(secrets: &[Value], image: &str) -> Vec<String> {
+    let describe = |it: PullAttempt| match it.auth {
         RegistryAuth::Anonymous => "-".to_owned(),
         RegistryAuth::Basic { username, password } => format!("{username}:{password}"),
         RegistryAuth::Bearer { token } => format!("token {token}"),
     };
-    Keyring::new(secrets).find(image).into_iter().map(told).collect()
+    Keyring::new(secrets).find(image).into_iter().map(describe).collect()
 }
 
 #[test]
-fn a_key_fits_by_host_port_glob_and_path() {
+fn key_matches_by_host_port_glob_and_path() {
     let cases = [
         ("https://index.docker.io/v1/", "busybox", true),
         ("https://index.docker.io/v1/", "docker.io/me/app:1", true),
@@ -47,15 +47,15 @@ fn a_key_fits_by_host_port_glob_and_path() {
         ("team-?.r*.io:5000/x", "team-a.registry.io:5000/x/y", true),
         ("*", "r.io/app", false),
     ];
-    for (key, image, fits) in cases {
+    for (key, image, is_match) in cases {
         let secrets = [secret("s", json!({ key: { "username": "u", "password": "p" } }))];
-        let wanted = if fits { "u:p" } else { "-" };
-        assert_eq!(tries(&secrets, image), [wanted], "{key} for {image}");
+        let expected = if is_match { "u:p" } else { "-" };
+        assert_eq!(attempts(&secrets, image), [expected], "{key} for {image}");
     }
 }
 
 #[test]
-fn credentials_are_read_in_every_spelling() {
+fn parses_all_credential_formats() {
     let encoded = |it: &str| json!({ "auth": PADDED.encode(it) });
     let cases = [
         (json!({ "username": "u", "password": "p" }), "u:p"),
@@ -72,50 +72,50 @@ fn credentials_are_read_in_every_spelling() {
         (json!({ "registrytoken": "t" }), "token t"),
         (json!({}), "-"),
     ];
-    for (login, wanted) in cases {
+    for (login, expected) in cases {
         let secrets = [secret("s", json!({ "r.io": login.clone() }))];
-        assert_eq!(tries(&secrets, "r.io/app"), [wanted], "{login}");
+        assert_eq!(attempts(&secrets, "r.io/app"), [expected], "{login}");
     }
 }
 
 #[test]
-fn the_old_form_holds_the_hosts_themselves() {
+fn parses_legacy_dockercfg() {
     let config = json!({ "r.io": { "auth": PADDED.encode("u:p") } }).to_string();
     let old = json!({
         "type": "kubernetes.io/dockercfg", "data": { ".dockercfg": PADDED.encode(config) },
     });
-    assert_eq!(tries(&[old], "r.io/app"), ["u:p"]);
+    assert_eq!(attempts(&[old], "r.io/app"), ["u:p"]);
 }
 
 #[test]
-fn all_that_fit_are_tried_longer_keys_first_then_in_the_pods_order() {
+fn orders_by_key_length_then_secret_order() {
     let login = |name: &str| json!({ "username": name, "password": "p" });
     let secrets = [
         secret("a", json!({ "r.io": login("a"), "r.io/team": login("team") })),
         secret("b", json!({ "r.io": login("b"), "other.io": login("c") })),
     ];
-    assert_eq!(tries(&secrets, "r.io/team/app"), ["team:p", "a:p", "b:p"]);
-    assert_eq!(tries(&secrets, "r.io/app"), ["a:p", "b:p"]);
-    assert_eq!(tries(&secrets, "busybox"), ["-"]);
-    assert_eq!(tries(&[], "r.io/app"), ["-"]);
+    assert_eq!(attempts(&secrets, "r.io/team/app"), ["team:p", "a:p", "b:p"]);
+    assert_eq!(attempts(&secrets, "r.io/app"), ["a:p", "b:p"]);
+    assert_eq!(attempts(&secrets, "busybox"), ["-"]);
+    assert_eq!(attempts(&[], "r.io/app"), ["-"]);
 }
 
 #[test]
-fn an_unreadable_secret_is_named_without_its_content_and_the_others_count() {
+fn unreadable_secret_is_reported_without_content_and_skipped() {
     let good = secret("good", json!({ "r.io": { "username": "u", "password": "p" } }));
     let mut broken = vec![
-        secret("no-colon", json!({ "r.io": { "auth": PADDED.encode("hush") } })),
-        secret("no-base64", json!({ "r.io": { "auth": "hush!" } })),
+        secret("no-colon", json!({ "r.io": { "auth": PADDED.encode("s3cret") } })),
+        secret("no-base64", json!({ "r.io": { "auth": "s3cret!" } })),
         secret("no-text", json!({ "r.io": { "password": 4711 } })),
-        secret("opaque", json!({ "r.io": { "username": "u", "password": "hush" } })),
+        secret("opaque", json!({ "r.io": { "username": "u", "password": "s3cret" } })),
     ];
     broken[3]["type"] = json!("Opaque");
     broken.push(good);
     let keyring = Keyring::new(&broken);
-    assert_eq!(tries(&broken, "r.io/app"), ["u:p"]);
-    let told = keyring.unreadable.join("\n");
+    assert_eq!(attempts(&broken, "r.io/app"), ["u:p"]);
+    let errors = keyring.errors.join("\n");
     for name in ["no-colon", "no-base64", "no-text", "opaque"] {
-        assert!(told.contains(name), "{name} is missing in: {told}");
+        assert!(errors.contains(name), "{name} is missing in: {errors}");
     }
-    assert!(!told.contains("hush") && !told.contains("4711"), "{told}");
+    assert!(!errors.contains("s3cret") && !errors.contains("4711"), "{errors}");
 }

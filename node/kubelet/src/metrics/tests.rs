@@ -1,11 +1,11 @@
-//! The pages as they look.
+//! Snapshot tests of the metrics pages.
 
 use crate::sample::fixture;
 
 use super::*;
 
 #[test]
-fn metrics_server_finds_node_pods_and_containers_with_their_times() {
+fn resource_page_has_node_pod_and_container_samples() {
     expect_test::expect![[r##"
         # HELP container_cpu_usage_seconds_total Cumulative cpu time consumed by the container in core-seconds
         # TYPE container_cpu_usage_seconds_total counter
@@ -45,23 +45,23 @@ fn metrics_server_finds_node_pods_and_containers_with_their_times() {
         # HELP scrape_error 1 if there was an error while getting container metrics, 0 otherwise
         # TYPE scrape_error gauge
         scrape_error 0
-    "##]].assert_eq(&resource(&fixture::with_rates()));
+    "##]].assert_eq(&render_resource_metrics(&fixture::with_rates()));
 }
 
 #[test]
-fn what_could_not_be_read_is_an_error_of_the_scrape() {
+fn reports_scrape_error_on_read_failure() {
     let mut sample = fixture::sample(1, 1);
-    sample.failures.push("gone".to_owned());
+    sample.failures.push("failed to read stats".to_owned());
     sample.node = None;
-    let page = resource(&sample);
+    let page = render_resource_metrics(&sample);
     assert!(page.contains("\nscrape_error 1\n"), "{page}");
-    assert!(!page.contains("node_cpu"), "what is not known is not shown: {page}");
+    assert!(!page.contains("node_cpu"), "unknown values must be omitted: {page}");
 }
 
 #[test]
-fn cadvisors_labels_and_families_are_there() {
-    let page = cadvisor(&fixture::with_rates());
-    let rows = [
+fn cadvisor_page_has_expected_families_and_labels() {
+    let page = render_cadvisor_metrics(&fixture::with_rates());
+    let lines = [
         r#"container_cpu_usage_seconds_total{container="app",cpu="total",id="/kubepods/burstable/poduid-busy/id-app",image="busybox:latest",name="id-app",namespace="default",pod="busy"} 3 12000"#,
         r#"container_cpu_usage_seconds_total{container="",cpu="total",id="/",image="",name="",namespace="",pod=""} 8 12000"#,
         r#"container_memory_failures_total{container="app",failure_type="pgmajfault",id="/kubepods/burstable/poduid-busy/id-app",image="busybox:latest",name="id-app",namespace="default",pod="busy",scope="container"} 1 12000"#,
@@ -69,15 +69,15 @@ fn cadvisors_labels_and_families_are_there() {
         r#"container_spec_memory_limit_bytes{container="side",id="/kubepods/burstable/poduid-busy/id-side",image="busybox:latest",name="id-side",namespace="default",pod="busy"} 8192 12000"#,
         "machine_memory_bytes 1073741824",
     ];
-    for row in rows {
-        assert!(page.lines().any(|it| it == row), "{row}\nis not in\n{page}");
+    for line in lines {
+        assert!(page.lines().any(|it| it == line), "{line}\nis not in\n{page}");
     }
-    assert!(!page.contains("container_spec_cpu_quota"), "no container has one: {page}");
+    assert!(!page.contains("container_spec_cpu_quota"), "no container has a CPU quota: {page}");
 }
 
 #[test]
-fn probes_are_told_by_kind_and_result() {
-    let row = ProbeRow {
+fn probes_page_counts_by_type_and_result() {
+    let entry = ProbeMetric {
         namespace: "default".to_owned(),
         pod: "web".to_owned(),
         uid: "u".to_owned(),
@@ -85,8 +85,20 @@ fn probes_are_told_by_kind_and_result() {
         kind: ProbeKind::Liveness,
         count: ProbeCount { successful: 3, failed: 0 },
     };
-    let page = probes(&[row]);
+    let page = render_probe_metrics(&[entry]);
     let expected = r#"prober_probe_total{container="app",namespace="default",pod="web",pod_uid="u",probe_type="Liveness",result="successful"} 3"#;
     assert_eq!(page.lines().last(), Some(expected));
-    assert_eq!(probes(&[]), "");
+    assert_eq!(render_probe_metrics(&[]), "");
+}
+
+#[test]
+fn terminations_are_labeled_by_container_type_exit_code_and_reason() {
+    let reason = "OOMKilled".to_owned();
+    let labels = TerminationLabels { container_type: "init_container", exit_code: 137, reason };
+    expect_test::expect![[r##"
+        # HELP kubelet_terminated_containers_total Cumulative number of container terminations.
+        # TYPE kubelet_terminated_containers_total counter
+        kubelet_terminated_containers_total{container_type="init_container",exit_code="137",reason="OOMKilled"} 2
+    "##]]
+    .assert_eq(&render_termination_metrics(&[(labels, 2)].into()));
 }

@@ -1,4 +1,5 @@
-//! Which pods plugins connected, on disk: a DEL has the configuration and the answer of its ADD, whatever became of both since.
+//! Persists CNI attachments, so that DEL gets the configuration and result of the matching ADD even if the
+//! configuration has changed.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,65 +10,66 @@ use kactor_runtime::env::Disk;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::configuration::Configuration;
-use crate::ipam::MappedPort;
-use crate::whole_file;
+use super::config::CniConfig;
+use crate::atomic_file;
+use crate::ipam::HostPortMapping;
 
-const ENDING: &str = ".json";
-/// More than a configuration, a result and a pod's wishes can have together.
+const EXTENSION: &str = ".json";
+/// Larger than the combined size of a configuration, a result and the capability arguments.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// One pod's connection.
+/// One pod's attachment to a CNI network.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Record {
+pub struct CniAttachment {
     pub namespace: String,
     pub name: String,
     pub netns: PathBuf,
-    pub network: Configuration,
-    /// What the runtime offered its plugins, by capability.
-    pub wishes: Map<String, Value>,
-    /// The host's ports that kactor's rules lead to the pod, since no plugin takes them.
+    pub network: CniConfig,
+    /// Capability arguments offered to the plugins, by capability. The JSON key `wishes` is fixed by the stored format.
+    #[serde(rename = "wishes")]
+    pub capability_args: Map<String, Value>,
+    /// Host ports that kactor's own rules forward to the pod because no plugin supports `portMappings`.
     #[serde(default)]
-    pub ports: Vec<MappedPort>,
-    /// The last plugin's answer; without one the pod is half connected at most.
+    pub ports: Vec<HostPortMapping>,
+    /// The last plugin's result. `None` means that ADD has not completed.
     #[serde(default)]
     pub result: Option<Value>,
 }
 
-/// The folder of records: a file for each pod, named for its uid.
-pub struct Records {
+/// A directory with one attachment file per pod, named after its UID.
+pub struct AttachmentStore {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
-impl Records {
-    pub fn new(disk: Arc<dyn Disk>, folder: PathBuf) -> Self {
-        Self { disk, folder }
+impl AttachmentStore {
+    pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
+        Self { disk, dir }
     }
 
     fn path(&self, uid: &str) -> PathBuf {
-        self.folder.join(format!("{uid}{ENDING}"))
+        self.dir.join(format!("{uid}{EXTENSION}"))
     }
 
-    /// The uids of connected pods.
+    /// Returns the UIDs of all pods that have a record.
     pub fn uids(&self) -> Vec<String> {
-        let names = self.disk.list(&self.folder).unwrap_or_default(); // No pod was ever connected.
-        names.iter().filter_map(|it| it.strip_suffix(ENDING)).map(str::to_owned).collect()
+        let names = self.disk.list(&self.dir).unwrap_or_default(); // The directory does not exist until the first pod is attached.
+        names.iter().filter_map(|it| it.strip_suffix(EXTENSION)).map(str::to_owned).collect()
     }
 
-    pub fn read(&self, uid: &str) -> io::Result<Option<Record>> {
+    pub fn read(&self, uid: &str) -> io::Result<Option<CniAttachment>> {
         let path = self.path(uid);
         if !self.disk.exists(&path) {
             return Ok(None);
         }
-        let text = whole_file::read(&*self.disk, &path, FILE_BYTES_MAX)?;
+        let text = atomic_file::read(&*self.disk, &path, FILE_BYTES_MAX)?;
         versioned::parse(&path, &text).map(Some)
     }
 
-    /// Durable when it returns. Runs where it may block.
-    pub async fn write(&self, uid: &str, record: &Record) -> io::Result<()> {
-        let text = versioned::print(record)?;
-        whole_file::write(&*self.disk, &self.path(uid), &text).await
+    /// Writes the record durably. May block.
+    pub async fn write(&self, uid: &str, record: &CniAttachment) -> io::Result<()> {
+        let text = versioned::serialize(record)?;
+        atomic_file::write(&*self.disk, &self.path(uid), &text).await
     }
 
     pub fn remove(&self, uid: &str) -> io::Result<()> {
@@ -82,7 +84,7 @@ impl Records {
 mod tests {
     use std::fs;
 
-    use kactor_runtime::env::Machine;
+    use kactor_runtime::env::HostRuntime;
     use serde_json::json;
 
     use super::*;
@@ -91,16 +93,16 @@ mod tests {
     const GOLDEN: &str = r#"{"version":1,"namespace":"default","name":"web","netns":"/run/netns/a","network":{"name":"net","version":"1.0.0","disable_check":false,"plugins":[{"type":"bridge"}]},"wishes":{"mac":"0a:00"},"ports":[{"host_address":null,"host_port":8080,"pod_port":80,"protocol":"TCP"}],"result":{"ips":[{"address":"10.1.2.3/24"}]}}"#;
 
     #[test]
-    fn the_first_version_is_written_and_read_and_a_later_one_left_as_it_is() {
+    fn round_trips_version_1_and_rejects_newer_versions() {
         let list =
             json!({ "cniVersion": "1.0.0", "name": "net", "plugins": [{ "type": "bridge" }] });
-        let record = Record {
+        let record = CniAttachment {
             namespace: "default".to_owned(),
             name: "web".to_owned(),
             netns: PathBuf::from("/run/netns/a"),
-            network: Configuration::parse(list.to_string().as_bytes()).unwrap(),
-            wishes: Map::from_iter([("mac".to_owned(), json!("0a:00"))]),
-            ports: vec![MappedPort {
+            network: CniConfig::parse(list.to_string().as_bytes()).unwrap(),
+            capability_args: Map::from_iter([("mac".to_owned(), json!("0a:00"))]),
+            ports: vec![HostPortMapping {
                 host_address: None,
                 host_port: 8080,
                 pod_port: 80,
@@ -108,17 +110,17 @@ mod tests {
             }],
             result: Some(json!({ "ips": [{ "address": "10.1.2.3/24" }] })),
         };
-        assert_eq!(String::from_utf8(versioned::print(&record).unwrap()).unwrap(), GOLDEN);
-        let (machine, folder) = (Machine::start(), tempfile::tempdir().unwrap());
-        let records = Records::new(machine.env().disk.clone(), folder.path().to_owned());
-        let file = folder.path().join("u.json");
+        assert_eq!(String::from_utf8(versioned::serialize(&record).unwrap()).unwrap(), GOLDEN);
+        let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
+        let records = AttachmentStore::new(runtime.env().disk.clone(), dir.path().to_owned());
+        let file = dir.path().join("u.json");
         fs::write(&file, GOLDEN).unwrap();
         assert_eq!(records.read("u").unwrap(), Some(record));
-        let later = GOLDEN.replacen("\"version\":1", "\"version\":2", 1);
-        fs::write(&file, &later).unwrap();
-        let refused = records.read("u").unwrap_err().to_string();
-        assert!(refused.contains("u.json is of version 2"), "{refused}");
-        assert_eq!(fs::read_to_string(&file).unwrap(), later);
-        machine.stop();
+        let newer_version = GOLDEN.replacen("\"version\":1", "\"version\":2", 1);
+        fs::write(&file, &newer_version).unwrap();
+        let error = records.read("u").unwrap_err().to_string();
+        assert!(error.contains("u.json has version 2"), "{error}");
+        assert_eq!(fs::read_to_string(&file).unwrap(), newer_version);
+        runtime.stop();
     }
 }

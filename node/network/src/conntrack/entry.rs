@@ -1,99 +1,106 @@
-//! One UDP entry of connection tracking as ctnetlink has it: read from a dump, named for its deletion.
+//! A UDP conntrack entry in ctnetlink format: decoded from a dump, encoded for deletion.
 //!
-//! Numbers are those of linux/netfilter/nfnetlink_conntrack.h; addresses and ports are big-endian.
+//! The constants are from linux/netfilter/nfnetlink_conntrack.h. Addresses and ports are big-endian.
 
 use std::net::{IpAddr, SocketAddr};
 
 use crate::cidr::octets;
 use crate::ipam::Protocol;
-use crate::nft::message::{Attributes, attributes};
+use crate::nft::message::{AttributeWriter, attributes};
 
-const ORIGINAL: u16 = 1; // CTA_TUPLE_ORIG
-const REPLY: u16 = 2; // CTA_TUPLE_REPLY
-const ID: u16 = 12; // CTA_ID
-const ZONE: u16 = 18; // CTA_ZONE
-const ADDRESSES: u16 = 1; // CTA_TUPLE_IP
-const PORTS: u16 = 2; // CTA_TUPLE_PROTO
-const TUPLE_ZONE: u16 = 3; // CTA_TUPLE_ZONE
-/// CTA_IP_V4_SRC; the destination's number follows it, and both of IPv6 these.
-const SOURCE_V4: u16 = 1;
-const SOURCE_V6: u16 = 3;
+const CTA_TUPLE_ORIG: u16 = 1;
+const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_ID: u16 = 12;
+const CTA_ZONE: u16 = 18;
+const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_TUPLE_ZONE: u16 = 3;
+/// In each family, the attribute number of the destination address is that of the source address plus one.
+const CTA_IP_V4_SRC: u16 = 1;
+const CTA_IP_V6_SRC: u16 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct ConntrackEntry {
     pub client: SocketAddr,
-    /// Before any translation.
-    pub sent_to: SocketAddr,
-    /// Who the answers come from: the endpoint, or `sent_to` where nothing was translated.
-    pub answered_by: SocketAddr,
-    /// The client's address as that one sees it.
-    pub(crate) seen_as: IpAddr,
-    /// Tells the entry from a later one between the same two.
+    /// The destination before NAT.
+    pub original_destination: SocketAddr,
+    /// The source of replies: the endpoint, or `original_destination` if there was no DNAT.
+    pub reply_source: SocketAddr,
+    /// The client address as seen by the endpoint, after SNAT.
+    pub(crate) reply_destination: IpAddr,
+    /// Distinguishes this entry from a later one with the same tuple.
     id: [u8; 4],
 }
 
-/// Both sides of one direction.
+/// Source and destination of one direction of a flow.
 struct Tuple {
     source: SocketAddr,
     destination: SocketAddr,
 }
 
-impl Entry {
-    /// From a message's attributes. `None` for other protocols, and for entries in a zone: our rules make none.
-    pub fn read(message: &[u8]) -> Option<Self> {
+impl ConntrackEntry {
+    /// Decodes a message's attributes. Returns `None` for other protocols and for entries in a conntrack zone, which
+    /// kactor's rules never use.
+    pub fn decode(message: &[u8]) -> Option<Self> {
         let (mut original, mut reply, mut id) = (None, None, None);
         for (kind, value) in attributes(message) {
             match kind {
-                ORIGINAL => original = Some(Tuple::read(value)?),
-                REPLY => reply = Some(Tuple::read(value)?),
-                ID => id = value.try_into().ok(),
-                ZONE => return None,
+                CTA_TUPLE_ORIG => original = Some(Tuple::decode(value)?),
+                CTA_TUPLE_REPLY => reply = Some(Tuple::decode(value)?),
+                CTA_ID => id = value.try_into().ok(),
+                CTA_ZONE => return None,
                 _ => {}
             }
         }
-        let Tuple { source: client, destination: sent_to } = original?;
-        let Tuple { source: answered_by, destination: seen_as } = reply?;
-        Some(Self { client, sent_to, answered_by, seen_as: seen_as.ip(), id: id? })
+        let Tuple { source: client, destination: original_destination } = original?;
+        let Tuple { source: reply_source, destination: reply_destination } = reply?;
+        Some(Self {
+            client,
+            original_destination,
+            reply_source,
+            reply_destination: reply_destination.ip(),
+            id: id?,
+        })
     }
 
-    /// What names this entry and no other. Without a direction's tuple the kernel would delete all that it has.
-    pub fn write(&self, into: &mut Attributes<'_>) {
-        into.nested(ORIGINAL, |it| {
-            it.nested(ADDRESSES, |it| {
-                let source = if self.client.is_ipv4() { SOURCE_V4 } else { SOURCE_V6 };
+    /// Encodes the attributes that identify this entry. A delete request without a tuple would flush the whole table.
+    pub fn encode(&self, writer: &mut AttributeWriter<'_>) {
+        writer.nested(CTA_TUPLE_ORIG, |it| {
+            it.nested(CTA_TUPLE_IP, |it| {
+                let source = if self.client.is_ipv4() { CTA_IP_V4_SRC } else { CTA_IP_V6_SRC };
                 it.bytes(source, &octets(self.client.ip()));
-                it.bytes(source + 1, &octets(self.sent_to.ip()));
+                it.bytes(source + 1, &octets(self.original_destination.ip()));
             });
-            it.nested(PORTS, |it| {
+            it.nested(CTA_TUPLE_PROTO, |it| {
                 it.bytes(1, &[Protocol::Udp.number()]);
                 it.bytes(2, &self.client.port().to_be_bytes());
-                it.bytes(3, &self.sent_to.port().to_be_bytes());
+                it.bytes(3, &self.original_destination.port().to_be_bytes());
             });
         });
-        into.bytes(ID, &self.id);
+        writer.bytes(CTA_ID, &self.id);
     }
 }
 
 impl Tuple {
-    fn read(bytes: &[u8]) -> Option<Self> {
-        let find = |bytes: &[u8], wanted| {
-            attributes(bytes).find(|it| it.0 == wanted).map(|it| it.1.to_vec())
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let find = |bytes: &[u8], attribute_type| {
+            attributes(bytes).find(|it| it.0 == attribute_type).map(|it| it.1.to_vec())
         };
-        let (addresses, ports) = (find(bytes, ADDRESSES)?, find(bytes, PORTS)?);
-        if find(&ports, 1)? != [Protocol::Udp.number()] || find(bytes, TUPLE_ZONE).is_some() {
+        let (addresses, ports) = (find(bytes, CTA_TUPLE_IP)?, find(bytes, CTA_TUPLE_PROTO)?);
+        if find(&ports, 1)? != [Protocol::Udp.number()] || find(bytes, CTA_TUPLE_ZONE).is_some() {
             return None;
         }
-        let side = |nth: u16| {
-            let address = match find(&addresses, SOURCE_V4 + nth) {
+        let socket_address = |offset: u16| {
+            let address = match find(&addresses, CTA_IP_V4_SRC + offset) {
                 Some(it) => IpAddr::from(<[u8; 4]>::try_from(it).ok()?),
-                None => {
-                    IpAddr::from(<[u8; 16]>::try_from(find(&addresses, SOURCE_V6 + nth)?).ok()?)
-                }
+                None => IpAddr::from(
+                    <[u8; 16]>::try_from(find(&addresses, CTA_IP_V6_SRC + offset)?).ok()?,
+                ),
             };
-            let port: [u8; 2] = find(&ports, 2 + nth)?.try_into().ok()?;
+            let port: [u8; 2] = find(&ports, 2 + offset)?.try_into().ok()?;
             Some(SocketAddr::new(address, u16::from_be_bytes(port)))
         };
-        Some(Self { source: side(0)?, destination: side(1)? })
+        Some(Self { source: socket_address(0)?, destination: socket_address(1)? })
     }
 }
 
@@ -101,29 +108,29 @@ impl Tuple {
 pub mod tests {
     use super::*;
 
-    /// An entry in words: `10.244.0.9:4000 10.96.0.7:53 10.244.0.2:5353`.
-    pub fn entry(text: &str) -> Entry {
-        let mut sides = text.split(' ').map(|it| it.parse().unwrap());
-        let mut next = || sides.next().unwrap();
+    /// Parses `CLIENT ORIGINAL_DESTINATION REPLY_SOURCE`, such as `10.244.0.9:4000 10.96.0.7:53 10.244.0.2:5353`.
+    pub fn entry(text: &str) -> ConntrackEntry {
+        let mut addresses = text.split(' ').map(|it| it.parse().unwrap());
+        let mut next = || addresses.next().unwrap();
         let client: SocketAddr = next();
-        Entry {
+        ConntrackEntry {
             client,
-            sent_to: next(),
-            answered_by: next(),
-            seen_as: client.ip(),
+            original_destination: next(),
+            reply_source: next(),
+            reply_destination: client.ip(),
             id: [0, 0, 0, 7],
         }
     }
 
-    /// As the kernel dumps it.
-    fn dumped(protocol: u8, more: &dyn Fn(&mut Attributes<'_>)) -> Vec<u8> {
-        let tuple = |it: &mut Attributes<'_>, kind, (from, to): ([u8; 4], [u8; 4])| {
+    /// Encodes an entry as in a kernel dump.
+    fn dump_entry(protocol: u8, extra: &dyn Fn(&mut AttributeWriter<'_>)) -> Vec<u8> {
+        let tuple = |it: &mut AttributeWriter<'_>, kind, (from, to): ([u8; 4], [u8; 4])| {
             it.nested(kind, |it| {
-                it.nested(ADDRESSES, |it| {
+                it.nested(CTA_TUPLE_IP, |it| {
                     it.bytes(1, &from);
                     it.bytes(2, &to);
                 });
-                it.nested(PORTS, |it| {
+                it.nested(CTA_TUPLE_PROTO, |it| {
                     it.bytes(1, &[protocol]);
                     it.bytes(2, &[0, from[3]]);
                     it.bytes(3, &[0, to[3]]);
@@ -131,35 +138,39 @@ pub mod tests {
             });
         };
         let mut bytes = Vec::new();
-        let mut into = Attributes::new(&mut bytes);
-        tuple(&mut into, ORIGINAL, ([10, 244, 0, 9], [10, 96, 0, 7]));
-        tuple(&mut into, REPLY, ([10, 244, 0, 2], [10, 244, 0, 9]));
-        into.number(3, 0x1aa); // CTA_STATUS
-        into.number(ID, 7);
-        more(&mut into);
+        let mut writer = AttributeWriter::new(&mut bytes);
+        tuple(&mut writer, CTA_TUPLE_ORIG, ([10, 244, 0, 9], [10, 96, 0, 7]));
+        tuple(&mut writer, CTA_TUPLE_REPLY, ([10, 244, 0, 2], [10, 244, 0, 9]));
+        writer.number(3, 0x1aa); // CTA_STATUS
+        writer.number(CTA_ID, 7);
+        extra(&mut writer);
         bytes
     }
 
     #[test]
-    fn a_udp_entry_is_read_and_named_again() {
-        let read = Entry::read(&dumped(17, &|_| {})).unwrap();
-        assert_eq!(read, entry("10.244.0.9:9 10.96.0.7:7 10.244.0.2:2"));
+    fn decodes_and_encodes_udp_entry() {
+        let decoded = ConntrackEntry::decode(&dump_entry(17, &|_| {})).unwrap();
+        assert_eq!(decoded, entry("10.244.0.9:9 10.96.0.7:7 10.244.0.2:2"));
         let mut bytes = Vec::new();
-        read.write(&mut Attributes::new(&mut bytes));
-        let whole = dumped(17, &|_| {});
-        let tuple_len = usize::from(u16::from_ne_bytes([whole[0], whole[1]]));
-        assert_eq!(bytes[..tuple_len], whole[..tuple_len], "the tuple is the kernel's own");
+        decoded.encode(&mut AttributeWriter::new(&mut bytes));
+        let dump = dump_entry(17, &|_| {});
+        let tuple_len = usize::from(u16::from_ne_bytes([dump[0], dump[1]]));
+        assert_eq!(bytes[..tuple_len], dump[..tuple_len], "the tuple matches the dump");
         assert_eq!(bytes[tuple_len..], [8, 0, 12, 0, 0, 0, 0, 7]);
     }
 
     #[test]
-    fn what_is_not_ours_or_damaged_is_no_entry() {
-        assert_eq!(Entry::read(&dumped(6, &|_| {})), None, "TCP");
-        assert_eq!(Entry::read(&dumped(17, &|it| it.bytes(ZONE, &[0, 5]))), None, "a zone");
-        let whole = dumped(17, &|_| {});
-        for len in 0..whole.len() {
-            assert_eq!(Entry::read(&whole[..len]), None, "{len}");
+    fn ignores_tcp_zoned_and_truncated_entries() {
+        assert_eq!(ConntrackEntry::decode(&dump_entry(6, &|_| {})), None, "TCP");
+        assert_eq!(
+            ConntrackEntry::decode(&dump_entry(17, &|it| it.bytes(CTA_ZONE, &[0, 5]))),
+            None,
+            "entry in a zone"
+        );
+        let dump = dump_entry(17, &|_| {});
+        for len in 0..dump.len() {
+            assert_eq!(ConntrackEntry::decode(&dump[..len]), None, "{len}");
         }
-        assert_eq!(Entry::read(&[255; 64]), None);
+        assert_eq!(ConntrackEntry::decode(&[255; 64]), None);
     }
 }

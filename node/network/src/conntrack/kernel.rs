@@ -1,113 +1,114 @@
-//! Finds and deletes stale entries in the kernel's table, by ctnetlink. The network namespace is the calling thread's.
+//! Finds and deletes stale conntrack entries over ctnetlink, in the calling thread's network namespace.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
 
-use super::Fronts;
-use super::entry::Entry;
-use crate::cidr::Family;
+use super::UdpFrontends;
+use super::entry::ConntrackEntry;
+use crate::cidr::IpFamily;
 use crate::nft::message::{self, CONNTRACK, DUMP};
 
 const GET: u16 = 1; // IPCTNL_MSG_CT_GET
 const DELETE: u16 = 2; // IPCTNL_MSG_CT_DELETE
-/// Entries that one look at the table may find.
-const FOUND_MAX: usize = 4096;
-/// Looks at the table: with `FOUND_MAX` each, more entries than a table has by default.
-const LOOKS_MAX: usize = 128;
-/// Deletions in one send; as many refusals fit into a socket's usual room.
+/// Maximum number of stale entries collected from one dump.
+const ENTRIES_PER_DUMP_MAX: usize = 4096;
+/// Maximum number of dumps. At `ENTRIES_PER_DUMP_MAX` each, this covers more than the default table size.
+const DUMPS_MAX: usize = 128;
+/// Deletions per send. This many error replies fit in a default socket buffer.
 const DELETIONS_PER_SEND: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConntrackError {
-    #[error("no netfilter socket: is nf_conntrack_netlink in this kernel, and are we root?")]
+    #[error(
+        "netfilter netlink socket failed; check that the kernel has nf_conntrack_netlink and that kactor runs \
+         as root"
+    )]
     Socket(#[source] io::Error),
-    #[error("the kernel refused {what}")]
-    Refused { what: &'static str, source: io::Error },
+    #[error("failed {action}")]
+    Rejected { action: &'static str, source: io::Error },
 }
 
-/// Deletes the entries that are stale behind these fronts; says how many.
-pub fn clear_in(
-    family: Family,
-    fronts: &Fronts,
-    own: &BTreeSet<IpAddr>,
+/// Deletes the stale entries of these frontends and returns their number.
+pub fn delete_stale(
+    family: IpFamily,
+    frontends: &UdpFrontends,
+    host_addresses: &BTreeSet<IpAddr>,
 ) -> Result<usize, ConntrackError> {
-    clear_where(family, &|it| fronts.is_stale_on(it, own))
+    delete_matching(family, &|it| frontends.is_stale(it, host_addresses))
 }
 
-/// Deletes the UDP entries that are stale; says how many.
-pub(crate) fn clear_where(
-    family: Family,
-    is_stale: &dyn Fn(&Entry) -> bool,
+/// Deletes the UDP entries that match `is_stale` and returns their number.
+pub(crate) fn delete_matching(
+    family: IpFamily,
+    is_stale: &dyn Fn(&ConntrackEntry) -> bool,
 ) -> Result<usize, ConntrackError> {
-    let mut n_cleared = 0;
-    for _ in 0..LOOKS_MAX {
-        let found = find(family, is_stale)?;
-        found.chunks(DELETIONS_PER_SEND).try_for_each(delete)?;
-        n_cleared += found.len();
-        if found.len() < FOUND_MAX {
+    let mut n_deleted = 0;
+    for _ in 0..DUMPS_MAX {
+        let stale_entries = list_stale(family, is_stale)?;
+        stale_entries.chunks(DELETIONS_PER_SEND).try_for_each(delete)?;
+        n_deleted += stale_entries.len();
+        if stale_entries.len() < ENTRIES_PER_DUMP_MAX {
             break;
         }
     }
-    Ok(n_cleared)
+    Ok(n_deleted)
 }
 
-/// `clear_in` IPv4.
-pub fn clear(fronts: &Fronts, own: &BTreeSet<Ipv4Addr>) -> Result<usize, ConntrackError> {
-    clear_in(Family::V4, fronts, &own.iter().copied().map(IpAddr::V4).collect())
-}
-
-/// The first stale entries of a dump. What the kernel has still to say is dropped with the socket.
-fn find(family: Family, is_stale: &dyn Fn(&Entry) -> bool) -> Result<Vec<Entry>, ConntrackError> {
-    let socket = open()?;
-    let request = message::single_in(family, (CONNTRACK, GET), DUMP, |_| {});
+/// Returns the first stale entries of a dump. The rest of the dump is discarded when the socket closes.
+fn list_stale(
+    family: IpFamily,
+    is_stale: &dyn Fn(&ConntrackEntry) -> bool,
+) -> Result<Vec<ConntrackEntry>, ConntrackError> {
+    let socket = open_socket()?;
+    let request = message::encode_message(family, (CONNTRACK, GET), DUMP, |_| {});
     socket.send(&request, 0).map_err(ConntrackError::Socket)?;
     let mut out = Vec::new();
     loop {
-        let (answer, _) = socket.recv_from_full().map_err(ConntrackError::Socket)?;
-        refusal(&answer, "to list connections", &[])?;
-        let entries = message::bodies(&answer, CONNTRACK).filter_map(Entry::read);
+        let (reply, _) = socket.recv_from_full().map_err(ConntrackError::Socket)?;
+        check_reply(&reply, "to list conntrack entries", &[])?;
+        let entries = message::bodies(&reply, CONNTRACK).filter_map(ConntrackEntry::decode);
         out.extend(entries.filter(is_stale));
-        if out.len() >= FOUND_MAX || message::is_last(&answer) {
+        if out.len() >= ENTRIES_PER_DUMP_MAX || message::is_end_of_dump(&reply) {
             return Ok(out);
         }
     }
 }
 
-/// The kernel works through the messages before `send` returns, and reports only what went wrong.
-fn delete(entries: &[Entry]) -> Result<(), ConntrackError> {
-    let request = |it: &Entry| {
-        message::single_in(Family::of(it.client.ip()), (CONNTRACK, DELETE), 0, |into| {
-            it.write(into)
+/// Deletes the entries. The kernel processes the messages before `send` returns and replies only on errors.
+fn delete(entries: &[ConntrackEntry]) -> Result<(), ConntrackError> {
+    let request = |it: &ConntrackEntry| {
+        message::encode_message(IpFamily::of(it.client.ip()), (CONNTRACK, DELETE), 0, |writer| {
+            it.encode(writer)
         })
     };
     let requests: Vec<u8> = entries.iter().flat_map(request).collect();
-    let socket = open()?;
+    let socket = open_socket()?;
     socket.send(&requests, 0).map_err(ConntrackError::Socket)?;
     socket.set_non_blocking(true).map_err(ConntrackError::Socket)?;
     loop {
         match socket.recv_from_full() {
-            // Gone by itself in the meantime.
-            Ok((answer, _)) => refusal(&answer, "to forget a connection", &[libc::ENOENT])?,
+            // ENOENT means that the entry has already expired.
+            Ok((reply, _)) => check_reply(&reply, "to delete a conntrack entry", &[libc::ENOENT])?,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(ConntrackError::Socket(error)),
         }
     }
 }
 
-fn refusal(answer: &[u8], what: &'static str, expected: &[i32]) -> Result<(), ConntrackError> {
-    let mut codes = message::errors(answer).into_iter().map(|it| it.code);
-    match codes.find(|it| *it != 0 && !expected.contains(it)) {
+fn check_reply(reply: &[u8], action: &'static str, ignored: &[i32]) -> Result<(), ConntrackError> {
+    let mut codes = message::errors(reply).into_iter().map(|it| it.code);
+    match codes.find(|it| *it != 0 && !ignored.contains(it)) {
         Some(code) => {
-            Err(ConntrackError::Refused { what, source: io::Error::from_raw_os_error(code) })
+            Err(ConntrackError::Rejected { action, source: io::Error::from_raw_os_error(code) })
         }
         None => Ok(()),
     }
 }
 
-fn open() -> Result<Socket, ConntrackError> {
+fn open_socket() -> Result<Socket, ConntrackError> {
     let mut socket = Socket::new(NETLINK_NETFILTER).map_err(ConntrackError::Socket)?;
     socket.bind_auto().map_err(ConntrackError::Socket)?;
     socket.connect(&SocketAddr::new(0, 0)).map_err(ConntrackError::Socket)?;
@@ -123,16 +124,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::links::tests as fresh;
+    use crate::cache::NetworkCache;
+    use crate::links::tests as link_tests;
     use crate::nft;
-    use crate::ruleset::{self, Site};
-    use crate::view::View;
-    use kactor_protocol::node::Feed;
+    use crate::ruleset::{self, RuleContext};
+    use kactor_protocol::node::NodeWatchKind;
 
     const SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 96, 0, 7), 53);
 
-    fn site() -> Site {
-        Site {
+    fn rule_context() -> RuleContext {
+        RuleContext {
             table: "kactor_conntrack-test".to_owned(),
             bridge: "kb-t".to_owned(),
             node_name: "n1".to_owned(),
@@ -143,9 +144,9 @@ mod tests {
         }
     }
 
-    /// The service leads to this endpoint now; who serves UDP.
-    fn lead_to(endpoint: Ipv4Addr) -> Fronts {
-        let mut view = View::default();
+    /// Points the Service at `endpoint` and returns the UDP frontends.
+    fn route_to(endpoint: Ipv4Addr) -> UdpFrontends {
+        let mut cache = NetworkCache::default();
         let name = ("default".to_owned(), "dns".to_owned());
         let port = json!([{"port": 53, "protocol": "UDP"}]);
         let service = json!({"spec": {"clusterIP": SERVICE.ip(), "ports": port}});
@@ -153,37 +154,50 @@ mod tests {
             "metadata": {"labels": {"kubernetes.io/service-name": "dns"}}, "addressType": "IPv4",
             "ports": [{"port": 5353, "protocol": "UDP"}], "endpoints": [{"addresses": [endpoint]}],
         });
-        view.change(Feed::Services, name.clone(), Some(&service)).unwrap();
-        view.change(Feed::EndpointSlices, name, Some(&slice)).unwrap();
-        nft::replace(&ruleset::plan(&site(), &view)).unwrap();
-        Fronts::of(&site(), &view)
+        cache.apply_change(NodeWatchKind::Services, name.clone(), Some(&service)).unwrap();
+        cache.apply_change(NodeWatchKind::EndpointSlices, name, Some(&slice)).unwrap();
+        let rules = ruleset::plan(&rule_context(), &cache);
+        nft::replace(&rules).unwrap();
+        rules.udp_frontends
     }
 
     #[test]
-    fn a_client_that_keeps_sending_meets_the_new_endpoint_once_its_entry_is_cleared() {
+    fn active_client_reaches_new_endpoint_after_cleanup() {
         let [old, new] = [2, 3].map(|it| Ipv4Addr::new(10, 244, 0, it));
         let services = "10.96.0.0/16".parse().unwrap();
-        fresh::host(&[old, new], &[services], || {
+        link_tests::in_test_namespace(&[old, new], &[services], || {
             let pods: BTreeMap<_, _> =
                 [old, new].map(|it| (it, UdpSocket::bind((it, 5353)).unwrap())).into();
             let client = UdpSocket::bind("0.0.0.0:0").unwrap();
             client.connect(SERVICE).unwrap();
-            let meets = |pod: Ipv4Addr, word: &[u8]| {
-                client.send(word).unwrap();
+            let assert_reaches = |pod: Ipv4Addr, payload: &[u8]| {
+                client.send(payload).unwrap();
                 pods[&pod].set_read_timeout(Some(Duration::from_secs(5))).unwrap();
                 let mut buffer = [0; 16];
                 let len = pods[&pod].recv(&mut buffer).unwrap();
-                assert_eq!(&buffer[..len], word);
+                assert_eq!(&buffer[..len], payload);
             };
-            let before = lead_to(old);
-            meets(old, b"first");
-            let now = lead_to(new);
-            meets(old, b"still there");
-            let own = BTreeSet::new();
-            assert_eq!(clear(&now.touched_since(&now), &own).unwrap(), 0, "nothing is touched");
-            assert_eq!(clear(&now.touched_since(&before), &own).unwrap(), 1);
-            meets(new, b"moved");
-            assert_eq!(clear(&now.touched_since(&before), &own).unwrap(), 0);
+            let before = route_to(old);
+            assert_reaches(old, b"first");
+            let after = route_to(new);
+            assert_reaches(old, b"stale entry");
+            let host_addresses = BTreeSet::new();
+            assert_eq!(
+                delete_stale(IpFamily::V4, &after.affected_since(&after), &host_addresses).unwrap(),
+                0,
+                "no frontend is affected"
+            );
+            assert_eq!(
+                delete_stale(IpFamily::V4, &after.affected_since(&before), &host_addresses)
+                    .unwrap(),
+                1
+            );
+            assert_reaches(new, b"moved");
+            assert_eq!(
+                delete_stale(IpFamily::V4, &after.affected_since(&before), &host_addresses)
+                    .unwrap(),
+                0
+            );
         });
     }
 }

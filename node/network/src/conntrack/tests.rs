@@ -1,24 +1,27 @@
-//! Which entries go when endpoints change, by tables.
+//! Table tests of which conntrack entries become stale when endpoints change.
 
 use std::net::Ipv4Addr;
 
-use kactor_protocol::node::Feed;
+use kactor_protocol::node::NodeWatchKind;
 use serde_json::json;
 
 use super::entry::tests::entry;
 use super::*;
-use crate::ipam::{MappedPort, Protocol};
+use crate::cache::NetworkCache;
+use crate::ipam::{HostPortMapping, Protocol};
+use crate::ruleset::{self, RuleContext};
 
-fn site(pods: &[(&str, Option<&str>, u16)]) -> Site {
-    let port = |host_address: Option<&str>, host_port| MappedPort {
+fn rule_context(pods: &[(&str, Option<&str>, u16)]) -> RuleContext {
+    let port = |host_address: Option<&str>, host_port| HostPortMapping {
         host_address: host_address.map(|it| it.parse().unwrap()),
         host_port,
         pod_port: 53,
         protocol: Protocol::Udp,
     };
-    let pods =
-        pods.iter().map(|(pod, at, number)| (pod.parse().unwrap(), vec![port(*at, *number)]));
-    Site {
+    let pods = pods.iter().map(|(pod, host_address, number)| {
+        (pod.parse().unwrap(), vec![port(*host_address, *number)])
+    });
+    RuleContext {
         table: "kactor_t".to_owned(),
         bridge: "kb-t".to_owned(),
         node_name: "n1".to_owned(),
@@ -29,10 +32,10 @@ fn site(pods: &[(&str, Option<&str>, u16)]) -> Site {
     }
 }
 
-/// A service on 10.96.0.7:53, 192.0.2.7:53 and node port 30053; endpoints in words: an address, then `ending` (serves
-/// on) or `dead`.
-fn fronts(endpoints: &[&str]) -> Fronts {
-    let mut view = View::default();
+/// Builds a Service on 10.96.0.7:53, 192.0.2.7:53 and node port 30053. Each endpoint is an address, optionally followed
+/// by `terminating` (but still serving) or `not-serving`.
+fn frontends(endpoints: &[&str]) -> UdpFrontends {
+    let mut cache = NetworkCache::default();
     let name = |it: &str| ("default".to_owned(), it.to_owned());
     let service = json!({"spec": {
         "clusterIP": "10.96.0.7", "externalIPs": ["192.0.2.7"],
@@ -44,7 +47,7 @@ fn fronts(endpoints: &[&str]) -> Fronts {
     }});
     let endpoint = |text: &&str| {
         let (address, state) = text.split_once(' ').unwrap_or((text, ""));
-        let (ready, serving) = (state.is_empty(), state != "dead");
+        let (ready, serving) = (state.is_empty(), state != "not-serving");
         json!({
             "addresses": [address], "nodeName": "n2",
             "conditions": {"ready": ready, "serving": serving, "terminating": !ready},
@@ -58,35 +61,40 @@ fn fronts(endpoints: &[&str]) -> Fronts {
         ],
         "endpoints": endpoints.iter().map(endpoint).collect::<Vec<_>>(),
     });
-    view.change(Feed::Services, name("dns"), Some(&service)).unwrap();
-    view.change(Feed::EndpointSlices, name("dns-1"), Some(&slice)).unwrap();
-    Fronts::of(&site(&[]), &view)
+    cache.apply_change(NodeWatchKind::Services, name("dns"), Some(&service)).unwrap();
+    cache.apply_change(NodeWatchKind::EndpointSlices, name("dns-1"), Some(&slice)).unwrap();
+    ruleset::plan(&rule_context(&[]), &cache).udp_frontends
 }
 
-/// The entries that go.
-fn stale<'a>(before: &Fronts, now: &Fronts, entries: &[&'a str]) -> Vec<&'a str> {
-    let own = BTreeSet::from([Ipv4Addr::new(192, 0, 2, 1)]);
-    let touched = now.touched_since(before);
-    entries.iter().copied().filter(|it| touched.is_stale(&entry(it), &own)).collect()
+/// Returns the entries that would be deleted.
+fn stale_entries<'a>(
+    before: &UdpFrontends,
+    after: &UdpFrontends,
+    entries: &[&'a str],
+) -> Vec<&'a str> {
+    let host_addresses = BTreeSet::from([IpAddr::from([192, 0, 2, 1])]);
+    let affected = after.affected_since(before);
+    entries.iter().copied().filter(|it| affected.is_stale(&entry(it), &host_addresses)).collect()
 }
 
-/// By way of the cluster's address, an external one and the node port, each to `.2` and to `.3`.
-const TO_2: [&str; 3] = [
+/// Flows to pod 10.244.0.2 through the cluster IP, the external IP and the node port. `TO_POD_3` has the same flows to
+/// 10.244.0.3.
+const TO_POD_2: [&str; 3] = [
     "10.244.0.9:4000 10.96.0.7:53 10.244.0.2:5353",
     "198.51.100.9:4000 192.0.2.7:53 10.244.0.2:5353",
     "198.51.100.9:4000 192.0.2.1:30053 10.244.0.2:5353",
 ];
-const TO_3: [&str; 3] = [
+const TO_POD_3: [&str; 3] = [
     "10.244.0.8:4000 10.96.0.7:53 10.244.0.3:5353",
     "198.51.100.8:4000 192.0.2.7:53 10.244.0.3:5353",
     "198.51.100.8:4000 192.0.2.1:30053 10.244.0.3:5353",
 ];
-/// Sent while nobody served: nothing translated them.
-const TO_NOBODY: [&str; 2] = [
+/// Flows that started while there were no endpoints and so were not translated.
+const UNTRANSLATED: [&str; 2] = [
     "10.244.0.9:4001 10.96.0.7:53 10.96.0.7:53",
     "198.51.100.9:4001 192.0.2.1:30053 192.0.2.1:30053",
 ];
-const OF_OTHERS: [&str; 5] = [
+const UNRELATED: [&str; 5] = [
     "10.244.0.9:4000 10.96.0.7:54 10.244.0.2:5353",
     "10.244.0.9:4000 10.96.0.8:53 10.244.0.2:5353",
     "10.244.0.9:4000 10.244.0.2:5353 10.244.0.2:5353",
@@ -95,40 +103,51 @@ const OF_OTHERS: [&str; 5] = [
 ];
 
 #[test]
-fn entries_go_with_their_endpoint_and_when_the_first_one_comes() {
-    let all = [&TO_2[..], &TO_3, &TO_NOBODY, &OF_OTHERS].concat();
+fn entries_become_stale_on_endpoint_removal_or_first_endpoint() {
+    let all = [&TO_POD_2[..], &TO_POD_3, &UNTRANSLATED, &UNRELATED].concat();
     let both = ["10.244.0.2", "10.244.0.3"];
-    for (why, before, now, expected) in [
+    for (case, before, after, expected) in [
         ("nothing changed", &both[..], &both[..], vec![]),
-        ("one more came", &["10.244.0.2"], &both, vec![]),
-        ("one is gone", &both, &["10.244.0.3"], [&TO_2[..], &TO_NOBODY].concat()),
-        ("one ends and serves on", &both, &["10.244.0.2 ending", "10.244.0.3"], vec![]),
+        ("endpoint added", &["10.244.0.2"], &both, vec![]),
+        ("endpoint removed", &both, &["10.244.0.3"], [&TO_POD_2[..], &UNTRANSLATED].concat()),
+        ("terminating and serving", &both, &["10.244.0.2 terminating", "10.244.0.3"], vec![]),
         (
-            "one ends and serves no more",
+            "terminating and not serving",
             &both,
-            &["10.244.0.2 dead", "10.244.0.3"],
-            [&TO_2[..], &TO_NOBODY].concat(),
+            &["10.244.0.2 not-serving", "10.244.0.3"],
+            [&TO_POD_2[..], &UNTRANSLATED].concat(),
         ),
-        ("the last is gone", &["10.244.0.2"], &[], [&TO_2[..], &TO_3, &TO_NOBODY].concat()),
-        ("the first came", &[], &["10.244.0.2"], [&TO_3[..], &TO_NOBODY].concat()),
-        ("there are none still", &[], &[], vec![]),
-        ("another took over", &["10.244.0.2"], &["10.244.0.3"], [&TO_2[..], &TO_NOBODY].concat()),
+        (
+            "last endpoint removed",
+            &["10.244.0.2"],
+            &[],
+            [&TO_POD_2[..], &TO_POD_3, &UNTRANSLATED].concat(),
+        ),
+        ("first endpoint added", &[], &["10.244.0.2"], [&TO_POD_3[..], &UNTRANSLATED].concat()),
+        ("still no endpoints", &[], &[], vec![]),
+        (
+            "endpoint replaced",
+            &["10.244.0.2"],
+            &["10.244.0.3"],
+            [&TO_POD_2[..], &UNTRANSLATED].concat(),
+        ),
     ] {
-        assert_eq!(stale(&fronts(before), &fronts(now), &all), expected, "{why}");
+        assert_eq!(stale_entries(&frontends(before), &frontends(after), &all), expected, "{case}");
     }
 }
 
 #[test]
-fn after_a_restart_everything_served_is_looked_at_and_a_deleted_service_leaves_its_entries() {
-    let now = fronts(&["10.244.0.3"]);
-    assert_eq!(stale(&Fronts::default(), &now, &TO_2), TO_2);
-    assert_eq!(stale(&Fronts::default(), &now, &TO_3), [""; 0]);
-    assert!(Fronts::default().touched_since(&now).is_empty());
+fn restart_checks_all_frontends_but_not_deleted_services() {
+    let after = frontends(&["10.244.0.3"]);
+    assert_eq!(stale_entries(&UdpFrontends::default(), &after, &TO_POD_2), TO_POD_2);
+    assert_eq!(stale_entries(&UdpFrontends::default(), &after, &TO_POD_3), [""; 0]);
+    assert!(UdpFrontends::default().affected_since(&after).is_empty());
 }
 
 #[test]
-fn a_host_port_follows_its_pod() {
-    let of = |pods: &[_]| Fronts::of(&site(pods), &View::default());
+fn host_port_entries_follow_pod() {
+    let frontends_for =
+        |pods: &[_]| ruleset::plan(&rule_context(pods), &NetworkCache::default()).udp_frontends;
     let (old, new) = (("10.244.0.2", None, 53), ("10.244.0.3", None, 53));
     let entries = [
         "198.51.100.9:4000 192.0.2.1:53 10.244.0.2:53",
@@ -136,38 +155,50 @@ fn a_host_port_follows_its_pod() {
         "127.0.0.1:4000 127.0.0.53:53 127.0.0.53:53",
         "198.51.100.9:4000 192.0.2.1:53 10.244.0.3:53",
     ];
-    assert_eq!(stale(&of(&[old]), &of(&[new]), &entries), entries[..2]);
-    assert_eq!(stale(&of(&[]), &of(&[new]), &entries), entries[..2]);
-    let single = ("10.244.0.3", Some("192.0.2.1"), 53);
-    assert_eq!(stale(&of(&[]), &of(&[single]), &entries), entries[..1]);
+    assert_eq!(
+        stale_entries(&frontends_for(&[old]), &frontends_for(&[new]), &entries),
+        entries[..2]
+    );
+    assert_eq!(stale_entries(&frontends_for(&[]), &frontends_for(&[new]), &entries), entries[..2]);
+    let bound_to_address = ("10.244.0.3", Some("192.0.2.1"), 53);
+    assert_eq!(
+        stale_entries(&frontends_for(&[]), &frontends_for(&[bound_to_address]), &entries),
+        entries[..1]
+    );
 }
 
 #[test]
-fn what_is_still_to_be_looked_through_follows_later_changes() {
+fn pending_cleanup_tracks_later_changes() {
     let (a, b, c) = ("10.244.0.2", "10.244.0.3", "10.244.0.4");
-    let mut due = Fronts::default();
-    due.note(&fronts(&[a]), &fronts(&[a, b]));
-    assert!(due.is_empty(), "nobody went");
-    due.note(&fronts(&[a, b]), &fronts(&[b]));
-    due.note(&fronts(&[b]), &fronts(&[b, c]));
-    assert_eq!(due, fronts(&[b, c]), "clients of the newest endpoint are not cut off");
-    due.note(&Fronts::default(), &Fronts::default());
-    assert_eq!(due, fronts(&[b, c]), "a change of other services");
-    due.note(&fronts(&[b, c]), &Fronts::default());
-    assert_eq!(due, fronts(&[]), "the service went");
+    let mut pending = UdpFrontends::default();
+    pending.record_change(&frontends(&[a]), &frontends(&[a, b]));
+    assert!(pending.is_empty(), "no endpoint was removed");
+    pending.record_change(&frontends(&[a, b]), &frontends(&[b]));
+    pending.record_change(&frontends(&[b]), &frontends(&[b, c]));
+    assert_eq!(pending, frontends(&[b, c]), "clients of the newest endpoint are not cut off");
+    pending.record_change(&UdpFrontends::default(), &UdpFrontends::default());
+    assert_eq!(pending, frontends(&[b, c]), "a change to other Services has no effect");
+    pending.record_change(&frontends(&[b, c]), &UdpFrontends::default());
+    assert_eq!(pending, frontends(&[]), "the Service was deleted");
 }
 
 #[test]
-fn encryption_ends_the_flows_to_other_nodes_pods_whose_source_is_not_of_ours() {
-    let (own, cluster) = ("10.244.0.0/24".parse().unwrap(), ["10.244.0.0/16".parse().unwrap()]);
-    for (to, seen_as, is_ended) in [
+fn encryption_invalidates_remote_pod_flows_with_non_pod_source() {
+    let (pod_cidr, cluster) =
+        ("10.244.0.0/24".parse().unwrap(), ["10.244.0.0/16".parse().unwrap()]);
+    for (destination, source, is_stale) in [
         ("10.244.1.2", "192.0.2.1", true),
         ("10.244.1.2", "10.244.0.1", false),
         ("10.244.0.2", "192.0.2.9", false),
         ("192.0.2.2", "192.0.2.1", false),
     ] {
-        let mut flow = entry::tests::entry(&format!("192.0.2.9:4000 192.0.2.1:30053 {to}:53"));
-        flow.seen_as = seen_as.parse().unwrap();
-        assert_eq!(is_of_clear_ways(&flow, own, &cluster), is_ended, "{seen_as} to {to}");
+        let mut flow =
+            entry::tests::entry(&format!("192.0.2.9:4000 192.0.2.1:30053 {destination}:53"));
+        flow.reply_destination = source.parse().unwrap();
+        assert_eq!(
+            needs_unencrypted_route(&flow, pod_cidr, &cluster),
+            is_stale,
+            "{source} to {destination}"
+        );
     }
 }

@@ -1,14 +1,14 @@
-//! Who is asked for names that are not the cluster's, where the operator says so: stub domains and upstream nameservers.
+//! Configured DNS forwarders: stub domains and upstream nameservers.
 //!
-//! Pure. The cluster's DNS controller reads the ConfigMap `kube-dns` and writes what it says onto the Service of that name,
-//! which every node follows anyway: `{"corp.example": ["192.0.2.1:53"], ".": ["198.51.100.1:53"]}`.
+//! No IO. The cluster's DNS controller copies the `kube-dns` ConfigMap into an annotation of the `kube-dns` Service,
+//! which every node already watches: `{"corp.example": ["192.0.2.1:53"], ".": ["198.51.100.1:53"]}`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use hickory_proto::rr::Name;
 
-/// Of the Service `kube-system/kube-dns`.
+/// Annotation on the Service `kube-system/kube-dns`.
 pub const ANNOTATION: &str = kactor_protocol::node::NAMESERVERS_ANNOTATION;
 
 /// Nameservers by domain, the longest domains first.
@@ -17,18 +17,18 @@ pub struct Forwarders(Vec<(Name, Vec<SocketAddr>)>);
 
 impl Forwarders {
     pub fn parse(text: &str) -> Result<Self, String> {
-        let told: BTreeMap<String, Vec<SocketAddr>> =
+        let by_domain: BTreeMap<String, Vec<SocketAddr>> =
             serde_json::from_str(text).map_err(|it| it.to_string())?;
         let mut out = Vec::new();
-        for (domain, servers) in told {
+        for (domain, servers) in by_domain {
             out.push((Name::from_ascii(&domain).map_err(|it| format!("{domain}: {it}"))?, servers));
         }
         out.sort_by_key(|(domain, _)| std::cmp::Reverse(domain.iter().count()));
         Ok(Self(out))
     }
 
-    /// Those of the longest domain that the name is in; `None` leaves it to the host's.
-    pub fn of(&self, name: &Name) -> Option<&[SocketAddr]> {
+    /// Returns the servers of the longest domain that contains `name`. `None` means that the host's resolvers apply.
+    pub fn servers_for(&self, name: &Name) -> Option<&[SocketAddr]> {
         self.0.iter().find(|(domain, _)| domain.zone_of(name)).map(|it| it.1.as_slice())
     }
 }
@@ -38,11 +38,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_domain_has_a_name() {
+    fn longest_matching_domain_wins() {
         let stubs = r#""example": ["192.0.2.1:1"], "corp.example": ["192.0.2.1:2"]"#;
         let port = |text: &str, name: &str| {
             let forwarders = Forwarders::parse(text).unwrap();
-            forwarders.of(&Name::from_ascii(name).unwrap()).map(|it| it[0].port())
+            forwarders.servers_for(&Name::from_ascii(name).unwrap()).map(|it| it[0].port())
         };
         for (name, expected) in [
             ("db.CORP.example.", Some(2)),

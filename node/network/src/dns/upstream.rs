@@ -1,8 +1,9 @@
-//! Asks other nameservers: out of the cache, else one after the other until one has an answer.
+//! Forwards queries upstream: checks the cache, then tries each server in turn.
 //!
-//! One that is silent stays asked while the next one is, and is the last to be asked for a while. Questions that wait are
-//! bounded for each set of servers, so a stub domain whose servers hang takes no room from the rest. Beyond the bound there is
-//! no answer at once: a stub resolver then asks again, while a dropped question costs it five seconds.
+//! A query to a slow server stays open while the next server is tried, and the slow server is tried last for a while.
+//! In-flight queries are limited per set of servers, so a stub domain with unresponsive servers cannot starve the
+//! others. A query over the limit fails immediately, because a stub resolver retries a failure right away but waits
+//! five seconds after a dropped query.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -16,202 +17,224 @@ use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
 use kactor_runtime::env::Env;
 use tokio::net::{TcpStream, UdpSocket};
 
-use super::cache::{Asked, Cache};
-use super::{Transport, edns_for, read_framed, within, write_framed};
+use super::cache::{DnsCache, DnsCacheKey};
+use super::{DnsTransport, edns_for, read_framed, with_timeout, write_framed};
 
-/// Questions that wait for one set of servers.
-pub(super) const WAITING_MAX: usize = 256;
-/// For all together; beyond it each set still has room for a few.
-const ALL_WAITING_MAX: usize = 512;
-const WAITING_RESERVED: usize = 8;
-/// Until the next server is asked.
-const PATIENCE: Duration = Duration::from_millis(1500);
-/// A stub resolver waits five seconds.
-const ASKING_TIME_MAX: Duration = Duration::from_millis(4400);
-/// How long a server that did not answer is the last to be asked.
-const PASSED_OVER_FOR: Duration = Duration::from_secs(30);
+/// Maximum number of in-flight queries per set of servers.
+pub(super) const IN_FLIGHT_MAX: usize = 256;
+/// When this many queries are in flight in total, each set of servers is limited to `IN_FLIGHT_MAX_WHEN_OVERLOADED`.
+const TOTAL_IN_FLIGHT_MAX: usize = 512;
+const IN_FLIGHT_MAX_WHEN_OVERLOADED: usize = 8;
+/// How long to wait before trying the next server.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Total time for one query. It is below a stub resolver's timeout of five seconds.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(4400);
+/// How long a server is moved to the end of the list after it failed to respond.
+const BACKOFF_PERIOD: Duration = Duration::from_secs(30);
 
-/// What is known of other nameservers.
-#[derive(Debug, Default)]
-pub struct Upstreams(Mutex<Known>);
-
-#[derive(Debug, Default)]
-struct Known {
-    cache: Cache,
-    waiting: BTreeMap<Vec<SocketAddr>, usize>,
-    /// Until when.
-    passed_over: BTreeMap<SocketAddr, Duration>,
+/// The response cache, load and health of the upstream servers.
+#[derive(Debug)]
+pub struct DnsUpstreams {
+    state: Mutex<DnsUpstreamState>,
+    attempt_timeout: Duration,
+    query_timeout: Duration,
 }
 
-/// Room for one question that waits.
-struct Seat<'a> {
-    of: &'a Upstreams,
+impl Default for DnsUpstreams {
+    fn default() -> Self {
+        Self::with_timeouts(ATTEMPT_TIMEOUT, QUERY_TIMEOUT)
+    }
+}
+
+#[derive(Debug, Default)]
+struct DnsUpstreamState {
+    cache: DnsCache,
+    in_flight: BTreeMap<Vec<SocketAddr>, usize>,
+    /// Servers that are tried last, and until when.
+    backoff_until: BTreeMap<SocketAddr, Duration>,
+}
+
+/// A slot for one in-flight query, released on drop.
+struct QueryPermit<'a> {
+    upstreams: &'a DnsUpstreams,
     servers: &'a [SocketAddr],
 }
 
-impl Upstreams {
-    /// `None` if nobody could be asked or nobody answered. Only the records, the code and the flags of the answer count.
-    pub(super) async fn ask(
-        &self,
-        env: &Env,
-        servers: &[SocketAddr],
-        question: &Message,
-        transport: Transport,
-    ) -> Option<Message> {
-        let asked = Asked::new(servers, question);
-        let known = self.known().cache.get(&asked, env.monotonic());
-        if known.is_some() {
-            return known;
-        }
-        let _seat = self.seat(servers)?;
-        let asking = self.ask_in_turn(env, servers, question, transport);
-        let answer = within(env, ASKING_TIME_MAX, asking).await??;
-        self.known().cache.put(asked, &answer, env.monotonic());
-        Some(answer)
+impl DnsUpstreams {
+    pub(super) fn with_timeouts(attempt_timeout: Duration, query_timeout: Duration) -> Self {
+        Self { state: Mutex::default(), attempt_timeout, query_timeout }
     }
 
-    /// If all fail or refuse, the last such answer.
-    async fn ask_in_turn(
+    /// Returns `None` if no server could be queried or none responded. Only the records, code and flags of the response
+    /// are meaningful.
+    pub(super) async fn query(
         &self,
         env: &Env,
         servers: &[SocketAddr],
-        question: &Message,
-        transport: Transport,
+        request: &Message,
+        transport: DnsTransport,
     ) -> Option<Message> {
-        let mut next = self.order(servers, env.monotonic());
-        let mut open = FuturesUnordered::new();
-        let mut refusal = None;
+        let key = DnsCacheKey::new(servers, request);
+        let cached = self.state().cache.get(&key, env.monotonic());
+        if cached.is_some() {
+            return cached;
+        }
+        let _permit = self.try_acquire(servers)?;
+        let querying = self.query_in_order(env, servers, request, transport);
+        let response = with_timeout(env, self.query_timeout, querying).await??;
+        self.state().cache.put(key, &response, env.monotonic());
+        Some(response)
+    }
+
+    /// Tries the servers in order. If all return errors, returns the last error response.
+    async fn query_in_order(
+        &self,
+        env: &Env,
+        servers: &[SocketAddr],
+        request: &Message,
+        transport: DnsTransport,
+    ) -> Option<Message> {
+        let mut remaining = self.order_by_health(servers, env.monotonic());
+        let mut attempts = FuturesUnordered::new();
+        let mut last_error = None;
         loop {
-            let latest = next.pop_front();
-            if let Some(at) = latest {
-                let asked = as_ours(question, env.random_u64());
-                open.push(async move { (at, ask_one(env, at, &asked, transport).await) });
+            let current_server = remaining.pop_front();
+            if let Some(server) = current_server {
+                let outgoing = upstream_query(request, env.random_u64());
+                attempts.push(async move {
+                    (server, query_server(env, server, &outgoing, transport).await)
+                });
             }
-            match within(env, PATIENCE, open.next()).await {
-                Some(None) => return refusal,
-                Some(Some((at, Ok(answer)))) => {
-                    self.known().passed_over.remove(&at);
-                    let code = answer.metadata.response_code;
+            match with_timeout(env, self.attempt_timeout, attempts.next()).await {
+                Some(None) => return last_error,
+                Some(Some((server, Ok(response)))) => {
+                    self.state().backoff_until.remove(&server);
+                    let code = response.metadata.response_code;
                     if matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
-                        return Some(answer);
+                        return Some(response);
                     }
-                    refusal = Some(answer);
+                    last_error = Some(response);
                 }
-                Some(Some((at, Err(_)))) => self.pass_over(at, env.monotonic()),
+                Some(Some((server, Err(_)))) => self.back_off(server, env.monotonic()),
                 None => {
-                    latest.inspect(|at| self.pass_over(*at, env.monotonic()));
-                    // A datagram may have been lost.
-                    next.extend(latest.filter(|_| transport == Transport::Datagram));
+                    current_server.inspect(|server| self.back_off(*server, env.monotonic()));
+                    // Retry later, since a UDP datagram may have been lost.
+                    remaining.extend(current_server.filter(|_| transport == DnsTransport::Udp));
                 }
             }
         }
     }
 
-    fn order(&self, servers: &[SocketAddr], now: Duration) -> VecDeque<SocketAddr> {
-        let mut known = self.known();
-        known.passed_over.retain(|_, until| now < *until);
+    fn order_by_health(&self, servers: &[SocketAddr], now: Duration) -> VecDeque<SocketAddr> {
+        let mut state = self.state();
+        state.backoff_until.retain(|_, until| now < *until);
         let mut out = servers.to_vec();
-        out.sort_by_key(|it| known.passed_over.get(it));
+        out.sort_by_key(|it| state.backoff_until.get(it));
         out.into()
     }
 
-    fn pass_over(&self, server: SocketAddr, now: Duration) {
-        if self.known().passed_over.insert(server, now + PASSED_OVER_FOR).is_none() {
-            tracing::warn!(%server, "a nameserver does not answer: others are asked first for now");
+    fn back_off(&self, server: SocketAddr, now: Duration) {
+        if self.state().backoff_until.insert(server, now + BACKOFF_PERIOD).is_none() {
+            tracing::warn!(%server, "upstream DNS server is not responding; preferring other servers for now");
         }
     }
 
-    fn seat<'a>(&'a self, servers: &'a [SocketAddr]) -> Option<Seat<'a>> {
-        let mut known = self.known();
-        let is_crowded = known.waiting.values().sum::<usize>() >= ALL_WAITING_MAX;
-        let room = if is_crowded { WAITING_RESERVED } else { WAITING_MAX };
-        let n_waiting = known.waiting.entry(servers.to_vec()).or_default();
-        (*n_waiting < room).then(|| {
-            *n_waiting += 1;
-            Seat { of: self, servers }
+    fn try_acquire<'a>(&'a self, servers: &'a [SocketAddr]) -> Option<QueryPermit<'a>> {
+        let mut state = self.state();
+        let is_overloaded = state.in_flight.values().sum::<usize>() >= TOTAL_IN_FLIGHT_MAX;
+        let limit = if is_overloaded { IN_FLIGHT_MAX_WHEN_OVERLOADED } else { IN_FLIGHT_MAX };
+        let n_in_flight = state.in_flight.entry(servers.to_vec()).or_default();
+        (*n_in_flight < limit).then(|| {
+            *n_in_flight += 1;
+            QueryPermit { upstreams: self, servers }
         })
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, DnsUpstreamState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Seat<'_> {
+impl Drop for QueryPermit<'_> {
     fn drop(&mut self) {
-        self.of.known().waiting.retain(|servers, n_waiting| {
-            *n_waiting -= usize::from(servers == self.servers);
-            *n_waiting > 0
+        self.upstreams.state().in_flight.retain(|servers, n_in_flight| {
+            *n_in_flight -= usize::from(servers == self.servers);
+            *n_in_flight > 0
         });
     }
 }
 
-/// With an id that an outsider cannot guess, and without the client's options: the answer is for others too.
-fn as_ours(question: &Message, random: u64) -> Message {
+/// Builds the upstream query, with an unpredictable ID and without the client's EDNS options, because the response is
+/// cached for other clients.
+fn upstream_query(request: &Message, random: u64) -> Message {
     let [high, low, ..] = random.to_be_bytes();
     let mut out = Message::new(u16::from_be_bytes([high, low]), MessageType::Query, OpCode::Query);
-    out.metadata.recursion_desired = question.metadata.recursion_desired;
-    out.metadata.authentic_data = question.metadata.authentic_data;
-    out.metadata.checking_disabled = question.metadata.checking_disabled;
-    out.queries = question.queries.clone();
-    out.edns = edns_for(question);
+    out.metadata.recursion_desired = request.metadata.recursion_desired;
+    out.metadata.authentic_data = request.metadata.authentic_data;
+    out.metadata.checking_disabled = request.metadata.checking_disabled;
+    out.queries = request.queries.clone();
+    out.edns = edns_for(request);
     out
 }
 
-/// What does not fit a datagram is asked again over a stream; where there is none, it stays cut.
-async fn ask_one(
+/// Queries one server. A truncated UDP response is retried over TCP, and returned as is if that fails.
+async fn query_server(
     env: &Env,
-    at: SocketAddr,
-    asked: &Message,
-    transport: Transport,
+    server: SocketAddr,
+    request: &Message,
+    transport: DnsTransport,
 ) -> io::Result<Message> {
-    if transport == Transport::Stream {
-        return ask_stream(at, asked).await;
+    if transport == DnsTransport::Tcp {
+        return query_tcp(server, request).await;
     }
-    let answer = ask_datagram(at, asked).await?;
-    if !answer.metadata.truncation {
-        return Ok(answer);
+    let response = query_udp(server, request).await?;
+    if !response.metadata.truncation {
+        return Ok(response);
     }
-    Ok(within(env, PATIENCE, ask_stream(at, asked)).await.and_then(Result::ok).unwrap_or(answer))
+    Ok(with_timeout(env, ATTEMPT_TIMEOUT, query_tcp(server, request))
+        .await
+        .and_then(Result::ok)
+        .unwrap_or(response))
 }
 
-/// `raw`, if it answers what was asked: same id, same question. Only failures may leave the question out.
-fn answer_to(asked: &Message, raw: &[u8]) -> Option<Message> {
-    const IS_CUT_ANSWER: u8 = 0x82; // QR and TC
-    let told = match (Message::from_vec(raw), raw) {
-        (Ok(told), _) => told,
-        // Some servers cut in the middle of a record.
-        (Err(_), [high, low, flags, ..]) if flags & IS_CUT_ANSWER == IS_CUT_ANSWER => {
-            let mut cut = asked.truncate().into_response();
-            cut.metadata.id = u16::from_be_bytes([*high, *low]);
-            cut
+/// Decodes `raw` if its ID and question match the request. Only a response without records may omit the question.
+fn matching_response(request: &Message, raw: &[u8]) -> Option<Message> {
+    const TRUNCATED_RESPONSE: u8 = 0x82; // QR and TC
+    let response = match (Message::from_vec(raw), raw) {
+        (Ok(response), _) => response,
+        // Some servers truncate in the middle of a record.
+        (Err(_), [high, low, flags, ..]) if flags & TRUNCATED_RESPONSE == TRUNCATED_RESPONSE => {
+            let mut truncated = request.truncate().into_response();
+            truncated.metadata.id = u16::from_be_bytes([*high, *low]);
+            truncated
         }
         _ => return None,
     };
-    let is_bare = told.queries.is_empty() && told.all_sections().next().is_none();
-    let fits = told.metadata.id == asked.metadata.id
-        && told.metadata.message_type == MessageType::Response
-        && (is_bare || told.queries == asked.queries);
-    fits.then_some(told)
+    let is_empty = response.queries.is_empty() && response.all_sections().next().is_none();
+    let is_match = response.metadata.id == request.metadata.id
+        && response.metadata.message_type == MessageType::Response
+        && (is_empty || response.queries == request.queries);
+    is_match.then_some(response)
 }
 
-async fn ask_datagram(at: SocketAddr, asked: &Message) -> io::Result<Message> {
-    let any: IpAddr = if at.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { [0_u16; 8].into() };
-    let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
-    socket.connect(at).await?;
-    socket.send(&asked.to_vec().map_err(io::Error::other)?).await?;
+async fn query_udp(server: SocketAddr, request: &Message) -> io::Result<Message> {
+    let unspecified: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { [0_u16; 8].into() };
+    let socket = UdpSocket::bind(SocketAddr::new(unspecified, 0)).await?;
+    socket.connect(server).await?;
+    socket.send(&request.to_vec().map_err(io::Error::other)?).await?;
     let mut buffer = vec![0; 4096];
     loop {
         let len = socket.recv(&mut buffer).await?;
-        if let Some(answer) = answer_to(asked, &buffer[..len]) {
-            return Ok(answer);
+        if let Some(response) = matching_response(request, &buffer[..len]) {
+            return Ok(response);
         }
     }
 }
 
-async fn ask_stream(at: SocketAddr, asked: &Message) -> io::Result<Message> {
-    let mut stream = TcpStream::connect(at).await?;
-    write_framed(&mut stream, &asked.to_vec().map_err(io::Error::other)?).await?;
+async fn query_tcp(server: SocketAddr, request: &Message) -> io::Result<Message> {
+    let mut stream = TcpStream::connect(server).await?;
+    write_framed(&mut stream, &request.to_vec().map_err(io::Error::other)?).await?;
     let raw = read_framed(&mut stream).await?;
-    answer_to(asked, &raw).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    matching_response(request, &raw).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }

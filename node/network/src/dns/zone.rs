@@ -1,7 +1,7 @@
-//! What the cluster's names mean: services, endpoints, pods, and back from addresses.
+//! The cluster DNS zone: records for Services, endpoints and pods, and reverse lookups.
 //!
-//! Pure. Schema: kubernetes/dns specification 1.1.0, as CoreDNS's kubernetes plugin serves it. A name that exists
-//! without the asked type is "no data", never "no such name": resolvers would stop looking for its other types.
+//! No IO. Implements the kubernetes/dns specification 1.1.0 as CoreDNS's kubernetes plugin does. A name that exists
+//! without the requested type returns NODATA, never NXDOMAIN, which would stop resolvers from querying its other types.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,285 +9,322 @@ use std::net::IpAddr;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
+use crate::cache::{EndpointInfo, NetworkCache, ObjectName, ServiceInfo};
 use crate::cidr::Cidr;
 use crate::ipam::Protocol;
-use crate::view::{Endpoint, ObjectName, Service, View};
 
-/// Where the cluster's nameserver stands in the network of services, as in other distributions.
+/// Index of the cluster DNS address in the Service CIDR, as in other distributions.
 pub const DNS_INDEX: u32 = 10;
-/// As CoreDNS's default: short, because endpoints come and go.
+/// CoreDNS's default TTL. It is short because endpoints change often.
 const TTL_SECONDS: u32 = 5;
-/// External names that lead to one another, in one answer.
-const ALIASES_MAX: usize = 8;
+/// Maximum length of a CNAME chain of ExternalName Services.
+const CNAME_CHAIN_MAX: usize = 8;
 
-/// The cluster's domain.
+/// The DNS zone of the cluster domain.
 #[derive(Debug, Clone)]
-pub struct Zone {
+pub struct DnsZone {
     domain: Name,
-    /// Lower case, from the front.
+    /// The domain's labels in lower case, leftmost first.
     labels: Vec<String>,
     service_cidr: Cidr,
     service_cidr6: Option<Cidr>,
 }
 
-/// What is to be said.
+/// The result of a zone lookup.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
+pub enum ZoneLookup {
     Records {
         answers: Vec<Record>,
         additionals: Vec<Record>,
     },
     NoData,
-    NoSuchName,
-    /// Not a name of this cluster.
-    Elsewhere,
-    /// The name leads to another, which is not of this cluster: who asks wants that one's records in the same answer.
+    NxDomain,
+    /// The name is outside the cluster zone.
+    NotInZone,
+    /// The name is a CNAME to a name outside the zone. The client expects the target's records in the same response.
     Alias {
         answers: Vec<Record>,
         target: Name,
     },
 }
 
-/// An endpoint's own name under its service, and where it is.
-struct Member<'a> {
+/// An endpoint with its DNS label under its Service.
+struct LabeledEndpoint<'a> {
     label: String,
-    endpoint: &'a Endpoint,
+    endpoint: &'a EndpointInfo,
 }
 
-impl Zone {
-    /// `Err` says what is wrong with the domain.
+impl DnsZone {
+    /// Fails if `domain` is not a valid DNS name or is the root.
     pub fn new(domain: &str, service_cidr: Cidr) -> Result<Self, String> {
         let mut domain = Name::from_ascii(domain).map_err(|it| it.to_string())?.to_lowercase();
         domain.set_fqdn(true);
         let labels = labels_of(&domain);
         if labels.is_empty() {
-            return Err("the cluster's domain may not be the root".to_owned());
+            return Err("the cluster domain must not be the DNS root".to_owned());
         }
         Ok(Self { domain, labels, service_cidr, service_cidr6: None })
     }
 
-    /// The same where services have this network of IPv6 as well, if any.
+    /// Sets the IPv6 Service CIDR, if there is one.
     pub fn with_ipv6(self, service_cidr6: Option<Cidr>) -> Self {
         Self { service_cidr6, ..self }
     }
 
-    /// Follows external names through the zone: stub resolvers do not ask again (RFC 1034, 4.3.2, step 3a).
-    pub fn answer(&self, view: &View, name: &Name, kind: RecordType) -> Answer {
-        let (mut aliases, mut at) = (Vec::new(), name.clone());
-        while aliases.len() < ALIASES_MAX {
-            match self.answer_once(view, &at, kind) {
-                Answer::Alias { answers, target } => {
+    /// Looks up a name and follows CNAMEs within the zone, because stub resolvers do not (RFC 1034, 4.3.2, step 3a).
+    pub fn lookup(&self, cache: &NetworkCache, name: &Name, record_type: RecordType) -> ZoneLookup {
+        let (mut aliases, mut current) = (Vec::new(), name.clone());
+        while aliases.len() < CNAME_CHAIN_MAX {
+            match self.lookup_once(cache, &current, record_type) {
+                ZoneLookup::Alias { answers, target } => {
                     aliases.extend(answers);
-                    if matches!(kind, RecordType::CNAME | RecordType::ANY) {
+                    if matches!(record_type, RecordType::CNAME | RecordType::ANY) {
                         break;
                     }
-                    at = target;
+                    current = target;
                 }
-                only if aliases.is_empty() => return only,
-                Answer::Records { answers, additionals } => {
-                    return Answer::Records { answers: [aliases, answers].concat(), additionals };
+                result if aliases.is_empty() => return result,
+                ZoneLookup::Records { answers, additionals } => {
+                    return ZoneLookup::Records {
+                        answers: [aliases, answers].concat(),
+                        additionals,
+                    };
                 }
-                Answer::Elsewhere => return Answer::Alias { answers: aliases, target: at },
-                Answer::NoData | Answer::NoSuchName => break,
+                ZoneLookup::NotInZone => {
+                    return ZoneLookup::Alias { answers: aliases, target: current };
+                }
+                ZoneLookup::NoData | ZoneLookup::NxDomain => break,
             }
         }
         records(aliases)
     }
 
-    fn answer_once(&self, view: &View, name: &Name, kind: RecordType) -> Answer {
+    fn lookup_once(
+        &self,
+        cache: &NetworkCache,
+        name: &Name,
+        record_type: RecordType,
+    ) -> ZoneLookup {
         let labels = labels_of(name);
-        if let Some(inner) = labels.strip_suffix(self.labels.as_slice()) {
-            let inner: Vec<&str> = inner.iter().map(String::as_str).collect();
-            return self.inside(view, name, (&inner, kind));
+        if let Some(relative_labels) = labels.strip_suffix(self.labels.as_slice()) {
+            let relative_labels: Vec<&str> = relative_labels.iter().map(String::as_str).collect();
+            return self.lookup_in_zone(cache, name, (&relative_labels, record_type));
         }
-        match address_of(&labels) {
-            Some(address) => self.reverse(view, name, (address, kind)),
-            None => Answer::Elsewhere,
+        match parse_reverse_name(&labels) {
+            Some(address) => self.lookup_reverse(cache, name, (address, record_type)),
+            None => ZoneLookup::NotInZone,
         }
     }
 
-    /// Says who is the authority, with how long "no" may be remembered.
-    pub fn authority(&self) -> Record {
-        let at = |label: &str| self.name(&[label]);
-        let (server, contact) = (self.name(&["ns", "dns"]), at("hostmaster"));
-        let seconds = i32::try_from(TTL_SECONDS).expect("a small literal");
+    /// Returns the zone's SOA record, which also sets the negative caching TTL.
+    pub fn soa_record(&self) -> Record {
+        let in_zone = |label: &str| self.name_in_zone(&[label]);
+        let (server, contact) = (self.name_in_zone(&["ns", "dns"]), in_zone("hostmaster"));
+        let seconds = i32::try_from(TTL_SECONDS).expect("the TTL fits in an i32");
         let soa = SOA::new(server, contact, 1, 7200, 1800, 86400, seconds.unsigned_abs());
         Record::from_rdata(self.domain.clone(), TTL_SECONDS, RData::SOA(soa))
     }
 
-    fn inside(&self, view: &View, name: &Name, (inner, kind): (&[&str], RecordType)) -> Answer {
-        match inner {
-            [] if kind == RecordType::SOA => records(vec![self.authority()]),
-            [] if kind == RecordType::NS => {
-                let server = RData::NS(NS(self.name(&["ns", "dns"])));
+    fn lookup_in_zone(
+        &self,
+        cache: &NetworkCache,
+        name: &Name,
+        (relative_labels, record_type): (&[&str], RecordType),
+    ) -> ZoneLookup {
+        match relative_labels {
+            [] if record_type == RecordType::SOA => records(vec![self.soa_record()]),
+            [] if record_type == RecordType::NS => {
+                let server = RData::NS(NS(self.name_in_zone(&["ns", "dns"])));
                 records(vec![Record::from_rdata(name.clone(), TTL_SECONDS, server)])
             }
-            [] | ["svc"] | ["pod"] | ["dns"] => Answer::NoData,
-            ["ns", "dns"] => addresses(name, kind, self.service_cidr.address_at(DNS_INDEX)),
-            ["dns-version"] if kind == RecordType::TXT => {
+            [] | ["svc"] | ["pod"] | ["dns"] => ZoneLookup::NoData,
+            ["ns", "dns"] => addresses(name, record_type, self.service_cidr.address_at(DNS_INDEX)),
+            ["dns-version"] if record_type == RecordType::TXT => {
                 let text = TXT::new(vec!["1.1.0".to_owned()]);
                 records(vec![Record::from_rdata(name.clone(), TTL_SECONDS, RData::TXT(text))])
             }
-            ["dns-version"] => Answer::NoData,
+            ["dns-version"] => ZoneLookup::NoData,
             [namespace, "svc"] => {
-                let known = view.services_in(namespace).next().is_some();
-                if known { Answer::NoData } else { Answer::NoSuchName }
+                let has_services = cache.services_in(namespace).next().is_some();
+                if has_services { ZoneLookup::NoData } else { ZoneLookup::NxDomain }
             }
             [pod, _, "pod"] => {
-                match dashed(pod).filter(|it| it.is_ipv4() || self.service_cidr6.is_some()) {
-                    Some(address) => addresses(name, kind, [address]),
-                    None => Answer::NoSuchName,
+                match parse_dashed_address(pod)
+                    .filter(|it| it.is_ipv4() || self.service_cidr6.is_some())
+                {
+                    Some(address) => addresses(name, record_type, [address]),
+                    None => ZoneLookup::NxDomain,
                 }
             }
-            [front @ .., service, namespace, "svc"] => {
-                let at = ((*namespace).to_owned(), (*service).to_owned());
-                match view.service(&at.0, &at.1) {
-                    Some(found) => self.service(view, name, (front, kind), (&at, found)),
-                    None => Answer::NoSuchName,
+            [prefix @ .., service, namespace, "svc"] => {
+                let key = ((*namespace).to_owned(), (*service).to_owned());
+                match cache.service(&key.0, &key.1) {
+                    Some(service_info) => self.lookup_service(
+                        cache,
+                        name,
+                        (prefix, record_type),
+                        (&key, service_info),
+                    ),
+                    None => ZoneLookup::NxDomain,
                 }
             }
-            _ => Answer::NoSuchName,
+            _ => ZoneLookup::NxDomain,
         }
     }
 
-    fn service(
+    fn lookup_service(
         &self,
-        view: &View,
+        cache: &NetworkCache,
         name: &Name,
-        (front, kind): (&[&str], RecordType),
-        (at, service): (&ObjectName, &Service),
-    ) -> Answer {
+        (prefix, record_type): (&[&str], RecordType),
+        (key, service): (&ObjectName, &ServiceInfo),
+    ) -> ZoneLookup {
         if let Some(target) = &service.external_name {
-            // An address is no name: a CNAME to it leads nowhere.
+            // An IP address is not a valid CNAME target.
             let is_name = !target.is_empty() && target.parse::<IpAddr>().is_err();
-            return match (front, Name::from_ascii(target)) {
+            return match (prefix, Name::from_ascii(target)) {
                 ([], Ok(mut target)) if is_name => {
                     target.set_fqdn(true);
                     let alias = RData::CNAME(CNAME(target.clone()));
                     let answers = vec![Record::from_rdata(name.clone(), TTL_SECONDS, alias)];
-                    Answer::Alias { answers, target }
+                    ZoneLookup::Alias { answers, target }
                 }
-                _ => Answer::NoSuchName,
+                _ => ZoneLookup::NxDomain,
             };
         }
-        let members = || members(view, at, service);
-        match (front, service.cluster_ips.first()) {
-            // Beyond the specification, but how members of StatefulSets find each other.
-            ([], _) if kind == RecordType::SRV => {
-                match self.ports(view, name, (&|_: &str, _: Protocol| true, kind), (at, service)) {
-                    Answer::NoSuchName if !service.is_headless() || !members().is_empty() => {
-                        Answer::NoData
+        let service_endpoints = || labeled_endpoints(cache, key, service);
+        match (prefix, service.cluster_ips.first()) {
+            // SRV records for the plain Service name are not in the specification, but StatefulSet pods use them to
+            // discover each other.
+            ([], _) if record_type == RecordType::SRV => {
+                match self.srv_records(
+                    cache,
+                    name,
+                    (&|_: &str, _: Protocol| true, record_type),
+                    (key, service),
+                ) {
+                    ZoneLookup::NxDomain
+                        if !service.is_headless() || !service_endpoints().is_empty() =>
+                    {
+                        ZoneLookup::NoData
                     }
-                    answer => answer,
+                    result => result,
                 }
             }
-            ([], Some(_)) => addresses(name, kind, service.cluster_ips.iter().copied()),
+            ([], Some(_)) => addresses(name, record_type, service.cluster_ips.iter().copied()),
             ([], None) => {
-                let all = members();
-                if all.is_empty() {
-                    return Answer::NoSuchName; // As CoreDNS: a headless service is its endpoints.
+                let endpoints = service_endpoints();
+                if endpoints.is_empty() {
+                    return ZoneLookup::NxDomain; // As in CoreDNS, a headless Service without endpoints returns NXDOMAIN.
                 }
-                addresses(name, kind, all.iter().map(|it| it.endpoint.address))
+                addresses(name, record_type, endpoints.iter().map(|it| it.endpoint.address))
             }
             ([port, protocol], _) if port.starts_with('_') && protocol.starts_with('_') => {
-                let fits = |of: &str, it: Protocol| {
-                    !of.is_empty() && of == &port[1..] && it.name() == &protocol[1..]
+                let matches_port = |port_name: &str, it: Protocol| {
+                    !port_name.is_empty() && port_name == &port[1..] && it.name() == &protocol[1..]
                 };
-                self.ports(view, name, (&fits, kind), (at, service))
+                self.srv_records(cache, name, (&matches_port, record_type), (key, service))
             }
             ([label], _) => {
-                let all = members();
-                let found = all.iter().filter(|it| it.label == *label);
-                let found: Vec<IpAddr> = found.map(|it| it.endpoint.address).collect();
-                if found.is_empty() {
-                    return Answer::NoSuchName;
+                let endpoints = service_endpoints();
+                let matching = endpoints.iter().filter(|it| it.label == *label);
+                let matching: Vec<IpAddr> = matching.map(|it| it.endpoint.address).collect();
+                if matching.is_empty() {
+                    return ZoneLookup::NxDomain;
                 }
-                addresses(name, kind, found)
+                addresses(name, record_type, matching)
             }
-            _ => Answer::NoSuchName,
+            _ => ZoneLookup::NxDomain,
         }
     }
 
-    /// Where the ports are whose name and protocol fit, and on which number.
-    fn ports(
+    /// Returns SRV records for the ports whose name and protocol match.
+    fn srv_records(
         &self,
-        view: &View,
+        cache: &NetworkCache,
         name: &Name,
-        (fits, kind): (&impl Fn(&str, Protocol) -> bool, RecordType),
-        (at, service): (&ObjectName, &Service),
-    ) -> Answer {
-        // The target's label under the service (empty for itself), its address, its port.
+        (matches_port, record_type): (&impl Fn(&str, Protocol) -> bool, RecordType),
+        (key, service): (&ObjectName, &ServiceInfo),
+    ) -> ZoneLookup {
+        // Each target is its label under the Service (empty for the Service itself), its address and its port.
         let mut targets: BTreeSet<(String, IpAddr, u16)> = BTreeSet::new();
         for &address in &service.cluster_ips {
-            let ports = service.ports.iter().filter(|it| fits(&it.name, it.protocol));
+            let ports = service.ports.iter().filter(|it| matches_port(&it.name, it.protocol));
             targets.extend(ports.map(|it| (String::new(), address, it.port)));
         }
         if service.cluster_ips.is_empty() {
-            for slice in view.slices_of(at) {
-                for port in slice.ports.iter().filter(|it| fits(&it.name, it.protocol)) {
-                    let served = slice.endpoints.iter().filter(|it| is_served(it, service));
-                    targets.extend(served.map(|it| (label_of(it), it.address, port.port)));
+            for slice in cache.slices_of(key) {
+                for port in slice.ports.iter().filter(|it| matches_port(&it.name, it.protocol)) {
+                    let published = slice.endpoints.iter().filter(|it| is_published(it, service));
+                    targets.extend(published.map(|it| (label_of(it), it.address, port.port)));
                 }
             }
         }
         if targets.is_empty() {
-            return Answer::NoSuchName;
+            return ZoneLookup::NxDomain;
         }
-        if kind != RecordType::SRV && kind != RecordType::ANY {
-            return Answer::NoData;
+        if record_type != RecordType::SRV && record_type != RecordType::ANY {
+            return ZoneLookup::NoData;
         }
         // A name may have several addresses, and several ports.
         let ports: BTreeSet<_> = targets.iter().map(|(label, _, port)| (label, *port)).collect();
-        let places: BTreeSet<_> =
+        let hosts: BTreeSet<_> =
             targets.iter().map(|(label, address, _)| (label, *address)).collect();
         let target = |label: &str| {
-            let under = [label, at.1.as_str(), at.0.as_str(), "svc"];
-            self.name(&under[usize::from(label.is_empty())..])
+            let labels = [label, key.1.as_str(), key.0.as_str(), "svc"];
+            self.name_in_zone(&labels[usize::from(label.is_empty())..])
         };
         let weight = (100 / u16::try_from(ports.len()).unwrap_or(u16::MAX)).max(1);
         let answers = ports.iter().map(|(label, port)| {
             let srv = RData::SRV(SRV::new(0, weight, *port, target(label)));
             Record::from_rdata(name.clone(), TTL_SECONDS, srv)
         });
-        let additionals = places.iter().map(|(label, it)| address_record(target(label), *it));
-        Answer::Records { answers: answers.collect(), additionals: additionals.collect() }
+        let additionals = hosts.iter().map(|(label, it)| address_record(target(label), *it));
+        ZoneLookup::Records { answers: answers.collect(), additionals: additionals.collect() }
     }
 
-    fn reverse(&self, view: &View, name: &Name, (address, kind): (IpAddr, RecordType)) -> Answer {
-        let under = |at: &ObjectName, label: Option<String>| {
-            let tail = [at.1.clone(), at.0.clone(), "svc".to_owned()];
+    fn lookup_reverse(
+        &self,
+        cache: &NetworkCache,
+        name: &Name,
+        (address, record_type): (IpAddr, RecordType),
+    ) -> ZoneLookup {
+        let name_labels = |key: &ObjectName, label: Option<String>| {
+            let tail = [key.1.clone(), key.0.clone(), "svc".to_owned()];
             label.into_iter().chain(tail).collect::<Vec<_>>()
         };
         let mut names: BTreeSet<Vec<String>> = BTreeSet::new();
-        for (at, service) in view.services_with(address) {
+        for (key, service) in cache.services_with_address(address) {
             if service.cluster_ips.contains(&address) {
-                names.insert(under(at, None));
+                names.insert(name_labels(key, None));
             }
-            let endpoints = view.slices_of(at).flat_map(|it| &it.endpoints);
-            let served = endpoints.filter(|it| it.address == address && is_served(it, service));
-            names.extend(served.map(|it| under(at, Some(label_of(it)))));
+            let endpoints = cache.slices_of(key).flat_map(|it| &it.endpoints);
+            let published =
+                endpoints.filter(|it| it.address == address && is_published(it, service));
+            names.extend(published.map(|it| name_labels(key, Some(label_of(it)))));
         }
         if names.is_empty() {
-            let ours = self.service_cidr.contains(address)
+            let is_service_address = self.service_cidr.contains(address)
                 || self.service_cidr6.is_some_and(|it| it.contains(address));
-            return if ours { Answer::NoSuchName } else { Answer::Elsewhere };
+            return if is_service_address { ZoneLookup::NxDomain } else { ZoneLookup::NotInZone };
         }
-        if kind != RecordType::PTR && kind != RecordType::ANY {
-            return Answer::NoData;
+        if record_type != RecordType::PTR && record_type != RecordType::ANY {
+            return ZoneLookup::NoData;
         }
         let pointer = |labels: &Vec<String>| {
             let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-            let target = RData::PTR(PTR(self.name(&labels)));
+            let target = RData::PTR(PTR(self.name_in_zone(&labels)));
             Record::from_rdata(name.clone(), TTL_SECONDS, target)
         };
         records(names.iter().map(pointer).collect())
     }
 
-    /// A name in the zone. Labels come from object names, which are valid in DNS; what is too long is cut off.
-    fn name(&self, labels: &[&str]) -> Name {
-        let local = Name::from_labels(labels.iter().map(|it| it.as_bytes()));
-        let whole = local.and_then(|it| it.append_domain(&self.domain));
-        whole.unwrap_or_else(|_| self.domain.clone())
+    /// Builds a name in the zone. Labels come from object names and so are valid. If the name is too long, returns the
+    /// domain itself.
+    fn name_in_zone(&self, labels: &[&str]) -> Name {
+        let relative = Name::from_labels(labels.iter().map(|it| it.as_bytes()));
+        let full = relative.and_then(|it| it.append_domain(&self.domain));
+        full.unwrap_or_else(|_| self.domain.clone())
     }
 }
 
@@ -295,18 +332,22 @@ fn labels_of(name: &Name) -> Vec<String> {
     name.iter().map(|it| String::from_utf8_lossy(it).to_ascii_lowercase()).collect()
 }
 
-fn records(answers: Vec<Record>) -> Answer {
-    Answer::Records { answers, additionals: Vec::new() }
+fn records(answers: Vec<Record>) -> ZoneLookup {
+    ZoneLookup::Records { answers, additionals: Vec::new() }
 }
 
-fn addresses(name: &Name, kind: RecordType, addresses: impl IntoIterator<Item = IpAddr>) -> Answer {
-    let is_asked = |it: &IpAddr| {
-        kind == RecordType::ANY
-            || kind == if it.is_ipv4() { RecordType::A } else { RecordType::AAAA }
+fn addresses(
+    name: &Name,
+    record_type: RecordType,
+    addresses: impl IntoIterator<Item = IpAddr>,
+) -> ZoneLookup {
+    let matches_type = |it: &IpAddr| {
+        record_type == RecordType::ANY
+            || record_type == if it.is_ipv4() { RecordType::A } else { RecordType::AAAA }
     };
-    let unique: BTreeSet<IpAddr> = addresses.into_iter().filter(is_asked).collect();
+    let unique: BTreeSet<IpAddr> = addresses.into_iter().filter(matches_type).collect();
     if unique.is_empty() {
-        return Answer::NoData;
+        return ZoneLookup::NoData;
     }
     records(unique.into_iter().map(|it| address_record(name.clone(), it)).collect())
 }
@@ -319,32 +360,36 @@ fn address_record(name: Name, address: IpAddr) -> Record {
     Record::from_rdata(name, TTL_SECONDS, data)
 }
 
-fn is_served(endpoint: &Endpoint, service: &Service) -> bool {
+fn is_published(endpoint: &EndpointInfo, service: &ServiceInfo) -> bool {
     endpoint.ready || service.publish_not_ready
 }
 
-fn members<'a>(view: &'a View, at: &'a ObjectName, service: &Service) -> Vec<Member<'a>> {
-    let endpoints = view.slices_of(at).flat_map(|it| &it.endpoints);
-    let served = endpoints.filter(|it| is_served(it, service));
-    served.map(|endpoint| Member { label: label_of(endpoint), endpoint }).collect()
+fn labeled_endpoints<'a>(
+    cache: &'a NetworkCache,
+    key: &'a ObjectName,
+    service: &ServiceInfo,
+) -> Vec<LabeledEndpoint<'a>> {
+    let endpoints = cache.slices_of(key).flat_map(|it| &it.endpoints);
+    let published = endpoints.filter(|it| is_published(it, service));
+    published.map(|endpoint| LabeledEndpoint { label: label_of(endpoint), endpoint }).collect()
 }
 
 /// An endpoint's hostname, or its address with dashes.
-fn label_of(endpoint: &Endpoint) -> String {
+fn label_of(endpoint: &EndpointInfo) -> String {
     let dashed = || {
         let label = endpoint.address.to_string().replace(['.', ':'], "-");
-        if label.ends_with('-') { label + "0" } else { label } // No label ends with a dash.
+        if label.ends_with('-') { label + "0" } else { label } // A label must not end with a dash.
     };
     endpoint.hostname.clone().unwrap_or_else(dashed)
 }
 
-/// `10-244-0-2` or `fd00-244--2`.
-fn dashed(label: &str) -> Option<IpAddr> {
+/// Parses a dashed address such as `10-244-0-2` or `fd00-244--2`.
+fn parse_dashed_address(label: &str) -> Option<IpAddr> {
     [".", ":"].into_iter().find_map(|it| label.replace('-', it).parse().ok())
 }
 
-/// `7.0.96.10.in-addr.arpa`, or all 32 hexadecimal digits and `ip6.arpa` (RFC 3596, 2.5).
-fn address_of(labels: &[String]) -> Option<IpAddr> {
+/// Parses a reverse name: `7.0.96.10.in-addr.arpa`, or 32 hex digits and `ip6.arpa` (RFC 3596, 2.5).
+fn parse_reverse_name(labels: &[String]) -> Option<IpAddr> {
     let forward: Vec<&str> = labels.iter().rev().map(String::as_str).collect();
     match forward.as_slice() {
         ["arpa", "in-addr", digits @ ..] => digits.join(".").parse().ok().map(IpAddr::V4),

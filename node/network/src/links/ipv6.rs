@@ -1,136 +1,133 @@
-//! What IPv6 needs of links beyond addresses and routes: leave to forward, and no way between pods but through the host.
+//! IPv6 link settings: enables forwarding, and forces all traffic between pods through the host.
 //!
-//! Policies stand where the host forwards. By link-local addresses and multicast pods of one bridge would reach each other
-//! past them, so pods have none of the first, and the bridge passes none of theirs on. Without a link-local address the
-//! kernel cannot ask whether a neighbour is still there; so the gateway's hardware address is written, not asked for.
+//! NetworkPolicies are enforced where the host forwards. Pods on one bridge could bypass them with link-local addresses
+//! or multicast, so pods get no link-local address and the bridge does not flood their multicast. Without a link-local
+//! address the kernel cannot probe neighbors, so the gateway's MAC is a static neighbor entry.
 
 use std::fs;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
-use netlink_packet_route::link::{
-    InfoBridgePort, InfoPortData, InfoPortKind, LinkAttribute, LinkInfo,
-};
-use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage, NeighbourState};
-use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::LinkBridgePort;
 
-use super::route::{Route, Way, link};
-use super::{LinkError, POD_LINK, set};
+use super::route_socket::{KernelRoute, RouteSocket};
+use super::{LinkError, POD_INTERFACE, set_sysctl};
 use crate::cidr::Cidr;
-use crate::names::Names;
+use crate::names::NetworkNames;
 
-/// By which the bridge asks for pods. The one that the kernel makes serves only a second after the first pod came.
+/// The bridge's source address for neighbor discovery. The address that the kernel generates is usable only a second
+/// after the first pod is attached.
 const BRIDGE_LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
-/// Behind `set_up_bridge`: the bridge has `gateway` in `pod_cidr` and leads to services, and the host forwards.
+/// Call after `links::set_up_bridge`. Assigns `gateway` in `pod_cidr` to the bridge, routes the Service CIDR to it and
+/// enables forwarding.
 pub fn set_up_bridge(
-    names: &Names,
+    names: &NetworkNames,
     gateway: IpAddr,
     pod_cidr: Cidr,
     service_cidr: Cidr,
 ) -> Result<(), LinkError> {
-    let (mut route, index) = open_bridge(names, &[pod_cidr, service_cidr])?;
-    route.add_address(index, BRIDGE_LINK_LOCAL, 64)?;
-    route.add_address(index, gateway, pod_cidr.prefix_len())?;
-    route.add_route(index, &Way::new(service_cidr, None, Some(gateway)))?;
-    forward(names, &mut route)
+    let (mut netlink, index) = enable_on_bridge(names, &[pod_cidr, service_cidr])?;
+    netlink.add_address(index, BRIDGE_LINK_LOCAL, 64)?;
+    netlink.add_address(index, gateway, pod_cidr.prefix_len())?;
+    netlink.add_route(index, &KernelRoute::new(service_cidr, None, Some(gateway)))?;
+    enable_forwarding(names, &mut netlink)
 }
 
-/// The same behind `set_up_services`, where plugins connect pods.
-pub fn set_up_services(names: &Names, service_cidr: Cidr) -> Result<(), LinkError> {
-    let (mut route, index) = open_bridge(names, &[service_cidr])?;
-    route.add_route(index, &Way::new(service_cidr, None, None))?;
-    // As `filter_bridges`, which says when the kernel has no such setting.
-    let filter = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
-    if Path::new(filter).exists() {
-        set(filter, "1")?;
+/// Like `set_up_bridge`, but for CNI mode. Call after `links::set_up_bridge_for_cni`.
+pub fn set_up_bridge_for_cni(names: &NetworkNames, service_cidr: Cidr) -> Result<(), LinkError> {
+    let (mut netlink, index) = enable_on_bridge(names, &[service_cidr])?;
+    netlink.add_route(index, &KernelRoute::new(service_cidr, None, None))?;
+    // The IPv6 counterpart of `enable_bridge_netfilter`. A missing sysctl is ignored here, because that function
+    // already reports it.
+    let bridge_netfilter = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
+    if Path::new(bridge_netfilter).exists() {
+        set_sysctl(bridge_netfilter, "1")?;
     }
-    forward(names, &mut route)
+    enable_forwarding(names, &mut netlink)
 }
 
-fn open_bridge(names: &Names, networks: &[Cidr]) -> Result<(Route, u32), LinkError> {
-    // What the host sends to itself passes loopback, so without that it has no IPv6.
-    if !is("lo", "disable_ipv6", "0") {
-        return Err(LinkError::NoIpv6);
+fn enable_on_bridge(
+    names: &NetworkNames,
+    networks: &[Cidr],
+) -> Result<(RouteSocket, u32), LinkError> {
+    // Local traffic passes through loopback, so IPv6 is unusable if it is disabled there.
+    if !sysctl_equals("lo", "disable_ipv6", "0") {
+        return Err(LinkError::Ipv6Disabled);
     }
-    let mut route = Route::open()?;
-    route.refuse_overlaps(names, networks)?;
-    set(&setting(&names.bridge, "accept_ra"), "0")?; // No pod is the host's router.
-    set(&setting(&names.bridge, "disable_ipv6"), "0")?;
-    let index = route.need(&names.bridge)?;
-    Ok((route, index))
+    let mut netlink = RouteSocket::open()?;
+    netlink.check_overlaps(names, networks)?;
+    set_sysctl(&sysctl_path(&names.bridge, "accept_ra"), "0")?; // A pod must never become the host's router.
+    set_sysctl(&sysctl_path(&names.bridge, "disable_ipv6"), "0")?;
+    let index = netlink.require_index(&names.bridge)?;
+    Ok((netlink, index))
 }
 
-/// A link that forwards drops the routes that routers advertised and hears of no others, unless its `accept_ra` is 2
-/// (the kernel's ip-sysctl.rst). So those that listen now get that first.
-fn forward(names: &Names, route: &mut Route) -> Result<(), LinkError> {
-    if is("all", "forwarding", "1") {
+/// Enables IPv6 forwarding. A forwarding interface drops advertised routes and ignores router advertisements unless
+/// `accept_ra` is 2 (see the kernel's ip-sysctl.rst), so `accept_ra` is first set to 2 on interfaces that currently
+/// accept advertisements.
+fn enable_forwarding(names: &NetworkNames, netlink: &mut RouteSocket) -> Result<(), LinkError> {
+    if sysctl_equals("all", "forwarding", "1") {
         return Ok(());
     }
-    for link in route.links()?.iter().filter(|it| it.name != "lo" && !names.owns_link(&it.name)) {
-        if is(&link.name, "accept_ra", "1") && is(&link.name, "forwarding", "0") {
-            set(&setting(&link.name, "accept_ra"), "2")?;
+    for link in netlink.links()?.iter().filter(|it| it.name != "lo" && !names.owns_link(&it.name)) {
+        if sysctl_equals(&link.name, "accept_ra", "1")
+            && sysctl_equals(&link.name, "forwarding", "0")
+        {
+            set_sysctl(&sysctl_path(&link.name, "accept_ra"), "2")?;
         }
     }
-    set(&setting("all", "forwarding"), "1")
+    set_sysctl(&sysctl_path("all", "forwarding"), "1")
 }
 
-/// Inside the pod's namespace, while its link is down.
-pub(super) fn open_pod() -> Result<(), LinkError> {
+/// Enables IPv6 on the pod's interface. Runs inside the pod's namespace while the interface is down.
+pub(super) fn enable_in_pod() -> Result<(), LinkError> {
     const NO_LINK_LOCAL: &str = "1"; // IN6_ADDR_GEN_MODE_NONE
-    let all = [
+    let settings = [
         ("accept_ra", "0"),
         ("accept_redirects", "0"),
         ("addr_gen_mode", NO_LINK_LOCAL),
         ("disable_ipv6", "0"),
     ];
-    all.into_iter().try_for_each(|(name, value)| set(&setting(POD_LINK, name), value))
+    settings
+        .into_iter()
+        .try_for_each(|(name, value)| set_sysctl(&sysctl_path(POD_INTERFACE, name), value))
 }
 
-/// As `open_pod`, for a pod of IPv4 alone. A kernel may have no IPv6.
-pub(super) fn close_pod() -> Result<(), LinkError> {
-    let path = setting(POD_LINK, "disable_ipv6");
-    if Path::new(&path).exists() { set(&path, "1") } else { Ok(()) }
+/// Disables IPv6 on the interface of an IPv4-only pod, if the kernel has IPv6.
+pub(super) fn disable_in_pod() -> Result<(), LinkError> {
+    let path = sysctl_path(POD_INTERFACE, "disable_ipv6");
+    if Path::new(&path).exists() { set_sysctl(&path, "1") } else { Ok(()) }
 }
 
-fn setting(link: &str, name: &str) -> String {
+fn sysctl_path(link: &str, name: &str) -> String {
     format!("/proc/sys/net/ipv6/conf/{link}/{name}")
 }
 
-fn is(link: &str, name: &str, value: &str) -> bool {
-    fs::read_to_string(setting(link, name)).is_ok_and(|it| it.trim() == value)
+fn sysctl_equals(link: &str, name: &str, value: &str) -> bool {
+    fs::read_to_string(sysctl_path(link, name)).is_ok_and(|it| it.trim() == value)
 }
 
-impl Route {
-    /// The port gets no multicast of other ports; the bridge's own, by which it finds the pod, still comes.
-    pub(super) fn keep_multicast_from(&mut self, index: u32, name: &str) -> Result<(), LinkError> {
-        let port = InfoPortData::BridgePort(vec![InfoBridgePort::MulticastFlood(false)]);
-        let mut message = link(vec![LinkAttribute::LinkInfo(vec![
-            LinkInfo::PortKind(InfoPortKind::Bridge),
-            LinkInfo::PortData(port),
-        ])]);
-        message.header.index = index;
-        let what = format!("keeping other pods' multicast from {name}");
-        self.ask(RouteNetlinkMessage::NewLink(message), 0, what).map(drop)
+impl RouteSocket {
+    /// Stops flooding multicast from other ports to this one. The bridge's own neighbor solicitations still arrive.
+    pub(super) fn disable_multicast_flood(
+        &mut self,
+        index: u32,
+        name: &str,
+    ) -> Result<(), LinkError> {
+        let change = LinkBridgePort::new(index).mcast_flood(false).build();
+        self.change_link(change, format!("disable multicast flooding on {name}"))
     }
 
-    pub(super) fn pin_neighbour(
+    /// Adds a permanent neighbor entry.
+    pub(super) fn add_static_neighbor(
         &mut self,
         index: u32,
         address: IpAddr,
-        hardware: &[u8],
+        mac: &[u8],
     ) -> Result<(), LinkError> {
-        let mut message = NeighbourMessage::default();
-        message.header.family = AddressFamily::Inet6;
-        message.header.ifindex = index;
-        message.header.state = NeighbourState::Permanent;
-        message.attributes = vec![
-            NeighbourAttribute::Destination(address.into()),
-            NeighbourAttribute::LinkLayerAddress(hardware.to_vec()),
-        ];
-        let what = format!("saying where the gateway {address} is");
-        self.ask(RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE | NLM_F_REPLACE, what)
-            .map(drop)
+        let request =
+            self.handle.neighbours().add(index, address).link_layer_address(mac).replace();
+        self.execute(request.execute(), format!("add a neighbor entry for gateway {address}"))
     }
 }

@@ -1,65 +1,66 @@
-//! The ways to pods elsewhere, in the kernel: routes through neighbours, and one VXLAN device with its far ends; or,
-//! where they are encrypted, routes into one TUN device.
+//! Programs the kernel routes to pods on other nodes: direct routes through neighbors and one VXLAN device, or, with
+//! encryption, routes into one TUN device.
 //!
-//! Level-triggered: `hold` looks at what is there and changes what differs, so it mends what a link that went down
-//! took along, and what an earlier run left. Routes through neighbours carry kactor's protocol number and the
-//! instance's metric; everything of the tunnel hangs on its device. Far ends are written, never learned or asked
-//! for: no packet of a stranger changes them.
+//! Level-triggered: `sync` compares the kernel's state with the desired state, which repairs routes lost when a link
+//! went down and cleans up after an earlier run. Routes carry kactor's protocol number and this node's metric. All
+//! VXLAN state is attached to its device. VXLAN neighbor entries are static and never learned, so no incoming packet
+//! can change them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use netlink_packet_route::link::{InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkInfo};
+use rtnetlink::LinkVxlan;
 
-use super::far_end::FarEnd;
-use super::route::{Link, Mark, Route, Way, link};
-use super::{LinkError, set, tun};
-use crate::cidr::{Cidr, Family, ipv4};
-use crate::names::Names;
-use crate::ways::{HostAddress, Ways, encrypted, tunnel_hardware};
+use super::route_socket::{KernelRoute, NetworkInterface, RouteMark, RouteSocket};
+use super::vxlan_neighbor::VxlanNeighbor;
+use super::{LinkError, set_sysctl, tun};
+use crate::cidr::{Cidr, IpFamily, ipv4};
+use crate::names::NetworkNames;
+use crate::routes::{HostAddress, PodRoutes, encrypted, vxlan_mac};
 
-/// The number by which `ip route` shows that a route is kactor's; free in iproute2's rt_protos.
+/// The route protocol number that identifies kactor's routes. Unassigned in iproute2's rt_protos.
 const PROTOCOL: u8 = 107;
-/// Where other pod networks have it, so firewalls that know Kubernetes let it through.
+/// The VXLAN port that other CNI plugins use, which firewalls configured for Kubernetes already allow.
 pub const TUNNEL_PORT: u16 = 8472;
 
-/// This host's end of the tunnel.
+/// This host's tunnel endpoint.
 #[derive(Debug, Clone, Copy)]
-pub struct TunnelEnd {
+pub struct TunnelEndpoint {
     pub pod_cidr: Cidr,
     pub gateway: Ipv4Addr,
     pub gateway6: Option<IpAddr>,
-    /// 24 bits, the same on all hosts of a cluster.
-    pub network_id: u32,
+    /// The 24-bit VXLAN network identifier (VNI), the same on all hosts of a cluster.
+    pub vni: u32,
 }
 
-impl TunnelEnd {
-    fn gateway_of(&self, family: Family) -> Option<IpAddr> {
+impl TunnelEndpoint {
+    fn gateway_of(&self, family: IpFamily) -> Option<IpAddr> {
         match family {
-            Family::V4 => Some(self.gateway.into()),
-            Family::V6 => self.gateway6,
+            IpFamily::V4 => Some(self.gateway.into()),
+            IpFamily::V6 => self.gateway6,
         }
     }
 }
 
-/// This host's addresses of IPv4, but for the instance's own links and loopback's.
-pub fn host_addresses(names: &Names) -> Result<Vec<HostAddress>, LinkError> {
-    let all = addresses_on_links(&mut Route::open()?, names, Family::V4)?.into_iter();
-    let all = all.filter_map(|(link, address, prefix_len)| {
+/// Returns this host's IPv4 addresses, except those on loopback and on links that this node created.
+pub fn host_addresses(names: &NetworkNames) -> Result<Vec<HostAddress>, LinkError> {
+    let addresses = addresses_on_links(&mut RouteSocket::open()?, names, IpFamily::V4)?.into_iter();
+    let addresses = addresses.filter_map(|(link, address, prefix_len)| {
         Some(HostAddress { link: link.index, address: ipv4(address)?, prefix_len, mtu: link.mtu })
     });
-    Ok(all.collect())
+    Ok(addresses.collect())
 }
 
-/// The same of either family, each with its link and the length of its prefix.
+/// Like `host_addresses` for either family, with each address's link and prefix length.
 pub(super) fn addresses_on_links(
-    route: &mut Route,
-    names: &Names,
-    family: Family,
-) -> Result<Vec<(Link, IpAddr, u8)>, LinkError> {
-    let links: BTreeMap<u32, Link> = route.links()?.into_iter().map(|it| (it.index, it)).collect();
+    netlink: &mut RouteSocket,
+    names: &NetworkNames,
+    family: IpFamily,
+) -> Result<Vec<(NetworkInterface, IpAddr, u8)>, LinkError> {
+    let links: BTreeMap<u32, NetworkInterface> =
+        netlink.links()?.into_iter().map(|it| (it.index, it)).collect();
     let mut out = Vec::new();
-    for (index, address, prefix_len) in route.addresses_of(family)? {
+    for (index, address, prefix_len) in netlink.addresses_of(family)? {
         let Some(link) = links.get(&index) else { continue };
         if link.name != "lo" && link.is_up && !names.owns_link(&link.name) {
             out.push((link.clone(), address, prefix_len));
@@ -68,188 +69,207 @@ pub(super) fn addresses_on_links(
     Ok(out)
 }
 
-/// Makes the kernel have these ways; what it has too much goes only if `is_whole`, when all nodes are known.
+/// Installs `routes` in the kernel. This node's other routes are removed only if `prune` is set, which requires that
+/// all nodes are known.
 ///
-/// One way that the kernel refuses leaves the others alone; the first refusal is returned.
-pub fn hold(names: &Names, end: &TunnelEnd, ways: &Ways, is_whole: bool) -> Result<(), LinkError> {
-    let mut route = Route::open()?;
-    let mut refused = Vec::new();
-    let mut wanted = Vec::new();
-    if !ways.tunnelled.is_empty() {
-        let device = set_up_tunnel(&mut route, names, end, ways.tunnel_mtu)?;
-        refused.extend(hold_far_ends(&mut route, device, ways, is_whole)?);
-        let through = ways.tunnelled.iter().map(|(to, peer)| {
-            let family = to.family();
-            let way = Way::new(*to, Some(peer.hop_of(family)), end.gateway_of(family));
-            (device, Way { on_link: family == Family::V4, ..way })
+/// A route that the kernel rejects does not affect the others. The first error is returned.
+pub fn sync(
+    names: &NetworkNames,
+    endpoint: &TunnelEndpoint,
+    routes: &PodRoutes,
+    prune: bool,
+) -> Result<(), LinkError> {
+    let mut netlink = RouteSocket::open()?;
+    let mut errors = Vec::new();
+    let mut desired = Vec::new();
+    if !routes.tunneled.is_empty() {
+        let device = set_up_tunnel(&mut netlink, names, endpoint, routes.tunnel_mtu)?;
+        errors.extend(sync_vxlan_neighbors(&mut netlink, device, routes, prune)?);
+        let tunneled = routes.tunneled.iter().map(|(destination, peer)| {
+            let family = destination.family();
+            let route = KernelRoute::new(
+                *destination,
+                Some(peer.next_hop(family)),
+                endpoint.gateway_of(family),
+            );
+            (device, KernelRoute { on_link: family == IpFamily::V4, ..route })
         });
-        wanted.extend(through);
-    } else if is_whole {
-        route.remove(&names.tunnel)?;
+        desired.extend(tunneled);
+    } else if prune {
+        netlink.remove_link(&names.tunnel)?;
     }
-    wanted.extend(
-        ways.direct.iter().map(|(to, it)| (it.link, Way::new(*to, Some(it.via.into()), None))),
-    );
-    let mark = Mark { protocol: PROTOCOL, metric: names.route_metric };
-    refused.extend(hold_routes(&mut route, mark, wanted, is_whole)?);
-    refused.into_iter().next().map_or(Ok(()), Err)
+    desired.extend(routes.direct.iter().map(|(destination, it)| {
+        (it.link, KernelRoute::new(*destination, Some(it.via.into()), None))
+    }));
+    let mark = RouteMark { protocol: PROTOCOL, metric: names.route_metric };
+    errors.extend(sync_routes(&mut netlink, mark, desired, prune)?);
+    errors.into_iter().next().map_or(Ok(()), Err)
 }
 
-/// As `hold` for a host that encrypts; ways in clear go at once. Returns all networks that lead into the device.
-pub fn hold_encrypted(
-    names: &Names,
-    end: &TunnelEnd,
-    ways: &encrypted::Ways,
-    is_whole: bool,
+/// Like `sync`, for a host that encrypts pod traffic. Unencrypted routes are removed immediately. Returns all networks
+/// routed into the TUN device.
+pub fn sync_encrypted(
+    names: &NetworkNames,
+    endpoint: &TunnelEndpoint,
+    routes: &encrypted::EncryptedRoutes,
+    prune: bool,
 ) -> Result<Vec<Cidr>, LinkError> {
-    let mut route = Route::open()?;
-    let name = &names.encrypted;
-    if route.index(name)?.is_none() {
+    let mut netlink = RouteSocket::open()?;
+    let name = &names.encrypted_tunnel;
+    if netlink.link_index(name)?.is_none() {
         tun::open(name)?;
     }
-    let device = route.link(name)?.ok_or_else(|| LinkError::NoLink { name: name.clone() })?;
-    raise(&mut route, &device, end, ways.width.into())?;
-    let mark = Mark { protocol: PROTOCOL, metric: names.route_metric };
-    let mut networks = ways.networks.clone();
-    if !is_whole {
-        let earlier = route.routes(mark)?.into_iter().filter(|it| it.0 == device.index);
-        networks.extend(earlier.map(|it| it.1.to));
+    let device =
+        netlink.link(name)?.ok_or_else(|| LinkError::LinkNotFound { name: name.clone() })?;
+    configure_device(&mut netlink, &device, endpoint, routes.mtu.into())?;
+    let mark = RouteMark { protocol: PROTOCOL, metric: names.route_metric };
+    let mut networks = routes.networks.clone();
+    if !prune {
+        let existing = netlink.routes(mark)?.into_iter().filter(|it| it.0 == device.index);
+        networks.extend(existing.map(|it| it.1.destination));
     }
-    let into = |to: &Cidr| (device.index, Way::new(*to, None, end.gateway_of(to.family())));
-    let refused = hold_routes(&mut route, mark, networks.iter().map(into).collect(), true)?;
-    route.remove(&names.tunnel)?;
-    refused.into_iter().next().map_or(Ok(Vec::from_iter(networks)), Err)
+    let into_device = |destination: &Cidr| {
+        (
+            device.index,
+            KernelRoute::new(*destination, None, endpoint.gateway_of(destination.family())),
+        )
+    };
+    let errors = sync_routes(&mut netlink, mark, networks.iter().map(into_device).collect(), true)?;
+    netlink.remove_link(&names.tunnel)?;
+    errors.into_iter().next().map_or(Ok(Vec::from_iter(networks)), Err)
 }
 
-/// Removes the TUN device, and its routes with it. None is fine.
-pub fn remove_encrypted(names: &Names) -> Result<(), LinkError> {
-    Route::open()?.remove(&names.encrypted)
+/// Removes the TUN device and its routes. Succeeds if it does not exist.
+pub fn remove_encrypted(names: &NetworkNames) -> Result<(), LinkError> {
+    RouteSocket::open()?.remove_link(&names.encrypted_tunnel)
 }
 
-/// Removes the routes of the instance; those of its links went with them.
-pub(super) fn forget(names: &Names, route: &mut Route) -> Result<(), LinkError> {
-    let mark = Mark { protocol: PROTOCOL, metric: names.route_metric };
-    for (index, way) in route.routes(mark)? {
-        route.remove_route(index, &way)?;
+/// Removes this node's remaining routes. Routes on links that the node created were removed with those links.
+pub(super) fn remove_all(names: &NetworkNames, netlink: &mut RouteSocket) -> Result<(), LinkError> {
+    let mark = RouteMark { protocol: PROTOCOL, metric: names.route_metric };
+    for (index, route) in netlink.routes(mark)? {
+        netlink.remove_route(index, &route)?;
     }
     Ok(())
 }
 
-fn hold_routes(
-    route: &mut Route,
-    mark: Mark,
-    wanted: Vec<(u32, Way)>,
-    is_whole: bool,
+fn sync_routes(
+    netlink: &mut RouteSocket,
+    mark: RouteMark,
+    desired: Vec<(u32, KernelRoute)>,
+    prune: bool,
 ) -> Result<Vec<LinkError>, LinkError> {
-    let found = route.routes(mark)?;
-    let wanted = wanted.into_iter().map(|(index, way)| (index, Way { mark: Some(mark), ..way }));
-    let wanted: Vec<(u32, Way)> = wanted.collect();
-    let mut refused = Vec::new();
-    for (index, way) in &wanted {
-        if !found.iter().any(|it| it.0 == *index && it.1 == *way) {
-            refused.extend(route.add_route(*index, way).err());
+    let existing = netlink.routes(mark)?;
+    let desired = desired
+        .into_iter()
+        .map(|(index, route)| (index, KernelRoute { mark: Some(mark), ..route }));
+    let desired: Vec<(u32, KernelRoute)> = desired.collect();
+    let mut errors = Vec::new();
+    for (index, route) in &desired {
+        if !existing.iter().any(|it| it.0 == *index && it.1 == *route) {
+            errors.extend(netlink.add_route(*index, route).err());
         }
     }
-    let kept: BTreeSet<Cidr> = wanted.iter().map(|it| it.1.to).collect();
-    for (index, way) in found.iter().filter(|it| is_whole && !kept.contains(&it.1.to)) {
-        refused.extend(route.remove_route(*index, way).err());
+    let destinations: BTreeSet<Cidr> = desired.iter().map(|it| it.1.destination).collect();
+    for (index, route) in
+        existing.iter().filter(|it| prune && !destinations.contains(&it.1.destination))
+    {
+        errors.extend(netlink.remove_route(*index, route).err());
     }
-    Ok(refused)
+    Ok(errors)
 }
 
-/// The device's index. One whose pod network was another is made anew: others write to it by that name.
+/// Creates the VXLAN device if needed and returns its index. The device is recreated if the pod CIDR has changed,
+/// because peers derive its MAC from that CIDR.
 fn set_up_tunnel(
-    route: &mut Route,
-    names: &Names,
-    end: &TunnelEnd,
+    netlink: &mut RouteSocket,
+    names: &NetworkNames,
+    endpoint: &TunnelEndpoint,
     mtu: u32,
 ) -> Result<u32, LinkError> {
-    let hop = ipv4(end.pod_cidr.first_address()).expect("a node's first network is of IPv4");
-    let hardware = tunnel_hardware(hop).to_vec();
-    let mut found = route.link(&names.tunnel)?;
-    if found.as_ref().is_some_and(|it| it.hardware != hardware) {
-        route.remove(&names.tunnel)?;
-        found = None;
+    let next_hop =
+        ipv4(endpoint.pod_cidr.first_address()).expect("a node's primary pod CIDR is IPv4");
+    let mac = vxlan_mac(next_hop).to_vec();
+    let mut existing = netlink.link(&names.tunnel)?;
+    if existing.as_ref().is_some_and(|it| it.mac != mac) {
+        netlink.remove_link(&names.tunnel)?;
+        existing = None;
     }
-    let found = match found {
+    let existing = match existing {
         Some(it) => it,
         None => {
-            make_tunnel(route, names, end.network_id, hardware)?;
-            route
+            create_vxlan(netlink, names, endpoint.vni, mac)?;
+            netlink
                 .link(&names.tunnel)?
-                .ok_or_else(|| LinkError::NoLink { name: names.tunnel.clone() })?
+                .ok_or_else(|| LinkError::LinkNotFound { name: names.tunnel.clone() })?
         }
     };
-    raise(route, &found, end, mtu)?;
-    Ok(found.index)
+    configure_device(netlink, &existing, endpoint, mtu)?;
+    Ok(existing.index)
 }
 
-/// Makes a device ready to carry pods' packets.
-fn raise(route: &mut Route, device: &Link, end: &TunnelEnd, mtu: u32) -> Result<(), LinkError> {
-    let Link { index, name, .. } = device;
+/// Sets a tunnel device's MTU and addresses and brings it up.
+fn configure_device(
+    netlink: &mut RouteSocket,
+    device: &NetworkInterface,
+    endpoint: &TunnelEndpoint,
+    mtu: u32,
+) -> Result<(), LinkError> {
+    let NetworkInterface { index, name, .. } = device;
     if device.mtu != mtu {
-        route.set_mtu(*index, mtu, name)?;
+        netlink.set_mtu(*index, mtu, name)?;
     }
     if !device.is_up {
-        route.up(*index, name)?;
+        netlink.set_link_up(*index, name)?;
     }
-    if end.gateway6.is_some() {
-        set(&format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "0")?;
+    if endpoint.gateway6.is_some() {
+        set_sysctl(&format!("/proc/sys/net/ipv6/conf/{name}/disable_ipv6"), "0")?;
     }
-    // Masquerading takes the device's own address, and answers find back to this node by it.
-    for gateway in Family::BOTH.into_iter().filter_map(|it| end.gateway_of(it)) {
-        if !route.has_address(name, gateway)? {
-            route.add_address(*index, gateway, Family::of(gateway).bits())?;
+    // Masquerading uses the device's own address, which routes replies back to this node.
+    for gateway in IpFamily::BOTH.into_iter().filter_map(|it| endpoint.gateway_of(it)) {
+        if !netlink.has_address(name, gateway)? {
+            netlink.add_address(*index, gateway, IpFamily::of(gateway).bits())?;
         }
     }
     Ok(())
 }
 
-fn make_tunnel(
-    route: &mut Route,
-    names: &Names,
-    network_id: u32,
-    hardware: Vec<u8>,
+fn create_vxlan(
+    netlink: &mut RouteSocket,
+    names: &NetworkNames,
+    vni: u32,
+    mac: Vec<u8>,
 ) -> Result<(), LinkError> {
-    let message = link(vec![
-        LinkAttribute::IfName(names.tunnel.clone()),
-        LinkAttribute::Address(hardware),
-        LinkAttribute::LinkInfo(vec![
-            LinkInfo::Kind(InfoKind::Vxlan),
-            LinkInfo::Data(InfoData::Vxlan(vec![
-                InfoVxlan::Id(network_id),
-                InfoVxlan::Port(TUNNEL_PORT),
-                InfoVxlan::Learning(false),
-            ])),
-        ]),
-    ]);
-    let what = format!("making the VXLAN device {} (needs the kernel's vxlan)", names.tunnel);
-    route.make_link(message, what)
+    let message =
+        LinkVxlan::new(&names.tunnel, vni).address(mac).port(TUNNEL_PORT).learning(false).build();
+    let action = format!("create VXLAN device {} (requires the vxlan kernel module)", names.tunnel);
+    netlink.create_link(message, action)
 }
 
-/// Where each far end is: its hop's hardware address, and that one's host.
-fn hold_far_ends(
-    route: &mut Route,
+/// Installs a neighbor entry and an FDB entry for each peer.
+fn sync_vxlan_neighbors(
+    netlink: &mut RouteSocket,
     device: u32,
-    ways: &Ways,
-    is_whole: bool,
+    routes: &PodRoutes,
+    prune: bool,
 ) -> Result<Vec<LinkError>, LinkError> {
-    let mut wanted = BTreeSet::new();
-    for (to, peer) in &ways.tunnelled {
-        let hardware = peer.hardware();
-        wanted.insert(FarEnd::Hop { address: peer.hop_of(to.family()), hardware });
-        wanted.insert(FarEnd::Host { hardware, address: peer.host });
+    let mut desired = BTreeSet::new();
+    for (destination, peer) in &routes.tunneled {
+        let mac = peer.mac();
+        desired
+            .insert(VxlanNeighbor::NextHop { address: peer.next_hop(destination.family()), mac });
+        desired.insert(VxlanNeighbor::Fdb { mac, address: peer.host });
     }
-    let found = route.far_ends(device)?;
-    let mut refused = Vec::new();
-    for it in wanted.difference(&found) {
-        refused.extend(route.add_far_end(device, it).err());
+    let existing = netlink.vxlan_neighbors(device)?;
+    let mut errors = Vec::new();
+    for it in desired.difference(&existing) {
+        errors.extend(netlink.add_vxlan_neighbor(device, it).err());
     }
-    // Replaced ones are gone already: what is asked for is what is still there.
-    if is_whole {
-        for it in route.far_ends(device)?.difference(&wanted) {
-            refused.extend(route.remove_far_end(device, it).err());
+    // List the entries again, since replaced ones are already gone.
+    if prune {
+        for it in netlink.vxlan_neighbors(device)?.difference(&desired) {
+            errors.extend(netlink.remove_vxlan_neighbor(device, it).err());
         }
     }
-    Ok(refused)
+    Ok(errors)
 }

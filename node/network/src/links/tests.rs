@@ -1,4 +1,4 @@
-//! Network namespaces for one test: a host and what stands around it. Nothing of the machine's own network is touched.
+//! Network namespaces for tests, so that they never touch the real host's network.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
@@ -7,67 +7,68 @@ use std::thread::Builder;
 
 use nix::sched::{CloneFlags, unshare};
 
-use super::route::{Route, Way};
+use super::route_socket::{KernelRoute, RouteSocket};
 use crate::cidr::Cidr;
 use crate::netns;
 
-/// Runs `test` in a namespace whose loopback has these addresses and leads to these networks. Without root it says so
-/// and passes; with `KACTOR_E2E` set it fails.
-pub(crate) fn host(addresses: &[Ipv4Addr], networks: &[Cidr], test: impl FnOnce() + Send) {
+/// Runs `test` in a new namespace with `addresses` and routes to `networks` on loopback. Skipped without root.
+pub(crate) fn in_test_namespace(
+    addresses: &[Ipv4Addr],
+    networks: &[Cidr],
+    test: impl FnOnce() + Send,
+) {
     if !nix::unistd::geteuid().is_root() {
-        assert!(
-            std::env::var("KACTOR_E2E").is_err(),
-            "this test needs root, and KACTOR_E2E is set"
-        );
-        return eprintln!("skipped: namespaces and netfilter need root");
+        return kactor_skip::skip("namespaces and netfilter need root");
     }
     let run = || {
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
-        let mut route = Route::open().unwrap();
-        let lo = route.need("lo").unwrap();
-        route.up(lo, "lo").unwrap();
-        addresses.iter().for_each(|it| route.add_address(lo, *it, 32).unwrap());
-        networks.iter().for_each(|it| route.add_route(lo, &Way::new(*it, None, None)).unwrap());
+        let mut netlink = RouteSocket::open().unwrap();
+        let lo = netlink.require_index("lo").unwrap();
+        netlink.set_link_up(lo, "lo").unwrap();
+        addresses.iter().for_each(|it| netlink.add_address(lo, *it, 32).unwrap());
+        networks
+            .iter()
+            .for_each(|it| netlink.add_route(lo, &KernelRoute::new(*it, None, None)).unwrap());
         test();
     };
     std::thread::scope(|scope| {
-        let ended = scope.spawn(run).join();
-        ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let result = scope.spawn(run).join();
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
 }
 
-/// Another namespace, for as long as this value lives.
-pub(crate) struct Space {
+/// An additional network namespace that exists until this value is dropped.
+pub(crate) struct TestNamespace {
     pub path: PathBuf,
-    _alive: SyncSender<()>,
+    _keep_alive: SyncSender<()>,
 }
 
-impl Space {
+impl TestNamespace {
     pub(crate) fn new() -> Self {
-        let (alive, ended) = sync_channel::<()>(0);
-        let (told, thread) = sync_channel(0);
-        let live = move || {
+        let (keep_alive, dropped) = sync_channel::<()>(0);
+        let (tid_sender, tid_receiver) = sync_channel(0);
+        let run = move || {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
-            told.send(nix::unistd::gettid()).unwrap();
-            let _ = ended.recv(); // An error: the value is gone.
+            tid_sender.send(nix::unistd::gettid()).unwrap();
+            let _ = dropped.recv(); // Returns when the `TestNamespace` is dropped.
         };
-        Builder::new().spawn(live).unwrap();
-        let path = format!("/proc/self/task/{}/ns/net", thread.recv().unwrap());
-        Self { path: path.into(), _alive: alive }
+        Builder::new().spawn(run).unwrap();
+        let path = format!("/proc/self/task/{}/ns/net", tid_receiver.recv().unwrap());
+        Self { path: path.into(), _keep_alive: keep_alive }
     }
 
     pub(crate) fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        netns::inside(&self.path, work).unwrap()
+        netns::run_in(&self.path, work).unwrap()
     }
 
-    /// Answers every datagram to this port with `name` and whom it came from, until the test's process ends.
+    /// Replies to each datagram on `port` with `name` and the sender's address, until the process exits.
     pub(crate) fn serve(&self, port: u16, name: &'static str) {
         let socket = self.run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap());
-        let answer = move || {
+        let respond = move || {
             while let Ok((_, from)) = socket.recv_from(&mut [0; 16]) {
                 let _ = socket.send_to(format!("{name} {}", from.ip()).as_bytes(), from);
             }
         };
-        Builder::new().spawn(answer).unwrap();
+        Builder::new().spawn(respond).unwrap();
     }
 }

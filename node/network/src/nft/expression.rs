@@ -1,91 +1,98 @@
-//! What rules consist of: each function is one expression of the kernel's little machine.
+//! Builds nftables rules. Each method appends one expression for the kernel's virtual machine.
 //!
-//! Registers: `FIRST` holds up to 16 bytes; `word(n)` are its parts of four bytes, which keys of several fields
-//! and addresses with ports are put together in; an address takes one of them, or four. Numbers are those of linux/netfilter/nf_tables.h.
+//! Registers: `REG1` holds up to 16 bytes. `reg32(n)` addresses the registers in 4-byte units, which is how
+//! concatenated keys and address/port pairs are assembled. An address takes one unit (IPv4) or four (IPv6). The
+//! constants are from linux/netfilter/nf_tables.h.
 
-use super::message::{Attributes, family_number};
-use crate::cidr::{Cidr, Family, octets};
+use super::message::{AttributeWriter, family_number};
+use crate::cidr::{Cidr, IpFamily, octets};
 
 /// NFT_REG_1.
-pub const FIRST: u32 = 1;
+pub const REG1: u32 = 1;
 const VERDICT: u32 = 0;
 /// NFT_CT_MARK.
 const CONNECTION_MARK: u32 = 3;
 /// NFTA_LIST_ELEM.
 const ELEMENT: u16 = 1;
-/// NF_NAT_RANGE_PROTO_RANDOM_FULLY: without it two connections can be given one source port at the same time.
+/// NF_NAT_RANGE_PROTO_RANDOM_FULLY. Without it, two concurrent connections can get the same source port.
 const FULLY_RANDOM: u32 = 1 << 4;
 
-/// The `n`th four bytes of the registers (NFT_REG32_00 and up; the first is also the begin of `FIRST`).
-pub fn word(n: u32) -> u32 {
+/// Returns the `n`th 32-bit register (NFT_REG32_00 and up). Register 0 overlaps the start of `REG1`.
+pub fn reg32(n: u32) -> u32 {
     8 + n
 }
 
-/// What `meta` reads.
+/// A key of the `meta` expression.
 #[derive(Debug, Clone, Copy)]
-pub enum Meta {
+pub enum MetaKey {
     EtherType = 1,
     Mark = 3,
-    InputName = 6,
-    OutputName = 7,
+    InputInterfaceName = 6,
+    OutputInterfaceName = 7,
     Protocol = 16,
+    PacketType = 19,
 }
 
-/// Which bytes `payload` reads.
+/// A packet header field that `payload` can load.
 #[derive(Debug, Clone, Copy)]
-pub enum Field {
+pub enum PacketField {
     Source,
     Destination,
     DestinationPort,
-    /// Of IPv6.
+    /// IPv6 only.
     HopLimit,
     IcmpType,
-    /// The IPv4 address that an ARP packet says it is from.
+    /// The sender's IPv4 address in an ARP packet.
     ArpSender,
+    TcpFlags,
+    /// The first byte of the destination MAC address. Its lowest bit is set for multicast and broadcast.
+    FirstMacByte,
 }
 
-/// What `connection` reads: of the packet's connection, so the same for all its packets in both directions.
+/// A key of the `ct` expression. Addresses and ports are the same for all packets of a connection, in both directions.
 #[derive(Debug, Clone, Copy)]
-pub enum Tracked {
-    /// Bits of NF_CT_STATE_BIT: the one that is the packet's own.
+pub enum ConntrackKey {
+    /// The packet's state, as an NF_CT_STATE_BIT.
     State,
+    /// Bits of `ip_conntrack_status`.
+    Status,
     Protocol,
-    /// Who began it, under its own address.
+    /// The initiator's address, before NAT.
     Client,
-    /// Who answers, behind every translation.
+    /// The responder's address, after NAT.
     Server,
     ServerPort,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Compare {
+pub enum CompareOp {
     Equal = 0,
-    Differs = 1,
+    NotEqual = 1,
     AtMost = 3,
     AtLeast = 5,
 }
 
-/// What becomes of the packet.
+/// An nftables verdict.
 #[derive(Debug, Clone, Copy)]
-pub enum Verdict<'a> {
+pub enum NftVerdict<'a> {
     Accept,
     Drop,
     Jump(&'a str),
     Goto(&'a str),
-    /// Back to where this chain was jumped to from.
+    /// Returns to the calling chain.
     Return,
 }
 
-/// The expressions of one rule, in order, and the family of its table.
-pub struct Rule<'a, 'b>(pub &'a mut Attributes<'b>, pub Family);
+/// Appends expressions to one rule. The second field is the IP family of its table.
+pub struct RuleBuilder<'a, 'b>(pub &'a mut AttributeWriter<'b>, pub IpFamily);
 
-impl Rule<'_, '_> {
-    /// The `n`th word behind an address in `FIRST`.
-    pub fn behind_address(&self, n: u32) -> u32 {
-        word(u32::from(self.1.bits()) / 32 + n)
+impl RuleBuilder<'_, '_> {
+    /// Returns the `n`th 32-bit register after an address loaded into `REG1`.
+    pub fn reg_after_address(&self, n: u32) -> u32 {
+        reg32(u32::from(self.1.bits()) / 32 + n)
     }
 
-    fn add(&mut self, name: &str, body: impl FnOnce(&mut Attributes<'_>)) -> &mut Self {
+    fn add(&mut self, name: &str, body: impl FnOnce(&mut AttributeWriter<'_>)) -> &mut Self {
         self.0.nested(ELEMENT, |it| {
             it.text(1, name);
             it.nested(2, body);
@@ -93,48 +100,94 @@ impl Rule<'_, '_> {
         self
     }
 
-    pub fn meta(&mut self, key: Meta, into: u32) -> &mut Self {
+    pub fn meta(&mut self, key: MetaKey, register: u32) -> &mut Self {
         self.add("meta", |it| {
-            it.number(1, into);
+            it.number(1, register);
             it.number(2, key as u32);
         })
     }
 
-    pub fn set_meta(&mut self, key: Meta, from: u32) -> &mut Self {
+    pub fn set_meta(&mut self, key: MetaKey, source_register: u32) -> &mut Self {
         self.add("meta", |it| {
             it.number(2, key as u32);
-            it.number(3, from);
+            it.number(3, source_register);
         })
     }
 
-    /// The mark of the packet's connection, which all its packets have in both directions.
-    pub fn connection_mark(&mut self, into: u32) -> &mut Self {
+    /// Loads the conntrack mark, which all packets of a connection share.
+    pub fn connection_mark(&mut self, register: u32) -> &mut Self {
         self.add("ct", |it| {
-            it.number(1, into);
+            it.number(1, register);
             it.number(2, CONNECTION_MARK);
         })
     }
 
-    pub fn set_connection_mark(&mut self, from: u32) -> &mut Self {
+    pub fn set_connection_mark(&mut self, source_register: u32) -> &mut Self {
         self.add("ct", |it| {
             it.number(2, CONNECTION_MARK);
-            it.number(4, from);
+            it.number(4, source_register);
         })
     }
 
-    /// The rule ends here if the packet belongs to no connection, but for its `State`.
-    pub fn connection(&mut self, what: Tracked, into: u32) -> &mut Self {
-        let source = if self.1 == Family::V4 { 19 } else { 21 }; // NFT_CT_SRC_IP, NFT_CT_SRC_IP6
-        // NFT_CT_* and the tuple's direction: 0 the original one, 1 that of replies.
-        let (key, direction) = match what {
-            Tracked::State => (0, None),
-            Tracked::Protocol => (10, None),
-            Tracked::Client => (source, Some(0)),
-            Tracked::Server => (source, Some(1)),
-            Tracked::ServerPort => (11, Some(1)),
+    /// iptables' `-m connmark --mark BITS/BITS`.
+    pub fn xt_connmark(&mut self, bits: u32) -> &mut Self {
+        // struct xt_connmark_mtinfo1: mark, mask and the invert flag, padded to XT_ALIGN.
+        let info = [&bits.to_ne_bytes()[..], &bits.to_ne_bytes(), &[0; 8]].concat();
+        self.add("match", |it| {
+            it.text(1, "connmark");
+            it.number(2, 1); // The revision.
+            it.bytes(3, &info);
+        })
+    }
+
+    pub fn counter(&mut self) -> &mut Self {
+        self.add("counter", |_| {})
+    }
+
+    /// Clamps the MSS option of a TCP SYN to the route MTU in both directions: `tcp option maxseg size set rt mtu`.
+    pub fn clamp_mss(&mut self) -> &mut Self {
+        const SYN: u8 = 0x02;
+        self.meta(MetaKey::Protocol, REG1).compare(
+            REG1,
+            CompareOp::Equal,
+            &[libc::IPPROTO_TCP as u8],
+        );
+        self.payload(PacketField::TcpFlags, REG1).bitwise(REG1, [SYN], [0]);
+        self.compare(REG1, CompareOp::Equal, &[SYN]);
+        self.add("rt", |it| {
+            it.number(1, REG1);
+            it.number(2, 3); // NFT_RT_TCPMSS
+        });
+        self.add("byteorder", |it| {
+            it.number(1, REG1);
+            it.number(2, REG1);
+            it.number(3, 1); // NFT_BYTEORDER_HTON
+            it.number(4, 2);
+            it.number(5, 2);
+        });
+        self.add("exthdr", |it| {
+            it.bytes(2, &[2]); // TCPOPT_MSS
+            it.number(3, 2);
+            it.number(4, 2);
+            it.number(6, 1); // NFT_EXTHDR_OP_TCPOPT
+            it.number(7, REG1);
+        })
+    }
+
+    /// Loads a conntrack value. Except for `State`, the rule does not match if the packet has no connection.
+    pub fn conntrack(&mut self, field: ConntrackKey, register: u32) -> &mut Self {
+        let source = if self.1 == IpFamily::V4 { 19 } else { 21 }; // NFT_CT_SRC_IP, NFT_CT_SRC_IP6
+        // The NFT_CT_* key and the tuple direction: 0 is original, 1 is reply.
+        let (key, direction) = match field {
+            ConntrackKey::State => (0, None),
+            ConntrackKey::Status => (2, None),
+            ConntrackKey::Protocol => (10, None),
+            ConntrackKey::Client => (source, Some(0)),
+            ConntrackKey::Server => (source, Some(1)),
+            ConntrackKey::ServerPort => (11, Some(1)),
         };
         self.add("ct", |it| {
-            it.number(1, into);
+            it.number(1, register);
             it.number(2, key);
             if let Some(direction) = direction {
                 it.bytes(3, &[direction]);
@@ -142,43 +195,45 @@ impl Rule<'_, '_> {
         })
     }
 
-    pub fn payload(&mut self, field: Field, into: u32) -> &mut Self {
-        // (base, offset, len): 1 is the network header, 2 the transport header.
+    pub fn payload(&mut self, field: PacketField, register: u32) -> &mut Self {
+        // (base, offset, len): 0 is the link header, 1 the network header, 2 the transport header.
         let (base, offset, len) = match (field, self.1) {
-            (Field::Source, Family::V4) => (1, 12, 4),
-            (Field::Source, Family::V6) => (1, 8, 16),
-            (Field::Destination, Family::V4) => (1, 16, 4),
-            (Field::Destination, Family::V6) => (1, 24, 16),
-            (Field::DestinationPort, _) => (2, 2, 2),
-            (Field::HopLimit, _) => (1, 7, 1),
-            (Field::IcmpType, _) => (2, 0, 1),
-            (Field::ArpSender, _) => (1, 14, 4),
+            (PacketField::Source, IpFamily::V4) => (1, 12, 4),
+            (PacketField::Source, IpFamily::V6) => (1, 8, 16),
+            (PacketField::Destination, IpFamily::V4) => (1, 16, 4),
+            (PacketField::Destination, IpFamily::V6) => (1, 24, 16),
+            (PacketField::DestinationPort, _) => (2, 2, 2),
+            (PacketField::HopLimit, _) => (1, 7, 1),
+            (PacketField::IcmpType, _) => (2, 0, 1),
+            (PacketField::ArpSender, _) => (1, 14, 4),
+            (PacketField::TcpFlags, _) => (2, 13, 1),
+            (PacketField::FirstMacByte, _) => (0, 0, 1),
         };
         self.add("payload", |it| {
-            it.number(1, into);
+            it.number(1, register);
             it.number(2, base);
             it.number(3, offset);
             it.number(4, len);
         })
     }
 
-    /// Where the packet goes: address, protocol and port, from `FIRST` on.
-    pub fn socket(&mut self) -> &mut Self {
-        self.payload(Field::Destination, FIRST);
-        let (protocol, port) = (self.behind_address(0), self.behind_address(1));
-        self.meta(Meta::Protocol, protocol).payload(Field::DestinationPort, port)
+    /// Loads the destination address, protocol and port, starting at `REG1`.
+    pub fn destination_tuple(&mut self) -> &mut Self {
+        self.payload(PacketField::Destination, REG1);
+        let (protocol, port) = (self.reg_after_address(0), self.reg_after_address(1));
+        self.meta(MetaKey::Protocol, protocol).payload(PacketField::DestinationPort, port)
     }
 
-    pub fn compare(&mut self, register: u32, how: Compare, value: &[u8]) -> &mut Self {
+    pub fn compare(&mut self, register: u32, op: CompareOp, value: &[u8]) -> &mut Self {
         self.add("cmp", |it| {
             it.number(1, register);
-            it.number(2, how as u32);
-            data(it, 3, value);
+            it.number(2, op as u32);
+            write_data(it, 3, value);
         })
     }
 
     /// `register = register & mask ^ xor`.
-    pub fn bits(
+    pub fn bitwise(
         &mut self,
         register: u32,
         mask: impl AsRef<[u8]>,
@@ -189,22 +244,22 @@ impl Rule<'_, '_> {
             it.number(1, register);
             it.number(2, register);
             it.number(3, u32::try_from(mask.len()).expect("a register has 16 bytes"));
-            data(it, 4, mask);
-            data(it, 5, xor);
+            write_data(it, 4, mask);
+            write_data(it, 5, xor);
         })
     }
 
-    /// Compares the network of the address in `register`.
-    pub fn in_network(&mut self, register: u32, how: Compare, cidr: Cidr) -> &mut Self {
-        self.bits(
+    /// Compares the network part of the address in `register` with `cidr`.
+    pub fn in_network(&mut self, register: u32, op: CompareOp, cidr: Cidr) -> &mut Self {
+        self.bitwise(
             register,
             octets(cidr.netmask()),
-            octets(cidr.family().everything().first_address()),
+            octets(cidr.family().all_addresses().first_address()),
         );
-        self.compare(register, how, &octets(cidr.first_address()))
+        self.compare(register, op, &octets(cidr.first_address()))
     }
 
-    /// The rule ends here unless the key at `register` is in the set.
+    /// Matches if the key in `register` is in the set.
     pub fn in_set(&mut self, set: &str, register: u32) -> &mut Self {
         self.add("lookup", |it| {
             it.text(1, set);
@@ -212,45 +267,46 @@ impl Rule<'_, '_> {
         })
     }
 
-    /// Takes the verdict that the map has for the key at `register`, if it has one.
-    pub fn verdict_of(&mut self, map: &str, register: u32) -> &mut Self {
-        self.value_of(map, register, VERDICT)
+    /// Looks up the key in `register` in a verdict map and applies the verdict, if there is one.
+    pub fn verdict_map(&mut self, map: &str, register: u32) -> &mut Self {
+        self.map_lookup(map, register, VERDICT)
     }
 
-    /// Puts what the map has for the key at `register` into `into`.
-    pub fn value_of(&mut self, map: &str, register: u32, into: u32) -> &mut Self {
+    /// Looks up the key in `register` in a map and loads the value into `value_register`.
+    pub fn map_lookup(&mut self, map: &str, register: u32, value_register: u32) -> &mut Self {
         self.add("lookup", |it| {
             it.text(1, map);
             it.number(2, register);
-            it.number(3, into);
+            it.number(3, value_register);
         })
     }
 
-    pub fn verdict(&mut self, verdict: Verdict<'_>) -> &mut Self {
+    pub fn verdict(&mut self, verdict: NftVerdict<'_>) -> &mut Self {
         self.add("immediate", |it| {
             it.number(1, VERDICT);
-            it.nested(2, |it| verdict_data(it, verdict));
+            it.nested(2, |it| write_verdict(it, verdict));
         })
     }
 
-    /// A number below `modulus`, each as likely.
-    pub fn random(&mut self, modulus: u32, into: u32) -> &mut Self {
+    /// Loads a uniformly distributed random number below `modulus`.
+    pub fn random(&mut self, modulus: u32, register: u32) -> &mut Self {
         self.add("numgen", |it| {
-            it.number(1, into);
+            it.number(1, register);
             it.number(2, modulus);
             it.number(3, 1); // NFT_NG_RANDOM
         })
     }
 
-    pub fn constant(&mut self, value: &[u8], into: u32) -> &mut Self {
+    pub fn constant(&mut self, value: &[u8], register: u32) -> &mut Self {
         self.add("immediate", |it| {
-            it.number(1, into);
-            data(it, 2, value);
+            it.number(1, register);
+            write_data(it, 2, value);
         })
     }
 
-    /// The set has the key at `register` for so long from now on. The rule ends here if it has no room.
-    pub fn remember(&mut self, set: &str, register: u32, seconds: u32) -> &mut Self {
+    /// Adds or refreshes the key in `register` in a dynamic set, with a timeout. The rule does not match if the set is
+    /// full.
+    pub fn update_set(&mut self, set: &str, register: u32, seconds: u32) -> &mut Self {
         self.add("dynset", |it| {
             it.text(1, set);
             it.number(3, 1); // NFT_DYNSET_OP_UPDATE
@@ -259,28 +315,28 @@ impl Rule<'_, '_> {
         })
     }
 
-    /// A number below `modulus` that four bytes at `from` decide.
-    pub fn hash(&mut self, from: u32, modulus: u32, into: u32) -> &mut Self {
+    /// Loads the hash of the four bytes in `source_register`, modulo `modulus`.
+    pub fn hash(&mut self, source_register: u32, modulus: u32, register: u32) -> &mut Self {
         self.add("hash", |it| {
-            it.number(1, from);
-            it.number(2, into);
+            it.number(1, source_register);
+            it.number(2, register);
             it.number(3, 4);
             it.number(4, modulus);
-            it.number(5, 1); // The seed: the same on all nodes.
+            it.number(5, 1); // The seed, which is the same on all nodes.
             it.number(7, 0); // NFT_HASH_JENKINS
         })
     }
 
-    /// The rule ends here unless the address is one of this host's. `Field` is `Source` or `Destination`.
-    pub fn is_own(&mut self, address: Field, scratch: u32) -> &mut Self {
+    /// Matches if the address is local to this host. `address` must be `Source` or `Destination`.
+    pub fn match_local_address(&mut self, address: PacketField, scratch: u32) -> &mut Self {
         const LOCAL: u32 = 2; // RTN_LOCAL
-        let flag = if matches!(address, Field::Source) { 1 } else { 2 }; // NFTA_FIB_F_SADDR, _DADDR
+        let flag = if matches!(address, PacketField::Source) { 1 } else { 2 }; // NFTA_FIB_F_SADDR, _DADDR
         self.add("fib", |it| {
             it.number(1, scratch);
             it.number(2, 3); // NFT_FIB_RESULT_ADDRTYPE
             it.number(3, flag);
         });
-        self.compare(scratch, Compare::Equal, &LOCAL.to_ne_bytes())
+        self.compare(scratch, CompareOp::Equal, &LOCAL.to_ne_bytes())
     }
 
     pub fn destination_nat(&mut self, address: u32, port: u32) -> &mut Self {
@@ -297,16 +353,16 @@ impl Rule<'_, '_> {
         self.add("masq", |it| it.number(1, FULLY_RANDOM))
     }
 
-    /// Answers with ICMP "port unreachable".
+    /// Rejects the packet with ICMP "port unreachable".
     pub fn reject(&mut self) -> &mut Self {
-        let code = if self.1 == Family::V4 { 3 } else { 4 }; // ICMP_PORT_UNREACH, ICMPV6_PORT_UNREACH
+        let code = if self.1 == IpFamily::V4 { 3 } else { 4 }; // ICMP_PORT_UNREACH, ICMPV6_PORT_UNREACH
         self.add("reject", |it| {
             it.number(1, 0); // NFT_REJECT_ICMP_UNREACH
             it.bytes(2, &[code]);
         })
     }
 
-    /// Answers with a TCP reset.
+    /// Rejects the packet with a TCP reset.
     pub fn reset(&mut self) -> &mut Self {
         self.add("reject", |it| {
             it.number(1, 1); // NFT_REJECT_TCP_RST
@@ -315,21 +371,21 @@ impl Rule<'_, '_> {
     }
 }
 
-/// NFTA_DATA_VALUE inside `kind`.
-pub fn data(into: &mut Attributes<'_>, kind: u16, value: &[u8]) {
-    into.nested(kind, |it| it.bytes(1, value));
+/// Writes NFTA_DATA_VALUE nested in attribute `kind`.
+pub fn write_data(writer: &mut AttributeWriter<'_>, kind: u16, value: &[u8]) {
+    writer.nested(kind, |it| it.bytes(1, value));
 }
 
-/// NFTA_DATA_VERDICT.
-pub fn verdict_data(into: &mut Attributes<'_>, verdict: Verdict<'_>) {
+/// Writes NFTA_DATA_VERDICT.
+pub fn write_verdict(writer: &mut AttributeWriter<'_>, verdict: NftVerdict<'_>) {
     let (code, chain) = match verdict {
-        Verdict::Accept => (1_i32, None),
-        Verdict::Drop => (0, None),
-        Verdict::Jump(chain) => (-3, Some(chain)),
-        Verdict::Goto(chain) => (-4, Some(chain)),
-        Verdict::Return => (-5, None),
+        NftVerdict::Accept => (1_i32, None),
+        NftVerdict::Drop => (0, None),
+        NftVerdict::Jump(chain) => (-3, Some(chain)),
+        NftVerdict::Goto(chain) => (-4, Some(chain)),
+        NftVerdict::Return => (-5, None),
     };
-    into.nested(2, |it| {
+    writer.nested(2, |it| {
         it.bytes(1, &code.to_be_bytes());
         if let Some(chain) = chain {
             it.text(2, chain);

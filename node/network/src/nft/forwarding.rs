@@ -1,101 +1,180 @@
-//! Leave to forward, on hosts where another program's chain drops what it does not know: for the bridge, and for
-//! node ports whose endpoint is on another host.
+//! Adds rules to other programs' firewall chains so that pod traffic passes them, as kube-proxy and CNI plugins do.
 //!
-//! Docker gives `filter FORWARD` of `ip`, and of `ip6`, the policy "drop", and what one chain drops no other can save. Rules at its
-//! head let these packets through, as CNI plugins and kube-proxy do; each carries the instance's table name as its comment
-//! (in iptables-nft's form), by which it is found again. A host without that chain needs none. iptables-legacy's
-//! chains cannot be reached from here.
+//! The rules accept packets forwarded from or to the bridge, and connections that kactor's own table has marked: node
+//! ports with an endpoint on another host, other nodes' tunnel packets, and a pod's connections to cluster DNS or to a
+//! Service on the host itself. The firewall's rules for other host ports are unaffected. Each rule has this node's
+//! table name as its comment.
 
-use super::expression::{Compare, FIRST, Meta, Rule, Verdict};
-use super::message::{self, Batch, CREATE};
-use super::table::{MASQUERADE_MARK, link_name};
-use super::{NftError, TableId, commit, dump};
-use crate::ruleset::Ruleset;
+use super::expression::{CompareOp, MetaKey, NftVerdict, REG1, RuleBuilder};
+use super::foreign::{BaseChain, ForeignExpression, ForeignRule, ForeignTable, Hook, read_tables};
+use super::message::{CREATE, NftBatch};
+use super::table::MASQUERADE_MARK;
+use super::{NftError, TableId, commit};
+use crate::cidr::IpFamily;
+use crate::names::NetworkNames;
 
-const TABLE: &str = "filter";
-const CHAIN: &str = "FORWARD";
 const NEW_RULE: u16 = 6;
-const GET_RULE: u16 = 7;
 const DELETE_RULE: u16 = 8;
 const HANDLE: u16 = 3; // NFTA_RULE_HANDLE
 const USER_DATA: u16 = 7; // NFTA_RULE_USERDATA
 
-/// Who may pass: what comes from the bridge, what goes to it, and connections that the table sent elsewhere.
-const RULES: usize = 3;
-
-/// Lets packets of pods pass, if there is a chain that could stop them.
-pub fn allow(rules: &Ruleset) -> Result<(), NftError> {
-    let table = TableId::of(rules);
-    match handles(table)? {
-        Some(found) if found.len() != RULES => withdraw(table)?, // Of an earlier version.
-        _ => return Ok(()),
-    }
-    let name = link_name(&rules.bridge);
-    let mut batch = Batch::of(table.family);
-    let mut add = |body: &dyn Fn(&mut Rule<'_, '_>)| {
-        // Without the append flag it comes first.
-        batch.message(NEW_RULE, CREATE, format!("a rule of {TABLE} {CHAIN}"), |it| {
-            it.text(1, TABLE);
-            it.text(2, CHAIN);
-            it.nested(4, |it| {
-                let mut rule = Rule(it, table.family);
-                body(&mut rule);
-                rule.verdict(Verdict::Accept);
-            });
-            it.bytes(USER_DATA, &comment(&rules.table));
-        });
-    };
-    for side in [Meta::InputName, Meta::OutputName] {
-        add(&|it| {
-            it.meta(side, FIRST).compare(FIRST, Compare::Equal, &name);
-        });
-    }
-    let mark = MASQUERADE_MARK;
-    add(&|it| {
-        it.connection_mark(FIRST).bits(FIRST, mark.to_ne_bytes(), [0; 4]);
-        it.compare(FIRST, Compare::Equal, &mark.to_ne_bytes());
-    });
-    commit(batch, TABLE)
+/// The kinds of accept rules that kactor adds to another program's chain, by the traffic that they match.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum AcceptRule {
+    FromBridge,
+    ToBridge,
+    /// Marked connections, in the form that `nft` can save and restore.
+    Marked,
+    /// Marked connections, in the form that iptables can save and restore.
+    MarkedXt,
 }
 
-/// Takes the instance's rules out of the chain.
-pub fn withdraw<'a>(table: impl Into<TableId<'a>>) -> Result<(), NftError> {
-    let table = table.into();
-    let found = handles(table)?.unwrap_or_default();
-    if found.is_empty() {
-        return Ok(());
+/// Keeps kactor's accept rules in other programs' chains up to date.
+#[derive(Debug, Default)]
+pub struct FirewallRuleWriter {
+    /// Set once the kernel has rejected iptables' `connmark` match.
+    is_xt_unsupported: bool,
+}
+
+impl FirewallRuleWriter {
+    /// Ensures that the table's chains have exactly the rules that this node needs. Writes nothing if they already do.
+    pub fn update(
+        &mut self,
+        names: &NetworkNames,
+        families: &[IpFamily],
+        table: &ForeignTable,
+    ) -> Result<(), NftError> {
+        let wants_xt = !self.is_xt_unsupported && table.is_iptables();
+        let write = |mark_rule| write_rules(names, families, table, mark_rule);
+        match write(if wants_xt { AcceptRule::MarkedXt } else { AcceptRule::Marked }) {
+            Err(NftError::Rejected { source, .. })
+                if wants_xt && source.raw_os_error() == Some(libc::ENOENT) =>
+            {
+                write(AcceptRule::Marked)?;
+                self.is_xt_unsupported = true;
+                Ok(())
+            }
+            other => other,
+        }
     }
-    let mut batch = Batch::of(table.family);
-    for handle in found {
-        batch.message(DELETE_RULE, 0, format!("delete a rule of {TABLE} {CHAIN}"), |it| {
-            it.text(1, TABLE);
-            it.text(2, CHAIN);
-            it.bytes(HANDLE, &handle);
+}
+
+/// Returns whether the chain needs kactor's rules. iptables' `filter FORWARD` always does, because Docker changes its
+/// policy whenever it starts.
+fn needs_rules(table: &ForeignTable, chain: &BaseChain) -> bool {
+    table.denies_by_default(chain) || (table.name == "filter" && chain.name == "FORWARD")
+}
+
+fn write_rules(
+    names: &NetworkNames,
+    families: &[IpFamily],
+    table: &ForeignTable,
+    mark_rule: AcceptRule,
+) -> Result<(), NftError> {
+    let is_used = families.iter().any(|it| table.filters_family(*it));
+    let mut batch = NftBatch::new(table.family);
+    for chain in &table.base_chains {
+        let desired = match chain.hook {
+            _ if !is_used || !needs_rules(table, chain) => vec![],
+            Hook::Input => vec![mark_rule],
+            Hook::Forward => {
+                vec![AcceptRule::FromBridge, AcceptRule::ToBridge, mark_rule]
+            }
+            Hook::Output => vec![AcceptRule::ToBridge, mark_rule],
+        };
+        let kactor_rules = || table.rules_with_comment(&chain.name, &names.table);
+        let mut existing: Vec<Option<AcceptRule>> = kactor_rules().map(classify).collect();
+        existing.sort();
+        if existing.into_iter().eq(desired.iter().copied().map(Some)) {
+            continue;
+        }
+        kactor_rules().for_each(|rule| delete_rule(&mut batch, &table.name, &chain.name, rule));
+        for accept_rule in desired {
+            insert_rule(&mut batch, names, (&table.name, &chain.name), accept_rule);
+        }
+    }
+    if batch.n_messages() == 0 { Ok(()) } else { commit(batch, &table.name) }
+}
+
+fn classify(rule: &ForeignRule) -> Option<AcceptRule> {
+    match rule.expressions.first()? {
+        ForeignExpression::InputInterfaceName => Some(AcceptRule::FromBridge),
+        ForeignExpression::OutputInterfaceName => Some(AcceptRule::ToBridge),
+        ForeignExpression::Conntrack => Some(AcceptRule::Marked),
+        ForeignExpression::XtConnmark => Some(AcceptRule::MarkedXt),
+        _ => None,
+    }
+}
+
+fn insert_rule(
+    batch: &mut NftBatch,
+    names: &NetworkNames,
+    (table, chain): (&str, &str),
+    accept_rule: AcceptRule,
+) {
+    // iptables treats a name without a terminating NUL as a prefix, and older versions misread a padded one.
+    let bridge = [names.bridge.as_bytes(), &[0]].concat();
+    let (family, mark) = (batch.family(), MASQUERADE_MARK.to_ne_bytes());
+    // Without the append flag the rule goes to the head of the chain.
+    batch.message(NEW_RULE, CREATE, format!("add a rule to {table} {chain}"), |it| {
+        it.text(1, table);
+        it.text(2, chain);
+        it.nested(4, |it| {
+            let mut rule = RuleBuilder(it, family);
+            match accept_rule {
+                AcceptRule::FromBridge => rule.meta(MetaKey::InputInterfaceName, REG1).compare(
+                    REG1,
+                    CompareOp::Equal,
+                    &bridge,
+                ),
+                AcceptRule::ToBridge => rule.meta(MetaKey::OutputInterfaceName, REG1).compare(
+                    REG1,
+                    CompareOp::Equal,
+                    &bridge,
+                ),
+                AcceptRule::Marked => rule
+                    .connection_mark(REG1)
+                    .bitwise(REG1, mark, [0; 4])
+                    .compare(REG1, CompareOp::Equal, &mark),
+                AcceptRule::MarkedXt => rule.xt_connmark(MASQUERADE_MARK),
+            };
+            rule.counter().verdict(NftVerdict::Accept);
         });
+        it.bytes(USER_DATA, &comment(&names.table));
+    });
+}
+
+fn delete_rule(batch: &mut NftBatch, table: &str, chain: &str, rule: &ForeignRule) {
+    batch.message(DELETE_RULE, 0, format!("delete a rule of {table} {chain}"), |it| {
+        it.text(1, table);
+        it.text(2, chain);
+        it.bytes(HANDLE, &rule.handle);
+    });
+}
+
+/// Removes this node's rules from all foreign chains.
+pub fn remove_rules(names: &NetworkNames) -> Result<(), NftError> {
+    for table in read_tables()?.iter().filter(|it| !it.is_owned) {
+        write_rules(names, &[], table, AcceptRule::Marked)?;
     }
-    commit(batch, TABLE)
+    Ok(())
 }
 
-/// The instance's rules in the chain; `None` if there is no such chain.
-pub fn handles<'a>(table: impl Into<TableId<'a>>) -> Result<Option<Vec<Vec<u8>>>, NftError> {
-    let table = table.into();
-    let request = message::dump_request_in(table.family, GET_RULE, |it| {
-        it.text(1, TABLE);
-        it.text(2, CHAIN);
-    });
-    let Some(answers) = dump(&request, TABLE)? else { return Ok(None) };
-    let wanted = comment(table.name);
-    let ours = answers.iter().filter_map(|attributes| {
-        let find = |kind| attributes.iter().find(|it| it.0 == kind).map(|it| it.1.clone());
-        find(HANDLE).filter(|_| find(USER_DATA).as_ref() == Some(&wanted))
-    });
-    // The kernel answers a chain that is not there with no rules, which needs none of ours either.
-    Ok(Some(ours.collect()))
+/// Returns the handles of this node's rules in iptables' `filter FORWARD`, or `None` if there is no such table.
+/// `kactor_table` identifies the node.
+pub fn forward_rule_handles<'a>(
+    kactor_table: impl Into<TableId<'a>>,
+) -> Result<Option<Vec<Vec<u8>>>, NftError> {
+    let TableId { family, name } = kactor_table.into();
+    let tables = read_tables()?;
+    let filter = tables.iter().find(|it| it.family == family.into() && it.name == "filter");
+    Ok(filter
+        .map(|it| it.rules_with_comment("FORWARD", name).map(|it| it.handle.clone()).collect()))
 }
 
-/// Type 0 is a comment, then its length with the terminating zero.
+/// Encodes a rule comment: type 0, the length including the terminating NUL, and the text.
 fn comment(table: &str) -> Vec<u8> {
     let text = &table.as_bytes()[..table.len().min(200)];
-    let len = u8::try_from(text.len() + 1).expect("cut to 200 above");
+    let len = u8::try_from(text.len() + 1).expect("truncated to 200 bytes above");
     [&[0, len][..], text, &[0]].concat()
 }

@@ -1,13 +1,13 @@
-//! nfnetlink's framing: a batch of messages with attributes, and the errors that come back.
+//! nfnetlink framing: encodes batches of messages with attributes, and decodes replies and errors.
 //!
-//! Invariant: every attribute and message is padded to four bytes, and its length field counts without the padding.
+//! Invariant: every attribute and message is padded to four bytes, and its length field excludes the padding.
 
 use std::ops::Range;
 
-use crate::cidr::Family;
+use crate::cidr::IpFamily;
 
 const SUBSYSTEM: u16 = 10; // NFNL_SUBSYS_NFTABLES
-/// NFNL_SUBSYS_CTNETLINK: connection tracking, which speaks the same way.
+/// NFNL_SUBSYS_CTNETLINK: connection tracking, which uses the same framing.
 pub const CONNTRACK: u16 = 1;
 /// NLM_F_DUMP.
 pub const DUMP: u16 = 0x300;
@@ -22,152 +22,150 @@ pub const CREATE: u16 = 0x400;
 pub const FAMILY_IPV4: u8 = 2;
 
 /// NFPROTO_IPV4 and NFPROTO_IPV6.
-pub fn family_number(family: Family) -> u8 {
+pub fn family_number(family: IpFamily) -> u8 {
     match family {
-        Family::V4 => FAMILY_IPV4,
-        Family::V6 => 10,
+        IpFamily::V4 => FAMILY_IPV4,
+        IpFamily::V6 => 10,
     }
 }
 
-/// Which packets a table is for: those of a family, or frames on bridges.
+/// An nftables address family (NFPROTO_*): `ip`, `ip6`, `inet` or `bridge`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Hooks(u8);
+pub struct NftFamily(u8);
 
-impl Hooks {
+impl NftFamily {
     /// NFPROTO_BRIDGE.
-    pub const BRIDGES: Self = Self(7);
+    pub const BRIDGE: Self = Self(7);
+    /// NFPROTO_INET: both IP families.
+    pub const INET: Self = Self(1);
 }
 
-impl From<Family> for Hooks {
-    fn from(family: Family) -> Self {
+impl From<IpFamily> for NftFamily {
+    fn from(family: IpFamily) -> Self {
         Self(family_number(family))
     }
 }
 
-/// Messages that the kernel carries out together or not at all.
-pub struct Batch {
-    hooks: Hooks,
+/// Messages that the kernel applies atomically.
+pub struct NftBatch {
+    nft_family: NftFamily,
     bytes: Vec<u8>,
     sequence: u32,
-    titles: Vec<String>,
+    descriptions: Vec<String>,
 }
 
-/// A finished batch, and what its messages are about.
-pub struct Sealed {
+/// An encoded batch, with a description of each message.
+pub struct EncodedBatch {
     pub bytes: Vec<u8>,
-    titles: Vec<String>,
+    descriptions: Vec<String>,
 }
 
-impl Sealed {
-    /// For messages to people.
-    pub fn title(&self, sequence: u32) -> String {
-        let found = usize::try_from(sequence).ok().and_then(|it| self.titles.get(it));
-        found.cloned().unwrap_or_else(|| "the batch itself".to_owned())
+impl EncodedBatch {
+    /// Describes the message with this sequence number, for error messages.
+    pub fn describe(&self, sequence: u32) -> String {
+        let description = usize::try_from(sequence).ok().and_then(|it| self.descriptions.get(it));
+        description.cloned().unwrap_or_else(|| "the batch itself".to_owned())
     }
 }
 
-impl Batch {
-    /// For tables of IPv4.
-    pub fn begin() -> Self {
-        Self::of(Family::V4)
+impl NftBatch {
+    /// Starts a batch for IPv4 tables.
+    pub fn ipv4() -> Self {
+        Self::new(IpFamily::V4)
     }
 
-    pub fn of(hooks: impl Into<Hooks>) -> Self {
-        let mut out =
-            Self { hooks: hooks.into(), bytes: Vec::new(), sequence: 0, titles: Vec::new() };
-        out.frame((BATCH_BEGIN, 0), 0, SUBSYSTEM, "begin".to_owned(), |_| {});
+    pub fn new(family: impl Into<NftFamily>) -> Self {
+        let mut out = Self {
+            nft_family: family.into(),
+            bytes: Vec::new(),
+            sequence: 0,
+            descriptions: Vec::new(),
+        };
+        out.append_message((BATCH_BEGIN, 0), 0, SUBSYSTEM, "begin".to_owned(), |_| {});
         out
     }
 
-    /// Of the addresses in its rules. On bridges a rule says itself when it means IPv6.
-    pub fn family(&self) -> Family {
-        if self.hooks == Family::V6.into() { Family::V6 } else { Family::V4 }
+    /// Returns the IP family of the addresses in the batch's rules. Returns IPv4 for the bridge family, where a rule
+    /// that matches IPv6 sets the family on its own `RuleBuilder`.
+    pub fn family(&self) -> IpFamily {
+        if self.nft_family == IpFamily::V6.into() { IpFamily::V6 } else { IpFamily::V4 }
     }
 
-    /// One message of the nftables subsystem. `title` is for errors.
+    /// Appends an nftables message. `description` is used in errors.
     pub fn message(
         &mut self,
         kind: u16,
         flags: u16,
-        title: String,
-        body: impl FnOnce(&mut Attributes<'_>),
+        description: String,
+        body: impl FnOnce(&mut AttributeWriter<'_>),
     ) {
-        self.frame((SUBSYSTEM << 8 | kind, flags), self.hooks.0, 0, title, body);
+        self.append_message(
+            (SUBSYSTEM << 8 | kind, flags),
+            self.nft_family.0,
+            0,
+            description,
+            body,
+        );
     }
 
-    /// Without the frames that begin and end it.
+    /// Returns the number of messages, excluding the begin and end markers.
     pub fn n_messages(&self) -> usize {
-        self.titles.len() - 1
+        self.descriptions.len() - 1
     }
 
-    pub fn end(mut self) -> Sealed {
-        self.frame((BATCH_END, 0), 0, SUBSYSTEM, "end".to_owned(), |_| {});
-        Sealed { bytes: self.bytes, titles: self.titles }
+    pub fn finish(mut self) -> EncodedBatch {
+        self.append_message((BATCH_END, 0), 0, SUBSYSTEM, "end".to_owned(), |_| {});
+        EncodedBatch { bytes: self.bytes, descriptions: self.descriptions }
     }
 
-    fn frame(
+    fn append_message(
         &mut self,
         (kind, flags): (u16, u16),
         family: u8,
         resource: u16,
-        title: String,
-        body: impl FnOnce(&mut Attributes<'_>),
+        description: String,
+        body: impl FnOnce(&mut AttributeWriter<'_>),
     ) {
-        let head = Head { kind, flags, sequence: self.sequence, family, resource };
-        frame(&mut self.bytes, &head, body);
+        let header = NfnetlinkHeader { kind, flags, sequence: self.sequence, family, resource };
+        write_message(&mut self.bytes, &header, body);
         self.sequence += 1;
-        self.titles.push(title);
+        self.descriptions.push(description);
     }
 }
 
-/// A request outside of any batch.
-pub fn request_in(
-    hooks: impl Into<Hooks>,
+/// Encodes a request outside of a batch.
+pub fn encode_request(
+    family: impl Into<NftFamily>,
     kind: u16,
-    body: impl FnOnce(&mut Attributes<'_>),
+    body: impl FnOnce(&mut AttributeWriter<'_>),
 ) -> Vec<u8> {
-    single_in(hooks, (SUBSYSTEM, kind), 0, body)
+    encode_message(family, (SUBSYSTEM, kind), 0, body)
 }
 
-/// `request_in` IPv4.
-pub fn request(kind: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
-    request_in(Family::V4, kind, body)
-}
-
-/// A request whose answer is everything that fits.
-pub fn dump_request_in(
-    hooks: impl Into<Hooks>,
+/// Encodes a dump request, which returns all matching objects.
+pub fn encode_dump_request(
+    family: impl Into<NftFamily>,
     kind: u16,
-    body: impl FnOnce(&mut Attributes<'_>),
+    body: impl FnOnce(&mut AttributeWriter<'_>),
 ) -> Vec<u8> {
-    single_in(hooks, (SUBSYSTEM, kind), DUMP, body)
+    encode_message(family, (SUBSYSTEM, kind), DUMP, body)
 }
 
-/// `dump_request_in` IPv4.
-pub fn dump_request(kind: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
-    dump_request_in(Family::V4, kind, body)
-}
-
-/// One message to a subsystem of netfilter.
-pub fn single_in(
-    hooks: impl Into<Hooks>,
+/// Encodes a single message for a netfilter subsystem.
+pub fn encode_message(
+    family: impl Into<NftFamily>,
     (subsystem, kind): (u16, u16),
     flags: u16,
-    body: impl FnOnce(&mut Attributes<'_>),
+    body: impl FnOnce(&mut AttributeWriter<'_>),
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
     let kind = subsystem << 8 | kind;
-    let head = Head { kind, flags, sequence: 0, family: hooks.into().0, resource: 0 };
-    frame(&mut bytes, &head, body);
+    let header = NfnetlinkHeader { kind, flags, sequence: 0, family: family.into().0, resource: 0 };
+    write_message(&mut bytes, &header, body);
     bytes
 }
 
-/// `single_in` IPv4.
-pub fn single(what: (u16, u16), flags: u16, body: impl FnOnce(&mut Attributes<'_>)) -> Vec<u8> {
-    single_in(Family::V4, what, flags, body)
-}
-
-struct Head {
+struct NfnetlinkHeader {
     kind: u16,
     flags: u16,
     sequence: u32,
@@ -175,137 +173,142 @@ struct Head {
     resource: u16,
 }
 
-fn frame(bytes: &mut Vec<u8>, head: &Head, body: impl FnOnce(&mut Attributes<'_>)) {
+fn write_message(
+    bytes: &mut Vec<u8>,
+    header: &NfnetlinkHeader,
+    body: impl FnOnce(&mut AttributeWriter<'_>),
+) {
     let start = bytes.len();
-    bytes.extend([0; 4]); // Its length, written below.
-    bytes.extend(head.kind.to_ne_bytes());
-    bytes.extend((head.flags | REQUEST).to_ne_bytes());
-    bytes.extend(head.sequence.to_ne_bytes());
-    bytes.extend([0; 4]); // To the kernel.
-    bytes.extend([head.family, 0]); // NFNETLINK_V0
-    bytes.extend(head.resource.to_be_bytes());
-    body(&mut Attributes { bytes });
+    bytes.extend([0; 4]); // The length, filled in below.
+    bytes.extend(header.kind.to_ne_bytes());
+    bytes.extend((header.flags | REQUEST).to_ne_bytes());
+    bytes.extend(header.sequence.to_ne_bytes());
+    bytes.extend([0; 4]); // Port ID 0: the kernel.
+    bytes.extend([header.family, 0]); // NFNETLINK_V0
+    bytes.extend(header.resource.to_be_bytes());
+    body(&mut AttributeWriter { bytes });
     let len = u32::try_from(bytes.len() - start).expect("a message is a few kilobytes");
     bytes[start..start + 4].copy_from_slice(&len.to_ne_bytes());
 }
 
-/// Writes attributes, one behind the other.
-pub struct Attributes<'a> {
+/// Appends netlink attributes to a buffer.
+pub struct AttributeWriter<'a> {
     bytes: &'a mut Vec<u8>,
 }
 
-impl<'a> Attributes<'a> {
-    /// Behind what is in `bytes`, whose length is a multiple of four.
+impl<'a> AttributeWriter<'a> {
+    /// Appends to `bytes`, whose length must be a multiple of four.
     pub fn new(bytes: &'a mut Vec<u8>) -> Self {
         Self { bytes }
     }
 
     pub fn bytes(&mut self, kind: u16, value: &[u8]) {
-        let at = self.open(kind);
+        let length_field = self.begin_attribute(kind);
         self.bytes.extend(value);
-        self.close(at);
+        self.end_attribute(length_field);
     }
 
-    /// With the terminating zero.
+    /// Writes a NUL-terminated string.
     pub fn text(&mut self, kind: u16, value: &str) {
-        let at = self.open(kind);
+        let length_field = self.begin_attribute(kind);
         self.bytes.extend(value.as_bytes());
         self.bytes.push(0);
-        self.close(at);
+        self.end_attribute(length_field);
     }
 
-    /// Numbers of nftables are big-endian.
+    /// Writes a big-endian number, as nftables expects.
     pub fn number(&mut self, kind: u16, value: u32) {
         self.bytes(kind, &value.to_be_bytes());
     }
 
-    pub fn nested(&mut self, kind: u16, body: impl FnOnce(&mut Attributes<'_>)) {
-        let at = self.open(kind | NESTED);
-        body(&mut Attributes { bytes: self.bytes });
-        self.close(at);
+    pub fn nested(&mut self, kind: u16, body: impl FnOnce(&mut AttributeWriter<'_>)) {
+        let length_field = self.begin_attribute(kind | NESTED);
+        body(&mut AttributeWriter { bytes: self.bytes });
+        self.end_attribute(length_field);
     }
 
-    fn open(&mut self, kind: u16) -> Range<usize> {
+    fn begin_attribute(&mut self, kind: u16) -> Range<usize> {
         let start = self.bytes.len();
         self.bytes.extend([0; 2]);
         self.bytes.extend(kind.to_ne_bytes());
         start..start + 2
     }
 
-    fn close(&mut self, at: Range<usize>) {
-        let len = self.bytes.len() - at.start;
-        let len = u16::try_from(len).expect("lists of elements are cut into messages before this");
-        self.bytes[at].copy_from_slice(&len.to_ne_bytes());
+    fn end_attribute(&mut self, length_field: Range<usize>) {
+        let len = self.bytes.len() - length_field.start;
+        let len =
+            u16::try_from(len).expect("element lists are split into messages below this size");
+        self.bytes[length_field].copy_from_slice(&len.to_ne_bytes());
         let padded = self.bytes.len().next_multiple_of(4);
         self.bytes.resize(padded, 0);
     }
 }
 
-/// What the kernel says of one message; code 0 acknowledges it.
+/// The kernel's result for one message. Code 0 is an acknowledgment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KernelError {
     pub sequence: u32,
     pub code: i32,
 }
 
-/// The errors in a datagram of the kernel. What is cut off or is no error is skipped.
+/// Returns the errors in a datagram from the kernel, skipping truncated and other messages.
 pub fn errors(datagram: &[u8]) -> Vec<KernelError> {
     const NLMSG_ERROR: u16 = 2;
-    let read = |(head, body): (&[u8], &[u8])| {
-        let code = body.first_chunk::<4>().filter(|_| kind_of(head) == NLMSG_ERROR)?;
-        let sequence = u32::from_ne_bytes([head[8], head[9], head[10], head[11]]);
+    let decode = |(header, body): (&[u8], &[u8])| {
+        let code = body.first_chunk::<4>().filter(|_| kind_of(header) == NLMSG_ERROR)?;
+        let sequence = u32::from_ne_bytes([header[8], header[9], header[10], header[11]]);
         Some(KernelError { sequence, code: i32::from_ne_bytes(*code).saturating_neg() })
     };
-    messages(datagram).into_iter().filter_map(read).collect()
+    messages(datagram).into_iter().filter_map(decode).collect()
 }
 
-/// True if a dump's last message is in the datagram.
-pub fn is_last(datagram: &[u8]) -> bool {
+/// Returns whether the datagram contains the end of a dump.
+pub fn is_end_of_dump(datagram: &[u8]) -> bool {
     const NLMSG_DONE: u16 = 3;
-    messages(datagram).iter().any(|(head, _)| kind_of(head) == NLMSG_DONE)
+    messages(datagram).iter().any(|(header, _)| kind_of(header) == NLMSG_DONE)
 }
 
-/// One object's outermost attributes: kind and value.
-pub type Found = Vec<(u16, Vec<u8>)>;
+/// The top-level attributes of one object, as type and value.
+pub type NftObject = Vec<(u16, Vec<u8>)>;
 
-/// The objects of the nftables subsystem in a datagram.
-pub fn objects(datagram: &[u8]) -> Vec<Found> {
-    let whole = |body| attributes(body).map(|(kind, value)| (kind, value.to_vec())).collect();
-    bodies(datagram, SUBSYSTEM).map(whole).collect()
+/// Decodes the nftables objects in a datagram.
+pub fn objects(datagram: &[u8]) -> Vec<NftObject> {
+    let decode = |body| attributes(body).map(|(kind, value)| (kind, value.to_vec())).collect();
+    bodies(datagram, SUBSYSTEM).map(decode).collect()
 }
 
-/// The attributes of each of a subsystem's messages in a datagram.
+/// Returns the attribute bytes of each message of `subsystem` in a datagram.
 pub fn bodies(datagram: &[u8], subsystem: u16) -> impl Iterator<Item = &[u8]> {
     const FAMILY_HEADER_LEN: usize = 4;
-    let all = messages(datagram).into_iter();
-    let ours = all.filter(move |(head, _)| kind_of(head) >> 8 == subsystem);
-    ours.filter_map(|(_, body)| body.get(FAMILY_HEADER_LEN..))
+    let all_messages = messages(datagram).into_iter();
+    let in_subsystem = all_messages.filter(move |(header, _)| kind_of(header) >> 8 == subsystem);
+    in_subsystem.filter_map(|(_, body)| body.get(FAMILY_HEADER_LEN..))
 }
 
-/// Kinds and values, one behind the other, up to the first that is cut off.
+/// Iterates over attribute types and values, stopping at the first truncated one.
 pub fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
-        let head = bytes.first_chunk::<4>()?;
-        let len = usize::from(u16::from_ne_bytes([head[0], head[1]]));
-        let kind = u16::from_ne_bytes([head[2], head[3]]) & 0x3fff;
+        let header = bytes.first_chunk::<4>()?;
+        let len = usize::from(u16::from_ne_bytes([header[0], header[1]]));
+        let kind = u16::from_ne_bytes([header[2], header[3]]) & 0x3fff;
         let value = bytes.get(4..len)?;
         bytes = bytes.get(len.next_multiple_of(4)..).unwrap_or_default();
         Some((kind, value))
     })
 }
 
-fn kind_of(head: &[u8]) -> u16 {
-    u16::from_ne_bytes([head[4], head[5]])
+fn kind_of(header: &[u8]) -> u16 {
+    u16::from_ne_bytes([header[4], header[5]])
 }
 
-/// Headers (whole) and bodies, as far as they are not cut off.
+/// Splits a datagram into headers and bodies, stopping at the first truncated message.
 fn messages(mut datagram: &[u8]) -> Vec<(&[u8], &[u8])> {
     let mut out = Vec::new();
-    while let Some((head, rest)) = datagram.split_at_checked(HEADER_LEN) {
-        let len = u32::from_ne_bytes([head[0], head[1], head[2], head[3]]);
+    while let Some((header, rest)) = datagram.split_at_checked(HEADER_LEN) {
+        let len = u32::from_ne_bytes([header[0], header[1], header[2], header[3]]);
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         let Some(body) = len.checked_sub(HEADER_LEN).and_then(|it| rest.get(..it)) else { break };
-        out.push((head, body));
+        out.push((header, body));
         let Some(next) = datagram.get(len.next_multiple_of(4)..) else { break };
         datagram = next;
     }
@@ -317,8 +320,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_has_its_lengths_and_padding_right() {
-        let bytes = request(1, |it| {
+    fn encodes_lengths_and_padding() {
+        let bytes = encode_request(IpFamily::V4, 1, |it| {
             it.text(1, "ab");
             it.nested(2, |it| it.number(3, 7));
         });
@@ -335,15 +338,15 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_read_and_damage_is_skipped() {
+    fn decodes_errors_and_skips_malformed_messages() {
         let mut datagram = vec![20, 0, 0, 0, 2, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0];
         datagram.extend((-17_i32).to_ne_bytes());
         let error = KernelError { sequence: 5, code: 17 };
         assert_eq!(errors(&datagram), [error]);
         let twice = [datagram.clone(), datagram.clone()].concat();
         assert_eq!(errors(&twice), [error, error]);
-        for cut in 0..datagram.len() {
-            assert_eq!(errors(&datagram[..cut]), [], "{cut}");
+        for len in 0..datagram.len() {
+            assert_eq!(errors(&datagram[..len]), [], "{len}");
         }
         assert_eq!(errors(&[0; 64]), []);
         assert_eq!(errors(&[255; 64]), []);

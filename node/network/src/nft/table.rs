@@ -1,31 +1,41 @@
-//! A `Ruleset` as messages: the chains and maps of one table of family `ip` or `ip6`, as the batch is.
+//! Encodes a `Ruleset` as the chains and maps of one `ip` or `ip6` table, depending on the batch's family.
 //!
-//! Shape (kube-proxy's nftables mode, thinned): `prerouting` and `output` jump to `services`, which looks the
-//! destination up in verdict maps: host ports of single addresses, services' addresses, ports of the host; each service
-//! port has a chain that picks an endpoint and translates (`balance`). `postrouting` masquerades. What
-//! still goes to the services' network after translation belongs to nobody and is refused in `forward` and `refuse-own`.
-//! `guard` stands before everything: translation would lead a packet for `127.0.0.1` that came over a wire to a pod
-//! before the kernel finds it impossible, and once loopback may leave by the bridge it does not find it so there. There, too,
-//! a load balancer's address is closed to all but its source ranges.
-//! Invariant: each change is one batch, so no packet sees half of it.
+//! The layout is a simplified version of kube-proxy's nftables mode. The `prerouting` and `output` chains jump to
+//! `services`, which looks up the destination in verdict maps: host ports on specific addresses, then Service
+//! addresses, then node ports. Each Service port has a chain that picks an endpoint and applies DNAT (see
+//! `service_chain`). The `postrouting` chain masquerades. A packet that is still addressed to the Service CIDR after
+//! NAT has no endpoint, and is rejected in the `forward` chain or, if the host sent it, in the `refuse-own` chain (a
+//! filter chain on the output hook).
+//!
+//! The `guard` chain (a filter chain on the prerouting hook) runs first. It drops packets with loopback addresses that
+//! arrive on other interfaces: DNAT would forward such a packet to a pod before the kernel's martian check, and
+//! `route_localnet` disables that check on the bridge. The chain also enforces `loadBalancerSourceRanges`.
+//!
+//! Invariant: each change is one batch, so no packet sees a partial update.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-pub use self::balance::client_sets;
-pub use self::difference::Standing;
-use super::expression::{Compare, FIRST, Field, Meta, Rule, Verdict, data, verdict_data, word};
-use super::message::{Attributes, Batch, CREATE, Hooks, request_in};
-use crate::cidr::{Cidr, Family, octets};
+pub use self::diff::TableContents;
+pub use self::service_chain::affinity_set_names;
+use super::expression::{
+    CompareOp, ConntrackKey, MetaKey, NftVerdict, PacketField, REG1, RuleBuilder, reg32,
+    write_data, write_verdict,
+};
+use super::message::{AttributeWriter, CREATE, NftBatch, NftFamily, encode_request};
+use crate::cidr::{Cidr, IpFamily, octets};
+use crate::dns::{DNS_PORT, LISTEN_PORT};
 use crate::ipam::Protocol;
 use crate::ruleset::Ruleset;
-use crate::ruleset::planner::Change;
+use crate::ruleset::planner::RulesetChange;
 
-mod balance;
-mod difference;
+mod diff;
+mod dns_filter;
 pub mod encrypted;
+pub mod peers;
 pub mod policies;
-pub mod senders;
+mod service_chain;
+pub mod source_filter;
 pub(crate) mod tunnel;
 
 const NEW_TABLE: u16 = 0;
@@ -37,141 +47,139 @@ const NEW_SET: u16 = 9;
 const NEW_ELEMENTS: u16 = 12;
 const APPEND: u16 = 0x800;
 const SET_IS_MAP: u32 = 8;
-/// Data types as `nft list` prints them; the kernel keeps them unread.
+/// Data types, used only by `nft list` for printing. The kernel stores them without interpreting them.
 const TYPE_NUMBER: u32 = 4;
 const TYPE_IPV4: u32 = 7;
 const TYPE_IPV6: u32 = 8;
 const TYPE_PROTOCOL: u32 = 12;
 const TYPE_PORT: u32 = 13;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
-/// Elements in one message: a list's length field has 16 bits, an element at most 350 bytes.
+/// Elements per message. A list's length field has 16 bits, and an element takes at most 350 bytes.
 const ELEMENTS_PER_MESSAGE: usize = 128;
-/// The bit of the packet's mark that asks for masquerading; Kubernetes' own.
+/// The packet mark bit that requests masquerading, the same as in Kubernetes.
 pub const MASQUERADE_MARK: u32 = 0x4000;
 
-const BY_ADDRESS: &str = "service-addresses";
-const BY_NODE_PORT: &str = "service-node-ports";
-const BY_HOST_PORT: &str = "host-ports";
-const PODS: &str = "pods";
-const REFUSED: &str = "refused";
-const GUARDED: &str = "guarded";
+const SERVICE_ADDRESS_MAP: &str = "service-addresses";
+const NODE_PORT_MAP: &str = "service-node-ports";
+const HOST_PORT_MAP: &str = "host-ports";
+const HAIRPIN_PODS_SET: &str = "pods";
+const NO_ENDPOINTS_SET: &str = "refused";
+const SOURCE_RANGES_MAP: &str = "guarded";
 
-pub fn create_table(name: &str, batch: &mut Batch) {
+pub fn create_table(name: &str, batch: &mut NftBatch) {
     batch.message(NEW_TABLE, CREATE, format!("table {name}"), |it| it.text(1, name));
 }
 
-pub fn delete_table(name: &str, batch: &mut Batch) {
+pub fn delete_table(name: &str, batch: &mut NftBatch) {
     batch.message(DELETE_TABLE, 0, format!("delete table {name}"), |it| it.text(1, name));
 }
 
-pub fn get_table_in(hooks: Hooks, name: &str) -> Vec<u8> {
-    request_in(hooks, GET_TABLE, |it| it.text(1, name))
+pub fn get_table_request(family: NftFamily, name: &str) -> Vec<u8> {
+    encode_request(family, GET_TABLE, |it| it.text(1, name))
 }
 
-/// `get_table_in` IPv4.
-pub fn get_table(name: &str) -> Vec<u8> {
-    get_table_in(Family::V4.into(), name)
-}
-
-/// Makes a table with the chains that rules hang on, and takes it away again.
-pub fn try_out(name: &str, batch: &mut Batch) {
+/// Creates a table with the base chains and deletes it again, to test kernel support.
+pub fn probe(name: &str, batch: &mut NftBatch) {
     create_table(name, batch);
-    Table { name, batch, n_sets: 0 }.base_chains();
+    TableWriter { table_name: name, batch, n_sets: 0 }.write_base_chains();
     delete_table(name, batch);
 }
 
 /// Replaces the table.
-pub fn write(rules: &Ruleset, batch: &mut Batch) {
+pub fn write(rules: &Ruleset, batch: &mut NftBatch) {
     create_table(&rules.table, batch);
     delete_table(&rules.table, batch);
     create_table(&rules.table, batch);
-    Table { name: &rules.table, batch, n_sets: 0 }.fill(rules, &BTreeSet::new());
+    TableWriter { table_name: &rules.table, batch, n_sets: 0 }.write_all(rules, &BTreeSet::new());
 }
 
-/// Replaces all in the table but the clients that are remembered for endpoints of these rules.
-pub fn rewrite(rules: &Ruleset, standing: &Standing, batch: &mut Batch) {
-    let clients = &client_sets(rules) & &standing.sets;
-    let mut table = Table { name: &rules.table, batch, n_sets: 0 };
-    table.clear(standing, &clients);
-    table.fill(rules, &clients);
+/// Replaces everything in the table except the session affinity sets that `rules` still needs.
+pub fn rewrite(rules: &Ruleset, existing: &TableContents, batch: &mut NftBatch) {
+    let affinity_sets = &affinity_set_names(rules) & &existing.sets;
+    let mut table = TableWriter { table_name: &rules.table, batch, n_sets: 0 };
+    table.clear(existing, &affinity_sets);
+    table.write_all(rules, &affinity_sets);
 }
 
-/// Writes what differs, into a table that says what was before.
-pub fn amend(Change { before, after }: &Change, batch: &mut Batch) {
-    let mut table = Table { name: &after.table, batch, n_sets: 0 };
-    table.difference(Some(before), &client_sets(before), after);
+/// Writes the difference between `before` and `after` to a table that currently holds `before`.
+pub fn update(RulesetChange { before, after }: &RulesetChange, batch: &mut NftBatch) {
+    let mut table = TableWriter { table_name: &after.table, batch, n_sets: 0 };
+    table.write_diff(Some(before), &affinity_set_names(before), after);
     if before.pod_cidrs != after.pod_cidrs {
         table.flush("postrouting");
-        table.postrouting_rules(after);
+        table.write_postrouting_rules(after);
     }
 }
 
-struct Table<'a> {
-    name: &'a str,
-    batch: &'a mut Batch,
+struct TableWriter<'a> {
+    table_name: &'a str,
+    batch: &'a mut NftBatch,
     n_sets: u32,
 }
 
-/// Where a chain is called from: its type, the hook's number (prerouting 0, input 1, forward 2, output 3, postrouting 4), priority.
-type Hook = (&'static str, u32, i32);
+/// A base chain's type, hook number (prerouting 0, input 1, forward 2, output 3, postrouting 4) and priority.
+type ChainHook = (&'static str, u32, i32);
 
-/// What a set has for a key.
+/// The value of a set or map element.
 #[derive(PartialEq)]
-enum Data {
+enum ElementValue {
     None,
     Verdict(String),
     Bytes(Vec<u8>),
 }
 
-/// What a set is of: key type and length, data type and length if it is a map.
-struct Shape {
+/// A set's key type and length, and for a map also its data type and length.
+struct SetType {
     key: (u32, u32),
     data: Option<(u32, u32)>,
 }
 
-/// A type of nft's and a length, as in `Shape`, of these fields in a row; each fills whole registers.
-fn joined(fields: &[(u32, u32)]) -> (u32, u32) {
+/// Returns the type and length of the concatenation of these fields. Each field fills whole registers.
+fn concat_type(fields: &[(u32, u32)]) -> (u32, u32) {
     fields.iter().fold((0, 0), |(kind, len), it| (kind << 6 | it.0, len + it.1))
 }
 
-impl Table<'_> {
-    /// The type and length of an address.
-    fn address(&self) -> (u32, u32) {
+impl TableWriter<'_> {
+    /// Returns the type and length of an address.
+    fn address_type(&self) -> (u32, u32) {
         match self.batch.family() {
-            Family::V4 => (TYPE_IPV4, 4),
-            Family::V6 => (TYPE_IPV6, 16),
+            IpFamily::V4 => (TYPE_IPV4, 4),
+            IpFamily::V6 => (TYPE_IPV6, 16),
         }
     }
 
-    /// Those of `socket_key`.
-    fn socket(&self) -> (u32, u32) {
-        joined(&[self.address(), (TYPE_PROTOCOL, 4), (TYPE_PORT, 4)])
+    /// Returns the type and length of an `address_tuple_key`.
+    fn address_tuple_type(&self) -> (u32, u32) {
+        concat_type(&[self.address_type(), (TYPE_PROTOCOL, 4), (TYPE_PORT, 4)])
     }
 
-    /// The table has nothing but these sets of clients.
-    fn fill(&mut self, rules: &Ruleset, clients: &BTreeSet<String>) {
-        self.base_chains();
-        self.lookups();
-        self.difference(None, clients, rules);
-        self.guard_rules();
-        self.service_rules(rules);
-        self.postrouting_rules(rules);
-        self.refusals(rules, "forward");
-        self.refusals(rules, "refuse-own");
+    /// Populates a table that is empty except for `affinity_sets`.
+    fn write_all(&mut self, rules: &Ruleset, affinity_sets: &BTreeSet<String>) {
+        self.write_base_chains();
+        self.write_shared_sets();
+        self.write_diff(None, affinity_sets, rules);
+        self.write_early_filter_rules();
+        self.write_service_rules(rules);
+        self.write_postrouting_rules(rules);
+        self.write_input_rules(rules);
+        self.clamp_mss(rules);
+        self.write_reject_rules(rules, "forward");
+        self.write_reject_rules(rules, "refuse-own");
     }
 
-    fn base_chains(&mut self) {
+    fn write_base_chains(&mut self) {
         self.chain("services", None);
         self.chain("guard", Some(("filter", 0, -300)));
         self.chain("prerouting", Some(("nat", 0, -100)));
         self.chain("output", Some(("nat", 3, -100)));
         self.chain("postrouting", Some(("nat", 4, 100)));
+        self.chain("input", Some(("filter", 1, -300)));
         self.chain("forward", Some(("filter", 2, 0)));
         self.chain("refuse-own", Some(("filter", 3, 0)));
     }
 
-    fn chain(&mut self, chain: &str, hook: Option<Hook>) {
-        let table = self.name;
+    fn chain(&mut self, chain: &str, hook: Option<ChainHook>) {
+        let table = self.table_name;
         self.batch.message(NEW_CHAIN, CREATE, format!("chain {chain}"), |it| {
             it.text(1, table);
             it.text(3, chain);
@@ -180,31 +188,36 @@ impl Table<'_> {
                     it.number(1, number);
                     it.bytes(2, &priority.to_be_bytes());
                 });
-                it.number(5, 1); // NF_ACCEPT what no rule decides.
+                it.number(5, 1); // Default policy: NF_ACCEPT.
                 it.text(7, kind);
             }
         });
     }
 
-    fn rule(&mut self, chain: &str, body: impl FnOnce(&mut Rule<'_, '_>)) {
-        let (table, family) = (self.name, self.batch.family());
-        self.batch.message(NEW_RULE, CREATE | APPEND, format!("a rule of chain {chain}"), |it| {
-            it.text(1, table);
-            it.text(2, chain);
-            it.nested(4, |it| body(&mut Rule(it, family)));
-        });
+    fn rule(&mut self, chain: &str, body: impl FnOnce(&mut RuleBuilder<'_, '_>)) {
+        let (table, family) = (self.table_name, self.batch.family());
+        self.batch.message(
+            NEW_RULE,
+            CREATE | APPEND,
+            format!("add a rule to chain {chain}"),
+            |it| {
+                it.text(1, table);
+                it.text(2, chain);
+                it.nested(4, |it| body(&mut RuleBuilder(it, family)));
+            },
+        );
     }
 
-    fn set(&mut self, set: &str, shape: &Shape, elements: &[(Vec<u8>, Data)]) {
-        let (table, id) = (self.name, self.n_sets);
+    fn set(&mut self, set: &str, set_type: &SetType, elements: &[(Vec<u8>, ElementValue)]) {
+        let (table, id) = (self.table_name, self.n_sets);
         self.n_sets += 1;
         self.batch.message(NEW_SET, CREATE, format!("set {set}"), |it| {
             it.text(1, table);
             it.text(2, set);
-            it.number(3, if shape.data.is_some() { SET_IS_MAP } else { 0 });
-            it.number(4, shape.key.0);
-            it.number(5, shape.key.1);
-            if let Some((kind, len)) = shape.data {
+            it.number(3, if set_type.data.is_some() { SET_IS_MAP } else { 0 });
+            it.number(4, set_type.key.0);
+            it.number(5, set_type.key.1);
+            if let Some((kind, len)) = set_type.data {
                 it.number(6, kind);
                 if kind != TYPE_VERDICT {
                     it.number(7, len);
@@ -215,195 +228,271 @@ impl Table<'_> {
         self.add_elements(set, elements);
     }
 
-    fn add_elements(&mut self, set: &str, elements: &[(Vec<u8>, Data)]) {
-        let table = self.name;
-        for part in elements.chunks(ELEMENTS_PER_MESSAGE) {
+    fn add_elements(&mut self, set: &str, elements: &[(Vec<u8>, ElementValue)]) {
+        let table = self.table_name;
+        for chunk in elements.chunks(ELEMENTS_PER_MESSAGE) {
             self.batch.message(NEW_ELEMENTS, CREATE, format!("elements of set {set}"), |it| {
                 it.text(1, table);
                 it.text(2, set);
-                it.nested(3, |it| part.iter().for_each(|element| write_element(it, element)));
+                it.nested(3, |it| chunk.iter().for_each(|element| write_element(it, element)));
             });
         }
     }
 
-    /// The sets that all services share, empty.
-    fn lookups(&mut self) {
-        let socket = self.socket();
+    /// Creates the empty sets and maps that all Services share.
+    fn write_shared_sets(&mut self) {
+        let tuple_type = self.address_tuple_type();
         let verdict = Some((TYPE_VERDICT, 0));
         for (set, key, data) in [
-            (BY_HOST_PORT, socket, verdict),
-            (BY_ADDRESS, socket, verdict),
-            (BY_NODE_PORT, (TYPE_PROTOCOL << 6 | TYPE_PORT, 8), verdict),
-            (GUARDED, socket, verdict),
-            (REFUSED, socket, None),
-            (PODS, joined(&[self.address(); 2]), None),
+            (HOST_PORT_MAP, tuple_type, verdict),
+            (SERVICE_ADDRESS_MAP, tuple_type, verdict),
+            (NODE_PORT_MAP, (TYPE_PROTOCOL << 6 | TYPE_PORT, 8), verdict),
+            (SOURCE_RANGES_MAP, tuple_type, verdict),
+            (NO_ENDPOINTS_SET, tuple_type, None),
+            (HAIRPIN_PODS_SET, concat_type(&[self.address_type(); 2]), None),
         ] {
-            self.set(set, &Shape { key, data }, &[]);
+            self.set(set, &SetType { key, data }, &[]);
         }
     }
 
-    /// Packets of loopback come from this host alone, whatever a link lets through.
-    fn guard_rules(&mut self) {
-        for side in [Field::Source, Field::Destination] {
+    /// Writes the chain that runs before NAT. It drops packets with loopback addresses on other interfaces, regardless
+    /// of `route_localnet`, and enforces `loadBalancerSourceRanges`.
+    fn write_early_filter_rules(&mut self) {
+        for field in [PacketField::Source, PacketField::Destination] {
             self.rule("guard", |it| {
-                it.meta(Meta::InputName, FIRST).compare(FIRST, Compare::Differs, &link_name("lo"));
-                address_in(it, side, loopback(it.1), Compare::Equal);
-                it.verdict(Verdict::Drop);
+                it.meta(MetaKey::InputInterfaceName, REG1).compare(
+                    REG1,
+                    CompareOp::NotEqual,
+                    &padded_link_name("lo"),
+                );
+                match_address(it, field, loopback(it.1), CompareOp::Equal);
+                it.verdict(NftVerdict::Drop);
             });
         }
         self.rule("guard", |it| {
-            it.socket().verdict_of(GUARDED, FIRST);
+            it.destination_tuple().verdict_map(SOURCE_RANGES_MAP, REG1);
         });
     }
 
-    fn spare_nameserver(&mut self, rules: &Ruleset, chain: &str) {
-        let Some(address) = rules.nameserver() else { return };
+    fn exempt_dns_address(&mut self, rules: &Ruleset, chain: &str) {
+        let Some(address) = rules.dns_address_in_family() else { return };
         self.rule(chain, |it| {
-            it.payload(Field::Destination, FIRST);
-            it.compare(FIRST, Compare::Equal, &address.octets()).verdict(Verdict::Accept);
+            it.payload(PacketField::Destination, REG1);
+            it.compare(REG1, CompareOp::Equal, &address.octets()).verdict(NftVerdict::Accept);
         });
     }
 
-    fn service_rules(&mut self, rules: &Ruleset) {
-        // The nameserver's address is the host's own, but no port of it is a pod's or a node port.
-        self.spare_nameserver(rules, "services");
-        for map in [BY_HOST_PORT, BY_ADDRESS] {
+    /// Marks a pod's connections to cluster DNS and to Services whose endpoint is this host, so that the rules of
+    /// `nft::forwarding` accept them in the host's firewall.
+    fn write_input_rules(&mut self, rules: &Ruleset) {
+        const DESTINATION_NAT: u32 = 1 << 5; // IPS_DST_NAT
+        self.rule("input", |it| {
+            it.conntrack(ConntrackKey::Status, REG1);
+            it.bitwise(REG1, DESTINATION_NAT.to_ne_bytes(), [0; 4]);
+            it.compare(REG1, CompareOp::NotEqual, &[0; 4]);
+            if rules.pod_cidrs.is_empty() {
+                // The interface names of CNI plugins are unknown, so match on pod addresses.
+                let second_register = it.reg_after_address(0);
+                it.payload(PacketField::Source, REG1)
+                    .payload(PacketField::Source, second_register)
+                    .in_set(HAIRPIN_PODS_SET, REG1);
+            } else {
+                it.meta(MetaKey::InputInterfaceName, REG1);
+                it.compare(REG1, CompareOp::Equal, &padded_link_name(&rules.bridge));
+            }
+            mark_connection(it);
+        });
+    }
+
+    /// Clamps the TCP MSS for routes with a lower MTU than the pod's, such as a VPN, a second interface, or an MTU that
+    /// was lowered after the pod started.
+    fn clamp_mss(&mut self, rules: &Ruleset) {
+        for interface_key in [MetaKey::InputInterfaceName, MetaKey::OutputInterfaceName] {
+            self.rule("forward", |it| {
+                it.meta(interface_key, REG1).compare(
+                    REG1,
+                    CompareOp::Equal,
+                    &padded_link_name(&rules.bridge),
+                );
+                it.clamp_mss();
+            });
+        }
+    }
+
+    fn redirect_dns(&mut self, rules: &Ruleset) {
+        let Some(address) = rules.dns_address_in_family() else { return };
+        for protocol in [Protocol::Udp, Protocol::Tcp] {
             self.rule("services", |it| {
-                if map == BY_HOST_PORT {
-                    it.is_own(Field::Destination, FIRST);
+                it.payload(PacketField::Destination, REG1);
+                it.compare(REG1, CompareOp::Equal, &address.octets());
+                it.meta(MetaKey::Protocol, REG1).compare(
+                    REG1,
+                    CompareOp::Equal,
+                    &[protocol.number()],
+                );
+                it.payload(PacketField::DestinationPort, REG1);
+                it.compare(REG1, CompareOp::Equal, &DNS_PORT.to_be_bytes());
+                it.constant(&address.octets(), REG1).constant(&LISTEN_PORT.to_be_bytes(), reg32(4));
+                it.destination_nat(REG1, reg32(4));
+            });
+        }
+    }
+
+    fn write_service_rules(&mut self, rules: &Ruleset) {
+        self.redirect_dns(rules);
+        // The DNS address is a local address, but must not match host ports or node ports.
+        self.exempt_dns_address(rules, "services");
+        for map in [HOST_PORT_MAP, SERVICE_ADDRESS_MAP] {
+            self.rule("services", |it| {
+                if map == HOST_PORT_MAP {
+                    it.match_local_address(PacketField::Destination, REG1);
                 }
-                it.socket().verdict_of(map, FIRST);
+                it.destination_tuple().verdict_map(map, REG1);
             });
         }
         self.rule("services", |it| {
-            it.is_own(Field::Destination, FIRST);
-            address_in(it, Field::Destination, loopback(it.1), Compare::Differs);
-            it.meta(Meta::Protocol, FIRST).payload(Field::DestinationPort, word(1));
-            it.verdict_of(BY_NODE_PORT, FIRST);
+            it.match_local_address(PacketField::Destination, REG1);
+            match_address(it, PacketField::Destination, loopback(it.1), CompareOp::NotEqual);
+            it.meta(MetaKey::Protocol, REG1).payload(PacketField::DestinationPort, reg32(1));
+            it.verdict_map(NODE_PORT_MAP, REG1);
         });
         for hook in ["prerouting", "output"] {
             self.rule(hook, |it| {
-                it.verdict(Verdict::Jump("services"));
+                it.verdict(NftVerdict::Jump("services"));
             });
         }
     }
 
-    fn postrouting_rules(&mut self, rules: &Ruleset) {
+    fn write_postrouting_rules(&mut self, rules: &Ruleset) {
         let mark = MASQUERADE_MARK;
         self.rule("postrouting", |it| {
-            it.meta(Meta::Mark, FIRST).bits(FIRST, mark.to_ne_bytes(), [0; 4]);
-            it.compare(FIRST, Compare::Equal, &mark.to_ne_bytes());
-            it.meta(Meta::Mark, FIRST).bits(FIRST, (!mark).to_ne_bytes(), [0; 4]);
-            it.set_meta(Meta::Mark, FIRST).masquerade();
+            it.meta(MetaKey::Mark, REG1).bitwise(REG1, mark.to_ne_bytes(), [0; 4]);
+            it.compare(REG1, CompareOp::Equal, &mark.to_ne_bytes());
+            it.meta(MetaKey::Mark, REG1).bitwise(REG1, (!mark).to_ne_bytes(), [0; 4]);
+            it.set_meta(MetaKey::Mark, REG1).masquerade();
         });
-        // A pod that met itself behind a service would answer itself directly, past the translation.
+        // Masquerade hairpin traffic. Otherwise a pod that reaches itself through a Service would reply directly and
+        // bypass reverse NAT.
         self.rule("postrouting", |it| {
-            let second = it.behind_address(0);
-            it.payload(Field::Source, FIRST).payload(Field::Destination, second);
-            it.in_set(PODS, FIRST).masquerade();
+            let second_register = it.reg_after_address(0);
+            it.payload(PacketField::Source, REG1)
+                .payload(PacketField::Destination, second_register);
+            it.in_set(HAIRPIN_PODS_SET, REG1).masquerade();
         });
-        // Nobody could answer `127.0.0.1` from there.
+        // A pod cannot reply to a source of `127.0.0.1`.
         self.rule("postrouting", |it| {
-            address_in(it, Field::Source, loopback(it.1), Compare::Equal);
-            it.meta(Meta::OutputName, FIRST);
-            it.compare(FIRST, Compare::Equal, &link_name(&rules.bridge)).masquerade();
+            match_address(it, PacketField::Source, loopback(it.1), CompareOp::Equal);
+            it.meta(MetaKey::OutputInterfaceName, REG1);
+            it.compare(REG1, CompareOp::Equal, &padded_link_name(&rules.bridge)).masquerade();
         });
         if rules.pod_cidrs.is_empty() {
-            let Some(nameserver) = rules.nameserver() else { return };
-            // The way to services gives this host's programs the nameserver's address, which other hosts have too.
+            let Some(nameserver) = rules.dns_address_in_family() else { return };
+            // Masquerade packets from the DNS address. The Service route gives host processes that address as their
+            // source, and every other host has it too, so replies would not return here.
             return self.rule("postrouting", |it| {
-                it.payload(Field::Source, FIRST);
-                it.compare(FIRST, Compare::Equal, &nameserver.octets());
-                it.meta(Meta::OutputName, FIRST);
-                it.compare(FIRST, Compare::Differs, &link_name("lo")).masquerade();
+                it.payload(PacketField::Source, REG1);
+                it.compare(REG1, CompareOp::Equal, &nameserver.octets());
+                it.meta(MetaKey::OutputInterfaceName, REG1);
+                it.compare(REG1, CompareOp::NotEqual, &padded_link_name("lo")).masquerade();
             });
         }
         for cidr in &rules.pod_cidrs {
             self.rule("postrouting", |it| {
-                address_in(it, Field::Destination, *cidr, Compare::Equal);
-                it.verdict(Verdict::Accept);
+                match_address(it, PacketField::Destination, *cidr, CompareOp::Equal);
+                it.verdict(NftVerdict::Accept);
             });
         }
         self.rule("postrouting", |it| {
-            address_in(it, Field::Source, rules.pod_cidr, Compare::Equal);
-            it.meta(Meta::OutputName, FIRST);
-            it.compare(FIRST, Compare::Differs, &link_name(&rules.bridge)).masquerade();
+            match_address(it, PacketField::Source, rules.pod_cidr, CompareOp::Equal);
+            it.meta(MetaKey::OutputInterfaceName, REG1);
+            it.compare(REG1, CompareOp::NotEqual, &padded_link_name(&rules.bridge)).masquerade();
         });
     }
 
-    fn refusals(&mut self, rules: &Ruleset, chain: &str) {
-        self.spare_nameserver(rules, chain);
-        let services = |it: &mut Rule<'_, '_>| {
-            address_in(it, Field::Destination, rules.service_cidr, Compare::Equal);
+    fn write_reject_rules(&mut self, rules: &Ruleset, chain: &str) {
+        self.exempt_dns_address(rules, chain);
+        let match_service_cidr = |it: &mut RuleBuilder<'_, '_>| {
+            match_address(it, PacketField::Destination, rules.service_cidr, CompareOp::Equal);
         };
-        let external = |it: &mut Rule<'_, '_>| {
-            it.socket().in_set(REFUSED, FIRST);
+        let match_no_endpoints = |it: &mut RuleBuilder<'_, '_>| {
+            it.destination_tuple().in_set(NO_ENDPOINTS_SET, REG1);
         };
-        for to_nobody in [&services as &dyn Fn(&mut Rule<'_, '_>), &external] {
-            // The kernel spares ICMP for a host that it sends redirects to, and pods are such; a reset always comes.
+        for match_unserved in
+            [&match_service_cidr as &dyn Fn(&mut RuleBuilder<'_, '_>), &match_no_endpoints]
+        {
+            // Reject TCP with a reset. The kernel rate-limits ICMP to hosts that it sends redirects to, which includes
+            // pods, whereas a reset is always sent.
             self.rule(chain, |it| {
-                to_nobody(it);
-                it.meta(Meta::Protocol, FIRST);
-                it.compare(FIRST, Compare::Equal, &[Protocol::Tcp.number()]).reset();
+                match_unserved(it);
+                it.meta(MetaKey::Protocol, REG1);
+                it.compare(REG1, CompareOp::Equal, &[Protocol::Tcp.number()]).reset();
             });
             self.rule(chain, |it| {
-                to_nobody(it);
+                match_unserved(it);
                 it.reject();
             });
         }
     }
 }
 
-/// An address, a protocol and a port, as `Rule::socket` puts them together.
-fn socket_key((address, protocol, port): &(IpAddr, Protocol, u16)) -> Vec<u8> {
+/// Encodes an address, protocol and port as `RuleBuilder::destination_tuple` loads them.
+fn address_tuple_key((address, protocol, port): &(IpAddr, Protocol, u16)) -> Vec<u8> {
     [&octets(*address)[..], &padded(&[protocol.number()]), &padded(&port.to_be_bytes())].concat()
 }
 
-/// The key of a packet from an address to itself.
-fn twice(address: IpAddr) -> Vec<u8> {
+/// Encodes the key of a packet whose source and destination are both `address`.
+fn hairpin_key(address: IpAddr) -> Vec<u8> {
     octets(address).repeat(2)
 }
 
-fn write_element(into: &mut Attributes<'_>, (key, value): &(Vec<u8>, Data)) {
-    into.nested(1, |it| {
-        data(it, 1, key);
+fn write_element(writer: &mut AttributeWriter<'_>, (key, value): &(Vec<u8>, ElementValue)) {
+    writer.nested(1, |it| {
+        write_data(it, 1, key);
         match value {
-            Data::None => {}
-            Data::Verdict(chain) => it.nested(2, |it| verdict_data(it, Verdict::Goto(chain))),
-            Data::Bytes(bytes) => data(it, 2, bytes),
+            ElementValue::None => {}
+            ElementValue::Verdict(chain) => {
+                it.nested(2, |it| write_verdict(it, NftVerdict::Goto(chain)))
+            }
+            ElementValue::Bytes(bytes) => write_data(it, 2, bytes),
         }
     });
 }
 
-/// Asks for masquerading: of this packet, whose answers then come back through this host. By its connection's mark
-/// `forwarding` knows it where another program closes the host.
-fn mark<'a, 'b, 'c>(rule: &'a mut Rule<'b, 'c>) -> &'a mut Rule<'b, 'c> {
+/// Marks the packet for masquerading, so that replies return through this host. Also marks the connection, so that the
+/// rules of `forwarding` let it through the host's firewall.
+fn mark_for_masquerade<'a, 'b, 'c>(
+    rule: &'a mut RuleBuilder<'b, 'c>,
+) -> &'a mut RuleBuilder<'b, 'c> {
     let mark = MASQUERADE_MARK;
-    rule.meta(Meta::Mark, FIRST).bits(FIRST, (!mark).to_ne_bytes(), mark.to_ne_bytes());
-    rule.set_meta(Meta::Mark, FIRST);
-    rule.connection_mark(FIRST).bits(FIRST, (!mark).to_ne_bytes(), mark.to_ne_bytes());
-    rule.set_connection_mark(FIRST)
+    rule.meta(MetaKey::Mark, REG1).bitwise(REG1, (!mark).to_ne_bytes(), mark.to_ne_bytes());
+    mark_connection(rule.set_meta(MetaKey::Mark, REG1))
 }
 
-fn address_in(rule: &mut Rule<'_, '_>, field: Field, cidr: Cidr, how: Compare) {
-    rule.payload(field, FIRST).in_network(FIRST, how, cidr);
+fn mark_connection<'a, 'b, 'c>(rule: &'a mut RuleBuilder<'b, 'c>) -> &'a mut RuleBuilder<'b, 'c> {
+    let mark = MASQUERADE_MARK;
+    rule.connection_mark(REG1).bitwise(REG1, (!mark).to_ne_bytes(), mark.to_ne_bytes());
+    rule.set_connection_mark(REG1)
 }
 
-fn loopback(family: Family) -> Cidr {
+fn match_address(rule: &mut RuleBuilder<'_, '_>, field: PacketField, cidr: Cidr, op: CompareOp) {
+    rule.payload(field, REG1).in_network(REG1, op, cidr);
+}
+
+fn loopback(family: IpFamily) -> Cidr {
     match family {
-        Family::V4 => Cidr::new(Ipv4Addr::LOCALHOST, 8).expect("a literal network"),
-        Family::V6 => Cidr::single(Ipv6Addr::LOCALHOST),
+        IpFamily::V4 => Cidr::new(Ipv4Addr::LOCALHOST, 8).expect("valid prefix length"),
+        IpFamily::V6 => Cidr::single(Ipv6Addr::LOCALHOST),
     }
 }
 
-/// As the kernel compares it: with zeros up to IFNAMSIZ.
-pub fn link_name(name: &str) -> [u8; 16] {
+/// Pads an interface name with zeros to IFNAMSIZ, as the kernel compares it.
+pub fn padded_link_name(name: &str) -> [u8; 16] {
     let mut out = [0; 16];
     out[..name.len()].copy_from_slice(name.as_bytes());
     out
 }
 
-/// Fields of a key fill whole registers.
+/// Pads a key field to a full register.
 fn padded(bytes: &[u8]) -> [u8; 4] {
     let mut out = [0; 4];
     out[..bytes.len()].copy_from_slice(bytes);

@@ -1,21 +1,21 @@
-//! Which sheets lead to which rules.
+//! Tests of the rules computed from policy chunks.
 
 use expect_test::{Expect, expect};
 use serde_json::json;
 
 use super::*;
 
-/// A policy for `db`, whose address is 10.244.0.2, with these rules.
-fn sheets(ingress: Value, egress: Value) -> Told {
-    let mut told = Told::default();
+/// Builds a cache with one policy that selects `db` (10.244.0.2) and has these rules.
+fn cache_with_policy(ingress: Value, egress: Value) -> PolicyCache {
+    let mut cache = PolicyCache::default();
     let policy = json!({"namespace": "default", "name": "db", "uid": "u", "ingress": ingress, "egress": egress});
     let port = json!({"name": "sql", "protocol": "TCP", "port": 5432});
     let subjects = json!({
         "uid-db": {"policies": ["default/db"], "ports": [port]},
-        "uid-free": {"policies": [], "ports": [port]},
-        "uid-elsewhere": {"policies": ["default/db"], "ports": []},
+        "uid-unselected": {"policies": [], "ports": [port]},
+        "uid-remote": {"policies": ["default/db"], "ports": []},
     });
-    for (name, sheet) in [
+    for (name, chunk) in [
         ("group web 10.244.1", json!({"Peers": {"group": "web", "addresses": ["10.244.1.2"]}})),
         ("group web 10.244.2", json!({"Peers": {"group": "web", "addresses": ["10.244.2.2"]}})),
         (
@@ -25,22 +25,25 @@ fn sheets(ingress: Value, egress: Value) -> Told {
         ("policy default/db", json!({ "Policy": policy })),
         ("subjects", json!({ "Subjects": subjects })),
     ] {
-        told.change(name, Some(&sheet)).unwrap();
+        cache.apply_change(name, Some(&chunk)).unwrap();
     }
-    told
+    cache
 }
 
 fn addresses() -> BTreeMap<String, IpAddr> {
-    let at = |uid: &str, last| (uid.to_owned(), IpAddr::from([10, 244, 0, last]));
-    [at("uid-db", 2), at("uid-free", 3)].into()
+    let entry = |uid: &str, last| (uid.to_owned(), IpAddr::from([10, 244, 0, last]));
+    [entry("uid-db", 2), entry("uid-unselected", 3)].into()
 }
 
 fn check(ingress: Value, egress: Value, expected: Expect) {
-    expected.assert_eq(&plan_in(Family::V4, &sheets(ingress, egress), &addresses()).to_string());
+    expected.assert_eq(
+        &plan_for_family(IpFamily::V4, &cache_with_policy(ingress, egress), &addresses())
+            .to_string(),
+    );
 }
 
 #[test]
-fn a_policy_closes_its_pods_in_its_directions_and_opens_what_its_rules_say() {
+fn policy_isolates_pods_and_allows_its_rules() {
     check(
         json!([]),
         Value::Null,
@@ -62,10 +65,10 @@ fn a_policy_closes_its_pods_in_its_directions_and_opens_what_its_rules_say() {
         expect![[r#"
             ingress of 10.244.0.2 by default/db
             ingress by default/db: web or 10.0.0.0/8 without 10.1.0.0/16, 53-53/UDP
-            ingress by default/db: everybody, own TCP sql
+            ingress by default/db: any peer, own TCP sql
             egress of 10.244.0.2 by default/db
-            egress by default/db: nobody, TCP http
-            egress by default/db: everybody, every port
+            egress by default/db: no peer, TCP http
+            egress by default/db: any peer, every port
             TCP http: 10.244.1.2:8080
             own TCP sql: 10.244.0.2:5432 10.244.0.3:5432
             web: {10.244.1.2, 10.244.2.2}
@@ -74,54 +77,56 @@ fn a_policy_closes_its_pods_in_its_directions_and_opens_what_its_rules_say() {
 }
 
 #[test]
-fn the_rules_of_ipv6_close_the_same_pods_and_know_blocks_of_their_own() {
+fn ipv6_rules_isolate_same_pods_with_ipv6_blocks() {
     let block = |cidr: &str, except: &[&str]| json!({"Block": {"cidr": cidr, "except": except}});
-    let mut told = sheets(
+    let mut cache = cache_with_policy(
         json!([
             {"peers": [block("fd00::/8", &["fd00:1::/32"])], "ports": [{"Named": {"protocol": "TCP", "name": "sql"}}]},
             {"peers": [block("0.0.0.0/0", &[])]},
         ]),
         json!([{"peers": [{"Pods": "web"}]}]),
     );
-    let both = json!({"Peers": {"group": "web", "addresses": ["10.244.1.2", "fd00:245::2"]}});
-    told.change("group web 10.244.1", Some(&both)).unwrap();
+    let dual_stack_peers =
+        json!({"Peers": {"group": "web", "addresses": ["10.244.1.2", "fd00:245::2"]}});
+    cache.apply_change("group web 10.244.1", Some(&dual_stack_peers)).unwrap();
     let addresses = [("uid-db".to_owned(), "fd00:244::2".parse().unwrap())].into();
     expect![[r#"
         ingress of fd00:244::2 by default/db
         ingress by default/db: fd00::/8 without fd00:1::/32, own TCP sql
-        ingress by default/db: nobody, every port
+        ingress by default/db: no peer, every port
         egress of fd00:244::2 by default/db
         egress by default/db: web, every port
         TCP http:
         own TCP sql: fd00:244::2:5432
         web: {fd00:245::2}
     "#]]
-    .assert_eq(&plan_in(Family::V6, &told, &addresses).to_string());
+    .assert_eq(&plan_for_family(IpFamily::V6, &cache, &addresses).to_string());
 }
 
 #[test]
-fn a_pod_is_known_once_it_was_named_and_everywhere_if_there_is_no_policy() {
-    let mut told = Told::default();
-    assert!(told.knows("uid-db"), "nobody tells of policies");
-    told.begin();
-    assert!(!told.knows("uid-db"));
-    told.complete();
-    assert!(told.knows("uid-db") && !told.closes("uid-db"));
-    let mut told = sheets(json!([]), Value::Null);
-    assert!(!told.knows("uid-db"), "no rule is written before all was named");
-    told.complete();
-    let seen = ["uid-db", "uid-free", "uid-late"].map(|it| (told.knows(it), told.closes(it)));
+fn pod_is_known_once_listed_or_without_policies() {
+    let mut cache = PolicyCache::default();
+    assert!(cache.knows_pod("uid-db"), "no policy watch was started");
+    cache.begin_relist();
+    assert!(!cache.knows_pod("uid-db"));
+    cache.finish_relist();
+    assert!(cache.knows_pod("uid-db") && !cache.isolates("uid-db"));
+    let mut cache = cache_with_policy(json!([]), Value::Null);
+    assert!(!cache.knows_pod("uid-db"), "the list is not complete yet");
+    cache.finish_relist();
+    let seen = ["uid-db", "uid-unselected", "uid-unknown"]
+        .map(|it| (cache.knows_pod(it), cache.isolates(it)));
     assert_eq!(seen, [(true, true), (true, false), (false, false)]);
-    told.begin();
-    assert!(told.closes("uid-db"), "what holds stays until everything was named");
-    told.complete();
-    assert!(plan_in(Family::V4, &told, &addresses()).is_empty());
+    cache.begin_relist();
+    assert!(cache.isolates("uid-db"), "existing rules stay until the relist completes");
+    cache.finish_relist();
+    assert!(plan_for_family(IpFamily::V4, &cache, &addresses()).is_empty());
 }
 
 #[test]
-fn a_sheet_that_cannot_be_read_is_absent_and_named() {
-    let mut told = sheets(json!([]), Value::Null);
-    let error = told.change("subjects", Some(&json!({"Riddle": 1}))).unwrap_err();
-    assert!(error.starts_with("subjects: unknown variant `Riddle`"), "{error}");
-    assert!(!told.closes("uid-db"));
+fn invalid_chunk_is_removed_and_named_in_error() {
+    let mut cache = cache_with_policy(json!([]), Value::Null);
+    let error = cache.apply_change("subjects", Some(&json!({"Bogus": 1}))).unwrap_err();
+    assert!(error.starts_with("subjects: unknown variant `Bogus`"), "{error}");
+    assert!(!cache.isolates("uid-db"));
 }

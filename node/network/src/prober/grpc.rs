@@ -1,49 +1,51 @@
-//! The gRPC health protocol: one call of `grpc.health.v1.Health/Check` over HTTP/2 in clear.
+//! gRPC probes: one call of `grpc.health.v1.Health/Check` over plaintext HTTP/2.
 //!
-//! Follows kubernetes pkg/probe/grpc and grpc's doc/health-checking.md. The two messages have one field each, so they are read and
-//! written here; a library for gRPC would bring a compiler of its own for them.
+//! Follows Kubernetes' pkg/probe/grpc and gRPC's doc/health-checking.md. The two messages have one field each, so they
+//! are encoded by hand, which avoids a protobuf compiler.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, Method};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http2;
 use hyper_util::rt::TokioIo;
-use kactor_runtime::env::{Env, Lane};
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::{Env, Executor};
 use tokio::net::TcpStream;
 
-/// An answer has a few bytes; whoever sends more is no health service.
-const ANSWER_BYTES_MAX: usize = 4 << 10;
+/// Maximum response size. A valid response is only a few bytes.
+const RESPONSE_BYTES_MAX: usize = 4 << 10;
 const SERVING: u64 = 1;
 const UNIMPLEMENTED: &str = "12";
 
-/// hyper's own tasks of a connection, on the node's lane. They end with the connection.
+/// Runs hyper's connection tasks on the node executor. They finish when the connection closes.
 #[derive(Clone)]
-struct OnLane(Env);
+struct HyperExecutor(Env);
 
-impl<F> hyper::rt::Executor<F> for OnLane
+impl<F> hyper::rt::Executor<F> for HyperExecutor
 where
     F: Future + Send + 'static,
 {
     fn execute(&self, task: F) {
-        self.0.spawn(Lane::Node, async move {
+        self.0.spawn(Executor::Node, async move {
             task.await;
         });
     }
 }
 
-/// Whether the service says that it serves; else why not, in kubelet's words.
+/// Succeeds if the service reports SERVING. Errors use the kubelet's wording.
 pub(super) async fn check(env: &Env, host: &str, port: u16, service: &str) -> Result<(), String> {
     let address =
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let unreached = |it: &dyn std::fmt::Display| {
+    let connect_failed = |it: &dyn std::fmt::Display| {
         format!("error: failed to connect service at {address:?}: {it}")
     };
-    let stream = TcpStream::connect((host, port)).await.map_err(|it| unreached(&it))?;
-    let (mut sender, connection) = http2::handshake(OnLane(env.clone()), TokioIo::new(stream))
-        .await
-        .map_err(|it| unreached(&it))?;
-    let connection = env.spawn(Lane::Node, async move {
-        let _ = connection.await; // What went wrong is told to who waits for the answer.
+    let stream = TcpStream::connect((host, port)).await.map_err(|it| connect_failed(&it))?;
+    let (mut sender, connection) =
+        http2::handshake(HyperExecutor(env.clone()), TokioIo::new(stream))
+            .await
+            .map_err(|it| connect_failed(&ErrorChain(&it)))?;
+    let connection = env.spawn(Executor::Node, async move {
+        let _ = connection.await; // The request future reports any error.
     });
     let request = http::Request::builder()
         .method(Method::POST)
@@ -51,31 +53,36 @@ pub(super) async fn check(env: &Env, host: &str, port: u16, service: &str) -> Re
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .header("user-agent", "kube-probe/1.36")
-        .body(Full::new(framed(service)));
-    let failed = |it: &dyn std::fmt::Display| format!("error: health rpc probe failed: {it}");
-    let request = request.map_err(|it| failed(&it))?;
-    let said = async {
-        let answer = sender.send_request(request).await.map_err(|it| failed(&it))?;
-        let (head, body) = answer.into_parts();
-        if !head.status.is_success() {
-            return Err(failed(&format!("unexpected HTTP status {}", head.status)));
+        .body(Full::new(encode_request(service)));
+    let probe_error = |it: &dyn std::fmt::Display| format!("error: health rpc probe failed: {it}");
+    let request = request.map_err(|it| probe_error(&it))?;
+    let result = async {
+        let response =
+            sender.send_request(request).await.map_err(|it| probe_error(&ErrorChain(&it)))?;
+        let (parts, body) = response.into_parts();
+        if !parts.status.is_success() {
+            return Err(probe_error(&format!("unexpected HTTP status {}", parts.status)));
         }
-        let body =
-            Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(|it| failed(&it))?;
-        let trailers = body.trailers().cloned().unwrap_or(head.headers);
-        refused(&trailers)?;
-        match status(&body.to_bytes()) {
+        let body = Limited::new(body, RESPONSE_BYTES_MAX)
+            .collect()
+            .await
+            .map_err(|it| probe_error(&it))?;
+        let trailers = body.trailers().cloned().unwrap_or(parts.headers);
+        check_grpc_status(&trailers)?;
+        match decode_status(&body.to_bytes()) {
             Some(SERVING) => Ok(()),
-            Some(other) => Err(format!("service unhealthy (responded with {:?})", name_of(other))),
-            None => Err(failed(&"the answer is no HealthCheckResponse")),
+            Some(other) => {
+                Err(format!("service unhealthy (responded with {:?})", status_name(other)))
+            }
+            None => Err(probe_error(&"the response is not a HealthCheckResponse")),
         }
     };
-    let said = said.await;
+    let result = result.await;
     connection.abort();
-    said
+    result
 }
 
-fn refused(trailers: &HeaderMap) -> Result<(), String> {
+fn check_grpc_status(trailers: &HeaderMap) -> Result<(), String> {
     let text = |name: &str| trailers.get(name).map(|it| String::from_utf8_lossy(it.as_bytes()));
     let message = text("grpc-message").unwrap_or_default();
     match text("grpc-status").as_deref() {
@@ -89,26 +96,26 @@ fn refused(trailers: &HeaderMap) -> Result<(), String> {
     }
 }
 
-fn name_of(status: u64) -> &'static str {
+fn status_name(status: u64) -> &'static str {
     match status {
         0 => "UNKNOWN",
         2 => "NOT_SERVING",
         3 => "SERVICE_UNKNOWN",
-        _ => "a status that is not known",
+        _ => "unrecognized status",
     }
 }
 
-/// `HealthCheckRequest { service }`, uncompressed, behind its length.
-fn framed(service: &str) -> Bytes {
+/// Encodes `HealthCheckRequest { service }` as an uncompressed, length-prefixed gRPC message.
+fn encode_request(service: &str) -> Bytes {
     let mut message = BytesMut::new();
     if !service.is_empty() {
-        message.put_u8(0x0A); // Field 1, a text.
-        let mut left = service.len();
-        while left >= 0x80 {
-            message.put_u8((left & 0x7F) as u8 | 0x80);
-            left >>= 7;
+        message.put_u8(0x0A); // Field 1, length-delimited.
+        let mut remaining = service.len();
+        while remaining >= 0x80 {
+            message.put_u8((remaining & 0x7F) as u8 | 0x80);
+            remaining >>= 7;
         }
-        message.put_u8(left as u8);
+        message.put_u8(remaining as u8);
         message.put_slice(service.as_bytes());
     }
     let mut frame = BytesMut::with_capacity(5 + message.len());
@@ -118,16 +125,16 @@ fn framed(service: &str) -> Bytes {
     frame.freeze()
 }
 
-/// `HealthCheckResponse.status`; 0 where it is left out, `None` where this is no such message.
-fn status(frame: &[u8]) -> Option<u64> {
-    let (head, message) = frame.split_first_chunk::<5>()?;
-    let len = u32::from_be_bytes([head[1], head[2], head[3], head[4]]);
-    if head[0] != 0 || usize::try_from(len).ok()? != message.len() {
+/// Decodes `HealthCheckResponse.status`, which defaults to 0. Returns `None` if the message is invalid.
+fn decode_status(frame: &[u8]) -> Option<u64> {
+    let (prefix, message) = frame.split_first_chunk::<5>()?;
+    let len = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]);
+    if prefix[0] != 0 || usize::try_from(len).ok()? != message.len() {
         return None;
     }
     match message {
         [] => Some(0),
-        [0x08, value @ 0..0x80] => Some(u64::from(*value)), // Field 1, a small number.
+        [0x08, value @ 0..0x80] => Some(u64::from(*value)), // Field 1, a one-byte varint.
         _ => None,
     }
 }
@@ -135,17 +142,17 @@ fn status(frame: &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use hyper::body::Incoming;
-    use kactor_runtime::env::Machine;
+    use kactor_runtime::env::HostRuntime;
 
     use super::*;
 
-    /// `db` serves, `cache` does not, and others are not known.
+    /// A health service in which `db` is serving, `cache` is not, and all others are unknown.
     async fn health(
         request: http::Request<Incoming>,
     ) -> Result<http::Response<Full<Bytes>>, http::Error> {
         assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
-        let asked = request.into_body().collect().await.unwrap().to_bytes();
-        let (code, body): (&str, &[u8]) = match &asked[7..] {
+        let message = request.into_body().collect().await.unwrap().to_bytes();
+        let (code, body): (&str, &[u8]) = match &message[7..] {
             b"db" => ("0", &[0, 0, 0, 0, 2, 8, 1]),
             b"cache" => ("0", &[0, 0, 0, 0, 2, 8, 2]),
             _ => ("5", &[]),
@@ -154,13 +161,13 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_asked_for_the_service_that_the_probe_names() {
-        let machine = Machine::start();
-        let env = machine.env().clone();
-        let asked = machine.block_on(async move {
+    fn checks_service_named_by_probe() {
+        let runtime = HostRuntime::start();
+        let env = runtime.env().clone();
+        let outcome = runtime.block_on(async move {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let (port, mut said) = (listener.local_addr().unwrap().port(), Vec::new());
-            let server = hyper::server::conn::http2::Builder::new(OnLane(env.clone()));
+            let (port, mut results) = (listener.local_addr().unwrap().port(), Vec::new());
+            let server = hyper::server::conn::http2::Builder::new(HyperExecutor(env.clone()));
             for service in ["db", "cache", "other"] {
                 let serve = async {
                     let stream = TokioIo::new(listener.accept().await.unwrap().0);
@@ -168,27 +175,30 @@ mod tests {
                         server.serve_connection(stream, hyper::service::service_fn(health)).await;
                     std::future::pending().await
                 };
-                said.push(tokio::select! {
+                results.push(tokio::select! {
                     biased;
                     it = check(&env, "127.0.0.1", port, service) => it,
                     it = serve => it,
                 });
             }
-            said
+            results
         });
-        let said = asked.unwrap();
-        assert_eq!(said[0], Ok(()));
-        assert_eq!(said[1], Err("service unhealthy (responded with \"NOT_SERVING\")".to_owned()));
-        assert!(said[2].as_ref().unwrap_err().contains("code = 5"), "{said:?}");
+        let results = outcome.unwrap();
+        assert_eq!(results[0], Ok(()));
+        assert_eq!(
+            results[1],
+            Err("service unhealthy (responded with \"NOT_SERVING\")".to_owned())
+        );
+        assert!(results[2].as_ref().unwrap_err().contains("code = 5"), "{results:?}");
     }
 
     #[test]
-    fn messages_are_those_of_the_health_protocol() {
-        assert_eq!(&framed("")[..], [0, 0, 0, 0, 0]);
-        assert_eq!(&framed("db")[..], [0, 0, 0, 0, 4, 0x0A, 2, b'd', b'b']);
-        let long = framed(&"x".repeat(300));
+    fn encodes_and_decodes_health_messages() {
+        assert_eq!(&encode_request("")[..], [0, 0, 0, 0, 0]);
+        assert_eq!(&encode_request("db")[..], [0, 0, 0, 0, 4, 0x0A, 2, b'd', b'b']);
+        let long = encode_request(&"x".repeat(300));
         assert_eq!(&long[..8], [0, 0, 0, 1, 47, 0x0A, 0xAC, 2]);
-        for (frame, wanted) in [
+        for (frame, expected) in [
             (&[0, 0, 0, 0, 0][..], Some(0)),
             (&[0, 0, 0, 0, 2, 8, 1], Some(SERVING)),
             (&[0, 0, 0, 0, 2, 8, 2], Some(2)),
@@ -197,19 +207,21 @@ mod tests {
             (b"HTTP/", None),
             (b"", None),
         ] {
-            assert_eq!(status(frame), wanted, "{frame:?}");
+            assert_eq!(decode_status(frame), expected, "{frame:?}");
         }
     }
 
     #[test]
-    fn refusals_are_told_as_the_kubelet_tells_them() {
+    fn grpc_errors_use_kubelet_wording() {
         let mut trailers = HeaderMap::new();
-        assert_eq!(refused(&trailers), Ok(()));
+        assert_eq!(check_grpc_status(&trailers), Ok(()));
         trailers.insert("grpc-status", UNIMPLEMENTED.parse().unwrap());
         trailers.insert("grpc-message", "unknown service".parse().unwrap());
-        let why = refused(&trailers).unwrap_err();
-        assert!(why.contains("does not implement the grpc health protocol"), "{why}");
+        let error = check_grpc_status(&trailers).unwrap_err();
+        assert!(error.contains("does not implement the grpc health protocol"), "{error}");
         trailers.insert("grpc-status", "5".parse().unwrap());
-        assert!(refused(&trailers).unwrap_err().contains("code = 5 desc = unknown service"));
+        assert!(
+            check_grpc_status(&trailers).unwrap_err().contains("code = 5 desc = unknown service")
+        );
     }
 }

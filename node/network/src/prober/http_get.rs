@@ -1,9 +1,11 @@
-//! HTTP requests of probes and hooks: what a user of the page would get, redirects and HTTPS included.
+//! HTTP requests for probes and hooks, including redirects and HTTPS.
 //!
-//! Follows kubernetes pkg/probe/http. A redirect is followed while it stays on the host that was asked, by name; another host's pages
-//! say nothing of this pod. Certificates are not checked: a pod's own need no authority, and the node asks for life, not for identity.
+//! Follows Kubernetes' pkg/probe/http. Redirects are followed only while the hostname stays the same, because the
+//! response of another host does not show whether this pod is healthy. Certificates are not verified: a probe checks
+//! health, not identity.
 
 use std::future::Future;
+use std::io;
 
 use bytes::Bytes;
 use futures::future::{self, Either};
@@ -11,48 +13,66 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use kactor_agent::spec::{HttpGetAction, Scheme};
+use kactor_pod::spec::{HttpGetAction, Scheme};
+use kactor_protocol::ErrorChain;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use url::{Host, Url};
 
-use super::unchecked;
+use super::insecure_tls;
 
-/// Requests of one probe, the redirects included.
+/// Maximum number of requests per probe, including redirects.
 const REQUESTS_MAX: usize = 10;
-/// Of an answer's body, as much as an Event shows.
+/// Maximum number of response body bytes shown in an Event.
 const BODY_BYTES_MAX: usize = 10 << 10;
 
-/// The last answer.
+/// The final response, after redirects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct ProbeResponse {
     pub status: StatusCode,
     pub body: String,
 }
 
-/// Asks `get` of a host, as `kube-PURPOSE`.
-pub(super) async fn ask(
+/// Failure of one request.
+#[derive(Debug, thiserror::Error)]
+enum ProbeRequestError {
+    #[error("the URL has no {0}")]
+    IncompleteUrl(&'static str),
+    #[error("dial tcp {host}:{port}")]
+    Connect { host: String, port: u16, source: io::Error },
+    #[error(transparent)]
+    Tls(io::Error),
+    #[error(transparent)]
+    InvalidRequest(#[from] http::Error),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+}
+
+/// Performs `get` against a host, with the user agent `kube-PURPOSE`.
+pub(super) async fn send(
     host: &str,
     port: u16,
     get: &HttpGetAction,
     purpose: &str,
-) -> Result<Answer, String> {
-    let mut url = url_of(host, port, get)?;
-    let asked = url.host().map(|it| it.to_owned());
+) -> Result<ProbeResponse, String> {
+    let mut url = build_url(host, port, get)?;
+    let original_host = url.host().map(|it| it.to_owned());
     let mut headers = headers(get, purpose)?;
     for _ in 0..REQUESTS_MAX {
-        let failed = |why: String| format!("Get \"{url}\": {why}");
-        let (answer, location) = request(&url, &headers).await.map_err(failed)?;
-        let Some(next) = location.filter(|_| is_redirect(answer.status)) else {
-            return Ok(answer);
+        let request_error = |reason: String| format!("Get \"{url}\": {reason}");
+        let (response, location) = request(&url, &headers)
+            .await
+            .map_err(|it| request_error(ErrorChain(&it).to_string()))?;
+        let Some(next) = location.filter(|_| is_redirect(response.status)) else {
+            return Ok(response);
         };
-        let next_url = url
-            .join(&next)
-            .map_err(|it| failed(format!("failed to parse Location header {next:?}: {it}")))?;
-        if next_url.host().map(|it| it.to_owned()) != asked {
-            return Ok(answer);
+        let next_url = url.join(&next).map_err(|it| {
+            request_error(format!("failed to parse Location header {next:?}: {it}"))
+        })?;
+        if next_url.host().map(|it| it.to_owned()) != original_host {
+            return Ok(response);
         }
-        // A name that the user gave the host holds for this host's own paths alone.
+        // A user-supplied Host header applies only to relative redirects.
         if Url::parse(&next).is_ok() {
             headers.remove(header::HOST);
         }
@@ -65,25 +85,25 @@ fn is_redirect(status: StatusCode) -> bool {
     matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308)
 }
 
-fn url_of(host: &str, port: u16, get: &HttpGetAction) -> Result<Url, String> {
+fn build_url(host: &str, port: u16, get: &HttpGetAction) -> Result<Url, String> {
     let scheme = if get.scheme == Scheme::Https { "https" } else { "http" };
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let path = if get.path.starts_with('/') { get.path.clone() } else { format!("/{}", get.path) };
     let text = format!("{scheme}://{host}:{port}{path}");
-    Url::parse(&text).map_err(|it| format!("{text:?} is no URL: {it}"))
+    Url::parse(&text).map_err(|it| format!("invalid URL {text:?}: {it}"))
 }
 
 fn headers(get: &HttpGetAction, purpose: &str) -> Result<HeaderMap, String> {
     let mut headers = HeaderMap::new();
     for it in &get.http_headers {
-        let wrong = |why: &dyn std::fmt::Display| format!("header {:?}: {why}", it.name);
-        let name = HeaderName::from_bytes(it.name.as_bytes()).map_err(|it| wrong(&it))?;
-        let value = HeaderValue::from_str(&it.value).map_err(|it| wrong(&it))?;
+        let invalid = |reason: &dyn std::fmt::Display| format!("header {:?}: {reason}", it.name);
+        let name = HeaderName::from_bytes(it.name.as_bytes()).map_err(|it| invalid(&it))?;
+        let value = HeaderValue::from_str(&it.value).map_err(|it| invalid(&it))?;
         headers.append(name, value);
     }
     if !headers.contains_key(header::USER_AGENT) {
         let agent = format!("kube-{purpose}/1.36");
-        headers.insert(header::USER_AGENT, agent.parse().expect("letters, digits and a slash"));
+        headers.insert(header::USER_AGENT, agent.parse().expect("valid header value"));
     }
     match headers.get(header::ACCEPT) {
         None => drop(headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"))),
@@ -94,18 +114,22 @@ fn headers(get: &HttpGetAction, purpose: &str) -> Result<HeaderMap, String> {
     Ok(headers)
 }
 
-/// One request on a connection of its own; the answer and where it leads.
-async fn request(url: &Url, headers: &HeaderMap) -> Result<(Answer, Option<String>), String> {
-    let port = url.port_or_known_default().ok_or("it has no port")?;
-    let host = match url.host().ok_or("it has no host")? {
+/// Sends one request on a new connection. Returns the response and its Location header.
+async fn request(
+    url: &Url,
+    headers: &HeaderMap,
+) -> Result<(ProbeResponse, Option<String>), ProbeRequestError> {
+    let port = url.port_or_known_default().ok_or(ProbeRequestError::IncompleteUrl("port"))?;
+    let host = match url.host().ok_or(ProbeRequestError::IncompleteUrl("host"))? {
         Host::Domain(name) => name.to_owned(),
         Host::Ipv4(ip) => ip.to_string(),
         Host::Ipv6(ip) => ip.to_string(),
     };
     let stream = TcpStream::connect((host.as_str(), port)).await;
-    let stream = stream.map_err(|it| format!("dial tcp {host}:{port}: {it}"))?;
+    let stream =
+        stream.map_err(|source| ProbeRequestError::Connect { host: host.clone(), port, source })?;
     if url.scheme() == "https" {
-        let stream = unchecked::connect(&host, stream).await.map_err(|it| it.to_string())?;
+        let stream = insecure_tls::connect(&host, stream).await.map_err(ProbeRequestError::Tls)?;
         return exchange(url, headers, stream).await;
     }
     exchange(url, headers, stream).await
@@ -115,9 +139,8 @@ async fn exchange(
     url: &Url,
     headers: &HeaderMap,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> Result<(Answer, Option<String>), String> {
-    let said = |it: hyper::Error| it.to_string();
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(said)?;
+) -> Result<(ProbeResponse, Option<String>), ProbeRequestError> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let path = match url.query() {
         Some(query) => format!("{}?{query}", url.path()),
         None => url.path().to_owned(),
@@ -125,31 +148,31 @@ async fn exchange(
     let mut request = http::Request::get(path).body(Empty::<Bytes>::new());
     if let Ok(request) = &mut request {
         *request.headers_mut() = headers.clone();
-        let authority = HeaderValue::from_str(url.authority()).map_err(|it| it.to_string())?;
+        let authority = HeaderValue::from_str(url.authority()).map_err(http::Error::from)?;
         request.headers_mut().entry(header::HOST).or_insert(authority);
     }
-    let request = request.map_err(|it| it.to_string())?;
-    let answer = async move {
-        let answer = sender.send_request(request).await?;
-        let location = answer.headers().get(header::LOCATION);
+    let request = request?;
+    let response = async move {
+        let response = sender.send_request(request).await?;
+        let location = response.headers().get(header::LOCATION);
         let location = location.map(|it| String::from_utf8_lossy(it.as_bytes()).into_owned());
-        let status = answer.status();
-        // A body that is too long or cut off still has a beginning; the status has been told.
-        let body = match Limited::new(answer.into_body(), BODY_BYTES_MAX).collect().await {
+        let status = response.status();
+        // The status is what matters, so an oversized or truncated body is treated as empty.
+        let body = match Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await {
             Ok(body) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
             Err(_) => String::new(),
         };
-        Ok((Answer { status, body }, location))
+        Ok((ProbeResponse { status, body }, location))
     };
-    beside(answer, connection).await.map_err(said)
+    drive_connection(response, connection).await
 }
 
-/// The answer, while the connection does its work. One that has closed has said all it will.
-async fn beside<T>(answer: impl Future<Output = T>, connection: impl Future) -> T {
-    let (answer, connection) = (std::pin::pin!(answer), std::pin::pin!(connection));
-    match future::select(answer, connection).await {
-        Either::Left((answer, _)) => answer,
-        Either::Right((_, answer)) => answer.await,
+/// Awaits `response` while driving `connection`. If the connection finishes first, the response is already available.
+async fn drive_connection<T>(response: impl Future<Output = T>, connection: impl Future) -> T {
+    let (response, connection) = (std::pin::pin!(response), std::pin::pin!(connection));
+    match future::select(response, connection).await {
+        Either::Left((response, _)) => response,
+        Either::Right((_, response)) => response.await,
     }
 }
 
@@ -159,21 +182,21 @@ mod tests {
     use std::net::TcpListener;
     use std::sync::Arc;
 
-    use kactor_runtime::env::Machine;
+    use kactor_runtime::env::HostRuntime;
     use rustls::pki_types::PrivateKeyDer;
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
     use serde_json::json;
 
     use super::*;
 
-    type Asked = Arc<std::sync::Mutex<Vec<String>>>;
+    type RequestLog = Arc<std::sync::Mutex<Vec<String>>>;
 
-    /// Answers each connection as `answers` says of its path, and notes what it was asked.
-    fn serve(answers: &'static [(&'static str, &'static str)]) -> (u16, Asked) {
+    /// Serves the response that `responses` lists for each path, and records the requests.
+    fn serve(responses: &'static [(&'static str, &'static str)]) -> (u16, RequestLog) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let asked = Asked::default();
-        let noted = asked.clone();
+        let requests = RequestLog::default();
+        let log = requests.clone();
         std::thread::Builder::new()
             .spawn(move || {
                 while let Ok((mut stream, _)) = listener.accept() {
@@ -183,68 +206,69 @@ mod tests {
                         text.push_str(&String::from_utf8_lossy(&buffer[..n]));
                     }
                     let path = text.split(' ').nth(1).unwrap().to_owned();
-                    let answer = answers.iter().find(|it| it.0 == path).map_or("404", |it| it.1);
-                    noted.lock().unwrap().push(text);
-                    write!(stream, "HTTP/1.1 {answer}\r\ncontent-length: 2\r\n\r\nok").unwrap();
+                    let response =
+                        responses.iter().find(|it| it.0 == path).map_or("404", |it| it.1);
+                    log.lock().unwrap().push(text);
+                    write!(stream, "HTTP/1.1 {response}\r\ncontent-length: 2\r\n\r\nok").unwrap();
                 }
             })
             .unwrap();
-        (port, asked)
+        (port, requests)
     }
 
-    fn get(port: u16, path: &str, headers: serde_json::Value) -> Result<Answer, String> {
+    fn get(port: u16, path: &str, headers: serde_json::Value) -> Result<ProbeResponse, String> {
         let get = json!({"port": port, "path": path, "httpHeaders": headers});
         let get: HttpGetAction = serde_json::from_value(get).unwrap();
-        let machine = Machine::start();
-        machine.block_on(async move { ask("127.0.0.1", port, &get, "probe").await }).unwrap()
+        let runtime = HostRuntime::start();
+        runtime.block_on(async move { send("127.0.0.1", port, &get, "probe").await }).unwrap()
     }
 
     #[test]
-    fn the_request_names_itself_and_the_host_that_the_user_gave() {
-        let (port, asked) = serve(&[("/healthz?full", "200")]);
-        let answer = get(port, "healthz?full", json!([{"name": "Host", "value": "web.example"}]));
-        assert_eq!(answer, Ok(Answer { status: StatusCode::OK, body: "ok".to_owned() }));
-        let text = asked.lock().unwrap().join("").to_lowercase();
+    fn sends_user_agent_and_custom_host_header() {
+        let (port, requests) = serve(&[("/healthz?full", "200")]);
+        let response = get(port, "healthz?full", json!([{"name": "Host", "value": "web.example"}]));
+        assert_eq!(response, Ok(ProbeResponse { status: StatusCode::OK, body: "ok".to_owned() }));
+        let text = requests.lock().unwrap().join("").to_lowercase();
         assert!(text.starts_with("get /healthz?full http/1.1\r\n"), "{text}");
         assert!(text.contains("host: web.example\r\n") && text.contains("accept: */*"), "{text}");
         assert!(text.contains("user-agent: kube-probe/") && text.matches("host: ").count() == 1);
     }
 
     #[test]
-    fn redirects_are_followed_on_the_host_and_end_somewhere() {
-        let (port, asked) = serve(&[
+    fn follows_same_host_redirects_up_to_limit() {
+        let (port, requests) = serve(&[
             ("/a", "302\r\nlocation: /b"),
             ("/b", "307\r\nlocation: c?d"),
             ("/c?d", "503"),
-            ("/away", "301\r\nlocation: http://192.0.2.1/"),
-            ("/nowhere", "304"),
-            ("/round", "302\r\nlocation: /round"),
+            ("/other-host", "301\r\nlocation: http://192.0.2.1/"),
+            ("/no-location", "304"),
+            ("/loop", "302\r\nlocation: /loop"),
         ]);
         let status = |path| get(port, path, json!([])).map(|it| it.status.as_u16());
-        assert_eq!(status("/a"), Ok(503), "the last answer counts");
-        assert_eq!(asked.lock().unwrap().len(), 3);
-        assert_eq!(status("/away"), Ok(301), "another host is not asked");
-        assert_eq!(status("/nowhere"), Ok(304));
-        let why = status("/round").unwrap_err();
-        assert!(why.ends_with("stopped after 10 redirects"), "{why}");
+        assert_eq!(status("/a"), Ok(503), "the last response counts");
+        assert_eq!(requests.lock().unwrap().len(), 3);
+        assert_eq!(status("/other-host"), Ok(301), "a redirect to another host is not followed");
+        assert_eq!(status("/no-location"), Ok(304));
+        let reason = status("/loop").unwrap_err();
+        assert!(reason.ends_with("stopped after 10 redirects"), "{reason}");
     }
 
     #[test]
-    fn a_certificate_for_another_name_and_of_the_first_version_is_good_enough() {
-        const THIRD_VERSION: [u8; 5] = [0xA0, 3, 2, 1, 2];
-        let made = rcgen::generate_simple_self_signed(["other.example".to_owned()]).unwrap();
-        let mut certificate = made.cert.der().to_vec();
-        let at = certificate.windows(5).position(|it| it == THIRD_VERSION).unwrap();
-        certificate[at + 4] = 0;
+    fn accepts_x509_v1_certificate_for_other_name() {
+        const VERSION_3: [u8; 5] = [0xA0, 3, 2, 1, 2];
+        let generated = rcgen::generate_simple_self_signed(["other.example".to_owned()]).unwrap();
+        let mut certificate = generated.cert.der().to_vec();
+        let version_offset = certificate.windows(5).position(|it| it == VERSION_3).unwrap();
+        certificate[version_offset + 4] = 0;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
         let key = provider.key_provider.load_private_key(key).unwrap();
-        let shown = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key));
+        let resolver = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key));
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_cert_resolver(Arc::new(shown));
+            .with_cert_resolver(Arc::new(resolver));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let serve = move || {
@@ -252,20 +276,30 @@ mod tests {
             let mut stream = rustls::StreamOwned::new(connection, listener.accept().unwrap().0);
             assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
             write!(stream, "HTTP/1.1 200\r\ncontent-length: 2\r\n\r\nok").unwrap();
-            let _ = stream.read(&mut [0; 1024]); // Until it hangs up.
+            let _ = stream.read(&mut [0; 1024]); // Waits until the client closes the connection.
         };
         std::thread::Builder::new().spawn(serve).unwrap();
         let get = json!({"port": port, "path": "/", "scheme": "HTTPS"});
         let get: HttpGetAction = serde_json::from_value(get).unwrap();
-        let machine = Machine::start();
-        let answer = machine.block_on(async move { ask("127.0.0.1", port, &get, "probe").await });
-        assert_eq!(answer.unwrap(), Ok(Answer { status: StatusCode::OK, body: "ok".to_owned() }));
+        let runtime = HostRuntime::start();
+        let response =
+            runtime.block_on(async move { send("127.0.0.1", port, &get, "probe").await });
+        assert_eq!(
+            response.unwrap(),
+            Ok(ProbeResponse { status: StatusCode::OK, body: "ok".to_owned() })
+        );
     }
 
     #[test]
-    fn a_closed_port_is_told_in_words() {
-        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let why = get(closed, "/", json!([])).unwrap_err();
-        assert!(why.starts_with("Get \"http://127.0.0.1:") && why.contains("refused"), "{why}");
+    fn reports_connection_refused() {
+        // Bound but not listening, so that no other test can take the port.
+        let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+        reserved.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let closed_port = reserved.local_addr().unwrap().port();
+        let reason = get(closed_port, "/", json!([])).unwrap_err();
+        assert!(
+            reason.starts_with("Get \"http://127.0.0.1:") && reason.contains("refused"),
+            "{reason}"
+        );
     }
 }

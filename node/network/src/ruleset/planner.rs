@@ -1,110 +1,119 @@
-//! Keeps the rules as services come and go: a change is planned for the services that it touches, and for those that
-//! claim one of the same addresses or ports.
+//! Updates the rules incrementally. A change replans only the modified Services and those that share a frontend with
+//! them.
 //!
-//! Pure. Invariant: whatever differs between the whole rules before and after a change differs in the same way between
-//! the two excerpts of its `Change`, and nothing else does.
+//! No IO. Invariant: the difference between the two partial rulesets of a `RulesetChange` equals the difference between
+//! the complete rules before and after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CHAINS_MAX, Claim, Part, Place, Ruleset, Site};
-use crate::view::{ObjectName, Touched, View};
+use super::{CHAINS_MAX, FrontendKey, NodeLocality, RuleContext, RuleFragment, Ruleset};
+use crate::cache::{DirtyServices, NetworkCache, ObjectName};
 
 #[derive(Debug, Default)]
-pub struct Planner {
-    /// The rules without any part; `None` before the first plan.
-    frame: Option<Ruleset>,
+pub struct RulePlanner {
+    /// The rules without any fragment. `None` before the first plan.
+    base: Option<Ruleset>,
     zone: String,
-    services: BTreeMap<ObjectName, Part>,
-    pods: Part,
-    claims: BTreeMap<Claim, BTreeSet<ObjectName>>,
+    services: BTreeMap<ObjectName, RuleFragment>,
+    pods: RuleFragment,
+    frontends: BTreeMap<FrontendKey, BTreeSet<ObjectName>>,
     n_chains: usize,
-    /// Services that found no room; they are tried again with every change.
-    left_out: BTreeSet<ObjectName>,
+    /// Services skipped because of `CHAINS_MAX`. They are retried on every change.
+    skipped: BTreeSet<ObjectName>,
 }
 
-/// Two excerpts of the rules. Both have all that is not a service's.
+/// Partial rulesets before and after a change. Both include all rules that do not belong to a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct RulesetChange {
     pub before: Ruleset,
     pub after: Ruleset,
 }
 
-impl Planner {
-    /// Takes in what is known now; of services, only the touched ones are looked at.
-    pub fn follow(&mut self, site: &Site, view: &View, touched: Touched) -> Change {
-        let here = Place { node: &site.node_name, zone: view.zone_of(&site.node_name) };
-        let names = match touched {
-            Touched::Only(names) if here.zone == self.zone => names,
-            _ => self.services.keys().chain(view.services().map(|it| it.0)).cloned().collect(),
+impl RulePlanner {
+    /// Updates the rules from the current cache. Only the Services in `dirty` are replanned.
+    pub fn update(
+        &mut self,
+        context: &RuleContext,
+        cache: &NetworkCache,
+        dirty: DirtyServices,
+    ) -> RulesetChange {
+        let locality =
+            NodeLocality { node: &context.node_name, zone: cache.zone_of(&context.node_name) };
+        let names = match dirty {
+            DirtyServices::Only(names) if locality.zone == self.zone => names,
+            _ => self.services.keys().chain(cache.services().map(|it| it.0)).cloned().collect(),
         };
-        here.zone.clone_into(&mut self.zone);
-        // Behind the others: who has a place keeps it.
-        let waiting = std::mem::take(&mut self.left_out);
-        let parts = names.union(&waiting).map(|it| (it, Part::of_service(site, here, view, it)));
-        let mut parts: Vec<(&ObjectName, Part)> = parts.collect();
-        parts.sort_by_key(|(name, _)| !self.services.contains_key(*name));
-        let (frame, pods) = (Ruleset::frame(site, view), Part::of_pods(site));
+        locality.zone.clone_into(&mut self.zone);
+        // Services that already have rules go first, so that they are not displaced when `CHAINS_MAX` is reached.
+        let previously_skipped = std::mem::take(&mut self.skipped);
+        let fragments = names
+            .union(&previously_skipped)
+            .map(|it| (it, RuleFragment::for_service(context, locality, cache, it)));
+        let mut fragments: Vec<(&ObjectName, RuleFragment)> = fragments.collect();
+        fragments.sort_by_key(|(name, _)| !self.services.contains_key(*name));
+        let (base, pods) = (Ruleset::base(context, cache), RuleFragment::for_pods(context));
 
-        let old = parts.iter().filter_map(|(name, _)| self.services.get(*name));
-        let own = [&self.pods, &pods].into_iter().filter(|_| self.pods != pods);
-        let changed = parts.iter().map(|it| &it.1).chain(old).chain(own);
-        let rivals = changed.flat_map(|it| &it.claims).filter_map(|it| self.claims.get(it));
-        let concerned = rivals.flatten().chain(parts.iter().map(|it| it.0));
-        let concerned: BTreeSet<ObjectName> = concerned.cloned().collect();
+        let old = fragments.iter().filter_map(|(name, _)| self.services.get(*name));
+        let pod_fragments = [&self.pods, &pods].into_iter().filter(|_| self.pods != pods);
+        let changed = fragments.iter().map(|it| &it.1).chain(old).chain(pod_fragments);
+        let conflicting =
+            changed.flat_map(|it| &it.frontends).filter_map(|it| self.frontends.get(it));
+        let affected = conflicting.flatten().chain(fragments.iter().map(|it| it.0));
+        let affected: BTreeSet<ObjectName> = affected.cloned().collect();
 
-        let before = self.excerpt(self.frame.as_ref().unwrap_or(&frame), &concerned);
-        parts.iter().for_each(|(name, _)| self.remove(name));
-        parts.into_iter().for_each(|(name, part)| self.add(name, part));
+        let before = self.partial_ruleset(self.base.as_ref().unwrap_or(&base), &affected);
+        fragments.iter().for_each(|(name, _)| self.remove(name));
+        fragments.into_iter().for_each(|(name, fragment)| self.add(name, fragment));
         self.pods = pods;
-        let after = self.excerpt(&frame, &concerned);
-        self.frame = Some(frame);
-        Change { before, after }
+        let after = self.partial_ruleset(&base, &affected);
+        self.base = Some(base);
+        RulesetChange { before, after }
     }
 
-    /// All rules. Panics before the first `follow`.
-    pub fn whole(&self) -> Ruleset {
-        let frame = self.frame.as_ref().expect("something was planned");
-        self.excerpt(frame, self.services.keys())
+    /// Returns the complete rules. Panics before the first `update`.
+    pub fn full_ruleset(&self) -> Ruleset {
+        let base = self.base.as_ref().expect("`update` was called before");
+        self.partial_ruleset(base, self.services.keys())
     }
 
-    /// Of two services that claim the same, the later one by name has it.
-    fn excerpt<'a>(
+    /// Builds the rules of the named Services. If two use the same frontend, the later one by name wins.
+    fn partial_ruleset<'a>(
         &self,
-        frame: &Ruleset,
+        base: &Ruleset,
         names: impl IntoIterator<Item = &'a ObjectName>,
     ) -> Ruleset {
-        let mut out = Ruleset { left_out: self.left_out.len(), ..frame.clone() };
-        names.into_iter().filter_map(|it| self.services.get(it)).for_each(|it| out.take(it));
-        // Last, so that a pod's host port wins over a service's node port of the same number, as the bound socket would.
-        out.take(&self.pods);
+        let mut out = Ruleset { n_skipped: self.skipped.len(), ..base.clone() };
+        names.into_iter().filter_map(|it| self.services.get(it)).for_each(|it| out.merge(it));
+        // Merged last, so that a host port wins over a node port with the same number, as a bound socket would.
+        out.merge(&self.pods);
         out
     }
 
     fn remove(&mut self, name: &ObjectName) {
-        let Some(part) = self.services.remove(name) else { return };
-        self.n_chains -= part.chains.len();
-        for claim in &part.claims {
-            let Some(names) = self.claims.get_mut(claim) else { continue };
+        let Some(fragment) = self.services.remove(name) else { return };
+        self.n_chains -= fragment.chains.len();
+        for frontend in &fragment.frontends {
+            let Some(names) = self.frontends.get_mut(frontend) else { continue };
             names.remove(name);
             if names.is_empty() {
-                self.claims.remove(claim);
+                self.frontends.remove(frontend);
             }
         }
     }
 
-    fn add(&mut self, name: &ObjectName, part: Part) {
-        if part.claims.is_empty() {
+    fn add(&mut self, name: &ObjectName, fragment: RuleFragment) {
+        if fragment.frontends.is_empty() {
             return;
         }
-        if self.n_chains + part.chains.len() > CHAINS_MAX {
-            self.left_out.insert(name.clone());
+        if self.n_chains + fragment.chains.len() > CHAINS_MAX {
+            self.skipped.insert(name.clone());
             return;
         }
-        self.n_chains += part.chains.len();
-        for claim in &part.claims {
-            self.claims.entry(*claim).or_default().insert(name.clone());
+        self.n_chains += fragment.chains.len();
+        for frontend in &fragment.frontends {
+            self.frontends.entry(*frontend).or_default().insert(name.clone());
         }
-        self.services.insert(name.clone(), part);
+        self.services.insert(name.clone(), fragment);
     }
 }
 

@@ -1,4 +1,4 @@
-//! `sessionAffinity: ClientIP`: who stays where, for how long, and through what.
+//! Tests of `sessionAffinity: ClientIP` across endpoint changes, restarts and timeouts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,136 +7,148 @@ use super::*;
 
 const SERVICE: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 96, 0, 7), 80);
 const NODE_PORT: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 244, 0, 1), 30080);
-/// Servers of one pod, each on a port of its own.
-const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+/// The names of the servers. All run in one pod, each on its own port.
+const SERVER_NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const N_CLIENTS: usize = 12;
 
-/// One run of kactor.
-pub(super) struct Run {
-    pub(super) machine: Machine,
-    pub(super) network: Arc<Network>,
+/// A running node network.
+pub(super) struct RunningNetwork {
+    pub(super) runtime: HostRuntime,
+    pub(super) network: Arc<NodeNetwork>,
 }
 
-impl Run {
-    pub(super) fn start(data: &Path) -> Self {
-        let machine = Machine::start();
-        let network = Network::new(machine.env().clone(), config(data)).unwrap();
+impl RunningNetwork {
+    pub(super) fn start(data_dir: &Path) -> Self {
+        let runtime = HostRuntime::start();
+        let network = NodeNetwork::new(runtime.env().clone(), config(data_dir)).unwrap();
         network.configure("10.244.0.0/24").unwrap();
-        Self { machine, network }
+        Self { runtime, network }
     }
 
-    pub(super) fn attach(&self, uid: &str, pod: &Pod) -> IpAddr {
-        let attached = self.machine.block_on(self.network.attach(uid, &pod.netns, &[]));
+    pub(super) fn attach(&self, uid: &str, pod: &PodNamespace) -> IpAddr {
+        let attached = self.runtime.block_on(self.network.attach(uid, &pod.netns, &[]));
         attached.unwrap().unwrap()[0]
     }
 
-    /// All services are told; returns when the kernel has them.
-    pub(super) fn settle(&self) {
-        self.network.complete(Feed::Services);
-        self.network.complete(Feed::EndpointSlices);
-        self.machine.block_on(self.network.settled()).unwrap();
+    /// Marks Services as synced and waits until the kernel has the rules.
+    pub(super) fn sync_and_wait(&self) {
+        self.network.complete_relist(NodeWatchKind::Services);
+        self.network.complete_relist(NodeWatchKind::EndpointSlices);
+        self.runtime.block_on(self.network.wait_until_applied()).unwrap();
         assert_eq!(self.network.problem(), None);
     }
 
-    fn tell(&self, server: IpAddr, seconds: u32, serving: &[&str]) {
+    fn set_service(&self, server: IpAddr, seconds: u32, serving: &[&str]) {
         let service = json!({"spec": {
             "clusterIP": SERVICE.0, "ports": [{"port": 80, "nodePort": NODE_PORT.1}],
             "sessionAffinity": "ClientIP",
             "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}},
         }});
-        self.network.changed(Feed::Services, "default", "web", Some(&service));
-        for (name, port) in NAMES.iter().zip(8080..) {
+        self.network.object_changed(NodeWatchKind::Services, "default", "web", Some(&service));
+        for (name, port) in SERVER_NAMES.iter().zip(8080..) {
             let slice = json!({
                 "metadata": {"labels": {"kubernetes.io/service-name": "web"}},
                 "addressType": "IPv4", "ports": [{"port": port}],
                 "endpoints": [{"addresses": [server], "conditions": {"ready": serving.contains(name)}}],
             });
-            self.network.changed(Feed::EndpointSlices, "default", name, Some(&slice));
+            self.network.object_changed(
+                NodeWatchKind::EndpointSlices,
+                "default",
+                name,
+                Some(&slice),
+            );
         }
-        self.settle();
+        self.sync_and_wait();
     }
 }
 
-fn servers(run: &Run) -> (Pod, IpAddr) {
-    let server = pod();
-    NAMES.iter().zip(8080..).for_each(|(name, port)| serve(&server, port, name));
-    let address = run.attach("server", &server);
+fn start_servers(node: &RunningNetwork) -> (PodNamespace, IpAddr) {
+    let server = new_namespace();
+    SERVER_NAMES.iter().zip(8080..).for_each(|(name, port)| serve(&server, port, name));
+    let address = node.attach("server", &server);
     (server, address)
 }
 
-/// Whom each client meets, always and by both ways.
+/// Returns each client's endpoint, asserting that it is stable across the cluster IP and the node port.
 #[track_caller]
-fn met(clients: &[Pod]) -> Vec<String> {
-    let of = |client: &Pod| netns::inside(&client.netns, || &who(SERVICE) | &who(NODE_PORT));
-    let all: Vec<BTreeSet<String>> = clients.iter().map(|it| of(it).unwrap()).collect();
-    assert!(all.iter().all(|it| it.len() == 1), "{all:?}");
-    all.into_iter().flatten().collect()
+fn endpoints_of(clients: &[PodNamespace]) -> Vec<String> {
+    let reached_endpoints = |client: &PodNamespace| {
+        netns::run_in(&client.netns, || &responders(SERVICE) | &responders(NODE_PORT))
+    };
+    let endpoints: Vec<BTreeSet<String>> =
+        clients.iter().map(|it| reached_endpoints(it).unwrap()).collect();
+    assert!(endpoints.iter().all(|it| it.len() == 1), "{endpoints:?}");
+    endpoints.into_iter().flatten().collect()
 }
 
 #[test]
-fn a_client_stays_while_other_endpoints_come_and_go_and_over_a_restart() {
+fn client_keeps_endpoint_across_changes_and_restart() {
     if !is_root() {
         return;
     }
-    on_a_fresh_host(|| {
-        let data = tempfile::tempdir().unwrap();
-        let run = Run::start(data.path());
-        let (_server, address) = servers(&run);
-        let clients: Vec<Pod> = (0..N_CLIENTS).map(|_| pod()).collect();
-        for (nth, client) in clients.iter().enumerate() {
-            run.attach(&format!("client-{nth}"), client);
+    in_new_namespace(|| {
+        let data_dir = tempfile::tempdir().unwrap();
+        let node = RunningNetwork::start(data_dir.path());
+        let (_server, address) = start_servers(&node);
+        let clients: Vec<PodNamespace> = (0..N_CLIENTS).map(|_| new_namespace()).collect();
+        for (index, client) in clients.iter().enumerate() {
+            node.attach(&format!("client-{index}"), client);
         }
-        run.tell(address, 600, &["b"]);
-        assert_eq!(met(&clients), ["b"; N_CLIENTS]);
-        run.tell(address, 600, &NAMES);
-        assert_eq!(met(&clients), ["b"; N_CLIENTS], "others came");
-        run.tell(address, 900, &["b", "d"]);
-        assert_eq!(met(&clients), ["b"; N_CLIENTS], "others went, and the time is another");
-        run.tell(address, 900, &["a", "c", "d"]);
-        let moved = met(&clients);
+        node.set_service(address, 600, &["b"]);
+        assert_eq!(endpoints_of(&clients), ["b"; N_CLIENTS]);
+        node.set_service(address, 600, &SERVER_NAMES);
+        assert_eq!(endpoints_of(&clients), ["b"; N_CLIENTS], "after adding endpoints");
+        node.set_service(address, 900, &["b", "d"]);
+        assert_eq!(
+            endpoints_of(&clients),
+            ["b"; N_CLIENTS],
+            "after removing endpoints and changing the timeout"
+        );
+        node.set_service(address, 900, &["a", "c", "d"]);
+        let moved = endpoints_of(&clients);
         assert!(!moved.contains(&"b".to_owned()), "{moved:?}");
-        run.tell(address, 900, &NAMES);
-        assert_eq!(met(&clients), moved, "the first one is back");
-        run.machine.stop();
-        let run = Run::start(data.path());
-        run.tell(address, 900, &["a", "c", "d"]);
-        assert_eq!(met(&clients), moved, "after a restart");
-        let sets = remembered();
+        node.set_service(address, 900, &SERVER_NAMES);
+        assert_eq!(endpoints_of(&clients), moved, "after the original endpoint returns");
+        node.runtime.stop();
+        let node = RunningNetwork::start(data_dir.path());
+        node.set_service(address, 900, &["a", "c", "d"]);
+        assert_eq!(endpoints_of(&clients), moved, "after a restart");
+        let sets = affinity_set_sizes();
         assert_eq!((sets.len(), sets.values().sum::<usize>()), (3, N_CLIENTS), "{sets:?}");
-        run.machine.stop();
-        purge(INSTANCE).unwrap();
+        node.runtime.stop();
+        purge(NODE_ID).unwrap();
     });
 }
 
-/// How many clients each endpoint's set has, as `nft` shows it.
-fn remembered() -> BTreeMap<String, usize> {
-    let listed = amending::listing(&format!("kactor_{INSTANCE}"));
+/// Returns the number of clients in each endpoint's affinity set, as listed by `nft`.
+fn affinity_set_sizes() -> BTreeMap<String, usize> {
+    let listed = incremental::list_table(&format!("kactor_{NODE_ID}"));
     let sets = listed.iter().filter(|it| it.starts_with("set clients-"));
     sets.map(|it| (it.lines().next().unwrap().to_owned(), it.matches("expires").count())).collect()
 }
 
 #[test]
-fn a_client_that_was_silent_for_the_timeout_is_drawn_anew() {
+fn idle_client_is_reassigned_after_timeout() {
     if !is_root() {
         return;
     }
-    on_a_fresh_host(|| {
-        let data = tempfile::tempdir().unwrap();
-        let run = Run::start(data.path());
-        let (_server, address) = servers(&run);
-        run.tell(address, 1, &NAMES);
-        let first = ask(SERVICE).unwrap();
-        // Each time three in four go elsewhere.
+    in_new_namespace(|| {
+        let data_dir = tempfile::tempdir().unwrap();
+        let node = RunningNetwork::start(data_dir.path());
+        let (_server, address) = start_servers(&node);
+        node.set_service(address, 1, &SERVER_NAMES);
+        let first = fetch(SERVICE).unwrap();
+        // Each attempt picks another endpoint with probability 3/4.
         let has_moved = (0..20).any(|_| {
-            let is_forgotten = (0..300).any(|_| {
+            let has_expired = (0..300).any(|_| {
                 std::thread::sleep(Duration::from_millis(100));
-                remembered().values().all(|it| *it == 0)
+                affinity_set_sizes().values().all(|it| *it == 0)
             });
-            assert!(is_forgotten, "{:?}", remembered());
-            ask(SERVICE).unwrap() != first
+            assert!(has_expired, "{:?}", affinity_set_sizes());
+            fetch(SERVICE).unwrap() != first
         });
         assert!(has_moved);
-        run.machine.stop();
-        purge(INSTANCE).unwrap();
+        node.runtime.stop();
+        purge(NODE_ID).unwrap();
     });
 }

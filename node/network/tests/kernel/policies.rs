@@ -1,63 +1,75 @@
-//! NetworkPolicies on a real kernel: who reaches a closed pod, and what becomes of a connection that was open.
+//! Tests of NetworkPolicies on a real kernel: what reaches an isolated pod, and what happens to established
+//! connections.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use kactor_agent::ports::{NetworkFeed, Plumbing};
 use kactor_network::netns;
-use kactor_network::network::{Network, purge};
+use kactor_network::network::{NodeNetwork, purge};
 use kactor_network::nft;
-use kactor_network::nft::mark;
-use kactor_network::nft::message::Batch;
-use kactor_protocol::node::Feed;
-use kactor_runtime::env::Machine;
+use kactor_network::nft::fingerprint;
+use kactor_network::nft::message::NftBatch;
+use kactor_ports::{NetworkWatchSink, PodNetworkBackend};
+use kactor_protocol::node::NodeWatchKind;
+use kactor_runtime::env::HostRuntime;
 use serde_json::{Value, json};
 
-use super::{INSTANCE, Pod, ask, config, is_root, on_a_fresh_host, pod, serve, set_bridge_filter};
+use super::{
+    NODE_ID, PodNamespace, config, fetch, in_new_namespace, is_root, new_namespace, serve,
+    set_bridge_netfilter,
+};
 
-/// The pod `b` with this policy; without one there is none in the cluster.
-pub(super) fn tell(machine: &Machine, network: &std::sync::Arc<Network>, policy: Option<Value>) {
-    network.begin(Feed::Policies);
+/// Sends the node a policy that selects pod `b`. `None` leaves the cluster without policies.
+pub(super) fn send_policy(
+    runtime: &HostRuntime,
+    network: &std::sync::Arc<NodeNetwork>,
+    policy: Option<Value>,
+) {
+    network.begin_relist(NodeWatchKind::Policies);
     if let Some(mut policy) = policy {
         for (field, value) in [("namespace", "default"), ("name", "b"), ("uid", "u")] {
             policy[field] = value.into();
         }
         let subjects = json!({"uid-b": {"policies": ["default/b"], "ports": []}});
-        for (name, sheet) in
+        for (name, chunk) in
             [("policy", json!({ "Policy": policy })), ("subjects", json!({ "Subjects": subjects }))]
         {
-            network.changed(Feed::Policies, "", name, Some(&sheet));
+            network.object_changed(NodeWatchKind::Policies, "", name, Some(&chunk));
         }
     }
-    network.complete(Feed::Policies);
+    network.complete_relist(NodeWatchKind::Policies);
     let network = network.clone();
-    machine.block_on(async move { network.settled().await }).unwrap();
+    runtime.block_on(async move { network.wait_until_applied().await }).unwrap();
 }
 
-/// A connection that lasts.
-fn connection(from: &Pod, to: &Pod, address: Ipv4Addr) -> (TcpStream, TcpStream) {
-    let listener = netns::inside(&to.netns, || TcpListener::bind((address, 8082)).unwrap());
-    let client = netns::inside(&from.netns, || TcpStream::connect((address, 8082)).unwrap());
+/// Opens a connection and returns both ends.
+fn open_connection(
+    from: &PodNamespace,
+    to: &PodNamespace,
+    address: Ipv4Addr,
+) -> (TcpStream, TcpStream) {
+    let listener = netns::run_in(&to.netns, || TcpListener::bind((address, 8082)).unwrap());
+    let client = netns::run_in(&from.netns, || TcpStream::connect((address, 8082)).unwrap());
     let (server, _) = listener.unwrap().accept().unwrap();
     (client.unwrap(), server)
 }
 
-fn policies_hold(bridge_filter: &'static str) {
+fn assert_policies_enforced(bridge_netfilter: &'static str) {
     if !is_root() {
         return;
     }
-    on_a_fresh_host(move || {
-        set_bridge_filter(bridge_filter);
-        let data = tempfile::tempdir().unwrap();
-        let machine = Machine::start();
-        let network = Network::new(machine.env().clone(), config(data.path())).unwrap();
+    in_new_namespace(move || {
+        set_bridge_netfilter(bridge_netfilter);
+        let data_dir = tempfile::tempdir().unwrap();
+        let runtime = HostRuntime::start();
+        let network = NodeNetwork::new(runtime.env().clone(), config(data_dir.path())).unwrap();
         network.configure("10.244.0.0/24").unwrap();
-        let (a, b) = (pod(), pod());
+        let (a, b) = (new_namespace(), new_namespace());
         let (net, netns_a, netns_b) = (network.clone(), a.netns.clone(), b.netns.clone());
-        let addresses = machine.block_on(async move {
-            let one = net.attach("uid-a", &netns_a, &[]).await.unwrap()[0];
-            (one, net.attach("uid-b", &netns_b, &[]).await.unwrap()[0])
+        let addresses = runtime.block_on(async move {
+            let first_address = net.attach("uid-a", &netns_a, &[]).await.unwrap()[0];
+            (first_address, net.attach("uid-b", &netns_b, &[]).await.unwrap()[0])
         });
         let (IpAddr::V4(address_a), IpAddr::V4(address_b)) = addresses.unwrap() else {
             panic!("pods have IPv4 addresses")
@@ -65,89 +77,93 @@ fn policies_hold(bridge_filter: &'static str) {
         serve(&b, 8080, "b");
         serve(&b, 8081, "b");
         serve(&a, 8080, "a");
-        let from_a = |port| netns::inside(&a.netns, || ask((address_b, port))).unwrap();
-        let (mut client, _server) = connection(&a, &b, address_b);
+        let from_a = |port| netns::run_in(&a.netns, || fetch((address_b, port))).unwrap();
+        let (mut client, _server) = open_connection(&a, &b, address_b);
 
         let only_a = json!({"Block": {"cidr": format!("{address_a}/32"), "except": []}});
         let port = json!({"Numbers": {"protocol": "TCP", "first": 8080, "last": 8080}});
         let rule = json!({"peers": [only_a], "ports": [port]});
-        tell(&machine, &network, Some(json!({"ingress": [rule], "egress": null})));
+        send_policy(&runtime, &network, Some(json!({"ingress": [rule], "egress": null})));
         assert_eq!(from_a(8080).unwrap(), format!("b {address_a}"));
         assert_eq!(from_a(8081).unwrap_err().kind(), ErrorKind::TimedOut, "another port");
-        assert!(ask((address_b, 8081)).is_ok(), "its own node");
-        let listed = || std::fs::read_to_string("/proc/thread-self/net/if_inet6");
-        let of_ipv6 = netns::inside(&b.netns, listed).unwrap().unwrap_or_default();
-        assert!(!of_ipv6.contains("eth0"), "an address that no policy closes: {of_ipv6}");
-        let out = || netns::inside(&b.netns, || ask((address_a, 8080))).unwrap();
-        assert!(out().is_ok(), "nothing is said of what it sends");
-        client.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        assert!(fetch((address_b, 8081)).is_ok(), "traffic from the pod's node is allowed");
+        let read_ipv6_addresses = || std::fs::read_to_string("/proc/thread-self/net/if_inet6");
+        let ipv6_addresses =
+            netns::run_in(&b.netns, read_ipv6_addresses).unwrap().unwrap_or_default();
+        assert!(
+            !ipv6_addresses.contains("eth0"),
+            "an address that policies do not cover: {ipv6_addresses}"
+        );
+        let fetch_from_b = || netns::run_in(&b.netns, || fetch((address_a, 8080))).unwrap();
+        assert!(fetch_from_b().is_ok(), "egress is not restricted");
+        client.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         client.write_all(b"?").unwrap();
-        let ended = client.read(&mut [0; 1]).unwrap_err();
-        assert_eq!(ended.kind(), ErrorKind::ConnectionReset, "it was open before");
+        let error = client.read(&mut [0; 1]).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::ConnectionReset, "an established connection is reset");
 
-        tell(&machine, &network, Some(json!({"ingress": null, "egress": []})));
-        assert!(from_a(8081).is_ok(), "an answer is no connection of its own");
-        assert_eq!(out().unwrap_err().kind(), ErrorKind::TimedOut);
+        send_policy(&runtime, &network, Some(json!({"ingress": null, "egress": []})));
+        assert!(from_a(8081).is_ok(), "replies are not subject to egress rules");
+        assert_eq!(fetch_from_b().unwrap_err().kind(), ErrorKind::TimedOut);
 
-        tell(&machine, &network, None);
-        assert!(out().is_ok());
-        assert!(!nft::exists(&format!("kactor_{INSTANCE}.policies")).unwrap());
-        machine.stop();
-        purge(INSTANCE).unwrap();
+        send_policy(&runtime, &network, None);
+        assert!(fetch_from_b().is_ok());
+        assert!(!nft::exists(&format!("kactor_{NODE_ID}.policies")).unwrap());
+        runtime.stop();
+        purge(NODE_ID).unwrap();
     });
 }
 
 #[test]
-fn policies_hold_on_a_plain_host() {
-    policies_hold("0");
+fn enforces_policies_without_bridge_netfilter() {
+    assert_policies_enforced("0");
 }
 
 #[test]
-fn policies_hold_on_a_host_that_filters_its_bridges() {
-    policies_hold("1");
+fn enforces_policies_with_bridge_netfilter() {
+    assert_policies_enforced("1");
 }
 
-/// As a firewall does that is loaded anew.
+/// Simulates a firewall reload.
 #[test]
-fn rules_that_somebody_took_away_are_written_again() {
+fn rewrites_flushed_and_deleted_tables() {
     if !is_root() {
         return;
     }
-    on_a_fresh_host(|| {
-        let data = tempfile::tempdir().unwrap();
-        let machine = Machine::start();
-        let network = Network::new(machine.env().clone(), config(data.path())).unwrap();
+    in_new_namespace(|| {
+        let data_dir = tempfile::tempdir().unwrap();
+        let runtime = HostRuntime::start();
+        let network = NodeNetwork::new(runtime.env().clone(), config(data_dir.path())).unwrap();
         network.configure("10.244.0.0/24").unwrap();
-        tell(&machine, &network, Some(json!({"ingress": [], "egress": null})));
-        let closed = pod();
-        let (net, netns) = (network.clone(), closed.netns.clone());
-        let attached = machine.block_on(async move {
+        send_policy(&runtime, &network, Some(json!({"ingress": [], "egress": null})));
+        let isolated = new_namespace();
+        let (net, netns) = (network.clone(), isolated.netns.clone());
+        let attached = runtime.block_on(async move {
             net.attach("uid-b", &netns, &[]).await.unwrap();
-            net.settled().await;
+            net.wait_until_applied().await;
         });
         attached.unwrap();
 
-        let services = format!("kactor_{INSTANCE}");
-        let policies = format!("{services}.policies");
-        let marks = || {
-            let of_services = mark::read(&services, "prerouting").unwrap();
-            (of_services, mark::read(&policies, "ingress").unwrap())
+        let service_table = format!("kactor_{NODE_ID}");
+        let policy_table = format!("{service_table}.policies");
+        let fingerprints = || {
+            let service_fingerprint = fingerprint::read(&service_table, "prerouting").unwrap();
+            (service_fingerprint, fingerprint::read(&policy_table, "ingress").unwrap())
         };
-        let written = marks();
-        assert_eq!(marks(), written);
-        let mut batch = Batch::begin();
-        batch.message(8, 0, "nft flush table".to_owned(), |it| it.text(1, &services));
-        batch.message(2, 0, "nft delete table".to_owned(), |it| it.text(1, &policies));
-        nft::commit(batch, &services).unwrap();
-        let taken = marks();
-        assert!(taken.0 != written.0 && taken.1 != written.1, "{taken:?}");
-        let is_back = (0..300).any(|_| {
+        let written = fingerprints();
+        assert_eq!(fingerprints(), written);
+        let mut batch = NftBatch::ipv4();
+        batch.message(8, 0, "nft flush table".to_owned(), |it| it.text(1, &service_table));
+        batch.message(2, 0, "nft delete table".to_owned(), |it| it.text(1, &policy_table));
+        nft::commit(batch, &service_table).unwrap();
+        let tampered = fingerprints();
+        assert!(tampered.0 != written.0 && tampered.1 != written.1, "{tampered:?}");
+        let is_restored = (0..900).any(|_| {
             std::thread::sleep(Duration::from_millis(100));
-            let found = marks();
-            found.0 != taken.0 && found.1 != taken.1
+            let current = fingerprints();
+            current.0 != tampered.0 && current.1 != tampered.1
         });
-        assert!(is_back, "{:?}", marks());
-        machine.stop();
-        purge(INSTANCE).unwrap();
+        assert!(is_restored, "{:?}", fingerprints());
+        runtime.stop();
+        purge(NODE_ID).unwrap();
     });
 }

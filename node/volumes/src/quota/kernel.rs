@@ -1,4 +1,4 @@
-//! What Linux is asked about a folder's project: quotactl_fd(2), and ioctl_xfs_fsgetxattr(2), which ext4 answers too.
+//! Project quota system calls: quotactl_fd(2), and ioctl_xfs_fsgetxattr(2), which ext4 also supports.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::libc;
 
-use super::{Account, Projects};
+use super::{ProjectQuota, ProjectQuotaOps};
 
 // linux/quota.h
 const PRJQUOTA: u32 = 2;
@@ -25,7 +25,7 @@ const FS_XFLAG_PROJINHERIT: u32 = 0x200;
 /// `struct fs_quota_statv`
 #[repr(C)]
 #[derive(Default)]
-struct State {
+struct QuotaStatV {
     version: i8,
     pad: u8,
     flags: u16,
@@ -36,7 +36,7 @@ struct State {
 /// `struct if_dqblk`
 #[repr(C)]
 #[derive(Default)]
-struct Quota {
+struct IfDqblk {
     blocks_hard: u64,
     blocks_soft: u64,
     used_bytes: u64,
@@ -50,54 +50,55 @@ struct Quota {
 /// `struct fsxattr`
 #[repr(C)]
 #[derive(Default)]
-struct Attributes {
+struct FsXattr {
     flags: u32,
     extents: [u32; 2],
     project: u32,
     rest: [u32; 3],
 }
 
-const _: () = assert!(size_of::<State>() == 160 && size_of::<Attributes>() == 28);
+const _: () = assert!(size_of::<QuotaStatV>() == 160 && size_of::<FsXattr>() == 28);
 
-pub(super) struct Folder {
+pub(super) struct QuotaDir {
     pub file: File,
     path: PathBuf,
 }
 
-impl Folder {
+impl QuotaDir {
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(path)?;
         Ok(Self { file, path: path.to_owned() })
     }
 
     /// # Safety
-    /// `T` is the struct that the command reads or writes.
-    unsafe fn control<T>(&self, command: u32, id: u32, of: &mut T) -> Result<(), Errno> {
+    /// `T` must be the struct that the command reads or writes.
+    unsafe fn quotactl<T>(&self, command: u32, id: u32, data: &mut T) -> Result<(), Errno> {
         let (fd, command) = (self.file.as_raw_fd(), (command << 8) | PRJQUOTA);
-        let of = std::ptr::from_mut(of);
-        // SAFETY: the descriptor is open, and the caller vouches for what `of` points to.
-        Errno::result(unsafe { libc::syscall(libc::SYS_quotactl_fd, fd, command, id, of) })
+        let data = std::ptr::from_mut(data);
+        // SAFETY: the descriptor is open, and the caller guarantees that `data` has the right type.
+        Errno::result(unsafe { libc::syscall(libc::SYS_quotactl_fd, fd, command, id, data) })
             .map(drop)
     }
 
-    fn attributes(&self) -> io::Result<Attributes> {
-        let (mut out, request) = (Attributes::default(), libc::_IOR::<Attributes>(b'X'.into(), 31));
+    fn attributes(&self) -> io::Result<FsXattr> {
+        let (mut attributes, request) =
+            (FsXattr::default(), libc::_IOR::<FsXattr>(b'X'.into(), 31));
         // SAFETY: FS_IOC_FSGETXATTR writes one `fsxattr`.
-        Errno::result(unsafe { libc::ioctl(self.file.as_raw_fd(), request, &raw mut out) })?;
-        Ok(out)
+        Errno::result(unsafe { libc::ioctl(self.file.as_raw_fd(), request, &raw mut attributes) })?;
+        Ok(attributes)
     }
 }
 
-impl Projects for Folder {
+impl ProjectQuotaOps for QuotaDir {
     fn are_enforced(&self) -> bool {
-        let mut state = State { version: 1, ..State::default() };
+        let mut state = QuotaStatV { version: 1, ..QuotaStatV::default() };
         // SAFETY: this command reads and writes one `fs_quota_statv`.
-        let asked = unsafe { self.control(Q_XGETQSTATV, 0, &mut state) };
-        // Kernels, file systems and filters of system calls each say no in their own way.
-        asked.is_ok() && state.flags & FS_QUOTA_PDQ_ENFD != 0
+        let result = unsafe { self.quotactl(Q_XGETQSTATV, 0, &mut state) };
+        // Kernels, file systems and seccomp filters each report missing support with a different error.
+        result.is_ok() && state.flags & FS_QUOTA_PDQ_ENFD != 0
     }
 
-    fn own(&self) -> io::Result<u32> {
+    fn project_id(&self) -> io::Result<u32> {
         Ok(self.attributes()?.project)
     }
 
@@ -105,34 +106,34 @@ impl Projects for Folder {
         Ok(fs::read_dir(&self.path)?.next().is_none())
     }
 
-    fn join(&self, id: u32) -> io::Result<()> {
-        let (mut wanted, request) = (self.attributes()?, libc::_IOW::<Attributes>(b'X'.into(), 32));
-        (wanted.project, wanted.flags) = (id, wanted.flags | FS_XFLAG_PROJINHERIT);
+    fn set_project_id(&self, id: u32) -> io::Result<()> {
+        let (mut desired, request) = (self.attributes()?, libc::_IOW::<FsXattr>(b'X'.into(), 32));
+        (desired.project, desired.flags) = (id, desired.flags | FS_XFLAG_PROJINHERIT);
         // SAFETY: FS_IOC_FSSETXATTR reads one `fsxattr`.
-        Errno::result(unsafe { libc::ioctl(self.file.as_raw_fd(), request, &raw const wanted) })?;
+        Errno::result(unsafe { libc::ioctl(self.file.as_raw_fd(), request, &raw const desired) })?;
         Ok(())
     }
 
-    fn account(&self, id: u32) -> io::Result<Account> {
-        let mut it = Quota::default();
+    fn get_quota(&self, id: u32) -> io::Result<ProjectQuota> {
+        let mut quota = IfDqblk::default();
         // SAFETY: this command writes one `if_dqblk`.
-        match unsafe { self.control(Q_GETQUOTA, id, &mut it) } {
-            Ok(()) | Err(Errno::ENOENT) => {} // So XFS says that a project has nothing.
+        match unsafe { self.quotactl(Q_GETQUOTA, id, &mut quota) } {
+            Ok(()) | Err(Errno::ENOENT) => {} // XFS returns ENOENT for a project without usage or limits.
             Err(error) => return Err(error.into()),
         }
-        Ok(Account {
-            limit_bytes: it.blocks_hard.saturating_mul(LIMIT_UNIT_BYTES),
-            used_bytes: it.used_bytes,
-            used_inodes: it.used_inodes,
-            has_other_limits: [it.blocks_soft, it.inodes_hard, it.inodes_soft] != [0; 3],
+        Ok(ProjectQuota {
+            limit_bytes: quota.blocks_hard.saturating_mul(LIMIT_UNIT_BYTES),
+            used_bytes: quota.used_bytes,
+            used_inodes: quota.used_inodes,
+            has_other_limits: [quota.blocks_soft, quota.inodes_hard, quota.inodes_soft] != [0; 3],
         })
     }
 
-    fn limit(&self, id: u32, bytes: u64) -> io::Result<()> {
-        // ext4 refuses what is no `i64` in bytes, and a claim may ask for the largest that is.
+    fn set_limit(&self, id: u32, bytes: u64) -> io::Result<()> {
+        // ext4 rejects limits that overflow an `i64` in bytes, and a PVC may request up to `i64::MAX`.
         let blocks_hard = bytes.min(1 << 62).div_ceil(LIMIT_UNIT_BYTES);
-        let mut wanted = Quota { blocks_hard, valid: libc::QIF_BLIMITS, ..Quota::default() };
+        let mut desired = IfDqblk { blocks_hard, valid: libc::QIF_BLIMITS, ..IfDqblk::default() };
         // SAFETY: this command reads one `if_dqblk`.
-        Ok(unsafe { self.control(Q_SETQUOTA, id, &mut wanted) }?)
+        Ok(unsafe { self.quotactl(Q_SETQUOTA, id, &mut desired) }?)
     }
 }

@@ -1,4 +1,4 @@
-//! Who gets which project, with a pretended file system; and real ones, where the kernel has quotas for them.
+//! Tests of project ID assignment, with a fake file system and with real ones if the kernel supports their quotas.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -7,162 +7,189 @@ use std::process::Command;
 
 use super::*;
 
-const OURS: [u32; 3] = [101, 102, 103];
+const CANDIDATES: [u32; 3] = [101, 102, 103];
 
 #[derive(Default)]
-struct Pretended {
+struct FakeQuotas {
     has_files: bool,
-    own: Cell<u32>,
-    accounts: RefCell<BTreeMap<u32, Account>>,
+    project: Cell<u32>,
+    quotas: RefCell<BTreeMap<u32, ProjectQuota>>,
 }
 
-impl Projects for Pretended {
+impl ProjectQuotaOps for FakeQuotas {
     fn are_enforced(&self) -> bool {
         true
     }
 
-    fn own(&self) -> io::Result<u32> {
-        Ok(self.own.get())
+    fn project_id(&self) -> io::Result<u32> {
+        Ok(self.project.get())
     }
 
     fn is_empty(&self) -> io::Result<bool> {
         Ok(!self.has_files)
     }
 
-    fn join(&self, id: u32) -> io::Result<()> {
-        self.own.set(id);
+    fn set_project_id(&self, id: u32) -> io::Result<()> {
+        self.project.set(id);
         Ok(())
     }
 
-    fn account(&self, id: u32) -> io::Result<Account> {
-        Ok(self.accounts.borrow().get(&id).copied().unwrap_or_default())
+    fn get_quota(&self, id: u32) -> io::Result<ProjectQuota> {
+        Ok(self.quotas.borrow().get(&id).copied().unwrap_or_default())
     }
 
-    fn limit(&self, id: u32, bytes: u64) -> io::Result<()> {
-        self.accounts.borrow_mut().entry(id).or_default().limit_bytes = bytes;
+    fn set_limit(&self, id: u32, bytes: u64) -> io::Result<()> {
+        self.quotas.borrow_mut().entry(id).or_default().limit_bytes = bytes;
         Ok(())
     }
 }
 
 #[test]
-fn a_folder_gets_a_project_that_nobody_has_and_keeps_it() {
-    let none = Account::default();
-    let (used, limited) = (Account { used_inodes: 1, ..none }, Account { limit_bytes: 1, ..none });
-    let soft = Account { has_other_limits: true, ..none };
-    for (own, has_files, taken, named, expected) in [
+fn assigns_free_project_and_keeps_it() {
+    let unused = ProjectQuota::default();
+    let (used, limited) =
+        (ProjectQuota { used_inodes: 1, ..unused }, ProjectQuota { limit_bytes: 1, ..unused });
+    let soft = ProjectQuota { has_other_limits: true, ..unused };
+    for (project, has_files, taken, reserved, expected) in [
         (0, false, vec![], vec![], Ok(101)),
         (0, false, vec![(101, used), (102, limited)], vec![], Ok(103)),
         (0, false, vec![(102, soft)], vec![101], Ok(103)),
-        (0, false, vec![(101, used)], vec![102, 103], Err(Unkept::NoProject)),
+        (0, false, vec![(101, used)], vec![102, 103], Err(QuotaUnavailable::NoFreeProjectId)),
         (102, true, vec![(102, used)], vec![], Ok(102)),
-        (0, true, vec![], vec![], Err(Unkept::HasFiles)),
-        (7, false, vec![(7, limited)], vec![], Err(Unkept::Foreign(7))),
+        (0, true, vec![], vec![], Err(QuotaUnavailable::HasFiles)),
+        (7, false, vec![(7, limited)], vec![], Err(QuotaUnavailable::ForeignProject(7))),
     ] {
-        let before: BTreeMap<u32, Account> = taken.into_iter().collect();
-        let accounts = before.clone().into();
-        let disk = Pretended { own: own.into(), has_files, accounts };
-        let kept = bound(&disk, &OURS, &named.into_iter().collect(), 50).unwrap();
-        assert_eq!(kept.map(|it| (disk.own.get(), it.limit_bytes)), expected.map(|it| (it, 50)));
-        unbound(&disk, &OURS).unwrap();
-        disk.accounts.borrow_mut().retain(|_, it| *it != none);
-        assert_eq!(*disk.accounts.borrow(), before, "what others have stays, and ours goes");
+        let before: BTreeMap<u32, ProjectQuota> = taken.into_iter().collect();
+        let quotas = before.clone().into();
+        let disk = FakeQuotas { project: project.into(), has_files, quotas };
+        let result = ensure_limit(&disk, &CANDIDATES, &reserved.into_iter().collect(), 50).unwrap();
+        assert_eq!(
+            result.map(|it| (disk.project.get(), it.limit_bytes)),
+            expected.map(|it| (it, 50))
+        );
+        clear_limit(&disk, &CANDIDATES).unwrap();
+        disk.quotas.borrow_mut().retain(|_, it| *it != unused);
+        assert_eq!(
+            *disk.quotas.borrow(),
+            before,
+            "other projects are unchanged, and the volume's project is cleared"
+        );
     }
 }
 
 #[test]
-fn a_size_grows_and_never_shrinks() {
-    let disk = Pretended::default();
-    let keep = |bytes| bound(&disk, &OURS, &BTreeSet::new(), bytes).unwrap().unwrap().limit_bytes;
-    assert_eq!([keep(50), keep(80), keep(50)], [50, 80, 80]);
+fn limit_grows_and_never_shrinks() {
+    let disk = FakeQuotas::default();
+    let apply_limit = |bytes| {
+        ensure_limit(&disk, &CANDIDATES, &BTreeSet::new(), bytes).unwrap().unwrap().limit_bytes
+    };
+    assert_eq!([apply_limit(50), apply_limit(80), apply_limit(50)], [50, 80, 80]);
 }
 
 #[test]
-fn the_projects_of_a_name_are_those_of_the_first_release() {
-    let all = candidates(Path::new("/anywhere/pvc-1"));
-    assert_eq!((all.len(), all[0], all[7]), (8, 2_052_110_288, 2_089_616_771));
+fn candidate_ids_match_first_release() {
+    let ids = candidate_ids(Path::new("/anywhere/pvc-1"));
+    assert_eq!((ids.len(), ids[0], ids[7]), (8, 2_052_110_288, 2_089_616_771));
 }
 
 #[test]
-fn numbers_in_the_administrators_files_are_taken() {
-    let named = named_ids("# 1:/a\n10:/srv/a:b\n", "#logs\nlogs:42\nbroken\n");
-    assert_eq!(named, [10, 42].into());
+fn parses_reserved_ids() {
+    let reserved = reserved_ids("# 1:/a\n10:/srv/a:b\n", "#logs\nlogs:42\nbroken\n");
+    assert_eq!(reserved, [10, 42].into());
 }
 
-/// A file system in a file of the test.
-struct Disk(PathBuf, #[expect(dead_code, reason = "it holds the file")] tempfile::TempDir);
+/// A file system in a temporary image file.
+struct LoopDisk(
+    PathBuf,
+    #[expect(dead_code, reason = "it keeps the image file alive")] tempfile::TempDir,
+);
 
-impl Disk {
-    /// `None` where this machine can't make or mount it.
-    fn new(make: &[&str], options: &str) -> Option<Self> {
+impl LoopDisk {
+    /// Returns `None` if this host cannot create or mount it.
+    fn new(mkfs: &[&str], options: &str) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
-        let (image, at) = (dir.path().join("image"), dir.path().join("at"));
+        let (image, mount_point) = (dir.path().join("image"), dir.path().join("mnt"));
         File::create(&image).unwrap().set_len(320 << 20).unwrap();
-        fs::create_dir(&at).unwrap();
-        let works = |it: &mut Command| it.output().is_ok_and(|it| it.status.success());
-        let is_up = works(Command::new(make[0]).args(&make[1..]).arg(&image))
-            && works(Command::new("mount").args(["-o", options]).arg(&image).arg(&at));
-        is_up.then(|| Self(at, dir))
+        fs::create_dir(&mount_point).unwrap();
+        let succeeds = |it: &mut Command| it.output().is_ok_and(|it| it.status.success());
+        let is_mounted = succeeds(Command::new(mkfs[0]).args(&mkfs[1..]).arg(&image))
+            && succeeds(Command::new("mount").args(["-o", options]).arg(&image).arg(&mount_point));
+        is_mounted.then(|| Self(mount_point, dir))
     }
 
-    fn folder(&self, name: &str) -> PathBuf {
-        let path = crate::folder::all(&self.0).join(name);
+    fn volume_dir(&self, name: &str) -> PathBuf {
+        let path = crate::local_dir::volumes_dir(&self.0).join(name);
         fs::create_dir_all(&path).unwrap();
         fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
         path
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg(&self.0).status();
     }
 }
 
-/// As nobody: ext4 lets the host's root go beyond every limit.
-fn writes(folder: &Path, mebibytes: u32) -> bool {
+/// Writes as `nobody`, because ext4 lets root exceed all limits.
+fn can_write(dir: &Path, mebibytes: u32) -> bool {
     use std::os::unix::process::CommandExt;
     let count = format!("count={mebibytes}");
     let arguments = ["if=/dev/zero", "of=file", "bs=1M", "conv=fsync", &count];
     let mut dd = Command::new("dd");
-    dd.args(arguments).current_dir(folder).uid(65534).output().unwrap().status.success()
+    dd.args(arguments).current_dir(dir).uid(65534).output().unwrap().status.success()
 }
 
 #[test]
-fn a_real_file_system_keeps_the_size_or_says_that_it_does_not() {
+fn reports_file_system_without_quotas() {
     if !nix::unistd::geteuid().is_root() {
-        return; // Only root can mount.
+        return kactor_skip::skip("mounting needs root");
     }
-    let plain = Disk::new(&["mkfs.ext4", "-q"], "loop").expect("root mounts ext4");
-    assert_eq!(keep(&plain.folder("pvc-1"), 4 << 20).unwrap(), Err(Unkept::NoQuotas));
-    crate::folder::remove(&plain.0, "pvc-1").unwrap();
-    for make in [&["mkfs.ext4", "-q", "-O", "quota,project"][..], &["mkfs.xfs", "-q"]] {
-        let Some(disk) = Disk::new(make, "loop,prjquota") else {
-            eprintln!("this machine has no project quotas for {}", make[0]);
-            continue;
-        };
-        check_sizes(&disk);
-        eprintln!("sizes are kept after {}", make[0]);
+    let disk = LoopDisk::new(&["mkfs.ext4", "-q"], "loop").expect("root mounts ext4");
+    assert_eq!(apply(&disk.volume_dir("pvc-1"), 4 << 20).unwrap(), Err(QuotaUnavailable::NoQuotas));
+    crate::local_dir::remove(&disk.0, "pvc-1").unwrap();
+}
+
+#[test]
+fn project_quotas_limit_a_volume_on_ext4() {
+    check_sizes_on(&["mkfs.ext4", "-q", "-O", "quota,project"]);
+}
+
+#[test]
+fn project_quotas_limit_a_volume_on_xfs() {
+    check_sizes_on(&["mkfs.xfs", "-q"]);
+}
+
+fn check_sizes_on(mkfs: &[&str]) {
+    if !nix::unistd::geteuid().is_root() {
+        return kactor_skip::skip("mounting needs root");
+    }
+    match LoopDisk::new(mkfs, "loop,prjquota") {
+        Some(disk) => check_sizes(&disk),
+        None => kactor_skip::skip_for_kernel(kactor_skip::KernelFeature::ProjectQuotas),
     }
 }
 
-fn check_sizes(disk: &Disk) {
-    let (folder, other) = (disk.folder("pvc-1"), disk.folder("pvc-2"));
-    let (opened, ids) = (kernel::Folder::open(&folder).unwrap(), candidates(&folder));
-    opened.limit(ids[0], 1 << 20).unwrap(); // An administrator's.
-    let kept = |folder: &Path, bytes| keep(folder, bytes).unwrap().unwrap();
-    assert_eq!(kept(&folder, 4 << 20).limit_bytes, 4 << 20);
-    assert_eq!(opened.own().unwrap(), ids[1]);
-    assert!(kept(&other, i64::MAX as u64).available_bytes < 320 << 20, "the disk is smaller");
-    assert!(writes(&folder, 3) && !writes(&folder, 6) && writes(&other, 6));
-    kept(&folder, 8 << 20);
-    assert!(writes(&folder, 6));
-    let fill = kept(&folder, 4 << 20);
-    assert_eq!((fill.limit_bytes, fill.used_bytes >> 20, fill.used_inodes), (8 << 20, 6, 2));
-    assert_eq!(fill.available_bytes, fill.limit_bytes - fill.used_bytes);
+fn check_sizes(disk: &LoopDisk) {
+    let (dir, other) = (disk.volume_dir("pvc-1"), disk.volume_dir("pvc-2"));
+    let (quota_dir, ids) = (kernel::QuotaDir::open(&dir).unwrap(), candidate_ids(&dir));
+    quota_dir.set_limit(ids[0], 1 << 20).unwrap(); // An administrator's project.
+    let enforce = |dir: &Path, bytes| apply(dir, bytes).unwrap().unwrap();
+    assert_eq!(enforce(&dir, 4 << 20).limit_bytes, 4 << 20);
+    assert_eq!(quota_dir.project_id().unwrap(), ids[1]);
+    assert!(enforce(&other, i64::MAX as u64).available_bytes < 320 << 20, "the disk is smaller");
+    assert!(can_write(&dir, 3) && !can_write(&dir, 6) && can_write(&other, 6));
+    enforce(&dir, 8 << 20);
+    assert!(can_write(&dir, 6));
+    let usage = enforce(&dir, 4 << 20);
+    assert_eq!((usage.limit_bytes, usage.used_inodes), (8 << 20, 2));
+    // XFS also counts what it has preallocated beyond the end of the file.
+    assert!((6 << 20..=8 << 20).contains(&usage.used_bytes), "{}", usage.used_bytes);
+    assert_eq!(usage.available_bytes, usage.limit_bytes - usage.used_bytes);
 
-    let old = disk.folder("pvc-3");
-    assert!(writes(&old, 1));
-    assert_eq!(keep(&old, 1 << 20).unwrap(), Err(Unkept::HasFiles));
-    crate::folder::remove(&disk.0, "pvc-1").unwrap();
-    assert_eq!([0, 1].map(|it| opened.account(ids[it]).unwrap().limit_bytes), [1 << 20, 0]);
+    let with_files = disk.volume_dir("pvc-3");
+    assert!(can_write(&with_files, 1));
+    assert_eq!(apply(&with_files, 1 << 20).unwrap(), Err(QuotaUnavailable::HasFiles));
+    crate::local_dir::remove(&disk.0, "pvc-1").unwrap();
+    assert_eq!([0, 1].map(|it| quota_dir.get_quota(ids[it]).unwrap().limit_bytes), [1 << 20, 0]);
 }

@@ -1,30 +1,30 @@
-//! A batch's bytes: header, then records with their lengths, padded to eight.
+//! The on-disk format of a batch: a header, then length-prefixed records, padded to a multiple of eight bytes.
 //!
-//! Header, little endian: magic u32, checksum u32 (crc32c of all that follows), segment u64, offset u64, durable u64,
-//! previous batch's checksum u32, payload length u32, format u32, zero u32.
+//! Header, little endian: magic u32, checksum u32 (crc32c of all that follows), segment u64, offset u64, durable
+//! position u64, previous batch's checksum u32, payload length u32, format u32, zero u32.
 
 use crate::record::{LogIdRecord, VoteRecord};
 
-/// The journal's format; a newer one is refused. Whatever a later format changes, this header stays readable, or the magic
-/// changes with it: a journal that can't be read must never look like an empty one.
+/// The journal's format version. Newer versions are rejected. A later format must keep this header readable or change
+/// the magic: an unreadable journal must never look empty.
 pub const FORMAT: u32 = 1;
 pub(super) const HEADER_BYTES: usize = 48;
 const MAGIC: u32 = 0x4a54_434b; // "KCTJ"
-const RECORD_HEAD_BYTES: usize = 4;
-/// Room for the batch that begins each segment: a header, and a head with vote and purge mark.
+const RECORD_HEADER_BYTES: usize = 4;
+/// Space reserved for each segment's head batch: a header, plus the vote and the last purged log ID.
 const SEGMENT_HEAD_BYTES: usize = 128;
 
-/// Records put together, before their header is known.
+/// A batch under construction, without its header.
 #[derive(Default)]
-pub(super) struct Framed {
+pub(super) struct PendingBatch {
     payload: Vec<u8>,
     pub last_index: Option<u64>,
-    /// The last ones among its records.
+    /// The last vote and purge among the records.
     pub vote: Option<VoteRecord>,
     pub purged: Option<LogIdRecord>,
 }
 
-impl Framed {
+impl PendingBatch {
     pub fn push(&mut self, record: &[u8]) {
         let len = u32::try_from(record.len()).expect("the codec bounds a record to 8 MiB");
         self.payload.extend_from_slice(&len.to_le_bytes());
@@ -39,7 +39,7 @@ impl Framed {
         self.payload.len()
     }
 
-    /// Length on disk, with room for the head of a segment before it.
+    /// Size on disk, including space for a preceding head batch.
     pub fn framed_len(&self) -> u64 {
         padded(SEGMENT_HEAD_BYTES + HEADER_BYTES + self.payload.len()) as u64
     }
@@ -49,13 +49,13 @@ fn padded(n_bytes: usize) -> usize {
     n_bytes.next_multiple_of(8)
 }
 
-/// The batch's bytes and its checksum.
-pub(super) fn frame(
-    batch: &Framed,
+/// Encodes a batch. Returns its bytes and its checksum.
+pub(super) fn encode_batch(
+    batch: &PendingBatch,
     segment: u64,
     offset: u64,
-    durable: u64,
-    previous: u32,
+    durable_position: u64,
+    previous_checksum: u32,
 ) -> (Vec<u8>, u32) {
     let payload = &batch.payload;
     let len = u32::try_from(payload.len()).expect("a batch is bounded");
@@ -64,8 +64,8 @@ pub(super) fn frame(
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&segment.to_le_bytes());
     out.extend_from_slice(&offset.to_le_bytes());
-    out.extend_from_slice(&durable.to_le_bytes());
-    out.extend_from_slice(&previous.to_le_bytes());
+    out.extend_from_slice(&durable_position.to_le_bytes());
+    out.extend_from_slice(&previous_checksum.to_le_bytes());
     out.extend_from_slice(&len.to_le_bytes());
     out.extend_from_slice(&FORMAT.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
@@ -76,20 +76,20 @@ pub(super) fn frame(
     (out, checksum)
 }
 
-/// A batch that was found whole.
+/// An intact batch read from a segment.
 #[derive(Debug)]
-pub(super) struct Found<'a> {
-    pub durable: u64,
-    pub previous: u32,
+pub(super) struct DecodedBatch<'a> {
+    pub durable_position: u64,
+    pub previous_checksum: u32,
     pub checksum: u32,
     pub format: u32,
     pub payload: &'a [u8],
-    /// Length on disk.
+    /// Size on disk.
     pub n_bytes: usize,
 }
 
-/// The batch at `offset` of a segment's bytes, if there is a whole one that belongs there.
-pub(super) fn find(segment: &[u8], seq: u64, offset: usize) -> Option<Found<'_>> {
+/// Decodes the batch at `offset`, if it is intact and was written for this segment and offset.
+pub(super) fn decode_batch(segment: &[u8], seq: u64, offset: usize) -> Option<DecodedBatch<'_>> {
     let bytes = segment.get(offset..)?;
     let header = bytes.get(..HEADER_BYTES)?;
     if le_u32(header, 0) != MAGIC || le_u64(header, 8) != seq || le_u64(header, 16) != offset as u64
@@ -97,44 +97,44 @@ pub(super) fn find(segment: &[u8], seq: u64, offset: usize) -> Option<Found<'_>>
         return None;
     }
     let len = le_u32(header, 36) as usize;
-    let whole = bytes.get(..HEADER_BYTES.checked_add(len)?)?;
+    let unpadded = bytes.get(..HEADER_BYTES.checked_add(len)?)?;
     let checksum = le_u32(header, 4);
-    if crc32c::crc32c(&whole[8..]) != checksum {
+    if crc32c::crc32c(&unpadded[8..]) != checksum {
         return None;
     }
-    Some(Found {
-        durable: le_u64(header, 24),
-        previous: le_u32(header, 32),
+    Some(DecodedBatch {
+        durable_position: le_u64(header, 24),
+        previous_checksum: le_u32(header, 32),
         checksum,
         format: le_u32(header, 40),
-        payload: &whole[HEADER_BYTES..],
+        payload: &unpadded[HEADER_BYTES..],
         n_bytes: padded(HEADER_BYTES + len),
     })
 }
 
-/// Whether a segment without a first batch may be one that was never written: it begins with zeroes, or with what an
-/// earlier use of the file or a write that was cut short left there, and that begins as every batch does.
+/// Returns whether a segment without a valid first batch may simply be unwritten. Such a segment starts with zeros, or
+/// with (part of) the batch magic from an earlier use or a torn write.
 pub(super) fn may_be_unwritten(segment: &[u8]) -> bool {
     let magic = MAGIC.to_le_bytes();
-    segment.iter().zip(magic).all(|(found, magic)| *found == 0 || *found == magic)
+    segment.iter().zip(magic).all(|(byte, magic)| *byte == 0 || *byte == magic)
 }
 
-/// The records of a payload, or `None` when their lengths do not add up.
-pub(super) fn records(mut payload: &[u8]) -> Option<Vec<&[u8]>> {
+/// Splits a payload into records. Returns `None` if their lengths are inconsistent.
+pub(super) fn split_records(mut payload: &[u8]) -> Option<Vec<&[u8]>> {
     let mut out = Vec::new();
     while !payload.is_empty() {
-        let len = le_u32(payload.get(..RECORD_HEAD_BYTES)?, 0) as usize;
-        let record = payload.get(RECORD_HEAD_BYTES..RECORD_HEAD_BYTES.checked_add(len)?)?;
+        let len = le_u32(payload.get(..RECORD_HEADER_BYTES)?, 0) as usize;
+        let record = payload.get(RECORD_HEADER_BYTES..RECORD_HEADER_BYTES.checked_add(len)?)?;
         out.push(record);
-        payload = &payload[RECORD_HEAD_BYTES + len..];
+        payload = &payload[RECORD_HEADER_BYTES + len..];
     }
     Some(out)
 }
 
-fn le_u32(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
+fn le_u32(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
 }
 
-fn le_u64(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
+fn le_u64(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
 }

@@ -1,49 +1,56 @@
-//! The journal-backed log against openraft's own suite for log storage.
+//! Runs openraft's log storage test suite against the journal-backed log.
 
 use std::sync::Arc;
 
 use kactor_runtime::env::Env;
-use kactor_store::Table;
+use kactor_store::SharedState;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 
 use super::LogStore;
-use crate::applied::ModelStore;
 use crate::disk_failure::DiskFailure;
+use crate::disk_space::DiskSpace;
 use crate::journal::Journal;
-use crate::raft_types::Types;
-use crate::rejected::Rejected;
-use crate::space::Space;
-use crate::state_machine::{OnDisk, StateMachine};
-use crate::writer::Writer;
+use crate::journal_writer::JournalWriter;
+use crate::raft_types::TypeConfig;
+use crate::rejected_entries::RejectedEntries;
+use crate::state_db::InMemoryStateDb;
+use crate::state_machine::{StateMachine, StateMachineStorage};
 
 struct Builder;
 
-impl StoreBuilder<Types, LogStore, StateMachine, tempfile::TempDir> for Builder {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Builder {
     async fn build(
         &self,
-    ) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<Types>> {
-        let env = Env::machine();
-        let folder = tempfile::tempdir().unwrap();
+    ) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
+        let env = Env::host();
+        let dir = tempfile::tempdir().unwrap();
         let (journal, recovered) =
-            Journal::open(env.disk.clone(), &folder.path().join("journal"), 64 << 10, None)
+            Journal::open(env.disk.clone(), &dir.path().join("journal"), 64 << 10, None)
                 .await
                 .unwrap();
         let failure = DiskFailure::default();
-        let writer = Writer::start(&env, journal, failure.clone());
+        let writer = JournalWriter::start(&env, journal, failure.clone());
         let log = LogStore::new(recovered, writer.clone());
-        let table = Table::new(kactor_state::ClusterState::new());
-        let store = Box::new(ModelStore::default());
-        let space = Space::new(env.clone(), folder.path().to_owned(), 0);
-        let rejected = Arc::new(Rejected::open(&env, folder.path(), failure.clone()).unwrap());
-        let on_disk = OnDisk { store, loaded: None, level_max: 1, rejected, writer, failure };
-        let machine = StateMachine::new(&env, table, on_disk, space);
-        Ok((folder, log, machine))
+        let shared_state = SharedState::new(kactor_state::ClusterState::new());
+        let store = Box::new(InMemoryStateDb::default());
+        let space = DiskSpace::new(env.clone(), dir.path().to_owned(), 0);
+        let rejected = Arc::new(RejectedEntries::open(&env, dir.path(), failure.clone()).unwrap());
+        let storage = StateMachineStorage {
+            state_db: store,
+            loaded_meta: None,
+            feature_level_max: 1,
+            rejected_entries: rejected,
+            writer,
+            disk_failure: failure,
+        };
+        let state_machine = StateMachine::new(&env, shared_state, storage, space);
+        Ok((dir, log, state_machine))
     }
 }
 
 #[test]
-fn openraft_s_own_suite_for_log_storage_passes() {
-    let env = Arc::new(kactor_runtime::env::Machine::with_gateway_lanes(1));
+fn passes_openraft_log_storage_suite() {
+    let env = Arc::new(kactor_runtime::env::HostRuntime::with_http_executors(1));
     env.block_on(async { Suite::test_all(Builder).await }).unwrap().unwrap();
 }

@@ -1,51 +1,55 @@
-//! A host whose disk was full takes writes again, whatever made the room.
+//! Tests that a host accepts writes again once its full disk has space, however it was freed.
 
 use std::time::Duration;
 
 use kactor_protocol::store::{Precondition, Propose, Write};
-use kactor_replica::Start;
+use kactor_replica::BootstrapMode;
 use kactor_store::WriteState;
 
-use crate::cluster::kit::{key, run};
+use crate::cluster::harness::{key, run};
 
-/// With long names, so that few of them fill half a segment.
+/// Builds deletions with long names, so that a few of them fill half a segment.
 fn deletions(nth: usize) -> Propose {
     let delete = |it| {
         let key = key(&format!("{}-{nth}-{it}", "x".repeat(200)));
         Write::Delete { key, precondition: Precondition::None }
     };
-    Propose { writes: (0..100).map(delete).collect(), ..Propose::one(delete(100)) }
+    Propose { writes: (0..100).map(delete).collect(), ..Propose::single_write(delete(100)) }
 }
 
-/// While nothing could be allocated, a checkpoint waited for space; what it frees of the journal is room, too.
+/// A checkpoint waits for space while no segment can be allocated. The segment that it then recycles must clear the
+/// disk-full condition.
 #[test]
-fn a_segment_that_a_checkpoint_frees_ends_the_want_of_one() {
+fn recycled_segment_clears_disk_full_state() {
     for nth in 0..10 {
         run(nth, |cluster| async move {
-            cluster.start(1, Start::NewCluster).await;
-            cluster.until("it leads", || cluster.leads(1)).await;
+            cluster.bootstrap(1, BootstrapMode::NewCluster).await;
+            cluster.wait_until("host 1 is the leader", || cluster.is_leader(1)).await;
             for nth in 0..40 {
                 cluster.write(1, &format!("a{nth}"), &[b'x'; 20_000]).await.unwrap();
             }
             let store = cluster.store(1);
-            assert!(store.status().journal_segments > 2, "there is something to free");
-            cluster.host(1).disk().leave_free(Some(0));
+            assert!(
+                store.status().journal_segments > 2,
+                "the journal has segments that can be freed"
+            );
+            cluster.host(1).disk().set_free_bytes(Some(0));
             cluster.world.sleep(Duration::from_millis(20)).await;
-            // They are taken on a full disk as long as a segment is ready, and one more is wanted after half of it.
+            // Deletions are accepted on a full disk until the active segment is half full and a spare is needed.
             for nth in 0.. {
                 if store.propose(deletions(nth), cluster.deadline(1, 5)).await.is_err() {
                     break;
                 }
             }
-            let checkpoint = cluster.replica(1);
-            let relief = async {
+            let replica = cluster.replica(1);
+            let free_space = async {
                 cluster.world.sleep(Duration::from_millis(2000 + nth * 100)).await;
-                cluster.host(1).disk().leave_free(None);
+                cluster.host(1).disk().set_free_bytes(None);
             };
-            let (made, ()) = futures::join!(checkpoint.checkpoint(), relief);
-            made.unwrap();
-            let is_open = || store.status().writes == WriteState::Open;
-            cluster.until("writes are taken again", is_open).await;
+            let (result, ()) = futures::join!(replica.checkpoint(), free_space);
+            result.unwrap();
+            let is_open = || store.status().write_state == WriteState::Open;
+            cluster.wait_until("writes are accepted again", is_open).await;
             cluster.write(1, "after", b"1").await.unwrap();
         });
     }

@@ -1,22 +1,22 @@
-//! Who votes changes without a moment in which two majorities are possible.
+//! Tests that voters change without ever allowing two majorities.
 
 use std::collections::BTreeSet;
 
 use kactor_protocol::ids::ReplicaId;
-use kactor_replica::Start;
-use kactor_store::MembersError;
+use kactor_replica::BootstrapMode;
+use kactor_store::MembershipError;
 
-use crate::cluster::kit::{host_of, run};
+use crate::cluster::harness::{host_of, run};
 
 #[test]
-fn two_learners_become_voters_in_one_change() {
+fn promotes_two_learners_in_one_change() {
     run(1, |cluster| async move {
-        cluster.start(1, Start::NewCluster).await;
-        cluster.until("the first leads", || cluster.leads(1)).await;
+        cluster.bootstrap(1, BootstrapMode::NewCluster).await;
+        cluster.wait_until("replica 1 is the leader", || cluster.is_leader(1)).await;
         cluster.write(1, "a", b"1").await.unwrap();
         let members = cluster.replica(1).members();
         for id in [2, 3] {
-            cluster.start(id, Start::Joining).await;
+            cluster.bootstrap(id, BootstrapMode::Joining).await;
             members.add_learner(ReplicaId(id), &host_of(id)).await.unwrap();
         }
         let state = members.state();
@@ -29,38 +29,38 @@ fn two_learners_become_voters_in_one_change() {
                 .get(&ReplicaId(id))
                 .is_some_and(|it| it.matched_index == state.last_index)
         };
-        cluster.until("they have the log", || caught_up(2) && caught_up(3)).await;
+        cluster.wait_until("the learners have caught up", || caught_up(2) && caught_up(3)).await;
         let voters: BTreeSet<_> = [1, 2, 3].map(ReplicaId).into();
         members.set_voters(voters.clone()).await.unwrap();
         let state = members.state();
         assert_eq!((state.voters, state.is_committed), (vec![voters], true));
-        cluster.agree(&[1, 2, 3]).await;
+        cluster.assert_converged(&[1, 2, 3]).await;
         assert_eq!(cluster.body(2, "a").unwrap().as_ref(), b"1");
     });
 }
 
 #[test]
-fn only_the_leader_changes_who_belongs() {
+fn only_leader_changes_membership() {
     run(2, |cluster| async move {
-        cluster.three().await;
-        let refused = cluster.replica(2).members().add_learner(ReplicaId(4), &host_of(4)).await;
-        assert_eq!(refused, Err(MembersError::NotLeader { leader: Some(ReplicaId(1)) }));
-        let refused = cluster.replica(1).members().remove_learner(ReplicaId(3)).await;
-        assert!(matches!(refused, Err(MembersError::Refused { .. })), "{refused:?}");
+        cluster.start_three().await;
+        let result = cluster.replica(2).members().add_learner(ReplicaId(4), &host_of(4)).await;
+        assert_eq!(result, Err(MembershipError::NotLeader { leader: Some(ReplicaId(1)) }));
+        let result = cluster.replica(1).members().remove_learner(ReplicaId(3)).await;
+        assert!(matches!(result, Err(MembershipError::Rejected { .. })), "{result:?}");
     });
 }
 
 #[test]
-fn a_removed_replica_takes_no_part_any_more() {
+fn removed_replica_stops_participating() {
     run(3, |cluster| async move {
-        cluster.three().await;
+        cluster.start_three().await;
         let members = cluster.replica(1).members();
         cluster.set_voters(1, [1, 2]).await;
         members.remove_learner(ReplicaId(3)).await.unwrap();
         assert!(!members.state().hosts.contains_key(&ReplicaId(3)));
         cluster.write(1, "later", b"1").await.unwrap();
-        cluster.agree(&[1, 2]).await;
+        cluster.assert_converged(&[1, 2]).await;
         assert_eq!(cluster.body(3, "later"), None);
-        assert!(cluster.leads(1), "it disturbs nobody");
+        assert!(cluster.is_leader(1), "the removed replica did not depose the leader");
     });
 }

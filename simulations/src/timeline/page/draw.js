@@ -1,10 +1,10 @@
-// Draws what is in sight: lanes, bars, arrows, events; above them the faults, and the whole run small.
+// Draws the visible lanes, bars, arrows and events, and above them the faults and the overview.
 
-function ask() {
-  if (isAsked) return;
-  isAsked = true;
+function requestRedraw() {
+  if (isRedrawPending) return;
+  isRedrawPending = true;
   requestAnimationFrame(() => {
-    isAsked = false;
+    isRedrawPending = false;
     draw();
     drawOverview();
   });
@@ -20,17 +20,17 @@ function cross(x, y) {
   line(x - 4, y + 4, x + 4, y - 4);
 }
 
-function clipped(text, x, y, room) {
-  if (room < 14) return;
+function drawClippedText(text, x, y, available) {
+  if (available < 14) return;
   let shown = text;
-  const most = Math.floor(room / 6.2);
-  if (text.length > most) shown = `${text.slice(0, Math.max(0, most - 1))}…`;
+  const max = Math.floor(available / 6.2);
+  if (text.length > max) shown = `${text.slice(0, Math.max(0, max - 1))}…`;
   context.fillText(shown, x, y);
 }
 
-// Where a message is drawn: a lost one ends before its receiver, one that was not sent at its sender.
+// Returns a message's line. A lost message stops short of its receiver, and an unsent one near its sender.
 function segment(nth) {
-  const [from, to] = endsOf(nth);
+  const [from, to] = endpointsOf(nth);
   const [y0, y1] = [yOf(from), yOf(to)];
   const x0 = xOf(messages.sent[nth]);
   const x1 = xOf(messages.sent[nth] + messages.took[nth]);
@@ -38,21 +38,21 @@ function segment(nth) {
   return [x0, y0, x1, y0 + (y1 - y0) * part];
 }
 
-function inSight() {
-  const first = firstAtOrAfter(messages.sent, view.from - longest);
+function visibleRange() {
+  const first = firstAtOrAfter(messages.sent, view.from - maxLatency);
   const end = firstAtOrAfter(messages.sent, view.until);
   return [first, end];
 }
 
-// Of arrows between the same two that would cover each other one is drawn. Lost ones always are.
-function visibleMessages(isWanted) {
-  const [first, end] = inSight();
+// Overlapping arrows between the same two lanes are drawn once. Delivered messages never hide lost ones.
+function visibleMessages(isIncluded) {
+  const [first, end] = visibleRange();
   const last = new Int32Array(pairs.length).fill(-1);
   const lastLost = new Int32Array(pairs.length).fill(-1);
   const shown = [];
   for (let nth = first; nth < end; nth += 1) {
     if (messages.sent[nth] + messages.took[nth] < view.from) continue;
-    if (hiddenNames.has(messages.name[nth]) || !isWanted(nth)) continue;
+    if (hiddenNames.has(messages.name[nth]) || !isIncluded(nth)) continue;
     const x = Math.round(xOf(messages.sent[nth]));
     const covered = messages.fate[nth] === ARRIVED ? last : lastLost;
     const pair = messages.pair[nth];
@@ -63,11 +63,11 @@ function visibleMessages(isWanted) {
   return shown;
 }
 
-function drawArrows(shown, thick) {
-  context.lineWidth = thick;
+function drawArrows(shown, lineWidth) {
+  context.lineWidth = lineWidth;
   run.kinds.forEach((kind, number) => {
-    context.strokeStyle = colours[kind];
-    context.fillStyle = colours[kind];
+    context.strokeStyle = colors[kind];
+    context.fillStyle = colors[kind];
     const arrived = shown.filter((nth) => messages.kind[nth] === number && messages.fate[nth] === ARRIVED);
     const segments = arrived.map(segment);
     context.beginPath();
@@ -82,7 +82,7 @@ function drawArrows(shown, thick) {
     }
     context.fill();
   });
-  context.strokeStyle = colours.bad;
+  context.strokeStyle = colors.bad;
   context.beginPath();
   for (const nth of shown) {
     if (messages.fate[nth] === ARRIVED) continue;
@@ -93,8 +93,8 @@ function drawArrows(shown, thick) {
   context.stroke();
 }
 
-// How much each lane sent and received, where arrows would cover each other; below it in red what was in vain.
-function drawAmounts(isWanted) {
+// Draws each lane's message count when there are too many arrows. Undelivered messages are marked in red.
+function drawHistogram(isIncluded) {
   const wide = 3;
   const columns = Math.ceil((width - GUTTER) / wide) + 1;
   const good = new Uint32Array(lanes.length * columns);
@@ -103,31 +103,31 @@ function drawAmounts(isWanted) {
     const column = Math.floor((xOf(time) - GUTTER) / wide);
     if (column >= 0 && column < columns) to[lane * columns + column] += 1;
   };
-  const [first, end] = inSight();
+  const [first, end] = visibleRange();
   for (let nth = first; nth < end; nth += 1) {
-    if (hiddenNames.has(messages.name[nth]) || !isWanted(nth)) continue;
-    const [from, to] = endsOf(nth);
+    if (hiddenNames.has(messages.name[nth]) || !isIncluded(nth)) continue;
+    const [from, to] = endpointsOf(nth);
     const counts = messages.fate[nth] === ARRIVED ? good : bad;
     count(counts, from, messages.sent[nth]);
     if (messages.fate[nth] === ARRIVED) count(counts, to, messages.sent[nth] + messages.took[nth]);
   }
-  const most = Math.sqrt(good.reduce((a, b) => Math.max(a, b), 1));
+  const max = Math.sqrt(good.reduce((a, b) => Math.max(a, b), 1));
   const [goodPath, badPath] = [new Path2D(), new Path2D()];
   lanes.forEach(([, actor], lane) => {
-    const room = (actor === null ? HOST_ROW - BAND : actorRow) - 3;
-    const floor = yOf(lane) + room / 2;
-    if (floor < lanesTop || floor - room > height) return;
+    const available = (actor === null ? HOST_ROW - BAND : actorRow) - 3;
+    const floor = yOf(lane) + available / 2;
+    if (floor < lanesTop || floor - available > height) return;
     for (let column = 0; column < columns; column += 1) {
       const x = GUTTER + column * wide;
       const [n, nBad] = [good[lane * columns + column], bad[lane * columns + column]];
-      const tall = Math.max(1.5, (Math.sqrt(n) / most) * room);
-      if (n > 0) goodPath.rect(x, floor - tall, wide, tall);
+      const barHeight = Math.max(1.5, (Math.sqrt(n) / max) * available);
+      if (n > 0) goodPath.rect(x, floor - barHeight, wide, barHeight);
       if (nBad > 0) badPath.rect(x, floor - 3, wide, 4);
     }
   });
-  context.fillStyle = colours.ask;
+  context.fillStyle = colors.ask;
   context.fill(goodPath);
-  context.fillStyle = colours.bad;
+  context.fillStyle = colors.bad;
   context.fill(badPath);
 }
 
@@ -135,43 +135,43 @@ function drawNames(shown) {
   if (shown.length > LABELS_MAX) return;
   for (const nth of shown) {
     const [x0, y0, x1, y1] = segment(nth);
-    context.fillStyle = messages.fate[nth] === ARRIVED ? colours[kindOf(nth)] : colours.bad;
+    context.fillStyle = messages.fate[nth] === ARRIVED ? colors[kindOf(nth)] : colors.bad;
     const down = y1 > y0 ? 1 : -1;
     context.fillText(nameOf(nth), x0 + (x1 - x0) * 0.25 + 6, y0 + down * 11);
   }
 }
 
-const picks = () => {
+const highlightFilter = () => {
   if (chain.size > 0) return (nth) => chain.has(nth);
   return found === null ? null : (nth) => found.messages[nth] === 1;
 };
 
-// The messages that are drawn as arrows now: those that the pointer can be on.
+// The messages currently drawn as arrows, for hit testing.
 let drawn = [];
 
-function drawSome(isWanted, thick) {
-  const [first, end] = inSight();
-  const shown = end - first > COMPARED_MAX ? null : visibleMessages(isWanted);
+function drawFiltered(isIncluded, lineWidth) {
+  const [first, end] = visibleRange();
+  const shown = end - first > COMPARED_MAX ? null : visibleMessages(isIncluded);
   if (shown === null || shown.length > ARROWS_MAX) {
-    drawAmounts(isWanted);
+    drawHistogram(isIncluded);
     return;
   }
   drawn = drawn.concat(shown);
-  drawArrows(shown, thick);
+  drawArrows(shown, lineWidth);
   if (context.globalAlpha === 1) drawNames(shown);
 }
 
 function drawMessages() {
-  const isPicked = picks();
+  const isHighlighted = highlightFilter();
   drawn = [];
-  if (isPicked === null) {
-    drawSome(() => true, 1);
+  if (isHighlighted === null) {
+    drawFiltered(() => true, 1);
     return;
   }
   context.globalAlpha = 0.15;
-  drawSome(() => true, 1);
+  drawFiltered(() => true, 1);
   context.globalAlpha = 1;
-  drawSome(isPicked, 2);
+  drawFiltered(isHighlighted, 2);
 }
 
 function drawEvents() {
@@ -185,8 +185,8 @@ function drawEvents() {
     if (last[place] === x && !isFound) continue;
     last[place] = x;
     const y = yOf(lane);
-    if (kind === BROKEN) {
-      context.strokeStyle = colours.bad;
+    if (kind === VIOLATION) {
+      context.strokeStyle = colors.bad;
       context.lineWidth = 2;
       context.beginPath();
       line(x, lanesTop, x, height);
@@ -194,10 +194,10 @@ function drawEvents() {
       context.stroke();
       continue;
     }
-    const isChosen = chosen !== null && chosen.event === nth;
-    context.globalAlpha = isChosen || isFound ? 1 : found !== null ? 0.2 : 0.7;
-    context.fillStyle = isChosen || isFound ? colours.chosen : colours.event;
-    const size = isChosen || isFound ? 7 : 3;
+    const isSelected = selected !== null && selected.event === nth;
+    context.globalAlpha = isSelected || isFound ? 1 : found !== null ? 0.2 : 0.7;
+    context.fillStyle = isSelected || isFound ? colors.chosen : colors.event;
+    const size = isSelected || isFound ? 7 : 3;
     context.fillRect(x - size / 2, y - size / 2, size, size);
     context.globalAlpha = 1;
   }
@@ -207,23 +207,23 @@ const blockOf = (host) => blocks.find((it) => it.host === host);
 
 function drawBars() {
   for (const bar of bars) {
-    const until = bar.until ?? whole.until;
+    const until = bar.until ?? fullRange.until;
     if (until < view.from || bar.from > view.until) continue;
     const x0 = Math.max(GUTTER, xOf(bar.from));
     const x1 = Math.max(x0 + 2, Math.min(width, xOf(until)));
-    const concerned = bar.hosts.length > 0 ? bar.hosts.map(blockOf) : blocks;
-    for (const block of concerned) {
+    const affected = bar.hosts.length > 0 ? bar.hosts.map(blockOf) : blocks;
+    for (const block of affected) {
       const y = lanesTop + block.top - view.scroll;
       const rows = block.bottom - block.top;
       if (bar.kind === "leads") {
-        context.fillStyle = colours.good;
+        context.fillStyle = colors.good;
         context.globalAlpha = 0.28;
         context.fillRect(x0, y + 1, x1 - x0, BAND);
         context.globalAlpha = 1;
-        context.fillStyle = colours.text;
-        clipped(bar.text, x0 + 5, y + BAND / 2 + 1, x1 - x0 - 10);
+        context.fillStyle = colors.text;
+        drawClippedText(bar.text, x0 + 5, y + BAND / 2 + 1, x1 - x0 - 10);
       } else {
-        context.fillStyle = bar.kind === "off" ? colours.off : colours.fault;
+        context.fillStyle = bar.kind === "off" ? colors.off : colors.fault;
         context.globalAlpha = bar.kind === "off" ? 0.3 : 0.09;
         context.fillRect(x0, y, x1 - x0, rows);
         context.globalAlpha = 1;
@@ -233,75 +233,75 @@ function drawBars() {
 }
 
 function drawFaultRows() {
-  context.fillStyle = colours.back;
+  context.fillStyle = colors.back;
   context.fillRect(0, AXIS, width, lanesTop - AXIS);
   for (const bar of faultBars) {
-    const until = bar.until ?? whole.until;
+    const until = bar.until ?? fullRange.until;
     if (until < view.from || bar.from > view.until) continue;
     const x0 = Math.max(GUTTER, xOf(bar.from));
     const x1 = Math.max(x0 + 3, Math.min(width, xOf(until)));
     const y = AXIS + bar.row * FAULT_ROW;
-    context.fillStyle = colours.fault;
+    context.fillStyle = colors.fault;
     context.globalAlpha = 0.4;
     context.fillRect(x0, y + 1, x1 - x0, FAULT_ROW - 2);
     context.globalAlpha = 1;
-    context.fillStyle = colours.text;
-    // Short ones have their words behind them, up to the next.
+    context.fillStyle = colors.text;
+    // A short bar has its label to the right, up to the next bar.
     const isShort = x1 - x0 < 90;
     const end = isShort ? Math.min(width, xOf(bar.next)) : x1;
     const begin = isShort ? x1 : x0;
-    clipped(bar.text, begin + 4, y + FAULT_ROW / 2, end - begin - 8);
+    drawClippedText(bar.text, begin + 4, y + FAULT_ROW / 2, end - begin - 8);
   }
   if (faultRows > 0) {
-    context.fillStyle = colours.back;
+    context.fillStyle = colors.back;
     context.fillRect(0, AXIS, GUTTER, lanesTop - AXIS);
-    context.fillStyle = colours.fault;
+    context.fillStyle = colors.fault;
     context.fillText("faults", 10, AXIS + FAULT_ROW / 2);
   }
 }
 
 const STEPS_S = [10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 14400, 43200, 86400];
 
-function step(least) {
+function tickInterval(minimum) {
   for (let ten = 1; ten <= 1e6; ten *= 10) {
-    const fitting = [1, 2, 5].find((it) => it * ten >= least);
+    const fitting = [1, 2, 5].find((it) => it * ten >= minimum);
     if (fitting !== undefined) return fitting * ten;
   }
-  const fitting = STEPS_S.find((it) => it * 1e6 >= least);
-  return fitting === undefined ? Math.ceil(least / 864e8) * 864e8 : fitting * 1e6;
+  const fitting = STEPS_S.find((it) => it * 1e6 >= minimum);
+  return fitting === undefined ? Math.ceil(minimum / 864e8) * 864e8 : fitting * 1e6;
 }
 
-function mark(time) {
+function tickLabel(time) {
   if (time >= 6e7 && time % 6e7 === 0) return `${time / 6e7}m`;
   return `${Number((time / 1e6).toFixed(6))}s`;
 }
 
 function drawAxis() {
-  context.fillStyle = colours.band;
+  context.fillStyle = colors.band;
   context.fillRect(0, 0, width, AXIS);
-  const every = step(((view.until - view.from) * 90) / (width - GUTTER));
+  const every = tickInterval(((view.until - view.from) * 90) / (width - GUTTER));
   for (let at = Math.ceil(view.from / every) * every; at <= view.until; at += every) {
     const x = xOf(at);
-    context.strokeStyle = colours.line;
+    context.strokeStyle = colors.line;
     context.lineWidth = 1;
     context.beginPath();
     line(x, AXIS - 6, x, height);
     context.stroke();
-    context.fillStyle = colours.faint;
-    context.fillText(mark(at), x + 4, AXIS / 2);
+    context.fillStyle = colors.faint;
+    context.fillText(tickLabel(at), x + 4, AXIS / 2);
   }
-  context.fillStyle = colours.band;
+  context.fillStyle = colors.band;
   context.fillRect(0, 0, GUTTER, AXIS);
 }
 
 function drawLanes() {
   blocks.forEach((block, nth) => {
     if (nth % 2 === 1) {
-      context.fillStyle = colours.band;
+      context.fillStyle = colors.band;
       context.fillRect(0, lanesTop + block.top - view.scroll, width, block.bottom - block.top);
     }
   });
-  context.strokeStyle = colours.line;
+  context.strokeStyle = colors.line;
   context.lineWidth = 1;
   context.beginPath();
   lanes.forEach((_, lane) => {
@@ -314,25 +314,25 @@ function drawLanes() {
 function drawLabels() {
   for (const [nth, block] of blocks.entries()) {
     const y = lanesTop + block.top - view.scroll;
-    context.fillStyle = nth % 2 === 1 ? colours.band : colours.back;
+    context.fillStyle = nth % 2 === 1 ? colors.band : colors.back;
     context.fillRect(0, y, GUTTER, block.bottom - block.top);
     if (block.bottom === block.top) continue;
     const isFolded = folded.has(block.host);
     const sign = block.nActors === 0 ? " " : isFolded ? "▸" : "▾";
-    context.fillStyle = colours.text;
+    context.fillStyle = colors.text;
     context.font = `bold ${FONT}`;
     context.fillText(`${sign} ${laneName(block.lane)}`, 8, y + BAND / 2 + 2);
     context.font = FONT;
     if (isFolded) {
-      context.fillStyle = colours.faint;
+      context.fillStyle = colors.faint;
       context.fillText(`${block.nActors} actors`, GUTTER - 62, y + BAND / 2 + 2);
     }
   }
-  context.fillStyle = colours.faint;
+  context.fillStyle = colors.faint;
   lanes.forEach(([host, actor], lane) => {
     if (actor === null || folded.has(host)) return;
     const y = yOf(lane);
-    if (y > lanesTop && y < height + actorRow) clipped(actor, 24, y, GUTTER - 30);
+    if (y > lanesTop && y < height + actorRow) drawClippedText(actor, 24, y, GUTTER - 30);
   });
 }
 
@@ -341,52 +341,52 @@ const FONT = "12px system-ui, sans-serif";
 function draw() {
   context.font = FONT;
   context.textBaseline = "middle";
-  context.fillStyle = colours.back;
+  context.fillStyle = colors.back;
   context.fillRect(0, 0, width, height);
   drawLanes();
   drawAxis();
-  context.fillStyle = colours.text;
+  context.fillStyle = colors.text;
   drawBars();
   drawMessages();
   drawEvents();
   drawLabels();
   drawFaultRows();
-  context.fillStyle = colours.band;
+  context.fillStyle = colors.band;
   context.fillRect(0, 0, GUTTER, AXIS);
 }
 
-// --- the whole run, small
+// --- overview
 
 function drawOverview() {
-  const pen = overview.getContext("2d");
+  const overviewContext = overview.getContext("2d");
   const [w, h] = [overview.clientWidth, overview.clientHeight];
-  const xAt = (time) => GUTTER + ((time - whole.from) / (whole.until - whole.from)) * (w - GUTTER);
-  pen.clearRect(0, 0, w, h);
-  pen.fillStyle = colours.fault;
-  pen.globalAlpha = 0.3;
+  const xAt = (time) => GUTTER + ((time - fullRange.from) / (fullRange.until - fullRange.from)) * (w - GUTTER);
+  overviewContext.clearRect(0, 0, w, h);
+  overviewContext.fillStyle = colors.fault;
+  overviewContext.globalAlpha = 0.3;
   for (const bar of faultBars) {
     const x = xAt(bar.from);
-    pen.fillRect(x, 0, Math.max(2, xAt(bar.until ?? whole.until) - x), h);
+    overviewContext.fillRect(x, 0, Math.max(2, xAt(bar.until ?? fullRange.until) - x), h);
   }
-  pen.globalAlpha = 1;
+  overviewContext.globalAlpha = 1;
   const counts = new Uint32Array(Math.max(1, Math.ceil((w - GUTTER) / 2)));
   for (const time of messages.sent) counts[Math.floor((xAt(time) - GUTTER) / 2)] += 1;
   for (const time of events.at) counts[Math.floor((xAt(time) - GUTTER) / 2)] += 1;
-  const most = Math.log1p(counts.reduce((a, b) => Math.max(a, b), 1));
-  pen.fillStyle = colours.off;
+  const max = Math.log1p(counts.reduce((a, b) => Math.max(a, b), 1));
+  overviewContext.fillStyle = colors.off;
   counts.forEach((count, nth) => {
-    const tall = (Math.log1p(count) / most) * (h - 8);
-    pen.fillRect(GUTTER + nth * 2, h - tall, 2, tall);
+    const barHeight = (Math.log1p(count) / max) * (h - 8);
+    overviewContext.fillRect(GUTTER + nth * 2, h - barHeight, 2, barHeight);
   });
-  pen.fillStyle = colours.bad;
+  overviewContext.fillStyle = colors.bad;
   events.kind.forEach((kind, nth) => {
-    if (kind === BROKEN) pen.fillRect(xAt(events.at[nth]) - 1, 0, 3, h);
+    if (kind === VIOLATION) overviewContext.fillRect(xAt(events.at[nth]) - 1, 0, 3, h);
   });
-  pen.strokeStyle = colours.chosen;
-  pen.lineWidth = 2;
+  overviewContext.strokeStyle = colors.chosen;
+  overviewContext.lineWidth = 2;
   const x = xAt(view.from);
-  pen.strokeRect(x + 1, 1, Math.max(4, xAt(view.until) - x - 2), h - 2);
-  pen.fillStyle = colours.faint;
-  pen.font = FONT;
-  pen.fillText(`${mark(Math.round(view.from))} to ${mark(Math.round(view.until))}`, 10, h / 2 + 4);
+  overviewContext.strokeRect(x + 1, 1, Math.max(4, xAt(view.until) - x - 2), h - 2);
+  overviewContext.fillStyle = colors.faint;
+  overviewContext.font = FONT;
+  overviewContext.fillText(`${tickLabel(Math.round(view.from))} to ${tickLabel(Math.round(view.until))}`, 10, h / 2 + 4);
 }

@@ -1,4 +1,4 @@
-// The run, and what of it the reader looks at. Three files make one script: model.js, draw.js, hands.js.
+// The run's data and the view state. model.js, draw.js and input.js are concatenated into one script.
 "use strict";
 
 const byId = (id) => document.getElementById(id);
@@ -7,26 +7,26 @@ const { messages, events, lanes, pairs, hosts, bars } = run;
 const nMessages = messages.sent.length;
 const nEvents = events.at.length;
 const [ARRIVED, LOST] = [0, 1];
-const BROKEN = run.event_kinds.indexOf("broken");
+const VIOLATION = run.event_kinds.indexOf("violations");
 
-// --- the shape of the picture, in pixels
+// --- layout, in pixels
 
 const GUTTER = 200;
 const AXIS = 24;
 const FAULT_ROW = 17;
 const FAULT_ROWS_MAX = 5;
-// A host's row has its leaderships above and its events below. Few lanes are drawn wider, up to so many times.
+// A host's row shows leadership above and events below. With few lanes, rows are stretched by up to STRETCH_MAX.
 const HOST_ROW = 32;
 const BAND = 17;
 const ACTOR_ROW = 17;
 const STRETCH_MAX = 3;
-// Within so many pixels the pointer is on something.
-const NEAR = 7;
-// Above so many arrows in sight each lane shows how much was sent instead; their names are for fewer.
+// Maximum distance between the pointer and the item that it selects.
+const HIT_RADIUS = 7;
+// With more than ARROWS_MAX visible arrows, lanes show a histogram instead. Up to LABELS_MAX arrows are labeled.
 const ARROWS_MAX = 1500;
 const COMPARED_MAX = 20000;
 const LABELS_MAX = 60;
-// Lines of a chain that are listed.
+// Maximum number of messages listed for a causal chain.
 const CHAIN_MAX = 300;
 
 const chart = byId("chart");
@@ -34,21 +34,21 @@ const overview = byId("overview");
 const context = chart.getContext("2d");
 let width = 0;
 let height = 0;
-let colours = {};
+let colors = {};
 
-// --- what the reader looks at
+// --- view state
 
-const whole = { from: run.from, until: Math.max(run.until, run.from + 1000) };
-const view = { ...whole, scroll: 0 };
+const fullRange = { from: run.from, until: Math.max(run.until, run.from + 1000) };
+const view = { ...fullRange, scroll: 0 };
 const folded = new Set();
 const hiddenNames = new Set();
-let chosen = null; // { message } or { event }
+let selected = null; // { message } or { event }
 let chain = new Set();
 let found = null; // { messages: Uint8Array, events: Uint8Array, hits: [], nth }
-let isAsked = false;
+let isRedrawPending = false;
 
-// The longest way of a message: whatever was sent earlier than that before the view can't be in it.
-const longest = messages.took.reduce((most, it) => Math.max(most, it), 0);
+// A message sent more than this long before the start of the view cannot be visible.
+const maxLatency = messages.took.reduce((max, it) => Math.max(max, it), 0);
 
 function firstAtOrAfter(times, time) {
   let [low, high] = [0, times.length];
@@ -66,7 +66,7 @@ const timeOf = (x) => view.from + ((x - GUTTER) / (width - GUTTER)) * (view.unti
 // --- lanes
 
 let laneY = new Float64Array(lanes.length);
-let blocks = []; // Each host with all its lanes.
+let blocks = []; // One block per host, with all its lanes.
 let lanesHeight = 0;
 let actorRow = ACTOR_ROW;
 
@@ -90,10 +90,10 @@ function place(stretch) {
   blocks = [];
   lanes.forEach(([host, actor], lane) => {
     if (actor === null) {
-      const tall = host !== null || runHasEvents ? HOST_ROW : 0;
-      blocks.push({ host, lane, top: y, bottom: y + tall, nActors: 0 });
+      const barHeight = host !== null || runHasEvents ? HOST_ROW : 0;
+      blocks.push({ host, lane, top: y, bottom: y + barHeight, nActors: 0 });
       laneY[lane] = y + (BAND + HOST_ROW) / 2;
-      y += tall;
+      y += barHeight;
       return;
     }
     const block = blocks[blocks.length - 1];
@@ -109,12 +109,12 @@ function place(stretch) {
   lanesHeight = y;
 }
 
-// Faults that overlap stand below each other.
+// Overlapping faults are drawn in separate rows.
 const faultBars = bars.filter((it) => it.kind === "fault");
 const faultRows = (() => {
   const last = [];
   for (const bar of faultBars) {
-    let row = last.findIndex((it) => (it.until ?? whole.until) <= bar.from);
+    let row = last.findIndex((it) => (it.until ?? fullRange.until) <= bar.from);
     if (row < 0) row = Math.min(last.length, FAULT_ROWS_MAX - 1);
     if (last[row] !== undefined) last[row].next = bar.from;
     last[row] = bar;
@@ -126,11 +126,11 @@ const lanesTop = AXIS + faultRows * FAULT_ROW;
 const yOf = (lane) => lanesTop + laneY[lane] - view.scroll;
 const scrollMax = () => Math.max(0, lanesHeight - (height - lanesTop));
 
-// --- words
+// --- text
 
 const seconds = (us) => `${(us / 1e6).toFixed(6)} s`;
 
-function short(us) {
+function formatDuration(us) {
   if (us < 1000) return `${us} µs`;
   if (us < 1e6) return `${(us / 1000).toFixed(1)} ms`;
   return `${(us / 1e6).toFixed(1)} s`;
@@ -138,18 +138,18 @@ function short(us) {
 
 const nameOf = (nth) => run.names[messages.name[nth]];
 const kindOf = (nth) => run.kinds[messages.kind[nth]];
-const endsOf = (nth) => pairs[messages.pair[nth]];
+const endpointsOf = (nth) => pairs[messages.pair[nth]];
 
-function fateOf(nth) {
-  const took = short(messages.took[nth]);
+function outcomeText(nth) {
+  const took = formatDuration(messages.took[nth]);
   if (messages.fate[nth] === ARRIVED) return `took ${took}`;
   return messages.fate[nth] === LOST ? `lost after ${took}` : `not sent: ${messages.why[nth]}`;
 }
 
 function messageLines(nth) {
-  const [from, to] = endsOf(nth).map(laneName);
+  const [from, to] = endpointsOf(nth).map(laneName);
   const head = `${nameOf(nth)} ${kindOf(nth)}: ${from} → ${to}`;
-  return [head, `sent at ${seconds(messages.sent[nth])}, ${fateOf(nth)}, ${messages.bytes[nth]} B`];
+  return [head, `sent at ${seconds(messages.sent[nth])}, ${outcomeText(nth)}, ${messages.bytes[nth]} B`];
 }
 
 function eventLines(nth) {
@@ -157,7 +157,7 @@ function eventLines(nth) {
 }
 
 function barLines(bar) {
-  const who = bar.kind === "fault" ? "fault" : hosts[bar.hosts[0]];
+  const subject = bar.kind === "fault" ? "fault" : hosts[bar.hosts[0]];
   const until = bar.until === null ? "the end" : seconds(bar.until);
-  return [`${who}: ${bar.text}`, `from ${seconds(bar.from)} until ${until}`];
+  return [`${subject}: ${bar.text}`, `from ${seconds(bar.from)} until ${until}`];
 }

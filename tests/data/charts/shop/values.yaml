@@ -6,5 +6,5 @@ carts:
 database:
   instances: 1
   size: 1Gi
-# The clientConfig of a webhook that judges databases.
+# The clientConfig of a webhook that validates databases.
 webhook: {}

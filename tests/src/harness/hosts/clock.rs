@@ -1,43 +1,43 @@
-//! A host's own wall clock, which a test can let jump: libfaketime, never the machine's clock.
+//! A per-host wall clock that a test can shift. It uses libfaketime and never changes the machine's clock.
 
 use std::path::{Path, PathBuf};
 
-pub struct Clock {
+pub struct FakeClock {
     file: PathBuf,
     library: PathBuf,
 }
 
-impl Clock {
+impl FakeClock {
     /// # Panics
-    /// When the machine has no libfaketime.
+    /// If libfaketime is not installed.
     #[track_caller]
     pub fn new(file: PathBuf) -> Self {
-        let clock = Self { file, library: library().expect("libfaketime is installed") };
-        clock.jump(0);
+        let clock = Self { file, library: find_libfaketime().expect("libfaketime is installed") };
+        clock.set_offset(0);
         clock
     }
 
-    /// Shows the true time and so many seconds, from within a second on.
-    pub fn jump(&self, seconds: i64) {
+    /// Sets the offset from real time. Takes effect within a second.
+    pub fn set_offset(&self, seconds: i64) {
         std::fs::write(&self.file, format!("{seconds:+}\n")).expect("the clock's file is writable");
     }
 
-    pub fn variables(&self) -> Vec<(String, String)> {
+    pub fn env_vars(&self) -> Vec<(String, String)> {
         let path = |it: &Path| it.display().to_string();
-        let all = [
+        let variables = [
             ("LD_PRELOAD", path(&self.library)),
             ("FAKETIME_TIMESTAMP_FILE", path(&self.file)),
             ("FAKETIME_CACHE_DURATION", "1".to_owned()),
-            // Timers run on: what jumps is what people set.
+            // Only the wall clock jumps; monotonic timers are unaffected.
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
             ("DONT_FAKE_MONOTONIC", "1".to_owned()),
         ];
-        all.map(|(name, value)| (name.to_owned(), value)).into()
+        variables.map(|(name, value)| (name.to_owned(), value)).into()
     }
 }
 
-fn library() -> Option<PathBuf> {
-    let places = std::fs::read_dir("/usr/lib").ok()?.flatten();
-    let mut found = places.map(|it| it.path().join("faketime/libfaketimeMT.so.1"));
-    found.find(|it| it.is_file())
+fn find_libfaketime() -> Option<PathBuf> {
+    let dirs = std::fs::read_dir("/usr/lib").ok()?.flatten();
+    let mut candidates = dirs.map(|it| it.path().join("faketime/libfaketimeMT.so.1"));
+    candidates.find(|it| it.is_file())
 }

@@ -1,4 +1,4 @@
-//! A small disk of a host's own: a file system in a file, that can be filled, and frozen as a disk that hangs.
+//! A small per-host disk: a loop-mounted file system that can be filled up, or frozen to simulate a hung disk.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
@@ -10,102 +10,103 @@ use nix::sys::statvfs::statvfs;
 
 use super::super::process;
 
-pub struct Disk {
-    at: PathBuf,
+pub struct LoopDisk {
+    mount_point: PathBuf,
     is_frozen: bool,
 }
 
-impl Disk {
-    /// Makes and mounts it on the folder, which must be there.
+impl LoopDisk {
+    /// Creates the file system and mounts it on an existing directory.
     ///
     /// # Panics
-    /// When a tool of the machine (`mkfs.ext4`, `mount`) is missing or fails.
+    /// If `mkfs.ext4` or `mount` is missing or fails.
     #[track_caller]
-    pub fn mount(image: &Path, at: &Path, mib: u64) -> Self {
-        let file = File::create(image).expect("the image can be made");
+    pub fn mount(image: &Path, mount_point: &Path, mib: u64) -> Self {
+        let file = File::create(image).expect("failed to create the disk image");
         file.set_len(mib << 20).expect("a sparse file takes no space");
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image));
-        run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(at));
-        Self { at: at.to_owned(), is_frozen: false }
+        run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(mount_point));
+        Self { mount_point: mount_point.to_owned(), is_frozen: false }
     }
 
-    /// In the one folder that may be in a data directory which kactor did not make.
-    fn ballast(&self) -> PathBuf {
-        self.at.join("lost+found/ballast")
+    /// Returns the filler file's path. `lost+found` is the only foreign entry that kactor tolerates in a data
+    /// directory.
+    fn filler_path(&self) -> PathBuf {
+        self.mount_point.join("lost+found/filler")
     }
 
-    /// Somebody else writes until nothing is free.
+    /// Fills the disk, as another process might.
     pub fn fill(&self) {
-        // A test that began anew on this disk may have removed it.
-        std::fs::create_dir_all(self.at.join("lost+found")).expect("the disk is mounted");
-        let mut file = File::create(self.ballast()).expect("the disk is mounted");
-        // Most of it at once: only space is taken, nothing is written.
-        let seen = statvfs(&self.at).expect("the disk is mounted");
-        let free = seen.blocks_available() * seen.fragment_size();
-        let free = libc::off_t::try_from(free).expect("it is a small disk");
+        // A test that reinitialized this disk may have removed the directory.
+        std::fs::create_dir_all(self.mount_point.join("lost+found")).expect("the disk is mounted");
+        let mut file = File::create(self.filler_path()).expect("the disk is mounted");
+        // Reserve most of the space with fallocate, without writing it.
+        let stats = statvfs(&self.mount_point).expect("the disk is mounted");
+        let free = stats.blocks_available() * stats.fragment_size();
+        let free = libc::off_t::try_from(free).expect("the size of a test disk fits in off_t");
         let _ = fallocate(&file, FallocateFlags::empty(), 0, free);
         let _ = file.seek(SeekFrom::End(0));
         let block = vec![0; 1 << 20];
         for size in [block.len(), 4096] {
             while file.write_all(&block[..size]).is_ok() {}
         }
-        let _ = file.sync_all(); // A full disk may say so again here.
+        let _ = file.sync_all(); // This can fail too on a full disk.
     }
 
-    /// What filled it is gone, and its space is free: ext4 gives that back with its next commit, not with the removal.
-    pub fn relieve(&self) {
-        std::fs::remove_file(self.ballast()).expect("it was filled");
-        let folder = File::open(&self.at).expect("the disk is mounted");
-        nix::unistd::syncfs(folder).expect("the disk takes what is written");
+    /// Deletes the filler file and syncs, because ext4 only releases the space with its next commit.
+    pub fn free_space(&self) {
+        std::fs::remove_file(self.filler_path()).expect("the filler file exists");
+        let dir = File::open(&self.mount_point).expect("the disk is mounted");
+        nix::unistd::syncfs(dir).expect("syncfs succeeds");
     }
 
     pub fn is_frozen(&self) -> bool {
         self.is_frozen
     }
 
-    /// No write goes on, none fails.
+    /// Blocks all writes without failing them.
     #[track_caller]
     pub fn freeze(&mut self) {
-        run(Command::new("fsfreeze").arg("--freeze").arg(&self.at));
+        run(Command::new("fsfreeze").arg("--freeze").arg(&self.mount_point));
         self.is_frozen = true;
     }
 
-    /// Does it while no write goes on: what it reads was there at one moment.
+    /// Runs `work` while writes are blocked, so that it reads a consistent state.
     #[track_caller]
-    pub fn while_held<T>(&self, work: impl FnOnce() -> T) -> T {
-        run(Command::new("fsfreeze").arg("--freeze").arg(&self.at));
-        let _held = Held(&self.at);
+    pub fn while_frozen<T>(&self, work: impl FnOnce() -> T) -> T {
+        run(Command::new("fsfreeze").arg("--freeze").arg(&self.mount_point));
+        let _guard = FreezeGuard(&self.mount_point);
         work()
     }
 
     #[track_caller]
     pub fn thaw(&mut self) {
-        run(Command::new("fsfreeze").arg("--unfreeze").arg(&self.at));
+        run(Command::new("fsfreeze").arg("--unfreeze").arg(&self.mount_point));
         self.is_frozen = false;
     }
 }
 
-/// Lets writes go on when it is dropped.
-struct Held<'a>(&'a Path);
+/// Unfreezes the disk on drop.
+struct FreezeGuard<'a>(&'a Path);
 
-impl Drop for Held<'_> {
+impl Drop for FreezeGuard<'_> {
     fn drop(&mut self) {
         let _ = Command::new("fsfreeze").arg("--unfreeze").arg(self.0).status();
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
         if self.is_frozen {
-            let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.at).status();
+            let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.mount_point).status();
         }
-        // Lazily: what still ends holds it for a moment.
-        let _ = Command::new("umount").arg("--lazy").arg(&self.at).status();
+        // Unmount lazily: an exiting process may still hold the mount.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.mount_point).status();
     }
 }
 
 #[track_caller]
 fn run(command: &mut Command) {
-    let answer = process::run(command, "");
-    assert!(answer.is_ok(), "{command:?}: {}", answer.both());
+    let result = process::run(command, "");
+    assert!(result.is_ok(), "{command:?}: {}", result.combined());
 }

@@ -1,4 +1,5 @@
-//! One host: a kactor in a namespace, with its data directory, and what can happen to it.
+//! One test host: a kactor process in a network namespace with its data directory, and the faults that can be injected
+//! into it.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -11,45 +12,50 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::super::binary;
-use super::super::patience::{PATIENCE, Patience};
-use super::super::process::{self, Answer};
-use super::clock::Clock;
-use super::disk::Disk;
-use super::space::Space;
+use super::super::process::{self, ProcessOutput};
+use super::super::wait::{PollTimeout, WAIT_TIMEOUT};
+use super::clock::FakeClock;
+use super::disk::LoopDisk;
+use super::netns::TestNetns;
 
-/// The one port between hosts.
+/// The single port that hosts use to talk to each other.
 const PORT: u16 = 6443;
-/// How much of the output is shown when a test fails.
-const TAIL_BYTES: usize = 12 << 10;
+/// How many bytes from the end of the output are shown when a test fails.
+const OUTPUT_TAIL_BYTES: usize = 12 << 10;
 
-pub struct Host {
+pub struct TestHost {
     name: String,
     address: Ipv4Addr,
-    space: Space,
-    folder: PathBuf,
-    variables: Vec<(String, String)>,
+    namespace: TestNetns,
+    dir: PathBuf,
+    env_vars: Vec<(String, String)>,
     runtime: &'static str,
-    listens_everywhere: bool,
+    listens_on_all_addresses: bool,
     child: Option<Child>,
     is_frozen: bool,
-    disk: Option<Disk>,
-    clock: Option<Clock>,
+    disk: Option<LoopDisk>,
+    clock: Option<FakeClock>,
 }
 
-impl Host {
-    pub(super) fn new(name: String, address: Ipv4Addr, space: Space, parent: &Path) -> Self {
-        let folder = parent.join(&name);
+impl TestHost {
+    pub(super) fn new(
+        name: String,
+        address: Ipv4Addr,
+        namespace: TestNetns,
+        parent: &Path,
+    ) -> Self {
+        let dir = parent.join(&name);
         for it in ["home", "logs", "disk"] {
-            std::fs::create_dir_all(folder.join(it)).expect("the folder is new");
+            std::fs::create_dir_all(dir.join(it)).expect("the directory is new");
         }
         Self {
             name,
             address,
-            space,
-            folder,
-            variables: Vec::new(),
+            namespace,
+            dir,
+            env_vars: Vec::new(),
             runtime: "hollow",
-            listens_everywhere: false,
+            listens_on_all_addresses: false,
             child: None,
             is_frozen: false,
             disk: None,
@@ -65,144 +71,144 @@ impl Host {
         self.address
     }
 
-    /// `10.203.0.1:6443`.
+    /// Returns the API address, such as `10.203.0.1:6443`.
     pub fn server(&self) -> String {
         format!("{}:{PORT}", self.address)
     }
 
-    pub(super) fn space(&self) -> &Space {
-        &self.space
+    pub(super) fn namespace(&self) -> &TestNetns {
+        &self.namespace
     }
 
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     pub fn data_dir(&self) -> PathBuf {
-        self.folder.join("disk").join("data")
+        self.dir.join("disk").join("data")
     }
 
-    /// The administrator's, leading to this host.
+    /// Returns the path of the admin kubeconfig that points to this host.
     pub fn kubeconfig(&self) -> PathBuf {
-        self.folder.join("admin.kubeconfig")
+        self.dir.join("admin.kubeconfig")
     }
 
-    /// What runs its pods instead of `hollow`. Before the first start.
-    pub fn run_on(&mut self, runtime: &'static str) {
+    /// Selects a runtime other than `hollow`. Call before the first start.
+    pub fn set_runtime(&mut self, runtime: &'static str) {
         self.runtime = runtime;
     }
 
-    /// Its kactor takes any address of the host, as by default, and so one that comes later. Before the first start.
-    pub fn listen_everywhere(&mut self) {
-        self.listens_everywhere = true;
+    /// Makes kactor listen on all addresses (its default), including those added later. Call before the first start.
+    pub fn listen_on_all_addresses(&mut self) {
+        self.listens_on_all_addresses = true;
     }
 
-    /// The host has the address 10.203.0.LAST from now on, and its old one no more.
-    pub fn move_to(&mut self, last: u8) {
+    /// Replaces the last octet of the host's IPv4 address.
+    pub fn change_address(&mut self, last_octet: u8) {
         let [a, b, c, _] = self.address.octets();
-        let (before, gateway) = (self.address, Ipv4Addr::new(a, b, c, 254));
-        self.address = Ipv4Addr::new(a, b, c, last);
-        self.space.ip(&format!("addr del {before}/24 dev eth0"));
-        self.space.ip(&format!("addr add {}/24 dev eth0", self.address));
-        self.space.ip(&format!("route replace default via {gateway}"));
+        let (old_address, gateway) = (self.address, Ipv4Addr::new(a, b, c, 254));
+        self.address = Ipv4Addr::new(a, b, c, last_octet);
+        self.namespace.ip(&format!("addr del {old_address}/24 dev eth0"));
+        self.namespace.ip(&format!("addr add {}/24 dev eth0", self.address));
+        self.namespace.ip(&format!("route replace default via {gateway}"));
     }
 
-    /// The host has fd00:203::LAST/64 too, with the last number of its IPv4 address. Gives that address.
-    pub fn give_ipv6(&self) -> String {
+    /// Adds fd00:203::LAST/64, where LAST is the last octet of the IPv4 address, and returns that address.
+    pub fn add_ipv6(&self) -> String {
         let address = format!("fd00:203::{}", self.address.octets()[3]);
-        self.space.ip(&format!("addr add {address}/64 dev eth0 nodad"));
+        self.namespace.ip(&format!("addr add {address}/64 dev eth0 nodad"));
         address
     }
 
-    /// An environment variable of `kactor up`, from its next start on.
-    pub fn set(&mut self, name: &str, value: &str) {
-        self.variables.push((name.to_owned(), value.to_owned()));
+    /// Sets an environment variable for `kactor up`, effective from the next start.
+    pub fn set_env(&mut self, name: &str, value: &str) {
+        self.env_vars.push((name.to_owned(), value.to_owned()));
     }
 
-    /// The data directory gets a disk of its own. Before the first start.
-    pub fn give_disk(&mut self, mib: u64) -> &mut Disk {
-        let (image, at) = (self.folder.join("disk.img"), self.folder.join("disk"));
-        self.disk.insert(Disk::mount(&image, &at, mib))
+    /// Puts the data directory on its own disk. Call before the first start.
+    pub fn attach_disk(&mut self, mib: u64) -> &mut LoopDisk {
+        let (image, mount_point) = (self.dir.join("disk.img"), self.dir.join("disk"));
+        self.disk.insert(LoopDisk::mount(&image, &mount_point, mib))
     }
 
     /// # Panics
-    /// When `give_disk` was not called.
-    pub fn disk(&mut self) -> &mut Disk {
+    /// If `attach_disk` was not called.
+    pub fn disk(&mut self) -> &mut LoopDisk {
         self.disk.as_mut().expect("the host has a disk of its own")
     }
 
-    /// The host gets a clock of its own, from its next start on.
-    pub fn give_clock(&mut self) -> &Clock {
-        let clock = Clock::new(self.folder.join("clock"));
-        self.variables.extend(clock.variables());
+    /// Gives the host its own clock, effective from the next start.
+    pub fn attach_clock(&mut self) -> &FakeClock {
+        let clock = FakeClock::new(self.dir.join("clock"));
+        self.env_vars.extend(clock.env_vars());
         self.clock.insert(clock)
     }
 
     /// # Panics
-    /// When `give_clock` was not called.
-    pub fn clock(&self) -> &Clock {
+    /// If `attach_clock` was not called.
+    pub fn clock(&self) -> &FakeClock {
         self.clock.as_ref().expect("the host has a clock of its own")
     }
 
     /// `kactor ARGS` on this host.
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(binary::kactor());
-        command.args(args).env("HOME", self.folder.join("home")).env_remove("KUBECONFIG");
-        self.space.enter(&mut command);
+        command.args(args).env("HOME", self.dir.join("home")).env_remove("KUBECONFIG");
+        self.namespace.enter(&mut command);
         command
     }
 
-    /// Runs `kactor ARGS --data-dir DIR` to its end.
+    /// Runs `kactor ARGS --data-dir DIR` to completion.
     #[track_caller]
-    pub fn kactor(&self, args: &[&str]) -> Answer {
+    pub fn kactor(&self, args: &[&str]) -> ProcessOutput {
         process::run(self.command(args).arg("--data-dir").arg(self.data_dir()), "")
     }
 
-    /// `kactor up`, with what each host is given.
-    pub fn up(&self, args: &[&str]) -> Command {
+    /// Builds `kactor up` with this host's flags.
+    pub fn up_command(&self, args: &[&str]) -> Command {
         let mut command = self.command(&["up", "--runtime", self.runtime]);
-        let listen = match self.listens_everywhere {
+        let listen = match self.listens_on_all_addresses {
             true => format!("0.0.0.0:{PORT}"),
             false => self.server(),
         };
         command.args(["--listen", &listen, "--node-name", &self.name]);
         command.arg("--data-dir").arg(self.data_dir());
         command.arg("--kubeconfig").arg(self.kubeconfig());
-        // Not the drivers of the machine that runs the tests.
-        command.arg("--kubelet-dir").arg(self.folder.join("drivers"));
+        // Do not use the CSI drivers and device plugins of the machine that runs the tests.
+        command.arg("--kubelet-dir").arg(self.dir.join("drivers"));
         command.args(args);
-        command.envs(self.variables.iter().map(|(name, value)| (name, value)));
+        command.envs(self.env_vars.iter().map(|(name, value)| (name, value)));
         command
     }
 
-    /// Does something that opens sockets of this host.
-    pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        self.space.inside(work)
+    /// Runs `work` in this host's network namespace.
+    pub fn in_netns<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        self.namespace.run_inside(work)
     }
 
-    /// Whether a datagram from this host arrives at the other.
-    pub fn tells(&self, other: &Host) -> bool {
+    /// Whether a datagram from this host reaches `other`.
+    pub fn can_reach(&self, other: &TestHost) -> bool {
         let open = || {
             let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a port is free");
-            let patience = Some(Duration::from_secs(1));
-            socket.set_read_timeout(patience).expect("a timeout can be set");
+            let timeout = Some(Duration::from_secs(1));
+            socket.set_read_timeout(timeout).expect("a timeout can be set");
             socket
         };
-        let (from, to) = (self.inside(open), other.inside(open));
-        let at = (other.address, to.local_addr().expect("it is bound").port());
-        // The kernel counts what a cut drops; the sender is not told.
-        from.send_to(b"hello", at).expect("there is a route");
+        let (from, to) = (self.in_netns(open), other.in_netns(open));
+        let destination = (other.address, to.local_addr().expect("the socket is bound").port());
+        // A partition drops the packet silently, so the send succeeds.
+        from.send_to(b"hello", destination).expect("there is a route");
         to.recv(&mut [0; 8]).is_ok()
     }
 
-    /// The year, as programs with this host's variables see it.
-    pub fn date(&self) -> String {
+    /// Returns the year as seen by processes with this host's environment.
+    pub fn year(&self) -> String {
         let mut command = Command::new("date");
-        command.arg("+%Y").envs(self.variables.iter().map(|(name, value)| (name, value)));
-        process::run(&mut command, "").both()
+        command.arg("+%Y").envs(self.env_vars.iter().map(|(name, value)| (name, value)));
+        process::run(&mut command, "").combined()
     }
 
-    /// Begins a cluster, or goes on with what the data directory has, and waits until it serves.
+    /// Starts kactor, bootstrapping a cluster if the data directory is empty, and waits until it is ready.
     #[track_caller]
     pub fn start(&mut self) {
         self.spawn_with(&[]);
@@ -212,18 +218,18 @@ impl Host {
     /// Starts kactor without waiting for it.
     #[track_caller]
     pub fn spawn_with(&mut self, args: &[&str]) {
-        assert!(self.child.is_none(), "{} runs already", self.name);
+        assert!(self.child.is_none(), "{} is already running", self.name);
         let log = |name: &str| {
             let mut options = File::options();
-            let opened = options.create(true).append(true).open(self.log(name));
+            let opened = options.create(true).append(true).open(self.log_path(name));
             Stdio::from(opened.expect("the log can be written"))
         };
-        let mut command = self.up(args);
+        let mut command = self.up_command(args);
         command.stdin(Stdio::null()).stdout(log("stdout")).stderr(log("stderr"));
-        // SAFETY: prctl is async-signal-safe and touches no memory of ours.
+        // SAFETY: prctl is async-signal-safe and does not touch our memory.
         unsafe {
             command.pre_exec(|| {
-                // Dies with the test's thread, however that ends.
+                // Kill the child when the test's thread exits for any reason.
                 libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
                 Ok(())
             });
@@ -231,24 +237,24 @@ impl Host {
         self.child = Some(command.spawn().expect("kactor can be started"));
     }
 
-    /// Waits through `kactor status --wait` until this host serves.
+    /// Waits with `kactor status --wait` until this host is ready.
     ///
     /// # Panics
-    /// When kactor ends instead, or does not serve within [`PATIENCE`].
+    /// If kactor exits or is not ready within [`WAIT_TIMEOUT`].
     #[track_caller]
     pub fn wait_ready(&mut self) {
-        let patience = Patience::of(PATIENCE);
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
-            let answer = self.kactor(&["status", "--wait", "--timeout", "10"]);
-            if answer.is_ok() {
+            let result = self.kactor(&["status", "--wait", "--timeout", "10"]);
+            if result.is_ok() {
                 return;
             }
             if let Some(status) = self.try_wait() {
-                panic!("`kactor up` of {} ended with {status}\n{}", self.name, self.output());
+                panic!("`kactor up` of {} exited with {status}\n{}", self.name, self.output());
             }
-            let said = answer.both();
-            assert!(!patience.is_over(), "{} does not serve: {said}", self.name);
-            patience.pause();
+            let output = result.combined();
+            assert!(!timeout.is_expired(), "{} is not ready: {output}", self.name);
+            timeout.pause();
         }
     }
 
@@ -257,20 +263,20 @@ impl Host {
         child.try_wait().expect("a child can be waited for")
     }
 
-    /// Whether its kactor was started, not ended, and is not frozen.
+    /// Whether kactor was started, has not been stopped and is not frozen.
     pub fn is_running(&self) -> bool {
         self.child.is_some() && !self.is_frozen
     }
 
-    /// SIGKILL, as the loss of the host's power.
+    /// Sends SIGKILL to simulate a power loss.
     pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("kactor runs");
+        let mut child = self.child.take().expect("kactor is running");
         child.kill().expect("a child can be killed");
         child.wait().expect("a child can be waited for");
         self.is_frozen = false;
     }
 
-    /// Every thread stands still; sockets stay open.
+    /// Sends SIGSTOP: all threads stop, but sockets stay open.
     pub fn freeze(&mut self) {
         self.signal(Signal::SIGSTOP);
         self.is_frozen = true;
@@ -282,52 +288,52 @@ impl Host {
     }
 
     fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("kactor runs");
+        let child = self.child.as_ref().expect("kactor is running");
         let pid = i32::try_from(child.id()).expect("pids are positive");
         kill(Pid::from_raw(pid), signal).expect("a child can be signalled");
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for kactor to exit.
     #[track_caller]
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
-        self.wait_end()
+        self.wait_exit()
     }
 
-    /// Waits until kactor ends by itself.
+    /// Waits until kactor exits by itself.
     #[track_caller]
-    pub fn wait_end(&mut self) -> ExitStatus {
-        let patience = Patience::of(Duration::from_secs(60));
+    pub fn wait_exit(&mut self) -> ExitStatus {
+        let timeout = PollTimeout::new(Duration::from_secs(60));
         loop {
             if let Some(status) = self.try_wait() {
                 self.child = None;
                 return status;
             }
-            assert!(!patience.is_over(), "kactor of {} does not end", self.name);
-            patience.pause();
+            assert!(!timeout.is_expired(), "kactor on {} did not exit", self.name);
+            timeout.pause();
         }
     }
 
-    fn log(&self, name: &str) -> PathBuf {
-        self.folder.join("logs").join(name)
+    fn log_path(&self, name: &str) -> PathBuf {
+        self.dir.join("logs").join(name)
     }
 
-    /// The ends of what all its starts printed.
+    /// Returns the tails of stdout and stderr across all runs.
     pub fn output(&self) -> String {
         let tail = |name: &str| {
-            let bytes = std::fs::read(self.log(name)).unwrap_or_default();
-            let from = bytes.len().saturating_sub(TAIL_BYTES);
-            let text = String::from_utf8_lossy(&bytes[from..]).into_owned();
+            let bytes = std::fs::read(self.log_path(name)).unwrap_or_default();
+            let start = bytes.len().saturating_sub(OUTPUT_TAIL_BYTES);
+            let text = String::from_utf8_lossy(&bytes[start..]).into_owned();
             format!("--- {} of {}\n{text}\n", name, self.name)
         };
         tail("stdout") + &tail("stderr")
     }
 }
 
-impl Drop for Host {
+impl Drop for TestHost {
     fn drop(&mut self) {
         if let Some(disk) = &mut self.disk {
-            // A process that waits for a frozen disk cannot even be killed.
+            // A process that is blocked on a frozen disk cannot be killed.
             if disk.is_frozen() {
                 disk.thaw();
             }
@@ -337,9 +343,9 @@ impl Drop for Host {
             let _ = child.wait();
         }
         if self.runtime == "embedded" {
-            // Its pods outlive it, and the folder goes.
+            // Pods outlive kactor, and the directory is about to be deleted.
             let purged = self.kactor(&["down", "--purge"]);
-            assert!(purged.is_ok() || std::thread::panicking(), "{}", purged.both());
+            assert!(purged.is_ok() || std::thread::panicking(), "{}", purged.combined());
         }
         if std::thread::panicking() {
             eprintln!("{}", self.output());

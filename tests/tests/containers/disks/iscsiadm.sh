@@ -1,6 +1,7 @@
 #!/bin/sh
-# A stand-in for open-iscsi's iscsiadm, with its exit codes: one target, whose LUN 1 is the device that the file `disk` names.
-# Called as: iscsiadm -m node -T IQN -p PORTAL -I INTERFACE WHAT...
+# A fake of open-iscsi's iscsiadm with the same exit codes.
+# It has one target, whose LUN 1 is the device named in the file `disk`.
+# Usage: iscsiadm -m node -T IQN -p PORTAL -I INTERFACE OPERATION...
 here=$(dirname "$0")
 link="/dev/disk/by-path/ip-$6-iscsi-$4-lun-1"
 shift 8

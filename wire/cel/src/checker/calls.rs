@@ -1,124 +1,190 @@
-//! Calls: which rows of the functions' table fit the arguments.
+//! Type-checks calls by finding the overloads that match the arguments.
 
 use std::sync::Arc;
 
-use super::{Checked, Checker};
-use crate::estimate::{self, Price};
-use crate::functions::{self, regexes::SEARCHING};
-use crate::kind::{Kind, Parameters};
+use super::{CheckedExpr, TypeChecker};
+use crate::checked_type::{CheckedType, TypeVariables};
+use crate::estimate::{self, CostEstimate, ElementClass};
+use crate::functions::{self, regexes::REGEX_FUNCTIONS};
 use crate::parser;
-use crate::pattern::Pattern;
-use crate::syntax::{Call, Expression, Node};
-use crate::value::{Text, Value};
+use crate::pattern::CompiledRegex;
+use crate::re2;
+use crate::syntax::{AstNode, CallExpr, Expression};
+use crate::value::{StringValue, Value};
 
-/// Patterns that one expression keeps compiled; any more are compiled when they are used.
-const PATTERNS_MAX: usize = 100;
+/// Maximum number of precompiled regexes in one expression. Further ones are compiled on use.
+const REGEXES_MAX: usize = 100;
 
-impl<'t> Checker<'t> {
-    pub(super) fn call(&mut self, at: usize, call: &mut Call) -> Checked<'t> {
-        name_in_full(call);
+impl<'t> TypeChecker<'t> {
+    pub(super) fn check_call(&mut self, offset: usize, call: &mut CallExpr) -> CheckedExpr<'t> {
+        resolve_namespace(call);
         let mut arguments = Vec::with_capacity(call.arguments.len());
+        let is_format = call.is_method && call.name == "format";
+        self.format_depth += usize::from(is_format);
         for argument in &mut call.arguments {
-            arguments.push(self.node(argument));
+            arguments.push(self.check_node(argument));
         }
-        let prices: Vec<Price<'t>> = arguments.iter().map(|it| it.price).collect();
-        let mut result: Option<Checked<'t>> = None;
-        for overload in functions::named(&call.name) {
-            let mut parameters = Parameters::default();
-            let fits = overload.is_method == call.is_method
-                && overload.takes.len() == arguments.len()
+        self.format_depth -= usize::from(is_format);
+        if is_format {
+            self.check_format(offset, call);
+        }
+        let elements = arguments.first().map_or(ElementClass::Other, |it| element_class(&it.ty));
+        let estimates: Vec<CostEstimate<'t>> = arguments.iter().map(|it| it.estimate).collect();
+        let mut result: Option<CheckedExpr<'t>> = None;
+        for overload in functions::overloads(&call.name) {
+            let mut type_variables = TypeVariables::default();
+            let is_match = overload.is_method == call.is_method
+                && overload.parameters.len() == arguments.len()
                 && overload
-                    .takes
+                    .parameters
                     .iter()
                     .zip(&arguments)
-                    .all(|(it, is)| parameters.take(it, &is.kind));
-            if !fits {
+                    .all(|(it, argument)| type_variables.match_argument(it, &argument.ty));
+            if !is_match {
                 continue;
             }
             call.overloads.push(overload);
-            let kind = parameters.give(&overload.gives);
-            let price = estimate::call(overload, &prices);
+            let ty = type_variables.substitute(&overload.result);
+            let estimate = estimate::estimate_call(overload, &estimates, elements, self.root_size);
             result = Some(match result {
-                None => Checked { kind, price },
-                // Which one runs is known when the values are: what they give is known only if all give the same.
-                Some(before) => Checked {
-                    kind: if before.kind.to_string() == kind.to_string() {
-                        kind
+                None => CheckedExpr { ty, estimate },
+                // The overload is chosen at run time, so the result type is known only if all candidates agree.
+                Some(previous) => CheckedExpr {
+                    ty: if previous.ty.to_string() == ty.to_string() {
+                        ty
                     } else {
-                        Kind::Dyn
+                        CheckedType::Dyn
                     },
-                    price: before.price.or(&price, before.price.cost.max(price.cost)),
+                    estimate: previous
+                        .estimate
+                        .union(&estimate, previous.estimate.cost.max(estimate.cost)),
                 },
             });
         }
         match result {
             Some(result) => {
-                self.literal_argument(call);
+                self.check_availability(offset, call);
+                self.check_literal_argument(call);
                 result
             }
-            None => Checked { kind: self.unfit(at, call, &arguments), price: Price::sized(1, 1) },
+            None => CheckedExpr {
+                ty: self.no_overload_error(offset, call, &arguments),
+                estimate: CostEstimate::sized(1, 1),
+            },
         }
     }
 
-    fn unfit(&mut self, at: usize, call: &Call, arguments: &[Checked<'t>]) -> Kind<'t> {
-        if functions::named(&call.name).next().is_none() {
-            return self.undeclared(at, &call.name);
+    fn no_overload_error(
+        &mut self,
+        offset: usize,
+        call: &CallExpr,
+        arguments: &[CheckedExpr<'t>],
+    ) -> CheckedType<'t> {
+        if functions::overloads(&call.name).next().is_none() {
+            return self.undeclared_error(offset, &call.name);
         }
-        if arguments.iter().any(|it| matches!(it.kind, Kind::Error)) {
-            return Kind::Error;
+        if arguments.iter().any(|it| matches!(it.ty, CheckedType::Error)) {
+            return CheckedType::Error;
         }
-        let kinds: Vec<String> = arguments.iter().map(|it| it.kind.to_string()).collect();
-        let applied = match kinds.split_first() {
+        let argument_types: Vec<String> = arguments.iter().map(|it| it.ty.to_string()).collect();
+        let signature = match argument_types.split_first() {
             Some((target, others)) if call.is_method => format!("{target}.({})", others.join(", ")),
-            _ => format!("({})", kinds.join(", ")),
+            _ => format!("({})", argument_types.join(", ")),
         };
         let name = &call.name;
-        self.fault(at, format!("found no matching overload for '{name}' applied to '{applied}'"))
+        self.error(
+            offset,
+            format!("found no matching overload for '{name}' applied to '{signature}'"),
+        )
     }
 
-    /// Literal patterns, durations and timestamps are looked at before anything runs.
-    fn literal_argument(&mut self, call: &mut Call) {
+    /// Records calls that Kubernetes does not offer in this context, and constant conversions that it would fail to
+    /// fold at compile time.
+    fn check_availability(&mut self, offset: usize, call: &CallExpr) {
+        match (call.name.as_str(), call.arguments.as_slice()) {
+            ("sign", _) if call.is_method => self.record_nonstandard(
+                offset,
+                "found no matching overload for 'sign' applied to 'kubernetes.Quantity.()'",
+            ),
+            ("jsonpatch.escapeKey", _) if !self.declaration.has_message("JSONPatch") => {
+                self.record_nonstandard(
+                    offset,
+                    "undeclared reference to 'jsonpatch' (in container '')",
+                );
+            }
+            ("bool" | "int" | "uint" | "double" | "string" | "timestamp", [argument]) => {
+                let Expression::Literal(value) = &argument.expression else { return };
+                let values = std::slice::from_ref(value);
+                let overload = call.overloads.iter().find(|it| it.accepts(values));
+                if let Some(Err(error)) = overload.map(|it| (it.run)(values)) {
+                    self.record_nonstandard(offset, error.to_string());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Validates literal regexes, durations and timestamps at compile time.
+    fn check_literal_argument(&mut self, call: &mut CallExpr) {
         let name = call.name.as_str();
-        let is_search = SEARCHING.contains(&name);
-        let place = usize::from(is_search);
-        let Some(argument) = call.arguments.get_mut(place) else { return };
+        let is_regex_function = REGEX_FUNCTIONS.contains(&name);
+        let index = usize::from(is_regex_function);
+        let Some(argument) = call.arguments.get_mut(index) else { return };
         let Some(text) = literal_text(argument) else { return };
-        if is_search && self.patterns < PATTERNS_MAX {
-            self.patterns += 1;
-            match Pattern::new(&text) {
+        if is_regex_function && self.regex_count < REGEXES_MAX {
+            self.regex_count += 1;
+            match CompiledRegex::new(&text) {
                 Ok(pattern) => {
-                    let text = Text::Pattern(Arc::new(pattern));
-                    argument.expression = Expression::Literal(Value::Text(text));
+                    if re2::check_syntax(&text).is_err() {
+                        self.record_nonstandard(
+                            argument.offset,
+                            format!("invalid {name} argument"),
+                        );
+                    }
+                    let text = StringValue::Regex(Arc::new(pattern));
+                    argument.expression = Expression::Literal(Value::String(text));
                 }
                 Err(_) => {
-                    self.fault(argument.at, format!("invalid {name} argument"));
+                    self.error(argument.offset, format!("invalid {name} argument"));
                 }
             }
         } else if name == "duration" || name == "timestamp" {
-            let given = [Value::text(text)];
-            let run = call.overloads.iter().find(|it| it.fits(&given)).map(|it| it.run);
-            if run.is_some_and(|run| run(&given).is_err()) {
-                self.fault(argument.at, format!("invalid {name} argument"));
+            let values = [Value::text(text)];
+            let run = call.overloads.iter().find(|it| it.accepts(&values)).map(|it| it.run);
+            if run.is_some_and(|run| run(&values).is_err()) {
+                self.error(argument.offset, format!("invalid {name} argument"));
             }
         }
     }
 }
 
-fn literal_text(node: &Node) -> Option<String> {
+fn element_class(ty: &CheckedType<'_>) -> ElementClass {
+    match ty.non_null() {
+        CheckedType::List(element)
+            if matches!(element.non_null(), CheckedType::String | CheckedType::Bytes) =>
+        {
+            ElementClass::Strings
+        }
+        other if other.is_dynamic() => ElementClass::Unknown,
+        _ => ElementClass::Other,
+    }
+}
+
+fn literal_text(node: &AstNode) -> Option<String> {
     match &node.expression {
         Expression::Literal(value) => value.as_str().map(str::to_owned),
         _ => None,
     }
 }
 
-/// `sets.contains(a, b)` is no method of `sets`.
-fn name_in_full(call: &mut Call) {
+/// Resolves a namespaced function: `sets.contains(a, b)` is not a method call on `sets`.
+fn resolve_namespace(call: &mut CallExpr) {
     if !call.is_method {
         return;
     }
-    let Some(path) = call.arguments.first().and_then(parser::path) else { return };
+    let Some(path) = call.arguments.first().and_then(parser::dotted_name) else { return };
     let name = format!("{path}.{}", call.name);
-    if functions::named(&name).next().is_some() {
+    if functions::overloads(&name).next().is_some() {
         call.arguments.remove(0);
         call.name = name;
         call.is_method = false;

@@ -1,145 +1,107 @@
-//! `authorizer.group('apps').resource('deployments').check('create').allowed()`: what a user may do.
+//! Kubernetes' authorizer library: `authorizer.group('apps').resource('deployments').check('create').allowed()`.
 //!
-//! The question is put together here; a caller's `Authorizer` answers it.
+//! This module builds the request attributes; the caller's `Authorizer` makes the decision.
 
-use std::fmt;
 use std::sync::Arc;
 
-use super::Shape::{Bool, Opaque, Text};
-use super::{Overload, method, text};
-use crate::cost::Cost;
+use crate::cost::CostRule;
 use crate::error::EvaluateError;
-use crate::value::{Made, Value};
+use crate::overload::TypePattern::{Bool, Opaque, Str};
+use crate::overload::{Overload, TypePattern, method, string_arg};
+use crate::value::authorizer::{
+    AUTHORIZER, AuthorizerAttributes, AuthorizerCheck, AuthorizerDecision,
+};
+use crate::value::{EvalResult, Value};
 
-/// Answers for the user whose request is looked at, unless the question names a service account.
-pub trait Authorizer: fmt::Debug + Send + Sync {
-    fn decide(&self, question: &Question) -> Decision;
-}
-
-/// What is asked. An empty text is something that the expression does not say.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Question {
-    /// Namespace and name.
-    pub service_account: Option<(String, String)>,
-    /// For a request that is about no resource.
-    pub path: String,
-    pub group: String,
-    pub resource: String,
-    pub subresource: String,
-    pub namespace: String,
-    pub name: String,
-    pub field_selector: String,
-    pub label_selector: String,
-    pub verb: String,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Decision {
-    pub allowed: bool,
-    pub reason: String,
-    /// Why there was no decision.
-    pub error: Option<String>,
-}
-
-/// A question under way.
-#[derive(Debug, Clone)]
-pub struct Check<'a> {
-    authorizer: &'a dyn Authorizer,
-    question: Question,
-    stage: &'static str,
-}
-
-const AUTHORIZER: &str = "kubernetes.authorization.Authorizer";
 const PATH_CHECK: &str = "kubernetes.authorization.PathCheck";
 const GROUP_CHECK: &str = "kubernetes.authorization.GroupCheck";
 const RESOURCE_CHECK: &str = "kubernetes.authorization.ResourceCheck";
-const RESOURCE: super::Shape = Opaque(RESOURCE_CHECK);
-const DECISION: super::Shape = Opaque("kubernetes.authorization.Decision");
+const RESOURCE: TypePattern = Opaque(RESOURCE_CHECK);
+const DECISION: TypePattern = Opaque("kubernetes.authorization.Decision");
 
-/// Two checks fit into one evaluation.
-const CHECK: Cost = Cost::Fixed(350_000);
+/// The cost of an authorization check. The cost limit of one evaluation allows two checks.
+const CHECK_COST: CostRule = CostRule::Fixed(350_000);
 
 pub(super) const FUNCTIONS: &[Overload] = &[
     method(
         "serviceAccount",
-        &[Opaque(AUTHORIZER), Text, Text],
+        &[Opaque(AUTHORIZER), Str, Str],
         Opaque(AUTHORIZER),
-        Cost::One,
+        CostRule::One,
         |it| {
-            let account = (text(it, 1)?.to_owned(), text(it, 2)?.to_owned());
-            asked(it, AUTHORIZER, |question, _| question.service_account = Some(account.clone()))
+            let account = (string_arg(it, 1)?.to_owned(), string_arg(it, 2)?.to_owned());
+            with_attribute(it, AUTHORIZER, |attributes, _| {
+                attributes.service_account = Some(account.clone())
+            })
         },
     ),
-    method("path", &[Opaque(AUTHORIZER), Text], Opaque(PATH_CHECK), Cost::One, |it| {
-        asked(it, PATH_CHECK, |question, text| question.path = text)
+    method("path", &[Opaque(AUTHORIZER), Str], Opaque(PATH_CHECK), CostRule::One, |it| {
+        with_attribute(it, PATH_CHECK, |attributes, text| attributes.path = text)
     }),
-    method("group", &[Opaque(AUTHORIZER), Text], Opaque(GROUP_CHECK), Cost::One, |it| {
-        asked(it, GROUP_CHECK, |question, text| question.group = text)
+    method("group", &[Opaque(AUTHORIZER), Str], Opaque(GROUP_CHECK), CostRule::One, |it| {
+        with_attribute(it, GROUP_CHECK, |attributes, text| attributes.group = text)
     }),
-    method("resource", &[Opaque(GROUP_CHECK), Text], RESOURCE, Cost::One, |it| {
-        asked(it, RESOURCE_CHECK, |question, text| question.resource = text)
+    method("resource", &[Opaque(GROUP_CHECK), Str], RESOURCE, CostRule::One, |it| {
+        with_attribute(it, RESOURCE_CHECK, |attributes, text| attributes.resource = text)
     }),
-    method("subresource", &[RESOURCE, Text], RESOURCE, Cost::One, |it| {
-        asked(it, RESOURCE_CHECK, |question, text| question.subresource = text)
+    method("subresource", &[RESOURCE, Str], RESOURCE, CostRule::One, |it| {
+        with_attribute(it, RESOURCE_CHECK, |attributes, text| attributes.subresource = text)
     }),
-    method("namespace", &[RESOURCE, Text], RESOURCE, Cost::One, |it| {
-        asked(it, RESOURCE_CHECK, |question, text| question.namespace = text)
+    method("namespace", &[RESOURCE, Str], RESOURCE, CostRule::One, |it| {
+        with_attribute(it, RESOURCE_CHECK, |attributes, text| attributes.namespace = text)
     }),
-    method("name", &[RESOURCE, Text], RESOURCE, Cost::One, |it| {
-        asked(it, RESOURCE_CHECK, |question, text| question.name = text)
+    method("name", &[RESOURCE, Str], RESOURCE, CostRule::One, |it| {
+        with_attribute(it, RESOURCE_CHECK, |attributes, text| attributes.name = text)
     }),
-    method("fieldSelector", &[RESOURCE, Text], RESOURCE, Cost::Selector, |it| {
-        asked(it, RESOURCE_CHECK, |question, text| question.field_selector = text)
+    method("fieldSelector", &[RESOURCE, Str], RESOURCE, CostRule::Selector, |it| {
+        with_attribute(it, RESOURCE_CHECK, |attributes, text| attributes.field_selector = text)
     }),
-    method("labelSelector", &[RESOURCE, Text], RESOURCE, Cost::Selector, |it| {
-        asked(it, RESOURCE_CHECK, |question, text| question.label_selector = text)
+    method("labelSelector", &[RESOURCE, Str], RESOURCE, CostRule::Selector, |it| {
+        with_attribute(it, RESOURCE_CHECK, |attributes, text| attributes.label_selector = text)
     }),
-    method("check", &[Opaque(PATH_CHECK), Text], DECISION, CHECK, decided),
-    method("check", &[RESOURCE, Text], DECISION, CHECK, decided),
-    method("allowed", &[DECISION], Bool, Cost::One, |it| Ok(Value::Bool(decision(it)?.allowed))),
-    method("reason", &[DECISION], Text, Cost::One, |it| {
-        Ok(Value::text(decision(it)?.reason.as_str()))
+    method("check", &[Opaque(PATH_CHECK), Str], DECISION, CHECK_COST, run_check),
+    method("check", &[RESOURCE, Str], DECISION, CHECK_COST, run_check),
+    method("allowed", &[DECISION], Bool, CostRule::One, |it| {
+        Ok(Value::Bool(decision_arg(it)?.allowed))
     }),
-    method("errored", &[DECISION], Bool, Cost::One, |it| {
-        Ok(Value::Bool(decision(it)?.error.is_some()))
+    method("reason", &[DECISION], Str, CostRule::One, |it| {
+        Ok(Value::text(decision_arg(it)?.reason.as_str()))
     }),
-    method("error", &[DECISION], Text, Cost::One, |it| {
-        Ok(Value::text(decision(it)?.error.as_deref().unwrap_or_default()))
+    method("errored", &[DECISION], Bool, CostRule::One, |it| {
+        Ok(Value::Bool(decision_arg(it)?.error.is_some()))
+    }),
+    method("error", &[DECISION], Str, CostRule::One, |it| {
+        Ok(Value::text(decision_arg(it)?.error.as_deref().unwrap_or_default()))
     }),
 ];
 
-impl<'a> Check<'a> {
-    pub(crate) fn new(authorizer: &'a dyn Authorizer) -> Self {
-        Self { authorizer, question: Question::default(), stage: AUTHORIZER }
-    }
-
-    pub(crate) fn type_name(&self) -> &'static str {
-        self.stage
-    }
+/// Returns a copy of the check with one more attribute set.
+fn with_attribute<'a>(
+    args: &[Value<'a>],
+    type_name: &'static str,
+    set: impl Fn(&mut AuthorizerAttributes, String),
+) -> EvalResult<'a> {
+    let Some(Value::AuthorizerCheck(check)) = args.first() else {
+        return Err(EvaluateError::no_overload());
+    };
+    let mut check = AuthorizerCheck::clone(check);
+    check.type_name = type_name;
+    set(&mut check.attributes, string_arg(args, 1)?.to_owned());
+    Ok(Value::AuthorizerCheck(Arc::new(check)))
 }
 
-/// The same question with one more thing said.
-fn asked<'a>(
-    it: &[Value<'a>],
-    stage: &'static str,
-    say: impl Fn(&mut Question, String),
-) -> Made<'a> {
-    let Some(Value::Check(check)) = it.first() else { return Err(EvaluateError::no_overload()) };
-    let mut check = Check::clone(check);
-    check.stage = stage;
-    say(&mut check.question, text(it, 1)?.to_owned());
-    Ok(Value::Check(Arc::new(check)))
+fn run_check<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    let Some(Value::AuthorizerCheck(check)) = args.first() else {
+        return Err(EvaluateError::no_overload());
+    };
+    let attributes =
+        AuthorizerAttributes { verb: string_arg(args, 1)?.to_owned(), ..check.attributes.clone() };
+    Ok(Value::AuthorizerDecision(Arc::new(check.authorizer.decide(&attributes))))
 }
 
-fn decided<'a>(it: &[Value<'a>]) -> Made<'a> {
-    let Some(Value::Check(check)) = it.first() else { return Err(EvaluateError::no_overload()) };
-    let question = Question { verb: text(it, 1)?.to_owned(), ..check.question.clone() };
-    Ok(Value::Decision(Arc::new(check.authorizer.decide(&question))))
-}
-
-fn decision<'v>(it: &'v [Value<'_>]) -> Result<&'v Decision, EvaluateError> {
-    match it.first() {
-        Some(Value::Decision(it)) => Ok(it),
+fn decision_arg<'v>(args: &'v [Value<'_>]) -> Result<&'v AuthorizerDecision, EvaluateError> {
+    match args.first() {
+        Some(Value::AuthorizerDecision(it)) => Ok(it),
         _ => Err(EvaluateError::no_overload()),
     }
 }

@@ -1,123 +1,139 @@
-//! Conversions between types, `dyn()` and `type()`.
+//! Type conversion functions, `dyn()`, `type()` and `size()`.
 
 use std::sync::Arc;
 
-use super::Shape::{
-    A, B, Bool, Bytes, Double, Duration, Dyn, Int, List, Map, Moment, Opaque, Text, Type, Uint,
-};
-use super::{Overload, function, method, text};
-use crate::cost::Cost;
+use crate::cost::CostRule;
 use crate::error::EvaluateError;
+use crate::overload::TypePattern::{
+    A, B, Bool, Bytes, Double, Duration, Dyn, Int, List, Map, Opaque, Str, Timestamp, Type, Uint,
+};
+use crate::overload::{Overload, function, method, string_arg};
 use crate::time;
-use crate::value::{Made, Value};
+use crate::value::{EvalResult, Value};
 
 pub(super) const FUNCTIONS: &[Overload] = &[
-    function("dyn", &[A], Dyn, Cost::One, |it| Ok(it[0].clone())),
-    function("type", &[A], Type, Cost::One, |it| Ok(Value::Type(it[0].type_name()))),
-    function("bool", &[Bool], Bool, Cost::One, same),
-    function("bool", &[Text], Bool, Cost::One, bool_of),
-    function("int", &[Int], Int, Cost::One, same),
-    function("int", &[Uint], Int, Cost::One, int_of),
-    function("int", &[Double], Int, Cost::One, int_of),
-    function("int", &[Text], Int, Cost::One, int_of),
-    function("int", &[Moment], Int, Cost::One, int_of),
-    function("int", &[Duration], Int, Cost::One, int_of),
-    function("uint", &[Uint], Uint, Cost::One, same),
-    function("uint", &[Int], Uint, Cost::One, uint_of),
-    function("uint", &[Double], Uint, Cost::One, uint_of),
-    function("uint", &[Text], Uint, Cost::One, uint_of),
-    function("double", &[Double], Double, Cost::One, same),
-    function("double", &[Int], Double, Cost::One, double_of),
-    function("double", &[Uint], Double, Cost::One, double_of),
-    function("double", &[Text], Double, Cost::One, double_of),
-    function("string", &[Text], Text, Cost::One, same),
-    function("string", &[Bool], Text, Cost::One, text_of),
-    function("string", &[Int], Text, Cost::One, text_of),
-    function("string", &[Uint], Text, Cost::One, text_of),
-    function("string", &[Double], Text, Cost::One, text_of),
-    function("string", &[Bytes], Text, Cost::Read(0, 1), text_of),
-    function("string", &[Duration], Text, Cost::One, text_of),
-    function("string", &[Moment], Text, Cost::One, text_of),
-    function("string", &[Opaque("net.IP")], Text, Cost::One, text_of),
-    function("string", &[Opaque("net.CIDR")], Text, Cost::One, text_of),
-    function("bytes", &[Bytes], Bytes, Cost::One, same),
-    function("bytes", &[Text], Bytes, Cost::Read(0, 1), |it| {
-        Ok(Value::Bytes(Arc::from(text(it, 0)?.as_bytes())))
+    function("dyn", &[A], Dyn, CostRule::One, |it| Ok(it[0].clone())),
+    function("type", &[A], Type, CostRule::One, |it| Ok(Value::Type(it[0].type_name()))),
+    function("bool", &[Bool], Bool, CostRule::One, identity),
+    function("bool", &[Str], Bool, CostRule::One, to_bool),
+    function("int", &[Int], Int, CostRule::One, identity),
+    function("int", &[Uint], Int, CostRule::One, to_int),
+    function("int", &[Double], Int, CostRule::One, to_int),
+    function("int", &[Str], Int, CostRule::One, to_int),
+    function("int", &[Timestamp], Int, CostRule::One, to_int),
+    function("int", &[Duration], Int, CostRule::One, to_int),
+    function("uint", &[Uint], Uint, CostRule::One, identity),
+    function("uint", &[Int], Uint, CostRule::One, to_uint),
+    function("uint", &[Double], Uint, CostRule::One, to_uint),
+    function("uint", &[Str], Uint, CostRule::One, to_uint),
+    function("double", &[Double], Double, CostRule::One, identity),
+    function("double", &[Int], Double, CostRule::One, to_double),
+    function("double", &[Uint], Double, CostRule::One, to_double),
+    function("double", &[Str], Double, CostRule::One, to_double),
+    function("string", &[Str], Str, CostRule::One, identity),
+    function("string", &[Bool], Str, CostRule::One, to_str),
+    function("string", &[Int], Str, CostRule::One, to_str),
+    function("string", &[Uint], Str, CostRule::One, to_str),
+    function("string", &[Double], Str, CostRule::One, to_str),
+    function("string", &[Bytes], Str, CostRule::StringLength(0, 1), to_str),
+    function("string", &[Duration], Str, CostRule::One, to_str),
+    function("string", &[Timestamp], Str, CostRule::One, to_str),
+    function("string", &[Opaque("net.IP")], Str, CostRule::One, to_str),
+    function("string", &[Opaque("net.CIDR")], Str, CostRule::One, to_str),
+    function("bytes", &[Bytes], Bytes, CostRule::One, identity),
+    function("bytes", &[Str], Bytes, CostRule::StringLength(0, 1), |it| {
+        Ok(Value::Bytes(Arc::from(string_arg(it, 0)?.as_bytes())))
     }),
-    function("duration", &[Duration], Duration, Cost::One, same),
-    function("duration", &[Text], Duration, Cost::One, duration_of),
-    function("timestamp", &[Moment], Moment, Cost::One, same),
-    function("timestamp", &[Int], Moment, Cost::One, moment_of),
-    function("timestamp", &[Text], Moment, Cost::One, moment_of),
-    function("size", &[Text], Int, Cost::One, size),
-    function("size", &[Bytes], Int, Cost::One, size),
-    function("size", &[List(&A)], Int, Cost::One, size),
-    function("size", &[Map(&A, &B)], Int, Cost::One, size),
-    method("size", &[Text], Int, Cost::One, size),
-    method("size", &[Bytes], Int, Cost::One, size),
-    method("size", &[List(&A)], Int, Cost::One, size),
-    method("size", &[Map(&A, &B)], Int, Cost::One, size),
+    function("duration", &[Duration], Duration, CostRule::One, identity),
+    function("duration", &[Str], Duration, CostRule::One, to_duration),
+    function("timestamp", &[Timestamp], Timestamp, CostRule::One, identity),
+    function("timestamp", &[Int], Timestamp, CostRule::One, to_timestamp),
+    function("timestamp", &[Str], Timestamp, CostRule::One, to_timestamp),
+    function("size", &[Str], Int, CostRule::One, size),
+    function("size", &[Bytes], Int, CostRule::One, size),
+    function("size", &[List(&A)], Int, CostRule::One, size),
+    function("size", &[Map(&A, &B)], Int, CostRule::One, size),
+    method("size", &[Str], Int, CostRule::One, size),
+    method("size", &[Bytes], Int, CostRule::One, size),
+    method("size", &[List(&A)], Int, CostRule::One, size),
+    method("size", &[Map(&A, &B)], Int, CostRule::One, size),
 ];
 
-fn same<'a>(it: &[Value<'a>]) -> Made<'a> {
-    Ok(it[0].clone())
+fn identity<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    Ok(args[0].clone())
 }
 
-fn size<'a>(it: &[Value<'a>]) -> Made<'a> {
-    i64::try_from(it[0].size()).map(Value::Int).map_err(|_| EvaluateError::no_overload())
+fn size<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    i64::try_from(args[0].size()).map(Value::Int).map_err(|_| EvaluateError::no_overload())
 }
 
-fn wrong(from: &str, to: &str) -> EvaluateError {
+fn conversion_error(from: &str, to: &str) -> EvaluateError {
     EvaluateError::failed(format!("type conversion error from '{from}' to '{to}'"))
 }
 
-fn bool_of<'a>(it: &[Value<'a>]) -> Made<'a> {
-    match text(it, 0)? {
+fn to_bool<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    match string_arg(args, 0)? {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
-        _ => Err(wrong("string", "bool")),
+        _ => Err(conversion_error("string", "bool")),
     }
 }
 
-fn int_of<'a>(it: &[Value<'a>]) -> Made<'a> {
+fn to_int<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
     let overflow = || EvaluateError::failed("integer overflow");
-    let value = match &it[0] {
+    let value = match &args[0] {
         Value::Uint(it) => i64::try_from(*it).map_err(|_| overflow())?,
-        // The bounds themselves are no exact doubles, as in cel-go.
+        // The bounds are excluded, as in cel-go, because they are not exact doubles.
         Value::Double(it) if *it > i64::MIN as f64 && *it < i64::MAX as f64 => *it as i64,
         Value::Double(_) => return Err(overflow()),
-        Value::Text(it) => it.as_str().parse().map_err(|_| wrong("string", "int"))?,
-        Value::Moment(it) => it.nanos().div_euclid(1_000_000_000) as i64,
+        Value::String(it) => it.as_str().parse().map_err(|_| conversion_error("string", "int"))?,
+        Value::Timestamp(it) => it.nanos().div_euclid(1_000_000_000) as i64,
         Value::Duration(it) => *it,
         _ => return Err(EvaluateError::no_overload()),
     };
     Ok(Value::Int(value))
 }
 
-fn uint_of<'a>(it: &[Value<'a>]) -> Made<'a> {
+fn to_uint<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
     let overflow = || EvaluateError::failed("unsigned integer overflow");
-    let value = match &it[0] {
+    let value = match &args[0] {
         Value::Int(it) => u64::try_from(*it).map_err(|_| overflow())?,
         Value::Double(it) if *it >= 0.0 && *it < u64::MAX as f64 => *it as u64,
         Value::Double(_) => return Err(overflow()),
-        Value::Text(it) => it.as_str().parse().map_err(|_| wrong("string", "uint"))?,
+        Value::String(it) => it.as_str().parse().map_err(|_| conversion_error("string", "uint"))?,
         _ => return Err(EvaluateError::no_overload()),
     };
     Ok(Value::Uint(value))
 }
 
-fn double_of<'a>(it: &[Value<'a>]) -> Made<'a> {
-    let value = match &it[0] {
+fn to_double<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    let value = match &args[0] {
         Value::Int(it) => *it as f64,
         Value::Uint(it) => *it as f64,
-        Value::Text(it) => it.as_str().parse().map_err(|_| wrong("string", "double"))?,
+        Value::String(it) => {
+            let parsed = it.as_str().parse().ok().or_else(|| parse_hex_double(it.as_str()));
+            parsed.ok_or_else(|| conversion_error("string", "double"))?
+        }
         _ => return Err(EvaluateError::no_overload()),
     };
     Ok(Value::Double(value))
 }
 
-fn text_of<'a>(it: &[Value<'a>]) -> Made<'a> {
-    plain(&it[0]).map(Value::text).ok_or_else(|| match &it[0] {
+/// Parses a hexadecimal float such as `-0x1.8p2`, which Go also accepts.
+fn parse_hex_double(text: &str) -> Option<f64> {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let rest = unsigned.strip_prefix("0x").or_else(|| unsigned.strip_prefix("0X"))?;
+    let (mantissa, exponent) = rest.split_once(['p', 'P'])?;
+    let (integer_part, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits = format!("{integer_part}{fraction}");
+    let digits = u64::from_str_radix(&digits, 16).ok().filter(|_| !digits.starts_with('+'))?;
+    let shift = i32::try_from(fraction.len()).ok()?.checked_mul(4)?;
+    let value = digits as f64 * 2_f64.powi(exponent.parse::<i32>().ok()?.checked_sub(shift)?);
+    value.is_finite().then_some(if text.starts_with('-') { -value } else { value })
+}
+
+fn to_str<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    format_scalar(&args[0]).map(Value::text).ok_or_else(|| match &args[0] {
         Value::Bytes(_) => {
             EvaluateError::failed("invalid UTF-8 in bytes, cannot convert to string")
         }
@@ -125,17 +141,17 @@ fn text_of<'a>(it: &[Value<'a>]) -> Made<'a> {
     })
 }
 
-/// A scalar as `string()` prints it.
-pub(super) fn plain(value: &Value<'_>) -> Option<String> {
+/// Formats a scalar as `string()` does.
+pub(super) fn format_scalar(value: &Value<'_>) -> Option<String> {
     Some(match value {
-        Value::Text(it) => it.as_str().to_owned(),
+        Value::String(it) => it.as_str().to_owned(),
         Value::Bool(it) => it.to_string(),
         Value::Int(it) => it.to_string(),
         Value::Uint(it) => it.to_string(),
-        Value::Double(it) => double_text(*it),
+        Value::Double(it) => format_double(*it),
         Value::Bytes(it) => std::str::from_utf8(it).ok()?.to_owned(),
-        Value::Duration(it) => time::print_duration(*it),
-        Value::Moment(it) => it.to_string(),
+        Value::Duration(it) => time::format_duration(*it),
+        Value::Timestamp(it) => it.to_string(),
         Value::Type(it) => (*it).to_owned(),
         Value::Ip(it) => it.to_string(),
         Value::Cidr(it) => it.to_string(),
@@ -143,8 +159,8 @@ pub(super) fn plain(value: &Value<'_>) -> Option<String> {
     })
 }
 
-/// As Go's `%g`: an exponent below 10^-4 and from 10^6 on.
-fn double_text(value: f64) -> String {
+/// Formats like Go's `%g`, with an exponent below 10^-4 and from 10^6 upward.
+fn format_double(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
     }
@@ -154,26 +170,26 @@ fn double_text(value: f64) -> String {
     if value == 0.0 || (1e-4..1e6).contains(&value.abs()) {
         return value.to_string();
     }
-    let written = format!("{value:e}");
-    let (number, exponent) = written.split_once('e').unwrap_or((&written, "0"));
+    let formatted = format!("{value:e}");
+    let (number, exponent) = formatted.split_once('e').unwrap_or((&formatted, "0"));
     let (sign, digits) = exponent.strip_prefix('-').map_or(("+", exponent), |it| ("-", it));
     format!("{number}e{sign}{digits:0>2}")
 }
 
-fn duration_of<'a>(it: &[Value<'a>]) -> Made<'a> {
-    let nanos = time::parse_duration(text(it, 0)?);
-    nanos.map(Value::Duration).ok_or_else(|| wrong("string", "google.protobuf.Duration"))
+fn to_duration<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    let nanos = time::parse_duration(string_arg(args, 0)?);
+    nanos.map(Value::Duration).ok_or_else(|| conversion_error("string", "google.protobuf.Duration"))
 }
 
-fn moment_of<'a>(it: &[Value<'a>]) -> Made<'a> {
-    let moment = match &it[0] {
-        Value::Int(seconds) => time::Moment::new(i128::from(*seconds) * 1_000_000_000),
-        _ => time::Moment::parse(text(it, 0)?),
+fn to_timestamp<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    let timestamp = match &args[0] {
+        Value::Int(seconds) => time::CelTimestamp::new(i128::from(*seconds) * 1_000_000_000),
+        _ => time::CelTimestamp::parse(string_arg(args, 0)?),
     };
     let overflow = || EvaluateError::failed("timestamp overflow");
-    moment.map(Value::Moment).ok_or_else(|| match &it[0] {
+    timestamp.map(Value::Timestamp).ok_or_else(|| match &args[0] {
         Value::Int(_) => overflow(),
-        _ => wrong("string", "google.protobuf.Timestamp"),
+        _ => conversion_error("string", "google.protobuf.Timestamp"),
     })
 }
 
@@ -182,11 +198,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubles_print_as_in_go() {
+    fn formats_doubles_like_go() {
         for (value, text) in
             [(1.0, "1"), (-1.5, "-1.5"), (1e5, "100000"), (1.5e6, "1.5e+06"), (1e-5, "1e-05")]
         {
-            assert_eq!(double_text(value), text);
+            assert_eq!(format_double(value), text);
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Kubernetes' `jsonpatch`: names of fields inside the paths of RFC 6902.
+//! Kubernetes' `jsonpatch` library, which escapes field names for RFC 6902 paths.
 
-use super::Shape::Text;
-use super::{Overload, function, text};
-use crate::cost::Cost;
+use crate::cost::CostRule;
+use crate::overload::TypePattern::Str;
+use crate::overload::{Overload, function, string_arg};
 use crate::value::Value;
 
 pub(super) const FUNCTIONS: &[Overload] =
-    &[function("jsonpatch.escapeKey", &[Text], Text, Cost::Read(0, 1), |it| {
-        Ok(Value::text(text(it, 0)?.replace('~', "~0").replace('/', "~1")))
+    &[function("jsonpatch.escapeKey", &[Str], Str, CostRule::StringLength(0, 1), |it| {
+        Ok(Value::text(string_arg(it, 0)?.replace('~', "~0").replace('/', "~1")))
     })];

@@ -1,227 +1,234 @@
-//! Arithmetic, comparisons, membership and indexes.
+//! Arithmetic, comparison, membership and index operators.
 
 use std::cmp::Ordering;
 
-use super::Shape::{
-    A, B, Bool, Bytes, Double, Duration, Int, List, Map, Moment, Number, Optional, Text, Uint,
-};
-use super::{Overload, append, function, text};
-use crate::cost::Cost;
+use crate::cost::CostRule;
 use crate::error::EvaluateError;
-use crate::limits::MADE_LEN_MAX;
+use crate::limits::VALUE_LEN_MAX;
+use crate::overload::TypePattern::{
+    A, B, Bool, Bytes, Double, Duration, Int, List, Map, Number, Optional, Str, Timestamp, Uint,
+};
+use crate::overload::{Overload, append, function, string_arg};
 use crate::time;
-use crate::value::{Made, Value, compare, equal};
+use crate::value::{EvalResult, Value, compare, equal};
 
 pub(super) const FUNCTIONS: &[Overload] = &[
-    function("_==_", &[A, A], Bool, Cost::Shorter, |it| Ok(Value::Bool(equal(&it[0], &it[1])?))),
-    function("_!=_", &[A, A], Bool, Cost::Shorter, |it| Ok(Value::Bool(!equal(&it[0], &it[1])?))),
-    function("_<_", &[Bool, Bool], Bool, Cost::One, less),
-    function("_<_", &[Number, Number], Bool, Cost::One, less),
-    function("_<_", &[Text, Text], Bool, Cost::Shorter, less),
-    function("_<_", &[Bytes, Bytes], Bool, Cost::Shorter, less),
-    function("_<_", &[Duration, Duration], Bool, Cost::One, less),
-    function("_<_", &[Moment, Moment], Bool, Cost::One, less),
-    function("_<=_", &[Bool, Bool], Bool, Cost::One, less_or_equal),
-    function("_<=_", &[Number, Number], Bool, Cost::One, less_or_equal),
-    function("_<=_", &[Text, Text], Bool, Cost::Shorter, less_or_equal),
-    function("_<=_", &[Bytes, Bytes], Bool, Cost::Shorter, less_or_equal),
-    function("_<=_", &[Duration, Duration], Bool, Cost::One, less_or_equal),
-    function("_<=_", &[Moment, Moment], Bool, Cost::One, less_or_equal),
-    function("_>_", &[Bool, Bool], Bool, Cost::One, greater),
-    function("_>_", &[Number, Number], Bool, Cost::One, greater),
-    function("_>_", &[Text, Text], Bool, Cost::Shorter, greater),
-    function("_>_", &[Bytes, Bytes], Bool, Cost::Shorter, greater),
-    function("_>_", &[Duration, Duration], Bool, Cost::One, greater),
-    function("_>_", &[Moment, Moment], Bool, Cost::One, greater),
-    function("_>=_", &[Bool, Bool], Bool, Cost::One, greater_or_equal),
-    function("_>=_", &[Number, Number], Bool, Cost::One, greater_or_equal),
-    function("_>=_", &[Text, Text], Bool, Cost::Shorter, greater_or_equal),
-    function("_>=_", &[Bytes, Bytes], Bool, Cost::Shorter, greater_or_equal),
-    function("_>=_", &[Duration, Duration], Bool, Cost::One, greater_or_equal),
-    function("_>=_", &[Moment, Moment], Bool, Cost::One, greater_or_equal),
-    function("_+_", &[Int, Int], Int, Cost::One, plus),
-    function("_+_", &[Uint, Uint], Uint, Cost::One, plus),
-    function("_+_", &[Double, Double], Double, Cost::One, plus),
-    function("_+_", &[Text, Text], Text, Cost::Joined, plus),
-    function("_+_", &[Bytes, Bytes], Bytes, Cost::Joined, plus),
-    function("_+_", &[List(&A), List(&A)], List(&A), Cost::One, plus),
-    function("_+_", &[Duration, Duration], Duration, Cost::One, plus),
-    function("_+_", &[Moment, Duration], Moment, Cost::One, plus),
-    function("_+_", &[Duration, Moment], Moment, Cost::One, plus),
-    function("_-_", &[Int, Int], Int, Cost::One, minus),
-    function("_-_", &[Uint, Uint], Uint, Cost::One, minus),
-    function("_-_", &[Double, Double], Double, Cost::One, minus),
-    function("_-_", &[Duration, Duration], Duration, Cost::One, minus),
-    function("_-_", &[Moment, Duration], Moment, Cost::One, minus),
-    function("_-_", &[Moment, Moment], Duration, Cost::One, minus),
-    function("_*_", &[Int, Int], Int, Cost::One, times),
-    function("_*_", &[Uint, Uint], Uint, Cost::One, times),
-    function("_*_", &[Double, Double], Double, Cost::One, times),
-    function("_/_", &[Int, Int], Int, Cost::One, divided),
-    function("_/_", &[Uint, Uint], Uint, Cost::One, divided),
-    function("_/_", &[Double, Double], Double, Cost::One, divided),
-    function("_%_", &[Int, Int], Int, Cost::One, remainder),
-    function("_%_", &[Uint, Uint], Uint, Cost::One, remainder),
-    function("-_", &[Int], Int, Cost::One, negative),
-    function("-_", &[Double], Double, Cost::One, negative),
-    function("!_", &[Bool], Bool, Cost::One, |it| Ok(Value::Bool(it[0].as_bool() == Some(false)))),
-    function("@in", &[A, List(&A)], Bool, Cost::Elements(1), is_in),
-    function("@in", &[A, Map(&A, &B)], Bool, Cost::One, is_in),
-    function("_[_]", &[List(&A), Int], A, Cost::One, index),
-    function("_[_]", &[Map(&A, &B), A], B, Cost::One, index),
-    function("_[_]", &[Optional(&List(&A)), Int], Optional(&A), Cost::One, optional_index),
-    function("_[_]", &[Optional(&Map(&A, &B)), A], Optional(&B), Cost::One, optional_index),
-    function("_[?_]", &[List(&A), Int], Optional(&A), Cost::One, optional_index),
-    function("_[?_]", &[Map(&A, &B), A], Optional(&B), Cost::One, optional_index),
-    function("_[?_]", &[Optional(&List(&A)), Int], Optional(&A), Cost::One, optional_index),
-    function("_[?_]", &[Optional(&Map(&A, &B)), A], Optional(&B), Cost::One, optional_index),
+    function("_==_", &[A, A], Bool, CostRule::ShorterLength, |it| {
+        Ok(Value::Bool(equal(&it[0], &it[1])?))
+    }),
+    function("_!=_", &[A, A], Bool, CostRule::ShorterLength, |it| {
+        Ok(Value::Bool(!equal(&it[0], &it[1])?))
+    }),
+    function("_<_", &[Bool, Bool], Bool, CostRule::One, less),
+    function("_<_", &[Number, Number], Bool, CostRule::One, less),
+    function("_<_", &[Str, Str], Bool, CostRule::ShorterLength, less),
+    function("_<_", &[Bytes, Bytes], Bool, CostRule::ShorterLength, less),
+    function("_<_", &[Duration, Duration], Bool, CostRule::One, less),
+    function("_<_", &[Timestamp, Timestamp], Bool, CostRule::One, less),
+    function("_<=_", &[Bool, Bool], Bool, CostRule::One, less_or_equal),
+    function("_<=_", &[Number, Number], Bool, CostRule::One, less_or_equal),
+    function("_<=_", &[Str, Str], Bool, CostRule::ShorterLength, less_or_equal),
+    function("_<=_", &[Bytes, Bytes], Bool, CostRule::ShorterLength, less_or_equal),
+    function("_<=_", &[Duration, Duration], Bool, CostRule::One, less_or_equal),
+    function("_<=_", &[Timestamp, Timestamp], Bool, CostRule::One, less_or_equal),
+    function("_>_", &[Bool, Bool], Bool, CostRule::One, greater),
+    function("_>_", &[Number, Number], Bool, CostRule::One, greater),
+    function("_>_", &[Str, Str], Bool, CostRule::ShorterLength, greater),
+    function("_>_", &[Bytes, Bytes], Bool, CostRule::ShorterLength, greater),
+    function("_>_", &[Duration, Duration], Bool, CostRule::One, greater),
+    function("_>_", &[Timestamp, Timestamp], Bool, CostRule::One, greater),
+    function("_>=_", &[Bool, Bool], Bool, CostRule::One, greater_or_equal),
+    function("_>=_", &[Number, Number], Bool, CostRule::One, greater_or_equal),
+    function("_>=_", &[Str, Str], Bool, CostRule::ShorterLength, greater_or_equal),
+    function("_>=_", &[Bytes, Bytes], Bool, CostRule::ShorterLength, greater_or_equal),
+    function("_>=_", &[Duration, Duration], Bool, CostRule::One, greater_or_equal),
+    function("_>=_", &[Timestamp, Timestamp], Bool, CostRule::One, greater_or_equal),
+    function("_+_", &[Int, Int], Int, CostRule::One, add),
+    function("_+_", &[Uint, Uint], Uint, CostRule::One, add),
+    function("_+_", &[Double, Double], Double, CostRule::One, add),
+    function("_+_", &[Str, Str], Str, CostRule::Concat, add),
+    function("_+_", &[Bytes, Bytes], Bytes, CostRule::Concat, add),
+    function("_+_", &[List(&A), List(&A)], List(&A), CostRule::One, add),
+    function("_+_", &[Duration, Duration], Duration, CostRule::One, add),
+    function("_+_", &[Timestamp, Duration], Timestamp, CostRule::One, add),
+    function("_+_", &[Duration, Timestamp], Timestamp, CostRule::One, add),
+    function("_-_", &[Int, Int], Int, CostRule::One, subtract),
+    function("_-_", &[Uint, Uint], Uint, CostRule::One, subtract),
+    function("_-_", &[Double, Double], Double, CostRule::One, subtract),
+    function("_-_", &[Duration, Duration], Duration, CostRule::One, subtract),
+    function("_-_", &[Timestamp, Duration], Timestamp, CostRule::One, subtract),
+    function("_-_", &[Timestamp, Timestamp], Duration, CostRule::One, subtract),
+    function("_*_", &[Int, Int], Int, CostRule::One, multiply),
+    function("_*_", &[Uint, Uint], Uint, CostRule::One, multiply),
+    function("_*_", &[Double, Double], Double, CostRule::One, multiply),
+    function("_/_", &[Int, Int], Int, CostRule::One, divide),
+    function("_/_", &[Uint, Uint], Uint, CostRule::One, divide),
+    function("_/_", &[Double, Double], Double, CostRule::One, divide),
+    function("_%_", &[Int, Int], Int, CostRule::One, remainder),
+    function("_%_", &[Uint, Uint], Uint, CostRule::One, remainder),
+    function("-_", &[Int], Int, CostRule::One, negate),
+    function("-_", &[Double], Double, CostRule::One, negate),
+    function("!_", &[Bool], Bool, CostRule::One, |it| {
+        Ok(Value::Bool(it[0].as_bool() == Some(false)))
+    }),
+    function("@in", &[A, List(&A)], Bool, CostRule::ElementCount(1), is_in),
+    function("@in", &[A, Map(&A, &B)], Bool, CostRule::One, is_in),
+    function("_[_]", &[List(&A), Int], A, CostRule::One, index),
+    function("_[_]", &[Map(&A, &B), A], B, CostRule::One, index),
+    function("_[_]", &[Optional(&List(&A)), Int], Optional(&A), CostRule::One, optional_index),
+    function("_[_]", &[Optional(&Map(&A, &B)), A], Optional(&B), CostRule::One, optional_index),
+    function("_[?_]", &[List(&A), Int], Optional(&A), CostRule::One, optional_index),
+    function("_[?_]", &[Map(&A, &B), A], Optional(&B), CostRule::One, optional_index),
+    function("_[?_]", &[Optional(&List(&A)), Int], Optional(&A), CostRule::One, optional_index),
+    function("_[?_]", &[Optional(&Map(&A, &B)), A], Optional(&B), CostRule::One, optional_index),
 ];
 
-fn order(it: &[Value<'_>]) -> Result<Ordering, EvaluateError> {
-    compare(&it[0], &it[1]).ok_or_else(|| EvaluateError::failed("NaN values cannot be ordered"))
+fn order(args: &[Value<'_>]) -> Result<Ordering, EvaluateError> {
+    compare(&args[0], &args[1]).ok_or_else(|| EvaluateError::failed("NaN values cannot be ordered"))
 }
 
-fn less<'a>(it: &[Value<'a>]) -> Made<'a> {
-    Ok(Value::Bool(order(it)? == Ordering::Less))
+fn less<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    Ok(Value::Bool(order(args)? == Ordering::Less))
 }
 
-fn less_or_equal<'a>(it: &[Value<'a>]) -> Made<'a> {
-    Ok(Value::Bool(order(it)? != Ordering::Greater))
+fn less_or_equal<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    Ok(Value::Bool(order(args)? != Ordering::Greater))
 }
 
-fn greater<'a>(it: &[Value<'a>]) -> Made<'a> {
-    Ok(Value::Bool(order(it)? == Ordering::Greater))
+fn greater<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    Ok(Value::Bool(order(args)? == Ordering::Greater))
 }
 
-fn greater_or_equal<'a>(it: &[Value<'a>]) -> Made<'a> {
-    Ok(Value::Bool(order(it)? != Ordering::Less))
+fn greater_or_equal<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    Ok(Value::Bool(order(args)? != Ordering::Less))
 }
 
-fn made_int<'a>(value: Option<i64>) -> Made<'a> {
+fn checked_int<'a>(value: Option<i64>) -> EvalResult<'a> {
     value.map(Value::Int).ok_or_else(|| EvaluateError::failed("integer overflow"))
 }
 
-fn made_uint<'a>(value: Option<u64>) -> Made<'a> {
+fn checked_uint<'a>(value: Option<u64>) -> EvalResult<'a> {
     value.map(Value::Uint).ok_or_else(|| EvaluateError::failed("unsigned integer overflow"))
 }
 
-fn made_duration<'a>(nanos: i128) -> Made<'a> {
+fn checked_duration<'a>(nanos: i128) -> EvalResult<'a> {
     let nanos = i64::try_from(nanos).ok();
     nanos.map(Value::Duration).ok_or_else(|| EvaluateError::failed("duration overflow"))
 }
 
-fn made_moment<'a>(nanos: i128) -> Made<'a> {
-    let moment = time::Moment::new(nanos);
-    moment.map(Value::Moment).ok_or_else(|| EvaluateError::failed("timestamp overflow"))
+fn checked_timestamp<'a>(timestamp: Option<time::CelTimestamp>) -> EvalResult<'a> {
+    timestamp.map(Value::Timestamp).ok_or_else(|| EvaluateError::failed("timestamp overflow"))
 }
 
-pub(super) fn plus<'a>(it: &[Value<'a>]) -> Made<'a> {
-    match (&it[0], &it[1]) {
-        (Value::Int(left), Value::Int(right)) => made_int(left.checked_add(*right)),
-        (Value::Uint(left), Value::Uint(right)) => made_uint(left.checked_add(*right)),
+pub(super) fn add<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    match (&args[0], &args[1]) {
+        (Value::Int(left), Value::Int(right)) => checked_int(left.checked_add(*right)),
+        (Value::Uint(left), Value::Uint(right)) => checked_uint(left.checked_add(*right)),
         (Value::Double(left), Value::Double(right)) => Ok(Value::Double(left + right)),
         (Value::Duration(left), Value::Duration(right)) => {
-            made_duration(i128::from(*left) + i128::from(*right))
+            checked_duration(i128::from(*left) + i128::from(*right))
         }
-        (Value::Moment(moment), Value::Duration(nanos))
-        | (Value::Duration(nanos), Value::Moment(moment)) => {
-            made_moment(moment.nanos() + i128::from(*nanos))
+        (Value::Timestamp(timestamp), Value::Duration(nanos))
+        | (Value::Duration(nanos), Value::Timestamp(timestamp)) => {
+            checked_timestamp(timestamp.plus(i128::from(*nanos)))
         }
-        (Value::Text(_), Value::Text(_)) => {
-            let mut made = text(it, 0)?.to_owned();
-            append(&mut made, text(it, 1)?)?;
-            Ok(Value::text(made))
+        (Value::String(_), Value::String(_)) => {
+            let mut joined = string_arg(args, 0)?.to_owned();
+            append(&mut joined, string_arg(args, 1)?)?;
+            Ok(Value::text(joined))
         }
-        (Value::Bytes(left), Value::Bytes(right)) if left.len() + right.len() <= MADE_LEN_MAX => {
+        (Value::Bytes(left), Value::Bytes(right)) if left.len() + right.len() <= VALUE_LEN_MAX => {
             Ok(Value::Bytes([&left[..], &right[..]].concat().into()))
         }
-        (Value::List(left), Value::List(right)) if left.len() + right.len() <= MADE_LEN_MAX => {
-            left.plus(right)
+        (Value::List(left), Value::List(right)) if left.len() + right.len() <= VALUE_LEN_MAX => {
+            left.concat(right)
         }
         (Value::Bytes(_), Value::Bytes(_)) | (Value::List(_), Value::List(_)) => {
-            Err(EvaluateError::TooLarge { len_max: MADE_LEN_MAX })
+            Err(EvaluateError::TooLarge { len_max: VALUE_LEN_MAX })
         }
         _ => Err(EvaluateError::no_overload()),
     }
 }
 
-fn minus<'a>(it: &[Value<'a>]) -> Made<'a> {
-    match (&it[0], &it[1]) {
-        (Value::Int(left), Value::Int(right)) => made_int(left.checked_sub(*right)),
-        (Value::Uint(left), Value::Uint(right)) => made_uint(left.checked_sub(*right)),
+fn subtract<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    match (&args[0], &args[1]) {
+        (Value::Int(left), Value::Int(right)) => checked_int(left.checked_sub(*right)),
+        (Value::Uint(left), Value::Uint(right)) => checked_uint(left.checked_sub(*right)),
         (Value::Double(left), Value::Double(right)) => Ok(Value::Double(left - right)),
         (Value::Duration(left), Value::Duration(right)) => {
-            made_duration(i128::from(*left) - i128::from(*right))
+            checked_duration(i128::from(*left) - i128::from(*right))
         }
-        (Value::Moment(left), Value::Moment(right)) => made_duration(left.nanos() - right.nanos()),
-        (Value::Moment(left), Value::Duration(right)) => {
-            made_moment(left.nanos() - i128::from(*right))
+        (Value::Timestamp(left), Value::Timestamp(right)) => {
+            checked_duration(left.nanos() - right.nanos())
+        }
+        (Value::Timestamp(left), Value::Duration(right)) => {
+            checked_timestamp(left.plus(-i128::from(*right)))
         }
         _ => Err(EvaluateError::no_overload()),
     }
 }
 
-fn times<'a>(it: &[Value<'a>]) -> Made<'a> {
-    match (&it[0], &it[1]) {
-        (Value::Int(left), Value::Int(right)) => made_int(left.checked_mul(*right)),
-        (Value::Uint(left), Value::Uint(right)) => made_uint(left.checked_mul(*right)),
+fn multiply<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    match (&args[0], &args[1]) {
+        (Value::Int(left), Value::Int(right)) => checked_int(left.checked_mul(*right)),
+        (Value::Uint(left), Value::Uint(right)) => checked_uint(left.checked_mul(*right)),
         (Value::Double(left), Value::Double(right)) => Ok(Value::Double(left * right)),
         _ => Err(EvaluateError::no_overload()),
     }
 }
 
-fn divided<'a>(it: &[Value<'a>]) -> Made<'a> {
-    match (&it[0], &it[1]) {
+fn divide<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    match (&args[0], &args[1]) {
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0)) => {
             Err(EvaluateError::failed("division by zero"))
         }
-        (Value::Int(left), Value::Int(right)) => made_int(left.checked_div(*right)),
-        (Value::Uint(left), Value::Uint(right)) => made_uint(left.checked_div(*right)),
+        (Value::Int(left), Value::Int(right)) => checked_int(left.checked_div(*right)),
+        (Value::Uint(left), Value::Uint(right)) => checked_uint(left.checked_div(*right)),
         (Value::Double(left), Value::Double(right)) => Ok(Value::Double(left / right)),
         _ => Err(EvaluateError::no_overload()),
     }
 }
 
-fn remainder<'a>(it: &[Value<'a>]) -> Made<'a> {
-    match (&it[0], &it[1]) {
+fn remainder<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    match (&args[0], &args[1]) {
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0)) => {
             Err(EvaluateError::failed("modulus by zero"))
         }
-        (Value::Int(left), Value::Int(right)) => made_int(left.checked_rem(*right)),
-        (Value::Uint(left), Value::Uint(right)) => made_uint(left.checked_rem(*right)),
+        (Value::Int(left), Value::Int(right)) => checked_int(left.checked_rem(*right)),
+        (Value::Uint(left), Value::Uint(right)) => checked_uint(left.checked_rem(*right)),
         _ => Err(EvaluateError::no_overload()),
     }
 }
 
-fn negative<'a>(it: &[Value<'a>]) -> Made<'a> {
-    match &it[0] {
-        Value::Int(it) => made_int(it.checked_neg()),
+fn negate<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    match &args[0] {
+        Value::Int(it) => checked_int(it.checked_neg()),
         Value::Double(it) => Ok(Value::Double(-it)),
         _ => Err(EvaluateError::no_overload()),
     }
 }
 
-fn is_in<'a>(it: &[Value<'a>]) -> Made<'a> {
-    match &it[1] {
+fn is_in<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    match &args[1] {
         Value::List(list) => {
-            for at in 0..list.len() {
-                if equal(&list.get(at)?, &it[0])? {
+            for index in 0..list.len() {
+                if equal(&list.get(index)?, &args[0])? {
                     return Ok(Value::Bool(true));
                 }
             }
             Ok(Value::Bool(false))
         }
-        Value::Map(map) => Ok(Value::Bool(map.get(&it[0])?.is_some())),
+        Value::Map(map) => Ok(Value::Bool(map.get(&args[0])?.is_some())),
         _ => Err(EvaluateError::no_overload()),
     }
 }
 
-fn index<'a>(it: &[Value<'a>]) -> Made<'a> {
-    match (&it[0], &it[1]) {
-        (Value::List(list), Value::Int(at)) => match usize::try_from(*at) {
-            Ok(at) => list.get(at),
+fn index<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    match (&args[0], &args[1]) {
+        (Value::List(list), Value::Int(index)) => match usize::try_from(*index) {
+            Ok(index) => list.get(index),
             Err(_) => {
-                let message = format!("index '{at}' out of range in list size '{}'", list.len());
+                let message = format!("index '{index}' out of range in list size '{}'", list.len());
                 Err(EvaluateError::failed(message))
             }
         },
@@ -231,31 +238,31 @@ fn index<'a>(it: &[Value<'a>]) -> Made<'a> {
 }
 
 pub(crate) fn no_such_key(key: &Value<'_>) -> EvaluateError {
-    let shown: String = match key {
-        Value::Text(it) => it.as_str().chars().take(100).collect(),
+    let printed: String = match key {
+        Value::String(it) => it.as_str().chars().take(100).collect(),
         Value::Int(it) => it.to_string(),
         Value::Uint(it) => it.to_string(),
         Value::Double(it) => it.to_string(),
         Value::Bool(it) => it.to_string(),
         other => other.type_name().to_owned(),
     };
-    EvaluateError::failed(format!("no such key: {shown}"))
+    EvaluateError::failed(format!("no such key: {printed}"))
 }
 
-/// The element, if there is one, of a list or map that may be absent itself.
-fn optional_index<'a>(it: &[Value<'a>]) -> Made<'a> {
-    let container: &Value<'a> = match &it[0] {
+/// Indexes a list or map, which may itself be optional. Returns an optional element.
+fn optional_index<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    let container: &Value<'a> = match &args[0] {
         Value::Optional(None) => return Ok(Value::Optional(None)),
         Value::Optional(Some(inner)) => inner,
         other => other,
     };
-    let found = match (container, &it[1]) {
-        (Value::List(list), Value::Int(at)) => match usize::try_from(*at) {
-            Ok(at) if at < list.len() => Some(list.get(at)?),
+    let element = match (container, &args[1]) {
+        (Value::List(list), Value::Int(index)) => match usize::try_from(*index) {
+            Ok(index) if index < list.len() => Some(list.get(index)?),
             _ => None,
         },
         (Value::Map(map), key) => map.get(key)?,
         _ => return Err(EvaluateError::no_overload()),
     };
-    Ok(found.map_or(Value::Optional(None), Value::some))
+    Ok(element.map_or(Value::Optional(None), Value::some))
 }

@@ -1,48 +1,54 @@
-//! Values that may be absent: `optional.of`, `orValue`, the first and last of a list.
+//! Optional values: `optional.of`, `orValue`, and a list's `first` and `last`.
 
-use super::Shape::{A, Bool, List, Optional};
-use super::{Overload, function, list, method};
-use crate::cost::Cost;
+use crate::cost::CostRule;
 use crate::error::EvaluateError;
-use crate::value::{Made, Value};
+use crate::overload::TypePattern::{A, Bool, List, Optional};
+use crate::overload::{Overload, function, list_arg, method};
+use crate::value::{EvalResult, Value};
 
 pub(super) const FUNCTIONS: &[Overload] = &[
-    function("optional.of", &[A], Optional(&A), Cost::One, |it| Ok(Value::some(it[0].clone()))),
-    function("optional.none", &[], Optional(&A), Cost::One, |_| Ok(Value::Optional(None))),
-    function("optional.ofNonZeroValue", &[A], Optional(&A), Cost::One, |it| {
+    function("optional.of", &[A], Optional(&A), CostRule::One, |it| Ok(Value::some(it[0].clone()))),
+    function("optional.none", &[], Optional(&A), CostRule::One, |_| Ok(Value::Optional(None))),
+    function("optional.ofNonZeroValue", &[A], Optional(&A), CostRule::One, |it| {
         Ok(if is_zero(&it[0]) { Value::Optional(None) } else { Value::some(it[0].clone()) })
     }),
-    function("optional.unwrap", &[List(&Optional(&A))], List(&A), Cost::Elements(0), present),
-    method("unwrapOpt", &[List(&Optional(&A))], List(&A), Cost::Elements(0), present),
-    method("hasValue", &[Optional(&A)], Bool, Cost::One, |it| {
+    function(
+        "optional.unwrap",
+        &[List(&Optional(&A))],
+        List(&A),
+        CostRule::ElementCount(0),
+        unwrap_all,
+    ),
+    method("unwrapOpt", &[List(&Optional(&A))], List(&A), CostRule::ElementCount(0), unwrap_all),
+    method("hasValue", &[Optional(&A)], Bool, CostRule::One, |it| {
         Ok(Value::Bool(matches!(&it[0], Value::Optional(Some(_)))))
     }),
-    method("value", &[Optional(&A)], A, Cost::One, |it| match &it[0] {
+    method("value", &[Optional(&A)], A, CostRule::One, |it| match &it[0] {
         Value::Optional(Some(value)) => Ok((**value).clone()),
         _ => Err(EvaluateError::failed("optional.none() dereference")),
     }),
-    method("or", &[Optional(&A), Optional(&A)], Optional(&A), Cost::One, |it| match &it[0] {
+    method("or", &[Optional(&A), Optional(&A)], Optional(&A), CostRule::One, |it| match &it[0] {
         Value::Optional(Some(_)) => Ok(it[0].clone()),
         _ => Ok(it[1].clone()),
     }),
-    method("orValue", &[Optional(&A), A], A, Cost::One, |it| match &it[0] {
+    method("orValue", &[Optional(&A), A], A, CostRule::One, |it| match &it[0] {
         Value::Optional(Some(value)) => Ok((**value).clone()),
         _ => Ok(it[1].clone()),
     }),
-    method("first", &[List(&A)], Optional(&A), Cost::One, |it| end(it, 0)),
-    method("last", &[List(&A)], Optional(&A), Cost::One, |it| {
-        end(it, list(it, 0)?.len().saturating_sub(1))
+    method("first", &[List(&A)], Optional(&A), CostRule::One, |it| optional_element(it, 0)),
+    method("last", &[List(&A)], Optional(&A), CostRule::One, |it| {
+        optional_element(it, list_arg(it, 0)?.len().saturating_sub(1))
     }),
 ];
 
-fn end<'a>(it: &[Value<'a>], at: usize) -> Made<'a> {
-    let list = list(it, 0)?;
-    if list.is_empty() { Ok(Value::Optional(None)) } else { Ok(Value::some(list.get(at)?)) }
+fn optional_element<'a>(args: &[Value<'a>], index: usize) -> EvalResult<'a> {
+    let list = list_arg(args, 0)?;
+    if list.is_empty() { Ok(Value::Optional(None)) } else { Ok(Value::some(list.get(index)?)) }
 }
 
-fn present<'a>(it: &[Value<'a>]) -> Made<'a> {
+fn unwrap_all<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
     let mut values = Vec::new();
-    for value in list(it, 0)?.values()? {
+    for value in list_arg(args, 0)?.values()? {
         match value {
             Value::Optional(Some(value)) => values.push((*value).clone()),
             Value::Optional(None) => {}
@@ -59,7 +65,7 @@ fn is_zero(value: &Value<'_>) -> bool {
         Value::Int(it) | Value::Duration(it) => *it == 0,
         Value::Uint(it) => *it == 0,
         Value::Double(it) => *it == 0.0,
-        Value::Text(it) => it.as_str().is_empty(),
+        Value::String(it) => it.as_str().is_empty(),
         Value::Bytes(it) => it.is_empty(),
         Value::List(it) => it.is_empty(),
         Value::Map(it) => it.is_empty(),

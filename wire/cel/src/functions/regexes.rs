@@ -1,49 +1,52 @@
-//! Patterns: `matches`, `find`, `findAll`. A literal pattern is compiled once, with its expression.
+//! Regex functions: `matches`, `find` and `findAll`. A literal regex is compiled once, together with its expression.
 
-use super::Shape::{Bool, Int, List, Text};
-use super::{Overload, function, int, method, text};
-use crate::cost::Cost;
+use crate::cost::CostRule;
 use crate::error::EvaluateError;
-use crate::pattern::Pattern;
-use crate::value::{self, Made, Value};
+use crate::overload::TypePattern::{Bool, Int, List, Str};
+use crate::overload::{Overload, function, int_arg, method, string_arg};
+use crate::pattern::CompiledRegex;
+use crate::value::{self, EvalResult, Value};
 
 pub(super) const FUNCTIONS: &[Overload] = &[
-    function("matches", &[Text, Text], Bool, Cost::Search, matches),
-    method("matches", &[Text, Text], Bool, Cost::Search, matches),
-    method("find", &[Text, Text], Text, Cost::Search, |it| {
-        let whole = text(it, 0)?;
+    function("matches", &[Str, Str], Bool, CostRule::Regex, matches),
+    method("matches", &[Str, Str], Bool, CostRule::Regex, matches),
+    method("find", &[Str, Str], Str, CostRule::Regex, |it| {
+        let input = string_arg(it, 0)?;
         with_pattern(it, |pattern| {
-            Value::text(pattern.regex().find(whole).map_or("", |found| found.as_str()))
+            Value::text(pattern.regex().find(input).map_or("", |found| found.as_str()))
         })
     }),
-    method("findAll", &[Text, Text], List(&Text), Cost::Search, |it| find_all(it, -1)),
-    method("findAll", &[Text, Text, Int], List(&Text), Cost::Search, |it| {
-        find_all(it, int(it, 2)?)
+    method("findAll", &[Str, Str], List(&Str), CostRule::Regex, |it| find_all(it, -1)),
+    method("findAll", &[Str, Str, Int], List(&Str), CostRule::Regex, |it| {
+        find_all(it, int_arg(it, 2)?)
     }),
 ];
 
-/// The functions whose second argument is a pattern.
-pub(crate) const SEARCHING: &[&str] = &["matches", "find", "findAll"];
+/// The functions whose second argument is a regex.
+pub(crate) const REGEX_FUNCTIONS: &[&str] = &["matches", "find", "findAll"];
 
-fn with_pattern<'a>(it: &[Value<'a>], search: impl Fn(&Pattern) -> Value<'a>) -> Made<'a> {
-    match it.get(1) {
-        Some(Value::Text(value::Text::Pattern(pattern))) => Ok(search(pattern)),
-        Some(Value::Text(written)) => Ok(search(&Pattern::new(written.as_str())?)),
+fn with_pattern<'a>(
+    args: &[Value<'a>],
+    search: impl Fn(&CompiledRegex) -> Value<'a>,
+) -> EvalResult<'a> {
+    match args.get(1) {
+        Some(Value::String(value::StringValue::Regex(pattern))) => Ok(search(pattern)),
+        Some(Value::String(source)) => Ok(search(&CompiledRegex::new(source.as_str())?)),
         _ => Err(EvaluateError::no_overload()),
     }
 }
 
-fn matches<'a>(it: &[Value<'a>]) -> Made<'a> {
-    let whole = text(it, 0)?;
-    with_pattern(it, |pattern| Value::Bool(pattern.regex().is_match(whole)))
+fn matches<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    let input = string_arg(args, 0)?;
+    with_pattern(args, |pattern| Value::Bool(pattern.regex().is_match(input)))
 }
 
-/// A negative limit is none.
-fn find_all<'a>(it: &[Value<'a>], limit: i64) -> Made<'a> {
-    let whole = text(it, 0)?;
+/// A negative limit means no limit.
+fn find_all<'a>(args: &[Value<'a>], limit: i64) -> EvalResult<'a> {
+    let input = string_arg(args, 0)?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    with_pattern(it, |pattern| {
-        let found = pattern.regex().find_iter(whole).take(limit);
-        Value::list(found.map(|it| Value::text(it.as_str())).collect())
+    with_pattern(args, |pattern| {
+        let matches_iter = pattern.regex().find_iter(input).take(limit);
+        Value::list(matches_iter.map(|it| Value::text(it.as_str())).collect())
     })
 }

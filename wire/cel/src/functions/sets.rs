@@ -1,22 +1,22 @@
-//! Lists as sets: `sets.contains`, `sets.equivalent`, `sets.intersects`.
+//! Set operations on lists: `sets.contains`, `sets.equivalent` and `sets.intersects`.
 
-use super::Shape::{A, Bool, List};
-use super::{Overload, function, list};
-use crate::cost::Cost;
+use crate::cost::CostRule;
 use crate::error::EvaluateError;
+use crate::overload::TypePattern::{A, Bool, List};
+use crate::overload::{Overload, function, list_arg};
 use crate::value::{Value, equal};
 
 pub(super) const FUNCTIONS: &[Overload] = &[
-    function("sets.contains", &[List(&A), List(&A)], Bool, Cost::Pairs(1), |it| {
+    function("sets.contains", &[List(&A), List(&A)], Bool, CostRule::CrossProduct(1), |it| {
         Ok(Value::Bool(contains(it, 0, 1)?))
     }),
-    function("sets.equivalent", &[List(&A), List(&A)], Bool, Cost::Pairs(2), |it| {
+    function("sets.equivalent", &[List(&A), List(&A)], Bool, CostRule::CrossProduct(2), |it| {
         Ok(Value::Bool(contains(it, 0, 1)? && contains(it, 1, 0)?))
     }),
-    function("sets.intersects", &[List(&A), List(&A)], Bool, Cost::Pairs(1), |it| {
-        let others = list(it, 1)?.values()?;
-        for value in list(it, 0)?.values()? {
-            if holds(&others, &value)? {
+    function("sets.intersects", &[List(&A), List(&A)], Bool, CostRule::CrossProduct(1), |it| {
+        let others = list_arg(it, 1)?.values()?;
+        for value in list_arg(it, 0)?.values()? {
+            if contains_value(&others, &value)? {
                 return Ok(Value::Bool(true));
             }
         }
@@ -24,19 +24,19 @@ pub(super) const FUNCTIONS: &[Overload] = &[
     }),
 ];
 
-fn contains(it: &[Value<'_>], whole: usize, part: usize) -> Result<bool, EvaluateError> {
-    let whole = list(it, whole)?.values()?;
-    for value in list(it, part)?.values()? {
-        if !holds(&whole, &value)? {
+fn contains(args: &[Value<'_>], superset: usize, subset: usize) -> Result<bool, EvaluateError> {
+    let superset = list_arg(args, superset)?.values()?;
+    for value in list_arg(args, subset)?.values()? {
+        if !contains_value(&superset, &value)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn holds(values: &[Value<'_>], wanted: &Value<'_>) -> Result<bool, EvaluateError> {
+fn contains_value(values: &[Value<'_>], needle: &Value<'_>) -> Result<bool, EvaluateError> {
     for value in values {
-        if equal(value, wanted)? {
+        if equal(value, needle)? {
             return Ok(true);
         }
     }

@@ -1,129 +1,148 @@
-//! Calls that are no functions: `has`, the loops over lists and maps, `cel.bind`, `optMap`.
+//! Expands macros: `has`, the comprehensions over lists and maps, `cel.bind` and `optMap`.
 
 use std::sync::Arc;
 
-use super::{deepest, node};
-use crate::error::Fault;
-use crate::syntax::{Call, Expression, Fold, Node, Verb};
+use super::{new_node, parent_depth};
+use crate::error::SourceError;
+use crate::syntax::{AstNode, CallExpr, Comprehension, ComprehensionKind, Expression};
 
-/// Name, number of arguments, what it does, how many variables it has, whether a condition follows them.
-const LOOPS: &[(&str, usize, Verb, usize, bool)] = &[
-    ("all", 2, Verb::All, 1, false),
-    ("all", 3, Verb::All, 2, false),
-    ("exists", 2, Verb::Exists, 1, false),
-    ("exists", 3, Verb::Exists, 2, false),
-    ("exists_one", 2, Verb::ExistsOne, 1, false),
-    ("exists_one", 3, Verb::ExistsOne, 2, false),
-    ("existsOne", 2, Verb::ExistsOne, 1, false),
-    ("existsOne", 3, Verb::ExistsOne, 2, false),
-    ("filter", 2, Verb::Filter, 1, false),
-    ("map", 2, Verb::Map, 1, false),
-    ("map", 3, Verb::Map, 1, true),
-    ("sortBy", 2, Verb::SortBy, 1, false),
-    ("transformList", 3, Verb::Map, 2, false),
-    ("transformList", 4, Verb::Map, 2, true),
-    ("transformMap", 3, Verb::TransformMap, 2, false),
-    ("transformMap", 4, Verb::TransformMap, 2, true),
-    ("transformMapEntry", 3, Verb::TransformMapEntry, 2, false),
-    ("transformMapEntry", 4, Verb::TransformMapEntry, 2, true),
+/// Each comprehension macro: its name, number of arguments, kind, number of variables, and whether a filter follows the
+/// variables.
+const COMPREHENSIONS: &[(&str, usize, ComprehensionKind, usize, bool)] = &[
+    ("all", 2, ComprehensionKind::All, 1, false),
+    ("all", 3, ComprehensionKind::All, 2, false),
+    ("exists", 2, ComprehensionKind::Exists, 1, false),
+    ("exists", 3, ComprehensionKind::Exists, 2, false),
+    ("exists_one", 2, ComprehensionKind::ExistsOne, 1, false),
+    ("exists_one", 3, ComprehensionKind::ExistsOne, 2, false),
+    ("existsOne", 2, ComprehensionKind::ExistsOne, 1, false),
+    ("existsOne", 3, ComprehensionKind::ExistsOne, 2, false),
+    ("filter", 2, ComprehensionKind::Filter, 1, false),
+    ("map", 2, ComprehensionKind::Map, 1, false),
+    ("map", 3, ComprehensionKind::Map, 1, true),
+    ("sortBy", 2, ComprehensionKind::SortBy, 1, false),
+    ("transformList", 3, ComprehensionKind::Map, 2, false),
+    ("transformList", 4, ComprehensionKind::Map, 2, true),
+    ("transformMap", 3, ComprehensionKind::TransformMap, 2, false),
+    ("transformMap", 4, ComprehensionKind::TransformMap, 2, true),
+    ("transformMapEntry", 3, ComprehensionKind::TransformMapEntry, 2, false),
+    ("transformMapEntry", 4, ComprehensionKind::TransformMapEntry, 2, true),
 ];
 
-pub(super) fn call(
-    at: usize,
-    target: Option<Node>,
+pub(super) fn expand_call(
+    offset: usize,
+    target: Option<AstNode>,
     name: String,
-    arguments: Vec<Node>,
-) -> Result<Node, Fault> {
+    arguments: Vec<AstNode>,
+) -> Result<AstNode, SourceError> {
     let Some(target) = target else {
         if name == "has" && arguments.len() == 1 {
-            return has(at, arguments);
+            return expand_has(offset, arguments);
         }
-        return function(at, name, arguments, false);
+        return plain_call(offset, name, arguments, false);
     };
-    let is_cel = matches!(&target.expression, Expression::Name(it) if &**it == "cel");
+    let is_cel = matches!(&target.expression, Expression::Identifier(it) if &**it == "cel");
     if is_cel && name == "bind" && arguments.len() == 3 {
-        return bind(at, arguments);
+        return expand_bind(offset, arguments);
     }
     if (name == "optMap" || name == "optFlatMap") && arguments.len() == 2 {
-        return optional_map(at, target, name == "optFlatMap", arguments);
+        return expand_optional_map(offset, target, name == "optFlatMap", arguments);
     }
-    let row = LOOPS.iter().find(|it| it.0 == name && it.1 == arguments.len());
-    if let Some((_, _, verb, variables, has_condition)) = row {
-        return fold(at, target, *verb, *variables, (*has_condition, arguments));
+    let entry = COMPREHENSIONS.iter().find(|it| it.0 == name && it.1 == arguments.len());
+    if let Some((_, _, kind, variables, has_condition)) = entry {
+        return expand_comprehension(
+            offset,
+            target,
+            *kind,
+            *variables,
+            (*has_condition, arguments),
+        );
     }
-    let mut all = vec![target];
-    all.extend(arguments);
-    function(at, name, all, true)
+    let mut with_receiver = vec![target];
+    with_receiver.extend(arguments);
+    plain_call(offset, name, with_receiver, true)
 }
 
-fn function(at: usize, name: String, arguments: Vec<Node>, is_method: bool) -> Result<Node, Fault> {
-    let depth = deepest(arguments.iter());
-    node(at, depth, Expression::Call(Call { name, arguments, is_method, overloads: Vec::new() }))
+fn plain_call(
+    offset: usize,
+    name: String,
+    arguments: Vec<AstNode>,
+    is_method: bool,
+) -> Result<AstNode, SourceError> {
+    let depth = parent_depth(arguments.iter());
+    new_node(
+        offset,
+        depth,
+        Expression::Call(CallExpr { name, arguments, is_method, overloads: Vec::new() }),
+    )
 }
 
-fn has(at: usize, mut arguments: Vec<Node>) -> Result<Node, Fault> {
+fn expand_has(offset: usize, mut arguments: Vec<AstNode>) -> Result<AstNode, SourceError> {
     let Some(argument) = arguments.pop() else {
-        return Err(Fault::new(at, "invalid argument to has() macro"));
+        return Err(SourceError::new(offset, "invalid argument to has() macro"));
     };
     match argument.expression {
         Expression::Select { operand, field, is_optional: false } => {
-            node(at, argument.depth, Expression::Has { operand, field })
+            new_node(offset, argument.depth, Expression::Has { operand, field })
         }
-        _ => Err(Fault::new(argument.at, "invalid argument to has() macro")),
+        _ => Err(SourceError::new(argument.offset, "invalid argument to has() macro")),
     }
 }
 
-fn simple_name(node: &Node) -> Result<Arc<str>, Fault> {
+fn simple_name(node: &AstNode) -> Result<Arc<str>, SourceError> {
     match &node.expression {
-        Expression::Name(name) => Ok(name.clone()),
-        _ => Err(Fault::new(node.at, "argument must be a simple name")),
+        Expression::Identifier(name) => Ok(name.clone()),
+        _ => Err(SourceError::new(node.offset, "argument must be a simple name")),
     }
 }
 
-fn bind(at: usize, mut arguments: Vec<Node>) -> Result<Node, Fault> {
+fn expand_bind(offset: usize, mut arguments: Vec<AstNode>) -> Result<AstNode, SourceError> {
     let (body, value) = (arguments.pop(), arguments.pop());
     let (Some(body), Some(value), Some(name)) = (body, value, arguments.pop()) else {
-        return Err(Fault::new(at, "cel.bind() takes a name, a value and an expression"));
+        return Err(SourceError::new(offset, "cel.bind() takes a name, a value and an expression"));
     };
     let name = simple_name(&name)?;
     let depth = 1 + body.depth.max(value.depth);
-    node(at, depth, Expression::Bind { name, value: Box::new(value), body: Box::new(body) })
+    new_node(offset, depth, Expression::Bind { name, value: Box::new(value), body: Box::new(body) })
 }
 
-fn optional_map(
-    at: usize,
-    operand: Node,
+fn expand_optional_map(
+    offset: usize,
+    operand: AstNode,
     is_flat: bool,
-    mut arguments: Vec<Node>,
-) -> Result<Node, Fault> {
+    mut arguments: Vec<AstNode>,
+) -> Result<AstNode, SourceError> {
     let (Some(body), Some(name)) = (arguments.pop(), arguments.pop()) else {
-        return Err(Fault::new(at, "optMap() takes a name and an expression"));
+        return Err(SourceError::new(offset, "optMap() takes a name and an expression"));
     };
     let name = simple_name(&name)?;
     let depth = 1 + body.depth.max(operand.depth);
     let (operand, body) = (Box::new(operand), Box::new(body));
-    node(at, depth, Expression::OptionalMap { name, operand, body, is_flat })
+    new_node(offset, depth, Expression::OptionalMap { name, operand, body, is_flat })
 }
 
-fn fold(
-    at: usize,
-    range: Node,
-    verb: Verb,
-    variables: usize,
-    (has_condition, mut arguments): (bool, Vec<Node>),
-) -> Result<Node, Fault> {
-    let wrong = || Fault::new(at, "too few arguments");
-    let body = arguments.pop().ok_or_else(wrong)?;
-    let condition = if has_condition { Some(arguments.pop().ok_or_else(wrong)?) } else { None };
+fn expand_comprehension(
+    offset: usize,
+    range: AstNode,
+    kind: ComprehensionKind,
+    variable_count: usize,
+    (has_condition, mut arguments): (bool, Vec<AstNode>),
+) -> Result<AstNode, SourceError> {
+    let error = || SourceError::new(offset, "too few arguments");
+    let body = arguments.pop().ok_or_else(error)?;
+    let condition = if has_condition { Some(arguments.pop().ok_or_else(error)?) } else { None };
     let mut names: Vec<Arc<str>> = Vec::new();
-    for argument in arguments.iter().take(variables) {
+    for argument in arguments.iter().take(variable_count) {
         let name = simple_name(argument)?;
         if names.contains(&name) {
-            return Err(Fault::new(argument.at, format!("duplicate variable name: {name}")));
+            return Err(SourceError::new(
+                argument.offset,
+                format!("duplicate variable name: {name}"),
+            ));
         }
         names.push(name);
     }
-    let depth = deepest([&range, &body].into_iter().chain(&condition));
-    let fold = Fold { verb, range, variables: names, condition, body };
-    node(at, depth, Expression::Fold(Box::new(fold)))
+    let depth = parent_depth([&range, &body].into_iter().chain(&condition));
+    let comprehension = Comprehension { kind, range, variables: names, condition, body };
+    new_node(offset, depth, Expression::Comprehension(Box::new(comprehension)))
 }

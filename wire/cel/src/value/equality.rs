@@ -1,17 +1,17 @@
-//! Equality and order of values: numbers by their worth, sets without order.
+//! Equality and ordering of values. Numbers compare by value across types, and sets ignore order.
 
 use std::cmp::Ordering;
 
 use super::list::identity;
-use super::{List, Map, Value};
+use super::{ListValue, MapValue, Value};
 use crate::error::EvaluateError;
 
-/// Values of different types are not equal, except numbers of one worth.
+/// Values of different types are unequal, except for numerically equal numbers.
 pub(crate) fn equal(left: &Value<'_>, right: &Value<'_>) -> Result<bool, EvaluateError> {
     Ok(match (left, right) {
         (Value::Null, Value::Null) => true,
-        (Value::List(left), Value::List(right)) => return lists(left, right),
-        (Value::Map(left), Value::Map(right)) => return maps(left, right),
+        (Value::List(left), Value::List(right)) => return lists_equal(left, right),
+        (Value::Map(left), Value::Map(right)) => return maps_equal(left, right),
         (Value::Optional(Some(left)), Value::Optional(Some(right))) => return equal(left, right),
         (Value::Optional(left), Value::Optional(right)) => left.is_none() && right.is_none(),
         (Value::Type(left), Value::Type(right)) => left == right,
@@ -25,19 +25,21 @@ pub(crate) fn equal(left: &Value<'_>, right: &Value<'_>) -> Result<bool, Evaluat
     })
 }
 
-/// The order of scalars; none for what has no order, such as NaN or values of different types.
+/// Orders two scalars. Returns `None` if they are unordered, such as NaN or values of different types.
 pub(crate) fn compare(left: &Value<'_>, right: &Value<'_>) -> Option<Ordering> {
     match (left, right) {
         (Value::Bool(left), Value::Bool(right)) => Some(left.cmp(right)),
-        (Value::Text(left), Value::Text(right)) => Some(left.as_str().cmp(right.as_str())),
+        (Value::String(left), Value::String(right)) => Some(left.as_str().cmp(right.as_str())),
         (Value::Bytes(left), Value::Bytes(right)) => Some(left.cmp(right)),
         (Value::Duration(left), Value::Duration(right)) => Some(left.cmp(right)),
-        (Value::Moment(left), Value::Moment(right)) => Some(left.cmp(right)),
+        (Value::Timestamp(left), Value::Timestamp(right)) => Some(left.cmp(right)),
         (Value::Double(left), Value::Double(right)) => left.partial_cmp(right),
-        (Value::Double(left), _) => integer(right).and_then(|it| against(*left, it)),
-        (_, Value::Double(right)) => {
-            integer(left).and_then(|it| against(*right, it)).map(Ordering::reverse)
+        (Value::Double(left), _) => {
+            integer(right).and_then(|it| compare_double_to_integer(*left, it))
         }
+        (_, Value::Double(right)) => integer(left)
+            .and_then(|it| compare_double_to_integer(*right, it))
+            .map(Ordering::reverse),
         _ => Some(integer(left)?.cmp(&integer(right)?)),
     }
 }
@@ -50,34 +52,38 @@ fn integer(value: &Value<'_>) -> Option<i128> {
     }
 }
 
-/// Exact: an `i128` holds every double that lies between 64-bit integers.
-fn against(double: f64, integer: i128) -> Option<Ordering> {
+/// Compares a double with an integer exactly. An `i128` can hold the floor of every double in the 64-bit range.
+fn compare_double_to_integer(double: f64, integer: i128) -> Option<Ordering> {
     if double.is_nan() {
         return None;
     }
-    let whole = (double.floor() as i128).cmp(&integer);
-    let is_broken = double.is_finite() && double.fract() != 0.0;
-    Some(if whole == Ordering::Equal && is_broken { Ordering::Greater } else { whole })
+    let floor_order = (double.floor() as i128).cmp(&integer);
+    let has_fraction = double.is_finite() && double.fract() != 0.0;
+    Some(if floor_order == Ordering::Equal && has_fraction {
+        Ordering::Greater
+    } else {
+        floor_order
+    })
 }
 
-fn lists(left: &List<'_>, right: &List<'_>) -> Result<bool, EvaluateError> {
+fn lists_equal(left: &ListValue<'_>, right: &ListValue<'_>) -> Result<bool, EvaluateError> {
     if left.len() != right.len() {
         return Ok(false);
     }
-    let Some(kind) = left.identifying(right) else {
-        for at in 0..left.len() {
-            if !equal(&left.get(at)?, &right.get(at)?)? {
+    let Some(ty) = left.identity_type() else {
+        for index in 0..left.len() {
+            if !equal(&left.get(index)?, &right.get(index)?)? {
                 return Ok(false);
             }
         }
         return Ok(true);
     };
-    let mut places = std::collections::BTreeMap::new();
+    let mut by_identity = std::collections::BTreeMap::new();
     for value in left.values()? {
-        places.insert(identity(&value, kind)?, value);
+        by_identity.insert(identity(&value, ty)?, value);
     }
     for value in right.values()? {
-        match places.get(&identity(&value, kind)?) {
+        match by_identity.get(&identity(&value, ty)?) {
             Some(other) if equal(other, &value)? => {}
             _ => return Ok(false),
         }
@@ -85,12 +91,12 @@ fn lists(left: &List<'_>, right: &List<'_>) -> Result<bool, EvaluateError> {
     Ok(true)
 }
 
-fn maps(left: &Map<'_>, right: &Map<'_>) -> Result<bool, EvaluateError> {
+fn maps_equal(left: &MapValue<'_>, right: &MapValue<'_>) -> Result<bool, EvaluateError> {
     if left.len() != right.len() {
         return Ok(false);
     }
     for key in left.keys() {
-        match (left.any(&key)?, right.any(&key)?) {
+        match (left.get_including_unknown(&key)?, right.get_including_unknown(&key)?) {
             (Some(left), Some(right)) if equal(&left, &right)? => {}
             _ => return Ok(false),
         }

@@ -1,150 +1,163 @@
-//! Values as JSON trees: what mutating policies put into objects.
+//! Converts values to JSON, for the patches of mutating policies.
 //!
-//! Parts of a value may be one and the same, so a short expression can stand for a tree without end. Whoever keeps a value or
-//! writes it out asks for its size here first.
+//! Subvalues can be shared, so a short expression can describe an exponentially large value. Check the size here before
+//! storing or serializing a value.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Number, Value as Json};
 
-use super::{Key, List, Map, Value};
+use super::{ListValue, MapKey, MapValue, Value};
 use crate::error::EvaluateError;
-use crate::limits::MADE_LEN_MAX;
+use crate::limits::VALUE_LEN_MAX;
 use crate::time;
 
-/// Levels that are walked by recursion.
+/// Maximum recursion depth.
 const DEPTH_MAX: usize = 200;
-/// Up to 2^53 a double is exactly the integer that it looks like.
-const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+/// Doubles up to 2^53 represent integers exactly.
+const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 
 impl Value<'_> {
-    /// The value as a tree.
+    /// Converts the value to JSON.
     ///
     /// # Errors
-    /// JSON has nothing like it, or it is too large or too deep.
+    /// Fails if the value has no JSON representation, or is too large or too deep.
     pub fn to_json(&self) -> Result<Json, EvaluateError> {
-        Writer { left: MADE_LEN_MAX }.value(self, DEPTH_MAX)
+        JsonWriter { remaining: VALUE_LEN_MAX }.write_value(self, DEPTH_MAX)
     }
 
-    /// Whether what was made of it can be walked. Trees that it borrows do not count.
+    /// Whether the value is small and shallow enough to traverse. Borrowed JSON values do not count.
     pub fn is_bounded(&self) -> bool {
-        let mut left = MADE_LEN_MAX;
-        is_bounded(self, &mut left, DEPTH_MAX)
+        let mut remaining = VALUE_LEN_MAX;
+        is_bounded(self, &mut remaining, DEPTH_MAX)
     }
 }
 
-fn is_bounded(value: &Value<'_>, left: &mut usize, depth: usize) -> bool {
-    let (Some(rest), Some(below)) = (left.checked_sub(1), depth.checked_sub(1)) else {
+fn is_bounded(value: &Value<'_>, remaining: &mut usize, remaining_depth: usize) -> bool {
+    let (Some(rest), Some(child_depth)) =
+        (remaining.checked_sub(1), remaining_depth.checked_sub(1))
+    else {
         return false;
     };
-    *left = rest;
+    *remaining = rest;
     match value {
-        Value::List(List::Made(it)) => it.iter().all(|it| is_bounded(it, left, below)),
-        Value::Map(Map::Made(it)) => it.values().all(|it| is_bounded(it, left, below)),
-        Value::Optional(Some(it)) => is_bounded(it, left, below),
+        Value::List(ListValue::Owned(it)) => {
+            it.iter().all(|it| is_bounded(it, remaining, child_depth))
+        }
+        Value::Map(MapValue::Owned(it)) => {
+            it.values().all(|it| is_bounded(it, remaining, child_depth))
+        }
+        Value::Optional(Some(it)) => is_bounded(it, remaining, child_depth),
         _ => true,
     }
 }
 
 fn too_large() -> EvaluateError {
-    EvaluateError::TooLarge { len_max: MADE_LEN_MAX }
+    EvaluateError::TooLarge { len_max: VALUE_LEN_MAX }
 }
 
-struct Writer {
-    /// Characters and elements that may still come.
-    left: usize,
+struct JsonWriter {
+    /// The remaining budget of characters and elements.
+    remaining: usize,
 }
 
-impl Writer {
+impl JsonWriter {
     fn spend(&mut self, size: usize) -> Result<(), EvaluateError> {
-        self.left = self.left.checked_sub(size).ok_or_else(too_large)?;
+        self.remaining = self.remaining.checked_sub(size).ok_or_else(too_large)?;
         Ok(())
     }
 
-    fn value(&mut self, value: &Value<'_>, depth: usize) -> Result<Json, EvaluateError> {
+    fn write_value(
+        &mut self,
+        value: &Value<'_>,
+        remaining_depth: usize,
+    ) -> Result<Json, EvaluateError> {
         self.spend(1)?;
-        let below = depth.checked_sub(1).ok_or_else(too_large)?;
+        let child_depth = remaining_depth.checked_sub(1).ok_or_else(too_large)?;
         Ok(match value {
             Value::Null => Json::Null,
             Value::Bool(it) => Json::from(*it),
             Value::Int(it) => Json::from(*it),
             Value::Uint(it) => Json::from(*it),
-            Value::Double(it) => number(*it)?,
-            Value::Text(it) => self.text(it.as_str().to_owned())?,
-            Value::Bytes(it) => self.text(BASE64_STANDARD.encode(it))?,
-            Value::Duration(it) => Json::from(time::print_duration(*it)),
-            Value::Moment(it) => Json::from(it.to_string()),
-            Value::List(List::Json(items, _)) => {
-                items.iter().try_for_each(|it| self.weigh(it))?;
+            Value::Double(it) => number_to_json(*it)?,
+            Value::String(it) => self.write_string(it.as_str().to_owned())?,
+            Value::Bytes(it) => self.write_string(BASE64_STANDARD.encode(it))?,
+            Value::Duration(it) => Json::from(time::format_duration(*it)),
+            Value::Timestamp(it) => Json::from(it.to_string()),
+            Value::List(ListValue::Json(items, _)) => {
+                items.iter().try_for_each(|it| self.charge_json(it))?;
                 Json::Array(items.to_vec())
             }
-            Value::List(List::Made(items)) => {
-                let items = items.iter().map(|it| self.value(it, below));
+            Value::List(ListValue::Owned(items)) => {
+                let items = items.iter().map(|it| self.write_value(it, child_depth));
                 Json::Array(items.collect::<Result<_, _>>()?)
             }
-            Value::Map(Map::Json(entries, _)) => {
-                self.weigh_entries(entries)?;
+            Value::Map(MapValue::Json(entries, _)) => {
+                self.charge_entries(entries)?;
                 Json::Object((*entries).clone())
             }
-            Value::Map(Map::Made(entries)) => {
-                let mut made = serde_json::Map::new();
+            Value::Map(MapValue::Owned(entries)) => {
+                let mut object = serde_json::Map::new();
                 for (key, value) in entries.iter() {
-                    let key = name(key);
+                    let key = key_to_string(key);
                     self.spend(key.len())?;
-                    made.insert(key, self.value(value, below)?);
+                    object.insert(key, self.write_value(value, child_depth)?);
                 }
-                Json::Object(made)
+                Json::Object(object)
             }
-            Value::Optional(Some(it)) => self.value(it, below)?,
+            Value::Optional(Some(it)) => self.write_value(it, child_depth)?,
             other => {
-                let kind = other.type_name();
-                return Err(EvaluateError::failed(format!("JSON has no value of type '{kind}'")));
+                let type_name = other.type_name();
+                return Err(EvaluateError::failed(format!(
+                    "cannot convert a value of type '{type_name}' to JSON"
+                )));
             }
         })
     }
 
-    fn text(&mut self, text: String) -> Result<Json, EvaluateError> {
+    fn write_string(&mut self, text: String) -> Result<Json, EvaluateError> {
         self.spend(text.len())?;
         Ok(Json::String(text))
     }
 
-    /// A borrowed tree, before it is copied.
-    fn weigh(&mut self, tree: &Json) -> Result<(), EvaluateError> {
+    /// Charges the size of a borrowed JSON value before it is copied.
+    fn charge_json(&mut self, json: &Json) -> Result<(), EvaluateError> {
         self.spend(1)?;
-        match tree {
+        match json {
             Json::String(it) => self.spend(it.len()),
-            Json::Array(items) => items.iter().try_for_each(|it| self.weigh(it)),
-            Json::Object(entries) => self.weigh_entries(entries),
+            Json::Array(items) => items.iter().try_for_each(|it| self.charge_json(it)),
+            Json::Object(entries) => self.charge_entries(entries),
             _ => Ok(()),
         }
     }
 
-    fn weigh_entries(
+    fn charge_entries(
         &mut self,
         entries: &serde_json::Map<String, Json>,
     ) -> Result<(), EvaluateError> {
         for (key, value) in entries {
             self.spend(key.len())?;
-            self.weigh(value)?;
+            self.charge_json(value)?;
         }
         Ok(())
     }
 }
 
-fn number(value: f64) -> Result<Json, EvaluateError> {
-    if value.fract() == 0.0 && value.abs() <= EXACT_MAX {
+fn number_to_json(value: f64) -> Result<Json, EvaluateError> {
+    if value.fract() == 0.0 && value.abs() <= SAFE_INTEGER_MAX {
         return Ok(Json::from(value as i64));
     }
     let number = Number::from_f64(value).map(Json::Number);
-    number.ok_or_else(|| EvaluateError::failed(format!("JSON has no number {value}")))
+    number
+        .ok_or_else(|| EvaluateError::failed(format!("cannot convert the number {value} to JSON")))
 }
 
-fn name(key: &Key) -> String {
+fn key_to_string(key: &MapKey) -> String {
     match key {
-        Key::Bool(it) => it.to_string(),
-        Key::Int(it) => it.to_string(),
-        Key::Uint(it) => it.to_string(),
-        Key::Text(it) => it.to_string(),
+        MapKey::Bool(it) => it.to_string(),
+        MapKey::Int(it) => it.to_string(),
+        MapKey::Uint(it) => it.to_string(),
+        MapKey::String(it) => it.to_string(),
     }
 }
 
@@ -153,20 +166,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{Bindings, Budget, Declaration, Program, Type};
+    use crate::{Bindings, CostBudget, Declaration, Program, Type};
 
-    fn written(source: &str) -> Result<Json, String> {
-        let declaration = Declaration::new().variable("object", Type::Dyn).message("Object");
+    fn eval_to_json(source: &str) -> Result<Json, String> {
+        let declaration = Declaration::new().variable("object", Type::Dyn).message_type("Object");
         let object = json!({"spec": {"ports": [{"port": 80}], "name": "a"}});
-        let anything = Type::Dyn;
-        let bindings = Bindings::new().bind("object", &object, &anything);
+        let dyn_type = Type::Dyn;
+        let bindings = Bindings::new().bind("object", &object, &dyn_type);
         let program = Program::compile(source, &declaration).map_err(|it| it.to_string())?;
-        let value = program.evaluate(&bindings, &mut Budget::new(1_000_000));
+        let value = program.evaluate(&bindings, &mut CostBudget::new(1_000_000));
         value.and_then(|it| it.to_json()).map_err(|it| it.to_string())
     }
 
     #[test]
-    fn whatever_an_object_can_hold_is_written() {
+    fn converts_values_to_json() {
         for (source, expected) in [
             ("object.spec", json!({"ports": [{"port": 80}], "name": "a"})),
             (
@@ -179,13 +192,16 @@ mod tests {
             ("b'ab'", json!("YWI=")),
             ("'/labels/' + jsonpatch.escapeKey('a/b~c')", json!("/labels/a~1b~0c")),
         ] {
-            assert_eq!(written(source), Ok(expected), "{source}");
+            assert_eq!(eval_to_json(source), Ok(expected), "{source}");
         }
-        assert_eq!(written("type(1)"), Err("JSON has no value of type 'type'".to_owned()));
+        assert_eq!(
+            eval_to_json("type(1)"),
+            Err("cannot convert a value of type 'type' to JSON".to_owned())
+        );
     }
 
     #[test]
-    fn a_value_of_shared_parts_is_no_tree_without_end() {
+    fn rejects_exponentially_large_and_deep_values() {
         let doubled = |value: Value<'static>| Value::list(vec![value.clone(), value]);
         let wide = (0..60).fold(Value::Int(1), |value, _| doubled(value));
         let deep = (0..300).fold(Value::Int(1), |value, _| Value::list(vec![value]));

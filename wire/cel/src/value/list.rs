@@ -1,23 +1,23 @@
-//! Lists: an array of a tree with its declared type, or values that were made.
+//! List values: a borrowed JSON array with its declared type, or an owned list.
 
 use std::sync::Arc;
 
-use super::{Made, Value};
+use super::{EvalResult, Value};
 use crate::declaration::Type;
 use crate::error::EvaluateError;
 
 #[derive(Debug, Clone)]
-pub enum List<'a> {
-    /// The type is the list's own.
+pub enum ListValue<'a> {
+    /// The type is that of the list, not of its elements.
     Json(&'a [serde_json::Value], &'a Type),
-    Made(Arc<Vec<Value<'a>>>),
+    Owned(Arc<Vec<Value<'a>>>),
 }
 
-impl<'a> List<'a> {
+impl<'a> ListValue<'a> {
     pub fn len(&self) -> usize {
         match self {
-            List::Json(it, _) => it.len(),
-            List::Made(it) => it.len(),
+            ListValue::Json(it, _) => it.len(),
+            ListValue::Owned(it) => it.len(),
         }
     }
 
@@ -25,52 +25,51 @@ impl<'a> List<'a> {
         self.len() == 0
     }
 
-    pub fn get(&self, at: usize) -> Result<Value<'a>, EvaluateError> {
-        let found = match self {
-            List::Json(it, kind) => it.get(at).map(|it| Value::of(it, kind.element())),
-            List::Made(it) => it.get(at).map(|it| Ok(it.clone())),
+    pub fn get(&self, index: usize) -> Result<Value<'a>, EvaluateError> {
+        let element = match self {
+            ListValue::Json(it, ty) => it.get(index).map(|it| Value::from_json(it, ty.element())),
+            ListValue::Owned(it) => it.get(index).map(|it| Ok(it.clone())),
         };
-        found.unwrap_or_else(|| {
-            let message = format!("index '{at}' out of range in list size '{}'", self.len());
+        element.unwrap_or_else(|| {
+            let message = format!("index '{index}' out of range in list size '{}'", self.len());
             Err(EvaluateError::failed(message))
         })
     }
 
-    /// All elements, read as their type.
+    /// All elements, converted to their declared type.
     pub(crate) fn values(&self) -> Result<Vec<Value<'a>>, EvaluateError> {
         (0..self.len()).map(|it| self.get(it)).collect()
     }
 
-    fn kind(&self) -> Option<&'a Type> {
+    fn declared_type(&self) -> Option<&'a Type> {
         match self {
-            List::Json(_, kind) => Some(kind),
-            List::Made(_) => None,
+            ListValue::Json(_, ty) => Some(ty),
+            ListValue::Owned(_) => None,
         }
     }
 
-    /// The type that says how elements are told apart, if one list of the two has such a type.
-    pub(crate) fn identifying(&self, other: &List<'a>) -> Option<&'a Type> {
-        let identifies = |it: &&'a Type| matches!(it, Type::Set(_) | Type::Keyed { .. });
-        self.kind().filter(identifies).or_else(|| other.kind().filter(identifies))
+    /// The list's type if it is a set or map list, which defines element identity. In `==` and `+`, the left operand's
+    /// type applies.
+    pub(crate) fn identity_type(&self) -> Option<&'a Type> {
+        self.declared_type().filter(|it| matches!(it, Type::Set(_) | Type::MapList { .. }))
     }
 
-    /// `self + other`. Sets unite; of keyed lists the right one's elements take the place of the left one's.
-    pub(crate) fn plus(&self, other: &List<'a>) -> Made<'a> {
+    /// `self + other`. For sets this is the union; for map lists, elements of `other` replace those with the same key.
+    pub(crate) fn concat(&self, other: &ListValue<'a>) -> EvalResult<'a> {
         let mut values = self.values()?;
-        let Some(kind) = self.kind().filter(|it| matches!(it, Type::Set(_) | Type::Keyed { .. }))
-        else {
+        let Some(ty) = self.identity_type() else {
             values.extend(other.values()?);
             return Ok(Value::list(values));
         };
-        let mut places = std::collections::BTreeMap::new();
-        for (at, value) in values.iter().enumerate() {
-            places.insert(identity(value, kind)?, at);
+        let mut indexes = std::collections::BTreeMap::new();
+        for (index, value) in values.iter().enumerate() {
+            indexes.insert(identity(value, ty)?, index);
         }
         for value in other.values()? {
-            match places.get(&identity(&value, kind)?) {
-                Some(at) => values[*at] = value,
+            match indexes.get(&identity(&value, ty)?) {
+                Some(index) => values[*index] = value,
                 None => {
-                    places.insert(identity(&value, kind)?, values.len());
+                    indexes.insert(identity(&value, ty)?, values.len());
                     values.push(value);
                 }
             }
@@ -79,30 +78,31 @@ impl<'a> List<'a> {
     }
 }
 
-/// A text that tells an element of a set or keyed list from the others.
-pub(crate) fn identity(value: &Value<'_>, kind: &Type) -> Result<String, EvaluateError> {
-    if let (Type::Keyed { keys, .. }, Value::Map(map)) = (kind, value) {
-        let mut whole = String::new();
+/// A string that identifies an element of a set or map list.
+pub(crate) fn identity(value: &Value<'_>, ty: &Type) -> Result<String, EvaluateError> {
+    if let (Type::MapList { keys, .. }, Value::Map(map)) = (ty, value) {
+        let mut id = String::new();
         for key in keys {
             let part = match map.field(key)? {
-                Some(it) => written(&it)?,
+                Some(it) => identity_string(&it)?,
                 None => String::new(),
             };
-            whole.push_str(&format!("{}:{part},", part.len()));
+            id.push_str(&format!("{}:{part},", part.len()));
         }
-        return Ok(whole);
+        return Ok(id);
     }
-    written(value)
+    identity_string(value)
 }
 
-fn written(value: &Value<'_>) -> Result<String, EvaluateError> {
+fn identity_string(value: &Value<'_>) -> Result<String, EvaluateError> {
     Ok(match value {
-        Value::Text(it) => format!("\"{}", it.as_str()),
+        Value::String(it) => format!("\"{}", it.as_str()),
         Value::Int(it) => format!("{it}"),
         Value::Uint(it) => format!("{it}"),
         Value::Double(it) => format!("{it}"),
-        // Their parts may be shared, and so be without end: a tree of them has a limit.
+        // `to_json` limits the size, which sharing can make exponential.
         Value::List(_) | Value::Map(_) | Value::Optional(Some(_)) => value.to_json()?.to_string(),
+        Value::Timestamp(it) => format!("@{}", it.nanos()),
         other => format!("{other:?}"),
     })
 }

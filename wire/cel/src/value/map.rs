@@ -1,99 +1,99 @@
-//! Maps: an object of a tree with its declared type, or entries that were made.
+//! Map values: a borrowed JSON object with its declared type, or an owned map.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Text, Value};
+use super::{StringValue, Value};
 use crate::declaration::Type;
 use crate::error::EvaluateError;
 
 #[derive(Debug, Clone)]
-pub enum Map<'a> {
-    /// The type is the map's own.
+pub enum MapValue<'a> {
+    /// The type is that of the map, not of its values.
     Json(&'a serde_json::Map<String, serde_json::Value>, &'a Type),
-    Made(Arc<BTreeMap<Key, Value<'a>>>),
+    Owned(Arc<BTreeMap<MapKey, Value<'a>>>),
 }
 
-/// What a map's entry is found by. Numbers of one worth are one key.
+/// A map key. Numerically equal numbers are the same key.
 #[derive(Debug, Clone)]
-pub enum Key {
+pub enum MapKey {
     Bool(bool),
     Int(i64),
     Uint(u64),
-    Text(Arc<str>),
+    String(Arc<str>),
 }
 
-impl Key {
-    pub(crate) fn of(value: &Value<'_>) -> Option<Key> {
+impl MapKey {
+    pub(crate) fn from_value(value: &Value<'_>) -> Option<MapKey> {
         match value {
-            Value::Bool(it) => Some(Key::Bool(*it)),
-            Value::Int(it) => Some(Key::Int(*it)),
-            Value::Uint(it) => Some(Key::Uint(*it)),
-            // Up to 2^53 a double is exactly the integer that it looks like.
+            Value::Bool(it) => Some(MapKey::Bool(*it)),
+            Value::Int(it) => Some(MapKey::Int(*it)),
+            Value::Uint(it) => Some(MapKey::Uint(*it)),
+            // Doubles up to 2^53 represent integers exactly.
             Value::Double(it) if it.fract() == 0.0 && it.abs() <= 9_007_199_254_740_992.0 => {
-                Some(Key::Int(*it as i64))
+                Some(MapKey::Int(*it as i64))
             }
-            Value::Text(it) => Some(Key::Text(Arc::from(it.as_str()))),
+            Value::String(it) => Some(MapKey::String(Arc::from(it.as_str()))),
             _ => None,
         }
     }
 
     pub(crate) fn value<'a>(&self) -> Value<'a> {
         match self {
-            Key::Bool(it) => Value::Bool(*it),
-            Key::Int(it) => Value::Int(*it),
-            Key::Uint(it) => Value::Uint(*it),
-            Key::Text(it) => Value::Text(Text::Made(it.clone())),
+            MapKey::Bool(it) => Value::Bool(*it),
+            MapKey::Int(it) => Value::Int(*it),
+            MapKey::Uint(it) => Value::Uint(*it),
+            MapKey::String(it) => Value::String(StringValue::Owned(it.clone())),
         }
     }
 
     fn number(&self) -> i128 {
         match self {
-            Key::Int(it) => i128::from(*it),
-            Key::Uint(it) => i128::from(*it),
-            Key::Bool(_) | Key::Text(_) => 0,
+            MapKey::Int(it) => i128::from(*it),
+            MapKey::Uint(it) => i128::from(*it),
+            MapKey::Bool(_) | MapKey::String(_) => 0,
         }
     }
 
-    fn rank(&self) -> u8 {
+    fn type_rank(&self) -> u8 {
         match self {
-            Key::Bool(_) => 0,
-            Key::Int(_) | Key::Uint(_) => 1,
-            Key::Text(_) => 2,
+            MapKey::Bool(_) => 0,
+            MapKey::Int(_) | MapKey::Uint(_) => 1,
+            MapKey::String(_) => 2,
         }
     }
 }
 
-impl Ord for Key {
+impl Ord for MapKey {
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
-            (Key::Bool(left), Key::Bool(right)) => left.cmp(right),
-            (Key::Text(left), Key::Text(right)) => left.cmp(right),
-            _ => self.rank().cmp(&other.rank()).then(self.number().cmp(&other.number())),
+            (MapKey::Bool(left), MapKey::Bool(right)) => left.cmp(right),
+            (MapKey::String(left), MapKey::String(right)) => left.cmp(right),
+            _ => self.type_rank().cmp(&other.type_rank()).then(self.number().cmp(&other.number())),
         }
     }
 }
 
-impl PartialOrd for Key {
+impl PartialOrd for MapKey {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Key {
+impl PartialEq for MapKey {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for Key {}
+impl Eq for MapKey {}
 
-impl<'a> Map<'a> {
+impl<'a> MapValue<'a> {
     pub fn len(&self) -> usize {
         match self {
-            Map::Json(it, _) => it.len(),
-            Map::Made(it) => it.len(),
+            MapValue::Json(it, _) => it.len(),
+            MapValue::Owned(it) => it.len(),
         }
     }
 
@@ -101,23 +101,28 @@ impl<'a> Map<'a> {
         self.len() == 0
     }
 
-    /// An entry by its name in the tree; what the schema does not know is not there.
+    /// Looks up an entry by its JSON name. Fields that are not in the schema, and null fields of an object, are absent.
     pub fn field(&self, name: &str) -> Result<Option<Value<'a>>, EvaluateError> {
         match self {
-            Map::Json(entries, kind) => match (entries.get(name), kind.field(name)) {
-                (Some(value), Some(kind)) => Value::of(value, kind).map(Some),
+            MapValue::Json(entries, ty) => match (entries.get(name), ty.field(name)) {
+                (Some(serde_json::Value::Null), _)
+                    if matches!(ty.unwrapped(), Type::Object { .. }) =>
+                {
+                    Ok(None)
+                }
+                (Some(value), Some(ty)) => Value::from_json(value, ty).map(Some),
                 _ => Ok(None),
             },
-            Map::Made(entries) => Ok(entries.get(&Key::Text(Arc::from(name))).cloned()),
+            MapValue::Owned(entries) => Ok(entries.get(&MapKey::String(Arc::from(name))).cloned()),
         }
     }
 
     pub(crate) fn get(&self, key: &Value<'_>) -> Result<Option<Value<'a>>, EvaluateError> {
         match (self, key) {
-            (_, Value::Text(name)) => self.field(name.as_str()),
-            (Map::Json(..), _) => Ok(None),
-            (Map::Made(entries), _) => {
-                let key = Key::of(key).ok_or_else(EvaluateError::no_overload)?;
+            (_, Value::String(name)) => self.field(name.as_str()),
+            (MapValue::Json(..), _) => Ok(None),
+            (MapValue::Owned(entries), _) => {
+                let key = MapKey::from_value(key).ok_or_else(EvaluateError::no_overload)?;
                 Ok(entries.get(&key).cloned())
             }
         }
@@ -125,20 +130,23 @@ impl<'a> Map<'a> {
 
     pub(crate) fn keys(&self) -> Vec<Value<'a>> {
         match self {
-            Map::Json(entries, _) => {
+            MapValue::Json(entries, _) => {
                 let entries: &'a serde_json::Map<String, serde_json::Value> = entries;
-                entries.keys().map(|it| Value::Text(Text::Json(it))).collect()
+                entries.keys().map(|it| Value::String(StringValue::Json(it))).collect()
             }
-            Map::Made(entries) => entries.keys().map(Key::value).collect(),
+            MapValue::Owned(entries) => entries.keys().map(MapKey::value).collect(),
         }
     }
 
-    /// Every entry for a comparison, also what the schema does not know.
-    pub(crate) fn any(&self, key: &Value<'_>) -> Result<Option<Value<'a>>, EvaluateError> {
+    /// Looks up an entry for a comparison, including fields that are not in the schema.
+    pub(crate) fn get_including_unknown(
+        &self,
+        key: &Value<'_>,
+    ) -> Result<Option<Value<'a>>, EvaluateError> {
         match (self, key) {
-            (Map::Json(entries, kind), Value::Text(name)) => {
-                let kind: &'a Type = kind.field(name.as_str()).unwrap_or(&crate::declaration::DYN);
-                entries.get(name.as_str()).map(|it| Value::of(it, kind)).transpose()
+            (MapValue::Json(entries, ty), Value::String(name)) => {
+                let ty: &'a Type = ty.field(name.as_str()).unwrap_or(&crate::declaration::DYN);
+                entries.get(name.as_str()).map(|it| Value::from_json(it, ty)).transpose()
             }
             _ => self.get(key),
         }

@@ -1,4 +1,4 @@
-//! What admission adds to pods.
+//! Tests for the pod admission plugins.
 
 use super::*;
 
@@ -9,20 +9,21 @@ fn pod() -> Value {
             "initContainers": [{"name": "init"}],
             "containers": [
                 {"name": "a", "volumeMounts": [{"name": "x", "mountPath": "/x"}]},
-                {"name": "b", "volumeMounts": [{"name": "own", "mountPath": TOKEN_PATH}]},
+                {"name": "b", "volumeMounts": [{"name": "custom-token", "mountPath": TOKEN_MOUNT_PATH}]},
             ],
         },
     })
 }
 
 #[test]
-fn the_token_is_mounted_where_nothing_is_and_the_volume_added_once() {
+fn mounts_token_where_missing_and_adds_volume_once() {
     let mut pod = pod();
     inject_service_account(&mut pod, &json!({"imagePullSecrets": [{"name": "reg"}]}), "abcde");
     let spec = &pod["spec"];
     assert_eq!(spec["serviceAccountName"], "default");
     assert_eq!(spec["imagePullSecrets"], json!([{"name": "reg"}]));
-    let mount = json!({"name": "kube-api-access-abcde", "mountPath": TOKEN_PATH, "readOnly": true});
+    let mount =
+        json!({"name": "kube-api-access-abcde", "mountPath": TOKEN_MOUNT_PATH, "readOnly": true});
     assert_eq!(spec["initContainers"][0]["volumeMounts"], json!([mount]));
     assert_eq!(spec["containers"][0]["volumeMounts"][1], mount);
     assert_eq!(spec["containers"][1]["volumeMounts"].as_array().map(Vec::len), Some(1));
@@ -75,45 +76,45 @@ fn the_token_is_mounted_where_nothing_is_and_the_volume_added_once() {
 }
 
 #[test]
-fn the_pods_wish_counts_before_the_accounts() {
-    for (pod_wish, account_wish, mounted) in [
+fn pod_automount_setting_overrides_service_account() {
+    for (pod_setting, account_setting, mounted) in [
         (Value::Null, Value::Null, true),
         (Value::Null, json!(false), false),
         (json!(true), json!(false), true),
         (json!(false), json!(true), false),
     ] {
         let mut pod = pod();
-        pod["spec"]["automountServiceAccountToken"] = pod_wish.clone();
-        let account = json!({"automountServiceAccountToken": account_wish});
+        pod["spec"]["automountServiceAccountToken"] = pod_setting.clone();
+        let account = json!({"automountServiceAccountToken": account_setting});
         inject_service_account(&mut pod, &account, "abcde");
         assert_eq!(
-            !tree::list(&pod, "spec.volumes").is_empty(),
+            !json::list(&pod, "spec.volumes").is_empty(),
             mounted,
-            "{pod_wish} {account_wish}"
+            "{pod_setting} {account_setting}"
         );
     }
 }
 
 #[test]
-fn mirror_pods_get_no_account() {
+fn skips_mirror_pods() {
     let mut pod = pod();
-    meta::put_annotation(&mut pod, MIRROR_POD, "x");
+    meta::set_annotation(&mut pod, MIRROR_POD, "x");
     let before = pod.clone();
     inject_service_account(&mut pod, &json!({}), "abcde");
     assert_eq!(pod, before);
 }
 
 #[test]
-fn tolerations_are_added_unless_the_pod_has_its_own() {
+fn adds_default_tolerations_unless_present() {
     let mut pod = json!({"spec": {"tolerations": [
         {"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5},
     ]}});
-    default_tolerations(&mut pod);
-    let all = tree::list(&pod, "spec.tolerations");
-    assert_eq!(all.len(), 2);
-    assert_eq!(all[1]["key"], "node.kubernetes.io/unreachable");
-    assert_eq!(all[1]["tolerationSeconds"], 300);
+    add_default_tolerations(&mut pod);
+    let tolerations = json::list(&pod, "spec.tolerations");
+    assert_eq!(tolerations.len(), 2);
+    assert_eq!(tolerations[1]["key"], "node.kubernetes.io/unreachable");
+    assert_eq!(tolerations[1]["tolerationSeconds"], 300);
     let mut tolerant = json!({"spec": {"tolerations": [{"operator": "Exists"}]}});
-    default_tolerations(&mut tolerant);
-    assert_eq!(tree::list(&tolerant, "spec.tolerations").len(), 1);
+    add_default_tolerations(&mut tolerant);
+    assert_eq!(json::list(&tolerant, "spec.tolerations").len(), 1);
 }

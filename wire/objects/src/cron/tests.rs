@@ -1,23 +1,23 @@
-//! Times that schedules name, and the words for those that are none.
+//! Tests for schedule parsing, next run times and error messages.
 
 use super::*;
 
-fn time(text: &str) -> LocalTime {
+fn parse_time(text: &str) -> LocalTime {
     let numbers: Vec<i64> =
         text.split(['-', ' ', ':']).map(|it| it.parse().expect("a number")).collect();
     let [year, month, day, hour, minute, second] = numbers[..] else {
-        panic!("{text} has not six parts")
+        panic!("{text} should have six parts")
     };
     LocalTime { year, month, day, hour, minute, second }
 }
 
-fn print(it: LocalTime) -> String {
+fn format_time(it: LocalTime) -> String {
     let LocalTime { year, month, day, hour, minute, second } = it;
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}")
 }
 
 #[test]
-fn the_next_time_is_the_first_one_that_fits() {
+fn computes_next_matching_time() {
     // 1 January 2027 is a Friday.
     for (schedule, last, next) in [
         ("* * * * *", "2027-01-01 10:15:30", "2027-01-01 10:16:00"),
@@ -28,7 +28,7 @@ fn the_next_time_is_the_first_one_that_fits() {
         ("0 0 29 2 *", "2027-01-01 00:00:00", "2028-02-29 00:00:00"),
         ("0 12 * * Mon-WED", "2027-01-01 00:00:00", "2027-01-04 12:00:00"),
         ("0 0 * jan,Jul sun", "2027-01-31 00:00:00", "2027-07-04 00:00:00"),
-        // Of a day and a weekday either is enough, unless one of them is a star.
+        // Either the day or the weekday may match, unless one of them is `*`.
         ("0 0 13 * fri", "2027-01-02 00:00:00", "2027-01-08 00:00:00"),
         ("0 0 13 * fri", "2027-01-08 00:00:00", "2027-01-13 00:00:00"),
         ("0 0 */2 * sat", "2027-01-02 00:00:00", "2027-01-03 00:00:00"),
@@ -42,20 +42,20 @@ fn the_next_time_is_the_first_one_that_fits() {
         ("@every 10ms", "2027-01-01 00:00:00", "2027-01-01 00:00:01"),
     ] {
         let parsed = parse(schedule).expect(schedule);
-        let found = parsed.next_after(time(last)).map(print);
-        assert_eq!(found.as_deref(), Some(next), "{schedule} after {last}");
+        let actual = parsed.next_after(parse_time(last)).map(format_time);
+        assert_eq!(actual.as_deref(), Some(next), "{schedule} after {last}");
     }
 }
 
 #[test]
-fn a_day_that_no_month_has_never_comes() {
-    let never = parse("0 0 30 2 *").expect("well formed");
-    assert_eq!(never.next_after(time("2027-01-01 00:00:00")), None);
+fn impossible_date_never_matches() {
+    let schedule = parse("0 0 30 2 *").expect("well formed");
+    assert_eq!(schedule.next_after(parse_time("2027-01-01 00:00:00")), None);
 }
 
 #[test]
-fn refusals_say_what_is_wrong() {
-    let faults: Vec<String> = [
+fn reports_invalid_schedules() {
+    let errors: Vec<String> = [
         "",
         "* * * *",
         "60 * * * *",
@@ -95,31 +95,31 @@ fn refusals_say_what_is_wrong() {
         failed to parse duration @every x: time: invalid duration "x"
         cannot use TZ or CRON_TZ in schedule, use timeZone field instead
         cannot use TZ or CRON_TZ in schedule, use timeZone field instead"#]]
-    .assert_eq(&faults.join("\n"));
+    .assert_eq(&errors.join("\n"));
 }
 
 #[test]
-fn seconds_and_calendar_agree() {
-    for (seconds, shown) in [
+fn local_time_round_trips_through_seconds() {
+    for (seconds, text) in [
         (0, "1970-01-01 00:00:00"),
         (-1, "1969-12-31 23:59:59"),
         (951_782_400, "2000-02-29 00:00:00"),
         (1_800_000_000, "2027-01-15 08:00:00"),
         (4_107_542_400, "2100-03-01 00:00:00"),
     ] {
-        assert_eq!(print(LocalTime::from_seconds(seconds)), shown);
-        assert_eq!(time(shown).to_seconds(), seconds);
+        assert_eq!(format_time(LocalTime::from_seconds(seconds)), text);
+        assert_eq!(parse_time(text).to_seconds(), seconds);
     }
 }
 
 proptest::proptest! {
     #[test]
-    fn any_schedule_goes_on_in_time(fields in proptest::collection::vec("([*]|[0-9]{1,2}|[a-z]{3})([-/,][0-9]{1,2}){0,2}", 5)) {
+    fn next_time_always_advances(fields in proptest::collection::vec("([*]|[0-9]{1,2}|[a-z]{3})([-/,][0-9]{1,2}){0,2}", 5)) {
         crate::fuzz::schedule(&fields.join(" "));
     }
 
     #[test]
-    fn any_text_is_a_schedule_or_refused(text in "(@every )?([0-9.]{1,20}(h|m|s|ms|µs|ns)){0,3}|\\PC{0,30}") {
+    fn parsing_never_panics(text in "(@every )?([0-9.]{1,20}(h|m|s|ms|µs|ns)){0,3}|\\PC{0,30}") {
         crate::fuzz::schedule(&text);
     }
 }

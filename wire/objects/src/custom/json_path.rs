@@ -1,54 +1,55 @@
-//! The paths of printer columns: of client-go's JSONPath what leads to one value.
+//! JSONPath for printer columns: the subset of client-go's JSONPath that is needed to select one value.
 //!
-//! Fields, elements, ranges, wildcards, unions, `..` and filters such as `.status.conditions[?(@.type=="Ready")].status`. A table
-//! shows the first value that is found, so nothing here makes lists.
+//! Supports fields, indexes, ranges, wildcards, unions, `..` and filters such as
+//! `.status.conditions[?(@.type=="Ready")].status`. A table shows only the first match, so evaluation never builds
+//! lists.
 
 use std::cell::Cell;
 use std::cmp::Ordering;
 
 use serde_json::Value;
 
-/// Filters hold paths with filters: this bounds how deep, and each level takes stack.
+/// Filters can nest and each level uses stack, so the path length bounds the recursion depth.
 const PATH_BYTES_MAX: usize = 1024;
-/// Values that one search looks at: each union and each `..` multiplies them.
-const LOOKS_MAX: u32 = 100_000;
+/// Maximum number of values that one evaluation visits. Each union and each `..` multiplies the count.
+const VISITS_MAX: u32 = 100_000;
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct JsonPath(Vec<Step>);
+pub(crate) struct JsonPath(Vec<Segment>);
 
 #[derive(Debug, Clone, PartialEq)]
-enum Step {
+enum Segment {
     Field(String),
     /// All elements of a list, or all values of a map.
-    Every,
-    /// From the end when negative.
-    Element(i64),
+    Wildcard,
+    /// An index. A negative index counts from the end.
+    Index(i64),
     Range {
         from: i64,
         to: Option<i64>,
     },
     Filter(Filter),
     /// `[0,2]`, `['a','b']`.
-    Union(Vec<Step>),
-    /// `..`: the value itself, then all that is in it.
-    Descent,
+    Union(Vec<Segment>),
+    /// `..`: the value itself, then all of its descendants.
+    RecursiveDescent,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 struct Filter {
     left: JsonPath,
-    /// Without one the value must be there.
-    test: Option<(Comparison, Operand)>,
+    /// Without a comparison, the filter tests that the value exists.
+    comparison: Option<(CompareOp, Operand)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Comparison {
+enum CompareOp {
     Equal,
     NotEqual,
     Less,
-    AtMost,
+    LessOrEqual,
     Greater,
-    AtLeast,
+    GreaterOrEqual,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -58,144 +59,148 @@ enum Operand {
 }
 
 impl JsonPath {
-    /// Reads `.spec.replicas`; `None` for what is not understood.
+    /// Parses a path such as `.spec.replicas`. Returns `None` if it is invalid or unsupported.
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() > PATH_BYTES_MAX {
             return None;
         }
-        let (mut steps, mut rest) = (Vec::new(), text.trim());
+        let (mut segments, mut rest) = (Vec::new(), text.trim());
         while !rest.is_empty() {
             if let Some(inner) = rest.strip_prefix('[') {
                 let end = closing_bracket(inner)?;
-                steps.push(bracket(inner[..end].trim())?);
+                segments.push(parse_bracket(inner[..end].trim())?);
                 rest = &inner[end + 1..];
                 continue;
             }
-            if let Some(behind) = rest.strip_prefix("..") {
-                if behind.is_empty() || behind.starts_with('.') {
+            if let Some(after_dots) = rest.strip_prefix("..") {
+                if after_dots.is_empty() || after_dots.starts_with('.') {
                     return None;
                 }
-                steps.push(Step::Descent);
+                segments.push(Segment::RecursiveDescent);
                 rest = &rest[1..];
             }
             rest = rest.strip_prefix('.')?;
-            let (name, after) = field(rest);
+            let (name, after) = parse_field(rest);
             rest = after;
             match name.as_str() {
                 // `.` alone is the object itself, and `.[0]` means `[0]`.
                 "" if rest.is_empty() || rest.starts_with('[') => {}
                 "" => return None,
-                "*" => steps.push(Step::Every),
-                _ => steps.push(Step::Field(name)),
+                "*" => segments.push(Segment::Wildcard),
+                _ => segments.push(Segment::Field(name)),
             }
         }
-        Some(Self(steps))
+        Some(Self(segments))
     }
 
-    /// The first value that the path leads to.
+    /// The first value that the path selects.
     pub fn first<'a>(&self, object: &'a Value) -> Option<&'a Value> {
-        first(&self.0, object, &Cell::new(LOOKS_MAX))
+        find_first(&self.0, object, &Cell::new(VISITS_MAX))
     }
 }
 
-fn first<'a>(steps: &[Step], value: &'a Value, looks: &Cell<u32>) -> Option<&'a Value> {
-    match steps.split_first() {
-        Some((step, rest)) => first_by(step, rest, value, looks),
+fn find_first<'a>(segments: &[Segment], value: &'a Value, budget: &Cell<u32>) -> Option<&'a Value> {
+    match segments.split_first() {
+        Some((segment, rest)) => find_first_from(segment, rest, value, budget),
         None => Some(value),
     }
 }
 
-fn first_by<'a>(
-    step: &Step,
-    rest: &[Step],
+fn find_first_from<'a>(
+    segment: &Segment,
+    rest: &[Segment],
     value: &'a Value,
-    looks: &Cell<u32>,
+    budget: &Cell<u32>,
 ) -> Option<&'a Value> {
-    looks.set(looks.get().checked_sub(1)?);
-    let onward = |it: &'a Value| first(rest, it, looks);
-    match step {
-        Step::Field(name) => onward(value.get(name)?),
-        Step::Every => parts(value, looks).find_map(onward),
-        Step::Element(at) => {
+    budget.set(budget.get().checked_sub(1)?);
+    let descend = |it: &'a Value| find_first(rest, it, budget);
+    match segment {
+        Segment::Field(name) => descend(value.get(name)?),
+        Segment::Wildcard => children(value, budget).find_map(descend),
+        Segment::Index(index) => {
             let items = value.as_array()?;
-            onward(items.get(place(*at, items.len())?)?)
+            descend(items.get(resolve_index(*index, items.len())?)?)
         }
-        Step::Range { from, to } => {
+        Segment::Range { from, to } => {
             let items = value.as_array()?;
-            let from = place(*from, items.len())?;
-            let to = to.map_or(Some(items.len()), |it| place(it, items.len()))?;
+            let from = resolve_index(*from, items.len())?;
+            let to = to.map_or(Some(items.len()), |it| resolve_index(it, items.len()))?;
             let items = items.get(from..to.min(items.len()))?.iter();
-            items.take_while(|_| looks.get() > 0).find_map(onward)
+            items.take_while(|_| budget.get() > 0).find_map(descend)
         }
-        Step::Filter(filter) if value.is_array() => {
-            parts(value, looks).filter(|it| filter.holds(it, looks)).find_map(onward)
+        Segment::Filter(filter) if value.is_array() => {
+            children(value, budget).filter(|it| filter.matches(it, budget)).find_map(descend)
         }
-        Step::Filter(_) => None,
-        Step::Union(each) => each.iter().find_map(|it| first_by(it, rest, value, looks)),
-        Step::Descent => onward(value)
-            .or_else(|| parts(value, looks).find_map(|it| first_by(step, rest, it, looks))),
+        Segment::Filter(_) => None,
+        Segment::Union(members) => {
+            members.iter().find_map(|it| find_first_from(it, rest, value, budget))
+        }
+        Segment::RecursiveDescent => descend(value).or_else(|| {
+            children(value, budget).find_map(|it| find_first_from(segment, rest, it, budget))
+        }),
     }
 }
 
-/// The elements of a list or the values of a map, each for one look.
-fn parts<'a>(value: &'a Value, looks: &Cell<u32>) -> impl Iterator<Item = &'a Value> {
-    let of_map = value.as_object().into_iter().flat_map(|it| it.values());
-    let all = value.as_array().into_iter().flatten().chain(of_map);
-    all.take_while(|_| looks.replace(looks.get().saturating_sub(1)) > 0)
+/// The elements of a list or the values of a map. Each one is charged to the budget.
+fn children<'a>(value: &'a Value, budget: &Cell<u32>) -> impl Iterator<Item = &'a Value> {
+    let map_values = value.as_object().into_iter().flat_map(|it| it.values());
+    let values = value.as_array().into_iter().flatten().chain(map_values);
+    values.take_while(|_| budget.replace(budget.get().saturating_sub(1)) > 0)
 }
 
-/// Where an index that may count from the end points; `None` before the beginning.
-fn place(at: i64, len: usize) -> Option<usize> {
-    match usize::try_from(at) {
-        Ok(at) => Some(at),
-        Err(_) => len.checked_sub(usize::try_from(at.unsigned_abs()).ok()?),
+/// Resolves a possibly negative index. Returns `None` if it points before the start.
+fn resolve_index(index: i64, len: usize) -> Option<usize> {
+    match usize::try_from(index) {
+        Ok(index) => Some(index),
+        Err(_) => len.checked_sub(usize::try_from(index.unsigned_abs()).ok()?),
     }
 }
 
 impl Filter {
     fn parse(text: &str) -> Option<Self> {
-        let of_element = |text: &str| JsonPath::parse(text.trim().strip_prefix('@')?);
-        let Some(at) = text.find(['!', '<', '>', '=']) else {
-            return Some(Self { left: of_element(text)?, test: None });
+        let parse_relative = |text: &str| JsonPath::parse(text.trim().strip_prefix('@')?);
+        let Some(index) = text.find(['!', '<', '>', '=']) else {
+            return Some(Self { left: parse_relative(text)?, comparison: None });
         };
-        let (left, right) = text.split_at(at);
-        let signs = [
-            ("==", Comparison::Equal),
-            ("!=", Comparison::NotEqual),
-            ("<=", Comparison::AtMost),
-            (">=", Comparison::AtLeast),
-            ("<", Comparison::Less),
-            (">", Comparison::Greater),
+        let (left, right) = text.split_at(index);
+        let operators = [
+            ("==", CompareOp::Equal),
+            ("!=", CompareOp::NotEqual),
+            ("<=", CompareOp::LessOrEqual),
+            (">=", CompareOp::GreaterOrEqual),
+            ("<", CompareOp::Less),
+            (">", CompareOp::Greater),
         ];
-        let (right, comparison) =
-            signs.iter().find_map(|(sign, it)| Some((right.strip_prefix(sign)?.trim(), *it)))?;
+        let (right, comparison) = operators
+            .iter()
+            .find_map(|(sign, it)| Some((right.strip_prefix(sign)?.trim(), *it)))?;
         let right = match right.strip_prefix('@') {
             Some(path) => Operand::Path(JsonPath::parse(path)?),
-            None => Operand::Literal(literal(right)?),
+            None => Operand::Literal(parse_literal(right)?),
         };
-        Some(Self { left: of_element(left)?, test: Some((comparison, right)) })
+        Some(Self { left: parse_relative(left)?, comparison: Some((comparison, right)) })
     }
 
-    fn holds(&self, element: &Value, looks: &Cell<u32>) -> bool {
-        let Some(left) = first(&self.left.0, element, looks) else { return false };
-        let Some((comparison, right)) = &self.test else { return true };
+    fn matches(&self, element: &Value, budget: &Cell<u32>) -> bool {
+        let Some(left) = find_first(&self.left.0, element, budget) else { return false };
+        let Some((comparison, right)) = &self.comparison else { return true };
         let right = match right {
-            Operand::Path(path) => first(&path.0, element, looks),
+            Operand::Path(path) => find_first(&path.0, element, budget),
             Operand::Literal(value) => Some(value),
         };
         let Some(order) = right.and_then(|it| compare(left, it)) else { return false };
         match comparison {
-            Comparison::Equal => order.is_eq(),
-            Comparison::NotEqual => order.is_ne(),
-            Comparison::Less => order.is_lt(),
-            Comparison::AtMost => order.is_le(),
-            Comparison::Greater => order.is_gt(),
-            Comparison::AtLeast => order.is_ge(),
+            CompareOp::Equal => order.is_eq(),
+            CompareOp::NotEqual => order.is_ne(),
+            CompareOp::Less => order.is_lt(),
+            CompareOp::LessOrEqual => order.is_le(),
+            CompareOp::Greater => order.is_gt(),
+            CompareOp::GreaterOrEqual => order.is_ge(),
         }
     }
 }
 
-/// `None` for values that cannot be compared.
+/// Returns `None` if the values are not comparable.
 fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     match (left, right) {
         (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
@@ -205,29 +210,29 @@ fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     }
 }
 
-/// A field's name with its escapes undone, and what follows.
-fn field(text: &str) -> (String, &str) {
+/// Returns the unescaped field name and the remaining input.
+fn parse_field(text: &str) -> (String, &str) {
     let (mut name, mut chars) = (String::new(), text.char_indices());
-    while let Some((at, it)) = chars.next() {
+    while let Some((index, it)) = chars.next() {
         match it {
             '\\' => name.extend(chars.next().map(|it| it.1)),
-            '.' | ',' | '[' | ']' | '$' | '@' | '{' | '}' | ' ' => return (name, &text[at..]),
+            '.' | ',' | '[' | ']' | '$' | '@' | '{' | '}' | ' ' => return (name, &text[index..]),
             _ => name.push(it),
         }
     }
     (name, "")
 }
 
-/// Where the bracket closes that was opened before `text`: not inside of quotes or of other brackets.
+/// Finds the `]` that closes a bracket opened before `text`, skipping quoted strings and nested brackets.
 fn closing_bracket(text: &str) -> Option<usize> {
     let (mut depth, mut quote) = (0, None);
-    for (at, it) in text.char_indices() {
+    for (index, it) in text.char_indices() {
         match (quote, it) {
             (Some(open), _) if open == it => quote = None,
             (Some(_), _) => {}
             (None, '\'' | '"') => quote = Some(it),
             (None, '[') => depth += 1,
-            (None, ']') if depth == 0 => return Some(at),
+            (None, ']') if depth == 0 => return Some(index),
             (None, ']') => depth -= 1,
             _ => {}
         }
@@ -235,37 +240,38 @@ fn closing_bracket(text: &str) -> Option<usize> {
     None
 }
 
-fn bracket(text: &str) -> Option<Step> {
+fn parse_bracket(text: &str) -> Option<Segment> {
     if let Some(filter) = text.strip_prefix("?(").and_then(|it| it.strip_suffix(')')) {
-        return Filter::parse(filter).map(Step::Filter);
+        return Filter::parse(filter).map(Segment::Filter);
     }
-    let is_one_name = quoted(text).is_some_and(|it| !it.contains(['\'', '"']));
+    let is_one_name = unquote(text).is_some_and(|it| !it.contains(['\'', '"']));
     if text.contains(',') && !is_one_name {
-        let each: Option<Vec<Step>> = text.split(',').map(|it| bracket(it.trim())).collect();
-        return each.map(Step::Union);
+        let segments: Option<Vec<Segment>> =
+            text.split(',').map(|it| parse_bracket(it.trim())).collect();
+        return segments.map(Segment::Union);
     }
     if text == "*" {
-        return Some(Step::Every);
+        return Some(Segment::Wildcard);
     }
-    if let Some(name) = quoted(text) {
-        return Some(Step::Field(name.to_owned()));
+    if let Some(name) = unquote(text) {
+        return Some(Segment::Field(name.to_owned()));
     }
     let Some((from, to)) = text.split_once(':') else {
-        return text.parse().ok().map(Step::Element);
+        return text.parse().ok().map(Segment::Index);
     };
     let from = if from.is_empty() { 0 } else { from.parse().ok()? };
     let to = if to.is_empty() { None } else { Some(to.parse().ok()?) };
-    Some(Step::Range { from, to })
+    Some(Segment::Range { from, to })
 }
 
-fn literal(text: &str) -> Option<Value> {
-    match quoted(text) {
+fn parse_literal(text: &str) -> Option<Value> {
+    match unquote(text) {
         Some(text) => Some(Value::from(text)),
         None => serde_json::from_str(text).ok().filter(|it: &Value| !it.is_string()),
     }
 }
 
-fn quoted(text: &str) -> Option<&str> {
+fn unquote(text: &str) -> Option<&str> {
     ['\'', '"'].iter().find_map(|it| text.strip_prefix(*it)?.strip_suffix(*it))
 }
 
@@ -275,7 +281,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn paths_lead_to_the_first_value() {
+    fn selects_first_match() {
         let object = json!({
             "metadata": {"annotations": {"example.com/a": "x"}},
             "spec": {"replicas": 3, "ports": [{"port": 80}, {"port": 443, "name": "tls"}]},
@@ -313,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_no_path() {
+    fn rejects_invalid_paths() {
         for path in [
             "spec",
             "...a",
@@ -329,11 +335,11 @@ mod tests {
         }
         let nested = |depth: usize| format!("{}{}", "[?(@".repeat(depth), ")]".repeat(depth));
         assert!(JsonPath::parse(&nested(20)).is_some());
-        assert_eq!(JsonPath::parse(&nested(600)), None, "too deep for a stack");
+        assert_eq!(JsonPath::parse(&nested(600)), None, "nested too deeply");
     }
 
     #[test]
-    fn a_search_that_branches_without_end_ends() {
+    fn exponential_search_is_bounded() {
         let deep = (0..100).fold(json!(1), |inner, _| json!([inner]));
         for step in ["[0,0]", "..[0]"] {
             let path = JsonPath::parse(&format!("{}.absent", step.repeat(50))).expect(step);
@@ -343,7 +349,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_path_leads_somewhere_or_nowhere(text in "([.]|a|b|\\[|\\]|\\*|[?][(]@|[)]|==|'|:|,|-?[0-2]|\\PC){0,20}") {
+        fn evaluation_never_panics(text in "([.]|a|b|\\[|\\]|\\*|[?][(]@|[)]|==|'|:|,|-?[0-2]|\\PC){0,20}") {
             let object = json!({"a": [{"a": 1, "b": "x"}, {"a": [2, 3]}], "b": {"a": null}});
             crate::fuzz::json_path(&text, &object);
         }

@@ -1,12 +1,18 @@
-//! Rows that definitions make, and what their kinds do with objects.
+//! Tests for the registry entries that are built from CRDs.
 
+use kactor_protocol::Timestamp;
+use serde_json::json;
+
+use super::info::cell;
 use super::*;
 use crate::scale;
+use crate::writes;
 
 const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
 
-/// Widgets: `v1` is stored and has everything, `v1beta1` is deprecated and plain, `v2` is not served.
-fn definition() -> Value {
+/// A Widget CRD: `v1` is the storage version and has all features, `v1beta1` is deprecated and minimal, and `v2` is not
+/// served.
+fn crd() -> Value {
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
     let names = json!({
         "plural": "widgets", "singular": "widget", "kind": "Widget", "listKind": "WidgetItems",
@@ -40,8 +46,9 @@ fn definition() -> Value {
 }
 
 fn kinds() -> (Kind, Kind) {
-    let rows: [Kind; 2] = rows(&definition()).expect("a good definition").try_into().expect("two");
-    rows.into()
+    let kinds: [Kind; 2] =
+        kinds_from_crd(&crd()).expect("the CRD is valid").try_into().expect("two served versions");
+    kinds.into()
 }
 
 fn widget() -> Value {
@@ -60,40 +67,40 @@ fn widget() -> Value {
 }
 
 #[test]
-fn served_versions_become_rows_once_the_names_are_accepted() {
-    let mut early = definition();
-    early["status"]["conditions"] = json!([]);
-    assert!(rows(&early).expect("not yet").is_empty());
-    let (v1, old) = kinds();
+fn serves_versions_once_names_are_accepted() {
+    let mut unaccepted = crd();
+    unaccepted["status"]["conditions"] = json!([]);
+    assert!(kinds_from_crd(&unaccepted).expect("the CRD is valid").is_empty());
+    let (v1, v1beta1) = kinds();
     assert_eq!((v1.api_version(), v1.list_kind()), ("example.com/v1".into(), "WidgetItems".into()));
     assert_eq!((v1.resource, v1.singular, v1.short_names), ("widgets", "widget", &["wd"][..]));
-    let below = |kind: &Kind| kind.subresources.iter().map(|it| it.name).collect::<Vec<_>>();
-    assert_eq!((below(&v1), below(&old)), (vec!["scale", "status"], vec![]));
-    assert_eq!(v1.fields[0].label, "spec.color");
-    assert_eq!(old.stored().map(|it| it.api_version), Some("example.com/v1"));
-    assert_eq!(v1.deprecation(), None);
+    let subresources = |kind: &Kind| kind.subresources.iter().map(|it| it.name).collect::<Vec<_>>();
+    assert_eq!((subresources(&v1), subresources(&v1beta1)), (vec!["scale", "status"], vec![]));
+    assert_eq!(v1.selectable_fields[0].label, "spec.color");
+    assert_eq!(v1beta1.storage_info().map(|it| it.api_version), Some("example.com/v1"));
+    assert_eq!(v1.deprecation_warning(), None);
     assert_eq!(
-        old.deprecation().as_deref(),
+        v1beta1.deprecation_warning().as_deref(),
         Some("example.com/v1beta1 Widget is deprecated; use example.com/v1 Widget")
     );
 }
 
 #[test]
-fn tables_have_the_columns_of_the_version() {
-    let (v1, old) = kinds();
+fn tables_use_printer_columns_of_version() {
+    let (v1, v1beta1) = kinds();
     let titles = |kind: &Kind| kind.columns().iter().map(|it| it.name).collect::<Vec<_>>();
     assert_eq!(titles(&v1), ["Name", "Size", "Ready", "Seen", "Color"]);
     assert_eq!(
         v1.cells(&widget(), NOW),
         [json!("a"), json!(3), json!("True"), json!("5s"), Value::Null]
     );
-    assert_eq!(titles(&old), ["Name", "Age"]);
-    assert_eq!(old.cells(&widget(), NOW), [json!("a"), json!("3m10s")]);
+    assert_eq!(titles(&v1beta1), ["Name", "Age"]);
+    assert_eq!(v1beta1.cells(&widget(), NOW), [json!("a"), json!("3m10s")]);
 }
 
 #[test]
-fn cells_show_values_as_their_column_says() {
-    for (kind, value, shown) in [
+fn cells_follow_column_type() {
+    for (kind, value, expected) in [
         (ColumnKind::Integer, json!(2.7), json!(2)),
         (ColumnKind::Integer, json!("2"), Value::Null),
         (ColumnKind::Boolean, json!(true), json!(true)),
@@ -101,13 +108,13 @@ fn cells_show_values_as_their_column_says() {
         (ColumnKind::Text, json!(2), json!("2")),
         (ColumnKind::Text, json!({"a": [1]}), json!("{\"a\":[1]}")),
     ] {
-        assert_eq!(cell(kind, Some(&value), NOW), shown, "{kind:?} {value}");
+        assert_eq!(cell(kind, Some(&value), NOW), expected, "{kind:?} {value}");
     }
 }
 
 #[test]
-fn a_status_that_is_written_apart_is_no_change_of_the_object() {
-    let (v1, old) = kinds();
+fn status_subresource_does_not_bump_generation() {
+    let (v1, v1beta1) = kinds();
     let stored = widget();
     let updated = |kind: &Kind, field: &str| {
         let mut before = stored.clone();
@@ -119,7 +126,11 @@ fn a_status_that_is_written_apart_is_no_change_of_the_object() {
     };
     assert_eq!(updated(&v1, "status"), (1, json!(2)));
     assert_eq!(updated(&v1, "spec"), (2, json!(9)));
-    assert_eq!(updated(&old, "status"), (2, json!(9)), "without the subresource all is one");
+    assert_eq!(
+        updated(&v1beta1, "status"),
+        (2, json!(9)),
+        "without the subresource, status changes count"
+    );
 
     let mut new = stored.clone();
     new["spec"]["size"] = json!(9);
@@ -132,14 +143,14 @@ fn a_status_that_is_written_apart_is_no_change_of_the_object() {
 }
 
 #[test]
-fn a_scale_stands_where_the_definition_says() {
+fn scale_uses_paths_from_crd() {
     let (v1, _) = kinds();
     let mut object = widget();
-    let mut shown = scale::of(&v1, &object);
-    assert_eq!(shown["spec"], json!({"replicas": 3}));
-    assert_eq!(shown["status"], json!({"replicas": 2, "selector": "app=a"}));
-    shown["spec"]["replicas"] = json!(5);
-    scale::apply(&v1, &mut object, &shown).expect("scaled");
+    let mut subresource = scale::from_object(&v1, &object);
+    assert_eq!(subresource["spec"], json!({"replicas": 3}));
+    assert_eq!(subresource["status"], json!({"replicas": 2, "selector": "app=a"}));
+    subresource["spec"]["replicas"] = json!(5);
+    scale::apply(&v1, &mut object, &subresource).expect("scaled");
     assert_eq!(object["spec"], json!({"size": 5}));
     object["spec"]["size"] = json!(-1);
     let errors = v1.validate(&object, None);
@@ -150,7 +161,7 @@ fn a_scale_stands_where_the_definition_says() {
 }
 
 #[test]
-fn finalizers_without_a_domain_are_only_warned_of() {
+fn unqualified_finalizers_only_warn() {
     let (v1, _) = kinds();
     let mut new = widget();
     new["metadata"]["finalizers"] = json!(["example.com/a", "cleanup.example.com"]);
@@ -161,5 +172,5 @@ fn finalizers_without_a_domain_are_only_warned_of() {
             "metadata.finalizers: \"cleanup.example.com\": prefer a domain-qualified finalizer name including a path (/) to avoid accidental conflicts with other finalizer writers"
         ]
     );
-    assert!(v1.warnings(&new, Some(&new)).is_empty(), "it was there");
+    assert!(v1.warnings(&new, Some(&new)).is_empty(), "existing finalizers cause no warning");
 }

@@ -1,4 +1,4 @@
-//! Field selectors by kind.
+//! Tests for field selectors.
 
 use super::*;
 use crate::registry::registry;
@@ -8,7 +8,7 @@ fn pods() -> &'static Kind {
     registry().by_resource("", "v1", "pods").expect("pods")
 }
 
-fn refused(kind: &Kind, text: &str) -> String {
+fn parse_error(kind: &Kind, text: &str) -> String {
     FieldSelector::parse(kind, text).expect_err(text).message
 }
 
@@ -19,7 +19,7 @@ fn pods_are_selected_by_node_phase_and_flags() {
         "spec": {"nodeName": "n1", "restartPolicy": "Always"},
         "status": {"phase": "Running"},
     });
-    for (text, holds) in [
+    for (text, expected) in [
         ("", true),
         ("spec.nodeName=n1", true),
         ("spec.nodeName==n1,status.phase!=Failed", true),
@@ -32,21 +32,36 @@ fn pods_are_selected_by_node_phase_and_flags() {
         ("status.nominatedNodeName!=x", true),
     ] {
         let selector = FieldSelector::parse(pods(), text).expect(text);
-        assert_eq!(selector.matches(&pod), holds, "{text}");
+        assert_eq!(selector.matches(&pod), expected, "{text}");
     }
 }
 
 #[test]
-fn unknown_fields_and_malformed_terms_are_refused() {
-    assert_eq!(refused(pods(), "spec.x=y"), "field label not supported: spec.x");
+fn accepts_same_labels_as_kubernetes() {
+    for (resource, label, is_accepted) in [
+        ("pods", "spec.host", true),
+        ("services", "spec.host", false),
+        ("nodes", "metadata.namespace", false),
+        ("namespaces", "metadata.namespace", false),
+        ("persistentvolumes", "metadata.namespace", true),
+    ] {
+        let kind = registry().by_resource("", "v1", resource).expect(resource);
+        let parsed = FieldSelector::parse(kind, &format!("{label}=x"));
+        assert_eq!(parsed.is_ok(), is_accepted, "{resource} {label}");
+    }
+}
+
+#[test]
+fn rejects_unknown_fields_and_malformed_terms() {
+    assert_eq!(parse_error(pods(), "spec.x=y"), "field label not supported: spec.x");
     assert_eq!(
-        refused(pods(), "spec.nodeName"),
+        parse_error(pods(), "spec.nodeName"),
         "invalid selector: 'spec.nodeName'; can't understand 'spec.nodeName'"
     );
-    assert!(refused(pods(), "spec.nodeName=a=b").contains("invalid escape"));
+    assert!(parse_error(pods(), "spec.nodeName=a=b").contains("invalid escape"));
     let leases = registry().by_group_resource("coordination.k8s.io", "leases").expect("leases");
     assert_eq!(
-        refused(leases, "spec.x=y"),
+        parse_error(leases, "spec.x=y"),
         "\"spec.x\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
     );
 }
@@ -54,13 +69,13 @@ fn unknown_fields_and_malformed_terms_are_refused() {
 #[test]
 fn escaped_commas_belong_to_the_value() {
     let selector = FieldSelector::parse(pods(), r"status.phase=a\,b\=c\\").expect("escaped");
-    assert_eq!(selector.required("status.phase"), Some(r"a,b=c\"));
+    assert_eq!(selector.required_value("status.phase"), Some(r"a,b=c\"));
 }
 
 #[test]
 fn every_selectable_field_of_every_kind_parses() {
     for kind in registry().iter() {
-        for field in kind.fields {
+        for field in kind.selectable_fields {
             let text = format!("{}=x", field.label);
             FieldSelector::parse(kind, &text).expect(&text);
         }
@@ -68,7 +83,7 @@ fn every_selectable_field_of_every_kind_parses() {
 }
 
 #[test]
-fn events_are_selected_by_source_old_and_new() {
+fn event_source_falls_back_to_reporting_component() {
     let kind = registry().by_resource("", "v1", "events").expect("events");
     let selector = FieldSelector::parse(kind, "source=agent").expect("valid");
     assert!(selector.matches(&json!({"source": {"component": "agent"}})));
@@ -80,7 +95,7 @@ fn events_are_selected_by_source_old_and_new() {
 
 proptest::proptest! {
     #[test]
-    fn any_text_selects_or_is_refused(text in "(metadata[.]name|spec[.]nodeName|=|!|,|\\\\|\\PC){0,12}") {
+    fn parsing_never_panics(text in "(metadata[.]name|spec[.]nodeName|=|!|,|\\\\|\\PC){0,12}") {
         crate::fuzz::field_selector(&text);
     }
 }

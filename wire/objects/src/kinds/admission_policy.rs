@@ -1,17 +1,20 @@
-//! ValidatingAdmissionPolicies, MutatingAdmissionPolicies and their bindings: expressions that judge or change what is written.
+//! ValidatingAdmissionPolicy, MutatingAdmissionPolicy and their bindings.
 //!
-//! A policy says what is looked for, a binding where and with which parameters. What their expressions do is `crate::policy`.
+//! A policy defines CEL expressions that validate or mutate requests; a binding selects the resources and parameters.
+//! The expressions are evaluated in `crate::policy`.
 
 use serde_json::{Value, json};
 
-use super::webhook_configuration::{GROUP, warn_of_reserved_name};
+use super::webhook_configuration::{GROUP, reserved_name_warnings};
+use crate::descriptor::{
+    Kind, Registry, Scope, Storage, Strategy, Subresource, UnconditionalUpdate,
+};
+use crate::json;
 use crate::labels::Selector;
 use crate::meta;
 use crate::policy::type_check;
-use crate::registry::{Kind, PutWithoutRevision, Registry, Scope, Storage, Strategy, Subresource};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 mod binding;
 mod matching;
@@ -31,104 +34,116 @@ pub(crate) const KINDS: &[Kind] = &[
             "ValidatingAdmissionPolicy",
             status::STRATEGY,
         )],
-        storage: Storage::of(
+        storage: Storage::new(
             GROUP,
             API_VERSION,
             "validatingadmissionpolicies",
             "ValidatingAdmissionPolicy",
         ),
         strategy: Strategy {
-            default: default_policy,
+            apply_defaults: default_policy,
             prepare_create: |policy| {
-                writes::reset_status(policy);
-                meta::put_generation(policy, 1);
+                preparation::reset_status(policy);
+                meta::set_generation(policy, 1);
             },
             prepare_update: |new, old| {
-                tree::copy(new, old, "status");
+                json::copy(new, old, "status");
                 prepare_update(new, old);
             },
-            validate: policy::validating,
-            put_findings: Some(check_types),
-            ..STRATEGY
+            validate: policy::validate_validating,
+            set_derived_status: Some(check_types),
+            ..BASE_STRATEGY
         },
         printer: Printer {
             columns: &[
                 Column::NAME,
-                Column::integer("Validations", "How many validations the policy has."),
+                Column::integer("Validations", "Number of validations in the policy."),
                 PARAM_KIND,
                 Column::AGE,
             ],
             cells: |policy, now| {
-                let n_validations = tree::list(policy, "spec.validations").len();
-                policy_cells(policy, n_validations, table::age(policy, now))
+                let n_validations = json::list(policy, "spec.validations").len();
+                policy_cells(policy, n_validations, printer::age(policy, now))
             },
         },
-        ..PLAIN
+        ..BASE_KIND
     },
     Kind {
         kind: "MutatingAdmissionPolicy",
         resource: "mutatingadmissionpolicies",
         singular: "mutatingadmissionpolicy",
-        storage: Storage::of(
+        storage: Storage::new(
             GROUP,
             API_VERSION,
             "mutatingadmissionpolicies",
             "MutatingAdmissionPolicy",
         ),
-        strategy: Strategy { default: default_policy, validate: policy::mutating, ..STRATEGY },
+        strategy: Strategy {
+            apply_defaults: default_policy,
+            validate: policy::validate_mutating,
+            ..BASE_STRATEGY
+        },
         printer: Printer {
             columns: &[
                 Column::NAME,
-                Column::integer("Mutations", "How many mutations the policy has."),
+                Column::integer("Mutations", "Number of mutations in the policy."),
                 PARAM_KIND,
                 Column::AGE,
             ],
             cells: |policy, now| {
-                let n_mutations = tree::list(policy, "spec.mutations").len();
-                policy_cells(policy, n_mutations, table::age(policy, now))
+                let n_mutations = json::list(policy, "spec.mutations").len();
+                policy_cells(policy, n_mutations, printer::age(policy, now))
             },
         },
-        ..PLAIN
+        ..BASE_KIND
     },
     Kind {
         kind: "ValidatingAdmissionPolicyBinding",
         resource: "validatingadmissionpolicybindings",
         singular: "validatingadmissionpolicybinding",
-        storage: Storage::of(
+        storage: Storage::new(
             GROUP,
             API_VERSION,
             "validatingadmissionpolicybindings",
             "ValidatingAdmissionPolicyBinding",
         ),
-        strategy: Strategy { default: default_binding, validate: binding::validating, ..STRATEGY },
+        strategy: Strategy {
+            apply_defaults: default_binding,
+            validate: binding::validate_validating,
+            ..BASE_STRATEGY
+        },
         printer: BINDING_PRINTER,
-        ..PLAIN
+        ..BASE_KIND
     },
     Kind {
         kind: "MutatingAdmissionPolicyBinding",
         resource: "mutatingadmissionpolicybindings",
         singular: "mutatingadmissionpolicybinding",
-        storage: Storage::of(
+        storage: Storage::new(
             GROUP,
             API_VERSION,
             "mutatingadmissionpolicybindings",
             "MutatingAdmissionPolicyBinding",
         ),
-        strategy: Strategy { default: default_binding, validate: binding::mutating, ..STRATEGY },
+        strategy: Strategy {
+            apply_defaults: default_binding,
+            validate: binding::validate_mutating,
+            ..BASE_STRATEGY
+        },
         printer: BINDING_PRINTER,
-        ..PLAIN
+        ..BASE_KIND
     },
 ];
 
-const PLAIN: Kind =
-    Kind { group: GROUP, scope: Scope::Cluster, categories: &["api-extensions"], ..Kind::PLAIN };
+const BASE_KIND: Kind =
+    Kind { group: GROUP, scope: Scope::Cluster, categories: &["api-extensions"], ..Kind::DEFAULT };
 
-const STRATEGY: Strategy = Strategy {
-    prepare_create: |object| meta::put_generation(object, 1),
+const BASE_STRATEGY: Strategy = Strategy {
+    prepare_create: |object| meta::set_generation(object, 1),
     prepare_update,
-    warnings: warn_of_reserved_name,
-    put_without_revision: PutWithoutRevision::Refuse,
-    ..Strategy::PLAIN
+    warnings: reserved_name_warnings,
+    unconditional_update: UnconditionalUpdate::Reject,
+    ..Strategy::DEFAULT
 };
 
 const PARAM_KIND: Column = Column::text("ParamKind", "The kind of the policy's parameters.");
@@ -136,69 +151,70 @@ const PARAM_KIND: Column = Column::text("ParamKind", "The kind of the policy's p
 const BINDING_PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("PolicyName", "The policy that is bound."),
-        Column::text("ParamRef", "The parameters that the policy gets."),
+        Column::text("PolicyName", "The name of the bound policy."),
+        Column::text("ParamRef", "The parameters passed to the policy."),
         Column::AGE,
     ],
     cells: |binding, now| {
         vec![
             json!(meta::name(binding)),
-            json!(tree::text(binding, "spec.policyName")),
-            json!(params_of(tree::at(binding, "spec.paramRef"))),
-            table::age(binding, now),
+            json!(json::text(binding, "spec.policyName")),
+            json!(format_param_ref(json::get(binding, "spec.paramRef"))),
+            printer::age(binding, now),
         ]
     },
 };
 
-fn policy_cells(policy: &Value, n_parts: usize, age: Value) -> Vec<Value> {
-    let kind = match tree::at(policy, "spec.paramKind") {
+fn policy_cells(policy: &Value, n_expressions: usize, age: Value) -> Vec<Value> {
+    let kind = match json::get(policy, "spec.paramKind") {
         Value::Null => "<unset>".to_owned(),
-        it => format!("{}/{}", tree::text(it, "apiVersion"), tree::text(it, "kind")),
+        it => format!("{}/{}", json::text(it, "apiVersion"), json::text(it, "kind")),
     };
-    vec![json!(meta::name(policy)), json!(n_parts), json!(kind), age]
+    vec![json!(meta::name(policy)), json!(n_expressions), json!(kind), age]
 }
 
-fn params_of(reference: &Value) -> String {
-    let (namespace, name) = (tree::text(reference, "namespace"), tree::text(reference, "name"));
+fn format_param_ref(reference: &Value) -> String {
+    let (namespace, name) = (json::text(reference, "namespace"), json::text(reference, "name"));
     match (namespace, name) {
-        (_, "") => match Selector::from_object(tree::at(reference, "selector")) {
+        (_, "") => match Selector::from_object(json::get(reference, "selector")) {
             Ok(selector @ Selector::All(_)) => selector.to_string(),
             _ => "<unset>".to_owned(),
         },
-        // Whether the parameters have namespaces is not known here.
+        // It is not known here whether the parameter kind is namespaced.
         ("", name) => format!("*/{name}"),
         (namespace, name) => format!("{namespace}/{name}"),
     }
 }
 
 fn prepare_update(new: &mut Value, old: &Value) {
-    let changed = tree::at(new, "spec") != tree::at(old, "spec");
-    writes::bump_generation(new, old, changed);
+    let changed = json::get(new, "spec") != json::get(old, "spec");
+    preparation::bump_generation(new, old, changed);
 }
 
-/// Once for each generation, as Kubernetes' controller does it; but within the write, so nobody waits for it.
+/// Type-checks the expressions once per generation, like Kubernetes' controller, but as part of the write so that
+/// clients need not wait for it.
 fn check_types(policy: &mut Value, old: Option<&Value>, kinds: &Registry) {
     let generation = meta::generation(policy);
     if old.is_some_and(|it| meta::generation(it) == generation) {
         return;
     }
-    let warnings = type_check::warnings(tree::at(policy, "spec"), kinds);
-    tree::put(policy, "status.observedGeneration", generation);
-    tree::put(policy, "status.typeChecking", json!({}));
+    let warnings = type_check::expression_warnings(json::get(policy, "spec"), kinds);
+    json::set(policy, "status.observedGeneration", generation);
+    json::set(policy, "status.typeChecking", json!({}));
     if !warnings.is_empty() {
-        tree::put(policy, "status.typeChecking.expressionWarnings", warnings);
+        json::set(policy, "status.typeChecking.expressionWarnings", warnings);
     }
 }
 
 fn default_policy(policy: &mut Value) {
-    tree::fill(policy, "spec.failurePolicy", "Fail");
-    if let Some(it) = tree::find_mut(policy, "spec.matchConstraints") {
-        matching::default(it);
+    json::default_if_missing(policy, "spec.failurePolicy", "Fail");
+    if let Some(it) = json::find_mut(policy, "spec.matchConstraints") {
+        matching::apply_defaults(it);
     }
 }
 
 fn default_binding(binding: &mut Value) {
-    if let Some(it) = tree::find_mut(binding, "spec.matchResources") {
-        matching::default(it);
+    if let Some(it) = json::find_mut(binding, "spec.matchResources") {
+        matching::apply_defaults(it);
     }
 }

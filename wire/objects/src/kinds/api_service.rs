@@ -1,28 +1,28 @@
-//! APIServices: who serves a version of a group, and which groups clients are told of first.
+//! APIService: which server serves a group version, and the order of groups in discovery.
 //!
-//! One without a service is local: this API serves the version itself. Reference: Kubernetes kube-aggregator,
-//! pkg/apis/apiregistration and pkg/registry/apiservice.
+//! An APIService without a service is local, meaning that this API server serves the version. Follows Kubernetes'
+//! kube-aggregator, pkg/apis/apiregistration and pkg/registry/apiservice.
 
 use serde_json::{Value, json};
 
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{
+    Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy, UnconditionalUpdate,
+};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::{
-    Kind, PutWithoutRevision, Scope, Storage, Strategy, Subresource, SubresourceStrategy,
-};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 mod local;
 
-pub use local::{MANAGED, Priority, local, name_of, priority};
+pub use local::{AUTOMANAGED_LABEL, DiscoveryPriority, local_api_service, name_of, priority};
 
 const GROUP: &str = "apiregistration.k8s.io";
-/// The condition that requests are passed on by.
+/// The condition that must be true for requests to be proxied.
 pub const AVAILABLE: &str = "Available";
-const SERVICE_PORT: i64 = 443;
+const DEFAULT_SERVICE_PORT: i64 = 443;
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: GROUP,
@@ -32,44 +32,44 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     scope: Scope::Cluster,
     categories: &["api-extensions"],
     subresources: &[Subresource::status(GROUP, "v1", "APIService", STATUS)],
-    storage: Storage::of(GROUP, "apiregistration.k8s.io/v1", "apiservices", "APIService"),
+    storage: Storage::new(GROUP, "apiregistration.k8s.io/v1", "apiservices", "APIService"),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
-    default: |service| {
-        if let Some(reference) = tree::find_mut(service, "spec.service") {
-            tree::fill(reference, "port", SERVICE_PORT);
+    apply_defaults: |service| {
+        if let Some(reference) = json::find_mut(service, "spec.service") {
+            json::default_if_empty(reference, "port", DEFAULT_SERVICE_PORT);
         }
     },
     prepare_create: |service| {
-        writes::reset_status(service);
+        preparation::reset_status(service);
         if is_local(service) {
-            let since = tree::at(service, "metadata.creationTimestamp").clone();
-            tree::put(service, "status.conditions", json!([local::condition(&since)]));
+            let created = json::get(service, "metadata.creationTimestamp").clone();
+            json::set(service, "status.conditions", json!([local::available_condition(&created)]));
         }
     },
-    prepare_update: |new, old| tree::copy(new, old, "status"),
+    prepare_update: |new, old| json::copy(new, old, "status"),
     validate,
-    name: names::path_segment,
-    put_without_revision: PutWithoutRevision::Refuse,
-    ..Strategy::PLAIN
+    validate_name: names::path_segment,
+    unconditional_update: UnconditionalUpdate::Reject,
+    ..Strategy::DEFAULT
 };
 
 const STATUS: SubresourceStrategy = SubresourceStrategy {
-    prepare: writes::nothing_but_status,
+    prepare: preparation::prepare_status_only,
     validate: |new, _| {
-        let known = ["True", "False", "Unknown"];
-        let path = Path::new("status.conditions");
-        let conditions = tree::list(new, "status.conditions").iter().enumerate();
-        let wrong = conditions.filter(|(_, it)| !known.contains(&tree::text(it, "status")));
-        let error = |(at, it)| {
-            let status = tree::text(it, "status");
-            FieldError::not_supported(path.index(at).child("status"), status, &known)
+        let supported = ["True", "False", "Unknown"];
+        let path = FieldPath::new("status.conditions");
+        let conditions = json::list(new, "status.conditions").iter().enumerate();
+        let invalid = conditions.filter(|(_, it)| !supported.contains(&json::text(it, "status")));
+        let error = |(index, it)| {
+            let status = json::text(it, "status");
+            FieldError::not_supported(path.index(index).child("status"), status, &supported)
         };
-        wrong.map(error).collect()
+        invalid.map(error).collect()
     },
 };
 
@@ -81,101 +81,114 @@ const PRINTER: Printer = Printer {
         Column::AGE,
     ],
     cells: |service, now| {
-        let reference = tree::at(service, "spec.service");
-        let place = match reference {
+        let reference = json::get(service, "spec.service");
+        let backend = match reference {
             Value::Null => "Local".to_owned(),
-            it => format!("{}/{}", tree::text(it, "namespace"), tree::text(it, "name")),
+            it => format!("{}/{}", json::text(it, "namespace"), json::text(it, "name")),
         };
-        vec![json!(meta::name(service)), json!(place), available(service), table::age(service, now)]
+        vec![
+            json!(meta::name(service)),
+            json!(backend),
+            available_cell(service),
+            printer::age(service, now),
+        ]
     },
 };
 
-/// `True`, `False (MissingEndpoints)`
-fn available(service: &Value) -> Value {
-    let mut conditions = tree::list(service, "status.conditions").iter();
-    let Some(condition) = conditions.find(|it| tree::text(it, "type") == AVAILABLE) else {
+/// The Available column: `True` or `False (MissingEndpoints)`.
+fn available_cell(service: &Value) -> Value {
+    let mut conditions = json::list(service, "status.conditions").iter();
+    let Some(condition) = conditions.find(|it| json::text(it, "type") == AVAILABLE) else {
         return json!("Unknown");
     };
-    match tree::text(condition, "status") {
+    match json::text(condition, "status") {
         "True" => json!("True"),
-        status => json!(format!("{status} ({})", tree::text(condition, "reason"))),
+        status => json!(format!("{status} ({})", json::text(condition, "reason"))),
     }
 }
 
-/// Whether this API serves the version itself.
+/// Whether this API server serves the version itself.
 pub fn is_local(service: &Value) -> bool {
-    tree::at(service, "spec.service").is_null()
+    json::get(service, "spec.service").is_null()
 }
 
 fn validate(service: &Value) -> Vec<FieldError> {
-    let spec = Path::new("spec");
-    let (group, version) = (tree::text(service, "spec.group"), tree::text(service, "spec.version"));
+    let spec = FieldPath::new("spec");
+    let (group, version) = (json::text(service, "spec.group"), json::text(service, "spec.version"));
     let mut errors = Vec::new();
-    let wanted = name_of(group, version);
-    if meta::name(service) != wanted {
-        let why = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
-        errors.push(FieldError::invalid(Path::new("metadata.name"), meta::name(service), why));
+    let expected = name_of(group, version);
+    if !meta::name(service).is_empty() && meta::name(service) != expected {
+        let detail = format!("must be `spec.version+\".\"+spec.group`: {expected:?}");
+        errors.push(FieldError::invalid(
+            FieldPath::new("metadata.name"),
+            meta::name(service),
+            detail,
+        ));
     }
     if group.is_empty() && version != "v1" {
-        let why = "only v1 may have an empty group and it better be legacy kube";
-        errors.push(FieldError::required(spec.child("group"), why));
+        let detail = "only v1 may have an empty group and it better be legacy kube";
+        errors.push(FieldError::required(spec.child("group"), detail));
     }
     if !group.is_empty() {
-        let faults = names::dns1123_subdomain(group);
-        errors.extend(FieldError::each_invalid(&spec.child("group"), group, faults));
+        let messages = names::dns1123_subdomain(group);
+        errors.extend(FieldError::each_invalid(&spec.child("group"), group, messages));
     }
-    let faults = names::dns1035_label(version);
-    errors.extend(FieldError::each_invalid(&spec.child("version"), version, faults));
-    for (field, most) in [("groupPriorityMinimum", 20_000), ("versionPriority", 1000)] {
-        let value = tree::integer(tree::at(service, "spec"), field).unwrap_or(0);
-        if !(1..=most).contains(&value) {
-            let why = format!("must be positive and less than {most}");
-            errors.push(FieldError::invalid(spec.child(field), value, why));
+    let messages = names::dns1035_label(version);
+    errors.extend(FieldError::each_invalid(&spec.child("version"), version, messages));
+    for (field, max) in [("groupPriorityMinimum", 20_000), ("versionPriority", 1000)] {
+        let value = json::integer(json::get(service, "spec"), field).unwrap_or(0);
+        if !(1..=max).contains(&value) {
+            let detail = format!("must be positive and less than {max}");
+            errors.push(FieldError::invalid(spec.child(field), value, detail));
         }
     }
-    errors.extend(validate_server(tree::at(service, "spec"), &spec));
+    errors.extend(validate_server(json::get(service, "spec"), &spec));
     errors
 }
 
-/// Where the other server is, and by what it is known.
-fn validate_server(of: &Value, spec: &Path) -> Vec<FieldError> {
+/// Validates the service reference and the TLS settings.
+fn validate_server(spec: &Value, spec_path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let bundle = tree::text(of, "caBundle");
-    let is_unchecked = tree::is_true(of, "insecureSkipTLSVerify");
-    let unchecked = spec.child("insecureSkipTLSVerify");
-    let service = tree::at(of, "service");
+    let bundle = json::text(spec, "caBundle");
+    let skips_verify = json::is_true(spec, "insecureSkipTLSVerify");
+    let skip_verify_path = spec_path.child("insecureSkipTLSVerify");
+    let service = json::get(spec, "service");
     if service.is_null() {
         if !bundle.is_empty() {
-            let why = "local APIServices may not have a caBundle";
-            let shown = format!("{} bytes", bytes_len(bundle));
-            errors.push(FieldError::invalid(spec.child("caBundle"), shown, why));
+            let detail = "local APIServices may not have a caBundle";
+            let size = format!("{} bytes", decoded_len(bundle));
+            errors.push(FieldError::invalid(spec_path.child("caBundle"), size, detail));
         }
-        if is_unchecked {
-            let why = "local APIServices may not have insecureSkipTLSVerify";
-            errors.push(FieldError::invalid(unchecked, true, why));
+        if skips_verify {
+            let detail = "local APIServices may not have insecureSkipTLSVerify";
+            errors.push(FieldError::invalid(skip_verify_path, true, detail));
         }
         return errors;
     }
-    let path = spec.child("service");
+    let path = spec_path.child("service");
     for field in ["namespace", "name"] {
-        if tree::text(service, field).is_empty() {
+        if json::text(service, field).is_empty() {
             errors.push(FieldError::required(path.child(field), ""));
         }
     }
-    let port = tree::integer(service, "port").unwrap_or(SERVICE_PORT);
-    let faults = names::port_number(port);
-    if !faults.is_empty() {
-        let why = format!("port is not valid: {}", faults.join(", "));
-        errors.push(FieldError::invalid(path.child("port"), port, why));
+    let port = json::integer(service, "port").unwrap_or(DEFAULT_SERVICE_PORT);
+    let messages = names::port_number(port);
+    if !messages.is_empty() {
+        let detail = format!("port is not valid: {}", messages.join(", "));
+        errors.push(FieldError::invalid(path.child("port"), port, detail));
     }
-    if is_unchecked && !bundle.is_empty() {
-        errors.push(FieldError::invalid(unchecked, true, "may not be true if caBundle is present"));
+    if skips_verify && !bundle.is_empty() {
+        errors.push(FieldError::invalid(
+            skip_verify_path,
+            true,
+            "may not be true if caBundle is present",
+        ));
     }
     errors
 }
 
-/// Of what a text in base64 says.
-fn bytes_len(base64: &str) -> usize {
+/// The decoded length of a base64 string.
+fn decoded_len(base64: &str) -> usize {
     base64.trim_end_matches('=').len() * 3 / 4
 }
 

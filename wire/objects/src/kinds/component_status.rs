@@ -1,11 +1,11 @@
-//! ComponentStatuses: how the parts of the control plane fare. Deprecated, and made anew for each read.
+//! ComponentStatus: the health of the control plane components. Deprecated, and computed on each read.
 
 use serde_json::{Value, json};
 
+use crate::descriptor::{Deprecation, Kind, Scope, Storage, Verb};
+use crate::json;
 use crate::meta;
-use crate::registry::{Deprecated, Kind, Scope, Storage, Verb};
-use crate::table::{Column, Printer};
-use crate::tree;
+use crate::printer::{Column, Printer};
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     kind: "ComponentStatus",
@@ -16,27 +16,27 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     verbs: &[Verb::Get, Verb::List],
     storage: Storage::Health,
     printer: PRINTER,
-    deprecated: Some(Deprecated { since: "1.19", instead: "" }),
-    ..Kind::PLAIN
+    deprecated: Some(Deprecation { since: "1.19", replacement: "" }),
+    ..Kind::DEFAULT
 }];
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
         Column::text("Status", "Whether the component is healthy."),
-        Column::text("Message", "What the component says."),
-        Column::text("Error", "Why the component could not be asked."),
+        Column::text("Message", "The message from the health check."),
+        Column::text("Error", "The error from the health check."),
     ],
     cells: |component, _| {
-        let mut conditions = tree::list(component, "conditions").iter();
-        let health = conditions.find(|it| tree::text(it, "type") == "Healthy");
+        let mut conditions = json::list(component, "conditions").iter();
+        let health = conditions.find(|it| json::text(it, "type") == "Healthy");
         let health = health.unwrap_or(&Value::Null);
-        let status = match tree::text(health, "status") {
+        let status = match json::text(health, "status") {
             "True" => "Healthy",
             "False" => "Unhealthy",
             _ => "Unknown",
         };
-        let text = |field| json!(tree::text(health, field));
+        let text = |field| json!(json::text(health, field));
         vec![json!(meta::name(component)), json!(status), text("message"), text("error")]
     },
 };

@@ -1,16 +1,16 @@
-//! CSINodes: which storage drivers run on a node, and what they call it.
+//! CSINode: the CSI drivers on a node, and each driver's ID for that node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
 use super::csi_driver;
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{Kind, Scope, Storage, Strategy, UnconditionalUpdate};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::{Kind, PutWithoutRevision, Scope, Storage, Strategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
+use crate::printer::{self, Column, Printer};
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: "storage.k8s.io",
@@ -18,10 +18,10 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     resource: "csinodes",
     singular: "csinode",
     scope: Scope::Cluster,
-    storage: Storage::of("storage.k8s.io", "storage.k8s.io/v1", "csinodes", "CSINode"),
+    storage: Storage::new("storage.k8s.io", "storage.k8s.io/v1", "csinodes", "CSINode"),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const NODE_ID_BYTES_MAX: usize = 256;
@@ -29,48 +29,50 @@ const NODE_ID_BYTES_MAX: usize = 256;
 const STRATEGY: Strategy = Strategy {
     validate,
     validate_update: |new, old| {
-        let drivers = tree::list(new, "spec.drivers").iter();
+        let drivers = json::list(new, "spec.drivers").iter();
         let drivers: BTreeMap<&str, &Value> =
-            drivers.map(|it| (tree::text(it, "name"), it)).collect();
-        let path = Path::new("spec.drivers");
+            drivers.map(|it| (json::text(it, "name"), it)).collect();
+        let path = FieldPath::new("spec.drivers");
         let mut errors = Vec::new();
-        for before in tree::list(old, "spec.drivers") {
-            let same = drivers.get(tree::text(before, "name")).copied();
+        for old_driver in json::list(old, "spec.drivers") {
+            let new_driver = drivers.get(json::text(old_driver, "name")).copied();
             let is_changed = |it: &&Value| {
-                ["nodeID", "topologyKeys"].iter().any(|at| it.get(at) != before.get(at))
+                ["nodeID", "topologyKeys"]
+                    .iter()
+                    .any(|field| it.get(field) != old_driver.get(field))
             };
-            // A driver that registers anew goes first.
-            if let Some(changed) = same.filter(is_changed) {
-                let why = meta::validate::FIELD_IS_IMMUTABLE;
-                errors.push(FieldError::invalid(path.clone(), changed.clone(), why));
+            // To change these fields, a driver must be removed and registered again.
+            if let Some(changed) = new_driver.filter(is_changed) {
+                let detail = meta::validate::FIELD_IS_IMMUTABLE;
+                errors.push(FieldError::invalid(path.clone(), changed.clone(), detail));
             }
         }
         errors
     },
-    put_without_revision: PutWithoutRevision::Refuse,
-    ..Strategy::PLAIN
+    unconditional_update: UnconditionalUpdate::Reject,
+    ..Strategy::DEFAULT
 };
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::integer("Drivers", "How many drivers run there."),
+        Column::integer("Drivers", "Number of drivers on the node."),
         Column::AGE,
     ],
     cells: |node, now| {
         vec![
             json!(meta::name(node)),
-            json!(tree::list(node, "spec.drivers").len()),
-            table::age(node, now),
+            json!(json::list(node, "spec.drivers").len()),
+            printer::age(node, now),
         ]
     },
 };
 
 fn validate(node: &Value) -> Vec<FieldError> {
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    for (at, driver) in tree::list(node, "spec.drivers").iter().enumerate() {
-        let path = Path::new("spec.drivers").index(at);
-        let (name, id) = (tree::text(driver, "name"), tree::text(driver, "nodeID"));
+    for (index, driver) in json::list(node, "spec.drivers").iter().enumerate() {
+        let path = FieldPath::new("spec.drivers").index(index);
+        let (name, id) = (json::text(driver, "name"), json::text(driver, "nodeID"));
         errors.extend(csi_driver::validate_name(name, &path.child("name")));
         if seen.contains(&name) {
             errors.push(FieldError::duplicate(path.child("name"), name));
@@ -79,16 +81,20 @@ fn validate(node: &Value) -> Vec<FieldError> {
         if id.is_empty() {
             errors.push(FieldError::required(path.child("nodeID"), ""));
         } else if id.len() > NODE_ID_BYTES_MAX {
-            let why = format!("must be {NODE_ID_BYTES_MAX} characters or less");
-            errors.push(FieldError::invalid(path.child("nodeID"), id, why));
+            let detail = format!("must be {NODE_ID_BYTES_MAX} characters or less");
+            errors.push(FieldError::invalid(path.child("nodeID"), id, detail));
         }
-        if let Some(count @ ..0) = tree::integer(driver, "allocatable.count") {
-            let why = "must be greater than or equal to 0";
-            errors.push(FieldError::invalid(path.child("allocatable.count"), count, why));
+        if let Some(count @ ..0) = json::integer(driver, "allocatable.count") {
+            let detail = "must be greater than or equal to 0";
+            errors.push(FieldError::invalid(path.child("allocatable.count"), count, detail));
         }
-        let (keys, path) = (tree::list(driver, "topologyKeys"), path.child("topologyKeys"));
+        // Upstream reports topology key errors at the driver's path.
+        let keys = json::list(driver, "topologyKeys");
         let mut seen = BTreeSet::new();
         for text in keys.iter().map(|it| it.as_str().unwrap_or("")) {
+            if text.is_empty() {
+                errors.push(FieldError::required(path.clone(), ""));
+            }
             if !seen.insert(text) {
                 errors.push(FieldError::duplicate(path.clone(), text));
             }

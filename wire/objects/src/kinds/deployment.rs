@@ -1,155 +1,171 @@
-//! Deployments: rolling-update defaults, checks, a generation that counts changes of spec and annotations.
+//! Deployment: rolling update defaults and validation. Changes to the spec or the annotations increment the generation.
 
 use serde_json::{Value, json};
 
 use super::pod_template;
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
-use crate::registry::{Strategy, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 const ROLLING_UPDATE: &str = "RollingUpdate";
 const RECREATE: &str = "Recreate";
 
+pub(crate) const KINDS: &[Kind] = &[Kind {
+    group: "apps",
+    kind: "Deployment",
+    resource: "deployments",
+    singular: "deployment",
+    short_names: &["deploy"],
+    categories: &["all"],
+    subresources: &[Subresource::SCALE, Subresource::status("apps", "v1", "Deployment", STATUS)],
+    storage: Storage::new("apps", "apps/v1", "deployments", "Deployment"),
+    strategy: STRATEGY,
+    printer: PRINTER,
+    ..Kind::DEFAULT
+}];
+
 pub const STRATEGY: Strategy = Strategy {
-    default,
+    apply_defaults,
     prepare_create: |deployment| {
-        writes::reset_status(deployment);
-        meta::put_generation(deployment, 1);
+        preparation::reset_status(deployment);
+        meta::set_generation(deployment, 1);
     },
     prepare_update: |new, old| {
-        tree::copy(new, old, "status");
-        // Annotations count too: they are synced to the ReplicaSets.
+        json::copy(new, old, "status");
+        // Annotation changes count too, because annotations are copied to the ReplicaSets.
         let annotations = |it: &Value| match meta::annotations(it) {
-            it if tree::is_empty(it) => Value::Null,
+            it if json::is_empty(it) => Value::Null,
             it => it.clone(),
         };
-        let changed =
-            tree::at(new, "spec") != tree::at(old, "spec") || annotations(new) != annotations(old);
-        writes::bump_generation(new, old, changed);
+        let changed = json::get(new, "spec") != json::get(old, "spec")
+            || annotations(new) != annotations(old);
+        preparation::bump_generation(new, old, changed);
     },
     validate,
     warnings: pod_template::warnings,
     validate_update: |new, old| {
-        let path = Path::new("spec.selector");
-        meta::validate::immutable(new, old, "spec.selector", &path).into_iter().collect()
+        let path = FieldPath::new("spec.selector");
+        meta::validate::validate_immutable(new, old, "spec.selector", &path).into_iter().collect()
     },
-    ..Strategy::PLAIN
+    pod_spec: Some("spec.template.spec"),
+    ..Strategy::DEFAULT
 };
 
 pub const STATUS: SubresourceStrategy = SubresourceStrategy {
     prepare: |new, old| {
-        writes::only_status(new, old);
-        tree::copy(new, old, "metadata.labels");
+        preparation::prepare_status(new, old);
+        json::copy(new, old, "metadata.labels");
     },
-    validate: |new, _| validate_status(new),
+    validate: |new, old| {
+        let mut errors = validate_status(new);
+        errors.extend(pod_template::validate_collision_count(new, old));
+        errors
+    },
 };
 
 pub const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("Ready", "Ready replicas of those wanted."),
-        Column::text("Up-to-date", "Replicas of the newest template."),
-        Column::text("Available", "Replicas that have been ready long enough."),
+        Column::text("Ready", "Ready replicas out of the desired number."),
+        Column::text("Up-to-date", "Number of replicas with the latest template."),
+        Column::text("Available", "Number of replicas that have been ready for minReadySeconds."),
         Column::AGE,
         Column::text("Containers", "Names of the containers in the template.").wide(),
         Column::text("Images", "Images of the containers in the template.").wide(),
-        Column::text("Selector", "Which pods belong to it.").wide(),
+        Column::text("Selector", "The label selector of the pods.").wide(),
     ],
     cells: |it, now| {
-        let count = |path| tree::integer(it, path).unwrap_or(0);
-        let (containers, images) = pod_template::names_and_images(tree::at(it, "spec.template"));
+        let count = |path| json::integer(it, path).unwrap_or(0);
+        let (containers, images) = pod_template::names_and_images(json::get(it, "spec.template"));
         let ready = format!("{}/{}", count("status.readyReplicas"), count("spec.replicas"));
         vec![
             json!(meta::name(it)),
             json!(ready),
             json!(count("status.updatedReplicas")),
             json!(count("status.availableReplicas")),
-            table::age(it, now),
+            printer::age(it, now),
             json!(containers),
             json!(images),
-            json!(crate::labels::print_object(tree::at(it, "spec.selector"))),
+            json!(crate::labels::print_object(json::get(it, "spec.selector"))),
         ]
     },
 };
 
-fn default(deployment: &mut Value) {
-    tree::fill(deployment, "spec.replicas", 1);
-    tree::fill(deployment, "spec.strategy.type", ROLLING_UPDATE);
-    if tree::text(deployment, "spec.strategy.type") == ROLLING_UPDATE {
+fn apply_defaults(deployment: &mut Value) {
+    json::default_if_empty(deployment, "spec.replicas", 1);
+    json::default_if_empty(deployment, "spec.strategy.type", ROLLING_UPDATE);
+    if json::text(deployment, "spec.strategy.type") == ROLLING_UPDATE {
         for field in ["maxUnavailable", "maxSurge"] {
             let path = format!("spec.strategy.rollingUpdate.{field}");
-            tree::fill(deployment, &path, "25%");
+            json::default_if_missing(deployment, &path, "25%");
         }
     }
-    tree::fill(deployment, "spec.revisionHistoryLimit", 10);
-    tree::fill(deployment, "spec.progressDeadlineSeconds", 600);
-    pod_template::default(tree::place(deployment, "spec.template"));
+    json::default_if_empty(deployment, "spec.revisionHistoryLimit", 10);
+    json::default_if_empty(deployment, "spec.progressDeadlineSeconds", 600);
+    pod_template::apply_defaults(json::entry_mut(deployment, "spec.template"));
 }
 
 fn validate(deployment: &Value) -> Vec<FieldError> {
-    let spec = Path::new("spec");
+    let spec = FieldPath::new("spec");
     let mut errors = Vec::new();
-    errors.extend(pod_template::not_negative(deployment, "spec.replicas"));
+    errors.extend(pod_template::validate_non_negative(deployment, "spec.replicas"));
     errors.extend(pod_template::validate_selector(deployment, &spec));
-    errors.extend(pod_template::validate_of_workload(deployment, &spec));
-    errors.extend(validate_strategy(tree::at(deployment, "spec.strategy")));
+    errors.extend(pod_template::validate_workload_template(deployment, &spec));
+    errors.extend(validate_strategy(json::get(deployment, "spec.strategy")));
     for field in ["spec.minReadySeconds", "spec.revisionHistoryLimit"] {
-        errors.extend(pod_template::not_negative(deployment, field));
+        errors.extend(pod_template::validate_non_negative(deployment, field));
     }
-    errors.extend(pod_template::not_negative(deployment, "spec.progressDeadlineSeconds"));
-    let min_ready = tree::integer(deployment, "spec.minReadySeconds").unwrap_or(0);
-    if let Some(deadline) = tree::integer(deployment, "spec.progressDeadlineSeconds")
+    errors.extend(pod_template::validate_non_negative(deployment, "spec.progressDeadlineSeconds"));
+    let min_ready = json::integer(deployment, "spec.minReadySeconds").unwrap_or(0);
+    if let Some(deadline) = json::integer(deployment, "spec.progressDeadlineSeconds")
         && deadline <= min_ready
     {
-        let path = Path::new("spec.progressDeadlineSeconds");
-        let why = "must be greater than minReadySeconds";
-        errors.push(FieldError::invalid(path, deadline, why));
+        let path = FieldPath::new("spec.progressDeadlineSeconds");
+        let detail = "must be greater than minReadySeconds";
+        errors.push(FieldError::invalid(path, deadline, detail));
     }
     errors
 }
 
 fn validate_strategy(strategy: &Value) -> Vec<FieldError> {
-    let path = Path::new("spec.strategy");
-    let rolling = tree::at(strategy, "rollingUpdate");
-    match tree::text(strategy, "type") {
-        RECREATE if rolling.is_null() => Vec::new(),
+    let path = FieldPath::new("spec.strategy");
+    let rolling_update = json::get(strategy, "rollingUpdate");
+    match json::text(strategy, "type") {
+        RECREATE if rolling_update.is_null() => Vec::new(),
         RECREATE => vec![FieldError::forbidden(
             path.child("rollingUpdate"),
             "may not be specified when strategy `type` is 'Recreate'",
         )],
-        ROLLING_UPDATE => validate_rolling(rolling, &path.child("rollingUpdate")),
+        ROLLING_UPDATE => validate_rolling_update(rolling_update, &path.child("rollingUpdate")),
         other => {
-            vec![FieldError::not_supported(path.child("type"), other, &[RECREATE, ROLLING_UPDATE])]
+            vec![FieldError::not_supported(path, other, &[RECREATE, ROLLING_UPDATE])]
         }
     }
 }
 
-fn validate_rolling(rolling: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_rolling_update(rolling_update: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["maxUnavailable", "maxSurge"] {
-        let value = tree::at(rolling, field);
+        let value = json::get(rolling_update, field);
         errors.extend(pod_template::validate_int_or_percent(value, &path.child(field)));
     }
-    let is_zero = |field| match tree::at(rolling, field) {
-        Value::String(it) => it.trim_end_matches('%').parse() == Ok(0),
-        it => it.as_i64() == Some(0),
-    };
+    let is_zero = |field| pod_template::is_zero_int_or_percent(json::get(rolling_update, field));
     if is_zero("maxUnavailable") && is_zero("maxSurge") {
         errors.push(FieldError::invalid(
             path.child("maxUnavailable"),
-            tree::at(rolling, "maxUnavailable").clone(),
+            json::get(rolling_update, "maxUnavailable").clone(),
             "may not be 0 when `maxSurge` is 0",
         ));
     }
-    if let Some(percent) = pod_template::percent(tree::at(rolling, "maxUnavailable"))
+    if let Some(percent) = pod_template::parse_percent(json::get(rolling_update, "maxUnavailable"))
         && percent > 100
     {
         errors.push(FieldError::invalid(
             path.child("maxUnavailable"),
-            tree::at(rolling, "maxUnavailable").clone(),
+            json::get(rolling_update, "maxUnavailable").clone(),
             "must not be greater than 100%",
         ));
     }
@@ -158,7 +174,7 @@ fn validate_rolling(rolling: &Value, path: &Path) -> Vec<FieldError> {
 
 fn validate_status(deployment: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let replicas = tree::integer(deployment, "status.replicas").unwrap_or(0);
+    let replicas = json::integer(deployment, "status.replicas").unwrap_or(0);
     for field in [
         "observedGeneration",
         "replicas",
@@ -167,22 +183,24 @@ fn validate_status(deployment: &Value) -> Vec<FieldError> {
         "availableReplicas",
         "unavailableReplicas",
         "terminatingReplicas",
+        "collisionCount",
     ] {
-        let path = Path::new("status").child(field);
-        errors.extend(pod_template::not_negative(deployment, path.as_str()));
-        let counted = matches!(field, "updatedReplicas" | "readyReplicas" | "availableReplicas");
-        let count = tree::integer(deployment, path.as_str()).unwrap_or(0);
-        if counted && count > replicas {
-            let why = "cannot be greater than status.replicas";
-            errors.push(FieldError::invalid(path, count, why));
+        let path = FieldPath::new("status").child(field);
+        errors.extend(pod_template::validate_non_negative(deployment, path.as_str()));
+        let is_subset_of_replicas =
+            matches!(field, "updatedReplicas" | "readyReplicas" | "availableReplicas");
+        let count = json::integer(deployment, path.as_str()).unwrap_or(0);
+        if is_subset_of_replicas && count > replicas {
+            let detail = "cannot be greater than status.replicas";
+            errors.push(FieldError::invalid(path, count, detail));
         }
     }
-    let ready = tree::integer(deployment, "status.readyReplicas").unwrap_or(0);
-    let available = tree::integer(deployment, "status.availableReplicas").unwrap_or(0);
+    let ready = json::integer(deployment, "status.readyReplicas").unwrap_or(0);
+    let available = json::integer(deployment, "status.availableReplicas").unwrap_or(0);
     if available > ready {
-        let path = Path::new("status.availableReplicas");
-        let why = "cannot be greater than readyReplicas";
-        errors.push(FieldError::invalid(path, available, why));
+        let path = FieldPath::new("status.availableReplicas");
+        let detail = "cannot be greater than readyReplicas";
+        errors.push(FieldError::invalid(path, available, detail));
     }
     errors
 }

@@ -1,16 +1,13 @@
-//! DeviceClasses: kinds of devices that claims ask for by name.
-
-use std::collections::BTreeSet;
+//! DeviceClass: a named category of devices that ResourceClaims can request.
 
 use serde_json::Value;
 
-use super::device_terms;
-use crate::field_error::{FieldError, Path};
+use super::{dra, resource_names};
+use crate::descriptor::{Kind, Scope, Storage, Strategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
-use crate::names;
-use crate::registry::{Kind, Scope, Storage, Strategy};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: "resource.k8s.io",
@@ -18,32 +15,36 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     resource: "deviceclasses",
     singular: "deviceclass",
     scope: Scope::Cluster,
-    storage: Storage::of("resource.k8s.io", "resource.k8s.io/v1", "deviceclasses", "DeviceClass"),
+    storage: Storage::new("resource.k8s.io", "resource.k8s.io/v1", "deviceclasses", "DeviceClass"),
     strategy: STRATEGY,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
-    prepare_create: |class| meta::put_generation(class, 1),
+    prepare_create: |class| meta::set_generation(class, 1),
     prepare_update: |new, old| {
-        writes::bump_generation(new, old, tree::at(new, "spec") != tree::at(old, "spec"));
+        preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
     },
     validate,
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 fn validate(class: &Value) -> Vec<FieldError> {
-    let (spec, path) = (tree::at(class, "spec"), Path::new("spec"));
-    let mut errors = device_terms::validate_selectors(spec, &path);
-    errors.extend(device_terms::validate_config(spec, &BTreeSet::new(), &path));
-    let name = tree::text(spec, "extendedResourceName");
-    if !name.is_empty() {
-        let path = path.child("extendedResourceName");
-        errors.extend(FieldError::each_invalid(&path, name, names::qualified_name(name)));
-        if !name.contains('/') || name.contains("kubernetes.io/") {
-            let why = "must be a valid extended resource name";
-            errors.push(FieldError::invalid(path, name, why));
-        }
+    let (spec, path) = (json::get(class, "spec"), FieldPath::new("spec"));
+    let mut errors = dra::validate_selectors(spec, &path);
+    errors.extend(dra::validate_list(
+        spec,
+        "config",
+        dra::LIST_LEN_MAX,
+        &path,
+        dra::validate_opaque_config,
+    ));
+    if let Some(name) = json::get(spec, "extendedResourceName")
+        .as_str()
+        .filter(|it| !resource_names::is_extended(it))
+    {
+        let detail = "must be a valid extended resource name";
+        errors.push(FieldError::invalid(path.child("extendedResourceName"), name, detail));
     }
     errors
 }

@@ -1,53 +1,80 @@
-//! EndpointSlices: a Service's endpoints in pieces of at most 1000.
+//! EndpointSlice: up to 1000 endpoints of a Service.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::endpoints::{validate_address, validate_names};
-use crate::address_forms;
-use crate::field_error::{FieldError, Path};
+use super::endpoints::{validate_address, validate_hostname_and_node_name};
+use crate::descriptor::{Kind, Storage, Strategy};
+use crate::field_error::{FieldError, FieldPath, ratcheted_errors};
+use crate::ip_warnings;
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::Strategy;
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 const ENDPOINTS_MAX: usize = 1000;
 const HINTS_MAX: usize = 8;
 const PORTS_MAX: usize = 20_000;
 const ADDRESSES_MAX: usize = 100;
-const SHOWN_MAX: usize = 3;
+const PRINTED_ITEMS_MAX: usize = 3;
+
+pub(crate) const KINDS: &[Kind] = &[Kind {
+    group: "discovery.k8s.io",
+    kind: "EndpointSlice",
+    resource: "endpointslices",
+    singular: "endpointslice",
+    storage: Storage::new(
+        "discovery.k8s.io",
+        "discovery.k8s.io/v1",
+        "endpointslices",
+        "EndpointSlice",
+    ),
+    strategy: STRATEGY,
+    printer: PRINTER,
+    ..Kind::DEFAULT
+}];
 
 pub const STRATEGY: Strategy = Strategy {
-    default: |slice| {
-        // Kubernetes prints the list without any too, and some clients take no object without it.
-        if tree::at(slice, "endpoints").is_null() {
-            tree::put(slice, "endpoints", json!([]));
+    apply_defaults: |slice| {
+        // Kubernetes serializes the list even if it is empty, and some clients require it.
+        if json::get(slice, "endpoints").is_null() {
+            json::set(slice, "endpoints", json!([]));
         }
-        for port in tree::each_mut(slice, "ports") {
-            tree::fill(port, "protocol", "TCP");
-            if tree::at(port, "name").is_null() {
-                tree::put(port, "name", "");
+        for port in json::each_mut(slice, "ports") {
+            json::default_if_missing(port, "protocol", "TCP");
+            if json::get(port, "name").is_null() {
+                json::set(port, "name", "");
             }
         }
     },
-    prepare_create: |slice| meta::put_generation(slice, 1),
+    prepare_create: |slice| meta::set_generation(slice, 1),
     prepare_update: |new, old| {
-        let body = |it: &Value, field| tree::at(it, field).clone();
+        let field_value = |it: &Value, field| json::get(it, field).clone();
         let changed = ["endpoints", "ports", "addressType", "metadata.labels"]
             .iter()
-            .any(|it| body(new, it) != body(old, it));
-        writes::bump_generation(new, old, changed);
+            .any(|it| field_value(new, it) != field_value(old, it));
+        preparation::bump_generation(new, old, changed);
     },
     validate,
     warnings,
     validate_update: |new, old| {
-        let path = Path::new("addressType");
-        meta::validate::immutable(new, old, "addressType", &path).into_iter().collect()
+        let mut errors = match json::get(new, "endpoints") == json::get(old, "endpoints") {
+            true => Vec::new(),
+            false => ratcheted_errors(validate_endpoints, new, old),
+        };
+        errors.extend(meta::validate::validate_immutable(
+            new,
+            old,
+            "addressType",
+            &FieldPath::new("addressType"),
+        ));
+        errors
     },
-    ..Strategy::PLAIN
+    validate_create: validate_endpoints,
+    disabled_fields: &["endpoints.*.deprecatedTopology"],
+    ..Strategy::DEFAULT
 };
 
 pub const PRINTER: Printer = Printer {
@@ -61,57 +88,57 @@ pub const PRINTER: Printer = Printer {
     cells: |slice, now| {
         vec![
             json!(meta::name(slice)),
-            json!(tree::text(slice, "addressType")),
-            json!(shown_ports(slice)),
-            json!(shown_endpoints(slice)),
-            table::age(slice, now),
+            json!(json::text(slice, "addressType")),
+            json!(format_ports(slice)),
+            json!(format_endpoints(slice)),
+            printer::age(slice, now),
         ]
     },
 };
 
-fn warnings(slice: &Value, _: Option<&Value>) -> Vec<String> {
+fn warnings(slice: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
-    if tree::text(slice, "addressType") == "FQDN" {
+    if json::text(slice, "addressType") == "FQDN" && old.is_none() {
         warnings.push("spec.addressType: FQDN endpoints are deprecated".to_owned());
         return warnings;
     }
-    for (at, endpoint) in tree::list(slice, "endpoints").iter().enumerate() {
-        let path = Path::new("endpoints").index(at).child("addresses");
-        let addresses = tree::list(endpoint, "addresses").iter().filter_map(Value::as_str);
-        let odd = |(at, it): (usize, &str)| address_forms::of_ip(&path.index(at), it);
-        warnings.extend(addresses.enumerate().filter_map(odd));
+    for (index, endpoint) in json::list(slice, "endpoints").iter().enumerate() {
+        let path = FieldPath::new("endpoints").index(index).child("addresses");
+        let addresses = json::list(endpoint, "addresses").iter().filter_map(Value::as_str);
+        let warning = |(index, it): (usize, &str)| ip_warnings::for_ip(&path.index(index), it);
+        warnings.extend(addresses.enumerate().filter_map(warning));
     }
     warnings
 }
 
-fn shown_ports(slice: &Value) -> String {
-    let ports: Vec<String> = tree::list(slice, "ports")
+fn format_ports(slice: &Value) -> String {
+    let ports: Vec<String> = json::list(slice, "ports")
         .iter()
-        .map(|port| match (tree::integer(port, "port"), tree::text(port, "name")) {
+        .map(|port| match (json::integer(port, "port"), json::text(port, "name")) {
             (Some(number), _) => number.to_string(),
             (None, "") => "*".to_owned(),
             (None, name) => name.to_owned(),
         })
         .collect();
-    shorten(&ports, "<unset>")
+    join_truncated(&ports, "<unset>")
 }
 
-fn shown_endpoints(slice: &Value) -> String {
-    let addresses: Vec<String> = tree::list(slice, "endpoints")
+fn format_endpoints(slice: &Value) -> String {
+    let addresses: Vec<String> = json::list(slice, "endpoints")
         .iter()
-        .flat_map(|it| tree::list(it, "addresses"))
+        .flat_map(|it| json::list(it, "addresses"))
         .filter_map(Value::as_str)
         .map(str::to_owned)
         .collect();
-    shorten(&addresses, "<unset>")
+    join_truncated(&addresses, "<unset>")
 }
 
-fn shorten(items: &[String], none: &str) -> String {
+fn join_truncated(items: &[String], placeholder: &str) -> String {
     match items.len() {
-        0 => none.to_owned(),
-        len if len > SHOWN_MAX => {
-            let more = len - SHOWN_MAX;
-            format!("{} + {more} more...", items[..SHOWN_MAX].join(","))
+        0 => placeholder.to_owned(),
+        len if len > PRINTED_ITEMS_MAX => {
+            let n_hidden = len - PRINTED_ITEMS_MAX;
+            format!("{} + {n_hidden} more...", items[..PRINTED_ITEMS_MAX].join(","))
         }
         _ => items.join(","),
     }
@@ -119,106 +146,129 @@ fn shorten(items: &[String], none: &str) -> String {
 
 fn validate(slice: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let family = tree::text(slice, "addressType");
-    match family {
-        "" => errors.push(FieldError::required(Path::new("addressType"), "")),
+    let address_type = json::text(slice, "addressType");
+    match address_type {
+        "" => errors.push(FieldError::required(FieldPath::new("addressType"), "")),
         "IPv4" | "IPv6" | "FQDN" => {}
         other => {
-            let path = Path::new("addressType");
+            let path = FieldPath::new("addressType");
             errors.push(FieldError::not_supported(path, other, &["FQDN", "IPv4", "IPv6"]));
         }
     }
-    let endpoints = tree::list(slice, "endpoints");
-    let path = Path::new("endpoints");
+    errors.extend(validate_ports(json::list(slice, "ports")));
+    errors
+}
+
+fn validate_endpoints(slice: &Value) -> Vec<FieldError> {
+    let (mut errors, address_type) = (Vec::new(), json::text(slice, "addressType"));
+    let endpoints = json::list(slice, "endpoints");
+    let path = FieldPath::new("endpoints");
     if endpoints.len() > ENDPOINTS_MAX {
         errors.push(FieldError::too_many(path.clone(), endpoints.len(), ENDPOINTS_MAX));
         return errors;
     }
-    for (at, endpoint) in endpoints.iter().enumerate() {
-        errors.extend(validate_endpoint(endpoint, family, &path.index(at)));
+    for (index, endpoint) in endpoints.iter().enumerate() {
+        errors.extend(validate_endpoint(endpoint, address_type, &path.index(index)));
     }
-    errors.extend(validate_ports(tree::list(slice, "ports")));
     errors
 }
 
-fn validate_endpoint(endpoint: &Value, family: &str, path: &Path) -> Vec<FieldError> {
+fn validate_endpoint(endpoint: &Value, address_type: &str, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let addresses = tree::list(endpoint, "addresses");
-    let path_of_addresses = path.child("addresses");
+    let addresses = json::list(endpoint, "addresses");
+    let addresses_path = path.child("addresses");
     match addresses.len() {
         0 => {
-            let why = "must contain at least 1 address";
-            errors.push(FieldError::required(path_of_addresses.clone(), why));
+            let detail = "must contain at least 1 address";
+            errors.push(FieldError::required(addresses_path.clone(), detail));
         }
         len if len > ADDRESSES_MAX => {
-            errors.push(FieldError::too_many(path_of_addresses.clone(), len, ADDRESSES_MAX));
+            errors.push(FieldError::too_many(addresses_path.clone(), len, ADDRESSES_MAX));
         }
         _ => {}
     }
-    for (at, it) in addresses.iter().enumerate() {
-        let (text, path) = (it.as_str().unwrap_or(""), path_of_addresses.index(at));
-        let parsed = text.parse::<std::net::IpAddr>();
-        match (family, parsed) {
-            ("IPv4", Ok(ip)) if ip.is_ipv6() => {
-                errors.push(FieldError::invalid(path, text, "must be an IPv4 address"));
-            }
-            ("IPv6", Ok(ip)) if ip.is_ipv4() => {
-                errors.push(FieldError::invalid(path, text, "must be an IPv6 address"));
-            }
-            ("IPv4" | "IPv6", _) => errors.extend(validate_address(text, &path)),
-            _ => {
-                for why in names::dns1123_subdomain(text) {
-                    errors.push(FieldError::invalid(path.clone(), text, why));
-                }
-            }
+    for (index, it) in addresses.iter().enumerate() {
+        let (text, path) = (it.as_str().unwrap_or(""), addresses_path.index(index));
+        let messages = match address_type {
+            "IPv4" => names::ip(text),
+            "IPv6" => names::canonical_ip(text),
+            "FQDN" => validate_domain_name(text),
+            _ => continue,
+        };
+        if !messages.is_empty() || address_type == "FQDN" {
+            errors.extend(FieldError::each_invalid(&path, text, messages));
+            continue;
         }
+        if text.contains(':') != (address_type == "IPv6") {
+            errors.push(FieldError::invalid(
+                addresses_path.clone(),
+                text,
+                format!("must be an {address_type} address"),
+            ));
+        }
+        errors.extend(validate_address(text, &path));
     }
-    errors.extend(validate_names(endpoint, path));
+    errors.extend(validate_hostname_and_node_name(endpoint, path));
     errors.extend(validate_hints(endpoint, "hints.forZones", path, names::label_value));
     errors.extend(validate_hints(endpoint, "hints.forNodes", path, names::dns1123_subdomain));
     errors
 }
 
+fn validate_domain_name(text: &str) -> Vec<String> {
+    let name = text.strip_suffix('.').unwrap_or(text);
+    let messages = names::dns1123_subdomain(name);
+    match name.contains('.') {
+        _ if !messages.is_empty() => messages,
+        true => name.split('.').flat_map(names::dns1123_label).collect(),
+        false => vec!["should be a domain with at least two segments separated by dots".to_owned()],
+    }
+}
+
 fn validate_hints(
     endpoint: &Value,
     list: &str,
-    path: &Path,
-    rule: fn(&str) -> Vec<String>,
+    path: &FieldPath,
+    validate: fn(&str) -> Vec<String>,
 ) -> Vec<FieldError> {
-    let hints = tree::list(endpoint, list);
+    let hints = json::list(endpoint, list);
     if hints.len() > HINTS_MAX {
         return vec![FieldError::too_many(path.child(list), hints.len(), HINTS_MAX)];
     }
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    for (at, hint) in hints.iter().enumerate() {
-        let (name, path) = (tree::text(hint, "name"), path.child(list).index(at).child("name"));
+    for (index, hint) in hints.iter().enumerate() {
+        let (name, path) = (json::text(hint, "name"), path.child(list).index(index).child("name"));
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(path.clone(), name));
         }
-        errors.extend(FieldError::each_invalid(&path, name, rule(name)));
+        errors.extend(FieldError::each_invalid(&path, name, validate(name)));
     }
     errors
 }
 
 fn validate_ports(ports: &[Value]) -> Vec<FieldError> {
-    let path = Path::new("ports");
+    let path = FieldPath::new("ports");
     if ports.len() > PORTS_MAX {
         return vec![FieldError::too_many(path, ports.len(), PORTS_MAX)];
     }
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    for (at, port) in ports.iter().enumerate() {
-        let path = path.index(at);
-        let name = tree::text(port, "name");
+    for (index, port) in ports.iter().enumerate() {
+        let path = path.index(index);
+        let name = json::text(port, "name");
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(path.child("name"), name));
         }
-        for why in names::dns1123_label(name) {
+        for detail in names::dns1123_label(name) {
             if !name.is_empty() {
-                errors.push(FieldError::invalid(path.child("name"), name, why));
+                errors.push(FieldError::invalid(path.child("name"), name, detail));
             }
         }
-        errors.extend(super::service::validate_protocol(port, &path));
-        errors.extend(FieldError::where_given(port, "appProtocol", &path, names::qualified_name));
+        errors.extend(FieldError::check_enum(port, "protocol", &path, &["SCTP", "TCP", "UDP"]));
+        errors.extend(FieldError::check_optional(
+            port,
+            "appProtocol",
+            &path,
+            names::qualified_name,
+        ));
     }
     errors
 }

@@ -1,42 +1,57 @@
-//! Endpoints: the old form of a Service's addresses, still read by old clients.
+//! Endpoints: the legacy list of a Service's addresses, which old clients still read.
 
 use serde_json::{Value, json};
 
-use crate::address_forms;
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{CreateOnUpdate, Deprecation, Kind, Storage, Strategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::ip_warnings;
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::{PutOfAbsent, Strategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
+use crate::printer::{self, Column, Printer};
 
-/// Addresses shown in a table before `+ N more...`.
-const SHOWN_MAX: usize = 3;
+/// Number of addresses printed in a table before `+ N more...`.
+const PRINTED_ADDRESSES_MAX: usize = 3;
+
+pub(crate) const KINDS: &[Kind] = &[Kind {
+    kind: "Endpoints",
+    resource: "endpoints",
+    singular: "endpoints",
+    short_names: &["ep"],
+    storage: Storage::new("", "v1", "endpoints", "Endpoints"),
+    strategy: STRATEGY,
+    printer: PRINTER,
+    deprecated: Some(Deprecation {
+        since: "1.33",
+        replacement: "discovery.k8s.io/v1 EndpointSlice",
+    }),
+    ..Kind::DEFAULT
+}];
 
 pub const STRATEGY: Strategy = Strategy {
-    default: |endpoints| {
-        for subset in tree::each_mut(endpoints, "subsets") {
-            for port in tree::each_mut(subset, "ports") {
-                tree::fill(port, "protocol", "TCP");
+    apply_defaults: |endpoints| {
+        for subset in json::each_mut(endpoints, "subsets") {
+            for port in json::each_mut(subset, "ports") {
+                json::default_if_empty(port, "protocol", "TCP");
             }
         }
     },
     validate,
     warnings: |endpoints, _| {
         let mut warnings = Vec::new();
-        for (at, subset) in tree::list(endpoints, "subsets").iter().enumerate() {
+        for (index, subset) in json::list(endpoints, "subsets").iter().enumerate() {
             for list in ["addresses", "notReadyAddresses"] {
-                let path = Path::new("subsets").index(at).child(list);
-                let addresses = tree::list(subset, list).iter().enumerate();
-                warnings.extend(addresses.filter_map(|(at, it)| {
-                    address_forms::of_ip(&path.index(at).child("ip"), tree::text(it, "ip"))
+                let path = FieldPath::new("subsets").index(index).child(list);
+                let addresses = json::list(subset, list).iter().enumerate();
+                warnings.extend(addresses.filter_map(|(index, it)| {
+                    ip_warnings::for_ip(&path.index(index).child("ip"), json::text(it, "ip"))
                 }));
             }
         }
         warnings
     },
-    put_of_absent: PutOfAbsent::Create,
-    ..Strategy::PLAIN
+    create_on_update: CreateOnUpdate::Allow,
+    ..Strategy::DEFAULT
 };
 
 pub const PRINTER: Printer = Printer {
@@ -46,37 +61,39 @@ pub const PRINTER: Printer = Printer {
         Column::AGE,
     ],
     cells: |endpoints, now| {
-        vec![json!(meta::name(endpoints)), json!(shown(endpoints)), table::age(endpoints, now)]
+        vec![
+            json!(meta::name(endpoints)),
+            json!(format_endpoints(endpoints)),
+            printer::age(endpoints, now),
+        ]
     },
 };
 
-fn shown(endpoints: &Value) -> String {
-    let subsets = tree::list(endpoints, "subsets");
+fn format_endpoints(endpoints: &Value) -> String {
+    let subsets = json::list(endpoints, "subsets");
     if subsets.is_empty() {
         return "<none>".to_owned();
     }
-    let mut all = Vec::new();
+    let (mut printed, mut count) = (Vec::new(), 0);
     for subset in subsets {
-        let ports = tree::list(subset, "ports");
-        for address in tree::list(subset, "addresses") {
-            let ip = tree::text(address, "ip");
-            match ports {
-                [] => all.push(ip.to_owned()),
-                _ => all.extend(
-                    ports
-                        .iter()
-                        .map(|port| join_host_port(ip, tree::integer(port, "port").unwrap_or(0))),
-                ),
-            }
+        let ips = json::list(subset, "addresses").iter().map(|it| json::text(it, "ip"));
+        let ports = json::list(subset, "ports");
+        count += ips.len() * ports.len().max(1);
+        if ports.is_empty() {
+            printed
+                .extend(ips.clone().take(PRINTED_ADDRESSES_MAX - printed.len()).map(str::to_owned));
+        }
+        for port in ports.iter().map(|it| json::integer(it, "port").unwrap_or(0)) {
+            printed.extend(
+                ips.clone()
+                    .take(PRINTED_ADDRESSES_MAX - printed.len())
+                    .map(|ip| join_host_port(ip, port)),
+            );
         }
     }
-    match all.len() {
-        0 => "<none>".to_owned(),
-        len if len > SHOWN_MAX => {
-            let more = len - SHOWN_MAX;
-            format!("{} + {more} more...", all[..SHOWN_MAX].join(","))
-        }
-        _ => all.join(","),
+    match count.saturating_sub(PRINTED_ADDRESSES_MAX) {
+        0 => printed.join(","),
+        n_hidden => format!("{} + {n_hidden} more...", printed.join(",")),
     }
 }
 
@@ -89,27 +106,27 @@ fn join_host_port(ip: &str, port: i64) -> String {
 
 fn validate(endpoints: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (at, subset) in tree::list(endpoints, "subsets").iter().enumerate() {
-        let path = Path::new("subsets").index(at);
-        let ready = tree::list(subset, "addresses");
-        let not_ready = tree::list(subset, "notReadyAddresses");
+    for (index, subset) in json::list(endpoints, "subsets").iter().enumerate() {
+        let path = FieldPath::new("subsets").index(index);
+        let ready = json::list(subset, "addresses");
+        let not_ready = json::list(subset, "notReadyAddresses");
         if ready.is_empty() && not_ready.is_empty() {
-            let why = "must specify `addresses` or `notReadyAddresses`";
-            errors.push(FieldError::required(path.clone(), why));
+            let detail = "must specify `addresses` or `notReadyAddresses`";
+            errors.push(FieldError::required(path.clone(), detail));
         }
         for (field, addresses) in [("addresses", ready), ("notReadyAddresses", not_ready)] {
-            for (at, address) in addresses.iter().enumerate() {
-                let ip = tree::text(address, "ip");
-                let path = path.child(field).index(at);
+            for (index, address) in addresses.iter().enumerate() {
+                let ip = json::text(address, "ip");
+                let path = path.child(field).index(index);
                 errors.extend(validate_address(ip, &path.child("ip")));
-                errors.extend(validate_names(address, &path));
+                errors.extend(validate_hostname_and_node_name(address, &path));
             }
         }
-        let ports = tree::list(subset, "ports");
-        for (at, port) in ports.iter().enumerate() {
-            let path = path.child("ports").index(at);
+        let ports = json::list(subset, "ports");
+        for (index, port) in ports.iter().enumerate() {
+            let path = path.child("ports").index(index);
             errors.extend(validate_port(port, &path));
-            if ports.len() > 1 && tree::text(port, "name").is_empty() {
+            if ports.len() > 1 && json::text(port, "name").is_empty() {
                 errors.push(FieldError::required(path.child("name"), ""));
             }
         }
@@ -117,54 +134,60 @@ fn validate(endpoints: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// The host name becomes a label in the cluster's DNS.
-pub(super) fn validate_names(endpoint: &Value, path: &Path) -> Vec<FieldError> {
-    let mut errors = FieldError::where_given(endpoint, "hostname", path, names::dns1123_label);
-    errors.extend(FieldError::where_given(endpoint, "nodeName", path, names::dns1123_subdomain));
+/// Validates an endpoint's `hostname` and `nodeName`. The hostname must be a DNS label, because cluster DNS serves it.
+pub(super) fn validate_hostname_and_node_name(
+    endpoint: &Value,
+    path: &FieldPath,
+) -> Vec<FieldError> {
+    let mut errors = FieldError::check_optional(endpoint, "hostname", path, names::dns1123_label);
+    errors.extend(FieldError::check_optional(endpoint, "nodeName", path, names::dns1123_subdomain));
     errors
 }
 
-/// An address that pods can be reached at: no loopback, link-local, multicast or unspecified one.
-pub(crate) fn validate_address(ip: &str, path: &Path) -> Vec<FieldError> {
-    let bad = |why: &str| vec![FieldError::invalid(path.clone(), ip, why)];
-    let Ok(parsed) = ip.parse::<std::net::IpAddr>() else {
-        return bad(&names::ip(ip).concat());
+/// Rejects loopback, link-local, link-local multicast and unspecified addresses.
+pub(crate) fn validate_address(ip: &str, path: &FieldPath) -> Vec<FieldError> {
+    let invalid = |detail: &str| vec![FieldError::invalid(path.clone(), ip, detail)];
+    let messages = names::ip(ip);
+    let Some(parsed) = ip.parse::<std::net::IpAddr>().ok().filter(|_| messages.is_empty()) else {
+        return invalid(&messages.concat());
     };
-    // `::ffff:127.0.0.1` leads where `127.0.0.1` does.
-    let parsed = parsed.to_canonical();
     if parsed.is_unspecified() {
-        return bad("may not be unspecified (0.0.0.0 or ::)");
+        return invalid("may not be unspecified (0.0.0.0 or ::)");
     }
     if parsed.is_loopback() {
-        return bad("may not be in the loopback range (127.0.0.0/8, ::1/128)");
+        return invalid("may not be in the loopback range (127.0.0.0/8, ::1/128)");
     }
-    if parsed.is_multicast() {
-        return bad("may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)");
+    let is_link_local_multicast = match parsed {
+        std::net::IpAddr::V4(it) => it.octets()[..3] == [224, 0, 0],
+        std::net::IpAddr::V6(it) => it.segments()[0] & 0xff0f == 0xff02,
+    };
+    if is_link_local_multicast {
+        return invalid("may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)");
     }
     match parsed {
         std::net::IpAddr::V4(it) if it.is_link_local() => {
-            bad("may not be in the link-local range (169.254.0.0/16, fe80::/10)")
+            invalid("may not be in the link-local range (169.254.0.0/16, fe80::/10)")
         }
         std::net::IpAddr::V6(it) if it.is_unicast_link_local() => {
-            bad("may not be in the link-local range (169.254.0.0/16, fe80::/10)")
+            invalid("may not be in the link-local range (169.254.0.0/16, fe80::/10)")
         }
         _ => Vec::new(),
     }
 }
 
-fn validate_port(port: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_port(port: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let name = tree::text(port, "name");
+    let name = json::text(port, "name");
     if !name.is_empty() {
-        for why in names::dns1123_label(name) {
-            errors.push(FieldError::invalid(path.child("name"), name, why));
+        for detail in names::dns1123_label(name) {
+            errors.push(FieldError::invalid(path.child("name"), name, detail));
         }
     }
-    let number = tree::integer(port, "port").unwrap_or(0);
-    for why in names::port_number(number) {
-        errors.push(FieldError::invalid(path.child("port"), number, why));
+    let number = json::integer(port, "port").unwrap_or(0);
+    for detail in names::port_number(number) {
+        errors.push(FieldError::invalid(path.child("port"), number, detail));
     }
-    errors.extend(super::service::validate_protocol(port, path));
-    errors.extend(FieldError::where_given(port, "appProtocol", path, names::qualified_name));
+    errors.extend(super::ports::validate_protocol(port, path));
+    errors.extend(FieldError::check_optional(port, "appProtocol", path, names::qualified_name));
     errors
 }

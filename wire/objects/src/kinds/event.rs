@@ -1,25 +1,61 @@
-//! Events, in the words of the core group and of events.k8s.io, over one storage.
+//! Event, served as core/v1 and as events.k8s.io/v1 from the same storage.
 //!
-//! Stored as core/v1. Converting there and back loses nothing: each field of one form has its place in the other,
-//! the deprecated fields of events.k8s.io being the core group's own.
+//! Events are stored as core/v1. The conversion is lossless: every field has a counterpart, and the `deprecated*`
+//! fields of events.k8s.io map to regular fields of core/v1.
 
 use kactor_protocol::Timestamp;
 use serde_json::{Value, json};
 
-use crate::field_error::{FieldError, Path};
-use crate::fields::SelectableField;
+use crate::descriptor::{CreateOnUpdate, Kind, SelectableField, Storage, StorageInfo, Strategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::{PutOfAbsent, Strategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
+use crate::printer::{self, Column, Printer};
 
-const NOTE_BYTES_MAX: usize = 1024;
-const WORD_BYTES_MAX: usize = 128;
+const MESSAGE_BYTES_MAX: usize = 1024;
+const SHORT_FIELD_BYTES_MAX: usize = 128;
+
+/// events.k8s.io serves the same stored Events as the core group, with different field names.
+const EVENTS_V1_STORAGE: Storage = Storage::Stored(StorageInfo {
+    group: "",
+    resource: "events",
+    api_version: "v1",
+    kind: "Event",
+    version: 1,
+    from_storage: |event| to_events_v1(&event),
+    to_storage: |event| to_core_v1(&event),
+});
+
+pub(crate) const KINDS: &[Kind] = &[
+    Kind {
+        kind: "Event",
+        resource: "events",
+        singular: "event",
+        short_names: &["ev"],
+        storage: Storage::new("", "v1", "events", "Event"),
+        strategy: STRATEGY,
+        selectable_fields: CORE_FIELDS,
+        printer: CORE_PRINTER,
+        ..Kind::DEFAULT
+    },
+    Kind {
+        group: "events.k8s.io",
+        kind: "Event",
+        resource: "events",
+        singular: "event",
+        short_names: &["ev"],
+        storage: EVENTS_V1_STORAGE,
+        strategy: EVENTS_V1_STRATEGY,
+        selectable_fields: EVENTS_V1_FIELDS,
+        printer: EVENTS_V1_PRINTER,
+        ..Kind::DEFAULT
+    },
+];
 
 pub const STRATEGY: Strategy = Strategy {
-    default: |event| {
-        // No omitempty on these in the core form.
+    apply_defaults: |event| {
+        // These fields have no `omitempty` in core/v1.
         for (field, empty) in [
             ("involvedObject", json!({})),
             ("source", json!({})),
@@ -27,27 +63,29 @@ pub const STRATEGY: Strategy = Strategy {
             ("lastTimestamp", Value::Null),
             ("eventTime", Value::Null),
         ] {
-            if tree::at(event, field).is_null() {
-                tree::object(event).insert(field.to_owned(), empty);
+            if json::get(event, field).is_null() {
+                json::ensure_object(event).insert(field.to_owned(), empty);
             }
         }
         for field in ["reportingComponent", "reportingInstance"] {
-            if tree::at(event, field).is_null() {
-                tree::put(event, field, "");
+            if json::get(event, field).is_null() {
+                json::set(event, field, "");
             }
         }
     },
-    validate: |event| validate(event, &CORE),
-    put_of_absent: PutOfAbsent::Create,
-    ..Strategy::PLAIN
+    validate: |event| validate(event, &CORE_FIELD_NAMES),
+    // Event recorders derive the name from the involved object's name, which can be any path segment.
+    validate_name: names::path_segment,
+    create_on_update: CreateOnUpdate::Allow,
+    ..Strategy::DEFAULT
 };
 
 pub const EVENTS_V1_STRATEGY: Strategy = Strategy {
-    validate: |event| validate(event, &EVENTS_V1),
-    validate_create: validate_new,
-    validate_update: validate_change,
-    put_of_absent: PutOfAbsent::Create,
-    ..Strategy::PLAIN
+    validate: |event| validate(event, &EVENTS_V1_FIELD_NAMES),
+    validate_create: validate_events_v1_create,
+    validate_update: validate_events_v1_update,
+    create_on_update: CreateOnUpdate::Allow,
+    ..Strategy::DEFAULT
 };
 
 pub const CORE_FIELDS: &[SelectableField] = &[
@@ -63,7 +101,7 @@ pub const CORE_FIELDS: &[SelectableField] = &[
     SelectableField {
         label: "source",
         paths: &["source.component", "reportingComponent"],
-        absent: "",
+        default: "",
     },
     SelectableField::text(&["type"]),
 ];
@@ -82,15 +120,15 @@ pub const EVENTS_V1_FIELDS: &[SelectableField] = &[
 ];
 
 const COLUMNS: &[Column] = &[
-    Column::text("Last Seen", "When it was seen last."),
+    Column::text("Last Seen", "Time since the event was last observed."),
     Column::text("Type", "Normal or Warning."),
-    Column::text("Reason", "A word for machines."),
-    Column::text("Object", "What it is about."),
-    Column::text("Subobject", "Which part of the object.").wide(),
-    Column::text("Source", "Who reports it.").wide(),
-    Column::text("Message", "What happened."),
-    Column::text("First Seen", "When it was seen first.").wide(),
-    Column::text("Count", "How often it was seen.").wide(),
+    Column::text("Reason", "A machine-readable reason."),
+    Column::text("Object", "The involved object."),
+    Column::text("Subobject", "The field path within the involved object.").wide(),
+    Column::text("Source", "The component that reported the event.").wide(),
+    Column::text("Message", "A human-readable description."),
+    Column::text("First Seen", "Time since the event was first observed.").wide(),
+    Column::text("Count", "Number of occurrences.").wide(),
     Column { priority: 1, ..Column::NAME },
 ];
 
@@ -100,49 +138,51 @@ pub const EVENTS_V1_PRINTER: Printer =
     Printer { columns: COLUMNS, cells: |event, now| cells(&to_core_v1(event), now) };
 
 fn cells(event: &Value, now: Timestamp) -> Vec<Value> {
-    let seen = |paths: &[&str]| {
-        let then = paths.iter().find_map(|it| meta::time(event, it));
-        table::since(then, now)
+    let age_of = |paths: &[&str]| {
+        let timestamp = paths.iter().find_map(|it| meta::time(event, it));
+        printer::since(timestamp, now)
     };
-    let first = seen(&["firstTimestamp", "eventTime"]);
-    let (last, count) = match tree::at(event, "series") {
+    let first_seen = age_of(&["firstTimestamp", "eventTime"]);
+    let (last_seen, count) = match json::get(event, "series") {
         Value::Null => (
-            seen(&["lastTimestamp", "firstTimestamp", "eventTime"]),
-            tree::integer(event, "count").unwrap_or(0).max(1),
+            age_of(&["lastTimestamp", "firstTimestamp", "eventTime"]),
+            json::integer(event, "count").unwrap_or(0).max(1),
         ),
-        series => (seen(&["series.lastObservedTime"]), tree::integer(series, "count").unwrap_or(0)),
+        series => {
+            (age_of(&["series.lastObservedTime"]), json::integer(series, "count").unwrap_or(0))
+        }
     };
-    let involved = tree::at(event, "involvedObject");
-    let target = match tree::text(involved, "name") {
-        "" => tree::text(involved, "kind").to_lowercase(),
-        name => format!("{}/{name}", tree::text(involved, "kind").to_lowercase()),
+    let involved = json::get(event, "involvedObject");
+    let target = match json::text(involved, "name") {
+        "" => json::text(involved, "kind").to_lowercase(),
+        name => format!("{}/{name}", json::text(involved, "kind").to_lowercase()),
     };
-    let first_of = |paths: [&str; 2]| match tree::text(event, paths[0]) {
-        "" => tree::text(event, paths[1]).to_owned(),
+    let first_non_empty = |paths: [&str; 2]| match json::text(event, paths[0]) {
+        "" => json::text(event, paths[1]).to_owned(),
         it => it.to_owned(),
     };
-    let component = first_of(["source.component", "reportingComponent"]);
-    let host = first_of(["source.host", "reportingInstance"]);
+    let component = first_non_empty(["source.component", "reportingComponent"]);
+    let host = first_non_empty(["source.host", "reportingInstance"]);
     let source = match host.as_str() {
         "" => component,
         host => format!("{component}, {host}"),
     };
     vec![
-        json!(last),
-        json!(tree::text(event, "type")),
-        json!(tree::text(event, "reason")),
+        json!(last_seen),
+        json!(json::text(event, "type")),
+        json!(json::text(event, "reason")),
         json!(target),
-        json!(tree::text(involved, "fieldPath")),
+        json!(json::text(involved, "fieldPath")),
         json!(source),
-        json!(tree::text(event, "message").trim()),
-        json!(first),
+        json!(json::text(event, "message").trim()),
+        json!(first_seen),
         json!(count),
         json!(meta::name(event)),
     ]
 }
 
-/// Field names of core/v1 and events.k8s.io/v1 that mean the same.
-const NAMES: &[(&str, &str)] = &[
+/// Pairs of equivalent field names in core/v1 and events.k8s.io/v1.
+const RENAMED_FIELDS: &[(&str, &str)] = &[
     ("involvedObject", "regarding"),
     ("message", "note"),
     ("source", "deprecatedSource"),
@@ -152,23 +192,23 @@ const NAMES: &[(&str, &str)] = &[
     ("reportingComponent", "reportingController"),
 ];
 
-/// core/v1 → events.k8s.io/v1.
+/// Converts core/v1 to events.k8s.io/v1.
 pub fn to_events_v1(event: &Value) -> Value {
-    renamed(event, "events.k8s.io/v1", NAMES.iter().copied())
+    rename_fields(event, "events.k8s.io/v1", RENAMED_FIELDS.iter().copied())
 }
 
-/// events.k8s.io/v1 → core/v1.
+/// Converts events.k8s.io/v1 to core/v1.
 pub fn to_core_v1(event: &Value) -> Value {
-    renamed(event, "v1", NAMES.iter().map(|(core, events)| (*events, *core)))
+    rename_fields(event, "v1", RENAMED_FIELDS.iter().map(|(core, events)| (*events, *core)))
 }
 
-fn renamed<'a>(
+fn rename_fields<'a>(
     event: &Value,
     api_version: &str,
     names: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Value {
     let mut event = event.clone();
-    let fields = tree::object(&mut event);
+    let fields = json::ensure_object(&mut event);
     for (from, to) in names {
         if let Some(value) = fields.remove(from) {
             fields.insert(to.to_owned(), value);
@@ -178,118 +218,147 @@ fn renamed<'a>(
     event
 }
 
-/// What a form calls the fields that both are checked for.
-struct Words {
-    about: &'static str,
-    controller: &'static str,
-    note: &'static str,
+/// The names that one API version uses for the fields that are validated in both.
+struct EventFieldNames {
+    involved_object: &'static str,
+    reporting_controller: &'static str,
+    message: &'static str,
 }
 
-const CORE: Words =
-    Words { about: "involvedObject", controller: "reportingComponent", note: "message" };
-const EVENTS_V1: Words =
-    Words { about: "regarding", controller: "reportingController", note: "note" };
+const CORE_FIELD_NAMES: EventFieldNames = EventFieldNames {
+    involved_object: "involvedObject",
+    reporting_controller: "reportingComponent",
+    message: "message",
+};
+const EVENTS_V1_FIELD_NAMES: EventFieldNames = EventFieldNames {
+    involved_object: "regarding",
+    reporting_controller: "reportingController",
+    message: "note",
+};
 
-/// Only Events with an `eventTime` must say all; the others are checked loosely, as they always were, whatever form a client
-/// changes them in.
-fn validate(event: &Value, words: &Words) -> Vec<FieldError> {
-    let has_time = !tree::is_empty(tree::at(event, "eventTime"));
-    let about = tree::text(tree::at(event, words.about), "namespace");
-    let is_at_home = match (about, meta::namespace(event)) {
+/// Only Events with an `eventTime` are validated strictly. The others keep the legacy validation, whichever API version
+/// is used.
+fn validate(event: &Value, fields: &EventFieldNames) -> Vec<FieldError> {
+    let has_event_time = !json::is_empty(json::get(event, "eventTime"));
+    let object_namespace = json::text(json::get(event, fields.involved_object), "namespace");
+    let namespace_matches = match (object_namespace, meta::namespace(event)) {
         ("", namespace) => matches!(namespace, "default" | "kube-system"),
-        (about, namespace) => has_time || about == namespace,
+        (object_namespace, namespace) => has_event_time || object_namespace == namespace,
     };
     let mut errors = Vec::new();
-    if !is_at_home {
-        let path = Path::new("involvedObject.namespace");
-        errors.push(FieldError::invalid(path, about, "does not match event.namespace"));
+    if !namespace_matches {
+        let path = FieldPath::new("involvedObject.namespace");
+        errors.push(FieldError::invalid(path, object_namespace, "does not match event.namespace"));
     }
-    if has_time {
-        errors.extend(validate_words(event, words));
+    if has_event_time {
+        errors.extend(validate_strictly(event, fields));
     }
     errors
 }
 
-fn validate_words(event: &Value, words: &Words) -> Vec<FieldError> {
+fn validate_strictly(event: &Value, fields: &EventFieldNames) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let controller = tree::text(event, words.controller);
+    let controller = json::text(event, fields.reporting_controller);
     if controller.is_empty() {
-        errors.push(FieldError::required(Path::new(words.controller), ""));
-    } else {
-        for why in names::qualified_name(controller) {
-            errors.push(FieldError::invalid(Path::new(words.controller), controller, why));
-        }
+        errors.push(FieldError::required(FieldPath::new(fields.reporting_controller), ""));
     }
+    errors.extend(FieldError::check(
+        &FieldPath::new(fields.reporting_controller),
+        controller,
+        names::qualified_name,
+    ));
     for field in ["reportingInstance", "action", "reason"] {
-        match tree::text(event, field) {
-            "" => errors.push(FieldError::required(Path::new(field), "")),
-            it if it.len() > WORD_BYTES_MAX => {
-                let why = format!("can have at most {WORD_BYTES_MAX} characters");
-                errors.push(FieldError::invalid(Path::new(field), "", why));
+        match json::text(event, field) {
+            "" => errors.push(FieldError::required(FieldPath::new(field), "")),
+            it if it.len() > SHORT_FIELD_BYTES_MAX => {
+                let detail = format!("can have at most {SHORT_FIELD_BYTES_MAX} characters");
+                errors.push(FieldError::invalid(FieldPath::new(field), "", detail));
             }
             _ => {}
         }
     }
-    if tree::text(event, words.note).len() > NOTE_BYTES_MAX {
-        let why = format!("can have at most {NOTE_BYTES_MAX} characters");
-        errors.push(FieldError::invalid(Path::new(words.note), "", why));
+    if json::text(event, fields.message).len() > MESSAGE_BYTES_MAX {
+        let detail = format!("can have at most {MESSAGE_BYTES_MAX} characters");
+        errors.push(FieldError::invalid(FieldPath::new("message"), "", detail));
     }
     errors
 }
 
-/// Who makes an Event of events.k8s.io says nothing in the old words.
-fn validate_new(event: &Value) -> Vec<FieldError> {
+/// A new events.k8s.io Event must not set the deprecated fields.
+fn validate_events_v1_create(event: &Value) -> Vec<FieldError> {
     let mut errors = validate_series(event);
-    if tree::is_empty(tree::at(event, "eventTime")) {
-        errors.push(FieldError::required(Path::new("eventTime"), ""));
+    if json::is_empty(json::get(event, "eventTime")) {
+        errors.push(FieldError::required(FieldPath::new("eventTime"), ""));
     }
-    let kind = tree::text(event, "type");
-    if !matches!(kind, "Normal" | "Warning") {
-        let why = format!("has invalid value: {kind}");
-        errors.push(FieldError::invalid(Path::new("type"), "", why));
+    let event_type = json::text(event, "type");
+    if !matches!(event_type, "Normal" | "Warning") {
+        let detail = format!("has invalid value: {event_type}");
+        errors.push(FieldError::invalid(FieldPath::new("type"), "", detail));
     }
-    for (field, shown) in [
+    for (field, error_path) in [
         ("deprecatedFirstTimestamp", "firstTimestamp"),
         ("deprecatedLastTimestamp", "lastTimestamp"),
         ("deprecatedCount", "count"),
         ("deprecatedSource", "source"),
     ] {
-        let given = tree::at(event, field);
-        if !tree::is_empty(given) && given.as_i64() != Some(0) {
-            errors.push(FieldError::invalid(Path::new(shown), "", "needs to be unset"));
+        let value = json::get(event, field);
+        if !json::is_empty(value) && value.as_i64() != Some(0) {
+            errors.push(FieldError::invalid(FieldPath::new(error_path), "", "needs to be unset"));
         }
     }
     errors
 }
 
-/// In the words of events.k8s.io what happened stays as it was told; it may happen again.
-fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
-    const SAME_IN_BOTH: [&str; 6] =
+/// In events.k8s.io, only the series of an Event may change.
+fn validate_events_v1_update(new: &Value, old: &Value) -> Vec<FieldError> {
+    const FIELDS_WITH_SAME_NAME: [&str; 6] =
         ["action", "eventTime", "reason", "related", "reportingInstance", "type"];
-    let mut errors = match tree::at(new, "series") == tree::at(old, "series") {
+    let mut errors = match json::get(new, "series") == json::get(old, "series") {
         true => Vec::new(),
         false => validate_series(new),
     };
-    for (core, field) in NAMES.iter().copied().chain(SAME_IN_BOTH.map(|it| (it, it))) {
-        // A client may write the same instant in another way.
+    for (core, field) in
+        RENAMED_FIELDS.iter().copied().chain(FIELDS_WITH_SAME_NAME.map(|it| (it, it)))
+    {
+        // A client may format the same time differently.
         if meta::time(new, field).is_none_or(|it| Some(it) != meta::time(old, field)) {
-            errors.extend(meta::validate::immutable(new, old, field, &Path::new(core)));
+            let error_path =
+                if field == EVENTS_V1_FIELD_NAMES.reporting_controller { field } else { core };
+            errors.extend(meta::validate::validate_immutable(
+                new,
+                old,
+                field,
+                &FieldPath::new(error_path),
+            ));
         }
+    }
+    // `immutable` treats an empty object reference as absent, so it does not detect this change.
+    let (related, old_related) = (json::get(new, "related"), json::get(old, "related"));
+    if related != old_related && json::is_empty(related) && json::is_empty(old_related) {
+        errors.push(FieldError::invalid(
+            FieldPath::new("related"),
+            related.clone(),
+            meta::validate::FIELD_IS_IMMUTABLE,
+        ));
     }
     errors
 }
 
 fn validate_series(event: &Value) -> Vec<FieldError> {
-    let series = tree::at(event, "series");
+    let series = json::get(event, "series");
     let mut errors = Vec::new();
     if series.is_null() {
         return errors;
     }
-    if tree::integer(series, "count").unwrap_or(0) < 2 {
-        errors.push(FieldError::invalid(Path::new("series.count"), "", "should be at least 2"));
+    if json::integer(series, "count").unwrap_or(0) < 2 {
+        errors.push(FieldError::invalid(
+            FieldPath::new("series.count"),
+            "",
+            "should be at least 2",
+        ));
     }
-    if tree::is_empty(tree::at(series, "lastObservedTime")) {
-        errors.push(FieldError::required(Path::new("series.lastObservedTime"), ""));
+    if json::is_empty(json::get(series, "lastObservedTime")) {
+        errors.push(FieldError::required(FieldPath::new("series.lastObservedTime"), ""));
     }
     errors
 }

@@ -1,16 +1,16 @@
-//! FlowSchemas: which requests to the API are of which priority level.
+//! FlowSchema: assigns API requests to a priority level.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::{Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 mod rules;
 
@@ -23,83 +23,84 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     singular: "flowschema",
     scope: Scope::Cluster,
     subresources: &[Subresource::status(GROUP, "v1", "FlowSchema", STATUS)],
-    storage: Storage::of(GROUP, "flowcontrol.apiserver.k8s.io/v1", "flowschemas", "FlowSchema"),
+    storage: Storage::new(GROUP, "flowcontrol.apiserver.k8s.io/v1", "flowschemas", "FlowSchema"),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
-const PRECEDENCE: i64 = 1000;
+const DEFAULT_PRECEDENCE: i64 = 1000;
 const PRECEDENCE_MAX: i64 = 10_000;
-/// The schema that comes before all others, and the level of requests that never wait.
+/// The name of the FlowSchema with the highest precedence, and of the priority level whose requests are never queued.
 const EXEMPT: &str = "exempt";
 
 const STRATEGY: Strategy = Strategy {
-    default: |schema| {
-        if tree::integer(schema, "spec.matchingPrecedence").unwrap_or(0) == 0 {
-            tree::put(schema, "spec.matchingPrecedence", PRECEDENCE);
+    apply_defaults: |schema| {
+        if json::integer(schema, "spec.matchingPrecedence").unwrap_or(0) == 0 {
+            json::set(schema, "spec.matchingPrecedence", DEFAULT_PRECEDENCE);
         }
     },
     prepare_create: |schema| {
-        writes::reset_status(schema);
-        meta::put_generation(schema, 1);
+        preparation::reset_status(schema);
+        meta::set_generation(schema, 1);
     },
     prepare_update: |new, old| {
-        tree::copy(new, old, "status");
-        writes::bump_generation(new, old, tree::at(new, "spec") != tree::at(old, "spec"));
+        json::copy(new, old, "status");
+        preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
     },
     validate,
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 const STATUS: SubresourceStrategy = SubresourceStrategy {
-    prepare: writes::nothing_but_status,
+    prepare: preparation::prepare_status_only,
     validate: |new, _| validate_conditions(new),
 };
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("PriorityLevel", "The level of the requests."),
-        Column::integer("MatchingPrecedence", "Lower numbers are asked first."),
-        Column::text("DistinguisherMethod", "What makes requests one flow."),
+        Column::text("PriorityLevel", "The priority level of matching requests."),
+        Column::text("MatchingPrecedence", "Schemas with lower values are matched first."),
+        Column::text("DistinguisherMethod", "How requests are grouped into flows."),
         Column::AGE,
-        Column::text("MissingPL", "Whether the level does not exist."),
+        Column::text("MissingPL", "Whether the priority level is missing."),
     ],
     cells: |schema, now| {
-        let is_dangling = |it: &&Value| tree::text(it, "type") == "Dangling";
-        let dangling = tree::list(schema, "status.conditions").iter().find(is_dangling);
+        let is_dangling = |it: &&Value| json::text(it, "type") == "Dangling";
+        let dangling = json::list(schema, "status.conditions").iter().find(is_dangling);
         vec![
             json!(meta::name(schema)),
-            json!(tree::text(schema, "spec.priorityLevelConfiguration.name")),
-            json!(tree::integer(schema, "spec.matchingPrecedence").unwrap_or(0)),
-            table::or_none(tree::text(schema, "spec.distinguisherMethod.type")),
-            table::age(schema, now),
-            json!(dangling.map_or("?", |it| tree::text(it, "status"))),
+            json!(json::text(schema, "spec.priorityLevelConfiguration.name")),
+            json!(json::integer(schema, "spec.matchingPrecedence").unwrap_or(0)),
+            printer::or_none(json::text(schema, "spec.distinguisherMethod.type")),
+            printer::age(schema, now),
+            json!(dangling.map_or("?", |it| json::text(it, "status"))),
         ]
     },
 };
 
-/// Conditions of schemas and levels: one of each type.
+/// Validates the conditions of a FlowSchema or PriorityLevelConfiguration. Types must be unique.
 pub(super) fn validate_conditions(object: &Value) -> Vec<FieldError> {
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    for (at, it) in tree::list(object, "status.conditions").iter().enumerate() {
-        let (kind, path) = (tree::text(it, "type"), Path::new("status.conditions").index(at));
-        if kind.is_empty() {
+    for (index, it) in json::list(object, "status.conditions").iter().enumerate() {
+        let (condition_type, path) =
+            (json::text(it, "type"), FieldPath::new("status.conditions").index(index));
+        if condition_type.is_empty() {
             errors.push(FieldError::required(path.child("type"), "must not be empty"));
-        } else if seen.contains(&kind) {
-            errors.push(FieldError::duplicate(path.child("type"), kind));
+        } else if seen.contains(&condition_type) {
+            errors.push(FieldError::duplicate(path.child("type"), condition_type));
         }
-        seen.insert(kind);
+        seen.insert(condition_type);
     }
     errors
 }
 
 fn validate(schema: &Value) -> Vec<FieldError> {
-    let (spec, path) = (tree::at(schema, "spec"), Path::new("spec"));
+    let (spec, path) = (json::get(schema, "spec"), FieldPath::new("spec"));
     let mut errors = Vec::new();
-    let precedence = tree::integer(spec, "matchingPrecedence").unwrap_or(0);
-    let why = match precedence {
+    let precedence = json::integer(spec, "matchingPrecedence").unwrap_or(0);
+    let detail = match precedence {
         ..1 => "must be a positive value",
         1 if meta::name(schema) != EXEMPT => {
             "only the schema named 'exempt' may have matchingPrecedence 1"
@@ -107,24 +108,28 @@ fn validate(schema: &Value) -> Vec<FieldError> {
         1..=PRECEDENCE_MAX => "",
         _ => "must not be greater than 10000",
     };
-    if !why.is_empty() {
-        errors.push(FieldError::invalid(path.child("matchingPrecedence"), precedence, why));
+    if !detail.is_empty() {
+        errors.push(FieldError::invalid(path.child("matchingPrecedence"), precedence, detail));
     }
-    let method = tree::at(spec, "distinguisherMethod");
-    let (kind, known) = (tree::text(method, "type"), ["ByNamespace", "ByUser"]);
-    if !method.is_null() && !known.contains(&kind) {
+    let method = json::get(spec, "distinguisherMethod");
+    let (method_type, supported) = (json::text(method, "type"), ["ByNamespace", "ByUser"]);
+    if !method.is_null() && !supported.contains(&method_type) {
         let path = path.child("distinguisherMethod.type");
-        errors.push(FieldError::not_supported(path, kind, &known));
+        errors.push(FieldError::not_supported(path, method_type, &supported));
     }
-    let level = tree::text(spec, "priorityLevelConfiguration.name");
-    let of_level = path.child("priorityLevelConfiguration.name");
+    let level = json::text(spec, "priorityLevelConfiguration.name");
+    let level_path = path.child("priorityLevelConfiguration.name");
     if level.is_empty() {
-        errors.push(FieldError::required(of_level, "must reference a priority level"));
+        errors.push(FieldError::required(level_path, "must reference a priority level"));
     } else {
-        errors.extend(FieldError::each_invalid(&of_level, level, names::dns1123_subdomain(level)));
+        errors.extend(FieldError::each_invalid(
+            &level_path,
+            level,
+            names::dns1123_subdomain(level),
+        ));
     }
-    for (at, it) in tree::list(spec, "rules").iter().enumerate() {
-        errors.extend(rules::validate(it, &path.child("rules").index(at)));
+    for (index, it) in json::list(spec, "rules").iter().enumerate() {
+        errors.extend(rules::validate(it, &path.child("rules").index(index)));
     }
     errors.extend(validate_conditions(schema));
     errors

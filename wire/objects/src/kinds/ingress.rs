@@ -1,15 +1,16 @@
-//! Ingresses: which requests from outside go to which Service.
+//! Ingress: routes external HTTP requests to Services.
 
+use kactor_model::well_known::INGRESS_CLASS_ANNOTATION;
 use serde_json::{Value, json};
 
-use crate::address_forms;
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::ip_warnings;
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 mod validate;
 
@@ -22,60 +23,58 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     singular: "ingress",
     short_names: &["ing"],
     subresources: &[Subresource::status("networking.k8s.io", "v1", "Ingress", STATUS)],
-    storage: Storage::of("networking.k8s.io", "networking.k8s.io/v1", "ingresses", "Ingress"),
+    storage: Storage::new("networking.k8s.io", "networking.k8s.io/v1", "ingresses", "Ingress"),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
-/// Named the class before there was `ingressClassName`; controllers still read it.
-const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-const HOSTS_SHOWN_MAX: usize = 3;
+const PRINTED_HOSTS_MAX: usize = 3;
 
 const STRATEGY: Strategy = Strategy {
     prepare_create: |ingress| {
-        tree::put(ingress, "status", json!({"loadBalancer": {}}));
-        meta::put_generation(ingress, 1);
+        json::set(ingress, "status", json!({"loadBalancer": {}}));
+        meta::set_generation(ingress, 1);
     },
     prepare_update: |new, old| {
-        tree::copy(new, old, "status");
-        writes::bump_generation(new, old, tree::at(new, "spec") != tree::at(old, "spec"));
+        json::copy(new, old, "status");
+        preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
     },
-    validate: validate::ingress,
+    validate: validate::validate_ingress,
     validate_create: |ingress| {
-        let annotated = meta::annotation(ingress, CLASS_ANNOTATION);
-        let class = tree::at(ingress, "spec.ingressClassName").as_str();
-        match (annotated, class) {
-            (Some(annotated), Some(class)) if annotated != class => {
-                let path = Path::new("annotations").child(CLASS_ANNOTATION);
-                let why = "must match `ingressClassName` when both are specified";
-                vec![FieldError::invalid(path, annotated, why)]
+        let annotation_class = meta::annotation(ingress, INGRESS_CLASS_ANNOTATION);
+        let class = json::get(ingress, "spec.ingressClassName").as_str();
+        match (annotation_class, class) {
+            (Some(annotation_class), Some(class)) if annotation_class != class => {
+                let path = FieldPath::new("annotations").child(INGRESS_CLASS_ANNOTATION);
+                let detail = "must match `ingressClassName` when both are specified";
+                vec![FieldError::invalid(path, annotation_class, detail)]
             }
             _ => Vec::new(),
         }
     },
-    status_warnings: |it| address_forms::of_ips_in(it, &["status.loadBalancer.ingress"]),
+    status_warnings: |it| ip_warnings::for_ip_lists(it, &["status.loadBalancer.ingress"]),
     warnings: |ingress, old| {
-        let is_annotated = meta::annotation(ingress, CLASS_ANNOTATION).is_some();
-        let has_class = !tree::at(ingress, "spec.ingressClassName").is_null();
+        let is_annotated = meta::annotation(ingress, INGRESS_CLASS_ANNOTATION).is_some();
+        let has_class = !json::get(ingress, "spec.ingressClassName").is_null();
         if old.is_some() || !is_annotated || has_class {
             return Vec::new();
         }
         vec![format!(
-            "annotation \"{CLASS_ANNOTATION}\" is deprecated, please use 'spec.ingressClassName' instead"
+            "annotation \"{INGRESS_CLASS_ANNOTATION}\" is deprecated, please use 'spec.ingressClassName' instead"
         )]
     },
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 const STATUS: SubresourceStrategy = SubresourceStrategy {
-    prepare: writes::only_status,
+    prepare: preparation::prepare_status,
     validate: |new, _| {
-        let path = Path::new("status.loadBalancer.ingress");
+        let path = FieldPath::new("status.loadBalancer.ingress");
         let mut errors = Vec::new();
-        for (at, it) in tree::list(new, path.as_str()).iter().enumerate() {
-            let (ip, host) = (tree::text(it, "ip"), tree::text(it, "hostname"));
-            let path = path.index(at);
+        for (index, it) in json::list(new, path.as_str()).iter().enumerate() {
+            let (ip, host) = (json::text(it, "ip"), json::text(it, "hostname"));
+            let path = path.index(index);
             if !ip.is_empty() {
                 errors.extend(FieldError::each_invalid(&path.child("ip"), ip, names::ip(ip)));
             }
@@ -86,7 +85,7 @@ const STATUS: SubresourceStrategy = SubresourceStrategy {
                     host,
                     names::dns1123_subdomain(host),
                 ));
-                errors.extend(validate::no_address(host, &path));
+                errors.extend(validate::validate_not_ip(host, &path));
             }
         }
         errors
@@ -96,47 +95,47 @@ const STATUS: SubresourceStrategy = SubresourceStrategy {
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("Class", "Which controller serves it."),
-        Column::text("Hosts", "The hosts that it is for."),
-        Column::text("Address", "Where it can be reached."),
-        Column::text("Ports", "The ports that it listens on."),
+        Column::text("Class", "The IngressClass."),
+        Column::text("Hosts", "The hosts of the rules."),
+        Column::text("Address", "The load balancer addresses."),
+        Column::text("Ports", "The open ports."),
         Column::AGE,
     ],
     cells: |ingress, now| {
         vec![
             json!(meta::name(ingress)),
-            table::or_none(tree::text(ingress, "spec.ingressClassName")),
-            json!(hosts(tree::list(ingress, "spec.rules"))),
-            json!(addresses(ingress)),
-            json!(if tree::list(ingress, "spec.tls").is_empty() { "80" } else { "80, 443" }),
-            table::age(ingress, now),
+            printer::or_none(json::text(ingress, "spec.ingressClassName")),
+            json!(format_hosts(json::list(ingress, "spec.rules"))),
+            json!(format_addresses(ingress)),
+            json!(if json::list(ingress, "spec.tls").is_empty() { "80" } else { "80, 443" }),
+            printer::age(ingress, now),
         ]
     },
 };
 
-fn hosts(rules: &[Value]) -> String {
-    let named: Vec<&str> =
-        rules.iter().map(|it| tree::text(it, "host")).filter(|it| !it.is_empty()).collect();
-    match named.len() {
+fn format_hosts(rules: &[Value]) -> String {
+    let hosts: Vec<&str> =
+        rules.iter().map(|it| json::text(it, "host")).filter(|it| !it.is_empty()).collect();
+    match hosts.len() {
         0 => "*".to_owned(),
-        len if len > HOSTS_SHOWN_MAX => {
-            let more = rules.len() - HOSTS_SHOWN_MAX;
-            format!("{} + {more} more...", named[..HOSTS_SHOWN_MAX].join(","))
+        len if len > PRINTED_HOSTS_MAX => {
+            let n_hidden = rules.len() - PRINTED_HOSTS_MAX;
+            format!("{} + {n_hidden} more...", hosts[..PRINTED_HOSTS_MAX].join(","))
         }
-        _ => named.join(","),
+        _ => hosts.join(","),
     }
 }
 
-fn addresses(ingress: &Value) -> String {
-    let mut found: Vec<&str> = tree::list(ingress, "status.loadBalancer.ingress")
+fn format_addresses(ingress: &Value) -> String {
+    let mut addresses: Vec<&str> = json::list(ingress, "status.loadBalancer.ingress")
         .iter()
-        .map(|it| match tree::text(it, "ip") {
-            "" => tree::text(it, "hostname"),
+        .map(|it| match json::text(it, "ip") {
+            "" => json::text(it, "hostname"),
             ip => ip,
         })
         .filter(|it| !it.is_empty())
         .collect();
-    found.sort_unstable();
-    found.dedup();
-    found.join(",")
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses.join(",")
 }

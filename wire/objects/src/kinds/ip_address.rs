@@ -1,15 +1,13 @@
-//! IPAddresses: an address that is taken, by its own name, and what has it.
-
-use std::net::IpAddr;
+//! IPAddress: an allocated IP address (the object's name) and its owner.
 
 use serde_json::{Value, json};
 
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{Kind, Scope, Storage, Strategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::{Kind, Scope, Storage, Strategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
+use crate::printer::{self, Column, Printer};
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: "networking.k8s.io",
@@ -18,57 +16,61 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     singular: "ipaddress",
     scope: Scope::Cluster,
     short_names: &["ip"],
-    storage: Storage::of("networking.k8s.io", "networking.k8s.io/v1", "ipaddresses", "IPAddress"),
+    storage: Storage::new("networking.k8s.io", "networking.k8s.io/v1", "ipaddresses", "IPAddress"),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
-const PARENT: &str = "spec.parentRef";
+const PARENT_REF_PATH: &str = "spec.parentRef";
 
 const STRATEGY: Strategy = Strategy {
     validate,
     validate_update: |new, old| {
-        meta::validate::immutable(new, old, PARENT, &Path::new(PARENT)).into_iter().collect()
+        meta::validate::validate_immutable(
+            new,
+            old,
+            PARENT_REF_PATH,
+            &FieldPath::new(PARENT_REF_PATH),
+        )
+        .into_iter()
+        .collect()
     },
-    name: |name| match name.parse::<IpAddr>() {
-        Ok(ip) if ip.to_string() != name => {
-            vec!["must be a canonical form IP address".to_owned()]
-        }
-        _ => names::ip(name),
-    },
-    ..Strategy::PLAIN
+    validate_name: names::canonical_ip,
+    ..Strategy::DEFAULT
 };
 
 const PRINTER: Printer = Printer {
-    columns: &[Column::NAME, Column::text("ParentRef", "What has the address."), Column::AGE],
+    // As upstream, each row has a third cell, the age, which has no column.
+    columns: &[Column::NAME, Column::text("ParentRef", "The object that owns the address.")],
     cells: |address, now| {
-        let parent = tree::at(address, PARENT);
-        let text = |field| tree::text(parent, field);
-        let mut shown = text("resource").to_owned();
+        let parent = json::get(address, PARENT_REF_PATH);
+        let text = |field| json::text(parent, field);
+        let mut printed = text("resource").to_owned();
         if !text("group").is_empty() {
-            shown = format!("{shown}.{}", text("group"));
+            printed = format!("{printed}.{}", text("group"));
         }
+        printed.make_ascii_lowercase();
         for part in [text("namespace"), text("name")].iter().filter(|it| !it.is_empty()) {
-            shown = format!("{shown}/{part}");
+            printed = format!("{printed}/{part}");
         }
-        vec![json!(meta::name(address)), table::or_none(shown), table::age(address, now)]
+        vec![json!(meta::name(address)), printer::or_none(printed), printer::age(address, now)]
     },
 };
 
 fn validate(address: &Value) -> Vec<FieldError> {
-    let (parent, path) = (tree::at(address, PARENT), Path::new(PARENT));
+    let (parent, path) = (json::get(address, PARENT_REF_PATH), FieldPath::new(PARENT_REF_PATH));
     if parent.is_null() {
         return vec![FieldError::required(path, "")];
     }
     let mut errors = Vec::new();
-    let group = tree::text(parent, "group");
+    let group = json::text(parent, "group");
     if !group.is_empty() {
-        let faults = names::dns1123_subdomain(group);
-        errors.extend(FieldError::each_invalid(&path.child("group"), group, faults));
+        let messages = names::dns1123_subdomain(group);
+        errors.extend(FieldError::each_invalid(&path.child("group"), group, messages));
     }
     for (field, is_required) in [("resource", true), ("name", true), ("namespace", false)] {
-        let (value, path) = (tree::text(parent, field), path.child(field));
+        let (value, path) = (json::text(parent, field), path.child(field));
         if !value.is_empty() {
             errors.extend(FieldError::each_invalid(&path, value, names::path_segment(value)));
         } else if is_required {

@@ -1,18 +1,19 @@
-//! Jobs: a selector and labels that are made for each, and defaults that depend on each other.
+//! Job: the generated selector and labels, and defaults that depend on each other.
 //!
-//! What a spec may say is in `validate` (CronJobs have the same spec inside), what a status may say in `status`.
+//! The spec, which CronJobs embed, is validated in `validate`, and the status in `status`.
 
 use serde_json::{Value, json};
 
 use super::pod_template;
-use crate::ages;
-use crate::fields::SelectableField;
+use crate::descriptor::{
+    Kind, SelectableField, Storage, Strategy, Subresource, SubresourceStrategy,
+};
+use crate::human_duration;
+use crate::json;
 use crate::labels;
 use crate::meta;
-use crate::registry::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 mod indexes;
 mod policies;
@@ -22,9 +23,9 @@ pub(crate) mod validate;
 
 const JOB_NAME: &str = "batch.kubernetes.io/job-name";
 const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";
-/// Names of the same labels from before they had a domain.
-const OLD_JOB_NAME: &str = "job-name";
-const OLD_CONTROLLER_UID: &str = "controller-uid";
+/// The legacy names of the same labels, without a domain prefix.
+const LEGACY_JOB_NAME: &str = "job-name";
+const LEGACY_CONTROLLER_UID: &str = "controller-uid";
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: "batch",
@@ -33,156 +34,164 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     singular: "job",
     categories: &["all"],
     subresources: &[Subresource::status("batch", "v1", "Job", STATUS)],
-    storage: Storage::of("batch", "batch/v1", "jobs", "Job"),
+    storage: Storage::new("batch", "batch/v1", "jobs", "Job"),
     strategy: STRATEGY,
-    fields: &[SelectableField {
+    selectable_fields: &[SelectableField {
         label: "status.successful",
         paths: &["status.succeeded"],
-        absent: "0",
+        default: "0",
     }],
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
-    default,
+    apply_defaults,
     prepare_create: |job| {
-        if !tree::is_true(job, "spec.manualSelector") {
-            select_own_pods(job);
+        if !json::is_true(job, "spec.manualSelector") {
+            generate_selector(job);
         }
-        take_labels(job);
-        writes::reset_status(job);
-        meta::put_generation(job, 1);
+        default_labels_from_template(job);
+        preparation::reset_status(job);
+        meta::set_generation(job, 1);
     },
     prepare_update: |new, old| {
-        take_labels(new);
-        tree::copy(new, old, "status");
-        writes::bump_generation(new, old, tree::at(new, "spec") != tree::at(old, "spec"));
+        default_labels_from_template(new);
+        json::copy(new, old, "status");
+        preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
     },
-    validate: validate::job,
+    validate: validate::validate_job,
+    validate_create: |job| validate::validate_generated_selector(job, None),
     validate_update: update::validate,
     warnings,
-    ..Strategy::PLAIN
+    pod_spec: Some("spec.template.spec"),
+    ..Strategy::DEFAULT
 };
 
 const STATUS: SubresourceStrategy =
-    SubresourceStrategy { prepare: writes::only_status, validate: status::validate };
+    SubresourceStrategy { prepare: preparation::prepare_status, validate: status::validate };
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("Status", "How far it is."),
-        Column::text("Completions", "Pods that succeeded of those wanted."),
+        Column::text("Status", "The status of the Job."),
+        Column::text("Completions", "Succeeded pods out of the desired number."),
         Column::text("Duration", "How long it ran, or has been running."),
         Column::AGE,
         Column::text("Containers", "Names of the containers in the template.").wide(),
         Column::text("Images", "Images of the containers in the template.").wide(),
-        Column::text("Selector", "Which pods belong to it.").wide(),
+        Column::text("Selector", "The label selector of the pods.").wide(),
     ],
     cells: |job, now| {
-        let started = meta::time(job, "status.startTime");
-        let ended = meta::time(job, "status.completionTime").unwrap_or(now);
-        let duration = started.map(|it| ages::human(ended.since(it))).unwrap_or_default();
-        let (containers, images) = pod_template::names_and_images(tree::at(job, "spec.template"));
+        let start_time = meta::time(job, "status.startTime");
+        let end_time = meta::time(job, "status.completionTime").unwrap_or(now);
+        let duration =
+            start_time.map(|it| human_duration::format(end_time.since(it))).unwrap_or_default();
+        let (containers, images) = pod_template::names_and_images(json::get(job, "spec.template"));
         vec![
             json!(meta::name(job)),
-            json!(state(job)),
-            json!(completions(job)),
+            json!(format_status(job)),
+            json!(format_completions(job)),
             json!(duration),
-            table::age(job, now),
+            printer::age(job, now),
             json!(containers),
             json!(images),
-            json!(labels::print_object(tree::at(job, "spec.selector"))),
+            json!(labels::print_object(json::get(job, "spec.selector"))),
         ]
     },
 };
 
-/// Whether the status has a condition of this type that is true.
-fn is_so(job: &Value, condition: &str) -> bool {
-    tree::list(job, "status.conditions")
+/// Whether the Job has this condition with status `True`.
+fn has_condition(job: &Value, condition: &str) -> bool {
+    json::list(job, "status.conditions")
         .iter()
-        .any(|it| tree::text(it, "type") == condition && tree::text(it, "status") == "True")
+        .any(|it| json::text(it, "type") == condition && json::text(it, "status") == "True")
 }
 
-fn state(job: &Value) -> &'static str {
-    if is_so(job, "Complete") {
+fn format_status(job: &Value) -> &'static str {
+    if has_condition(job, "Complete") {
         "Complete"
-    } else if is_so(job, "Failed") {
+    } else if has_condition(job, "Failed") {
         "Failed"
     } else if meta::is_terminating(job) {
         "Terminating"
-    } else if is_so(job, "Suspended") {
+    } else if has_condition(job, "Suspended") {
         "Suspended"
-    } else if is_so(job, "FailureTarget") {
+    } else if has_condition(job, "FailureTarget") {
         "FailureTarget"
-    } else if is_so(job, "SuccessCriteriaMet") {
+    } else if has_condition(job, "SuccessCriteriaMet") {
         "SuccessCriteriaMet"
     } else {
         "Running"
     }
 }
 
-fn completions(job: &Value) -> String {
-    let succeeded = tree::integer(job, "status.succeeded").unwrap_or(0);
-    let parallelism = tree::integer(job, "spec.parallelism").unwrap_or(0);
-    match tree::integer(job, "spec.completions") {
-        Some(wanted) => format!("{succeeded}/{wanted}"),
+fn format_completions(job: &Value) -> String {
+    let succeeded = json::integer(job, "status.succeeded").unwrap_or(0);
+    let parallelism = json::integer(job, "spec.parallelism").unwrap_or(0);
+    match json::integer(job, "spec.completions") {
+        Some(desired) => format!("{succeeded}/{desired}"),
         None if parallelism > 1 => format!("{succeeded}/1 of {parallelism}"),
         None => format!("{succeeded}/1"),
     }
 }
 
-fn default(job: &mut Value) {
-    let is_absent = |path: &str| tree::at(job, path).is_null();
+fn apply_defaults(job: &mut Value) {
+    let is_absent = |path: &str| json::get(job, path).is_null();
     let runs_once = is_absent("spec.completions") && is_absent("spec.parallelism");
-    let counts_by_index = !is_absent("spec.backoffLimitPerIndex");
-    let has_policy = !is_absent("spec.podFailurePolicy");
+    let has_backoff_limit_per_index = !is_absent("spec.backoffLimitPerIndex");
+    let has_failure_policy = !is_absent("spec.podFailurePolicy");
     if runs_once {
-        tree::put(job, "spec.completions", 1);
+        json::set(job, "spec.completions", 1);
     }
-    tree::fill(job, "spec.parallelism", 1);
-    tree::fill(job, "spec.backoffLimit", if counts_by_index { i32::MAX } else { 6 });
-    tree::fill(job, "spec.completionMode", "NonIndexed");
-    tree::fill(job, "spec.suspend", false);
-    tree::fill(job, "spec.manualSelector", false);
-    let replaced = if has_policy { "Failed" } else { "TerminatingOrFailed" };
-    tree::fill(job, "spec.podReplacementPolicy", replaced);
-    for rule in tree::each_mut(job, "spec.podFailurePolicy.rules") {
-        for pattern in tree::each_mut(rule, "onPodConditions") {
-            tree::fill(pattern, "status", "True");
+    json::default_if_empty(job, "spec.parallelism", 1);
+    json::default_if_empty(
+        job,
+        "spec.backoffLimit",
+        if has_backoff_limit_per_index { i32::MAX } else { 6 },
+    );
+    json::default_if_missing(job, "spec.completionMode", "NonIndexed");
+    json::default_if_empty(job, "spec.suspend", false);
+    json::default_if_empty(job, "spec.manualSelector", false);
+    let replacement_policy = if has_failure_policy { "Failed" } else { "TerminatingOrFailed" };
+    json::default_if_missing(job, "spec.podReplacementPolicy", replacement_policy);
+    for rule in json::each_mut(job, "spec.podFailurePolicy.rules") {
+        for pattern in json::each_mut(rule, "onPodConditions") {
+            json::default_if_empty(pattern, "status", "True");
         }
     }
-    pod_template::default(tree::place(job, "spec.template"));
+    pod_template::apply_defaults(json::entry_mut(job, "spec.template"));
 }
 
-/// Labels the pods with the job's name and uid, unless the client did, and selects them by the uid.
-fn select_own_pods(job: &mut Value) {
+/// Adds the Job's name and UID to the template labels, unless the client set them, and selects by the UID.
+fn generate_selector(job: &mut Value) {
     let (name, uid) = (meta::name(job).to_owned(), meta::uid(job).to_owned());
-    let own = tree::object(tree::place(job, "spec.template.metadata.labels"));
+    let template_labels =
+        json::ensure_object(json::entry_mut(job, "spec.template.metadata.labels"));
     for (key, value) in [
         (JOB_NAME, &name),
-        (OLD_JOB_NAME, &name),
+        (LEGACY_JOB_NAME, &name),
         (CONTROLLER_UID, &uid),
-        (OLD_CONTROLLER_UID, &uid),
+        (LEGACY_CONTROLLER_UID, &uid),
     ] {
-        own.entry(key).or_insert_with(|| json!(value));
+        template_labels.entry(key).or_insert_with(|| json!(value));
     }
-    let selected = tree::object(tree::place(job, "spec.selector.matchLabels"));
-    selected.entry(CONTROLLER_UID).or_insert_with(|| json!(uid));
+    let match_labels = json::ensure_object(json::entry_mut(job, "spec.selector.matchLabels"));
+    match_labels.entry(CONTROLLER_UID).or_insert_with(|| json!(uid));
 }
 
-/// A job without labels takes its template's, those that were made for it too.
-fn take_labels(job: &mut Value) {
-    let labels = tree::at(job, "spec.template.metadata.labels").clone();
-    if tree::is_empty(meta::labels(job)) && !tree::is_empty(&labels) {
-        tree::put(job, "metadata.labels", labels);
+/// A Job without labels inherits the template's, including the generated ones.
+fn default_labels_from_template(job: &mut Value) {
+    let labels = json::get(job, "spec.template.metadata.labels").clone();
+    if json::is_empty(meta::labels(job)) && !json::is_empty(&labels) {
+        json::set(job, "metadata.labels", labels);
     }
 }
 
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = pod_template::warnings(new, old);
     if old.is_none_or(|old| meta::generation(old) != meta::generation(new)) {
-        warnings.extend(validate::warn_of_many_indexes(tree::at(new, "spec")));
+        warnings.extend(validate::many_indexes_warning(json::get(new, "spec")));
     }
     warnings
 }

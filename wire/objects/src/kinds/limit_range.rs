@@ -1,85 +1,97 @@
-//! LimitRanges: bounds and defaults of what containers, pods and claims of a namespace ask for.
+//! LimitRange: limits and defaults for the resource requests of containers, pods and PVCs in a namespace.
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
-use super::{pod_template, resource_names};
-use crate::field_error::{FieldError, Path};
+use super::{quantities, resource_names};
+use crate::descriptor::{CreateOnUpdate, Kind, Storage, Strategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
 use crate::names;
+use crate::printer::Printer;
 use crate::quantity::{self, Format, Quantity};
-use crate::registry::{Kind, Storage, Strategy};
-use crate::table::{Column, Printer};
-use crate::tree;
 
-const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
-const TYPES: &[&str] = &["Container", "PersistentVolumeClaim", "Pod"];
+const RESOURCE_LISTS: [&str; 5] =
+    ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
+const STANDARD_LIMIT_TYPES: &[&str] = &["Container", "PersistentVolumeClaim", "Pod"];
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     kind: "LimitRange",
     resource: "limitranges",
     singular: "limitrange",
     short_names: &["limits"],
-    storage: Storage::of("", "v1", "limitranges", "LimitRange"),
-    strategy: Strategy { default, validate, ..Strategy::PLAIN },
-    printer: PRINTER,
-    ..Kind::PLAIN
+    storage: Storage::new("", "v1", "limitranges", "LimitRange"),
+    strategy: Strategy {
+        apply_defaults,
+        prepare_create: |limit_range| {
+            if meta::name(limit_range).is_empty() {
+                let uid = meta::uid(limit_range).to_owned();
+                meta::set_name(limit_range, &uid);
+            }
+        },
+        validate,
+        create_on_update: CreateOnUpdate::Allow,
+        ..Strategy::DEFAULT
+    },
+    printer: Printer::CREATED_AT,
+    ..Kind::DEFAULT
 }];
 
-const PRINTER: Printer = Printer {
-    columns: &[Column::NAME, Column::text("Created At", "When it was created.")],
-    cells: |range, _| {
-        vec![json!(meta::name(range)), json!(tree::text(range, "metadata.creationTimestamp"))]
-    },
-};
-
-fn default(range: &mut Value) {
-    for limit in tree::each_mut(range, "spec.limits") {
-        if tree::text(limit, "type") == "Container" {
-            // In this order: a limit that is taken from the maximum also becomes the request.
-            take_missing(limit, "default", "max");
-            take_missing(limit, "defaultRequest", "default");
-            take_missing(limit, "defaultRequest", "min");
+fn apply_defaults(limit_range: &mut Value) {
+    for limit in json::each_mut(limit_range, "spec.limits") {
+        if json::text(limit, "type") == "Container" {
+            // The order matters: a limit that defaults to the maximum also becomes the default request.
+            copy_missing(limit, "default", "max");
+            copy_missing(limit, "defaultRequest", "default");
+            copy_missing(limit, "defaultRequest", "min");
         }
-        for list in LISTS {
-            if let Some(it) = tree::find_mut(limit, list) {
-                pod_template::canonicalize_quantities(it);
+        for list in RESOURCE_LISTS {
+            if let Some(it) = json::find_mut(limit, list) {
+                quantities::canonicalize_quantities(it);
             }
         }
     }
 }
 
-/// Adds to one list what only another one has.
-fn take_missing(limit: &mut Value, list: &str, from: &str) {
-    let source: Map<String, Value> = match tree::at(limit, from) {
+/// Copies the entries of `from` that `list` lacks.
+fn copy_missing(limit: &mut Value, list: &str, from: &str) {
+    let source: Map<String, Value> = match json::get(limit, from) {
         Value::Object(it) if !it.is_empty() => it.clone(),
         _ => return,
     };
-    let list = tree::object(tree::place(limit, list));
+    let list = json::ensure_object(json::entry_mut(limit, list));
     for (name, amount) in source {
         list.entry(name).or_insert(amount);
     }
 }
 
-fn validate(range: &Value) -> Vec<FieldError> {
+fn validate(limit_range: &Value) -> Vec<FieldError> {
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    let path = Path::new("spec.limits");
-    for (at, limit) in tree::list(range, "spec.limits").iter().enumerate() {
-        let (kind, path) = (tree::text(limit, "type"), path.index(at));
-        let at = path.child("type");
-        errors.extend(FieldError::each_invalid(&at, kind, names::qualified_name(kind)));
-        if !kind.contains('/') && !TYPES.contains(&kind) {
-            let why = "must be a standard limit type or fully qualified";
-            errors.push(FieldError::invalid(at.clone(), kind, why));
+    let path = FieldPath::new("spec.limits");
+    for (index, limit) in json::list(limit_range, "spec.limits").iter().enumerate() {
+        let (limit_type, path) = (json::text(limit, "type"), path.index(index));
+        let type_path = path.child("type");
+        errors.extend(FieldError::each_invalid(
+            &type_path,
+            limit_type,
+            names::qualified_name(limit_type),
+        ));
+        if !limit_type.contains('/')
+            && !STANDARD_LIMIT_TYPES.contains(&limit_type)
+            && names::qualified_name(limit_type).is_empty()
+        {
+            let detail = "must be a standard limit type or fully qualified";
+            errors.push(FieldError::invalid(type_path.clone(), limit_type, detail));
         }
-        if !seen.insert(kind) {
-            errors.push(FieldError::duplicate(at, kind));
+        if !seen.insert(limit_type) {
+            errors.push(FieldError::duplicate(type_path, limit_type));
         }
-        errors.extend(validate_lists(limit, kind, &path));
-        let names: BTreeSet<&str> = LISTS
+        errors.extend(validate_lists(limit, limit_type, &path));
+        let names: BTreeSet<&str> = RESOURCE_LISTS
             .iter()
-            .flat_map(|list| tree::entries(limit, list))
+            .flat_map(|list| json::entries(limit, list))
             .map(|(name, _)| name)
             .collect();
         for name in names {
@@ -89,42 +101,44 @@ fn validate(range: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn validate_lists(limit: &Value, kind: &str, path: &Path) -> Vec<FieldError> {
+fn validate_lists(limit: &Value, limit_type: &str, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for list in LISTS {
-        let (entries, path) = (tree::at(limit, list), path.child(list));
-        if kind == "Pod" && list.starts_with("default") && !tree::is_empty(entries) {
-            let why = "may not be specified when `type` is 'Pod'";
-            errors.push(FieldError::forbidden(path, why));
+    for list in RESOURCE_LISTS {
+        let (entries, path) = (json::get(limit, list), path.child(list));
+        if limit_type == "Pod" && list.starts_with("default") && !json::is_empty(entries) {
+            let detail = "may not be specified when `type` is 'Pod'";
+            errors.push(FieldError::forbidden(path, detail));
             continue;
         }
-        for (name, amount) in tree::entries(entries, "") {
+        for (name, amount) in json::entries(entries, "") {
             let path = path.key(name);
-            errors.extend(match kind {
-                "Pod" | "Container" => resource_names::validate_of_containers(name, &path),
+            errors.extend(match limit_type {
+                "Pod" | "Container" => resource_names::validate_for_container(name, &path),
                 _ => resource_names::validate(name, &path),
             });
-            if let Err(why) = quantity::of_json(amount) {
-                errors.push(FieldError::invalid(path, amount.clone(), why.to_string()));
+            if let Err(detail) = quantity::from_json(amount) {
+                errors.push(FieldError::invalid(path, amount.clone(), detail.to_string()));
             }
         }
     }
-    let has = |list| tree::at(limit, list).get("storage").is_some();
-    if kind == "PersistentVolumeClaim" && !has("min") && !has("max") {
-        let why = "either minimum or maximum storage value is required, but neither was provided";
-        errors.push(FieldError::required(path.child("limits"), why));
+    let has_storage = |list| json::get(limit, list).get("storage").is_some();
+    if limit_type == "PersistentVolumeClaim" && !has_storage("min") && !has_storage("max") {
+        let detail =
+            "either minimum or maximum storage value is required, but neither was provided";
+        errors.push(FieldError::required(path.child("limits"), detail));
     }
     errors
 }
 
-/// Checks what the lists say of one resource against each other.
-fn validate_amounts(limit: &Value, name: &str, path: &Path) -> Vec<FieldError> {
-    let amount = |list| quantity::of_json(tree::at(limit, list).get(name)?).ok();
+/// Checks that the values for one resource are consistent across the lists.
+fn validate_amounts(limit: &Value, name: &str, path: &FieldPath) -> Vec<FieldError> {
+    let amount = |list| quantity::from_json(json::get(limit, list).get(name)?).ok();
     let (min, max) = (amount("min"), amount("max"));
     let (default, request) = (amount("default"), amount("defaultRequest"));
     let mut errors = Vec::new();
-    // The lower and the upper amount with their names, the list that is at fault, and which of both is shown.
-    for (low, low_name, high, high_name, list, shown) in [
+    // Each row holds the lower value and its name, the upper value and its name, the list that the error is reported
+    // at, and the value that the error quotes.
+    for (low, low_name, high, high_name, list, reported) in [
         (min, "min value", max, "max value", "min", min),
         (min, "min value", request, "default request value", "defaultRequest", request),
         (request, "default request value", max, "max value", "defaultRequest", request),
@@ -139,11 +153,15 @@ fn validate_amounts(limit: &Value, name: &str, path: &Path) -> Vec<FieldError> {
         (min, "min value", default, "default value", "default", min),
         (default, "default value", max, "max value", "default", max),
     ] {
-        if let (Some(low), Some(high), Some(shown)) = (low, high, shown)
+        if let (Some(low), Some(high), Some(reported)) = (low, high, reported)
             && low > high
         {
-            let why = format!("{low_name} {low} is greater than {high_name} {high}");
-            errors.push(FieldError::invalid(path.child(list).key(name), shown.to_string(), why));
+            let detail = format!("{low_name} {low} is greater than {high_name} {high}");
+            errors.push(FieldError::invalid(
+                path.child(list).key(name),
+                reported.to_string(),
+                detail,
+            ));
         }
     }
     if let Some(ratio) = amount("maxLimitRequestRatio") {
@@ -158,11 +176,11 @@ fn validate_amounts(limit: &Value, name: &str, path: &Path) -> Vec<FieldError> {
         && default != request
         && !resource_names::may_overcommit(name)
     {
-        let why = format!(
+        let detail = format!(
             "default value {default} must equal to defaultRequest value {request} in {name}"
         );
         let path = path.child("defaultRequest").key(name);
-        errors.push(FieldError::invalid(path, request.to_string(), why));
+        errors.push(FieldError::invalid(path, request.to_string(), detail));
     }
     errors
 }
@@ -171,20 +189,20 @@ fn validate_ratio(
     ratio: Quantity,
     min: Option<Quantity>,
     max: Option<Quantity>,
-    path: Path,
+    path: FieldPath,
 ) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if ratio < Quantity::from_units(1, Format::DecimalSi) {
-        let why = format!("ratio {ratio} is less than 1");
-        errors.push(FieldError::invalid(path.clone(), ratio.to_string(), why));
+        let detail = format!("ratio {ratio} is less than 1");
+        errors.push(FieldError::invalid(path.clone(), ratio.to_string(), detail));
     }
     if let (Some(min), Some(max)) = (min, max)
         && !min.is_zero()
     {
-        let possible = max.milli_value() as f64 / min.milli_value() as f64;
-        if ratio.milli_value() as f64 / 1000.0 > possible {
-            let why = format!("ratio {ratio} is greater than max/min = {possible:.6}");
-            errors.push(FieldError::invalid(path, ratio.to_string(), why));
+        let max_ratio = max.milli_value() as f64 / min.milli_value() as f64;
+        if ratio.milli_value() as f64 / 1000.0 > max_ratio {
+            let detail = format!("ratio {ratio} is greater than max/min = {max_ratio:.6}");
+            errors.push(FieldError::invalid(path, ratio.to_string(), detail));
         }
     }
     errors

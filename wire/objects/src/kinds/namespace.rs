@@ -1,65 +1,81 @@
-//! Namespaces: a label with their own name, the `kubernetes` finalizer, a phase.
+//! Namespace: the name label, the `kubernetes` finalizer and the phase.
 
+use kactor_model::well_known::NAMESPACE_NAME_LABEL;
 use serde_json::{Value, json};
 
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{
+    Kind, Scope, SelectableField, Storage, Strategy, Subresource, SubresourceAccess,
+    SubresourceStrategy, Verb,
+};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::{Strategy, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
-const NAME_LABEL: &str = "kubernetes.io/metadata.name";
-/// Held until the namespace's content is gone.
+/// The finalizer that is removed once the namespace is empty.
 pub const FINALIZER: &str = "kubernetes";
 
+const NO_DELETE_COLLECTION: &[Verb] =
+    &[Verb::Create, Verb::Delete, Verb::Get, Verb::List, Verb::Patch, Verb::Update, Verb::Watch];
+
+pub(crate) const KINDS: &[Kind] = &[Kind {
+    kind: "Namespace",
+    resource: "namespaces",
+    singular: "namespace",
+    scope: Scope::Cluster,
+    short_names: &["ns"],
+    verbs: NO_DELETE_COLLECTION,
+    subresources: &[
+        Subresource::core(
+            "finalize",
+            "Namespace",
+            &[Verb::Update],
+            SubresourceAccess::Object(FINALIZE),
+        ),
+        Subresource::status("", "v1", "Namespace", STATUS),
+    ],
+    storage: Storage::new("", "v1", "namespaces", "Namespace"),
+    strategy: STRATEGY,
+    selectable_fields: &[SelectableField::text(&["status.phase"])],
+    printer: PRINTER,
+    ..Kind::DEFAULT
+}];
+
 pub const STRATEGY: Strategy = Strategy {
-    default: |namespace| {
+    apply_defaults: |namespace| {
         let name = meta::name(namespace).to_owned();
         if !name.is_empty() {
-            meta::put_label(namespace, NAME_LABEL, &name);
+            meta::set_label(namespace, NAMESPACE_NAME_LABEL, &name);
         }
-        tree::fill(namespace, "status.phase", "Active");
+        json::default_if_empty(namespace, "status.phase", "Active");
     },
     prepare_create: |namespace| {
-        tree::put(namespace, "status", json!({"phase": "Active"}));
-        let finalizers = tree::list(namespace, "spec.finalizers");
+        json::set(namespace, "status", json!({"phase": "Active"}));
+        let finalizers = json::list(namespace, "spec.finalizers");
         if !finalizers.iter().any(|it| it == FINALIZER) {
-            let mut all = finalizers.to_vec();
-            all.push(json!(FINALIZER));
-            tree::put(namespace, "spec.finalizers", all);
+            let mut updated = finalizers.to_vec();
+            updated.push(json!(FINALIZER));
+            json::set(namespace, "spec.finalizers", updated);
         }
     },
     prepare_update: |new, old| {
-        tree::copy(new, old, "spec.finalizers");
-        tree::copy(new, old, "status");
+        json::copy(new, old, "spec.finalizers");
+        json::copy(new, old, "status");
     },
-    validate: |namespace| {
-        let mut errors = Vec::new();
-        let list = tree::list(namespace, "spec.finalizers");
-        for (at, it) in list.iter().enumerate() {
-            let it = it.as_str().unwrap_or("");
-            let path = Path::new("spec.finalizers").index(at);
-            for why in names::qualified_name(it) {
-                errors.push(FieldError::invalid(path.clone(), it, why));
-            }
-            if !it.contains('/') && it != FINALIZER {
-                let why = "name is neither a standard finalizer name nor is it fully qualified";
-                errors.push(FieldError::invalid(path, it, why));
-            }
-        }
-        errors
+    validate_create: |namespace| {
+        validate_finalizers(namespace, |_| FieldPath::new("spec.finalizers"))
     },
-    name: names::dns1123_label,
-    ..Strategy::PLAIN
+    validate_name: names::dns1123_label,
+    ..Strategy::DEFAULT
 };
 
 pub const STATUS: SubresourceStrategy = SubresourceStrategy {
-    prepare: writes::only_status,
+    prepare: preparation::prepare_status,
     validate: |new, old| {
-        let (phase, terminating) = (tree::text(new, "status.phase"), meta::is_terminating(old));
-        let path = Path::new("status.Phase");
+        let (phase, terminating) = (json::text(new, "status.phase"), meta::is_terminating(old));
+        let path = FieldPath::new("status.Phase");
         match (terminating, phase) {
             (true, "Terminating") | (false, "Active") => Vec::new(),
             (true, it) => vec![FieldError::invalid(
@@ -76,10 +92,12 @@ pub const STATUS: SubresourceStrategy = SubresourceStrategy {
     },
 };
 
-/// Writes `spec.finalizers`, which nothing else may, and leaves the status.
+/// The `finalize` subresource: the only way to write `spec.finalizers`. It preserves the status.
 pub const FINALIZE: SubresourceStrategy = SubresourceStrategy {
-    prepare: |new, old| tree::copy(new, old, "status"),
-    validate: |new, _: &Value| (STRATEGY.validate)(new),
+    prepare: |new, old| json::copy(new, old, "status"),
+    validate: |new, _| {
+        validate_finalizers(new, |index| FieldPath::new("spec.finalizers").index(index))
+    },
 };
 
 pub const PRINTER: Printer = Printer {
@@ -91,8 +109,21 @@ pub const PRINTER: Printer = Printer {
     cells: |namespace, now| {
         vec![
             json!(meta::name(namespace)),
-            json!(tree::text(namespace, "status.phase")),
-            table::age(namespace, now),
+            json!(json::text(namespace, "status.phase")),
+            printer::age(namespace, now),
         ]
     },
 };
+
+fn validate_finalizers(namespace: &Value, path_of: fn(usize) -> FieldPath) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    for (index, it) in json::list(namespace, "spec.finalizers").iter().enumerate() {
+        let (name, path) = (it.as_str().unwrap_or(""), path_of(index));
+        errors.extend(FieldError::check(&path, name, names::qualified_name));
+        if !name.contains('/') && ![FINALIZER, "orphan", "foregroundDeletion"].contains(&name) {
+            let detail = "name is neither a standard finalizer name nor is it fully qualified";
+            errors.push(FieldError::invalid(path, name, detail));
+        }
+    }
+    errors
+}

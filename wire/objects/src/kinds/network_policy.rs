@@ -1,16 +1,16 @@
-//! NetworkPolicies: who may talk to which pods, and whom those may talk to.
+//! NetworkPolicy: the allowed ingress and egress traffic of the selected pods.
 
 use serde_json::{Value, json};
 
-use crate::address_forms;
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{Kind, Storage, Strategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::ip_warnings;
+use crate::json;
 use crate::labels;
 use crate::meta;
 use crate::names;
-use crate::registry::{Kind, Storage, Strategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: "networking.k8s.io",
@@ -18,7 +18,7 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     resource: "networkpolicies",
     singular: "networkpolicy",
     short_names: &["netpol"],
-    storage: Storage::of(
+    storage: Storage::new(
         "networking.k8s.io",
         "networking.k8s.io/v1",
         "networkpolicies",
@@ -26,99 +26,103 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     ),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
-/// The lists of rules, each with the list of peers in its rules.
+/// The rule lists, each with the name of the peer list in its rules.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 const POLICY_TYPES: &[&str] = &["Egress", "Ingress"];
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
 const STRATEGY: Strategy = Strategy {
-    default: |policy| {
-        let spec = tree::place(policy, "spec");
+    apply_defaults: |policy| {
+        let spec = json::entry_mut(policy, "spec");
         for (rules, _) in DIRECTIONS {
-            for rule in tree::each_mut(spec, rules) {
-                for port in tree::each_mut(rule, "ports") {
-                    tree::fill(port, "protocol", "TCP");
+            for rule in json::each_mut(spec, rules) {
+                for port in json::each_mut(rule, "ports") {
+                    json::default_if_missing(port, "protocol", "TCP");
                 }
             }
         }
-        if tree::list(spec, "policyTypes").is_empty() {
-            let types = match tree::list(spec, "egress").is_empty() {
+        if json::list(spec, "policyTypes").is_empty() {
+            let types = match json::list(spec, "egress").is_empty() {
                 true => json!(["Ingress"]),
                 false => json!(["Ingress", "Egress"]),
             };
-            tree::put(spec, "policyTypes", types);
+            json::set(spec, "policyTypes", types);
         }
     },
-    prepare_create: |policy| meta::put_generation(policy, 1),
+    prepare_create: |policy| meta::set_generation(policy, 1),
     prepare_update: |new, old| {
-        writes::bump_generation(new, old, tree::at(new, "spec") != tree::at(old, "spec"));
+        preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
     },
     validate,
     warnings,
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 const PRINTER: Printer = Printer {
-    columns: &[Column::NAME, Column::text("Pod-Selector", "The pods that it is for."), Column::AGE],
+    columns: &[
+        Column::NAME,
+        Column::text("Pod-Selector", "The pods that the policy applies to."),
+        Column::AGE,
+    ],
     cells: |policy, now| {
         vec![
             json!(meta::name(policy)),
-            json!(labels::print_object(tree::at(policy, "spec.podSelector"))),
-            table::age(policy, now),
+            json!(labels::print_object(json::get(policy, "spec.podSelector"))),
+            printer::age(policy, now),
         ]
     },
 };
 
 fn validate(policy: &Value) -> Vec<FieldError> {
-    let (spec, path) = (tree::at(policy, "spec"), Path::new("spec"));
-    let mut errors = labels::validate(tree::at(spec, "podSelector"), &path.child("podSelector"));
+    let (spec, path) = (json::get(policy, "spec"), FieldPath::new("spec"));
+    let mut errors = labels::validate(json::get(spec, "podSelector"), &path.child("podSelector"));
     for (rules, peers) in DIRECTIONS {
-        for (at, rule) in tree::list(spec, rules).iter().enumerate() {
-            let path = path.child(rules).index(at);
-            for (at, it) in tree::list(rule, "ports").iter().enumerate() {
-                errors.extend(validate_port(it, &path.child("ports").index(at)));
+        for (index, rule) in json::list(spec, rules).iter().enumerate() {
+            let path = path.child(rules).index(index);
+            for (index, it) in json::list(rule, "ports").iter().enumerate() {
+                errors.extend(validate_port(it, &path.child("ports").index(index)));
             }
-            for (at, it) in tree::list(rule, peers).iter().enumerate() {
-                errors.extend(validate_peer(it, &path.child(peers).index(at)));
+            for (index, it) in json::list(rule, peers).iter().enumerate() {
+                errors.extend(validate_peer(it, &path.child(peers).index(index)));
             }
         }
     }
-    let (types, path) = (tree::list(spec, "policyTypes"), path.child("policyTypes"));
+    let (types, path) = (json::list(spec, "policyTypes"), path.child("policyTypes"));
     if types.len() > POLICY_TYPES.len() {
-        let why = "may not specify more than two policyTypes";
-        errors.push(FieldError::invalid(path, types.to_vec(), why));
+        let detail = "may not specify more than two policyTypes";
+        errors.push(FieldError::invalid(path, types.to_vec(), detail));
         return errors;
     }
-    for (at, it) in types.iter().enumerate() {
+    for (index, it) in types.iter().enumerate() {
         let it = it.as_str().unwrap_or("");
         if !POLICY_TYPES.contains(&it) {
-            errors.push(FieldError::not_supported(path.index(at), it, POLICY_TYPES));
+            errors.push(FieldError::not_supported(path.index(index), it, POLICY_TYPES));
         }
     }
     errors
 }
 
-fn validate_port(port: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_port(port: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let protocol = tree::text(port, "protocol");
+    let protocol = json::text(port, "protocol");
     if !PROTOCOLS.contains(&protocol) {
         errors.push(FieldError::not_supported(path.child("protocol"), protocol, PROTOCOLS));
     }
-    let (end, of_end) = (tree::integer(port, "endPort"), path.child("endPort"));
-    match tree::at(port, "port") {
+    let (end_port, end_port_path) = (json::integer(port, "endPort"), path.child("endPort"));
+    match json::get(port, "port") {
         Value::Null => {
-            if let Some(end) = end {
-                let why = "may not be specified when `port` is not specified";
-                errors.push(FieldError::invalid(of_end, end, why));
+            if let Some(end_port) = end_port {
+                let detail = "may not be specified when `port` is not specified";
+                errors.push(FieldError::invalid(end_port_path, end_port, detail));
             }
         }
         Value::String(name) => {
-            if let Some(end) = end {
-                let why = "may not be specified when `port` is non-numeric";
-                errors.push(FieldError::invalid(of_end, end, why));
+            if let Some(end_port) = end_port {
+                let detail = "may not be specified when `port` is non-numeric";
+                errors.push(FieldError::invalid(end_port_path, end_port, detail));
             }
             errors.extend(FieldError::each_invalid(
                 &path.child("port"),
@@ -128,16 +132,16 @@ fn validate_port(port: &Value, path: &Path) -> Vec<FieldError> {
         }
         number => {
             let number = number.as_i64().unwrap_or(0);
-            for why in names::port_number(number) {
-                errors.push(FieldError::invalid(path.child("port"), number, why));
+            for detail in names::port_number(number) {
+                errors.push(FieldError::invalid(path.child("port"), number, detail));
             }
-            if let Some(end) = end {
-                if end < number {
-                    let why = "must be greater than or equal to `port`";
-                    errors.push(FieldError::invalid(of_end.clone(), number, why));
+            if let Some(end_port) = end_port {
+                if end_port < number {
+                    let detail = "must be greater than or equal to `port`";
+                    errors.push(FieldError::invalid(end_port_path.clone(), number, detail));
                 }
-                for why in names::port_number(end) {
-                    errors.push(FieldError::invalid(of_end.clone(), end, why));
+                for detail in names::port_number(end_port) {
+                    errors.push(FieldError::invalid(end_port_path.clone(), end_port, detail));
                 }
             }
         }
@@ -145,21 +149,21 @@ fn validate_port(port: &Value, path: &Path) -> Vec<FieldError> {
     errors
 }
 
-fn validate_peer(peer: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_peer(peer: &Value, path: &FieldPath) -> Vec<FieldError> {
     let (mut errors, mut n_selectors) = (Vec::new(), 0);
     for field in ["podSelector", "namespaceSelector"] {
-        let selector = tree::at(peer, field);
+        let selector = json::get(peer, field);
         if !selector.is_null() {
             n_selectors += 1;
             errors.extend(labels::validate(selector, &path.child(field)));
         }
     }
-    let block = tree::at(peer, "ipBlock");
+    let block = json::get(peer, "ipBlock");
     if !block.is_null() {
-        errors.extend(validate_block(block, &path.child("ipBlock")));
+        errors.extend(validate_ip_block(block, &path.child("ipBlock")));
         if n_selectors > 0 {
-            let why = "may not specify both ipBlock and another peer";
-            errors.push(FieldError::forbidden(path.clone(), why));
+            let detail = "may not specify both ipBlock and another peer";
+            errors.push(FieldError::forbidden(path.clone(), detail));
         }
     } else if n_selectors == 0 {
         errors.push(FieldError::required(path.clone(), "must specify a peer"));
@@ -167,43 +171,38 @@ fn validate_peer(peer: &Value, path: &Path) -> Vec<FieldError> {
     errors
 }
 
-const NO_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-
-fn validate_block(block: &Value, path: &Path) -> Vec<FieldError> {
-    let (range, of_range) = (tree::text(block, "cidr"), path.child("cidr"));
-    if range.is_empty() {
-        return vec![FieldError::required(of_range, "")];
+fn validate_ip_block(block: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let (cidr, cidr_path) = (json::text(block, "cidr"), path.child("cidr"));
+    if cidr.is_empty() {
+        return vec![FieldError::required(cidr_path, "")];
     }
-    let Some(whole) = address_forms::parse_cidr(range) else {
-        return vec![FieldError::invalid(of_range, range, NO_CIDR)];
-    };
-    let mut errors = Vec::new();
-    for (at, it) in tree::list(block, "except").iter().enumerate() {
-        let (path, it) = (path.child("except").index(at), it.as_str().unwrap_or(""));
-        match address_forms::parse_cidr(it) {
-            None => errors.push(FieldError::invalid(path, it, NO_CIDR)),
-            Some(part) if part.1 <= whole.1 || !address_forms::contains(whole, part.0) => {
-                let why = "must be a strict subset of `cidr`";
-                errors.push(FieldError::invalid(path, it, why));
-            }
-            Some(_) => {}
+    let mut errors = FieldError::check(&cidr_path, cidr, names::cidr);
+    let Some(network) = ip_warnings::parse_cidr(cidr) else { return errors };
+    for (index, it) in json::list(block, "except").iter().enumerate() {
+        let (path, it) = (path.child("except").index(index), it.as_str().unwrap_or(""));
+        errors.extend(FieldError::check(&path, it, names::cidr));
+        if let Some(excepted) = ip_warnings::parse_cidr(it)
+            && (excepted.1 <= network.1 || !ip_warnings::contains(network, excepted.0))
+        {
+            errors.push(FieldError::invalid(path, it, "must be a strict subset of `cidr`"));
         }
     }
     errors
 }
 
 fn warnings(policy: &Value, _: Option<&Value>) -> Vec<String> {
-    let (mut warnings, spec) = (Vec::new(), Path::new("spec"));
+    let (mut warnings, spec) = (Vec::new(), FieldPath::new("spec"));
     for (rules, peers) in DIRECTIONS {
-        for (at, rule) in tree::list(tree::at(policy, "spec"), rules).iter().enumerate() {
-            let path = spec.child(rules).index(at).child(peers);
-            for (at, peer) in tree::list(rule, peers).iter().enumerate() {
-                let (block, path) = (tree::at(peer, "ipBlock"), path.index(at).child("ipBlock"));
-                let range = tree::text(block, "cidr");
-                warnings.extend(address_forms::of_cidr(&path.child("cidr"), range));
-                for (at, it) in tree::list(block, "except").iter().enumerate() {
-                    let path = path.child("except").index(at);
-                    warnings.extend(address_forms::of_cidr(&path, it.as_str().unwrap_or("")));
+        for (index, rule) in json::list(json::get(policy, "spec"), rules).iter().enumerate() {
+            let path = spec.child(rules).index(index).child(peers);
+            for (index, peer) in json::list(rule, peers).iter().enumerate() {
+                let (block, path) =
+                    (json::get(peer, "ipBlock"), path.index(index).child("ipBlock"));
+                let cidr = json::text(block, "cidr");
+                warnings.extend(ip_warnings::for_cidr(&path.child("cidr"), cidr));
+                for (index, it) in json::list(block, "except").iter().enumerate() {
+                    let path = path.child("except").index(index);
+                    warnings.extend(ip_warnings::for_cidr(&path, it.as_str().unwrap_or("")));
                 }
             }
         }

@@ -1,22 +1,23 @@
-//! PersistentVolumes: a piece of storage, where it is, and who has it.
+//! PersistentVolume (PV): a piece of storage, its source, and the PVC that it is bound to.
 //!
-//! Admission gives a volume the finalizer that protects it while it is bound.
+//! Admission adds the finalizer that protects a PV while it is bound.
 
+use kactor_protocol::Timestamp;
 use serde_json::{Value, json};
 
-use super::pod::validate::node_selector;
-use super::pod::warnings::{VOLUMES, node_labels};
-use super::pod_template::canonicalize_quantities;
-use super::volume_modes;
-use crate::field_error::{FieldError, Path};
+use super::pod::validate::validate_node_selector;
+use super::pod::warnings::{REMOVED_VOLUME_PLUGINS, node_labels};
+use super::quantities::canonicalize_quantities;
+use super::volume_fields;
+use crate::descriptor::{Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::{Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
-pub(super) mod sources;
+pub(crate) mod sources;
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     kind: "PersistentVolume",
@@ -25,177 +26,236 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     scope: Scope::Cluster,
     short_names: &["pv"],
     subresources: &[Subresource::status("", "v1", "PersistentVolume", STATUS)],
-    storage: Storage::of("", "v1", "persistentvolumes", "PersistentVolume"),
+    storage: Storage::new("", "v1", "persistentvolumes", "PersistentVolume"),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
-    default: |volume| {
-        tree::fill(volume, "status.phase", "Pending");
-        let spec = tree::place(volume, "spec");
-        tree::fill(spec, "persistentVolumeReclaimPolicy", "Retain");
-        tree::fill(spec, "volumeMode", volume_modes::FILESYSTEM);
-        if let Some(capacity) = tree::find_mut(spec, "capacity") {
+    apply_defaults: |volume| {
+        json::default_if_empty(volume, "status.phase", "Pending");
+        let spec = json::entry_mut(volume, "spec");
+        json::default_if_empty(spec, "persistentVolumeReclaimPolicy", "Retain");
+        json::default_if_missing(spec, "volumeMode", volume_fields::FILESYSTEM);
+        if let Some(capacity) = json::find_mut(spec, "capacity") {
             canonicalize_quantities(capacity);
         }
-        sources::default(spec);
+        sources::apply_defaults(spec);
     },
     prepare_create: |volume| {
-        let since = tree::at(volume, "metadata.creationTimestamp").clone();
-        tree::put(volume, "status", json!({"phase": "Pending"}));
-        if !since.is_null() {
-            tree::put(volume, "status.lastPhaseTransitionTime", since);
+        let creation_time = json::get(volume, "metadata.creationTimestamp").clone();
+        json::set(volume, "status", json!({"phase": "Pending"}));
+        if !creation_time.is_null() {
+            json::set(volume, "status.lastPhaseTransitionTime", creation_time);
         }
     },
-    prepare_update: |new, old| tree::copy(new, old, "status"),
-    validate: |volume| validate_spec(tree::at(volume, "spec"), &Path::new("spec")),
+    prepare_update: |new, old| json::copy(new, old, "status"),
+    validate: |volume| {
+        validate_spec(json::get(volume, "spec"), meta::name(volume), &FieldPath::new("spec"))
+    },
+    set_timestamps: Some(set_transition_time),
     validate_update,
     warnings,
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 const STATUS: SubresourceStrategy =
-    SubresourceStrategy { prepare: writes::only_status, validate: |_, _| Vec::new() };
+    SubresourceStrategy { prepare: preparation::prepare_status, validate: |_, _| Vec::new() };
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("Capacity", "How much it holds."),
-        Column::text("Access Modes", "Who may mount it at the same time."),
-        Column::text("Reclaim Policy", "What becomes of it when its claim goes."),
+        Column::text("Capacity", "The storage capacity."),
+        Column::text("Access Modes", "The supported access modes."),
+        Column::text("Reclaim Policy", "What happens to the volume when its PVC is deleted."),
         Column::text("Status", "Available, Bound, Released or Failed."),
-        Column::text("Claim", "The claim that has it."),
-        Column::text("StorageClass", "Its class of storage."),
-        Column::text("VolumeAttributesClass", "Its class of attributes."),
-        Column::text("Reason", "Why it is in this status."),
+        Column::text("Claim", "The PVC that the volume is bound to."),
+        Column::text("StorageClass", "The StorageClass."),
+        Column::text("VolumeAttributesClass", "The VolumeAttributesClass."),
+        Column::text("Reason", "The reason for the status."),
         Column::AGE,
-        Column::text("VolumeMode", "Files, or blocks.").wide(),
+        Column::text("VolumeMode", "Filesystem or Block.").wide(),
     ],
     cells: |volume, now| {
-        let text = |path| json!(tree::text(volume, path));
-        let claim = tree::at(volume, "spec.claimRef");
-        let holder = match claim.is_null() {
+        let text = |path| json!(json::text(volume, path));
+        let claim = json::get(volume, "spec.claimRef");
+        let bound_to = match claim.is_null() {
             true => String::new(),
-            false => format!("{}/{}", tree::text(claim, "namespace"), tree::text(claim, "name")),
+            false => format!("{}/{}", json::text(claim, "namespace"), json::text(claim, "name")),
         };
         vec![
             json!(meta::name(volume)),
             text("spec.capacity.storage"),
-            json!(volume_modes::shown_access(tree::list(volume, "spec.accessModes"))),
+            json!(volume_fields::format_access_modes(json::list(volume, "spec.accessModes"))),
             text("spec.persistentVolumeReclaimPolicy"),
-            json!(volume_modes::phase(volume)),
-            json!(holder),
-            json!(volume_modes::class(volume)),
-            volume_modes::or_unset(volume, "spec.volumeAttributesClassName"),
+            json!(volume_fields::phase(volume)),
+            json!(bound_to),
+            json!(volume_fields::storage_class(volume)),
+            volume_fields::or_unset(volume, "spec.volumeAttributesClassName"),
             text("status.reason"),
-            table::age(volume, now),
-            volume_modes::or_unset(volume, "spec.volumeMode"),
+            printer::age(volume, now),
+            volume_fields::or_unset(volume, "spec.volumeMode"),
         ]
     },
 };
 
 const RECLAIM_POLICIES: &[&str] = &["Delete", "Recycle", "Retain"];
 
-fn validate_spec(spec: &Value, path: &Path) -> Vec<FieldError> {
+/// Sets `lastPhaseTransitionTime` to now when the phase changes, unless the client sets it.
+fn set_transition_time(new: &mut Value, old: &Value, now: Timestamp) {
+    let field = "status.lastPhaseTransitionTime";
+    if json::get(new, field).is_null() {
+        json::copy(new, old, field);
+    }
+    if json::get(new, "status.phase") != json::get(old, "status.phase")
+        && json::get(new, field) == json::get(old, field)
+    {
+        json::set(new, field, now.rfc3339());
+    }
+}
+
+/// Validates the inline volume spec of a VolumeAttachment: it has a CSI source and mount settings, and no binding
+/// fields.
+pub(super) fn validate_inline_spec(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let mut errors = FieldError::missing(spec, &["accessModes"], path);
+    errors.extend(volume_fields::validate_access_modes(
+        json::list(spec, "accessModes"),
+        &path.child("accessModes"),
+    ));
+    for field in ["claimRef", "capacity", "nodeAffinity", "storageClassName"] {
+        if spec.get(field).is_some() {
+            errors.push(FieldError::forbidden(
+                path.child(field),
+                "may not be specified in the context of inline volumes",
+            ));
+        }
+    }
+    if spec.get("csi").is_none() {
+        errors.push(FieldError::required(
+            path.child("csi"),
+            "has to be specified in the context of inline volumes",
+        ));
+    }
+    for (field, required_value) in
+        [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", volume_fields::FILESYSTEM)]
+    {
+        if spec.get(field).is_some_and(|it| it != required_value) {
+            let detail = format!("may only be {required_value} in the context of inline volumes");
+            errors.push(FieldError::forbidden(path.child(field), detail));
+        }
+    }
+    errors.extend(sources::validate(spec, "", path));
+    errors
+}
+
+fn validate_spec(spec: &Value, name: &str, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if tree::list(spec, "accessModes").is_empty() {
+    if json::list(spec, "accessModes").is_empty() {
         errors.push(FieldError::required(path.child("accessModes"), ""));
     }
-    errors.extend(volume_modes::validate(spec, path));
-    errors.extend(validate_capacity(tree::at(spec, "capacity"), &path.child("capacity")));
-    let policy = tree::text(spec, "persistentVolumeReclaimPolicy");
-    let of_policy = path.child("persistentVolumeReclaimPolicy");
+    errors.extend(volume_fields::validate(spec, path));
+    errors.extend(validate_capacity(json::get(spec, "capacity"), &path.child("capacity")));
+    let policy = json::text(spec, "persistentVolumeReclaimPolicy");
+    let policy_path = path.child("persistentVolumeReclaimPolicy");
     if !policy.is_empty() && !RECLAIM_POLICIES.contains(&policy) {
-        errors.push(FieldError::not_supported(of_policy.clone(), policy, RECLAIM_POLICIES));
+        errors.push(FieldError::not_supported(policy_path.clone(), policy, RECLAIM_POLICIES));
     }
     errors.extend(validate_affinity(spec, &path.child("nodeAffinity")));
-    errors.extend(sources::validate(spec, path));
-    let host_path = tree::text(spec, "hostPath.path");
-    let is_whole_host =
+    errors.extend(sources::validate(spec, name, path));
+    let host_path = json::text(spec, "hostPath.path");
+    let is_host_root =
         host_path.starts_with('/') && host_path.split('/').all(|it| matches!(it, "" | "."));
-    if policy == "Recycle" && is_whole_host {
-        let why = "may not be 'recycle' for a hostPath mount of '/'";
-        errors.push(FieldError::forbidden(of_policy, why));
+    if policy == "Recycle" && is_host_root {
+        let detail = "may not be 'recycle' for a hostPath mount of '/'";
+        errors.push(FieldError::forbidden(policy_path, detail));
     }
     errors.extend(validate_attributes_class(spec, path));
     errors
 }
 
-fn validate_capacity(capacity: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_capacity(capacity: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if tree::is_empty(capacity) {
+    if json::is_empty(capacity) {
         errors.push(FieldError::required(path.clone(), ""));
     }
-    if capacity.get("storage").is_none() || tree::entries(capacity, "").count() > 1 {
+    if capacity.get("storage").is_none() || json::entries(capacity, "").count() > 1 {
         errors.push(FieldError::not_supported(path.clone(), capacity.clone(), &["storage"]));
     }
-    for (name, amount) in tree::entries(capacity, "") {
-        errors.extend(volume_modes::validate_positive(amount, &path.key(name)));
+    for (name, amount) in json::entries(capacity, "") {
+        errors.extend(volume_fields::validate_positive(amount, &path.key(name)));
     }
     errors
 }
 
-fn validate_affinity(spec: &Value, path: &Path) -> Vec<FieldError> {
-    let affinity = tree::at(spec, "nodeAffinity");
-    let required = tree::at(affinity, "required");
+fn validate_affinity(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let affinity = json::get(spec, "nodeAffinity");
+    let required = json::get(affinity, "required");
     match (affinity.is_null(), required.is_null()) {
-        (true, _) if !tree::at(spec, "local").is_null() => {
-            vec![FieldError::required(path.clone(), "Local volume requires node affinity")]
-        }
         (true, _) => Vec::new(),
         (false, true) => {
-            let why = "must specify required node constraints";
-            vec![FieldError::required(path.child("required"), why)]
+            let detail = "must specify required node constraints";
+            vec![FieldError::required(path.child("required"), detail)]
         }
-        (false, false) => node_selector(required, &path.child("required")),
+        (false, false) => validate_node_selector(required, &path.child("required")),
     }
 }
 
-fn validate_attributes_class(spec: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_attributes_class(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let field = "volumeAttributesClassName";
-    match tree::at(spec, field).as_str() {
+    match json::get(spec, field).as_str() {
         None => return errors,
         Some("") => {
-            let why = "an empty string is disallowed";
-            errors.push(FieldError::required(path.child(field), why));
+            let detail = "an empty string is disallowed";
+            errors.push(FieldError::required(path.child(field), detail));
         }
         Some(class) => {
-            let faults = names::dns1123_subdomain(class);
-            errors.extend(FieldError::each_invalid(&path.child(field), class, faults));
+            let messages = names::dns1123_subdomain(class);
+            errors.extend(FieldError::each_invalid(&path.child(field), class, messages));
         }
     }
-    if tree::at(spec, "csi").is_null() {
-        let why = "has to be specified when using volumeAttributesClassName";
-        errors.push(FieldError::required(path.child("csi"), why));
+    if json::get(spec, "csi").is_null() {
+        let detail = "has to be specified when using volumeAttributesClassName";
+        errors.push(FieldError::required(path.child("csi"), detail));
     }
     errors
 }
 
 fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if !sources::is_same(tree::at(new, "spec"), tree::at(old, "spec")) {
+    if !sources::is_same_source(json::get(new, "spec"), json::get(old, "spec")) {
         errors.push(FieldError::forbidden(
-            Path::new("spec.persistentvolumesource"),
+            FieldPath::new("spec.persistentvolumesource"),
             "spec.persistentvolumesource is immutable after creation",
         ));
     }
     let immutable = |field: &str| {
-        meta::validate::immutable(new, old, &format!("spec.{field}"), &Path::new(field))
+        meta::validate::validate_immutable(
+            new,
+            old,
+            &format!("spec.{field}"),
+            &FieldPath::new(field),
+        )
     };
     errors.extend(immutable("volumeMode"));
-    // It can be told later, once.
-    if !tree::at(old, "spec.nodeAffinity").is_null() {
+    // `nodeAffinity` may be set once after creation.
+    if !json::get(old, "spec.nodeAffinity").is_null() {
         errors.extend(immutable("nodeAffinity"));
+    }
+    let class = "spec.volumeAttributesClassName";
+    if json::get(new, class).is_null() && !json::get(old, class).is_null() {
+        errors.push(FieldError::forbidden(
+            FieldPath::new(class),
+            "update from non-nil value to nil is forbidden",
+        ));
     }
     errors
 }
 
-const ANNOTATIONS: &[(&str, &str)] = &[
+const DEPRECATED_ANNOTATIONS: &[(&str, &str)] = &[
     (
-        volume_modes::CLASS_ANNOTATION,
+        volume_fields::CLASS_ANNOTATION,
         "deprecated since v1.8; use \"storageClassName\" attribute instead",
     ),
     (
@@ -205,26 +265,29 @@ const ANNOTATIONS: &[(&str, &str)] = &[
 ];
 
 fn warnings(volume: &Value, _: Option<&Value>) -> Vec<String> {
-    let (spec, path) = (tree::at(volume, "spec"), Path::new("spec"));
+    let (spec, path) = (json::get(volume, "spec"), FieldPath::new("spec"));
     let mut warnings = Vec::new();
-    for (key, why) in ANNOTATIONS {
+    for (key, detail) in DEPRECATED_ANNOTATIONS {
         if meta::annotation(volume, key).is_some() {
-            warnings.push(format!("{}: {why}", Path::new("metadata.annotations").key(key)));
+            warnings.push(format!("{}: {detail}", FieldPath::new("metadata.annotations").key(key)));
         }
     }
-    if tree::text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
+    if json::text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
         let path = path.child("persistentVolumeReclaimPolicy");
         warnings.push(format!("{path}: The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning."));
     }
-    for (field, _, why) in VOLUMES {
-        if !tree::at(spec, field).is_null() {
-            warnings.push(format!("{}: {why}", path.child(field)));
+    for (field, _, detail) in REMOVED_VOLUME_PLUGINS {
+        if !json::get(spec, field).is_null() {
+            warnings.push(format!("{}: {detail}", path.child(field)));
         }
     }
     let terms = "nodeAffinity.required.nodeSelectorTerms";
-    for (at, term) in tree::list(spec, terms).iter().enumerate() {
-        warnings.extend(node_labels::of_term(term, &path.child(terms).index(at)));
+    for (index, term) in json::list(spec, terms).iter().enumerate() {
+        warnings.extend(node_labels::for_term(term, &path.child(terms).index(index)));
     }
-    warnings.extend(volume_modes::fraction(tree::at(spec, "capacity"), &path.child("capacity")));
+    warnings.extend(volume_fields::fractional_bytes_warning(
+        json::get(spec, "capacity"),
+        &path.child("capacity"),
+    ));
     warnings
 }

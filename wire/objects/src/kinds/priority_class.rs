@@ -1,18 +1,18 @@
-//! PriorityClasses: names for how important pods are. Two belong to the system and exist in every cluster.
+//! PriorityClass: a named pod priority. Two system classes exist in every cluster.
 
 use serde_json::{Value, json};
 
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{Kind, Scope, Storage, Strategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
-use crate::registry::{Kind, Scope, Storage, Strategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
+use crate::printer::{self, Column, Printer};
 
-/// Names that begin so are the system's.
+/// The name prefix reserved for system classes.
 const SYSTEM_PREFIX: &str = "system-";
-/// The highest value that people may give; what is above it is the system's.
+/// The highest user-defined priority. Higher values are reserved for system classes.
 const VALUE_MAX: i64 = 1_000_000_000;
-/// The system's classes, with their values and what they are for.
+/// The system classes: name, value and description.
 pub const SYSTEM_CLASSES: &[(&str, i64, &str)] = &[
     (
         "system-cluster-critical",
@@ -34,7 +34,7 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     singular: "priorityclass",
     scope: Scope::Cluster,
     short_names: &["pc"],
-    storage: Storage::of(
+    storage: Storage::new(
         "scheduling.k8s.io",
         "scheduling.k8s.io/v1",
         "priorityclasses",
@@ -42,18 +42,20 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     ),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
-    default: |class| tree::fill(class, "preemptionPolicy", "PreemptLowerPriority"),
-    prepare_create: |class| meta::put_generation(class, 1),
+    apply_defaults: |class| {
+        json::default_if_missing(class, "preemptionPolicy", "PreemptLowerPriority")
+    },
+    prepare_create: |class| meta::set_generation(class, 1),
     validate: |class| {
-        let policy = tree::text(class, "preemptionPolicy");
+        let policy = json::text(class, "preemptionPolicy");
         match PREEMPTION_POLICIES.contains(&policy) {
             true => Vec::new(),
             false => {
-                let path = Path::new("preemptionPolicy");
+                let path = FieldPath::new("preemptionPolicy");
                 vec![FieldError::not_supported(path, policy, PREEMPTION_POLICIES)]
             }
         }
@@ -61,54 +63,57 @@ const STRATEGY: Strategy = Strategy {
     validate_create: |class| validate_value(class).into_iter().collect(),
     validate_update: |new, old| {
         let mut errors = Vec::new();
-        if tree::integer(new, "value") != tree::integer(old, "value") {
-            let why = "may not be changed in an update.";
-            errors.push(FieldError::forbidden(Path::new("value"), why));
+        if json::integer(new, "value") != json::integer(old, "value") {
+            let detail = "may not be changed in an update.";
+            errors.push(FieldError::forbidden(FieldPath::new("value"), detail));
         }
-        let path = Path::new("preemptionPolicy");
-        errors.extend(meta::validate::immutable(new, old, "preemptionPolicy", &path));
+        let path = FieldPath::new("preemptionPolicy");
+        errors.extend(meta::validate::validate_immutable(new, old, "preemptionPolicy", &path));
         errors
     },
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
         Column::integer("Value", "The priority of its pods."),
-        Column::text("Global-Default", "Whether pods that name no class have it."),
+        Column::boolean(
+            "Global-Default",
+            "Whether this is the default for pods without a priority class.",
+        ),
         Column::AGE,
-        Column::text("PreemptionPolicy", "Whether its pods may take the place of others."),
+        Column::text("PreemptionPolicy", "Whether its pods may preempt lower-priority pods."),
     ],
     cells: |class, now| {
         vec![
             json!(meta::name(class)),
-            json!(tree::integer(class, "value").unwrap_or(0)),
-            json!(tree::is_true(class, "globalDefault")),
-            table::age(class, now),
-            json!(tree::text(class, "preemptionPolicy")),
+            json!(json::integer(class, "value").unwrap_or(0)),
+            json!(json::is_true(class, "globalDefault")),
+            printer::age(class, now),
+            json!(json::text(class, "preemptionPolicy")),
         ]
     },
 };
 
 fn validate_value(class: &Value) -> Option<FieldError> {
-    let (name, value) = (meta::name(class), tree::integer(class, "value").unwrap_or(0));
+    let (name, value) = (meta::name(class), json::integer(class, "value").unwrap_or(0));
     if !name.starts_with(SYSTEM_PREFIX) {
         return (value > VALUE_MAX).then(|| {
-            let why = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
-            FieldError::forbidden(Path::new("value"), why)
+            let detail = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
+            FieldError::forbidden(FieldPath::new("value"), detail)
         });
     }
     let error = match SYSTEM_CLASSES.iter().find(|(it, _, _)| *it == name) {
         None => format!("{name} is not a known system priority class"),
         Some((_, it, _)) if *it != value => format!("value of {name} PriorityClass must be {it}"),
-        Some(_) if tree::is_true(class, "globalDefault") => {
+        Some(_) if json::is_true(class, "globalDefault") => {
             format!("globalDefault of {name} PriorityClass must be false")
         }
         Some(_) => return None,
     };
-    let why = format!(
+    let detail = format!(
         "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use only. error: {error}"
     );
-    Some(FieldError::forbidden(Path::new("metadata.name"), why))
+    Some(FieldError::forbidden(FieldPath::new("metadata.name"), detail))
 }

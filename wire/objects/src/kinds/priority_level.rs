@@ -1,14 +1,15 @@
-//! PriorityLevelConfigurations: how many requests of a level the API serves at a time, and what the others do.
+//! PriorityLevelConfiguration: the API server's concurrency limit for a priority level, and how excess requests are
+//! handled.
 
 use serde_json::{Value, json};
 
 use super::flow_schema::validate_conditions;
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
-use crate::registry::{Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const KIND: &str = "PriorityLevelConfiguration";
@@ -20,7 +21,7 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     singular: "prioritylevelconfiguration",
     scope: Scope::Cluster,
     subresources: &[Subresource::status(GROUP, "v1", KIND, STATUS)],
-    storage: Storage::of(
+    storage: Storage::new(
         GROUP,
         "flowcontrol.apiserver.k8s.io/v1",
         "prioritylevelconfigurations",
@@ -28,48 +29,48 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     ),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const EXEMPT: &str = "Exempt";
 const LIMITED: &str = "Limited";
 const QUEUES_MAX: i64 = 10_000_000;
-/// Above this many bits there are more hands of queues than a flow's hash can tell apart.
+/// The maximum number of flow hash bits that shuffle sharding may use.
 const ENTROPY_BITS_MAX: f64 = 60.0;
 
 const STRATEGY: Strategy = Strategy {
-    default: |level| {
-        let spec = tree::place(level, "spec");
-        if tree::text(spec, "type") == EXEMPT {
-            tree::fill(spec, "exempt.nominalConcurrencyShares", 0);
-            tree::fill(spec, "exempt.lendablePercent", 0);
+    apply_defaults: |level| {
+        let spec = json::entry_mut(level, "spec");
+        if json::text(spec, "type") == EXEMPT {
+            json::default_if_empty(spec, "exempt.nominalConcurrencyShares", 0);
+            json::default_if_empty(spec, "exempt.lendablePercent", 0);
         }
-        if let Some(limited) = tree::find_mut(spec, "limited") {
-            tree::fill(limited, "nominalConcurrencyShares", 30);
-            tree::fill(limited, "lendablePercent", 0);
+        if let Some(limited) = json::find_mut(spec, "limited") {
+            json::default_if_empty(limited, "nominalConcurrencyShares", 30);
+            json::default_if_empty(limited, "lendablePercent", 0);
         }
-        if let Some(queuing) = tree::find_mut(spec, "limited.limitResponse.queuing") {
+        if let Some(queuing) = json::find_mut(spec, "limited.limitResponse.queuing") {
             for (field, value) in [("queues", 64), ("handSize", 8), ("queueLengthLimit", 50)] {
-                if tree::integer(queuing, field).unwrap_or(0) == 0 {
-                    tree::put(queuing, field, value);
+                if json::integer(queuing, field).unwrap_or(0) == 0 {
+                    json::set(queuing, field, value);
                 }
             }
         }
     },
     prepare_create: |level| {
-        writes::reset_status(level);
-        meta::put_generation(level, 1);
+        preparation::reset_status(level);
+        meta::set_generation(level, 1);
     },
     prepare_update: |new, old| {
-        tree::copy(new, old, "status");
-        writes::bump_generation(new, old, tree::at(new, "spec") != tree::at(old, "spec"));
+        json::copy(new, old, "status");
+        preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
     },
     validate,
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 const STATUS: SubresourceStrategy = SubresourceStrategy {
-    prepare: writes::nothing_but_status,
+    prepare: preparation::prepare_status_only,
     validate: |new, _| validate_conditions(new),
 };
 
@@ -77,58 +78,62 @@ const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
         Column::text("Type", "Limited or Exempt."),
-        Column::text("NominalConcurrencyShares", "Its share of what the API serves at a time."),
-        Column::text("Queues", "How many queues requests wait in."),
-        Column::text("HandSize", "How many of the queues one flow uses."),
-        Column::text("QueueLengthLimit", "How many requests wait in a queue."),
+        Column::text(
+            "NominalConcurrencyShares",
+            "Its share of the API server's concurrency limit.",
+        ),
+        Column::text("Queues", "Number of queues."),
+        Column::text("HandSize", "Number of queues that one flow is sharded over."),
+        Column::text("QueueLengthLimit", "Maximum number of requests in one queue."),
         Column::AGE,
     ],
     cells: |level, now| {
-        let count = |field| match tree::at(tree::at(level, "spec.limited"), field) {
+        let count = |field| match json::get(json::get(level, "spec.limited"), field) {
             Value::Null => json!("<none>"),
             it => it.clone(),
         };
         vec![
             json!(meta::name(level)),
-            json!(tree::text(level, "spec.type")),
+            json!(json::text(level, "spec.type")),
             count("nominalConcurrencyShares"),
             count("limitResponse.queuing.queues"),
             count("limitResponse.queuing.handSize"),
             count("limitResponse.queuing.queueLengthLimit"),
-            table::age(level, now),
+            printer::age(level, now),
         ]
     },
 };
 
 fn validate(level: &Value) -> Vec<FieldError> {
-    let (spec, path) = (tree::at(level, "spec"), Path::new("spec"));
-    let kind = tree::text(spec, "type");
-    let (limited, exempt) = (tree::at(spec, "limited"), tree::at(spec, "exempt"));
-    let (of_limited, of_exempt) = (path.child("limited"), path.child("exempt"));
+    let (spec, path) = (json::get(level, "spec"), FieldPath::new("spec"));
+    let level_type = json::text(spec, "type");
+    let (limited, exempt) = (json::get(spec, "limited"), json::get(spec, "exempt"));
+    let (limited_path, exempt_path) = (path.child("limited"), path.child("exempt"));
     let mut errors = Vec::new();
-    if (meta::name(level) == "exempt") != (kind == EXEMPT) {
-        let why = "type must be 'Exempt' if and only if name is 'exempt'";
-        errors.push(FieldError::invalid(path.child("type"), kind, why));
+    if (meta::name(level) == "exempt") != (level_type == EXEMPT) {
+        let detail = "type must be 'Exempt' if and only if name is 'exempt'";
+        errors.push(FieldError::invalid(path.child("type"), level_type, detail));
     }
-    match kind {
+    match level_type {
         EXEMPT => {
             if !limited.is_null() {
-                let why = "must be nil if the type is not Limited";
-                errors.push(FieldError::forbidden(of_limited, why));
+                let detail = "must be nil if the type is not Limited";
+                errors.push(FieldError::forbidden(limited_path, detail));
             }
-            errors.extend(validate_shares(exempt, &of_exempt));
+            errors.extend(validate_shares(exempt, &exempt_path));
         }
         LIMITED => {
             if !exempt.is_null() {
-                let why = "must be nil if the type is Limited";
-                errors.push(FieldError::forbidden(of_exempt, why));
+                let detail = "must be nil if the type is Limited";
+                errors.push(FieldError::forbidden(exempt_path, detail));
             }
             if limited.is_null() {
-                let why = "must not be empty when type is Limited";
-                errors.push(FieldError::required(of_limited, why));
+                let detail = "must not be empty when type is Limited";
+                errors.push(FieldError::required(limited_path, detail));
             } else {
-                errors.extend(validate_shares(limited, &of_limited));
-                errors.extend(validate_response(limited, &of_limited.child("limitResponse")));
+                errors.extend(validate_shares(limited, &limited_path));
+                errors
+                    .extend(validate_limit_response(limited, &limited_path.child("limitResponse")));
             }
         }
         other => {
@@ -139,71 +144,71 @@ fn validate(level: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn validate_shares(of: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_shares(config: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (field, max, why) in [
+    for (field, max, detail) in [
         ("nominalConcurrencyShares", i64::MAX, "must be a non-negative integer"),
         ("lendablePercent", 100, "must be between 0 and 100, inclusive"),
         ("borrowingLimitPercent", i64::MAX, "if specified, must be a non-negative integer"),
     ] {
-        let value = tree::integer(of, field).unwrap_or(0);
+        let value = json::integer(config, field).unwrap_or(0);
         if !(0..=max).contains(&value) {
-            errors.push(FieldError::invalid(path.child(field), value, why));
+            errors.push(FieldError::invalid(path.child(field), value, detail));
         }
     }
     errors
 }
 
-/// What becomes of requests that cannot be served at once.
-fn validate_response(limited: &Value, path: &Path) -> Vec<FieldError> {
-    let response = tree::at(limited, "limitResponse");
-    let (queuing, of_queuing) = (tree::at(response, "queuing"), path.child("queuing"));
-    match (tree::text(response, "type"), queuing.is_null()) {
+/// Validates `limitResponse`, which decides whether excess requests are queued or rejected.
+fn validate_limit_response(limited: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let response = json::get(limited, "limitResponse");
+    let (queuing, queuing_path) = (json::get(response, "queuing"), path.child("queuing"));
+    match (json::text(response, "type"), queuing.is_null()) {
         ("Reject", true) => Vec::new(),
         ("Reject", false) => {
-            let why = "must be nil if limited.limitResponse.type is not Limited";
-            vec![FieldError::forbidden(of_queuing, why)]
+            let detail = "must be nil if limited.limitResponse.type is not Limited";
+            vec![FieldError::forbidden(queuing_path, detail)]
         }
         ("Queue", true) => {
-            let why = "must not be empty if limited.limitResponse.type is Limited";
-            vec![FieldError::required(of_queuing, why)]
+            let detail = "must not be empty if limited.limitResponse.type is Limited";
+            vec![FieldError::required(queuing_path, detail)]
         }
-        ("Queue", false) => validate_queuing(queuing, &of_queuing),
+        ("Queue", false) => validate_queuing(queuing, &queuing_path),
         (other, _) => {
             vec![FieldError::not_supported(path.child("type"), other, &["Queue", "Reject"])]
         }
     }
 }
 
-fn validate_queuing(queuing: &Value, path: &Path) -> Vec<FieldError> {
-    let count = |field: &str| tree::integer(queuing, field).unwrap_or(0);
-    let (queues, hand) = (count("queues"), count("handSize"));
+fn validate_queuing(queuing: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let count = |field: &str| json::integer(queuing, field).unwrap_or(0);
+    let (queues, hand_size) = (count("queues"), count("handSize"));
     let mut errors = Vec::new();
-    let mut wrong = |field: &str, why: String| {
-        errors.push(FieldError::invalid(path.child(field), count(field), why));
+    let mut invalid = |field: &str, detail: String| {
+        errors.push(FieldError::invalid(path.child(field), count(field), detail));
     };
     if count("queueLengthLimit") <= 0 {
-        wrong("queueLengthLimit", "must be positive".to_owned());
+        invalid("queueLengthLimit", "must be positive".to_owned());
     }
     if queues <= 0 {
-        wrong("queues", "must be positive".to_owned());
+        invalid("queues", "must be positive".to_owned());
     } else if queues > QUEUES_MAX {
-        wrong("queues", format!("must not be greater than {QUEUES_MAX}"));
+        invalid("queues", format!("must not be greater than {QUEUES_MAX}"));
     }
-    if hand <= 0 {
-        wrong("handSize", "must be positive".to_owned());
-    } else if hand > queues {
-        wrong("handSize", format!("should not be greater than queues ({queues})"));
-    } else if entropy_bits(queues, hand) > ENTROPY_BITS_MAX {
-        let why = format!(
-            "required entropy bits of deckSize {queues} and handSize {hand} should not be greater than {ENTROPY_BITS_MAX}"
+    if hand_size <= 0 {
+        invalid("handSize", "must be positive".to_owned());
+    } else if hand_size > queues {
+        invalid("handSize", format!("should not be greater than queues ({queues})"));
+    } else if entropy_bits(queues, hand_size) > ENTROPY_BITS_MAX {
+        let detail = format!(
+            "required entropy bits of deckSize {queues} and handSize {hand_size} should not be greater than {ENTROPY_BITS_MAX}"
         );
-        wrong("handSize", why);
+        invalid("handSize", detail);
     }
     errors
 }
 
-/// How many bits of a flow's hash it takes to deal it `hand` queues.
-fn entropy_bits(queues: i64, hand: i64) -> f64 {
-    ((queues as f64).log2() * hand as f64).ceil()
+/// The number of flow hash bits needed to pick `hand_size` queues.
+fn entropy_bits(queues: i64, hand_size: i64) -> f64 {
+    ((queues as f64).log2() * hand_size as f64).ceil()
 }

@@ -1,19 +1,19 @@
-//! ResourceClaims: devices that pods ask for, which of them they got, and who uses them. Templates make such claims.
-
-use std::collections::BTreeSet;
+//! ResourceClaim and ResourceClaimTemplate: the devices that pods request, their allocation and their consumers.
 
 use serde_json::{Value, json};
 
-use super::device_terms;
-use crate::field_error::{FieldError, Path};
+use super::dra;
+use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
-use crate::registry::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
+
+mod status;
 
 const GROUP: &str = "resource.k8s.io";
-const VERSION: &str = "resource.k8s.io/v1";
+const API_VERSION: &str = "resource.k8s.io/v1";
 
 pub(crate) const KINDS: &[Kind] = &[
     Kind {
@@ -22,66 +22,80 @@ pub(crate) const KINDS: &[Kind] = &[
         resource: "resourceclaims",
         singular: "resourceclaim",
         subresources: &[Subresource::status(GROUP, "v1", "ResourceClaim", STATUS)],
-        storage: Storage::of(GROUP, VERSION, "resourceclaims", "ResourceClaim"),
+        storage: Storage::new(GROUP, API_VERSION, "resourceclaims", "ResourceClaim"),
         strategy: STRATEGY,
         printer: PRINTER,
-        ..Kind::PLAIN
+        ..Kind::DEFAULT
     },
     Kind {
         group: GROUP,
         kind: "ResourceClaimTemplate",
         resource: "resourceclaimtemplates",
         singular: "resourceclaimtemplate",
-        storage: Storage::of(GROUP, VERSION, "resourceclaimtemplates", "ResourceClaimTemplate"),
+        storage: Storage::new(
+            GROUP,
+            API_VERSION,
+            "resourceclaimtemplates",
+            "ResourceClaimTemplate",
+        ),
         strategy: TEMPLATE_STRATEGY,
-        ..Kind::PLAIN
+        ..Kind::DEFAULT
     },
 ];
 
-const RESERVED_MAX: usize = 256;
-
 const STRATEGY: Strategy = Strategy {
-    default: |claim| {
-        if let Some(devices) = tree::find_mut(claim, "spec.devices") {
-            device_terms::default_requests(devices);
+    apply_defaults: |claim| {
+        if let Some(devices) = json::find_mut(claim, "spec.devices") {
+            dra::default_requests(devices);
         }
         let results = "status.allocation.devices.results";
-        tree::each_mut(claim, results).for_each(device_terms::default_tolerations);
+        json::each_mut(claim, results).for_each(dra::default_tolerations);
     },
-    prepare_create: writes::reset_status,
-    prepare_update: |new, old| tree::copy(new, old, "status"),
-    validate: |claim| {
-        device_terms::validate_claim(tree::at(claim, "spec.devices"), &Path::new("spec.devices"))
+    prepare_create: preparation::reset_status,
+    prepare_update: |new, old| json::copy(new, old, "status"),
+    // The spec is immutable, so it is validated only on create.
+    validate_create: |claim| {
+        dra::validate_device_claim(
+            json::get(claim, "spec.devices"),
+            &FieldPath::new("spec.devices"),
+        )
     },
-    validate_update: keeps_spec,
-    ..Strategy::PLAIN
+    validate_update: validate_spec_unchanged,
+    ..Strategy::DEFAULT
 };
 
 const TEMPLATE_STRATEGY: Strategy = Strategy {
-    default: |template| {
-        if let Some(devices) = tree::find_mut(template, "spec.spec.devices") {
-            device_terms::default_requests(devices);
+    apply_defaults: |template| {
+        if let Some(devices) = json::find_mut(template, "spec.spec.devices") {
+            dra::default_requests(devices);
         }
     },
-    validate: |template| {
-        let devices = tree::at(template, "spec.spec.devices");
-        device_terms::validate_claim(devices, &Path::new("spec.spec.devices"))
+    validate_create: |template| {
+        let devices = json::get(template, "spec.spec.devices");
+        let mut errors = meta::validate::validate_template_metadata(
+            json::get(template, "spec"),
+            &FieldPath::new("spec.metadata"),
+        );
+        errors.extend(dra::validate_device_claim(devices, &FieldPath::new("spec.spec.devices")));
+        errors
     },
-    validate_update: keeps_spec,
-    ..Strategy::PLAIN
+    validate_update: validate_spec_unchanged,
+    ..Strategy::DEFAULT
 };
 
-fn keeps_spec(new: &Value, old: &Value) -> Vec<FieldError> {
-    meta::validate::immutable(new, old, "spec", &Path::new("spec")).into_iter().collect()
+fn validate_spec_unchanged(new: &Value, old: &Value) -> Vec<FieldError> {
+    meta::validate::validate_immutable(new, old, "spec", &FieldPath::new("spec"))
+        .into_iter()
+        .collect()
 }
 
 const STATUS: SubresourceStrategy =
-    SubresourceStrategy { prepare: writes::nothing_but_status, validate: validate_status };
+    SubresourceStrategy { prepare: status::prepare, validate: status::validate };
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("State", "Pending, or allocated and for whom reserved."),
+        Column::text("State", "The allocation and reservation state."),
         Column::AGE,
     ],
     cells: |claim, now| {
@@ -90,48 +104,14 @@ const PRINTER: Printer = Printer {
         if is_terminating {
             states.push("deleted");
         }
-        if !tree::at(claim, "status.allocation").is_null() {
+        if !json::get(claim, "status.allocation").is_null() {
             states.push("allocated");
-            if !tree::list(claim, "status.reservedFor").is_empty() {
+            if !json::list(claim, "status.reservedFor").is_empty() {
                 states.push("reserved");
             }
         } else if !is_terminating {
             states.push("pending");
         }
-        vec![json!(meta::name(claim)), json!(states.join(",")), table::age(claim, now)]
+        vec![json!(meta::name(claim)), json!(states.join(",")), printer::age(claim, now)]
     },
 };
-
-/// Users come and go; the devices stay the same until nobody has them.
-fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
-    let (users, path) = (tree::list(new, "status.reservedFor"), Path::new("status.reservedFor"));
-    let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    if users.len() > RESERVED_MAX {
-        errors.push(FieldError::too_many(path.clone(), users.len(), RESERVED_MAX));
-    }
-    for (at, it) in users.iter().enumerate() {
-        let path = path.index(at);
-        for field in ["resource", "name", "uid"] {
-            if tree::text(it, field).is_empty() {
-                errors.push(FieldError::required(path.child(field), ""));
-            }
-        }
-        if !seen.insert(tree::text(it, "uid")) {
-            errors.push(FieldError::duplicate(path.child("uid"), tree::text(it, "uid")));
-        }
-    }
-    let field = "status.allocation";
-    let (allocation, before) = (tree::at(new, field), tree::at(old, field));
-    let is_new = |it: &Value| !tree::list(old, "status.reservedFor").contains(it);
-    if !users.is_empty() && allocation.is_null() {
-        let why = "may not be specified when `allocated` is not set";
-        errors.push(FieldError::forbidden(path, why));
-    } else if meta::is_terminating(old) && users.iter().any(is_new) {
-        let why = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
-        errors.push(FieldError::forbidden(path, why));
-    }
-    if !before.is_null() && !allocation.is_null() {
-        errors.extend(meta::validate::immutable(new, old, field, &Path::new(field)));
-    }
-    errors
-}

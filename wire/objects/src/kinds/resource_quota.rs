@@ -1,17 +1,17 @@
-//! ResourceQuotas: how much a namespace may have and ask for in all, or in pods of some scopes.
+//! ResourceQuota: limits on the total resource usage of a namespace, optionally restricted by scopes.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{pod_template, resource_names};
-use crate::field_error::{FieldError, Path};
+use super::{quantities, resource_names};
+use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 use crate::quantity;
-use crate::registry::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
 
 const SCOPES: &[&str] = &[
     "BestEffort",
@@ -22,12 +22,12 @@ const SCOPES: &[&str] = &[
     "Terminating",
     "VolumeAttributesClass",
 ];
-/// Scopes that are there or not; the others have values.
-const PLAIN_SCOPES: &[&str] =
+/// The scopes that take no values and support only `Exists`.
+const VALUELESS_SCOPES: &[&str] =
     &["BestEffort", "CrossNamespacePodAffinity", "NotBestEffort", "NotTerminating", "Terminating"];
-const OF_PODS: &[&str] =
+const POD_RESOURCES: &[&str] =
     &["cpu", "limits.cpu", "limits.memory", "memory", "pods", "requests.cpu", "requests.memory"];
-const OF_CLAIMS: &[&str] = &["persistentvolumeclaims", "requests.storage"];
+const PVC_RESOURCES: &[&str] = &["persistentvolumeclaims", "requests.storage"];
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     kind: "ResourceQuota",
@@ -35,180 +35,195 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     singular: "resourcequota",
     short_names: &["quota"],
     subresources: &[Subresource::status("", "v1", "ResourceQuota", STATUS)],
-    storage: Storage::of("", "v1", "resourcequotas", "ResourceQuota"),
+    storage: Storage::new("", "v1", "resourcequotas", "ResourceQuota"),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
-    default: |quota| {
+    apply_defaults: |quota| {
         for list in ["spec.hard", "status.hard", "status.used"] {
-            if let Some(it) = tree::find_mut(quota, list) {
-                pod_template::canonicalize_quantities(it);
+            if let Some(it) = json::find_mut(quota, list) {
+                quantities::canonicalize_quantities(it);
             }
         }
     },
-    prepare_create: writes::reset_status,
-    prepare_update: |new, old| tree::copy(new, old, "status"),
+    prepare_create: preparation::reset_status,
+    prepare_update: |new, old| json::copy(new, old, "status"),
     validate,
     warnings,
     validate_update: |new, old| {
         let scopes = |it| -> BTreeSet<&str> {
-            tree::list(it, "spec.scopes").iter().filter_map(Value::as_str).collect()
+            json::list(it, "spec.scopes").iter().filter_map(Value::as_str).collect()
         };
         if scopes(new) == scopes(old) {
             return Vec::new();
         }
-        let (given, why) = (tree::at(new, "spec.scopes"), meta::validate::FIELD_IS_IMMUTABLE);
-        vec![FieldError::invalid(Path::new("spec.scopes"), given.clone(), why)]
+        let (value, detail) = (json::get(new, "spec.scopes"), meta::validate::FIELD_IS_IMMUTABLE);
+        vec![FieldError::invalid(FieldPath::new("spec.scopes"), value.clone(), detail)]
     },
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 const STATUS: SubresourceStrategy = SubresourceStrategy {
-    prepare: writes::only_status,
+    prepare: preparation::prepare_status,
     validate: |new, _| {
         let lists = ["status.hard", "status.used"];
-        lists.iter().flat_map(|it| validate_amounts(tree::at(new, it), &Path::new(it))).collect()
+        lists
+            .iter()
+            .flat_map(|it| validate_resource_list(json::get(new, it), &FieldPath::new(it)))
+            .collect()
     },
 };
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("Request", "What is used of what may be had and requested."),
-        Column::text("Limit", "What is used of the limits that may be set."),
+        Column::text("Request", "Used and hard amounts of object counts and requests."),
+        Column::text("Limit", "Used and hard amounts of limits."),
         Column::AGE,
     ],
     cells: |quota, now| {
         let amounts = |are_limits: bool| {
             let used =
-                |name: &str| tree::at(quota, "status.used").get(name).and_then(Value::as_str);
-            let shown: Vec<String> = tree::entries(quota, "status.hard")
+                |name: &str| json::get(quota, "status.used").get(name).and_then(Value::as_str);
+            let printed: Vec<String> = json::entries(quota, "status.hard")
                 .filter(|(name, _)| name.starts_with("limits.") == are_limits)
                 .map(|(name, hard)| {
                     let (used, hard) = (used(name).unwrap_or("0"), hard.as_str().unwrap_or("0"));
                     format!("{name}: {used}/{hard}")
                 })
                 .collect();
-            json!(shown.join(", "))
+            json!(printed.join(", "))
         };
-        vec![json!(meta::name(quota)), amounts(false), amounts(true), table::age(quota, now)]
+        vec![json!(meta::name(quota)), amounts(false), amounts(true), printer::age(quota, now)]
     },
 };
 
-/// A new quota that allows more requests than limits.
+/// Warns if a request in a new quota is greater than the corresponding limit.
 fn warnings(quota: &Value, old: Option<&Value>) -> Vec<String> {
     if old.is_some() {
         return Vec::new();
     }
-    let bound = |name: String| {
-        let amount = quantity::of_json(tree::at(quota, "spec.hard").get(&name)?).ok()?;
+    let hard_limit = |name: String| {
+        let amount = quantity::from_json(json::get(quota, "spec.hard").get(&name)?).ok()?;
         Some((name, amount))
     };
     let warning = |name: &str| {
-        let bare = || bound(name.to_owned()).filter(|_| matches!(name, "cpu" | "memory"));
-        let (requests, asked) = bound(format!("requests.{name}")).or_else(bare)?;
-        let (limits, limit) = bound(format!("limits.{name}"))?;
-        (asked > limit).then(|| {
-            format!("ResourceQuota {requests} ({asked}) should be less than {limits} ({limit})")
+        let unprefixed =
+            || hard_limit(name.to_owned()).filter(|_| matches!(name, "cpu" | "memory"));
+        let (requests_name, requested) =
+            hard_limit(format!("requests.{name}")).or_else(unprefixed)?;
+        let (limits_name, limit) = hard_limit(format!("limits.{name}"))?;
+        (requested > limit).then(|| {
+            format!("ResourceQuota {requests_name} ({requested}) should be less than {limits_name} ({limit})")
         })
     };
     ["cpu", "memory", "storage", "ephemeral-storage"].into_iter().filter_map(warning).collect()
 }
 
 fn validate(quota: &Value) -> Vec<FieldError> {
-    let path = Path::new("spec");
-    let mut errors = validate_amounts(tree::at(quota, "spec.hard"), &path.child("hard"));
+    let path = FieldPath::new("spec");
+    let mut errors = validate_resource_list(json::get(quota, "spec.hard"), &path.child("hard"));
     errors.extend(validate_scopes(quota, &path.child("scopes")));
     errors.extend(validate_selector(quota, &path.child("scopeSelector.matchExpressions")));
     errors
 }
 
-fn validate_amounts(amounts: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_resource_list(amounts: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (name, amount) in tree::entries(amounts, "") {
+    for (name, amount) in json::entries(amounts, "") {
         let path = path.key(name);
-        errors.extend(resource_names::validate_of_quotas(name, &path));
-        let why = match quantity::of_json(amount) {
-            Err(why) => why.to_string(),
+        errors.extend(resource_names::validate_for_quota(name, &path));
+        let detail = match quantity::from_json(amount) {
+            Err(detail) => detail.to_string(),
             Ok(it) if it.is_negative() => "must be greater than or equal to 0".to_owned(),
-            Ok(it) if resource_names::is_counted(name) && !it.is_whole() => {
+            Ok(it) if resource_names::is_integer_resource(name) && !it.is_integer() => {
                 "must be an integer".to_owned()
             }
             Ok(_) => continue,
         };
-        errors.push(FieldError::invalid(path, amount.clone(), why));
+        errors.push(FieldError::invalid(path, amount.clone(), detail));
     }
     errors
 }
 
-/// Whether every bounded resource is one that a scope tells apart.
-fn fits(scope: &str, quota: &Value) -> bool {
-    let known: &[&str] = match scope {
+/// Whether the scope supports every standard resource in `spec.hard`.
+fn scope_supports_resources(scope: &str, quota: &Value) -> bool {
+    let supported: &[&str] = match scope {
         "BestEffort" => &["pods"],
-        "VolumeAttributesClass" => OF_CLAIMS,
-        _ if SCOPES.contains(&scope) => OF_PODS,
+        "VolumeAttributesClass" => PVC_RESOURCES,
+        _ if SCOPES.contains(&scope) => POD_RESOURCES,
         _ => return true,
     };
-    tree::entries(quota, "spec.hard")
-        .all(|(name, _)| known.contains(&name) || !resource_names::is_of_quotas(name))
+    json::entries(quota, "spec.hard")
+        .all(|(name, _)| supported.contains(&name) || !resource_names::is_quota_resource(name))
 }
 
-fn validate_scopes(quota: &Value, path: &Path) -> Vec<FieldError> {
-    let given = tree::at(quota, "spec.scopes");
-    let scopes: Vec<&str> = tree::list(given, "").iter().filter_map(Value::as_str).collect();
-    let mut faults = Vec::new();
+fn validate_scopes(quota: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let value = json::get(quota, "spec.scopes");
+    let scopes: BTreeSet<&str> = json::list(value, "").iter().filter_map(Value::as_str).collect();
+    // Each error repeats the full list, so each is reported only once.
+    let mut messages = BTreeSet::new();
     for scope in &scopes {
         if !SCOPES.contains(scope) {
-            faults.push("unsupported scope");
+            messages.insert("unsupported scope");
         }
-        if !fits(scope, quota) {
-            faults.push("unsupported scope applied to resource");
-        }
-    }
-    for (one, other) in [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")] {
-        if scopes.contains(&one) && scopes.contains(&other) {
-            faults.push("conflicting scopes");
+        if !scope_supports_resources(scope, quota) {
+            messages.insert("unsupported scope applied to resource");
         }
     }
-    faults.into_iter().map(|why| FieldError::invalid(path.clone(), given.clone(), why)).collect()
+    if has_conflict(&scopes) {
+        messages.insert("conflicting scopes");
+    }
+    messages
+        .into_iter()
+        .map(|detail| FieldError::invalid(path.clone(), value.clone(), detail))
+        .collect()
 }
 
-fn validate_selector(quota: &Value, path: &Path) -> Vec<FieldError> {
-    let selector = tree::at(quota, "spec.scopeSelector");
-    let mut errors = Vec::new();
-    for term in tree::list(selector, "matchExpressions") {
-        let (scope, operator) = (tree::text(term, "scopeName"), tree::text(term, "operator"));
-        let values = tree::list(term, "values");
+fn has_conflict(scopes: &BTreeSet<&str>) -> bool {
+    let pairs = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
+    pairs.iter().any(|pair| pair.iter().all(|it| scopes.contains(it)))
+}
+
+fn validate_selector(quota: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let selector = json::get(quota, "spec.scopeSelector");
+    let (mut errors, mut scopes) = (Vec::new(), BTreeSet::new());
+    for term in json::list(selector, "matchExpressions") {
+        let (scope, operator) = (json::text(term, "scopeName"), json::text(term, "operator"));
+        let values = json::list(term, "values");
         if !SCOPES.contains(&scope) {
             let path = path.child("scopeName");
             errors.push(FieldError::invalid(path, scope, "unsupported scope"));
         }
-        if !fits(scope, quota) {
-            let why = "unsupported scope applied to resource";
-            errors.push(FieldError::invalid(path.clone(), selector.clone(), why));
+        if scopes.insert(scope) && !scope_supports_resources(scope, quota) {
+            let detail = "unsupported scope applied to resource";
+            errors.push(FieldError::invalid(path.clone(), selector.clone(), detail));
         }
-        if PLAIN_SCOPES.contains(&scope) && operator != "Exists" {
-            let why = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
-            errors.push(FieldError::invalid(path.child("operator"), operator, why));
+        if VALUELESS_SCOPES.contains(&scope) && operator != "Exists" {
+            let detail = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
+            errors.push(FieldError::invalid(path.child("operator"), operator, detail));
         }
         match operator {
             "In" | "NotIn" if values.is_empty() => {
-                let why = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
-                errors.push(FieldError::required(path.child("values"), why));
+                let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
+                errors.push(FieldError::required(path.child("values"), detail));
             }
             "Exists" | "DoesNotExist" if !values.is_empty() => {
-                let why = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
-                errors.push(FieldError::invalid(path.child("values"), values.to_vec(), why));
+                let detail = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
+                errors.push(FieldError::invalid(path.child("values"), values.to_vec(), detail));
             }
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
             _ => {
-                let why = "not a valid selector operator";
-                errors.push(FieldError::invalid(path.child("operator"), operator, why));
+                let detail = "not a valid selector operator";
+                errors.push(FieldError::invalid(path.child("operator"), operator, detail));
             }
         }
+    }
+    if has_conflict(&scopes) {
+        errors.push(FieldError::invalid(path.clone(), selector.clone(), "conflicting scopes"));
     }
     errors
 }

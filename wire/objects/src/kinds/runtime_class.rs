@@ -1,17 +1,19 @@
-//! RuntimeClasses: which of a node's runtimes a pod wants, what that costs, and where it is.
+//! RuntimeClass: the runtime handler of a pod, its overhead, and the nodes that support it.
+
+use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
 use super::pod::validate::{validate_resources, validate_tolerations};
 use super::pod::warnings::node_labels;
-use super::pod_template::canonicalize_quantities;
-use crate::field_error::{FieldError, Path};
+use super::quantities::canonicalize_quantities;
+use crate::descriptor::{Kind, Scope, Storage, Strategy, UnconditionalUpdate};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::labels;
 use crate::meta;
 use crate::names;
-use crate::registry::{Kind, PutWithoutRevision, Scope, Storage, Strategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
+use crate::printer::{self, Column, Printer};
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: "node.k8s.io",
@@ -19,52 +21,59 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     resource: "runtimeclasses",
     singular: "runtimeclass",
     scope: Scope::Cluster,
-    storage: Storage::of("node.k8s.io", "node.k8s.io/v1", "runtimeclasses", "RuntimeClass"),
+    storage: Storage::new("node.k8s.io", "node.k8s.io/v1", "runtimeclasses", "RuntimeClass"),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
-    default: |class| {
-        if let Some(overhead) = tree::find_mut(class, "overhead.podFixed") {
+    apply_defaults: |class| {
+        if let Some(overhead) = json::find_mut(class, "overhead.podFixed") {
             canonicalize_quantities(overhead);
         }
     },
     validate,
     validate_update: |new, old| {
-        let path = Path::new("handler");
-        meta::validate::immutable(new, old, "handler", &path).into_iter().collect()
+        let path = FieldPath::new("handler");
+        meta::validate::validate_immutable(new, old, "handler", &path).into_iter().collect()
     },
     warnings: |class, _| {
-        node_labels::of_spec(tree::at(class, "scheduling"), &Path::new("scheduling"))
+        node_labels::for_spec(json::get(class, "scheduling"), &FieldPath::new("scheduling"))
     },
-    put_without_revision: PutWithoutRevision::Refuse,
-    ..Strategy::PLAIN
+    unconditional_update: UnconditionalUpdate::Reject,
+    ..Strategy::DEFAULT
 };
 
 const PRINTER: Printer = Printer {
-    columns: &[Column::NAME, Column::text("Handler", "What nodes call the runtime."), Column::AGE],
+    columns: &[
+        Column::NAME,
+        Column::text("Handler", "The name of the runtime handler on the nodes."),
+        Column::AGE,
+    ],
     cells: |class, now| {
-        vec![json!(meta::name(class)), json!(tree::text(class, "handler")), table::age(class, now)]
+        vec![
+            json!(meta::name(class)),
+            json!(json::text(class, "handler")),
+            printer::age(class, now),
+        ]
     },
 };
 
 fn validate(class: &Value) -> Vec<FieldError> {
-    let handler = tree::text(class, "handler");
-    let faults = names::dns1123_label(handler);
-    let mut errors = FieldError::each_invalid(&Path::new("handler"), handler, faults);
-    let overhead = json!({"limits": tree::at(class, "overhead.podFixed")});
-    errors.extend(validate_resources(&overhead, &Path::new("overhead")));
-    let (scheduling, path) = (tree::at(class, "scheduling"), Path::new("scheduling"));
-    let selector = path.child("nodeSelector");
-    errors.extend(labels::validate_labels(tree::at(scheduling, "nodeSelector"), &selector));
+    let mut errors =
+        FieldError::check_required(class, "handler", &FieldPath::ROOT, names::dns1123_label);
+    let overhead = json!({"limits": json::get(class, "overhead.podFixed")});
+    errors.extend(validate_resources(&overhead, &FieldPath::new("overhead")));
+    let (scheduling, path) = (json::get(class, "scheduling"), FieldPath::new("scheduling"));
+    let selector_path = path.child("nodeSelector");
+    errors.extend(labels::validate_labels(json::get(scheduling, "nodeSelector"), &selector_path));
     errors.extend(validate_tolerations(scheduling, &path));
-    let tolerations = tree::list(scheduling, "tolerations");
-    let repeated = tree::repeated(tolerations);
-    for (at, it) in tolerations.iter().enumerate() {
-        if repeated[at] {
-            errors.push(FieldError::duplicate(path.child("tolerations").index(at), it.clone()));
+    let tolerations = json::list(scheduling, "tolerations");
+    let mut seen = BTreeSet::new();
+    for (index, it) in tolerations.iter().enumerate() {
+        if !seen.insert(["key", "operator", "value", "effect"].map(|field| json::text(it, field))) {
+            errors.push(FieldError::duplicate(path.child("tolerations").index(index), it.clone()));
         }
     }
     errors

@@ -1,41 +1,54 @@
-//! Service accounts: identities of pods. Nothing to default or check beyond the metadata.
+//! ServiceAccount: the identity of a pod. Only the names of its secret references are kept.
 
-use serde_json::{Value, json};
+use kactor_model::well_known::MOUNTABLE_SECRETS_ANNOTATION;
+use serde_json::Value;
 
+use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceAccess, Verb};
+use crate::json;
 use crate::meta;
-use crate::registry::Strategy;
-use crate::table::{self, Column, Printer};
-use crate::tree;
+use crate::printer::Printer;
 
-const ENFORCE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
+pub(crate) const KINDS: &[Kind] = &[Kind {
+    kind: "ServiceAccount",
+    resource: "serviceaccounts",
+    singular: "serviceaccount",
+    short_names: &["sa"],
+    subresources: &[Subresource {
+        name: "token",
+        group: "authentication.k8s.io",
+        version: "v1",
+        kind: "TokenRequest",
+        verbs: Verb::CREATE,
+        access: SubresourceAccess::Action,
+    }],
+    storage: Storage::new("", "v1", "serviceaccounts", "ServiceAccount"),
+    strategy: STRATEGY,
+    printer: PRINTER,
+    ..Kind::DEFAULT
+}];
 
 pub const STRATEGY: Strategy = Strategy {
+    prepare_create: keep_secret_names,
+    prepare_update: |new, _| keep_secret_names(new),
     warnings: |new, old| {
-        let has = |it: &Value| meta::annotation(it, ENFORCE_SECRETS).is_some();
-        let is_new = has(new) && !old.is_some_and(has);
-        let why =
+        let has_annotation =
+            |it: &Value| meta::annotation(it, MOUNTABLE_SECRETS_ANNOTATION).is_some();
+        let is_new = has_annotation(new) && !old.is_some_and(has_annotation);
+        let detail =
             "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets";
-        let warning = format!("metadata.annotations[{ENFORCE_SECRETS}]: {why}");
+        let warning = format!("metadata.annotations[{MOUNTABLE_SECRETS_ANNOTATION}]: {detail}");
         is_new.then_some(warning).into_iter().collect()
     },
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
-/// The column shows what old clusters generated; tokens are requested now, so it is 0 as a rule.
-pub const PRINTER: Printer = Printer {
-    columns: &[
-        Column::NAME,
-        Column::integer("Secrets", "Number of secrets listed in the service account."),
-        Column::AGE,
-    ],
-    cells: |account, now| {
-        vec![
-            json!(meta::name(account)),
-            json!(tree::list(account, "secrets").len()),
-            table::age(account, now),
-        ]
-    },
-};
+pub const PRINTER: Printer = Printer::NAME_AND_AGE;
+
+fn keep_secret_names(account: &mut Value) {
+    for secret in json::each_mut(account, "secrets") {
+        json::ensure_object(secret).retain(|field, _| field == "name");
+    }
+}
 
 /// The user name of a service account: `system:serviceaccount:NAMESPACE:NAME`.
 pub fn user_name(namespace: &str, name: &str) -> String {

@@ -1,14 +1,15 @@
-//! ServiceCIDRs: ranges that Services get their addresses from.
+//! ServiceCIDR: a range from which Service IPs are allocated.
 
 use serde_json::{Value, json};
 
-use crate::address_forms;
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::ip_warnings;
+use crate::json;
 use crate::meta;
-use crate::registry::{Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::names;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: "networking.k8s.io",
@@ -17,7 +18,7 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     singular: "servicecidr",
     scope: Scope::Cluster,
     subresources: &[Subresource::status("networking.k8s.io", "v1", "ServiceCIDR", STATUS)],
-    storage: Storage::of(
+    storage: Storage::new(
         "networking.k8s.io",
         "networking.k8s.io/v1",
         "servicecidrs",
@@ -25,68 +26,78 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     ),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
-    prepare_create: writes::reset_status,
-    prepare_update: |new, old| tree::copy(new, old, "status"),
+    prepare_create: preparation::reset_status,
+    prepare_update: |new, old| json::copy(new, old, "status"),
     validate,
     validate_update,
-    warnings: |range, _| {
-        let ranges = tree::list(range, "spec.cidrs").iter().filter_map(Value::as_str);
-        let path = Path::new("spec.cidrs");
-        let odd = |(at, it): (usize, &str)| address_forms::of_cidr(&path.index(at), it);
-        ranges.enumerate().filter_map(odd).collect()
+    warnings: |service_cidr, _| {
+        let cidrs = json::list(service_cidr, "spec.cidrs").iter().filter_map(Value::as_str);
+        let path = FieldPath::new("spec.cidrs");
+        let warning = |(index, it): (usize, &str)| ip_warnings::for_cidr(&path.index(index), it);
+        cidrs.enumerate().filter_map(warning).collect()
     },
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 const STATUS: SubresourceStrategy =
-    SubresourceStrategy { prepare: writes::only_status, validate: |_, _| Vec::new() };
+    SubresourceStrategy { prepare: preparation::prepare_status, validate: |_, _| Vec::new() };
 
 const PRINTER: Printer = Printer {
-    columns: &[Column::NAME, Column::text("CIDRs", "The ranges."), Column::AGE],
-    cells: |range, now| {
-        let ranges: Vec<&str> =
-            tree::list(range, "spec.cidrs").iter().filter_map(Value::as_str).collect();
-        vec![json!(meta::name(range)), json!(ranges.join(",")), table::age(range, now)]
+    columns: &[Column::NAME, Column::text("CIDRs", "The IP ranges."), Column::AGE],
+    cells: |service_cidr, now| {
+        let cidrs: Vec<&str> =
+            json::list(service_cidr, "spec.cidrs").iter().filter_map(Value::as_str).collect();
+        vec![
+            json!(meta::name(service_cidr)),
+            json!(cidrs.join(",")),
+            printer::age(service_cidr, now),
+        ]
     },
 };
 
-fn validate(range: &Value) -> Vec<FieldError> {
-    let (ranges, path) = (tree::list(range, "spec.cidrs"), Path::new("spec.cidrs"));
-    let parsed = |it: &Value| address_forms::parse_cidr(it.as_str().unwrap_or(""));
-    let whole = |why: &str| vec![FieldError::invalid(path.clone(), ranges.to_vec(), why)];
-    match ranges {
+fn validate(service_cidr: &Value) -> Vec<FieldError> {
+    let (cidrs, path) = (json::list(service_cidr, "spec.cidrs"), FieldPath::new("spec.cidrs"));
+    let parse = |it: &Value| ip_warnings::parse_cidr(it.as_str().unwrap_or(""));
+    let invalid_list =
+        |detail: &str| vec![FieldError::invalid(path.clone(), cidrs.to_vec(), detail)];
+    match cidrs {
         [] => return vec![FieldError::required(path, "at least one CIDR required")],
         [_] => {}
         [first, second] => {
-            let is_ipv4 = |it| parsed(it).map(|(ip, _)| ip.is_ipv4());
+            let is_ipv4 = |it| parse(it).map(|(ip, _)| ip.is_ipv4());
             if is_ipv4(first).is_some() && is_ipv4(first) == is_ipv4(second) {
-                return whole(
+                return invalid_list(
                     "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64",
                 );
             }
         }
-        _ => return whole("may only hold up to 2 values"),
+        _ => return invalid_list("may only hold up to 2 values"),
     }
     let mut errors = Vec::new();
-    for (at, it) in ranges.iter().enumerate().filter(|(_, it)| parsed(it).is_none()) {
-        let why = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-        errors.push(FieldError::invalid(path.index(at), it.clone(), why));
+    for (index, it) in cidrs.iter().enumerate() {
+        errors.extend(FieldError::check(
+            &path.index(index),
+            json::text(it, ""),
+            names::canonical_cidr,
+        ));
     }
     errors
 }
 
-/// The range of the other family can be added, once.
+/// The CIDR of the second IP family may be added; existing ones are immutable.
 fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
-    let (new, old) = (tree::list(new, "spec.cidrs"), tree::list(old, "spec.cidrs"));
-    let path = Path::new("spec.cidrs");
-    let why = meta::validate::FIELD_IS_IMMUTABLE;
+    let (new, old) = (json::list(new, "spec.cidrs"), json::list(old, "spec.cidrs"));
+    let path = FieldPath::new("spec.cidrs");
+    let detail = meta::validate::FIELD_IS_IMMUTABLE;
     if new.len() < old.len() {
-        return vec![FieldError::invalid(path, new.to_vec(), why)];
+        return vec![FieldError::invalid(path, new.to_vec(), detail)];
     }
     let pairs = new.iter().zip(old).enumerate().filter(|(_, (new, old))| new != old);
-    pairs.map(|(at, (new, _))| FieldError::invalid(path.index(at), new.clone(), why)).collect()
+    pairs
+        .map(|(index, (new, _))| FieldError::invalid(path.index(index), new.clone(), detail))
+        .collect()
 }

@@ -1,18 +1,18 @@
-//! StatefulSets: pods with names and volume claims of their own; much of what makes them never changes.
+//! StatefulSet: pods with stable names and their own PVCs. Much of the spec is immutable.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{persistent_volume_claim, pod_template};
-use crate::field_error::{FieldError, Path};
+use super::{persistent_volume_claim, pod_template, quantities};
+use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::labels::{self, Selector};
 use crate::meta;
 use crate::names;
-use crate::registry::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 const ROLLING_UPDATE: &str = "RollingUpdate";
 const ON_DELETE: &str = "OnDelete";
@@ -25,191 +25,217 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     short_names: &["sts"],
     categories: &["all"],
     subresources: &[Subresource::SCALE, Subresource::status("apps", "v1", "StatefulSet", STATUS)],
-    storage: Storage::of("apps", "apps/v1", "statefulsets", "StatefulSet"),
+    storage: Storage::new("apps", "apps/v1", "statefulsets", "StatefulSet"),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
-    default,
-    prepare_create: |set| {
-        tree::put(set, "status", json!({"replicas": 0, "availableReplicas": 0}));
-        meta::put_generation(set, 1);
+    apply_defaults,
+    prepare_create: |stateful_set| {
+        json::set(stateful_set, "status", json!({"replicas": 0, "availableReplicas": 0}));
+        meta::set_generation(stateful_set, 1);
     },
     prepare_update: |new, old| {
-        tree::copy(new, old, "status");
-        writes::bump_generation(new, old, tree::at(new, "spec") != tree::at(old, "spec"));
+        json::copy(new, old, "status");
+        preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
     },
     validate,
     validate_create,
     validate_update,
     warnings,
-    // Its pods' names are host names, and begin with its own.
-    name: names::dns1123_label,
-    ..Strategy::PLAIN
+    // Pod names start with this name and are used as hostnames.
+    validate_name: names::dns1123_label,
+    pod_spec: Some("spec.template.spec"),
+    ..Strategy::DEFAULT
 };
 
 const STATUS: SubresourceStrategy =
-    SubresourceStrategy { prepare: writes::only_status, validate: validate_status };
+    SubresourceStrategy { prepare: preparation::prepare_status, validate: validate_status };
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("Ready", "Ready replicas of those wanted."),
+        Column::text("Ready", "Ready replicas out of the desired number."),
         Column::AGE,
         Column::text("Containers", "Names of the containers in the template.").wide(),
         Column::text("Images", "Images of the containers in the template.").wide(),
     ],
-    cells: |set, now| {
-        let count = |path| tree::integer(set, path).unwrap_or(0);
-        let (containers, images) = pod_template::names_and_images(tree::at(set, "spec.template"));
+    cells: |stateful_set, now| {
+        let count = |path| json::integer(stateful_set, path).unwrap_or(0);
+        let (containers, images) =
+            pod_template::names_and_images(json::get(stateful_set, "spec.template"));
         vec![
-            json!(meta::name(set)),
+            json!(meta::name(stateful_set)),
             json!(format!("{}/{}", count("status.readyReplicas"), count("spec.replicas"))),
-            table::age(set, now),
+            printer::age(stateful_set, now),
             json!(containers),
             json!(images),
         ]
     },
 };
 
-fn default(set: &mut Value) {
-    tree::fill(set, "spec.replicas", 1);
-    tree::fill(set, "spec.podManagementPolicy", "OrderedReady");
-    if tree::text(set, "spec.updateStrategy.type").is_empty() {
-        tree::put(set, "spec.updateStrategy.type", ROLLING_UPDATE);
-        tree::fill(set, "spec.updateStrategy.rollingUpdate", json!({}));
+fn apply_defaults(stateful_set: &mut Value) {
+    json::default_if_empty(stateful_set, "spec.replicas", 1);
+    json::default_if_empty(stateful_set, "spec.podManagementPolicy", "OrderedReady");
+    if json::text(stateful_set, "spec.updateStrategy.type").is_empty() {
+        json::set(stateful_set, "spec.updateStrategy.type", ROLLING_UPDATE);
+        json::default_if_empty(stateful_set, "spec.updateStrategy.rollingUpdate", json!({}));
     }
-    let is_rolling = tree::text(set, "spec.updateStrategy.type") == ROLLING_UPDATE;
-    if is_rolling && let Some(it) = tree::find_mut(set, "spec.updateStrategy.rollingUpdate") {
-        tree::fill(it, "partition", 0);
-        tree::fill(it, "maxUnavailable", 1);
+    let is_rolling = json::text(stateful_set, "spec.updateStrategy.type") == ROLLING_UPDATE;
+    if is_rolling
+        && let Some(it) = json::find_mut(stateful_set, "spec.updateStrategy.rollingUpdate")
+    {
+        json::default_if_empty(it, "partition", 0);
     }
     for field in ["whenDeleted", "whenScaled"] {
         let path = format!("spec.persistentVolumeClaimRetentionPolicy.{field}");
-        tree::fill(set, &path, "Retain");
+        json::default_if_empty(stateful_set, &path, "Retain");
     }
-    tree::fill(set, "spec.revisionHistoryLimit", 10);
-    for claim in tree::each_mut(set, "spec.volumeClaimTemplates") {
-        tree::fill(claim, "apiVersion", "v1");
-        tree::fill(claim, "kind", "PersistentVolumeClaim");
-        tree::fill(claim, "spec.volumeMode", "Filesystem");
-        tree::fill(claim, "status.phase", "Pending");
+    json::default_if_empty(stateful_set, "spec.revisionHistoryLimit", 10);
+    for claim in json::each_mut(stateful_set, "spec.volumeClaimTemplates") {
+        json::set(claim, "apiVersion", "v1");
+        json::set(claim, "kind", "PersistentVolumeClaim");
+        json::default_if_missing(claim, "spec.volumeMode", "Filesystem");
+        json::default_if_empty(claim, "status.phase", "Pending");
         for list in ["spec.resources.requests", "spec.resources.limits"] {
-            if let Some(it) = tree::find_mut(claim, list) {
-                pod_template::canonicalize_quantities(it);
+            if let Some(it) = json::find_mut(claim, list) {
+                quantities::canonicalize_quantities(it);
             }
         }
     }
-    pod_template::default(tree::place(set, "spec.template"));
+    pod_template::apply_defaults(json::entry_mut(stateful_set, "spec.template"));
 }
 
-fn validate(set: &Value) -> Vec<FieldError> {
-    let (spec, path) = (tree::at(set, "spec"), Path::new("spec"));
+fn validate(stateful_set: &Value) -> Vec<FieldError> {
+    let (spec, path) = (json::get(stateful_set, "spec"), FieldPath::new("spec"));
     let mut errors = Vec::new();
-    let policy = tree::text(spec, "podManagementPolicy");
+    let policy = json::text(spec, "podManagementPolicy");
     if !matches!(policy, "OrderedReady" | "Parallel") {
-        let why = "must be 'OrderedReady' or 'Parallel'";
-        errors.push(FieldError::invalid(path.child("podManagementPolicy"), policy, why));
+        let detail = "must be 'OrderedReady' or 'Parallel'";
+        errors.push(FieldError::invalid(path.child("podManagementPolicy"), policy, detail));
     }
-    let strategy = tree::at(spec, "updateStrategy");
+    let strategy = json::get(spec, "updateStrategy");
     errors.extend(validate_strategy(strategy, &path.child("updateStrategy")));
     for field in ["whenDeleted", "whenScaled"] {
         let field = format!("persistentVolumeClaimRetentionPolicy.{field}");
-        let wish = tree::text(spec, &field);
-        if !matches!(wish, "Retain" | "Delete") {
-            let known = ["Retain", "Delete"];
-            errors.push(FieldError::not_supported(path.child(&field), wish, &known));
+        let policy_value = json::text(spec, &field);
+        if !matches!(policy_value, "Retain" | "Delete") {
+            let supported = ["Retain", "Delete"];
+            errors.push(FieldError::not_supported(path.child(&field), policy_value, &supported));
         }
     }
     let counts = ["replicas", "minReadySeconds", "ordinals.start"];
     errors.extend(pod_template::validate_counts(spec, &counts, &path));
-    errors.extend(validate_selector(tree::at(spec, "selector"), &path.child("selector")));
+    errors.extend(validate_selector(json::get(spec, "selector"), &path.child("selector")));
     errors.extend(validate_template(spec, &path.child("template")));
     errors
 }
 
-fn validate_strategy(strategy: &Value, path: &Path) -> Vec<FieldError> {
-    let (rolling, at) = (tree::at(strategy, "rollingUpdate"), path.child("rollingUpdate"));
-    match tree::text(strategy, "type") {
-        ON_DELETE if rolling.is_null() => Vec::new(),
+fn validate_strategy(strategy: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let (rolling_update, field_path) =
+        (json::get(strategy, "rollingUpdate"), path.child("rollingUpdate"));
+    match json::text(strategy, "type") {
+        ON_DELETE if rolling_update.is_null() => Vec::new(),
         ON_DELETE => {
-            let why = "only allowed for updateStrategy 'RollingUpdate'";
-            vec![FieldError::invalid(at, rolling.clone(), why)]
+            let detail = "only allowed for updateStrategy 'RollingUpdate'";
+            vec![FieldError::invalid(field_path, rolling_update.clone(), detail)]
         }
-        ROLLING_UPDATE if rolling.is_null() => Vec::new(),
+        ROLLING_UPDATE if rolling_update.is_null() => Vec::new(),
         ROLLING_UPDATE => {
-            let mut errors = pod_template::validate_counts(rolling, &["partition"], &at);
-            let (share, at) = (tree::at(rolling, "maxUnavailable"), at.child("maxUnavailable"));
-            errors.extend(pod_template::validate_share(share, &at));
-            if pod_template::is_no_share(share) {
-                errors.push(FieldError::invalid(at, share.clone(), "cannot be 0"));
+            let mut errors =
+                pod_template::validate_counts(rolling_update, &["partition"], &field_path);
+            let (max_unavailable, field_path) =
+                (json::get(rolling_update, "maxUnavailable"), field_path.child("maxUnavailable"));
+            errors
+                .extend(pod_template::validate_pod_count_or_percent(max_unavailable, &field_path));
+            if !max_unavailable.is_null() && pod_template::is_zero_int_or_percent(max_unavailable) {
+                errors.push(FieldError::invalid(
+                    field_path,
+                    max_unavailable.clone(),
+                    "cannot be 0",
+                ));
             }
             errors
         }
         _ => {
-            let why = "must be 'RollingUpdate' or 'OnDelete'";
-            vec![FieldError::invalid(path.clone(), strategy.clone(), why)]
+            let detail = "must be 'RollingUpdate' or 'OnDelete'";
+            vec![FieldError::invalid(path.clone(), strategy.clone(), detail)]
         }
     }
 }
 
-fn validate_selector(selector: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_selector(selector: &Value, path: &FieldPath) -> Vec<FieldError> {
     if selector.is_null() {
         return vec![FieldError::required(path.clone(), "")];
     }
     let mut errors = labels::validate(selector, path);
     if Selector::from_object(selector).is_ok_and(|it| it.is_everything()) {
-        let why = "empty selector is invalid for statefulset";
-        errors.push(FieldError::invalid(path.clone(), selector.clone(), why));
+        let detail = "empty selector is invalid for statefulset";
+        errors.push(FieldError::invalid(path.clone(), selector.clone(), detail));
     }
     errors
 }
 
-/// Checks the template as the pods will be: with a volume for each claim, and with names that come from the set.
-fn validate_template(spec: &Value, path: &Path) -> Vec<FieldError> {
-    let mut template = tree::at(spec, "template").clone();
-    tree::remove(&mut template, "spec.hostname");
-    tree::remove(&mut template, "spec.subdomain");
-    let claims = tree::list(spec, "volumeClaimTemplates").iter();
-    let names: Vec<&str> = claims.map(|it| tree::text(it, "metadata.name")).collect();
+/// Validates the template as it will be used for pods: with a volume for each PVC template, and the hostname and
+/// subdomain set by the StatefulSet.
+fn validate_template(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let mut template = json::get(spec, "template").clone();
+    json::remove(&mut template, "spec.hostname");
+    json::remove(&mut template, "spec.subdomain");
+    let claims = json::list(spec, "volumeClaimTemplates").iter();
+    let names: BTreeSet<&str> = claims.map(|it| json::text(it, "metadata.name")).collect();
     if !names.is_empty() {
-        let claimed = |it: &&str| json!({"name": it, "persistentVolumeClaim": {"claimName": it}});
-        let mut volumes: Vec<Value> = names.iter().map(claimed).collect();
-        let names: BTreeSet<&str> = names.into_iter().collect();
-        let own = tree::list(&template, "spec.volumes").iter();
-        volumes.extend(own.filter(|it| !names.contains(tree::text(it, "name"))).cloned());
-        tree::put(&mut template, "spec.volumes", volumes);
+        let pvc_volume =
+            |it: &&str| json!({"name": it, "persistentVolumeClaim": {"claimName": it}});
+        let mut volumes: Vec<Value> = names.iter().map(pvc_volume).collect();
+        let template_volumes = json::list(&template, "spec.volumes").iter();
+        volumes
+            .extend(template_volumes.filter(|it| !names.contains(json::text(it, "name"))).cloned());
+        json::set(&mut template, "spec.volumes", volumes);
     }
-    let mut errors = Vec::new();
-    if let Ok(selector) = Selector::from_object(tree::at(spec, "selector")) {
-        errors.extend(pod_template::validate_match(&selector, &template, path));
+    let (mut errors, selector) = (Vec::new(), json::get(spec, "selector"));
+    match pod_template::parse_valid_selector(selector) {
+        Some(selector) => {
+            errors.extend(pod_template::validate_selector_matches_template(
+                &selector, &template, path,
+            ));
+            errors.extend(pod_template::validate(&template, path));
+        }
+        None => errors.push(FieldError::invalid(
+            FieldPath::new("spec.selector"),
+            selector.clone(),
+            "invalid label selector",
+        )),
     }
-    errors.extend(pod_template::validate(&template, path));
-    errors.extend(pod_template::validate_endless(&template, "StatefulSet", path));
+    errors.extend(pod_template::validate_restart_policy_and_deadline(
+        &template,
+        "StatefulSet",
+        path,
+    ));
     errors
 }
 
-/// What can never change is checked once.
-fn validate_create(set: &Value) -> Vec<FieldError> {
-    let path = Path::new("spec");
+/// Validates the immutable fields, which need checking only on create.
+fn validate_create(stateful_set: &Value) -> Vec<FieldError> {
+    let path = FieldPath::new("spec");
     let mut errors = Vec::new();
-    let service = tree::text(set, "spec.serviceName");
+    let service = json::text(stateful_set, "spec.serviceName");
     if !service.is_empty() {
-        let faults = names::dns1123_label(service);
-        errors.extend(FieldError::each_invalid(&path.child("serviceName"), service, faults));
+        let messages = names::dns1123_label(service);
+        errors.extend(FieldError::each_invalid(&path.child("serviceName"), service, messages));
     }
-    for (at, claim) in tree::list(set, "spec.volumeClaimTemplates").iter().enumerate() {
-        let path = path.child("volumeClaimTemplates").index(at).child("spec");
-        errors.extend(persistent_volume_claim::validate_spec(tree::at(claim, "spec"), &path));
+    for (index, claim) in json::list(stateful_set, "spec.volumeClaimTemplates").iter().enumerate() {
+        let path = path.child("volumeClaimTemplates").index(index).child("spec");
+        errors.extend(persistent_volume_claim::validate_spec(json::get(claim, "spec"), &path));
     }
     errors
 }
 
 fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
-    let fixed = |set: &Value| {
-        let mut spec = tree::at(set, "spec").clone();
+    let immutable_fields = |stateful_set: &Value| {
+        let mut spec = json::get(stateful_set, "spec").clone();
         for field in [
             "replicas",
             "ordinals",
@@ -219,48 +245,55 @@ fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
             "persistentVolumeClaimRetentionPolicy",
             "minReadySeconds",
         ] {
-            tree::remove(&mut spec, field);
+            json::remove(&mut spec, field);
+        }
+        // An older kactor release stored whatever the client sent as the `apiVersion` and `kind` of a PVC template, so
+        // they are not compared.
+        for claim in json::each_mut(&mut spec, "volumeClaimTemplates") {
+            json::ensure_object(claim).retain(|field, _| field != "apiVersion" && field != "kind");
         }
         spec
     };
-    if fixed(new) == fixed(old) {
+    if immutable_fields(new) == immutable_fields(old) {
         return Vec::new();
     }
-    let why = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
-    vec![FieldError::forbidden(Path::new("spec"), why)]
+    let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
+    vec![FieldError::forbidden(FieldPath::new("spec"), detail)]
 }
 
 fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
-    let (status, path) = (tree::at(new, "status"), Path::new("status"));
-    let parts = ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
+    let (status, path) = (json::get(new, "status"), FieldPath::new("status"));
+    let subset_counts =
+        ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
     let counts = ["replicas", "observedGeneration", "collisionCount"];
     let mut errors = pod_template::validate_counts(status, &counts, &path);
-    errors.extend(pod_template::validate_counts(status, &parts, &path));
-    let count = |field| tree::integer(status, field).unwrap_or(0);
-    for part in parts {
-        if count(part) > count("replicas") {
-            let why = "cannot be greater than status.replicas";
-            errors.push(FieldError::invalid(path.child(part), count(part), why));
+    errors.extend(pod_template::validate_counts(status, &subset_counts, &path));
+    let count = |field| json::integer(status, field).unwrap_or(0);
+    for field in subset_counts {
+        if count(field) > count("replicas") {
+            let detail = "cannot be greater than status.replicas";
+            errors.push(FieldError::invalid(path.child(field), count(field), detail));
         }
     }
     let available = count("availableReplicas");
     if available > count("readyReplicas") {
-        let why = "cannot be greater than status.readyReplicas";
-        errors.push(FieldError::invalid(path.child("availableReplicas"), available, why));
+        let detail = "cannot be greater than status.readyReplicas";
+        errors.push(FieldError::invalid(path.child("availableReplicas"), available, detail));
     }
-    errors.extend(pod_template::validate_collisions(new, old));
+    errors.extend(pod_template::validate_collision_count(new, old));
     errors
 }
 
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = pod_template::template_warnings(new, old, "spec.template");
-    for (at, claim) in tree::list(new, "spec.volumeClaimTemplates").iter().enumerate() {
-        let path = Path::new("spec.volumeClaimTemplates").index(at).child("spec");
-        warnings.extend(persistent_volume_claim::warn_of_spec(tree::at(claim, "spec"), &path));
+    for (index, claim) in json::list(new, "spec.volumeClaimTemplates").iter().enumerate() {
+        let path = FieldPath::new("spec.volumeClaimTemplates").index(index).child("spec");
+        warnings.extend(persistent_volume_claim::spec_warnings(json::get(claim, "spec"), &path));
     }
-    if tree::integer(new, "spec.revisionHistoryLimit").is_some_and(|it| it < 0) {
-        let why = "a negative value retains all historical revisions; a value >= 0 is recommended";
-        warnings.push(format!("spec.revisionHistoryLimit: {why}"));
+    if json::integer(new, "spec.revisionHistoryLimit").is_some_and(|it| it < 0) {
+        let detail =
+            "a negative value retains all historical revisions; a value >= 0 is recommended";
+        warnings.push(format!("spec.revisionHistoryLimit: {detail}"));
     }
     warnings
 }

@@ -1,16 +1,17 @@
-//! StorageClasses: who provides volumes, and how. What made volumes already stays as it was.
+//! StorageClass: the provisioner and parameters for dynamically provisioned volumes. The fields that affect existing
+//! volumes are immutable.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
 use super::pod::warnings::node_labels;
-use crate::field_error::{FieldError, Path};
+use crate::descriptor::{Kind, Scope, Storage, Strategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
 use crate::names;
-use crate::registry::{Kind, Scope, Storage, Strategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
+use crate::printer::{self, Column, Printer};
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: "storage.k8s.io",
@@ -19,48 +20,46 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     singular: "storageclass",
     scope: Scope::Cluster,
     short_names: &["sc"],
-    storage: Storage::of("storage.k8s.io", "storage.k8s.io/v1", "storageclasses", "StorageClass"),
+    storage: Storage::new("storage.k8s.io", "storage.k8s.io/v1", "storageclasses", "StorageClass"),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
-    default: |class| {
-        tree::fill(class, "reclaimPolicy", "Delete");
-        tree::fill(class, "volumeBindingMode", "Immediate");
+    apply_defaults: |class| {
+        json::default_if_empty(class, "reclaimPolicy", "Delete");
+        json::default_if_missing(class, "volumeBindingMode", "Immediate");
     },
     validate,
     validate_update: |new, old| {
-        let mut errors = Vec::new();
-        for field in ["parameters", "provisioner", "reclaimPolicy"] {
-            errors.extend(validate_unchanged(new, old, field));
-        }
-        let mode = "volumeBindingMode";
-        errors.extend(meta::validate::immutable(new, old, mode, &Path::new(mode)));
-        errors
+        ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"]
+            .iter()
+            .filter_map(|it| meta::validate::validate_immutable(new, old, it, &FieldPath::new(it)))
+            .collect()
     },
     warnings: |class, _| {
         let mut warnings = Vec::new();
-        for (at, term) in tree::list(class, "allowedTopologies").iter().enumerate() {
-            let path = Path::new("allowedTopologies").index(at).child("matchLabelExpressions");
-            for (at, it) in tree::list(term, "matchLabelExpressions").iter().enumerate() {
-                let path = path.index(at).child("key");
-                warnings.extend(node_labels::of_key(tree::text(it, "key"), &path));
+        for (index, term) in json::list(class, "allowedTopologies").iter().enumerate() {
+            let path =
+                FieldPath::new("allowedTopologies").index(index).child("matchLabelExpressions");
+            for (index, it) in json::list(term, "matchLabelExpressions").iter().enumerate() {
+                let path = path.index(index).child("key");
+                warnings.extend(node_labels::for_key(json::text(it, "key"), &path));
             }
         }
         warnings
     },
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("Provisioner", "Who makes the volumes."),
-        Column::text("ReclaimPolicy", "What becomes of a volume when its claim goes."),
-        Column::text("VolumeBindingMode", "When volumes are made and bound."),
-        Column::text("AllowVolumeExpansion", "Whether volumes can grow."),
+        Column::text("Provisioner", "The provisioner of the volumes."),
+        Column::text("ReclaimPolicy", "What happens to a volume when its PVC is deleted."),
+        Column::text("VolumeBindingMode", "When volumes are provisioned and bound."),
+        Column::text("AllowVolumeExpansion", "Whether volumes can be expanded."),
         Column::AGE,
     ],
     cells: |class, now| {
@@ -76,55 +75,53 @@ const PRINTER: Printer = Printer {
         };
         vec![
             json!(name),
-            json!(tree::text(class, "provisioner")),
-            json!(tree::text(class, "reclaimPolicy")),
-            json!(tree::text(class, "volumeBindingMode")),
-            json!(tree::is_true(class, "allowVolumeExpansion")),
-            table::age(class, now),
+            json!(json::text(class, "provisioner")),
+            json!(json::text(class, "reclaimPolicy")),
+            json!(json::text(class, "volumeBindingMode")),
+            json!(json::is_true(class, "allowVolumeExpansion")),
+            printer::age(class, now),
         ]
     },
 };
 
-/// A field that another class would have to be made for.
+/// Checks that an immutable field of a class is unchanged.
 pub(super) fn validate_unchanged(new: &Value, old: &Value, field: &str) -> Option<FieldError> {
-    let (new, old) = (tree::at(new, field), tree::at(old, field));
-    let is_same = new == old || (tree::is_empty(new) && tree::is_empty(old));
-    let why = format!("updates to {field} are forbidden.");
-    (!is_same).then(|| FieldError::forbidden(Path::new(field), why))
+    let (new, old) = (json::get(new, field), json::get(old, field));
+    let is_same = new == old || (json::is_empty(new) && json::is_empty(old));
+    let detail = format!("updates to {field} are forbidden.");
+    (!is_same).then(|| FieldError::forbidden(FieldPath::new(field), detail))
 }
 
 fn validate(class: &Value) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    let provisioner = tree::text(class, "provisioner");
-    let path = Path::new("provisioner");
-    if provisioner.is_empty() {
-        errors.push(FieldError::required(path, ""));
-    } else {
-        let faults = names::qualified_name(&provisioner.to_lowercase());
-        errors.extend(FieldError::each_invalid(&path, provisioner, faults));
-    }
+    let mut errors = validate_provisioner(class, "provisioner");
     errors.extend(validate_parameters(class));
-    for (field, known) in [
+    for (field, supported) in [
         ("reclaimPolicy", ["Delete", "Retain"]),
         ("volumeBindingMode", ["Immediate", "WaitForFirstConsumer"]),
     ] {
-        let value = tree::text(class, field);
-        if !known.contains(&value) {
-            errors.push(FieldError::not_supported(Path::new(field), value, &known));
+        let value = json::text(class, field);
+        if !supported.contains(&value) {
+            errors.push(FieldError::not_supported(FieldPath::new(field), value, &supported));
         }
     }
-    errors.extend(validate_topologies(tree::list(class, "allowedTopologies")));
+    errors.extend(validate_topologies(json::list(class, "allowedTopologies")));
     errors
+}
+
+pub(super) fn validate_provisioner(class: &Value, field: &str) -> Vec<FieldError> {
+    FieldError::check_required(class, field, &FieldPath::ROOT, |name| {
+        names::qualified_name(&name.to_lowercase())
+    })
 }
 
 const PARAMETERS_MAX: usize = 512;
 const PARAMETER_BYTES_MAX: usize = 256 * 1024;
 
-/// What a driver is told about the volumes of a class.
+/// Validates the `parameters` that are passed to the driver.
 pub(super) fn validate_parameters(class: &Value) -> Vec<FieldError> {
-    let path = Path::new("parameters");
+    let path = FieldPath::new("parameters");
     let (mut errors, mut bytes, mut n_parameters) = (Vec::new(), 0, 0);
-    for (key, value) in tree::entries(class, "parameters") {
+    for (key, value) in json::entries(class, "parameters") {
         if key.is_empty() {
             errors.push(FieldError::invalid(path.clone(), key, "field can not be empty."));
         }
@@ -141,28 +138,32 @@ pub(super) fn validate_parameters(class: &Value) -> Vec<FieldError> {
 }
 
 fn validate_topologies(terms: &[Value]) -> Vec<FieldError> {
-    let path = Path::new("allowedTopologies");
-    let (mut errors, repeated) = (Vec::new(), tree::repeated(terms));
-    for (term_at, term) in terms.iter().enumerate() {
-        let path = path.index(term_at).child("matchLabelExpressions");
+    let path = FieldPath::new("allowedTopologies");
+    let (mut errors, is_duplicate) = (Vec::new(), json::mark_duplicates(terms));
+    for (term_index, term) in terms.iter().enumerate() {
+        let path = path.index(term_index).child("matchLabelExpressions");
         let mut keys = BTreeSet::new();
-        for (at, it) in tree::list(term, "matchLabelExpressions").iter().enumerate() {
-            let (path, key) = (path.index(at), tree::text(it, "key"));
-            let values = tree::list(it, "values");
+        for (index, it) in json::list(term, "matchLabelExpressions").iter().enumerate() {
+            let (path, key) = (path.index(index), json::text(it, "key"));
+            let values = json::list(it, "values");
             if values.is_empty() {
                 errors.push(FieldError::required(path.child("values"), ""));
             }
-            let repeated = tree::repeated(values);
-            for (at, value) in values.iter().enumerate().filter(|(at, _)| repeated[*at]) {
-                errors.push(FieldError::duplicate(path.child("values").index(at), value.clone()));
+            let is_duplicate = json::mark_duplicates(values);
+            for (index, value) in
+                values.iter().enumerate().filter(|(index, _)| is_duplicate[*index])
+            {
+                errors
+                    .push(FieldError::duplicate(path.child("values").index(index), value.clone()));
             }
-            let of_key = path.child("key");
-            errors.extend(FieldError::each_invalid(&of_key, key, names::qualified_name(key)));
+            let key_path = path.child("key");
+            errors.extend(FieldError::each_invalid(&key_path, key, names::qualified_name(key)));
             if !keys.insert(key) {
-                errors.push(FieldError::duplicate(of_key, key));
+                errors.push(FieldError::duplicate(key_path, key));
             }
         }
-        if repeated[term_at] {
+        // Upstream also reports an empty term as a duplicate.
+        if is_duplicate[term_index] || keys.is_empty() {
             errors.push(FieldError::duplicate(path, ""));
         }
     }

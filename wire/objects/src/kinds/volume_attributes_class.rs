@@ -1,13 +1,13 @@
-//! VolumeAttributesClasses: attributes of volumes that a claim can change, such as speed.
+//! VolumeAttributesClass: mutable volume attributes, such as throughput, that a PVC can select.
 
 use serde_json::json;
 
-use super::{csi_driver, storage_class};
-use crate::field_error::{FieldError, Path};
+use super::storage_class;
+use crate::descriptor::{Kind, Scope, Storage, Strategy};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::meta;
-use crate::registry::{Kind, Scope, Storage, Strategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
+use crate::printer::{self, Column, Printer};
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: "storage.k8s.io",
@@ -16,7 +16,7 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     singular: "volumeattributesclass",
     scope: Scope::Cluster,
     short_names: &["vac"],
-    storage: Storage::of(
+    storage: Storage::new(
         "storage.k8s.io",
         "storage.k8s.io/v1",
         "volumeattributesclasses",
@@ -24,16 +24,15 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
     ),
     strategy: STRATEGY,
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 }];
 
 const STRATEGY: Strategy = Strategy {
     validate: |class| {
-        let driver = tree::text(class, "driverName");
-        let mut errors = csi_driver::validate_name(driver, &Path::new("driverName"));
-        if tree::entries(class, "parameters").next().is_none() {
-            let why = "must contain at least one key/value pair";
-            errors.push(FieldError::required(Path::new("parameters"), why));
+        let mut errors = storage_class::validate_provisioner(class, "driverName");
+        if json::entries(class, "parameters").next().is_none() {
+            let detail = "must contain at least one key/value pair";
+            errors.push(FieldError::required(FieldPath::new("parameters"), detail));
         }
         errors.extend(storage_class::validate_parameters(class));
         errors
@@ -44,20 +43,20 @@ const STRATEGY: Strategy = Strategy {
             .filter_map(|it| storage_class::validate_unchanged(new, old, it))
             .collect()
     },
-    ..Strategy::PLAIN
+    ..Strategy::DEFAULT
 };
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("DriverName", "The driver that knows the attributes."),
+        Column::text("DriverName", "The CSI driver that the attributes apply to."),
         Column::AGE,
     ],
     cells: |class, now| {
         vec![
             json!(meta::name(class)),
-            json!(tree::text(class, "driverName")),
-            table::age(class, now),
+            json!(json::text(class, "driverName")),
+            printer::age(class, now),
         ]
     },
 };

@@ -1,20 +1,20 @@
-//! MutatingWebhookConfigurations and ValidatingWebhookConfigurations: who is asked before something is written.
+//! MutatingWebhookConfiguration and ValidatingWebhookConfiguration: the admission webhooks called before a write.
 //!
-//! Both are lists of webhooks with the same fields; only mutating ones may be asked again. Whom they are asked about is
-//! kactor-api's business (`webhooks.rs`).
+//! Both are lists of webhooks with the same fields, except that only mutating webhooks can be reinvoked. Matching
+//! requests to webhooks is done in kactor-api (`webhooks.rs`).
 
 use serde_json::{Value, json};
 
-use super::client_config::SERVICE_PORT;
+use super::client_config::DEFAULT_SERVICE_PORT;
+use crate::descriptor::{Kind, Scope, Storage, Strategy, UnconditionalUpdate};
+use crate::json;
 use crate::meta;
-use crate::registry::{Kind, PutWithoutRevision, Scope, Storage, Strategy};
-use crate::table::{self, Column, Printer};
-use crate::tree;
-use crate::writes;
+use crate::preparation;
+use crate::printer::{self, Column, Printer};
 
 pub(crate) mod validate;
 
-use validate::Webhooks;
+use validate::WebhookType;
 
 pub const GROUP: &str = "admissionregistration.k8s.io";
 const API_VERSION: &str = "admissionregistration.k8s.io/v1";
@@ -24,100 +24,101 @@ pub(crate) const KINDS: &[Kind] = &[
         kind: "MutatingWebhookConfiguration",
         resource: "mutatingwebhookconfigurations",
         singular: "mutatingwebhookconfiguration",
-        storage: Storage::of(
+        storage: Storage::new(
             GROUP,
             API_VERSION,
             "mutatingwebhookconfigurations",
             "MutatingWebhookConfiguration",
         ),
         strategy: Strategy {
-            default: |configuration| {
-                default(configuration);
-                for webhook in tree::each_mut(configuration, "webhooks") {
-                    tree::fill(webhook, "reinvocationPolicy", "Never");
+            apply_defaults: |configuration| {
+                apply_defaults(configuration);
+                for webhook in json::each_mut(configuration, "webhooks") {
+                    json::default_if_missing(webhook, "reinvocationPolicy", "Never");
                 }
             },
-            validate: |configuration| validate::validate(configuration, Webhooks::Mutating),
-            ..STRATEGY
+            validate: |configuration| validate::validate(configuration, WebhookType::Mutating),
+            ..BASE_STRATEGY
         },
-        ..PLAIN
+        ..BASE_KIND
     },
     Kind {
         kind: "ValidatingWebhookConfiguration",
         resource: "validatingwebhookconfigurations",
         singular: "validatingwebhookconfiguration",
-        storage: Storage::of(
+        storage: Storage::new(
             GROUP,
             API_VERSION,
             "validatingwebhookconfigurations",
             "ValidatingWebhookConfiguration",
         ),
         strategy: Strategy {
-            default,
-            validate: |configuration| validate::validate(configuration, Webhooks::Validating),
-            ..STRATEGY
+            apply_defaults,
+            validate: |configuration| validate::validate(configuration, WebhookType::Validating),
+            ..BASE_STRATEGY
         },
-        ..PLAIN
+        ..BASE_KIND
     },
 ];
 
-const PLAIN: Kind = Kind {
+const BASE_KIND: Kind = Kind {
     group: GROUP,
     scope: Scope::Cluster,
     categories: &["api-extensions"],
     printer: PRINTER,
-    ..Kind::PLAIN
+    ..Kind::DEFAULT
 };
 
-const STRATEGY: Strategy = Strategy {
-    prepare_create: |configuration| meta::put_generation(configuration, 1),
+const BASE_STRATEGY: Strategy = Strategy {
+    prepare_create: |configuration| meta::set_generation(configuration, 1),
     prepare_update: |new, old| {
-        let changed = tree::at(new, "webhooks") != tree::at(old, "webhooks");
-        writes::bump_generation(new, old, changed);
+        let changed = json::get(new, "webhooks") != json::get(old, "webhooks");
+        preparation::bump_generation(new, old, changed);
     },
-    warnings: warn_of_reserved_name,
-    put_without_revision: PutWithoutRevision::Refuse,
-    ..Strategy::PLAIN
+    warnings: reserved_name_warnings,
+    unconditional_update: UnconditionalUpdate::Reject,
+    ..Strategy::DEFAULT
 };
 
-/// For all kinds of this group: Kubernetes keeps such names for what its API server reads from files.
-pub(super) fn warn_of_reserved_name(object: &Value, _: Option<&Value>) -> Vec<String> {
+/// Warns about names that Kubernetes reserves for configurations that its API server loads from files. Applies to all
+/// kinds in this group.
+pub(super) fn reserved_name_warnings(object: &Value, _: Option<&Value>) -> Vec<String> {
     const SUFFIX: &str = ".static.k8s.io";
     if !meta::name(object).ends_with(SUFFIX) {
         return Vec::new();
     }
-    let why =
+    let detail =
         "are reserved for static manifest-based configurations and cannot be managed via the API";
-    vec![format!("metadata.name: names ending with {SUFFIX:?} {why}")]
+    vec![format!("metadata.name: names ending with {SUFFIX:?} {detail}")]
 }
 
 const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::integer("Webhooks", "How many webhooks the configuration has."),
+        Column::integer("Webhooks", "Number of webhooks in the configuration."),
         Column::AGE,
     ],
     cells: |configuration, now| {
         vec![
             json!(meta::name(configuration)),
-            json!(tree::list(configuration, "webhooks").len()),
-            table::age(configuration, now),
+            json!(json::list(configuration, "webhooks").len()),
+            printer::age(configuration, now),
         ]
     },
 };
 
-fn default(configuration: &mut Value) {
-    for webhook in tree::each_mut(configuration, "webhooks") {
-        tree::fill(webhook, "failurePolicy", "Fail");
-        tree::fill(webhook, "matchPolicy", "Equivalent");
-        tree::fill(webhook, "namespaceSelector", json!({}));
-        tree::fill(webhook, "objectSelector", json!({}));
-        tree::fill(webhook, "timeoutSeconds", 10);
-        if let Some(service) = tree::find_mut(webhook, "clientConfig.service") {
-            tree::fill(service, "port", SERVICE_PORT);
+fn apply_defaults(configuration: &mut Value) {
+    for webhook in json::each_mut(configuration, "webhooks") {
+        json::default_if_missing(webhook, "failurePolicy", "Fail");
+        json::default_if_missing(webhook, "matchPolicy", "Equivalent");
+        json::default_if_empty(webhook, "namespaceSelector", json!({}));
+        json::default_if_empty(webhook, "objectSelector", json!({}));
+        json::default_if_empty(webhook, "timeoutSeconds", 10);
+        if let Some(service) = json::find_mut(webhook, "clientConfig.service") {
+            json::default_if_empty(service, "port", DEFAULT_SERVICE_PORT);
         }
-        for rule in tree::each_mut(webhook, "rules") {
-            tree::fill(rule, "scope", "*");
+        for rule in json::each_mut(webhook, "rules") {
+            json::default_if_missing(rule, "scope", "*");
         }
     }
 }

@@ -1,69 +1,70 @@
-//! Checks of `metadata`, the same for every kind: on create, and what an update may not change.
+//! Metadata validation for every kind, on create and on update.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path, quote};
+use crate::descriptor::{Kind, split_api_version};
+use crate::field_error::{FieldError, FieldPath, quote};
+use crate::json;
 use crate::labels;
 use crate::meta;
 use crate::names;
-use crate::registry::{Kind, split_api_version};
-use crate::tree;
 
-const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
+pub use crate::annotations::validate as annotations;
+
 pub const FIELD_IS_IMMUTABLE: &str = "field is immutable";
 
-/// Checks the metadata of an object that is about to be created; its name was generated already.
-pub fn on_create(kind: &Kind, object: &Value) -> Vec<FieldError> {
-    let path = Path::new("metadata");
+/// Validates the metadata of a new object. Any generated name must already be set.
+pub fn validate_create(kind: &Kind, object: &Value) -> Vec<FieldError> {
+    let path = FieldPath::new("metadata");
     let mut errors = Vec::new();
-    let (name, base) = (meta::name(object), meta::generate_name(object));
-    if !base.is_empty() {
-        for why in (kind.strategy.name)(&masked(base)) {
-            errors.push(FieldError::invalid(path.child("generateName"), base, why));
+    let (name, prefix) = (meta::name(object), meta::generate_name(object));
+    if !prefix.is_empty() {
+        for detail in (kind.strategy.validate_name)(&mask_trailing_dash(prefix)) {
+            errors.push(FieldError::invalid(path.child("generateName"), prefix, detail));
         }
     }
     if name.is_empty() {
         errors.push(FieldError::required(path.child("name"), "name or generateName is required"));
     } else {
-        for why in (kind.strategy.name)(name) {
-            errors.push(FieldError::invalid(path.child("name"), name, why));
+        for detail in (kind.strategy.validate_name)(name) {
+            errors.push(FieldError::invalid(path.child("name"), name, detail));
         }
     }
     let namespace = meta::namespace(object);
     if !kind.is_namespaced() {
         if !namespace.is_empty() {
-            let why = "not allowed on this type";
-            errors.push(FieldError::forbidden(path.child("namespace"), why));
+            let detail = "not allowed on this type";
+            errors.push(FieldError::forbidden(path.child("namespace"), detail));
         }
     } else if namespace.is_empty() {
         errors.push(FieldError::required(path.child("namespace"), ""));
     } else {
-        for why in names::dns1123_label(namespace) {
-            errors.push(FieldError::invalid(path.child("namespace"), namespace, why));
+        for detail in names::dns1123_label(namespace) {
+            errors.push(FieldError::invalid(path.child("namespace"), namespace, detail));
         }
     }
-    errors.extend(always(kind, object, &path));
+    errors.extend(validate_common(kind, object, &path));
     errors
 }
 
-/// Checks the metadata of an update against the stored object.
-pub fn on_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    let path = Path::new("metadata");
+/// Validates the metadata of an update against the stored object.
+pub fn validate_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+    let path = FieldPath::new("metadata");
     let mut errors = Vec::new();
     if meta::is_terminating(old) {
-        let had: BTreeSet<&str> = meta::finalizers(old).into_iter().collect();
+        let existing: BTreeSet<&str> = meta::finalizers(old).into_iter().collect();
         let mut added = meta::finalizers(new);
-        added.retain(|it| !had.contains(it));
+        added.retain(|it| !existing.contains(it));
         added.sort_unstable();
         if !added.is_empty() {
             let added: Vec<String> = added.into_iter().map(quote).collect();
-            let why = format!(
+            let detail = format!(
                 "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
                 added.join(", ")
             );
-            errors.push(FieldError::forbidden(path.child("finalizers"), why));
+            errors.push(FieldError::forbidden(path.child("finalizers"), detail));
         }
     }
     for field in [
@@ -74,35 +75,40 @@ pub fn on_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
         "deletionTimestamp",
         "deletionGracePeriodSeconds",
     ] {
-        let full = path.child(field);
-        errors.extend(immutable(new, old, full.as_str(), &full));
+        let field_path = path.child(field);
+        errors.extend(validate_immutable(new, old, field_path.as_str(), &field_path));
     }
-    errors.extend(always(kind, new, &path));
+    errors.extend(validate_common(kind, new, &path));
     errors
 }
 
-/// One error unless `at` is the same in both; absent and empty are the same. A text that is gone shows as an empty one,
-/// anything else as null.
-pub fn immutable(new: &Value, old: &Value, at: &str, path: &Path) -> Option<FieldError> {
-    let (new, old) = (tree::at(new, at), tree::at(old, at));
-    let same = new == old || (tree::is_empty(new) && tree::is_empty(old));
-    let shown = match (new, old) {
+/// Returns an error at `path` unless `field` is equal in both objects. An absent field equals an empty one. A removed
+/// string is reported as an empty string, and any other removed value as null.
+pub fn validate_immutable(
+    new: &Value,
+    old: &Value,
+    field: &str,
+    path: &FieldPath,
+) -> Option<FieldError> {
+    let (new, old) = (json::get(new, field), json::get(old, field));
+    let is_equal = new == old || (json::is_empty(new) && json::is_empty(old));
+    let reported = match (new, old) {
         (Value::Null, Value::String(_)) => Value::String(String::new()),
         _ => new.clone(),
     };
-    (!same).then(|| FieldError::invalid(path.clone(), shown, FIELD_IS_IMMUTABLE))
+    (!is_equal).then(|| FieldError::invalid(path.clone(), reported, FIELD_IS_IMMUTABLE))
 }
 
-/// The base of a generated name may end in a dash, which the suffix follows: show the check a letter there.
-fn masked(base: &str) -> String {
-    match base.strip_suffix('-') {
+/// A `generateName` prefix may end in a dash, because a suffix follows. Replaces the dash with a letter for validation.
+fn mask_trailing_dash(prefix: &str) -> String {
+    match prefix.strip_suffix('-') {
         Some("") => "a".to_owned(),
         Some(rest) => format!("{rest}a"),
-        None => base.to_owned(),
+        None => prefix.to_owned(),
     }
 }
 
-fn always(kind: &Kind, object: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_common(kind: &Kind, object: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let generation = meta::generation(object);
     if generation < 0 {
@@ -114,30 +120,31 @@ fn always(kind: &Kind, object: &Value, path: &Path) -> Vec<FieldError> {
     }
     errors.extend(labels::validate_labels(meta::labels(object), &path.child("labels")));
     errors.extend(annotations(object, &path.child("annotations")));
-    errors.extend(owners(object, &path.child("ownerReferences")));
-    errors.extend(finalizers(kind, object, &path.child("finalizers")));
+    errors.extend(validate_owner_references(object, &path.child("ownerReferences")));
+    errors.extend(validate_finalizers(kind, object, &path.child("finalizers")));
     errors
 }
 
-pub fn annotations(object: &Value, path: &Path) -> Vec<FieldError> {
-    let (mut errors, mut bytes) = (Vec::new(), 0);
-    for (key, value) in tree::entries(object, "metadata.annotations") {
-        bytes += key.len() + value.as_str().map_or(0, str::len);
-        for why in names::qualified_name(&key.to_lowercase()) {
-            errors.push(FieldError::invalid(path.clone(), key, why));
+/// Validates the metadata of a PVC or ResourceClaim template, which may have only labels and annotations. `path` is the
+/// path of the metadata.
+pub(crate) fn validate_template_metadata(template: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let mut errors = annotations(template, &path.child("annotations"));
+    errors.extend(labels::validate_labels(meta::labels(template), &path.child("labels")));
+    for (field, value) in json::entries(template, "metadata") {
+        if !matches!(field, "annotations" | "labels") && !json::is_empty(value) {
+            let field = if field == "uid" { "uID" } else { field }; // Upstream's error spells the field `uID`.
+            errors.push(FieldError::forbidden(path.child(field), "cannot be set"));
         }
     }
-    if bytes > ANNOTATIONS_BYTES_MAX {
-        errors.push(FieldError::too_long(path.clone(), ANNOTATIONS_BYTES_MAX));
-    }
     errors
 }
 
-fn owners(object: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_owner_references(object: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut controller: Option<String> = None;
-    for it in tree::list(object, "metadata.ownerReferences") {
-        let api_version = tree::text(it, "apiVersion");
+    let mut reported = Some(json::get(object, "metadata.ownerReferences"));
+    for it in json::list(object, "metadata.ownerReferences") {
+        let api_version = json::text(it, "apiVersion");
         if split_api_version(api_version).1.is_empty() {
             errors.push(FieldError::invalid(
                 path.child("apiVersion"),
@@ -146,24 +153,26 @@ fn owners(object: &Value, path: &Path) -> Vec<FieldError> {
             ));
         }
         for field in ["kind", "name", "uid"] {
-            if tree::text(it, field).is_empty() {
+            if json::text(it, field).is_empty() {
                 errors.push(FieldError::invalid(path.child(field), "", "must not be empty"));
             }
         }
-        if (api_version, tree::text(it, "kind")) == ("v1", "Event") {
-            let why = "/v1, Kind=Event is disallowed from being an owner";
-            errors.push(FieldError::invalid(path.clone(), it.clone(), why));
+        if (api_version, json::text(it, "kind")) == ("v1", "Event") {
+            let detail = "/v1, Kind=Event is disallowed from being an owner";
+            errors.push(FieldError::invalid(path.clone(), it.clone(), detail));
         }
-        if tree::is_true(it, "controller") {
-            let this = format!("{}/{}", tree::text(it, "kind"), tree::text(it, "name"));
+        if json::is_true(it, "controller") {
+            let owner = format!("{:.256}/{:.256}", json::text(it, "kind"), json::text(it, "name"));
             match &controller {
-                None => controller = Some(this),
+                None => controller = Some(owner),
                 Some(first) => {
-                    let why = format!(
-                        "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {this}"
+                    let detail = format!(
+                        "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {owner}"
                     );
-                    let all = tree::at(object, "metadata.ownerReferences").clone();
-                    errors.push(FieldError::invalid(path.clone(), all, why));
+                    // Include the list only in the first error; otherwise the error for each further controller would
+                    // copy it again.
+                    let references = reported.take().cloned().unwrap_or_default();
+                    errors.push(FieldError::invalid(path.clone(), references, detail));
                 }
             }
         }
@@ -171,27 +180,28 @@ fn owners(object: &Value, path: &Path) -> Vec<FieldError> {
     errors
 }
 
-/// The names that Kubernetes itself gives; everybody else's have a domain in front.
+/// The finalizers that Kubernetes defines. All others need a domain prefix.
 pub(crate) const STANDARD_FINALIZERS: [&str; 4] =
     ["kubernetes", "orphan", "foregroundDeletion", "customresourcecleanup.apiextensions.k8s.io"];
 
-/// Objects of custom kinds may have finalizers without a domain; that is only warned of.
-fn finalizers(kind: &Kind, object: &Value, path: &Path) -> Vec<FieldError> {
-    let all = meta::finalizers(object);
+/// CRDs and custom resources may have finalizers without a domain, which only causes a warning.
+fn validate_finalizers(kind: &Kind, object: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let finalizers = meta::finalizers(object);
     let mut errors = Vec::new();
-    for (index, it) in all.iter().enumerate() {
-        for why in names::qualified_name(it) {
-            errors.push(FieldError::invalid(path.clone(), *it, why));
+    for (index, it) in finalizers.iter().enumerate() {
+        for detail in names::qualified_name(it) {
+            errors.push(FieldError::invalid(path.clone(), *it, detail));
         }
-        if kind.custom.is_none() && !it.contains('/') && !STANDARD_FINALIZERS.contains(it) {
-            let why = "name is neither a standard finalizer name nor is it fully qualified";
-            errors.push(FieldError::invalid(path.index(index), *it, why));
+        let needs_domain = kind.custom.is_none() && kind.group != "apiextensions.k8s.io";
+        if needs_domain && !it.contains('/') && !STANDARD_FINALIZERS.contains(it) {
+            let detail = "name is neither a standard finalizer name nor is it fully qualified";
+            errors.push(FieldError::invalid(path.index(index), *it, detail));
         }
     }
-    if all.contains(&"orphan") && all.contains(&"foregroundDeletion") {
+    if finalizers.contains(&"orphan") && finalizers.contains(&"foregroundDeletion") {
         errors.push(FieldError::invalid(
             path.clone(),
-            all,
+            finalizers,
             "finalizer foregroundDeletion and orphan cannot be both set",
         ));
     }

@@ -1,44 +1,50 @@
-//! What all expressions of one policy share: the names that they may use, and variables that are made when somebody reads them.
+//! The environment shared by all expressions of one policy: the declared CEL variables, and the policy's `variables`
+//! (upstream's "composited variables"), which are evaluated on first use.
 //!
-//! Reference: Kubernetes apiserver pkg/admission/plugin/cel (compile, composition, activation), which words the errors.
+//! Follows Kubernetes' apiserver pkg/admission/plugin/cel (compile, composition, activation), including its messages.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cel::limits::OBJECT_COST_MAX;
-use kactor_cel::{Bindings, Budget, Declaration, EvaluateError, Program, Type, Value as Made};
+use kactor_cel::{
+    Bindings, CostBudget, Declaration, EvaluateError, Program, Type, Value as CelValue,
+};
 use serde_json::Value;
 
-use crate::seen::{self, Params, Seen};
-use crate::tree;
+use crate::admission_cel::{self, AdmissionInput, ParamsVariable};
+use crate::json;
 
 #[derive(Debug)]
-pub(crate) struct Composition {
-    params: Params,
+pub(crate) struct PolicyCompiler {
+    params: ParamsVariable,
     declaration: Declaration,
-    /// By their place in the policy: a variable is made of earlier ones.
-    variables: Vec<Variable>,
-    places: BTreeMap<String, usize>,
-    names_request_resource: bool,
+    /// In declaration order. A variable may refer to earlier ones.
+    variables: Vec<PolicyVariable>,
+    variable_indexes: BTreeMap<String, usize>,
+    uses_request_resource: bool,
 }
 
 #[derive(Debug)]
-struct Variable {
+struct PolicyVariable {
     name: String,
-    expression: Expression,
+    expression: PolicyExpression,
 }
 
 #[derive(Debug)]
-pub(crate) struct Expression {
+pub(crate) struct PolicyExpression {
     text: String,
     program: Result<Program, String>,
-    /// Those that the text names.
-    variables: Vec<usize>,
+    /// The reason why Kubernetes would not compile this expression. Validation rejects such an expression, but one that
+    /// is already stored still runs.
+    nonstandard_error: Option<String>,
+    /// The indexes of the variables that the expression refers to.
+    referenced_variables: Vec<usize>,
 }
 
-/// What an expression is for, and so what it must give and may name.
+/// The purpose of an expression, which determines its result type and the variables it may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum ExpressionRole {
     Variable,
     Validation,
     Message,
@@ -47,107 +53,124 @@ pub(crate) enum Wanted {
     ApplyConfiguration,
 }
 
-/// Why an expression gives nothing.
+/// The reason why an expression produced no value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum PolicyEvalError {
     #[error("{0}")]
-    OfExpression(String),
+    Expression(String),
     #[error(
         "validation failed due to running out of cost budget, no further validation rules will be run"
     )]
     OutOfBudget,
 }
 
-impl Composition {
-    /// Of a policy's `spec`.
+impl PolicyCompiler {
+    /// Compiles the variables of a policy's `spec`.
     pub fn new(spec: &Value) -> Self {
-        let params = Params::of_policy(spec);
-        let mut composition = Self {
+        let params = ParamsVariable::for_policy(spec);
+        let mut compiler = Self {
             params,
-            declaration: with_variables(seen::declaration(params)),
+            declaration: declare_variables_object(admission_cel::declare_variables(params)),
             variables: Vec::new(),
-            places: BTreeMap::new(),
-            names_request_resource: false,
+            variable_indexes: BTreeMap::new(),
+            uses_request_resource: false,
         };
-        for variable in tree::list(spec, "variables") {
-            composition.add(tree::text(variable, "name"), tree::text(variable, "expression"));
+        for variable in json::list(spec, "variables") {
+            compiler.add_variable(json::text(variable, "name"), json::text(variable, "expression"));
         }
-        composition
+        compiler
     }
 
-    fn add(&mut self, name: &str, text: &str) {
-        let expression = self.compile(text, Wanted::Variable);
-        let kind = expression.program.as_ref().map_or(Type::Dyn, |it| it.result_type().clone());
+    fn add_variable(&mut self, name: &str, text: &str) {
+        let expression = self.compile(text, ExpressionRole::Variable);
+        let result_type =
+            expression.program.as_ref().map_or(Type::Dyn, |it| it.result_type().clone());
         let declaration = std::mem::take(&mut self.declaration);
-        self.declaration = declaration.variable(&path(name), kind);
-        self.places.insert(name.to_owned(), self.variables.len());
-        self.variables.push(Variable { name: name.to_owned(), expression });
+        self.declaration = declaration.variable(&variable_path(name), result_type);
+        self.variable_indexes.insert(name.to_owned(), self.variables.len());
+        self.variables.push(PolicyVariable { name: name.to_owned(), expression });
     }
 
-    /// What is wrong with the variable at that place of the policy.
-    pub fn fault_of_variable(&self, at: usize) -> Option<&str> {
-        self.variables.get(at).and_then(|it| it.expression.fault())
+    /// The compile error of the variable at this index, if any.
+    pub fn variable_error(&self, index: usize) -> Option<&str> {
+        self.variables.get(index).and_then(|it| it.expression.error())
     }
 
-    pub fn compile(&mut self, text: &str, wanted: Wanted) -> Expression {
-        self.names_request_resource |= seen::names_request_resource(text);
-        let program = Program::compile(text, &self.named_by(wanted))
+    pub fn compile(&mut self, text: &str, role: ExpressionRole) -> PolicyExpression {
+        self.uses_request_resource |= admission_cel::uses_request_resource(text);
+        let program = Program::compile(text, &self.declaration_for(role))
             .map_err(|it| format!("compilation failed: {it}"))
-            .and_then(|program| match wanted.fits(program.result_type()) {
+            .and_then(|program| match role.accepts(program.result_type()) {
                 true => Ok(program),
                 false => {
-                    let (words, kind) = (wanted.words(), program.result_type());
-                    Err(format!("must evaluate to {words} but got {kind}"))
+                    let (expected, result_type) = (role.expected_type(), program.result_type());
+                    Err(format!("must evaluate to {expected} but got {result_type}"))
                 }
             });
-        Expression { text: text.to_owned(), program, variables: self.variables_in(text) }
+        let nonstandard = program.as_ref().ok().and_then(|it| it.check_standard().err());
+        let nonstandard = nonstandard.map(|error| format!("compilation failed: {error}"));
+        PolicyExpression {
+            text: text.to_owned(),
+            program,
+            nonstandard_error: nonstandard,
+            referenced_variables: self.find_referenced_variables(text),
+        }
     }
 
-    fn named_by(&self, wanted: Wanted) -> Cow<'_, Declaration> {
-        match wanted {
-            Wanted::Variable | Wanted::Validation | Wanted::Annotation => {
+    fn declaration_for(&self, role: ExpressionRole) -> Cow<'_, Declaration> {
+        match role {
+            ExpressionRole::Variable | ExpressionRole::Validation | ExpressionRole::Annotation => {
                 Cow::Borrowed(&self.declaration)
             }
-            Wanted::JsonPatch | Wanted::ApplyConfiguration => {
-                Cow::Owned(self.declaration.clone().message("Object").message("JSONPatch"))
-            }
-            Wanted::Message => {
-                let mut named = with_variables(seen::without_authorizer(self.params));
-                for Variable { name, expression } in &self.variables {
-                    let kind = expression.program.as_ref().map(|it| it.result_type().clone());
-                    named = named.variable(&path(name), kind.unwrap_or(Type::Dyn));
+            ExpressionRole::JsonPatch | ExpressionRole::ApplyConfiguration => Cow::Owned(
+                self.declaration.clone().message_type("Object").message_type("JSONPatch"),
+            ),
+            ExpressionRole::Message => {
+                let mut declaration = declare_variables_object(
+                    admission_cel::declare_variables_without_authorizer(self.params),
+                );
+                for PolicyVariable { name, expression } in &self.variables {
+                    let result_type =
+                        expression.program.as_ref().map(|it| it.result_type().clone());
+                    declaration = declaration
+                        .variable(&variable_path(name), result_type.unwrap_or(Type::Dyn));
                 }
-                Cow::Owned(named)
+                Cow::Owned(declaration)
             }
         }
     }
 
-    fn variables_in(&self, text: &str) -> Vec<usize> {
-        let place = |rest: &str| {
+    fn find_referenced_variables(&self, text: &str) -> Vec<usize> {
+        let index_of = |rest: &str| {
             let name = rest.trim_start().strip_prefix('.')?.trim_start();
             let end = name.find(|it: char| !it.is_ascii_alphanumeric() && it != '_');
-            self.places.get(&name[..end.unwrap_or(name.len())]).copied()
+            self.variable_indexes.get(&name[..end.unwrap_or(name.len())]).copied()
         };
-        let found: BTreeSet<usize> = text.split("variables").skip(1).filter_map(place).collect();
-        found.into_iter().collect()
+        let indexes: BTreeSet<usize> =
+            text.split("variables").skip(1).filter_map(index_of).collect();
+        indexes.into_iter().collect()
     }
 
-    /// These and all that they are made of, without those that are there; earlier ones first.
-    fn missing(&self, wanted: &[usize], there: &BTreeSet<usize>) -> BTreeSet<usize> {
-        let mut missing = BTreeSet::new();
-        let mut left = wanted.to_vec();
-        while let Some(at) = left.pop() {
-            if !there.contains(&at) && missing.insert(at) {
-                left.extend(&self.variables[at].expression.variables);
+    /// The given variables and their transitive dependencies that are not yet evaluated, in declaration order.
+    fn unevaluated_variables(
+        &self,
+        needed: &[usize],
+        evaluated: &BTreeSet<usize>,
+    ) -> BTreeSet<usize> {
+        let mut unevaluated_variables = BTreeSet::new();
+        let mut pending = needed.to_vec();
+        while let Some(index) = pending.pop() {
+            if !evaluated.contains(&index) && unevaluated_variables.insert(index) {
+                pending.extend(&self.variables[index].expression.referenced_variables);
             }
         }
-        missing
+        unevaluated_variables
     }
 }
 
-impl Expression {
-    pub fn fault(&self) -> Option<&str> {
-        self.program.as_ref().err().map(String::as_str)
+impl PolicyExpression {
+    pub fn error(&self) -> Option<&str> {
+        self.program.as_ref().err().or(self.nonstandard_error.as_ref()).map(String::as_str)
     }
 
     pub fn text(&self) -> &str {
@@ -155,10 +178,10 @@ impl Expression {
     }
 }
 
-impl Wanted {
-    /// `Object{…}` and `JSONPatch{…}` have no type of their own here.
-    fn fits(self, kind: &Type) -> bool {
-        match (self, kind) {
+impl ExpressionRole {
+    /// `Object{…}` and `JSONPatch{…}` are typed as `dyn` here.
+    fn accepts(self, result_type: &Type) -> bool {
+        match (self, result_type) {
             (Self::Variable, _)
             | (Self::Validation, Type::Bool)
             | (Self::Message, Type::String)
@@ -169,7 +192,7 @@ impl Wanted {
         }
     }
 
-    fn words(self) -> &'static str {
+    fn expected_type(self) -> &'static str {
         match self {
             Self::Variable => "any",
             Self::Validation => "bool",
@@ -181,76 +204,86 @@ impl Wanted {
     }
 }
 
-/// Each variable is declared by its whole path, so what stands above them has no fields: others are undefined there.
-pub(super) fn with_variables(named: Declaration) -> Declaration {
+/// Declares `variables` as an object without fields. Each variable is declared by its full path, so any other field is
+/// undefined.
+pub(super) fn declare_variables_object(declaration: Declaration) -> Declaration {
     let (name, fields) = ("kubernetes.variables".to_owned(), BTreeMap::new());
-    named.variable("variables", Type::Object { name, fields })
+    declaration.variable("variables", Type::Object { name, fields })
 }
 
-pub(super) fn path(name: &str) -> String {
+pub(super) fn variable_path(name: &str) -> String {
     format!("variables.{name}")
 }
 
-/// The expressions of a policy at work on one request.
-pub(super) struct Run<'a> {
-    composition: &'a Composition,
+/// The evaluation of a policy's expressions for one request.
+pub(super) struct PolicyEvaluator<'a> {
+    compiler: &'a PolicyCompiler,
     bindings: Bindings<'a>,
-    /// Variables that were made.
-    there: BTreeSet<usize>,
-    budget: Budget,
+    /// The variables that have been evaluated.
+    evaluated: BTreeSet<usize>,
+    budget: CostBudget,
 }
 
-impl<'a> Run<'a> {
-    pub fn new(composition: &'a Composition, seen: Seen<'a>) -> Self {
-        let mut bindings = seen::bindings(seen);
-        if composition.names_request_resource {
-            bindings = seen::with_request_resource(bindings);
+impl<'a> PolicyEvaluator<'a> {
+    pub fn new(compiler: &'a PolicyCompiler, input: AdmissionInput<'a>) -> Self {
+        let mut bindings = admission_cel::bindings(input);
+        if compiler.uses_request_resource {
+            bindings = admission_cel::with_request_resource(bindings);
         }
-        let budget = Budget::new(OBJECT_COST_MAX);
-        Self { composition, bindings, there: BTreeSet::new(), budget }
+        let budget = CostBudget::new(OBJECT_COST_MAX);
+        Self { compiler, bindings, evaluated: BTreeSet::new(), budget }
     }
 
-    /// What comes may cost as much as a whole run.
-    pub fn refill(&mut self) {
-        self.budget = Budget::new(OBJECT_COST_MAX);
+    /// Resets the cost budget for the following expressions.
+    pub fn reset_budget(&mut self) {
+        self.budget = CostBudget::new(OBJECT_COST_MAX);
     }
 
-    pub fn value(&mut self, expression: &'a Expression) -> Result<Made<'a>, Fault> {
+    pub fn evaluate(
+        &mut self,
+        expression: &'a PolicyExpression,
+    ) -> Result<CelValue<'a>, PolicyEvalError> {
         let program = expression
             .program
             .as_ref()
-            .map_err(|why| Fault::OfExpression(format!("compilation error: {why}")))?;
-        self.make_variables(&expression.variables)?;
-        program.evaluate(&self.bindings, &mut self.budget).map_err(|why| match why {
-            EvaluateError::Budget => Fault::OutOfBudget,
-            why => {
+            .map_err(|error| PolicyEvalError::Expression(format!("compilation error: {error}")))?;
+        self.evaluate_variables(&expression.referenced_variables)?;
+        program.evaluate(&self.bindings, &mut self.budget).map_err(|error| match error {
+            EvaluateError::BudgetExhausted => PolicyEvalError::OutOfBudget,
+            error => {
                 let text = &expression.text;
-                Fault::OfExpression(format!("expression '{text}' resulted in error: {why}"))
+                PolicyEvalError::Expression(format!(
+                    "expression '{text}' resulted in error: {error}"
+                ))
             }
         })
     }
 
-    /// A variable that fails does so for those alone who read it.
-    fn make_variables(&mut self, wanted: &[usize]) -> Result<(), Fault> {
-        let composition = self.composition;
-        for at in composition.missing(wanted, &self.there) {
-            let Variable { name, expression } = &composition.variables[at];
-            let made = match &expression.program {
-                Err(why) => Err(format!("fails to compile: {why}")),
+    /// A variable that fails causes an error only in the expressions that read it.
+    fn evaluate_variables(&mut self, needed: &[usize]) -> Result<(), PolicyEvalError> {
+        let compiler = self.compiler;
+        for index in compiler.unevaluated_variables(needed, &self.evaluated) {
+            let PolicyVariable { name, expression } = &compiler.variables[index];
+            let result = match &expression.program {
+                Err(error) => Err(format!("fails to compile: {error}")),
                 Ok(program) => match program.evaluate(&self.bindings, &mut self.budget) {
                     Ok(value) if value.is_bounded() => Ok(value),
-                    Ok(_) => Err("fails to evaluate: it is too large".to_owned()),
-                    Err(EvaluateError::Budget) => return Err(Fault::OutOfBudget),
-                    Err(why) => Err(format!("fails to evaluate: {why}")),
+                    Ok(_) => Err("fails to evaluate: the value is too large".to_owned()),
+                    Err(EvaluateError::BudgetExhausted) => {
+                        return Err(PolicyEvalError::OutOfBudget);
+                    }
+                    Err(error) => Err(format!("fails to evaluate: {error}")),
                 },
             };
             let bindings = std::mem::take(&mut self.bindings);
-            self.bindings = match made {
-                Ok(value) => bindings.bind_value(&path(name), value),
-                Err(why) => bindings
-                    .bind_failure(&path(name), &format!("composited variable {name:?} {why}")),
+            self.bindings = match result {
+                Ok(value) => bindings.bind_value(&variable_path(name), value),
+                Err(error) => bindings.bind_failure(
+                    &variable_path(name),
+                    &format!("composited variable {name:?} {error}"),
+                ),
             };
-            self.there.insert(at);
+            self.evaluated.insert(index);
         }
         Ok(())
     }

@@ -1,33 +1,34 @@
-//! The types of objects and of requests, as the check of a policy's expressions sees them.
+//! The CEL types of objects and admission requests, for type-checking a policy's expressions.
 
 use kactor_cel::Type;
-use kactor_schema::{Node, Scalar, Schema, Shape};
+use kactor_schema::{NodeShape, Scalar, Schema, SchemaNode};
 
-use crate::registry::Kind;
+use crate::descriptor::Kind;
 
-pub(super) fn of_kind(kind: &Kind) -> Type {
-    let Some(custom) = &kind.custom else { return of_built_in(kind.schema().map(Schema::root)) };
-    let mut whole = custom.declared(kind.kind);
-    // A definition's own rules see names alone; a policy sees all metadata.
-    if let Type::Object { fields, .. } = &mut whole {
-        let metadata = namespace().and_then(|it| it.at("metadata"));
-        fields.insert("metadata".to_owned(), of_built_in(metadata));
+pub(super) fn kind_type(kind: &Kind) -> Type {
+    let Some(custom) = &kind.custom else { return built_in_type(kind.schema().map(Schema::root)) };
+    let mut object_type = custom.cel_type(kind.kind);
+    // A CRD's own rules see only `name` and `generateName` in `metadata`, but a policy sees all metadata fields.
+    if let Type::Object { fields, .. } = &mut object_type {
+        let metadata = namespace_schema().and_then(|it| it.at("metadata"));
+        fields.insert("metadata".to_owned(), built_in_type(metadata));
     }
-    whole
+    object_type
 }
 
-pub(super) fn of_namespace() -> Type {
-    of_built_in(namespace().map(Schema::root))
+pub(super) fn namespace_type() -> Type {
+    built_in_type(namespace_schema().map(Schema::root))
 }
 
-/// An AdmissionRequest without its objects.
-pub(super) fn of_request() -> Type {
-    let texts = || Type::List(Box::new(Type::String));
-    let kind = object("GroupVersionKind", &["group", "version", "kind"], []);
-    let resource = object("GroupVersionResource", &["group", "version", "resource"], []);
-    let extra = Type::Map(Box::new(texts()));
-    let user = object("UserInfo", &["username", "uid"], [("groups", texts()), ("extra", extra)]);
-    object(
+/// The type of an AdmissionRequest without its objects.
+pub(super) fn request_type() -> Type {
+    let strings = || Type::List(Box::new(Type::String));
+    let kind = object_type("GroupVersionKind", &["group", "version", "kind"], []);
+    let resource = object_type("GroupVersionResource", &["group", "version", "resource"], []);
+    let extra = Type::Map(Box::new(strings()));
+    let user =
+        object_type("UserInfo", &["username", "uid"], [("groups", strings()), ("extra", extra)]);
+    object_type(
         "AdmissionRequest",
         &["name", "namespace", "operation", "subResource", "requestSubResource"],
         [
@@ -42,40 +43,45 @@ pub(super) fn of_request() -> Type {
     )
 }
 
-fn object<const N: usize>(name: &str, texts: &[&str], others: [(&str, Type); N]) -> Type {
-    let fields = texts.iter().map(|it| (*it, Type::String)).chain(others);
+fn object_type<const N: usize>(
+    name: &str,
+    string_fields: &[&str],
+    other_fields: [(&str, Type); N],
+) -> Type {
+    let fields = string_fields.iter().map(|it| (*it, Type::String)).chain(other_fields);
     let fields = fields.map(|(name, it)| (name.to_owned(), it)).collect();
     Type::Object { name: format!("kubernetes.{name}"), fields }
 }
 
-fn namespace() -> Option<&'static Schema> {
+fn namespace_schema() -> Option<&'static Schema> {
     Schema::of("", "v1", "Namespace")
 }
 
-fn of_built_in(node: Option<Node<'_>>) -> Type {
-    node.map_or(Type::Dyn, |it| of_node(it, &mut Vec::new()))
+fn built_in_type(node: Option<SchemaNode<'_>>) -> Type {
+    node.map_or(Type::Dyn, |it| node_type(it, &mut Vec::new()))
 }
 
-/// `above` are the structs that the node is in: one that holds itself may hold anything there.
-fn of_node<'a>(node: Node<'a>, above: &mut Vec<&'a str>) -> Type {
+/// `ancestors` are the structs that contain the node. A recursive struct is typed as `dyn` where it recurs.
+fn node_type<'a>(node: SchemaNode<'a>, ancestors: &mut Vec<&'a str>) -> Type {
     match node.shape() {
-        Shape::Scalar(Scalar::Boolean) => Type::Bool,
-        Shape::Scalar(Scalar::Int32 | Scalar::Int64) => Type::Int,
-        Shape::Scalar(Scalar::Double) => Type::Double,
-        Shape::Scalar(Scalar::Text) => Type::String,
-        Shape::Scalar(Scalar::Bytes) => Type::Bytes,
-        Shape::Scalar(Scalar::Time | Scalar::MicroTime) => Type::Timestamp,
-        Shape::Scalar(Scalar::Any | Scalar::Object | Scalar::Quantity | Scalar::IntOrString) => {
-            Type::Dyn
-        }
-        Shape::List(list) => Type::List(Box::new(of_node(list.items, above))),
-        Shape::Map(value) => Type::Map(Box::new(of_node(value, above))),
-        Shape::Struct(it) if above.contains(&it.definition_name()) => Type::Dyn,
-        Shape::Struct(it) => {
-            above.push(it.definition_name());
-            let fields = it.fields().map(|it| (it.name().to_owned(), of_node(it.node(), above)));
+        NodeShape::Scalar(Scalar::Boolean) => Type::Bool,
+        NodeShape::Scalar(Scalar::Int32 | Scalar::Int64) => Type::Int,
+        NodeShape::Scalar(Scalar::Double) => Type::Double,
+        NodeShape::Scalar(Scalar::Text) => Type::String,
+        NodeShape::Scalar(Scalar::Bytes) => Type::Bytes,
+        NodeShape::Scalar(Scalar::Time | Scalar::MicroTime) => Type::Timestamp,
+        NodeShape::Scalar(
+            Scalar::Any | Scalar::Object | Scalar::Quantity | Scalar::IntOrString,
+        ) => Type::Dyn,
+        NodeShape::List(list) => Type::List(Box::new(node_type(list.items, ancestors))),
+        NodeShape::Map(value) => Type::Map(Box::new(node_type(value, ancestors))),
+        NodeShape::Struct(it) if ancestors.contains(&it.definition_name()) => Type::Dyn,
+        NodeShape::Struct(it) => {
+            ancestors.push(it.definition_name());
+            let fields =
+                it.fields().map(|it| (it.name().to_owned(), node_type(it.node(), ancestors)));
             let fields = fields.collect();
-            above.pop();
+            ancestors.pop();
             Type::Object { name: it.definition_name().to_owned(), fields }
         }
     }
@@ -87,9 +93,9 @@ mod tests {
     use crate::registry::registry;
 
     #[test]
-    fn every_stored_kind_has_a_type_also_one_that_holds_itself() {
-        for kind in registry().iter().filter(|it| it.stored().is_some()) {
-            let Type::Object { fields, .. } = of_kind(kind) else { panic!("{}", kind.kind) };
+    fn every_stored_kind_has_a_type_even_if_recursive() {
+        for kind in registry().iter().filter(|it| it.storage_info().is_some()) {
+            let Type::Object { fields, .. } = kind_type(kind) else { panic!("{}", kind.kind) };
             assert_eq!(fields["kind"], Type::String, "{}", kind.kind);
         }
     }

@@ -1,75 +1,87 @@
-//! A MutatingAdmissionPolicy: what its mutations want of an object.
+//! Evaluates the mutations of a MutatingAdmissionPolicy.
 //!
-//! How a change is made is kactor-api's business; each mutation sees what those before it made.
+//! kactor-api applies the resulting patches. Each mutation sees the result of the previous ones.
 
 use serde_json::Value;
 
-use super::composition::{Composition, Expression, Run, Wanted};
-use crate::match_conditions::{Conditions, Verdict};
-use crate::seen::{Params, Seen};
-use crate::tree;
+use super::composition::{ExpressionRole, PolicyCompiler, PolicyEvaluator, PolicyExpression};
+use crate::admission_cel::{AdmissionInput, ParamsVariable};
+use crate::json;
+use crate::match_conditions::{MatchConditions, MatchResult};
 
 #[derive(Debug)]
-pub struct Mutating {
-    composition: Composition,
-    conditions: Conditions,
+pub struct CompiledMutatingPolicy {
+    compiler: PolicyCompiler,
+    conditions: MatchConditions,
     mutations: Vec<Mutation>,
 }
 
 #[derive(Debug)]
 struct Mutation {
-    wanted: Wanted,
-    expression: Expression,
+    role: ExpressionRole,
+    expression: PolicyExpression,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Change {
-    /// RFC 6902 operations.
-    Patch(Vec<Value>),
-    /// To be merged into the object, as server-side apply does.
-    Configuration(Value),
+pub enum PolicyPatch {
+    /// RFC 6902 JSON Patch operations.
+    JsonPatch(Vec<Value>),
+    /// An apply configuration, merged into the object as in server-side apply.
+    ApplyConfiguration(Value),
 }
 
-impl Mutating {
+impl CompiledMutatingPolicy {
     pub fn parse(spec: &Value) -> Self {
-        let mut composition = Composition::new(spec);
-        let mutations = tree::list(spec, "mutations").iter().map(|it| {
-            let (wanted, text) = match tree::text(it, "patchType") {
-                "JSONPatch" => (Wanted::JsonPatch, tree::text(it, "jsonPatch.expression")),
-                _ => (Wanted::ApplyConfiguration, tree::text(it, "applyConfiguration.expression")),
+        let mut compiler = PolicyCompiler::new(spec);
+        let mutations = json::list(spec, "mutations").iter().map(|it| {
+            let (role, text) = match json::text(it, "patchType") {
+                "JSONPatch" => (ExpressionRole::JsonPatch, json::text(it, "jsonPatch.expression")),
+                _ => (
+                    ExpressionRole::ApplyConfiguration,
+                    json::text(it, "applyConfiguration.expression"),
+                ),
             };
-            Mutation { wanted, expression: composition.compile(text.trim(), wanted) }
+            Mutation { role, expression: compiler.compile(text.trim(), role) }
         });
         let mutations = mutations.collect();
-        let conditions =
-            Conditions::parse(tree::list(spec, "matchConditions"), Params::of_policy(spec));
-        Self { composition, conditions, mutations }
+        let conditions = MatchConditions::parse(
+            json::list(spec, "matchConditions"),
+            ParamsVariable::for_policy(spec),
+        );
+        Self { compiler, conditions, mutations }
     }
 
-    /// Whether the policy applies.
-    pub fn judge(&self, seen: Seen<'_>) -> Verdict {
-        self.conditions.judge(Seen { namespace: None, ..seen })
+    /// Evaluates the policy's match conditions.
+    pub fn matches(&self, input: AdmissionInput<'_>) -> MatchResult {
+        self.conditions.evaluate(AdmissionInput { namespace: None, ..input })
     }
 
     pub fn n_mutations(&self) -> usize {
         self.mutations.len()
     }
 
-    /// What the mutation at that place wants.
+    /// Evaluates the mutation at this index.
     ///
     /// # Errors
-    /// Its expression cannot be evaluated, or gives nothing that fits.
-    pub fn change(&self, at: usize, seen: Seen<'_>) -> Result<Change, String> {
-        let Mutation { wanted, expression } = &self.mutations[at];
-        let mut run = Run::new(&self.composition, seen);
-        let made = run.value(expression).map_err(|it| it.to_string())?;
-        let made = made.to_json().map_err(|it| format!("type mismatch: {it}"))?;
-        match (wanted, made) {
-            (Wanted::JsonPatch, Value::Array(operations)) => Ok(Change::Patch(operations)),
-            (Wanted::ApplyConfiguration, made @ Value::Object(_)) => {
-                Ok(Change::Configuration(made))
+    /// Fails if the expression fails to evaluate or its result has the wrong type.
+    pub fn evaluate_mutation(
+        &self,
+        index: usize,
+        input: AdmissionInput<'_>,
+    ) -> Result<PolicyPatch, String> {
+        let Mutation { role, expression } = &self.mutations[index];
+        let mut evaluator = PolicyEvaluator::new(&self.compiler, input);
+        let value = evaluator.evaluate(expression).map_err(|it| it.to_string())?;
+        let value = value.to_json().map_err(|it| format!("type mismatch: {it}"))?;
+        match (role, value) {
+            (ExpressionRole::JsonPatch, Value::Array(operations)) => {
+                Ok(PolicyPatch::JsonPatch(operations))
             }
-            _ => Err("type mismatch: the expression gives no change".to_owned()),
+            (ExpressionRole::ApplyConfiguration, value @ Value::Object(_)) => {
+                Ok(PolicyPatch::ApplyConfiguration(value))
+            }
+            _ => Err("type mismatch: the result is not a JSON patch or an apply configuration"
+                .to_owned()),
         }
     }
 }

@@ -1,112 +1,116 @@
-//! What a validating policy's expressions get wrong about the kinds that it names: `status.typeChecking`.
+//! Type-checks a validating policy's expressions against the kinds that it matches, for `status.typeChecking`.
 //!
-//! Nothing here changes what a policy does: its expressions run over objects of any type. Reference: Kubernetes apiserver
-//! pkg/admission/plugin/policy/validating/typechecking.go, which words the warnings.
+//! The result does not affect the policy, whose expressions run on objects of any type. Follows Kubernetes' apiserver
+//! pkg/admission/plugin/policy/validating/typechecking.go, including its messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cel::{Declaration, Program, Type};
 use serde_json::{Value, json};
 
-use super::composition::{path, with_variables};
+use super::composition::{declare_variables_object, variable_path};
 use super::kind_types;
-use crate::registry::{Kind, Registry};
-use crate::seen::{self, Params};
-use crate::tree;
+use crate::admission_cel::{self, ParamsVariable};
+use crate::descriptor::{Kind, Registry};
+use crate::json;
 
 const KINDS_MAX: usize = 10;
-/// Those behind them may be anything.
+/// Variables beyond this number are typed as `dyn`.
 const TYPED_VARIABLES_MAX: usize = 256;
-/// Of what is said about one expression and one kind, and of all: each fault quotes its line, and the policy must still fit
-/// into the store.
-const FINDING_BYTES_MAX: usize = 4 << 10;
-const ALL_BYTES_MAX: usize = 64 << 10;
+/// Size limits for the message about one expression and kind, and for all messages. Each error quotes its source line,
+/// and the policy must still fit in the store.
+const WARNING_BYTES_MAX: usize = 4 << 10;
+const TOTAL_WARNING_BYTES_MAX: usize = 64 << 10;
 
-/// `expressionWarnings` of a policy's `spec`: one for each validation or message that does not fit all of its kinds.
-pub(crate) fn warnings(spec: &Value, kinds: &Registry) -> Vec<Value> {
+/// The `expressionWarnings` for a policy's `spec`: one for each validation or message expression that fails to
+/// type-check for some kind.
+pub(crate) fn expression_warnings(spec: &Value, kinds: &Registry) -> Vec<Value> {
     let expressions = expressions(spec);
-    let mut findings: BTreeMap<usize, Vec<String>> = BTreeMap::new();
+    let mut messages_by_expression: BTreeMap<usize, Vec<String>> = BTreeMap::new();
     let mut n_bytes = 0;
-    for kind in named_kinds(spec, kinds) {
+    for kind in matched_kinds(spec, kinds) {
         let declaration = declaration(spec, kind, kinds);
-        for (at, (_, text)) in expressions.iter().enumerate() {
-            if n_bytes >= ALL_BYTES_MAX {
+        for (index, (_, text)) in expressions.iter().enumerate() {
+            if n_bytes >= TOTAL_WARNING_BYTES_MAX {
                 break;
             }
-            let Err(faults) = Program::compile(text, &declaration) else { continue };
+            let Err(errors) = Program::compile(text, &declaration) else { continue };
             let Kind { group, version, kind, .. } = kind;
-            let mut finding = format!("{group}/{version}, Kind={kind}: {faults}");
-            finding.truncate(finding.floor_char_boundary(FINDING_BYTES_MAX));
-            n_bytes += finding.len();
-            findings.entry(at).or_default().push(finding + "\n");
+            let mut message = format!("{group}/{version}, Kind={kind}: {errors}");
+            message.truncate(message.floor_char_boundary(WARNING_BYTES_MAX));
+            n_bytes += message.len();
+            messages_by_expression.entry(index).or_default().push(message + "\n");
         }
     }
-    let warning = |(at, all): (usize, Vec<String>)| json!({"fieldRef": expressions[at].0, "warning": all.join("\n")});
-    findings.into_iter().map(warning).collect()
+    let warning = |(index, messages): (usize, Vec<String>)| json!({"fieldRef": expressions[index].0, "warning": messages.join("\n")});
+    messages_by_expression.into_iter().map(warning).collect()
 }
 
-/// Where each stands, and its text.
+/// The field path and source of each expression.
 fn expressions(spec: &Value) -> Vec<(String, &str)> {
-    let validations = tree::list(spec, "validations").iter().enumerate();
-    let all = validations.flat_map(|(at, it)| {
+    let validations = json::list(spec, "validations").iter().enumerate();
+    let fields = validations.flat_map(|(index, it)| {
         ["expression", "messageExpression"]
-            .map(|field| (format!("spec.validations[{at}].{field}"), tree::text(it, field)))
+            .map(|field| (format!("spec.validations[{index}].{field}"), json::text(it, field)))
     });
-    all.filter(|(_, text)| !text.is_empty()).collect()
+    fields.filter(|(_, text)| !text.is_empty()).collect()
 }
 
-/// The first kinds that rules name in full, by group, version and kind.
-fn named_kinds<'a>(spec: &Value, kinds: &'a Registry) -> Vec<&'a Kind> {
-    let mut found = BTreeMap::new();
-    for rule in tree::list(spec, "matchConstraints.resourceRules") {
+/// The first `KINDS_MAX` kinds that the rules match without wildcards, sorted by group, version and kind.
+fn matched_kinds<'a>(spec: &Value, kinds: &'a Registry) -> Vec<&'a Kind> {
+    let mut matched = BTreeMap::new();
+    for rule in json::list(spec, "matchConstraints.resourceRules") {
         let names = |field| -> BTreeSet<&str> {
-            tree::list(rule, field).iter().filter_map(Value::as_str).collect()
+            json::list(rule, field).iter().filter_map(Value::as_str).collect()
         };
-        // No row is called `*` or `pods/status`, so wildcards and subresources name nothing.
+        // No registered resource is named `*` or `pods/status`, so wildcards and subresources match nothing.
         let (groups, versions) = (names("apiGroups"), names("apiVersions"));
         let resources = names("resources");
-        let is_named = |it: &&Kind| {
+        let is_in_rule = |it: &&Kind| {
             groups.contains(it.group)
                 && versions.contains(it.version)
                 && resources.contains(it.resource)
         };
-        let mut named: Vec<&Kind> = kinds.iter().map(|it| &**it).filter(is_named).collect();
-        named.sort_by_key(|it| (it.group, it.version, it.resource));
-        for it in named {
-            if found.len() < KINDS_MAX {
-                found.insert((it.group, it.version, it.kind), it);
+        let mut rule_kinds: Vec<&Kind> = kinds.iter().map(|it| &**it).filter(is_in_rule).collect();
+        rule_kinds.sort_by_key(|it| (it.group, it.version, it.resource));
+        for it in rule_kinds {
+            if matched.len() < KINDS_MAX {
+                matched.insert((it.group, it.version, it.kind), it);
             }
         }
     }
-    found.into_values().collect()
+    matched.into_values().collect()
 }
 
-/// What the policy's expressions may name when they judge that kind.
+/// The variables available to the policy's expressions for this kind.
 fn declaration(spec: &Value, kind: &Kind, kinds: &Registry) -> Declaration {
-    let object = kind_types::of_kind(kind);
-    let mut named = with_variables(seen::declaration(Params::of_policy(spec)))
-        .variable("object", object.clone())
-        .variable("oldObject", object)
-        .variable("request", kind_types::of_request())
-        .variable("namespaceObject", kind_types::of_namespace());
-    let text = |field| tree::text(&spec["paramKind"], field);
+    let object = kind_types::kind_type(kind);
+    let mut variables = declare_variables_object(admission_cel::declare_variables(
+        ParamsVariable::for_policy(spec),
+    ))
+    .variable("object", object.clone())
+    .variable("oldObject", object)
+    .variable("request", kind_types::request_type())
+    .variable("namespaceObject", kind_types::namespace_type());
+    let text = |field| json::text(&spec["paramKind"], field);
     if let Some(params) = kinds.by_api_version(text("apiVersion"), text("kind")) {
-        named = named.variable("params", kind_types::of_kind(params));
+        variables = variables.variable("params", kind_types::kind_type(params));
     }
-    for (at, variable) in tree::list(spec, "variables").iter().enumerate() {
-        let compile = || Program::compile(tree::text(variable, "expression"), &named).ok();
-        let program = (at < TYPED_VARIABLES_MAX).then(compile).flatten();
-        let made = program.map_or(Type::Dyn, |it| without_objects(it.result_type()));
-        named = named.variable(&path(tree::text(variable, "name")), made);
+    for (index, variable) in json::list(spec, "variables").iter().enumerate() {
+        let compile = || Program::compile(json::text(variable, "expression"), &variables).ok();
+        let program = (index < TYPED_VARIABLES_MAX).then(compile).flatten();
+        let variable_type = program.map_or(Type::Dyn, |it| erase_object_types(it.result_type()));
+        variables = variables.variable(&variable_path(json::text(variable, "name")), variable_type);
     }
-    named
+    variables
 }
 
-/// Kubernetes knows of a variable whether it is a scalar, a list or a map, but no fields.
-fn without_objects(kind: &Type) -> Type {
-    match kind {
-        Type::List(inner) => Type::List(Box::new(without_objects(inner))),
-        Type::Map(inner) => Type::Map(Box::new(without_objects(inner))),
+/// Replaces object types with `dyn`. Kubernetes tracks whether a variable is a scalar, a list or a map, but not the
+/// fields of an object.
+fn erase_object_types(ty: &Type) -> Type {
+    match ty {
+        Type::List(inner) => Type::List(Box::new(erase_object_types(inner))),
+        Type::Map(inner) => Type::Map(Box::new(erase_object_types(inner))),
         Type::Object { .. } | Type::Nullable(_) | Type::Optional(_) => Type::Dyn,
         scalar => scalar.clone(),
     }
@@ -121,48 +125,49 @@ mod tests {
         json!({"apiGroups": [group], "apiVersions": [version], "resources": resources})
     }
 
-    fn checked(rules: &[Value], mut spec: Value) -> Vec<Value> {
+    fn type_check(rules: &[Value], mut spec: Value) -> Vec<Value> {
         spec["matchConstraints"] = json!({"resourceRules": rules});
-        warnings(&spec, registry())
+        expression_warnings(&spec, registry())
     }
 
     #[test]
-    fn each_expression_is_told_of_each_kind_that_it_does_not_fit() {
+    fn warns_for_each_expression_and_mismatched_kind() {
         let rules =
             [rule("apps", "v1", &["replicasets", "deployments"]), rule("", "v1", &["pods"])];
         let spec = json!({"validations": [
             {"expression": "object.metadata.name != ''"},
             {"expression": "object.spec.replicas > 1", "messageExpression": "object.spec.nodeName"},
         ]});
-        let of_pod = "/v1, Kind=Pod: ERROR: <input>:1:12: undefined field 'replicas'\n \
+        let pod_warning = "/v1, Kind=Pod: ERROR: <input>:1:12: undefined field 'replicas'\n \
             | object.spec.replicas > 1\n | ...........^\n";
-        let of_set = |kind: &str| {
+        let workload_warning = |kind: &str| {
             format!(
                 "apps/v1, Kind={kind}: ERROR: <input>:1:12: undefined field 'nodeName'\n \
                 | object.spec.nodeName\n | ...........^\n"
             )
         };
-        let of_sets = format!("{}\n{}", of_set("Deployment"), of_set("ReplicaSet"));
+        let workload_warnings =
+            format!("{}\n{}", workload_warning("Deployment"), workload_warning("ReplicaSet"));
         assert_eq!(
-            checked(&rules, spec),
+            type_check(&rules, spec),
             [
-                json!({"fieldRef": "spec.validations[1].expression", "warning": of_pod}),
-                json!({"fieldRef": "spec.validations[1].messageExpression", "warning": of_sets}),
+                json!({"fieldRef": "spec.validations[1].expression", "warning": pod_warning}),
+                json!({"fieldRef": "spec.validations[1].messageExpression", "warning": workload_warnings}),
             ]
         );
     }
 
     #[test]
-    fn all_that_an_expression_may_name_has_a_type() {
+    fn all_variables_are_typed() {
         let variables = json!([
             {"name": "n", "expression": "object.spec.priority"},
             {"name": "all", "expression": "object.spec.containers"},
             {"name": "broken", "expression": "object.absent"},
         ]);
-        let mixed = "found no matching overload for '_>_' applied to '(int, string)'";
-        for (expression, fault) in [
+        let overload_error = "found no matching overload for '_>_' applied to '(int, string)'";
+        for (expression, expected) in [
             ("oldObject == null || object.spec == oldObject.spec", ""),
-            ("object.spec.priority > '1'", mixed),
+            ("object.spec.priority > '1'", overload_error),
             ("has(oldObject.spec.absent)", "undefined field 'absent'"),
             ("object.spec.containers.all(it, it.imag != '')", "undefined field 'imag'"),
             ("object.spec.containers.all(it, quantity(it.resources.limits.cpu).sign() > 0)", ""),
@@ -175,7 +180,7 @@ mod tests {
             ("namespaceObject.metadata.labels.a == 'b'", ""),
             ("namespaceObject.labels.a == 'b'", "undefined field 'labels'"),
             ("authorizer.requestResource.check('get').allowed()", ""),
-            ("variables.n > '1'", mixed),
+            ("variables.n > '1'", overload_error),
             ("variables.all[0].whatever == variables.broken", ""),
         ] {
             let spec = json!({
@@ -183,15 +188,15 @@ mod tests {
                 "variables": variables,
                 "validations": [{"expression": expression}],
             });
-            let all = checked(&[rule("", "v1", &["pods"])], spec);
-            let said = all.first().map_or("", |it| tree::text(it, "warning"));
-            assert!(said.contains(fault), "{expression}: {said}");
-            assert_eq!(said.is_empty(), fault.is_empty(), "{expression}: {said}");
+            let warnings_list = type_check(&[rule("", "v1", &["pods"])], spec);
+            let warning = warnings_list.first().map_or("", |it| json::text(it, "warning"));
+            assert!(warning.contains(expected), "{expression}: {warning}");
+            assert_eq!(warning.is_empty(), expected.is_empty(), "{expression}: {warning}");
         }
     }
 
     #[test]
-    fn what_is_not_named_in_full_or_not_known_is_not_checked() {
+    fn skips_wildcards_and_unknown_kinds() {
         let spec = json!({"validations": [{"expression": "object.absent == 1"}]});
         for rule in [
             rule("*", "v1", &["pods"]),
@@ -199,25 +204,29 @@ mod tests {
             rule("", "v1", &["*", "pods/status"]),
             rule("example.com", "v1", &["widgets"]),
         ] {
-            assert!(checked(std::slice::from_ref(&rule), spec.clone()).is_empty(), "{rule}");
+            assert!(type_check(std::slice::from_ref(&rule), spec.clone()).is_empty(), "{rule}");
         }
         let spec = json!({
             "paramKind": {"apiVersion": "example.com/v1", "kind": "Widget"},
             "validations": [{"expression": "params.whatever == 1"}],
         });
-        assert!(checked(&[rule("", "v1", &["pods"])], spec).is_empty());
+        assert!(type_check(&[rule("", "v1", &["pods"])], spec).is_empty());
     }
 
     #[test]
-    fn kinds_and_words_are_bounded() {
-        let all: Vec<Value> =
+    fn number_of_kinds_and_message_size_are_bounded() {
+        let rules: Vec<Value> =
             registry().iter().map(|it| rule(it.group, it.version, &[it.resource])).collect();
-        let said = checked(&all, json!({"validations": [{"expression": "object.absent == 1"}]}));
-        assert_eq!(tree::text(&said[0], "warning").matches(", Kind=").count(), KINDS_MAX);
+        let result =
+            type_check(&rules, json!({"validations": [{"expression": "object.absent == 1"}]}));
+        assert_eq!(json::text(&result[0], "warning").matches(", Kind=").count(), KINDS_MAX);
 
         let long = json!({"expression": format!("object.absent == '{}'", "ä".repeat(9000))});
-        let said = checked(&all, json!({"validations": vec![long; 50]}));
-        let n_bytes: usize = said.iter().map(|it| tree::text(it, "warning").len()).sum();
-        assert!((ALL_BYTES_MAX..ALL_BYTES_MAX + 2 * FINDING_BYTES_MAX).contains(&n_bytes));
+        let result = type_check(&rules, json!({"validations": vec![long; 50]}));
+        let n_bytes: usize = result.iter().map(|it| json::text(it, "warning").len()).sum();
+        assert!(
+            (TOTAL_WARNING_BYTES_MAX..TOTAL_WARNING_BYTES_MAX + 2 * WARNING_BYTES_MAX)
+                .contains(&n_bytes)
+        );
     }
 }

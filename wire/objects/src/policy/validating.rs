@@ -1,182 +1,202 @@
-//! A ValidatingAdmissionPolicy: which of its validations a request does not fulfil, and what it leaves for the audit log.
+//! Evaluates a ValidatingAdmissionPolicy: which validations a request fails, and its audit annotations.
 //!
-//! Reference: Kubernetes apiserver pkg/admission/plugin/policy/validating/validator.go.
+//! Follows Kubernetes' apiserver pkg/admission/plugin/policy/validating/validator.go.
 
 use serde_json::Value;
 
-use super::composition::{Composition, Expression, Fault, Run, Wanted};
-use crate::match_conditions::{Conditions, Verdict};
-use crate::seen::{Params, Seen};
-use crate::status::Reason;
-use crate::tree;
+use super::composition::{
+    ExpressionRole, PolicyCompiler, PolicyEvalError, PolicyEvaluator, PolicyExpression,
+};
+use crate::admission_cel::{AdmissionInput, ParamsVariable};
+use crate::json;
+use crate::match_conditions::{MatchConditions, MatchResult};
+use crate::status::StatusReason;
 
-/// Longest message that an expression may make.
+/// Maximum length of a `messageExpression` result.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
 #[derive(Debug)]
-pub struct Validating {
-    composition: Composition,
-    conditions: Conditions,
-    validations: Vec<Validation>,
-    annotations: Vec<Annotation>,
+pub struct CompiledValidatingPolicy {
+    compiler: PolicyCompiler,
+    conditions: MatchConditions,
+    validations: Vec<PolicyValidation>,
+    annotations: Vec<AuditAnnotation>,
     /// `failurePolicy: Ignore`
-    ignores_faults: bool,
+    ignore_errors: bool,
 }
 
 #[derive(Debug)]
-struct Validation {
-    expression: Expression,
+struct PolicyValidation {
+    expression: PolicyExpression,
     message: String,
-    message_expression: Option<Expression>,
-    reason: Reason,
+    message_expression: Option<PolicyExpression>,
+    reason: StatusReason,
 }
 
 #[derive(Debug)]
-struct Annotation {
+struct AuditAnnotation {
     key: String,
-    expression: Expression,
+    expression: PolicyExpression,
 }
 
-/// What a policy says of one request.
+/// The result of evaluating a policy for one request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Judgement {
-    /// What follows is for the binding to say.
-    pub denials: Vec<Denial>,
-    /// Key and value of what is to be noted.
+pub struct PolicyResult {
+    /// The validations that failed. The binding's `validationActions` decide whether they deny the request, warn or are
+    /// audited.
+    pub denials: Vec<PolicyDenial>,
+    /// The keys and values of the audit annotations.
     pub annotations: Vec<(String, String)>,
-    /// Annotations that could not be made, which refuses the request whatever the binding says.
-    pub faults: Vec<String>,
+    /// Errors from audit annotations, which reject the request regardless of the binding's actions.
+    pub annotation_errors: Vec<String>,
 }
 
-/// A validation that is not fulfilled or could not be evaluated.
+/// A validation that is false or failed to evaluate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Denial {
-    /// Its place among the policy's validations.
+pub struct PolicyDenial {
+    /// The index in the policy's `validations`.
     pub index: usize,
     pub message: String,
-    pub reason: Reason,
+    pub reason: StatusReason,
 }
 
-impl Denial {
-    fn of_fault(index: usize, message: String) -> Self {
-        Self { index, message, reason: Reason::Invalid }
+impl PolicyDenial {
+    fn from_error(index: usize, message: String) -> Self {
+        Self { index, message, reason: StatusReason::Invalid }
     }
 }
 
-impl Validating {
+impl CompiledValidatingPolicy {
     pub fn parse(spec: &Value) -> Self {
-        let mut composition = Composition::new(spec);
-        let validations = tree::list(spec, "validations").iter().map(|it| {
-            let message_expression = Some(tree::text(it, "messageExpression"))
+        let mut compiler = PolicyCompiler::new(spec);
+        let validations = json::list(spec, "validations").iter().map(|it| {
+            let message_expression = Some(json::text(it, "messageExpression"))
                 .filter(|text| !text.is_empty())
-                .map(|text| composition.compile(text, Wanted::Message));
-            Validation {
-                expression: composition.compile(tree::text(it, "expression"), Wanted::Validation),
-                message: tree::text(it, "message").trim().to_owned(),
+                .map(|text| compiler.compile(text, ExpressionRole::Message));
+            PolicyValidation {
+                expression: compiler
+                    .compile(json::text(it, "expression"), ExpressionRole::Validation),
+                message: json::text(it, "message").trim().to_owned(),
                 message_expression,
-                reason: match Reason::parse(tree::text(it, "reason")) {
-                    Reason::Unknown => Reason::Invalid,
+                reason: match StatusReason::parse(json::text(it, "reason")) {
+                    StatusReason::Unknown => StatusReason::Invalid,
                     reason => reason,
                 },
             }
         });
         let validations = validations.collect();
-        let annotations = tree::list(spec, "auditAnnotations").iter().map(|it| Annotation {
-            key: tree::text(it, "key").to_owned(),
-            expression: composition.compile(tree::text(it, "valueExpression"), Wanted::Annotation),
+        let annotations = json::list(spec, "auditAnnotations").iter().map(|it| AuditAnnotation {
+            key: json::text(it, "key").to_owned(),
+            expression: compiler
+                .compile(json::text(it, "valueExpression"), ExpressionRole::Annotation),
         });
         let annotations = annotations.collect();
-        let conditions =
-            Conditions::parse(tree::list(spec, "matchConditions"), Params::of_policy(spec));
-        let ignores_faults = tree::text(spec, "failurePolicy") == "Ignore";
-        Self { composition, conditions, validations, annotations, ignores_faults }
+        let conditions = MatchConditions::parse(
+            json::list(spec, "matchConditions"),
+            ParamsVariable::for_policy(spec),
+        );
+        let ignore_errors = json::text(spec, "failurePolicy") == "Ignore";
+        Self { compiler, conditions, validations, annotations, ignore_errors }
     }
 
-    pub fn judge(&self, seen: Seen<'_>) -> Judgement {
-        match self.conditions.judge(Seen { namespace: None, ..seen }) {
-            Verdict::Met => {}
-            Verdict::Unmet => return Judgement::default(),
-            Verdict::Failed(why) => return self.failed(why),
+    pub fn evaluate(&self, input: AdmissionInput<'_>) -> PolicyResult {
+        match self.conditions.evaluate(AdmissionInput { namespace: None, ..input }) {
+            MatchResult::Matched => {}
+            MatchResult::NotMatched => return PolicyResult::default(),
+            MatchResult::Failed(error) => return self.failure_result(error),
         }
-        let mut run = Run::new(&self.composition, seen);
-        let judged = self.denials(&mut run).and_then(|denials| {
-            run.refill();
-            self.note(&mut run, Judgement { denials, ..Judgement::default() })
+        let mut evaluator = PolicyEvaluator::new(&self.compiler, input);
+        let evaluated = self.evaluate_validations(&mut evaluator).and_then(|denials| {
+            evaluator.reset_budget();
+            self.add_annotations(
+                &mut evaluator,
+                PolicyResult { denials, ..PolicyResult::default() },
+            )
         });
-        judged.unwrap_or_else(|fault| self.failed(fault.to_string()))
+        evaluated.unwrap_or_else(|error| self.failure_result(error.to_string()))
     }
 
-    /// Nothing could be judged.
-    fn failed(&self, why: String) -> Judgement {
-        let denials = match self.ignores_faults {
+    /// The result if the policy as a whole failed to evaluate.
+    fn failure_result(&self, error: String) -> PolicyResult {
+        let denials = match self.ignore_errors {
             true => Vec::new(),
-            false => vec![Denial::of_fault(0, why)],
+            false => vec![PolicyDenial::from_error(0, error)],
         };
-        Judgement { denials, ..Judgement::default() }
+        PolicyResult { denials, ..PolicyResult::default() }
     }
 
-    fn denials<'a>(&'a self, run: &mut Run<'a>) -> Result<Vec<Denial>, Fault> {
+    fn evaluate_validations<'a>(
+        &'a self,
+        evaluator: &mut PolicyEvaluator<'a>,
+    ) -> Result<Vec<PolicyDenial>, PolicyEvalError> {
         let mut outcomes = Vec::with_capacity(self.validations.len());
         for validation in &self.validations {
-            outcomes.push(match run.value(&validation.expression) {
+            outcomes.push(match evaluator.evaluate(&validation.expression) {
                 Ok(value) => Ok(value.as_bool() == Some(true)),
-                Err(Fault::OutOfBudget) => return Err(Fault::OutOfBudget),
-                Err(fault) => Err(fault.to_string()),
+                Err(PolicyEvalError::OutOfBudget) => return Err(PolicyEvalError::OutOfBudget),
+                Err(error) => Err(error.to_string()),
             });
         }
         let mut denials = Vec::new();
         for (index, (validation, outcome)) in self.validations.iter().zip(outcomes).enumerate() {
-            let worded = match outcome {
+            let message_result = match outcome {
                 Ok(true) => continue,
-                Ok(false) => validation.word(run),
-                Err(why) => Err(why),
+                Ok(false) => validation.denial_message(evaluator),
+                Err(error) => Err(error),
             };
-            match worded {
+            match message_result {
                 Ok(message) => {
-                    denials.push(Denial { index, message, reason: validation.reason });
+                    denials.push(PolicyDenial { index, message, reason: validation.reason });
                 }
-                Err(_) if self.ignores_faults => {}
-                Err(why) => denials.push(Denial::of_fault(index, why)),
+                Err(_) if self.ignore_errors => {}
+                Err(error) => denials.push(PolicyDenial::from_error(index, error)),
             }
         }
         Ok(denials)
     }
 
-    /// Adds the annotations, and what is wrong with them.
-    fn note<'a>(&'a self, run: &mut Run<'a>, mut judgement: Judgement) -> Result<Judgement, Fault> {
-        for Annotation { key, expression } in &self.annotations {
-            match run.value(expression) {
+    /// Adds the audit annotations and their errors.
+    fn add_annotations<'a>(
+        &'a self,
+        evaluator: &mut PolicyEvaluator<'a>,
+        mut result: PolicyResult,
+    ) -> Result<PolicyResult, PolicyEvalError> {
+        for AuditAnnotation { key, expression } in &self.annotations {
+            match evaluator.evaluate(expression) {
                 Ok(value) => {
                     let text = value.as_str().unwrap_or_default().trim();
                     if !text.is_empty() {
-                        judgement.annotations.push((key.clone(), text.to_owned()));
+                        result.annotations.push((key.clone(), text.to_owned()));
                     }
                 }
-                Err(Fault::OutOfBudget) => return Err(Fault::OutOfBudget),
-                Err(_) if self.ignores_faults => {}
-                Err(fault) => judgement.faults.push(fault.to_string()),
+                Err(PolicyEvalError::OutOfBudget) => return Err(PolicyEvalError::OutOfBudget),
+                Err(_) if self.ignore_errors => {}
+                Err(error) => result.annotation_errors.push(error.to_string()),
             }
         }
-        Ok(judgement)
+        Ok(result)
     }
 }
 
-impl Validation {
-    /// The first that gives a text: `messageExpression`, `message`, the expression itself.
-    fn word<'a>(&'a self, run: &mut Run<'a>) -> Result<String, String> {
+impl PolicyValidation {
+    /// The first usable message out of `messageExpression`, `message` and the expression's source.
+    fn denial_message<'a>(&'a self, evaluator: &mut PolicyEvaluator<'a>) -> Result<String, String> {
         if let Some(expression) = &self.message_expression {
-            match run.value(expression) {
+            match evaluator.evaluate(expression) {
                 Ok(value) => {
                     let text = value.as_str().unwrap_or_default().trim();
-                    let is_fit = text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n');
-                    if is_fit && !text.is_empty() {
+                    let is_usable = text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n');
+                    if is_usable && !text.is_empty() {
                         return Ok(text.to_owned());
                     }
                 }
-                Err(Fault::OutOfBudget) => {
-                    return Err(format!("failed messageExpression: {}", Fault::OutOfBudget));
+                Err(PolicyEvalError::OutOfBudget) => {
+                    return Err(format!(
+                        "failed messageExpression: {}",
+                        PolicyEvalError::OutOfBudget
+                    ));
                 }
-                Err(Fault::OfExpression(_)) => {}
+                Err(PolicyEvalError::Expression(_)) => {}
             }
         }
         Ok(match self.message.as_str() {
@@ -191,33 +211,33 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::seen::{Authorizer, Decision, Question};
+    use crate::admission_cel::{Authorizer, AuthorizerAttributes, AuthorizerDecision};
 
     #[derive(Debug)]
-    struct Nobody;
+    struct DenyAll;
 
-    impl Authorizer for Nobody {
-        fn decide(&self, _: &Question) -> Decision {
-            Decision::default()
+    impl Authorizer for DenyAll {
+        fn decide(&self, _: &AuthorizerAttributes) -> AuthorizerDecision {
+            AuthorizerDecision::default()
         }
     }
 
-    fn judge(spec: &Value) -> Judgement {
+    fn evaluate(spec: &Value) -> PolicyResult {
         let object = json!({"metadata": {"name": "a"}, "spec": {"replicas": 5}});
         let (request, params) = (json!({"operation": "CREATE"}), json!({"max": 3}));
         let namespace = json!({"metadata": {"name": "prod"}});
-        Validating::parse(spec).judge(Seen {
+        CompiledValidatingPolicy::parse(spec).evaluate(AdmissionInput {
             object: Some(&object),
             old_object: None,
             request: &request,
             params: Some(&params),
             namespace: Some(&namespace),
-            authorizer: &Nobody,
+            authorizer: &DenyAll,
         })
     }
 
     #[test]
-    fn variables_are_made_of_earlier_ones_and_fail_only_for_who_reads_them() {
+    fn variables_compose_and_fail_only_when_read() {
         let spec = |expression: &str| {
             json!({
                 "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
@@ -248,42 +268,42 @@ mod tests {
             ),
             ("object.spec", "compilation error: must evaluate to bool but got dyn"),
         ] {
-            let denials = judge(&spec(expression)).denials;
-            let found = denials.first().map_or("", |it| it.message.lines().next().unwrap_or(""));
-            assert_eq!(found, message, "{expression}");
+            let denials = evaluate(&spec(expression)).denials;
+            let actual = denials.first().map_or("", |it| it.message.lines().next().unwrap_or(""));
+            assert_eq!(actual, message, "{expression}");
         }
     }
 
     #[test]
-    fn a_denial_has_the_first_message_that_is_one() {
+    fn denial_uses_first_usable_message() {
         for (validation, message, reason) in [
-            (json!({}), "failed expression: false", Reason::Invalid),
-            (json!({"message": " no ", "reason": "Forbidden"}), "no", Reason::Forbidden),
+            (json!({}), "failed expression: false", StatusReason::Invalid),
+            (json!({"message": " no ", "reason": "Forbidden"}), "no", StatusReason::Forbidden),
             (
                 json!({"message": "no", "messageExpression": "'not ' + string(object.spec.replicas)"}),
                 "not 5",
-                Reason::Invalid,
+                StatusReason::Invalid,
             ),
-            (json!({"message": "no", "messageExpression": "'a\\nb'"}), "no", Reason::Invalid),
+            (json!({"message": "no", "messageExpression": "'a\\nb'"}), "no", StatusReason::Invalid),
             (
                 json!({"message": "no", "messageExpression": "object.spec.missing + ''"}),
                 "no",
-                Reason::Invalid,
+                StatusReason::Invalid,
             ),
         ] {
             let mut validation = validation;
             validation["expression"] = json!(" false ");
             let denials =
-                judge(&json!({"validations": [{"expression": "true"}, validation]})).denials;
-            assert_eq!(denials, [Denial { index: 1, message: message.to_owned(), reason }]);
+                evaluate(&json!({"validations": [{"expression": "true"}, validation]})).denials;
+            assert_eq!(denials, [PolicyDenial { index: 1, message: message.to_owned(), reason }]);
         }
     }
 
     #[test]
-    fn faults_refuse_unless_they_are_to_be_ignored() {
+    fn errors_deny_unless_failure_policy_is_ignore() {
         let condition = |text: &str| json!([{"name": "c", "expression": text}]);
         let broken = "object.spec.missing == 1";
-        for (spec, n_strict, n_lenient) in [
+        for (spec, errors_with_fail, errors_with_ignore) in [
             (json!({"validations": [{"expression": broken}, {"expression": "false"}]}), 2, 1),
             (
                 json!({"matchConditions": condition(broken), "validations": [{"expression": "false"}]}),
@@ -302,17 +322,18 @@ mod tests {
             ),
         ] {
             let mut spec = spec;
-            for (policy, n_expected) in [("Fail", n_strict), ("Ignore", n_lenient)] {
+            for (policy, n_expected) in [("Fail", errors_with_fail), ("Ignore", errors_with_ignore)]
+            {
                 spec["failurePolicy"] = json!(policy);
-                let Judgement { denials, faults, .. } = judge(&spec);
-                assert_eq!(denials.len() + faults.len(), n_expected, "{spec}");
+                let PolicyResult { denials, annotation_errors, .. } = evaluate(&spec);
+                assert_eq!(denials.len() + annotation_errors.len(), n_expected, "{spec}");
             }
         }
         let annotations = json!([
             {"key": "replicas", "valueExpression": "string(object.spec.replicas)"},
             {"key": "nothing", "valueExpression": "null"},
         ]);
-        let noted = judge(&json!({"auditAnnotations": annotations})).annotations;
-        assert_eq!(noted, [("replicas".to_owned(), "5".to_owned())]);
+        let recorded = evaluate(&json!({"auditAnnotations": annotations})).annotations;
+        assert_eq!(recorded, [("replicas".to_owned(), "5".to_owned())]);
     }
 }

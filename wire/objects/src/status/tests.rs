@@ -1,7 +1,7 @@
-//! Every constructor's object on the wire.
+//! Tests for the serialized form of every `Status` constructor.
 
 use super::*;
-use crate::field_error::Path;
+use crate::field_error::FieldPath;
 use crate::registry::registry;
 
 fn kind(group: &str, resource: &str) -> &'static Kind {
@@ -9,31 +9,34 @@ fn kind(group: &str, resource: &str) -> &'static Kind {
 }
 
 #[test]
-fn each_status_is_worded_as_upstream_words_it() {
+fn statuses_match_upstream() {
     let (pods, deployments) = (kind("", "pods"), kind("apps", "deployments"));
-    let required = FieldError::required(Path::new("spec.containers[0].image"), "");
-    let invalid =
-        FieldError::invalid(Path::new("spec.replicas"), -1, "must be greater than or equal to 0");
-    let one = std::slice::from_ref(&required);
-    let all = [
+    let required = FieldError::required(FieldPath::new("spec.containers[0].image"), "");
+    let invalid = FieldError::invalid(
+        FieldPath::new("spec.replicas"),
+        -1,
+        "must be greater than or equal to 0",
+    );
+    let single_error = std::slice::from_ref(&required);
+    let statuses = [
         Status::deleted(deployments, "web", "u1"),
         Status::success(),
         Status::not_found(pods, "x"),
         Status::path_not_found(),
         Status::already_exists(deployments, "web"),
         Status::generated_name_exists(pods, "web-abcde"),
-        Status::modified(deployments, "x"),
+        Status::object_modified(deployments, "x"),
         Status::uid_precondition(pods, "x", "a", "b"),
-        Status::revision_precondition(pods, "x", "1", "2"),
+        Status::resource_version_precondition(pods, "x", "1", "2"),
         Status::apply_conflict(
             "Apply failed with 1 conflict",
-            vec![Cause {
+            vec![StatusCause {
                 reason: "FieldManagerConflict".into(),
                 message: "conflict with \"kubectl\"".into(),
                 field: ".spec.replicas".into(),
             }],
         ),
-        Status::invalid(deployments, "web", one),
+        Status::invalid(deployments, "web", single_error),
         Status::invalid(deployments, "web", &[required.clone(), invalid, required]),
         Status::invalid(pods, "web", &[]),
         Status::forbidden(
@@ -50,10 +53,10 @@ fn each_status_is_worded_as_upstream_words_it() {
         Status::unsupported_media_type(&["application/json-patch+json"]),
         Status::request_too_large(3_145_728),
         Status::gone("gone"),
-        Status::revision_too_old(5, 9),
+        Status::resource_version_too_old(5, 9),
         Status::continue_expired(Some("token".into())),
         Status::timeout("request did not complete within requested timeout", 0),
-        Status::revision_too_large(9, 5),
+        Status::resource_version_too_large(9, 5),
         Status::server_timeout(pods, "create", 2),
         Status::too_many_requests(
             "Cannot evict pod as it would violate the pod's disruption budget.",
@@ -62,7 +65,7 @@ fn each_status_is_worded_as_upstream_words_it() {
         Status::service_unavailable("no leader"),
         Status::internal("boom"),
     ];
-    let printed: Vec<String> = all.iter().map(|it| it.to_json().to_string()).collect();
+    let printed: Vec<String> = statuses.iter().map(|it| it.to_json().to_string()).collect();
     expect_test::expect![[r#"
         {"apiVersion":"v1","details":{"group":"apps","kind":"deployments","name":"web","uid":"u1"},"kind":"Status","metadata":{},"status":"Success"}
         {"apiVersion":"v1","kind":"Status","metadata":{},"status":"Success"}
@@ -98,7 +101,7 @@ fn each_status_is_worded_as_upstream_words_it() {
 }
 
 #[test]
-fn a_status_prints_as_its_message() {
+fn displays_as_its_message() {
     assert_eq!(Status::not_found(kind("", "pods"), "x").to_string(), "pods \"x\" not found");
     assert_eq!(Status::server_timeout(kind("", "pods"), "get", 7).retry_after_seconds(), Some(7));
 }

@@ -1,4 +1,4 @@
-//! Tables of every kind as kubectl shows them, wide columns in brackets.
+//! Tests for the table output of each kind. Wide columns are shown in brackets.
 
 use super::*;
 use crate::registry::registry;
@@ -10,7 +10,7 @@ fn ago(seconds: u64) -> String {
 }
 
 /// Prints objects of one resource as `kubectl get -o wide` would, columns separated by ` | `.
-fn printed(resource: &str, mut objects: Vec<Value>) -> String {
+fn print_table(resource: &str, mut objects: Vec<Value>) -> String {
     let kind = registry().iter().find(|it| it.resource == resource).expect(resource);
     let title = |it: &Column| match it.priority {
         0 => it.name.to_uppercase(),
@@ -33,7 +33,7 @@ mod pods;
 mod workloads;
 
 #[test]
-fn nodes() {
+fn prints_nodes() {
     let node = |name: &str, ready: &str, extra: Value| {
         let mut it = json!({
             "metadata": {"name": name, "labels": {"node-role.kubernetes.io/worker": "", "node-role.kubernetes.io/control-plane": ""}},
@@ -54,7 +54,7 @@ fn nodes() {
         a | Ready | control-plane,worker | 3m10s | v1.36.0 | 10.0.0.1 | <none> | Debian | 6.1 | kactor://0.1
         b | NotReady,SchedulingDisabled | control-plane,worker | 3m10s | v1.36.0 | 10.0.0.1 | <none> | Debian | 6.1 | kactor://0.1
         c | Unknown | <none> | 3m10s |  | <none> | <none> | <unknown> | <unknown> | <unknown>
-    "#]].assert_eq(&printed("nodes", vec![
+    "#]].assert_eq(&print_table("nodes", vec![
         node("a", "True", json!({})),
         node("b", "False", json!({"spec": {"unschedulable": true}})),
         json!({"metadata": {"name": "c"}}),
@@ -62,7 +62,7 @@ fn nodes() {
 }
 
 #[test]
-fn workloads() {
+fn prints_workloads() {
     let spec = json!({
         "replicas": 3,
         "selector": {"matchLabels": {"app": "web"}},
@@ -71,8 +71,8 @@ fn workloads() {
     let status =
         json!({"replicas": 3, "readyReplicas": 2, "updatedReplicas": 1, "availableReplicas": 2});
     let object = json!({"metadata": {"name": "web"}, "spec": spec, "status": status});
-    let mut out = printed("deployments", vec![object.clone()]);
-    out += &printed("replicasets", vec![object]);
+    let mut out = print_table("deployments", vec![object.clone()]);
+    out += &print_table("replicasets", vec![object]);
     expect_test::expect![[r#"
         NAME | READY | UP-TO-DATE | AVAILABLE | AGE | [CONTAINERS] | [IMAGES] | [SELECTOR]
         web | 2/3 | 1 | 2 | 3m10s | a,b | x:1,y | app=web
@@ -83,8 +83,8 @@ fn workloads() {
 }
 
 #[test]
-fn services_and_their_endpoints() {
-    let mut out = printed(
+fn prints_services_and_endpoints() {
+    let mut out = print_table(
         "services",
         vec![
             json!({"metadata": {"name": "web"}, "spec": {"type": "ClusterIP", "clusterIP": "10.96.0.1", "selector": {"app": "web"},
@@ -92,23 +92,23 @@ fn services_and_their_endpoints() {
             json!({"metadata": {"name": "np"}, "spec": {"type": "NodePort", "clusterIP": "10.96.0.2", "externalIPs": ["1.2.3.4"],
             "ports": [{"port": 80, "nodePort": 30080, "protocol": "TCP"}]}}),
             json!({"metadata": {"name": "lb"}, "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.3", "ports": []}}),
-            json!({"metadata": {"name": "up"}, "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.3"},
+            json!({"metadata": {"name": "lb-provisioned"}, "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.3"},
             "status": {"loadBalancer": {"ingress": [{"ip": "5.6.7.8"}, {"hostname": "lb.example"}]}}}),
             json!({"metadata": {"name": "ext"}, "spec": {"type": "ExternalName", "externalName": "example.com"}}),
             json!({"metadata": {"name": "headless"}, "spec": {"type": "ClusterIP", "clusterIP": "None"}}),
         ],
     );
     let addresses = json!([{"ip": "10.1.0.1"}, {"ip": "10.1.0.2"}]);
-    out += &printed(
+    out += &print_table(
         "endpoints",
         vec![
             json!({"metadata": {"name": "none"}}),
             json!({"metadata": {"name": "web"}, "subsets": [{"addresses": addresses, "ports": [{"port": 80}, {"port": 81}]}]}),
-            json!({"metadata": {"name": "bare"}, "subsets": [{"addresses": [{"ip": "fd00::1"}], "ports": [{"port": 80}]}]}),
+            json!({"metadata": {"name": "ipv6"}, "subsets": [{"addresses": [{"ip": "fd00::1"}], "ports": [{"port": 80}]}]}),
             json!({"metadata": {"name": "unready"}, "subsets": [{"notReadyAddresses": addresses}]}),
         ],
     );
-    out += &printed(
+    out += &print_table(
         "endpointslices",
         vec![
             json!({"metadata": {"name": "web-x"}, "addressType": "IPv4", "ports": [{"port": 80}, {"name": "b"}],
@@ -121,14 +121,14 @@ fn services_and_their_endpoints() {
         web | ClusterIP | 10.96.0.1 | <none> | 80/TCP,53/UDP | 3m10s | app=web
         np | NodePort | 10.96.0.2 | 1.2.3.4 | 80:30080/TCP | 3m10s | <none>
         lb | LoadBalancer | 10.96.0.3 | <pending> | <none> | 3m10s | <none>
-        up | LoadBalancer | 10.96.0.3 | 5.6.7.8,lb.example | <none> | 3m10s | <none>
+        lb-provisioned | LoadBalancer | 10.96.0.3 | 5.6.7.8,lb.example | <none> | 3m10s | <none>
         ext | ExternalName | <none> | example.com | <none> | 3m10s | <none>
         headless | ClusterIP | None | <none> | <none> | 3m10s | <none>
         NAME | ENDPOINTS | AGE
         none | <none> | 3m10s
-        web | 10.1.0.1:80,10.1.0.1:81,10.1.0.2:80 + 1 more... | 3m10s
-        bare | [fd00::1]:80 | 3m10s
-        unready | <none> | 3m10s
+        web | 10.1.0.1:80,10.1.0.2:80,10.1.0.1:81 + 1 more... | 3m10s
+        ipv6 | [fd00::1]:80 | 3m10s
+        unready |  | 3m10s
         NAME | ADDRESSTYPE | PORTS | ENDPOINTS | AGE
         web-x | IPv4 | 80,b | 10.1.0.1,10.1.0.2,10.1.0.3 + 2 more... | 3m10s
         empty | IPv4 | <unset> | <unset> | 3m10s
@@ -137,29 +137,29 @@ fn services_and_their_endpoints() {
 }
 
 #[test]
-fn configuration_and_identities() {
-    let named = |name: &str| json!({"metadata": {"name": name}});
-    let mut out = printed(
+fn prints_config_and_rbac_kinds() {
+    let object_named = |name: &str| json!({"metadata": {"name": name}});
+    let mut out = print_table(
         "namespaces",
         vec![json!({"metadata": {"name": "a"}, "status": {"phase": "Active"}})],
     );
-    out += &printed(
+    out += &print_table(
         "configmaps",
         vec![
             json!({"metadata": {"name": "a"}, "data": {"x": "", "y": ""}, "binaryData": {"z": ""}}),
         ],
     );
-    out += &printed(
+    out += &print_table(
         "secrets",
         vec![json!({"metadata": {"name": "a"}, "type": "Opaque", "data": {"x": ""}})],
     );
-    out += &printed("serviceaccounts", vec![named("a")]);
-    out += &printed(
+    out += &print_table("serviceaccounts", vec![object_named("a")]);
+    out += &print_table(
         "leases",
         vec![json!({"metadata": {"name": "a"}, "spec": {"holderIdentity": "h"}})],
     );
-    out += &printed("clusterroles", vec![named("a")]);
-    out += &printed(
+    out += &print_table("clusterroles", vec![object_named("a")]);
+    out += &print_table(
         "rolebindings",
         vec![json!({
             "metadata": {"name": "a"}, "roleRef": {"kind": "Role", "name": "r"},
@@ -169,7 +169,7 @@ fn configuration_and_identities() {
             ],
         })],
     );
-    out += &printed(
+    out += &print_table(
         "poddisruptionbudgets",
         vec![
             json!({"metadata": {"name": "a"}, "spec": {"minAvailable": 1}, "status": {"disruptionsAllowed": 2}}),
@@ -183,8 +183,8 @@ fn configuration_and_identities() {
         a | 3 | 3m10s
         NAME | TYPE | DATA | AGE
         a | Opaque | 1 | 3m10s
-        NAME | SECRETS | AGE
-        a | 0 | 3m10s
+        NAME | AGE
+        a | 3m10s
         NAME | HOLDER | AGE
         a | h | 3m10s
         NAME | CREATED AT
@@ -199,13 +199,13 @@ fn configuration_and_identities() {
 }
 
 #[test]
-fn events() {
+fn prints_events() {
     expect_test::expect![[r#"
         LAST SEEN | TYPE | REASON | OBJECT | [SUBOBJECT] | [SOURCE] | MESSAGE | [FIRST SEEN] | [COUNT] | [NAME]
         5s | Normal | Started | pod/web | spec.containers{a} | agent, n1 | hi | 10m | 4 | old
         60s | Warning | Failed | node |  | scheduler | no | 60s | 1 | new
         3s |  |  | pod/x |  |  |  | 15m | 7 | series
-    "#]].assert_eq(&printed("events", vec![
+    "#]].assert_eq(&print_table("events", vec![
         json!({"metadata": {"name": "old"}, "type": "Normal", "reason": "Started", "message": " hi \n", "count": 4,
             "firstTimestamp": ago(600), "lastTimestamp": ago(5), "source": {"component": "agent", "host": "n1"},
             "involvedObject": {"kind": "Pod", "name": "web", "fieldPath": "spec.containers{a}"}}),
@@ -217,13 +217,13 @@ fn events() {
 }
 
 #[test]
-fn a_table_has_typed_columns_and_rows_with_what_was_asked_for() {
-    let kind = &Kind::PLAIN;
+fn table_has_typed_columns_and_honors_include_object() {
+    let kind = &Kind::DEFAULT;
     let object = json!({"apiVersion": "v1", "kind": "X", "metadata": {"name": "a", "resourceVersion": "5"}, "spec": 1});
     let rows = [IncludeObject::None, IncludeObject::Metadata, IncludeObject::Object]
         .map(|include| row(kind, &object, include, NOW));
     let metadata = json!({"resourceVersion": "9"});
-    let table = table(kind, metadata, rows.to_vec(), Columns::Given);
+    let table = table(kind, metadata, rows.to_vec(), ColumnDefinitions::Included);
     expect_test::expect![[r#"
         {
           "apiVersion": "meta.k8s.io/v1",

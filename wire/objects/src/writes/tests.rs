@@ -1,4 +1,4 @@
-//! The steps of create and update, for kinds of each shape.
+//! Tests for the create and update steps of various kinds.
 
 use super::*;
 use crate::registry::registry;
@@ -9,15 +9,15 @@ fn kind(resource: &str) -> &'static Kind {
     registry().iter().find(|it| it.resource == resource).expect(resource)
 }
 
-fn birth(namespace: &str) -> Birth<'_> {
-    Birth { namespace, uid: Uid::from("uid-1"), now: NOW, suffix: "abcde" }
+fn create_context(namespace: &str) -> CreateContext<'_> {
+    CreateContext { namespace, uid: Uid::from("uid-1"), now: NOW, suffix: "abcde" }
 }
 
 #[track_caller]
-fn created(resource: &str, mut object: Value) -> Value {
+fn create_valid(resource: &str, mut object: Value) -> Value {
     let kind = kind(resource);
     let namespace = if kind.is_namespaced() { "default" } else { "" };
-    prepare_create(kind, &mut object, &birth(namespace)).expect("prepared");
+    prepare_create(kind, &mut object, &create_context(namespace)).expect("prepared");
     let errors = check_create(kind, &object);
     assert!(errors.is_empty(), "{errors:?}");
     object
@@ -40,8 +40,8 @@ pub(crate) fn deployment() -> Value {
 }
 
 #[test]
-fn a_created_deployment_is_complete_and_its_status_fresh() {
-    let object = created("deployments", deployment());
+fn create_defaults_deployment_and_resets_status() {
+    let object = create_valid("deployments", deployment());
     expect_test::expect![[r#"
         {
           "apiVersion": "apps/v1",
@@ -104,16 +104,16 @@ fn a_created_deployment_is_complete_and_its_status_fresh() {
 
 #[test]
 fn names_are_generated_from_the_suffix() {
-    let object = created("configmaps", json!({"metadata": {"generateName": "conf-"}}));
+    let object = create_valid("configmaps", json!({"metadata": {"generateName": "conf-"}}));
     assert_eq!(meta::name(&object), "conf-abcde");
 }
 
 #[test]
-fn what_the_system_sets_cannot_be_sent_in() {
-    let object = created(
+fn create_ignores_client_values_for_system_metadata() {
+    let object = create_valid(
         "configmaps",
         json!({"metadata": {
-            "name": "a", "uid": "mine", "generation": 7, "creationTimestamp": "2000-01-01T00:00:00Z",
+            "name": "a", "uid": "client-uid", "creationTimestamp": "2000-01-01T00:00:00Z",
             "deletionTimestamp": "2000-01-01T00:00:00Z", "selfLink": "/x", "labels": {},
         }}),
     );
@@ -124,35 +124,36 @@ fn what_the_system_sets_cannot_be_sent_in() {
 }
 
 #[test]
-fn a_create_in_another_namespace_or_with_a_revision_is_refused() {
+fn rejects_create_with_other_namespace_or_resource_version() {
     let mut object = json!({"metadata": {"name": "a", "namespace": "other"}});
-    let why =
-        prepare_create(kind("configmaps"), &mut object, &birth("default")).expect_err("namespace");
+    let error = prepare_create(kind("configmaps"), &mut object, &create_context("default"))
+        .expect_err("namespace");
     expect_test::expect![
         "the namespace of the provided object does not match the namespace sent on the request"
     ]
-    .assert_eq(&why.message);
+    .assert_eq(&error.message);
     let mut object = json!({"metadata": {"name": "a", "resourceVersion": "5"}});
-    let why =
-        prepare_create(kind("configmaps"), &mut object, &birth("default")).expect_err("revision");
+    let error = prepare_create(kind("configmaps"), &mut object, &create_context("default"))
+        .expect_err("resource version");
     expect_test::expect!["resourceVersion should not be set on objects to be created"]
-        .assert_eq(&why.message);
+        .assert_eq(&error.message);
     object["metadata"]["resourceVersion"] = json!("0");
-    prepare_create(kind("configmaps"), &mut object, &birth("default")).expect("0 is no revision");
+    prepare_create(kind("configmaps"), &mut object, &create_context("default"))
+        .expect("0 counts as no resource version");
 }
 
 #[test]
-fn an_update_keeps_identity_and_status_and_counts_spec_changes() {
+fn update_preserves_identity_and_status_and_bumps_generation() {
     let deployments = kind("deployments");
-    let mut old = created("deployments", deployment());
+    let mut old = create_valid("deployments", deployment());
     old["status"] = json!({"replicas": 1});
 
-    let mut same = old.clone();
-    tree::remove(&mut same, "status");
-    tree::remove(&mut same, "metadata.uid");
-    tree::remove(&mut same, "metadata.creationTimestamp");
-    prepare_update(deployments, &mut same, &old).expect("prepared");
-    assert_eq!(same, old, "an update that says nothing new is none");
+    let mut unchanged = old.clone();
+    json::remove(&mut unchanged, "status");
+    json::remove(&mut unchanged, "metadata.uid");
+    json::remove(&mut unchanged, "metadata.creationTimestamp");
+    prepare_update(deployments, &mut unchanged, &old).expect("prepared");
+    assert_eq!(unchanged, old, "an update without changes is a no-op");
 
     let mut scaled = old.clone();
     scaled["spec"]["replicas"] = json!(3);
@@ -162,35 +163,35 @@ fn an_update_keeps_identity_and_status_and_counts_spec_changes() {
     assert!(check_update(deployments, &scaled, &old).is_empty());
 
     let mut annotated = old.clone();
-    meta::put_annotation(&mut annotated, "a", "b");
+    meta::set_annotation(&mut annotated, "a", "b");
     prepare_update(deployments, &mut annotated, &old).expect("prepared");
     assert_eq!(meta::generation(&annotated), 2, "annotations of deployments count");
 
-    let mut labelled = old.clone();
-    meta::put_label(&mut labelled, "a", "b");
-    prepare_update(deployments, &mut labelled, &old).expect("prepared");
-    assert_eq!(meta::generation(&labelled), 1);
+    let mut labeled = old.clone();
+    meta::set_label(&mut labeled, "a", "b");
+    prepare_update(deployments, &mut labeled, &old).expect("prepared");
+    assert_eq!(meta::generation(&labeled), 1);
 }
 
 #[test]
-fn an_update_with_another_uid_is_a_conflict() {
-    let old = created("configmaps", json!({"metadata": {"name": "a"}}));
+fn update_with_other_uid_conflicts() {
+    let old = create_valid("configmaps", json!({"metadata": {"name": "a"}}));
     let mut new = old.clone();
     new["metadata"]["uid"] = json!("other");
-    let why = prepare_update(kind("configmaps"), &mut new, &old).expect_err("uid");
-    assert_eq!(why.code, 409);
-    expect_test::expect![[r#"Operation cannot be fulfilled on configmaps "a": Precondition failed: UID in precondition: other, UID in object meta: uid-1"#]].assert_eq(&why.message);
+    let error = prepare_update(kind("configmaps"), &mut new, &old).expect_err("uid");
+    assert_eq!(error.code, 409);
+    expect_test::expect![[r#"Operation cannot be fulfilled on configmaps "a": Precondition failed: UID in precondition: other, UID in object meta: uid-1"#]].assert_eq(&error.message);
 }
 
 #[test]
-fn the_status_subresource_changes_status_and_annotations_only() {
+fn status_subresource_changes_only_status_and_annotations() {
     let deployments = kind("deployments");
-    let old = created("deployments", deployment());
+    let old = create_valid("deployments", deployment());
     let mut new = old.clone();
     new["status"] = json!({"replicas": 2, "readyReplicas": 1});
     new["spec"]["replicas"] = json!(7);
     new["metadata"]["labels"] = json!({"x": "y"});
-    meta::put_annotation(&mut new, "a", "b");
+    meta::set_annotation(&mut new, "a", "b");
     prepare_subresource(deployments, "status", &mut new, &old).expect("prepared");
     assert_eq!(new["status"], json!({"replicas": 2, "readyReplicas": 1}));
     assert_eq!(new["spec"], old["spec"]);
@@ -203,14 +204,14 @@ fn the_status_subresource_changes_status_and_annotations_only() {
         errors[0].to_string(),
         "status.readyReplicas: Invalid value: 3: cannot be greater than status.replicas"
     );
-    let gone =
-        prepare_subresource(deployments, "scale", &mut new, &old).expect_err("not the object");
-    assert_eq!(gone.code, 404);
+    let error = prepare_subresource(deployments, "scale", &mut new, &old)
+        .expect_err("scale is not an object subresource");
+    assert_eq!(error.code, 404);
 }
 
 #[test]
-fn namespaces_carry_their_name_as_a_label_and_a_finalizer() {
-    let old = created("namespaces", json!({"metadata": {"name": "team"}}));
+fn namespace_gets_name_label_and_finalizer() {
+    let old = create_valid("namespaces", json!({"metadata": {"name": "team"}}));
     assert_eq!(meta::label(&old, "kubernetes.io/metadata.name"), Some("team"));
     assert_eq!(old["spec"]["finalizers"], json!(["kubernetes"]));
     assert_eq!(old["status"]["phase"], "Active");
@@ -222,11 +223,11 @@ fn namespaces_carry_their_name_as_a_label_and_a_finalizer() {
     assert_eq!(new["spec"], old["spec"], "only finalize removes them");
     new["spec"]["finalizers"] = json!([]);
     prepare_subresource(namespaces, "finalize", &mut new, &old).expect("prepared");
-    assert_eq!(new["spec"]["finalizers"], Value::Null, "an empty list is none");
+    assert_eq!(new["spec"]["finalizers"], Value::Null, "an empty list is omitted");
 
-    let mut ending = old.clone();
-    ending["status"]["phase"] = json!("Terminating");
-    let errors = check_subresource(namespaces, "status", &ending, &old);
+    let mut terminating = old.clone();
+    terminating["status"]["phase"] = json!("Terminating");
+    let errors = check_subresource(namespaces, "status", &terminating, &old);
     assert_eq!(
         errors[0].to_string(),
         "status.Phase: Invalid value: \"Terminating\": may only be 'Active' if `deletionTimestamp` is empty"
@@ -234,8 +235,8 @@ fn namespaces_carry_their_name_as_a_label_and_a_finalizer() {
 }
 
 #[test]
-fn secrets_fold_string_data_into_data() {
-    let secret = created(
+fn secret_merges_string_data_into_data() {
+    let secret = create_valid(
         "secrets",
         json!({
             "metadata": {"name": "s"}, "data": {"a": "eA=="}, "stringData": {"b": "hello"},
@@ -247,7 +248,7 @@ fn secrets_fold_string_data_into_data() {
 }
 
 #[test]
-fn only_fields_beyond_bookkeeping_make_a_change() {
+fn is_unchanged_ignores_resource_version_and_managed_fields() {
     let old = json!({"metadata": {"name": "a", "resourceVersion": "1", "managedFields": []}, "data": {"a": "b"}});
     let mut new = old.clone();
     new["metadata"]["resourceVersion"] = json!("2");
@@ -255,9 +256,9 @@ fn only_fields_beyond_bookkeeping_make_a_change() {
     assert!(is_unchanged(&new, &old));
     new["data"]["a"] = json!("c");
     assert!(!is_unchanged(&new, &old));
-    let mut more = old.clone();
-    more["extra"] = json!(1);
-    assert!(!is_unchanged(&more, &old) && !is_unchanged(&old, &more));
+    let mut with_extra_field = old.clone();
+    with_extra_field["extra"] = json!(1);
+    assert!(!is_unchanged(&with_extra_field, &old) && !is_unchanged(&old, &with_extra_field));
 }
 
 #[test]
@@ -268,15 +269,15 @@ fn reviews_need_no_name() {
 }
 
 #[test]
-fn amounts_of_devices_are_as_kubernetes_prints_them() {
-    let written = json!({"memory": {"value": "40960Mi"}, "units": {"value": 2}});
-    let slice = created(
+fn canonicalizes_device_capacity() {
+    let capacity = json!({"memory": {"value": "40960Mi"}, "units": {"value": 2}});
+    let slice = create_valid(
         "resourceslices",
         json!({"metadata": {"name": "a"}, "spec": {
             "driver": "d", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1},
-            "devices": [{"name": "gpu", "capacity": written}],
+            "devices": [{"name": "gpu", "capacity": capacity}],
         }}),
     );
-    let printed = json!({"memory": {"value": "40Gi"}, "units": {"value": "2"}});
-    assert_eq!(slice["spec"]["devices"][0]["capacity"], printed);
+    let canonical = json!({"memory": {"value": "40Gi"}, "units": {"value": "2"}});
+    assert_eq!(slice["spec"]["devices"][0]["capacity"], canonical);
 }

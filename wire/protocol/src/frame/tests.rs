@@ -1,24 +1,27 @@
-//! Frames come back as they were; what is no frame is refused for a named reason.
+//! Frame round trips and decoding errors.
 
 use bytes::Bytes;
 
 use super::*;
 
-fn party(name: &str, incarnation: u64) -> Option<Party> {
-    Some(Party { name: ActorName::new(name).unwrap(), incarnation: Incarnation(incarnation) })
+fn endpoint(name: &str, incarnation: u64) -> Option<ActorEndpoint> {
+    Some(ActorEndpoint {
+        name: ActorName::new(name).unwrap(),
+        incarnation: Incarnation(incarnation),
+    })
 }
 
 fn frame() -> Frame {
     Frame {
-        header: Header {
-            message: MessageId(1),
+        header: FrameHeader {
+            message: MessageTypeId(1),
             kind: FrameKind::Ask,
-            letter: LetterId(7),
+            id: EnvelopeId(7),
             trace: TraceId(0xabc),
-            cause: LetterId(6),
+            cause: EnvelopeId(6),
             timeout_ms: 5_000,
-            to: party("store", 3),
-            from: party("api", 0),
+            to: endpoint("store", 3),
+            from: endpoint("api", 0),
         },
         body: Bytes::from_static(b"body"),
     }
@@ -29,14 +32,14 @@ fn encoded() -> Vec<u8> {
 }
 
 #[test]
-fn a_frame_comes_back_as_it_was() {
+fn frame_round_trips() {
     for (kind, to, from) in [
-        (FrameKind::Ask, party("store", 3), party("api", 0)),
+        (FrameKind::Ask, endpoint("store", 3), endpoint("api", 0)),
         (FrameKind::Tell, None, None),
-        (FrameKind::Reply, party("a", u64::MAX), None),
-        (FrameKind::Refusal, None, party(&"x".repeat(NAME_BYTES_MAX), 1)),
+        (FrameKind::Reply, endpoint("a", u64::MAX), None),
+        (FrameKind::Rejection, None, endpoint(&"x".repeat(NAME_BYTES_MAX), 1)),
     ] {
-        let header = Header { kind, to, from, ..frame().header };
+        let header = FrameHeader { kind, to, from, ..frame().header };
         let sent = Frame { header, body: Bytes::from_static(b"body") };
         let bytes = sent.encode().unwrap();
         assert_eq!(Frame::len_bytes(&bytes), Ok(Some(bytes.len())));
@@ -45,43 +48,43 @@ fn a_frame_comes_back_as_it_was() {
 }
 
 #[test]
-fn every_prefix_of_a_frame_is_truncated_and_every_suffix_malformed() {
-    let whole = encoded();
-    for n in 0..whole.len() {
-        let refused = Frame::decode(Bytes::copy_from_slice(&whole[..n]));
-        assert!(matches!(refused, Err(FrameError::Truncated { .. })), "{n}: {refused:?}");
+fn rejects_truncated_frames_and_trailing_bytes() {
+    let complete = encoded();
+    for n in 0..complete.len() {
+        let result = Frame::decode(Bytes::copy_from_slice(&complete[..n]));
+        assert!(matches!(result, Err(FrameError::Truncated { .. })), "{n}: {result:?}");
     }
-    let mut longer = whole;
+    let mut longer = complete;
     longer.push(0);
-    let refused = Frame::decode(longer.into());
-    assert_eq!(refused, Err(FrameError::Malformed { part: "length" }));
+    let result = Frame::decode(longer.into());
+    assert_eq!(result, Err(FrameError::Malformed { part: "length" }));
 }
 
 #[test]
-fn a_later_version_is_unsupported_by_both_numbers_and_its_end_is_known() {
+fn later_version_is_unsupported_but_has_known_length() {
     let mut bytes = encoded();
     bytes[4] = 9;
-    bytes[10..].fill(0xff); // Whatever it says, it is not read.
+    bytes[10..].fill(0xff); // The rest of the header is never read.
     assert_eq!(Frame::len_bytes(&bytes), Ok(Some(bytes.len())));
-    let refused = Frame::decode(bytes.into());
-    assert_eq!(refused, Err(FrameError::Unsupported { theirs: 9, ours: PROTOCOL_VERSION }));
+    let result = Frame::decode(bytes.into());
+    assert_eq!(result, Err(FrameError::Unsupported { theirs: 9, ours: PROTOCOL_VERSION }));
 }
 
 #[test]
-fn a_length_above_the_limit_is_refused_from_its_four_bytes() {
+fn rejects_oversized_frame_from_length_field() {
     assert_eq!(Frame::len_bytes(&[0, 0]), Ok(None));
-    let refused = Frame::len_bytes(&[0xff; 4]);
-    assert!(matches!(refused, Err(FrameError::TooLarge { .. })), "{refused:?}");
+    let result = Frame::len_bytes(&[0xff; 4]);
+    assert!(matches!(result, Err(FrameError::TooLarge { .. })), "{result:?}");
     let body = Bytes::from(vec![0; FRAME_BYTES_MAX]);
-    let refused = Frame { header: frame().header, body }.encode();
-    assert!(matches!(refused, Err(FrameError::TooLarge { .. })), "{refused:?}");
+    let result = Frame { header: frame().header, body }.encode();
+    assert!(matches!(result, Err(FrameError::TooLarge { .. })), "{result:?}");
 }
 
 #[test]
-fn bad_fields_are_refused_by_name() {
-    for (at, value, part) in [(8, 4, "kind"), (9, 1, "reserved byte"), (48, b' ', "receiver")] {
+fn errors_name_the_malformed_field() {
+    for (offset, value, part) in [(8, 4, "kind"), (9, 1, "reserved byte"), (48, b' ', "receiver")] {
         let mut bytes = encoded();
-        bytes[at] = value;
+        bytes[offset] = value;
         assert_eq!(Frame::decode(bytes.into()), Err(FrameError::Malformed { part }));
     }
 }

@@ -1,4 +1,4 @@
-//! Keys' shape, a transaction's limits, and what each refusal allows.
+//! Key validation, transaction limits and retry classification.
 
 use bytes::Bytes;
 
@@ -23,11 +23,11 @@ fn put(name: &str, len_bytes: usize) -> Write {
 }
 
 fn transaction(writes: Vec<Write>) -> Propose {
-    Propose { reign: None, guards: Vec::new(), writes, trace: TraceId(1) }
+    Propose { leader_epoch: None, guards: Vec::new(), writes, trace: TraceId(1) }
 }
 
 #[test]
-fn a_key_gives_back_its_parts() {
+fn key_exposes_its_parts() {
     for (text, parts) in [
         ("//pods/default/web", ["", "pods", "default", "web"]),
         ("//nodes//n1", ["", "nodes", "", "n1"]),
@@ -43,7 +43,7 @@ fn a_key_gives_back_its_parts() {
 }
 
 #[test]
-fn malformed_keys_are_refused_also_when_decoded() {
+fn rejects_malformed_keys_on_parse_and_decode() {
     for text in [
         "",
         "pods",
@@ -60,37 +60,45 @@ fn malformed_keys_are_refused_also_when_decoded() {
     }
     let long = format!("//pods/default/{}", "x".repeat(KEY_BYTES_MAX));
     assert!(matches!(Key::parse(&long), Err(KeyError::TooLong { .. })));
-    assert!(Key::new("", "pods", "a/b", "c").is_err(), "a part may not smuggle a slash");
+    assert!(Key::new("", "pods", "a/b", "c").is_err(), "a part must not contain a slash");
 }
 
 #[test]
-fn a_transaction_is_bounded_in_writes_and_bytes() {
-    let many = |n: usize| (0..n).map(|it| put(&format!("p{it}"), 1)).collect::<Vec<_>>();
+fn limits_transaction_writes_and_bytes() {
+    let puts = |n: usize| (0..n).map(|it| put(&format!("p{it}"), 1)).collect::<Vec<_>>();
     let mib = 1 << 20;
-    for (writes, allowed, why) in [
-        (vec![], false, "nothing to do"),
-        (many(WRITES_PER_TRANSACTION_MAX), true, "as many as allowed"),
-        (many(WRITES_PER_TRANSACTION_MAX + 1), false, "one too many"),
+    for (writes, allowed, case) in [
+        (vec![], false, "no writes"),
+        (puts(WRITES_PER_TRANSACTION_MAX), true, "as many as allowed"),
+        (puts(WRITES_PER_TRANSACTION_MAX + 1), false, "one too many"),
         (vec![put("a", OBJECT_BYTES_MAX)], true, "the largest object"),
         (vec![put("a", OBJECT_BYTES_MAX + 1)], false, "one byte larger"),
-        (vec![put("a", OBJECT_BYTES_MAX), put("b", mib / 2)], true, "the rest is small"),
-        (vec![put("a", OBJECT_BYTES_MAX), put("b", mib)], false, "keys count too"),
+        (
+            vec![put("a", OBJECT_BYTES_MAX), put("b", mib / 2)],
+            true,
+            "the other objects are within the limit",
+        ),
+        (vec![put("a", OBJECT_BYTES_MAX), put("b", mib)], false, "keys count toward the limit"),
         (vec![put("a", 1), put("a", 1)], false, "one key twice"),
     ] {
-        assert_eq!(transaction(writes).check().is_ok(), allowed, "{why}");
+        assert_eq!(transaction(writes).check().is_ok(), allowed, "{case}");
     }
 }
 
 #[test]
-fn only_a_lost_answer_leaves_the_outcome_unknown() {
+fn outcome_is_unknown_only_after_timeout_or_stop() {
     let table = [
         (ProposeError::NotLeader { leader: Some(ReplicaId(2)) }, Retry::Now, false),
         (ProposeError::NotLeader { leader: None }, Retry::After { ms: 100 }, false),
-        (ProposeError::Exists { key: key("a") }, Retry::Replan, false),
-        (ProposeError::Deposed { reign: Reign(1), current: Reign(2) }, Retry::Never, false),
+        (ProposeError::Exists { key: key("a") }, Retry::AfterReread, false),
+        (
+            ProposeError::StaleEpoch { leader_epoch: LeaderEpoch(1), current: LeaderEpoch(2) },
+            Retry::Never,
+            false,
+        ),
         (ProposeError::Full, Retry::After { ms: 5_000 }, false),
-        (ProposeError::Timeout, Retry::Replan, true),
-        (ProposeError::Stopped, Retry::Replan, true),
+        (ProposeError::Timeout, Retry::AfterReread, true),
+        (ProposeError::Stopped, Retry::AfterReread, true),
     ];
     for (error, retry, unknown) in table {
         assert_eq!((error.retry(), error.outcome_is_unknown()), (retry, unknown), "{error}");

@@ -1,4 +1,4 @@
-//! Calendar edges and deadline arithmetic.
+//! Calendar edge cases and deadline arithmetic.
 
 use std::time::Duration;
 
@@ -22,19 +22,19 @@ fn prints_and_parses_known_instants() {
 }
 
 #[test]
-fn takes_offsets_and_fractions_of_any_length() {
-    for (text, same_as) in [
+fn parses_offsets_and_fractions_of_any_length() {
+    for (text, equivalent) in [
         ("2026-11-21T13:00:00+01:00", "2026-11-21T12:00:00Z"),
         ("2026-11-20T23:30:00-12:30", "2026-11-21T12:00:00Z"),
         ("2026-11-21t12:00:00.1z", "2026-11-21T12:00:00.100000Z"),
         ("2026-11-21T12:00:00.123456789Z", "2026-11-21T12:00:00.123Z"),
     ] {
-        assert_eq!(text.parse::<Timestamp>(), same_as.parse(), "{text}");
+        assert_eq!(text.parse::<Timestamp>(), equivalent.parse(), "{text}");
     }
 }
 
 #[test]
-fn refuses_what_is_no_instant_and_names_the_field() {
+fn rejects_invalid_timestamps_and_names_the_field() {
     for text in [
         "",
         "now",
@@ -45,10 +45,10 @@ fn refuses_what_is_no_instant_and_names_the_field() {
         "2026-11-21T12:00:00+24:00",
         "2026-11-21T12:00:00Zjunk",
     ] {
-        let refused = text.parse::<Timestamp>();
-        assert!(matches!(refused, Err(TimestampError::Malformed { .. })), "{text}: {refused:?}");
+        let result = text.parse::<Timestamp>();
+        assert!(matches!(result, Err(TimestampError::Malformed { .. })), "{text}: {result:?}");
     }
-    for (text, wrong) in [
+    for (text, expected_field) in [
         ("2026-13-01T00:00:00Z", "month"),
         ("2026-02-29T00:00:00Z", "day"),
         ("2026-01-01T24:00:00Z", "hour"),
@@ -57,7 +57,9 @@ fn refuses_what_is_no_instant_and_names_the_field() {
         ("9999-12-31T23:59:59-01:00", "year"),
     ] {
         match text.parse::<Timestamp>() {
-            Err(TimestampError::OutOfRange { field, .. }) => assert_eq!(field, wrong, "{text}"),
+            Err(TimestampError::OutOfRange { field, .. }) => {
+                assert_eq!(field, expected_field, "{text}")
+            }
             other => panic!("{text}: {other:?}"),
         }
     }
@@ -68,7 +70,7 @@ fn refuses_what_is_no_instant_and_names_the_field() {
 }
 
 #[test]
-fn a_deadline_never_comes_early_and_never_goes_negative() {
+fn deadline_rounds_up_and_saturates() {
     let now = Duration::from_micros(1_000_500);
     let deadline = Deadline::after(now, Duration::from_millis(10));
     assert_eq!(deadline, Deadline(1011));
@@ -80,18 +82,18 @@ fn a_deadline_never_comes_early_and_never_goes_negative() {
 
 proptest! {
     #[test]
-    fn every_instant_survives_its_text(ms in 0..=TIMESTAMP_MS_MAX) {
+    fn every_instant_round_trips_through_text(ms in 0..=TIMESTAMP_MS_MAX) {
         prop_assert_eq!(Timestamp(ms).rfc3339_micro().parse(), Ok(Timestamp(ms)));
         prop_assert_eq!(Timestamp(ms).rfc3339().parse(), Ok(Timestamp(ms / 1000 * 1000)));
     }
 
     #[test]
-    fn no_text_makes_the_parser_panic(text in "\\PC{0,70}") {
+    fn parser_never_panics_on_arbitrary_text(text in "\\PC{0,70}") {
         let _ = text.parse::<Timestamp>();
     }
 
     #[test]
-    fn no_digits_make_the_parser_panic(text in "[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}(\\.[0-9]{1,12})?[Z+-][0-9:]{0,5}") {
+    fn parser_never_panics_on_arbitrary_digits(text in "[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}(\\.[0-9]{1,12})?[Z+-][0-9:]{0,5}") {
         let _ = text.parse::<Timestamp>();
     }
 }

@@ -1,4 +1,7 @@
-//! Golden examples of what nodes and sessions say to each other.
+//! Golden examples of the messages between nodes and sessions.
+//!
+//! The labels and sample strings are the names and contents of released golden files, so they cannot be changed. The
+//! value next to each label shows what it stands for.
 
 use bytes::Bytes;
 use kactor_protocol::node::*;
@@ -9,7 +12,7 @@ use super::Examples;
 pub(super) fn add(out: &mut Examples) {
     sessions(out);
     calls(out);
-    feeds(out);
+    watches(out);
     streams(out);
 }
 
@@ -17,19 +20,19 @@ fn sessions(out: &mut Examples) {
     let node = || "n1".to_owned();
     out.request("open", &OpenSession { node: node(), incarnation: Incarnation(70_000) });
     out.reply::<OpenSession>("opened", &Ok(SessionOpened { session: Incarnation(300) }));
-    for (variant, refused) in [
-        ("other-node", SessionRefused::OtherNode { host: "n2".into(), node: node() }),
-        ("not-serving", SessionRefused::NotServing { why: "no leader is known".into() }),
-        ("full", SessionRefused::Full { limit: 8192 }),
+    for (variant, error) in [
+        ("other-node", OpenSessionError::OtherNode { host: "n2".into(), node: node() }),
+        ("not-serving", OpenSessionError::NotServing { reason: "no leader is known".into() }),
+        ("full", OpenSessionError::Full { limit: 8192 }),
     ] {
-        out.reply::<OpenSession>(variant, &Err(refused));
+        out.reply::<OpenSession>(variant, &Err(error));
     }
-    let heard = vec![
-        HeardNode { node: node(), ago_ms: 0 },
-        HeardNode { node: "n2".into(), ago_ms: 70_000 },
+    let nodes = vec![
+        NodeHeartbeat { node: node(), age_ms: 0 },
+        NodeHeartbeat { node: "n2".into(), age_ms: 70_000 },
     ];
-    out.request("heard", &Pulses { heard });
-    out.reply::<Pulses>("taken", &());
+    out.request("heard", &Heartbeats { nodes });
+    out.reply::<Heartbeats>("taken", &());
 }
 
 fn calls(out: &mut Examples) {
@@ -56,24 +59,27 @@ fn calls(out: &mut Examples) {
     }
     let body = Bytes::from_static(b"{}");
     out.reply::<CallApi>("ok", &Ok(ApiReply { code: 200, body }));
-    out.reply::<CallApi>("unanswered", &Err(CallError { why: "no quorum".into() }));
+    out.reply::<CallApi>("unanswered", &Err(CallApiError { reason: "no quorum".into() }));
 }
 
-fn feeds(out: &mut Examples) {
-    let position = FeedPosition { incarnation: 1, revision: Revision(300) };
-    for (variant, feed, resume) in [
-        ("pods", Feed::Pods, Some(position)),
-        ("services", Feed::Services, None),
-        ("slices", Feed::EndpointSlices, None),
-        ("nodes", Feed::Nodes, None),
-        ("volumes", Feed::Volumes, None),
-        ("policies", Feed::Policies, None),
+fn watches(out: &mut Examples) {
+    let position = WatchPosition { restore_epoch: 1, revision: Revision(300) };
+    for (variant, watch, resume) in [
+        ("pods", NodeWatchKind::Pods, Some(position)),
+        ("services", NodeWatchKind::Services, None),
+        ("slices", NodeWatchKind::EndpointSlices, None),
+        ("nodes", NodeWatchKind::Nodes, None),
+        ("volumes", NodeWatchKind::Volumes, None),
+        ("policies", NodeWatchKind::Policies, None),
     ] {
-        out.request(variant, &Follow { feed, resume });
+        out.request(variant, &StartNodeWatch { watch, resume });
     }
-    out.reply::<Follow>("resumed", &Following::Resumed);
-    out.reply::<Follow>("anew", &Following::Anew);
-    out.reply::<Follow>("unavailable", &Following::Unavailable { why: "no leader".into() });
+    out.reply::<StartNodeWatch>("resumed", &StartNodeWatchReply::Resumed);
+    out.reply::<StartNodeWatch>("anew", &StartNodeWatchReply::Relist);
+    out.reply::<StartNodeWatch>(
+        "unavailable",
+        &StartNodeWatchReply::Unavailable { reason: "no leader".into() },
+    );
     let change = |object| ObjectChange {
         namespace: "default".into(),
         name: "web".into(),
@@ -81,12 +87,15 @@ fn feeds(out: &mut Examples) {
         revision: Revision(299),
         object,
     };
-    for (variant, begin, changes) in [
-        ("anew", Begin::Anew, vec![change(Some(Bytes::from_static(b"{}")))]),
-        ("continue", Begin::Continue, vec![change(None)]),
-        ("complete", Begin::Complete, vec![]),
+    for (variant, kind, changes) in [
+        ("anew", BatchKind::Relist, vec![change(Some(Bytes::from_static(b"{}")))]),
+        ("continue", BatchKind::Continue, vec![change(None)]),
+        ("complete", BatchKind::Complete, vec![]),
     ] {
-        out.request(variant, &ObjectsChanged { feed: Feed::Pods, begin, position, changes });
+        out.request(
+            variant,
+            &ObjectsChanged { watch: NodeWatchKind::Pods, kind, position, changes },
+        );
     }
     out.reply::<ObjectsChanged>("taken", &());
     out.request("beat", &Heartbeat { at: Timestamp(1_795_262_400_000), sequence: 3 });
@@ -114,6 +123,7 @@ fn streams(out: &mut Examples) {
         ("connect", StreamPurpose::Connect { port: 80 }),
         ("logs", StreamPurpose::Logs { container: container(), options }),
         ("kubelet", StreamPurpose::Kubelet),
+        ("dial", StreamPurpose::Dial { address: ([10, 244, 0, 7], 80).into() }),
     ] {
         let (namespace, pod) = ("default".to_owned(), "web".to_owned());
         let uid = Some(Uid::from("0a1b"));

@@ -1,45 +1,54 @@
-//! What a strict decoder refuses of a text, in the order in which it stands there: that is how clients are told.
+//! Finds unknown and duplicate fields in document order, which is how Kubernetes reports them.
 //!
-//! Asked only of a text that has something wrong: this reads it a second time, as a tree has forgotten the order.
+//! A parsed `Value` does not preserve the order, so this parses the text a second time. It is called only if there are
+//! problems.
 
-use super::{FieldPath, FieldProblem, PROBLEMS_MAX, ProblemKind};
-use crate::schema::{Node, Schema, Shape};
+use super::{FieldPath, FieldProblem, PROBLEMS_MAX, PROBLEMS_SEEN_MAX, ProblemKind};
+use crate::decode::repair_unicode;
+use crate::schema::{NodeShape, Schema, SchemaNode};
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Unknown fields and those that come twice, each once. What is inside of an unknown field is not looked at, nor what
-/// belongs to its writer alone.
+/// Returns unknown and duplicate fields, each once. The contents of unknown fields and of schemaless values are not
+/// checked.
 pub fn problems_in_order(schema: &Schema, json: &[u8]) -> Vec<FieldProblem> {
-    let mut reading = Reading::default();
-    let mut deserializer = serde_json::Deserializer::from_slice(json);
-    let read = At { reading: &mut reading, node: schema.root() }.deserialize(&mut deserializer);
-    debug_assert!(read.is_ok(), "only a text that was parsed before is read again");
-    reading.found
+    let mut state = ScanState::default();
+    let json = repair_unicode(json);
+    let mut deserializer = serde_json::Deserializer::from_slice(&json);
+    let result =
+        ProblemVisitor { state: &mut state, node: schema.root() }.deserialize(&mut deserializer);
+    debug_assert!(result.is_ok(), "the text has already been parsed successfully");
+    state.problems
 }
 
 #[derive(Default)]
-struct Reading {
+struct ScanState {
     path: FieldPath,
-    found: Vec<FieldProblem>,
+    problems: Vec<FieldProblem>,
+    n_seen: usize,
 }
 
-impl Reading {
+impl ScanState {
     fn report(&mut self, kind: ProblemKind) {
+        self.n_seen += 1;
+        if self.n_seen > PROBLEMS_SEEN_MAX {
+            return;
+        }
         let problem = FieldProblem { path: self.path.to_string(), kind };
-        if self.found.len() < PROBLEMS_MAX && !self.found.contains(&problem) {
-            self.found.push(problem);
+        if self.problems.len() < PROBLEMS_MAX && !self.problems.contains(&problem) {
+            self.problems.push(problem);
         }
     }
 }
 
-/// A value of the text, and what it should be.
-struct At<'r, 's> {
-    reading: &'r mut Reading,
-    node: Node<'s>,
+/// Visits one value with its schema node.
+struct ProblemVisitor<'r, 's> {
+    state: &'r mut ScanState,
+    node: SchemaNode<'s>,
 }
 
-impl<'de> DeserializeSeed<'de> for At<'_, '_> {
+impl<'de> DeserializeSeed<'de> for ProblemVisitor<'_, '_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -47,7 +56,7 @@ impl<'de> DeserializeSeed<'de> for At<'_, '_> {
     }
 }
 
-impl<'de> Visitor<'de> for At<'_, '_> {
+impl<'de> Visitor<'de> for ProblemVisitor<'_, '_> {
     type Value = ();
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -79,16 +88,16 @@ impl<'de> Visitor<'de> for At<'_, '_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<(), A::Error> {
-        let Shape::List(list) = self.node.shape() else {
+        let NodeShape::List(list) = self.node.shape() else {
             while access.next_element::<IgnoredAny>()?.is_some() {}
             return Ok(());
         };
         for index in 0.. {
-            self.reading.path.push_index(index);
-            let item = At { reading: &mut *self.reading, node: list.items };
-            let read = access.next_element_seed(item)?;
-            self.reading.path.pop();
-            if read.is_none() {
+            self.state.path.push_index(index);
+            let item = ProblemVisitor { state: &mut *self.state, node: list.items };
+            let element = access.next_element_seed(item)?;
+            self.state.path.pop();
+            if element.is_none() {
                 break;
             }
         }
@@ -100,27 +109,27 @@ impl<'de> Visitor<'de> for At<'_, '_> {
         let mut seen = BTreeSet::new();
         while let Some(name) = access.next_key::<String>()? {
             let node = match shape {
-                Shape::Struct(fields) => fields.field(&name).map(|it| it.node()),
-                Shape::Map(value) => Some(value),
-                Shape::List(_) | Shape::Scalar(_) => {
+                NodeShape::Struct(fields) => fields.field(&name).map(|it| it.node()),
+                NodeShape::Map(value) => Some(value),
+                NodeShape::List(_) | NodeShape::Scalar(_) => {
                     access.next_value::<IgnoredAny>()?;
                     continue;
                 }
             };
-            self.reading.path.push_field(&name);
+            self.state.path.push_field(&name);
             match node {
                 Some(node) => {
                     if !seen.insert(name) {
-                        self.reading.report(ProblemKind::Duplicate);
+                        self.state.report(ProblemKind::Duplicate);
                     }
-                    access.next_value_seed(At { reading: &mut *self.reading, node })?;
+                    access.next_value_seed(ProblemVisitor { state: &mut *self.state, node })?;
                 }
                 None => {
-                    self.reading.report(ProblemKind::Unknown);
+                    self.state.report(ProblemKind::Unknown);
                     access.next_value::<IgnoredAny>()?;
                 }
             }
-            self.reading.path.pop();
+            self.state.path.pop();
         }
         Ok(())
     }
@@ -131,9 +140,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn problems_are_told_as_they_stand_and_once() {
+    fn reports_problems_once_in_document_order() {
         let text = br#"{
-            "kind": "Deployment", "apiVersion": "apps/v1", "metadata": {"name": "a", "odd": {"b": 1, "b": 2}},
+            "kind": "Deployment", "apiVersion": "apps/v1", "metadata": {"name": "a", "extra": {"b": 1, "b": 2}},
             "spec": {
                 "unknown": 1, "twice": 1, "twice": 2, "paused": true, "paused": false, "paused": true,
                 "template": {"spec": {"containers": [
@@ -144,12 +153,12 @@ mod tests {
             }
         }"#;
         let schema = Schema::of("apps", "v1", "Deployment").expect("a built-in kind");
-        let shown: Vec<String> =
+        let messages: Vec<String> =
             problems_in_order(schema, text).iter().map(ToString::to_string).collect();
         assert_eq!(
-            shown,
+            messages,
             [
-                r#"unknown field "metadata.odd""#,
+                r#"unknown field "metadata.extra""#,
                 r#"unknown field "spec.unknown""#,
                 r#"unknown field "spec.twice""#,
                 r#"duplicate field "spec.paused""#,

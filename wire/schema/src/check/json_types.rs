@@ -1,43 +1,66 @@
-//! Whether each value has the JSON type of its field, with the words of Go's decoder.
+//! Checks that each value has the JSON type of its field, with the messages of Go's decoder.
 //!
-//! Go names the innermost struct, the fields on the way (no indices, no map keys) and the Go type:
-//! `json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32`.
+//! Go names the innermost struct, the field path (without indices or map keys) and the Go type: `json: cannot unmarshal
+//! string into Go struct field DeploymentSpec.spec.replicas of type int32`.
 
 use super::{FieldPath, scalar};
-use crate::schema::{Node, Schema, Shape};
+use crate::schema::{NodeShape, Schema, SchemaNode};
 use serde_json::Value;
 
-/// A value has the wrong JSON type; the request is a 400 with this text behind
-/// `Deployment in version "v1" cannot be handled as a Deployment: `.
+/// A value has the wrong JSON type. The API returns 400 with this message after `Deployment in version "v1" cannot be
+/// handled as a Deployment: `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct TypeError {
-    /// Where, with indices: `spec.template.spec.containers[0].image`.
+    /// The path, with indices: `spec.template.spec.containers[0].image`.
     pub path: String,
     pub message: String,
 }
 
-/// Checks the whole tree; the first wrong value is the error. Unknown fields and nulls are ignored.
+/// Checks the value and returns the first type error. Unknown fields and nulls are ignored.
 pub fn check_types(schema: &Schema, value: &Value) -> Result<(), TypeError> {
-    let mut checking =
-        Checking { path: FieldPath::default(), fields: Vec::new(), structs: Vec::new() };
-    checking
-        .walk(schema.root(), value)
-        .map_err(|message| TypeError { path: checking.path.to_string(), message })
+    check(schema, value, GoDecoder::Json)
 }
 
-struct Checking<'a> {
+/// Like [`check_types`], with Kubernetes' messages for the result of a strategic merge patch.
+pub fn check_converted_types(schema: &Schema, value: &Value) -> Result<(), TypeError> {
+    check(schema, value, GoDecoder::Unstructured)
+}
+
+/// The Go decoder whose messages are used.
+#[derive(Clone, Copy, PartialEq)]
+enum GoDecoder {
+    /// The strict JSON decoder, sigs.k8s.io/json.
+    Json,
+    /// apimachinery's converter from unstructured objects.
+    Unstructured,
+}
+
+fn check(schema: &Schema, value: &Value, decoder: GoDecoder) -> Result<(), TypeError> {
+    let mut checker = TypeChecker {
+        decoder,
+        path: FieldPath::default(),
+        fields: Vec::new(),
+        structs: Vec::new(),
+    };
+    checker
+        .walk(schema.root(), value)
+        .map_err(|message| TypeError { path: checker.path.to_string(), message })
+}
+
+struct TypeChecker<'a> {
+    decoder: GoDecoder,
     path: FieldPath,
     fields: Vec<&'a str>,
     structs: Vec<&'a str>,
 }
 
-impl<'a> Checking<'a> {
-    /// On an error the path stays where the error is.
-    fn walk(&mut self, node: Node<'a>, value: &Value) -> Result<(), String> {
+impl<'a> TypeChecker<'a> {
+    /// On an error, `path` is left pointing at the invalid value.
+    fn walk(&mut self, node: SchemaNode<'a>, value: &Value) -> Result<(), String> {
         match (node.shape(), value) {
             (_, Value::Null) => Ok(()),
-            (Shape::Struct(fields), Value::Object(object)) => {
+            (NodeShape::Struct(fields), Value::Object(object)) => {
                 self.structs.push(fields.type_name());
                 for (name, value) in object {
                     let Some(field) = fields.field(name) else { continue };
@@ -50,15 +73,15 @@ impl<'a> Checking<'a> {
                 self.structs.pop();
                 Ok(())
             }
-            (Shape::Map(of), Value::Object(object)) => {
+            (NodeShape::Map(value_node), Value::Object(object)) => {
                 for (name, value) in object {
                     self.path.push_field(name);
-                    self.walk(of, value)?;
+                    self.walk(value_node, value)?;
                     self.path.pop();
                 }
                 Ok(())
             }
-            (Shape::List(list), Value::Array(items)) => {
+            (NodeShape::List(list), Value::Array(items)) => {
                 for (index, item) in items.iter().enumerate() {
                     self.path.push_index(index);
                     self.walk(list.items, item)?;
@@ -66,24 +89,38 @@ impl<'a> Checking<'a> {
                 }
                 Ok(())
             }
-            (Shape::Scalar(kind), value) => {
-                scalar::check(kind, value).map_err(|refusal| match refusal {
-                    scalar::Refusal::Type(found) => self.mismatch(&found, node),
-                    scalar::Refusal::Message(message) => message,
+            (NodeShape::Scalar(kind), value) => {
+                scalar::check(kind, value).map_err(|error| match error {
+                    scalar::ScalarError::Type(actual_type) => self.mismatch(&actual_type, node),
+                    scalar::ScalarError::Message(message) => message,
                 })
             }
             (_, value) => Err(self.mismatch(scalar::json_type(value), node)),
         }
     }
 
-    fn mismatch(&self, found: &str, node: Node<'_>) -> String {
+    fn mismatch(&self, actual_type: &str, node: SchemaNode<'_>) -> String {
         let go_type = node.go_type();
+        if self.decoder == GoDecoder::Unstructured {
+            let actual_type = match actual_type {
+                "array" => "[]interface {}",
+                "object" => "map[string]interface {}",
+                "number" => "int64",
+                other => other,
+            };
+            return match node.shape() {
+                NodeShape::Map(_) => format!("cannot restore map from {actual_type}"),
+                NodeShape::List(_) => format!("cannot restore slice from {actual_type}"),
+                NodeShape::Struct(_) => format!("cannot restore struct from: {actual_type}"),
+                NodeShape::Scalar(_) => format!("unrecognized type: {go_type}"),
+            };
+        }
         match self.structs.last() {
-            None => format!("json: cannot unmarshal {found} into Go value of type {go_type}"),
-            Some(inner) => {
+            None => format!("json: cannot unmarshal {actual_type} into Go value of type {go_type}"),
+            Some(struct_name) => {
                 let fields = self.fields.join(".");
                 format!(
-                    "json: cannot unmarshal {found} into Go struct field {inner}.{fields} of type {go_type}"
+                    "json: cannot unmarshal {actual_type} into Go struct field {struct_name}.{fields} of type {go_type}"
                 )
             }
         }

@@ -1,18 +1,18 @@
-//! Whether one JSON value decodes into a scalar of the API.
+//! Checks whether a JSON value decodes into a scalar type of the API.
 //!
-//! Types that decode themselves in Go (quantities, times, int-or-string, bytes) answer with texts of their own, which
-//! name no field.
+//! Types with custom Go decoders (quantities, times, int-or-string, bytes) have their own messages, which do not name
+//! the field.
 
+use crate::bytes;
 use crate::schema::Scalar;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use jiff::civil::Date;
 use serde_json::{Number, Value};
 
-/// Why a value does not decode.
-pub(super) enum Refusal {
-    /// It has this JSON type, which its field has not.
+/// Why a value cannot be decoded.
+pub(super) enum ScalarError {
+    /// The value has this JSON type, which does not match the field.
     Type(String),
-    /// Its own decoder says so.
+    /// The message of the type's custom decoder.
     Message(String),
 }
 
@@ -27,7 +27,7 @@ pub(super) fn json_type(value: &Value) -> &'static str {
     }
 }
 
-pub(super) fn check(scalar: Scalar, value: &Value) -> Result<(), Refusal> {
+pub(super) fn check(scalar: Scalar, value: &Value) -> Result<(), ScalarError> {
     match (scalar, value) {
         (Scalar::Any, _)
         | (Scalar::Object, Value::Object(_))
@@ -36,52 +36,44 @@ pub(super) fn check(scalar: Scalar, value: &Value) -> Result<(), Refusal> {
         | (Scalar::Double, Value::Number(_))
         | (Scalar::IntOrString, Value::String(_)) => Ok(()),
         (Scalar::Int32, Value::Number(number)) => {
-            integer(number, i64::from(i32::MIN)..=i64::from(i32::MAX))
+            check_integer(number, i64::from(i32::MIN)..=i64::from(i32::MAX))
         }
-        (Scalar::Int64, Value::Number(number)) => integer(number, i64::MIN..=i64::MAX),
-        (Scalar::Bytes, Value::String(text)) => bytes(text),
-        (Scalar::Quantity, Value::String(text)) => quantity(text.trim()),
-        (Scalar::Quantity, Value::Number(number)) => quantity(&number.to_string()),
+        (Scalar::Int64, Value::Number(number)) => check_integer(number, i64::MIN..=i64::MAX),
+        (Scalar::Bytes, Value::String(text)) => {
+            bytes::decode_base64(text).map(drop).map_err(|offset| {
+                ScalarError::Message(format!("illegal base64 data at input byte {offset}"))
+            })
+        }
+        (Scalar::Bytes, Value::Array(items)) if bytes::decode_list(items).is_some() => Ok(()),
+        (Scalar::Quantity, Value::String(text)) => check_quantity(text.trim()),
+        (Scalar::Quantity, Value::Number(number)) => check_quantity(&number.to_string()),
         (Scalar::Quantity, _) => Err(message(QUANTITY_FORMAT)),
-        (Scalar::Time, Value::String(text)) => time(text, Fraction::Optional),
-        (Scalar::MicroTime, Value::String(text)) => time(text, Fraction::Micro),
-        (Scalar::Time | Scalar::MicroTime, _) => Err(self_decoded(json_type(value), "string")),
+        (Scalar::Time, Value::String(text)) => check_time(text, Fraction::Optional),
+        (Scalar::MicroTime, Value::String(text)) => check_time(text, Fraction::Micro),
+        (Scalar::Time | Scalar::MicroTime, _) => Err(unmarshal_error(json_type(value), "string")),
         (Scalar::IntOrString, Value::Number(number)) => {
-            integer(number, i64::from(i32::MIN)..=i64::from(i32::MAX))
-                .map_err(|_| self_decoded(&format!("number {number}"), "int32"))
+            check_integer(number, i64::from(i32::MIN)..=i64::from(i32::MAX))
+                .map_err(|_| unmarshal_error(&format!("number {number}"), "int32"))
         }
-        (Scalar::IntOrString, _) => Err(self_decoded(json_type(value), "int32")),
-        _ => Err(Refusal::Type(json_type(value).to_owned())),
+        (Scalar::IntOrString, _) => Err(unmarshal_error(json_type(value), "int32")),
+        _ => Err(ScalarError::Type(json_type(value).to_owned())),
     }
 }
 
-fn message(text: &str) -> Refusal {
-    Refusal::Message(text.to_owned())
+fn message(text: &str) -> ScalarError {
+    ScalarError::Message(text.to_owned())
 }
 
-fn self_decoded(found: &str, go_type: &str) -> Refusal {
-    Refusal::Message(format!("json: cannot unmarshal {found} into Go value of type {go_type}"))
+fn unmarshal_error(actual_type: &str, go_type: &str) -> ScalarError {
+    ScalarError::Message(format!(
+        "json: cannot unmarshal {actual_type} into Go value of type {go_type}"
+    ))
 }
 
-fn integer(number: &Number, range: std::ops::RangeInclusive<i64>) -> Result<(), Refusal> {
+fn check_integer(number: &Number, range: std::ops::RangeInclusive<i64>) -> Result<(), ScalarError> {
     match number.as_i64() {
         Some(value) if range.contains(&value) => Ok(()),
-        _ => Err(Refusal::Type(format!("number {number}"))),
-    }
-}
-
-fn bytes(text: &str) -> Result<(), Refusal> {
-    let compact: String = text.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
-    match STANDARD.decode(&compact) {
-        Ok(_) => Ok(()),
-        Err(error) => {
-            let at = match error {
-                base64::DecodeError::InvalidByte(at, _)
-                | base64::DecodeError::InvalidLastSymbol(at, _) => at,
-                _ => compact.len() / 4 * 4,
-            };
-            Err(Refusal::Message(format!("illegal base64 data at input byte {at}")))
-        }
+        _ => Err(ScalarError::Type(format!("number {number}"))),
     }
 }
 
@@ -91,8 +83,8 @@ const QUANTITY_FORMAT: &str = "quantities must match the regular expression \
 const QUANTITY_SUFFIXES: [&str; 17] =
     ["", "n", "u", "m", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei", "K"];
 
-/// Only the form; what a quantity is worth is known by kactor-objects.
-fn quantity(text: &str) -> Result<(), Refusal> {
+/// Checks only the syntax of a quantity.
+fn check_quantity(text: &str) -> Result<(), ScalarError> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let end = unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len());
     let (digits, suffix) = unsigned.split_at(end);
@@ -102,11 +94,11 @@ fn quantity(text: &str) -> Result<(), Refusal> {
     if digits.matches('.').count() > 1 || digits == "." {
         return Err(message(QUANTITY_FORMAT));
     }
-    let exponent = suffix
+    let has_exponent = suffix
         .strip_prefix(['e', 'E'])
         .map(|rest| rest.strip_prefix(['+', '-']).unwrap_or(rest))
         .is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit()));
-    match exponent || (suffix != "K" && QUANTITY_SUFFIXES.contains(&suffix)) {
+    match has_exponent || (suffix != "K" && QUANTITY_SUFFIXES.contains(&suffix)) {
         true => Ok(()),
         false => Err(message("unable to parse quantity's suffix")),
     }
@@ -117,17 +109,31 @@ enum Fraction {
     Micro,
 }
 
-/// RFC 3339 as Go's time.Parse reads it, with its complaint.
-fn time(text: &str, fraction: Fraction) -> Result<(), Refusal> {
+/// Checks an RFC 3339 time as Go's `time.Parse` does, with its error messages.
+fn check_time(text: &str, fraction: Fraction) -> Result<(), ScalarError> {
     let layout = match fraction {
         Fraction::Optional => "2006-01-02T15:04:05Z07:00",
         Fraction::Micro => "2006-01-02T15:04:05.000000Z07:00",
     };
-    parse_time(text, &fraction)
-        .map_err(|why| Refusal::Message(format!("parsing time {text:?} as {layout:?}: {why}")))
+    parse_time(text, &fraction).map_err(|error| {
+        ScalarError::Message(match error {
+            TimeError::Syntax(cause) => format!("parsing time {text:?} as {layout:?}: {cause}"),
+            TimeError::OutOfRange(part) => format!("parsing time {text:?}: {part} out of range"),
+        })
+    })
 }
 
-fn parse_time(text: &str, fraction: &Fraction) -> Result<(), String> {
+enum TimeError {
+    Syntax(String),
+    /// The name of the part, such as `month`.
+    OutOfRange(&'static str),
+}
+
+fn cannot_parse(rest: &str, element: &str) -> TimeError {
+    TimeError::Syntax(format!("cannot parse {rest:?} as {element:?}"))
+}
+
+fn parse_time(text: &str, fraction: &Fraction) -> Result<(), TimeError> {
     const DATE_AND_TIME: [(&str, usize); 11] = [
         ("2006", 4),
         ("-", 0),
@@ -144,18 +150,18 @@ fn parse_time(text: &str, fraction: &Fraction) -> Result<(), String> {
     let mut rest = text;
     let mut numbers = Vec::with_capacity(6);
     for (element, digits) in DATE_AND_TIME {
-        let cannot = || format!("cannot parse {rest:?} as {element:?}");
+        let syntax_error = || cannot_parse(rest, element);
         let length = element.len();
-        let part = rest.get(..length).ok_or_else(cannot)?;
-        let fits = match digits {
+        let part = rest.get(..length).ok_or_else(syntax_error)?;
+        let is_valid = match digits {
             0 => part == element,
             _ => part.bytes().all(|byte| byte.is_ascii_digit()),
         };
-        if !fits {
-            return Err(cannot());
+        if !is_valid {
+            return Err(syntax_error());
         }
         if digits > 0 {
-            numbers.push(part.parse::<u32>().map_err(|_| cannot())?);
+            numbers.push(part.parse::<u32>().map_err(|_| syntax_error())?);
         }
         rest = &rest[length..];
     }
@@ -168,24 +174,28 @@ fn parse_time(text: &str, fraction: &Fraction) -> Result<(), String> {
     ];
     for (name, index, range) in ranges {
         if !range.contains(&numbers[index]) {
-            return Err(format!("{name} out of range"));
+            return Err(TimeError::OutOfRange(name));
         }
+    }
+    // The year has four digits, and the ranges of the month and the day were just checked.
+    if Date::new(numbers[0] as i16, numbers[1] as i8, numbers[2] as i8).is_err() {
+        return Err(TimeError::OutOfRange("day"));
     }
     let digits = rest
         .strip_prefix('.')
         .map_or(0, |after| after.find(|c: char| !c.is_ascii_digit()).unwrap_or(after.len()));
     if matches!(fraction, Fraction::Micro) && digits != 6 {
-        return Err(format!("cannot parse {rest:?} as \".000000\""));
+        return Err(cannot_parse(rest, ".000000"));
     }
     let zone = if digits > 0 { &rest[digits + 1..] } else { rest };
-    let offset = zone.len() == 6
+    let is_valid_offset = zone.len() == 6
         && zone.starts_with(['+', '-'])
-        && zone.bytes().enumerate().skip(1).all(|(at, byte)| match at {
+        && zone.bytes().enumerate().skip(1).all(|(index, byte)| match index {
             3 => byte == b':',
             _ => byte.is_ascii_digit(),
         });
-    match zone == "Z" || offset {
+    match zone == "Z" || is_valid_offset {
         true => Ok(()),
-        false => Err(format!("cannot parse {zone:?} as \"Z07:00\"")),
+        false => Err(cannot_parse(zone, "Z07:00")),
     }
 }

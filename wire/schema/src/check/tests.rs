@@ -1,4 +1,4 @@
-//! Texts and pruning, as kubectl's users see them.
+//! Tests of pruning and of the error messages that kubectl shows.
 
 use super::*;
 use serde_json::json;
@@ -16,8 +16,11 @@ fn unknown_fields_are_pruned_and_reported_with_indices() {
         "spec": {"containers": [{"name": "c", "image": "i", "imagee": "x"}], "nodeSelector": null},
     });
     let problems = check_fields(schema("Pod"), &mut pod);
-    let shown: Vec<String> = problems.iter().map(ToString::to_string).collect();
-    assert_eq!(shown, [r#"unknown field "foo""#, r#"unknown field "spec.containers[0].imagee""#]);
+    let messages: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    assert_eq!(
+        messages,
+        [r#"unknown field "foo""#, r#"unknown field "spec.containers[0].imagee""#]
+    );
     assert_eq!(
         pod,
         json!({
@@ -32,12 +35,12 @@ fn unknown_fields_are_pruned_and_reported_with_indices() {
 }
 
 #[test]
-fn repeated_keys_of_yaml_are_one_error_before_all_others() {
+fn duplicate_yaml_keys_are_reported_first_as_one_error() {
     let problem = |path: &str, kind| FieldProblem { path: path.to_owned(), kind };
     let problems = [
         problem("spec.foo", ProblemKind::Unknown),
-        problem("paused", ProblemKind::Repeated { line: 10 }),
-        problem("image", ProblemKind::Repeated { line: 12 }),
+        problem("paused", ProblemKind::DuplicateYamlKey { line: 10 }),
+        problem("image", ProblemKind::DuplicateYamlKey { line: 12 }),
     ];
     assert_eq!(
         strict_message(&problems),
@@ -46,7 +49,7 @@ fn repeated_keys_of_yaml_are_one_error_before_all_others() {
 }
 
 #[test]
-fn reports_are_bounded_and_pruning_is_not() {
+fn limits_reports_but_prunes_everything() {
     let mut pod = json!({});
     for index in 0..PROBLEMS_MAX * 2 {
         pod[format!("unknown{index}")] = json!(index);
@@ -56,7 +59,7 @@ fn reports_are_bounded_and_pruning_is_not() {
 }
 
 #[test]
-fn fields_inside_raw_extensions_are_left_alone() {
+fn keeps_fields_inside_raw_extensions() {
     let mut revision = json!({"data": {"anything": {"goes": null}}, "revision": 1});
     let schema = Schema::of("apps", "v1", "ControllerRevision").expect("a built-in kind");
     assert_eq!(check_fields(schema, &mut revision), []);
@@ -64,58 +67,63 @@ fn fields_inside_raw_extensions_are_left_alone() {
 }
 
 #[track_caller]
-fn refuses(kind: &str, value: Value, path: &str, message: &str) {
-    let error = check_types(schema(kind), &value).expect_err("a wrong type");
+fn assert_type_error(kind: &str, value: Value, path: &str, message: &str) {
+    let error = check_types(schema(kind), &value).expect_err("the value has the wrong type");
     assert_eq!((error.path.as_str(), error.message.as_str()), (path, message));
 }
 
 #[test]
-fn wrong_types_are_told_in_the_words_of_gos_decoder() {
-    refuses(
+fn type_errors_match_go_decoder() {
+    assert_type_error(
         "Deployment",
         json!({"spec": {"replicas": "3"}}),
         "spec.replicas",
         "json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32",
     );
-    refuses(
+    assert_type_error(
         "Deployment",
         json!({"spec": {"template": {"spec": {"containers": [{"env": [{"value": 5}]}]}}}}),
         "spec.template.spec.containers[0].env[0].value",
         "json: cannot unmarshal number into Go struct field EnvVar.spec.template.spec.containers.env.value of type string",
     );
-    refuses(
+    assert_type_error(
         "Deployment",
         json!({"metadata": {"labels": {"a": true}}}),
         "metadata.labels.a",
         "json: cannot unmarshal bool into Go struct field ObjectMeta.metadata.labels of type string",
     );
-    refuses(
+    assert_type_error(
         "Deployment",
         json!({"spec": {"replicas": 3_000_000_000_u64}}),
         "spec.replicas",
         "json: cannot unmarshal number 3000000000 into Go struct field DeploymentSpec.spec.replicas of type int32",
     );
-    refuses(
+    assert_type_error(
         "Deployment",
         json!({"spec": []}),
         "spec",
         "json: cannot unmarshal array into Go struct field Deployment.spec of type v1.DeploymentSpec",
     );
-    refuses("Pod", json!("a"), "", "json: cannot unmarshal string into Go value of type v1.Pod");
+    assert_type_error(
+        "Pod",
+        json!("a"),
+        "",
+        "json: cannot unmarshal string into Go value of type v1.Pod",
+    );
 }
 
 #[test]
-fn values_that_decode_themselves_have_their_own_texts() {
+fn custom_decoders_have_their_own_messages() {
     let limits =
         |value: Value| json!({"spec": {"containers": [{"resources": {"limits": {"cpu": value}}}]}});
-    let at = "spec.containers[0].resources.limits.cpu";
-    for wrong in [json!(""), json!("abc"), json!("1..2"), json!(true), json!("1 Gi")] {
-        refuses("Pod", limits(wrong), at, scalar_quantity_text());
+    let path = "spec.containers[0].resources.limits.cpu";
+    for invalid in [json!(""), json!("abc"), json!("1..2"), json!(true), json!("1 Gi")] {
+        assert_type_error("Pod", limits(invalid), path, quantity_format_error());
     }
-    refuses("Pod", limits(json!("1Kib")), at, scalar_quantity_text());
-    refuses("Pod", limits(json!("1K")), at, "unable to parse quantity's suffix");
-    refuses("Pod", limits(json!("1iK")), at, "unable to parse quantity's suffix");
-    for right in [
+    assert_type_error("Pod", limits(json!("1Kib")), path, quantity_format_error());
+    assert_type_error("Pod", limits(json!("1K")), path, "unable to parse quantity's suffix");
+    assert_type_error("Pod", limits(json!("1iK")), path, "unable to parse quantity's suffix");
+    for valid in [
         json!("100m"),
         json!(1),
         json!(0.5),
@@ -124,19 +132,28 @@ fn values_that_decode_themselves_have_their_own_texts() {
         json!("12E"),
         json!(".5"),
     ] {
-        check_types(schema("Pod"), &limits(right)).expect("a quantity");
+        check_types(schema("Pod"), &limits(valid)).expect("the quantity is valid");
     }
-    refuses(
+    assert_type_error(
         "Pod",
         json!({"metadata": {"creationTimestamp": "yesterday"}}),
         "metadata.creationTimestamp",
         r#"parsing time "yesterday" as "2006-01-02T15:04:05Z07:00": cannot parse "yesterday" as "2006""#,
     );
-    for right in ["2026-11-21T12:15:00Z", "2026-11-21T12:15:00.5+02:00"] {
-        check_types(schema("Pod"), &json!({"metadata": {"creationTimestamp": right}}))
-            .expect("a time");
+    for date in ["2026-02-29", "2028-02-30", "2026-04-31", "2100-02-29"] {
+        let time = format!("{date}T00:00:00Z");
+        assert_type_error(
+            "Pod",
+            json!({"metadata": {"creationTimestamp": time}}),
+            "metadata.creationTimestamp",
+            &format!("parsing time {time:?}: day out of range"),
+        );
     }
-    refuses(
+    for valid in ["2026-11-21T12:15:00Z", "2028-02-29T00:00:00Z", "2026-11-21T12:15:00.5+02:00"] {
+        check_types(schema("Pod"), &json!({"metadata": {"creationTimestamp": valid}}))
+            .expect("the time is valid");
+    }
+    assert_type_error(
         "Secret",
         json!({"data": {"a": "!!"}}),
         "data.a",
@@ -146,8 +163,8 @@ fn values_that_decode_themselves_have_their_own_texts() {
         schema("Service"),
         &json!({"spec": {"ports": [{"targetPort": "http"}, {"targetPort": 80}]}}),
     )
-    .expect("names and numbers are ports");
-    refuses(
+    .expect("a targetPort may be a name or a number");
+    assert_type_error(
         "Service",
         json!({"spec": {"ports": [{"targetPort": true}]}}),
         "spec.ports[0].targetPort",
@@ -155,12 +172,12 @@ fn values_that_decode_themselves_have_their_own_texts() {
     );
 }
 
-fn scalar_quantity_text() -> &'static str {
+fn quantity_format_error() -> &'static str {
     "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
 }
 
 #[test]
 fn nulls_and_unknown_fields_are_not_type_errors() {
     let value = json!({"spec": {"replicas": null, "unknown": []}, "metadata": null});
-    check_types(schema("Deployment"), &value).expect("null is absent");
+    check_types(schema("Deployment"), &value).expect("null counts as an absent field");
 }

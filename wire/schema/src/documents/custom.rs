@@ -1,67 +1,75 @@
-//! Custom kinds in the OpenAPI documents: what they are called there, and the schema of their definition in both dialects.
+//! Custom resources in the OpenAPI documents: their definition names, and their CRD schemas in v2 and v3.
 //!
 //! Reference: Kubernetes apiextensions-apiserver pkg/controller/openapi/builder.
 
 use super::descriptions::Descriptions;
 use super::rendering::Dialect;
-use super::{Schemas, Served};
+use super::{CrdSchemaLookup, ServedKind};
 use serde_json::{Value, json};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
-/// The built-in definitions that those of custom kinds refer to.
+/// The built-in definitions that custom resources reference.
 pub(super) const REFERENCES: [&str; 2] = [OBJECT_META, LIST_META];
-/// A kind that has the fields of every kind: their texts are taken from it.
-const DESCRIBED: &str = "io.k8s.api.core.v1.ConfigMap";
-const DESCRIBED_LIST: &str = "io.k8s.api.core.v1.ConfigMapList";
+/// The kind from which the descriptions of the common fields are taken.
+const DESCRIPTION_SOURCE_KIND: &str = "io.k8s.api.core.v1.ConfigMap";
+const DESCRIPTION_SOURCE_LIST_KIND: &str = "io.k8s.api.core.v1.ConfigMapList";
 
-/// `com.example.v1.Widget`: the group's words come last first.
+/// Returns a name such as `com.example.v1.Widget`, with the group's labels reversed.
 pub(super) fn definition_name(group: &str, version: &str, kind: &str) -> String {
-    let mut words: Vec<&str> = group.split('.').rev().collect();
-    words.extend([version, kind]);
-    words.join(".")
+    let mut segments: Vec<&str> = group.split('.').rev().collect();
+    segments.extend([version, kind]);
+    segments.join(".")
 }
 
-/// The definitions of a custom kind and of its list; none of a built-in kind.
+/// Returns the definitions of a custom resource and its list, or none for a built-in kind.
 pub(super) fn definitions(
-    kind: &Served,
-    schemas: &Schemas,
+    kind: &ServedKind,
+    schemas: &CrdSchemaLookup,
     dialect: Dialect,
-    texts: &Descriptions,
+    descriptions: &Descriptions,
 ) -> Vec<(String, Value)> {
     if kind.custom.is_none() {
         return Vec::new();
     }
-    let unknown = || json!({ "x-kubernetes-preserve-unknown-fields": true });
-    let mut own = schemas(kind).filter(Value::is_object).unwrap_or_else(unknown);
-    if dialect == Dialect::V2 && is_open(&own) {
-        // Clients take the properties that are named in this dialect for all there may be.
-        own = json!({ "type": "object" });
+    let preserve_unknown = || json!({ "x-kubernetes-preserve-unknown-fields": true });
+    let mut crd_schema = schemas(kind).filter(Value::is_object).unwrap_or_else(preserve_unknown);
+    if dialect == Dialect::V2 && preserves_unknown_fields(&crd_schema) {
+        // In v2, clients treat the listed properties as the only allowed ones, so list none.
+        crd_schema = json!({ "type": "object" });
     } else {
         if dialect == Dialect::V2 {
-            simplify(&mut own);
+            downgrade_to_v2(&mut crd_schema);
         }
-        embed(&mut own, dialect, texts);
-        complete(&mut own, (DESCRIBED, OBJECT_META), dialect, texts);
+        complete_embedded_resources(&mut crd_schema, dialect, descriptions);
+        add_common_fields(
+            &mut crd_schema,
+            (DESCRIPTION_SOURCE_KIND, OBJECT_META),
+            dialect,
+            descriptions,
+        );
     }
     let name = definition_name(&kind.group, &kind.version, &kind.kind);
     let items = json!({ "type": "array", "items": dialect.reference(&name) });
     let mut list = json!({ "required": ["items"], "properties": { "items": items } });
-    complete(&mut list, (DESCRIBED_LIST, LIST_META), dialect, texts);
-    let named = |name: String, mut schema: Value| {
-        let of = json!({ "group": kind.group, "version": kind.version, "kind": name });
-        schema["x-kubernetes-group-version-kind"] = json!([of]);
+    add_common_fields(&mut list, (DESCRIPTION_SOURCE_LIST_KIND, LIST_META), dialect, descriptions);
+    let named_definition = |name: String, mut schema: Value| {
+        let gvk = json!({ "group": kind.group, "version": kind.version, "kind": name });
+        schema["x-kubernetes-group-version-kind"] = json!([gvk]);
         (definition_name(&kind.group, &kind.version, &name), schema)
     };
-    vec![named(kind.kind.clone(), own), named(format!("{}List", kind.kind), list)]
+    vec![
+        named_definition(kind.kind.clone(), crd_schema),
+        named_definition(format!("{}List", kind.kind), list),
+    ]
 }
 
-/// Adds what every kind has: `apiVersion`, `kind` and `metadata`.
-fn complete(
+/// Adds the common fields `apiVersion`, `kind` and `metadata`.
+fn add_common_fields(
     schema: &mut Value,
-    (described, metadata): (&str, &str),
+    (description_source, metadata): (&str, &str),
     dialect: Dialect,
-    texts: &Descriptions,
+    descriptions: &Descriptions,
 ) {
     let metadata = match dialect {
         Dialect::V2 => dialect.reference(metadata),
@@ -71,31 +79,35 @@ fn complete(
     if !schema["properties"].is_object() {
         schema["properties"] = json!({});
     }
-    for (field, mut of) in [("apiVersion", text.clone()), ("kind", text), ("metadata", metadata)] {
-        if let Some(text) = texts.of_field(described, field) {
-            of["description"] = json!(text);
+    for (field, mut property) in
+        [("apiVersion", text.clone()), ("kind", text), ("metadata", metadata)]
+    {
+        if let Some(text) = descriptions.for_field(description_source, field) {
+            property["description"] = json!(text);
         }
-        schema["properties"][field] = of;
+        schema["properties"][field] = property;
     }
     schema["type"] = json!("object");
 }
 
-/// Resources inside of an object have what every kind has too, and must say what they are.
-fn embed(schema: &mut Value, dialect: Dialect, texts: &Descriptions) {
+/// Adds the common fields to embedded resources, and makes `apiVersion` and `kind` required.
+fn complete_embedded_resources(schema: &mut Value, dialect: Dialect, descriptions: &Descriptions) {
     let Some(fields) = schema.as_object_mut() else { return };
-    for word in ["additionalProperties", "items"] {
-        if let Some(inner) = fields.get_mut(word) {
-            embed(inner, dialect, texts);
+    for keyword in ["additionalProperties", "items"] {
+        if let Some(inner) = fields.get_mut(keyword) {
+            complete_embedded_resources(inner, dialect, descriptions);
         }
     }
     if let Some(properties) = fields.get_mut("properties").and_then(Value::as_object_mut) {
-        properties.values_mut().for_each(|it| embed(it, dialect, texts));
+        properties
+            .values_mut()
+            .for_each(|it| complete_embedded_resources(it, dialect, descriptions));
     }
     let is_resource = schema.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true));
-    if !is_resource || (dialect == Dialect::V2 && is_open(schema)) {
+    if !is_resource || (dialect == Dialect::V2 && preserves_unknown_fields(schema)) {
         return;
     }
-    complete(schema, (DESCRIBED, OBJECT_META), dialect, texts);
+    add_common_fields(schema, (DESCRIPTION_SOURCE_KIND, OBJECT_META), dialect, descriptions);
     let mut required = schema["required"].as_array().cloned().unwrap_or_default();
     for field in ["apiVersion", "kind"] {
         if !required.iter().any(|it| it == field) {
@@ -105,30 +117,32 @@ fn embed(schema: &mut Value, dialect: Dialect, texts: &Descriptions) {
     schema["required"] = json!(required);
 }
 
-/// Whether objects may have fields that the schema does not name.
-fn is_open(schema: &Value) -> bool {
+/// Whether the schema preserves unknown fields.
+fn preserves_unknown_fields(schema: &Value) -> bool {
     schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true))
 }
 
-/// OpenAPI v2 knows neither alternatives nor null: what has them says nothing of its type there.
-fn simplify(schema: &mut Value) {
+/// Removes what OpenAPI v2 cannot express: `allOf`, `anyOf`, `oneOf` and `not` are dropped, and schemas that are
+/// nullable or preserve unknown fields lose their type.
+fn downgrade_to_v2(schema: &mut Value) {
     let Some(fields) = schema.as_object_mut() else { return };
-    for word in ["allOf", "anyOf", "not", "oneOf"] {
-        fields.remove(word);
+    for keyword in ["allOf", "anyOf", "not", "oneOf"] {
+        fields.remove(keyword);
     }
     let is_nullable = fields.remove("nullable") == Some(Value::Bool(true));
-    let is_open = fields.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true));
-    if is_nullable || is_open {
-        for word in ["additionalProperties", "items", "properties", "type"] {
-            fields.remove(word);
+    let preserves_unknown =
+        fields.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true));
+    if is_nullable || preserves_unknown {
+        for keyword in ["additionalProperties", "items", "properties", "type"] {
+            fields.remove(keyword);
         }
     }
-    for word in ["additionalProperties", "items"] {
-        if let Some(inner) = fields.get_mut(word) {
-            simplify(inner);
+    for keyword in ["additionalProperties", "items"] {
+        if let Some(inner) = fields.get_mut(keyword) {
+            downgrade_to_v2(inner);
         }
     }
     if let Some(properties) = fields.get_mut("properties").and_then(Value::as_object_mut) {
-        properties.values_mut().for_each(simplify);
+        properties.values_mut().for_each(downgrade_to_v2);
     }
 }

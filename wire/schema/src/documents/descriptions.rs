@@ -1,16 +1,19 @@
-//! The texts of `kubectl explain`, from k8s-openapi's schemas (data/NOTICE).
+//! The descriptions that `kubectl explain` shows, from k8s-openapi's schemas (data/NOTICE).
 //!
-//! Read anew for each document that is made, and dropped after: they are the largest thing here and rarely needed.
+//! They are the largest data here and rarely needed, so they are loaded for each generated document and then dropped.
 
-use serde::Deserialize;
+use super::keywords::Keywords;
 use std::collections::BTreeMap;
 use std::io::Read;
 
 pub(super) const DESCRIPTIONS: &[u8] = include_bytes!("../../data/descriptions.json.deflate");
 
-/// Texts by definition and field.
-#[derive(Deserialize)]
-pub(super) struct Descriptions(BTreeMap<String, (String, BTreeMap<String, String>)>);
+/// The descriptions and extra keywords of definitions.
+pub(super) struct Descriptions {
+    /// The description of each definition and of its fields, by definition name.
+    texts: BTreeMap<String, (String, BTreeMap<String, String>)>,
+    pub keywords: Keywords,
+}
 
 impl Descriptions {
     pub fn load() -> Descriptions {
@@ -18,11 +21,12 @@ impl Descriptions {
         flate2::read::DeflateDecoder::new(DESCRIPTIONS)
             .read_to_end(&mut text)
             .expect("the committed descriptions decompress");
-        serde_json::from_slice(&text).expect("the committed descriptions are JSON")
+        let texts = serde_json::from_slice(&text).expect("the committed descriptions are JSON");
+        Descriptions { texts, keywords: Keywords::load() }
     }
 
-    pub fn of(&self, definition: &str) -> Option<String> {
-        match self.0.get(definition) {
+    pub fn for_definition(&self, definition: &str) -> Option<String> {
+        match self.texts.get(definition) {
             Some((text, _)) => Some(text.clone()).filter(|text| !text.is_empty()),
             None => {
                 let kind = definition.rsplit('.').next()?.strip_suffix("List")?;
@@ -31,9 +35,10 @@ impl Descriptions {
         }
     }
 
-    /// Lists are one generic type in the source; their fields are described here and by their elements.
-    pub fn of_field(&self, definition: &str, field: &str) -> Option<String> {
-        if let Some((_, fields)) = self.0.get(definition) {
+    /// Returns a field's description. k8s-openapi has only one generic list type, so the fields of lists are described
+    /// here or taken from their element kind.
+    pub fn for_field(&self, definition: &str, field: &str) -> Option<String> {
+        if let Some((_, fields)) = self.texts.get(definition) {
             return fields.get(field).cloned();
         }
         let kind = definition.strip_suffix("List")?;
@@ -42,7 +47,7 @@ impl Descriptions {
             "metadata" => {
                 Some("The list's own metadata: its resourceVersion and paging.".to_owned())
             }
-            field => self.0.get(kind)?.1.get(field).cloned(),
+            field => self.texts.get(kind)?.1.get(field).cloned(),
         }
     }
 }

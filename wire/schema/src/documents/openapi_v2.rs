@@ -3,18 +3,18 @@
 use super::custom;
 use super::descriptions::Descriptions;
 use super::openapi_v3::write_object;
-use super::operations::{self, Operation, Parameter, Path, Place};
-use super::protobuf::Message;
-use super::rendering::{Dialect, closure, definition};
-use super::{Others, Schemas, Served};
+use super::operations::{self, OpenApiOperation, Parameter, ParameterLocation, PathItem};
+use super::protobuf::ProtoMessage;
+use super::rendering::{Dialect, definition, referenced_definitions};
+use super::{AggregatedOpenApi, CrdSchemaLookup, ServedKind};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-const ANSWERS: [&str; 2] = ["application/json", "application/yaml"];
+const RESPONSE_TYPES: [&str; 2] = ["application/json", "application/yaml"];
 
 fn info() -> Value {
-    json!({ "title": "Kubernetes", "version": crate::schema::facts_version() })
+    json!({ "title": "Kubernetes", "version": crate::schema::kubernetes_version() })
 }
 
 fn security_definitions() -> Value {
@@ -24,70 +24,79 @@ fn security_definitions() -> Value {
     } })
 }
 
-fn paths_of(kinds: &[Served]) -> Vec<Path> {
-    kinds.iter().flat_map(operations::paths).collect()
-}
-
 pub(super) fn write(
-    kinds: &[Served],
-    schemas: &Schemas,
-    others: &Others,
+    kinds: &[ServedKind],
+    schemas: &CrdSchemaLookup,
+    aggregated: &AggregatedOpenApi,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let paths = paths_of(kinds);
-    let texts = Descriptions::load();
+    let paths = operations::paths(kinds);
+    let descriptions = Descriptions::load();
     write!(out, r#"{{"swagger":"2.0","info":{},"paths":"#, info())?;
-    let ours = paths.iter().map(|path| (path.path.as_str(), path_item(path)));
-    write_object(out, ours.chain(others.paths.iter().map(|it| (it.0.as_str(), it.1.clone()))))?;
+    let local_paths = paths.iter().map(|path| (path.path.as_str(), path_item(path)));
+    write_object(
+        out,
+        local_paths.chain(aggregated.paths.iter().map(|it| (it.0.as_str(), it.1.clone()))),
+    )?;
     write!(out, r#","definitions":"#)?;
-    let names = closure(&paths);
-    let built_in = names.iter().map(|it| ((*it).to_owned(), definition(it, Dialect::V2, &texts)));
-    let customs = |kind: &Served| custom::definitions(kind, schemas, Dialect::V2, &texts);
-    let foreign = foreign_definitions(others, &names);
-    let foreign = foreign.map(|(name, schema)| (name.to_owned(), schema.clone()));
-    write_object(out, built_in.chain(kinds.iter().flat_map(customs)).chain(foreign))?;
+    let names = referenced_definitions(&paths);
+    let built_in =
+        names.iter().map(|it| ((*it).to_owned(), definition(it, Dialect::V2, &descriptions)));
+    let custom_definitions =
+        |kind: &ServedKind| custom::definitions(kind, schemas, Dialect::V2, &descriptions);
+    let aggregated_schemas = aggregated_definitions(aggregated, &names);
+    let aggregated_schemas =
+        aggregated_schemas.map(|(name, schema)| (name.to_owned(), schema.clone()));
+    write_object(
+        out,
+        built_in.chain(kinds.iter().flat_map(custom_definitions)).chain(aggregated_schemas),
+    )?;
     let definitions = security_definitions();
     write!(out, r#","securityDefinitions":{definitions},"security":[{{"BearerToken":[]}}]}}"#)
 }
 
-/// Without those that have the name of one of ours: both describe the same Go type.
-fn foreign_definitions<'a>(
-    others: &'a Others,
-    ours: &'a BTreeSet<&'static str>,
+/// Returns the aggregated definitions, except those with the name of a local one, which describe the same Go type.
+fn aggregated_definitions<'a>(
+    aggregated: &'a AggregatedOpenApi,
+    local_names: &'a BTreeSet<&'static str>,
 ) -> impl Iterator<Item = (&'a str, &'a Value)> {
-    let all = others.definitions.iter().map(|(name, schema)| (name.as_str(), schema));
-    all.filter(|(name, _)| !ours.contains(name))
+    let definitions = aggregated.definitions.iter().map(|(name, schema)| (name.as_str(), schema));
+    definitions.filter(|(name, _)| !local_names.contains(name))
 }
 
-/// The same document as gnostic's `openapi.v2.Document`.
-pub(super) fn protobuf(kinds: &[Served], schemas: &Schemas, others: &Others) -> Vec<u8> {
-    let paths = paths_of(kinds);
-    let texts = Descriptions::load();
-    let mut path_items = Message::default();
+/// Encodes the same document as gnostic's `openapi.v2.Document`.
+pub(super) fn protobuf(
+    kinds: &[ServedKind],
+    schemas: &CrdSchemaLookup,
+    aggregated: &AggregatedOpenApi,
+) -> Vec<u8> {
+    let paths = operations::paths(kinds);
+    let descriptions = Descriptions::load();
+    let mut path_items = ProtoMessage::default();
     for path in &paths {
-        path_items.named(2, &path.path, Message::path_item(&path_item(path)));
+        path_items.named(2, &path.path, ProtoMessage::path_item(&path_item(path)));
     }
-    for (path, item) in &others.paths {
-        path_items.named(2, path, Message::path_item(item));
+    for (path, item) in &aggregated.paths {
+        path_items.named(2, path, ProtoMessage::path_item(item));
     }
-    let mut definitions = Message::default();
-    let names = closure(&paths);
+    let mut definitions = ProtoMessage::default();
+    let names = referenced_definitions(&paths);
     for name in &names {
-        let schema = definition(name, Dialect::V2, &texts);
-        definitions.named(1, name, Message::schema(&schema));
+        let schema = definition(name, Dialect::V2, &descriptions);
+        definitions.named(1, name, ProtoMessage::schema(&schema));
     }
     for (name, schema) in
-        kinds.iter().flat_map(|kind| custom::definitions(kind, schemas, Dialect::V2, &texts))
+        kinds.iter().flat_map(|kind| custom::definitions(kind, schemas, Dialect::V2, &descriptions))
     {
-        definitions.named(1, &name, Message::schema(&schema));
+        definitions.named(1, &name, ProtoMessage::schema(&schema));
     }
-    for (name, schema) in foreign_definitions(others, &names) {
-        definitions.named(1, name, Message::schema(schema));
+    for (name, schema) in aggregated_definitions(aggregated, &names) {
+        definitions.named(1, name, ProtoMessage::schema(schema));
     }
-    Message::document(&info(), path_items, definitions, &security_definitions())
+    ProtoMessage::document(&info(), path_items, definitions, &security_definitions())
 }
 
-fn path_item(path: &Path) -> Value {
+fn path_item(path: &PathItem) -> Value {
     let parameters: Vec<Value> = path.parameters.iter().map(parameter).collect();
     let mut item = Map::from_iter([("parameters".to_owned(), json!(parameters))]);
     for it in &path.operations {
@@ -103,9 +112,9 @@ fn parameter(parameter: &Parameter) -> Value {
         "type": parameter.type_name,
         "uniqueItems": true,
     });
-    match parameter.place {
-        Place::Query => value["in"] = json!("query"),
-        Place::Path => {
+    match parameter.location {
+        ParameterLocation::Query => value["in"] = json!("query"),
+        ParameterLocation::Path => {
             value["in"] = json!("path");
             value["required"] = json!(true);
         }
@@ -113,9 +122,8 @@ fn parameter(parameter: &Parameter) -> Value {
     value
 }
 
-fn operation(operation: &Operation) -> Value {
-    let (group, version, kind) = &operation.kind;
-    let schema = match &operation.answer {
+fn operation(operation: &OpenApiOperation) -> Value {
+    let schema = match &operation.response {
         Some(definition) => Dialect::V2.reference(definition),
         None => json!({ "type": "string" }),
     };
@@ -133,16 +141,16 @@ fn operation(operation: &Operation) -> Value {
             .push(json!({ "name": "body", "in": "body", "required": required, "schema": schema }));
     }
     parameters.extend(operation.parameters.iter().map(parameter));
-    json!({
+    let mut value = json!({
         "tags": [operation.tag],
         "description": operation.description,
         "operationId": operation.id,
         "consumes": operation.consumes,
-        "produces": if operation.answer.is_some() { &ANSWERS[..] } else { &["text/plain"][..] },
+        "produces": if operation.response.is_some() { &RESPONSE_TYPES[..] } else { &["text/plain"][..] },
         "schemes": ["https"],
         "parameters": parameters,
         "responses": responses,
-        "x-kubernetes-action": operation.action,
-        "x-kubernetes-group-version-kind": { "group": group, "version": version, "kind": kind },
-    })
+    });
+    operation.add_extensions(&mut value);
+    value
 }

@@ -1,9 +1,11 @@
-//! Definitions as JSON schemas, in the dialects of OpenAPI v2 and v3, and the closure of what kinds refer to.
+//! Renders definitions as JSON schemas for OpenAPI v2 and v3, and finds the definitions that kinds reference.
 
 use super::custom;
 use super::descriptions::Descriptions;
-use super::operations::Path;
-use crate::schema::{self, Definition, Field, ListType, Node, PatchStrategy, Scalar, Shape};
+use super::operations::PathItem;
+use crate::schema::{
+    self, FieldSchema, ListType, NodeShape, PatchStrategy, Scalar, SchemaNode, TypeDefinition,
+};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -22,46 +24,52 @@ impl Dialect {
     }
 }
 
-/// The names of all built-in definitions that these paths need.
-pub(super) fn closure(paths: &[Path]) -> BTreeSet<&'static str> {
+/// Returns the names of all built-in definitions that these paths reference, transitively.
+pub(super) fn referenced_definitions(paths: &[PathItem]) -> BTreeSet<&'static str> {
     let operations = paths.iter().flat_map(|path| &path.operations);
-    let mut open: Vec<&'static str> = Vec::new();
-    for name in operations.flat_map(|operation| operation.body.iter().chain(&operation.answer)) {
+    let mut pending: Vec<&'static str> = Vec::new();
+    for name in operations.flat_map(|operation| operation.body.iter().chain(&operation.response)) {
         match schema::definition(name) {
-            Some((definition, _)) => open.push(&definition.name),
-            None => open.extend(custom::REFERENCES),
+            Some((definition, _)) => pending.push(&definition.name),
+            None => pending.extend(custom::REFERENCES),
         }
     }
-    let mut found = BTreeSet::new();
-    while let Some(name) = open.pop() {
-        if !found.insert(name) {
+    // Kubernetes documents watches of built-in kinds, and client generators expect the event type.
+    let lists = paths.iter().flat_map(|path| &path.operations).filter(|it| it.action == "list");
+    if lists.filter_map(|it| it.response.as_deref()).any(|it| schema::definition(it).is_some()) {
+        pending.push("io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent");
+    }
+    let mut names = BTreeSet::new();
+    while let Some(name) = pending.pop() {
+        if !names.insert(name) {
             continue;
         }
         if let Some((_, node)) = schema::definition(name)
-            && let Shape::Struct(fields) = node.shape()
+            && let NodeShape::Struct(fields) = node.shape()
         {
-            open.extend(fields.fields().filter_map(|field| referenced(field.node())));
+            pending.extend(fields.fields().filter_map(|field| referenced_definition(field.node())));
         }
     }
-    found
+    names
 }
 
-fn referenced(node: Node<'static>) -> Option<&'static str> {
+fn referenced_definition(node: SchemaNode<'static>) -> Option<&'static str> {
     match (node.definition(), node.shape()) {
         (Some(definition), _) => Some(&definition.name),
-        (None, Shape::Map(value)) => referenced(value),
-        (None, Shape::List(list)) => referenced(list.items),
+        (None, NodeShape::Map(value)) => referenced_definition(value),
+        (None, NodeShape::List(list)) => referenced_definition(list.items),
         (None, _) => None,
     }
 }
 
-/// One definition. Panics when the name is not one of `closure`.
-pub(super) fn definition(name: &str, dialect: Dialect, texts: &Descriptions) -> Value {
-    let (definition, node) = schema::definition(name).expect("the closure holds definitions");
+/// Renders one definition. Panics if the name did not come from `referenced_definitions`.
+pub(super) fn definition(name: &str, dialect: Dialect, descriptions: &Descriptions) -> Value {
+    let (definition, node) =
+        schema::definition(name).expect("the name is that of a built-in definition");
     let mut schema = match node.shape() {
-        Shape::Struct(fields) => {
+        NodeShape::Struct(fields) => {
             let rendered = fields.fields().map(|field| {
-                (field.name().to_owned(), property(definition, field, dialect, texts))
+                (field.name().to_owned(), property(definition, field, dialect, descriptions))
             });
             let properties: Map<String, Value> = rendered.collect();
             match properties.is_empty() {
@@ -69,10 +77,10 @@ pub(super) fn definition(name: &str, dialect: Dialect, texts: &Descriptions) -> 
                 false => json!({ "type": "object", "properties": properties }),
             }
         }
-        Shape::Scalar(scalar) => scalar_schema(scalar, dialect),
-        Shape::Map(_) | Shape::List(_) => json!({}),
+        NodeShape::Scalar(scalar) => scalar_schema(scalar, dialect),
+        NodeShape::Map(_) | NodeShape::List(_) => json!({}),
     };
-    if let Some(text) = texts.of(name) {
+    if let Some(text) = descriptions.for_definition(name) {
         schema["description"] = json!(text);
     }
     if !definition.required.is_empty() {
@@ -89,25 +97,26 @@ pub(super) fn definition(name: &str, dialect: Dialect, texts: &Descriptions) -> 
             .collect();
         schema["x-kubernetes-group-version-kind"] = json!(kinds);
     }
+    descriptions.keywords.add_to(&mut schema, name, dialect);
     schema
 }
 
 fn property(
-    definition: &Definition,
-    field: Field<'_>,
+    definition: &TypeDefinition,
+    field: FieldSchema<'_>,
     dialect: Dialect,
-    texts: &Descriptions,
+    descriptions: &Descriptions,
 ) -> Value {
     let mut schema = node_schema(field.node(), dialect);
-    // OpenAPI v3 ignores what stands beside a reference, so it is wrapped.
+    // OpenAPI v3 ignores the siblings of a `$ref`, so wrap the reference in `allOf`.
     if dialect == Dialect::V3 && schema.get("$ref").is_some() {
         schema = json!({ "allOf": [schema] });
     }
-    if let Some(text) = texts.of_field(&definition.name, field.name()) {
+    if let Some(text) = descriptions.for_field(&definition.name, field.name()) {
         schema["description"] = json!(text);
     }
-    if let Some(written) = strategy(field.strategy()) {
-        schema["x-kubernetes-patch-strategy"] = json!(written);
+    if let Some(patch_strategy) = strategy(field.strategy()) {
+        schema["x-kubernetes-patch-strategy"] = json!(patch_strategy);
     }
     if let Some(key) = field.merge_key() {
         schema["x-kubernetes-patch-merge-key"] = json!(key);
@@ -119,22 +128,23 @@ fn property(
 }
 
 fn strategy(strategy: PatchStrategy) -> Option<String> {
-    let words = [
+    let flags = [
         (strategy.merge, "merge"),
         (strategy.retain_keys, "retainKeys"),
         (strategy.replace, "replace"),
     ];
-    let set: Vec<&str> = words.into_iter().filter(|(set, _)| *set).map(|(_, word)| word).collect();
-    (!set.is_empty()).then(|| set.join(","))
+    let enabled: Vec<&str> =
+        flags.into_iter().filter(|(enabled, _)| *enabled).map(|(_, word)| word).collect();
+    (!enabled.is_empty()).then(|| enabled.join(","))
 }
 
-fn node_schema(node: Node<'_>, dialect: Dialect) -> Value {
+fn node_schema(node: SchemaNode<'_>, dialect: Dialect) -> Value {
     if let Some(definition) = node.definition() {
         return dialect.reference(&definition.name);
     }
     match node.shape() {
-        Shape::Scalar(scalar) => scalar_schema(scalar, dialect),
-        Shape::Map(value) => {
+        NodeShape::Scalar(scalar) => scalar_schema(scalar, dialect),
+        NodeShape::Map(value) => {
             let mut schema =
                 json!({ "type": "object", "additionalProperties": node_schema(value, dialect) });
             if node.is_atomic() {
@@ -142,19 +152,19 @@ fn node_schema(node: Node<'_>, dialect: Dialect) -> Value {
             }
             schema
         }
-        Shape::List(list) => {
+        NodeShape::List(list) => {
             let mut schema = json!({ "type": "array", "items": node_schema(list.items, dialect) });
-            schema["x-kubernetes-list-type"] = json!(match list.list_type {
-                ListType::Atomic => "atomic",
-                ListType::Set => "set",
-                ListType::Map => "map",
-            });
+            match list.list_type {
+                ListType::Atomic => {} // The default. `keywords` adds it where upstream states it explicitly.
+                ListType::Set => schema["x-kubernetes-list-type"] = json!("set"),
+                ListType::Map => schema["x-kubernetes-list-type"] = json!("map"),
+            }
             if !list.keys.is_empty() {
                 schema["x-kubernetes-list-map-keys"] = json!(list.keys);
             }
             schema
         }
-        Shape::Struct(_) => json!({ "type": "object" }),
+        NodeShape::Struct(_) => json!({ "type": "object" }),
     }
 }
 

@@ -1,15 +1,15 @@
-//! What clients read from the documents, and that nothing is in them that is not served.
+//! Tests of the discovery and OpenAPI documents.
 
 use super::*;
 use serde_json::json;
 use std::collections::BTreeSet;
 
-fn strings(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_owned()).collect()
+fn strings(items: &[&str]) -> Vec<String> {
+    items.iter().map(|word| (*word).to_owned()).collect()
 }
 
-fn served(group: &str, kind: &str, resource: &str) -> Served {
-    Served {
+fn served(group: &str, kind: &str, resource: &str) -> ServedKind {
+    ServedKind {
         group: group.to_owned(),
         version: "v1".to_owned(),
         kind: kind.to_owned(),
@@ -29,11 +29,12 @@ fn served(group: &str, kind: &str, resource: &str) -> Served {
             "watch",
         ]),
         subresources: Vec::new(),
+        stored_as: Some((format!("{group}/v1"), kind.to_owned())),
         custom: None,
     }
 }
 
-fn documents() -> Documents {
+fn documents() -> ApiDocuments {
     let mut pod = served("", "Pod", "pods");
     pod.short_names = strings(&["po"]);
     let subresource = |name: &str, kind: &str, verbs: &[&str]| ServedSubresource {
@@ -54,20 +55,20 @@ fn documents() -> Documents {
         group_version: Some(("autoscaling".to_owned(), "v1".to_owned())),
         ..subresource("scale", "Scale", &["get", "patch", "update"])
     }];
-    Documents::new(vec![deployment, namespace, pod])
+    ApiDocuments::new(vec![deployment, namespace, pod])
 }
 
 fn v3(group: &str) -> Value {
-    let document = documents().openapi_v3(group, "v1").expect("a served version");
-    serde_json::from_slice(&document.plain()).expect("the document is JSON")
+    let document = documents().openapi_v3(group, "v1").expect("the group version is served");
+    serde_json::from_slice(&document.decompressed()).expect("the document is JSON")
 }
 
 fn v2() -> Value {
-    serde_json::from_slice(&documents().openapi_v2().plain()).expect("the document is JSON")
+    serde_json::from_slice(&documents().openapi_v2().decompressed()).expect("the document is JSON")
 }
 
 #[test]
-fn legacy_discovery_lists_what_is_served() {
+fn legacy_discovery_lists_served_kinds() {
     let documents = documents();
     assert_eq!(documents.api_versions("10.0.0.1:6443")["versions"], json!(["v1"]));
     let groups = documents.api_groups();
@@ -79,32 +80,40 @@ fn legacy_discovery_lists_what_is_served() {
             "versions": [{"groupVersion": "apps/v1", "version": "v1"}],
         }])
     );
-    assert_eq!(documents.api_group("apps").expect("served")["kind"], "APIGroup");
+    assert_eq!(
+        documents.api_group("apps").expect("the group version is served")["kind"],
+        "APIGroup"
+    );
     assert!(documents.api_group("batch").is_none() && documents.api_group("").is_none());
-    let core = documents.api_resources("", "v1").expect("served");
+    let resources =
+        |group: &str| documents.api_resources(group, "v1").expect("the group version is served");
+    let text = String::from_utf8(resources("")).expect("valid JSON");
+    let pods = r#"{"name":"pods","singularName":"pod","namespaced":true,"kind":"Pod","verbs":["create","delete","deletecollection","get","list","patch","update","watch"],"shortNames":["po"],"categories":["all"],"storageVersionHash":"xPOwRZ+Yhw8="}"#;
+    assert!(text.contains(pods), "{text}");
+    let core: Value = serde_json::from_str(&text).expect("valid JSON");
     assert_eq!(core["groupVersion"], "v1");
     let names: Vec<&str> = core["resources"]
         .as_array()
-        .expect("a list")
+        .expect("the value is a list")
         .iter()
         .filter_map(|resource| resource["name"].as_str())
         .collect();
     assert_eq!(names, ["namespaces", "pods", "pods/exec", "pods/log", "pods/status"]);
     assert_eq!(core["resources"][1]["shortNames"], json!(["po"]));
-    let apps = documents.api_resources("apps", "v1").expect("served");
+    let apps: Value = serde_json::from_slice(&resources("apps")).expect("valid JSON");
     assert_eq!(apps["resources"][1]["group"], "autoscaling");
     assert!(documents.api_resources("apps", "v2").is_none());
 }
 
 #[test]
-fn aggregated_discovery_splits_the_core_from_the_groups() {
-    let core = documents().aggregated(Root::Core);
+fn aggregated_discovery_separates_core_group() {
+    let core = documents().aggregated_discovery(DiscoveryRoot::Core);
     assert_eq!(core["apiVersion"], "apidiscovery.k8s.io/v2");
-    assert_eq!(core["items"].as_array().expect("a list").len(), 1);
+    assert_eq!(core["items"].as_array().expect("the value is a list").len(), 1);
     let pods = &core["items"][0]["versions"][0]["resources"][1];
     assert_eq!((&pods["resource"], &pods["scope"]), (&json!("pods"), &json!("Namespaced")));
     assert_eq!(pods["subresources"][2]["verbs"], json!(["get", "patch", "update"]));
-    let groups = documents().aggregated(Root::Groups);
+    let groups = documents().aggregated_discovery(DiscoveryRoot::Groups);
     assert_eq!(groups["items"][0]["metadata"]["name"], "apps");
     let deployments = &groups["items"][0]["versions"][0]["resources"][0];
     assert_eq!(
@@ -114,53 +123,99 @@ fn aggregated_discovery_splits_the_core_from_the_groups() {
 }
 
 #[test]
-fn versions_are_preferred_as_clients_expect() {
+fn openapi_has_enums_defaults_unions_and_operation_ids() {
+    let documents = documents();
+    let parse = |it: OpenApiDocument| {
+        serde_json::from_slice::<Value>(&it.decompressed()).expect("valid JSON")
+    };
+    let v2 = parse(documents.openapi_v2());
+    let v3 = parse(documents.openapi_v3("", "v1").expect("the group version is served"));
+    let policies = json!(["Always", "Never", "OnFailure"]);
+    let (v2_prefix, v3_prefix) =
+        ("/definitions/io.k8s.api.core.v1", "/components/schemas/io.k8s.api.core.v1");
+    for (document, pointer, expected) in [
+        (&v2, format!("{v2_prefix}.PodSpec/properties/restartPolicy/enum"), Some(policies.clone())),
+        (&v3, format!("{v3_prefix}.PodSpec/properties/restartPolicy/enum"), Some(policies)),
+        (&v2, format!("{v2_prefix}.ContainerPort/properties/protocol/default"), None),
+        (&v3, format!("{v3_prefix}.ContainerPort/properties/protocol/default"), Some(json!("TCP"))),
+        (&v3, format!("{v3_prefix}.PodList/properties/items/x-kubernetes-list-type"), None),
+        (
+            &v3,
+            format!("{v3_prefix}.SeccompProfile/x-kubernetes-unions/0/discriminator"),
+            Some(json!("type")),
+        ),
+        (&v3, "/components/schemas/io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent/x-kubernetes-group-version-kind/1".into(), None),
+        (&v3, "/paths/~1api~1v1~1/get/operationId".into(), Some(json!("getCoreV1APIResources"))),
+        (
+            &v2,
+            "/paths/~1api~1v1~1pods/get/operationId".into(),
+            Some(json!("listCoreV1PodForAllNamespaces")),
+        ),
+    ] {
+        assert_eq!(document.pointer(&pointer), expected.as_ref(), "{pointer}");
+    }
+}
+
+#[test]
+fn orders_versions_by_preference() {
     let versions = ["v1beta1", "v2", "foo", "v1", "v1alpha1", "v1beta2", "v10"];
-    let kinds = versions.map(|version| Served {
+    let kinds = versions.map(|version| ServedKind {
         version: version.to_owned(),
         ..served("example.com", "Thing", "things")
     });
-    let groups = Documents::new(kinds.into()).api_groups();
+    let groups = ApiDocuments::new(kinds.into()).api_groups();
     let listed: Vec<&str> = groups["groups"][0]["versions"]
         .as_array()
-        .expect("a list")
+        .expect("the value is a list")
         .iter()
         .filter_map(|version| version["version"].as_str())
         .collect();
     assert_eq!(listed, ["v10", "v2", "v1", "v1beta2", "v1beta1", "v1alpha1", "foo"]);
 }
 
-/// Every `$ref` in a document.
-fn references(value: &Value, prefix: &str, found: &mut BTreeSet<String>) {
+/// Defined in the documents although no path references it.
+const WATCH_EVENT: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent";
+
+fn collect_references(value: &Value, prefix: &str, names: &mut BTreeSet<String>) {
     match value {
         Value::Object(fields) => {
-            if let Some(Value::String(to)) = fields.get("$ref") {
-                found.insert(to.strip_prefix(prefix).expect("a local reference").to_owned());
+            if let Some(Value::String(target)) = fields.get("$ref") {
+                names.insert(
+                    target.strip_prefix(prefix).expect("the reference is local").to_owned(),
+                );
             }
-            fields.values().for_each(|value| references(value, prefix, found));
+            fields.values().for_each(|value| collect_references(value, prefix, names));
         }
-        Value::Array(items) => items.iter().for_each(|item| references(item, prefix, found)),
+        Value::Array(items) => {
+            items.iter().for_each(|item| collect_references(item, prefix, names))
+        }
         _ => {}
     }
 }
 
 #[test]
-fn definitions_are_exactly_what_is_referred_to() {
+fn defines_exactly_the_referenced_definitions() {
     for (document, schemas, prefix) in [
         (v3(""), "/components/schemas", "#/components/schemas/"),
         (v3("apps"), "/components/schemas", "#/components/schemas/"),
         (v2(), "/definitions", "#/definitions/"),
     ] {
-        let mut referenced = BTreeSet::new();
-        references(&document, prefix, &mut referenced);
-        let defined = document.pointer(schemas).and_then(Value::as_object).expect("definitions");
+        let mut referenced = BTreeSet::from([WATCH_EVENT.to_owned()]);
+        collect_references(&document, prefix, &mut referenced);
+        let defined = document
+            .pointer(schemas)
+            .and_then(Value::as_object)
+            .expect("the document has definitions");
         assert_eq!(defined.keys().cloned().collect::<BTreeSet<_>>(), referenced);
-        assert!(!defined.contains_key("io.k8s.api.batch.v1.Job"), "not served");
+        assert!(
+            !defined.contains_key("io.k8s.api.batch.v1.Job"),
+            "a kind that is not served has no definition"
+        );
     }
 }
 
 #[test]
-fn openapi_v3_has_what_kubectl_explain_and_apply_read() {
+fn openapi_v3_supports_kubectl_explain_and_apply() {
     let apps = v3("apps");
     let deployment = &apps["components"]["schemas"]["io.k8s.api.apps.v1.Deployment"];
     assert_eq!(
@@ -176,9 +231,10 @@ fn openapi_v3_has_what_kubectl_explain_and_apply_read() {
     assert_eq!(pod_spec["required"], json!(["containers"]));
     let item = &apps["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"];
     assert_eq!(item["patch"]["x-kubernetes-group-version-kind"]["kind"], "Deployment");
+    assert_eq!(item["get"].get("parameters"), None, "an empty list is omitted");
     let names: Vec<&str> = item["patch"]["parameters"]
         .as_array()
-        .expect("a list")
+        .expect("the value is a list")
         .iter()
         .filter_map(|parameter| parameter["name"].as_str())
         .collect();
@@ -190,32 +246,39 @@ fn openapi_v3_has_what_kubectl_explain_and_apply_read() {
     );
 }
 
-/// A group with the custom kind `Widget`, whose definition is as new as `revision`.
-fn with_widgets(revision: &str) -> Documents {
+/// Returns documents with the custom resource `Widget`, whose CRD is at `revision`.
+fn with_widgets(revision: &str) -> ApiDocuments {
     let mut widget = served("example.com", "Widget", "widgets");
     widget.custom = Some(revision.to_owned());
-    let schema = |_: &Served| {
-        let size = json!({"type": "integer", "nullable": true, "description": "How large."});
+    let schema = |_: &ServedKind| {
+        let size = json!({"type": "integer", "nullable": true, "description": "The size."});
         Some(json!({"type": "object", "properties": {"size": size}, "required": ["size"]}))
     };
     let kinds = vec![served("apps", "Deployment", "deployments"), widget];
-    Documents::with_schemas(kinds, Arc::new(schema))
+    ApiDocuments::with_schemas(kinds, Arc::new(schema))
 }
 
 #[test]
-fn custom_kinds_are_described_by_their_definition() {
+fn describes_custom_resources_from_crd_schema() {
     let documents = with_widgets("7");
-    let v3 = documents.openapi_v3("example.com", "v1").expect("served").plain();
+    let v3 = documents
+        .openapi_v3("example.com", "v1")
+        .expect("the group version is served")
+        .decompressed();
     let v3: Value = serde_json::from_slice(&v3).expect("the document is JSON");
-    let v2: Value =
-        serde_json::from_slice(&documents.openapi_v2().plain()).expect("the document is JSON");
+    let v2: Value = serde_json::from_slice(&documents.openapi_v2().decompressed())
+        .expect("the document is JSON");
     for (document, schemas, prefix) in [
         (&v3, "/components/schemas", "#/components/schemas/"),
         (&v2, "/definitions", "#/definitions/"),
     ] {
-        let mut referenced = BTreeSet::new();
-        references(document, prefix, &mut referenced);
-        let defined = document.pointer(schemas).and_then(Value::as_object).expect("definitions");
+        // Only the OpenAPI v2 document also contains the built-in kinds, and with them WatchEvent.
+        let mut referenced = BTreeSet::from_iter((document == &v2).then(|| WATCH_EVENT.to_owned()));
+        collect_references(document, prefix, &mut referenced);
+        let defined = document
+            .pointer(schemas)
+            .and_then(Value::as_object)
+            .expect("the document has definitions");
         assert_eq!(defined.keys().cloned().collect::<BTreeSet<_>>(), referenced);
         let widget = &defined["com.example.v1.Widget"];
         assert_eq!(widget["required"], json!(["size"]));
@@ -224,22 +287,28 @@ fn custom_kinds_are_described_by_their_definition() {
             json!([{"group": "example.com", "version": "v1", "kind": "Widget"}])
         );
         let is_v2 = schemas == "/definitions";
-        assert_eq!(widget["properties"]["size"].get("type").is_none(), is_v2, "null has no type");
+        assert_eq!(
+            widget["properties"]["size"].get("type").is_none(),
+            is_v2,
+            "a nullable field has no type in OpenAPI v2"
+        );
         assert!(widget["properties"]["metadata"].is_object());
     }
     let item = &v3["paths"]["/apis/example.com/v1/namespaces/{namespace}/widgets/{name}"]["patch"];
-    let content = item["requestBody"]["content"].as_object().expect("types of patches");
+    let content = item["requestBody"]["content"]
+        .as_object()
+        .expect("the PATCH operation lists its media types");
     assert!(!content.contains_key("application/strategic-merge-patch+json"), "{content:?}");
     assert_eq!(item["x-kubernetes-action"], "patch");
 }
 
 #[test]
-fn kinds_that_are_open_name_no_fields_in_v2_and_embedded_resources_say_what_they_are() {
+fn renders_schemas_with_unknown_fields_and_embedded_resources() {
     let mut open = served("example.com", "Open", "opens");
     open.custom = Some("1".to_owned());
     let mut holder = served("example.com", "Holder", "holders");
     holder.custom = Some("1".to_owned());
-    let schema = |kind: &Served| {
+    let schema = |kind: &ServedKind| {
         let size = json!({"type": "integer"});
         Some(match kind.kind.as_str() {
             "Open" => json!({
@@ -254,10 +323,13 @@ fn kinds_that_are_open_name_no_fields_in_v2_and_embedded_resources_say_what_they
             }}}),
         })
     };
-    let documents = Documents::with_schemas(vec![holder, open], Arc::new(schema));
-    let v2: Value =
-        serde_json::from_slice(&documents.openapi_v2().plain()).expect("the document is JSON");
-    let v3 = documents.openapi_v3("example.com", "v1").expect("served").plain();
+    let documents = ApiDocuments::with_schemas(vec![holder, open], Arc::new(schema));
+    let v2: Value = serde_json::from_slice(&documents.openapi_v2().decompressed())
+        .expect("the document is JSON");
+    let v3 = documents
+        .openapi_v3("example.com", "v1")
+        .expect("the group version is served")
+        .decompressed();
     let v3: Value = serde_json::from_slice(&v3).expect("the document is JSON");
     let gvk = json!([{"group": "example.com", "version": "v1", "kind": "Open"}]);
     let open = "com.example.v1.Open";
@@ -266,38 +338,38 @@ fn kinds_that_are_open_name_no_fields_in_v2_and_embedded_resources_say_what_they
         json!({"type": "object", "x-kubernetes-group-version-kind": gvk})
     );
     let (v2, v3) = (&v2["definitions"], &v3["components"]["schemas"]);
-    let fields = v3[open]["properties"].as_object().expect("fields");
+    let fields = v3[open]["properties"].as_object().expect("the schema has properties");
     assert!(fields.keys().eq(["apiVersion", "kind", "metadata", "size"]), "{fields:?}");
     for definitions in [v2, v3] {
         let template = &definitions["com.example.v1.Holder"]["properties"]["template"];
-        let fields = template["properties"].as_object().expect("fields");
+        let fields = template["properties"].as_object().expect("the schema has properties");
         assert!(fields.keys().eq(["apiVersion", "kind", "metadata", "size"]), "{fields:?}");
         assert_eq!(template["required"], json!(["apiVersion", "kind"]));
     }
 }
 
 #[test]
-fn only_what_changed_is_made_anew() {
+fn regenerates_only_changed_groups() {
     let before = with_widgets("7");
-    let gzip = |documents: &Documents, group: &str| {
-        documents.openapi_v3(group, "v1").expect("served").gzip
+    let gzip = |documents: &ApiDocuments, group: &str| {
+        documents.openapi_v3(group, "v1").expect("the group version is served").gzip
     };
     let (apps, widgets) = (gzip(&before, "apps"), gzip(&before, "example.com"));
-    let after = with_widgets("8").after(&before);
-    assert!(Arc::ptr_eq(&gzip(&after, "apps"), &apps), "the same document");
+    let after = with_widgets("8").with_cache_from(&before);
+    assert!(Arc::ptr_eq(&gzip(&after, "apps"), &apps), "the unchanged group's document is reused");
     assert!(!Arc::ptr_eq(&gzip(&after, "example.com"), &widgets));
-    let tag = |it: &Documents| it.openapi_v3("example.com", "v1").map(|it| it.etag);
-    assert_ne!(tag(&after), tag(&before));
+    let etag_of = |it: &ApiDocuments| it.openapi_v3("example.com", "v1").map(|it| it.etag);
+    assert_ne!(etag_of(&after), etag_of(&before));
 }
 
 #[test]
-fn operation_ids_are_kubernetes_and_unique() {
+fn operation_ids_are_unique_and_match_kubernetes() {
     let document = v2();
     let mut ids = BTreeSet::new();
-    for item in document["paths"].as_object().expect("paths").values() {
-        for operation in item.as_object().expect("a path item").values() {
+    for item in document["paths"].as_object().expect("the document has paths").values() {
+        for operation in item.as_object().expect("a path item is an object").values() {
             if let Some(id) = operation["operationId"].as_str() {
-                assert!(ids.insert(id.to_owned()), "{id} stands twice");
+                assert!(ids.insert(id.to_owned()), "duplicate operation ID {id}");
             }
         }
     }
@@ -314,28 +386,28 @@ fn operation_ids_are_kubernetes_and_unique() {
 }
 
 #[test]
-fn the_index_names_each_document_with_its_tag() {
+fn index_lists_each_document_with_etag() {
     let documents = documents();
     let index = documents.openapi_v3_index();
     for (group, path) in [("", "api/v1"), ("apps", "apis/apps/v1")] {
-        let etag = documents.openapi_v3(group, "v1").expect("served").etag;
+        let etag = documents.openapi_v3(group, "v1").expect("the group version is served").etag;
         assert_eq!(
             index["paths"][path]["serverRelativeURL"],
             json!(format!("/openapi/v3/{path}?hash={etag}"))
         );
     }
     assert!(documents.openapi_v3("batch", "v1").is_none());
-    let other = Documents::new(vec![served("apps", "ReplicaSet", "replicasets")]);
-    let tag = |documents: &Documents| documents.openapi_v3("apps", "v1").map(|it| it.etag);
-    assert_ne!(tag(&documents), tag(&other), "another content has another tag");
+    let other = ApiDocuments::new(vec![served("apps", "ReplicaSet", "replicasets")]);
+    let etag_of = |documents: &ApiDocuments| documents.openapi_v3("apps", "v1").map(|it| it.etag);
+    assert_ne!(etag_of(&documents), etag_of(&other), "different content has a different ETag");
 }
 
-/// The fields of a protobuf message: numbers with their bytes; varints have none.
-fn fields(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
+/// Returns the field numbers and bytes of a protobuf message. Varints have no bytes.
+fn decode_fields(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
     fn varint(bytes: &mut &[u8]) -> u64 {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
-            let (first, rest) = bytes.split_first().expect("a whole varint");
+            let (first, rest) = bytes.split_first().expect("the varint is complete");
             *bytes = rest;
             value |= u64::from(first & 0x7f) << shift;
             if first & 0x80 == 0 {
@@ -344,54 +416,61 @@ fn fields(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
         }
         panic!("a varint of more than ten bytes");
     }
-    let mut found = Vec::new();
+    let mut decoded = Vec::new();
     while !bytes.is_empty() {
         let key = varint(&mut bytes);
         match key & 7 {
             0 => {
                 varint(&mut bytes);
-                found.push((key >> 3, &[][..]));
+                decoded.push((key >> 3, &[][..]));
             }
             2 => {
-                let length = usize::try_from(varint(&mut bytes)).expect("a length");
+                let length = usize::try_from(varint(&mut bytes)).expect("the length fits in usize");
                 let (value, rest) = bytes.split_at(length);
                 bytes = rest;
-                found.push((key >> 3, value));
+                decoded.push((key >> 3, value));
             }
             other => panic!("wire type {other} is not used here"),
         }
     }
-    found
+    decoded
 }
 
-/// The names of a message of named pairs, in the field of this number.
+/// Returns the names of the name-value pairs in the given field.
 fn names(bytes: &[u8], number: u64) -> Vec<String> {
-    let pairs = fields(bytes).into_iter().filter(|(field, _)| *field == number);
-    pairs.map(|(_, pair)| String::from_utf8(fields(pair)[0].1.to_vec()).expect("a name")).collect()
+    let pairs = decode_fields(bytes).into_iter().filter(|(field, _)| *field == number);
+    pairs
+        .map(|(_, pair)| {
+            String::from_utf8(decode_fields(pair)[0].1.to_vec()).expect("the name is UTF-8")
+        })
+        .collect()
 }
 
 #[test]
-fn the_protobuf_form_has_the_paths_and_definitions_of_the_json() {
-    let plain = documents().openapi_v2_protobuf().plain();
-    let document = fields(&plain);
-    let part =
-        |number: u64| document.iter().find(|(field, _)| *field == number).expect("a field").1;
-    assert_eq!(part(1), b"2.0");
+fn protobuf_matches_json_paths_and_definitions() {
+    let bytes = documents().openapi_v2_protobuf().decompressed();
+    let document = decode_fields(&bytes);
+    let field_bytes = |number: u64| {
+        document.iter().find(|(field, _)| *field == number).expect("the field exists").1
+    };
+    assert_eq!(field_bytes(1), b"2.0");
     let json = v2();
     let keys = |value: &Value| -> BTreeSet<String> {
-        value.as_object().expect("an object").keys().cloned().collect()
+        value.as_object().expect("the value is an object").keys().cloned().collect()
     };
     let set = |names: Vec<String>| names.into_iter().collect::<BTreeSet<_>>();
-    assert_eq!(set(names(part(8), 2)), keys(&json["paths"]));
-    assert_eq!(set(names(part(9), 1)), keys(&json["definitions"]));
-    let pod = fields(part(9))
+    assert_eq!(set(names(field_bytes(8), 2)), keys(&json["paths"]));
+    assert_eq!(set(names(field_bytes(9), 1)), keys(&json["definitions"]));
+    let pod = decode_fields(field_bytes(9))
         .into_iter()
-        .map(|(_, pair)| fields(pair))
+        .map(|(_, pair)| decode_fields(pair))
         .find(|pair| pair[0].1 == b"io.k8s.api.core.v1.Pod")
         .expect("Pod is defined");
     let schema = pod[1].1;
     assert_eq!(names(schema, 31), ["x-kubernetes-group-version-kind"]);
-    let properties =
-        fields(schema).into_iter().find(|(field, _)| *field == 25).expect("properties");
+    let properties = decode_fields(schema)
+        .into_iter()
+        .find(|(field, _)| *field == 25)
+        .expect("the schema has properties");
     assert_eq!(names(properties.1, 1), ["apiVersion", "kind", "metadata", "spec", "status"]);
 }

@@ -1,21 +1,24 @@
-//! The entries of metadata.managedFields: their identity, order, number, and what is never owned.
+//! The entries of `metadata.managedFields`: their identity, order and number, and the fields that are never owned.
 //!
-//! An entry is a manager with an operation, a version (Update only) and a subresource; time is not identity. Update
-//! entries are capped as upstream: above ten, the oldest of a version melt into `ancient-changes`.
+//! An entry is identified by its manager, operation, version (for Update only) and subresource, not by its time. As
+//! upstream, Update entries are capped at ten by merging the oldest of a version into `ancient-changes`.
 
 use super::field_set::FieldSet;
-use super::{Change, Conflict, Writer, typed};
+use super::{FieldChanges, FieldConflict, FieldWriter, typed};
 use crate::schema::Schema;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 pub(super) const UPDATE_MANAGERS_MAX: usize = 10;
-const ANCIENT: &str = "ancient-changes";
+/// Limits on the number of reported conflicts and on the total size of their paths.
+const CONFLICTS_MAX: usize = 1000;
+const CONFLICTS_BYTES_MAX: usize = 1 << 20;
+const ANCIENT_CHANGES: &str = "ancient-changes";
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
-/// Fields that belong to the system and are nobody's.
-static STRIPPED: LazyLock<FieldSet> = LazyLock::new(|| {
+/// System fields, which never have an owner.
+static SYSTEM_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| {
     FieldSet::of(&[
         "apiVersion",
         "kind",
@@ -32,100 +35,107 @@ static STRIPPED: LazyLock<FieldSet> = LazyLock::new(|| {
     ])
 });
 
-pub(super) fn without_stripped(mut fields: FieldSet) -> FieldSet {
-    fields.remove(&STRIPPED);
+pub(super) fn system_fields() -> FieldSet {
+    SYSTEM_FIELDS.clone()
+}
+
+pub(super) fn without_system_fields(mut fields: FieldSet) -> FieldSet {
+    fields.remove(&SYSTEM_FIELDS);
     fields
 }
 
-/// Takes managedFields out of an object.
-pub(super) fn take(object: &mut Value) -> Option<Value> {
+/// Removes managedFields from an object and returns them.
+pub(super) fn take_managed_fields(object: &mut Value) -> Option<Value> {
     object.get_mut("metadata")?.as_object_mut()?.remove("managedFields")
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Operation {
+pub(super) enum ManagerOperation {
     Apply,
     Update,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Identity {
-    operation: Operation,
+pub(super) struct ManagerIdentity {
+    operation: ManagerOperation,
     manager: String,
-    /// Empty for Apply, whose version may change without making another owner.
+    /// Empty for Apply, because an applier stays the same manager when it uses another API version.
     api_version: String,
     subresource: String,
 }
 
-impl Identity {
-    pub fn of(writer: &Writer<'_>, operation: Operation) -> Identity {
-        Identity {
+impl ManagerIdentity {
+    pub fn of(writer: &FieldWriter<'_>, operation: ManagerOperation) -> ManagerIdentity {
+        ManagerIdentity {
             operation,
             manager: writer.manager.to_owned(),
             api_version: match operation {
-                Operation::Apply => String::new(),
-                Operation::Update => writer.api_version.to_owned(),
+                ManagerOperation::Apply => String::new(),
+                ManagerOperation::Update => writer.api_version.to_owned(),
             },
             subresource: writer.subresource.to_owned(),
         }
     }
 
-    fn printed(&self) -> String {
-        let mut printed = format!("{:?}", self.manager);
+    fn display_name(&self) -> String {
+        // Truncate the names. Clients can put names of any length into managedFields, and each conflict repeats them.
+        let truncate = |text: &str| text.chars().take(256).collect::<String>();
+        let mut display = format!("{:?}", truncate(&self.manager));
         if !self.subresource.is_empty() {
-            printed += &format!(" with subresource {:?}", self.subresource);
+            display += &format!(" with subresource {:?}", truncate(&self.subresource));
         }
-        if self.operation == Operation::Update {
-            printed += &format!(" using {}", self.api_version);
+        if self.operation == ManagerOperation::Update {
+            display += &format!(" using {}", truncate(&self.api_version));
         }
-        printed
+        display
     }
 }
 
 #[derive(Debug, Clone)]
-struct Owned {
+struct ManagedEntry {
     fields: FieldSet,
     api_version: String,
     time: String,
 }
 
-/// All entries of one object.
+/// All managedFields entries of one object.
 #[derive(Debug, Clone)]
-pub(super) struct Managers {
-    entries: BTreeMap<Identity, Owned>,
+pub(super) struct ManagedFields {
+    entries: BTreeMap<ManagerIdentity, ManagedEntry>,
 }
 
-impl Managers {
-    fn none() -> Managers {
-        Managers { entries: BTreeMap::new() }
+impl ManagedFields {
+    fn empty() -> ManagedFields {
+        ManagedFields { entries: BTreeMap::new() }
     }
 
-    /// Those of the live object; broken ones count as none, as upstream.
-    pub fn of(live: Option<&Value>) -> Managers {
+    /// Reads the live object's entries. As upstream, invalid entries count as none.
+    pub fn from_live(live: Option<&Value>) -> ManagedFields {
         let entries = live.and_then(|live| live.pointer("/metadata/managedFields"));
-        entries.and_then(Managers::decode).unwrap_or_else(Managers::none)
+        entries.and_then(ManagedFields::decode).unwrap_or_else(ManagedFields::empty)
     }
 
-    /// Those that the request brings, else those of the live object.
-    pub fn requested(live: Option<&Value>, new: &Value, subresource: &str) -> Managers {
-        let brought = new.pointer("/metadata/managedFields");
+    /// Reads the request's entries, or else the live object's.
+    pub fn from_request(live: Option<&Value>, new: &Value, subresource: &str) -> ManagedFields {
+        let requested = new.pointer("/metadata/managedFields");
         if !subresource.is_empty() {
-            return Managers::of(live);
+            return ManagedFields::from_live(live);
         }
-        if brought == Some(&json!([{}])) {
-            return Managers::none();
+        if requested == Some(&json!([{}])) {
+            return ManagedFields::empty();
         }
-        let brought = brought.and_then(Managers::decode).filter(|brought| !brought.is_empty());
-        brought.unwrap_or_else(|| Managers::of(live))
+        let requested =
+            requested.and_then(ManagedFields::decode).filter(|requested| !requested.is_empty());
+        requested.unwrap_or_else(|| ManagedFields::from_live(live))
     }
 
-    fn decode(entries: &Value) -> Option<Managers> {
-        let mut managers = Managers::none();
+    fn decode(entries: &Value) -> Option<ManagedFields> {
+        let mut managers = ManagedFields::empty();
         for entry in entries.as_array()? {
             let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
             let operation = match entry["operation"].as_str()? {
-                "Apply" => Operation::Apply,
-                "Update" => Operation::Update,
+                "Apply" => ManagerOperation::Apply,
+                "Update" => ManagerOperation::Update,
                 _ => return None,
             };
             if entry["fieldsType"]
@@ -135,12 +145,12 @@ impl Managers {
                 return None;
             }
             let api_version = text("apiVersion");
-            let identity = Identity {
+            let identity = ManagerIdentity {
                 operation,
                 manager: text("manager"),
                 api_version: match operation {
-                    Operation::Apply => String::new(),
-                    Operation::Update => api_version.clone(),
+                    ManagerOperation::Apply => String::new(),
+                    ManagerOperation::Update => api_version.clone(),
                 },
                 subresource: text("subresource"),
             };
@@ -148,7 +158,9 @@ impl Managers {
                 Value::Null => FieldSet::default(),
                 fields => FieldSet::decode(fields).ok()?,
             };
-            managers.entries.insert(identity, Owned { fields, api_version, time: text("time") });
+            managers
+                .entries
+                .insert(identity, ManagedEntry { fields, api_version, time: text("time") });
         }
         Some(managers)
     }
@@ -157,125 +169,148 @@ impl Managers {
         self.entries.is_empty()
     }
 
-    pub fn fields(&self, identity: &Identity) -> FieldSet {
-        self.entries.get(identity).map(|owned| owned.fields.clone()).unwrap_or_default()
+    pub fn fields(&self, identity: &ManagerIdentity) -> FieldSet {
+        self.entries.get(identity).map(|entry| entry.fields.clone()).unwrap_or_default()
     }
 
     pub fn all_fields(&self) -> FieldSet {
-        self.entries.values().fold(FieldSet::default(), |all, owned| all.union(&owned.fields))
+        let mut all = FieldSet::default();
+        self.entries.values().for_each(|entry| all.add(entry.fields.clone()));
+        all
     }
 
-    /// An applier owns exactly this.
-    pub fn set(&mut self, identity: Identity, fields: FieldSet, writer: &Writer<'_>) {
-        let owned = Owned {
+    /// Replaces a manager's fields.
+    pub fn set(&mut self, identity: ManagerIdentity, fields: FieldSet, writer: &FieldWriter<'_>) {
+        let entry = ManagedEntry {
             fields,
             api_version: writer.api_version.to_owned(),
             time: writer.time.to_owned(),
         };
-        self.entries.insert(identity, owned);
+        self.entries.insert(identity, entry);
     }
 
-    /// An updater owns this too; its time moves only when it took something.
-    pub fn take_over(&mut self, identity: Identity, taken: FieldSet, writer: &Writer<'_>) {
-        if !taken.is_empty() {
-            let mut fields = taken;
-            if let Some(before) = self.entries.remove(&identity) {
-                fields.add(before.fields);
+    /// Adds fields to an Update entry. The entry's time changes only if `changed` is not empty.
+    pub fn take_ownership(
+        &mut self,
+        identity: ManagerIdentity,
+        changed: FieldSet,
+        writer: &FieldWriter<'_>,
+    ) {
+        if !changed.is_empty() {
+            let mut fields = changed;
+            if let Some(previous) = self.entries.remove(&identity) {
+                fields.add(previous.fields);
             }
             self.set(identity, fields, writer);
         }
     }
 
-    /// Everybody but the applier loses what was changed; everybody what was removed.
-    pub fn lose(&mut self, change: &Change, applier: Option<&Identity>) {
-        for (identity, owned) in &mut self.entries {
+    /// Removes the changed and removed fields from every manager except the applier.
+    pub fn release_changed(&mut self, change: &FieldChanges, applier: Option<&ManagerIdentity>) {
+        for (identity, entry) in &mut self.entries {
             if Some(identity) != applier {
-                owned.fields.remove(&change.taken);
+                entry.fields.remove(&change.changed);
+                entry.fields.remove(&change.removed);
             }
-            owned.fields.remove(&change.removed);
         }
-        self.entries.retain(|_, owned| !owned.fields.is_empty());
+        self.entries.retain(|_, entry| !entry.fields.is_empty());
     }
 
-    /// What of `taken` others own.
-    pub fn conflicts(&self, taken: &FieldSet, applier: &Identity) -> Vec<Conflict> {
+    /// Returns the fields in `changed` that other managers own.
+    pub fn conflicts(&self, changed: &FieldSet, applier: &ManagerIdentity) -> Vec<FieldConflict> {
         let others = self.entries.iter().filter(|(identity, _)| *identity != applier);
-        let mut conflicts: Vec<Conflict> = others
-            .flat_map(|(identity, owned)| {
-                let fields = owned.fields.intersection(taken).paths();
-                fields.into_iter().map(|field| Conflict { manager: identity.printed(), field })
+        let mut bytes_left = CONFLICTS_BYTES_MAX;
+        let mut conflicts: Vec<FieldConflict> = others
+            .flat_map(|(identity, entry)| {
+                let fields = entry.fields.intersection(changed).paths_within(&mut bytes_left);
+                fields
+                    .into_iter()
+                    .map(|field| FieldConflict { manager: identity.display_name(), field })
             })
+            .take(CONFLICTS_MAX)
             .collect();
         conflicts.sort_by(|a, b| (&a.manager, &a.field).cmp(&(&b.manager, &b.field)));
         conflicts
     }
 
-    /// An object that nobody owned belongs to whoever made it, before the first apply decides about it.
-    pub fn claim_before_first_apply(&mut self, schema: &Schema, old: &Value, writer: &Writer<'_>) {
+    /// Assigns all fields of an object without managers to `before-first-apply`.
+    pub fn claim_before_first_apply(
+        &mut self,
+        schema: &Schema,
+        old: &Value,
+        writer: &FieldWriter<'_>,
+    ) {
         let everything = typed::compare(schema.root(), &Value::Object(Map::new()), old);
-        let writer = Writer { manager: BEFORE_FIRST_APPLY, subresource: "", ..*writer };
-        let identity = Identity::of(&writer, Operation::Update);
-        self.take_over(identity, without_stripped(everything.added.children), &writer);
+        let writer = FieldWriter { manager: BEFORE_FIRST_APPLY, subresource: "", ..*writer };
+        let identity = ManagerIdentity::of(&writer, ManagerOperation::Update);
+        self.take_ownership(identity, without_system_fields(everything.added.children), &writer);
     }
 
-    /// Whether the same managers own the same fields, whenever they took them.
-    pub fn same_owners(&self, other: &Managers) -> bool {
+    /// Whether the same managers own the same fields, ignoring times.
+    pub fn has_same_owners(&self, other: &ManagedFields) -> bool {
         self.entries.len() == other.entries.len()
             && self.entries.iter().zip(&other.entries).all(|((a, x), (b, y))| {
                 a == b && x.fields == y.fields && x.api_version == y.api_version
             })
     }
 
-    /// Melts the oldest Update entries of one version together until few are left.
-    pub fn cap(&mut self) {
-        let mut updaters: Vec<(String, Identity)> = self
+    /// Merges the oldest Update entries of each version until the limit is met.
+    pub fn cap_update_entries(&mut self) {
+        let mut updaters: Vec<(String, ManagerIdentity)> = self
             .entries
             .iter()
-            .filter(|(identity, _)| identity.operation == Operation::Update)
-            .map(|(identity, owned)| (owned.time.clone(), identity.clone()))
+            .filter(|(identity, _)| identity.operation == ManagerOperation::Update)
+            .map(|(identity, entry)| (entry.time.clone(), identity.clone()))
             .collect();
         updaters.sort();
         let mut excess = updaters.len().saturating_sub(UPDATE_MANAGERS_MAX);
-        let mut oldest_of: BTreeMap<String, Identity> = BTreeMap::new();
+        let mut oldest_by_version: BTreeMap<String, ManagerIdentity> = BTreeMap::new();
         for (_, identity) in updaters {
             if excess == 0 {
                 return;
             }
             let version = identity.api_version.clone();
-            match oldest_of.remove(&version) {
+            match oldest_by_version.remove(&version) {
                 None => {
-                    oldest_of.insert(version, identity);
+                    oldest_by_version.insert(version, identity);
                 }
                 Some(oldest) => {
-                    oldest_of.insert(version, self.melt(&oldest, &identity));
+                    oldest_by_version.insert(version, self.merge_into_ancient(&oldest, &identity));
                     excess -= 1;
                 }
             }
         }
     }
 
-    fn melt(&mut self, older: &Identity, newer: &Identity) -> Identity {
-        let bucket =
-            Identity { manager: ANCIENT.to_owned(), subresource: String::new(), ..newer.clone() };
-        let parts: Vec<Owned> = [older, newer, &bucket]
+    fn merge_into_ancient(
+        &mut self,
+        older: &ManagerIdentity,
+        newer: &ManagerIdentity,
+    ) -> ManagerIdentity {
+        let bucket = ManagerIdentity {
+            manager: ANCIENT_CHANGES.to_owned(),
+            subresource: String::new(),
+            ..newer.clone()
+        };
+        let entries: Vec<ManagedEntry> = [older, newer, &bucket]
             .into_iter()
             .filter_map(|identity| self.entries.remove(identity))
             .collect();
-        let melted = parts.into_iter().reduce(|a, b| Owned {
-            fields: a.fields.union(&b.fields),
-            time: a.time.max(b.time),
-            api_version: a.api_version,
+        // Merge in place, because the first entry is the `ancient-changes` bucket, which grows with every call.
+        let merged = entries.into_iter().reduce(|mut merged_entry, entry| {
+            merged_entry.fields.add(entry.fields);
+            ManagedEntry { time: merged_entry.time.max(entry.time), ..merged_entry }
         });
-        if let Some(melted) = melted {
-            self.entries.insert(bucket.clone(), melted);
+        if let Some(merged) = merged {
+            self.entries.insert(bucket.clone(), merged);
         }
         bucket
     }
 
     /// Writes the entries into an object: appliers first, then by time.
     pub fn write(&self, object: &mut Value) {
-        let mut entries: Vec<(&Identity, &Owned)> =
-            self.entries.iter().filter(|(_, owned)| !owned.fields.is_empty()).collect();
+        let mut entries: Vec<(&ManagerIdentity, &ManagedEntry)> =
+            self.entries.iter().filter(|(_, entry)| !entry.fields.is_empty()).collect();
         entries.sort_by(|(a, x), (b, y)| {
             (a.operation, &x.time, &a.manager, &x.api_version, &a.subresource).cmp(&(
                 b.operation,
@@ -285,31 +320,31 @@ impl Managers {
                 &b.subresource,
             ))
         });
-        let written: Vec<Value> =
-            entries.into_iter().map(|(identity, owned)| owned.encode(identity)).collect();
-        if written.is_empty() {
+        let encoded: Vec<Value> =
+            entries.into_iter().map(|(identity, entry)| entry.encode(identity)).collect();
+        if encoded.is_empty() {
             return;
         }
         let Some(fields) = object.as_object_mut() else { return };
         let metadata = fields.entry("metadata").or_insert_with(|| json!({}));
         if let Some(metadata) = metadata.as_object_mut() {
-            metadata.insert("managedFields".to_owned(), Value::Array(written));
+            metadata.insert("managedFields".to_owned(), Value::Array(encoded));
         }
     }
 }
 
-impl Owned {
-    fn encode(&self, identity: &Identity) -> Value {
+impl ManagedEntry {
+    fn encode(&self, identity: &ManagerIdentity) -> Value {
         let mut entry = json!({
             "manager": identity.manager,
             "operation": match identity.operation {
-                Operation::Apply => "Apply",
-                Operation::Update => "Update",
+                ManagerOperation::Apply => "Apply",
+                ManagerOperation::Update => "Update",
             },
             "apiVersion": self.api_version,
             "fieldsType": "FieldsV1",
         });
-        entry["fieldsV1"] = self.fields.encode(); // `json!` would copy it
+        entry["fieldsV1"] = self.fields.encode(); // Assigned separately, because `json!` would copy the value.
         if !self.time.is_empty() {
             entry["time"] = json!(self.time);
         }

@@ -1,10 +1,11 @@
-//! Sets of fields, and the JSON form (`fieldsV1`) in which managedFields keeps them.
+//! Sets of fields, and their `fieldsV1` encoding in managedFields.
 //!
-//! A set is a trie. Each edge is one path element in its encoded form (`f:name`, `k:{"name":"a"}`, `v:"x"`, `i:0`),
-//! so that encoding is a walk, order is the order of strings, and no second representation exists. A node may be a
-//! member, have children, or both; one that is neither is never kept.
+//! A set is a trie. Each edge is one path element in its encoded form (`f:name`, `k:{"name":"a"}`, `v:"x"`, `i:0`), so
+//! encoding is a simple walk, ordering is string ordering, and there is only one representation. A node is a member,
+//! has children, or both.
 
-use crate::schema::{Node, Shape};
+use super::typed::declared_field;
+use crate::schema::SchemaNode;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,53 +13,53 @@ use std::fmt;
 /// A set of field paths, with the operations of structured-merge-diff.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSet {
-    entries: BTreeMap<Element, Entry>,
+    entries: BTreeMap<PathElement, FieldSetEntry>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub member: bool,
+pub(super) struct FieldSetEntry {
+    pub is_member: bool,
     pub children: FieldSet,
 }
 
-/// One step of a path, encoded as fieldsV1 encodes it.
+/// One element of a path, in its fieldsV1 encoding.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Element(Box<str>);
+pub struct PathElement(Box<str>);
 
 /// `fieldsV1` is not a set of fields.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("fieldsV1 is not a set of fields: {0}")]
 pub struct FieldSetError(String);
 
-impl Element {
-    pub fn field(name: &str) -> Element {
-        Element(["f:", name].concat().into())
+impl PathElement {
+    pub fn field(name: &str) -> PathElement {
+        PathElement(["f:", name].concat().into())
     }
 
     /// An element of a map list, by its key fields.
-    pub fn key(keys: &Map<String, Value>) -> Element {
-        Element(format!("k:{}", Value::Object(keys.clone())).into())
+    pub fn key(keys: &Map<String, Value>) -> PathElement {
+        PathElement(format!("k:{}", Value::Object(keys.clone())).into())
     }
 
     /// An element of a set list.
-    pub fn value(value: &Value) -> Element {
-        Element(format!("v:{value}").into())
+    pub fn value(value: &Value) -> PathElement {
+        PathElement(format!("v:{value}").into())
     }
 
-    /// Canonical, so that two writings of one key are one element.
-    fn decode(text: &str) -> Result<Element, FieldSetError> {
-        let bad = || FieldSetError(format!("{text:?} is not a path element"));
-        let (prefix, rest) = text.split_once(':').ok_or_else(bad)?;
-        let json = || serde_json::from_str::<Value>(rest).map_err(|_| bad());
+    /// Parses and canonicalizes an element, so that different spellings of a key are equal.
+    fn decode(text: &str) -> Result<PathElement, FieldSetError> {
+        let invalid = || FieldSetError(format!("{text:?} is not a path element"));
+        let (prefix, rest) = text.split_once(':').ok_or_else(invalid)?;
+        let json = || serde_json::from_str::<Value>(rest).map_err(|_| invalid());
         match prefix {
-            "f" => Ok(Element(text.into())),
-            "i" if rest.parse::<i64>().is_ok() => Ok(Element(text.into())),
-            "v" => Ok(Element::value(&json()?)),
+            "f" => Ok(PathElement(text.into())),
+            "i" if rest.parse::<i64>().is_ok() => Ok(PathElement(text.into())),
+            "v" => Ok(PathElement::value(&json()?)),
             "k" => match json()? {
-                Value::Object(keys) => Ok(Element::key(&keys)),
-                _ => Err(bad()),
+                Value::Object(keys) => Ok(PathElement::key(&keys)),
+                _ => Err(invalid()),
             },
-            _ => Err(bad()),
+            _ => Err(invalid()),
         }
     }
 
@@ -67,15 +68,15 @@ impl Element {
     }
 }
 
-/// As conflicts print it: `.spec`, `[name="a"]`, `[="x"]`, `[0]`.
-impl fmt::Display for Element {
+/// Formats the element as in conflict messages: `.spec`, `[name="a"]`, `[="x"]`, `[0]`.
+impl fmt::Display for PathElement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (prefix, rest) = self.0.split_once(':').unwrap_or(("f", &self.0));
         match (prefix, serde_json::from_str::<Map<String, Value>>(rest)) {
             ("k", Ok(keys)) => {
-                let shown: Vec<String> =
+                let pairs: Vec<String> =
                     keys.iter().map(|(name, value)| format!("{name}={value}")).collect();
-                write!(f, "[{}]", shown.join(","))
+                write!(f, "[{}]", pairs.join(","))
             }
             ("v", _) => write!(f, "[={rest}]"),
             ("i", _) => write!(f, "[{rest}]"),
@@ -94,11 +95,11 @@ impl FieldSet {
         let mut set = FieldSet::default();
         for path in paths {
             let mut names = path.split('.').peekable();
-            let mut at = &mut set;
+            let mut current = &mut set;
             while let Some(name) = names.next() {
-                let entry = at.entries.entry(Element::field(name)).or_default();
-                entry.member |= names.peek().is_none();
-                at = &mut entry.children;
+                let entry = current.entries.entry(PathElement::field(name)).or_default();
+                entry.is_member |= names.peek().is_none();
+                current = &mut entry.children;
             }
         }
         set
@@ -106,7 +107,7 @@ impl FieldSet {
 
     /// Reads `fieldsV1`.
     pub fn decode(value: &Value) -> Result<FieldSet, FieldSetError> {
-        Ok(Entry::decode(value)?.children)
+        Ok(FieldSetEntry::decode(value)?.children)
     }
 
     /// Writes `fieldsV1`.
@@ -123,17 +124,17 @@ impl FieldSet {
         result
     }
 
-    /// What is in this set and not in the other; a path does not speak for those under it.
+    /// Returns the paths in this set that are not in the other. Removing a path does not remove its descendants.
     pub fn difference(&self, other: &FieldSet) -> FieldSet {
         let mut result = self.clone();
         result.remove(other);
         result
     }
 
-    /// What is in this set and not in the other nor under one of its paths.
-    pub fn difference_below(&self, other: &FieldSet) -> FieldSet {
+    /// Returns the paths in this set that are neither in the other nor descendants of its paths.
+    pub fn recursive_difference(&self, other: &FieldSet) -> FieldSet {
         let mut result = self.clone();
-        result.remove_below(other);
+        result.remove_recursive(other);
         result
     }
 
@@ -143,115 +144,140 @@ impl FieldSet {
             *self = other;
             return;
         }
-        for (element, theirs) in other.entries {
-            let ours = self.entries.entry(element).or_default();
-            ours.member |= theirs.member;
-            ours.children.add(theirs.children);
+        for (element, other_entry) in other.entries {
+            let entry = self.entries.entry(element).or_default();
+            entry.is_member |= other_entry.is_member;
+            entry.children.add(other_entry.children);
         }
     }
 
     /// [`FieldSet::difference`], in place.
     pub(super) fn remove(&mut self, other: &FieldSet) {
-        self.change_shared(other, |ours, theirs| {
-            ours.member &= !theirs.member;
-            ours.children.remove(&theirs.children);
+        self.update_common_entries(other, |entry, other_entry| {
+            entry.is_member &= !other_entry.is_member;
+            entry.children.remove(&other_entry.children);
         });
     }
 
-    /// [`FieldSet::difference_below`], in place.
-    pub(super) fn remove_below(&mut self, other: &FieldSet) {
-        self.change_shared(other, |ours, theirs| match theirs.member {
-            true => *ours = Entry::default(),
-            false => ours.children.remove_below(&theirs.children),
+    /// [`FieldSet::recursive_difference`], in place.
+    pub(super) fn remove_recursive(&mut self, other: &FieldSet) {
+        self.update_common_entries(other, |entry, other_entry| match other_entry.is_member {
+            true => *entry = FieldSetEntry::default(),
+            false => entry.children.remove_recursive(&other_entry.children),
         });
     }
 
-    fn change_shared(&mut self, other: &FieldSet, change: impl Fn(&mut Entry, &Entry)) {
+    fn update_common_entries(
+        &mut self,
+        other: &FieldSet,
+        update: impl Fn(&mut FieldSetEntry, &FieldSetEntry),
+    ) {
         if other.is_empty() {
             return;
         }
-        self.entries.retain(|element, ours| {
-            if let Some(theirs) = other.entries.get(element) {
-                change(ours, theirs);
+        self.entries.retain(|element, entry| {
+            if let Some(other_entry) = other.entries.get(element) {
+                update(entry, other_entry);
             }
-            !ours.is_empty()
+            !entry.is_empty()
         });
     }
 
     pub fn intersection(&self, other: &FieldSet) -> FieldSet {
-        self.zip(other, |ours, theirs| match theirs {
-            None => Entry::default(),
-            Some(theirs) => Entry {
-                member: ours.member && theirs.member,
-                children: ours.children.intersection(&theirs.children),
+        self.zip(other, |entry, other_entry| match other_entry {
+            None => FieldSetEntry::default(),
+            Some(other_entry) => FieldSetEntry {
+                is_member: entry.is_member && other_entry.is_member,
+                children: entry.children.intersection(&other_entry.children),
             },
         })
     }
 
-    fn zip(&self, other: &FieldSet, keep: impl Fn(&Entry, Option<&Entry>) -> Entry) -> FieldSet {
+    fn zip(
+        &self,
+        other: &FieldSet,
+        keep: impl Fn(&FieldSetEntry, Option<&FieldSetEntry>) -> FieldSetEntry,
+    ) -> FieldSet {
         let kept = self
             .entries
             .iter()
-            .map(|(element, ours)| (element.clone(), keep(ours, other.entries.get(element))));
+            .map(|(element, entry)| (element.clone(), keep(entry, other.entries.get(element))));
         FieldSet { entries: kept.filter(|(_, entry)| !entry.is_empty()).collect() }
     }
 
-    /// Every path, printed: `.spec.template.spec.containers[name="a"].image`.
+    /// Returns every path as text, such as `.spec.template.spec.containers[name="a"].image`.
     pub fn paths(&self) -> Vec<String> {
+        let mut unlimited = usize::MAX;
+        self.paths_within(&mut unlimited)
+    }
+
+    /// Returns paths until their total length reaches `bytes_left`. The limit is needed because each path repeats all
+    /// of its parents' keys, which may be long.
+    pub(super) fn paths_within(&self, bytes_left: &mut usize) -> Vec<String> {
         let mut paths = Vec::new();
-        self.collect_paths("", &mut paths);
+        self.collect_paths(&mut String::new(), &mut paths, bytes_left);
         paths
     }
 
-    fn collect_paths(&self, above: &str, paths: &mut Vec<String>) {
+    fn collect_paths(&self, path: &mut String, paths: &mut Vec<String>, bytes_left: &mut usize) {
+        let len = path.len();
         for (element, entry) in &self.entries {
-            let path = format!("{above}{element}");
-            entry.children.collect_paths(&path, paths);
-            if entry.member {
-                paths.push(path);
+            if *bytes_left == 0 {
+                return;
             }
+            path.push_str(&element.to_string());
+            entry.children.collect_paths(path, paths, bytes_left);
+            if entry.is_member {
+                *bytes_left = bytes_left.saturating_sub(path.len());
+                paths.push(path.clone());
+            }
+            path.truncate(len);
         }
     }
 
-    pub(super) fn get(&self, element: &Element) -> Option<&Entry> {
+    pub(super) fn get(&self, element: &PathElement) -> Option<&FieldSetEntry> {
         self.entries.get(element)
     }
 
-    pub(super) fn insert(&mut self, element: Element, entry: Entry) {
+    pub(super) fn insert(&mut self, element: PathElement, entry: FieldSetEntry) {
         if !entry.is_empty() {
             self.entries.insert(element, entry);
         }
     }
 
-    /// With every struct field on the way a member itself, so that removing all of a struct removes the struct.
-    pub(super) fn with_named_fields(&self, node: Option<Node<'_>>) -> FieldSet {
+    /// Adds every struct field along the paths as a member, so that removing all of a struct's fields removes the
+    /// struct. This is `EnsureNamedFieldsAreMembers` in structured-merge-diff.
+    pub(super) fn with_named_fields(&self, node: Option<SchemaNode<'_>>) -> FieldSet {
         let entries = self.entries.iter().map(|(element, entry)| {
-            let is_field = matches!(node.map(Node::shape), Some(Shape::Struct(_)));
-            let below = match (element.field_name(), node.and_then(Node::list)) {
+            let is_field =
+                element.field_name().is_some_and(|it| declared_field(node, it).is_some());
+            let child_node = match (element.field_name(), node.and_then(SchemaNode::list)) {
                 (Some(name), _) => node.and_then(|node| node.child(name)),
                 (None, list) => list.map(|list| list.items),
             };
-            let children = entry.children.with_named_fields(below);
-            (element.clone(), Entry { member: entry.member || is_field, children })
+            let children = entry.children.with_named_fields(child_node);
+            (element.clone(), FieldSetEntry { is_member: entry.is_member || is_field, children })
         });
         FieldSet { entries: entries.collect() }
     }
 }
 
-impl Entry {
+impl FieldSetEntry {
     pub fn is_empty(&self) -> bool {
-        !self.member && self.children.is_empty()
+        !self.is_member && self.children.is_empty()
     }
 
-    fn decode(value: &Value) -> Result<Entry, FieldSetError> {
+    fn decode(value: &Value) -> Result<FieldSetEntry, FieldSetError> {
         let Value::Object(fields) = value else {
             return Err(FieldSetError(format!("{value} is not an object")));
         };
-        let mut entry = Entry { member: fields.is_empty(), ..Entry::default() };
+        let mut entry = FieldSetEntry { is_member: fields.is_empty(), ..FieldSetEntry::default() };
         for (name, value) in fields {
             match name.as_str() {
-                "." => entry.member = true,
-                name => entry.children.insert(Element::decode(name)?, Entry::decode(value)?),
+                "." => entry.is_member = true,
+                name => {
+                    entry.children.insert(PathElement::decode(name)?, FieldSetEntry::decode(value)?)
+                }
             }
         }
         Ok(entry)
@@ -260,7 +286,7 @@ impl Entry {
     fn encode(&self) -> Value {
         let mut value = self.children.encode();
         if let (true, false, Value::Object(fields)) =
-            (self.member, self.children.is_empty(), &mut value)
+            (self.is_member, self.children.is_empty(), &mut value)
         {
             fields.insert(".".to_owned(), Value::Object(Map::new()));
         }

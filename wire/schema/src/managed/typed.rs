@@ -1,46 +1,60 @@
-//! What structured-merge-diff does with typed values: which fields a value has, merge, comparison, removal.
+//! The typed operations of structured-merge-diff: field sets, merge, comparison and removal.
 //!
-//! Scalars and everything atomic are one field. Structs and maps are walked by name, set and map lists by the
-//! identity of their elements. A list whose elements cannot be told apart (all keys are missing, two are equal) is treated
-//! as atomic where it is the server's, and refused where it is an applied configuration.
+//! A scalar or an atomic value is one field. Structs and maps are walked by name, and set and map lists by element
+//! identity. Null is a value. Elements with the same key count as one field in a live object, and are rejected in an
+//! applied configuration.
 
-use super::field_set::{Element, Entry, FieldSet};
-use crate::schema::{Field, List, ListType, Node, Shape, Unset};
+use super::field_set::{FieldSet, FieldSetEntry, PathElement};
+use crate::canonical::zero_of;
+use crate::schema::{FieldSchema, ListSchema, ListType, NodeShape, Scalar, SchemaNode, ZeroValue};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The children of a value that are fields of their own.
-enum Parts<'a, 'v> {
-    /// A scalar, or something owned whole.
+/// The children of a value that are separate fields.
+enum Children<'a, 'v> {
+    /// A scalar or an atomic value.
     Leaf,
     Fields(&'v Map<String, Value>),
-    Items(List<'a>, &'v [Value]),
+    Items(ListSchema<'a>, &'v [Value]),
 }
 
-fn parts<'a, 'v>(node: Option<Node<'a>>, value: &'v Value) -> Parts<'a, 'v> {
-    let Some(node) = node.filter(|node| !node.is_atomic()) else { return Parts::Leaf };
-    match (node.shape(), value) {
-        (Shape::Struct(_) | Shape::Map(_), Value::Object(fields)) => Parts::Fields(fields),
-        // Open, or it would be atomic: its schema says nothing of its fields.
-        (Shape::Scalar(_), Value::Object(fields)) => Parts::Fields(fields),
-        (Shape::List(list), Value::Array(items)) => Parts::Items(list, items),
-        _ => Parts::Leaf,
+impl Children<'_, '_> {
+    fn has_children(&self) -> bool {
+        match self {
+            Children::Leaf => false,
+            Children::Fields(fields) => !fields.is_empty(),
+            Children::Items(_, items) => !items.is_empty(),
+        }
     }
 }
 
-/// The identity of one element of a set or map list. Keys may be optional, as `shareID` of a claim's devices is.
-fn identify(list: List<'_>, item: &Value) -> Result<Element, String> {
+fn children_of<'a, 'v>(node: Option<SchemaNode<'a>>, value: &'v Value) -> Children<'a, 'v> {
+    let Some(node) = node.filter(|node| !node.is_atomic()) else { return Children::Leaf };
+    match (node.shape(), value) {
+        (NodeShape::Struct(_) | NodeShape::Map(_), Value::Object(fields)) => {
+            Children::Fields(fields)
+        }
+        // A scalar node that is not atomic describes a schemaless value, whose object fields are owned separately.
+        (NodeShape::Scalar(_), Value::Object(fields)) => Children::Fields(fields),
+        (NodeShape::List(list), Value::Array(items)) => Children::Items(list, items),
+        _ => Children::Leaf,
+    }
+}
+
+/// Returns the identity of an element of a set or map list. Keys may be optional, such as `shareID` in a
+/// ResourceClaim's devices.
+fn element_identity(list: ListSchema<'_>, item: &Value) -> Result<PathElement, String> {
     if list.list_type != ListType::Map {
-        return Ok(Element::value(item));
+        return Ok(PathElement::value(item));
     }
     let mut keys = Map::new();
     for key in list.keys {
         let default = || match list.items.shape() {
-            Shape::Struct(fields) => fields.field(key).and_then(Field::default),
+            NodeShape::Struct(fields) => fields.field(key).and_then(key_default),
             _ => None,
         };
-        let found = item.get(&**key).filter(|value| !value.is_null()).cloned();
-        if let Some(value) = found.or_else(default) {
+        let key_value = item.get(&**key).filter(|value| !value.is_null()).cloned();
+        if let Some(value) = key_value.or_else(default) {
             keys.insert(key.to_string(), value);
         }
     }
@@ -51,51 +65,91 @@ fn identify(list: List<'_>, item: &Value) -> Result<Element, String> {
             names.join(" ")
         ));
     }
-    Ok(Element::key(&keys))
+    Ok(PathElement::key(&keys))
 }
 
-/// The elements of a list by identity, in order; an error names a double or a missing key.
-fn identified<'v>(
-    list: List<'_>,
+/// Returns the value of an absent key field: its default, or the zero value of a Go field without `omitempty`.
+fn key_default(field: FieldSchema<'_>) -> Option<Value> {
+    field
+        .default()
+        .or_else(|| (field.zero_value() == ZeroValue::Written).then(|| zero_of(field.node())))
+}
+
+/// The elements of a list by identity. More than one under an identity are duplicates.
+type ElementGroups<'v> = BTreeMap<PathElement, Vec<&'v Value>>;
+
+/// Returns a list's identities in order, and its elements by identity. Fails for an element without any key.
+fn group_by_identity<'v>(
+    list: ListSchema<'_>,
     items: &'v [Value],
-) -> Result<(Vec<Element>, BTreeMap<Element, &'v Value>), String> {
+) -> Result<(Vec<PathElement>, ElementGroups<'v>), String> {
     let mut order = Vec::with_capacity(items.len());
-    let mut by_identity = BTreeMap::new();
+    let mut groups = ElementGroups::new();
     for item in items {
-        let element = identify(list, item)?;
-        if by_identity.insert(element.clone(), item).is_some() {
-            return Err(format!("duplicate entries for key {element}"));
-        }
+        let element = element_identity(list, item)?;
+        groups.entry(element.clone()).or_default().push(item);
         order.push(element);
     }
-    Ok((order, by_identity))
+    Ok((order, groups))
 }
 
-/// The fields that an applied configuration names. The error says where and why its lists are not sets.
-pub(super) fn fields_of(node: Node<'_>, value: &Value) -> Result<FieldSet, String> {
-    let mut entry = Entry::default();
-    collect(Some(node), value, &mut entry)?;
+/// Whether a list may have elements with the same identity.
+#[derive(Clone, Copy, PartialEq)]
+enum DuplicatePolicy {
+    Reject,
+    Allow,
+}
+
+/// Returns the fields of an applied configuration. The error has the path and cause of an invalid list.
+pub(super) fn fields_of(node: SchemaNode<'_>, value: &Value) -> Result<FieldSet, String> {
+    let mut entry = FieldSetEntry::default();
+    collect(Some(node), value, DuplicatePolicy::Reject, &mut entry)?;
     Ok(entry.children)
 }
 
-fn collect(node: Option<Node<'_>>, value: &Value, entry: &mut Entry) -> Result<(), String> {
-    match parts(node, value) {
-        Parts::Leaf => entry.member = true,
-        Parts::Fields(fields) => {
-            let in_map = !matches!(node.map(Node::shape), Some(Shape::Struct(_)));
+/// Returns the fields of a live object.
+pub(super) fn fields_of_live(node: SchemaNode<'_>, value: &Value) -> FieldSet {
+    let mut entry = FieldSetEntry::default();
+    let collected = collect(Some(node), value, DuplicatePolicy::Allow, &mut entry);
+    debug_assert!(collected.is_ok(), "collecting cannot fail if duplicates are allowed");
+    entry.children
+}
+
+fn collect(
+    node: Option<SchemaNode<'_>>,
+    value: &Value,
+    duplicates: DuplicatePolicy,
+    entry: &mut FieldSetEntry,
+) -> Result<(), String> {
+    match children_of(node, value) {
+        Children::Leaf => entry.is_member = true,
+        Children::Fields(fields) => {
             for (name, value) in fields {
-                let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
-                let mut child = Entry { member: in_map || empty, ..Entry::default() };
-                collect(node.and_then(|node| node.child(name)), value, &mut child)
-                    .map_err(|why| format!(".{name}{}", separated(&why)))?;
-                entry.children.insert(Element::field(name), child);
+                let is_empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
+                let is_member = is_empty || declared_field(node, name).is_none();
+                let mut child = FieldSetEntry { is_member, ..FieldSetEntry::default() };
+                collect(node.and_then(|node| node.child(name)), value, duplicates, &mut child)
+                    .map_err(|cause| format!(".{name}{}", with_separator(&cause)))?;
+                entry.children.insert(PathElement::field(name), child);
             }
         }
-        Parts::Items(list, items) => {
-            for (element, item) in identified(list, items)?.1 {
-                let mut child = Entry { member: true, ..Entry::default() };
-                collect(Some(list.items), item, &mut child)
-                    .map_err(|why| format!("{element}{}", separated(&why)))?;
+        Children::Items(list, items) => {
+            let groups = match group_by_identity(list, items) {
+                Ok((_, groups)) => groups,
+                Err(cause) if duplicates == DuplicatePolicy::Reject => return Err(cause),
+                Err(_) => {
+                    entry.is_member = true;
+                    return Ok(());
+                }
+            };
+            for (element, group) in groups {
+                let mut child = FieldSetEntry { is_member: true, ..FieldSetEntry::default() };
+                if let [item] = group[..] {
+                    collect(Some(list.items), item, duplicates, &mut child)
+                        .map_err(|cause| format!("{element}{}", with_separator(&cause)))?;
+                } else if duplicates == DuplicatePolicy::Reject {
+                    return Err(format!("duplicate entries for key {element}"));
+                }
                 entry.children.insert(element, child);
             }
         }
@@ -103,68 +157,88 @@ fn collect(node: Option<Node<'_>>, value: &Value, entry: &mut Entry) -> Result<(
     Ok(())
 }
 
-/// Paths grow to the left of the reason: `.spec.containers: duplicate …`.
-fn separated(why: &str) -> String {
-    match why.starts_with(['.', '[']) {
-        true => why.to_owned(),
-        false => format!(": {why}"),
+/// The field of that name, if the node is a struct that declares it.
+pub(super) fn declared_field<'a>(
+    node: Option<SchemaNode<'a>>,
+    name: &str,
+) -> Option<FieldSchema<'a>> {
+    match node?.shape() {
+        NodeShape::Struct(fields) => fields.field(name),
+        _ => None,
     }
 }
 
-/// The live value with the configuration laid over it. Lists keep the live order around the configuration's.
-pub(super) fn merge(node: Option<Node<'_>>, live: &Value, config: &Value) -> Value {
-    match (parts(node, live), parts(node, config)) {
-        (Parts::Fields(live), Parts::Fields(config)) => {
+/// Prepares an error for a path prefix, as in `.spec.containers: duplicate …`.
+fn with_separator(cause: &str) -> String {
+    match cause.starts_with(['.', '[']) {
+        true => cause.to_owned(),
+        false => format!(": {cause}"),
+    }
+}
+
+/// Merges the configuration into the live value. Lists keep the live order around the configuration's elements.
+pub(super) fn merge(node: Option<SchemaNode<'_>>, live: &Value, config: &Value) -> Value {
+    match (children_of(node, live), children_of(node, config)) {
+        (Children::Fields(live), Children::Fields(config)) => {
             let mut merged = live.clone();
             for (name, value) in config {
-                let below = node.and_then(|node| node.child(name));
+                let child = node.and_then(|node| node.child(name));
                 let value = match live.get(name) {
-                    Some(live) => merge(below, live, value),
+                    Some(live) => merge(child, live, value),
                     None => value.clone(),
                 };
                 merged.insert(name.clone(), value);
             }
             Value::Object(merged)
         }
-        (Parts::Items(list, live), Parts::Items(_, config)) => {
-            match (identified(list, live), identified(list, config)) {
-                (Ok((left, live)), Ok((right, config))) => {
-                    let merged =
-                        interleave(&left, &right).into_iter().filter_map(|element| {
-                            match (live.get(element), config.get(element)) {
-                                (Some(live), Some(config)) => {
-                                    Some(merge(Some(list.items), live, config))
-                                }
-                                (one, other) => one.or(other).map(|&value| value.clone()),
-                            }
-                        });
-                    Value::Array(merged.collect())
-                }
-                _ => Value::Array(config.to_vec()),
-            }
+        (Children::Items(list, live), Children::Items(_, config)) => {
+            Value::Array(merge_items(list, live, config).unwrap_or_else(|| config.to_vec()))
         }
+        // A null in the configuration does not remove children that other managers own.
+        (live_children, _) if config.is_null() && live_children.has_children() => live.clone(),
         _ => config.clone(),
     }
 }
 
-/// The right order, with left-only elements near the shared ones that they stood by.
+/// Merges two lists by element identity. Returns `None` if an element has no key. Duplicates in the live list are kept,
+/// unless the configuration has their key and replaces them.
+fn merge_items(list: ListSchema<'_>, live: &[Value], config: &[Value]) -> Option<Vec<Value>> {
+    let (live_order, mut live) = group_by_identity(list, live).ok()?;
+    let (config_order, config) = group_by_identity(list, config).ok()?;
+    live.values_mut().for_each(|group| group.reverse());
+    let mut merged = Vec::with_capacity(live_order.len() + config_order.len());
+    for element in interleave(&live_order, &config_order) {
+        let applied = config.get(element).and_then(|group| group.first().copied());
+        merged.extend(match (live.get_mut(element), applied) {
+            (Some(group), Some(applied)) if group.len() == 1 => {
+                Some(merge(Some(list.items), group[0], applied))
+            }
+            (_, Some(applied)) => Some(applied.clone()),
+            (group, None) => group.and_then(Vec::pop).cloned(),
+        });
+    }
+    Some(merged)
+}
+
+/// Merges two orders. The result follows `right`, and an element that is only in `left` stays next to its neighbors
+/// from `left`.
 ///
-/// A shared element on the left that is not the next one on the right is passed over; the right brings it in its turn.
-fn interleave<'a>(left: &'a [Element], right: &'a [Element]) -> Vec<&'a Element> {
-    let in_left: BTreeSet<&Element> = left.iter().collect();
-    let in_right: BTreeSet<&Element> = right.iter().collect();
+/// An element of both lists is skipped in `left` if it is not next in `right`, and is emitted when `right` reaches it.
+fn interleave<'a>(left: &'a [PathElement], right: &'a [PathElement]) -> Vec<&'a PathElement> {
+    let in_left: BTreeSet<&PathElement> = left.iter().collect();
+    let in_right: BTreeSet<&PathElement> = right.iter().collect();
     let mut shared = right.iter().filter(|element| in_left.contains(element)).peekable();
     let mut merged = Vec::with_capacity(left.len() + right.len());
-    let mut placed: BTreeSet<&Element> = BTreeSet::new();
+    let mut emitted: BTreeSet<&PathElement> = BTreeSet::new();
     let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
     loop {
-        let here = match (left.peek().copied(), right.peek().copied()) {
+        let element = match (left.peek().copied(), right.peek().copied()) {
             (None, None) => return merged,
             (Some(l), _) if !in_right.contains(l) => {
                 left.next();
                 l
             }
-            (Some(l), Some(r)) if l != r && (placed.contains(l) || shared.peek() != Some(&l)) => {
+            (Some(l), Some(r)) if l != r && (emitted.contains(l) || shared.peek() != Some(&l)) => {
                 left.next();
                 continue;
             }
@@ -182,147 +256,169 @@ fn interleave<'a>(left: &'a [Element], right: &'a [Element]) -> Vec<&'a Element>
                 r
             }
         };
-        shared.next_if_eq(&here);
-        placed.insert(here);
-        merged.push(here);
+        shared.next_if_eq(&element);
+        emitted.insert(element);
+        merged.push(element);
     }
 }
 
-/// The value without the fields of the set; `None` when nothing of it is left.
-pub(super) fn remove(node: Option<Node<'_>>, value: &Value, gone: &FieldSet) -> Option<Value> {
-    let keep = |element: &Element, below: Option<Node<'_>>, value: &Value| match gone.get(element) {
+/// Returns the value without the fields of the set. A map or list that loses all of its children stays, empty.
+pub(super) fn remove(node: Option<SchemaNode<'_>>, value: &Value, removed: &FieldSet) -> Value {
+    let keep = |element: &PathElement, child: Option<SchemaNode<'_>>, value: &Value| match removed
+        .get(element)
+    {
         None => Some(value.clone()),
-        Some(entry) if entry.member => None,
-        Some(entry) => remove(below, value, &entry.children),
+        Some(entry) if entry.is_member => None,
+        Some(entry) => Some(remove(child, value, &entry.children)),
     };
-    match parts(node, value) {
-        Parts::Leaf => Some(value.clone()),
-        Parts::Fields(fields) => {
-            let kept: Map<String, Value> = fields
-                .iter()
-                .filter_map(|(name, value)| {
-                    let below = node.and_then(|node| node.child(name));
-                    Some((name.clone(), keep(&Element::field(name), below, value)?))
-                })
-                .collect();
-            (!kept.is_empty()).then_some(Value::Object(kept))
+    match children_of(node, value) {
+        Children::Leaf => value.clone(),
+        Children::Fields(fields) => {
+            let kept = fields.iter().filter_map(|(name, value)| {
+                let child = node.and_then(|node| node.child(name));
+                Some((name.clone(), keep(&PathElement::field(name), child, value)?))
+            });
+            Value::Object(kept.collect())
         }
-        Parts::Items(list, items) => {
-            let kept: Vec<Value> = items
-                .iter()
-                .filter_map(|item| match identify(list, item) {
-                    Ok(element) => keep(&element, Some(list.items), item),
-                    Err(_) => Some(item.clone()),
-                })
-                .collect();
-            (!kept.is_empty()).then_some(Value::Array(kept))
+        Children::Items(list, items) => {
+            let kept = items.iter().filter_map(|item| match element_identity(list, item) {
+                Ok(element) => keep(&element, Some(list.items), item),
+                Err(_) => Some(item.clone()),
+            });
+            Value::Array(kept.collect())
         }
     }
 }
 
-/// What became of each field between two values.
+/// The fields that were added, modified or removed between two values.
 #[derive(Debug, Default)]
-pub(super) struct Comparison {
-    pub added: Entry,
-    pub modified: Entry,
-    pub removed: Entry,
+pub(super) struct FieldComparison {
+    pub added: FieldSetEntry,
+    pub modified: FieldSetEntry,
+    pub removed: FieldSetEntry,
 }
 
-pub(super) fn compare(node: Node<'_>, old: &Value, new: &Value) -> Comparison {
-    compare_parts(Some(node), Presence::Optional, Some(old), Some(new))
-}
-
-/// Whether a struct or list is always there in Kubernetes' Go types, even when nothing was set.
-#[derive(Clone, Copy, PartialEq)]
-enum Presence {
-    Always,
-    Optional,
-}
-
-impl Presence {
-    fn of(node: Option<Node<'_>>, name: &str) -> Presence {
-        let field = match node.map(Node::shape) {
-            Some(Shape::Struct(fields)) => fields.field(name),
-            _ => None,
-        };
-        match field {
-            // Structs that are no pointers: their being there is nobody's doing.
-            Some(field) if field.required() || field.unset() == Unset::Written => Presence::Always,
-            _ => Presence::Optional,
+impl FieldComparison {
+    fn insert(&mut self, element: &PathElement, child: FieldComparison) {
+        let sides = [
+            (&mut self.added, child.added),
+            (&mut self.modified, child.modified),
+            (&mut self.removed, child.removed),
+        ];
+        for (side, entry) in sides.into_iter().filter(|it| !it.1.is_empty()) {
+            side.children.insert(element.clone(), entry);
         }
     }
-}
 
-fn compare_parts(
-    node: Option<Node<'_>>,
-    presence: Presence,
-    old: Option<&Value>,
-    new: Option<&Value>,
-) -> Comparison {
-    let (old, new) = (old.filter(|old| !old.is_null()), new.filter(|new| !new.is_null()));
-    let mut comparison = Comparison::default();
-    let children = match (old.map(|old| parts(node, old)), new.map(|new| parts(node, new))) {
-        (Some(Parts::Fields(old)), Some(Parts::Fields(new))) => named_children(node, old, new),
-        (None, Some(Parts::Fields(new))) => named_children(node, &Map::new(), new),
-        (Some(Parts::Fields(old)), None) => named_children(node, old, &Map::new()),
-        (Some(Parts::Items(list, old)), Some(Parts::Items(_, new))) => items(list, old, new),
-        (None, Some(Parts::Items(list, new))) => items(list, &[], new),
-        (Some(Parts::Items(list, old)), None) => items(list, old, &[]),
-        _ => None,
-    };
-    let whole = match (old.is_some(), new.is_some()) {
-        (false, true) => &mut comparison.added,
-        (true, false) => &mut comparison.removed,
-        _ => &mut comparison.modified,
-    };
-    match children {
-        None => whole.member = old != new,
-        Some(children) => {
-            whole.member = old.is_some() != new.is_some() && presence == Presence::Optional;
-            for (element, below) in children {
-                let sides = [
-                    (&mut comparison.added, below.added),
-                    (&mut comparison.modified, below.modified),
-                    (&mut comparison.removed, below.removed),
-                ];
-                for (side, entry) in sides.into_iter().filter(|it| !it.1.is_empty()) {
-                    side.children.insert(element.clone(), entry);
-                }
+    fn insert_fields(
+        &mut self,
+        node: Option<SchemaNode<'_>>,
+        old: Option<&Map<String, Value>>,
+        new: Option<&Map<String, Value>>,
+    ) {
+        for (name, value) in new.into_iter().flatten() {
+            let before = old.and_then(|it| it.get(name));
+            if before == Some(value) {
+                continue;
+            }
+            let unset = match (old, before) {
+                (Some(_), None) => declared_field(node, name).and_then(value_when_unset),
+                _ => None,
+            };
+            let child = node.and_then(|node| node.child(name));
+            let comparison = compare_values(child, before.or(unset.as_ref()), Some(value));
+            self.insert(&PathElement::field(name), comparison);
+        }
+        for (name, value) in old.into_iter().flatten() {
+            if !new.is_some_and(|it| it.contains_key(name)) {
+                let child = node.and_then(|node| node.child(name));
+                self.insert(&PathElement::field(name), compare_values(child, Some(value), None));
             }
         }
     }
+
+    fn insert_items(&mut self, list: ListSchema<'_>, old: &[Value], new: &[Value]) {
+        let (Ok((_, old_groups)), Ok((_, new_groups))) =
+            (group_by_identity(list, old), group_by_identity(list, new))
+        else {
+            // If an element has no key, the whole list is compared as one field.
+            self.modified.is_member = old != new;
+            return;
+        };
+        let elements: BTreeSet<&PathElement> = old_groups.keys().chain(new_groups.keys()).collect();
+        for element in elements {
+            let old = old_groups.get(element).map_or(&[][..], Vec::as_slice);
+            let new = new_groups.get(element).map_or(&[][..], Vec::as_slice);
+            if old == new {
+                continue;
+            }
+            let mut child = match (single_element(old), single_element(new)) {
+                (None, None) => FieldComparison::default(),
+                (old, new) => compare_values(Some(list.items), old, new),
+            };
+            match (old.len() > 1, new.len() > 1) {
+                (true, true) => child.modified.is_member = true,
+                (true, false) => child.removed.is_member = true,
+                (false, true) => child.added.is_member = true,
+                (false, false) => {}
+            }
+            self.insert(element, child);
+        }
+    }
+}
+
+fn single_element<'v>(group: &[&'v Value]) -> Option<&'v Value> {
+    if let [item] = *group { Some(item) } else { None }
+}
+
+/// Returns what Kubernetes' Go type serializes for an unset field. A write that sets the field to this value does not
+/// take ownership of it.
+fn value_when_unset(field: FieldSchema<'_>) -> Option<Value> {
+    match (field.zero_value(), field.node().shape()) {
+        (ZeroValue::Written, _) => Some(zero_of(field.node())),
+        (_, NodeShape::Scalar(Scalar::Time | Scalar::MicroTime)) => Some(Value::Null),
+        // Required fields have no `omitempty`.
+        (_, NodeShape::Struct(_)) if field.required() => Some(Value::Object(Map::new())),
+        _ => field.required().then_some(Value::Null),
+    }
+}
+
+pub(super) fn compare(node: SchemaNode<'_>, old: &Value, new: &Value) -> FieldComparison {
+    compare_values(Some(node), Some(old), Some(new))
+}
+
+fn compare_values(
+    node: Option<SchemaNode<'_>>,
+    old: Option<&Value>,
+    new: Option<&Value>,
+) -> FieldComparison {
+    let mut comparison = FieldComparison::default();
+    comparison.added.is_member = old.is_none();
+    comparison.removed.is_member = new.is_none();
+    let old_children = old.map_or(Children::Leaf, |it| children_of(node, it));
+    let new_children = new.map_or(Children::Leaf, |it| children_of(node, it));
+    if let (Some(old), Some(new)) = (old, new) {
+        let is_leaf = |children: &Children<'_, '_>, value: &Value| {
+            matches!(children, Children::Leaf) && !value.is_null()
+        };
+        // Replacing a non-empty map or list with null changes only its children.
+        let is_single_field = is_leaf(&old_children, old)
+            || is_leaf(&new_children, new)
+            || !(old_children.has_children() || new_children.has_children());
+        comparison.modified.is_member = is_single_field && old != new;
+    }
+    match (old_children, new_children) {
+        (Children::Fields(old), Children::Fields(new)) => {
+            comparison.insert_fields(node, Some(old), Some(new))
+        }
+        (Children::Fields(old), _) => comparison.insert_fields(node, Some(old), None),
+        (_, Children::Fields(new)) => comparison.insert_fields(node, None, Some(new)),
+        (Children::Items(list, old), Children::Items(_, new)) => {
+            comparison.insert_items(list, old, new)
+        }
+        (Children::Items(list, old), Children::Leaf) => comparison.insert_items(list, old, &[]),
+        (Children::Leaf, Children::Items(list, new)) => comparison.insert_items(list, &[], new),
+        (Children::Leaf, Children::Leaf) => {}
+    }
     comparison
-}
-
-/// `None` when both are empty: then being there at all is the field.
-fn named_children(
-    node: Option<Node<'_>>,
-    old: &Map<String, Value>,
-    new: &Map<String, Value>,
-) -> Option<Vec<(Element, Comparison)>> {
-    if old.is_empty() && new.is_empty() {
-        return None;
-    }
-    let changed = new.iter().filter(|(name, it)| old.get(*name) != Some(it)).map(|it| it.0);
-    let gone = old.keys().filter(|name| !new.contains_key(*name));
-    let compared = changed.chain(gone).map(|name| {
-        let below = node.and_then(|node| node.child(name));
-        let presence = Presence::of(node, name);
-        (Element::field(name), compare_parts(below, presence, old.get(name), new.get(name)))
-    });
-    Some(compared.collect())
-}
-
-/// `None` when the elements of either cannot be told apart.
-fn items(list: List<'_>, old: &[Value], new: &[Value]) -> Option<Vec<(Element, Comparison)>> {
-    let (old, new) = (identified(list, old).ok()?.1, identified(list, new).ok()?.1);
-    if old.is_empty() && new.is_empty() {
-        return None;
-    }
-    let elements: BTreeSet<&Element> = old.keys().chain(new.keys()).collect();
-    let compared = elements.into_iter().map(|element| {
-        let (old, new) = (old.get(element).copied(), new.get(element).copied());
-        (element.clone(), compare_parts(Some(list.items), Presence::Optional, old, new))
-    });
-    Some(compared.collect())
 }

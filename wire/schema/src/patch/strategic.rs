@@ -1,24 +1,56 @@
-//! Strategic merge: a merge patch that knows which lists are sets and by which key their elements are found.
+//! Strategic merge patch: a merge patch that uses the schema to merge lists by key or as sets.
 //!
-//! The rules and their corners are those of k8s.io/apimachinery/pkg/util/strategicpatch on the server: new elements
-//! without an order directive stand before the server's; a `$patch: delete` inside a map leaves an empty map; nulls
-//! that match nothing vanish. Directives: `$patch` (replace, delete), `$retainKeys`, `$deleteFromPrimitiveList/x`,
-//! `$setElementOrder/x`.
+//! The rules, including corner cases, are those of k8s.io/apimachinery/pkg/util/strategicpatch on the server: new
+//! elements without an order directive come before the server's, a `$patch: delete` inside a map leaves an empty map,
+//! and nulls that match nothing are dropped. The directives are `$patch` (replace, delete), `$retainKeys`,
+//! `$deleteFromPrimitiveList/x` and `$setElementOrder/x`.
+//!
+//! The work is linear in the sizes of the document and the patch, unless the patch repeats a merge key, since each
+//! repetition merges into the entire element again. `RepeatBudget` bounds that.
 
 mod order;
 
 use super::PatchError;
-use crate::schema::{Field, Node, PatchStrategy, Schema, Shape};
-use order::Elements;
+use crate::schema::{FieldSchema, NodeShape, PatchStrategy, Schema, SchemaNode};
+use order::ElementIdentity;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-const PATCH: &str = "$patch";
+const PATCH_DIRECTIVE: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
 const DELETE_PREFIX: &str = "$deleteFromPrimitiveList/";
 const ORDER_PREFIX: &str = "$setElementOrder/";
 
-type Object = Map<String, Value>;
+/// Limit on the work caused by repeated merge keys, in the units of `weight`.
+const REPEATED_WEIGHT_MAX: usize = 500_000;
+
+type JsonObject = Map<String, Value>;
+
+/// The remaining part of `REPEATED_WEIGHT_MAX`.
+struct RepeatBudget(usize);
+
+impl RepeatBudget {
+    fn charge(&mut self, element: &Value, key: &str) -> Result<(), PatchError> {
+        self.0 = self.0.checked_sub(weight(element)).ok_or_else(|| {
+            PatchError::TooLarge(format!(
+                "the strategic merge patch repeats a value of the merge key {key:?} too often; name each list element once"
+            ))
+        })?;
+        Ok(())
+    }
+}
+
+/// Estimates the cost of merging a value: one unit for each nested value, and one for every 64 bytes of text.
+fn weight(value: &Value) -> usize {
+    1 + match value {
+        Value::String(text) => text.len() / 64,
+        Value::Array(items) => items.iter().map(weight).sum::<usize>(),
+        Value::Object(fields) => {
+            fields.iter().map(|(name, it)| name.len() / 64 + weight(it)).sum::<usize>()
+        }
+        _ => 0,
+    }
+}
 
 /// Merges `patch` into `document`, both objects of the schema's kind.
 pub fn strategic_merge(
@@ -26,10 +58,14 @@ pub fn strategic_merge(
     document: &Value,
     patch: &Value,
 ) -> Result<Value, PatchError> {
+    if patch.is_null() {
+        return Ok(document.clone());
+    }
     let (Value::Object(original), Value::Object(patch)) = (document.clone(), patch.clone()) else {
         return Err(malformed("a strategic merge patch must be a JSON object"));
     };
-    merge_object(original, patch, Some(schema.root())).map(Value::Object)
+    let mut budget = RepeatBudget(REPEATED_WEIGHT_MAX);
+    merge_object(original, patch, Some(schema.root()), &mut budget).map(Value::Object)
 }
 
 fn malformed(message: impl Into<String>) -> PatchError {
@@ -41,18 +77,19 @@ fn inapplicable(message: impl Into<String>) -> PatchError {
 }
 
 fn merge_object(
-    mut original: Object,
-    mut patch: Object,
-    node: Option<Node<'_>>,
-) -> Result<Object, PatchError> {
-    match patch.remove(PATCH) {
+    mut original: JsonObject,
+    mut patch: JsonObject,
+    node: Option<SchemaNode<'_>>,
+    budget: &mut RepeatBudget,
+) -> Result<JsonObject, PatchError> {
+    match patch.remove(PATCH_DIRECTIVE) {
         None => {}
         Some(Value::String(directive)) if directive == "replace" => return Ok(patch),
-        Some(Value::String(directive)) if directive == "delete" => return Ok(Object::new()),
+        Some(Value::String(directive)) if directive == "delete" => return Ok(JsonObject::new()),
         Some(other) => return Err(unknown_directive(&other)),
     }
     retain_keys(&mut original, &mut patch)?;
-    order_lists(&mut original, &mut patch, node)?;
+    order_lists(&mut original, &mut patch, node, budget)?;
     for (name, value) in patch {
         if let Some(list) = name.strip_prefix(DELETE_PREFIX) {
             delete_from_list(&mut original, list, value)?;
@@ -60,90 +97,103 @@ fn merge_object(
             original.remove(&name);
         } else {
             let merged = match original.remove(&name) {
-                Some(old) => merge_value(old, value, Context::of(node, &name))?,
-                None => without_directives(value),
+                Some(old) => merge_value(old, value, MergeContext::for_field(node, &name), budget)?,
+                None => as_new_value(value),
             };
-            original.insert(name, merged);
+            original.extend(merged.map(|it| (name, it)));
         }
     }
     Ok(original)
 }
 
-/// What the schema says about one field of an object.
+/// The schema and the patch strategy of one field.
 #[derive(Clone, Copy)]
-struct Context<'a> {
-    node: Option<Node<'a>>,
+struct MergeContext<'a> {
+    node: Option<SchemaNode<'a>>,
     strategy: PatchStrategy,
     merge_key: Option<&'a str>,
 }
 
-impl<'a> Context<'a> {
-    fn of(node: Option<Node<'a>>, name: &str) -> Context<'a> {
-        let field: Option<Field<'a>> = match node.map(Node::shape) {
-            Some(Shape::Struct(fields)) => fields.field(name),
+impl<'a> MergeContext<'a> {
+    fn for_field(node: Option<SchemaNode<'a>>, name: &str) -> MergeContext<'a> {
+        let field: Option<FieldSchema<'a>> = match node.map(SchemaNode::shape) {
+            Some(NodeShape::Struct(fields)) => fields.field(name),
             _ => None,
         };
-        Context {
+        MergeContext {
             node: node.and_then(|node| node.child(name)),
-            strategy: field.map(Field::strategy).unwrap_or_default(),
-            merge_key: field.and_then(Field::merge_key),
+            strategy: field.map(FieldSchema::strategy).unwrap_or_default(),
+            merge_key: field.and_then(FieldSchema::merge_key),
         }
     }
 
-    fn items(self) -> Option<Node<'a>> {
+    fn items(self) -> Option<SchemaNode<'a>> {
         Some(self.node?.list()?.items)
     }
 }
 
-fn merge_value(old: Value, patch: Value, context: Context<'_>) -> Result<Value, PatchError> {
-    match (old, patch) {
+/// `None` removes the field.
+fn merge_value(
+    old: Value,
+    patch: Value,
+    context: MergeContext<'_>,
+    budget: &mut RepeatBudget,
+) -> Result<Option<Value>, PatchError> {
+    Ok(match (old, patch) {
         (Value::Object(old), Value::Object(patch)) if !context.strategy.replace => {
-            merge_object(old, patch, context.node).map(Value::Object)
+            Some(Value::Object(merge_object(old, patch, context.node, budget)?))
         }
         (Value::Array(old), Value::Array(patch)) if context.strategy.merge => {
-            merge_list(old, patch, context).map(Value::Array)
+            Some(Value::Array(merge_list(old, patch, context, budget)?))
         }
-        (_, patch) => Ok(without_directives(patch)),
-    }
+        (Value::Object(_), patch @ Value::Object(_))
+        | (Value::Array(_), patch @ Value::Array(_)) => Some(patch),
+        (_, patch) => as_new_value(patch),
+    })
 }
 
 fn merge_list(
     mut original: Vec<Value>,
     patch: Vec<Value>,
-    context: Context<'_>,
+    context: MergeContext<'_>,
+    budget: &mut RepeatBudget,
 ) -> Result<Vec<Value>, PatchError> {
     let Some(key) = context.merge_key else {
         return merge_scalars(original, patch);
     };
-    let elements = Elements::Keyed(key);
-    let server_order = original.clone();
-    let mut wanted = Vec::with_capacity(patch.len());
-    let (mut replace, mut gone) = (false, BTreeSet::new());
+    let elements = ElementIdentity::Keyed(key);
+    let server_order = elements.positions(&original);
+    let mut patch_items = Vec::with_capacity(patch.len());
+    let (mut replace, mut deleted) = (false, BTreeSet::new());
     for item in patch {
         match element_directive(&item)? {
-            ElementDirective::None => wanted.push(item),
+            ElementDirective::None => patch_items.push(item),
             ElementDirective::Replace => replace = true,
             ElementDirective::Delete => {
                 elements.identity(&item)?;
-                gone.insert(elements.name(&item));
+                deleted.insert(elements.identity_string(&item));
             }
         }
     }
     if replace {
-        return Ok(wanted.into_iter().map(without_directives).collect());
+        return Ok(patch_items);
     }
     elements.check(&original)?;
-    elements.check(&wanted)?;
-    original.retain(|old| !gone.contains(&elements.name(old)));
-    let mut places = elements.places(&original);
-    let patch_order = wanted.clone();
-    for item in wanted {
-        let place = *places.entry(elements.name(&item)).or_insert(original.len());
-        match (original.get_mut(place), item) {
+    elements.check(&patch_items)?;
+    original.retain(|old| !deleted.contains(&elements.identity_string(old)));
+    let mut positions = elements.positions(&original);
+    let patch_order = elements.positions(&patch_items);
+    let mut visited = BTreeSet::new();
+    for item in patch_items {
+        let position = *positions.entry(elements.identity_string(&item)).or_insert(original.len());
+        if !visited.insert(position) {
+            budget.charge(&original[position], key)?;
+        }
+        match (original.get_mut(position), item) {
             (Some(Value::Object(old)), Value::Object(item)) => {
-                *old = merge_object(std::mem::take(old), item, context.items())?;
+                *old = merge_object(std::mem::take(old), item, context.items(), budget)?;
             }
-            (_, item) => original.push(without_directives(item)),
+            (_, item) => original.push(item),
         }
     }
     Ok(elements.arrange(original, &patch_order, &server_order))
@@ -153,10 +203,10 @@ fn merge_scalars(original: Vec<Value>, patch: Vec<Value>) -> Result<Vec<Value>, 
     if original.iter().chain(&patch).any(|item| item.is_object() || item.is_array()) {
         return Err(inapplicable("cannot merge lists without merge key"));
     }
-    let mut seen = BTreeSet::new();
+    let (elements, mut seen) = (ElementIdentity::Scalars, BTreeSet::new());
     let both = original.iter().chain(&patch);
-    let merged = both.filter(|item| seen.insert(Elements::Scalars.name(item))).cloned().collect();
-    Ok(Elements::Scalars.arrange(merged, &patch, &original))
+    let merged = both.filter(|item| seen.insert(elements.identity_string(item))).cloned().collect();
+    Ok(elements.arrange(merged, &elements.positions(&patch), &elements.positions(&original)))
 }
 
 enum ElementDirective {
@@ -166,7 +216,7 @@ enum ElementDirective {
 }
 
 fn element_directive(item: &Value) -> Result<ElementDirective, PatchError> {
-    match item.get(PATCH) {
+    match item.get(PATCH_DIRECTIVE) {
         None => Ok(ElementDirective::None),
         Some(Value::String(directive)) if directive == "replace" => Ok(ElementDirective::Replace),
         Some(Value::String(directive)) if directive == "delete" => Ok(ElementDirective::Delete),
@@ -178,20 +228,21 @@ fn element_directive(item: &Value) -> Result<ElementDirective, PatchError> {
 }
 
 fn unknown_directive(directive: &Value) -> PatchError {
-    inapplicable(format!("unknown patch type {directive} in {PATCH}; it is replace or delete"))
+    inapplicable(format!(
+        "unknown patch type {directive} in {PATCH_DIRECTIVE}; expected replace or delete"
+    ))
 }
 
-/// `$retainKeys` names every field that may stay; the patch may set no other.
-fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), PatchError> {
+/// Applies `$retainKeys`, which lists every field to keep. The patch may not set any other.
+fn retain_keys(original: &mut JsonObject, patch: &mut JsonObject) -> Result<(), PatchError> {
     let Some(directive) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
-    let bad = || malformed("invalid patch format of retainKeys");
-    let Value::Array(names) = directive else { return Err(bad()) };
+    let invalid_format = || malformed("invalid patch format of retainKeys");
+    let Value::Array(names) = directive else { return Err(invalid_format()) };
     let kept: BTreeSet<&str> = names.iter().filter_map(Value::as_str).collect();
     let retained = |name: &String| kept.contains(name.as_str());
-    if names.iter().any(|name| !name.is_string())
-        || !patch.keys().filter(|name| !name.starts_with('$')).all(retained)
-    {
-        return Err(bad());
+    let is_set = |(name, value): &(&String, &Value)| !name.starts_with('$') && !value.is_null();
+    if !patch.iter().filter(is_set).all(|(name, _)| retained(name)) {
+        return Err(invalid_format());
     }
     original.retain(|name, _| retained(name));
     Ok(())
@@ -199,39 +250,36 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), PatchErr
 
 /// Merges each list that has a `$setElementOrder` and puts it in that order.
 fn order_lists(
-    original: &mut Object,
-    patch: &mut Object,
-    node: Option<Node<'_>>,
+    original: &mut JsonObject,
+    patch: &mut JsonObject,
+    node: Option<SchemaNode<'_>>,
+    budget: &mut RepeatBudget,
 ) -> Result<(), PatchError> {
     let directives: Vec<String> =
         patch.keys().filter(|name| name.starts_with(ORDER_PREFIX)).cloned().collect();
     for directive in directives {
         let name = directive[ORDER_PREFIX.len()..].to_owned();
         let order = list_of(patch.remove(&directive), &directive)?.unwrap_or_default();
-        let context = Context::of(node, &name);
-        let elements = context.merge_key.map_or(Elements::Scalars, Elements::Keyed);
+        let context = MergeContext::for_field(node, &name);
+        let elements = context.merge_key.map_or(ElementIdentity::Scalars, ElementIdentity::Keyed);
         if matches!(patch.get(&name), Some(Value::Null)) {
-            continue; // the list is removed by the patch
+            continue; // The patch removes the list.
         }
-        let old = list_of(original.get(&name).cloned(), &name)?;
-        let new = list_of(patch.get(&name).cloned(), &name)?;
+        let old = list_of(original.remove(&name), &name)?;
+        let new = list_of(patch.remove(&name), &name)?;
         elements.check_order(new.as_deref().unwrap_or_default(), &order, &directive)?;
-        let server_order = old.clone().unwrap_or_default();
+        let server_order = elements.positions(old.as_deref().unwrap_or_default());
         let merged = match (old, new) {
             (None, None) => continue,
             (Some(old), None) => old,
-            (None, Some(new)) => match without_directives(Value::Array(new)) {
-                Value::Array(new) => new,
-                other => return Err(inapplicable(format!("{name} is not a list: {other}"))),
-            },
-            (Some(old), Some(new)) => {
-                list_of(Some(merge_value(old.into(), new.into(), context)?), &name)?
-                    .unwrap_or_default()
+            (None, Some(new)) => new.into_iter().filter_map(as_new_value).collect(),
+            (Some(old), Some(new)) if context.strategy.merge => {
+                merge_list(old, new, context, budget)?
             }
+            (Some(_), Some(new)) => new,
         };
         elements.check(&merged)?;
-        patch.remove(&name);
-        let arranged = elements.arrange(merged, &order, &server_order);
+        let arranged = elements.arrange(merged, &elements.positions(&order), &server_order);
         original.insert(name, Value::Array(arranged));
     }
     Ok(())
@@ -245,42 +293,37 @@ fn list_of(value: Option<Value>, name: &str) -> Result<Option<Vec<Value>>, Patch
     }
 }
 
-fn delete_from_list(original: &mut Object, name: &str, gone: Value) -> Result<(), PatchError> {
-    let gone = list_of(Some(gone), &format!("{DELETE_PREFIX}{name}"))?.unwrap_or_default();
-    if gone.iter().any(|item| item.is_object() || item.is_array()) {
+fn delete_from_list(
+    original: &mut JsonObject,
+    name: &str,
+    deleted: Value,
+) -> Result<(), PatchError> {
+    let Value::Array(deleted) = deleted else {
+        if deleted.is_null() {
+            original.remove(name);
+        }
+        return Ok(());
+    };
+    if deleted.iter().any(|item| item.is_object() || item.is_array()) {
         return Err(malformed("invalid patch format of primitive list"));
     }
     if let Some(Value::Array(items)) = original.get_mut(name) {
-        let gone: BTreeSet<String> = gone.iter().map(Value::to_string).collect();
-        items.retain(|item| !gone.contains(&item.to_string()));
+        let deleted: BTreeSet<String> = deleted.iter().map(Value::to_string).collect();
+        items.retain(|item| !deleted.contains(&item.to_string()));
     }
     Ok(())
 }
 
-/// What a part of a patch is where the document had nothing: itself, without directives and nulls.
-fn without_directives(patch: Value) -> Value {
-    match patch {
-        Value::Object(fields) => Value::Object(
-            fields
-                .into_iter()
-                .filter(|(name, value)| !value.is_null() && !is_directive(name))
-                .map(|(name, value)| (name, without_directives(value)))
-                .collect(),
-        ),
-        Value::Array(items) => Value::Array(
-            items
-                .into_iter()
-                .filter(|item| item.get(PATCH).is_none())
-                .map(without_directives)
-                .collect(),
-        ),
+/// Prepares a patch value that has nothing to merge with: removes nulls and objects that contain `$patch`. Other
+/// directives are kept and reported as unknown fields.
+fn as_new_value(patch: Value) -> Option<Value> {
+    Some(match patch {
+        Value::Object(fields) if fields.contains_key(PATCH_DIRECTIVE) => return None,
+        Value::Object(fields) => {
+            let set = fields.into_iter().filter(|(_, value)| !value.is_null());
+            Value::Object(set.filter_map(|(name, it)| Some((name, as_new_value(it)?))).collect())
+        }
+        Value::Array(items) => Value::Array(items.into_iter().filter_map(as_new_value).collect()),
         scalar => scalar,
-    }
-}
-
-fn is_directive(name: &str) -> bool {
-    name == PATCH
-        || name == RETAIN_KEYS
-        || name.starts_with(DELETE_PREFIX)
-        || name.starts_with(ORDER_PREFIX)
+    })
 }

@@ -1,11 +1,11 @@
-//! Field tables of custom kinds: what a CustomResourceDefinition says, with Kubernetes' own ObjectMeta.
+//! Schemas of custom resources, built from a CRD and Kubernetes' ObjectMeta.
 //!
-//! A definition brings a table of its own, so that it goes when its definition goes. Its scalars are any JSON value:
-//! the definition's own schema judges them, in other words than a decoder's.
+//! Each CRD has its own table, which is freed with it. Its scalars accept any JSON value, because the CRD's schema
+//! validates them later, with messages that differ from a decoder's.
 
 use super::{
-    BUILT_IN, Definition, FieldRow, ListType, PatchStrategy, Row, Scalar, Schema, Table, Unset,
-    definition,
+    BUILT_IN, FieldEntry, ListType, NodeEntry, PatchStrategy, Scalar, Schema, SchemaTable,
+    TypeDefinition, ZeroValue, definition,
 };
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -13,24 +13,26 @@ use std::sync::{Arc, LazyLock};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// What a definition says of a value, as far as owning its fields goes.
+/// The parts of a CRD schema that determine field ownership: the structure, the list types and what is atomic.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Outline {
+pub enum OwnershipSchema {
     Scalar,
-    /// Its schema is silent: maps are owned by field, lists whole.
-    Open,
+    /// A schemaless value: maps are owned per field, and lists are atomic.
+    Schemaless,
     Struct {
-        fields: BTreeMap<String, OutlineField>,
+        fields: BTreeMap<String, OwnershipField>,
         atomic: bool,
-        /// An object of its own, with `apiVersion`, `kind` and `metadata`.
+        /// Whether it is a resource, with `apiVersion`, `kind` and `metadata`.
         resource: bool,
+        /// `x-kubernetes-preserve-unknown-fields`: undeclared fields are `Schemaless`.
+        preserves_unknown: bool,
     },
     Map {
-        value: Box<Outline>,
+        value: Box<OwnershipSchema>,
         atomic: bool,
     },
     List {
-        items: Box<Outline>,
+        items: Box<OwnershipSchema>,
         list_type: ListType,
         /// The key fields of a `ListType::Map`.
         keys: Vec<String>,
@@ -38,15 +40,15 @@ pub enum Outline {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct OutlineField {
-    pub outline: Outline,
-    /// What an absent key field of a list element stands for.
+pub struct OwnershipField {
+    pub schema: OwnershipSchema,
+    /// The default of a list element's key field.
     pub default: Option<Value>,
 }
 
-static META: LazyLock<Schema> = LazyLock::new(|| {
-    let (_, node) = definition(OBJECT_META).expect("the committed facts have ObjectMeta");
-    let table: &Arc<Table> = &BUILT_IN;
+static OBJECT_META_SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    let (_, node) = definition(OBJECT_META).expect("the built-in schema data has ObjectMeta");
+    let table: &Arc<SchemaTable> = &BUILT_IN;
     Schema {
         table: table.clone(),
         root: node.index,
@@ -57,12 +59,12 @@ static META: LazyLock<Schema> = LazyLock::new(|| {
 });
 
 impl Schema {
-    /// The fields of a custom kind.
-    pub fn custom(group: &str, version: &str, kind: &str, root: &Outline) -> Schema {
-        let mut making = Making::default();
-        let root = making.add(kind, root);
+    /// Builds the schema of a custom resource.
+    pub fn custom(group: &str, version: &str, kind: &str, root: &OwnershipSchema) -> Schema {
+        let mut builder = TableBuilder::default();
+        let root = builder.add(kind, root);
         Schema {
-            table: Arc::new(making.table),
+            table: Arc::new(builder.table),
             root,
             group: group.to_owned(),
             version: version.to_owned(),
@@ -70,108 +72,121 @@ impl Schema {
         }
     }
 
-    /// The fields of `metadata` alone, which are the same in every kind.
+    /// Returns the schema of `metadata`, which is the same for every kind.
     pub fn object_meta() -> &'static Schema {
-        &META
+        &OBJECT_META_SCHEMA
     }
 }
 
 #[derive(Default)]
-struct Making {
-    table: Table,
-    /// ObjectMeta's node, once something needed it.
+struct TableBuilder {
+    table: SchemaTable,
+    /// The node of ObjectMeta, copied on first use.
     object_meta: Option<u32>,
 }
 
-impl Making {
-    fn push(&mut self, row: Row) -> u32 {
-        let at = place(self.table.rows.len());
-        self.table.rows.push(row);
-        at
+impl TableBuilder {
+    fn push(&mut self, entry: NodeEntry) -> u32 {
+        let index = to_index(self.table.nodes.len());
+        self.table.nodes.push(entry);
+        index
     }
 
-    fn push_definition(&mut self, definition: Definition) -> u32 {
-        let at = place(self.table.definitions.len());
+    fn push_definition(&mut self, definition: TypeDefinition) -> u32 {
+        let index = to_index(self.table.definitions.len());
         self.table.definitions.push(definition);
-        at
+        index
     }
 
-    fn add(&mut self, name: &str, outline: &Outline) -> u32 {
-        let row = match outline {
-            Outline::Scalar => Row::Scalar(Scalar::Any),
-            Outline::Open => Row::Open,
-            Outline::Struct { fields, atomic, resource } => {
-                let mut rows = BTreeMap::new();
+    fn add(&mut self, name: &str, schema: &OwnershipSchema) -> u32 {
+        let entry = match schema {
+            OwnershipSchema::Scalar => NodeEntry::Scalar(Scalar::Any),
+            OwnershipSchema::Schemaless => NodeEntry::Schemaless,
+            OwnershipSchema::Struct {
+                fields,
+                atomic,
+                resource,
+                preserves_unknown: preserves_unknown_fields,
+            } => {
+                let mut entries = BTreeMap::new();
                 for (name, field) in fields {
-                    let node = self.add(name, &field.outline);
-                    rows.insert(name.as_str(), field_row(name, node, field.default.clone()));
+                    let node = self.add(name, &field.schema);
+                    entries.insert(name.as_str(), field_entry(name, node, field.default.clone()));
                 }
                 if *resource {
                     for name in ["apiVersion", "kind"] {
-                        let node = self.push(Row::Scalar(Scalar::Text));
-                        rows.insert(name, field_row(name, node, None));
+                        let node = self.push(NodeEntry::Scalar(Scalar::Text));
+                        entries.insert(name, field_entry(name, node, None));
                     }
-                    rows.insert("metadata", field_row("metadata", self.object_meta(), None));
+                    entries.insert("metadata", field_entry("metadata", self.object_meta(), None));
                 }
-                let definition = self.push_definition(Definition {
+                let unknown_fields =
+                    preserves_unknown_fields.then(|| self.push(NodeEntry::Schemaless));
+                let definition = self.push_definition(TypeDefinition {
+                    unknown_fields,
                     name: name.into(),
                     kinds: Vec::new(),
-                    fields: rows.into_values().collect(),
+                    fields: entries.into_values().collect(),
                     required: Vec::new(),
-                    written: Box::default(),
+                    always_serialized: Box::default(),
                     atomic: *atomic,
                 });
-                Row::Struct { definition, atomic: *atomic }
+                NodeEntry::Struct { definition, atomic: *atomic }
             }
-            Outline::Map { value, atomic } => {
-                Row::Map { value: self.add(name, value), atomic: *atomic }
+            OwnershipSchema::Map { value, atomic } => {
+                NodeEntry::Map { value: self.add(name, value), atomic: *atomic }
             }
-            Outline::List { items, list_type, keys } => {
+            OwnershipSchema::List { items, list_type, keys } => {
                 let keys = keys.iter().map(|key| key.as_str().into()).collect();
-                Row::List { items: self.add(name, items), list_type: *list_type, keys }
+                NodeEntry::List { items: self.add(name, items), list_type: *list_type, keys }
             }
         };
-        self.push(row)
+        self.push(entry)
     }
 
     fn object_meta(&mut self) -> u32 {
         if let Some(node) = self.object_meta {
             return node;
         }
-        let node = self.copy(META.root);
+        let node = self.copy(OBJECT_META_SCHEMA.root);
         self.object_meta = Some(node);
         node
     }
 
-    /// Copies a node of the built-in table with all below it. ObjectMeta holds no type that holds itself.
+    /// Copies a node of the built-in table with its descendants. ObjectMeta has no recursive types.
     fn copy(&mut self, index: u32) -> u32 {
-        let built_in: &'static Table = &BUILT_IN;
-        let row = match &built_in.rows[index as usize] {
-            Row::Open => Row::Open,
-            Row::Scalar(scalar) => Row::Scalar(*scalar),
-            Row::Map { value, atomic } => Row::Map { value: self.copy(*value), atomic: *atomic },
-            Row::List { items, list_type, keys } => {
-                Row::List { items: self.copy(*items), list_type: *list_type, keys: keys.clone() }
+        let built_in: &'static SchemaTable = &BUILT_IN;
+        let entry = match &built_in.nodes[index as usize] {
+            NodeEntry::Schemaless => NodeEntry::Schemaless,
+            NodeEntry::Scalar(scalar) => NodeEntry::Scalar(*scalar),
+            NodeEntry::Map { value, atomic } => {
+                NodeEntry::Map { value: self.copy(*value), atomic: *atomic }
             }
-            Row::Struct { definition, atomic } => {
-                let given = &built_in.definitions[*definition as usize];
-                let fields = given.fields.iter().map(|field| self.copy_field(field)).collect();
-                let definition = self.push_definition(Definition {
-                    name: given.name.clone(),
+            NodeEntry::List { items, list_type, keys } => NodeEntry::List {
+                items: self.copy(*items),
+                list_type: *list_type,
+                keys: keys.clone(),
+            },
+            NodeEntry::Struct { definition, atomic } => {
+                let source = &built_in.definitions[*definition as usize];
+                let fields = source.fields.iter().map(|field| self.copy_field(field)).collect();
+                let definition = self.push_definition(TypeDefinition {
+                    name: source.name.clone(),
                     kinds: Vec::new(),
                     fields,
-                    required: given.required.clone(),
-                    written: given.written.clone(),
-                    atomic: given.atomic,
+                    required: source.required.clone(),
+                    always_serialized: source.always_serialized.clone(),
+                    atomic: source.atomic,
+                    unknown_fields: None,
                 });
-                Row::Struct { definition, atomic: *atomic }
+                NodeEntry::Struct { definition, atomic: *atomic }
             }
         };
-        self.push(row)
+        self.push(entry)
     }
 
-    fn copy_field(&mut self, field: &FieldRow) -> FieldRow {
-        FieldRow {
+    fn copy_field(&mut self, field: &FieldEntry) -> FieldEntry {
+        FieldEntry {
             name: field.name.clone(),
             node: self.copy(field.node),
             required: field.required,
@@ -179,14 +194,15 @@ impl Making {
             merge_key: field.merge_key.clone(),
             default: field.default.clone(),
             granular: field.granular,
-            unset: field.unset,
+            zero_value: field.zero_value,
         }
     }
 }
 
-/// A field of a definition. None is `required` here: that would say that a Go struct always prints it.
-fn field_row(name: &str, node: u32, default: Option<Value>) -> FieldRow {
-    FieldRow {
+/// Creates the entry of a CRD field. `required` is always false, because in this table it means that a Go struct always
+/// serializes the field.
+fn field_entry(name: &str, node: u32, default: Option<Value>) -> FieldEntry {
+    FieldEntry {
         name: name.into(),
         node,
         required: false,
@@ -194,62 +210,70 @@ fn field_row(name: &str, node: u32, default: Option<Value>) -> FieldRow {
         merge_key: None,
         default,
         granular: false,
-        unset: Unset::Kept,
+        zero_value: ZeroValue::Kept,
     }
 }
 
-fn place(len: usize) -> u32 {
-    u32::try_from(len).expect("a request's body holds far fewer than 2^32 fields")
+fn to_index(len: usize) -> u32 {
+    u32::try_from(len).expect("a request body has far fewer than 2^32 fields")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::managed::{FieldSet, OnConflict, Writer, apply, update_fields};
+    use crate::managed::{FieldSet, FieldWriter, OnConflict, apply, update_fields};
     use crate::{check_fields, check_types};
     use serde_json::json;
 
-    fn field(outline: Outline) -> OutlineField {
-        OutlineField { outline, default: None }
+    fn field(schema: OwnershipSchema) -> OwnershipField {
+        OwnershipField { schema, default: None }
     }
 
-    /// `spec` has a scalar, a map list with a default key, an atomic struct and something open.
+    /// `spec` has a scalar, a map list with a defaulted key, an atomic map and a schemaless value.
     fn cron_tab() -> Schema {
-        let port = OutlineField { outline: Outline::Scalar, default: Some(json!(80)) };
-        let fields = [("port", port), ("image", field(Outline::Scalar))];
-        let item = Outline::Struct {
+        let port = OwnershipField { schema: OwnershipSchema::Scalar, default: Some(json!(80)) };
+        let fields = [("port", port), ("image", field(OwnershipSchema::Scalar))];
+        let item = OwnershipSchema::Struct {
             fields: fields.map(|(name, it)| (name.to_owned(), it)).into(),
             atomic: false,
             resource: false,
+            preserves_unknown: false,
         };
-        let ports = Outline::List {
+        let ports = OwnershipSchema::List {
             items: Box::new(item),
             list_type: ListType::Map,
             keys: vec!["port".to_owned()],
         };
-        let selector = Outline::Map { value: Box::new(Outline::Scalar), atomic: true };
-        let spec = Outline::Struct {
+        let selector =
+            OwnershipSchema::Map { value: Box::new(OwnershipSchema::Scalar), atomic: true };
+        let spec = OwnershipSchema::Struct {
             fields: [
-                ("replicas", Outline::Scalar),
+                ("replicas", OwnershipSchema::Scalar),
                 ("ports", ports),
                 ("selector", selector),
-                ("open", Outline::Open),
+                ("open", OwnershipSchema::Schemaless),
             ]
             .map(|(name, it)| (name.to_owned(), field(it)))
             .into(),
             atomic: false,
             resource: false,
+            preserves_unknown: false,
         };
         let fields = [("spec".to_owned(), field(spec))].into();
-        let root = Outline::Struct { fields, atomic: false, resource: true };
+        let root = OwnershipSchema::Struct {
+            fields,
+            atomic: false,
+            resource: true,
+            preserves_unknown: false,
+        };
         Schema::custom("stable.example.com", "v1", "CronTab", &root)
     }
 
     #[test]
-    fn fields_are_owned_as_the_definition_says() {
+    fn ownership_follows_crd_schema() {
         let schema = cron_tab();
         let ignored = FieldSet::default();
-        let writer = Writer {
+        let writer = FieldWriter {
             manager: "me",
             api_version: "stable.example.com/v1",
             subresource: "",
@@ -267,7 +291,7 @@ mod tests {
             "metadata": {"name": "x", "labels": {"l": "1"}},
             "spec": spec,
         });
-        let applied = apply(&schema, None, &config, &writer, OnConflict::Refuse).unwrap();
+        let applied = apply(&schema, None, &config, &writer, OnConflict::Reject).unwrap();
         let entry = &applied.object["metadata"]["managedFields"][0]["fieldsV1"];
         let owned = FieldSet::decode(entry).unwrap().paths();
         assert_eq!(
@@ -292,17 +316,17 @@ mod tests {
     }
 
     #[test]
-    fn metadata_has_kubernetes_own_types() {
+    fn metadata_has_built_in_types() {
         let wrong = json!({"metadata": {"labels": {"a": 1}}, "spec": {"replicas": "many"}});
-        let why = check_types(&cron_tab(), &wrong).unwrap_err().to_string();
+        let message = check_types(&cron_tab(), &wrong).unwrap_err().to_string();
         assert_eq!(
-            why,
+            message,
             "json: cannot unmarshal number into Go struct field ObjectMeta.metadata.labels of type string"
         );
-        let mut metadata = json!({"name": "a", "ownerReferences": [{"nme": "b"}], "odd": 1});
+        let mut metadata = json!({"name": "a", "ownerReferences": [{"nme": "b"}], "extra": 1});
         let problems = check_fields(Schema::object_meta(), &mut metadata);
         let paths: Vec<&str> = problems.iter().map(|it| it.path.as_str()).collect();
-        assert_eq!(paths, ["odd", "ownerReferences[0].nme"]);
+        assert_eq!(paths, ["extra", "ownerReferences[0].nme"]);
         assert_eq!(metadata, json!({"name": "a", "ownerReferences": [{}]}));
     }
 }

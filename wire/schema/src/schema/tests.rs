@@ -1,4 +1,4 @@
-//! What the committed facts say, where a wrong extraction would hurt most.
+//! Spot checks of the committed schema data, where a generation error would do the most harm.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn deployment() -> &'static Schema {
 }
 
 #[test]
-fn fields_are_found_by_path_through_lists() {
+fn finds_fields_by_path_through_lists() {
     for (path, go_type) in [
         ("spec.replicas", "int32"),
         ("spec.template.spec.containers", "[]v1.Container"),
@@ -17,7 +17,7 @@ fn fields_are_found_by_path_through_lists() {
         ("metadata.creationTimestamp", "v1.Time"),
         ("metadata.labels.anything", "string"),
     ] {
-        let node = deployment().at(path).unwrap_or_else(|| panic!("{path} is a field"));
+        let node = deployment().at(path).unwrap_or_else(|| panic!("no field at {path}"));
         assert_eq!(node.go_type(), go_type, "{path}");
     }
     assert!(deployment().at("spec.replica").is_none());
@@ -25,8 +25,9 @@ fn fields_are_found_by_path_through_lists() {
 }
 
 #[test]
-fn list_types_and_keys_are_those_of_the_api() {
-    let list = |path| deployment().at(path).and_then(Node::list).expect("a list");
+fn list_types_and_keys_match_kubernetes() {
+    let list =
+        |path| deployment().at(path).and_then(SchemaNode::list).expect("the value is a list");
     let ports = list("spec.template.spec.containers.ports");
     assert_eq!(ports.list_type, ListType::Map);
     assert_eq!(
@@ -38,29 +39,34 @@ fn list_types_and_keys_are_those_of_the_api() {
 }
 
 #[test]
-fn patch_strategies_are_those_of_the_api() {
-    let Some(Shape::Struct(spec)) = deployment().at("spec.template.spec").map(Node::shape) else {
-        panic!("a pod spec is a struct");
+fn patch_strategies_match_kubernetes() {
+    let Some(NodeShape::Struct(spec)) =
+        deployment().at("spec.template.spec").map(SchemaNode::shape)
+    else {
+        panic!("expected the pod spec to be a struct");
     };
-    let containers = spec.field("containers").expect("a field");
+    let containers = spec.field("containers").expect("the field exists");
     assert!(containers.strategy().merge && containers.required());
     assert_eq!(containers.merge_key(), Some("name"));
-    let volumes = spec.field("volumes").expect("a field");
+    let volumes = spec.field("volumes").expect("the field exists");
     assert!(volumes.strategy().merge && volumes.strategy().retain_keys);
-    assert!(!spec.field("tolerations").expect("a field").strategy().merge);
+    assert!(!spec.field("tolerations").expect("the field exists").strategy().merge);
 }
 
 #[test]
 fn atomic_maps_and_structs_are_marked() {
-    assert!(deployment().at("spec.selector").is_some_and(Node::is_atomic));
-    assert!(deployment().at("spec.template.spec.nodeSelector").is_some_and(Node::is_atomic));
-    assert!(!deployment().at("metadata.labels").is_some_and(Node::is_atomic));
+    assert!(deployment().at("spec.selector").is_some_and(SchemaNode::is_atomic));
+    assert!(deployment().at("spec.template.spec.nodeSelector").is_some_and(SchemaNode::is_atomic));
+    assert!(!deployment().at("metadata.labels").is_some_and(SchemaNode::is_atomic));
     let volume = Schema::of("", "v1", "PersistentVolume").expect("a built-in kind");
-    assert!(!volume.at("spec.claimRef").is_some_and(Node::is_atomic), "granular wins");
+    assert!(
+        !volume.at("spec.claimRef").is_some_and(SchemaNode::is_atomic),
+        "granular overrides the atomic definition"
+    );
 }
 
 #[test]
-fn kinds_that_do_not_exist_have_no_schema() {
+fn unknown_kinds_have_no_schema() {
     assert!(Schema::of("apps", "v1", "Pod").is_none());
     assert!(Schema::of("", "v1", "PodList").is_some());
     assert_eq!(deployment().api_version(), "apps/v1");

@@ -1,22 +1,22 @@
-//! Pairs of streams, plain and inside a WebSocket.
+//! Port-forward stream pairs, plain and tunneled in a WebSocket.
 
 use bytes::BytesMut;
 use proptest::prelude::*;
 
 use super::*;
-use crate::spdy::Frame;
-use crate::websocket::tests::masked;
+use crate::spdy::SpdyFrame;
+use crate::websocket::tests::masked_frame;
 
 struct Client {
     zlib: flate2::Compress,
-    carrier: Carrier,
+    transport: SpdyTransport,
     server: PortForward,
 }
 
 impl Client {
-    fn new(carrier: Carrier) -> Self {
+    fn new(transport: SpdyTransport) -> Self {
         let zlib = flate2::Compress::new(flate2::Compression::default(), true);
-        Self { zlib, carrier, server: PortForward::new(carrier) }
+        Self { zlib, transport, server: PortForward::new(transport) }
     }
 
     fn open(&mut self, stream: u32, pairs: &[(&str, &str)]) {
@@ -27,19 +27,19 @@ impl Client {
         }
         let mut block = Vec::with_capacity(512);
         self.zlib.compress_vec(&plain, &mut block, flate2::FlushCompress::Sync).unwrap();
-        self.tell(&Frame::SynStream { stream, block: Bytes::from(block), finished: false });
+        self.send(&SpdyFrame::SynStream { stream, block: Bytes::from(block), finished: false });
     }
 
-    fn tell(&mut self, frame: &Frame) {
+    fn send(&mut self, frame: &SpdyFrame) {
         let mut bytes = BytesMut::new();
         frame.encode(&mut bytes);
-        match self.carrier {
-            Carrier::Plain => self.server.receive(&bytes).unwrap(),
-            // Cut in the middle: a message of the tunnel need not hold a whole frame.
-            Carrier::WebSocket => {
+        match self.transport {
+            SpdyTransport::Plain => self.server.receive(&bytes).unwrap(),
+            // Split the frame: a tunnel message need not contain a complete frame.
+            SpdyTransport::WebSocket => {
                 let (left, right) = bytes.split_at(bytes.len() / 2);
-                self.server.receive(&masked(true, 2, left)).unwrap();
-                self.server.receive(&masked(true, 2, right)).unwrap();
+                self.server.receive(&masked_frame(true, 2, left)).unwrap();
+                self.server.receive(&masked_frame(true, 2, right)).unwrap();
             }
         }
     }
@@ -48,28 +48,28 @@ impl Client {
         std::iter::from_fn(|| self.server.next_event()).collect()
     }
 
-    fn heard(&mut self) -> Vec<Frame> {
+    fn received(&mut self) -> Vec<SpdyFrame> {
         let bytes = self.server.take_bytes();
-        let mut bytes = match self.carrier {
-            Carrier::Plain => BytesMut::from(&bytes[..]),
-            Carrier::WebSocket => {
+        let mut bytes = match self.transport {
+            SpdyTransport::Plain => BytesMut::from(&bytes[..]),
+            SpdyTransport::WebSocket => {
                 assert_eq!(bytes[0], 0x82, "one binary message");
-                let head = if bytes[1] < 126 { 2 } else { 4 };
-                BytesMut::from(&bytes[head..])
+                let header_len = if bytes[1] < 126 { 2 } else { 4 };
+                BytesMut::from(&bytes[header_len..])
             }
         };
-        std::iter::from_fn(|| Frame::decode(&mut bytes).unwrap()).collect()
+        std::iter::from_fn(|| SpdyFrame::decode(&mut bytes).unwrap()).collect()
     }
 }
 
 #[test]
-fn a_connection_is_a_pair_of_streams_in_either_carrier() {
-    for carrier in [Carrier::Plain, Carrier::WebSocket] {
-        let mut client = Client::new(carrier);
+fn connection_is_a_stream_pair_on_both_transports() {
+    for transport in [SpdyTransport::Plain, SpdyTransport::WebSocket] {
+        let mut client = Client::new(transport);
         client.open(1, &[("streamtype", "error"), ("port", "80"), ("requestid", "0")]);
         client.open(3, &[("streamtype", "data"), ("port", "80"), ("requestid", "0")]);
-        client.tell(&Frame::Data { stream: 1, bytes: Bytes::new(), finished: true });
-        client.tell(&Frame::Data { stream: 3, bytes: Bytes::from("GET /"), finished: true });
+        client.send(&SpdyFrame::Data { stream: 1, bytes: Bytes::new(), finished: true });
+        client.send(&SpdyFrame::Data { stream: 3, bytes: Bytes::from("GET /"), finished: true });
         assert_eq!(
             client.events(),
             [
@@ -77,56 +77,56 @@ fn a_connection_is_a_pair_of_streams_in_either_carrier() {
                 PortForwardEvent::Data { connection: 3, bytes: Bytes::from("GET /") },
                 PortForwardEvent::Finished { connection: 3 },
             ],
-            "{carrier:?}"
+            "{transport:?}"
         );
-        client.heard();
+        client.received();
         client.server.send(3, Bytes::from("200"));
         client.server.finish(3);
         assert_eq!(
-            client.heard(),
+            client.received(),
             [
-                Frame::Data { stream: 3, bytes: Bytes::from("200"), finished: false },
-                Frame::Data { stream: 3, bytes: Bytes::new(), finished: true },
-                Frame::Data { stream: 1, bytes: Bytes::new(), finished: true },
+                SpdyFrame::Data { stream: 3, bytes: Bytes::from("200"), finished: false },
+                SpdyFrame::Data { stream: 3, bytes: Bytes::new(), finished: true },
+                SpdyFrame::Data { stream: 1, bytes: Bytes::new(), finished: true },
             ],
-            "{carrier:?}"
+            "{transport:?}"
         );
     }
 }
 
 #[test]
-fn a_failed_connection_is_told_on_its_error_stream() {
-    let mut client = Client::new(Carrier::Plain);
+fn reports_connection_failure_on_error_stream() {
+    let mut client = Client::new(SpdyTransport::Plain);
     client.open(1, &[("streamtype", "error"), ("port", "80")]);
     client.open(3, &[("streamtype", "data"), ("port", "80")]);
     assert_eq!(client.events(), [PortForwardEvent::Opened { connection: 3, port: 80 }]);
-    client.heard();
+    client.received();
     client.server.fail(3, "connection refused");
-    let heard = client.heard();
+    let received = client.received();
     assert_eq!(
-        heard[0],
-        Frame::Data { stream: 1, bytes: Bytes::from("connection refused"), finished: false }
+        received[0],
+        SpdyFrame::Data { stream: 1, bytes: Bytes::from("connection refused"), finished: false }
     );
 }
 
 #[test]
-fn a_stream_without_a_partner_or_port_is_reset() {
-    let mut client = Client::new(Carrier::Plain);
+fn resets_stream_without_partner_or_port() {
+    let mut client = Client::new(SpdyTransport::Plain);
     for (stream, headers) in [
         (1, vec![("streamtype", "data"), ("port", "80"), ("requestid", "9")]),
         (3, vec![("streamtype", "error"), ("port", "0")]),
         (5, vec![("streamtype", "other"), ("port", "80")]),
     ] {
         client.open(stream, &headers);
-        assert_eq!(client.heard(), [Frame::RstStream { stream, status: 1 }]);
+        assert_eq!(client.received(), [SpdyFrame::RstStream { stream, status: 1 }]);
     }
     assert_eq!(client.events(), []);
 }
 
 proptest! {
     #[test]
-    fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        let _ = PortForward::new(Carrier::Plain).receive(&bytes);
-        let _ = PortForward::new(Carrier::WebSocket).receive(&masked(true, 2, &bytes));
+    fn never_panics_on_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        let _ = PortForward::new(SpdyTransport::Plain).receive(&bytes);
+        let _ = PortForward::new(SpdyTransport::WebSocket).receive(&masked_frame(true, 2, &bytes));
     }
 }

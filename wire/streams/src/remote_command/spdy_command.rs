@@ -5,19 +5,20 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    CommandEvent, CommandSession, SessionError, Version, effective, last_words, terminal_size,
+    CommandEvent, CommandProtocolVersion, CommandSession, StreamSessionError, effective_streams,
+    error_stream_payload, parse_terminal_size,
 };
-use crate::node_streams::{Outcome, Output, StdStreams};
-use crate::spdy::{Event, Headers, Spdy, StreamId};
+use crate::node_streams::{CommandOutcome, ContainerOutput, StdStreams};
+use crate::spdy::{Spdy, SpdyEvent, SpdyHeaders, StreamId};
 
-/// Longest JSON of a terminal's size that is collected.
+/// Maximum buffered size of a terminal size JSON object.
 const RESIZE_BYTES_MAX: usize = 4096;
-const REFUSED: u32 = 3;
+const REFUSED_STREAM: u32 = 3;
 
 pub struct SpdyCommand {
     spdy: Spdy,
-    version: Version,
-    wanted: StdStreams,
+    version: CommandProtocolVersion,
+    requested: StdStreams,
     error: Option<StreamId>,
     stdin: Option<StreamId>,
     stdout: Option<StreamId>,
@@ -29,11 +30,11 @@ pub struct SpdyCommand {
 }
 
 impl SpdyCommand {
-    pub fn new(version: Version, wanted: StdStreams) -> Self {
+    pub fn new(version: CommandProtocolVersion, requested: StdStreams) -> Self {
         Self {
             spdy: Spdy::new(),
             version,
-            wanted: effective(wanted),
+            requested: effective_streams(requested),
             error: None,
             stdin: None,
             stdout: None,
@@ -45,31 +46,33 @@ impl SpdyCommand {
         }
     }
 
-    fn take(&mut self, event: Event) {
+    fn handle_event(&mut self, event: SpdyEvent) {
         match event {
-            Event::Opened { stream, headers } => self.opened(stream, &headers),
-            Event::Data { stream, bytes } if Some(stream) == self.stdin => {
+            SpdyEvent::Opened { stream, headers } => self.handle_opened(stream, &headers),
+            SpdyEvent::Data { stream, bytes } if Some(stream) == self.stdin => {
                 self.events.push_back(CommandEvent::Stdin(bytes));
             }
-            Event::Data { stream, bytes } if Some(stream) == self.resize => self.resized(&bytes),
-            Event::Finished { stream } if Some(stream) == self.stdin => {
+            SpdyEvent::Data { stream, bytes } if Some(stream) == self.resize => {
+                self.handle_resize(&bytes)
+            }
+            SpdyEvent::Finished { stream } if Some(stream) == self.stdin => {
                 self.events.push_back(CommandEvent::StdinClosed);
             }
-            Event::Reset { stream } if Some(stream) == self.stdin => {
+            SpdyEvent::Reset { stream } if Some(stream) == self.stdin => {
                 self.events.push_back(CommandEvent::StdinClosed);
             }
-            Event::Data { .. } | Event::Finished { .. } | Event::Reset { .. } => {}
-            Event::GoneAway => self.events.push_back(CommandEvent::Closed),
+            SpdyEvent::Data { .. } | SpdyEvent::Finished { .. } | SpdyEvent::Reset { .. } => {}
+            SpdyEvent::GoAway => self.events.push_back(CommandEvent::Closed),
         }
     }
 
-    fn opened(&mut self, stream: StreamId, headers: &Headers) {
+    fn handle_opened(&mut self, stream: StreamId, headers: &SpdyHeaders) {
         let slot = match headers.get("streamtype") {
             Some("error") => Some(&mut self.error),
-            Some("stdin") if self.wanted.stdin => Some(&mut self.stdin),
-            Some("stdout") if self.wanted.stdout => Some(&mut self.stdout),
-            Some("stderr") if self.wanted.stderr => Some(&mut self.stderr),
-            Some("resize") if self.wanted.tty => Some(&mut self.resize),
+            Some("stdin") if self.requested.stdin => Some(&mut self.stdin),
+            Some("stdout") if self.requested.stdout => Some(&mut self.stdout),
+            Some("stderr") if self.requested.stderr => Some(&mut self.stderr),
+            Some("resize") if self.requested.tty => Some(&mut self.resize),
             _ => None,
         };
         match slot {
@@ -77,26 +80,30 @@ impl SpdyCommand {
                 *slot = Some(stream);
                 self.spdy.accept(stream);
             }
-            _ => self.spdy.reset(stream, REFUSED), // Unknown, not asked for, or the second of its kind.
+            _ => self.spdy.reset(stream, REFUSED_STREAM), // Unknown, not requested, or a duplicate.
         }
-        let missing = |wanted: bool, stream: Option<StreamId>| wanted && stream.is_none();
-        let whole = self.error.is_some()
-            && !missing(self.wanted.stdin, self.stdin)
-            && !missing(self.wanted.stdout, self.stdout)
-            && !missing(self.wanted.stderr, self.stderr)
-            && !missing(self.wanted.tty && self.version >= Version::V3, self.resize);
-        if whole && !self.ready {
+        let missing =
+            |is_requested: bool, stream: Option<StreamId>| is_requested && stream.is_none();
+        let all_open = self.error.is_some()
+            && !missing(self.requested.stdin, self.stdin)
+            && !missing(self.requested.stdout, self.stdout)
+            && !missing(self.requested.stderr, self.stderr)
+            && !missing(
+                self.requested.tty && self.version >= CommandProtocolVersion::V3,
+                self.resize,
+            );
+        if all_open && !self.ready {
             self.ready = true;
             self.events.push_back(CommandEvent::Ready);
         }
     }
 
-    /// Sizes are JSON objects one after the other, cut anywhere.
-    fn resized(&mut self, bytes: &[u8]) {
+    /// Sizes arrive as concatenated JSON objects, which may be split at any byte.
+    fn handle_resize(&mut self, bytes: &[u8]) {
         self.resize_text.extend_from_slice(bytes);
         while let Some(end) = self.resize_text.iter().position(|it| *it == b'}') {
             let text = self.resize_text.split_to(end + 1);
-            self.events.extend(terminal_size(&text).map(CommandEvent::Resize));
+            self.events.extend(parse_terminal_size(&text).map(CommandEvent::Resize));
         }
         if self.resize_text.len() > RESIZE_BYTES_MAX {
             self.resize_text.clear();
@@ -105,10 +112,10 @@ impl SpdyCommand {
 }
 
 impl CommandSession for SpdyCommand {
-    fn receive(&mut self, bytes: &[u8]) -> Result<(), SessionError> {
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), StreamSessionError> {
         self.spdy.receive(bytes)?;
         while let Some(event) = self.spdy.next_event() {
-            self.take(event);
+            self.handle_event(event);
         }
         Ok(())
     }
@@ -117,26 +124,26 @@ impl CommandSession for SpdyCommand {
         self.events.pop_front()
     }
 
-    fn takes_output(&self) -> bool {
-        self.spdy.takes_data()
+    fn can_write(&self) -> bool {
+        self.spdy.can_send()
     }
 
-    fn write(&mut self, output: Output) {
+    fn write(&mut self, output: ContainerOutput) {
         let (stream, bytes) = match output {
-            Output::Stdout(bytes) => (self.stdout, bytes),
-            Output::Stderr(bytes) => (self.stderr, bytes),
+            ContainerOutput::Stdout(bytes) => (self.stdout, bytes),
+            ContainerOutput::Stderr(bytes) => (self.stderr, bytes),
         };
         if let Some(stream) = stream {
             self.spdy.send(stream, bytes);
         }
     }
 
-    fn finish(&mut self, outcome: &Outcome) {
+    fn finish(&mut self, outcome: &CommandOutcome) {
         for stream in [self.stdout, self.stderr].into_iter().flatten() {
             self.spdy.finish(stream);
         }
         if let Some(error) = self.error {
-            self.spdy.send(error, last_words(self.version, outcome));
+            self.spdy.send(error, error_stream_payload(self.version, outcome));
             self.spdy.finish(error);
         }
         for stream in [self.stdin, self.resize].into_iter().flatten() {

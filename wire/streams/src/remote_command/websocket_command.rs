@@ -2,107 +2,85 @@
 
 use std::collections::VecDeque;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use super::{
-    CommandEvent, CommandSession, Encoding, SessionError, Version, effective, last_words,
-    terminal_size,
+    ChannelEncoding, CommandEvent, CommandProtocolVersion, CommandSession, StreamSessionError,
+    effective_streams, error_stream_payload, parse_terminal_size,
 };
-use crate::node_streams::{Outcome, Output, StdStreams};
-use crate::websocket::{Kind, Message, WebSocket};
+use crate::node_streams::{CommandOutcome, ContainerOutput, StdStreams};
+use crate::websocket::{ChannelMessage, ChannelSocket};
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
-/// Since version 5: the next byte is a channel that the client closes.
+/// Since version 5: closes the channel given by the next byte.
 const CLOSE: u8 = 255;
-const NORMAL: u16 = 1000;
+const NORMAL_CLOSURE: u16 = 1000;
 const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 
 pub struct WebSocketCommand {
-    socket: WebSocket,
-    version: Version,
-    encoding: Encoding,
-    wanted: StdStreams,
+    channels: ChannelSocket,
+    version: CommandProtocolVersion,
+    requested: StdStreams,
     events: VecDeque<CommandEvent>,
 }
 
 impl WebSocketCommand {
-    /// The first message is an empty one, so that the client knows that it is connected.
-    pub fn new(version: Version, encoding: Encoding, wanted: StdStreams) -> Self {
-        let wanted = effective(wanted);
+    /// Queues an empty first message, which signals to the client that it is connected.
+    pub fn new(
+        version: CommandProtocolVersion,
+        encoding: ChannelEncoding,
+        requested: StdStreams,
+    ) -> Self {
+        let requested = effective_streams(requested);
         let mut session = Self {
-            socket: WebSocket::new(),
+            channels: ChannelSocket::new(encoding),
             version,
-            encoding,
-            wanted,
+            requested,
             events: VecDeque::from([CommandEvent::Ready]),
         };
-        let first = match wanted {
+        let first = match requested {
             StdStreams { stdout: true, .. } => STDOUT,
             StdStreams { stderr: true, .. } => STDERR,
             _ => ERROR,
         };
-        session.send(first, &[]);
+        session.channels.send(first, &[]);
         session
     }
 
-    fn send(&mut self, channel: u8, bytes: &[u8]) {
-        match self.encoding {
-            Encoding::Binary => self.socket.send(Kind::Binary, &[&[channel], bytes]),
-            Encoding::Base64 => {
-                let text = STANDARD.encode(bytes);
-                self.socket.send(Kind::Text, &[&[b'0' + channel], text.as_bytes()]);
-            }
-        }
-    }
-
-    fn take(&mut self, message: Message) -> Result<(), SessionError> {
-        let mut payload = match message {
-            Message::Close => {
-                self.events.push_back(CommandEvent::Closed);
-                return Ok(());
-            }
-            Message::Text(payload) | Message::Binary(payload) => payload,
-        };
-        if payload.is_empty() {
+    fn handle_message(&mut self, message: ChannelMessage) -> Result<(), StreamSessionError> {
+        let ChannelMessage::Data(channel, bytes) = message else {
+            self.events.push_back(CommandEvent::Closed);
             return Ok(());
-        }
-        let first = payload.get_u8();
-        let (channel, bytes) = match self.encoding {
-            Encoding::Binary => (first, payload),
-            Encoding::Base64 => {
-                let bytes = STANDARD.decode(&payload).map_err(|_| SessionError::Base64)?;
-                (first.wrapping_sub(b'0'), Bytes::from(bytes))
-            }
         };
         match channel {
-            STDIN if self.wanted.stdin => {
+            STDIN if self.requested.stdin => {
                 if !bytes.is_empty() {
                     self.events.push_back(CommandEvent::Stdin(bytes));
                 }
             }
-            RESIZE => self.events.extend(terminal_size(&bytes).map(CommandEvent::Resize)),
-            CLOSE if self.version >= Version::V5 && bytes.first() == Some(&STDIN) => {
+            RESIZE => self.events.extend(parse_terminal_size(&bytes).map(CommandEvent::Resize)),
+            CLOSE
+                if self.version >= CommandProtocolVersion::V5 && bytes.first() == Some(&STDIN) =>
+            {
                 self.events.push_back(CommandEvent::StdinClosed);
             }
-            CLOSE if self.version >= Version::V5 => {}
-            STDIN | STDOUT | STDERR | ERROR => {} // Not asked for, or not the client's to write.
-            other => return Err(SessionError::Channel(other)),
+            CLOSE if self.version >= CommandProtocolVersion::V5 => {}
+            STDIN | STDOUT | STDERR | ERROR => {} // Not requested, or not writable by the client.
+            other => return Err(StreamSessionError::Channel(other)),
         }
         Ok(())
     }
 }
 
 impl CommandSession for WebSocketCommand {
-    fn receive(&mut self, bytes: &[u8]) -> Result<(), SessionError> {
-        self.socket.receive(bytes)?;
-        while let Some(message) = self.socket.next_message() {
-            self.take(message)?;
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), StreamSessionError> {
+        self.channels.socket.receive(bytes)?;
+        while let Some(message) = self.channels.next_message()? {
+            self.handle_message(message)?;
         }
         Ok(())
     }
@@ -111,27 +89,31 @@ impl CommandSession for WebSocketCommand {
         self.events.pop_front()
     }
 
-    fn takes_output(&self) -> bool {
-        self.socket.output_len() < OUTPUT_BYTES_MAX
+    fn can_write(&self) -> bool {
+        self.channels.socket.output_len() < OUTPUT_BYTES_MAX
     }
 
-    fn write(&mut self, output: Output) {
+    fn write(&mut self, output: ContainerOutput) {
         match output {
-            Output::Stdout(bytes) if self.wanted.stdout => self.send(STDOUT, &bytes),
-            Output::Stderr(bytes) if self.wanted.stderr => self.send(STDERR, &bytes),
-            Output::Stdout(_) | Output::Stderr(_) => {}
+            ContainerOutput::Stdout(bytes) if self.requested.stdout => {
+                self.channels.send(STDOUT, &bytes)
+            }
+            ContainerOutput::Stderr(bytes) if self.requested.stderr => {
+                self.channels.send(STDERR, &bytes)
+            }
+            ContainerOutput::Stdout(_) | ContainerOutput::Stderr(_) => {}
         }
     }
 
-    fn finish(&mut self, outcome: &Outcome) {
-        let words = last_words(self.version, outcome);
-        if !words.is_empty() {
-            self.send(ERROR, &words);
+    fn finish(&mut self, outcome: &CommandOutcome) {
+        let payload = error_stream_payload(self.version, outcome);
+        if !payload.is_empty() {
+            self.channels.send(ERROR, &payload);
         }
-        self.socket.close(NORMAL);
+        self.channels.socket.close(NORMAL_CLOSURE);
     }
 
     fn take_bytes(&mut self) -> Bytes {
-        self.socket.take_output()
+        self.channels.socket.take_output()
     }
 }

@@ -1,4 +1,4 @@
-//! One exec or attach: a [`CommandSession`] on a socket, and the container's streams.
+//! Serves one exec or attach: connects a [`CommandSession`] on a socket to the container's streams.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,11 +9,11 @@ use futures::Stream;
 use futures::channel::mpsc;
 use futures::io::{AsyncRead, AsyncWrite};
 
-use super::{Link, STREAMS_WAIT_MAX, ServeError, Sleep, Step};
-use crate::node_streams::{ContainerStreams, Outcome, TerminalSize};
+use super::{BufferedSocket, Progress, STREAM_CREATION_TIMEOUT, ServeError, Sleep};
+use crate::node_streams::{CommandOutcome, ContainerStreams, TerminalSize};
 use crate::remote_command::{CommandEvent, CommandSession};
 
-/// Serves until the container's process ends or the client leaves.
+/// Serves until the process exits or the client disconnects.
 pub async fn serve_command<IO>(
     io: IO,
     session: Box<dyn CommandSession>,
@@ -23,162 +23,166 @@ pub async fn serve_command<IO>(
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut pump = Pump {
-        link: Link::new(io),
+    let mut pump = CommandPump {
+        conn: BufferedSocket::new(io),
         session,
         stdin: Some(streams.stdin),
         resize: streams.resize,
         output: streams.output,
         outcome: streams.outcome,
-        blocked: None,
+        blocked_stdin: None,
         ready: false,
         output_ended: false,
-        end: End::Running,
+        state: PumpState::Running,
     };
-    let mut late = sleep(STREAMS_WAIT_MAX);
+    let mut timeout = sleep(STREAM_CREATION_TIMEOUT);
     std::future::poll_fn(|cx| {
         let served = pump.poll(cx);
-        if served.is_pending() && !pump.ready && late.as_mut().poll(cx).is_ready() {
+        if served.is_pending() && !pump.ready && timeout.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(ServeError::NoStreams));
         }
         served
     })
     .await?;
-    let Pump { link, end, .. } = pump;
-    if end == End::Finished {
-        link.close(sleep).await;
+    let CommandPump { conn, state, .. } = pump;
+    if state == PumpState::Finished {
+        conn.close(sleep).await;
     }
     Ok(())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
+enum PumpState {
     Running,
-    /// The container's end was told to the client.
+    /// The outcome has been reported to the client.
     Finished,
-    /// The client went first.
-    Left,
+    /// The client disconnected first.
+    Disconnected,
 }
 
-struct Pump<IO> {
-    link: Link<IO>,
+struct CommandPump<IO> {
+    conn: BufferedSocket<IO>,
     session: Box<dyn CommandSession>,
     stdin: Option<mpsc::Sender<Bytes>>,
     resize: mpsc::Sender<TerminalSize>,
-    output: mpsc::Receiver<crate::node_streams::Output>,
-    outcome: futures::channel::oneshot::Receiver<Outcome>,
-    /// Stdin that the container does not take yet.
-    blocked: Option<Bytes>,
+    output: mpsc::Receiver<crate::node_streams::ContainerOutput>,
+    outcome: futures::channel::oneshot::Receiver<CommandOutcome>,
+    /// Stdin that the container has not accepted yet.
+    blocked_stdin: Option<Bytes>,
     ready: bool,
     output_ended: bool,
-    end: End,
+    state: PumpState,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Pump<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> CommandPump<IO> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ServeError>> {
         loop {
             let session = &mut self.session;
-            let written = self.link.write(cx, || session.take_bytes())?;
-            if self.end == End::Left || (self.end == End::Finished && self.nothing_unsent()) {
+            let written = self.conn.write(cx, || session.take_bytes())?;
+            if self.state == PumpState::Disconnected
+                || (self.state == PumpState::Finished && self.nothing_unsent())
+            {
                 return Poll::Ready(Ok(()));
             }
-            let steps = [written, self.input(cx)?, self.output(cx)];
-            if steps.iter().all(|it| *it == Step::Idle) {
+            let steps = [written, self.poll_input(cx)?, self.poll_output(cx)];
+            if steps.iter().all(|it| *it == Progress::Idle) {
                 return Poll::Pending;
             }
         }
     }
 
-    /// After the end nothing new is made, so an empty take means that all is out.
+    /// No new output is produced once the session has finished, so everything was sent if the session has no pending
+    /// bytes.
     fn nothing_unsent(&mut self) -> bool {
-        if !self.link.is_clear() {
+        if !self.conn.is_flushed() {
             return false;
         }
-        self.link.unsent = self.session.take_bytes();
-        self.link.is_clear()
+        self.conn.unsent = self.session.take_bytes();
+        self.conn.is_flushed()
     }
 
-    /// From the socket to the container.
-    fn input(&mut self, cx: &mut Context<'_>) -> Result<Step, ServeError> {
-        if self.end != End::Running {
-            return Ok(Step::Idle);
+    /// Moves data from the socket to the container.
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<Progress, ServeError> {
+        if self.state != PumpState::Running {
+            return Ok(Progress::Idle);
         }
-        if let Some(bytes) = self.blocked.take() {
-            return Ok(self.feed_stdin(cx, bytes));
+        if let Some(bytes) = self.blocked_stdin.take() {
+            return Ok(self.write_stdin(cx, bytes));
         }
         if let Some(event) = self.session.next_event() {
-            self.take(cx, event);
-            return Ok(Step::Moved);
+            self.handle_event(cx, event);
+            return Ok(Progress::Made);
         }
-        match self.link.read(cx)? {
+        match self.conn.read(cx)? {
             Some(n) => {
-                self.session.receive(&self.link.buffer[..n])?;
-                Ok(Step::Moved)
+                self.session.receive(&self.conn.buffer[..n])?;
+                Ok(Progress::Made)
             }
-            None if self.link.ended => {
-                self.end = End::Left;
-                Ok(Step::Moved)
+            None if self.conn.eof => {
+                self.state = PumpState::Disconnected;
+                Ok(Progress::Made)
             }
-            None => Ok(Step::Idle),
+            None => Ok(Progress::Idle),
         }
     }
 
-    fn take(&mut self, cx: &mut Context<'_>, event: CommandEvent) {
+    fn handle_event(&mut self, cx: &mut Context<'_>, event: CommandEvent) {
         match event {
             CommandEvent::Ready => self.ready = true,
             CommandEvent::Stdin(bytes) => {
-                self.feed_stdin(cx, bytes);
+                self.write_stdin(cx, bytes);
             }
             CommandEvent::StdinClosed => self.stdin = None,
-            // Only the newest size matters; one that finds the slot taken is followed by another.
+            // Only the newest terminal size matters. If the channel is full, this size is dropped, and a later resize
+            // corrects it.
             CommandEvent::Resize(size) => drop(self.resize.try_send(size)),
-            CommandEvent::Closed => self.end = End::Left,
+            CommandEvent::Closed => self.state = PumpState::Disconnected,
         }
     }
 
-    fn feed_stdin(&mut self, cx: &mut Context<'_>, bytes: Bytes) -> Step {
+    fn write_stdin(&mut self, cx: &mut Context<'_>, bytes: Bytes) -> Progress {
         let Some(stdin) = &mut self.stdin else {
-            return Step::Moved; // Nobody reads it any more.
+            return Progress::Made; // Stdin is closed.
         };
         match stdin.poll_ready(cx) {
             Poll::Ready(Ok(())) => {
                 if stdin.start_send(bytes).is_err() {
                     self.stdin = None;
                 }
-                Step::Moved
+                Progress::Made
             }
             Poll::Ready(Err(_)) => {
                 self.stdin = None;
-                Step::Moved
+                Progress::Made
             }
             Poll::Pending => {
-                self.blocked = Some(bytes);
-                Step::Idle
+                self.blocked_stdin = Some(bytes);
+                Progress::Idle
             }
         }
     }
 
-    /// From the container to the session, and the end behind the last output.
-    fn output(&mut self, cx: &mut Context<'_>) -> Step {
-        if !self.ready || self.end != End::Running || !self.session.takes_output() {
-            return Step::Idle;
+    /// Moves output from the container to the session, followed by the outcome.
+    fn poll_output(&mut self, cx: &mut Context<'_>) -> Progress {
+        if !self.ready || self.state != PumpState::Running || !self.session.can_write() {
+            return Progress::Idle;
         }
         if !self.output_ended {
             match Pin::new(&mut self.output).poll_next(cx) {
                 Poll::Ready(Some(output)) => self.session.write(output),
                 Poll::Ready(None) => self.output_ended = true,
-                Poll::Pending => return Step::Idle,
+                Poll::Pending => return Progress::Idle,
             }
-            return Step::Moved;
+            return Progress::Made;
         }
         match Pin::new(&mut self.outcome).poll(cx) {
             Poll::Ready(outcome) => {
-                let lost = |_| Outcome::Failed("the node's connection was lost".to_owned());
+                let lost = |_| CommandOutcome::Failed("the node's connection was lost".to_owned());
                 self.session.finish(&outcome.unwrap_or_else(lost));
-                self.end = End::Finished;
-                Step::Moved
+                self.state = PumpState::Finished;
+                Progress::Made
             }
-            Poll::Pending => Step::Idle,
+            Poll::Pending => Progress::Idle,
         }
     }
 }

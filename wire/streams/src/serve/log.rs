@@ -1,8 +1,9 @@
-//! A log on a WebSocket: a message for each piece, and the close when the log ends.
+//! Serves a log or a watch over WebSocket: one message per chunk or event, then a close frame.
 //!
-//! Follows k8s.io/apiserver wsstream's reader, which begins with an empty message: it shows that the stream is open.
+//! As in k8s.io/apiserver wsstream's reader, a log starts with an empty message to show that the stream is open.
 
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,95 +12,141 @@ use futures::StreamExt;
 use futures::io::{AsyncRead, AsyncWrite};
 use futures::stream::BoxStream;
 
-use super::{Link, ServeError, Sleep, Step};
-use crate::remote_command::{Encoding, SessionError};
-use crate::websocket::{Kind, Message, WebSocket};
+use super::{BufferedSocket, Progress, ServeError, Sleep};
+use crate::node_streams::BoxFuture;
+use crate::remote_command::{ChannelEncoding, StreamSessionError};
+use crate::websocket::{MessageKind, WebSocket, WebSocketMessage};
 
-/// Serves until the log ends or the client leaves.
+/// Serves until the log ends or the client disconnects.
 pub async fn serve_log<IO>(
     io: IO,
-    encoding: Encoding,
+    encoding: ChannelEncoding,
     log: BoxStream<'static, Bytes>,
     sleep: Sleep<'_>,
 ) -> Result<(), ServeError>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let socket = WebSocket::new();
-    let mut pump = Pump { link: Link::new(io), socket, encoding, log, ended: false, left: false };
-    pump.send(b"");
-    std::future::poll_fn(|cx| pump.poll(cx)).await?;
+    let log = futures::stream::iter([Bytes::new()]).chain(log);
+    let (kind, messages) = match encoding {
+        ChannelEncoding::Binary => (MessageKind::Binary, log.boxed()),
+        ChannelEncoding::Base64 => {
+            (MessageKind::Text, log.map(|it| STANDARD.encode(it).into()).boxed())
+        }
+    };
+    serve_messages(io, kind, messages, None, sleep).await
+}
+
+/// Sends each item as one message until the stream ends, the client disconnects, or the client reads nothing for
+/// `stall_timeout`.
+pub async fn serve_messages<IO>(
+    io: IO,
+    kind: MessageKind,
+    messages: BoxStream<'static, Bytes>,
+    stall_timeout: Option<Duration>,
+    sleep: Sleep<'_>,
+) -> Result<(), ServeError>
+where
+    IO: AsyncRead + AsyncWrite + Unpin,
+{
+    let (conn, socket) = (BufferedSocket::new(io), WebSocket::new());
+    let mut pump = MessagePump {
+        conn,
+        socket,
+        kind,
+        messages,
+        sending: None,
+        stall_timer: None,
+        ended: false,
+        disconnected: false,
+    };
+    std::future::poll_fn(|cx| {
+        let served = pump.poll(cx);
+        let is_blocked = served.is_pending() && !pump.conn.is_flushed();
+        if let Some(timeout) = stall_timeout.filter(|_| is_blocked)
+            && pump.stall_timer.get_or_insert_with(|| sleep(timeout)).as_mut().poll(cx).is_ready()
+        {
+            return Poll::Ready(Err(ServeError::Stalled));
+        }
+        served
+    })
+    .await?;
     if pump.ended {
-        pump.link.close(sleep).await;
+        pump.conn.close(sleep).await;
     }
     Ok(())
 }
 
-struct Pump<IO> {
-    link: Link<IO>,
+struct MessagePump<IO> {
+    conn: BufferedSocket<IO>,
     socket: WebSocket,
-    encoding: Encoding,
-    log: BoxStream<'static, Bytes>,
-    /// All of the log is written to the socket.
+    kind: MessageKind,
+    messages: BoxStream<'static, Bytes>,
+    /// The message in flight. It is held until it has been sent, because its producer may release a memory budget when
+    /// it is dropped.
+    sending: Option<Bytes>,
+    /// A timer that starts when the socket first blocks on the message in flight.
+    stall_timer: Option<BoxFuture<'static, ()>>,
+    /// All messages have been written to the socket.
     ended: bool,
-    left: bool,
+    disconnected: bool,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Pump<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> MessagePump<IO> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ServeError>> {
         loop {
             let socket = &mut self.socket;
-            let written = self.link.write(cx, || socket.take_output())?;
-            let is_sent = self.link.is_clear() && self.socket.output_len() == 0;
-            if self.left || (self.ended && is_sent) {
+            let written = self.conn.write(cx, || socket.take_output())?;
+            let is_sent = self.conn.is_flushed() && self.socket.output_len() == 0;
+            if self.disconnected || (self.ended && is_sent) {
                 return Poll::Ready(Ok(()));
             }
-            let steps = [written, self.input(cx)?, self.output(cx)];
-            if steps.iter().all(|it| *it == Step::Idle) {
+            let steps = [written, self.poll_input(cx)?, self.poll_output(cx)];
+            if steps.iter().all(|it| *it == Progress::Idle) {
                 return Poll::Pending;
             }
         }
     }
 
-    /// The client has nothing to say but that it goes.
-    fn input(&mut self, cx: &mut Context<'_>) -> Result<Step, ServeError> {
+    /// Reads from the client. Everything except a close frame or EOF is ignored.
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<Progress, ServeError> {
         if self.ended {
-            return Ok(Step::Idle);
+            return Ok(Progress::Idle);
         }
-        if let Some(n) = self.link.read(cx)? {
-            self.socket.receive(&self.link.buffer[..n]).map_err(SessionError::from)?;
+        if let Some(n) = self.conn.read(cx)? {
+            self.socket.receive(&self.conn.buffer[..n]).map_err(StreamSessionError::from)?;
             while let Some(message) = self.socket.next_message() {
-                self.left |= message == Message::Close;
+                self.disconnected |= message == WebSocketMessage::Close;
             }
-            return Ok(Step::Moved);
+            return Ok(Progress::Made);
         }
-        self.left |= self.link.ended;
-        Ok(if self.left { Step::Moved } else { Step::Idle })
+        self.disconnected |= self.conn.eof;
+        Ok(if self.disconnected { Progress::Made } else { Progress::Idle })
     }
 
-    /// The next piece of the log, once the client has taken those before it.
-    fn output(&mut self, cx: &mut Context<'_>) -> Step {
-        if self.ended || self.left || !self.link.is_clear() || self.socket.output_len() > 0 {
-            return Step::Idle;
+    /// Sends the next message once the client has read the previous ones.
+    fn poll_output(&mut self, cx: &mut Context<'_>) -> Progress {
+        if self.ended
+            || self.disconnected
+            || !self.conn.is_flushed()
+            || self.socket.output_len() > 0
+        {
+            return Progress::Idle;
         }
-        match self.log.poll_next_unpin(cx) {
-            Poll::Ready(Some(bytes)) => self.send(&bytes),
+        drop(self.sending.take());
+        self.stall_timer = None;
+        match self.messages.poll_next_unpin(cx) {
+            Poll::Ready(Some(bytes)) => {
+                self.socket.send(self.kind, &[&bytes]);
+                self.sending = Some(bytes);
+            }
             Poll::Ready(None) => {
                 self.socket.close(1000);
                 self.ended = true;
             }
-            Poll::Pending => return Step::Idle,
+            Poll::Pending => return Progress::Idle,
         }
-        Step::Moved
-    }
-
-    fn send(&mut self, bytes: &[u8]) {
-        match self.encoding {
-            Encoding::Binary => self.socket.send(Kind::Binary, &[bytes]),
-            Encoding::Base64 => {
-                self.socket.send(Kind::Text, &[STANDARD.encode(bytes).as_bytes()]);
-            }
-        }
+        Progress::Made
     }
 }
 
@@ -110,35 +157,41 @@ mod tests {
     use futures::task::LocalSpawnExt;
 
     use super::*;
-    use crate::serve::tests::{at_once, pipe};
+    use crate::serve::tests::{pipe, skip_sleep};
 
     #[test]
-    fn a_log_comes_in_messages_and_ends_with_a_close() {
+    fn sends_log_as_messages_then_close() {
         let close = [0x88_u8, 2, 3, 0xE8];
         for (encoding, expected) in [
-            (Encoding::Binary, [&[0x82_u8, 0, 0x82, 3][..], &b"up\n"[..], &close[..]].concat()),
-            (Encoding::Base64, [&[0x81_u8, 0, 0x81, 4][..], &b"dXAK"[..], &close[..]].concat()),
+            (
+                ChannelEncoding::Binary,
+                [&[0x82_u8, 0, 0x82, 3][..], &b"up\n"[..], &close[..]].concat(),
+            ),
+            (
+                ChannelEncoding::Base64,
+                [&[0x81_u8, 0, 0x81, 4][..], &b"dXAK"[..], &close[..]].concat(),
+            ),
         ] {
             let mut pool = LocalPool::new();
             let (mut client, server) = pipe();
             let log = futures::stream::iter([Bytes::from_static(b"up\n")]).boxed();
             let serving = async move {
-                serve_log(server, encoding, log, &at_once).await.unwrap();
+                serve_log(server, encoding, log, &skip_sleep).await.unwrap();
             };
             pool.spawner().spawn_local(serving).unwrap();
-            let mut all = Vec::new();
-            pool.run_until(client.read_to_end(&mut all)).unwrap();
-            assert_eq!(all, expected);
+            let mut received = Vec::new();
+            pool.run_until(client.read_to_end(&mut received)).unwrap();
+            assert_eq!(received, expected);
         }
     }
 
     #[test]
-    fn a_client_that_leaves_ends_a_log_that_is_followed() {
+    fn client_disconnect_ends_followed_log() {
         let mut pool = LocalPool::new();
         let (client, server) = pipe();
         drop(client);
         let log = futures::stream::pending().boxed();
-        let result = pool.run_until(serve_log(server, Encoding::Binary, log, &at_once));
+        let result = pool.run_until(serve_log(server, ChannelEncoding::Binary, log, &skip_sleep));
         assert!(result.is_ok() || matches!(result, Err(ServeError::Io(_))));
     }
 }

@@ -1,7 +1,8 @@
-//! One port-forward session: its connections come and go, each with a connection into the pod.
+//! Serves one port-forward session, opening a connection into the pod for each forwarded connection.
 //!
-//! While one connection's pod does not take data, the session's socket is not read: the clients of Kubernetes keep no
-//! books per stream, so the others wait with it. That bounds memory; the data of each is in order.
+//! While the pod does not accept data on one connection, the session's socket is not read. Kubernetes clients have no
+//! per-stream flow control, so the other connections wait too. This bounds memory and keeps each connection's data in
+//! order.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -12,44 +13,44 @@ use futures::Stream;
 use futures::channel::mpsc;
 use futures::io::{AsyncRead, AsyncWrite};
 
-use super::{Link, ServeError, Sleep, Step};
+use super::{BufferedSocket, Progress, ServeError, Sleep};
 use crate::node_streams::{BoxFuture, PortConnection, StreamError};
-use crate::port_forward::{PortForward, PortForwardEvent};
+use crate::port_forward::{ForwardSession, PortForwardEvent};
 use crate::spdy::StreamId;
 
 /// Opens a connection to a port of the pod.
 pub type Connect<'a> =
     &'a (dyn Fn(u16) -> BoxFuture<'static, Result<PortConnection, StreamError>> + Send + Sync);
 
-/// Serves until the client leaves.
+/// Serves until the client disconnects or the session is finished.
 pub async fn serve_port_forward<IO>(
     io: IO,
-    session: PortForward,
+    session: Box<dyn ForwardSession>,
     connect: Connect<'_>,
     sleep: Sleep<'_>,
 ) -> Result<(), ServeError>
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut pump = Pump {
-        link: Link::new(io),
+    let mut pump = PortForwardPump {
+        conn: BufferedSocket::new(io),
         session,
         connect,
         connections: BTreeMap::new(),
         blocked: None,
-        left: false,
+        disconnected: false,
     };
     std::future::poll_fn(|cx| pump.poll(cx)).await?;
-    let Pump { link, .. } = pump;
-    link.close(sleep).await;
+    let PortForwardPump { conn, .. } = pump;
+    conn.close(sleep).await;
     Ok(())
 }
 
-enum Connection {
+enum ForwardedConnection {
     Opening {
         port: u16,
         future: BoxFuture<'static, Result<PortConnection, StreamError>>,
-        /// The client closed its half before the pod was reached.
+        /// The client half-closed before the connection to the pod was established.
         finished: bool,
     },
     Open {
@@ -59,130 +60,137 @@ enum Connection {
     },
 }
 
-struct Pump<'a, IO> {
-    link: Link<IO>,
-    session: PortForward,
+struct PortForwardPump<'a, IO> {
+    conn: BufferedSocket<IO>,
+    session: Box<dyn ForwardSession>,
     connect: Connect<'a>,
-    connections: BTreeMap<StreamId, Connection>,
-    /// Data that its connection does not take yet.
+    connections: BTreeMap<StreamId, ForwardedConnection>,
+    /// Data that its connection has not accepted yet.
     blocked: Option<(StreamId, Bytes)>,
-    left: bool,
+    disconnected: bool,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Pump<'_, IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> PortForwardPump<'_, IO> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ServeError>> {
         loop {
             let session = &mut self.session;
-            let written = self.link.write(cx, || session.take_bytes())?;
-            if self.left {
+            let written = self.conn.write(cx, || session.take_bytes())?;
+            if self.disconnected || (self.session.is_finished() && self.conn.is_flushed()) {
                 return Poll::Ready(Ok(()));
             }
-            let steps = [written, self.input(cx)?, self.output(cx)];
-            if steps.iter().all(|it| *it == Step::Idle) {
+            let steps = [written, self.poll_input(cx)?, self.poll_output(cx)];
+            if steps.iter().all(|it| *it == Progress::Idle) {
                 return Poll::Pending;
             }
         }
     }
 
-    fn input(&mut self, cx: &mut Context<'_>) -> Result<Step, ServeError> {
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<Progress, ServeError> {
         if let Some((connection, bytes)) = self.blocked.take() {
-            return Ok(self.feed(cx, connection, bytes));
+            return Ok(self.send_to_pod(cx, connection, bytes));
         }
         if let Some(event) = self.session.next_event() {
-            self.take(cx, event);
-            return Ok(Step::Moved);
+            self.handle_event(cx, event);
+            return Ok(Progress::Made);
         }
-        match self.link.read(cx)? {
+        match self.conn.read(cx)? {
             Some(n) => {
-                self.session.receive(&self.link.buffer[..n])?;
-                Ok(Step::Moved)
+                self.session.receive(&self.conn.buffer[..n])?;
+                Ok(Progress::Made)
             }
-            None if self.link.ended => {
-                self.left = true;
-                Ok(Step::Moved)
+            None if self.conn.eof => {
+                self.disconnected = true;
+                Ok(Progress::Made)
             }
-            None => Ok(Step::Idle),
+            None => Ok(Progress::Idle),
         }
     }
 
-    fn take(&mut self, cx: &mut Context<'_>, event: PortForwardEvent) {
+    fn handle_event(&mut self, cx: &mut Context<'_>, event: PortForwardEvent) {
         match event {
             PortForwardEvent::Opened { connection, port } => {
                 let future = (self.connect)(port);
-                self.connections
-                    .insert(connection, Connection::Opening { port, future, finished: false });
+                self.connections.insert(
+                    connection,
+                    ForwardedConnection::Opening { port, future, finished: false },
+                );
             }
             PortForwardEvent::Data { connection, bytes } => {
-                self.feed(cx, connection, bytes);
+                self.send_to_pod(cx, connection, bytes);
             }
             PortForwardEvent::Finished { connection } => {
                 match self.connections.get_mut(&connection) {
-                    Some(Connection::Opening { finished, .. }) => *finished = true,
-                    Some(Connection::Open { to_pod, .. }) => *to_pod = None,
+                    Some(ForwardedConnection::Opening { finished, .. }) => *finished = true,
+                    Some(ForwardedConnection::Open { to_pod, .. }) => *to_pod = None,
                     None => {}
                 }
             }
             PortForwardEvent::Reset { connection } => drop(self.connections.remove(&connection)),
-            PortForwardEvent::Closed => self.left = true,
+            PortForwardEvent::Closed => self.disconnected = true,
         }
     }
 
-    fn feed(&mut self, cx: &mut Context<'_>, connection: StreamId, bytes: Bytes) -> Step {
+    fn send_to_pod(
+        &mut self,
+        cx: &mut Context<'_>,
+        connection: StreamId,
+        bytes: Bytes,
+    ) -> Progress {
         let to_pod = match self.connections.get_mut(&connection) {
-            Some(Connection::Open { to_pod: Some(to_pod), .. }) => to_pod,
-            Some(Connection::Opening { .. }) => {
+            Some(ForwardedConnection::Open { to_pod: Some(to_pod), .. }) => to_pod,
+            Some(ForwardedConnection::Opening { .. }) => {
                 self.blocked = Some((connection, bytes));
-                return Step::Idle;
+                return Progress::Idle;
             }
-            _ => return Step::Moved, // Nobody reads it any more.
+            _ => return Progress::Made, // The connection is closed.
         };
         match to_pod.poll_ready(cx) {
             Poll::Ready(Ok(())) => {
-                // A receiver that went away in between is seen by the next read from the pod.
+                // If the receiver has just been dropped, the next read from the pod detects it.
                 drop(to_pod.start_send(bytes));
-                Step::Moved
+                Progress::Made
             }
-            Poll::Ready(Err(_)) => Step::Moved,
+            Poll::Ready(Err(_)) => Progress::Made,
             Poll::Pending => {
                 self.blocked = Some((connection, bytes));
-                Step::Idle
+                Progress::Idle
             }
         }
     }
 
-    fn output(&mut self, cx: &mut Context<'_>) -> Step {
-        let mut step = Step::Idle;
+    fn poll_output(&mut self, cx: &mut Context<'_>) -> Progress {
+        let mut progress = Progress::Idle;
         let ids: Vec<StreamId> = self.connections.keys().copied().collect();
         for id in ids {
-            if self.session.takes_data() && self.advance(cx, id) == Step::Moved {
-                step = Step::Moved;
+            if self.session.can_send() && self.advance(cx, id) == Progress::Made {
+                progress = Progress::Made;
             }
         }
-        step
+        progress
     }
 
-    /// One step of one connection: reached, data from the pod, or its end.
-    fn advance(&mut self, cx: &mut Context<'_>, id: StreamId) -> Step {
-        let ended = match self.connections.get_mut(&id) {
-            None => return Step::Idle,
-            Some(Connection::Opening { port, future, finished }) => {
+    /// Advances one connection: completes the connect, forwards data from the pod, or closes it.
+    fn advance(&mut self, cx: &mut Context<'_>, id: StreamId) -> Progress {
+        let failure = match self.connections.get_mut(&id) {
+            None => return Progress::Idle,
+            Some(ForwardedConnection::Opening { port, future, finished }) => {
                 match future.as_mut().poll(cx) {
-                    Poll::Pending => return Step::Idle,
+                    Poll::Pending => return Progress::Idle,
                     Poll::Ready(Ok(PortConnection { to_pod, from_pod })) => {
                         let to_pod = (!*finished).then_some(to_pod);
-                        let open = Connection::Open { port: *port, to_pod, from_pod };
+                        let open = ForwardedConnection::Open { port: *port, to_pod, from_pod };
                         self.connections.insert(id, open);
-                        return Step::Moved;
+                        return Progress::Made;
                     }
                     Poll::Ready(Err(error)) => Some((*port, error)),
                 }
             }
-            Some(Connection::Open { port, from_pod, .. }) => {
+            Some(ForwardedConnection::Open { port, from_pod, .. }) => {
                 match Pin::new(from_pod).poll_next(cx) {
-                    Poll::Pending => return Step::Idle,
+                    Poll::Pending => return Progress::Idle,
                     Poll::Ready(Some(Ok(bytes))) => {
                         self.session.send(id, bytes);
-                        return Step::Moved;
+                        return Progress::Made;
                     }
                     Poll::Ready(Some(Err(error))) => Some((*port, error)),
                     Poll::Ready(None) => None,
@@ -190,12 +198,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Pump<'_, IO> {
             }
         };
         self.connections.remove(&id);
-        match ended {
+        match failure {
             Some((port, error)) => {
                 self.session.fail(id, &format!("error forwarding port {port}: {error}"))
             }
             None => self.session.finish(id),
         }
-        Step::Moved
+        Progress::Made
     }
 }

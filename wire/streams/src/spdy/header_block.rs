@@ -1,25 +1,26 @@
-//! Name and value pairs as SPDY/3 compresses them: one zlib stream for each direction of a connection, primed with a
-//! dictionary, each block ended by a sync flush.
+//! SPDY/3 header compression: one zlib stream per direction, primed with a dictionary, with a sync flush after each
+//! block.
 
 use std::sync::LazyLock;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 
-/// Most bytes of one block after inflation: what a bomb may grow to.
+/// Maximum inflated size of a block; limits decompression bombs.
 const BLOCK_BYTES_MAX: usize = 64 * 1024;
 const PAIRS_MAX: u32 = 256;
 
-/// Lower-case names and their values, in the order they came.
+/// Lowercase header names and their values, in the order received.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Headers {
+pub struct SpdyHeaders {
     pairs: Vec<(String, String)>,
 }
 
-impl Headers {
+impl SpdyHeaders {
     pub fn new(pairs: &[(&str, &str)]) -> Self {
-        let own = |(name, value): &(&str, &str)| (name.to_ascii_lowercase(), (*value).to_owned());
-        Self { pairs: pairs.iter().map(own).collect() }
+        let to_owned_pair =
+            |(name, value): &(&str, &str)| (name.to_ascii_lowercase(), (*value).to_owned());
+        Self { pairs: pairs.iter().map(to_owned_pair).collect() }
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
@@ -29,20 +30,20 @@ impl Headers {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderBlockError {
-    #[error("it does not inflate: {0}")]
+    #[error("failed to inflate: {0}")]
     Zlib(String),
-    #[error("it inflates to more than {BLOCK_BYTES_MAX} bytes")]
+    #[error("inflated size exceeds {BLOCK_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("it holds {0} pairs, at most {PAIRS_MAX} are taken")]
+    #[error("{0} headers exceed the limit of {PAIRS_MAX}")]
     TooMany(u32),
-    #[error("it ends in the middle of a pair")]
+    #[error("truncated header")]
     Short,
-    #[error("a name or value is no UTF-8")]
+    #[error("a name or value is not valid UTF-8")]
     Text,
 }
 
-/// The words of SPDY/3's dictionary that stand behind their length.
-const WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
+/// The length-prefixed words of the SPDY/3 dictionary.
+const DICTIONARY_WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
     accept-ranges age allow authorization cache-control connection content-base content-encoding content-language \
     content-length content-location content-md5 content-range content-type date etag expect expires from host \
     if-match if-modified-since if-none-match if-range if-unmodified-since last-modified location max-forwards pragma \
@@ -50,8 +51,8 @@ const WORDS: &str = "options head post put delete trace accept accept-charset ac
     user-agent vary via warning www-authenticate method get status 200_OK version HTTP/1.1 url public set-cookie \
     keep-alive origin";
 
-/// The rest of it.
-const TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
+/// The rest of the dictionary.
+const DICTIONARY_TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
     203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden\
     404 Not Found500 Internal Server Error501 Not Implemented503 Service Unavailable\
     Jan Feb Mar Apr May Jun Jul Aug Sept Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, GMT\
@@ -60,12 +61,12 @@ const TAIL: &str = "100101201202205206300302303304305306307402405406407408409410
 
 static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut out = Vec::with_capacity(1423);
-    for word in WORDS.split(' ') {
+    for word in DICTIONARY_WORDS.split(' ') {
         let word = word.replace('_', " ");
         out.put_u32(u32::try_from(word.len()).expect("words are short"));
         out.put_slice(word.as_bytes());
     }
-    out.put_slice(TAIL.as_bytes());
+    out.put_slice(DICTIONARY_TAIL.as_bytes());
     out
 });
 
@@ -80,17 +81,18 @@ impl Compressor {
         Self { zlib }
     }
 
-    pub fn compress(&mut self, headers: &Headers) -> Bytes {
-        let plain = plain(headers);
+    pub fn compress(&mut self, headers: &SpdyHeaders) -> Bytes {
+        let plain = encode_uncompressed(headers);
         let mut out = Vec::with_capacity(plain.len() + 64);
         let start = self.zlib.total_in();
         loop {
-            let taken = usize::try_from(self.zlib.total_in() - start).expect("it fits in memory");
+            let consumed = usize::try_from(self.zlib.total_in() - start)
+                .expect("the input length fits in usize");
             self.zlib
-                .compress_vec(&plain[taken..], &mut out, FlushCompress::Sync)
+                .compress_vec(&plain[consumed..], &mut out, FlushCompress::Sync)
                 .expect("compressing into memory does not fail");
-            let all_taken = self.zlib.total_in() - start == plain.len() as u64;
-            if all_taken && out.len() < out.capacity() {
+            let all_consumed = self.zlib.total_in() - start == plain.len() as u64;
+            if all_consumed && out.len() < out.capacity() {
                 return Bytes::from(out);
             }
             out.reserve(256);
@@ -98,7 +100,7 @@ impl Compressor {
     }
 }
 
-fn plain(headers: &Headers) -> BytesMut {
+fn encode_uncompressed(headers: &SpdyHeaders) -> BytesMut {
     let mut out = BytesMut::new();
     let len = |it: usize| u32::try_from(it).expect("our own headers are short");
     out.put_u32(len(headers.pairs.len()));
@@ -118,12 +120,12 @@ impl Decompressor {
         Self { zlib: Decompress::new(true) }
     }
 
-    pub fn decompress(&mut self, block: &[u8]) -> Result<Headers, HeaderBlockError> {
+    pub fn decompress(&mut self, block: &[u8]) -> Result<SpdyHeaders, HeaderBlockError> {
         let mut out = Vec::with_capacity(4096);
         let start = self.zlib.total_in();
         loop {
-            let taken = usize::try_from(self.zlib.total_in() - start).unwrap_or(usize::MAX);
-            let rest = block.get(taken..).unwrap_or_default();
+            let offset = usize::try_from(self.zlib.total_in() - start).unwrap_or(usize::MAX);
+            let rest = block.get(offset..).unwrap_or_default();
             let before = (self.zlib.total_in(), out.len());
             let result = self.zlib.decompress_vec(rest, &mut out, FlushDecompress::Sync);
             match result {
@@ -156,17 +158,17 @@ fn zlib_error(error: flate2::DecompressError) -> HeaderBlockError {
     HeaderBlockError::Zlib(error.to_string())
 }
 
-fn parse(mut block: Bytes) -> Result<Headers, HeaderBlockError> {
-    let number = |block: &mut Bytes| match block.len() {
+fn parse(mut block: Bytes) -> Result<SpdyHeaders, HeaderBlockError> {
+    let read_u32 = |block: &mut Bytes| match block.len() {
         0..4 => Err(HeaderBlockError::Short),
         _ => Ok(block.get_u32()),
     };
-    let n_pairs = number(&mut block)?;
+    let n_pairs = read_u32(&mut block)?;
     if n_pairs > PAIRS_MAX {
         return Err(HeaderBlockError::TooMany(n_pairs));
     }
-    let text = |block: &mut Bytes| {
-        let len = number(block)? as usize;
+    let read_string = |block: &mut Bytes| {
+        let len = read_u32(block)? as usize;
         if len > block.len() {
             return Err(HeaderBlockError::Short);
         }
@@ -174,10 +176,10 @@ fn parse(mut block: Bytes) -> Result<Headers, HeaderBlockError> {
     };
     let mut pairs = Vec::new();
     for _ in 0..n_pairs {
-        let name = text(&mut block)?;
-        pairs.push((name, text(&mut block)?));
+        let name = read_string(&mut block)?;
+        pairs.push((name, read_string(&mut block)?));
     }
-    Ok(Headers { pairs })
+    Ok(SpdyHeaders { pairs })
 }
 
 #[cfg(test)]
@@ -187,8 +189,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_dictionary_is_spdys() {
-        // The draft's dictionary has 1,423 bytes and this Adler-32, which every zlib header of a peer names.
+    fn dictionary_matches_spec() {
+        // The draft's dictionary has 1,423 bytes and this Adler-32, which peers put in their zlib header.
         let (mut a, mut b) = (1_u32, 0_u32);
         for byte in DICTIONARY.iter() {
             a = (a + u32::from(*byte)) % 65_521;
@@ -202,10 +204,10 @@ mod tests {
     fn blocks_of_one_connection_share_one_zlib_stream() {
         let (mut deflate, mut inflate) = (Compressor::new(), Decompressor::new());
         for headers in [
-            Headers::new(&[("streamType", "stdin"), ("port", "80")]),
-            Headers::default(),
-            Headers::new(&[("streamType", &"x".repeat(20_000))]),
-            Headers::new(&[("streamtype", "error")]),
+            SpdyHeaders::new(&[("streamType", "stdin"), ("port", "80")]),
+            SpdyHeaders::default(),
+            SpdyHeaders::new(&[("streamType", &"x".repeat(20_000))]),
+            SpdyHeaders::new(&[("streamtype", "error")]),
         ] {
             let block = deflate.compress(&headers);
             assert_eq!(inflate.decompress(&block), Ok(headers));
@@ -213,8 +215,8 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_inflates_without_end_is_refused() {
-        let big = Headers::new(&[("a", &"0".repeat(10 << 20))]);
+    fn rejects_decompression_bomb() {
+        let big = SpdyHeaders::new(&[("a", &"0".repeat(10 << 20))]);
         let block = Compressor::new().compress(&big);
         assert!(block.len() < 64 * 1024);
         assert_eq!(Decompressor::new().decompress(&block), Err(HeaderBlockError::TooLarge));
@@ -222,7 +224,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_block_makes_it_panic(block in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn never_panics_on_arbitrary_block(block in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = Decompressor::new().decompress(&block);
             let _ = parse(Bytes::from(block));
         }

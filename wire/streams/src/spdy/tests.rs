@@ -1,4 +1,4 @@
-//! The server against a client made of the same frames.
+//! Tests of the server against a client that uses the same frame codec.
 
 use proptest::prelude::*;
 
@@ -15,27 +15,27 @@ impl Client {
     }
 
     fn open(&mut self, stream: StreamId, headers: &[(&str, &str)]) -> Result<(), SpdyError> {
-        let block = self.deflate.compress(&Headers::new(headers));
-        self.tell(&Frame::SynStream { stream, block, finished: false })
+        let block = self.deflate.compress(&SpdyHeaders::new(headers));
+        self.send(&SpdyFrame::SynStream { stream, block, finished: false })
     }
 
-    fn tell(&mut self, frame: &Frame) -> Result<(), SpdyError> {
+    fn send(&mut self, frame: &SpdyFrame) -> Result<(), SpdyError> {
         let mut bytes = BytesMut::new();
         frame.encode(&mut bytes);
-        // One byte at a time: no frame may need to come in one piece.
+        // Send one byte at a time: frames may be split anywhere.
         bytes.iter().try_for_each(|it| self.server.receive(&[*it]))
     }
 
-    fn heard(&mut self) -> Vec<Frame> {
+    fn received(&mut self) -> Vec<SpdyFrame> {
         let mut bytes = BytesMut::from(&self.server.take_output()[..]);
-        std::iter::from_fn(|| Frame::decode(&mut bytes).unwrap()).collect()
+        std::iter::from_fn(|| SpdyFrame::decode(&mut bytes).unwrap()).collect()
     }
 
     fn sent_bytes(&mut self) -> usize {
-        self.heard()
+        self.received()
             .iter()
             .map(|it| match it {
-                Frame::Data { bytes, .. } => bytes.len(),
+                SpdyFrame::Data { bytes, .. } => bytes.len(),
                 _ => 0,
             })
             .sum()
@@ -46,39 +46,41 @@ impl Client {
 fn streams_open_carry_data_both_ways_and_close() {
     let mut client = Client::new();
     client.open(1, &[("streamType", "stdin")]).unwrap();
-    client.tell(&Frame::Data { stream: 1, bytes: Bytes::from("hello"), finished: true }).unwrap();
-    let headers = Headers::new(&[("streamtype", "stdin")]);
-    let events: Vec<Event> = std::iter::from_fn(|| client.server.next_event()).collect();
+    client
+        .send(&SpdyFrame::Data { stream: 1, bytes: Bytes::from("hello"), finished: true })
+        .unwrap();
+    let headers = SpdyHeaders::new(&[("streamtype", "stdin")]);
+    let events: Vec<SpdyEvent> = std::iter::from_fn(|| client.server.next_event()).collect();
     assert_eq!(
         events,
         [
-            Event::Opened { stream: 1, headers },
-            Event::Data { stream: 1, bytes: Bytes::from("hello") },
-            Event::Finished { stream: 1 },
+            SpdyEvent::Opened { stream: 1, headers },
+            SpdyEvent::Data { stream: 1, bytes: Bytes::from("hello") },
+            SpdyEvent::Finished { stream: 1 },
         ]
     );
     client.server.accept(1);
     client.server.send(1, Bytes::from("back"));
     client.server.finish(1);
-    let heard = client.heard();
+    let received = client.received();
     let [
-        Frame::WindowUpdate { stream: 1, delta: 5 },
-        Frame::WindowUpdate { stream: 0, delta: 5 },
+        SpdyFrame::WindowUpdate { stream: 1, delta: 5 },
+        SpdyFrame::WindowUpdate { stream: 0, delta: 5 },
         reply,
         data,
-        end,
-    ] = heard.as_slice()
+        fin,
+    ] = received.as_slice()
     else {
-        panic!("{heard:?}");
+        panic!("{received:?}");
     };
-    assert!(matches!(reply, Frame::SynReply { stream: 1, .. }));
-    assert_eq!(*data, Frame::Data { stream: 1, bytes: Bytes::from("back"), finished: false });
-    assert_eq!(*end, Frame::Data { stream: 1, bytes: Bytes::new(), finished: true });
+    assert!(matches!(reply, SpdyFrame::SynReply { stream: 1, .. }));
+    assert_eq!(*data, SpdyFrame::Data { stream: 1, bytes: Bytes::from("back"), finished: false });
+    assert_eq!(*fin, SpdyFrame::Data { stream: 1, bytes: Bytes::new(), finished: true });
     assert_eq!(client.server.open_streams(), 0);
 }
 
 #[test]
-fn a_client_that_never_gives_credit_still_gets_everything() {
+fn client_without_flow_control_receives_everything() {
     let mut client = Client::new();
     client.open(1, &[]).unwrap();
     client.server.send(1, Bytes::from(vec![0; 200_000]));
@@ -86,112 +88,118 @@ fn a_client_that_never_gives_credit_still_gets_everything() {
 }
 
 #[test]
-fn a_client_that_keeps_books_is_never_sent_more_than_it_takes() {
+fn respects_window_of_client_with_flow_control() {
     let mut client = Client::new();
-    client.tell(&Frame::Settings { initial_window: Some(1000) }).unwrap();
+    client.send(&SpdyFrame::Settings { initial_window: Some(1000) }).unwrap();
     client.open(1, &[]).unwrap();
     client.server.send(1, Bytes::from(vec![0; 5000]));
     client.server.finish(1);
     assert_eq!(client.sent_bytes(), 1000);
-    client.tell(&Frame::WindowUpdate { stream: 1, delta: 1500 }).unwrap();
+    client.send(&SpdyFrame::WindowUpdate { stream: 1, delta: 1500 }).unwrap();
     assert_eq!(client.sent_bytes(), 1500);
-    client.tell(&Frame::WindowUpdate { stream: 1, delta: 9999 }).unwrap();
-    let heard = client.heard();
-    assert!(matches!(heard.last(), Some(Frame::Data { finished: true, .. })), "{heard:?}");
+    client.send(&SpdyFrame::WindowUpdate { stream: 1, delta: 9999 }).unwrap();
+    let received = client.received();
+    assert!(
+        matches!(received.last(), Some(SpdyFrame::Data { finished: true, .. })),
+        "{received:?}"
+    );
 }
 
 #[test]
-fn pings_are_echoed_and_resets_forget_the_stream() {
+fn echoes_pings_and_removes_reset_streams() {
     let mut client = Client::new();
-    client.tell(&Frame::Ping { id: 7 }).unwrap();
-    client.tell(&Frame::Ping { id: 8 }).unwrap();
-    assert_eq!(client.heard(), [Frame::Ping { id: 7 }]);
+    client.send(&SpdyFrame::Ping { id: 7 }).unwrap();
+    client.send(&SpdyFrame::Ping { id: 8 }).unwrap();
+    assert_eq!(client.received(), [SpdyFrame::Ping { id: 7 }]);
     client.open(1, &[]).unwrap();
     client.server.send(1, Bytes::from("x"));
-    client.tell(&Frame::RstStream { stream: 1, status: 5 }).unwrap();
+    client.send(&SpdyFrame::RstStream { stream: 1, status: 5 }).unwrap();
     assert!(!client.server.is_open(1));
     client.server.send(1, Bytes::from("dropped"));
-    assert!(client.server.takes_data());
+    assert!(client.server.can_send());
 }
 
 #[test]
-fn streams_beyond_the_limit_are_refused_and_wrong_ids_end_the_connection() {
+fn refuses_streams_beyond_limit_and_fails_on_invalid_ids() {
     let mut client = Client::new();
     for n in 0..STREAMS_MAX {
         client.open(u32::try_from(2 * n + 1).unwrap(), &[]).unwrap();
     }
-    client.heard();
+    client.received();
     let next = u32::try_from(2 * STREAMS_MAX + 1).unwrap();
     client.open(next, &[]).unwrap();
-    assert_eq!(client.heard(), [Frame::RstStream { stream: next, status: 3 }]);
+    assert_eq!(client.received(), [SpdyFrame::RstStream { stream: next, status: 3 }]);
     assert_eq!(client.open(3, &[]), Err(SpdyError::StreamOrder { stream: 3, last: next }));
 }
 
 #[test]
-fn a_frame_that_claims_to_be_huge_is_refused_before_it_is_read() {
+fn rejects_oversized_frame_from_its_header() {
     let mut spdy = Spdy::new();
     let error = spdy.receive(&[0, 0, 0, 1, 0, 0xff, 0xff, 0xff]).unwrap_err();
-    assert_eq!(error, SpdyError::Frame(FrameError::TooLarge { len: 0x00ff_ffff }));
+    assert_eq!(error, SpdyError::Frame(SpdyFrameError::TooLarge { len: 0x00ff_ffff }));
 }
 
 #[test]
-fn our_client_and_our_server_understand_each_other() {
+fn client_and_server_interoperate() {
     let (mut client, mut server) = (Spdy::client(), Spdy::new());
-    let streams = ["error", "stdout"].map(|it| client.open(&Headers::new(&[("streamtype", it)])));
+    let streams =
+        ["error", "stdout"].map(|it| client.open(&SpdyHeaders::new(&[("streamtype", it)])));
     assert_eq!(streams, [1, 3]);
     server.receive(&client.take_output()).unwrap();
     for (stream, kind) in [(1, "error"), (3, "stdout")] {
-        let headers = Headers::new(&[("streamtype", kind)]);
-        assert_eq!(server.next_event(), Some(Event::Opened { stream, headers }));
+        let headers = SpdyHeaders::new(&[("streamtype", kind)]);
+        assert_eq!(server.next_event(), Some(SpdyEvent::Opened { stream, headers }));
         server.accept(stream);
     }
     client.send(1, Bytes::from("in"));
     client.finish(1);
     server.receive(&client.take_output()).unwrap();
-    assert_eq!(server.next_event(), Some(Event::Data { stream: 1, bytes: Bytes::from("in") }));
-    assert_eq!(server.next_event(), Some(Event::Finished { stream: 1 }));
+    assert_eq!(server.next_event(), Some(SpdyEvent::Data { stream: 1, bytes: Bytes::from("in") }));
+    assert_eq!(server.next_event(), Some(SpdyEvent::Finished { stream: 1 }));
     server.send(3, Bytes::from("out"));
     client.receive(&server.take_output()).unwrap();
-    assert_eq!(client.next_event(), Some(Event::Data { stream: 3, bytes: Bytes::from("out") }));
-    assert!(!client.has_output(), "a client gives no credit");
+    assert_eq!(client.next_event(), Some(SpdyEvent::Data { stream: 3, bytes: Bytes::from("out") }));
+    assert!(!client.has_output(), "the client sends no window updates");
 }
 
-fn any_frame() -> impl Strategy<Value = Frame> {
+fn any_frame() -> impl Strategy<Value = SpdyFrame> {
     let id = 0_u32..0x7fff_ffff;
     let block = proptest::collection::vec(any::<u8>(), 0..64).prop_map(Bytes::from);
     prop_oneof![
         (id.clone(), block.clone(), any::<bool>())
-            .prop_map(|(stream, block, finished)| Frame::SynStream { stream, block, finished }),
-        (id.clone(), block.clone()).prop_map(|(stream, block)| Frame::SynReply { stream, block }),
+            .prop_map(|(stream, block, finished)| SpdyFrame::SynStream { stream, block, finished }),
+        (id.clone(), block.clone())
+            .prop_map(|(stream, block)| SpdyFrame::SynReply { stream, block }),
         (id.clone(), block.clone(), any::<bool>())
-            .prop_map(|(stream, bytes, finished)| Frame::Data { stream, bytes, finished }),
-        (id.clone(), any::<u32>()).prop_map(|(stream, status)| Frame::RstStream { stream, status }),
-        proptest::option::of(id.clone())
-            .prop_map(|initial_window| Frame::Settings { initial_window }),
-        any::<u32>().prop_map(|id| Frame::Ping { id }),
+            .prop_map(|(stream, bytes, finished)| SpdyFrame::Data { stream, bytes, finished }),
         (id.clone(), any::<u32>())
-            .prop_map(|(last_stream, status)| Frame::GoAway { last_stream, status }),
-        (id.clone(), id).prop_map(|(stream, delta)| Frame::WindowUpdate { stream, delta }),
+            .prop_map(|(stream, status)| SpdyFrame::RstStream { stream, status }),
+        proptest::option::of(id.clone())
+            .prop_map(|initial_window| SpdyFrame::Settings { initial_window }),
+        any::<u32>().prop_map(|id| SpdyFrame::Ping { id }),
+        (id.clone(), any::<u32>())
+            .prop_map(|(last_stream, status)| SpdyFrame::GoAway { last_stream, status }),
+        (id.clone(), id).prop_map(|(stream, delta)| SpdyFrame::WindowUpdate { stream, delta }),
     ]
 }
 
 proptest! {
     #[test]
-    fn frames_read_back_as_they_were_written(frames in proptest::collection::vec(any_frame(), 0..8)) {
+    fn frames_round_trip(frames in proptest::collection::vec(any_frame(), 0..8)) {
         let mut bytes = BytesMut::new();
         frames.iter().for_each(|it| it.encode(&mut bytes));
-        let back: Vec<Frame> = std::iter::from_fn(|| Frame::decode(&mut bytes).unwrap()).collect();
+        let back: Vec<SpdyFrame> = std::iter::from_fn(|| SpdyFrame::decode(&mut bytes).unwrap()).collect();
         prop_assert_eq!(back, frames);
         prop_assert!(bytes.is_empty());
     }
 
     #[test]
-    fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+    fn never_panics_on_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         crate::fuzz::spdy(&bytes);
     }
 
     #[test]
-    fn no_frames_make_it_panic(frames in proptest::collection::vec(any_frame(), 0..20)) {
+    fn never_panics_on_arbitrary_frames(frames in proptest::collection::vec(any_frame(), 0..20)) {
         let mut spdy = Spdy::new();
         for frame in frames {
             let mut bytes = BytesMut::new();
@@ -201,7 +209,7 @@ proptest! {
             }
         }
         while let Some(event) = spdy.next_event() {
-            if let Event::Opened { stream, .. } = event {
+            if let SpdyEvent::Opened { stream, .. } = event {
                 spdy.accept(stream);
                 spdy.send(stream, Bytes::from("x"));
                 spdy.finish(stream);

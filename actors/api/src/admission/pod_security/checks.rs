@@ -1,14 +1,14 @@
-//! The Pod Security Standards as rows: what each rule forbids, at which level, and since which version.
+//! The Pod Security Standards as a table: what each rule forbids, at which level, and since which version.
 //!
-//! A rule is a pure function from a pod (or a template) to what it forbids there, in upstream's words; reference:
-//! k8s.io/pod-security-admission policy/ of 1.36. Another rule is a function in its group's file, and a row here.
+//! A rule is a pure function from a pod or a template to a violation, with upstream's wording. To add a rule, write a
+//! function in its group's file and add an entry here. Reference: k8s.io/pod-security-admission policy/ of 1.36.
 
 use std::collections::BTreeSet;
 
-use kactor_objects::tree;
+use kactor_objects::json;
 use serde_json::Value;
 
-use super::policy::{Level, LevelVersion, Version};
+use super::policy::{LevelVersion, PolicyVersion, SecurityLevel};
 
 mod host;
 mod kernel;
@@ -17,182 +17,208 @@ mod profiles;
 mod user;
 mod volumes;
 
-/// A pod, or the template of one.
+/// The metadata and spec of a pod or a pod template.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Pod<'a> {
+pub(super) struct PodRef<'a> {
     pub metadata: &'a Value,
     pub spec: &'a Value,
 }
 
-/// What a rule found.
+/// A violation of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Forbidden {
+pub(super) struct SecurityViolation {
     pub reason: &'static str,
-    /// Which containers, fields and values; printed in brackets behind the reason.
+    /// The offending containers, fields and values. Printed in parentheses after the reason.
     pub detail: String,
 }
 
-type Rule = fn(&Pod<'_>) -> Option<Forbidden>;
+type Rule = fn(&PodRef<'_>) -> Option<SecurityViolation>;
 
-/// One rule through the versions.
-struct Check {
+/// A check with its rule for each policy version.
+struct SecurityCheck {
     id: &'static str,
-    level: Level,
-    /// (first minor version, what it forbids from then on), oldest first.
-    since: &'static [(u32, Rule)],
-    /// The looser check of the level below that this one stands for.
-    instead_of: Option<&'static str>,
+    level: SecurityLevel,
+    /// Pairs of the first minor version and the rule that applies from then on, oldest first.
+    versioned_rules: &'static [(u32, Rule)],
+    /// The less strict baseline check that this one overrides.
+    overrides: Option<&'static str>,
 }
 
-impl Check {
-    fn at(&self, version: Version) -> Option<Rule> {
-        let holds = |(minor, _): &&(u32, Rule)| Version::Minor(*minor) <= version;
-        self.since.iter().rev().find(holds).map(|(_, rule)| *rule)
+impl SecurityCheck {
+    fn rule_for(&self, version: PolicyVersion) -> Option<Rule> {
+        let applies = |(minor, _): &&(u32, Rule)| PolicyVersion::Minor(*minor) <= version;
+        self.versioned_rules.iter().rev().find(applies).map(|(_, rule)| *rule)
     }
 }
 
-const fn baseline(id: &'static str, since: &'static [(u32, Rule)]) -> Check {
-    Check { id, level: Level::Baseline, since, instead_of: None }
+const fn baseline(id: &'static str, versioned_rules: &'static [(u32, Rule)]) -> SecurityCheck {
+    SecurityCheck { id, level: SecurityLevel::Baseline, versioned_rules, overrides: None }
 }
 
 const fn restricted(
     id: &'static str,
-    since: &'static [(u32, Rule)],
-    instead_of: Option<&'static str>,
-) -> Check {
-    Check { id, level: Level::Restricted, since, instead_of }
+    versioned_rules: &'static [(u32, Rule)],
+    overrides: Option<&'static str>,
+) -> SecurityCheck {
+    SecurityCheck { id, level: SecurityLevel::Restricted, versioned_rules, overrides }
 }
 
-/// In the order in which they are told: by level, then by id.
-static CHECKS: &[Check] = &[
-    baseline("appArmorProfile", &[(0, profiles::app_armor)]),
-    baseline("capabilities_baseline", &[(0, privileges::added_capabilities)]),
-    baseline("hostNamespaces", &[(0, host::namespaces)]),
-    baseline("hostPathVolumes", &[(0, host::paths)]),
-    baseline("hostPorts", &[(0, host::ports)]),
-    baseline("hostProbesAndHostLifecycle", &[(34, host::probes)]),
-    baseline("privileged", &[(0, privileges::privileged)]),
-    baseline("procMount", &[(0, kernel::proc_mount), (35, kernel::proc_mount_of_host_users)]),
-    baseline("seLinuxOptions", &[(0, profiles::se_linux), (31, profiles::se_linux_since_31)]),
+/// All checks, in reporting order: by level, then by ID.
+static CHECKS: &[SecurityCheck] = &[
+    baseline("appArmorProfile", &[(0, profiles::check_app_armor)]),
+    baseline("capabilities_baseline", &[(0, privileges::check_added_capabilities)]),
+    baseline("hostNamespaces", &[(0, host::check_host_namespaces)]),
+    baseline("hostPathVolumes", &[(0, host::check_host_path_volumes)]),
+    baseline("hostPorts", &[(0, host::check_host_ports)]),
+    baseline("hostProbesAndHostLifecycle", &[(34, host::check_probe_hosts)]),
+    baseline("privileged", &[(0, privileges::check_privileged)]),
+    baseline(
+        "procMount",
+        &[(0, kernel::check_proc_mount), (35, kernel::check_proc_mount_unless_user_namespace)],
+    ),
+    baseline(
+        "seLinuxOptions",
+        &[(0, profiles::check_selinux), (31, profiles::check_selinux_since_1_31)],
+    ),
     baseline(
         "seccompProfile_baseline",
-        &[(0, profiles::seccomp_annotations), (19, profiles::seccomp)],
+        &[(0, profiles::check_seccomp_annotations), (19, profiles::check_seccomp)],
     ),
     baseline(
         "sysctls",
         &[
-            (0, kernel::sysctls),
-            (27, kernel::sysctls_since_27),
-            (29, kernel::sysctls_since_29),
-            (32, kernel::sysctls_since_32),
+            (0, kernel::check_sysctls),
+            (27, kernel::check_sysctls_since_1_27),
+            (29, kernel::check_sysctls_since_1_29),
+            (32, kernel::check_sysctls_since_1_32),
         ],
     ),
-    baseline("windowsHostProcess", &[(0, host::processes)]),
+    baseline("windowsHostProcess", &[(0, host::check_windows_host_process)]),
     restricted(
         "allowPrivilegeEscalation",
-        &[(8, privileges::escalation), (25, privileges::escalation_on_linux)],
+        &[
+            (8, privileges::check_privilege_escalation),
+            (25, privileges::check_privilege_escalation_on_linux),
+        ],
         None,
     ),
     restricted(
         "capabilities_restricted",
-        &[(22, privileges::kept_capabilities), (25, privileges::kept_capabilities_on_linux)],
+        &[
+            (22, privileges::check_restricted_capabilities),
+            (25, privileges::check_restricted_capabilities_on_linux),
+        ],
         Some("capabilities_baseline"),
     ),
-    restricted("procMount_restricted", &[(35, kernel::proc_mount)], Some("procMount")),
-    restricted("restrictedVolumes", &[(0, volumes::restricted)], Some("hostPathVolumes")),
-    restricted("runAsNonRoot", &[(0, user::non_root), (35, user::non_root_of_host_users)], None),
-    restricted("runAsUser", &[(23, user::not_zero), (35, user::not_zero_of_host_users)], None),
+    restricted("procMount_restricted", &[(35, kernel::check_proc_mount)], Some("procMount")),
+    restricted("restrictedVolumes", &[(0, volumes::check_volume_types)], Some("hostPathVolumes")),
+    restricted(
+        "runAsNonRoot",
+        &[
+            (0, user::check_run_as_non_root),
+            (35, user::check_run_as_non_root_unless_user_namespace),
+        ],
+        None,
+    ),
+    restricted(
+        "runAsUser",
+        &[(23, user::check_run_as_user), (35, user::check_run_as_user_unless_user_namespace)],
+        None,
+    ),
     restricted(
         "seccompProfile_restricted",
-        &[(19, profiles::seccomp_required), (25, profiles::seccomp_required_on_linux)],
+        &[(19, profiles::check_seccomp_required), (25, profiles::check_seccomp_required_on_linux)],
         Some("seccompProfile_baseline"),
     ),
 ];
 
-/// Everything that the pod may not do at a level, of a version.
-pub(super) fn forbidden(at: LevelVersion, pod: &Pod<'_>) -> Vec<Forbidden> {
-    let in_force: Vec<(&Check, Rule)> = CHECKS
+/// Returns all of the pod's violations of a level at a version.
+pub(super) fn evaluate(policy: LevelVersion, pod: &PodRef<'_>) -> Vec<SecurityViolation> {
+    let active: Vec<(&SecurityCheck, Rule)> = CHECKS
         .iter()
-        .filter(|it| it.level <= at.level)
-        .filter_map(|it| it.at(at.version).map(|rule| (it, rule)))
+        .filter(|it| it.level <= policy.level)
+        .filter_map(|it| it.rule_for(policy.version).map(|rule| (it, rule)))
         .collect();
-    let replaced: Vec<&str> = in_force.iter().filter_map(|(it, _)| it.instead_of).collect();
-    in_force
+    let overridden: Vec<&str> = active.iter().filter_map(|(it, _)| it.overrides).collect();
+    active
         .iter()
-        .filter(|(it, _)| !replaced.contains(&it.id))
+        .filter(|(it, _)| !overridden.contains(&it.id))
         .filter_map(|(_, rule)| rule(pod))
         .collect()
 }
 
-/// `host namespaces (hostNetwork=true), privileged (…)`
-pub(super) fn details(found: &[Forbidden]) -> String {
-    let one = |it: &Forbidden| match it.detail.as_str() {
+/// Formats violations with their details: `host namespaces (hostNetwork=true), privileged (…)`.
+pub(super) fn format_details(violations: &[SecurityViolation]) -> String {
+    let format_violation = |it: &SecurityViolation| match it.detail.as_str() {
         "" => it.reason.to_owned(),
         detail => format!("{} ({detail})", it.reason),
     };
-    found.iter().map(one).collect::<Vec<_>>().join(", ")
+    violations.iter().map(format_violation).collect::<Vec<_>>().join(", ")
 }
 
-/// `host namespaces, privileged`
-pub(super) fn reasons(found: &[Forbidden]) -> String {
-    found.iter().map(|it| it.reason).collect::<Vec<_>>().join(", ")
+/// Formats only the reasons of violations: `host namespaces, privileged`.
+pub(super) fn format_reasons(violations: &[SecurityViolation]) -> String {
+    violations.iter().map(|it| it.reason).collect::<Vec<_>>().join(", ")
 }
 
-impl<'a> Pod<'a> {
-    /// Those that run first come first.
+impl<'a> PodRef<'a> {
+    /// Returns init containers, containers and ephemeral containers, in that order.
     fn containers(&self) -> impl Iterator<Item = &'a Value> + use<'a> {
         let spec = self.spec;
         ["initContainers", "containers", "ephemeralContainers"]
             .into_iter()
-            .flat_map(move |list| tree::list(spec, list))
+            .flat_map(move |list| json::list(spec, list))
     }
 
-    /// The names of the containers of which something is true.
-    fn containers_where(&self, is: impl Fn(&Value) -> bool) -> Vec<&'a str> {
-        self.containers().filter(|it| is(it)).map(|it| tree::text(it, "name")).collect()
+    /// Returns the names of the containers that match the predicate.
+    fn containers_where(&self, predicate: impl Fn(&Value) -> bool) -> Vec<&'a str> {
+        self.containers().filter(|it| predicate(it)).map(|it| json::text(it, "name")).collect()
     }
 
-    /// Validation keeps fields of Linux out of such a pod.
+    /// Whether this is a Windows pod, in which validation rejects Linux-only fields.
     fn is_windows(&self) -> bool {
-        tree::text(self.spec, "os.name") == "windows"
+        json::text(self.spec, "os.name") == "windows"
     }
 
-    /// In a user namespace of its own, where root is nobody on the host.
-    fn has_own_users(&self) -> bool {
-        tree::at(self.spec, "hostUsers") == &Value::Bool(false)
+    /// Whether the pod has its own user namespace, in which root is unprivileged on the host.
+    fn has_user_namespace(&self) -> bool {
+        json::get(self.spec, "hostUsers") == &Value::Bool(false)
     }
 }
 
-/// Who sets something that is forbidden.
+/// The pod and containers that set a forbidden value.
 #[derive(Default)]
-struct Setters<'a> {
-    /// The pod's own security context.
+struct Offenders<'a> {
+    /// Set if the pod-level security context is an offender.
     pod: Option<&'static str>,
     containers: Vec<&'a str>,
 }
 
-impl<'a> Setters<'a> {
-    /// The pod, where `is` holds of its spec, and all containers of which it holds.
-    fn of(pod: &Pod<'a>, is: impl Fn(&Value) -> bool) -> Self {
-        Self { pod: is(pod.spec).then_some("pod"), containers: pod.containers_where(is) }
+impl<'a> Offenders<'a> {
+    /// Applies the predicate to the pod spec and to each container.
+    fn find(pod: &PodRef<'a>, predicate: impl Fn(&Value) -> bool) -> Self {
+        Self {
+            pod: predicate(pod.spec).then_some("pod"),
+            containers: pod.containers_where(predicate),
+        }
     }
 
-    /// `pod`, `containers "a", "b"`
-    fn shown(&self) -> Vec<String> {
-        let containers = (!self.containers.is_empty()).then(|| containers(&self.containers));
+    /// Describes the offenders: `pod`, `containers "a", "b"`.
+    fn descriptions(&self) -> Vec<String> {
+        let containers = (!self.containers.is_empty()).then(|| format_containers(&self.containers));
         self.pod.map(str::to_owned).into_iter().chain(containers).collect()
     }
 
-    /// `pod and container "a" …`, when there is somebody.
-    fn forbidden(&self, reason: &'static str, rest: &str) -> Option<Forbidden> {
-        let who = self.shown();
-        let detail = format!("{} {rest}", who.join(" and "));
-        (!who.is_empty()).then_some(Forbidden { reason, detail })
+    /// Returns a violation with the detail `pod and container "a" …`, if there are any offenders.
+    fn violation(&self, reason: &'static str, requirement: &str) -> Option<SecurityViolation> {
+        let offenders = self.descriptions();
+        let detail = format!("{} {requirement}", offenders.join(" and "));
+        (!offenders.is_empty()).then_some(SecurityViolation { reason, detail })
     }
 }
 
-/// `container "a"`, `containers "a", "b"`
-fn containers(names: &[&str]) -> String {
+/// Formats container names: `container "a"` or `containers "a", "b"`.
+fn format_containers(names: &[&str]) -> String {
     format!("{} {}", plural("container", "containers", names.len()), quoted(names))
 }
 
@@ -200,15 +226,18 @@ fn plural(one: &'static str, many: &'static str, n: usize) -> &'static str {
     if n == 1 { one } else { many }
 }
 
-/// `"a", "b"`
+/// Quotes the items and joins them: `"a", "b"`.
 fn quoted<T: AsRef<str>>(items: impl IntoIterator<Item = T>) -> String {
     let items: Vec<String> = items.into_iter().map(|it| format!("\"{}\"", it.as_ref())).collect();
     items.join(", ")
 }
 
-/// The texts that `of` finds in the pod's spec and in its containers, each once and in order.
-fn values<'a>(pod: &Pod<'a>, of: impl Fn(&'a Value) -> Vec<&'a str>) -> BTreeSet<&'a str> {
-    std::iter::once(pod.spec).chain(pod.containers()).flat_map(of).collect()
+/// Returns the strings that `extract` finds in the pod spec and its containers, sorted and deduplicated.
+fn collect_values<'a>(
+    pod: &PodRef<'a>,
+    extract: impl Fn(&'a Value) -> Vec<&'a str>,
+) -> BTreeSet<&'a str> {
+    std::iter::once(pod.spec).chain(pod.containers()).flat_map(extract).collect()
 }
 
 #[cfg(test)]

@@ -1,42 +1,42 @@
-//! What the labels of a namespace ask for: a level and a version each for enforcing, auditing and warning.
+//! Parses a namespace's labels into a level and a version for each of `enforce`, `audit` and `warn`.
 //!
-//! Reference: k8s.io/pod-security-admission api/helpers.go. A label that can't be read is enforced as the strictest
-//! level, so that a slip of the pen opens nothing; it is neither audited nor warned of.
+//! An invalid `enforce` label falls back to the strictest level, so that a typo fails closed. Invalid `audit` and
+//! `warn` labels are ignored. Reference: k8s.io/pod-security-admission api/helpers.go.
 
 use std::fmt;
 
-use kactor_objects::{FieldError, Path};
+use kactor_objects::{FieldError, FieldPath};
 
-const ENFORCE: Mode = Mode {
+const ENFORCE: ModeLabels = ModeLabels {
     level: "pod-security.kubernetes.io/enforce",
     version: "pod-security.kubernetes.io/enforce-version",
 };
-const AUDIT: Mode = Mode {
+const AUDIT: ModeLabels = ModeLabels {
     level: "pod-security.kubernetes.io/audit",
     version: "pod-security.kubernetes.io/audit-version",
 };
-const WARN: Mode = Mode {
+const WARN: ModeLabels = ModeLabels {
     level: "pod-security.kubernetes.io/warn",
     version: "pod-security.kubernetes.io/warn-version",
 };
 
-/// The two labels of a mode.
-struct Mode {
+/// The names of the level label and the version label of one mode (`enforce`, `audit` or `warn`).
+struct ModeLabels {
     level: &'static str,
     version: &'static str,
 }
 
-/// From the loosest to the strictest.
+/// The Pod Security levels, from the least to the most strict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) enum Level {
+pub(super) enum SecurityLevel {
     #[default]
     Privileged,
     Baseline,
     Restricted,
 }
 
-impl Level {
-    const ALL: [Level; 3] = [Self::Privileged, Self::Baseline, Self::Restricted];
+impl SecurityLevel {
+    const ALL: [SecurityLevel; 3] = [Self::Privileged, Self::Baseline, Self::Restricted];
 
     fn as_str(self) -> &'static str {
         match self {
@@ -47,9 +47,9 @@ impl Level {
     }
 }
 
-/// The rules as some Kubernetes had them; a version that there is not yet has the newest.
+/// The Kubernetes version whose rules apply. A future version gets the latest rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) enum Version {
+pub(super) enum PolicyVersion {
     /// `v1.N`
     Minor(u32),
     #[default]
@@ -58,56 +58,59 @@ pub(super) enum Version {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct LevelVersion {
-    pub level: Level,
-    pub version: Version,
+    pub level: SecurityLevel,
+    pub version: PolicyVersion,
 }
 
 impl fmt::Display for LevelVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.version {
-            Version::Minor(minor) => write!(f, "{}:v1.{minor}", self.level.as_str()),
-            Version::Latest => write!(f, "{}:latest", self.level.as_str()),
+            PolicyVersion::Minor(minor) => write!(f, "{}:v1.{minor}", self.level.as_str()),
+            PolicyVersion::Latest => write!(f, "{}:latest", self.level.as_str()),
         }
     }
 }
 
-/// What a namespace asks for. Without labels: nothing.
+/// A namespace's Pod Security policy. The default is privileged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Policy {
+pub(super) struct PodSecurityPolicy {
     pub enforce: LevelVersion,
     pub audit: LevelVersion,
     pub warn: LevelVersion,
 }
 
-impl Policy {
-    /// Reads the labels; also what is wrong with them.
-    pub fn of<'a>(label: impl Fn(&str) -> Option<&'a str>) -> (Self, Vec<FieldError>) {
+impl PodSecurityPolicy {
+    /// Parses the labels and returns the policy with any field errors.
+    pub fn from_labels<'a>(label: impl Fn(&str) -> Option<&'a str>) -> (Self, Vec<FieldError>) {
         let mut errors = Vec::new();
-        let mut read = |mode: &Mode, unreadable: Level| {
-            let level = label(mode.level).map(|given| {
-                let found = Level::ALL.into_iter().find(|it| it.as_str() == given);
-                if found.is_none() {
-                    let why = "must be one of privileged, baseline, restricted";
-                    errors.push(invalid(mode.level, given, why));
+        let mut parse_mode = |mode: &ModeLabels, fallback: SecurityLevel| {
+            let level = label(mode.level).map(|value| {
+                let parsed = SecurityLevel::ALL.into_iter().find(|it| it.as_str() == value);
+                if parsed.is_none() {
+                    let detail = "must be one of privileged, baseline, restricted";
+                    errors.push(invalid(mode.level, value, detail));
                 }
-                found
+                parsed
             });
-            let version = label(mode.version).map_or(Version::Latest, |given| {
-                parse_version(given).unwrap_or_else(|| {
-                    errors.push(invalid(mode.version, given, r#"must be "latest" or "v1.x""#));
-                    Version::Latest
+            let version = label(mode.version).map_or(PolicyVersion::Latest, |value| {
+                parse_version(value).unwrap_or_else(|| {
+                    errors.push(invalid(mode.version, value, r#"must be "latest" or "v1.x""#));
+                    PolicyVersion::Latest
                 })
             });
-            let known = level.flatten();
-            let used =
-                known.unwrap_or(if level.is_some() { unreadable } else { Level::Privileged });
-            (LevelVersion { level: used, version }, known)
+            let valid_level = level.flatten();
+            let effective_level = valid_level.unwrap_or(if level.is_some() {
+                fallback
+            } else {
+                SecurityLevel::Privileged
+            });
+            (LevelVersion { level: effective_level, version }, valid_level)
         };
-        let (enforce, enforced) = read(&ENFORCE, Level::Restricted);
-        let (audit, _) = read(&AUDIT, Level::Privileged);
-        let (mut warn, _) = read(&WARN, Level::Privileged);
-        // Who enforces is also told of templates, whose pods would be refused later.
-        if label(WARN.level).is_none() && enforced.is_some_and(|it| it > warn.level) {
+        let (enforce, valid_enforce_level) = parse_mode(&ENFORCE, SecurityLevel::Restricted);
+        let (audit, _) = parse_mode(&AUDIT, SecurityLevel::Privileged);
+        let (mut warn, _) = parse_mode(&WARN, SecurityLevel::Privileged);
+        // `warn` defaults to the `enforce` level, so that templates whose pods would be rejected get a warning.
+        if label(WARN.level).is_none() && valid_enforce_level.is_some_and(|it| it > warn.level) {
             warn.level = enforce.level;
             if label(WARN.version).is_none() {
                 warn.version = enforce.version;
@@ -117,18 +120,18 @@ impl Policy {
     }
 }
 
-fn invalid(label: &str, given: &str, why: &str) -> FieldError {
-    FieldError::invalid(Path::new("metadata.labels").key(label), given, why)
+fn invalid(label: &str, value: &str, detail: &str) -> FieldError {
+    FieldError::invalid(FieldPath::new("metadata.labels").key(label), value, detail)
 }
 
-fn parse_version(text: &str) -> Option<Version> {
+fn parse_version(text: &str) -> Option<PolicyVersion> {
     if text == "latest" {
-        return Some(Version::Latest);
+        return Some(PolicyVersion::Latest);
     }
     let minor = text.strip_prefix("v1.")?;
-    let plain =
+    let is_canonical =
         minor.bytes().all(|it| it.is_ascii_digit()) && (minor == "0" || !minor.starts_with('0'));
-    minor.parse().ok().filter(|_| plain).map(Version::Minor)
+    minor.parse().ok().filter(|_| is_canonical).map(PolicyVersion::Minor)
 }
 
 #[cfg(test)]
@@ -137,20 +140,21 @@ mod tests {
 
     use super::*;
 
-    /// `enforce=baseline enforce-version=v1.24` → `baseline:v1.24 privileged:latest baseline:v1.24`
-    fn read(labels: &str) -> (String, Vec<String>) {
+    /// Parses labels such as `enforce=baseline enforce-version=v1.24`. Returns the `enforce`, `audit` and `warn` levels
+    /// as text, and the errors.
+    fn parse_labels(labels: &str) -> (String, Vec<String>) {
         let labels: BTreeMap<String, &str> = labels
             .split_whitespace()
             .filter_map(|it| it.split_once('='))
             .map(|(key, value)| (format!("pod-security.kubernetes.io/{key}"), value))
             .collect();
-        let (policy, errors) = Policy::of(|it| labels.get(it).copied());
-        let shown = format!("{} {} {}", policy.enforce, policy.audit, policy.warn);
-        (shown, errors.iter().map(ToString::to_string).collect())
+        let (policy, errors) = PodSecurityPolicy::from_labels(|it| labels.get(it).copied());
+        let levels = format!("{} {} {}", policy.enforce, policy.audit, policy.warn);
+        (levels, errors.iter().map(ToString::to_string).collect())
     }
 
     #[test]
-    fn labels_are_read_and_who_enforces_also_warns() {
+    fn parses_labels_and_defaults_warn_to_enforce() {
         for (labels, policy) in [
             ("", "privileged:latest privileged:latest privileged:latest"),
             ("other=x", "privileged:latest privileged:latest privileged:latest"),
@@ -169,32 +173,34 @@ mod tests {
             ),
             ("warn=restricted", "privileged:latest privileged:latest restricted:latest"),
         ] {
-            assert_eq!(read(labels), (policy.to_owned(), Vec::new()), "{labels}");
+            assert_eq!(parse_labels(labels), (policy.to_owned(), Vec::new()), "{labels}");
         }
     }
 
     #[test]
-    fn what_cannot_be_read_is_named_and_opens_nothing() {
+    fn reports_invalid_labels_and_fails_closed() {
         let level = |label: &str, value: &str| {
             format!(
                 "metadata.labels[pod-security.kubernetes.io/{label}]: Invalid value: {value:?}: \
                  must be one of privileged, baseline, restricted"
             )
         };
-        let (policy, errors) = read("enforce=Baseline audit=x warn=y");
+        let (policy, errors) = parse_labels("enforce=Baseline audit=x warn=y");
         assert_eq!(policy, "restricted:latest privileged:latest privileged:latest");
         assert_eq!(errors, [level("enforce", "Baseline"), level("audit", "x"), level("warn", "y")]);
         for version in ["1.24", "v1.", "v1.01", "v2.0", "v1.+1", "v1.99999999999"] {
-            let (policy, errors) = read(&format!("enforce=baseline enforce-version={version}"));
+            let (policy, errors) =
+                parse_labels(&format!("enforce=baseline enforce-version={version}"));
             assert!(policy.starts_with("baseline:latest"), "{version}: {policy}");
             assert!(errors[0].ends_with(r#"must be "latest" or "v1.x""#), "{errors:?}");
         }
     }
 
     #[test]
-    fn versions_are_ordered_and_latest_is_newer_than_all() {
+    fn latest_is_newer_than_any_version() {
         assert!(
-            Version::Minor(9) < Version::Minor(24) && Version::Minor(u32::MAX) < Version::Latest
+            PolicyVersion::Minor(9) < PolicyVersion::Minor(24)
+                && PolicyVersion::Minor(u32::MAX) < PolicyVersion::Latest
         );
     }
 }

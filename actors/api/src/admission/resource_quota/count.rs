@@ -1,85 +1,94 @@
-//! Counts all that is used of a quota, from the objects themselves.
+//! Recounts a quota's usage from the stored objects.
 //!
-//! Whoever writes a status without `used` asks for it, and without `hard` for the bounds of the spec too: so does the
-//! quota's controller when they differ, and now and then to be sure. What is used or given back meanwhile writes the quota,
-//! so a count is committed only if it is still true.
+//! Writing a status without `used` requests a recount. Omitting `hard` as well copies the limits from the spec. The
+//! quota controller does so when spec and status differ, and periodically as a resync. Any concurrent change in usage
+//! writes the quota, so a recount commits only if it is still correct.
 
 use std::collections::BTreeSet;
 
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
 use serde_json::{Value, json};
 
 use super::{scopes, usage};
-use crate::admission::amounts::{self, Amounts};
-use crate::api::Api;
+use crate::admission::deps::AdmissionDeps;
+use crate::admission::resource_list::{self, ResourceList};
 
-/// When pods were last left out because they were due to be gone. Those give nothing back when they go.
-const LEFT_OUT: &str = "kactor.io/overdue-pods-left-out";
+/// The annotation that holds the time of the last recount that excluded overdue pods, which are pods stuck terminating
+/// long after their grace period. The recount has already subtracted their usage, so deleting them must not release it
+/// again.
+const OVERDUE_CUTOFF_ANNOTATION: &str = "kactor.io/overdue-pods-left-out";
 
-pub(super) fn left_out(quota: &Value) -> Option<Timestamp> {
-    meta::annotation(quota, LEFT_OUT)?.parse().ok()
+pub(super) fn overdue_cutoff(quota: &Value) -> Option<Timestamp> {
+    meta::annotation(quota, OVERDUE_CUTOFF_ANNOTATION)?.parse().ok()
 }
 
-/// Writes into the status what it lacks.
-pub(super) fn complete(api: &Api, quota: &mut Value, old: &Value) {
-    if tree::is_empty(tree::at(quota, "status.hard")) {
-        // Who asks for a count has no say in the rest, which may be younger than what they saw.
+/// Fills in the missing parts of the status.
+pub(super) fn fill_status(deps: &AdmissionDeps, quota: &mut Value, old: &Value) {
+    if json::is_empty(json::get(quota, "status.hard")) {
+        // A recount request must not change the metadata, which may be newer than the requester's copy.
         for field in ["annotations", "finalizers", "labels", "managedFields"] {
-            tree::copy(quota, old, &format!("metadata.{field}"));
+            json::copy(quota, old, &format!("metadata.{field}"));
         }
-        let hard = tree::at(quota, "spec.hard").clone();
-        if tree::is_empty(&hard) {
+        let hard = json::get(quota, "spec.hard").clone();
+        if json::is_empty(&hard) {
             return;
         }
-        tree::put(quota, "status", json!({"hard": hard}));
+        json::set(quota, "status", json!({"hard": hard}));
     }
-    let hard = amounts::read(tree::at(quota, "status.hard"));
-    let told = amounts::read(tree::at(quota, "status.used"));
-    if hard.keys().all(|it| told.contains_key(it)) {
+    let hard = resource_list::parse(json::get(quota, "status.hard"));
+    let reported = resource_list::parse(json::get(quota, "status.used"));
+    if hard.keys().all(|it| reported.contains_key(it)) {
         return;
     }
-    // Whole seconds, as the annotation keeps them: pods are left out later by what it says.
-    let now = Timestamp::from_seconds(api.env().wall().seconds());
-    let (all, is_any_left_out) = count(api, quota, &hard, now);
-    let used: Amounts = hard.keys().map(|name| (name.clone(), amounts::get(&all, name))).collect();
-    tree::put(quota, "status.used", amounts::to_value(&used));
-    if is_any_left_out {
-        meta::put_annotation(quota, LEFT_OUT, &now.rfc3339());
-    } else if left_out(quota).is_some() {
-        let annotations = tree::object(tree::place(quota, "metadata.annotations"));
-        annotations.remove(LEFT_OUT);
+    // Truncated to seconds like the annotation, because later writes exclude pods based on the annotation.
+    let now = Timestamp::from_seconds(deps.env.wall().seconds());
+    let (total, has_excluded_pods) = count_usage(deps, quota, &hard, now);
+    let used: ResourceList =
+        hard.keys().map(|name| (name.clone(), resource_list::get(&total, name))).collect();
+    json::set(quota, "status.used", resource_list::to_value(&used));
+    if has_excluded_pods {
+        meta::set_annotation(quota, OVERDUE_CUTOFF_ANNOTATION, &now.rfc3339());
+    } else if overdue_cutoff(quota).is_some() {
+        let annotations = json::ensure_object(json::entry_mut(quota, "metadata.annotations"));
+        annotations.remove(OVERDUE_CUTOFF_ANNOTATION);
         if annotations.is_empty() {
-            tree::remove(quota, "metadata.annotations");
+            json::remove(quota, "metadata.annotations");
         }
     }
 }
 
-/// What all objects use together, and whether overdue pods are among them that don't count.
-fn count(api: &Api, quota: &Value, hard: &Amounts, now: Timestamp) -> (Amounts, bool) {
-    let places: BTreeSet<usage::Place<'_>> = hard.keys().map(|it| usage::users_of(it)).collect();
-    let (mut sum, mut is_any_left_out) = (Amounts::new(), false);
-    for place in places {
-        let (group, resource) = place;
+/// Returns the total usage, and whether any overdue pods were excluded from it.
+fn count_usage(
+    deps: &AdmissionDeps,
+    quota: &Value,
+    hard: &ResourceList,
+    now: Timestamp,
+) -> (ResourceList, bool) {
+    let resources: BTreeSet<usage::ResourceKey<'_>> =
+        hard.keys().map(|it| usage::counted_resource(it)).collect();
+    let (mut sum, mut has_excluded_pods) = (ResourceList::new(), false);
+    for key in resources {
+        let (group, resource) = key;
         if usage::is_never_counted(group, resource) {
             continue;
         }
         let prefix = Key::namespace_prefix(group, resource, meta::namespace(quota));
-        // All of them: the sum of some is wrong.
-        let found = api.store().range(&prefix, None, usize::MAX, None);
-        for stored in found.map(|it| it.items).unwrap_or_default() {
-            let object: Value = match usage::is_read(place) {
+        // No limit: a partial sum would be wrong.
+        let page = deps.store.range(&prefix, None, usize::MAX, None);
+        for stored in page.map(|it| it.items).unwrap_or_default() {
+            let object: Value = match usage::needs_body(key) {
                 true => serde_json::from_slice(&stored.value.body).unwrap_or_default(),
                 false => Value::Null,
             };
-            if !scopes::cover(quota, place, &object) {
+            if !scopes::matches_all(quota, key, &object) {
                 continue;
             }
-            let is_pod = place == ("", "pods");
-            is_any_left_out |= is_pod && usage::is_overdue(&object, now);
-            amounts::add(&mut sum, &usage::of(place, &object, Some(now)));
+            let is_pod = key == ("", "pods");
+            has_excluded_pods |= is_pod && usage::is_overdue(&object, now);
+            resource_list::add(&mut sum, &usage::object_usage(key, &object, Some(now)));
         }
     }
-    (sum, is_any_left_out)
+    (sum, has_excluded_pods)
 }

@@ -1,59 +1,61 @@
-//! Which objects a quota is for: with scopes only those pods, or claims, that are in all of them.
+//! Matches objects against a quota's scopes. A scoped quota covers only the pods or PVCs that match all of its scopes.
 //!
 //! Reference: Kubernetes pkg/quota/v1/evaluator/core, `podMatchesScopeFunc` and `pvcMatchesScopeFunc`.
 
-use kactor_objects::kinds::pod::qos_class;
-use kactor_objects::tree;
+use kactor_model::QosClass;
+use kactor_objects::json;
 use serde_json::Value;
 
-use super::usage::Place;
+use super::usage::ResourceKey;
 
-pub(super) fn cover(quota: &Value, place: Place<'_>, object: &Value) -> bool {
-    let spec = tree::at(quota, "spec");
-    let plain = tree::list(spec, "scopes").iter().filter_map(Value::as_str);
-    let selected = tree::list(spec, "scopeSelector.matchExpressions");
-    plain
-        .map(|it| Scope { name: it, operator: "Exists", values: &[] })
-        .chain(selected.iter().map(Scope::of))
-        .all(|it| it.has(place, object))
+pub(super) fn matches_all(quota: &Value, resource: ResourceKey<'_>, object: &Value) -> bool {
+    let spec = json::get(quota, "spec");
+    let scopes = json::list(spec, "scopes").iter().filter_map(Value::as_str);
+    let expressions = json::list(spec, "scopeSelector.matchExpressions");
+    scopes
+        .map(|it| ScopeRequirement { name: it, operator: "Exists", values: &[] })
+        .chain(expressions.iter().map(ScopeRequirement::from_term))
+        .all(|it| it.matches(resource, object))
 }
 
-struct Scope<'a> {
+struct ScopeRequirement<'a> {
     name: &'a str,
     operator: &'a str,
     values: &'a [Value],
 }
 
-impl<'a> Scope<'a> {
-    fn of(term: &'a Value) -> Self {
+impl<'a> ScopeRequirement<'a> {
+    fn from_term(term: &'a Value) -> Self {
         Self {
-            name: tree::text(term, "scopeName"),
-            operator: tree::text(term, "operator"),
-            values: tree::list(term, "values"),
+            name: json::text(term, "scopeName"),
+            operator: json::text(term, "operator"),
+            values: json::list(term, "values"),
         }
     }
 
-    fn has(&self, place: Place<'_>, object: &Value) -> bool {
-        match (place, self.name) {
+    fn matches(&self, resource: ResourceKey<'_>, object: &Value) -> bool {
+        match (resource, self.name) {
             (("", "pods"), "Terminating") => has_deadline(object),
             (("", "pods"), "NotTerminating") => !has_deadline(object),
-            (("", "pods"), "BestEffort") => qos_class(object) == "BestEffort",
-            (("", "pods"), "NotBestEffort") => qos_class(object) != "BestEffort",
-            (("", "pods"), "CrossNamespacePodAffinity") => looks_elsewhere(object),
+            (("", "pods"), "BestEffort") => QosClass::of_pod(object) == QosClass::BestEffort,
+            (("", "pods"), "NotBestEffort") => QosClass::of_pod(object) != QosClass::BestEffort,
+            (("", "pods"), "CrossNamespacePodAffinity") => has_cross_namespace_affinity(object),
             (("", "pods"), "PriorityClass") => {
-                self.selects(&[tree::text(object, "spec.priorityClassName")])
+                self.matches_class_names(&[json::text(object, "spec.priorityClassName")])
             }
-            (("", "persistentvolumeclaims"), "VolumeAttributesClass") => self.selects(&[
-                tree::text(object, "spec.volumeAttributesClassName"),
-                tree::text(object, "status.currentVolumeAttributesClassName"),
-                tree::text(object, "status.modifyVolumeStatus.targetVolumeAttributesClassName"),
-            ]),
+            (("", "persistentvolumeclaims"), "VolumeAttributesClass") => {
+                self.matches_class_names(&[
+                    json::text(object, "spec.volumeAttributesClassName"),
+                    json::text(object, "status.currentVolumeAttributesClassName"),
+                    json::text(object, "status.modifyVolumeStatus.targetVolumeAttributesClassName"),
+                ])
+            }
             _ => false,
         }
     }
 
-    /// Whether the operator holds for one of the names; an empty one is none.
-    fn selects(&self, names: &[&str]) -> bool {
+    /// Whether any of the class names satisfies the operator and values of this requirement. Empty names are ignored.
+    fn matches_class_names(&self, names: &[&str]) -> bool {
         let names: Vec<&str> = names.iter().copied().filter(|it| !it.is_empty()).collect();
         let is_listed = |name: &str| self.values.iter().any(|it| it.as_str() == Some(name));
         match self.operator {
@@ -67,20 +69,21 @@ impl<'a> Scope<'a> {
 }
 
 fn has_deadline(pod: &Value) -> bool {
-    tree::integer(pod, "spec.activeDeadlineSeconds").is_some_and(|it| it >= 0)
+    json::integer(pod, "spec.activeDeadlineSeconds").is_some_and(|it| it >= 0)
 }
 
-/// Whether its affinity speaks of pods in other namespaces.
-fn looks_elsewhere(pod: &Value) -> bool {
-    let names_others = |term: &Value| {
-        !tree::list(term, "namespaces").is_empty() || !tree::at(term, "namespaceSelector").is_null()
+/// Whether the pod's affinity terms refer to other namespaces.
+fn has_cross_namespace_affinity(pod: &Value) -> bool {
+    let is_cross_namespace = |term: &Value| {
+        !json::list(term, "namespaces").is_empty()
+            || !json::get(term, "namespaceSelector").is_null()
     };
     ["podAffinity", "podAntiAffinity"].into_iter().any(|it| {
-        let affinity = tree::at(tree::at(pod, "spec.affinity"), it);
-        let required = tree::list(affinity, "requiredDuringSchedulingIgnoredDuringExecution");
-        let preferred = tree::list(affinity, "preferredDuringSchedulingIgnoredDuringExecution");
-        required.iter().any(names_others)
-            || preferred.iter().any(|it| names_others(tree::at(it, "podAffinityTerm")))
+        let affinity = json::get(json::get(pod, "spec.affinity"), it);
+        let required = json::list(affinity, "requiredDuringSchedulingIgnoredDuringExecution");
+        let preferred = json::list(affinity, "preferredDuringSchedulingIgnoredDuringExecution");
+        required.iter().any(is_cross_namespace)
+            || preferred.iter().any(|it| is_cross_namespace(json::get(it, "podAffinityTerm")))
     })
 }
 
@@ -91,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quota_covers_what_is_in_all_its_scopes() {
+    fn quota_covers_objects_that_match_all_scopes() {
         let term = |scope, operator, values: &[&str]| {
             json!({"scopeSelector": {"matchExpressions": [
                 {"scopeName": scope, "operator": operator, "values": values},
@@ -104,23 +107,23 @@ mod tests {
             ]}},
         }});
         let claim = json!({"status": {"currentVolumeAttributesClassName": "fast"}});
-        let (of_pods, of_claims) = (("", "pods"), ("", "persistentvolumeclaims"));
-        for (place, object, spec, expected) in [
-            (of_pods, &pod, json!({}), true),
-            (of_pods, &pod, json!({"scopes": ["Terminating", "BestEffort"]}), true),
-            (of_pods, &pod, json!({"scopes": ["Terminating", "NotBestEffort"]}), false),
-            (of_pods, &pod, json!({"scopes": ["NotTerminating"]}), false),
-            (of_pods, &pod, json!({"scopes": ["CrossNamespacePodAffinity"]}), true),
-            (of_pods, &pod, term("PriorityClass", "In", &["high", "low"]), true),
-            (of_pods, &pod, term("PriorityClass", "NotIn", &["high"]), false),
-            (of_pods, &pod, term("PriorityClass", "DoesNotExist", &[]), false),
-            (of_pods, &pod, json!({"scopes": ["VolumeAttributesClass"]}), false),
-            (of_claims, &claim, term("VolumeAttributesClass", "In", &["fast"]), true),
-            (of_claims, &claim, json!({"scopes": ["Terminating"]}), false),
+        let (pods, pvcs) = (("", "pods"), ("", "persistentvolumeclaims"));
+        for (resource, object, spec, expected) in [
+            (pods, &pod, json!({}), true),
+            (pods, &pod, json!({"scopes": ["Terminating", "BestEffort"]}), true),
+            (pods, &pod, json!({"scopes": ["Terminating", "NotBestEffort"]}), false),
+            (pods, &pod, json!({"scopes": ["NotTerminating"]}), false),
+            (pods, &pod, json!({"scopes": ["CrossNamespacePodAffinity"]}), true),
+            (pods, &pod, term("PriorityClass", "In", &["high", "low"]), true),
+            (pods, &pod, term("PriorityClass", "NotIn", &["high"]), false),
+            (pods, &pod, term("PriorityClass", "DoesNotExist", &[]), false),
+            (pods, &pod, json!({"scopes": ["VolumeAttributesClass"]}), false),
+            (pvcs, &claim, term("VolumeAttributesClass", "In", &["fast"]), true),
+            (pvcs, &claim, json!({"scopes": ["Terminating"]}), false),
             (("", "secrets"), &Value::Null, json!({"scopes": ["Terminating"]}), false),
         ] {
             let quota = json!({"spec": spec});
-            assert_eq!(cover(&quota, place, object), expected, "{quota}");
+            assert_eq!(matches_all(&quota, resource, object), expected, "{quota}");
         }
     }
 }

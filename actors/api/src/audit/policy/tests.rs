@@ -1,4 +1,4 @@
-//! Policies as files, judged on requests of all sorts; and what the events say.
+//! Tests of audit policy parsing, rule matching and event contents.
 
 use std::sync::Arc;
 
@@ -9,40 +9,42 @@ use kactor_protocol::time::Timestamp;
 use serde_json::json;
 
 use super::*;
-use crate::audit::{Answer, Origin};
-use crate::authorize::attributes::Decision;
-use crate::request::{Body, Caller, Object, User};
+use crate::audit::{AuditResponse, HttpOrigin};
+use crate::authorize::decision::AuthorizationDecision;
+use crate::request::{ApiResponseBody, Body, Caller, User};
 
-const HEAD: &str = "apiVersion: audit.k8s.io/v1\nkind: Policy\n";
+const POLICY_HEADER: &str = "apiVersion: audit.k8s.io/v1\nkind: Policy\n";
 
-fn policy(rest: &str) -> Policy {
-    Policy::parse(&format!("{HEAD}{rest}")).unwrap()
+fn policy(body: &str) -> AuditPolicy {
+    AuditPolicy::parse(&format!("{POLICY_HEADER}{body}")).unwrap()
 }
 
-/// Jane, who is one of the developers.
+/// A caller named jane in the group `dev`.
 fn jane(uri: &str) -> Caller {
     let user = User::authenticated("jane", &["dev"]);
     let mut caller = Caller::internal(user, "kubectl/v1.36.0", TraceId(7));
     caller.audit_id = "id".to_owned();
-    let sources = vec![[192, 0, 2, 7].into()];
-    caller.origin = Some(Arc::new(Origin::new(Timestamp::from_seconds(60), uri, sources)));
+    let source_ips = vec![[192, 0, 2, 7].into()];
+    caller.origin = Some(Arc::new(HttpOrigin::new(Timestamp::from_seconds(60), uri, source_ips)));
     caller
 }
 
-/// `secrets`, `pods/log` in the namespace `a`, named `x`; `/healthz` is a path.
-fn level(policy: &Policy, verb: &str, what: &str) -> &'static str {
-    let caller = jane(what);
-    let (plural, sub) = what.split_once('/').map_or((what, None), |(it, sub)| (it, Some(sub)));
+/// Returns the audit level for a resource (`secrets`, `pods/log`) named `x` in namespace `a`, or for a path
+/// (`/healthz`).
+fn level(policy: &AuditPolicy, verb: &str, target: &str) -> &'static str {
+    let caller = jane(target);
+    let (plural, subresource) =
+        target.split_once('/').map_or((target, None), |(it, subresource)| (it, Some(subresource)));
     let mut resource = Resource::new("", "v1", plural).in_namespace("a").named("x");
-    resource.subresource = sub.map(str::to_owned);
-    let resource = (!what.starts_with('/')).then_some(&resource);
+    resource.subresource = subresource.map(str::to_owned);
+    let resource = (!target.starts_with('/')).then_some(&resource);
     let mut record = AuditRecord::received(Timestamp::EPOCH, &caller, verb, resource);
-    record.stage = Stage::ResponseComplete;
-    policy.wants(&record).map_or("-", |it| it.level.as_str())
+    record.stage = AuditStage::ResponseComplete;
+    policy.evaluate(&record).map_or("-", |it| it.level.as_str())
 }
 
 #[test]
-fn the_first_rule_that_matches_decides() {
+fn first_matching_rule_applies() {
     let policy = policy(
         r#"
 rules:
@@ -57,7 +59,7 @@ rules:
 - {level: Metadata, nonResourceURLs: ["*"]}
 "#,
     );
-    for (verb, what, expected) in [
+    for (verb, target, expected) in [
         ("get", "secrets", "Metadata"),
         ("watch", "secrets", "-"),
         ("get", "secrets/scale", "Metadata"),
@@ -70,33 +72,33 @@ rules:
         ("get", "/version", "-"),
         ("get", "/version/x", "Metadata"),
     ] {
-        assert_eq!(level(&policy, verb, what), expected, "{verb} {what}");
+        assert_eq!(level(&policy, verb, target), expected, "{verb} {target}");
     }
 }
 
 #[test]
-fn stages_are_left_out_by_the_policy_and_by_rules() {
+fn policy_and_rules_omit_stages() {
     let policy = policy(
         "omitStages: [RequestReceived]\nrules: [{level: Metadata, omitStages: [ResponseStarted]}]\n",
     );
     let caller = jane("/");
-    let kept = Stage::ALL.into_iter().filter(|stage| {
+    let logged = AuditStage::ALL.into_iter().filter(|stage| {
         let record = AuditRecord::received(Timestamp::EPOCH, &caller, "get", None);
         policy.event(&AuditRecord { stage: *stage, ..record }).is_some()
     });
-    assert_eq!(kept.collect::<Vec<_>>(), [Stage::ResponseComplete, Stage::Panic]);
+    assert_eq!(logged.collect::<Vec<_>>(), [AuditStage::ResponseComplete, AuditStage::Panic]);
 }
 
 #[test]
-fn what_is_wrong_with_a_policy_is_told_with_its_place() {
-    for (rest, said) in [
-        ("", "rules: Required value: a policy without rules keeps nothing"),
+fn reports_policy_errors_with_field_path() {
+    for (body, expected) in [
+        ("", "rules: Required value: an audit policy needs at least one rule"),
         ("rules: [{}]", "rules[0].level: Required value"),
         (
             "rules: [{level: All}]",
             r#"rules[0].level: Unsupported value: "All": supported values: "Metadata", "None", "Request", "RequestResponse""#,
         ),
-        ("rules: [{level: None, user: [a]}]", "rules[0].user: Forbidden: there is no such field"),
+        ("rules: [{level: None, user: [a]}]", "rules[0].user: Forbidden: unknown field"),
         (
             "rules: [{level: None, nonResourceURLs: [healthz]}]",
             r#"rules[0].nonResourceURLs[0]: Invalid value: "healthz": non-resource URL rules must begin with a '/' character"#,
@@ -118,25 +120,25 @@ fn what_is_wrong_with_a_policy_is_told_with_its_place() {
             r#"omitStages[0]: Unsupported value: "Late": supported values: "Panic", "RequestReceived", "ResponseComplete", "ResponseStarted""#,
         ),
     ] {
-        let error = Policy::parse(&format!("{HEAD}{rest}")).unwrap_err();
-        assert_eq!(error.to_string(), said, "{rest}");
+        let error = AuditPolicy::parse(&format!("{POLICY_HEADER}{body}")).unwrap_err();
+        assert_eq!(error.to_string(), expected, "{body}");
     }
 }
 
 #[test]
-fn an_event_has_what_log_shippers_read_and_objects_only_where_the_policy_says_so() {
+fn event_includes_objects_according_to_level() {
     let mut caller = jane("/api/v1/namespaces/a/secrets?dryRun=All");
     caller.impersonator = Some(User::authenticated("root", &[]));
     let resource = Resource::new("", "v1", "secrets").in_namespace("a").named("x");
-    let body = Body::Tree(json!({"metadata": {"name": "x", "managedFields": []}, "data": {}}));
-    let object = Object::from_tree(&json!({"metadata": {"name": "x", "uid": "u"}}));
-    let decision = Decision::Allow { reason: "by a role".to_owned() };
+    let body = Body::Json(json!({"metadata": {"name": "x", "managedFields": []}, "data": {}}));
+    let object = ApiResponseBody::from_json(&json!({"metadata": {"name": "x", "uid": "u"}}));
+    let decision = AuthorizationDecision::Allow { reason: "by a role".to_owned() };
     let record = AuditRecord {
-        stage: Stage::ResponseComplete,
-        at: Timestamp(61_250),
+        stage: AuditStage::ResponseComplete,
+        stage_time: Timestamp(61_250),
         decision: Some(&decision),
         body: Some(&body),
-        answer: Answer::Object(201, &object),
+        response: AuditResponse::Object(201, &object),
         ..AuditRecord::received(Timestamp::EPOCH, &caller, "create", Some(&resource))
     };
     let event = policy("rules: [{level: Metadata}]").event(&record).unwrap();
@@ -189,33 +191,38 @@ fn an_event_has_what_log_shippers_read_and_objects_only_where_the_policy_says_so
     assert!(event["requestObject"]["metadata"]["managedFields"].is_array());
     assert!(event.get("responseObject").is_none());
 
-    let all = policy("omitManagedFields: true\nrules: [{level: RequestResponse}]");
-    let event = all.event(&record).unwrap();
+    let full_policy = policy("omitManagedFields: true\nrules: [{level: RequestResponse}]");
+    let event = full_policy.event(&record).unwrap();
     assert_eq!(event["requestObject"], json!({"metadata": {"name": "x"}, "data": {}}));
     assert_eq!(event["responseObject"]["metadata"]["uid"], "u");
 
-    let large = Object::from_tree(&json!({"data": "x".repeat(5 << 20)}));
-    let event = all.event(&AuditRecord { answer: Answer::Object(200, &large), ..record }).unwrap();
+    let large = ApiResponseBody::from_json(&json!({"data": "x".repeat(5 << 20)}));
+    let event = full_policy
+        .event(&AuditRecord { response: AuditResponse::Object(200, &large), ..record })
+        .unwrap();
     assert!(event.get("responseObject").is_none());
     assert_eq!(event["annotations"]["audit.k8s.io/truncated"], "true");
 }
 
 #[test]
-fn a_refusal_and_a_path_that_nobody_typed_are_told_too() {
+fn event_for_internal_request_has_path_and_error() {
     let caller = Caller::internal(User::controller("job-controller"), "job-controller", TraceId(7));
     let resource = Resource::new("batch", "v1", "jobs").in_namespace("a").named("x");
-    let of = GroupResource { group: "batch", resource: "jobs" };
-    let status = Status::not_found(of, "x");
+    let group_resource = GroupResource { group: "batch", resource: "jobs" };
+    let status = Status::not_found(group_resource, "x");
     let record = AuditRecord {
-        stage: Stage::ResponseComplete,
-        answer: Answer::Refused(&status),
+        stage: AuditStage::ResponseComplete,
+        response: AuditResponse::Error(&status),
         ..AuditRecord::received(Timestamp::EPOCH, &caller, "get", Some(&resource))
     };
     let event = policy("rules: [{level: RequestResponse}]").event(&record).unwrap();
     assert_eq!(event["requestURI"], "/apis/batch/v1/namespaces/a/jobs/x");
     assert_eq!(event["objectRef"]["apiGroup"], "batch");
-    let told = &event["responseStatus"];
-    assert_eq!((&told["status"], &told["reason"]), (&json!("Failure"), &json!("NotFound")));
-    assert_eq!(told["code"], 404);
+    let response_status = &event["responseStatus"];
+    assert_eq!(
+        (&response_status["status"], &response_status["reason"]),
+        (&json!("Failure"), &json!("NotFound"))
+    );
+    assert_eq!(response_status["code"], 404);
     assert_eq!(event["responseObject"]["kind"], "Status");
 }

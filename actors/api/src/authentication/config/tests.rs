@@ -1,23 +1,26 @@
-//! Configuration files as people write them, and what is wrong with others.
+//! Tests of valid and invalid AuthenticationConfiguration files.
 
 use serde_json::json;
 
 use super::*;
 
-const HEAD: &str =
+const CONFIG_HEADER: &str =
     "apiVersion: apiserver.config.k8s.io/v1\nkind: AuthenticationConfiguration\njwt:\n";
-const OWN: &str = "https://own.example.com";
+const SERVICE_ACCOUNT_ISSUER: &str = "https://own.example.com";
 
-/// One issuer with these fields beside `issuer`.
-fn parse(issuer: &str, rest: &str) -> Result<Authentication, ConfigError> {
-    Authentication::parse(&format!("{HEAD}- issuer: {issuer}\n{rest}"), OWN)
+/// Parses a file with one issuer; `rest` holds the fields next to `issuer`.
+fn parse(issuer: &str, rest: &str) -> Result<AuthenticationConfig, ConfigError> {
+    AuthenticationConfig::parse(
+        &format!("{CONFIG_HEADER}- issuer: {issuer}\n{rest}"),
+        SERVICE_ACCOUNT_ISSUER,
+    )
 }
 
-const PLAIN: &str = "{url: 'https://id.example.com', audiences: [k]}";
-const BY_SUB: &str = "  claimMappings: {username: {claim: sub, prefix: ''}}\n";
+const VALID_ISSUER: &str = "{url: 'https://id.example.com', audiences: [k]}";
+const USERNAME_FROM_SUB: &str = "  claimMappings: {username: {claim: sub, prefix: ''}}\n";
 
 #[test]
-fn claims_make_a_user_by_prefixes_or_expressions_and_rules_judge_both() {
+fn maps_claims_to_user_and_checks_rules() {
     let by_claims = r#"
   claimValidationRules:
   - {claim: hd, requiredValue: example.com}
@@ -42,71 +45,79 @@ fn claims_make_a_user_by_prefixes_or_expressions_and_rules_judge_both() {
         (by_claims, json!({}), "id:jane@example.com uid=7 id:a,id:b"),
         (by_claims, json!({"roles": "one"}), "id:jane@example.com uid=7 id:one"),
         (by_claims, json!({"roles": null}), "id:jane@example.com uid=7 "),
-        (by_claims, json!({"roles": [1]}), "claim roles: wanted are texts, it gives [1]"),
-        (by_claims, json!({"hd": "else"}), r#"claim hd is "else", required is "example.com""#),
+        (
+            by_claims,
+            json!({"roles": [1]}),
+            "claim roles: expected a string or a list of strings, got [1]",
+        ),
+        (by_claims, json!({"hd": "else"}), r#"claim hd is "else", expected "example.com""#),
         (by_claims, json!({"hd": null}), "required claim hd is not in the token"),
         (by_claims, json!({"level": 1}), "too low"),
         (by_claims, json!({"email_verified": false}), "the token's email is not verified"),
-        (by_claims, json!({"email": null}), "the token gives no username, which must be one text"),
+        (
+            by_claims,
+            json!({"email": null}),
+            "the token's username is missing or is not a single string",
+        ),
         (by_claims, json!({"roles": ["barred"]}), "barred"),
         (by_expressions, json!({}), "7@example.com uid= a example.com/level=2"),
     ] {
-        let read = parse(PLAIN, config).unwrap();
+        let config_file = parse(VALID_ISSUER, config).unwrap();
         let mut claims = claims.clone();
         for (key, value) in change.as_object().unwrap() {
             claims[key] = value.clone();
         }
-        let said = read.issuers[0].mappings.user(&claims).map_or_else(
-            |why| why,
+        let actual = config_file.issuers[0].mappings.map_to_user(&claims).map_or_else(
+            |cause| cause,
             |it| {
                 let extra = it.extra.iter().map(|(key, it)| format!(" {key}={}", it.join(",")));
                 let extra: String = extra.collect();
                 format!("{} uid={} {}{extra}", it.name, it.uid, it.groups.join(","))
             },
         );
-        assert_eq!(said, expected, "{change}");
+        assert_eq!(actual, expected, "{change}");
     }
 }
 
 #[test]
-fn what_is_wrong_with_an_issuer_is_told_with_its_place() {
+fn reports_issuer_errors_with_field_path() {
     let username = "jwt[0].claimMappings.username";
     for (issuer, rest, expected) in [
-        ("{audiences: [k]}", BY_SUB, "jwt[0].issuer.url: Required value".to_owned()),
+        ("{audiences: [k]}", USERNAME_FROM_SUB, "jwt[0].issuer.url: Required value".to_owned()),
         (
             "{url: 'http://id.example.com', audiences: [k]}",
-            BY_SUB,
+            USERNAME_FROM_SUB,
             r#"jwt[0].issuer.url: Invalid value: "http://id.example.com": URL scheme must be https"#
                 .to_owned(),
         ),
         (
             "{url: 'https://own.example.com', audiences: [k]}",
-            BY_SUB,
+            USERNAME_FROM_SUB,
             r#"jwt[0].issuer.url: Invalid value: "https://own.example.com": URL must not overlap with disallowed issuers: [https://own.example.com]"#
                 .to_owned(),
         ),
         (
             "{url: 'https://id.example.com', audiences: [k, l]}",
-            BY_SUB,
+            USERNAME_FROM_SUB,
             r#"jwt[0].issuer.audienceMatchPolicy: Invalid value: "": audienceMatchPolicy must be MatchAny for multiple audiences"#
                 .to_owned(),
         ),
         (
             "{url: 'https://id.example.com', audiences: [k], certificateAuthority: x}",
-            BY_SUB,
+            USERNAME_FROM_SUB,
             r#"jwt[0].issuer.certificateAuthority: Invalid value: "<omitted>": data does not contain any valid RSA or ECDSA certificates"#
                 .to_owned(),
         ),
-        (PLAIN, "", format!("{username}: Required value: claim or expression is required")),
+        (VALID_ISSUER, "", format!("{username}: Required value: claim or expression is required")),
         (
-            PLAIN,
+            VALID_ISSUER,
             "  claimMappings: {username: {claim: sub}}",
             format!(
                 "{username}.prefix: Required value: prefix is required when claim is set. It can be set to an empty string to disable prefixing"
             ),
         ),
         (
-            PLAIN,
+            VALID_ISSUER,
             "  claimMappings: {username: {expression: claims.email}}",
             format!(
                 r#"{username}.expression: Invalid value: "claims.email": claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression"#
@@ -116,8 +127,8 @@ fn what_is_wrong_with_an_issuer_is_told_with_its_place() {
         let error = parse(issuer, rest).err().map(|it| it.to_string());
         assert_eq!(error, Some(expected), "{issuer} {rest}");
     }
-    let rule = format!("{BY_SUB}  userValidationRules: [{{expression: user.username}}]");
-    let error = parse(PLAIN, &rule).err().map(|it| it.to_string()).unwrap_or_default();
+    let rule = format!("{USERNAME_FROM_SUB}  userValidationRules: [{{expression: user.username}}]");
+    let error = parse(VALID_ISSUER, &rule).err().map(|it| it.to_string()).unwrap_or_default();
     assert!(
         error.starts_with("jwt[0].userValidationRules[0].expression: Invalid value"),
         "{error}"
@@ -127,14 +138,14 @@ fn what_is_wrong_with_an_issuer_is_told_with_its_place() {
         let extra = format!(
             "  claimMappings: {{username: {{claim: sub, prefix: ''}}, extra: [{{key: {key}, valueExpression: \"'x'\"}}]}}"
         );
-        let error = parse(PLAIN, &extra).err().map(|it| it.to_string()).unwrap_or_default();
-        let place = format!("jwt[0].claimMappings.extra[0].key: Invalid value: {key}: ");
-        assert!(error.starts_with(&place), "{error}");
+        let error = parse(VALID_ISSUER, &extra).err().map(|it| it.to_string()).unwrap_or_default();
+        let prefix = format!("jwt[0].claimMappings.extra[0].key: Invalid value: {key}: ");
+        assert!(error.starts_with(&prefix), "{error}");
     }
 }
 
 #[test]
-fn requests_without_credentials_are_heard_everywhere_nowhere_or_at_named_paths() {
+fn parses_anonymous_settings() {
     for (anonymous, expected) in [
         ("null", "None"),
         ("{enabled: true}", "None"),
@@ -145,8 +156,12 @@ fn requests_without_credentials_are_heard_everywhere_nowhere_or_at_named_paths()
         ("{enabled: true, conditions: [{path: livez}]}", "anonymous.conditions[0].path: Invalid"),
         ("false", "anonymous: Invalid value: false: must be an object"),
     ] {
-        let read = Authentication::parse(&format!("{HEAD}anonymous: {anonymous}\n"), OWN);
-        let said = read.map_or_else(|it| it.to_string(), |it| format!("{:?}", it.anonymous_paths));
-        assert!(said.starts_with(expected), "{anonymous}: {said}");
+        let config_file = AuthenticationConfig::parse(
+            &format!("{CONFIG_HEADER}anonymous: {anonymous}\n"),
+            SERVICE_ACCOUNT_ISSUER,
+        );
+        let actual =
+            config_file.map_or_else(|it| it.to_string(), |it| format!("{:?}", it.anonymous_paths));
+        assert!(actual.starts_with(expected), "{anonymous}: {actual}");
     }
 }

@@ -1,4 +1,4 @@
-//! `matchConstraints` and `matchResources`: whether a policy or binding is about a request, and in which version.
+//! `matchConstraints` and `matchResources`: whether a policy or binding matches a request, and in which version.
 //!
 //! Reference: Kubernetes apiserver pkg/admission/plugin/policy/matching.
 
@@ -6,97 +6,103 @@ use std::sync::Arc;
 
 use kactor_objects::labels::Selector;
 use kactor_objects::registry::Kind;
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use serde_json::Value;
 
-use super::super::hook::{Rule, Versions};
-use super::case::Case;
+use super::super::webhook::{AdmissionRule, MatchPolicy};
+use super::request::PolicyRequest;
 
-pub(super) struct Matches {
+pub(super) struct MatchResources {
     rules: Vec<NamedRule>,
     excluded: Vec<NamedRule>,
-    versions: Versions,
-    namespaces: Selector,
-    objects: Selector,
+    match_policy: MatchPolicy,
+    namespace_selector: Selector,
+    object_selector: Selector,
 }
 
 struct NamedRule {
-    rule: Rule,
-    /// Empty: all.
+    rule: AdmissionRule,
+    /// Empty matches all names.
     names: Vec<String>,
 }
 
-/// The version in which a request is looked at.
+/// The version in which a request is evaluated.
 #[derive(Clone)]
-pub(super) enum Version {
-    /// As the client asked.
-    Asked,
-    /// The one that a rule names.
-    Named(Arc<Kind>),
+pub(super) enum MatchedVersion {
+    /// The request's own version.
+    Requested,
+    /// An equivalent version that a rule matches.
+    Equivalent(Arc<Kind>),
 }
 
-impl Version {
-    pub fn other(&self) -> Option<&Kind> {
+impl MatchedVersion {
+    pub fn equivalent_kind(&self) -> Option<&Kind> {
         match self {
-            Self::Asked => None,
-            Self::Named(kind) => Some(kind),
+            Self::Requested => None,
+            Self::Equivalent(kind) => Some(kind),
         }
     }
 }
 
-impl Matches {
-    /// Without any, everything is meant.
+impl MatchResources {
+    /// An absent value matches everything.
     pub fn parse(matches: &Value) -> Self {
-        let rules = |field| tree::list(matches, field).iter().map(NamedRule::parse).collect();
-        let selector = |field| match tree::at(matches, field) {
+        let rules = |field| json::list(matches, field).iter().map(NamedRule::parse).collect();
+        let selector = |field| match json::get(matches, field) {
             Value::Null => Selector::EVERYTHING,
             selector => Selector::from_object(selector).unwrap_or_default(),
         };
         Self {
             rules: rules("resourceRules"),
             excluded: rules("excludeResourceRules"),
-            versions: match tree::text(matches, "matchPolicy") {
-                "Exact" => Versions::Exact,
-                _ => Versions::Equivalent,
+            match_policy: match json::text(matches, "matchPolicy") {
+                "Exact" => MatchPolicy::Exact,
+                _ => MatchPolicy::Equivalent,
             },
-            namespaces: selector("namespaceSelector"),
-            objects: selector("objectSelector"),
+            namespace_selector: selector("namespaceSelector"),
+            object_selector: selector("objectSelector"),
         }
     }
 
-    /// `None`: the request is not meant.
-    pub fn version(&self, case: &Case<'_>) -> Option<Version> {
-        if !case.occasion.is_in_selected_namespace(&self.namespaces, case.object)
-            || !self.selects(case)
-            || self.named_by(&self.excluded, case).is_some()
+    /// Returns `None` if the request does not match.
+    pub fn matched_version(&self, request: &PolicyRequest<'_>) -> Option<MatchedVersion> {
+        if !request.attributes.is_in_selected_namespace(&self.namespace_selector, request.object)
+            || !self.matches_object_selector(request)
+            || self.match_rules(&self.excluded, request).is_some()
         {
             return None;
         }
         match self.rules.is_empty() {
-            true => Some(Version::Asked),
-            false => self.named_by(&self.rules, case),
+            true => Some(MatchedVersion::Requested),
+            false => self.match_rules(&self.rules, request),
         }
     }
 
-    fn selects(&self, case: &Case<'_>) -> bool {
-        let has = |it: &Value| self.objects.matches(meta::labels(it));
-        self.objects.is_everything() || case.object.is_some_and(has) || case.old.is_some_and(has)
+    fn matches_object_selector(&self, request: &PolicyRequest<'_>) -> bool {
+        let matches_labels = |it: &Value| self.object_selector.matches(meta::labels(it));
+        self.object_selector.is_everything()
+            || request.object.is_some_and(matches_labels)
+            || request.old.is_some_and(matches_labels)
     }
 
-    fn named_by(&self, rules: &[NamedRule], case: &Case<'_>) -> Option<Version> {
+    fn match_rules(
+        &self,
+        rules: &[NamedRule],
+        request: &PolicyRequest<'_>,
+    ) -> Option<MatchedVersion> {
         let covers = |kind: &Kind| {
-            let subject = case.occasion.subject(kind);
-            let mut rules = rules.iter().filter(|it| it.names_object(case.name));
-            rules.any(|it| it.rule.covers(subject))
+            let input = request.attributes.rule_input(kind);
+            let mut rules = rules.iter().filter(|it| it.matches_name(request.name));
+            rules.any(|it| it.rule.matches(input))
         };
-        if covers(case.occasion.kind) {
-            return Some(Version::Asked);
+        if covers(request.attributes.kind) {
+            return Some(MatchedVersion::Requested);
         }
-        match self.versions {
-            Versions::Exact => None,
-            Versions::Equivalent => {
-                let named = case.others.iter().find(|it| covers(it));
-                named.cloned().map(Version::Named)
+        match self.match_policy {
+            MatchPolicy::Exact => None,
+            MatchPolicy::Equivalent => {
+                let equivalent = request.other_versions.iter().find(|it| covers(it));
+                equivalent.cloned().map(MatchedVersion::Equivalent)
             }
         }
     }
@@ -104,11 +110,11 @@ impl Matches {
 
 impl NamedRule {
     fn parse(rule: &Value) -> Self {
-        let names = tree::list(rule, "resourceNames").iter().filter_map(Value::as_str);
-        Self { rule: Rule::parse(rule), names: names.map(str::to_owned).collect() }
+        let names = json::list(rule, "resourceNames").iter().filter_map(Value::as_str);
+        Self { rule: AdmissionRule::parse(rule), names: names.map(str::to_owned).collect() }
     }
 
-    fn names_object(&self, name: &str) -> bool {
+    fn matches_name(&self, name: &str) -> bool {
         self.names.is_empty() || self.names.iter().any(|it| it == name)
     }
 }

@@ -1,261 +1,262 @@
-//! Changes an object as all MutatingAdmissionPolicies want, one after the other.
+//! Applies MutatingAdmissionPolicies sequentially.
 //!
-//! Reference: Kubernetes apiserver pkg/admission/plugin/policy/mutating, which words the refusals.
+//! Reference, including the messages: Kubernetes apiserver pkg/admission/plugin/policy/mutating.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use kactor_objects::match_conditions::Verdict;
-use kactor_objects::policy::{Change, Mutating};
+use kactor_objects::match_conditions::MatchResult;
+use kactor_objects::policy::{CompiledMutatingPolicy, PolicyPatch};
 use kactor_objects::registry::Kind;
-use kactor_objects::status::{Cause, Reason, Status};
-use kactor_objects::{meta, tree};
-use kactor_schema::managed::lay_over;
-use kactor_schema::patch::json_patch;
+use kactor_objects::status::{Status, StatusCause, StatusReason};
+use kactor_objects::{json, meta};
+use kactor_schema::managed::merge_config;
+use kactor_schema::patch::{PatchError, json_patch};
 use kactor_schema::{Schema, strict_message};
 use serde_json::Value;
 
-use super::super::consult::Occasion;
-use super::super::hook::OnFailure;
-use super::super::rounds::{Member, Rounds};
-use super::case::{Case, Sight};
-use super::matches::Version;
-use super::{Binding, Policies, Policy};
+use super::super::call::AdmissionAttributes;
+use super::super::reinvocation::{MutatorId, ReinvocationTracker};
+use super::super::webhook::FailurePolicy;
+use super::matches::MatchedVersion;
+use super::request::{PolicyRequest, PolicyVariables};
+use super::{AdmissionPolicy, BoundPolicies, PolicyBinding};
 use crate::fields;
 
-static NOTHING: Value = Value::Null;
-
-/// A policy with one of its bindings and one object of parameters.
-struct Turn<'p> {
-    policy: &'p Policy<Mutating>,
-    binding: &'p Binding,
-    version: Version,
+/// A policy with one of its bindings and one parameter object.
+struct PolicyInvocation<'p> {
+    policy: &'p AdmissionPolicy<CompiledMutatingPolicy>,
+    binding: &'p PolicyBinding,
+    version: MatchedVersion,
     param: Option<Arc<Value>>,
 }
 
-impl Turn<'_> {
-    fn member(&self) -> Member {
+impl PolicyInvocation<'_> {
+    fn mutator_id(&self) -> MutatorId {
         let (namespace, name) = match self.param.as_deref() {
             Some(it) => (meta::namespace(it), meta::name(it)),
             None => ("", ""),
         };
         let (policy, binding) = (&self.policy.name, &self.binding.name);
-        Member::Policy(format!("{policy}/{binding}/{namespace}/{name}"))
+        MutatorId::Policy(format!("{policy}/{binding}/{namespace}/{name}"))
     }
 }
 
-/// Of those policies whose failures count.
+/// The errors of policies with `failurePolicy: Fail`.
 #[derive(Default)]
-struct Refusals(Vec<(String, Reason)>);
+struct PolicyDenials(Vec<(String, StatusReason)>);
 
-impl Refusals {
-    /// Something about the policy or binding itself is wrong.
-    fn of_setup(&mut self, policy: &Policy<Mutating>, binding: Option<&Binding>, why: &str) {
-        let what = if binding.is_some() { "binding" } else { "policy" };
-        let why = format!("failed to configure {what}: {why}");
-        self.add(policy, binding, &why, Reason::Forbidden);
+impl PolicyDenials {
+    /// Records a misconfigured policy or binding.
+    fn add_config_error(
+        &mut self,
+        policy: &AdmissionPolicy<CompiledMutatingPolicy>,
+        binding: Option<&PolicyBinding>,
+        cause: &str,
+    ) {
+        let subject = if binding.is_some() { "binding" } else { "policy" };
+        let cause = format!("failed to configure {subject}: {cause}");
+        self.add(policy, binding, &cause, StatusReason::Forbidden);
     }
 
     fn add(
         &mut self,
-        policy: &Policy<Mutating>,
-        binding: Option<&Binding>,
-        why: &str,
-        reason: Reason,
+        policy: &AdmissionPolicy<CompiledMutatingPolicy>,
+        binding: Option<&PolicyBinding>,
+        cause: &str,
+        reason: StatusReason,
     ) {
-        if policy.on_failure == OnFailure::Ignore {
+        if policy.failure_policy == FailurePolicy::Ignore {
             return;
         }
         let name = &policy.name;
-        let by = match binding {
+        let subject = match binding {
             Some(binding) => format!("policy '{name}' with binding '{}'", binding.name),
             None => format!("policy {name:?}"),
         };
-        self.0.push((format!("{by} denied request: {why}"), reason));
+        self.0.push((format!("{subject} denied request: {cause}"), reason));
     }
 
-    /// The first is the answer, and all are its causes. The code stays that of a refusal.
-    fn answer(self, kind: &Kind, name: &str) -> Result<(), Status> {
+    /// Returns the first denial as the error, with all denials as its causes. The code is always 403.
+    fn into_result(self, kind: &Kind, name: &str) -> Result<(), Status> {
         let Some((message, reason)) = self.0.first().cloned() else { return Ok(()) };
-        let causes = self.0.into_iter().map(|(message, _)| Cause { message, ..Cause::default() });
+        let causes = self
+            .0
+            .into_iter()
+            .map(|(message, _)| StatusCause { message, ..StatusCause::default() });
         let mut status = Status::forbidden(kind, name, "").with_causes(causes.collect());
         (status.message, status.reason) = (message, reason);
         Err(status)
     }
 }
 
-impl Occasion<'_> {
-    /// One round. True: somebody changed the object.
-    pub(in crate::webhooks) fn change_by_policies(
+impl AdmissionAttributes<'_> {
+    /// Runs one round of mutating policies. Returns whether the object changed.
+    pub(in crate::webhooks) fn apply_mutating_policies(
         &self,
-        policies: &Policies,
-        rounds: &mut Rounds,
+        policies: &BoundPolicies,
+        reinvocations: &mut ReinvocationTracker,
         object: &mut Option<Value>,
         old: Option<&Value>,
     ) -> Result<bool, Status> {
         let Some(object) = object else { return Ok(false) };
-        let given = object.clone();
-        let case = Case::new(self, Some(&given), old);
-        let mut refusals = Refusals::default();
-        for turn in turns(policies, &case, &mut refusals) {
-            let member = turn.member();
-            if !rounds.asks(&member) {
+        let original = object.clone();
+        let request = PolicyRequest::new(self, Some(&original), old);
+        let mut denials = PolicyDenials::default();
+        for invocation in matching_invocations(policies, &request, &mut denials) {
+            let mutator = invocation.mutator_id();
+            if !reinvocations.should_invoke(&mutator) {
                 continue;
             }
-            let Some(changed) = take(&turn, &case, object, &mut refusals) else { continue };
+            let Some(changed) = invoke(&invocation, &request, object, &mut denials) else {
+                continue;
+            };
             if changed != *object {
                 *object = changed;
-                rounds.note_change();
+                reinvocations.record_change();
             }
-            rounds.note(member, turn.policy.reinvocation);
+            reinvocations.record_invocation(mutator, invocation.policy.reinvocation);
         }
-        refusals.answer(self.kind, case.name)?;
-        Ok(*object != given)
+        denials.into_result(self.kind, request.name)?;
+        Ok(*object != original)
     }
 }
 
-/// Whose turn it is, by the object as it came.
-fn turns<'p>(policies: &'p Policies, case: &Case<'_>, refusals: &mut Refusals) -> Vec<Turn<'p>> {
-    let mut turns = Vec::new();
+/// Returns the invocations that match the object as it was before this round.
+fn matching_invocations<'p>(
+    policies: &'p BoundPolicies,
+    request: &PolicyRequest<'_>,
+    denials: &mut PolicyDenials,
+) -> Vec<PolicyInvocation<'p>> {
+    let mut invocations = Vec::new();
     for bound in &policies.mutating {
         let policy = &*bound.policy;
-        let Some(version) = policy.matches.version(case) else { continue };
-        let param_kind = match policy.param_row(case.occasion.api) {
+        let Some(version) = policy.match_constraints.matched_version(request) else { continue };
+        let param_kind = match policy.resolve_param_kind(request.attributes.deps) {
             Ok(kind) => kind,
-            Err(why) => {
-                refusals.of_setup(policy, None, &why);
+            Err(cause) => {
+                denials.add_config_error(policy, None, &cause);
                 continue;
             }
         };
         for binding in &bound.bindings {
-            if binding.matches.version(case).is_none() {
+            if binding.match_resources.matched_version(request).is_none() {
                 continue;
             }
-            match binding.params(param_kind.as_deref(), case) {
-                Ok(params) => turns.extend(params.into_iter().map(|param| Turn {
-                    policy,
-                    binding,
-                    version: version.clone(),
-                    param,
+            match binding.params(param_kind.as_deref(), request) {
+                Ok(params) => invocations.extend(params.into_iter().map(|param| {
+                    PolicyInvocation { policy, binding, version: version.clone(), param }
                 })),
-                Err(why) => refusals.of_setup(policy, Some(binding), &why),
+                Err(cause) => denials.add_config_error(policy, Some(binding), &cause),
             }
         }
     }
-    turns
+    invocations
 }
 
-/// The object after all mutations of a policy; `None` when its conditions are not met.
-fn take(
-    turn: &Turn<'_>,
-    case: &Case<'_>,
+/// Returns the object after all of a policy's mutations, or `None` if its match conditions are not met.
+fn invoke(
+    invocation: &PolicyInvocation<'_>,
+    request: &PolicyRequest<'_>,
     object: &Value,
-    refusals: &mut Refusals,
+    denials: &mut PolicyDenials,
 ) -> Option<Value> {
-    let (program, occasion) = (&turn.policy.program, case.occasion);
-    let other = turn.version.other();
-    let kind = other.unwrap_or(occasion.kind);
-    let old = case.old.map(|it| occasion.shown_in(other, it));
-    let (authorizer, param) = (case.authorizer(), turn.param.as_deref());
-    let mut refuse =
-        |why: &str| refusals.add(turn.policy, Some(turn.binding), why, Reason::Invalid);
-    let mut changed = occasion.shown_in(other, object).into_owned();
-    for at in 0..program.n_mutations() {
-        let made = {
+    let (program, attributes) = (&invocation.policy.program, request.attributes);
+    let equivalent_kind = invocation.version.equivalent_kind();
+    let kind = equivalent_kind.unwrap_or(attributes.kind);
+    let old = request.old.map(|it| attributes.convert_to(equivalent_kind, it));
+    let (authorizer, param) = (request.authorizer(), invocation.param.as_deref());
+    let mut deny = |cause: &str| {
+        denials.add(invocation.policy, Some(invocation.binding), cause, StatusReason::Invalid)
+    };
+    let mut mutated = attributes.convert_to(equivalent_kind, object).into_owned();
+    for index in 0..program.n_mutations() {
+        let result = {
             let old = old.as_deref().map(Cow::Borrowed);
-            let sight = Sight::new(occasion, kind, Some(Cow::Borrowed(&changed)), old);
-            let seen = sight.seen(param, &authorizer);
-            let verdict = if at == 0 { program.judge(seen) } else { Verdict::Met };
-            match verdict {
-                Verdict::Met => {}
-                Verdict::Unmet => return None,
-                Verdict::Failed(why) => {
-                    refuse(&why);
+            let variables =
+                PolicyVariables::new(attributes, kind, Some(Cow::Borrowed(&mutated)), old);
+            let input = variables.with_params(param, &authorizer);
+            let match_result =
+                if index == 0 { program.matches(input) } else { MatchResult::Matched };
+            match match_result {
+                MatchResult::Matched => {}
+                MatchResult::NotMatched => return None,
+                MatchResult::Failed(cause) => {
+                    deny(&cause);
                     return None;
                 }
             }
-            program.change(at, seen).and_then(|it| make(occasion, kind, &changed, it))
+            program
+                .evaluate_mutation(index, input)
+                .and_then(|it| apply_mutation(attributes, kind, &mutated, it))
         };
-        match made {
-            Ok(made) => changed = made,
-            Err(why) => refuse(&why),
+        match result {
+            Ok(result) => mutated = result,
+            Err(cause) => deny(&cause),
         }
     }
-    Some(occasion.taken_from(other, changed))
+    Some(attributes.convert_back(equivalent_kind, mutated))
 }
 
-/// The object with one change made to it.
-fn make(
-    occasion: &Occasion<'_>,
+/// Returns the object with one mutation applied.
+fn apply_mutation(
+    attributes: &AdmissionAttributes<'_>,
     kind: &Kind,
     object: &Value,
-    change: Change,
+    change: PolicyPatch,
 ) -> Result<Value, String> {
-    let mut made = match change {
-        Change::Patch(operations) => match patched(object, &operations)? {
+    let mut result = match change {
+        PolicyPatch::JsonPatch(operations) => match apply_json_patch(object, &operations)? {
             Some(patched) => patched,
             None => return Ok(object.clone()),
         },
-        Change::Configuration(config) => {
-            let laid = lay(occasion, kind, object, config);
-            laid.map_err(|why| format!("error applying patch: {why}"))?
+        PolicyPatch::ApplyConfiguration(config) => {
+            let merged = apply_configuration(attributes, kind, object, config);
+            merged.map_err(|cause| format!("error applying patch: {cause}"))?
         }
     };
-    conform(occasion, kind, &mut made)?;
-    if occasion.is_whole_object() {
-        kind.default(&mut made);
+    check_strict(attributes, kind, &mut result)?;
+    if attributes.is_object_body() {
+        kind.apply_defaults(&mut result);
     }
-    Ok(made)
+    Ok(result)
 }
 
-/// Nothing that the kind does not know may come in.
-fn conform(occasion: &Occasion<'_>, kind: &Kind, object: &mut Value) -> Result<(), String> {
-    let problems =
-        fields::conform(occasion.body_kind(kind), object).map_err(|status| status.message)?;
+/// Rejects fields that are not in the kind's schema.
+fn check_strict(
+    attributes: &AdmissionAttributes<'_>,
+    kind: &Kind,
+    object: &mut Value,
+) -> Result<(), String> {
+    let problems = fields::check_and_prune(attributes.body_kind(kind), object)
+        .map_err(|status| status.message)?;
     if problems.is_empty() { Ok(()) } else { Err(strict_message(&problems)) }
 }
 
-fn lay(
-    occasion: &Occasion<'_>,
+fn apply_configuration(
+    attributes: &AdmissionAttributes<'_>,
     kind: &Kind,
     object: &Value,
     mut config: Value,
 ) -> Result<Value, String> {
     for field in ["apiVersion", "kind"] {
-        tree::copy(&mut config, object, field);
+        json::copy(&mut config, object, field);
     }
-    conform(occasion, kind, &mut config)
-        .map_err(|why| format!("failed to convert patch object to typed object: {why}"))?;
-    let schema = match occasion.sub.filter(|_| !occasion.is_whole_object()) {
-        Some(sub) => Schema::of(sub.group, sub.version, sub.kind),
+    check_strict(attributes, kind, &mut config)
+        .map_err(|cause| format!("failed to convert patch object to typed object: {cause}"))?;
+    let schema = match attributes.subresource.filter(|_| !attributes.is_object_body()) {
+        Some(subresource) => Schema::of(subresource.group, subresource.version, subresource.kind),
         None => kind.schema(),
     };
     let schema = schema.ok_or_else(|| format!("{} has no schema", kind.kind))?;
-    lay_over(schema, object, &config)
+    merge_config(schema, object, &config)
 }
 
-/// `None`: a `test` among the operations says no.
-fn patched(object: &Value, operations: &[Value]) -> Result<Option<Value>, String> {
-    let is_test = |it: &Value| it["op"] == "test";
-    let mut patched = object.clone();
-    for part in operations.split_inclusive(is_test) {
-        let (test, changes) = match part.split_last() {
-            Some((last, changes)) if is_test(last) => (Some(last), changes),
-            _ => (None, part),
-        };
-        if !changes.is_empty() {
-            let changes = Value::Array(changes.to_vec());
-            patched = json_patch(&patched, &changes).map_err(|it| format!("JSON Patch: {it}"))?;
-        }
-        if test.is_some_and(|it| !holds(&patched, it)) {
-            return Ok(None);
-        }
+/// Returns `None` if a `test` operation fails.
+fn apply_json_patch(object: &Value, operations: &[Value]) -> Result<Option<Value>, String> {
+    match json_patch(object, &Value::Array(operations.to_vec())) {
+        Ok(patched) => Ok(Some(patched)),
+        Err(PatchError::TestFailed(_)) => Ok(None),
+        Err(cause) => Err(format!("JSON Patch: {cause}")),
     }
-    Ok(Some(patched))
-}
-
-/// What is not there is null.
-fn holds(object: &Value, test: &Value) -> bool {
-    let found = test["path"].as_str().and_then(|it| object.pointer(it));
-    *found.unwrap_or(&NOTHING) == test["value"]
 }

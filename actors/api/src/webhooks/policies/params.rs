@@ -1,18 +1,18 @@
-//! `paramKind` and `paramRef`: the objects that a binding gives to its policy, as this host has them.
+//! `paramKind` and `paramRef`: resolves a binding's parameter objects from the local state.
 //!
-//! Reference: Kubernetes apiserver pkg/admission/plugin/policy/generic, which words the faults.
+//! Reference, including the messages: Kubernetes apiserver pkg/admission/plugin/policy/generic.
 
 use std::sync::Arc;
 
 use kactor_objects::labels::Selector;
 use kactor_objects::registry::{Kind, split_api_version};
-use kactor_objects::{meta, tree};
+use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use serde_json::Value;
 
-use crate::api::Api;
+use crate::admission::deps::AdmissionDeps;
 
-/// Objects taken from the store at a time.
+/// Number of objects read from the store at a time.
 const PAGE_LEN: usize = 500;
 
 pub(super) struct ParamKind {
@@ -23,31 +23,31 @@ pub(super) struct ParamKind {
 pub(super) struct ParamRef {
     namespace: String,
     name: String,
-    /// In place of a name.
+    /// An alternative to `name`.
     selector: Option<Selector>,
-    on_absence: OnAbsence,
+    not_found_action: NotFoundAction,
 }
 
 /// `parameterNotFoundAction`
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OnAbsence {
+enum NotFoundAction {
     Allow,
     Deny,
 }
 
-/// Objects of parameters; one `None` where there are none to have.
-pub(super) type Params = Vec<Option<Arc<Value>>>;
+/// The parameter objects, or a single `None` if the policy takes no parameters.
+pub(super) type ParamObjects = Vec<Option<Arc<Value>>>;
 
 impl ParamKind {
     pub fn parse(kind: &Value) -> Option<Self> {
-        let text = |field| tree::text(kind, field).to_owned();
+        let text = |field| json::text(kind, field).to_owned();
         (!kind.is_null()).then(|| Self { api_version: text("apiVersion"), kind: text("kind") })
     }
 
-    /// Its row: a definition may come and go.
-    pub fn row(&self, api: &Api) -> Result<Arc<Kind>, String> {
-        let row = api.kinds().by_api_version(&self.api_version, &self.kind).cloned();
-        row.filter(|it| it.stored().is_some()).ok_or_else(|| {
+    /// Looks up the kind on each use, because CRDs can be added and removed.
+    pub fn resolve(&self, deps: &AdmissionDeps) -> Result<Arc<Kind>, String> {
+        let resolved = deps.kinds.current().by_api_version(&self.api_version, &self.kind).cloned();
+        resolved.filter(|it| it.storage_info().is_some()).ok_or_else(|| {
             let ((group, version), kind) = (split_api_version(&self.api_version), &self.kind);
             format!(
                 "failed to find resource referenced by paramKind: '{group}/{version}, Kind={kind}'"
@@ -61,27 +61,33 @@ impl ParamRef {
         if reference.is_null() {
             return None;
         }
-        let text = |field| tree::text(reference, field).to_owned();
-        let selector = match tree::at(reference, "selector") {
+        let text = |field| json::text(reference, field).to_owned();
+        let selector = match json::get(reference, "selector") {
             Value::Null => None,
             selector => Some(Selector::from_object(selector).unwrap_or_default()),
         };
-        let on_absence = match tree::text(reference, "parameterNotFoundAction") {
-            "Allow" => OnAbsence::Allow,
-            _ => OnAbsence::Deny,
+        let not_found_action = match json::text(reference, "parameterNotFoundAction") {
+            "Allow" => NotFoundAction::Allow,
+            _ => NotFoundAction::Deny,
         };
-        Some(Self { namespace: text("namespace"), name: text("name"), selector, on_absence })
+        Some(Self { namespace: text("namespace"), name: text("name"), selector, not_found_action })
     }
 
-    /// The objects; none is no fault when that is allowed. `namespace` is that of the request.
-    pub fn find(&self, api: &Api, kind: &Kind, namespace: &str) -> Result<Params, String> {
+    /// Returns the parameter objects. Finding none is an error unless `parameterNotFoundAction` is `Allow`. `namespace`
+    /// is the request's namespace.
+    pub fn find(
+        &self,
+        deps: &AdmissionDeps,
+        kind: &Kind,
+        namespace: &str,
+    ) -> Result<ParamObjects, String> {
         let namespace = match (kind.is_namespaced(), self.namespace.as_str(), namespace) {
             (true, "", "") => {
                 return Err("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".to_owned());
             }
-            (true, "", of_request) => of_request,
+            (true, "", request_namespace) => request_namespace,
             (_, "", _) => "",
-            (true, given, _) => given,
+            (true, param_namespace, _) => param_namespace,
             (false, _, _) => {
                 return Err(
                     "paramRef.namespace must not be provided for a cluster-scoped `paramKind`"
@@ -89,50 +95,55 @@ impl ParamRef {
                 );
             }
         };
-        let found = match &self.selector {
-            Some(selector) => select(api, kind, namespace, selector)?,
-            None => self.get(api, kind, namespace)?.into_iter().collect(),
+        let objects = match &self.selector {
+            Some(selector) => select(deps, kind, namespace, selector)?,
+            None => self.get(deps, kind, namespace)?.into_iter().collect(),
         };
-        if found.is_empty() && self.on_absence == OnAbsence::Deny {
+        if objects.is_empty() && self.not_found_action == NotFoundAction::Deny {
             return Err(
                 "no params found for policy binding with `Deny` parameterNotFoundAction".to_owned()
             );
         }
-        Ok(found.into_iter().map(Some).collect())
+        Ok(objects.into_iter().map(Some).collect())
     }
 
-    fn get(&self, api: &Api, kind: &Kind, namespace: &str) -> Result<Option<Arc<Value>>, String> {
-        let Some(row) = kind.stored() else { return Ok(None) };
-        let key = Key::new(row.group, row.resource, namespace, &self.name).ok();
-        let stored = key.and_then(|it| api.store().get(&it));
-        stored.map(|it| api.shared_tree(kind, &it)).transpose().map_err(|it| it.message)
+    fn get(
+        &self,
+        deps: &AdmissionDeps,
+        kind: &Kind,
+        namespace: &str,
+    ) -> Result<Option<Arc<Value>>, String> {
+        let Some(storage) = kind.storage_info() else { return Ok(None) };
+        let key = Key::new(storage.group, storage.resource, namespace, &self.name).ok();
+        let stored = key.and_then(|it| deps.store.get(&it));
+        stored.map(|it| deps.codec.decode_cached(kind, &it)).transpose().map_err(|it| it.message)
     }
 }
 
 fn select(
-    api: &Api,
+    deps: &AdmissionDeps,
     kind: &Kind,
     namespace: &str,
     selector: &Selector,
 ) -> Result<Vec<Arc<Value>>, String> {
-    let Some(row) = kind.stored() else { return Ok(Vec::new()) };
+    let Some(storage) = kind.storage_info() else { return Ok(Vec::new()) };
     let prefix = match namespace {
-        "" => Key::resource_prefix(row.group, row.resource),
-        namespace => Key::namespace_prefix(row.group, row.resource, namespace),
+        "" => Key::resource_prefix(storage.group, storage.resource),
+        namespace => Key::namespace_prefix(storage.group, storage.resource, namespace),
     };
-    let (mut found, mut after) = (Vec::new(), None::<Key>);
+    let (mut objects, mut after) = (Vec::new(), None::<Key>);
     loop {
-        let page = api.store().range(&prefix, after.as_ref(), PAGE_LEN, None);
+        let page = deps.store.range(&prefix, after.as_ref(), PAGE_LEN, None);
         let page = page.map_err(|it| it.to_string())?;
         for stored in &page.items {
-            let object = api.shared_tree(kind, stored).map_err(|it| it.message)?;
+            let object = deps.codec.decode_cached(kind, stored).map_err(|it| it.message)?;
             if selector.matches(meta::labels(&object)) {
-                found.push(object);
+                objects.push(object);
             }
         }
         after = page.items.last().map(|it| it.key.clone());
         if page.remaining == 0 || after.is_none() {
-            return Ok(found);
+            return Ok(objects);
         }
     }
 }

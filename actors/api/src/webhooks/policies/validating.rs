@@ -1,69 +1,85 @@
-//! Judges a request by all ValidatingAdmissionPolicies, and does what their bindings want: refuse, warn, note.
+//! Evaluates ValidatingAdmissionPolicies and applies their bindings' actions: Deny, Warn and Audit.
 //!
-//! Reference: Kubernetes apiserver pkg/admission/plugin/policy/validating/dispatcher.go, which words the answers.
+//! Reference, including the messages: Kubernetes apiserver pkg/admission/plugin/policy/validating/dispatcher.go.
 
 use std::collections::BTreeMap;
 
-use kactor_objects::policy::{Denial, Judgement, Validating};
-use kactor_objects::status::{Cause, Reason, Status};
+use kactor_objects::policy::{CompiledValidatingPolicy, PolicyDenial, PolicyResult};
+use kactor_objects::status::{Status, StatusCause, StatusReason};
 use serde_json::{Value, json};
 
-use super::super::consult::Occasion;
-use super::super::hook::OnFailure;
-use super::case::{Case, Sight};
-use super::matches::Version;
-use super::{Binding, Bound, Policies, Policy, is_exempt};
-use crate::told::Told;
+use super::super::call::AdmissionAttributes;
+use super::super::webhook::FailurePolicy;
+use super::matches::MatchedVersion;
+use super::request::{PolicyRequest, PolicyVariables};
+use super::{AdmissionPolicy, BoundPolicies, BoundPolicy, PolicyBinding, is_exempt};
+use crate::admission_output::AdmissionOutput;
 
-const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
-/// Of one request; more are not noted.
+const FAILURES_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
+/// Maximum number of failures recorded for one request.
 const FAILURES_MAX: usize = 50;
 const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
 
-/// What came of all policies so far.
+/// The accumulated result of all policies.
 #[derive(Default)]
-struct Outcome {
-    /// The first refusal, which is the answer.
-    refusal: Option<(String, Reason)>,
-    /// For the audit log.
+struct ValidationOutcome {
+    /// The first denial, which is returned to the client.
+    first_denial: Option<(String, StatusReason)>,
+    /// The failures to record in the audit log.
     failures: Vec<Value>,
 }
 
-impl Outcome {
-    fn refuse(&mut self, by: &Policy<Validating>, binding: Option<&Binding>, denial: &Denial) {
-        let (policy, why) = (&by.name, &denial.message);
-        let with = binding.map_or_else(String::new, |it| format!(" with binding '{}'", it.name));
-        let message = format!("ValidatingAdmissionPolicy '{policy}'{with} denied request: {why}");
-        self.refusal.get_or_insert((message, denial.reason));
+impl ValidationOutcome {
+    fn deny(
+        &mut self,
+        admission_policy: &AdmissionPolicy<CompiledValidatingPolicy>,
+        binding: Option<&PolicyBinding>,
+        denial: &PolicyDenial,
+    ) {
+        let (policy, cause) = (&admission_policy.name, &denial.message);
+        let binding_suffix =
+            binding.map_or_else(String::new, |it| format!(" with binding '{}'", it.name));
+        let message =
+            format!("ValidatingAdmissionPolicy '{policy}'{binding_suffix} denied request: {cause}");
+        self.first_denial.get_or_insert((message, denial.reason));
     }
 
-    /// The policy or its binding cannot be used.
-    fn fault(&mut self, by: &Policy<Validating>, binding: Option<&Binding>, why: &str) {
-        if by.on_failure == OnFailure::Fail {
-            let what = if binding.is_some() { "binding" } else { "policy" };
-            let message = format!("failed to configure {what}: {why}");
-            self.refuse(by, binding, &Denial { index: 0, message, reason: Reason::Invalid });
+    /// Records a misconfigured policy or binding.
+    fn add_config_error(
+        &mut self,
+        admission_policy: &AdmissionPolicy<CompiledValidatingPolicy>,
+        binding: Option<&PolicyBinding>,
+        cause: &str,
+    ) {
+        if admission_policy.failure_policy == FailurePolicy::Fail {
+            let subject = if binding.is_some() { "binding" } else { "policy" };
+            let message = format!("failed to configure {subject}: {cause}");
+            self.deny(
+                admission_policy,
+                binding,
+                &PolicyDenial { index: 0, message, reason: StatusReason::Invalid },
+            );
         }
     }
 
-    fn take(
+    fn apply_actions(
         &mut self,
-        by: &Policy<Validating>,
-        binding: &Binding,
-        judgement: &Judgement,
-        told: &mut Told,
+        admission_policy: &AdmissionPolicy<CompiledValidatingPolicy>,
+        binding: &PolicyBinding,
+        evaluation: &PolicyResult,
+        output: &mut AdmissionOutput,
     ) {
-        let (policy, name) = (&by.name, &binding.name);
-        for denial in &judgement.denials {
+        let (policy, name) = (&admission_policy.name, &binding.name);
+        for denial in &evaluation.denials {
             for action in &binding.actions {
-                let why = &denial.message;
+                let cause = &denial.message;
                 match action.as_str() {
-                    "Deny" => self.refuse(by, Some(binding), denial),
-                    "Warn" => told.warn(format!(
-                        "Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{name}': {why}"
+                    "Deny" => self.deny(admission_policy, Some(binding), denial),
+                    "Warn" => output.warn(format!(
+                        "Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{name}': {cause}"
                     )),
                     "Audit" => self.failures.push(json!({
-                        "message": why,
+                        "message": cause,
                         "policy": policy,
                         "binding": name,
                         "expressionIndex": denial.index,
@@ -73,77 +89,91 @@ impl Outcome {
                 }
             }
         }
-        for why in &judgement.faults {
-            let denial = Denial { index: 0, message: why.clone(), reason: Reason::Invalid };
-            self.refuse(by, Some(binding), &denial);
+        for cause in &evaluation.annotation_errors {
+            let denial =
+                PolicyDenial { index: 0, message: cause.clone(), reason: StatusReason::Invalid };
+            self.deny(admission_policy, Some(binding), &denial);
         }
     }
 }
 
-impl Occasion<'_> {
+impl AdmissionAttributes<'_> {
     /// `object` is `None` for a deletion.
-    pub(in crate::webhooks) fn judge_by_policies(
+    pub(in crate::webhooks) fn evaluate_validating_policies(
         &self,
-        policies: &Policies,
+        policies: &BoundPolicies,
         object: Option<&Value>,
         old: Option<&Value>,
-        told: &mut Told,
+        output: &mut AdmissionOutput,
     ) -> Result<(), Status> {
         if policies.validating.is_empty() || is_exempt(self.kind) {
             return Ok(());
         }
-        let case = Case::new(self, object, old);
-        let (mut outcome, mut asked) = (Outcome::default(), None);
+        let request = PolicyRequest::new(self, object, old);
+        let (mut outcome, mut requested_variables) = (ValidationOutcome::default(), None);
         for bound in &policies.validating {
-            let Some(version) = bound.policy.matches.version(&case) else { continue };
-            let named;
-            let sight = match version {
-                Version::Asked => &*asked.get_or_insert_with(|| case.sight(&version)),
-                Version::Named(_) => {
-                    named = case.sight(&version);
-                    &named
+            let Some(version) = bound.policy.match_constraints.matched_version(&request) else {
+                continue;
+            };
+            let equivalent;
+            let variables = match version {
+                MatchedVersion::Requested => {
+                    &*requested_variables.get_or_insert_with(|| request.variables(&version))
+                }
+                MatchedVersion::Equivalent(_) => {
+                    equivalent = request.variables(&version);
+                    &equivalent
                 }
             };
-            bound.judge(&case, sight, &mut outcome, told);
+            bound.evaluate(&request, variables, &mut outcome, output);
         }
-        let Outcome { refusal, mut failures } = outcome;
+        let ValidationOutcome { first_denial, mut failures } = outcome;
         if !failures.is_empty() {
             failures.truncate(FAILURES_MAX);
-            told.annotations.insert(FAILURES.to_owned(), Value::Array(failures).to_string());
+            output
+                .annotations
+                .insert(FAILURES_ANNOTATION.to_owned(), Value::Array(failures).to_string());
         }
-        let Some((message, reason)) = refusal else { return Ok(()) };
-        let name = if case.name.is_empty() { "Unknown" } else { case.name };
+        let Some((message, reason)) = first_denial else { return Ok(()) };
+        let name = if request.name.is_empty() { "Unknown" } else { request.name };
         let mut status = Status::forbidden(self.kind, name, &message);
         (status.reason, status.code) = (reason, reason.code());
-        Err(status.with_causes(vec![Cause { message, ..Cause::default() }]))
+        Err(status.with_causes(vec![StatusCause { message, ..StatusCause::default() }]))
     }
 }
 
-impl Bound<Validating> {
-    /// With all of its bindings that are about the request.
-    fn judge(&self, case: &Case<'_>, sight: &Sight<'_>, outcome: &mut Outcome, told: &mut Told) {
+impl BoundPolicy<CompiledValidatingPolicy> {
+    /// Evaluates the policy for each binding that matches the request.
+    fn evaluate(
+        &self,
+        request: &PolicyRequest<'_>,
+        variables: &PolicyVariables<'_>,
+        outcome: &mut ValidationOutcome,
+        output: &mut AdmissionOutput,
+    ) {
         let policy = &*self.policy;
-        let param_kind = match policy.param_row(case.occasion.api) {
+        let param_kind = match policy.resolve_param_kind(request.attributes.deps) {
             Ok(kind) => kind,
-            Err(why) => return outcome.fault(policy, None, &why),
+            Err(cause) => return outcome.add_config_error(policy, None, &cause),
         };
-        let authorizer = case.authorizer();
+        let authorizer = request.authorizer();
         let mut annotations: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for binding in &self.bindings {
-            if binding.matches.version(case).is_none() {
+            if binding.match_resources.matched_version(request).is_none() {
                 continue;
             }
-            let params = match binding.params(param_kind.as_deref(), case) {
+            let params = match binding.params(param_kind.as_deref(), request) {
                 Ok(params) => params,
-                Err(why) => {
-                    outcome.fault(policy, Some(binding), &why);
+                Err(cause) => {
+                    outcome.add_config_error(policy, Some(binding), &cause);
                     continue;
                 }
             };
             for param in &params {
-                let judgement = policy.program.judge(sight.seen(param.as_deref(), &authorizer));
-                outcome.take(policy, binding, &judgement, told);
-                for (key, value) in judgement.annotations {
+                let evaluation =
+                    policy.program.evaluate(variables.with_params(param.as_deref(), &authorizer));
+                outcome.apply_actions(policy, binding, &evaluation, output);
+                for (key, value) in evaluation.annotations {
                     let values = annotations.entry(key).or_default();
                     if !values.contains(&value) {
                         values.push(value);
@@ -154,7 +184,7 @@ impl Bound<Validating> {
         for (key, values) in annotations {
             let mut value = values.join(", ");
             value.truncate(value.floor_char_boundary(ANNOTATION_BYTES_MAX));
-            told.annotations.insert(format!("{}/{key}", policy.name), value);
+            output.annotations.insert(format!("{}/{key}", policy.name), value);
         }
     }
 }

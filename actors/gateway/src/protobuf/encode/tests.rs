@@ -1,4 +1,4 @@
-//! The same objects as JSON and as protobuf, as Kubernetes wrote both; and what no sample shows.
+//! Compares the encoder with JSON and protobuf samples written by Kubernetes, and tests cases that no sample covers.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -9,7 +9,7 @@ use futures::executor::block_on;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::super::{decode, encode, encode_list, frame};
+use super::super::{decode, encode, encode_list, encode_watch_frame};
 use super::*;
 
 #[derive(Deserialize)]
@@ -20,7 +20,7 @@ struct Sample {
 }
 
 #[test]
-fn samples_of_all_kinds_are_what_kubernetes_writes_and_reads() {
+fn samples_of_all_kinds_match_kubernetes() {
     let packed = include_bytes!("../../../testdata/samples.json.deflate");
     let mut text = Vec::new();
     flate2::read::DeflateDecoder::new(&packed[..]).read_to_end(&mut text).unwrap();
@@ -28,14 +28,14 @@ fn samples_of_all_kinds_are_what_kubernetes_writes_and_reads() {
     assert_eq!(samples.len(), 88);
     for (name, Sample { json, pb }) in samples {
         let pb = STANDARD.decode(pb).unwrap();
-        let read = decode(&pb).unwrap();
-        assert_eq!((&read.tree, read.warnings.len()), (&json, 0), "{name}");
+        let decoded = decode(&pb).unwrap();
+        assert_eq!((&decoded.object, decoded.warnings.len()), (&json, 0), "{name}");
         assert!(encode(&json).unwrap() == pb, "{name} differs from Kubernetes' bytes");
     }
 }
 
 #[test]
-fn what_is_no_pointer_is_written_without_a_value_too() {
+fn missing_non_pointer_fields_are_written_as_zero() {
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "a"}});
     let metadata = b"\x0a\x01a\x12\0\x1a\0\x22\0\x2a\0\x32\0\x38\0\x42\0";
     let type_meta = b"\x0a\x02v1\x12\x0eServiceAccount";
@@ -45,18 +45,18 @@ fn what_is_no_pointer_is_written_without_a_value_too() {
 }
 
 #[test]
-fn values_are_taken_as_json_may_have_them() {
-    let read = |object: &Value| decode(&encode(object).unwrap()).unwrap().tree;
+fn accepts_alternative_json_representations() {
+    let round_trip = |object: &Value| decode(&encode(object).unwrap()).unwrap().object;
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "data": {"k": "AP\n8=\n"}});
-    assert_eq!(read(&secret)["data"]["k"], "AP8=");
+    assert_eq!(round_trip(&secret)["data"]["k"], "AP8=");
     let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota", "spec": {"hard": {"pods": 5, "cpu": " 1"}}});
-    assert_eq!(read(&quota)["spec"]["hard"], json!({"pods": "5", "cpu": "1"}));
+    assert_eq!(round_trip(&quota)["spec"]["hard"], json!({"pods": "5", "cpu": "1"}));
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {"renewTime": "1970-01-01T02:00:01.000250+02:00"}});
-    assert_eq!(read(&lease)["spec"]["renewTime"], "1970-01-01T00:00:01.000250Z");
+    assert_eq!(round_trip(&lease)["spec"]["renewTime"], "1970-01-01T00:00:01.000250Z");
 }
 
 #[test]
-fn a_schema_is_what_it_was_in_every_form() {
+fn crd_schema_round_trips_in_every_form() {
     let schema = json!({
         "type": "object",
         "required": ["a"],
@@ -82,42 +82,45 @@ fn a_schema_is_what_it_was_in_every_form() {
         "kind": "CustomResourceDefinition",
         "spec": {"versions": [version]},
     });
-    let read = decode(&encode(&definition).unwrap()).unwrap();
-    assert_eq!(read.tree["spec"]["versions"], json!([version]));
+    let decoded = decode(&encode(&definition).unwrap()).unwrap();
+    assert_eq!(decoded.object["spec"]["versions"], json!([version]));
 }
 
 #[test]
-fn a_list_comes_in_pieces_that_join_to_one_message() {
+fn list_is_encoded_in_chunks_that_form_one_message() {
     let map = |n: usize| json!({"data": {"n": n.to_string(), "x": "x".repeat(3000)}});
     let list =
         json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": {"resourceVersion": "7"}});
-    let pieces = encode_list(&list, (0..60).map(map));
-    let mut pieces = pin!(pieces);
-    assert!(pieces.as_mut().now_or_never().is_none(), "others have their turn before it is whole");
-    let pieces = block_on(pieces).unwrap();
-    assert!(pieces.len() > 4, "it is never one buffer");
-    let read = decode(&pieces.concat()).unwrap().tree;
-    assert_eq!(read["metadata"], json!({"resourceVersion": "7"}));
-    let items = read["items"].as_array().unwrap();
+    let chunks = encode_list(&list, (0..60).map(map));
+    let mut chunks = pin!(chunks);
+    assert!(chunks.as_mut().now_or_never().is_none(), "it yields before the list is complete");
+    let chunks = block_on(chunks).unwrap();
+    assert!(chunks.len() > 4, "the list is never held in one buffer");
+    let decoded = decode(&chunks.concat()).unwrap().object;
+    assert_eq!(decoded["metadata"], json!({"resourceVersion": "7"}));
+    let items = decoded["items"].as_array().unwrap();
     assert_eq!(items.len(), 60);
     assert!(items.iter().enumerate().all(|(n, it)| it["data"] == map(n)["data"]));
 }
 
 #[test]
-fn a_frame_is_its_length_and_an_event_around_an_envelope() {
+fn watch_frame_has_length_prefix_and_wraps_envelope() {
     let status = json!({"apiVersion": "v1", "kind": "Status", "code": 410});
     let object = encode(&status).unwrap();
     let n_object = u8::try_from(object.len()).unwrap();
     let event = [&b"\x0a\x05ERROR\x12"[..], &[n_object + 2, 0x0a, n_object], &object].concat();
     let n_event = u8::try_from(event.len()).unwrap();
-    assert_eq!(frame("ERROR", &status).unwrap(), [&[0, 0, 0, n_event][..], &event].concat());
+    assert_eq!(
+        encode_watch_frame("ERROR", &status).unwrap(),
+        [&[0, 0, 0, n_event][..], &event].concat()
+    );
 }
 
 #[test]
-fn what_cannot_be_written_is_named_without_its_value() {
+fn encode_error_names_field_without_its_value() {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": [{"image": 1}]}});
     let path = "spec.containers.image".to_owned();
-    assert_eq!(encode(&pod), Err(EncodeError::Value { path }));
+    assert_eq!(encode(&pod), Err(EncodeError::TypeMismatch { path }));
     let custom = json!({"apiVersion": "apps.example.com/v1", "kind": "Deployment"});
-    assert!(matches!(encode(&custom), Err(EncodeError::Kind { .. })));
+    assert!(matches!(encode(&custom), Err(EncodeError::UnknownKind { .. })));
 }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Plays a CNI plugin: writes down how it was called, then does what the file NAME.VERB beside it says.
+# A fake CNI plugin: records how it was called, then runs the file NAME.VERB next to it.
 {
     echo "$CNI_COMMAND ${0##*/} $CNI_CONTAINERID netns=$CNI_NETNS $CNI_IFNAME"
     cat

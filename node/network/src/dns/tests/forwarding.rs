@@ -1,249 +1,305 @@
-//! The nameserver on its sockets, before nameservers that the test plays: well, badly, or not at all.
+//! Tests of the DNS server over real sockets, with fake upstreams that work, fail or hang.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kactor_runtime::env::Lane;
+use kactor_runtime::env::Executor;
 
-use super::super::upstream::WAITING_MAX;
+use super::super::upstream::IN_FLIGHT_MAX;
 use super::*;
 
 const CLUSTER_NAME: &str = "many.default.svc.cluster.local.";
+/// Long enough that a slow test host causes no retries.
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
-enum Plays {
-    /// So many addresses from `192.0.2.FIRST` on; more than ten come over a stream alone.
+enum UpstreamBehavior {
+    /// Returns `n` addresses starting at `192.0.2.FIRST`. More than ten are truncated over UDP.
     Addresses {
         first: u8,
         n: u8,
     },
     Code(ResponseCode),
-    Dead,
+    Unresponsive,
 }
 
-struct Played {
-    at: SocketAddr,
-    n_asked: Arc<AtomicUsize>,
+struct FakeUpstream {
+    address: SocketAddr,
+    n_queries: Arc<AtomicUsize>,
 }
 
-impl Played {
-    fn n_asked(&self) -> usize {
-        self.n_asked.load(Ordering::SeqCst)
+impl FakeUpstream {
+    fn n_queries(&self) -> usize {
+        self.n_queries.load(Ordering::SeqCst)
     }
 }
 
-/// Both sockets on one free port of loopback.
-pub(super) async fn sockets() -> (Listening, SocketAddr) {
+/// Binds UDP and TCP sockets to the same free loopback port.
+pub(super) async fn bind_sockets() -> (DnsSockets, SocketAddr) {
     loop {
-        let connections = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = connections.local_addr().unwrap();
-        if let Ok(datagrams) = UdpSocket::bind(at).await {
-            return (Listening { datagrams, connections }, at);
+        let tcp_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = tcp_listener.local_addr().unwrap();
+        if let Ok(udp_socket) = UdpSocket::bind(address).await {
+            return (DnsSockets { udp: udp_socket, tcp: tcp_listener }, address);
         }
     }
 }
 
-fn played_answer(plays: Plays, raw: &[u8], transport: Transport) -> Option<Vec<u8>> {
-    let mut answer = Message::from_vec(raw).unwrap().into_response();
-    match plays {
-        Plays::Dead => return None,
-        Plays::Code(code) => answer.metadata.response_code = code,
-        Plays::Addresses { first, n } => {
-            let name = answer.queries[0].name().clone();
+fn fake_response(
+    behavior: UpstreamBehavior,
+    raw: &[u8],
+    transport: DnsTransport,
+) -> Option<Vec<u8>> {
+    let mut response = Message::from_vec(raw).unwrap().into_response();
+    match behavior {
+        UpstreamBehavior::Unresponsive => return None,
+        UpstreamBehavior::Code(code) => response.metadata.response_code = code,
+        UpstreamBehavior::Addresses { first, n } => {
+            let name = response.queries[0].name().clone();
             let address = |it| RData::A(A::new(192, 0, 2, it));
-            answer.answers = (first..first + n)
+            response.answers = (first..first + n)
                 .map(|it| Record::from_rdata(name.clone(), 60, address(it)))
                 .collect();
         }
     }
-    answer.metadata.truncation = transport == Transport::Datagram && answer.answers.len() > 10;
-    let mut bytes = answer.to_vec().unwrap();
-    if answer.metadata.truncation {
-        bytes.truncate(100); // In the middle of a record.
+    response.metadata.truncation = transport == DnsTransport::Udp && response.answers.len() > 10;
+    let mut bytes = response.to_vec().unwrap();
+    if response.metadata.truncation {
+        bytes.truncate(100); // Cut in the middle of a record.
     }
     Some(bytes)
 }
 
-async fn play(env: &Env, plays: Plays) -> Played {
-    let (Listening { datagrams, connections }, at) = sockets().await;
-    let n_asked = Arc::new(AtomicUsize::new(0));
-    let counted = n_asked.clone();
-    env.spawn(Lane::Node, async move {
+async fn spawn_upstream(env: &Env, behavior: UpstreamBehavior) -> FakeUpstream {
+    let (DnsSockets { udp: udp_socket, tcp: tcp_listener }, server_address) = bind_sockets().await;
+    let n_queries = Arc::new(AtomicUsize::new(0));
+    let counter = n_queries.clone();
+    env.spawn(Executor::Node, async move {
         let mut buffer = [0; 512];
-        while let Ok((len, from)) = datagrams.recv_from(&mut buffer).await {
-            counted.fetch_add(1, Ordering::SeqCst);
-            if let Some(answer) = played_answer(plays, &buffer[..len], Transport::Datagram) {
-                datagrams.send_to(&answer, from).await.unwrap();
+        while let Ok((len, from)) = udp_socket.recv_from(&mut buffer).await {
+            counter.fetch_add(1, Ordering::SeqCst);
+            if let Some(response) = fake_response(behavior, &buffer[..len], DnsTransport::Udp) {
+                udp_socket.send_to(&response, from).await.unwrap();
             }
         }
     });
-    env.spawn(Lane::Node, async move {
-        if matches!(plays, Plays::Dead) {
-            std::future::pending::<()>().await; // The kernel takes connections, and nobody reads.
+    env.spawn(Executor::Node, async move {
+        if matches!(behavior, UpstreamBehavior::Unresponsive) {
+            std::future::pending::<()>().await; // The kernel accepts connections, but nothing reads them.
         }
-        while let Ok((mut stream, _)) = connections.accept().await {
+        while let Ok((mut stream, _)) = tcp_listener.accept().await {
             let Ok(raw) = read_framed(&mut stream).await else { continue };
-            let answer = played_answer(plays, &raw, Transport::Stream).unwrap();
-            write_framed(&mut stream, &answer).await.unwrap();
+            let response = fake_response(behavior, &raw, DnsTransport::Tcp).unwrap();
+            write_framed(&mut stream, &response).await.unwrap();
         }
     });
-    Played { at, n_asked }
+    FakeUpstream { address: server_address, n_queries }
 }
 
-/// The nameserver under test, before these resolvers of the host.
-async fn start(env: &Env, resolvers: &[&Played]) -> (Nameserver, SocketAddr) {
-    let (listening, own) = sockets().await;
-    let server = Nameserver { own, ..server(env, resolvers.iter().map(|it| it.at).collect()) };
+/// Starts the server under test with these host resolvers.
+async fn start_server(env: &Env, resolvers: &[&FakeUpstream]) -> (DnsServer, SocketAddr) {
+    start_server_with_attempt_timeout(env, resolvers, LONG_TIMEOUT).await
+}
+
+async fn start_server_with_attempt_timeout(
+    env: &Env,
+    resolvers: &[&FakeUpstream],
+    attempt_timeout: Duration,
+) -> (DnsServer, SocketAddr) {
+    let (dns_sockets, address) = bind_sockets().await;
+    let server = DnsServer {
+        own_address: address,
+        upstreams: Arc::new(DnsUpstreams::with_timeouts(attempt_timeout, LONG_TIMEOUT)),
+        ..server(env, resolvers.iter().map(|it| it.address).collect())
+    };
     let serving = server.clone();
-    env.spawn(Lane::Node, async move { serving.serve(&listening).await });
-    (server, own)
+    env.spawn(Executor::Node, async move { serving.serve(&dns_sockets).await });
+    (server, address)
 }
 
-fn configure(server: &Nameserver, text: &str) -> Result<(), String> {
+fn set_forwarders(server: &DnsServer, text: &str) -> Result<(), String> {
     let service = json!({"metadata": {"annotations": {"kactor.dev/nameservers": text}}});
     let name = ("kube-system".to_owned(), "kube-dns".to_owned());
-    server.view().change(Feed::Services, name, Some(&service))
+    server.cache().apply_change(NodeWatchKind::Services, name, Some(&service))
 }
 
-async fn resolve(at: SocketAddr, name: &str) -> Message {
+async fn resolve(server_address: SocketAddr, name: &str) -> Message {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    socket.send_to(&question(name), at).await.unwrap();
+    socket.send_to(&encode_query(name), server_address).await.unwrap();
     let mut buffer = [0; 4096];
     let len = socket.recv(&mut buffer).await.unwrap();
     Message::from_vec(&buffer[..len]).unwrap()
 }
 
-/// The first address, or the code.
-async fn first(at: SocketAddr, name: &str) -> String {
-    let told = resolve(at, name).await;
-    let code = format!("{:?}", told.metadata.response_code);
-    told.answers.first().map_or(code, |it| it.data.to_string())
+/// Returns the first address, or the response code if there is none.
+async fn first_answer(server_address: SocketAddr, name: &str) -> String {
+    let response = resolve(server_address, name).await;
+    let code = format!("{:?}", response.metadata.response_code);
+    response.answers.first().map_or(code, |it| it.data.to_string())
 }
 
 fn run(test: impl AsyncFnOnce(&Env)) {
-    let machine = Machine::start();
-    let env = machine.env();
-    let ended = machine.block_on(async { within(env, Duration::from_secs(120), test(env)).await });
-    ended.unwrap().expect("an answer never came");
+    let runtime = HostRuntime::start();
+    let env = runtime.env();
+    let result =
+        runtime.block_on(async { with_timeout(env, Duration::from_secs(120), test(env)).await });
+    result.unwrap().expect("timed out waiting for a response");
 }
 
-fn one(first: u8) -> Plays {
-    Plays::Addresses { first, n: 1 }
+fn one_address(first: u8) -> UpstreamBehavior {
+    UpstreamBehavior::Addresses { first, n: 1 }
 }
 
 #[test]
-fn stub_domains_and_upstreams_are_asked_as_the_service_says_now() {
+fn forwarders_follow_service_annotation() {
     run(async |env| {
-        let host = play(env, one(1)).await;
-        let (stub, upstream) = (play(env, one(2)).await, play(env, one(3)).await);
-        let (server, at) = start(env, &[&host]).await;
+        let host_resolver = spawn_upstream(env, one_address(1)).await;
+        let (stub, upstream) =
+            (spawn_upstream(env, one_address(2)).await, spawn_upstream(env, one_address(3)).await);
+        let (server, server_address) = start_server(env, &[&host_resolver]).await;
         let names = ["db.corp.example.", "www.example.org."];
-        let all = async || [first(at, names[0]).await, first(at, names[1]).await];
-        assert_eq!(all().await, ["192.0.2.1", "192.0.2.1"]);
-        configure(&server, &json!({"corp.example": [stub.at]}).to_string()).unwrap();
-        assert_eq!(all().await, ["192.0.2.2", "192.0.2.1"]);
-        let told = json!({"corp.example": [stub.at], "example.com": [stub.at], "local": [stub.at], ".": [upstream.at]});
-        configure(&server, &told.to_string()).unwrap();
-        assert_eq!(all().await, ["192.0.2.2", "192.0.2.3"]);
-        let alias = resolve(at, "away.default.svc.cluster.local.").await;
-        assert_eq!(alias.answers[1].data.to_string(), "192.0.2.2", "an external name's target");
-        assert_eq!(first(at, "nope.svc.cluster.local.").await, "NXDomain", "the zone stays ours");
-        assert!(configure(&server, "{").unwrap_err().contains("kactor.dev/nameservers"));
-        assert_eq!(all().await, ["192.0.2.2", "192.0.2.3"]);
-        configure(&server, &json!({"corp.example": [at]}).to_string()).unwrap();
-        assert_eq!(all().await, ["ServFail", "192.0.2.1"], "it does not ask itself");
+        let resolve_both = async || {
+            [
+                first_answer(server_address, names[0]).await,
+                first_answer(server_address, names[1]).await,
+            ]
+        };
+        assert_eq!(resolve_both().await, ["192.0.2.1", "192.0.2.1"]);
+        set_forwarders(&server, &json!({"corp.example": [stub.address]}).to_string()).unwrap();
+        assert_eq!(resolve_both().await, ["192.0.2.2", "192.0.2.1"]);
+        let config = json!({"corp.example": [stub.address], "example.com": [stub.address], "local": [stub.address], ".": [upstream.address]});
+        set_forwarders(&server, &config.to_string()).unwrap();
+        assert_eq!(resolve_both().await, ["192.0.2.2", "192.0.2.3"]);
+        let alias = resolve(server_address, "external.default.svc.cluster.local.").await;
+        assert_eq!(
+            alias.answers[1].data.to_string(),
+            "192.0.2.2",
+            "the target of an ExternalName Service uses the forwarders too"
+        );
+        assert_eq!(
+            first_answer(server_address, "missing.svc.cluster.local.").await,
+            "NXDomain",
+            "the cluster zone is never forwarded"
+        );
+        assert!(set_forwarders(&server, "{").unwrap_err().contains("kactor.dev/nameservers"));
+        assert_eq!(resolve_both().await, ["192.0.2.2", "192.0.2.3"]);
+        set_forwarders(&server, &json!({"corp.example": [server_address]}).to_string()).unwrap();
+        assert_eq!(
+            resolve_both().await,
+            ["ServFail", "192.0.2.1"],
+            "the server does not forward to itself"
+        );
     });
 }
 
 #[test]
-fn an_answer_is_asked_for_once_and_a_failure_each_time() {
+fn caches_answers_but_not_failures() {
     run(async |env| {
-        for (plays, expected) in [(one(1), 1), (Plays::Code(ResponseCode::ServFail), 3)] {
-            let host = play(env, plays).await;
-            let (_, at) = start(env, &[&host]).await;
+        for (behavior, expected) in
+            [(one_address(1), 1), (UpstreamBehavior::Code(ResponseCode::ServFail), 3)]
+        {
+            let host_resolver = spawn_upstream(env, behavior).await;
+            let (_, server_address) = start_server(env, &[&host_resolver]).await;
             for name in ["www.example.com.", "www.example.com.", "WWW.example.com."] {
-                let told = resolve(at, name).await;
-                assert_eq!((told.metadata.id, told.queries[0].name().to_ascii()), (7, name.into()));
+                let response = resolve(server_address, name).await;
+                assert_eq!(
+                    (response.metadata.id, response.queries[0].name().to_ascii()),
+                    (7, name.into())
+                );
             }
-            assert_eq!(host.n_asked(), expected);
+            assert_eq!(host_resolver.n_queries(), expected);
         }
     });
 }
 
 #[test]
-fn the_next_nameserver_is_asked_when_one_fails_and_first_when_one_is_silent() {
+fn fails_over_and_deprioritizes_unresponsive_upstream() {
     run(async |env| {
-        let (dead, well) = (play(env, Plays::Dead).await, play(env, one(1)).await);
-        let refuses = play(env, Plays::Code(ResponseCode::Refused)).await;
-        let (_, at) = start(env, &[&dead, &refuses, &well]).await;
+        let (unresponsive, healthy) = (
+            spawn_upstream(env, UpstreamBehavior::Unresponsive).await,
+            spawn_upstream(env, one_address(1)).await,
+        );
+        let refusing = spawn_upstream(env, UpstreamBehavior::Code(ResponseCode::Refused)).await;
+        let resolvers = [&unresponsive, &refusing, &healthy];
+        let (_, server_address) =
+            start_server_with_attempt_timeout(env, &resolvers, Duration::from_secs(3)).await;
         for name in ["a.example.", "b.example.", "c.example."] {
-            assert_eq!(first(at, name).await, "192.0.2.1");
+            assert_eq!(first_answer(server_address, name).await, "192.0.2.1");
         }
-        assert_eq!(dead.n_asked(), 1);
-        let denies = play(env, Plays::Code(ResponseCode::NXDomain)).await;
-        let (_, at) = start(env, &[&denies, &well]).await;
-        assert_eq!(first(at, "a.example.").await, "NXDomain", "that is an answer");
-        let (_, at) = start(env, &[&refuses]).await;
-        assert_eq!(first(at, "a.example.").await, "Refused");
+        assert_eq!(unresponsive.n_queries(), 1);
+        let nxdomain = spawn_upstream(env, UpstreamBehavior::Code(ResponseCode::NXDomain)).await;
+        let (_, server_address) = start_server(env, &[&nxdomain, &healthy]).await;
+        assert_eq!(
+            first_answer(server_address, "a.example.").await,
+            "NXDomain",
+            "NXDOMAIN is final"
+        );
+        let (_, server_address) = start_server(env, &[&refusing]).await;
+        assert_eq!(first_answer(server_address, "a.example.").await, "Refused");
     });
 }
 
 #[test]
-fn what_a_nameserver_cuts_off_is_fetched_over_a_stream() {
+fn retries_truncated_upstream_response_over_tcp() {
     run(async |env| {
         for (n, expected) in [(20, (false, 20)), (100, (true, 29))] {
-            let host = play(env, Plays::Addresses { first: 1, n }).await;
-            let (_, at) = start(env, &[&host]).await;
-            let told = resolve(at, "www.example.com.").await;
-            assert_eq!((told.metadata.truncation, told.answers.len()), expected);
-            let mut stream = TcpStream::connect(at).await.unwrap();
-            write_framed(&mut stream, &question("www.example.com.")).await.unwrap();
+            let host_resolver =
+                spawn_upstream(env, UpstreamBehavior::Addresses { first: 1, n }).await;
+            let (_, server_address) = start_server(env, &[&host_resolver]).await;
+            let response = resolve(server_address, "www.example.com.").await;
+            assert_eq!((response.metadata.truncation, response.answers.len()), expected);
+            let mut stream = TcpStream::connect(server_address).await.unwrap();
+            write_framed(&mut stream, &encode_query("www.example.com.")).await.unwrap();
             stream.shutdown().await.unwrap();
-            let whole = Message::from_vec(&read_framed(&mut stream).await.unwrap()).unwrap();
-            assert_eq!(whole.answers.len(), usize::from(n));
+            let full = Message::from_vec(&read_framed(&mut stream).await.unwrap()).unwrap();
+            assert_eq!(full.answers.len(), usize::from(n));
         }
     });
 }
 
 #[test]
-fn a_stalled_nameserver_holds_up_neither_the_clusters_names_nor_other_domains() {
+fn stalled_upstream_does_not_block_other_queries() {
     run(async |env| {
-        let (host, dead) = (play(env, one(1)).await, play(env, Plays::Dead).await);
-        let (server, at) = start(env, &[&host]).await;
-        configure(&server, &json!({"corp.example": [dead.at]}).to_string()).unwrap();
-        // On one connection: more than may wait, then the cluster's name.
-        let mut stream = TcpStream::connect(at).await.unwrap();
-        let stalled = (0..=WAITING_MAX).map(|it| format!("n{it}.corp.example."));
+        let (host_resolver, unresponsive) = (
+            spawn_upstream(env, one_address(1)).await,
+            spawn_upstream(env, UpstreamBehavior::Unresponsive).await,
+        );
+        let (server, server_address) = start_server(env, &[&host_resolver]).await;
+        set_forwarders(&server, &json!({"corp.example": [unresponsive.address]}).to_string())
+            .unwrap();
+        // On one connection, exceed the in-flight limit and then query a cluster name.
+        let mut stream = TcpStream::connect(server_address).await.unwrap();
+        let stalled = (0..=IN_FLIGHT_MAX).map(|it| format!("n{it}.corp.example."));
         for name in stalled.chain([CLUSTER_NAME.to_owned(), "www.example.org.".to_owned()]) {
-            write_framed(&mut stream, &question(&name)).await.unwrap();
+            write_framed(&mut stream, &encode_query(&name)).await.unwrap();
         }
         let mut order = Vec::new();
         for _ in 0..3 {
-            let told = Message::from_vec(&read_framed(&mut stream).await.unwrap()).unwrap();
-            order.push((told.queries[0].name().to_ascii(), told.answers.len()));
+            let response = Message::from_vec(&read_framed(&mut stream).await.unwrap()).unwrap();
+            order.push((response.queries[0].name().to_ascii(), response.answers.len()));
         }
-        let surplus = format!("n{WAITING_MAX}.corp.example.");
+        let over_limit_name = format!("n{IN_FLIGHT_MAX}.corp.example.");
         assert_eq!(
             order,
-            [(surplus, 0), (CLUSTER_NAME.into(), 60), ("www.example.org.".into(), 1)]
+            [(over_limit_name, 0), (CLUSTER_NAME.into(), 60), ("www.example.org.".into(), 1)]
         );
-        assert!(!resolve(at, CLUSTER_NAME).await.answers.is_empty());
+        assert!(!resolve(server_address, CLUSTER_NAME).await.answers.is_empty());
     });
 }
 
 #[test]
-fn connections_that_wait_keep_no_new_one_out() {
+fn idle_connections_do_not_block_new_ones() {
     run(async |env| {
-        let (_, at) = start(env, &[]).await;
-        let mut open = Vec::new();
+        let (_, server_address) = start_server(env, &[]).await;
+        let mut connections = Vec::new();
         for _ in 0..=CONNECTIONS_MAX {
-            let mut stream = TcpStream::connect(at).await.unwrap();
-            write_framed(&mut stream, &question(CLUSTER_NAME)).await.unwrap();
+            let mut stream = TcpStream::connect(server_address).await.unwrap();
+            write_framed(&mut stream, &encode_query(CLUSTER_NAME)).await.unwrap();
             read_framed(&mut stream).await.unwrap();
-            open.push(stream);
+            connections.push(stream);
         }
-        assert!(read_framed(&mut open[0]).await.is_err(), "the oldest made room");
-        let young = &mut open[CONNECTIONS_MAX - 1];
-        write_framed(young, &question(CLUSTER_NAME)).await.unwrap();
-        assert!(read_framed(young).await.is_ok(), "it did not wait for the others to be idle");
+        assert!(read_framed(&mut connections[0]).await.is_err(), "the oldest connection is closed");
+        let recent = &mut connections[CONNECTIONS_MAX - 1];
+        write_framed(recent, &encode_query(CLUSTER_NAME)).await.unwrap();
+        assert!(read_framed(recent).await.is_ok(), "newer connections stay open");
     });
 }

@@ -1,44 +1,54 @@
-//! Which names of the cluster have which answers.
+//! Tests of lookups in the cluster DNS zone.
 
 use expect_test::{Expect, expect};
-use kactor_protocol::node::Feed;
+use kactor_protocol::node::NodeWatchKind;
 use serde_json::{Value, json};
 
 use super::*;
 
-fn view() -> View {
-    let mut view = View::default();
-    let mut put = |feed, name: &str, object: Value| {
-        view.change(feed, ("default".to_owned(), name.to_owned()), Some(&object)).unwrap();
+fn cache() -> NetworkCache {
+    let mut cache = NetworkCache::default();
+    let mut put = |watch_kind, name: &str, object: Value| {
+        cache
+            .apply_change(watch_kind, ("default".to_owned(), name.to_owned()), Some(&object))
+            .unwrap();
     };
     let ports = json!([{"name": "http", "port": 80, "protocol": "TCP"}]);
-    put(Feed::Services, "web", json!({"spec": {"clusterIP": "10.96.0.7", "ports": ports}}));
-    put(Feed::Services, "db", json!({"spec": {"clusterIP": "None", "ports": ports}}));
-    put(Feed::Services, "none", json!({"spec": {"clusterIP": "None", "ports": ports}}));
+    put(
+        NodeWatchKind::Services,
+        "web",
+        json!({"spec": {"clusterIP": "10.96.0.7", "ports": ports}}),
+    );
+    put(NodeWatchKind::Services, "db", json!({"spec": {"clusterIP": "None", "ports": ports}}));
+    put(
+        NodeWatchKind::Services,
+        "no-endpoints",
+        json!({"spec": {"clusterIP": "None", "ports": ports}}),
+    );
     let unnamed = json!({"clusterIP": "10.96.0.20", "ports": [{"port": 80}, {"port": 81}]});
-    put(Feed::Services, "unnamed", json!({ "spec": unnamed }));
+    put(NodeWatchKind::Services, "unnamed", json!({ "spec": unnamed }));
     let external = json!({"type": "ExternalName", "externalName": "db.example.com"});
-    put(Feed::Services, "away", json!({ "spec": external }));
-    for (name, target) in [("digits", "192.0.2.1"), ("empty", "")] {
+    put(NodeWatchKind::Services, "external", json!({ "spec": external }));
+    for (name, target) in [("ip-target", "192.0.2.1"), ("empty", "")] {
         let spec = json!({"type": "ExternalName", "externalName": target});
-        put(Feed::Services, name, json!({ "spec": spec }));
+        put(NodeWatchKind::Services, name, json!({ "spec": spec }));
     }
     let slice = json!({
         "metadata": {"labels": {"kubernetes.io/service-name": "web"}}, "addressType": "IPv4",
         "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
         "endpoints": [{"addresses": ["10.244.0.7"]}, {"addresses": ["10.244.0.2"]}],
     });
-    put(Feed::EndpointSlices, "web-1", slice);
+    put(NodeWatchKind::EndpointSlices, "web-1", slice);
     for (name, target) in [
         ("alias", "web.default.svc.cluster.local"),
-        ("second", "alias.default.svc.cluster.local."),
+        ("chained", "alias.default.svc.cluster.local."),
         ("headless", "db.default.svc.cluster.local"),
-        ("round", "round.default.svc.cluster.local"),
-        ("lost", "nope.default.svc.cluster.local"),
-        ("far", "away.default.svc.cluster.local"),
+        ("cycle", "cycle.default.svc.cluster.local"),
+        ("dangling", "missing.default.svc.cluster.local"),
+        ("to-external", "external.default.svc.cluster.local"),
     ] {
         let spec = json!({"type": "ExternalName", "externalName": target});
-        put(Feed::Services, name, json!({ "spec": spec }));
+        put(NodeWatchKind::Services, name, json!({ "spec": spec }));
     }
     let slice = json!({
         "metadata": {"labels": {"kubernetes.io/service-name": "db"}},
@@ -50,21 +60,21 @@ fn view() -> View {
             {"addresses": ["10.244.0.4"], "conditions": {"ready": false}},
         ],
     });
-    put(Feed::EndpointSlices, "db-1", slice);
-    view
+    put(NodeWatchKind::EndpointSlices, "db-1", slice);
+    cache
 }
 
 #[track_caller]
 fn check(question: &str, expect: Expect) {
-    let zone = Zone::new("cluster.local", "10.96.0.0/16".parse().unwrap()).unwrap();
-    let (name, kind) = question.split_once(' ').unwrap();
+    let zone = DnsZone::new("cluster.local", "10.96.0.0/16".parse().unwrap()).unwrap();
+    let (name, record_type) = question.split_once(' ').unwrap();
     let name = Name::from_ascii(name).unwrap();
-    let text = match zone.answer(&view(), &name, kind.parse().unwrap()) {
-        Answer::Records { answers, additionals } => {
+    let text = match zone.lookup(&cache(), &name, record_type.parse().unwrap()) {
+        ZoneLookup::Records { answers, additionals } => {
             let lines = answers.iter().chain(&additionals).map(ToString::to_string);
             lines.collect::<Vec<_>>().join("\n")
         }
-        Answer::Alias { answers, target } => {
+        ZoneLookup::Alias { answers, target } => {
             let lines = answers.iter().map(|it| format!("{it}\n"));
             lines.collect::<String>() + &format!("then {target}")
         }
@@ -74,18 +84,18 @@ fn check(question: &str, expect: Expect) {
 }
 
 #[test]
-fn a_service_has_its_cluster_address_whatever_the_case() {
+fn service_resolves_to_cluster_ip_case_insensitively() {
     check(
         "WEB.default.svc.Cluster.local. A",
         expect!["WEB.default.svc.Cluster.local. 5 IN A 10.96.0.7"],
     );
     check("web.default.svc.cluster.local. AAAA", expect!["NoData"]);
-    check("nope.default.svc.cluster.local. A", expect!["NoSuchName"]);
-    check("x.web.default.svc.cluster.local. A", expect!["NoSuchName"]);
+    check("missing.default.svc.cluster.local. A", expect!["NxDomain"]);
+    check("x.web.default.svc.cluster.local. A", expect!["NxDomain"]);
 }
 
 #[test]
-fn a_headless_service_is_its_ready_endpoints() {
+fn headless_service_resolves_to_ready_endpoints() {
     check(
         "db.default.svc.cluster.local. A",
         expect![[r#"
@@ -100,12 +110,12 @@ fn a_headless_service_is_its_ready_endpoints() {
         "10-244-0-3.db.default.svc.cluster.local. A",
         expect!["10-244-0-3.db.default.svc.cluster.local. 5 IN A 10.244.0.3"],
     );
-    check("10-244-0-4.db.default.svc.cluster.local. A", expect!["NoSuchName"]);
-    check("none.default.svc.cluster.local. A", expect!["NoSuchName"]);
+    check("10-244-0-4.db.default.svc.cluster.local. A", expect!["NxDomain"]);
+    check("no-endpoints.default.svc.cluster.local. A", expect!["NxDomain"]);
 }
 
 #[test]
-fn named_ports_have_srv_records_with_their_targets_addresses() {
+fn named_ports_have_srv_and_additional_records() {
     check(
         "_http._tcp.web.default.svc.cluster.local. SRV",
         expect![[r#"
@@ -120,12 +130,12 @@ fn named_ports_have_srv_records_with_their_targets_addresses() {
             10-244-0-3.db.default.svc.cluster.local. 5 IN A 10.244.0.3
             db-0.db.default.svc.cluster.local. 5 IN A 10.244.0.2"#]],
     );
-    check("_http._udp.web.default.svc.cluster.local. SRV", expect!["NoSuchName"]);
+    check("_http._udp.web.default.svc.cluster.local. SRV", expect!["NxDomain"]);
     check("_http._tcp.web.default.svc.cluster.local. A", expect!["NoData"]);
 }
 
 #[test]
-fn a_services_own_name_has_srv_records_of_all_ports_and_an_unnamed_port_no_other() {
+fn service_name_has_srv_records_for_all_ports() {
     check(
         "db.default.svc.cluster.local. SRV",
         expect![[r#"
@@ -141,44 +151,44 @@ fn a_services_own_name_has_srv_records_of_all_ports_and_an_unnamed_port_no_other
             unnamed.default.svc.cluster.local. 5 IN SRV 0 50 81 unnamed.default.svc.cluster.local.
             unnamed.default.svc.cluster.local. 5 IN A 10.96.0.20"#]],
     );
-    check("_._tcp.unnamed.default.svc.cluster.local. SRV", expect!["NoSuchName"]);
-    check("none.default.svc.cluster.local. SRV", expect!["NoSuchName"]);
+    check("_._tcp.unnamed.default.svc.cluster.local. SRV", expect!["NxDomain"]);
+    check("no-endpoints.default.svc.cluster.local. SRV", expect!["NxDomain"]);
 }
 
 #[test]
-fn the_zone_names_its_server() {
+fn zone_has_ns_record() {
     check("cluster.local. NS", expect!["cluster.local. 5 IN NS ns.dns.cluster.local."]);
     check("ns.dns.cluster.local. A", expect!["ns.dns.cluster.local. 5 IN A 10.96.0.10"]);
 }
 
 #[test]
-fn pods_external_names_and_the_zone_itself_answer() {
+fn resolves_pod_external_name_and_zone_records() {
     check(
         "10-244-0-9.default.pod.cluster.local. A",
         expect!["10-244-0-9.default.pod.cluster.local. 5 IN A 10.244.0.9"],
     );
-    check("web.default.pod.cluster.local. A", expect!["NoSuchName"]);
+    check("web.default.pod.cluster.local. A", expect!["NxDomain"]);
     check(
-        "away.default.svc.cluster.local. A",
+        "external.default.svc.cluster.local. A",
         expect![[r#"
-            away.default.svc.cluster.local. 5 IN CNAME db.example.com.
+            external.default.svc.cluster.local. 5 IN CNAME db.example.com.
             then db.example.com."#]],
     );
-    check("x.away.default.svc.cluster.local. A", expect!["NoSuchName"]);
-    check("digits.default.svc.cluster.local. A", expect!["NoSuchName"]);
-    check("empty.default.svc.cluster.local. A", expect!["NoSuchName"]);
+    check("x.external.default.svc.cluster.local. A", expect!["NxDomain"]);
+    check("ip-target.default.svc.cluster.local. A", expect!["NxDomain"]);
+    check("empty.default.svc.cluster.local. A", expect!["NxDomain"]);
     check("default.svc.cluster.local. A", expect!["NoData"]);
-    check("other.svc.cluster.local. A", expect!["NoSuchName"]);
+    check("other.svc.cluster.local. A", expect!["NxDomain"]);
     check("cluster.local. A", expect!["NoData"]);
     check("dns-version.cluster.local. TXT", expect!["dns-version.cluster.local. 5 IN TXT 1.1.0"]);
 }
 
 #[test]
-fn external_names_are_followed_through_the_zone() {
+fn follows_external_names_within_zone() {
     check(
-        "second.default.svc.cluster.local. A",
+        "chained.default.svc.cluster.local. A",
         expect![[r#"
-            second.default.svc.cluster.local. 5 IN CNAME alias.default.svc.cluster.local.
+            chained.default.svc.cluster.local. 5 IN CNAME alias.default.svc.cluster.local.
             alias.default.svc.cluster.local. 5 IN CNAME web.default.svc.cluster.local.
             web.default.svc.cluster.local. 5 IN A 10.96.0.7"#]],
     );
@@ -190,28 +200,33 @@ fn external_names_are_followed_through_the_zone() {
             db.default.svc.cluster.local. 5 IN A 10.244.0.3"#]],
     );
     check(
-        "far.default.svc.cluster.local. AAAA",
+        "to-external.default.svc.cluster.local. AAAA",
         expect![[r#"
-            far.default.svc.cluster.local. 5 IN CNAME away.default.svc.cluster.local.
-            away.default.svc.cluster.local. 5 IN CNAME db.example.com.
+            to-external.default.svc.cluster.local. 5 IN CNAME external.default.svc.cluster.local.
+            external.default.svc.cluster.local. 5 IN CNAME db.example.com.
             then db.example.com."#]],
     );
-    for name in ["alias", "lost"] {
-        let asked = format!("{name}.default.svc.cluster.local.");
-        let kind = if name == "alias" { "CNAME" } else { "A" };
-        let zone = Zone::new("cluster.local", "10.96.0.0/16".parse().unwrap()).unwrap();
-        let answer =
-            zone.answer(&view(), &Name::from_ascii(&asked).unwrap(), kind.parse().unwrap());
-        assert!(matches!(answer, Answer::Records { answers, .. } if answers.len() == 1), "{name}");
+    for name in ["alias", "dangling"] {
+        let query = format!("{name}.default.svc.cluster.local.");
+        let record_type = if name == "alias" { "CNAME" } else { "A" };
+        let zone = DnsZone::new("cluster.local", "10.96.0.0/16".parse().unwrap()).unwrap();
+        let result =
+            zone.lookup(&cache(), &Name::from_ascii(&query).unwrap(), record_type.parse().unwrap());
+        assert!(
+            matches!(result, ZoneLookup::Records { answers, .. } if answers.len() == 1),
+            "{name}"
+        );
     }
-    let zone = Zone::new("cluster.local", "10.96.0.0/16".parse().unwrap()).unwrap();
-    let round = Name::from_ascii("round.default.svc.cluster.local.").unwrap();
-    let answer = zone.answer(&view(), &round, RecordType::A);
-    assert!(matches!(answer, Answer::Records { answers, .. } if answers.len() == ALIASES_MAX));
+    let zone = DnsZone::new("cluster.local", "10.96.0.0/16".parse().unwrap()).unwrap();
+    let cycle = Name::from_ascii("cycle.default.svc.cluster.local.").unwrap();
+    let result = zone.lookup(&cache(), &cycle, RecordType::A);
+    assert!(
+        matches!(result, ZoneLookup::Records { answers, .. } if answers.len() == CNAME_CHAIN_MAX)
+    );
 }
 
 #[test]
-fn addresses_lead_back_to_names_and_what_is_not_ours_goes_elsewhere() {
+fn resolves_ptr_records_and_forwards_external_names() {
     check(
         "7.0.96.10.in-addr.arpa. PTR",
         expect!["7.0.96.10.in-addr.arpa. 5 IN PTR web.default.svc.cluster.local."],
@@ -226,86 +241,95 @@ fn addresses_lead_back_to_names_and_what_is_not_ours_goes_elsewhere() {
         "7.0.244.10.in-addr.arpa. PTR",
         expect!["7.0.244.10.in-addr.arpa. 5 IN PTR 10-244-0-7.web.default.svc.cluster.local."],
     );
-    check("4.0.244.10.in-addr.arpa. PTR", expect!["Elsewhere"]);
+    check("4.0.244.10.in-addr.arpa. PTR", expect!["NotInZone"]);
     check("3.0.244.10.in-addr.arpa. A", expect!["NoData"]);
     check(
         "3.0.244.10.in-addr.arpa. PTR",
         expect!["3.0.244.10.in-addr.arpa. 5 IN PTR 10-244-0-3.db.default.svc.cluster.local."],
     );
-    check("8.0.96.10.in-addr.arpa. PTR", expect!["NoSuchName"]);
-    check("1.2.0.192.in-addr.arpa. PTR", expect!["Elsewhere"]);
-    check("www.example.com. A", expect!["Elsewhere"]);
-    check("xcluster.local. A", expect!["Elsewhere"]);
+    check("8.0.96.10.in-addr.arpa. PTR", expect!["NxDomain"]);
+    check("1.2.0.192.in-addr.arpa. PTR", expect!["NotInZone"]);
+    check("www.example.com. A", expect!["NotInZone"]);
+    check("xcluster.local. A", expect!["NotInZone"]);
 }
 
 #[test]
-fn a_domain_that_is_none_is_refused() {
+fn rejects_invalid_cluster_domain() {
     let cidr = "10.96.0.0/16".parse().unwrap();
-    assert!(Zone::new(".", cidr).is_err() && Zone::new(&"a".repeat(64), cidr).is_err());
+    assert!(DnsZone::new(".", cidr).is_err() && DnsZone::new(&"a".repeat(64), cidr).is_err());
 }
 
-/// `web` has both families, `six` IPv6 alone, and `db` is headless with endpoints of both.
-fn dual_stack() -> View {
-    let mut view = View::dual_stack();
-    let mut put = |feed, name: &str, object: Value| {
-        view.change(feed, ("default".to_owned(), name.to_owned()), Some(&object)).unwrap();
+/// Returns a cache in which `web` is dual-stack, `ipv6-only` has only IPv6, and `db` is headless with endpoints of both
+/// families.
+fn dual_stack_cache() -> NetworkCache {
+    let mut cache = NetworkCache::dual_stack();
+    let mut put = |watch_kind, name: &str, object: Value| {
+        cache
+            .apply_change(watch_kind, ("default".to_owned(), name.to_owned()), Some(&object))
+            .unwrap();
     };
     let ports = json!([{"name": "http", "port": 80}]);
-    for (name, all) in
-        [("web", &["fd00:96::7", "10.96.0.7"][..]), ("six", &["fd00:96::6"]), ("db", &["None"])]
-    {
-        put(Feed::Services, name, json!({"spec": {"clusterIPs": all, "ports": ports}}));
+    for (name, cluster_ips) in [
+        ("web", &["fd00:96::7", "10.96.0.7"][..]),
+        ("ipv6-only", &["fd00:96::6"]),
+        ("db", &["None"]),
+    ] {
+        put(
+            NodeWatchKind::Services,
+            name,
+            json!({"spec": {"clusterIPs": cluster_ips, "ports": ports}}),
+        );
     }
-    for (family, named, other) in
+    for (family, with_hostname, without_hostname) in
         [("IPv4", "10.244.0.2", "10.244.0.3"), ("IPv6", "fd00:244::2", "fd00:244:1::")]
     {
         let slice = json!({
             "metadata": {"labels": {"kubernetes.io/service-name": "db"}}, "addressType": family, "ports": ports,
-            "endpoints": [{"addresses": [named], "hostname": "db-0"}, {"addresses": [other]}],
+            "endpoints": [{"addresses": [with_hostname], "hostname": "db-0"}, {"addresses": [without_hostname]}],
         });
-        put(Feed::EndpointSlices, family, slice);
+        put(NodeWatchKind::EndpointSlices, family, slice);
     }
-    view
+    cache
 }
 
 #[test]
-fn names_have_the_addresses_of_both_families_and_these_their_names() {
+fn resolves_dual_stack_forward_and_reverse() {
     let services = "10.96.0.0/16".parse().unwrap();
     let zone =
-        Zone::new("cluster.local", services).unwrap().with_ipv6("fd00:96::/112".parse().ok());
-    let back = |it: &str| Name::from(it.parse::<IpAddr>().unwrap()).to_string();
-    let under = |it: &str| format!("{it}.default.svc.cluster.local.");
-    for (name, kind, expected) in [
-        (under("web"), "A", "10.96.0.7"),
-        (under("web"), "AAAA", "fd00:96::7"),
-        (under("web"), "ANY", "10.96.0.7, fd00:96::7"),
-        (under("six"), "A", "NoData"),
-        (under("_http._tcp.web"), "SRV", "0 100 80 web, 10.96.0.7, fd00:96::7"),
-        (under("db"), "AAAA", "fd00:244::2, fd00:244:1::"),
-        (under("db-0.db"), "AAAA", "fd00:244::2"),
-        (under("fd00-244-1--0.db"), "AAAA", "fd00:244:1::"),
-        (under("10-244-0-3.db"), "AAAA", "NoData"),
+        DnsZone::new("cluster.local", services).unwrap().with_ipv6("fd00:96::/112".parse().ok());
+    let reverse_name = |it: &str| Name::from(it.parse::<IpAddr>().unwrap()).to_string();
+    let fqdn = |it: &str| format!("{it}.default.svc.cluster.local.");
+    for (name, record_type, expected) in [
+        (fqdn("web"), "A", "10.96.0.7"),
+        (fqdn("web"), "AAAA", "fd00:96::7"),
+        (fqdn("web"), "ANY", "10.96.0.7, fd00:96::7"),
+        (fqdn("ipv6-only"), "A", "NoData"),
+        (fqdn("_http._tcp.web"), "SRV", "0 100 80 web, 10.96.0.7, fd00:96::7"),
+        (fqdn("db"), "AAAA", "fd00:244::2, fd00:244:1::"),
+        (fqdn("db-0.db"), "AAAA", "fd00:244::2"),
+        (fqdn("fd00-244-1--0.db"), "AAAA", "fd00:244:1::"),
+        (fqdn("10-244-0-3.db"), "AAAA", "NoData"),
         (
-            under("_http._tcp.db"),
+            fqdn("_http._tcp.db"),
             "SRV",
             "0 33 80 10-244-0-3.db, 0 33 80 db-0.db, 0 33 80 fd00-244-1--0.db, 10.244.0.3, 10.244.0.2, fd00:244::2, fd00:244:1::",
         ),
         ("fd00-244--9.default.pod.cluster.local.".to_owned(), "AAAA", "fd00:244::9"),
         ("fd00-244--9.default.pod.cluster.local.".to_owned(), "A", "NoData"),
-        (back("fd00:96::7"), "PTR", "web"),
-        (back("fd00:244::2"), "PTR", "db-0.db"),
-        (back("fd00:96::8"), "PTR", "NoSuchName"),
-        (back("2001:db8::1"), "PTR", "Elsewhere"),
-        (back("fd00:96::7")[2..].to_owned(), "PTR", "Elsewhere"),
+        (reverse_name("fd00:96::7"), "PTR", "web"),
+        (reverse_name("fd00:244::2"), "PTR", "db-0.db"),
+        (reverse_name("fd00:96::8"), "PTR", "NxDomain"),
+        (reverse_name("2001:db8::1"), "PTR", "NotInZone"),
+        (reverse_name("fd00:96::7")[2..].to_owned(), "PTR", "NotInZone"),
     ] {
-        let asked = Name::from_ascii(&name).unwrap();
-        let told = match zone.answer(&dual_stack(), &asked, kind.parse().unwrap()) {
-            Answer::Records { answers, additionals } => {
-                let all = answers.iter().chain(&additionals).map(|it| it.data.to_string());
-                all.collect::<Vec<_>>().join(", ").replace(&under(""), "")
+        let query = Name::from_ascii(&name).unwrap();
+        let actual = match zone.lookup(&dual_stack_cache(), &query, record_type.parse().unwrap()) {
+            ZoneLookup::Records { answers, additionals } => {
+                let values = answers.iter().chain(&additionals).map(|it| it.data.to_string());
+                values.collect::<Vec<_>>().join(", ").replace(&fqdn(""), "")
             }
             other => format!("{other:?}"),
         };
-        assert_eq!(told, expected, "{name} {kind}");
+        assert_eq!(actual, expected, "{name} {record_type}");
     }
 }

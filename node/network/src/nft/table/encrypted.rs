@@ -1,69 +1,81 @@
-//! The table of a host that encrypts: no packet from or to a pod passes a link in clear.
+//! The table of a host that encrypts. It ensures that no pod packet crosses another interface unencrypted.
 //!
-//! Routes alone would not do: they stop nothing that comes in, and an administrator's wins over ours. What comes in is judged before
-//! any translation and what goes out behind that of its destination, so the nodes' own addresses serve as ever.
+//! Routes alone are not enough: they do not stop incoming packets, and an administrator's route takes precedence over
+//! kactor's. Incoming packets are checked before NAT and outgoing packets after DNAT, so the nodes' own addresses keep
+//! working.
 
 use super::{
-    Batch, Compare, FIRST, Field, Meta, Rule, Table, Verdict, address_in, create_table,
-    delete_table, link_name,
+    CompareOp, MetaKey, NftBatch, NftVerdict, PacketField, REG1, RuleBuilder, TableWriter,
+    create_table, delete_table, match_address, padded_link_name,
 };
-use crate::cidr::{Cidr, Family};
-use crate::names::Names;
+use crate::cidr::{Cidr, IpFamily};
+use crate::names::NetworkNames;
 use crate::nft::{NftError, commit};
 
-/// Replaces the table in the family of `own`, this node's pod network. `networks`: where pods may be.
-pub fn replace(names: &Names, own: Cidr, networks: &[Cidr]) -> Result<(), NftError> {
-    write(names, own.family(), Some(own), networks)
+/// Replaces the table in the family of `pod_cidr`, this node's pod network. `networks` are all networks that may
+/// contain pods.
+pub fn replace(names: &NetworkNames, pod_cidr: Cidr, networks: &[Cidr]) -> Result<(), NftError> {
+    write(names, pod_cidr.family(), Some(pod_cidr), networks)
 }
 
-/// The part that drops, for a node that has not heard yet which network is its own.
-pub(crate) fn close(names: &Names, family: Family, networks: &[Cidr]) -> Result<(), NftError> {
+/// Writes only the drop rules, for a node that does not know its pod CIDR yet.
+pub(crate) fn block_unencrypted(
+    names: &NetworkNames,
+    family: IpFamily,
+    networks: &[Cidr],
+) -> Result<(), NftError> {
     write(names, family, None, networks)
 }
 
 fn write(
-    names: &Names,
-    family: Family,
-    own: Option<Cidr>,
+    names: &NetworkNames,
+    family: IpFamily,
+    pod_cidr: Option<Cidr>,
     networks: &[Cidr],
 ) -> Result<(), NftError> {
-    let (name, mut batch) = (&names.encrypted_table, Batch::of(family));
+    let (name, mut batch) = (&names.encrypted_table, NftBatch::new(family));
     create_table(name, &mut batch);
     delete_table(name, &mut batch);
     create_table(name, &mut batch);
-    let mut table = Table { name, batch: &mut batch, n_sets: 0 };
-    for (chain, hook, link, fields) in [
-        ("in", ("filter", 0, -300), Meta::InputName, &[Field::Source, Field::Destination][..]),
-        ("out", ("filter", 4, 0), Meta::OutputName, &[Field::Destination]),
+    let mut table = TableWriter { table_name: name, batch: &mut batch, n_sets: 0 };
+    for (chain, hook, interface_key, fields) in [
+        (
+            "in",
+            ("filter", 0, -300),
+            MetaKey::InputInterfaceName,
+            &[PacketField::Source, PacketField::Destination][..],
+        ),
+        ("out", ("filter", 4, 0), MetaKey::OutputInterfaceName, &[PacketField::Destination]),
     ] {
         table.chain(chain, Some(hook));
-        for ours in [names.bridge.as_str(), &names.encrypted, "lo"] {
+        for allowed_interface in [names.bridge.as_str(), &names.encrypted_tunnel, "lo"] {
             table.rule(chain, |it| {
-                is_link(it, link, ours);
-                it.verdict(Verdict::Accept);
+                match_interface(it, interface_key, allowed_interface);
+                it.verdict(NftVerdict::Accept);
             });
         }
         for cidr in networks.iter().filter(|it| it.family() == family) {
             for field in fields {
                 table.rule(chain, |it| {
-                    address_in(it, *field, *cidr, Compare::Equal);
-                    it.verdict(Verdict::Drop);
+                    match_address(it, *field, *cidr, CompareOp::Equal);
+                    it.verdict(NftVerdict::Drop);
                 });
             }
         }
     }
-    if let Some(own) = own {
-        // An answer to any other source, the host's own address among them, would not come back through the device.
+    if let Some(pod_cidr) = pod_cidr {
+        // Masquerade packets that enter the TUN device with a source outside this node's pod CIDR, such as the host's
+        // own address. Replies to such a source would not return through the device.
         table.chain("sources", Some(("nat", 4, 101)));
         table.rule("sources", |it| {
-            is_link(it, Meta::OutputName, &names.encrypted);
-            address_in(it, Field::Source, own, Compare::Differs);
+            match_interface(it, MetaKey::OutputInterfaceName, &names.encrypted_tunnel);
+            match_address(it, PacketField::Source, pod_cidr, CompareOp::NotEqual);
             it.masquerade();
         });
     }
     commit(batch, name)
 }
 
-fn is_link(rule: &mut Rule<'_, '_>, side: Meta, name: &str) {
-    rule.meta(side, FIRST).compare(FIRST, Compare::Equal, &link_name(name));
+fn match_interface(rule: &mut RuleBuilder<'_, '_>, key: MetaKey, name: &str) {
+    rule.meta(key, REG1).compare(REG1, CompareOp::Equal, &padded_link_name(name));
 }

@@ -1,259 +1,290 @@
-//! NetworkPolicies as messages: a table of its own beside that of services, so that neither is written for the other.
+//! Encodes NetworkPolicies as a table separate from the Service table, so that each is rewritten independently.
 //!
-//! Shape: `egress` and `ingress` stand where packets are forwarded, so what this host's own programs send and get (probes
-//! and names among it) is never asked for. They look the closed pod up in a verdict map; pods with the same policies share
-//! a chain that jumps to those policies' chains, and drops. Addresses and named ports are sets.
+//! The `egress` and `ingress` chains use the forward hook, so traffic from and to host processes (including probes) is
+//! never filtered; `dns_filter` covers cluster DNS. Both chains look up the isolated pod in a verdict map. Pods with
+//! the same policies share a chain that jumps to each policy's chain and then drops. Peer addresses and named ports are
+//! sets.
 //!
-//! What is asked is never the packet but its connection: who began it, who answers it behind all translations, on which
-//! port. So replies pass with what they answer, and a connection that a change of policies forbids ends with its next
-//! packet, in either direction, without a search for it; TCP is told by a reset.
+//! Rules match on the connection, not the packet: its initiator, its responder after NAT, and the responder's port.
+//! Replies therefore pass with their requests, and a connection that a policy change forbids is blocked at its next
+//! packet in either direction, without scanning conntrack. TCP connections get a reset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::tunnel::Guard;
+use super::tunnel::VxlanPortFilter;
 use super::{
-    Batch, Compare, Data, FIRST, Field, Meta, Rule, Shape, TYPE_VERDICT, Table, Verdict,
-    create_table, delete_table, joined, socket_key, twice,
+    CompareOp, ElementValue, MetaKey, NftBatch, NftVerdict, PacketField, REG1, RuleBuilder,
+    SetType, TYPE_VERDICT, TableWriter, address_tuple_key, concat_type, create_table, delete_table,
+    hairpin_key,
 };
-use crate::cidr::{Cidr, Family, octets};
+use crate::cidr::{Cidr, IpFamily, octets};
 use crate::ipam::Protocol;
-use crate::nft::expression::Tracked;
-use crate::policies::{Opening, Peer, Policies, Port, Way};
+use crate::nft::expression::ConntrackKey;
+use crate::policies::dns::DnsFilter;
+use crate::policies::{AllowRule, AllowedPeer, AllowedPort, DirectionRules, PolicyRules};
 
 /// NF_CT_STATE_INVALID_BIT and NF_CT_STATE_UNTRACKED_BIT.
-const WITHOUT_CONNECTION: u32 = 1 | 1 << 6;
-/// Of IP_CT_ESTABLISHED.
+const INVALID_OR_UNTRACKED: u32 = 1 | 1 << 6;
+/// The state bit of IP_CT_ESTABLISHED.
 const ESTABLISHED: u32 = 1 << 1;
-/// A pod's address, twice.
-const THEMSELVES: &str = "themselves";
+/// The set of hairpin keys, which have a pod's address as both client and server.
+const HAIRPIN_SET: &str = "themselves";
 
-/// Replaces the table; where no pod is closed there is none.
-pub fn write(name: &str, policies: &Policies, batch: &mut Batch) {
-    write_with(name, policies, None, batch);
+/// Replaces the table, or deletes it if no pod is isolated.
+pub fn write(name: &str, policies: &PolicyRules, batch: &mut NftBatch) {
+    write_with_filters(name, policies, None, None, batch);
 }
 
-/// With a guard there is a table in any case: the closed pods may be another node's.
-pub(crate) fn write_with(
+/// Like `write`, and also writes the VXLAN port filter and the DNS filter. The VXLAN port filter is needed even if no
+/// local pod is isolated, since isolated pods may run on another node.
+pub(crate) fn write_with_filters(
     name: &str,
-    policies: &Policies,
-    guard: Option<&Guard>,
-    batch: &mut Batch,
+    policies: &PolicyRules,
+    tunnel_filter: Option<&VxlanPortFilter>,
+    dns_filter: Option<&DnsFilter>,
+    batch: &mut NftBatch,
 ) {
     create_table(name, batch);
     delete_table(name, batch);
-    if policies.is_empty() && guard.is_none() {
+    if policies.is_empty() && tunnel_filter.is_none() && dns_filter.is_none() {
         return;
     }
     create_table(name, batch);
-    let mut table = Table { name, batch, n_sets: 0 };
-    let sets = Sets {
-        peers: numbered("peers", policies.peers.keys()),
-        sockets: numbered("sockets", policies.sockets.keys()),
+    let mut table = TableWriter { table_name: name, batch, n_sets: 0 };
+    let sets = PolicySetNames {
+        peers: short_names("peers", policies.peers.keys()),
+        named_ports: short_names("sockets", policies.named_ports.keys()),
     };
-    table.groups(policies, &sets);
-    let (client, server) =
-        ((Tracked::Client, Field::Source), (Tracked::Server, Field::Destination));
-    let egress = Side { name: "egress", way: &policies.egress, own: client, other: server.0 };
-    let ingress = Side { name: "ingress", way: &policies.ingress, own: server, other: client.0 };
+    table.write_group_sets(policies, &sets);
+    let (client, server) = (
+        (ConntrackKey::Client, PacketField::Source),
+        (ConntrackKey::Server, PacketField::Destination),
+    );
+    let egress =
+        PolicyDirection { name: "egress", rules: &policies.egress, local: client, peer: server.0 };
+    let ingress = PolicyDirection {
+        name: "ingress",
+        rules: &policies.ingress,
+        local: server,
+        peer: client.0,
+    };
     egress.write(10, &sets, &mut table);
     ingress.write(20, &sets, &mut table);
-    if let Some(guard) = guard {
-        table.guard_tunnel(guard);
+    if let Some(tunnel_filter) = tunnel_filter {
+        table.filter_vxlan_port(tunnel_filter);
+    }
+    if let Some(dns_filter) = dns_filter {
+        table.filter_dns(dns_filter);
     }
 }
 
-/// What the kernel calls things whose own names are longer than it takes.
-type Names<'a> = BTreeMap<&'a str, String>;
+/// Short kernel names for objects whose own names are too long.
+type ShortNames<'a> = BTreeMap<&'a str, String>;
 
-fn numbered<'a>(word: &str, all: impl Iterator<Item = &'a String>) -> Names<'a> {
-    all.enumerate().map(|(nth, it)| (it.as_str(), format!("{word}-{nth}"))).collect()
+fn short_names<'a>(prefix: &str, names: impl Iterator<Item = &'a String>) -> ShortNames<'a> {
+    names.enumerate().map(|(index, it)| (it.as_str(), format!("{prefix}-{index}"))).collect()
 }
 
-struct Sets<'a> {
-    peers: Names<'a>,
-    sockets: Names<'a>,
+struct PolicySetNames<'a> {
+    peers: ShortNames<'a>,
+    named_ports: ShortNames<'a>,
 }
 
-impl Table<'_> {
-    fn groups(&mut self, policies: &Policies, sets: &Sets<'_>) {
+impl TableWriter<'_> {
+    fn write_group_sets(&mut self, policies: &PolicyRules, sets: &PolicySetNames<'_>) {
         for (group, addresses) in &policies.peers {
-            let elements = addresses.iter().map(|it| (octets(*it), Data::None));
-            let shape = Shape { key: self.address(), data: None };
-            self.set(&sets.peers[group.as_str()], &shape, &elements.collect::<Vec<_>>());
+            let elements = addresses.iter().map(|it| (octets(*it), ElementValue::None));
+            let set_type = SetType { key: self.address_type(), data: None };
+            self.set(&sets.peers[group.as_str()], &set_type, &elements.collect::<Vec<_>>());
         }
-        for (group, sockets) in &policies.sockets {
-            let elements = sockets.iter().map(|it| (socket_key(it), Data::None));
-            let shape = Shape { key: self.socket(), data: None };
-            self.set(&sets.sockets[group.as_str()], &shape, &elements.collect::<Vec<_>>());
+        for (group, endpoints) in &policies.named_ports {
+            let elements = endpoints.iter().map(|it| (address_tuple_key(it), ElementValue::None));
+            let set_type = SetType { key: self.address_tuple_type(), data: None };
+            self.set(&sets.named_ports[group.as_str()], &set_type, &elements.collect::<Vec<_>>());
         }
         let pods = policies.ingress.pods.keys().chain(policies.egress.pods.keys());
-        let pods: BTreeSet<_> = pods.map(|it| twice(*it)).collect();
-        let shape = Shape { key: joined(&[self.address(); 2]), data: None };
-        let elements: Vec<_> = pods.into_iter().map(|it| (it, Data::None)).collect();
-        self.set(THEMSELVES, &shape, &elements);
+        let pods: BTreeSet<_> = pods.map(|it| hairpin_key(*it)).collect();
+        let set_type = SetType { key: concat_type(&[self.address_type(); 2]), data: None };
+        let elements: Vec<_> = pods.into_iter().map(|it| (it, ElementValue::None)).collect();
+        self.set(HAIRPIN_SET, &set_type, &elements);
     }
 }
 
-/// One direction, and which end of a connection is the pod.
-struct Side<'a> {
+/// One policy direction, and which end of a connection is the local pod.
+struct PolicyDirection<'a> {
     name: &'static str,
-    way: &'a Way,
-    /// Also as the packet itself has it.
-    own: (Tracked, Field),
-    other: Tracked,
+    rules: &'a DirectionRules,
+    /// The local pod's end, as a conntrack key and as a packet field.
+    local: (ConntrackKey, PacketField),
+    peer: ConntrackKey,
 }
 
-impl Side<'_> {
-    fn write(&self, priority: i32, sets: &Sets<'_>, table: &mut Table<'_>) {
-        let (name, way) = (self.name, self.way);
-        let chains = numbered(name, way.policies.keys());
-        let lists: BTreeSet<&Vec<String>> = way.pods.values().collect();
-        let lists: BTreeMap<&Vec<String>, String> =
-            lists.into_iter().zip((0..).map(|nth| format!("{name}-pods-{nth}"))).collect();
+impl PolicyDirection<'_> {
+    fn write(&self, priority: i32, sets: &PolicySetNames<'_>, table: &mut TableWriter<'_>) {
+        let (name, direction) = (self.name, self.rules);
+        let chains = short_names(name, direction.policies.keys());
+        let pod_chains: BTreeSet<&Vec<String>> = direction.pods.values().collect();
+        let pod_chains: BTreeMap<&Vec<String>, String> =
+            pod_chains.into_iter().zip((0..).map(|index| format!("{name}-pods-{index}"))).collect();
         table.chain(name, Some(("filter", 2, priority)));
-        chains.values().chain(lists.values()).for_each(|it| table.chain(it, None));
-        for (title, openings) in &way.policies {
-            let chain = &chains[title.as_str()];
-            for (nth, opening) in openings.iter().enumerate() {
-                self.opening(chain, nth, opening, sets, table);
+        chains.values().chain(pod_chains.values()).for_each(|it| table.chain(it, None));
+        for (policy, allow_rules) in &direction.policies {
+            let chain = &chains[policy.as_str()];
+            for (index, allow) in allow_rules.iter().enumerate() {
+                self.write_allow_rule(chain, index, allow, sets, table);
             }
         }
-        for (titles, chain) in &lists {
-            for title in *titles {
+        for (policy_names, chain) in &pod_chains {
+            for policy in *policy_names {
                 table.rule(chain, |it| {
-                    it.verdict(Verdict::Jump(&chains[title.as_str()]));
+                    it.verdict(NftVerdict::Jump(&chains[policy.as_str()]));
                 });
             }
-            close(chain, table);
+            write_default_deny(chain, table);
         }
         let pods = format!("{name}-pods");
-        let element = |(pod, titles): (&IpAddr, &Vec<String>)| {
-            (octets(*pod), Data::Verdict(lists[titles].clone()))
+        let element = |(pod, policy_names): (&IpAddr, &Vec<String>)| {
+            (octets(*pod), ElementValue::Verdict(pod_chains[policy_names].clone()))
         };
-        let shape = Shape { key: table.address(), data: Some((TYPE_VERDICT, 0)) };
-        table.set(&pods, &shape, &way.pods.iter().map(element).collect::<Vec<_>>());
-        if table.batch.family() == Family::V6 {
-            table.rule(name, pass_neighbour_discovery);
+        let set_type = SetType { key: table.address_type(), data: Some((TYPE_VERDICT, 0)) };
+        table.set(&pods, &set_type, &direction.pods.iter().map(element).collect::<Vec<_>>());
+        if table.batch.family() == IpFamily::V6 {
+            table.rule(name, accept_neighbor_discovery);
         }
-        // Such a packet passes no check of a connection, so it gets no further than to an open policy.
+        // An untracked packet fails every conntrack match, so only an allow-all rule accepts it.
         table.rule(name, |it| {
-            state(it, WITHOUT_CONNECTION).payload(self.own.1, FIRST).verdict_of(&pods, FIRST);
+            match_state(it, INVALID_OR_UNTRACKED)
+                .payload(self.local.1, REG1)
+                .verdict_map(&pods, REG1);
         });
-        // Through a service a pod may meet itself, which nothing forbids.
+        // A pod may always reach itself through a Service.
         table.rule(name, |it| {
-            let second = it.behind_address(0);
-            it.connection(Tracked::Client, FIRST).connection(Tracked::Server, second);
-            it.in_set(THEMSELVES, FIRST).verdict(Verdict::Accept);
+            let second_register = it.reg_after_address(0);
+            it.conntrack(ConntrackKey::Client, REG1)
+                .conntrack(ConntrackKey::Server, second_register);
+            it.in_set(HAIRPIN_SET, REG1).verdict(NftVerdict::Accept);
         });
         table.rule(name, |it| {
-            it.connection(self.own.0, FIRST).verdict_of(&pods, FIRST);
+            it.conntrack(self.local.0, REG1).verdict_map(&pods, REG1);
         });
     }
 
-    /// Peers are asked in the policy's chain, ports behind them in one of their own.
-    fn opening(
+    /// Writes one allow rule. Peers are matched in the policy's chain, and ports in a separate chain.
+    fn write_allow_rule(
         &self,
         chain: &str,
-        nth: usize,
-        opening: &Opening,
-        sets: &Sets<'_>,
-        table: &mut Table<'_>,
+        index: usize,
+        allow: &AllowRule,
+        sets: &PolicySetNames<'_>,
+        table: &mut TableWriter<'_>,
     ) {
-        let ports = format!("{chain}-{nth}");
-        let verdict = match &opening.ports {
-            None => Verdict::Accept,
-            Some(all) => {
-                table.chain(&ports, None);
-                all.iter().for_each(|port| table.rule(&ports, |it| open_port(it, port, sets)));
-                Verdict::Jump(&ports)
+        let ports_chain = format!("{chain}-{index}");
+        let verdict = match &allow.ports {
+            None => NftVerdict::Accept,
+            Some(allowed_ports) => {
+                table.chain(&ports_chain, None);
+                allowed_ports
+                    .iter()
+                    .for_each(|port| table.rule(&ports_chain, |it| allow_port(it, port, sets)));
+                NftVerdict::Jump(&ports_chain)
             }
         };
-        let Some(peers) = &opening.peers else {
+        let Some(peers) = &allow.peers else {
             return table.rule(chain, |it| {
                 it.verdict(verdict);
             });
         };
-        for (at, peer) in peers.iter().enumerate() {
+        for (peer_index, peer) in peers.iter().enumerate() {
             match peer {
-                Peer::Pods(group) => table.rule(chain, |it| {
-                    it.connection(self.other, FIRST).in_set(&sets.peers[group.as_str()], FIRST);
+                AllowedPeer::Pods(group) => table.rule(chain, |it| {
+                    it.conntrack(self.peer, REG1).in_set(&sets.peers[group.as_str()], REG1);
                     it.verdict(verdict);
                 }),
-                Peer::Block { cidr, except } if except.is_empty() => table.rule(chain, |it| {
-                    self.within(it, *cidr).verdict(verdict);
-                }),
-                Peer::Block { cidr, except } => {
-                    let block = format!("{chain}-{nth}-{at}");
-                    table.chain(&block, None);
-                    for part in except {
-                        table.rule(&block, |it| {
-                            self.within(it, *part).verdict(Verdict::Return);
+                AllowedPeer::IpBlock { cidr, except } if except.is_empty() => {
+                    table.rule(chain, |it| {
+                        self.match_peer_cidr(it, *cidr).verdict(verdict);
+                    })
+                }
+                AllowedPeer::IpBlock { cidr, except } => {
+                    let block_chain = format!("{chain}-{index}-{peer_index}");
+                    table.chain(&block_chain, None);
+                    for excluded in except {
+                        table.rule(&block_chain, |it| {
+                            self.match_peer_cidr(it, *excluded).verdict(NftVerdict::Return);
                         });
                     }
-                    table.rule(&block, |it| {
+                    table.rule(&block_chain, |it| {
                         it.verdict(verdict);
                     });
                     table.rule(chain, |it| {
-                        self.within(it, *cidr).verdict(Verdict::Jump(&block));
+                        self.match_peer_cidr(it, *cidr).verdict(NftVerdict::Jump(&block_chain));
                     });
                 }
             }
         }
     }
 
-    fn within<'a, 'b, 'c>(&self, rule: &'a mut Rule<'b, 'c>, cidr: Cidr) -> &'a mut Rule<'b, 'c> {
-        rule.connection(self.other, FIRST).in_network(FIRST, Compare::Equal, cidr)
+    fn match_peer_cidr<'a, 'b, 'c>(
+        &self,
+        rule: &'a mut RuleBuilder<'b, 'c>,
+        cidr: Cidr,
+    ) -> &'a mut RuleBuilder<'b, 'c> {
+        rule.conntrack(self.peer, REG1).in_network(REG1, CompareOp::Equal, cidr)
     }
 }
 
-/// IPv6's ARP, which a plugin's bridge shows to these rules. With all its hops left it has passed no router (RFC 4861, 7.1).
-fn pass_neighbour_discovery(rule: &mut Rule<'_, '_>) {
+/// Accepts IPv6 neighbor discovery, which a CNI plugin's bridge passes through these rules. A hop limit of 255 proves
+/// that it was not routed (RFC 4861, 7.1).
+fn accept_neighbor_discovery(rule: &mut RuleBuilder<'_, '_>) {
     const ICMPV6: u8 = 58;
     const SOLICITATION: u8 = 135;
     const ADVERTISEMENT: u8 = 136;
-    rule.meta(Meta::Protocol, FIRST).compare(FIRST, Compare::Equal, &[ICMPV6]);
-    rule.payload(Field::HopLimit, FIRST).compare(FIRST, Compare::Equal, &[u8::MAX]);
-    rule.payload(Field::IcmpType, FIRST).compare(FIRST, Compare::AtLeast, &[SOLICITATION]);
-    rule.compare(FIRST, Compare::AtMost, &[ADVERTISEMENT]).verdict(Verdict::Accept);
+    rule.meta(MetaKey::Protocol, REG1).compare(REG1, CompareOp::Equal, &[ICMPV6]);
+    rule.payload(PacketField::HopLimit, REG1).compare(REG1, CompareOp::Equal, &[u8::MAX]);
+    rule.payload(PacketField::IcmpType, REG1).compare(REG1, CompareOp::AtLeast, &[SOLICITATION]);
+    rule.compare(REG1, CompareOp::AtMost, &[ADVERTISEMENT]).verdict(NftVerdict::Accept);
 }
 
-fn open_port(rule: &mut Rule<'_, '_>, port: &Port, sets: &Sets<'_>) {
+fn allow_port(rule: &mut RuleBuilder<'_, '_>, port: &AllowedPort, sets: &PolicySetNames<'_>) {
     match port {
-        Port::Numbers { protocol, first, last } => {
-            rule.connection(Tracked::Protocol, FIRST);
-            rule.compare(FIRST, Compare::Equal, &[protocol.number()]);
+        AllowedPort::Numbers { protocol, first, last } => {
+            rule.conntrack(ConntrackKey::Protocol, REG1);
+            rule.compare(REG1, CompareOp::Equal, &[protocol.number()]);
             if (*first, *last) != (0, u16::MAX) {
-                rule.connection(Tracked::ServerPort, FIRST);
-                rule.compare(FIRST, Compare::AtLeast, &first.to_be_bytes());
-                rule.compare(FIRST, Compare::AtMost, &last.to_be_bytes());
+                rule.conntrack(ConntrackKey::ServerPort, REG1);
+                rule.compare(REG1, CompareOp::AtLeast, &first.to_be_bytes());
+                rule.compare(REG1, CompareOp::AtMost, &last.to_be_bytes());
             }
         }
-        Port::Sockets(group) => {
-            let (protocol, port) = (rule.behind_address(0), rule.behind_address(1));
-            rule.connection(Tracked::Server, FIRST).connection(Tracked::Protocol, protocol);
-            rule.connection(Tracked::ServerPort, port);
-            rule.in_set(&sets.sockets[group.as_str()], FIRST);
+        AllowedPort::NamedPort(group) => {
+            let (protocol, port) = (rule.reg_after_address(0), rule.reg_after_address(1));
+            rule.conntrack(ConntrackKey::Server, REG1).conntrack(ConntrackKey::Protocol, protocol);
+            rule.conntrack(ConntrackKey::ServerPort, port);
+            rule.in_set(&sets.named_ports[group.as_str()], REG1);
         }
     }
-    rule.verdict(Verdict::Accept);
+    rule.verdict(NftVerdict::Accept);
 }
 
-/// The end of a closed pod's chain. Who was let through before hears of it; others wait, as behind any wall.
-fn close(chain: &str, table: &mut Table<'_>) {
+/// Ends an isolated pod's chain: resets established TCP connections and silently drops everything else.
+fn write_default_deny(chain: &str, table: &mut TableWriter<'_>) {
     table.rule(chain, |it| {
-        state(it, ESTABLISHED).meta(Meta::Protocol, FIRST);
-        it.compare(FIRST, Compare::Equal, &[Protocol::Tcp.number()]).reset();
+        match_state(it, ESTABLISHED).meta(MetaKey::Protocol, REG1);
+        it.compare(REG1, CompareOp::Equal, &[Protocol::Tcp.number()]).reset();
     });
     table.rule(chain, |it| {
-        it.verdict(Verdict::Drop);
+        it.verdict(NftVerdict::Drop);
     });
 }
 
-/// The rule ends here unless the packet has one of these states.
-fn state<'a, 'b, 'c>(rule: &'a mut Rule<'b, 'c>, bits: u32) -> &'a mut Rule<'b, 'c> {
-    rule.connection(Tracked::State, FIRST).bits(FIRST, bits.to_ne_bytes(), [0; 4]);
-    rule.compare(FIRST, Compare::Differs, &[0; 4])
+/// Matches if the packet's conntrack state is one of `bits`.
+fn match_state<'a, 'b, 'c>(
+    rule: &'a mut RuleBuilder<'b, 'c>,
+    bits: u32,
+) -> &'a mut RuleBuilder<'b, 'c> {
+    rule.conntrack(ConntrackKey::State, REG1).bitwise(REG1, bits.to_ne_bytes(), [0; 4]);
+    rule.compare(REG1, CompareOp::NotEqual, &[0; 4])
 }
 
 #[cfg(test)]

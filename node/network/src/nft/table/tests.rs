@@ -1,4 +1,4 @@
-//! The bytes of a whole table, held still; the kernel's own opinion is asked in `tests/kernel.rs`.
+//! Golden test of an encoded Service table. `tests/kernel` tests the behavior in a real kernel.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,22 +6,27 @@ use std::net::SocketAddr;
 use expect_test::expect_file;
 
 use super::*;
-use crate::conntrack::Fronts;
-use crate::ruleset::{Balance, Source};
-use crate::view::Affinity;
+use crate::cache::SessionAffinity;
+use crate::conntrack::UdpFrontends;
+use crate::ruleset::{ServiceChain, SourceNat};
 
 fn rules() -> Ruleset {
     let endpoint = |last| SocketAddr::new(IpAddr::from([10, 244, 0, last]), 8080);
-    let chain = Balance {
+    let chain = ServiceChain {
         protocol: Protocol::Tcp,
         endpoints: vec![endpoint(2), endpoint(3)],
-        affinity: Affinity::ClientIp { seconds: 60 },
-        source: Source::Masqueraded,
-        inside: None,
+        affinity: SessionAffinity::ClientIp { seconds: 60 },
+        source_nat: SourceNat::Masqueraded,
+        internal_chain: None,
     };
     let name = "external-default/web/tcp/80".to_owned();
-    let inside = Some(name.clone());
-    let only_inside = Balance { endpoints: vec![], source: Source::Kept, inside, ..chain.clone() };
+    let internal_chain = Some(name.clone());
+    let internal_only = ServiceChain {
+        endpoints: vec![],
+        source_nat: SourceNat::Preserved,
+        internal_chain,
+        ..chain.clone()
+    };
     Ruleset {
         table: "kactor_t".to_owned(),
         bridge: "kb-t".to_owned(),
@@ -38,20 +43,20 @@ fn rules() -> Ruleset {
             (Ipv4Addr::LOCALHOST.into(), Protocol::Tcp, 8082),
             name.clone(),
         )]),
-        guarded: BTreeMap::new(),
-        refused: BTreeSet::from([(IpAddr::from([192, 0, 2, 7]), Protocol::Tcp, 80)]),
-        chains: BTreeMap::from([(name, chain), ("local".to_owned(), only_inside)]),
+        source_ranges: BTreeMap::new(),
+        rejected: BTreeSet::from([(IpAddr::from([192, 0, 2, 7]), Protocol::Tcp, 80)]),
+        chains: BTreeMap::from([(name, chain), ("local".to_owned(), internal_only)]),
         pods: BTreeSet::from([IpAddr::from([10, 244, 0, 2])]),
-        udp: Fronts::default(),
-        left_out: 0,
+        udp_frontends: UdpFrontends::default(),
+        n_skipped: 0,
     }
 }
 
 #[test]
-fn the_bytes_that_the_kernel_is_sent_stay_the_same() {
-    let mut batch = Batch::begin();
+fn encoding_matches_golden_bytes() {
+    let mut batch = NftBatch::ipv4();
     write(&rules(), &mut batch);
-    let bytes = batch.end().bytes;
+    let bytes = batch.finish().bytes;
     let lines: Vec<String> = bytes
         .chunks(32)
         .map(|line| line.iter().map(|it| format!("{it:02x}")).collect::<String>())
@@ -60,7 +65,7 @@ fn the_bytes_that_the_kernel_is_sent_stay_the_same() {
 }
 
 #[test]
-fn many_elements_are_cut_into_messages_whose_lengths_fit() {
+fn splits_long_element_lists_into_messages() {
     let mut rules = rules();
     let chain = rules.chains.keys().next().unwrap().clone();
     for index in 0..3000_u16 {
@@ -68,7 +73,7 @@ fn many_elements_are_cut_into_messages_whose_lengths_fit() {
     }
     let endpoint = |it: u32| SocketAddr::new(Ipv4Addr::from(0x0a00_0000 + it).into(), 80);
     rules.chains.get_mut(&chain).unwrap().endpoints = (0..1000).map(endpoint).collect();
-    let mut batch = Batch::begin();
+    let mut batch = NftBatch::ipv4();
     write(&rules, &mut batch);
-    assert!(batch.end().bytes.len() > 3000 * 50);
+    assert!(batch.finish().bytes.len() > 3000 * 50);
 }

@@ -1,63 +1,71 @@
-//! Chains in the table of policies that keep pods from the port of the tunnel between hosts.
+//! Chains in the NetworkPolicy table that block pods from the VXLAN port.
 //!
-//! A host unpacks whatever comes to that port, and policies would believe the source inside. Another host can't tell a pod's
-//! masqueraded packet from its host's own, so each one stops those of its pods. The tunnel listens on IPv4 alone.
+//! A host decapsulates anything sent to that port, and policies would trust the inner source address. A host cannot
+//! distinguish a remote pod's masqueraded packets from those of its node, so each host blocks its own pods. The tunnel
+//! listens only on IPv4.
+//!
+//! The chain `tunnel-here` drops packets to the port on this host. The chain `tunnel-elsewhere` sends forwarded packets
+//! to that port to `pods-alone`, which accepts only those addressed to a pod.
 
 use std::collections::BTreeSet;
 
-use super::{Compare, FIRST, Field, Meta, Rule, Table, Verdict, address_in, link_name};
+use super::{
+    CompareOp, MetaKey, NftVerdict, PacketField, REG1, RuleBuilder, TableWriter, match_address,
+    padded_link_name,
+};
 use crate::cidr::Cidr;
 use crate::ipam::Protocol;
 use crate::links::remote::TUNNEL_PORT;
 
-/// Where pods are, in IPv4.
+/// The bridge and the IPv4 pod networks from which the VXLAN port filter is built.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Guard {
+pub(crate) struct VxlanPortFilter {
     pub(crate) bridge: String,
-    pub(crate) own: Cidr,
-    /// Of all nodes. What goes there is not masqueraded.
-    pub(crate) networks: BTreeSet<Cidr>,
+    pub(crate) pod_cidr: Cidr,
+    /// The pod CIDRs of all nodes. Traffic to them is not masqueraded.
+    pub(crate) all_pod_cidrs: BTreeSet<Cidr>,
 }
 
-impl Table<'_> {
-    /// Both hooks stand behind the translation of services: a pod may serve on that port.
-    pub(super) fn guard_tunnel(&mut self, guard: &Guard) {
-        let from_pods = |rule: &mut Rule<'_, '_>| {
-            to_tunnel(rule);
-            rule.meta(Meta::InputName, FIRST);
-            rule.compare(FIRST, Compare::Equal, &link_name(&guard.bridge));
+impl TableWriter<'_> {
+    /// Writes the chains on the input and forward hooks. Both hooks run after Service DNAT, so a pod can still serve on
+    /// the VXLAN port number.
+    pub(super) fn filter_vxlan_port(&mut self, filter: &VxlanPortFilter) {
+        let from_pods = |rule: &mut RuleBuilder<'_, '_>| {
+            match_tunnel_port(rule);
+            rule.meta(MetaKey::InputInterfaceName, REG1);
+            rule.compare(REG1, CompareOp::Equal, &padded_link_name(&filter.bridge));
         };
         self.chain("tunnel-here", Some(("filter", 1, 0)));
         self.rule("tunnel-here", |it| {
             from_pods(it);
-            it.verdict(Verdict::Drop);
+            it.verdict(NftVerdict::Drop);
         });
-        // The gateway's address, which other hosts let their pods send to and never use themselves.
+        // Also block the gateway address: other hosts let their pods send to it, and the tunnel never uses it.
         self.rule("tunnel-here", |it| {
-            to_tunnel(it);
-            address_in(it, Field::Destination, guard.own, Compare::Equal);
-            it.verdict(Verdict::Drop);
+            match_tunnel_port(it);
+            match_address(it, PacketField::Destination, filter.pod_cidr, CompareOp::Equal);
+            it.verdict(NftVerdict::Drop);
         });
         self.chain("tunnel-elsewhere", Some(("filter", 2, 5)));
         self.chain("pods-alone", None);
         self.rule("tunnel-elsewhere", |it| {
             from_pods(it);
-            it.verdict(Verdict::Goto("pods-alone"));
+            it.verdict(NftVerdict::Goto("pods-alone"));
         });
-        for cidr in [&guard.own].into_iter().chain(&guard.networks) {
+        for cidr in [&filter.pod_cidr].into_iter().chain(&filter.all_pod_cidrs) {
             self.rule("pods-alone", |it| {
-                address_in(it, Field::Destination, *cidr, Compare::Equal);
-                it.verdict(Verdict::Accept);
+                match_address(it, PacketField::Destination, *cidr, CompareOp::Equal);
+                it.verdict(NftVerdict::Accept);
             });
         }
         self.rule("pods-alone", |it| {
-            it.verdict(Verdict::Drop);
+            it.verdict(NftVerdict::Drop);
         });
     }
 }
 
-fn to_tunnel(rule: &mut Rule<'_, '_>) {
-    rule.meta(Meta::Protocol, FIRST).compare(FIRST, Compare::Equal, &[Protocol::Udp.number()]);
-    rule.payload(Field::DestinationPort, FIRST);
-    rule.compare(FIRST, Compare::Equal, &TUNNEL_PORT.to_be_bytes());
+fn match_tunnel_port(rule: &mut RuleBuilder<'_, '_>) {
+    rule.meta(MetaKey::Protocol, REG1).compare(REG1, CompareOp::Equal, &[Protocol::Udp.number()]);
+    rule.payload(PacketField::DestinationPort, REG1);
+    rule.compare(REG1, CompareOp::Equal, &TUNNEL_PORT.to_be_bytes());
 }

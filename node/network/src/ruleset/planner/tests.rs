@@ -1,32 +1,32 @@
-//! What a change concerns, and that its excerpts tell the truth about the whole.
+//! Tests that a change replans only what it affects, and that partial rulesets agree with the complete rules.
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use kactor_protocol::node::Feed;
+use kactor_protocol::node::NodeWatchKind;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::ipam::{MappedPort, Protocol};
+use crate::ipam::{HostPortMapping, Protocol};
 use crate::ruleset::plan;
-use crate::ruleset::tests::site;
+use crate::ruleset::tests::rule_context;
 
-fn name(nth: usize) -> ObjectName {
-    ("default".to_owned(), format!("s{nth}"))
+fn name(index: usize) -> ObjectName {
+    ("default".to_owned(), format!("s{index}"))
 }
 
-fn service(nth: usize, ports: Value) -> Value {
-    let address = Ipv4Addr::from(0x0a60_0100 + u32::try_from(nth).unwrap());
+fn service(index: usize, ports: Value) -> Value {
+    let address = Ipv4Addr::from(0x0a60_0100 + u32::try_from(index).unwrap());
     json!({"spec": {"clusterIP": address, "ports": ports}})
 }
 
-fn slice(nth: usize, n_endpoints: u8) -> Value {
+fn slice(index: usize, n_endpoints: u8) -> Value {
     let endpoint = |it| {
         let hints = json!({"forZones": [{"name": format!("z{}", it % 2)}]});
         json!({"addresses": [format!("10.244.1.{it}")], "hints": hints})
     };
     json!({
-        "metadata": {"labels": {"kubernetes.io/service-name": name(nth).1}}, "addressType": "IPv4",
+        "metadata": {"labels": {"kubernetes.io/service-name": name(index).1}}, "addressType": "IPv4",
         "ports": [{"port": 8080, "protocol": "UDP"}],
         "endpoints": (0..n_endpoints).map(endpoint).collect::<Vec<_>>(),
     })
@@ -36,89 +36,110 @@ fn ports(n: usize) -> Value {
     (1..=n).map(|it| json!({"port": it, "protocol": "UDP"})).collect()
 }
 
-fn cluster(n_services: usize, n_ports: usize) -> View {
-    let mut view = View::default();
-    for nth in 0..n_services {
-        view.change(Feed::Services, name(nth), Some(&service(nth, ports(n_ports)))).unwrap();
-        view.change(Feed::EndpointSlices, name(nth), Some(&slice(nth, 2))).unwrap();
+fn cluster(n_services: usize, n_ports: usize) -> NetworkCache {
+    let mut cache = NetworkCache::default();
+    for index in 0..n_services {
+        cache
+            .apply_change(
+                NodeWatchKind::Services,
+                name(index),
+                Some(&service(index, ports(n_ports))),
+            )
+            .unwrap();
+        cache
+            .apply_change(NodeWatchKind::EndpointSlices, name(index), Some(&slice(index, 2)))
+            .unwrap();
     }
-    view
+    cache
 }
 
-fn follow(planner: &mut Planner, site: &Site, view: &mut View) -> Change {
-    let touched = view.take_touched();
-    planner.follow(site, view, touched)
+fn update(
+    planner: &mut RulePlanner,
+    context: &RuleContext,
+    cache: &mut NetworkCache,
+) -> RulesetChange {
+    let dirty = cache.take_dirty();
+    planner.update(context, cache, dirty)
 }
 
 #[test]
-fn of_ten_thousand_services_only_the_changed_one_is_planned() {
-    let (mut view, mut planner) = (cluster(10_000, 1), Planner::default());
-    assert_eq!(follow(&mut planner, &site(), &mut view).after.chains.len(), 10_000);
-    view.change(Feed::EndpointSlices, name(7), Some(&slice(7, 3))).unwrap();
-    view.change(Feed::EndpointSlices, name(8), Some(&slice(8, 2))).unwrap(); // As it was.
-    let Change { before, after } = follow(&mut planner, &site(), &mut view);
+fn replans_only_changed_service_among_10000() {
+    let (mut cache, mut planner) = (cluster(10_000, 1), RulePlanner::default());
+    assert_eq!(update(&mut planner, &rule_context(), &mut cache).after.chains.len(), 10_000);
+    cache.apply_change(NodeWatchKind::EndpointSlices, name(7), Some(&slice(7, 3))).unwrap();
+    cache.apply_change(NodeWatchKind::EndpointSlices, name(8), Some(&slice(8, 2))).unwrap(); // Unchanged.
+    let RulesetChange { before, after } = update(&mut planner, &rule_context(), &mut cache);
     for (rules, n_endpoints) in [(before, 2), (after, 3)] {
-        let chains = rules.chains.iter().map(|(at, it)| (at.as_str(), it.endpoints.len()));
+        let chains =
+            rules.chains.iter().map(|(chain_name, it)| (chain_name.as_str(), it.endpoints.len()));
         assert_eq!(chains.collect::<Vec<_>>(), [("service-default/s7/udp/1", n_endpoints)]);
     }
-    let with_pod = Site { pods: vec![(IpAddr::from([10, 244, 0, 2]), vec![])], ..site() };
-    assert!(follow(&mut planner, &with_pod, &mut view).after.chains.is_empty());
+    let with_pod =
+        RuleContext { pods: vec![(IpAddr::from([10, 244, 0, 2]), vec![])], ..rule_context() };
+    assert!(update(&mut planner, &with_pod, &mut cache).after.chains.is_empty());
 }
 
 #[test]
-fn a_service_that_found_no_room_displaces_nobody_and_is_served_when_another_goes() {
+fn chain_limit_skips_new_service_until_capacity_is_freed() {
     let n_services = CHAINS_MAX / 500;
-    let (mut view, mut planner) = (cluster(n_services + 1, 500), Planner::default());
-    let late = service(0, ports(500));
-    view.change(Feed::Services, name(0), None).unwrap();
-    assert_eq!(follow(&mut planner, &site(), &mut view).after.left_out, 0);
-    view.change(Feed::Services, name(0), Some(&late)).unwrap();
-    view.change(Feed::EndpointSlices, name(5), Some(&slice(5, 3))).unwrap();
+    let (mut cache, mut planner) = (cluster(n_services + 1, 500), RulePlanner::default());
+    let recreated = service(0, ports(500));
+    cache.apply_change(NodeWatchKind::Services, name(0), None).unwrap();
+    assert_eq!(update(&mut planner, &rule_context(), &mut cache).after.n_skipped, 0);
+    cache.apply_change(NodeWatchKind::Services, name(0), Some(&recreated)).unwrap();
+    cache.apply_change(NodeWatchKind::EndpointSlices, name(5), Some(&slice(5, 3))).unwrap();
     let serves =
-        |it: &Ruleset, nth| it.chains.contains_key(&format!("service-default/s{nth}/udp/1"));
-    let full = follow(&mut planner, &site(), &mut view).after;
-    assert_eq!((full.left_out, serves(&full, 0), serves(&full, 5)), (1, false, true));
-    view.change(Feed::Services, name(9), None).unwrap();
-    let freed = follow(&mut planner, &site(), &mut view).after;
-    assert_eq!((freed.left_out, serves(&freed, 0)), (0, true));
+        |it: &Ruleset, index| it.chains.contains_key(&format!("service-default/s{index}/udp/1"));
+    let full = update(&mut planner, &rule_context(), &mut cache).after;
+    assert_eq!((full.n_skipped, serves(&full, 0), serves(&full, 5)), (1, false, true));
+    cache.apply_change(NodeWatchKind::Services, name(9), None).unwrap();
+    let freed = update(&mut planner, &rule_context(), &mut cache).after;
+    assert_eq!((freed.n_skipped, serves(&freed, 0)), (0, true));
 }
 
-/// Few addresses and ports, so that services and pods often want the same.
-fn step(site: &mut Site, view: &mut View, (what, nth, how): (u8, usize, u8)) {
-    let number = 30_000 + u16::from(how % 2);
-    let changed = match what {
+/// Applies one random change. There are few addresses and ports, so Services and pods often conflict.
+fn apply_random_change(
+    context: &mut RuleContext,
+    cache: &mut NetworkCache,
+    (action, index, variant): (u8, usize, u8),
+) {
+    let node_port = 30_000 + u16::from(variant % 2);
+    let result = match action {
         0..=2 => {
             let mut object =
-                service(nth, json!([{"port": 53, "protocol": "UDP", "nodePort": number}]));
-            let ingress = json!([{"ip": format!("192.0.2.{}", how % 3)}]);
+                service(index, json!([{"port": 53, "protocol": "UDP", "nodePort": node_port}]));
+            let ingress = json!([{"ip": format!("192.0.2.{}", variant % 3)}]);
             object["status"] = json!({"loadBalancer": {"ingress": ingress}});
-            if how.is_multiple_of(5) {
-                object["spec"]["loadBalancerSourceRanges"] = json!([format!("10.{nth}.0.0/16")]);
+            if variant.is_multiple_of(5) {
+                object["spec"]["loadBalancerSourceRanges"] = json!([format!("10.{index}.0.0/16")]);
             }
-            view.change(Feed::Services, name(nth), Some(&object))
+            cache.apply_change(NodeWatchKind::Services, name(index), Some(&object))
         }
-        3 => view.change(Feed::Services, name(nth), None),
-        // Also to another service.
-        4..=6 => {
-            view.change(Feed::EndpointSlices, name(nth), Some(&slice((how % 4).into(), how % 5)))
-        }
-        7 => view.change(Feed::EndpointSlices, name(nth), None),
+        3 => cache.apply_change(NodeWatchKind::Services, name(index), None),
+        // May move the slice to another Service.
+        4..=6 => cache.apply_change(
+            NodeWatchKind::EndpointSlices,
+            name(index),
+            Some(&slice((variant % 4).into(), variant % 5)),
+        ),
+        7 => cache.apply_change(NodeWatchKind::EndpointSlices, name(index), None),
         8 => {
-            let labels = json!({"topology.kubernetes.io/zone": format!("z{}", how % 3)});
+            let labels = json!({"topology.kubernetes.io/zone": format!("z{}", variant % 3)});
             let node = json!({"metadata": {"labels": labels}});
-            view.change(Feed::Nodes, (String::new(), "n1".to_owned()), Some(&node))
+            cache.apply_change(NodeWatchKind::Nodes, (String::new(), "n1".to_owned()), Some(&node))
         }
         _ => {
             let (host_address, protocol) = (None, Protocol::Udp);
-            let port = MappedPort { host_address, host_port: number, pod_port: 53, protocol };
-            site.pods = vec![(IpAddr::from([10, 244, 0, 2]), vec![port; nth % 2])];
+            let port =
+                HostPortMapping { host_address, host_port: node_port, pod_port: 53, protocol };
+            context.pods = vec![(IpAddr::from([10, 244, 0, 2]), vec![port; index % 2])];
             Ok(())
         }
     };
-    changed.unwrap();
+    result.unwrap();
 }
 
-/// The lines that go and those that come.
+/// Returns the removed lines and the added lines.
 fn difference(before: &Ruleset, after: &Ruleset) -> [BTreeSet<String>; 2] {
     let lines = |it: &Ruleset| it.to_string().lines().map(str::to_owned).collect::<BTreeSet<_>>();
     [&lines(before) - &lines(after), &lines(after) - &lines(before)]
@@ -126,22 +147,22 @@ fn difference(before: &Ruleset, after: &Ruleset) -> [BTreeSet<String>; 2] {
 
 proptest! {
     #[test]
-    fn excerpts_differ_as_the_whole_rules_do(
+    fn partial_diff_equals_full_diff(
         rounds in prop::collection::vec(
             prop::collection::vec((0_u8..10, 0_usize..4, any::<u8>()), 1..4),
             1..20,
         ),
     ) {
-        let (mut site, mut view, mut planner) = (site(), View::default(), Planner::default());
-        let mut was = follow(&mut planner, &site, &mut view).after;
+        let (mut context, mut cache, mut planner) = (rule_context(), NetworkCache::default(), RulePlanner::default());
+        let mut previous = update(&mut planner, &context, &mut cache).after;
         for round in rounds {
-            round.into_iter().for_each(|it| step(&mut site, &mut view, it));
-            let (change, is) = (follow(&mut planner, &site, &mut view), plan(&site, &view));
-            prop_assert_eq!(&planner.whole(), &is);
-            prop_assert_eq!(difference(&change.before, &change.after), difference(&was, &is));
-            let udp = change.after.udp.touched_since(&change.before.udp);
-            prop_assert_eq!(udp, is.udp.touched_since(&was.udp));
-            was = is;
+            round.into_iter().for_each(|it| apply_random_change(&mut context, &mut cache, it));
+            let (change, current) = (update(&mut planner, &context, &mut cache), plan(&context, &cache));
+            prop_assert_eq!(&planner.full_ruleset(), &current);
+            prop_assert_eq!(difference(&change.before, &change.after), difference(&previous, &current));
+            let udp = change.after.udp_frontends.affected_since(&change.before.udp_frontends);
+            prop_assert_eq!(udp, current.udp_frontends.affected_since(&previous.udp_frontends));
+            previous = current;
         }
     }
 }

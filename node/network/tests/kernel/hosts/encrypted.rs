@@ -1,50 +1,50 @@
-//! Hosts that encrypt: all works as in clear, and the router between them sees nothing of it, whatever a host does.
+//! Tests of pod encryption: everything works as without it, and the router between the hosts never sees plaintext.
 //!
-//! The tests play the API: they take what nodes write of their keys, and feed it to all.
+//! The tests fake the API: they collect the keys that nodes publish and send them to all nodes.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Mutex;
 
-use kactor_agent::ports::{ControlPlane, Unanswered, Voice};
 use kactor_network::encryption::KEY_ANNOTATION;
+use kactor_ports::{ControlPlaneClient, NetworkNodeClient, NoResponseError};
 use kactor_protocol::node::{ApiReply, ApiVerb, CallApi};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, socket};
 
-use super::both_families::{NODES, ipv6_goes_round, with_ipv6};
+use super::dual_stack_hosts::{NODES, assert_ipv6_mesh, with_ipv6};
 use super::*;
 
-const SECRET: &[u8] = b"what one pod tells another";
+const PLAINTEXT: &[u8] = b"plaintext pod payload";
 
-fn encrypting(config: &mut NetworkConfig) {
+fn enable_encryption(config: &mut NetworkConfig) {
     with_ipv6(config);
-    let switch = r#"{"version":1,"podNetworks":["10.244.0.0/16","fd00:244::/56"]}"#;
-    fs::write(config.data_dir.join("encryption.json"), switch).unwrap();
+    let setting = r#"{"version":1,"podNetworks":["10.244.0.0/16","fd00:244::/56"]}"#;
+    fs::write(config.data_dir.join("encryption.json"), setting).unwrap();
 }
 
-fn no_longer(config: &mut NetworkConfig) {
+fn disable_encryption(config: &mut NetworkConfig) {
     with_ipv6(config);
     fs::remove_file(config.data_dir.join("encryption.json")).unwrap();
 }
 
 fn device() -> String {
-    kactor_network::names::Names::of(INSTANCE).encrypted
+    kactor_network::names::NetworkNames::for_node(NODE_ID).encrypted_tunnel
 }
 
 pub(super) fn has_table() -> bool {
-    kactor_network::nft::exists(&format!("kactor_{INSTANCE}.encrypted")).unwrap()
+    kactor_network::nft::exists(&format!("kactor_{NODE_ID}.encrypted")).unwrap()
 }
 
 #[derive(Default)]
-struct Api {
-    /// By node; null for one that was taken back.
+struct FakeKeyApi {
+    /// The published key of each node, or null if it was removed.
     keys: Mutex<BTreeMap<String, Value>>,
     warnings: Mutex<Vec<String>>,
 }
 
 #[async_trait::async_trait]
-impl ControlPlane for Api {
-    async fn call(&self, call: CallApi) -> Result<ApiReply, Unanswered> {
+impl ControlPlaneClient for FakeKeyApi {
+    async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
         assert_eq!((call.verb, call.target.resource.as_str()), (ApiVerb::MergePatch, "nodes"));
         let patch: Value = serde_json::from_slice(&call.body).unwrap();
         let key = patch["metadata"]["annotations"][KEY_ANNOTATION].clone();
@@ -53,88 +53,95 @@ impl ControlPlane for Api {
     }
 }
 
-impl Api {
+impl FakeKeyApi {
     fn key(&self, node: &str) -> Value {
         self.keys.lock().unwrap().get(node).cloned().unwrap_or_default()
     }
 
-    /// The host has started: it hears of all nodes, and writes another key than its Node has.
-    fn meet(self: &Arc<Self>, host: &Host, pods: &[IpAddr]) {
+    /// Connects a started host: sends it all nodes and waits until it publishes a new key.
+    fn connect(self: &Arc<Self>, host: &TestHost, pods: &[IpAddr]) {
         let (api, name, before) = (self.clone(), host.name, self.key(host.name));
         let warn =
             move |_: &str, text: &str| api.warnings.lock().unwrap().push(format!("{name}: {text}"));
-        host.network.give_voice(Voice { control: self.clone(), warn: Box::new(warn) });
-        objects(&host.network, pods);
-        self.feed(host);
-        until("the node writes its key", || self.key(name) != before);
+        host.network.set_node_client(NetworkNodeClient {
+            control_plane: self.clone(),
+            warn: Box::new(warn),
+        });
+        send_services(&host.network, pods);
+        self.send_nodes(host);
+        wait_until("the node publishes its key", || self.key(name) != before);
     }
 
-    fn feed(&self, host: &Host) {
+    fn send_nodes(&self, host: &TestHost) {
         for (name, cidrs, address) in NODES {
             let mut node = node(cidrs, address);
             if let Some(key) = self.key(name).as_str() {
                 node["metadata"] = json!({"annotations": {KEY_ANNOTATION: key}});
             }
-            host.network.changed(Feed::Nodes, "", name, Some(&node));
+            host.network.object_changed(NodeWatchKind::Nodes, "", name, Some(&node));
         }
-        host.network.complete(Feed::Nodes);
-        settle(host);
+        host.network.complete_relist(NodeWatchKind::Nodes);
+        wait_for_sync(host);
     }
 
     #[track_caller]
-    fn until_warned(&self, words: &str) {
-        until(words, || self.warnings.lock().unwrap().iter().any(|it| it.contains(words)));
+    fn wait_for_warning(&self, message: &str) {
+        wait_until(message, || self.warnings.lock().unwrap().iter().any(|it| it.contains(message)));
     }
 }
 
-fn cluster(router: &Pod) -> (Arc<Api>, Vec<Host>) {
-    let (api, hosts) = (Arc::new(Api::default()), three_with(router, encrypting));
+fn start_encrypted_cluster(router: &PodNamespace) -> (Arc<FakeKeyApi>, Vec<TestHost>) {
+    let (api, hosts) =
+        (Arc::new(FakeKeyApi::default()), start_three_hosts_with(router, enable_encryption));
     let pods: Vec<IpAddr> = hosts.iter().map(|it| it.pod_address.into()).collect();
-    hosts.iter().for_each(|it| api.meet(it, &pods));
-    hosts.iter().for_each(|it| api.feed(it));
-    until_all_hear(&hosts);
+    hosts.iter().for_each(|it| api.connect(it, &pods));
+    hosts.iter().for_each(|it| api.send_nodes(it));
+    wait_for_connectivity(&hosts);
     (api, hosts)
 }
 
-fn until_all_hear(hosts: &[Host]) {
+fn wait_for_connectivity(hosts: &[TestHost]) {
     for (from, to) in hosts.iter().zip(hosts.iter().cycle().skip(1)) {
         for (from, to) in [(from, to), (to, from)] {
-            let ear = ear(to);
-            until("a pod hears another", || {
-                whisper(&from.pod, ear.local_addr().unwrap());
-                ear.recv(&mut [0; 64]).is_ok()
+            let receiver = bind_receiver(to);
+            wait_until("pods reach each other", || {
+                send_plaintext(&from.pod, receiver.local_addr().unwrap());
+                receiver.recv(&mut [0; 64]).is_ok()
             });
         }
     }
 }
 
-fn ear(host: &Host) -> UdpSocket {
-    let open = || UdpSocket::bind((host.pod_address, 0)).unwrap();
-    let socket = netns::inside(&host.pod.netns, open).unwrap();
+fn bind_receiver(host: &TestHost) -> UdpSocket {
+    let open_socket = || UdpSocket::bind((host.pod_address, 0)).unwrap();
+    let socket = netns::run_in(&host.pod.netns, open_socket).unwrap();
     socket.set_nonblocking(true).unwrap();
     socket
 }
 
-fn whisper(from: &Pod, to: SocketAddr) {
-    let send =
-        || UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?.send_to(SECRET, to);
-    netns::inside(&from.netns, send).unwrap().unwrap();
+fn send_plaintext(from: &PodNamespace, to: SocketAddr) {
+    let send = || {
+        UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?.send_to(PLAINTEXT, to)
+    };
+    netns::run_in(&from.netns, send).unwrap().unwrap();
 }
 
-/// All that passes the router's links from now on. Between namespaces a packet in clear has arrived when it is sent.
-struct Wire(OwnedFd);
+/// Captures all frames on the router's links. Between namespaces, an unencrypted packet arrives before its send
+/// returns.
+struct Sniffer(OwnedFd);
 
-impl Wire {
-    fn at(router: &Pod) -> Self {
+impl Sniffer {
+    fn attach(router: &PodNamespace) -> Self {
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
-        let open = || socket(AddressFamily::Packet, SockType::Raw, flags, SockProtocol::EthAll);
-        Self(netns::inside(&router.netns, open).unwrap().unwrap())
+        let open_socket =
+            || socket(AddressFamily::Packet, SockType::Raw, flags, SockProtocol::EthAll);
+        Self(netns::run_in(&router.netns, open_socket).unwrap().unwrap())
     }
 
-    fn has_shown_the_secret(&self) -> bool {
+    fn saw_plaintext(&self) -> bool {
         let mut frame = [0; 2048];
         while let Ok(len) = recv(self.0.as_raw_fd(), &mut frame, MsgFlags::empty()) {
-            if frame[..len].windows(SECRET.len()).any(|it| it == SECRET) {
+            if frame[..len].windows(PLAINTEXT.len()).any(|it| it == PLAINTEXT) {
                 return true;
             }
         }
@@ -142,199 +149,209 @@ impl Wire {
     }
 }
 
-/// `meanwhile` gets the pod, which lives on.
+/// Restarts a host. `while_down` runs while kactor is stopped, and gets the host's pod, which is still running.
 fn restart(
-    hosts: &mut Vec<Host>,
-    nth: usize,
-    change: fn(&mut NetworkConfig),
-    meanwhile: impl Fn(&Pod),
+    hosts: &mut Vec<TestHost>,
+    index: usize,
+    customize: fn(&mut NetworkConfig),
+    while_down: impl Fn(&PodNamespace),
 ) {
-    restart_without_api(hosts, nth, change, meanwhile);
-    hear_of_own_node(hosts, nth);
+    restart_without_api(hosts, index, customize, while_down);
+    configure_pod_cidr(hosts, index);
 }
 
-fn hear_of_own_node(hosts: &[Host], nth: usize) {
-    let host = &hosts[nth];
-    in_space(host, || host.network.configure(NODES[nth].1).unwrap());
+fn configure_pod_cidr(hosts: &[TestHost], index: usize) {
+    let host = &hosts[index];
+    on_host(host, || host.network.configure(NODES[index].1).unwrap());
 }
 
 fn restart_without_api(
-    hosts: &mut Vec<Host>,
-    nth: usize,
-    change: fn(&mut NetworkConfig),
-    meanwhile: impl Fn(&Pod),
+    hosts: &mut Vec<TestHost>,
+    index: usize,
+    customize: fn(&mut NetworkConfig),
+    while_down: impl Fn(&PodNamespace),
 ) {
-    let host = hosts.remove(nth);
-    host.machine.stop();
-    meanwhile(&host.pod);
-    let mut config = config(host._data.path());
+    let host = hosts.remove(index);
+    host.runtime.stop();
+    while_down(&host.pod);
+    let mut config = config(host._data_dir.path());
     config.node_name = host.name.to_owned();
-    change(&mut config);
+    customize(&mut config);
     let start = || {
-        let machine = Machine::start();
-        let network = Network::new(machine.env().clone(), config).unwrap();
-        (machine, network)
+        let runtime = HostRuntime::start();
+        let network = NodeNetwork::new(runtime.env().clone(), config).unwrap();
+        (runtime, network)
     };
-    let (machine, network) = netns::inside(&host.space.netns, start).unwrap();
-    hosts.insert(nth, Host { machine, network, ..host });
+    let (runtime, network) = netns::run_in(&host.namespace.netns, start).unwrap();
+    hosts.insert(index, TestHost { runtime, network, ..host });
 }
 
 #[test]
-fn pods_services_and_node_ports_work_and_the_wire_shows_nothing() {
+fn traffic_works_and_no_plaintext_is_visible() {
     if !is_root() {
         return;
     }
-    let router = router();
-    let (_, hosts) = cluster(&router);
-    let wire = Wire::at(&router);
-    until_all_hear(&hosts);
-    // Networks that no node has yet are the cluster's too, and a route of the administrator's is no way out.
-    ip(&hosts[0].space, "route add 10.244.9.0/24 via 192.0.2.254");
-    ip(&hosts[0].space, "-6 route add default via fe80::1 dev eth0");
-    ip(&hosts[0].space, "neigh add fe80::1 lladdr 02:00:00:00:00:03 dev eth0");
+    let router = create_router();
+    let (_, hosts) = start_encrypted_cluster(&router);
+    let sniffer = Sniffer::attach(&router);
+    wait_for_connectivity(&hosts);
+    // Unallocated networks in the cluster CIDR are covered too, and an administrator's route cannot bypass encryption.
+    ip(&hosts[0].namespace, "route add 10.244.9.0/24 via 192.0.2.254");
+    ip(&hosts[0].namespace, "-6 route add default via fe80::1 dev eth0");
+    ip(&hosts[0].namespace, "neigh add fe80::1 lladdr 02:00:00:00:00:03 dev eth0");
     for to in ["10.244.8.2:9", "10.244.9.2:9", "[fd00:244:0:8::2]:9"] {
-        whisper(&hosts[0].pod, to.parse().unwrap());
+        send_plaintext(&hosts[0].pod, to.parse().unwrap());
     }
-    ip(&hosts[0].space, "route del 10.244.9.0/24");
-    assert!(!wire.has_shown_the_secret());
-    whisper(&hosts[0].pod, "192.0.2.254:9".parse().unwrap());
-    assert!(wire.has_shown_the_secret(), "what leaves the cluster is seen");
-    everybody_reaches_everybody(&hosts);
-    let all: BTreeSet<String> = hosts.iter().map(|it| it.name.to_owned()).collect();
-    let met = netns::inside(&router.netns, || who((Ipv4Addr::new(192, 0, 2, 1), 30080)));
-    assert_eq!(met.unwrap(), all, "a node port");
-    let (ear, own) =
-        (ear(&hosts[1]), in_space(&hosts[0], || UdpSocket::bind("192.0.2.1:0").unwrap()));
-    own.send_to(b"from the host's own address", ear.local_addr().unwrap()).unwrap();
-    until("a host is heard by its gateway's address", || {
-        ear.recv_from(&mut [0; 64]).is_ok_and(|it| it.1.ip() == IpAddr::from([10, 244, 0, 1]))
+    ip(&hosts[0].namespace, "route del 10.244.9.0/24");
+    assert!(!sniffer.saw_plaintext());
+    send_plaintext(&hosts[0].pod, "192.0.2.254:9".parse().unwrap());
+    assert!(sniffer.saw_plaintext(), "traffic that leaves the cluster is not encrypted");
+    assert_full_mesh(&hosts);
+    let all_hosts: BTreeSet<String> = hosts.iter().map(|it| it.name.to_owned()).collect();
+    let reached = netns::run_in(&router.netns, || responders((Ipv4Addr::new(192, 0, 2, 1), 30080)));
+    assert_eq!(reached.unwrap(), all_hosts, "a node port");
+    let (receiver, host_socket) =
+        (bind_receiver(&hosts[1]), on_host(&hosts[0], || UdpSocket::bind("192.0.2.1:0").unwrap()));
+    host_socket.send_to(b"from the host's own address", receiver.local_addr().unwrap()).unwrap();
+    wait_until("host traffic arrives from its gateway address", || {
+        receiver.recv_from(&mut [0; 64]).is_ok_and(|it| it.1.ip() == IpAddr::from([10, 244, 0, 1]))
     });
-    carries_much(&hosts[0], &hosts[1]);
-    ipv6_goes_round(&hosts);
+    assert_bulk_transfer(&hosts[0], &hosts[1]);
+    assert_ipv6_mesh(&hosts);
     ip(&router, "link set two mtu 1200");
-    carries_much(&hosts[0], &hosts[2]);
-    end(hosts);
+    assert_bulk_transfer(&hosts[0], &hosts[2]);
+    tear_down(hosts);
 }
 
 #[test]
-fn a_host_that_starts_again_is_a_stranger_until_its_new_key_is_known() {
+fn restarted_host_is_rejected_until_new_key_is_known() {
     if !is_root() {
         return;
     }
-    let router = router();
-    let (api, mut hosts) = cluster(&router);
-    let (wire, ear) = (Wire::at(&router), ear(&hosts[0]));
-    let at = ear.local_addr().unwrap();
-    restart(&mut hosts, 1, encrypting, |pod| whisper(pod, at));
-    whisper(&hosts[1].pod, at);
-    assert!(!wire.has_shown_the_secret(), "while kactor is away, and before it knows nodes");
-    api.meet(&hosts[1], &[]);
-    api.feed(&hosts[1]);
-    whisper(&hosts[1].pod, at);
-    let asked = netns::inside(&hosts[1].pod.netns, || ask((hosts[0].pod_address, 8080)));
-    assert!(asked.unwrap().is_err() && ear.recv(&mut [0; 64]).is_err(), "a stranger is heard");
-    hosts.iter().for_each(|it| api.feed(it));
-    until_all_hear(&hosts);
-    end(hosts);
+    let router = create_router();
+    let (api, mut hosts) = start_encrypted_cluster(&router);
+    let (sniffer, receiver) = (Sniffer::attach(&router), bind_receiver(&hosts[0]));
+    let receiver_address = receiver.local_addr().unwrap();
+    restart(&mut hosts, 1, enable_encryption, |pod| send_plaintext(pod, receiver_address));
+    send_plaintext(&hosts[1].pod, receiver_address);
+    assert!(!sniffer.saw_plaintext(), "while kactor is down, and before it knows the nodes");
+    api.connect(&hosts[1], &[]);
+    api.send_nodes(&hosts[1]);
+    send_plaintext(&hosts[1].pod, receiver_address);
+    let result = netns::run_in(&hosts[1].pod.netns, || fetch((hosts[0].pod_address, 8080)));
+    assert!(
+        result.unwrap().is_err() && receiver.recv(&mut [0; 64]).is_err(),
+        "traffic from an unknown key was accepted"
+    );
+    hosts.iter().for_each(|it| api.send_nodes(it));
+    wait_for_connectivity(&hosts);
+    tear_down(hosts);
 }
 
 #[test]
-fn nothing_passes_to_or_from_a_host_that_does_not_encrypt_and_both_say_so() {
+fn unencrypted_host_is_isolated_and_both_sides_warn() {
     if !is_root() {
         return;
     }
-    let router = router();
-    let (api, mut hosts) = cluster(&router);
-    restart(&mut hosts, 1, no_longer, |_| ());
+    let router = create_router();
+    let (api, mut hosts) = start_encrypted_cluster(&router);
+    restart(&mut hosts, 1, disable_encryption, |_| ());
     let (a, b) = (&hosts[0], &hosts[1]);
-    assert!(!in_space(b, has_table) && !in_space(b, traces).0.contains(&device()));
-    api.meet(b, &[]);
-    assert_eq!(api.key("b"), Value::Null, "it takes its key back");
-    hosts.iter().for_each(|it| api.feed(it));
-    let (wire, ears) = (Wire::at(&router), [ear(a), ear(b)]);
-    whisper(&a.pod, ears[1].local_addr().unwrap());
-    assert!(!wire.has_shown_the_secret());
-    whisper(&b.pod, ears[0].local_addr().unwrap());
-    whisper(&b.space, ears[0].local_addr().unwrap());
-    assert!(wire.has_shown_the_secret(), "`b` sends in clear");
-    api.until_warned("a: pods of a and b do not reach each other: a encrypts and b does not");
-    api.until_warned("b: pods of b and a do not reach each other: a encrypts and b does not");
-    assert!(ears.iter().all(|it| it.recv(&mut [0; 64]).is_err()));
-    end(hosts);
+    assert!(!on_host(b, has_table) && !on_host(b, host_state).0.contains(&device()));
+    api.connect(b, &[]);
+    assert_eq!(api.key("b"), Value::Null, "the node removes its key");
+    hosts.iter().for_each(|it| api.send_nodes(it));
+    let (sniffer, receivers) = (Sniffer::attach(&router), [bind_receiver(a), bind_receiver(b)]);
+    send_plaintext(&a.pod, receivers[1].local_addr().unwrap());
+    assert!(!sniffer.saw_plaintext());
+    send_plaintext(&b.pod, receivers[0].local_addr().unwrap());
+    send_plaintext(&b.namespace, receivers[0].local_addr().unwrap());
+    assert!(sniffer.saw_plaintext(), "`b` sends plaintext");
+    api.wait_for_warning("a: pods on a and b cannot reach each other: a encrypts and b does not");
+    api.wait_for_warning("b: pods on b and a cannot reach each other: a encrypts and b does not");
+    assert!(receivers.iter().all(|it| it.recv(&mut [0; 64]).is_err()));
+    tear_down(hosts);
 }
 
 #[test]
-fn a_port_that_is_closed_between_hosts_is_told_and_a_lost_device_comes_back() {
+fn reports_blocked_port_and_recreates_deleted_device() {
     if !is_root() {
         return;
     }
-    let router = router();
-    let (api, hosts) = (Arc::new(Api::default()), three_with(&router, encrypting));
+    let router = create_router();
+    let (api, hosts) =
+        (Arc::new(FakeKeyApi::default()), start_three_hosts_with(&router, enable_encryption));
     ip(&router, "rule add ipproto udp dport 8473 blackhole");
-    hosts.iter().for_each(|it| api.meet(it, &[]));
-    hosts.iter().for_each(|it| api.feed(it));
-    ip(&hosts[0].space, &format!("link del {}", device()));
-    api.until_warned(":8473/udp: no answer; does kactor run there");
+    hosts.iter().for_each(|it| api.connect(it, &[]));
+    hosts.iter().for_each(|it| api.send_nodes(it));
+    ip(&hosts[0].namespace, &format!("link del {}", device()));
+    api.wait_for_warning(":8473/udp: handshake timed out");
     ip(&router, "rule del ipproto udp dport 8473 blackhole");
-    until_all_hear(&hosts);
-    end(hosts);
+    wait_for_connectivity(&hosts);
+    tear_down(hosts);
 }
 
 #[test]
-fn the_switch_holds_before_the_api_answers_and_steady_flows_go_on_behind_it() {
+fn encrypts_before_api_is_reachable_and_udp_flows_resume() {
     if !is_root() {
         return;
     }
-    let router = router();
-    let mut hosts = three_with(&router, with_ipv6);
-    tell(&hosts, &NODES);
-    let ear = ear(&hosts[1]);
-    let at = ear.local_addr().unwrap();
-    let lead_to_ear = |host: &Host| {
+    let router = create_router();
+    let mut hosts = start_three_hosts_with(&router, with_ipv6);
+    send_cluster_state(&hosts, &NODES);
+    let receiver = bind_receiver(&hosts[1]);
+    let receiver_address = receiver.local_addr().unwrap();
+    let send_udp_service = |host: &TestHost| {
         let ports = json!([{"port": 53, "protocol": "UDP", "nodePort": 30053}]);
         let service = json!({"spec": {"clusterIP": "10.96.0.53", "ports": ports}});
         let slice = json!({
             "metadata": {"labels": {"kubernetes.io/service-name": "udp"}}, "addressType": "IPv4",
-            "ports": [{"port": at.port(), "protocol": "UDP"}], "endpoints": [{"addresses": [at.ip()]}],
+            "ports": [{"port": receiver_address.port(), "protocol": "UDP"}], "endpoints": [{"addresses": [receiver_address.ip()]}],
         });
-        host.network.changed(Feed::Services, "default", "udp", Some(&service));
-        host.network.changed(Feed::EndpointSlices, "default", "udp-1", Some(&slice));
-        settle(host);
+        host.network.object_changed(NodeWatchKind::Services, "default", "udp", Some(&service));
+        host.network.object_changed(
+            NodeWatchKind::EndpointSlices,
+            "default",
+            "udp-1",
+            Some(&slice),
+        );
+        wait_for_sync(host);
     };
-    let own = in_space(&hosts[0], || UdpSocket::bind("192.0.2.1:0").unwrap());
-    let outside = netns::inside(&router.netns, || UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
+    let host_socket = on_host(&hosts[0], || UdpSocket::bind("192.0.2.1:0").unwrap());
+    let external_socket =
+        netns::run_in(&router.netns, || UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
     let node_port = SocketAddr::from(([192, 0, 2, 1], 30053));
-    let until_flows_arrive = |when: &str| {
-        for (socket, to) in [(&own, at), (&outside, node_port)] {
-            let (word, mut heard) = (format!("to {to} {when}"), [0; 64]);
-            until(&word, || {
-                socket.send_to(word.as_bytes(), to).unwrap();
-                let mut all = std::iter::from_fn(|| {
-                    ear.recv(&mut heard).ok().map(|len| heard[..len] == *word.as_bytes())
+    let wait_for_flows = |phase: &str| {
+        for (socket, to) in [(&host_socket, receiver_address), (&external_socket, node_port)] {
+            let (payload, mut buffer) = (format!("to {to} {phase}"), [0; 64]);
+            wait_until(&payload, || {
+                socket.send_to(payload.as_bytes(), to).unwrap();
+                let mut is_payload = std::iter::from_fn(|| {
+                    receiver.recv(&mut buffer).ok().map(|len| buffer[..len] == *payload.as_bytes())
                 });
-                all.any(|it| it)
+                is_payload.any(|it| it)
             });
         }
     };
-    lead_to_ear(&hosts[0]);
-    until_flows_arrive("in clear");
-    let of_ipv6 = "[fd00:244:0:1::2]:9".parse().unwrap();
-    for to in [at, of_ipv6] {
-        let wire = Wire::at(&router);
-        whisper(&hosts[0].pod, to);
-        until("the wire shows what is in clear", || wire.has_shown_the_secret());
+    send_udp_service(&hosts[0]);
+    wait_for_flows("unencrypted");
+    let ipv6_address = "[fd00:244:0:1::2]:9".parse().unwrap();
+    for to in [receiver_address, ipv6_address] {
+        let sniffer = Sniffer::attach(&router);
+        send_plaintext(&hosts[0].pod, to);
+        wait_until("the sniffer sees the plaintext", || sniffer.saw_plaintext());
     }
-    (0..3).for_each(|nth| restart_without_api(&mut hosts, nth, encrypting, |_| ()));
-    let wire = Wire::at(&router);
-    for to in [at, of_ipv6] {
-        whisper(&hosts[0].pod, to);
-        assert!(!wire.has_shown_the_secret(), "to {to}");
+    (0..3).for_each(|index| restart_without_api(&mut hosts, index, enable_encryption, |_| ()));
+    let sniffer = Sniffer::attach(&router);
+    for to in [receiver_address, ipv6_address] {
+        send_plaintext(&hosts[0].pod, to);
+        assert!(!sniffer.saw_plaintext(), "to {to}");
     }
-    let api = Arc::new(Api::default());
-    (0..3).for_each(|nth| hear_of_own_node(&hosts, nth));
-    hosts.iter().for_each(|it| api.meet(it, &[]));
-    hosts.iter().for_each(|it| api.feed(it));
-    lead_to_ear(&hosts[0]);
-    until_flows_arrive("encrypted");
-    end(hosts);
+    let api = Arc::new(FakeKeyApi::default());
+    (0..3).for_each(|index| configure_pod_cidr(&hosts, index));
+    hosts.iter().for_each(|it| api.connect(it, &[]));
+    hosts.iter().for_each(|it| api.send_nodes(it));
+    send_udp_service(&hosts[0]);
+    wait_for_flows("encrypted");
+    tear_down(hosts);
 }

@@ -1,4 +1,4 @@
-# As many nodes and Pods as Kubernetes supports: for the memory that they take.
+# The maximum number of nodes and Pods that Kubernetes supports, to measure memory usage.
 - name: Largest
   defaultPodTemplatePath: ../templates/pod-default.yaml
   workloadTemplate:

@@ -1,4 +1,4 @@
-# Written for these tests in the way in which operators' tools write such files: deep, with all that a schema can say.
+# A test CRD in the style of generated operator CRDs: deeply nested, and using every schema feature.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -1,24 +1,25 @@
-//! Whether a schema is structural: asked when a definition is written.
+//! Validates that a schema is structural when a CRD is written.
 //!
-//! The rules come in layers, as upstream has them: the structure (`spine`, `nested`), then defaults, which need a sound
-//! structure to be judged by, and beside both what stands at each node (`keywords`, `expressions`).
+//! The checks are layered as upstream: first the structure (`structure`, `nested`), then the defaults, which need a
+//! valid structure. The keywords and CEL rules of each node (`keywords`, `expressions`) are checked independently of
+//! both.
 
 mod defaults;
 mod expressions;
 mod keywords;
 mod list_types;
 mod nested;
-mod spine;
+mod structure;
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
-use crate::tree;
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 
-use super::Structural;
+use super::StructuralSchema;
 
-/// What may stand at the root of a schema whose kind has a status of its own, as upstream's Go type names it and as JSON.
-const BESIDE_STATUS: [(&str, &str); 22] = [
+/// The keywords allowed at the schema root when the status subresource is enabled, as (Go field name, JSON name).
+const ALLOWED_AT_ROOT_WITH_STATUS: [(&str, &str); 22] = [
     ("Description", "description"),
     ("Type", "type"),
     ("Format", "format"),
@@ -43,58 +44,67 @@ const BESIDE_STATUS: [(&str, &str); 22] = [
     ("XValidations", "x-kubernetes-validations"),
 ];
 
-/// `path` is where the schema stands: `spec.versions[0].schema.openAPIV3Schema`.
-pub fn check(schema: &Value, path: &Path) -> Vec<FieldError> {
+/// Validates a CRD's schema. `path` is the location of the schema, such as `spec.versions[0].schema.openAPIV3Schema`.
+pub fn check(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if tree::is_true(schema, "nullable") {
-        let why = "nullable cannot be true at the root";
-        errors.push(FieldError::forbidden(path.child("nullable"), why));
+    if json::is_true(schema, "nullable") {
+        let detail = "nullable cannot be true at the root";
+        errors.push(FieldError::forbidden(path.child("nullable"), detail));
     }
-    let odd = unreadable(schema);
-    let mut sound = None;
-    if odd.is_none() {
-        let mut wrong = spine::check(schema, path);
-        if wrong.is_empty() {
-            let parsed = Structural::parse(schema, false);
-            wrong = defaults::check(&parsed.root, path);
-            sound = Some(parsed).filter(|_| wrong.is_empty());
+    let unsupported = find_unsupported_keyword(schema);
+    let mut structural = None;
+    if unsupported.is_none() {
+        let mut structure_errors = structure::check(schema, path);
+        if structure_errors.is_empty() {
+            let parsed = StructuralSchema::parse(schema, false);
+            structure_errors = defaults::check(&parsed.root, path);
+            structural = Some(parsed).filter(|_| structure_errors.is_empty());
         }
-        errors.extend(wrong);
+        errors.extend(structure_errors);
     }
-    errors.extend(keywords::check(schema, sound.as_ref().map(|it| &it.root), path));
+    errors.extend(keywords::check(schema, structural.as_ref().map(|it| &it.root), path));
     if errors.is_empty() {
-        errors.extend(odd.map(|why| FieldError::invalid(path.clone(), "", why)));
+        errors.extend(unsupported.map(|detail| FieldError::invalid(path.clone(), "", detail)));
     }
     errors
 }
 
-/// Checks the schema of a kind with a status subresource, whose part of the schema must stand for itself.
-pub fn check_with_status(schema: &Value, path: &Path) -> Vec<FieldError> {
+/// Checks the schema of a version with the status subresource, where the status schema must be self-contained.
+pub fn check_with_status(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let json_type = tree::text(schema, "type");
-    let is_allowed = |name: &str| BESIDE_STATUS.iter().any(|(_, json)| *json == name);
-    let mut given = tree::entries(schema, "").filter(|(_, value)| !is_zero(value));
+    let json_type = json::text(schema, "type");
+    let is_allowed = |name: &str| ALLOWED_AT_ROOT_WITH_STATUS.iter().any(|(_, json)| *json == name);
+    let mut set_keywords = json::entries(schema, "").filter(|(name, value)| is_set(name, value));
     if !json_type.is_empty() && json_type != "object" {
-        let why = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";
-        errors.push(FieldError::invalid(path.child("type"), json_type, why));
-    } else if given.any(|(name, _)| !is_allowed(name)) {
-        let names = BESIDE_STATUS.map(|(name, _)| name).join(" ");
-        let why = format!(
+        let detail = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";
+        errors.push(FieldError::invalid(path.child("type"), json_type, detail));
+    } else if set_keywords.any(|(name, _)| !is_allowed(name)) {
+        let names = ALLOWED_AT_ROOT_WITH_STATUS.map(|(name, _)| name).join(" ");
+        let detail = format!(
             "only [{names}] fields are allowed at the root of the schema if the status subresource is enabled"
         );
-        errors.push(FieldError::invalid(path.clone(), schema.clone(), why));
+        errors.push(FieldError::invalid(path.clone(), schema.clone(), detail));
     }
     errors.extend(check(schema, path));
     errors
 }
 
-/// What a Go struct with `omitempty` would not print.
-fn is_zero(value: &Value) -> bool {
-    tree::is_empty(value) || value.as_bool() == Some(false)
+/// Whether the keyword's field in Kubernetes' Go type would be non-zero. A pointer to an empty schema is non-zero.
+fn is_set(keyword: &str, value: &Value) -> bool {
+    match keyword {
+        "not" | "additionalProperties" | "default" => !value.is_null(),
+        _ => !is_zero(value),
+    }
 }
 
-/// The first keyword that no structure can be made of. Most are told of by `keywords` too, in better words.
-fn unreadable(schema: &Value) -> Option<String> {
+/// Whether Go's `omitempty` would omit the value.
+fn is_zero(value: &Value) -> bool {
+    json::is_empty(value) || value.as_bool() == Some(false)
+}
+
+/// Describes the first keyword that a structural schema cannot represent. `keywords` reports most of them too, with
+/// better messages.
+fn find_unsupported_keyword(schema: &Value) -> Option<String> {
     const KEYWORDS: [(&str, &str); 7] = [
         ("id", "id"),
         ("$schema", "schema"),
@@ -105,18 +115,24 @@ fn unreadable(schema: &Value) -> Option<String> {
         ("definitions", "definitions"),
     ];
     for (json, name) in KEYWORDS {
-        let value = tree::at(schema, json);
-        if !tree::is_empty(value) {
+        let value = json::get(schema, json);
+        if !json::is_empty(value) {
             return Some(format!("OpenAPIV3Schema '{name}' is not supported"));
         }
     }
     if schema.get("items").is_some_and(Value::is_array) {
         return Some("OpenAPIV3Schema 'items' must be a schema, but is an array".to_owned());
     }
-    let lists = ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|it| tree::list(schema, it));
-    let singles = ["items", "not", "additionalProperties"].map(|it| tree::at(schema, it));
-    let properties = tree::entries(schema, "properties").map(|(_, it)| it);
-    lists.chain(singles).chain(properties).filter(|it| it.is_object()).find_map(unreadable)
+    let combinator_schemas =
+        ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|it| json::list(schema, it));
+    let direct_subschemas =
+        ["items", "not", "additionalProperties"].map(|it| json::get(schema, it));
+    let properties = json::entries(schema, "properties").map(|(_, it)| it);
+    combinator_schemas
+        .chain(direct_subschemas)
+        .chain(properties)
+        .filter(|it| it.is_object())
+        .find_map(find_unsupported_keyword)
 }
 
 #[cfg(test)]

@@ -1,45 +1,48 @@
-//! `fieldPath` of rules: `.spec.replicas` or `.labels['a.b']`, which must name a field that the schema has.
+//! Parses the `fieldPath` of a CEL rule, such as `.spec.replicas` or `.labels['a.b']`. It must name a field of the
+//! schema.
 
-use crate::field_error::Path;
+use crate::field_error::FieldPath;
 
-use super::{Additional, Node};
+use super::node::{AdditionalProperties, SchemaNode};
 
-/// The path as errors print it; `None` when it is empty or leads nowhere.
-pub(super) fn field_path(node: &Node, text: &str) -> Option<String> {
-    let (mut path, mut node, mut rest) = (Path::ROOT, node, text);
+/// Returns the path as errors print it, or `None` if it is empty or names no field.
+pub(super) fn resolve_field_path(node: &SchemaNode, text: &str) -> Option<String> {
+    let (mut path, mut node, mut rest) = (FieldPath::ROOT, node, text);
     while !rest.is_empty() {
-        let (name, after) = step(rest)?;
+        let (name, after) = parse_segment(rest)?;
         rest = after;
-        (path, node) = match &node.additional {
-            Additional::Each(each) if node.properties.is_empty() => (path.key(&name), &**each),
+        (path, node) = match &node.additional_properties {
+            AdditionalProperties::Schema(value_schema) if node.properties.is_empty() => {
+                (path.key(&name), &**value_schema)
+            }
             _ => (path.child(&name), node.properties.get(&name)?),
         };
     }
     (!text.is_empty()).then(|| path.to_string())
 }
 
-/// The first name and what follows it.
-fn step(text: &str) -> Option<(String, &str)> {
+/// Returns the first field name and the remaining input.
+fn parse_segment(text: &str) -> Option<(String, &str)> {
     if let Some(after) = text.strip_prefix('.') {
         let end = after.find(['.', '[', ']']).unwrap_or(after.len());
         return (end > 0).then(|| (after[..end].to_owned(), &after[end..]));
     }
     let quoted = text.strip_prefix("['")?;
     let mut name = String::new();
-    let mut letters = quoted.char_indices();
-    while let Some((at, letter)) = letters.next() {
-        let meant = match letter {
-            '\'' => return Some((name, quoted[at + 1..].strip_prefix(']')?)),
-            '\\' => unescape(letters.next()?.1)?,
-            letter => letter,
+    let mut chars = quoted.char_indices();
+    while let Some((index, ch)) = chars.next() {
+        let unescaped = match ch {
+            '\'' => return Some((name, quoted[index + 1..].strip_prefix(']')?)),
+            '\\' => unescape(chars.next()?.1)?,
+            ch => ch,
         };
-        name.push(meant);
+        name.push(unescaped);
     }
     None
 }
 
-fn unescape(letter: char) -> Option<char> {
-    Some(match letter {
+fn unescape(ch: char) -> Option<char> {
+    Some(match ch {
         'a' => '\u{7}',
         'b' => '\u{8}',
         'f' => '\u{c}',
@@ -47,7 +50,7 @@ fn unescape(letter: char) -> Option<char> {
         'r' => '\r',
         't' => '\t',
         'v' => '\u{b}',
-        '\'' | '\\' => letter,
+        '\'' | '\\' => ch,
         _ => return None,
     })
 }
@@ -58,14 +61,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn paths_lead_to_fields_that_the_schema_has() {
+    fn resolves_only_fields_in_schema() {
         let text = json!({"type": "string"});
         let schema = json!({"type": "object", "properties": {
             "spec": {"type": "object", "properties": {"it's": text}},
             "labels": {"type": "object", "additionalProperties": text},
         }});
-        let node = Node::parse(&schema);
-        for (given, printed) in [
+        let node = SchemaNode::parse(&schema);
+        for (input, printed) in [
             (".spec", Some("spec")),
             (r".spec['it\'s']", Some("spec.it's")),
             (".labels['a.b']", Some("labels[a.b]")),
@@ -77,7 +80,7 @@ mod tests {
             (".spec[0]", None),
             (".labels['a", None),
         ] {
-            assert_eq!(field_path(&node, given).as_deref(), printed, "{given}");
+            assert_eq!(resolve_field_path(&node, input).as_deref(), printed, "{input}");
         }
     }
 }

@@ -1,32 +1,44 @@
-//! What a schema says of ownership: which lists are sets or maps, and what is owned whole.
+//! Derives the field ownership schema for server-side apply: which lists are sets or maps, and which values are atomic.
 
-use kactor_schema::{ListType, Outline, OutlineField};
+use kactor_schema::{ListType, OwnershipField, OwnershipSchema};
 
-use super::{Additional, JsonType, Node};
+use super::node::{AdditionalProperties, JsonType, SchemaNode};
 
-pub(super) fn outline(node: &Node) -> Outline {
+pub(super) fn schema_outline(node: &SchemaNode) -> OwnershipSchema {
     match node.json_type.filter(|_| !node.int_or_string) {
-        None if node.int_or_string => Outline::Scalar,
-        None => Outline::Open,
-        Some(JsonType::Array) => Outline::List {
-            items: Box::new(node.items.as_deref().map_or(Outline::Open, outline)),
+        None if node.int_or_string => OwnershipSchema::Scalar,
+        None => OwnershipSchema::Schemaless,
+        Some(JsonType::Array) => OwnershipSchema::List {
+            items: Box::new(
+                node.items.as_deref().map_or(OwnershipSchema::Schemaless, schema_outline),
+            ),
             list_type: node.list_type.unwrap_or(ListType::Atomic),
-            keys: node.keys.clone(),
+            keys: node.list_map_keys.clone(),
         },
-        Some(JsonType::Object) => object(node),
-        Some(_) => Outline::Scalar,
+        Some(JsonType::Object) => object_outline(node),
+        Some(_) => OwnershipSchema::Scalar,
     }
 }
 
-fn object(node: &Node) -> Outline {
-    if let Additional::Each(each) = &node.additional {
-        return Outline::Map { value: Box::new(outline(each)), atomic: node.is_atomic };
+fn object_outline(node: &SchemaNode) -> OwnershipSchema {
+    if let AdditionalProperties::Schema(value_schema) = &node.additional_properties {
+        return OwnershipSchema::Map {
+            value: Box::new(schema_outline(value_schema)),
+            atomic: node.is_atomic,
+        };
     }
     if node.properties.is_empty() && !node.is_resource {
-        return if node.is_atomic { Outline::Scalar } else { Outline::Open };
+        return if node.is_atomic { OwnershipSchema::Scalar } else { OwnershipSchema::Schemaless };
     }
-    let field =
-        |node: &Node| OutlineField { outline: outline(node), default: node.default.clone() };
+    let field = |node: &SchemaNode| OwnershipField {
+        schema: schema_outline(node),
+        default: node.default.clone(),
+    };
     let fields = node.properties.iter().map(|(name, node)| (name.clone(), field(node)));
-    Outline::Struct { fields: fields.collect(), atomic: node.is_atomic, resource: node.is_resource }
+    OwnershipSchema::Struct {
+        fields: fields.collect(),
+        atomic: node.is_atomic,
+        resource: node.is_resource,
+        preserves_unknown: node.preserves_unknown,
+    }
 }

@@ -1,4 +1,4 @@
-//! Lists that are sets or maps (`x-kubernetes-list-type`) hold nothing twice.
+//! Detects duplicates in lists whose `x-kubernetes-list-type` is `set` or `map`.
 
 use std::collections::BTreeMap;
 
@@ -7,51 +7,73 @@ use serde_json::{Map, Value, json};
 
 use crate::field_error::FieldError;
 
-use super::validate::Faults;
-use super::{Node, Place};
+use super::location::Location;
+use super::node::SchemaNode;
+use super::validate::ValidationResult;
 
-pub(super) fn doubles(node: &Node, value: &Value, at: &Place<'_>) -> Vec<FieldError> {
-    let mut faults = Faults::default();
-    walk(node, value, at, &mut faults);
-    faults.errors
+pub(super) fn find_duplicates(
+    node: &SchemaNode,
+    value: &Value,
+    location: &Location<'_>,
+) -> Vec<FieldError> {
+    let mut result = ValidationResult::default();
+    walk(node, value, location, &mut result);
+    result.errors
 }
 
-fn walk(node: &Node, value: &Value, at: &Place<'_>, faults: &mut Faults) {
+fn walk(node: &SchemaNode, value: &Value, location: &Location<'_>, result: &mut ValidationResult) {
     match (value, node.list_type) {
         (Value::Array(items), Some(ListType::Map)) => {
             let is_element = |it: &Value| it.is_object() || it.is_null();
             match items.iter().position(|it| !is_element(it)) {
                 Some(index) => {
-                    let why = "must be an object for an array of list-type map".to_owned();
-                    faults.invalid(&Place::Index(at, index), items[index].clone(), why);
+                    let detail = "must be an object for an array of list-type map".to_owned();
+                    result.invalid(&Location::Index(location, index), items[index].clone(), detail);
                 }
-                None => check(items, |it| node.key_of(it).unwrap_or_else(|| json!({})), at, faults),
+                None => report_duplicates(
+                    items,
+                    |it| node.key_of(it).unwrap_or_else(|| json!({})),
+                    location,
+                    result,
+                ),
             }
         }
-        (Value::Array(items), Some(ListType::Set)) => check(items, Value::clone, at, faults),
+        (Value::Array(items), Some(ListType::Set)) => {
+            report_duplicates(items, Value::clone, location, result)
+        }
         _ => {}
     }
-    node.each_below(value, at, |node, value, at| walk(node, value, at, faults));
+    node.for_each_child(value, location, |node, value, location| {
+        walk(node, value, location, result)
+    });
 }
 
-/// The second of several is told of, and no further one.
-fn check(items: &[Value], who: impl Fn(&Value) -> Value, at: &Place<'_>, faults: &mut Faults) {
+/// Reports duplicate keys, once each, at their second occurrence.
+fn report_duplicates(
+    items: &[Value],
+    key_of: impl Fn(&Value) -> Value,
+    location: &Location<'_>,
+    result: &mut ValidationResult,
+) {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
-        let who = who(item);
-        let times = seen.entry(who.to_string()).or_default();
-        *times += 1;
-        if *times == 2 {
-            faults.push(FieldError::duplicate(Place::Index(at, index).path(), who));
+        let key = key_of(item);
+        let count = seen.entry(key.to_string()).or_default();
+        *count += 1;
+        if *count == 2 {
+            result.push(FieldError::duplicate(Location::Index(location, index).path(), key));
         }
     }
 }
 
-impl Node {
-    /// Who an element of a map list is: its key fields, as far as it has them. `None` for what is no object.
+impl SchemaNode {
+    /// The key of a map list element: those key fields that it has. `None` if the element is not an object.
     pub(super) fn key_of(&self, item: &Value) -> Option<Value> {
         let fields = item.as_object()?;
-        let keys = self.keys.iter().filter_map(|key| Some((key.clone(), fields.get(key)?.clone())));
+        let keys = self
+            .list_map_keys
+            .iter()
+            .filter_map(|key| Some((key.clone(), fields.get(key)?.clone())));
         Some(Value::Object(keys.collect::<Map<String, Value>>()))
     }
 }

@@ -1,96 +1,100 @@
-//! From JSON to nodes. What has the wrong form counts as absent: `check` refused it when the definition was written.
+//! Parses a JSON schema into nodes. Malformed keywords are treated as absent; `check` rejects them when the CRD is
+//! written.
 
 use kactor_schema::ListType;
 use serde_json::Value;
 
-use crate::tree;
+use crate::json;
 
-use super::formats::Format;
-use super::pattern::Pattern;
-use super::rules::Rules;
-use super::{Additional, JsonType, Limits, Logic, Node, Structural};
+use super::StructuralSchema;
+use super::formats::SchemaFormat;
+use super::node::{
+    AdditionalProperties, JsonType, SchemaCombinators, SchemaNode, ValueConstraints,
+};
+use super::pattern::SchemaPattern;
+use super::rules::NodeRules;
 
-impl Structural {
-    /// Takes any JSON. `preserve_unknown` is the definition's `spec.preserveUnknownFields`.
-    pub fn parse(schema: &Value, preserve_unknown: bool) -> Structural {
-        let mut root = Node { is_resource: true, ..spine(schema) };
+impl StructuralSchema {
+    /// Accepts any JSON. `preserve_unknown` is the CRD's `spec.preserveUnknownFields`.
+    pub fn parse(schema: &Value, preserve_unknown: bool) -> StructuralSchema {
+        let mut root = SchemaNode { is_resource: true, ..parse_without_rules(schema) };
         root.compile(schema);
-        Structural { root, preserve_unknown }
+        StructuralSchema { root, preserve_unknown }
     }
 }
 
-impl Node {
-    /// A part of a schema, as defaults are judged by it.
-    pub(super) fn parse(schema: &Value) -> Node {
-        let mut node = spine(schema);
+impl SchemaNode {
+    /// Parses a subschema, including its CEL rules.
+    pub(super) fn parse(schema: &Value) -> SchemaNode {
+        let mut node = parse_without_rules(schema);
         node.compile(schema);
         node
     }
 
-    /// Reads and compiles the rules, last of all: their expressions see the types of all fields below.
+    /// Parses and compiles the CEL rules. This runs last, because the rules need the types of all descendants.
     fn compile(&mut self, schema: &Value) {
-        let rules = Rules::parse(self, tree::list(schema, "x-kubernetes-validations"));
+        let rules = NodeRules::parse(self, json::list(schema, "x-kubernetes-validations"));
         self.rules = rules.map(Box::new);
-        let mut below = self.properties.values().chain(self.items.as_deref());
+        let mut children = self.properties.values().chain(self.items.as_deref());
         self.has_rules = self.rules.is_some()
-            || below.any(|it| it.has_rules)
-            || matches!(&self.additional, Additional::Each(each) if each.has_rules);
+            || children.any(|it| it.has_rules)
+            || matches!(&self.additional_properties, AdditionalProperties::Schema(value_schema) if value_schema.has_rules);
     }
 }
 
-/// A node outside of `allOf` and its like, without its own rules.
-fn spine(schema: &Value) -> Node {
-    read(schema, Node::parse)
+/// Parses a node that is not under `allOf`, `anyOf`, `oneOf` or `not`, without its own CEL rules.
+fn parse_without_rules(schema: &Value) -> SchemaNode {
+    parse_node(schema, SchemaNode::parse)
 }
 
-/// A node under `allOf` and its like, where no rules may stand.
-fn nested(schema: &Value) -> Node {
-    read(schema, nested)
+/// Parses a node under `allOf`, `anyOf`, `oneOf` or `not`, where CEL rules are not allowed.
+fn parse_nested(schema: &Value) -> SchemaNode {
+    parse_node(schema, parse_nested)
 }
 
-fn read(schema: &Value, part: fn(&Value) -> Node) -> Node {
-    let is = |key: &str| tree::is_true(schema, key);
-    let json_type = JsonType::parse(tree::text(schema, "type"));
-    let int_or_string = is("x-kubernetes-int-or-string");
-    let additional = match tree::at(schema, "additionalProperties") {
-        Value::Bool(true) => Additional::Allowed,
-        Value::Bool(false) => Additional::Refused,
-        it @ Value::Object(_) => Additional::Each(Box::new(part(it))),
-        _ => Additional::Unsaid,
+fn parse_node(schema: &Value, parse_child: fn(&Value) -> SchemaNode) -> SchemaNode {
+    let is_enabled = |key: &str| json::is_true(schema, key);
+    let json_type = JsonType::parse(json::text(schema, "type"));
+    let int_or_string = is_enabled("x-kubernetes-int-or-string");
+    let additional = match json::get(schema, "additionalProperties") {
+        Value::Bool(true) => AdditionalProperties::Allowed,
+        Value::Bool(false) => AdditionalProperties::Forbidden,
+        it @ Value::Object(_) => AdditionalProperties::Schema(Box::new(parse_child(it))),
+        _ => AdditionalProperties::Unspecified,
     };
-    let items = Some(tree::at(schema, "items")).filter(|it| it.is_object());
-    Node {
+    let items = Some(json::get(schema, "items")).filter(|it| it.is_object());
+    SchemaNode {
         json_type,
         int_or_string,
-        nullable: is("nullable"),
-        keeps_unknown: is("x-kubernetes-preserve-unknown-fields"),
-        is_resource: is("x-kubernetes-embedded-resource"),
-        default: Some(tree::at(schema, "default")).filter(|it| !it.is_null()).cloned(),
-        properties: tree::entries(schema, "properties")
-            .map(|(name, it)| (name.to_owned(), part(it)))
+        nullable: is_enabled("nullable"),
+        preserves_unknown: is_enabled("x-kubernetes-preserve-unknown-fields"),
+        is_resource: is_enabled("x-kubernetes-embedded-resource"),
+        default: Some(json::get(schema, "default")).filter(|it| !it.is_null()).cloned(),
+        properties: json::entries(schema, "properties")
+            .map(|(name, it)| (name.to_owned(), parse_child(it)))
             .collect(),
-        additional,
-        items: items.map(|it| Box::new(part(it))),
-        list_type: match tree::text(schema, "x-kubernetes-list-type") {
+        additional_properties: additional,
+        items: items.map(|it| Box::new(parse_child(it))),
+        list_type: match json::text(schema, "x-kubernetes-list-type") {
             "map" => Some(ListType::Map),
             "set" => Some(ListType::Set),
             "atomic" => Some(ListType::Atomic),
             _ => None,
         },
-        keys: texts(schema, "x-kubernetes-list-map-keys"),
-        is_atomic: tree::text(schema, "x-kubernetes-map-type") == "atomic",
-        limits: limits(schema, json_type.filter(|_| !int_or_string)),
-        logic: logic(schema),
-        ..Node::default()
+        list_map_keys: string_list(schema, "x-kubernetes-list-map-keys"),
+        is_atomic: json::text(schema, "x-kubernetes-map-type") == "atomic",
+        constraints: parse_constraints(schema, json_type.filter(|_| !int_or_string)),
+        combinators: parse_combinators(schema),
+        ..SchemaNode::default()
     }
 }
 
-fn texts(schema: &Value, key: &str) -> Vec<String> {
-    let list = tree::list(schema, key).iter();
+fn string_list(schema: &Value, key: &str) -> Vec<String> {
+    let list = json::list(schema, key).iter();
     list.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-const LIMITS: &[&str] = &[
+const CONSTRAINT_KEYWORDS: &[&str] = &[
     "enum",
     "required",
     "format",
@@ -107,45 +111,46 @@ const LIMITS: &[&str] = &[
     "multipleOf",
 ];
 
-fn limits(schema: &Value, json_type: Option<JsonType>) -> Option<Box<Limits>> {
-    if !LIMITS.iter().any(|it| schema.get(it).is_some()) {
+fn parse_constraints(schema: &Value, json_type: Option<JsonType>) -> Option<Box<ValueConstraints>> {
+    if !CONSTRAINT_KEYWORDS.iter().any(|it| schema.get(it).is_some()) {
         return None;
     }
-    let count = |key: &str| tree::integer(schema, key).map(|it| u64::try_from(it).unwrap_or(0));
-    let number = |key: &str| tree::at(schema, key).as_f64();
-    let pattern = Some(tree::text(schema, "pattern")).filter(|it| !it.is_empty());
-    Some(Box::new(Limits {
-        allowed: tree::list(schema, "enum").to_vec(),
-        required: texts(schema, "required"),
-        format: Format::parse(tree::text(schema, "format"), json_type),
-        pattern: pattern.map(Pattern::new),
+    let count = |key: &str| json::integer(schema, key).map(|it| u64::try_from(it).unwrap_or(0));
+    let number = |key: &str| json::get(schema, key).as_f64();
+    let pattern = Some(json::text(schema, "pattern")).filter(|it| !it.is_empty());
+    Some(Box::new(ValueConstraints {
+        enum_values: json::list(schema, "enum").to_vec(),
+        required: string_list(schema, "required"),
+        format: SchemaFormat::parse(json::text(schema, "format"), json_type),
+        pattern: pattern.map(SchemaPattern::new),
         length_min: count("minLength"),
         length_max: count("maxLength"),
         items_min: count("minItems"),
         items_max: count("maxItems"),
-        unique_items: tree::is_true(schema, "uniqueItems"),
+        unique_items: json::is_true(schema, "uniqueItems"),
         properties_min: count("minProperties"),
         properties_max: count("maxProperties"),
         minimum: number("minimum"),
-        exclusive_minimum: tree::is_true(schema, "exclusiveMinimum"),
+        exclusive_minimum: json::is_true(schema, "exclusiveMinimum"),
         maximum: number("maximum"),
-        exclusive_maximum: tree::is_true(schema, "exclusiveMaximum"),
+        exclusive_maximum: json::is_true(schema, "exclusiveMaximum"),
         multiple_of: number("multipleOf"),
     }))
 }
 
-fn logic(schema: &Value) -> Option<Box<Logic>> {
-    let each = |key: &str| tree::list(schema, key).iter().map(nested).collect::<Vec<Node>>();
-    let not = Some(tree::at(schema, "not")).filter(|it| it.is_object());
-    let logic = Logic {
-        all_of: each("allOf"),
-        any_of: each("anyOf"),
-        one_of: each("oneOf"),
-        not: not.map(nested),
+fn parse_combinators(schema: &Value) -> Option<Box<SchemaCombinators>> {
+    let parse_list =
+        |key: &str| json::list(schema, key).iter().map(parse_nested).collect::<Vec<SchemaNode>>();
+    let not = Some(json::get(schema, "not")).filter(|it| it.is_object());
+    let combinators = SchemaCombinators {
+        all_of: parse_list("allOf"),
+        any_of: parse_list("anyOf"),
+        one_of: parse_list("oneOf"),
+        not: not.map(parse_nested),
     };
-    let is_empty = logic.all_of.is_empty()
-        && logic.any_of.is_empty()
-        && logic.one_of.is_empty()
-        && logic.not.is_none();
-    (!is_empty).then(|| Box::new(logic))
+    let is_empty = combinators.all_of.is_empty()
+        && combinators.any_of.is_empty()
+        && combinators.one_of.is_empty()
+        && combinators.not.is_none();
+    (!is_empty).then(|| Box::new(combinators))
 }

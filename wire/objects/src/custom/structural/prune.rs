@@ -1,113 +1,137 @@
-//! Fields that the schema does not know go, and are told.
+//! Removes and reports fields that are not in the schema.
 
 use kactor_schema::check::PROBLEMS_MAX;
 use kactor_schema::{FieldProblem, ProblemKind, Schema, check_fields};
 use serde_json::Value;
 
-use crate::field_error::Path;
+use crate::field_error::FieldPath;
 
-use super::{Additional, Node, Place, is_meta};
+use super::location::Location;
+use super::node::{AdditionalProperties, SchemaNode, is_meta_field};
 
-/// `preserve_unknown` keeps all but unknown fields of `metadata`, which is Kubernetes' own.
-pub(super) fn prune(root: &Node, preserve_unknown: bool, object: &mut Value) -> Vec<FieldProblem> {
-    let start = Path::ROOT;
-    let start = Place::Start(&start);
+/// With `preserve_unknown`, only unknown fields of `metadata` are removed, because Kubernetes defines its fields.
+pub(super) fn prune(
+    root: &SchemaNode,
+    preserve_unknown: bool,
+    object: &mut Value,
+) -> Vec<FieldProblem> {
+    let start = FieldPath::ROOT;
+    let start = Location::Start(&start);
     let mut problems = Vec::new();
     match preserve_unknown {
         true => prune_metadata(
             object.get_mut("metadata"),
-            &Place::Field(&start, "metadata"),
+            &Location::Field(&start, "metadata"),
             &mut problems,
         ),
-        false => walk(Some(root), Unknown::of(root), object, &start, &mut problems),
+        false => {
+            walk(Some(root), UnknownFieldPolicy::for_node(root), object, &start, &mut problems)
+        }
     }
     problems.sort_by(|a, b| a.path.cmp(&b.path));
     problems
 }
 
-/// What becomes of fields without a schema.
+/// What to do with fields that have no schema.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Unknown {
-    Dropped,
-    Kept,
+enum UnknownFieldPolicy {
+    Prune,
+    Preserve,
 }
 
-impl Unknown {
-    fn of(node: &Node) -> Unknown {
-        if node.keeps_unknown { Unknown::Kept } else { Unknown::Dropped }
+impl UnknownFieldPolicy {
+    fn for_node(node: &SchemaNode) -> UnknownFieldPolicy {
+        if node.preserves_unknown {
+            UnknownFieldPolicy::Preserve
+        } else {
+            UnknownFieldPolicy::Prune
+        }
     }
 }
 
-/// `node` is none where a schema allows values without saying what they are: then nothing below stays.
+/// `node` is `None` where the schema allows a value without describing it; all fields below it are then pruned.
 fn walk(
-    node: Option<&Node>,
-    unknown: Unknown,
+    node: Option<&SchemaNode>,
+    policy: UnknownFieldPolicy,
     value: &mut Value,
-    at: &Place<'_>,
+    location: &Location<'_>,
     problems: &mut Vec<FieldProblem>,
 ) {
     match value {
         Value::Object(fields) => fields.retain(|name, value| {
-            let place = Place::Field(at, name);
-            if node.is_some_and(|it| it.is_resource) && is_meta(name) {
+            let field_location = Location::Field(location, name);
+            if node.is_some_and(|it| it.is_resource) && is_meta_field(name) {
                 if name == "metadata" {
-                    prune_metadata(Some(value), &place, problems);
+                    prune_metadata(Some(value), &field_location, problems);
                 }
                 return true;
             }
-            match node.and_then(|it| it.known(name)) {
-                Some(Known::As(node)) => {
-                    walk(Some(node), Unknown::of(node), value, &place, problems);
+            match node.and_then(|it| it.known_field(name)) {
+                Some(KnownField::Typed(node)) => {
+                    walk(
+                        Some(node),
+                        UnknownFieldPolicy::for_node(node),
+                        value,
+                        &field_location,
+                        problems,
+                    );
                     true
                 }
-                Some(Known::Unsaid) => {
-                    walk(None, Unknown::Dropped, value, &place, problems);
+                Some(KnownField::Untyped) => {
+                    walk(None, UnknownFieldPolicy::Prune, value, &field_location, problems);
                     true
                 }
-                None if unknown == Unknown::Kept => true,
+                None if policy == UnknownFieldPolicy::Preserve => true,
                 None => {
-                    report(place.path().to_string(), problems);
+                    report(field_location.path().to_string(), problems);
                     false
                 }
             }
         }),
         Value::Array(items) => {
             let node = node.and_then(|it| it.items.as_deref());
-            if node.is_none() && unknown == Unknown::Kept {
+            if node.is_none() && policy == UnknownFieldPolicy::Preserve {
                 return;
             }
-            // A list that keeps what is unknown hands that down to its elements.
-            let below = node.map_or(Unknown::Dropped, Unknown::of);
-            let below = if unknown == Unknown::Kept { unknown } else { below };
+            // A list that preserves unknown fields passes that on to its elements.
+            let item_policy = node.map_or(UnknownFieldPolicy::Prune, UnknownFieldPolicy::for_node);
+            let item_policy =
+                if policy == UnknownFieldPolicy::Preserve { policy } else { item_policy };
             for (index, item) in items.iter_mut().enumerate() {
-                walk(node, below, item, &Place::Index(at, index), problems);
+                walk(node, item_policy, item, &Location::Index(location, index), problems);
             }
         }
         _ => {}
     }
 }
 
-enum Known<'a> {
-    As(&'a Node),
+enum KnownField<'a> {
+    Typed(&'a SchemaNode),
     /// `additionalProperties: true`
-    Unsaid,
+    Untyped,
 }
 
-impl Node {
-    fn known(&self, name: &str) -> Option<Known<'_>> {
-        match (self.child(name), &self.additional) {
-            (Some(node), _) => Some(Known::As(node)),
-            (None, Additional::Unsaid | Additional::Each(_)) => None,
-            (None, Additional::Allowed | Additional::Refused) => Some(Known::Unsaid),
+impl SchemaNode {
+    fn known_field(&self, name: &str) -> Option<KnownField<'_>> {
+        match (self.child(name), &self.additional_properties) {
+            (Some(node), _) => Some(KnownField::Typed(node)),
+            (None, AdditionalProperties::Unspecified | AdditionalProperties::Schema(_)) => None,
+            (None, AdditionalProperties::Allowed | AdditionalProperties::Forbidden) => {
+                Some(KnownField::Untyped)
+            }
         }
     }
 }
 
-/// Metadata has the fields of Kubernetes' own types, whatever a schema says of it.
-fn prune_metadata(metadata: Option<&mut Value>, at: &Place<'_>, problems: &mut Vec<FieldProblem>) {
+/// Prunes metadata to the fields of `ObjectMeta`, regardless of the schema.
+fn prune_metadata(
+    metadata: Option<&mut Value>,
+    location: &Location<'_>,
+    problems: &mut Vec<FieldProblem>,
+) {
     let Some(metadata) = metadata.filter(|it| it.is_object()) else { return };
     for problem in check_fields(Schema::object_meta(), metadata) {
-        report(at.path().child(&problem.path).to_string(), problems);
+        report(location.path().child(&problem.path).to_string(), problems);
     }
 }
 

@@ -1,126 +1,132 @@
-//! `x-kubernetes-validations`: rules in the Common Expression Language. All of its use for custom kinds is here.
+//! Compiles and evaluates the CEL rules of custom resources (`x-kubernetes-validations`).
 //!
-//! A node's rules are compiled once, when the definition is read, against the types of its own fields. They then see each
-//! value of the node as `self`, and as `oldSelf` what it was, where the two can be told to be the same: fields by name,
-//! elements of map lists by key.
+//! A node's rules are compiled once, when the CRD is parsed, against the node's type. Each value of the node is bound
+//! to `self`. Its previous value is bound to `oldSelf` where the two can be correlated: fields by name, and elements of
+//! map lists by key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cel::limits::{OBJECT_COST_MAX, REQUEST_BYTES_MAX};
-use kactor_cel::{Bindings, Budget, Declaration, EvaluateError, Program, Type};
+use kactor_cel::{Bindings, CostBudget, Declaration, EvaluateError, Program, Type};
 use kactor_schema::ListType;
 use serde_json::Value;
 
 use crate::field_error::FieldError;
-use crate::tree;
+use crate::json;
 
-use super::field_path::field_path;
-use super::pairs::Pairs;
-use super::validate::Faults;
-use super::{Additional, JsonType, Limits, Node, Place};
+use super::correlate::OldElements;
+use super::field_path::resolve_field_path;
+use super::location::Location;
+use super::node::{AdditionalProperties, JsonType, SchemaNode, ValueConstraints};
+use super::validate::ValidationResult;
 
-pub(super) use kactor_cel::limits::{ESTIMATED_COST_MAX, ESTIMATED_DEFINITION_COST_MAX};
+pub(super) use kactor_cel::limits::{ESTIMATED_COST_MAX, ESTIMATED_CRD_COST_MAX};
 
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// The rules of one node.
+/// The CEL rules of one schema node.
 #[derive(Debug)]
-pub(super) struct Rules {
-    pub each: Vec<Rule>,
+pub(super) struct NodeRules {
+    pub rules: Vec<ValidationRule>,
     self_type: Type,
     optional_type: Type,
-    /// How many values of the node one request can hold at most.
-    pub n_values_max: u64,
+    /// The maximum number of values of this node that fit in one request.
+    pub max_cardinality: u64,
 }
 
 #[derive(Debug)]
-pub(super) struct Rule {
+pub(super) struct ValidationRule {
     text: String,
     message: String,
     reason: String,
-    /// Where its errors point, from the node on.
+    /// The path that errors are reported at, relative to the node.
     pub field_path: Option<String>,
-    /// `optionalOldSelf`: the rule also judges values that have no predecessor.
+    /// `optionalOldSelf`: the rule also applies to values that have no old value.
     is_old_optional: bool,
-    pub reads_old: bool,
-    pub program: Compiled,
-    pub message_program: Option<Compiled>,
+    pub uses_old_self: bool,
+    pub program: CompileResult,
+    pub message_program: Option<CompileResult>,
 }
 
-/// The error is what is wrong with the expression.
-pub(super) type Compiled = Result<Program, String>;
+/// A compiled expression, or the compile error.
+pub(super) type CompileResult = Result<Program, String>;
 
-/// What an evaluation can cost at most.
-pub(super) fn estimate(program: &Compiled) -> Result<u64, &str> {
-    program.as_ref().map(Program::estimate).map_err(String::as_str)
+/// Returns the worst-case cost of one evaluation, or the reason why the expression is not allowed in a CRD.
+pub(super) fn estimate_cost(program: &CompileResult) -> Result<u64, String> {
+    let program = program.as_ref().map_err(String::clone)?;
+    program.check_standard().map_err(|detail| format!("compilation failed: {detail}"))?;
+    Ok(program.estimated_cost())
 }
 
-impl Rules {
-    /// None without rules. A node whose type expressions cannot name has only rules that fail.
-    pub fn parse(node: &Node, given: &[Value]) -> Option<Rules> {
-        if given.is_empty() {
+impl NodeRules {
+    /// Returns `None` if there are no rules. If the node has no CEL type, all of its rules fail to compile.
+    pub fn parse(node: &SchemaNode, json: &[Value]) -> Option<NodeRules> {
+        if json.is_empty() {
             return None;
         }
-        let declared = declare(node, "self");
+        let declared = declare_type(node, "self");
         let bytes_min = declared.as_ref().map_or(1, |it| it.bytes_min);
-        let self_type = declared.map(|it| it.kind);
-        let each = given.iter().map(|it| Rule::parse(node, it, self_type.as_ref())).collect();
+        let self_type = declared.map(|it| it.cel_type);
+        let rules =
+            json.iter().map(|it| ValidationRule::parse(node, it, self_type.as_ref())).collect();
         let self_type = self_type.unwrap_or(Type::Dyn);
-        Some(Rules {
-            each,
+        Some(NodeRules {
+            rules,
             optional_type: Type::Optional(Box::new(self_type.clone())),
             self_type,
-            n_values_max: REQUEST_BYTES_MAX / (bytes_min + 1),
+            max_cardinality: REQUEST_BYTES_MAX / (bytes_min + 1),
         })
     }
 }
 
-impl Rule {
-    fn parse(node: &Node, given: &Value, self_type: Option<&Type>) -> Rule {
-        let text = tree::text(given, "rule").trim().to_owned();
-        let is_old_optional = tree::is_true(given, "optionalOldSelf");
-        let compile = |text: &str, wanted: Type, why: &str| -> Compiled {
+impl ValidationRule {
+    fn parse(node: &SchemaNode, json: &Value, self_type: Option<&Type>) -> ValidationRule {
+        let text = json::text(json, "rule").trim().to_owned();
+        let is_old_optional = json::is_true(json, "optionalOldSelf");
+        let compile = |text: &str, expected: Type, detail: &str| -> CompileResult {
             let self_type =
                 self_type.ok_or("unable to convert structural schema to CEL declarations")?;
             let old_type = match is_old_optional {
                 true => Type::Optional(Box::new(self_type.clone())),
                 false => self_type.clone(),
             };
-            let named = Declaration::new().variable("self", self_type.clone());
-            let named = named.variable("oldSelf", old_type);
-            let program = Program::compile(text, &named).map_err(|it| format!("{why}{it}"))?;
-            match *program.result_type().plain() == wanted {
+            let declaration = Declaration::new().variable("self", self_type.clone());
+            let declaration = declaration.variable("oldSelf", old_type);
+            let program =
+                Program::compile(text, &declaration).map_err(|it| format!("{detail}{it}"))?;
+            match *program.result_type().unwrapped() == expected {
                 true => Ok(program),
-                false if wanted == Type::Bool => {
+                false if expected == Type::Bool => {
                     Err("cel expression must evaluate to a bool".to_owned())
                 }
                 false => Err("messageExpression must evaluate to a string".to_owned()),
             }
         };
         let program = compile(&text, Type::Bool, "compilation failed: ");
-        // An expression that needs `oldSelf` is one that does not compile without it.
-        let reads_old = text.contains("oldSelf") && program.is_ok() && {
-            let without = self_type.cloned().unwrap_or(Type::Dyn);
-            Program::compile(&text, &Declaration::new().variable("self", without)).is_err()
+        // An expression uses `oldSelf` if it does not compile without it.
+        let uses_old_self = text.contains("oldSelf") && program.is_ok() && {
+            let variable_type = self_type.cloned().unwrap_or(Type::Dyn);
+            Program::compile(&text, &Declaration::new().variable("self", variable_type)).is_err()
         };
-        let message = tree::text(given, "messageExpression");
-        let message_program = (!message.is_empty())
-            .then(|| compile(message, Type::String, "messageExpression compilation failed: "));
-        Rule {
+        let message_expression = json::text(json, "messageExpression");
+        let message_program = (!message_expression.is_empty()).then(|| {
+            compile(message_expression, Type::String, "messageExpression compilation failed: ")
+        });
+        ValidationRule {
             text,
-            message: tree::text(given, "message").trim().to_owned(),
-            reason: tree::text(given, "reason").to_owned(),
-            field_path: field_path(node, tree::text(given, "fieldPath")),
+            message: json::text(json, "message").trim().to_owned(),
+            reason: json::text(json, "reason").to_owned(),
+            field_path: resolve_field_path(node, json::text(json, "fieldPath")),
             is_old_optional,
-            reads_old,
+            uses_old_self,
             program,
             message_program,
         }
     }
 
-    /// What errors call the rule.
+    /// The text that identifies the rule in errors.
     fn name(&self) -> &str {
         if self.message.is_empty() { &self.text } else { &self.message }
     }
@@ -133,54 +139,61 @@ impl Rule {
     }
 }
 
-/// Runs every rule over every value that it is for.
+/// Evaluates every rule on every value that it applies to.
 pub(super) fn validate(
-    root: &Node,
+    root: &SchemaNode,
     new: &Value,
     old: Option<&Value>,
-    at: &Place<'_>,
+    location: &Location<'_>,
 ) -> Vec<FieldError> {
-    let budget = Budget::new(OBJECT_COST_MAX);
-    let mut run = Run { faults: Faults::default(), budget, has_ended: false };
-    let before = Before { old, is_same: true, nearest: old.map(|old| (new, old)) };
-    run.walk(root, new, before, at);
-    run.faults.errors
+    let budget = CostBudget::new(OBJECT_COST_MAX);
+    let mut evaluator =
+        RuleEvaluator { result: ValidationResult::default(), budget, is_exhausted: false };
+    let previous = PreviousValue { old, is_correlated: true, nearest: old.map(|old| (new, old)) };
+    evaluator.walk(root, new, previous, location);
+    evaluator.result.errors
 }
 
-struct Run {
-    faults: Faults,
-    budget: Budget,
-    /// Nothing is judged once the budget is gone.
-    has_ended: bool,
+struct RuleEvaluator {
+    result: ValidationResult,
+    budget: CostBudget,
+    /// Set when the cost budget is exhausted; no further rules run.
+    is_exhausted: bool,
 }
 
-/// A value that a node's rules judge.
+/// A value together with the rules of its node.
 #[derive(Clone, Copy)]
-struct Subject<'a> {
-    rules: &'a Rules,
+struct RuleTarget<'a> {
+    rules: &'a NodeRules,
     new: &'a Value,
-    before: Before<'a>,
+    previous: PreviousValue<'a>,
 }
 
-/// What a value was before the update.
+/// The state of a value before the update.
 #[derive(Clone, Copy)]
-struct Before<'a> {
-    /// What stood in its place.
+struct PreviousValue<'a> {
+    /// The old value at the same position.
     old: Option<&'a Value>,
-    /// Whether that was surely the same thing, so that rules may call it `oldSelf`.
-    is_same: bool,
-    /// The value itself or the innermost around it whose old one is known: what is unchanged is let through.
+    /// Whether `old` is correlated with the new value, so that it can be bound to `oldSelf`.
+    is_correlated: bool,
+    /// The new and old version of this value, or of the closest ancestor whose old value is known. Used for ratcheting:
+    /// rule failures in unchanged values are ignored.
     nearest: Option<(&'a Value, &'a Value)>,
 }
 
-impl<'a> Before<'a> {
-    fn below(self, new: &'a Value, old: Option<&'a Value>, is_same: bool) -> Before<'a> {
+impl<'a> PreviousValue<'a> {
+    fn child(
+        self,
+        new: &'a Value,
+        old: Option<&'a Value>,
+        is_correlated: bool,
+    ) -> PreviousValue<'a> {
         let nearest = old.map(|old| (new, old)).or(self.nearest);
-        Before { old, is_same: self.is_same && is_same, nearest }
+        PreviousValue { old, is_correlated: self.is_correlated && is_correlated, nearest }
     }
 
     fn old_self(self) -> Option<&'a Value> {
-        self.old.filter(|old| self.is_same && !old.is_null())
+        self.old.filter(|old| self.is_correlated && !old.is_null())
     }
 
     fn is_unchanged(self) -> bool {
@@ -188,11 +201,11 @@ impl<'a> Before<'a> {
     }
 }
 
-impl<'a> Subject<'a> {
-    fn bindings(self, rule: &Rule) -> Bindings<'a> {
+impl<'a> RuleTarget<'a> {
+    fn bindings(self, rule: &ValidationRule) -> Bindings<'a> {
         static NONE: Value = Value::Null;
         let bindings = Bindings::new().bind("self", self.new, &self.rules.self_type);
-        match (self.before.old_self(), rule.is_old_optional) {
+        match (self.previous.old_self(), rule.is_old_optional) {
             (old, true) => {
                 bindings.bind("oldSelf", old.unwrap_or(&NONE), &self.rules.optional_type)
             }
@@ -213,16 +226,22 @@ impl<'a> Subject<'a> {
     }
 }
 
-impl Run {
-    fn walk<'a>(&mut self, node: &'a Node, new: &'a Value, before: Before<'a>, at: &Place<'_>) {
-        if self.has_ended || new.is_null() || !node.has_rules {
+impl RuleEvaluator {
+    fn walk<'a>(
+        &mut self,
+        node: &'a SchemaNode,
+        new: &'a Value,
+        previous: PreviousValue<'a>,
+        location: &Location<'_>,
+    ) {
+        if self.is_exhausted || new.is_null() || !node.has_rules {
             return;
         }
         if let Some(rules) = &node.rules {
-            let subject = Subject { rules, new, before };
-            for rule in &rules.each {
-                if !self.has_ended {
-                    self.judge(rule, subject, at);
+            let target = RuleTarget { rules, new, previous };
+            for rule in &rules.rules {
+                if !self.is_exhausted {
+                    self.evaluate_rule(rule, target, location);
                 }
             }
         }
@@ -230,187 +249,211 @@ impl Run {
             (Value::Object(fields), _) => {
                 for (name, value) in fields {
                     if let Some(child) = node.child(name) {
-                        let old = before.old.and_then(|it| it.get(name.as_str()));
-                        let before = before.below(value, old, true);
-                        self.walk(child, value, before, &node.place(at, name));
+                        let old = previous.old.and_then(|it| it.get(name.as_str()));
+                        let previous = previous.child(value, old, true);
+                        self.walk(child, value, previous, &node.child_location(location, name));
                     }
                 }
             }
             (Value::Array(items), Some(child)) => {
-                let pairs = Pairs::of(node, before.old);
-                let is_same = node.list_type == Some(ListType::Map);
+                let old_elements = OldElements::new(node, previous.old);
+                let is_correlated = node.list_type == Some(ListType::Map);
                 for (index, item) in items.iter().enumerate() {
-                    let before = before.below(item, pairs.find(index, item), is_same);
-                    self.walk(child, item, before, &Place::Index(at, index));
+                    let previous = previous.child(item, old_elements.find(item), is_correlated);
+                    self.walk(child, item, previous, &Location::Index(location, index));
                 }
             }
             _ => {}
         }
     }
 
-    fn judge<'a>(&mut self, rule: &'a Rule, subject: Subject<'a>, at: &Place<'_>) {
+    fn evaluate_rule<'a>(
+        &mut self,
+        rule: &'a ValidationRule,
+        target: RuleTarget<'a>,
+        location: &Location<'_>,
+    ) {
         let program = match &rule.program {
             Ok(program) => program,
-            Err(why) => {
-                let why = format!("rule compile error: {why}");
-                return self.faults.invalid(at, subject.type_name(), why);
+            Err(detail) => {
+                let detail = format!("rule compile error: {detail}");
+                return self.result.invalid(location, target.type_name(), detail);
             }
         };
-        if rule.reads_old && !rule.is_old_optional && subject.before.old_self().is_none() {
+        if rule.uses_old_self && !rule.is_old_optional && target.previous.old_self().is_none() {
             return;
         }
         let name = rule.name();
-        let error = match program.evaluate(&subject.bindings(rule), &mut self.budget) {
+        let error = match program.evaluate(&target.bindings(rule), &mut self.budget) {
             Ok(value) if value.as_bool() == Some(true) => return,
-            Ok(_) => return self.refuse(rule, subject, at),
+            Ok(_) => return self.report_failure(rule, target, location),
             Err(error) => error,
         };
-        let why = match &error {
-            EvaluateError::Budget => OUT_OF_BUDGET.to_owned(),
-            EvaluateError::Cost => {
+        let detail = match &error {
+            EvaluateError::BudgetExhausted => OUT_OF_BUDGET.to_owned(),
+            EvaluateError::CostLimitExceeded => {
                 format!(
                     "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {name}"
                 )
             }
-            EvaluateError::Failed(why) if why.starts_with("no such overload") => {
+            EvaluateError::Failed(detail) if detail.starts_with("no such overload") => {
                 format!(
-                    "'{why}': call arguments did not match a supported operator, function or macro signature for rule: {name}"
+                    "'{detail}': call arguments did not match a supported operator, function or macro signature for rule: {name}"
                 )
             }
             _ => format!("{error} evaluating rule: {name}"),
         };
-        self.has_ended = matches!(error, EvaluateError::Budget | EvaluateError::Cost);
-        self.faults.invalid(at, subject.type_name(), why);
+        self.is_exhausted =
+            matches!(error, EvaluateError::BudgetExhausted | EvaluateError::CostLimitExceeded);
+        self.result.invalid(location, target.type_name(), detail);
     }
 
-    fn refuse<'a>(&mut self, rule: &'a Rule, subject: Subject<'a>, at: &Place<'_>) {
-        if !rule.reads_old && subject.before.is_unchanged() {
+    fn report_failure<'a>(
+        &mut self,
+        rule: &'a ValidationRule,
+        target: RuleTarget<'a>,
+        location: &Location<'_>,
+    ) {
+        if !rule.uses_old_self && target.previous.is_unchanged() {
             return;
         }
         let message = match &rule.message_program {
-            Some(Ok(program)) => program.evaluate(&subject.bindings(rule), &mut self.budget),
+            Some(Ok(program)) => program.evaluate(&target.bindings(rule), &mut self.budget),
             _ => Err(EvaluateError::Failed(String::new())),
         };
         let message = match message {
             Ok(value) => value.as_str().and_then(usable_message),
-            Err(EvaluateError::Budget | EvaluateError::Cost) => {
-                self.has_ended = true;
-                let why = "messageExpression evaluation failed due to running out of cost budget, no further validation rules will be run";
-                return self.faults.invalid(at, subject.type_name(), why.to_owned());
+            Err(EvaluateError::BudgetExhausted | EvaluateError::CostLimitExceeded) => {
+                self.is_exhausted = true;
+                let detail = "messageExpression evaluation failed due to running out of cost budget, no further validation rules will be run";
+                return self.result.invalid(location, target.type_name(), detail.to_owned());
             }
             Err(_) => None,
         };
         let message = message.unwrap_or_else(|| rule.default_message());
         let path = match &rule.field_path {
-            Some(below) => at.path().child(below),
-            None => at.path(),
+            Some(relative) => location.path().child(relative),
+            None => location.path(),
         };
-        let is_whole = subject.new.is_object() || subject.new.is_array();
-        self.faults.push(match rule.reason.as_str() {
+        let is_composite = target.new.is_object() || target.new.is_array();
+        self.result.push(match rule.reason.as_str() {
             "FieldValueForbidden" => FieldError::forbidden(path, message),
             "FieldValueRequired" => FieldError::required(path, message),
-            "FieldValueDuplicate" => FieldError::duplicate(path, subject.new.clone()),
-            _ if is_whole => FieldError::invalid_whole(path, message),
-            _ => FieldError::invalid(path, subject.new.clone(), message),
+            "FieldValueDuplicate" => FieldError::duplicate(path, target.new.clone()),
+            _ if is_composite => FieldError::invalid_without_value(path, message),
+            _ => FieldError::invalid(path, target.new.clone(), message),
         });
     }
 }
 
-/// What a messageExpression gave, if it is one line of a decent length.
+/// The result of a `messageExpression`, if it is a single non-empty line within the size limit.
 fn usable_message(text: &str) -> Option<String> {
     let text = text.trim();
     let is_usable = !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n');
     is_usable.then(|| text.to_owned())
 }
 
-/// A node as expressions see it, and the fewest bytes that a value of it takes in a request: what has no limit of its own
-/// is limited by the request that brings it.
-struct Declared {
-    kind: Type,
+/// The CEL type of a node, and the minimum serialized size of its values. Together with the request size limit, the
+/// minimum size bounds lists and maps that have no limit of their own.
+struct DeclaredType {
+    cel_type: Type,
     bytes_min: u64,
 }
 
-/// The type of a whole object; anything where its schema does not say.
-pub(super) fn declared(root: &Node, name: &str) -> Type {
-    declare(root, name).map_or(Type::Dyn, |it| it.kind)
+/// The CEL type of a complete object, or `dyn` if the schema has no type.
+pub(super) fn cel_type(root: &SchemaNode, name: &str) -> Type {
+    declare_type(root, name).map_or(Type::Dyn, |it| it.cel_type)
 }
 
-/// None for what expressions cannot name: values without a type. `name` tells one object type from another.
-fn declare(node: &Node, name: &str) -> Option<Declared> {
-    let limits = node.limits.as_deref();
-    let (kind, bytes_min) = match node.json_type {
-        // As large as its text may be.
-        _ if node.int_or_string => (Type::Dyn.at_most(text_len_max(limits)), 1),
+/// Returns `None` for values without a type, which CEL cannot access. `name` distinguishes object types.
+fn declare_type(node: &SchemaNode, name: &str) -> Option<DeclaredType> {
+    let constraints = node.constraints.as_deref();
+    let (cel_type, bytes_min) = match node.json_type {
+        // Sized like a string.
+        _ if node.int_or_string => (Type::Dyn.at_most(string_len_max(constraints)), 1),
         None => return None,
         Some(JsonType::Boolean) => (Type::Bool, 4),
         Some(JsonType::Number) => (Type::Double, 1),
         Some(JsonType::Integer) => (Type::Int, 1),
-        Some(JsonType::String) => declare_text(limits),
+        Some(JsonType::String) => declare_string(constraints),
         Some(JsonType::Array) => {
-            let item = declare(node.items.as_deref()?, &format!("{name}.@items"))?;
+            let item = declare_type(node.items.as_deref()?, &format!("{name}.@items"))?;
             let len_max = (REQUEST_BYTES_MAX - 2) / (item.bytes_min + 1);
-            let element = Box::new(item.kind);
+            let element = Box::new(item.cel_type);
             let list = match node.list_type {
                 Some(ListType::Set) => Type::Set(element),
-                Some(ListType::Map) => Type::Keyed { element, keys: node.keys.clone() },
+                Some(ListType::Map) => Type::MapList { element, keys: node.list_map_keys.clone() },
                 Some(ListType::Atomic) | None => Type::List(element),
             };
-            (list.at_most(limits.and_then(|it| it.items_max).unwrap_or(len_max)), 2)
+            (list.at_most(constraints.and_then(|it| it.items_max).unwrap_or(len_max)), 2)
         }
-        Some(JsonType::Object) => match &node.additional {
-            Additional::Each(each) => {
-                let value = declare(each, &format!("{name}.@values"))?;
+        Some(JsonType::Object) => match &node.additional_properties {
+            AdditionalProperties::Schema(value_schema) => {
+                let value = declare_type(value_schema, &format!("{name}.@values"))?;
                 let len_max = (REQUEST_BYTES_MAX - 2) / (value.bytes_min + 6);
-                let map = Type::Map(Box::new(value.kind));
-                (map.at_most(limits.and_then(|it| it.properties_max).unwrap_or(len_max)), 2)
+                let map = Type::Map(Box::new(value.cel_type));
+                (map.at_most(constraints.and_then(|it| it.properties_max).unwrap_or(len_max)), 2)
             }
             _ => declare_object(node, name),
         },
     };
-    let kind = if node.nullable { Type::Nullable(Box::new(kind)) } else { kind };
-    Some(Declared { kind, bytes_min })
+    let cel_type = if node.nullable { Type::Nullable(Box::new(cel_type)) } else { cel_type };
+    Some(DeclaredType { cel_type, bytes_min })
 }
 
-fn declare_text(limits: Option<&Limits>) -> (Type, u64) {
-    let format = limits.and_then(|it| it.format.as_ref()).map_or("", |it| it.name.as_str());
+fn declare_string(constraints: Option<&ValueConstraints>) -> (Type, u64) {
+    let format = constraints.and_then(|it| it.format.as_ref()).map_or("", |it| it.name.as_str());
     match format {
         "byte" => {
-            let length_max = limits.and_then(|it| it.length_max);
+            let length_max = constraints.and_then(|it| it.length_max);
             (Type::Bytes.at_most(length_max.unwrap_or(REQUEST_BYTES_MAX - 2)), 2)
         }
         "duration" => (Type::Duration.at_most(32), 3),
         "date" => (Type::Timestamp.at_most(12), 12),
         "date-time" => (Type::Timestamp.at_most(32), 21),
-        _ => (Type::String.at_most(text_len_max(limits)), 2),
+        _ => (Type::String.at_most(string_len_max(constraints)), 2),
     }
 }
 
-/// Counts bytes, as upstream's estimates do: a character may take four.
-fn text_len_max(limits: Option<&Limits>) -> u64 {
-    let length_max = limits.and_then(|it| it.length_max).map(|it| it.saturating_mul(4));
-    let longest =
-        limits.and_then(|it| it.allowed.iter().filter_map(Value::as_str).map(str::len).max());
+/// The maximum length in bytes, as in upstream's estimates: up to four per character.
+fn string_len_max(constraints: Option<&ValueConstraints>) -> u64 {
+    let length_max = constraints.and_then(|it| it.length_max).map(|it| it.saturating_mul(4));
+    let longest = constraints
+        .and_then(|it| it.enum_values.iter().filter_map(Value::as_str).map(str::len).max());
     length_max.or(longest.map(|it| it as u64)).unwrap_or(REQUEST_BYTES_MAX - 2)
 }
 
-fn declare_object(node: &Node, name: &str) -> (Type, u64) {
-    let required = node.limits.as_ref().map_or(&[][..], |it| it.required.as_slice());
+/// Whether the schema declares all of `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`. Only then do
+/// its own limits for these fields, such as a `maxLength`, apply to cost estimates.
+fn declares_type_and_names(node: &SchemaNode) -> bool {
+    let has_string_field = |node: &SchemaNode, name: &str| {
+        node.child(name).is_some_and(|it| it.json_type == Some(JsonType::String))
+    };
+    let has_names =
+        |it: &SchemaNode| has_string_field(it, "name") && has_string_field(it, "generateName");
+    has_string_field(node, "apiVersion")
+        && has_string_field(node, "kind")
+        && node.child("metadata").is_some_and(has_names)
+}
+
+fn declare_object(node: &SchemaNode, name: &str) -> (Type, u64) {
+    let required = node.constraints.as_ref().map_or(&[][..], |it| it.required.as_slice());
     let required: BTreeSet<&str> = required.iter().map(String::as_str).collect();
     let (mut fields, mut bytes_min) = (BTreeMap::new(), 2);
     for (field, node) in &node.properties {
-        let Some(declared) = declare(node, &format!("{name}.{field}")) else { continue };
+        let Some(declared) = declare_type(node, &format!("{name}.{field}")) else { continue };
         if required.contains(field.as_str()) && node.default.is_none() {
             bytes_min += field.len() as u64 + declared.bytes_min + 4;
         }
-        fields.insert(field.clone(), declared.kind);
+        fields.insert(field.clone(), declared.cel_type);
     }
-    if node.is_resource {
-        let text = || declare_text(None).0;
-        let meta = ["name", "generateName"].map(|field| (field.to_owned(), text()));
+    if node.is_resource && !declares_type_and_names(node) {
+        let string_type = || declare_string(None).0;
+        let meta = ["name", "generateName"].map(|field| (field.to_owned(), string_type()));
         let meta = Type::Object { name: format!("{name}.metadata"), fields: meta.into() };
         fields.extend([
-            ("apiVersion".to_owned(), text()),
-            ("kind".to_owned(), text()),
+            ("apiVersion".to_owned(), string_type()),
+            ("kind".to_owned(), string_type()),
             ("metadata".to_owned(), meta),
         ]);
     }

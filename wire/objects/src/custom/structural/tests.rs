@@ -1,28 +1,28 @@
-//! What a schema does to objects: defaults, pruning, judgement and ownership.
+//! Tests for defaulting, pruning, validation and field ownership with a structural schema.
 
-use kactor_schema::Node as FieldNode;
+use kactor_schema::{ListType, SchemaNode as FieldNode};
 use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
 
-/// A kind whose `spec.x` has this schema.
-fn with(x: Value) -> Structural {
+/// A schema whose `spec.x` has the schema `x`.
+fn schema_with(x: Value) -> StructuralSchema {
     let spec = json!({"type": "object", "properties": {"x": x, "y": {"type": "string"}}});
-    Structural::parse(&json!({"type": "object", "properties": {"spec": spec}}), false)
+    StructuralSchema::parse(&json!({"type": "object", "properties": {"spec": spec}}), false)
 }
 
-fn print(errors: &[FieldError]) -> String {
+fn format_errors(errors: &[FieldError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
 #[test]
-fn defaults_fill_what_is_missing() {
+fn applies_defaults_to_missing_fields() {
     let port = json!({"type": "object", "properties": {
         "port": {"type": "integer", "default": 80},
-        "odd": {"type": "string"},
+        "other": {"type": "string"},
     }});
-    for (schema, given, filled) in [
+    for (schema, input, expected) in [
         (json!({"type": "string", "default": "a"}), json!({}), json!({"x": "a"})),
         (json!({"type": "string", "default": "a"}), json!({"x": ""}), json!({"x": ""})),
         (json!({"type": "string", "default": "a"}), json!({"x": null}), json!({"x": "a"})),
@@ -35,7 +35,7 @@ fn defaults_fill_what_is_missing() {
         ),
         (
             json!({"type": "array", "items": port}),
-            json!({"x": [{}, {"port": 1, "odd": null}]}),
+            json!({"x": [{}, {"port": 1, "other": null}]}),
             json!({"x": [{"port": 80}, {"port": 1}]}),
         ),
         (
@@ -49,24 +49,24 @@ fn defaults_fill_what_is_missing() {
             json!({"x": {"port": 80}}),
         ),
     ] {
-        let mut object = json!({"spec": given});
-        with(schema.clone()).default(&mut object);
-        assert_eq!(object, json!({"spec": filled}), "{schema} {given}");
+        let mut object = json!({"spec": input});
+        schema_with(schema.clone()).apply_defaults(&mut object);
+        assert_eq!(object, json!({"spec": expected}), "{schema} {input}");
     }
 }
 
 #[test]
-fn unknown_fields_go_and_are_told() {
-    let open = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true,
+fn prunes_and_reports_unknown_fields() {
+    let preserving = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true,
         "properties": {"known": {"type": "object"}}});
     let resource = json!({"type": "object", "x-kubernetes-embedded-resource": true,
         "properties": {"spec": {"type": "object"}}});
     let list = json!({"type": "array", "items": {"type": "object", "properties": {"a": {}}}});
-    for (schema, given, kept, told) in [
+    for (schema, input, pruned, reported) in [
         (json!({"type": "string"}), json!({"z": 1}), json!({}), vec!["spec.z"]),
         (list, json!({"x": [{"a": 1, "b": 2}]}), json!({"x": [{"a": 1}]}), vec!["spec.x[0].b"]),
         (
-            open,
+            preserving,
             json!({"x": {"free": {"a": 1}, "known": {"a": 1}}}),
             json!({"x": {"free": {"a": 1}, "known": {}}}),
             vec!["spec.x.known.a"],
@@ -78,23 +78,23 @@ fn unknown_fields_go_and_are_told() {
             vec!["spec.x.a", "spec.x.metadata.nme"],
         ),
     ] {
-        let head = json!({"apiVersion": "g/v1", "kind": "K", "metadata": {"name": "a"}});
-        let (mut object, mut wanted) = (head.clone(), head);
-        (object["spec"], wanted["spec"]) = (given, kept);
-        let problems = with(schema).prune(&mut object);
-        assert_eq!(problems.iter().map(|it| it.path.as_str()).collect::<Vec<_>>(), told);
-        assert_eq!(object, wanted);
+        let base_object = json!({"apiVersion": "g/v1", "kind": "K", "metadata": {"name": "a"}});
+        let (mut object, mut expected) = (base_object.clone(), base_object);
+        (object["spec"], expected["spec"]) = (input, pruned);
+        let problems = schema_with(schema).prune(&mut object);
+        assert_eq!(problems.iter().map(|it| it.path.as_str()).collect::<Vec<_>>(), reported);
+        assert_eq!(object, expected);
     }
-    let mut object = json!({"metadata": {"name": "a", "odd": 1}, "free": 1});
+    let mut object = json!({"metadata": {"name": "a", "unknown": 1}, "free": 1});
     let schema = json!({"type": "object"});
-    let problems = Structural::parse(&schema, true).prune(&mut object);
+    let problems = StructuralSchema::parse(&schema, true).prune(&mut object);
     assert_eq!(problems.len(), 1);
     assert_eq!(object, json!({"metadata": {"name": "a"}, "free": 1}));
 }
 
 #[test]
-fn values_are_refused_in_kubernetes_words() {
-    for (schema, value, said) in [
+fn validation_errors_match_kubernetes() {
+    for (schema, value, expected) in [
         (
             json!({"type": "integer"}),
             json!("a"),
@@ -193,25 +193,25 @@ fn values_are_refused_in_kubernetes_words() {
             r#"spec.x: Invalid value: "a": spec.x.a in body is a forbidden property"#,
         ),
     ] {
-        let errors = with(schema.clone()).validate(&json!({"spec": {"x": value}}), None);
-        assert_eq!(print(&errors), said, "{schema} {value}");
+        let errors = schema_with(schema.clone()).validate(&json!({"spec": {"x": value}}), None);
+        assert_eq!(format_errors(&errors), expected, "{schema} {value}");
     }
 }
 
 #[test]
-fn alternatives_are_judged_together() {
-    let few = "spec.x: Invalid value: 3: spec.x in body should be greater than or equal to 5";
-    for (logic, told, said) in [
+fn validates_schema_combinators() {
+    let too_small = "spec.x: Invalid value: 3: spec.x in body should be greater than or equal to 5";
+    for (combinator, combinator_error, expected) in [
         (json!({"anyOf": [{"minimum": 5}, {"maximum": 3}]}), "", ""),
         (
             json!({"anyOf": [{"minimum": 5}, {"maximum": 1}]}),
             "must validate at least one schema (anyOf)",
-            few,
+            too_small,
         ),
         (
             json!({"oneOf": [{"minimum": 5}, {"maximum": 1}]}),
             "must validate one and only one schema (oneOf). Found none valid",
-            few,
+            too_small,
         ),
         (
             json!({"oneOf": [{"minimum": 1}, {"maximum": 5}]}),
@@ -221,23 +221,26 @@ fn alternatives_are_judged_together() {
         (
             json!({"allOf": [{"minimum": 5}, {"maximum": 5}]}),
             "must validate all the schemas (allOf)",
-            few,
+            too_small,
         ),
         (json!({"not": {"enum": [3]}}), "must not validate the schema (not)", ""),
     ] {
         let mut schema = json!({"type": "integer"});
-        schema.as_object_mut().unwrap().extend(logic.as_object().unwrap().clone());
-        let errors = with(schema).validate(&json!({"spec": {"x": 3}}), None);
-        let mut found: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        let told = format!("<nil>: Invalid value: \"\": \"spec.x\" {told}");
-        found.retain(|it| *it != told);
-        assert_eq!(found.join("\n"), said, "{logic}");
-        assert_eq!(errors.len() > found.len(), told.ends_with(')') || told.contains("Found"));
+        schema.as_object_mut().unwrap().extend(combinator.as_object().unwrap().clone());
+        let errors = schema_with(schema).validate(&json!({"spec": {"x": 3}}), None);
+        let mut messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        let combinator_error = format!("<nil>: Invalid value: \"\": \"spec.x\" {combinator_error}");
+        messages.retain(|it| *it != combinator_error);
+        assert_eq!(messages.join("\n"), expected, "{combinator}");
+        assert_eq!(
+            errors.len() > messages.len(),
+            combinator_error.ends_with(')') || combinator_error.contains("Found")
+        );
     }
 }
 
 #[test]
-fn sets_and_maps_hold_nothing_twice_and_resources_say_what_they_are() {
+fn validates_list_uniqueness_and_embedded_resources() {
     let map = json!({"type": "array", "x-kubernetes-list-type": "map",
         "x-kubernetes-list-map-keys": ["k"],
         "items": {"type": "object", "properties": {"k": {"type": "integer"}}}});
@@ -245,7 +248,7 @@ fn sets_and_maps_hold_nothing_twice_and_resources_say_what_they_are() {
         json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}});
     let resource = json!({"type": "object", "x-kubernetes-embedded-resource": true,
         "x-kubernetes-preserve-unknown-fields": true});
-    for (schema, value, said) in [
+    for (schema, value, expected) in [
         (&set, json!(["a", "b", "a", "a"]), r#"spec.x[2]: Duplicate value: "a""#),
         (&map, json!([{"k": 1}, {"k": 2}, {"k": 1}]), r#"spec.x[2]: Duplicate value: {"k":1}"#),
         (&resource, json!({"apiVersion": "v1", "kind": "Pod"}), ""),
@@ -257,15 +260,18 @@ fn sets_and_maps_hold_nothing_twice_and_resources_say_what_they_are() {
              spec.x.metadata.name: Invalid value: \"a/b\": may not contain '/'",
         ),
     ] {
-        let errors = with(schema.clone()).validate(&json!({"spec": {"x": value}}), None);
-        assert_eq!(print(&errors), said, "{schema}");
+        let errors = schema_with(schema.clone()).validate(&json!({"spec": {"x": value}}), None);
+        assert_eq!(format_errors(&errors), expected, "{schema}");
     }
-    let doubles = json!({"spec": {"x": ["a", "a"]}});
-    assert!(with(set).validate(&doubles, Some(&doubles)).is_empty(), "they were there before");
+    let duplicates = json!({"spec": {"x": ["a", "a"]}});
+    assert!(
+        schema_with(set).validate(&duplicates, Some(&duplicates)).is_empty(),
+        "existing duplicates are ratcheted"
+    );
 }
 
 #[test]
-fn what_an_update_left_as_it_was_is_let_through() {
+fn ratchets_unchanged_values() {
     let image = json!({"type": "object", "properties": {
         "name": {"type": "string"},
         "image": {"type": "string", "maxLength": 1},
@@ -283,10 +289,13 @@ fn what_an_update_left_as_it_was_is_let_through() {
         (&map, json!([good]), json!([good, bad]), 1),
         (&atomic, json!([bad]), json!([bad]), 0),
         (&atomic, json!([bad]), json!([bad, good]), 1),
+        (&json!({"type": "array", "items": image}), json!([bad]), json!([bad]), 0),
+        (&json!({"type": "array", "items": image}), json!([bad]), json!([bad, good]), 1),
     ] {
         let wrap = |x: &Value, y: &str| json!({"spec": {"x": x, "y": y}});
-        let errors = with(schema.clone()).validate(&wrap(&new, "new"), Some(&wrap(&old, "old")));
-        assert_eq!(errors.len(), n_errors, "{old} {new}: {}", print(&errors));
+        let errors =
+            schema_with(schema.clone()).validate(&wrap(&new, "new"), Some(&wrap(&old, "old")));
+        assert_eq!(errors.len(), n_errors, "{old} {new}: {}", format_errors(&errors));
     }
 }
 
@@ -306,18 +315,18 @@ fn ownership_follows_list_and_map_types() {
         (json!({"x-kubernetes-preserve-unknown-fields": true}), false, None),
         (json!({"type": "string"}), true, None),
     ] {
-        let fields = with(schema.clone()).fields("g", "v1", "K");
+        let fields = schema_with(schema.clone()).field_schema("g", "v1", "K");
         let node = fields.at("spec.x").expect("a field");
         assert_eq!(node.is_atomic(), is_atomic, "{schema}");
         assert_eq!(node.list().map(|it| it.list_type), list_type, "{schema}");
     }
-    let fields = with(list("map")).fields("g", "v1", "K");
+    let fields = schema_with(list("map")).field_schema("g", "v1", "K");
     let keys = fields.at("spec.x").and_then(FieldNode::list).expect("a list").keys;
     assert_eq!(keys.iter().map(|it| &**it).collect::<Vec<_>>(), ["k"]);
     assert!(fields.at("metadata.ownerReferences").and_then(FieldNode::list).is_some());
 }
 
-const WORDS: &[&str] = &[
+const SCHEMA_KEYWORDS: &[&str] = &[
     "a",
     "additionalProperties",
     "allOf",
@@ -346,9 +355,9 @@ const WORDS: &[&str] = &[
     "x-kubernetes-validations",
 ];
 
-/// Any JSON whose words a schema may have.
+/// Arbitrary JSON built from schema keywords.
 fn any_json() -> impl Strategy<Value = Value> {
-    let word = || prop::sample::select(WORDS);
+    let word = || prop::sample::select(SCHEMA_KEYWORDS);
     let leaf = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::from),
@@ -368,7 +377,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn any_schema_takes_any_object(schema in any_json(), object in any_json(), old in any_json()) {
+    fn arbitrary_schemas_and_objects_never_panic(schema in any_json(), object in any_json(), old in any_json()) {
         crate::fuzz::schema(&schema, &object, &old);
     }
 }

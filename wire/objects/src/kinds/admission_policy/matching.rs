@@ -1,68 +1,72 @@
-//! `matchConstraints` and `matchResources`: which requests a policy or binding is about.
+//! Defaulting and validation of `matchConstraints` and `matchResources`, which select the requests that a policy or
+//! binding applies to.
 
 use serde_json::{Value, json};
 
 use super::super::webhook_configuration::validate::validate_rule;
-use crate::field_error::{FieldError, Path};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::labels;
 use crate::names;
-use crate::tree;
 
-/// What a mutating policy may match; there is nothing to change in a deletion.
-const MUTABLE: &[&str] = &["*", "CONNECT", "CREATE", "UPDATE"];
+/// The operations that a mutating policy may match. A DELETE has no object to mutate.
+const MUTATING_OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "UPDATE"];
 
-pub(super) fn default(matches: &mut Value) {
-    tree::fill(matches, "matchPolicy", "Equivalent");
-    tree::fill(matches, "namespaceSelector", json!({}));
-    tree::fill(matches, "objectSelector", json!({}));
+pub(super) fn apply_defaults(match_resources: &mut Value) {
+    json::default_if_missing(match_resources, "matchPolicy", "Equivalent");
+    json::default_if_empty(match_resources, "namespaceSelector", json!({}));
+    json::default_if_empty(match_resources, "objectSelector", json!({}));
     for list in ["resourceRules", "excludeResourceRules"] {
-        for rule in tree::each_mut(matches, list) {
-            tree::fill(rule, "scope", "*");
+        for rule in json::each_mut(match_resources, list) {
+            json::default_if_missing(rule, "scope", "*");
         }
     }
 }
 
-/// Nothing is wrong with what is not there.
-pub(super) fn validate(matches: &Value, path: &Path) -> Vec<FieldError> {
-    if matches.is_null() {
+/// Validates a `MatchResources`. An absent value is valid.
+pub(super) fn validate(match_resources: &Value, path: &FieldPath) -> Vec<FieldError> {
+    if match_resources.is_null() {
         return Vec::new();
     }
     let mut errors = Vec::new();
-    let (policy, known) = (tree::text(matches, "matchPolicy"), ["Equivalent", "Exact"]);
-    if !known.contains(&policy) {
-        errors.push(FieldError::not_supported(path.child("matchPolicy"), policy, &known));
+    let (policy, supported) = (json::text(match_resources, "matchPolicy"), ["Equivalent", "Exact"]);
+    if !supported.contains(&policy) {
+        errors.push(FieldError::not_supported(path.child("matchPolicy"), policy, &supported));
     }
     for field in ["namespaceSelector", "objectSelector"] {
-        errors.extend(labels::validate(tree::at(matches, field), &path.child(field)));
+        errors.extend(labels::validate(json::get(match_resources, field), &path.child(field)));
     }
     for list in ["resourceRules", "excludeResourceRules"] {
-        for (at, rule) in tree::list(matches, list).iter().enumerate() {
-            let path = path.child(list).index(at);
-            errors.extend(names_of(rule, &path.child("resourceNames")));
+        for (index, rule) in json::list(match_resources, list).iter().enumerate() {
+            let path = path.child(list).index(index);
+            errors.extend(validate_resource_names(rule, &path.child("resourceNames")));
             errors.extend(validate_rule(rule, &path));
         }
     }
     errors
 }
 
-fn names_of(rule: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_resource_names(rule: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let all = tree::list(rule, "resourceNames");
-    let repeated = tree::repeated(all);
-    for (at, name) in all.iter().enumerate() {
-        let (path, text) = (path.index(at), name.as_str().unwrap_or_default());
+    let resource_names = json::list(rule, "resourceNames");
+    let is_duplicate = json::mark_duplicates(resource_names);
+    for (index, name) in resource_names.iter().enumerate() {
+        let (path, text) = (path.index(index), name.as_str().unwrap_or_default());
         errors.extend(FieldError::each_invalid(&path, text, names::path_segment(text)));
-        if repeated[at] {
+        if is_duplicate[index] {
             errors.push(FieldError::duplicate(path, text));
         }
     }
     errors
 }
 
-pub(super) fn refuse_deletions(matches: &Value, path: &Path) -> Vec<FieldError> {
-    let rules = tree::list(matches, "resourceRules").iter();
-    let operations = rules.flat_map(|it| tree::list(it, "operations")).filter_map(Value::as_str);
-    let unfit = operations.filter(|it| !MUTABLE.contains(it));
+pub(super) fn validate_mutating_operations(
+    match_resources: &Value,
+    path: &FieldPath,
+) -> Vec<FieldError> {
+    let rules = json::list(match_resources, "resourceRules").iter();
+    let operations = rules.flat_map(|it| json::list(it, "operations")).filter_map(Value::as_str);
+    let unsupported = operations.filter(|it| !MUTATING_OPERATIONS.contains(it));
     let path = path.child("resourceRules.operations");
-    unfit.map(|it| FieldError::not_supported(path.clone(), it, MUTABLE)).collect()
+    unsupported.map(|it| FieldError::not_supported(path.clone(), it, MUTATING_OPERATIONS)).collect()
 }

@@ -1,51 +1,57 @@
-//! What is wrong with a policy, in upstream's words (pkg/apis/admissionregistration/validation). Every expression is compiled.
+//! Validates admission policies and compiles all their expressions, with upstream's messages
+//! (pkg/apis/admissionregistration/validation).
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
 use super::matching;
-use crate::field_error::{FieldError, Path};
+use crate::admission_cel::ParamsVariable;
+use crate::descriptor::split_api_version;
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::match_conditions;
 use crate::meta;
 use crate::names;
-use crate::policy::{Composition, Wanted};
-use crate::registry::split_api_version;
-use crate::seen::Params;
-use crate::tree;
+use crate::policy::{ExpressionRole, PolicyCompiler};
 
 const ANNOTATIONS_MAX: usize = 20;
 const ANNOTATION_EXPRESSION_BYTES_MAX: usize = 5 * 1024;
 const REASONS: &[&str] = &["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const PATCH_TYPES: &[&str] = &["ApplyConfiguration", "JSONPatch"];
 
-pub(super) fn validating(policy: &Value) -> Vec<FieldError> {
-    let (spec, path) = (tree::at(policy, "spec"), Path::new("spec"));
-    let mut composition = Composition::new(spec);
-    let mut errors = validate(spec, &composition, &path);
-    let (validations, annotations) = (path.child("validations"), path.child("auditAnnotations"));
-    if tree::list(spec, "validations").is_empty() && tree::list(spec, "auditAnnotations").is_empty()
+pub(super) fn validate_validating(policy: &Value) -> Vec<FieldError> {
+    let (spec, path) = (json::get(policy, "spec"), FieldPath::new("spec"));
+    let mut compiler = PolicyCompiler::new(spec);
+    let mut errors = validate(spec, &compiler, &path);
+    let (validations_path, annotations_path) =
+        (path.child("validations"), path.child("auditAnnotations"));
+    if json::list(spec, "validations").is_empty() && json::list(spec, "auditAnnotations").is_empty()
     {
-        let why = "validations or auditAnnotations must contain at least one item";
-        errors.push(FieldError::required(validations, why));
-        errors.push(FieldError::required(annotations, why));
+        let detail = "validations or auditAnnotations must contain at least one item";
+        errors.push(FieldError::required(validations_path, detail));
+        errors.push(FieldError::required(annotations_path, detail));
         return errors;
     }
-    for (at, it) in tree::list(spec, "validations").iter().enumerate() {
-        errors.extend(validate_validation(it, &mut composition, &validations.index(at)));
+    for (index, it) in json::list(spec, "validations").iter().enumerate() {
+        errors.extend(validate_validation(it, &mut compiler, &validations_path.index(index)));
     }
-    let all = tree::list(spec, "auditAnnotations");
-    if all.len() > ANNOTATIONS_MAX {
-        let why = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
-        errors.push(FieldError::invalid(annotations.clone(), all.to_vec(), why));
+    let audit_annotations = json::list(spec, "auditAnnotations");
+    if audit_annotations.len() > ANNOTATIONS_MAX {
+        let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
+        errors.push(FieldError::invalid(
+            annotations_path.clone(),
+            audit_annotations.to_vec(),
+            detail,
+        ));
     }
     let mut seen = BTreeSet::new();
-    for (at, it) in all.iter().enumerate() {
-        let (path, key) = (annotations.index(at), tree::text(it, "key"));
+    for (index, it) in audit_annotations.iter().enumerate() {
+        let (path, key) = (annotations_path.index(index), json::text(it, "key"));
         let name = format!("{}/{key}", meta::name(policy));
-        let faults = names::qualified_name(&name);
-        errors.extend(FieldError::each_invalid(&path.child("key"), &name, faults));
-        errors.extend(validate_annotation(it, &mut composition, &path.child("valueExpression")));
+        let messages = names::qualified_name(&name);
+        errors.extend(FieldError::each_invalid(&path.child("key"), &name, messages));
+        errors.extend(validate_annotation(it, &mut compiler, &path.child("valueExpression")));
         if !seen.insert(key) {
             errors.push(FieldError::duplicate(path.child("key"), key));
         }
@@ -53,65 +59,69 @@ pub(super) fn validating(policy: &Value) -> Vec<FieldError> {
     errors
 }
 
-pub(super) fn mutating(policy: &Value) -> Vec<FieldError> {
-    let (spec, path) = (tree::at(policy, "spec"), Path::new("spec"));
-    let mut composition = Composition::new(spec);
-    let mut errors = validate(spec, &composition, &path);
-    let matches = tree::at(spec, "matchConstraints");
-    errors.extend(matching::refuse_deletions(matches, &path.child("matchConstraints")));
-    let (mutations, of_mutations) = (tree::list(spec, "mutations"), path.child("mutations"));
+pub(super) fn validate_mutating(policy: &Value) -> Vec<FieldError> {
+    let (spec, path) = (json::get(policy, "spec"), FieldPath::new("spec"));
+    let mut compiler = PolicyCompiler::new(spec);
+    let mut errors = validate(spec, &compiler, &path);
+    let match_constraints = json::get(spec, "matchConstraints");
+    errors.extend(matching::validate_mutating_operations(
+        match_constraints,
+        &path.child("matchConstraints"),
+    ));
+    let (mutations, mutations_path) = (json::list(spec, "mutations"), path.child("mutations"));
     if mutations.is_empty() {
-        let why = "mutations must contain at least one item";
-        errors.push(FieldError::required(of_mutations.clone(), why));
+        let detail = "mutations must contain at least one item";
+        errors.push(FieldError::required(mutations_path.clone(), detail));
     }
-    for (at, it) in mutations.iter().enumerate() {
-        errors.extend(validate_mutation(it, &mut composition, &of_mutations.index(at)));
+    for (index, it) in mutations.iter().enumerate() {
+        errors.extend(validate_mutation(it, &mut compiler, &mutations_path.index(index)));
     }
-    let of_reinvocation = path.child("reinvocationPolicy");
-    match tree::text(spec, "reinvocationPolicy") {
-        "" => errors.push(FieldError::required(of_reinvocation, "")),
+    let reinvocation_path = path.child("reinvocationPolicy");
+    match json::text(spec, "reinvocationPolicy") {
+        "" => errors.push(FieldError::required(reinvocation_path, "")),
         "IfNeeded" | "Never" => {}
         other => {
-            let known = ["IfNeeded", "Never"];
-            errors.push(FieldError::not_supported(of_reinvocation, other, &known));
+            let supported = ["IfNeeded", "Never"];
+            errors.push(FieldError::not_supported(reinvocation_path, other, &supported));
         }
     }
     errors
 }
 
-/// What both kinds have.
-fn validate(spec: &Value, composition: &Composition, path: &Path) -> Vec<FieldError> {
+/// Validates the fields that validating and mutating policies share.
+fn validate(spec: &Value, compiler: &PolicyCompiler, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (policy, known) = (tree::text(spec, "failurePolicy"), ["Fail", "Ignore"]);
-    if !known.contains(&policy) {
-        errors.push(FieldError::not_supported(path.child("failurePolicy"), policy, &known));
+    let (policy, supported) = (json::text(spec, "failurePolicy"), ["Fail", "Ignore"]);
+    if !supported.contains(&policy) {
+        errors.push(FieldError::not_supported(path.child("failurePolicy"), policy, &supported));
     }
-    errors.extend(validate_param_kind(tree::at(spec, "paramKind"), &path.child("paramKind")));
-    let (matches, of_matches) =
-        (tree::at(spec, "matchConstraints"), path.child("matchConstraints"));
-    errors.extend(matching::validate(matches, &of_matches));
-    if matches.is_null() {
-        errors.push(FieldError::required(of_matches, ""));
-    } else if tree::list(matches, "resourceRules").is_empty() {
-        errors.push(FieldError::required(of_matches.child("resourceRules"), ""));
+    errors.extend(validate_param_kind(json::get(spec, "paramKind"), &path.child("paramKind")));
+    let (match_constraints, matches_path) =
+        (json::get(spec, "matchConstraints"), path.child("matchConstraints"));
+    errors.extend(matching::validate(match_constraints, &matches_path));
+    if match_constraints.is_null() {
+        errors.push(FieldError::required(matches_path, ""));
+    } else if json::list(match_constraints, "resourceRules").is_empty() {
+        errors.push(FieldError::required(matches_path.child("resourceRules"), ""));
     }
-    let (conditions, params) = (tree::list(spec, "matchConditions"), Params::of_policy(spec));
-    let of_conditions = path.child("matchConditions");
-    errors.extend(match_conditions::validate(conditions, params, &of_conditions));
-    for (at, it) in tree::list(spec, "variables").iter().enumerate() {
-        let path = path.child("variables").index(at);
-        let (name, of_name) = (tree::text(it, "name"), path.child("name"));
+    let (conditions, params) =
+        (json::list(spec, "matchConditions"), ParamsVariable::for_policy(spec));
+    let conditions_path = path.child("matchConditions");
+    errors.extend(match_conditions::validate(conditions, params, &conditions_path));
+    for (index, it) in json::list(spec, "variables").iter().enumerate() {
+        let path = path.child("variables").index(index);
+        let (name, name_path) = (json::text(it, "name"), path.child("name"));
         if name.trim().is_empty() {
-            errors.push(FieldError::required(of_name, "name is not specified"));
+            errors.push(FieldError::required(name_path, "name is not specified"));
         } else if !is_identifier(name) {
-            let why = "name is not a valid CEL identifier";
-            errors.push(FieldError::invalid(of_name, name, why));
+            let detail = "name is not a valid CEL identifier";
+            errors.push(FieldError::invalid(name_path, name, detail));
         }
-        let (text, of_text) = (tree::text(it, "expression"), path.child("expression"));
+        let (text, expression_path) = (json::text(it, "expression"), path.child("expression"));
         if text.trim().is_empty() {
-            errors.push(FieldError::required(of_text, "expression is not specified"));
-        } else if let Some(why) = composition.fault_of_variable(at) {
-            errors.push(FieldError::invalid(of_text, text, why));
+            errors.push(FieldError::required(expression_path, "expression is not specified"));
+        } else if let Some(detail) = compiler.variable_error(index) {
+            errors.push(FieldError::invalid(expression_path, text, detail));
         }
     }
     errors
@@ -124,119 +134,149 @@ fn is_identifier(name: &str) -> bool {
         && !kactor_cel::is_reserved(name)
 }
 
-fn validate_param_kind(kind: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_param_kind(kind: &Value, path: &FieldPath) -> Vec<FieldError> {
     if kind.is_null() {
         return Vec::new();
     }
     let mut errors = Vec::new();
-    let (api_version, of_version) = (tree::text(kind, "apiVersion"), path.child("apiVersion"));
+    let (api_version, version_path) = (json::text(kind, "apiVersion"), path.child("apiVersion"));
     let (group, version) = split_api_version(api_version);
-    let mut faults: Vec<(&str, String)> = Vec::new();
+    let mut messages: Vec<(&str, String)> = Vec::new();
     if api_version.is_empty() {
-        errors.push(FieldError::required(of_version.clone(), ""));
+        errors.push(FieldError::required(version_path.clone(), ""));
     } else if version.contains('/') {
-        faults.push((api_version, format!("unexpected GroupVersion string: {api_version}")));
+        messages.push((api_version, format!("unexpected GroupVersion string: {api_version}")));
     } else {
         if !group.is_empty() {
-            faults.push((group, names::dns1123_subdomain(group).join(",")));
+            messages.push((group, names::dns1123_subdomain(group).join(",")));
         }
-        faults.push(match version {
+        messages.push(match version {
             "" => (api_version, "version must be specified".to_owned()),
             _ => (version, names::dns1035_label(version).join(",")),
         });
     }
-    let faults = faults.into_iter().filter(|(_, why)| !why.is_empty());
-    errors.extend(faults.map(|(text, why)| FieldError::invalid(of_version.clone(), text, why)));
-    let (name, of_name) = (tree::text(kind, "kind"), path.child("kind"));
-    let faults = names::dns1035_label(&name.to_ascii_lowercase());
+    let messages = messages.into_iter().filter(|(_, detail)| !detail.is_empty());
+    errors.extend(
+        messages.map(|(text, detail)| FieldError::invalid(version_path.clone(), text, detail)),
+    );
+    let (name, name_path) = (json::text(kind, "kind"), path.child("kind"));
+    let messages = names::dns1035_label(&name.to_ascii_lowercase());
     if name.is_empty() {
-        errors.push(FieldError::required(of_name, ""));
-    } else if !faults.is_empty() {
-        let why = format!("may have mixed case, but should otherwise match: {}", faults.join(","));
-        errors.push(FieldError::invalid(of_name, name, why));
+        errors.push(FieldError::required(name_path, ""));
+    } else if !messages.is_empty() {
+        let detail =
+            format!("may have mixed case, but should otherwise match: {}", messages.join(","));
+        errors.push(FieldError::invalid(name_path, name, detail));
     }
     errors
 }
 
-/// The fault of an expression that is there.
-fn fault_of(
+/// Compiles a non-empty expression and returns its error, if any.
+fn compile_error(
     text: &str,
-    wanted: Wanted,
-    composition: &mut Composition,
-    path: Path,
+    role: ExpressionRole,
+    compiler: &mut PolicyCompiler,
+    path: FieldPath,
 ) -> Option<FieldError> {
-    let expression = composition.compile(text, wanted);
-    expression.fault().map(|why| FieldError::invalid(path, text, why))
+    let expression = compiler.compile(text, role);
+    expression.error().map(|detail| FieldError::invalid(path, text, detail))
 }
 
-fn validate_validation(it: &Value, composition: &mut Composition, path: &Path) -> Vec<FieldError> {
+fn validate_validation(
+    validation: &Value,
+    compiler: &mut PolicyCompiler,
+    path: &FieldPath,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (text, of_text) = (tree::text(it, "expression"), path.child("expression"));
+    let (text, expression_path) = (json::text(validation, "expression"), path.child("expression"));
     match text.trim() {
-        "" => errors.push(FieldError::required(of_text, "expression is not specified")),
-        _ => errors.extend(fault_of(text, Wanted::Validation, composition, of_text)),
+        "" => errors.push(FieldError::required(expression_path, "expression is not specified")),
+        _ => errors.extend(compile_error(
+            text,
+            ExpressionRole::Validation,
+            compiler,
+            expression_path,
+        )),
     }
-    let (text, of_text) = (tree::text(it, "messageExpression"), path.child("messageExpression"));
+    let (text, expression_path) =
+        (json::text(validation, "messageExpression"), path.child("messageExpression"));
     match text.trim() {
         "" if text.is_empty() => {}
-        "" => errors.push(FieldError::invalid(of_text, text, "must be non-empty if specified")),
-        _ => errors.extend(fault_of(text, Wanted::Message, composition, of_text)),
+        "" => errors.push(FieldError::invalid(
+            expression_path,
+            text,
+            "must be non-empty if specified",
+        )),
+        _ => errors.extend(compile_error(text, ExpressionRole::Message, compiler, expression_path)),
     }
-    let (message, of_message) = (tree::text(it, "message"), path.child("message"));
-    let why = match message.trim() {
+    let (message, message_path) = (json::text(validation, "message"), path.child("message"));
+    let detail = match message.trim() {
         "" if !message.is_empty() => "message must be non-empty if specified",
         text if text.contains(['\n', '\r']) => "message must not contain line breaks",
         _ => "",
     };
-    if !why.is_empty() {
-        errors.push(FieldError::invalid(of_message, message, why));
+    if !detail.is_empty() {
+        errors.push(FieldError::invalid(message_path, message, detail));
     }
-    let reason = tree::text(it, "reason");
-    if !reason.is_empty() && !REASONS.contains(&reason) {
-        errors.push(FieldError::not_supported(path.child("reason"), reason, REASONS));
-    }
+    errors.extend(FieldError::check_enum(validation, "reason", path, REASONS));
     errors
 }
 
 fn validate_annotation(
-    it: &Value,
-    composition: &mut Composition,
-    path: &Path,
+    annotation: &Value,
+    compiler: &mut PolicyCompiler,
+    path: &FieldPath,
 ) -> Option<FieldError> {
-    match tree::text(it, "valueExpression").trim() {
+    match json::text(annotation, "valueExpression").trim() {
         "" => Some(FieldError::required(path.clone(), "valueExpression is not specified")),
         text if text.len() > ANNOTATION_EXPRESSION_BYTES_MAX => {
-            let why = format!("must not exceed {ANNOTATION_EXPRESSION_BYTES_MAX} bytes in length");
-            Some(FieldError::required(path.clone(), why))
+            let detail =
+                format!("must not exceed {ANNOTATION_EXPRESSION_BYTES_MAX} bytes in length");
+            Some(FieldError::required(path.clone(), detail))
         }
-        text => fault_of(text, Wanted::Annotation, composition, path.clone()),
+        text => compile_error(text, ExpressionRole::Annotation, compiler, path.clone()),
     }
 }
 
-fn validate_mutation(it: &Value, composition: &mut Composition, path: &Path) -> Vec<FieldError> {
-    let kind = tree::text(it, "patchType");
-    let (field, other, wanted) = match kind {
-        "JSONPatch" => ("jsonPatch", "applyConfiguration", Wanted::JsonPatch),
-        "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", Wanted::ApplyConfiguration),
+fn validate_mutation(
+    mutation: &Value,
+    compiler: &mut PolicyCompiler,
+    path: &FieldPath,
+) -> Vec<FieldError> {
+    let patch_type = json::text(mutation, "patchType");
+    let (field, other_field, role) = match patch_type {
+        "JSONPatch" => ("jsonPatch", "applyConfiguration", ExpressionRole::JsonPatch),
+        "ApplyConfiguration" => {
+            ("applyConfiguration", "jsonPatch", ExpressionRole::ApplyConfiguration)
+        }
         "" => return vec![FieldError::required(path.child("patchType"), "")],
         _ => {
-            return vec![FieldError::not_supported(path.child("patchType"), kind, PATCH_TYPES)];
+            return vec![FieldError::not_supported(
+                path.child("patchType"),
+                patch_type,
+                PATCH_TYPES,
+            )];
         }
     };
     let mut errors = Vec::new();
-    let of_text = path.child(field).child("expression");
-    let (given, text) = (tree::at(it, field), tree::text(tree::at(it, field), "expression").trim());
-    if given.is_null() {
-        let why = format!("must be specified when patchType is {kind}");
-        errors.push(FieldError::required(path.child(field), why));
+    let expression_path = path.child(field).child("expression");
+    let (patch, text) =
+        (json::get(mutation, field), json::text(json::get(mutation, field), "expression").trim());
+    if patch.is_null() {
+        let detail = format!("must be specified when patchType is {patch_type}");
+        errors.push(FieldError::required(path.child(field), detail));
     } else if text.is_empty() {
-        errors.push(FieldError::required(of_text, ""));
+        errors.push(FieldError::required(expression_path, ""));
     } else {
-        errors.extend(fault_of(text, wanted, composition, of_text));
+        errors.extend(compile_error(text, role, compiler, expression_path));
     }
-    if !tree::at(it, other).is_null() {
-        let why = format!("must not be specified when patchType is {kind}");
-        errors.push(FieldError::invalid(path.child(other), format!("{{{other}}}"), why));
+    if !json::get(mutation, other_field).is_null() {
+        let detail = format!("must not be specified when patchType is {patch_type}");
+        errors.push(FieldError::invalid(
+            path.child(other_field),
+            format!("{{{other_field}}}"),
+            detail,
+        ));
     }
     errors
 }

@@ -1,25 +1,27 @@
-//! APIServices of what this API serves itself, with the priorities that Kubernetes gives them.
+//! Local APIServices, with the priorities that Kubernetes assigns.
 //!
-//! Built-in groups keep their places before all others; groups of definitions share one place and go by name.
+//! Built-in groups rank above all others. CRD groups share one priority and are ordered by name.
 
 use serde_json::{Value, json};
 
-/// The label of APIServices that the API keeps itself: `onstart` for what is built in, `true` for what definitions add.
-pub const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
+/// The label of APIServices that the API server manages: `onstart` for built-in groups, `true` for CRD groups.
+pub const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 
-/// Greater comes first.
+/// The discovery priority. Higher values come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Priority {
+pub struct DiscoveryPriority {
     pub group: i64,
     pub version: i64,
 }
 
-/// What definitions add.
-const OF_DEFINITIONS: Priority = Priority { group: 1000, version: 100 };
-/// What stands in for a server that people may bring has the priorities that such servers come with.
-const STAND_INS: &[(&str, Priority)] = &[("metrics.k8s.io", Priority { group: 100, version: 100 })];
-/// Of groups that are built in. The first has no APIService: nobody else can serve it, and it comes before all that have one.
-const BUILT_IN: &[(&str, i64)] = &[
+/// The priority of CRD groups.
+const CRD_PRIORITY: DiscoveryPriority = DiscoveryPriority { group: 1000, version: 100 };
+/// Built-in replacements for add-on servers use the priorities that those servers register with.
+const ADDON_PRIORITIES: &[(&str, DiscoveryPriority)] =
+    &[("metrics.k8s.io", DiscoveryPriority { group: 100, version: 100 })];
+/// The priorities of built-in groups. apiregistration.k8s.io has no APIService: no other server can serve it, and it
+/// precedes all groups that have one.
+const BUILT_IN_PRIORITIES: &[(&str, i64)] = &[
     ("apiregistration.k8s.io", 20_001),
     ("", 18_000),
     ("apps", 17_800),
@@ -44,18 +46,18 @@ const BUILT_IN: &[(&str, i64)] = &[
     ("storagemigration.k8s.io", 15_800),
 ];
 
-/// `v1.apps`; the core group's is `v1.`.
+/// The APIService name, such as `v1.apps`. For the core group it is `v1.`.
 pub fn name_of(group: &str, version: &str) -> String {
     format!("{version}.{group}")
 }
 
-/// Where a version stands that this API serves itself.
-pub fn priority(group: &str, version: &str) -> Priority {
-    if let Some((_, priority)) = STAND_INS.iter().find(|it| it.0 == group) {
+/// The priority of a group version that this API server serves.
+pub fn priority(group: &str, version: &str) -> DiscoveryPriority {
+    if let Some((_, priority)) = ADDON_PRIORITIES.iter().find(|it| it.0 == group) {
         return *priority;
     }
-    let Some((_, of_group)) = BUILT_IN.iter().find(|it| it.0 == group) else {
-        return OF_DEFINITIONS;
+    let Some((_, group_priority)) = BUILT_IN_PRIORITIES.iter().find(|it| it.0 == group) else {
+        return CRD_PRIORITY;
     };
     let version = match (group, version) {
         ("", _) => 1,
@@ -63,14 +65,15 @@ pub fn priority(group: &str, version: &str) -> Priority {
         ("flowcontrol.apiserver.k8s.io" | "resource.k8s.io", "v1") => 21,
         _ => 15,
     };
-    Priority { group: *of_group, version }
+    DiscoveryPriority { group: *group_priority, version }
 }
 
-/// The APIService of a version that this API serves itself.
-pub fn local(group: &str, version: &str) -> Value {
+/// Builds the APIService for a group version that this API server serves.
+pub fn local_api_service(group: &str, version: &str) -> Value {
     let priority = priority(group, version);
-    let managed = if priority == OF_DEFINITIONS { "true" } else { "onstart" };
-    let metadata = json!({"name": name_of(group, version), "labels": {MANAGED: managed}});
+    let automanaged = if priority == CRD_PRIORITY { "true" } else { "onstart" };
+    let metadata =
+        json!({"name": name_of(group, version), "labels": {AUTOMANAGED_LABEL: automanaged}});
     let mut spec = json!({
         "version": version,
         "groupPriorityMinimum": priority.group,
@@ -87,13 +90,13 @@ pub fn local(group: &str, version: &str) -> Value {
     })
 }
 
-/// What is always true of local ones.
-pub(super) fn condition(since: &Value) -> Value {
+/// The `Available` condition of a local APIService, which is always true.
+pub(super) fn available_condition(transition_time: &Value) -> Value {
     json!({
         "type": super::AVAILABLE,
         "status": "True",
         "reason": "Local",
         "message": "Local APIServices are always available",
-        "lastTransitionTime": since,
+        "lastTransitionTime": transition_time,
     })
 }

@@ -1,4 +1,4 @@
-//! What an APIService may say, what is shown of it, and the order of those that are built in.
+//! Tests for APIService validation, table output and priorities.
 
 use std::cmp::Reverse;
 
@@ -7,24 +7,24 @@ use kactor_protocol::Timestamp;
 use super::*;
 use crate::registry::{VersionOrder, registry};
 
-fn remote(change: Value) -> Value {
+fn remote_api_service(overrides: Value) -> Value {
     let mut service = json!({
         "metadata": {"name": "v1.example.com", "creationTimestamp": "2026-01-01T00:00:00Z"},
         "spec": {"group": "example.com", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 10,
                  "service": {"namespace": "a", "name": "b"}},
     });
-    for (field, value) in tree::entries(&change, "") {
+    for (field, value) in json::entries(&overrides, "") {
         service["spec"][field] = value.clone();
     }
-    tree::prune_nulls(&mut service);
-    (STRATEGY.default)(&mut service);
+    json::prune_nulls(&mut service);
+    (STRATEGY.apply_defaults)(&mut service);
     service
 }
 
 #[test]
-fn what_it_says_is_checked() {
-    assert_eq!(remote(json!({}))["spec"]["service"]["port"], 443);
-    for (change, expected) in [
+fn validates_spec() {
+    assert_eq!(remote_api_service(json!({}))["spec"]["service"]["port"], 443);
+    for (overrides, expected) in [
         (json!({}), ""),
         (
             json!({"version": "v2"}),
@@ -50,16 +50,16 @@ fn what_it_says_is_checked() {
         ),
     ] {
         let errors: Vec<String> =
-            validate(&remote(change)).iter().map(|it| it.to_string()).collect();
+            validate(&remote_api_service(overrides)).iter().map(|it| it.to_string()).collect();
         assert_eq!(errors.join(", "), expected);
     }
 }
 
 #[test]
-fn local_ones_are_available_from_the_start() {
+fn local_api_services_are_available_on_create() {
     let now = Timestamp::from_seconds(1_767_225_600);
-    let shown = |service: &Value| (PRINTER.cells)(service, now)[1..3].to_vec();
-    let mut core = local("", "v1");
+    let cells = |service: &Value| (PRINTER.cells)(service, now)[1..3].to_vec();
+    let mut core = local_api_service("", "v1");
     assert_eq!(validate(&core), []);
     core["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
     (STRATEGY.prepare_create)(&mut core);
@@ -68,25 +68,34 @@ fn local_ones_are_available_from_the_start() {
         (&condition["reason"], &condition["lastTransitionTime"]),
         (&json!("Local"), &core["metadata"]["creationTimestamp"])
     );
-    assert_eq!(shown(&core), ["Local", "True"]);
-    let mut other = remote(json!({}));
+    assert_eq!(cells(&core), ["Local", "True"]);
+    let mut other = remote_api_service(json!({}));
     (STRATEGY.prepare_create)(&mut other);
-    assert_eq!(shown(&other), ["a/b", "Unknown"]);
+    assert_eq!(cells(&other), ["a/b", "Unknown"]);
     other["status"]["conditions"] =
         json!([{"type": "Available", "status": "False", "reason": "ServiceNotFound"}]);
-    assert_eq!(shown(&other), ["a/b", "False (ServiceNotFound)"]);
+    assert_eq!(cells(&other), ["a/b", "False (ServiceNotFound)"]);
 }
 
 #[test]
-fn priorities_give_the_order_in_which_kinds_are_told() {
-    let told = registry().group_versions();
-    let told: Vec<_> = told.into_iter().filter(|it| it.0 != GROUP).collect();
-    let mut sorted = told.clone();
+fn priorities_match_discovery_order() {
+    let discovered = registry().group_versions();
+    let discovered: Vec<_> = discovered.into_iter().filter(|it| it.0 != GROUP).collect();
+    let mut sorted = discovered.clone();
     sorted.sort_by_key(|(group, version)| {
-        let Priority { group: of_group, version: of_version } = priority(group, version);
-        (Reverse(of_group), *group, Reverse(of_version), Reverse(VersionOrder::of(version)))
+        let DiscoveryPriority { group: group_priority, version: version_priority } =
+            priority(group, version);
+        (
+            Reverse(group_priority),
+            *group,
+            Reverse(version_priority),
+            Reverse(VersionOrder::of(version)),
+        )
     });
-    assert_eq!(sorted, told);
-    assert_eq!(local("apps", "v1")["metadata"]["labels"][MANAGED], "onstart");
-    assert_eq!(local("example.com", "v1")["metadata"]["labels"][MANAGED], "true");
+    assert_eq!(sorted, discovered);
+    assert_eq!(local_api_service("apps", "v1")["metadata"]["labels"][AUTOMANAGED_LABEL], "onstart");
+    assert_eq!(
+        local_api_service("example.com", "v1")["metadata"]["labels"][AUTOMANAGED_LABEL],
+        "true"
+    );
 }

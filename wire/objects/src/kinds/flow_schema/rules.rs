@@ -1,69 +1,87 @@
-//! Rules of a FlowSchema: whose requests, and for what.
+//! Validates the rules of a FlowSchema: subjects, resource rules and non-resource rules.
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::names;
-use crate::tree;
 
 const VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
-const PATH_VERBS: &[&str] =
-    &["connect", "delete", "get", "head", "options", "patch", "post", "put", "trace"];
-/// Kinds of subjects, each with the field that names one.
+/// The subject kinds, each with the field that identifies the subject.
 const SUBJECTS: [(&str, &str); 3] =
     [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
 
-pub(super) fn validate(rule: &Value, path: &Path) -> Vec<FieldError> {
+pub(super) fn validate(rule: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (subjects, of_subjects) = (tree::list(rule, "subjects"), path.child("subjects"));
+    let (subjects, subjects_path) = (json::list(rule, "subjects"), path.child("subjects"));
     if subjects.is_empty() {
-        let why = "subjects must contain at least one value";
-        errors.push(FieldError::required(of_subjects.clone(), why));
+        let detail = "subjects must contain at least one value";
+        errors.push(FieldError::required(subjects_path.clone(), detail));
     }
-    for (at, it) in subjects.iter().enumerate() {
-        errors.extend(subject(it, &of_subjects.index(at)));
+    for (index, it) in subjects.iter().enumerate() {
+        errors.extend(validate_subject(it, &subjects_path.index(index)));
     }
-    let (resources, paths) =
-        (tree::list(rule, "resourceRules"), tree::list(rule, "nonResourceRules"));
-    if resources.is_empty() && paths.is_empty() {
-        let why = "at least one of resourceRules and nonResourceRules has to be non-empty";
-        errors.push(FieldError::required(path.clone(), why));
+    let (resource_rules, non_resource_rules) =
+        (json::list(rule, "resourceRules"), json::list(rule, "nonResourceRules"));
+    if resource_rules.is_empty() && non_resource_rules.is_empty() {
+        let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
+        errors.push(FieldError::required(path.clone(), detail));
     }
-    for (at, it) in resources.iter().enumerate() {
-        errors.extend(resource_rule(it, &path.child("resourceRules").index(at)));
+    for (index, it) in resource_rules.iter().enumerate() {
+        errors.extend(validate_resource_rule(it, &path.child("resourceRules").index(index)));
     }
-    for (at, it) in paths.iter().enumerate() {
-        errors.extend(path_rule(it, &path.child("nonResourceRules").index(at)));
+    for (index, it) in non_resource_rules.iter().enumerate() {
+        errors.extend(validate_non_resource_rule(it, &path.child("nonResourceRules").index(index)));
     }
     errors
 }
 
-fn subject(subject: &Value, path: &Path) -> Vec<FieldError> {
-    let (mut errors, kind) = (Vec::new(), tree::text(subject, "kind"));
-    if !SUBJECTS.iter().any(|(known, _)| *known == kind) {
-        let known = SUBJECTS.map(|(known, _)| known);
-        return vec![FieldError::not_supported(path.child("kind"), kind, &known)];
+fn validate_subject(subject: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let (mut errors, kind) = (Vec::new(), json::text(subject, "kind"));
+    if !SUBJECTS.iter().any(|(supported, _)| *supported == kind) {
+        let supported = SUBJECTS.map(|(supported, _)| supported);
+        return vec![FieldError::not_supported(path.child("kind"), kind, &supported)];
     }
-    for (of, field) in SUBJECTS {
-        let (named, path) = (tree::at(subject, field), path.child(field));
-        match (of == kind, named.is_null()) {
+    for (subject_kind, field) in SUBJECTS {
+        let (subject_ref, path) = (json::get(subject, field), path.child(field));
+        match (subject_kind == kind, subject_ref.is_null()) {
             (true, true) => {
-                let why = format!("{field} is required when subject kind is '{of}'");
-                errors.push(FieldError::required(path, why));
+                let detail = format!("{field} is required when subject kind is '{subject_kind}'");
+                errors.push(FieldError::required(path, detail));
             }
             (false, false) => {
-                let why = format!("{field} is forbidden when subject kind is not '{of}'");
-                errors.push(FieldError::forbidden(path, why));
+                let detail =
+                    format!("{field} is forbidden when subject kind is not '{subject_kind}'");
+                errors.push(FieldError::forbidden(path, detail));
             }
             (false, true) => {}
             (true, false) => {
-                if tree::text(named, "name").is_empty() {
+                if json::text(subject_ref, "name").is_empty() {
                     errors.push(FieldError::required(path.child("name"), ""));
                 }
-                if of == "ServiceAccount" && tree::text(named, "namespace").is_empty() {
-                    let why = "must specify namespace for service account";
-                    errors.push(FieldError::required(path.child("namespace"), why));
+                if subject_kind == "ServiceAccount"
+                    && json::text(subject_ref, "namespace").is_empty()
+                {
+                    let detail = "must specify namespace for service account";
+                    errors.push(FieldError::required(path.child("namespace"), detail));
+                } else if subject_kind == "ServiceAccount" {
+                    errors.extend(FieldError::check_optional(
+                        subject_ref,
+                        "namespace",
+                        &path,
+                        names::dns1123_label,
+                    ));
+                }
+                if subject_kind == "ServiceAccount"
+                    && !matches!(json::text(subject_ref, "name"), "" | "*")
+                {
+                    errors.extend(FieldError::check_optional(
+                        subject_ref,
+                        "name",
+                        &path,
+                        names::dns1123_subdomain,
+                    ));
                 }
             }
         }
@@ -71,42 +89,52 @@ fn subject(subject: &Value, path: &Path) -> Vec<FieldError> {
     errors
 }
 
-/// A list with something in it, and nothing beside a `*`.
-fn list(rule: &Value, path: &Path, field: &str, none: &str, what: &str) -> Option<FieldError> {
-    let (all, path) = (tree::at(rule, field), path.child(field));
-    let items = tree::list(all, "");
+/// Validates that a list is not empty, and that a list which contains `*` has no other item.
+fn validate_list(
+    rule: &Value,
+    path: &FieldPath,
+    field: &str,
+    empty_detail: &str,
+    item_description: &str,
+) -> Option<FieldError> {
+    let (list, path) = (json::get(rule, field), path.child(field));
+    let items = json::list(list, "");
     if items.is_empty() {
-        return Some(FieldError::required(path, none));
+        return Some(FieldError::required(path, empty_detail));
     }
-    let has_star = items.iter().any(|it| it.as_str() == Some("*"));
-    let why = format!("if '*' is present, must not specify other {what}");
-    (has_star && items.len() > 1).then(|| FieldError::invalid(path, all.clone(), why))
+    let has_wildcard = items.iter().any(|it| it.as_str() == Some("*"));
+    let detail = format!("if '*' is present, must not specify other {item_description}");
+    (has_wildcard && items.len() > 1).then(|| FieldError::invalid(path, list.clone(), detail))
 }
 
-fn verbs(rule: &Value, path: &Path, known: &[&str]) -> Option<FieldError> {
-    let none = "verbs must contain at least one value";
-    list(rule, path, "verbs", none, "verbs").or_else(|| {
-        let verbs = tree::at(rule, "verbs");
-        let is_known = |it: &Value| it.as_str().is_some_and(|it| it == "*" || known.contains(&it));
-        let all_known = tree::list(verbs, "").iter().all(is_known);
-        (!all_known).then(|| FieldError::not_supported(path.child("verbs"), verbs.clone(), known))
+/// Validates `verbs`. Upstream allows the same verbs for resource and non-resource rules.
+fn validate_verbs(rule: &Value, path: &FieldPath) -> Option<FieldError> {
+    let empty_detail = "verbs must contain at least one value";
+    validate_list(rule, path, "verbs", empty_detail, "verbs").or_else(|| {
+        let verbs = json::get(rule, "verbs");
+        let is_supported =
+            |it: &Value| it.as_str().is_some_and(|it| it == "*" || VERBS.contains(&it));
+        let all_supported = json::list(verbs, "").iter().all(is_supported);
+        (!all_supported)
+            .then(|| FieldError::not_supported(path.child("verbs"), verbs.clone(), VERBS))
     })
 }
 
-fn resource_rule(rule: &Value, path: &Path) -> Vec<FieldError> {
-    let mut errors: Vec<FieldError> = verbs(rule, path, VERBS).into_iter().collect();
-    let none = "resource rules must supply at least one api group";
-    errors.extend(list(rule, path, "apiGroups", none, "api groups"));
-    let none = "resource rules must supply at least one resource";
-    errors.extend(list(rule, path, "resources", none, "resources"));
-    let namespaces = tree::list(rule, "namespaces");
-    if namespaces.is_empty() && tree::is_true(rule, "clusterScope") {
+fn validate_resource_rule(rule: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let mut errors: Vec<FieldError> = validate_verbs(rule, path).into_iter().collect();
+    let empty_detail = "resource rules must supply at least one api group";
+    errors.extend(validate_list(rule, path, "apiGroups", empty_detail, "api groups"));
+    let empty_detail = "resource rules must supply at least one resource";
+    errors.extend(validate_list(rule, path, "resources", empty_detail, "resources"));
+    let namespaces = json::list(rule, "namespaces");
+    if namespaces.is_empty() && json::is_true(rule, "clusterScope") {
         return errors;
     }
-    let none = "resource rules that are not cluster scoped must supply at least one namespace";
-    errors.extend(list(rule, path, "namespaces", none, "namespaces"));
-    for (at, it) in namespaces.iter().enumerate() {
-        let (name, path) = (it.as_str().unwrap_or(""), path.child("namespaces").index(at));
+    let empty_detail =
+        "resource rules that are not cluster scoped must supply at least one namespace";
+    errors.extend(validate_list(rule, path, "namespaces", empty_detail, "namespaces"));
+    for (index, it) in namespaces.iter().enumerate() {
+        let (name, path) = (it.as_str().unwrap_or(""), path.child("namespaces").index(index));
         if name != "*" {
             errors.extend(FieldError::each_invalid(&path, name, names::dns1123_label(name)));
         }
@@ -114,24 +142,24 @@ fn resource_rule(rule: &Value, path: &Path) -> Vec<FieldError> {
     errors
 }
 
-fn path_rule(rule: &Value, path: &Path) -> Vec<FieldError> {
-    let mut errors: Vec<FieldError> = verbs(rule, path, PATH_VERBS).into_iter().collect();
-    let none = "nonResourceURLs must contain at least one value";
-    errors.extend(list(rule, path, "nonResourceURLs", none, "non-resource URLs"));
-    for (at, it) in tree::list(rule, "nonResourceURLs").iter().enumerate() {
+fn validate_non_resource_rule(rule: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let mut errors: Vec<FieldError> = validate_verbs(rule, path).into_iter().collect();
+    let empty_detail = "nonResourceURLs must contain at least one value";
+    errors.extend(validate_list(rule, path, "nonResourceURLs", empty_detail, "non-resource URLs"));
+    for (index, it) in json::list(rule, "nonResourceURLs").iter().enumerate() {
         let url = it.as_str().unwrap_or("");
-        let why = match url {
+        let detail = match url {
             "*" | "/" => continue,
             "" => "must not be empty",
             _ if !url.starts_with('/') => "must start with slash",
             _ if url.contains("//") => "must not contain double slash",
             _ if url.contains(' ') => "must not contain white-space",
-            _ if url.trim_end_matches('*').contains('*') || url.ends_with("**") => {
+            _ if url.strip_suffix("/*").unwrap_or(url).contains('*') => {
                 "wildcard can only do suffix matching"
             }
             _ => continue,
         };
-        errors.push(FieldError::invalid(path.child("nonResourceURLs").index(at), url, why));
+        errors.push(FieldError::invalid(path.child("nonResourceURLs").index(index), url, detail));
     }
     errors
 }

@@ -1,17 +1,18 @@
-//! What of a Job may change: how much runs at once, and more while it is suspended.
+//! Validates Job updates. Parallelism may always change, and some template fields may change while the Job is
+//! suspended.
 
 use serde_json::{Value, json};
 
-use super::is_so;
-use crate::field_error::{FieldError, Path};
-use crate::meta::validate::{FIELD_IS_IMMUTABLE, immutable};
-use crate::tree;
+use super::has_condition;
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
+use crate::meta::validate::{FIELD_IS_IMMUTABLE, validate_immutable};
 
 pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    errors.extend(completions(new, old));
-    errors.extend(immutable(new, old, "spec.selector", &Path::new("spec.selector")));
-    errors.extend(template(new, old));
+    let mut errors = super::validate::validate_generated_selector(new, Some(old));
+    errors.extend(validate_completions(new, old));
+    errors.extend(validate_immutable(new, old, "spec.selector", &FieldPath::new("spec.selector")));
+    errors.extend(validate_template(new, old));
     for field in [
         "spec.completionMode",
         "spec.podFailurePolicy",
@@ -19,33 +20,34 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
         "spec.managedBy",
         "spec.successPolicy",
     ] {
-        errors.extend(immutable(new, old, field, &Path::new(field)));
+        errors.extend(validate_immutable(new, old, field, &FieldPath::new(field)));
     }
     errors
 }
 
-/// Indexed Jobs may grow and shrink when they run all their indexes at once.
-fn completions(new: &Value, old: &Value) -> Option<FieldError> {
-    let path = Path::new("spec.completions");
-    if tree::text(new, "spec.completionMode") != "Indexed" {
-        return immutable(new, old, "spec.completions", &path);
+/// The completions of an Indexed Job may change if they stay equal to its parallelism.
+fn validate_completions(new: &Value, old: &Value) -> Option<FieldError> {
+    let path = FieldPath::new("spec.completions");
+    if json::text(new, "spec.completionMode") != "Indexed" {
+        return validate_immutable(new, old, "spec.completions", &path);
     }
-    let count = tree::integer(new, "spec.completions")?;
-    let changes = Some(count) != tree::integer(old, "spec.completions");
-    let in_tandem = Some(count) == tree::integer(new, "spec.parallelism");
-    (changes && !in_tandem).then(|| {
-        let why = "can only be modified in tandem with spec.parallelism";
-        FieldError::invalid(path, count, why)
+    let count = json::integer(new, "spec.completions")?;
+    let is_changed = Some(count) != json::integer(old, "spec.completions");
+    let equals_parallelism = Some(count) == json::integer(new, "spec.parallelism");
+    (is_changed && !equals_parallelism).then(|| {
+        let detail = "can only be modified in tandem with spec.parallelism";
+        FieldError::invalid(path, count, detail)
     })
 }
 
-/// Before its pods are made, a suspended Job may be told where they go and what they need.
-fn template(new: &Value, old: &Value) -> Option<FieldError> {
-    let wished = tree::at(new, "spec.template");
-    let mut allowed = tree::at(old, "spec.template").clone();
-    let is_idle = tree::integer(old, "status.active").unwrap_or(0) == 0
-        && (tree::at(old, "status.startTime").is_null() || is_so(old, "Suspended"));
-    if tree::is_true(old, "spec.suspend") && is_idle {
+/// A suspended Job without pods may change its scheduling directives and resources.
+fn validate_template(new: &Value, old: &Value) -> Option<FieldError> {
+    let requested = json::get(new, "spec.template");
+    let mut allowed = json::get(old, "spec.template").clone();
+    let is_idle = json::integer(old, "status.active").unwrap_or(0) == 0
+        && (json::get(old, "status.startTime").is_null() || has_condition(old, "Suspended"));
+    let is_mutable = json::is_true(old, "spec.suspend") && is_idle;
+    if is_mutable {
         for field in [
             "metadata.labels",
             "metadata.annotations",
@@ -53,35 +55,40 @@ fn template(new: &Value, old: &Value) -> Option<FieldError> {
             "spec.tolerations",
             "spec.schedulingGates",
         ] {
-            tree::copy(&mut allowed, wished, field);
+            json::copy(&mut allowed, requested, field);
         }
-        take_node_affinity(&mut allowed, wished);
-        take_resources(&mut allowed, wished);
+        copy_node_affinity(&mut allowed, requested);
+        copy_resources(&mut allowed, requested);
     }
-    (*wished != allowed).then(|| {
-        FieldError::invalid(Path::new("spec.template"), wished.clone(), FIELD_IS_IMMUTABLE)
-    })
+    let (compared_field, path) =
+        if is_mutable { ("spec", "spec.template.spec") } else { ("", "spec.template") };
+    let requested = json::get(requested, compared_field);
+    (requested != json::get(&allowed, compared_field))
+        .then(|| FieldError::invalid(FieldPath::new(path), requested.clone(), FIELD_IS_IMMUTABLE))
 }
 
-fn take_node_affinity(allowed: &mut Value, wished: &Value) {
-    if !tree::at(wished, "spec.affinity").is_null() && tree::at(allowed, "spec.affinity").is_null()
+fn copy_node_affinity(allowed: &mut Value, requested: &Value) {
+    if !json::get(requested, "spec.affinity").is_null()
+        && json::get(allowed, "spec.affinity").is_null()
     {
-        tree::put(allowed, "spec.affinity", json!({}));
+        json::set(allowed, "spec.affinity", json!({}));
     }
-    if !tree::at(allowed, "spec.affinity").is_null() {
-        tree::copy(allowed, wished, "spec.affinity.nodeAffinity");
+    if !json::get(allowed, "spec.affinity").is_null() {
+        json::copy(allowed, requested, "spec.affinity.nodeAffinity");
     }
-    let is_cleared = tree::at(wished, "spec.affinity").is_null();
-    if is_cleared && tree::is_empty(tree::at(allowed, "spec.affinity")) {
-        tree::remove(allowed, "spec.affinity");
+    let is_cleared = json::get(requested, "spec.affinity").is_null();
+    if is_cleared && json::is_empty(json::get(allowed, "spec.affinity")) {
+        json::remove(allowed, "spec.affinity");
     }
 }
 
-fn take_resources(allowed: &mut Value, wished: &Value) {
+fn copy_resources(allowed: &mut Value, requested: &Value) {
     for list in ["spec.containers", "spec.initContainers"] {
-        for (container, wish) in tree::each_mut(allowed, list).zip(tree::list(wished, list)) {
-            if tree::text(container, "name") == tree::text(wish, "name") {
-                tree::copy(container, wish, "resources");
+        for (container, requested_container) in
+            json::each_mut(allowed, list).zip(json::list(requested, list))
+        {
+            if json::text(container, "name") == json::text(requested_container, "name") {
+                json::copy(container, requested_container, "resources");
             }
         }
     }

@@ -1,86 +1,96 @@
-//! What is wrong with a Job's spec, its own or the one that a CronJob makes Jobs of.
+//! Validates a Job spec, either of a Job or of a CronJob's template.
 
 use serde_json::Value;
 
-use super::{CONTROLLER_UID, JOB_NAME, OLD_CONTROLLER_UID, OLD_JOB_NAME, policies};
-use crate::field_error::{FieldError, Path};
+use super::{CONTROLLER_UID, JOB_NAME, LEGACY_CONTROLLER_UID, LEGACY_JOB_NAME, policies};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::kinds::pod_template;
-use crate::labels::{self, Selector};
+use crate::labels;
 use crate::meta;
 use crate::names;
-use crate::tree;
 
 const INDEXED: &str = "Indexed";
-/// More indexes than these could not be listed in a status.
+/// Maximum parallelism of an Indexed Job. More indexes than this could not be listed in the status.
 const PARALLELISM_MAX: i64 = 100_000;
 const FAILED_INDEXES_MAX: i64 = 100_000;
-/// Above so many completions the other numbers have lower bounds.
-const COMPLETIONS_MANY: i64 = 100_000;
-const BESIDE_MANY_MAX: i64 = 10_000;
-const MANAGER_BYTES_MAX: usize = 63;
+/// Above this number of completions, `parallelism` and `maxFailedIndexes` have a lower limit.
+const COMPLETIONS_SOFT_LIMIT: i64 = 100_000;
+const LIMIT_WITH_HIGH_COMPLETIONS: i64 = 10_000;
+const MANAGED_BY_BYTES_MAX: usize = 63;
 
-pub(super) fn job(job: &Value) -> Vec<FieldError> {
-    let path = Path::new("spec");
-    let mut errors = generated_selector(job);
-    errors.extend(spec(tree::at(job, "spec"), &path));
-    let selector = tree::at(job, "spec.selector");
+pub(super) fn validate_job(job: &Value) -> Vec<FieldError> {
+    let path = FieldPath::new("spec");
+    let mut errors = validate_spec(json::get(job, "spec"), &path);
+    let selector = json::get(job, "spec.selector");
     if selector.is_null() {
         errors.push(FieldError::required(path.child("selector"), ""));
     }
     errors.extend(labels::validate(selector, &path.child("selector")));
-    if let Ok(selector) = Selector::from_object(selector) {
-        let template = tree::at(job, "spec.template");
-        errors.extend(pod_template::validate_match(&selector, template, &path.child("template")));
+    if let Some(selector) = pod_template::parse_valid_selector(selector) {
+        let template = json::get(job, "spec.template");
+        errors.extend(pod_template::validate_selector_matches_template(
+            &selector,
+            template,
+            &path.child("template"),
+        ));
     }
-    errors.extend(host_names(job));
+    errors.extend(validate_hostnames(job));
     errors
 }
 
-/// A selector that was not asked for is the one that the system makes, and so are the labels that it looks at.
-fn generated_selector(job: &Value) -> Vec<FieldError> {
-    let selector = tree::at(job, "spec.selector");
-    if tree::is_true(job, "spec.manualSelector") || selector.is_null() {
+/// Without `manualSelector`, the selector and its labels must be the generated ones. The domain-prefixed labels are
+/// required only for a new Job, or one that already had them.
+pub(super) fn validate_generated_selector(job: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let selector = json::get(job, "spec.selector");
+    if json::is_true(job, "spec.manualSelector") || selector.is_null() {
         return Vec::new();
     }
     let (name, uid) = (meta::name(job), meta::uid(job));
-    let path = Path::new("spec.template.metadata.labels");
-    let given = tree::at(job, "spec.template.metadata.labels");
+    let path = FieldPath::new("spec.template.metadata.labels");
+    let template_labels = json::get(job, "spec.template.metadata.labels");
     let mut errors = Vec::new();
     let mut expected = serde_json::Map::new();
-    for (key, value) in
-        [(OLD_CONTROLLER_UID, uid), (OLD_JOB_NAME, name), (CONTROLLER_UID, uid), (JOB_NAME, name)]
-    {
-        let why = format!("must be '{value}'");
-        match given.get(key).and_then(Value::as_str) {
-            None => errors.push(FieldError::required(path.key(key), why)),
+    let old_has_label =
+        |key: &str| old.is_none_or(|it| json::get(it, path.as_str()).get(key).is_some());
+    let mut required = vec![(LEGACY_CONTROLLER_UID, uid), (LEGACY_JOB_NAME, name)];
+    if old_has_label(CONTROLLER_UID) && old_has_label(JOB_NAME) {
+        required.extend([(CONTROLLER_UID, uid), (JOB_NAME, name)]);
+    }
+    for (key, value) in required {
+        let detail = format!("must be '{value}'");
+        match template_labels.get(key).and_then(Value::as_str) {
+            None => errors.push(FieldError::required(path.key(key), detail)),
             Some(it) if it != value => {
-                errors.push(FieldError::invalid(path.key(key), given.clone(), why));
+                errors.push(FieldError::invalid(path.key(key), template_labels.clone(), detail));
             }
             Some(_) => {}
         }
         expected.insert(key.to_owned(), Value::from(value));
     }
-    if Selector::from_object(selector).is_ok_and(|it| !it.matches(&Value::Object(expected))) {
-        let why = "`selector` not auto-generated";
-        errors.push(FieldError::invalid(Path::new("spec.selector"), selector.clone(), why));
+    if pod_template::parse_valid_selector(selector)
+        .is_some_and(|it| !it.matches(&Value::Object(expected)))
+    {
+        let detail = "`selector` not auto-generated";
+        errors.push(FieldError::invalid(FieldPath::new("spec.selector"), selector.clone(), detail));
     }
     errors
 }
 
-/// Pods of an indexed Job are hosts that have its name and their index.
-fn host_names(job: &Value) -> Option<FieldError> {
-    let completions = tree::integer(job, "spec.completions").unwrap_or(0);
-    if tree::text(job, "spec.completionMode") != INDEXED || completions <= 0 {
+/// The pods of an Indexed Job get the hostname `<name>-<index>`, which must be a DNS label.
+fn validate_hostnames(job: &Value) -> Option<FieldError> {
+    let completions = json::integer(job, "spec.completions").unwrap_or(0);
+    if json::text(job, "spec.completionMode") != INDEXED || completions <= 0 {
         return None;
     }
     let host = format!("{}-{}", meta::name(job), completions - 1);
     (!names::dns1123_label(&host).is_empty()).then(|| {
-        let why = format!("will not able to create pod with invalid DNS label: {host}");
-        FieldError::invalid(Path::new("metadata.name"), meta::name(job), why)
+        let detail = format!("will not able to create pod with invalid DNS label: {host}");
+        FieldError::invalid(FieldPath::new("metadata.name"), meta::name(job), detail)
     })
 }
 
-pub(crate) fn spec(spec: &Value, path: &Path) -> Vec<FieldError> {
+pub(crate) fn validate_spec(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let counts = [
         "parallelism",
         "completions",
@@ -91,37 +101,38 @@ pub(crate) fn spec(spec: &Value, path: &Path) -> Vec<FieldError> {
         "maxFailedIndexes",
     ];
     let mut errors = pod_template::validate_counts(spec, &counts, path);
-    let is_absent = |field| tree::at(spec, field).is_null();
+    let is_absent = |field| json::get(spec, field).is_null();
     if !is_absent("maxFailedIndexes") && is_absent("backoffLimitPerIndex") {
-        let why = "when maxFailedIndexes is specified";
-        errors.push(FieldError::required(path.child("backoffLimitPerIndex"), why));
+        let detail = "when maxFailedIndexes is specified";
+        errors.push(FieldError::required(path.child("backoffLimitPerIndex"), detail));
     }
-    errors.extend(manager(spec, &path.child("managedBy")));
-    errors.extend(completion_mode(spec, path));
-    errors.extend(policies::failure(spec, &path.child("podFailurePolicy")));
-    errors.extend(policies::success(spec, &path.child("successPolicy")));
-    errors.extend(policies::replacement(spec, &path.child("podReplacementPolicy")));
-    let (template, at) = (tree::at(spec, "template"), path.child("template"));
-    errors.extend(pod_template::validate(template, &at));
-    let (policy, at) = (tree::text(template, "spec.restartPolicy"), at.child("spec.restartPolicy"));
+    errors.extend(validate_managed_by(spec, &path.child("managedBy")));
+    errors.extend(validate_completion_mode(spec, path));
+    errors.extend(policies::validate_failure_policy(spec, &path.child("podFailurePolicy")));
+    errors.extend(policies::validate_success_policy(spec, &path.child("successPolicy")));
+    errors.extend(policies::validate_replacement_policy(spec, &path.child("podReplacementPolicy")));
+    let (template, field_path) = (json::get(spec, "template"), path.child("template"));
+    errors.extend(pod_template::validate(template, &field_path));
+    let (policy, field_path) =
+        (json::text(template, "spec.restartPolicy"), field_path.child("spec.restartPolicy"));
     match policy {
         "" | "Always" => {
-            let why = "valid values: \"OnFailure\", \"Never\"";
-            errors.push(FieldError::required(at, why));
+            let detail = "valid values: \"OnFailure\", \"Never\"";
+            errors.push(FieldError::required(field_path, detail));
         }
         "OnFailure" if !is_absent("podFailurePolicy") => {
-            let why = "only \"Never\" is supported when podFailurePolicy is specified";
-            errors.push(FieldError::invalid(at, policy, why));
+            let detail = "only \"Never\" is supported when podFailurePolicy is specified";
+            errors.push(FieldError::invalid(field_path, policy, detail));
         }
         "OnFailure" | "Never" => {}
-        _ => errors.push(FieldError::not_supported(at, policy, &["OnFailure", "Never"])),
+        _ => errors.push(FieldError::not_supported(field_path, policy, &["OnFailure", "Never"])),
     }
     errors
 }
 
-/// Who does the Job's work if it is not the cluster: a domain and a path.
-fn manager(spec: &Value, path: &Path) -> Vec<FieldError> {
-    let Some(name) = tree::at(spec, "managedBy").as_str() else { return Vec::new() };
+/// Validates `managedBy`, the domain-prefixed name of an external controller.
+fn validate_managed_by(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let Some(name) = json::get(spec, "managedBy").as_str() else { return Vec::new() };
     let mut errors = Vec::new();
     match name.split_once('/') {
         Some((domain, rest)) if !domain.is_empty() && !rest.is_empty() => {
@@ -129,83 +140,84 @@ fn manager(spec: &Value, path: &Path) -> Vec<FieldError> {
         }
         _ if name.is_empty() => errors.push(FieldError::required(path.clone(), "")),
         _ => {
-            let why = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-            errors.push(FieldError::invalid(path.clone(), name, why));
+            let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
+            errors.push(FieldError::invalid(path.clone(), name, detail));
         }
     }
-    if name.len() > MANAGER_BYTES_MAX {
-        errors.push(FieldError::too_long(path.clone(), MANAGER_BYTES_MAX));
+    if name.len() > MANAGED_BY_BYTES_MAX {
+        errors.push(FieldError::too_long(path.clone(), MANAGED_BY_BYTES_MAX));
     }
     errors
 }
 
-fn completion_mode(spec: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_completion_mode(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    match tree::text(spec, "completionMode") {
-        INDEXED => return indexed(spec, path),
-        "" | "NonIndexed" => {
+    match json::get(spec, "completionMode").as_str().unwrap_or("NonIndexed") {
+        INDEXED => return validate_indexed(spec, path),
+        "NonIndexed" => {
             for field in ["backoffLimitPerIndex", "maxFailedIndexes"] {
-                if let Some(count) = tree::integer(spec, field) {
-                    let why = "requires indexed completion mode";
-                    errors.push(FieldError::invalid(path.child(field), count, why));
+                if let Some(count) = json::integer(spec, field) {
+                    let detail = "requires indexed completion mode";
+                    errors.push(FieldError::invalid(path.child(field), count, detail));
                 }
             }
         }
         other => {
-            let known = [INDEXED, "NonIndexed"];
-            errors.push(FieldError::not_supported(path.child("completionMode"), other, &known));
+            let supported = [INDEXED, "NonIndexed"];
+            errors.push(FieldError::not_supported(path.child("completionMode"), other, &supported));
         }
     }
     errors
 }
 
-fn indexed(spec: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_indexed(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut at_most = |field: &str, max: i64, why: String| {
-        if let Some(count) = tree::integer(spec, field).filter(|it| *it > max) {
-            errors.push(FieldError::invalid(path.child(field), count, why));
+    let mut check_max = |field: &str, max: i64, detail: String| {
+        if let Some(count) = json::integer(spec, field).filter(|it| *it > max) {
+            errors.push(FieldError::invalid(path.child(field), count, detail));
         }
     };
-    let completions = tree::integer(spec, "completions");
-    let why = format!(
+    let completions = json::integer(spec, "completions");
+    let detail = format!(
         "must be less than or equal to {PARALLELISM_MAX} when completion mode is {INDEXED}"
     );
-    at_most("parallelism", PARALLELISM_MAX, why);
+    check_max("parallelism", PARALLELISM_MAX, detail);
     if let Some(completions) = completions {
-        let why = "must be less than or equal to completions";
-        at_most("maxFailedIndexes", completions, why.to_owned());
+        let detail = "must be less than or equal to completions";
+        check_max("maxFailedIndexes", completions, detail.to_owned());
     }
-    let why = format!("must be less than or equal to {FAILED_INDEXES_MAX}");
-    at_most("maxFailedIndexes", FAILED_INDEXES_MAX, why);
-    let is_large = completions.is_some_and(|it| it > COMPLETIONS_MANY)
-        && !tree::at(spec, "backoffLimitPerIndex").is_null();
+    let detail = format!("must be less than or equal to {FAILED_INDEXES_MAX}");
+    check_max("maxFailedIndexes", FAILED_INDEXES_MAX, detail);
+    let is_large = completions.is_some_and(|it| it > COMPLETIONS_SOFT_LIMIT)
+        && !json::get(spec, "backoffLimitPerIndex").is_null();
     if is_large {
-        let why = format!(
-            "must be less than or equal to {BESIDE_MANY_MAX} when completions are above {COMPLETIONS_MANY} and used with backoff limit per index"
+        let detail = format!(
+            "must be less than or equal to {LIMIT_WITH_HIGH_COMPLETIONS} when completions are above {COMPLETIONS_SOFT_LIMIT} and used with backoff limit per index"
         );
-        at_most("parallelism", BESIDE_MANY_MAX, why.clone());
-        at_most("maxFailedIndexes", BESIDE_MANY_MAX, why);
-        if tree::at(spec, "maxFailedIndexes").is_null() {
-            let why = format!("must be specified when completions is above {COMPLETIONS_MANY}");
-            errors.push(FieldError::required(path.child("maxFailedIndexes"), why));
+        check_max("parallelism", LIMIT_WITH_HIGH_COMPLETIONS, detail.clone());
+        check_max("maxFailedIndexes", LIMIT_WITH_HIGH_COMPLETIONS, detail);
+        if json::get(spec, "maxFailedIndexes").is_null() {
+            let detail =
+                format!("must be specified when completions is above {COMPLETIONS_SOFT_LIMIT}");
+            errors.push(FieldError::required(path.child("maxFailedIndexes"), detail));
         }
     }
     if completions.is_none() {
-        let why = format!("when completion mode is {INDEXED}");
-        errors.push(FieldError::required(path.child("completions"), why));
+        let detail = format!("when completion mode is {INDEXED}");
+        errors.push(FieldError::required(path.child("completions"), detail));
     }
     errors
 }
 
-/// So many indexes may not fit into a status when many of them fail.
-pub(crate) fn warn_of_many_indexes(spec: &Value) -> Option<String> {
-    let count = |field| tree::integer(spec, field).unwrap_or(0);
-    let is_large = tree::text(spec, "completionMode") == INDEXED
-        && count("completions") > COMPLETIONS_MANY
-        && count("parallelism") > BESIDE_MANY_MAX;
+/// Warns that the index lists may not fit in the status if many indexes fail.
+pub(crate) fn many_indexes_warning(spec: &Value) -> Option<String> {
+    let count = |field| json::integer(spec, field).unwrap_or(0);
+    let is_large = json::text(spec, "completionMode") == INDEXED
+        && count("completions") > COMPLETIONS_SOFT_LIMIT
+        && count("parallelism") > LIMIT_WITH_HIGH_COMPLETIONS;
     is_large.then(|| {
         format!(
-            "In Indexed Jobs with a number of completions higher than {COMPLETIONS_MANY} and a parallelism higher than {BESIDE_MANY_MAX}, Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
+            "In Indexed Jobs with a number of completions higher than {COMPLETIONS_SOFT_LIMIT} and a parallelism higher than {LIMIT_WITH_HIGH_COMPLETIONS}, Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
         )
     })
 }

@@ -1,274 +1,301 @@
-//! What a pod spec becomes when fields are left out. Templates get `spec`, pods get `pod` on top.
+//! Pod spec defaults. `default_spec` applies to both templates and pods; `default_pod` adds the defaults that apply
+//! only to pods.
 
+use kactor_model::pod_resources::aggregate_containers;
+use kactor_model::resource_list;
 use serde_json::{Map, Value, json};
 
+use crate::json;
 use crate::kinds::persistent_volume_claim;
-use crate::kinds::pod::amounts;
+use crate::kinds::pod::{image_reference, recent_defaults};
+use crate::kinds::quantities::canonicalize_quantities;
 use crate::quantity;
-use crate::tree;
 
-const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
-const VOLUME_MODE: i64 = 0o644;
-const TOKEN_SECONDS: i64 = 3600;
+pub(super) const CONTAINER_LISTS: [&str; 3] =
+    ["initContainers", "containers", "ephemeralContainers"];
+const DEFAULT_FILE_MODE: i64 = 0o644;
+const DEFAULT_TOKEN_EXPIRATION_SECONDS: i64 = 3600;
 
-pub(super) fn pod(pod: &mut Value) {
-    let Some(spec_value) = tree::find_mut(pod, "spec") else {
+pub(super) fn default_pod(pod: &mut Value) {
+    if let Some(status) = json::find_mut(pod, "status") {
+        sync_pod_ips(status);
+    }
+    let Some(spec_value) = json::find_mut(pod, "spec") else {
         return;
     };
-    spec(spec_value);
+    default_spec(spec_value);
     for list in ["containers", "initContainers"] {
-        for container in tree::each_mut(spec_value, list) {
-            requests_from_limits(container);
+        for container in json::each_mut(spec_value, list) {
+            default_requests_from_limits(container);
         }
     }
-    requests_of_all(spec_value);
-    if tree::at(spec_value, "enableServiceLinks").is_null() {
-        tree::put(spec_value, "enableServiceLinks", true);
+    default_pod_level_requests(spec_value);
+    if json::get(spec_value, "enableServiceLinks").is_null() {
+        json::set(spec_value, "enableServiceLinks", true);
     }
-    // Pods only: a template stays as it was written.
-    if let Some(..0) = tree::integer(spec_value, "terminationGracePeriodSeconds") {
-        tree::put(spec_value, "terminationGracePeriodSeconds", 1);
+    // A negative grace period becomes one second, but only in pods; a template keeps the value as written.
+    if let Some(..0) = json::integer(spec_value, "terminationGracePeriodSeconds") {
+        json::set(spec_value, "terminationGracePeriodSeconds", 1);
     }
-    if tree::is_true(spec_value, "hostNetwork") {
+    if json::is_true(spec_value, "hostNetwork") {
         for list in ["containers", "initContainers"] {
-            tree::each_mut(spec_value, list).for_each(host_ports);
+            json::each_mut(spec_value, list).for_each(default_host_ports);
         }
     }
 }
 
-/// The defaults of every pod spec, in pods and in templates.
-pub fn spec(spec: &mut Value) {
-    tree::fill(spec, "dnsPolicy", "ClusterFirst");
-    tree::fill(spec, "restartPolicy", "Always");
-    tree::fill(spec, "schedulerName", "default-scheduler");
-    tree::fill(spec, "terminationGracePeriodSeconds", 30);
-    tree::fill(spec, "securityContext", json!({}));
-    service_account_alias(spec);
+/// Keeps `podIP` and `podIPs` in sync. If they disagree, `podIP` wins, because older clients know only that field.
+fn sync_pod_ips(status: &mut Value) {
+    let first = json::list(status, "podIPs").first().map_or("", |it| json::text(it, "ip"));
+    match (json::text(status, "podIP").to_owned(), first.to_owned()) {
+        (ip, first) if ip == first => {}
+        (ip, first) if ip.is_empty() => json::set(status, "podIP", first),
+        (ip, _) => json::set(status, "podIPs", json!([{"ip": ip}])),
+    }
+}
+
+/// Applies defaults to the spec of a pod or a template.
+pub fn default_spec(spec: &mut Value) {
+    default_spec_without_recent_defaults(spec);
+    recent_defaults::apply(spec);
+}
+
+/// Like `default_spec`, but without `recent_defaults`. Used for a copy of a stored template, which must stay equal to
+/// that template.
+pub(crate) fn default_spec_without_recent_defaults(spec: &mut Value) {
+    json::default_if_empty(spec, "dnsPolicy", "ClusterFirst");
+    json::default_if_empty(spec, "restartPolicy", "Always");
+    json::default_if_empty(spec, "schedulerName", "default-scheduler");
+    json::default_if_empty(spec, "terminationGracePeriodSeconds", 30);
+    json::default_if_empty(spec, "securityContext", json!({}));
+    sync_service_account_alias(spec);
     for list in CONTAINER_LISTS {
-        for it in tree::each_mut(spec, list) {
-            container(it);
+        for it in json::each_mut(spec, list) {
+            default_container(it);
         }
     }
-    for it in tree::each_mut(spec, "volumes") {
-        volume(it);
+    for it in json::each_mut(spec, "volumes") {
+        default_volume(it);
     }
     for list in ["overhead", "resources.requests", "resources.limits"] {
-        if let Some(list) = tree::find_mut(spec, list) {
+        if let Some(list) = json::find_mut(spec, list) {
             canonicalize_quantities(list);
         }
     }
 }
 
-/// `serviceAccount` is the old name of `serviceAccountName`; both are kept equal.
-fn service_account_alias(spec: &mut Value) {
-    let name = match tree::text(spec, "serviceAccountName") {
-        "" => tree::text(spec, "serviceAccount"),
+/// `serviceAccount` is the deprecated alias of `serviceAccountName`; both are kept equal.
+fn sync_service_account_alias(spec: &mut Value) {
+    let name = match json::text(spec, "serviceAccountName") {
+        "" => json::text(spec, "serviceAccount"),
         name => name,
     };
     if !name.is_empty() {
         let name = name.to_owned();
-        tree::put(spec, "serviceAccountName", name.as_str());
-        tree::put(spec, "serviceAccount", name);
+        json::set(spec, "serviceAccountName", name.as_str());
+        json::set(spec, "serviceAccount", name);
     }
 }
 
-fn container(container: &mut Value) {
-    let image = tree::text(container, "image");
-    let policy = match tag_is_latest(image) {
-        true => "Always",
-        false => "IfNotPresent",
-    };
-    tree::fill(container, "imagePullPolicy", policy);
-    tree::fill(container, "terminationMessagePath", "/dev/termination-log");
-    tree::fill(container, "terminationMessagePolicy", "File");
-    tree::fill(container, "resources", json!({}));
-    for port in tree::each_mut(container, "ports") {
-        tree::fill(port, "protocol", "TCP");
+fn default_container(container: &mut Value) {
+    default_pull_policy(container, "imagePullPolicy", "image");
+    json::default_if_empty(container, "terminationMessagePath", "/dev/termination-log");
+    json::default_if_empty(container, "terminationMessagePolicy", "File");
+    json::default_if_empty(container, "resources", json!({}));
+    for port in json::each_mut(container, "ports") {
+        json::default_if_empty(port, "protocol", "TCP");
     }
     for list in ["resources.requests", "resources.limits"] {
-        if let Some(list) = tree::find_mut(container, list) {
+        if let Some(list) = json::find_mut(container, list) {
             canonicalize_quantities(list);
         }
     }
     for it in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if let Some(it) = tree::find_mut(container, it) {
-            probe(it);
+        if let Some(it) = json::find_mut(container, it) {
+            default_probe(it);
         }
     }
     for it in ["lifecycle.postStart.httpGet", "lifecycle.preStop.httpGet"] {
-        if let Some(it) = tree::find_mut(container, it) {
-            http_get(it);
+        if let Some(it) = json::find_mut(container, it) {
+            default_http_get(it);
         }
     }
-    for variable in tree::each_mut(container, "env") {
-        if let Some(it) = tree::find_mut(variable, "valueFrom.fieldRef") {
-            tree::fill(it, "apiVersion", "v1");
+    for variable in json::each_mut(container, "env") {
+        if let Some(it) = json::find_mut(variable, "valueFrom.fieldRef") {
+            json::default_if_empty(it, "apiVersion", "v1");
         }
-        if let Some(it) = tree::find_mut(variable, "valueFrom.resourceFieldRef") {
-            resource_field(it);
-        }
-    }
-}
-
-fn host_ports(container: &mut Value) {
-    for port in tree::each_mut(container, "ports") {
-        if tree::integer(port, "hostPort").unwrap_or(0) == 0 {
-            let number = tree::at(port, "containerPort").clone();
-            tree::put(port, "hostPort", number);
+        if let Some(it) = json::find_mut(variable, "valueFrom.resourceFieldRef") {
+            default_resource_field_ref(it);
         }
     }
 }
 
-fn probe(probe: &mut Value) {
+fn default_host_ports(container: &mut Value) {
+    for port in json::each_mut(container, "ports") {
+        if json::integer(port, "hostPort").unwrap_or(0) == 0 {
+            let number = json::get(port, "containerPort").clone();
+            json::set(port, "hostPort", number);
+        }
+    }
+}
+
+fn default_probe(probe: &mut Value) {
     for (field, value) in [
         ("timeoutSeconds", 1),
         ("periodSeconds", 10),
         ("successThreshold", 1),
         ("failureThreshold", 3),
     ] {
-        if tree::integer(probe, field).unwrap_or(0) == 0 {
-            tree::put(probe, field, value);
+        if json::integer(probe, field).unwrap_or(0) == 0 {
+            json::set(probe, field, value);
         }
     }
-    if let Some(it) = tree::find_mut(probe, "httpGet") {
-        http_get(it);
+    if let Some(it) = json::find_mut(probe, "httpGet") {
+        default_http_get(it);
     }
-    if let Some(it) = tree::find_mut(probe, "grpc")
-        && tree::at(it, "service").is_null()
+    if let Some(it) = json::find_mut(probe, "grpc")
+        && json::get(it, "service").is_null()
     {
-        tree::put(it, "service", "");
+        json::set(it, "service", "");
     }
 }
 
-fn http_get(action: &mut Value) {
-    tree::fill(action, "path", "/");
-    tree::fill(action, "scheme", "HTTP");
+fn default_http_get(action: &mut Value) {
+    json::default_if_empty(action, "path", "/");
+    json::default_if_empty(action, "scheme", "HTTP");
 }
 
-fn resource_field(field: &mut Value) {
-    let divisor = tree::at(field, "divisor");
+fn default_resource_field_ref(field: &mut Value) {
+    let divisor = json::get(field, "divisor");
     if divisor.is_null() {
-        tree::put(field, "divisor", "0");
-    } else if let Ok(it) = quantity::of_json(divisor) {
-        tree::put(field, "divisor", it.to_string());
+        json::set(field, "divisor", "0");
+    } else if let Ok(it) = quantity::from_json(divisor) {
+        json::set(field, "divisor", it.to_string());
     }
 }
 
-fn volume(volume: &mut Value) {
-    let has_source = tree::entries(volume, "").any(|(key, _)| key != "name");
+fn default_volume(volume: &mut Value) {
+    let has_source = json::entries(volume, "").any(|(key, _)| key != "name");
     if !has_source {
-        tree::put(volume, "emptyDir", json!({}));
+        json::set(volume, "emptyDir", json!({}));
     }
     for source in ["secret", "configMap", "downwardAPI", "projected"] {
-        if let Some(it) = tree::find_mut(volume, source)
-            && tree::at(it, "defaultMode").is_null()
+        if let Some(it) = json::find_mut(volume, source)
+            && json::get(it, "defaultMode").is_null()
         {
-            tree::put(it, "defaultMode", VOLUME_MODE);
+            json::set(it, "defaultMode", DEFAULT_FILE_MODE);
         }
     }
-    if let Some(it) = tree::find_mut(volume, "hostPath")
-        && tree::at(it, "type").is_null()
+    if let Some(it) = json::find_mut(volume, "hostPath")
+        && json::get(it, "type").is_null()
     {
-        tree::put(it, "type", "");
+        json::set(it, "type", "");
     }
-    if let Some(it) = tree::find_mut(volume, "emptyDir.sizeLimit") {
+    if let Some(it) = json::find_mut(volume, "emptyDir.sizeLimit") {
         canonicalize(it);
     }
-    if let Some(it) = tree::find_mut(volume, "downwardAPI") {
-        downward_items(it);
+    if let Some(it) = json::find_mut(volume, "downwardAPI") {
+        default_downward_api_items(it);
     }
-    if let Some(it) = tree::find_mut(volume, "ephemeral.volumeClaimTemplate.spec") {
+    if let Some(it) = json::find_mut(volume, "ephemeral.volumeClaimTemplate.spec") {
         persistent_volume_claim::default_spec(it);
     }
-    for source in tree::each_mut(volume, "projected.sources") {
-        if let Some(it) = tree::find_mut(source, "serviceAccountToken") {
-            tree::fill(it, "expirationSeconds", TOKEN_SECONDS);
+    for source in json::each_mut(volume, "projected.sources") {
+        if let Some(it) = json::find_mut(source, "serviceAccountToken") {
+            json::default_if_empty(it, "expirationSeconds", DEFAULT_TOKEN_EXPIRATION_SECONDS);
         }
-        if let Some(it) = tree::find_mut(source, "downwardAPI") {
-            downward_items(it);
+        if let Some(it) = json::find_mut(source, "downwardAPI") {
+            default_downward_api_items(it);
         }
     }
-    if let Some(it) = tree::find_mut(volume, "image") {
-        let policy = match tag_is_latest(tree::text(it, "reference")) {
-            true => "Always",
-            false => "IfNotPresent",
-        };
-        tree::fill(it, "pullPolicy", policy);
+    if let Some(it) = json::find_mut(volume, "image") {
+        default_pull_policy(it, "pullPolicy", "reference");
     }
 }
 
-fn downward_items(source: &mut Value) {
-    for item in tree::each_mut(source, "items") {
-        if let Some(it) = tree::find_mut(item, "fieldRef") {
-            tree::fill(it, "apiVersion", "v1");
+fn default_downward_api_items(source: &mut Value) {
+    for item in json::each_mut(source, "items") {
+        if let Some(it) = json::find_mut(item, "fieldRef") {
+            json::default_if_empty(it, "apiVersion", "v1");
         }
-        if let Some(it) = tree::find_mut(item, "resourceFieldRef") {
-            resource_field(it);
+        if let Some(it) = json::find_mut(item, "resourceFieldRef") {
+            default_resource_field_ref(it);
         }
     }
 }
 
-/// A pod that says something of its resources as a whole asks for what its containers ask for, else for its limits.
-pub(super) fn requests_of_all(spec: &mut Value) {
-    if tree::is_empty(tree::at(spec, "resources")) {
+/// A new pod with pod-level resources gets the huge page limits of its containers, unless it requests huge pages
+/// itself.
+pub(super) fn default_huge_page_limits(spec: &mut Value) {
+    if ["resources.limits", "resources.requests"]
+        .iter()
+        .all(|it| json::is_empty(json::get(spec, it)))
+    {
         return;
     }
-    let mut missing = amounts::read(tree::at(spec, "resources.limits"));
-    let of_containers = amounts::of_containers(spec, "resources.requests");
-    missing.extend(of_containers.into_iter().filter(|(name, _)| OF_PODS.contains(&name.as_str())));
-    let requests = tree::object(tree::place(spec, "resources.requests"));
+    for (name, amount) in aggregate_containers(spec, "resources.limits") {
+        if name.starts_with("hugepages-")
+            && json::get(spec, "resources.requests").get(&name).is_none()
+        {
+            let limits = json::ensure_object(json::entry_mut(spec, "resources.limits"));
+            limits.entry(name).or_insert_with(|| Value::from(amount.to_string()));
+        }
+    }
+    default_pod_level_requests(spec);
+}
+
+/// Defaults the requests of a pod with pod-level limits to its containers' requests, or else to its limits.
+fn default_pod_level_requests(spec: &mut Value) {
+    if json::is_empty(json::get(spec, "resources.limits")) {
+        return;
+    }
+    let mut missing = resource_list::parse(json::get(spec, "resources.limits"));
+    missing.retain(|name, _| {
+        POD_LEVEL_RESOURCES.contains(&name.as_str()) || name.starts_with("hugepages-")
+    });
+    let container_requests = aggregate_containers(spec, "resources.requests");
+    missing.extend(
+        container_requests
+            .into_iter()
+            .filter(|(name, _)| POD_LEVEL_RESOURCES.contains(&name.as_str())),
+    );
+    let requests = json::ensure_object(json::entry_mut(spec, "resources.requests"));
     for (name, amount) in missing {
         requests.entry(name).or_insert_with(|| Value::from(amount.to_string()));
     }
     if requests.is_empty() {
-        tree::remove(spec, "resources.requests");
+        json::remove(spec, "resources.requests");
     }
 }
 
-/// What a pod says of itself beside huge pages, which have no default.
-const OF_PODS: [&str; 2] = ["cpu", "memory"];
+/// The pod-level resources whose requests default to the containers' requests. Huge page requests default only to the
+/// pod-level limits.
+const POD_LEVEL_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
-/// A limit without a request requests as much. Pods only: templates stay as written.
-fn requests_from_limits(container: &mut Value) {
-    let limits: Map<String, Value> = match tree::at(container, "resources.limits") {
+/// Defaults a missing request to the limit. Only for pods; templates stay as written.
+fn default_requests_from_limits(container: &mut Value) {
+    let limits: Map<String, Value> = match json::get(container, "resources.limits") {
         Value::Object(it) => it.clone(),
         _ => return,
     };
-    let requests = tree::object(tree::place(container, "resources.requests"));
+    let requests = json::ensure_object(json::entry_mut(container, "resources.requests"));
     for (name, limit) in limits {
         requests.entry(name).or_insert(limit);
     }
     if requests.is_empty() {
-        tree::remove(container, "resources.requests");
-    }
-}
-
-/// Writes each quantity of a resource list as upstream prints it, rounded up to thousandths; leaves bad ones to
-/// validation.
-pub(crate) fn canonicalize_quantities(list: &mut Value) {
-    if let Some(map) = list.as_object_mut() {
-        map.values_mut().for_each(|it| {
-            if let Ok(quantity) = quantity::of_json(it) {
-                *it = json!(quantity.rounded_to_milli().to_string());
-            }
-        });
+        json::remove(container, "resources.requests");
     }
 }
 
 fn canonicalize(value: &mut Value) {
-    if let Ok(quantity) = quantity::of_json(value) {
+    if let Ok(quantity) = quantity::from_json(value) {
         *value = json!(quantity.to_string());
     }
 }
 
-/// No tag means `latest`; a digest means none.
-fn tag_is_latest(image: &str) -> bool {
-    if image.contains('@') {
-        return false;
-    }
-    let name = image.rsplit('/').next().unwrap_or(image);
-    match name.rsplit_once(':') {
-        Some((_, tag)) => tag == "latest",
-        None => true,
+fn default_pull_policy(parent: &mut Value, field: &str, image_field: &str) {
+    if json::text(parent, field).is_empty() {
+        let is_latest = image_reference::is_latest(json::text(parent, image_field));
+        json::set(parent, field, if is_latest { "Always" } else { "IfNotPresent" });
     }
 }

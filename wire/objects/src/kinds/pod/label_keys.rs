@@ -1,31 +1,31 @@
-//! `matchLabelKeys` and `mismatchLabelKeys`: worked into the selectors beside them when a pod is made.
+//! Merges `matchLabelKeys` and `mismatchLabelKeys` into their label selectors when a pod is created.
 //!
-//! A key stands for the value that the new pod has under it, so the scheduler only ever reads selectors. A Deployment
-//! names `pod-template-hash` here to keep its pods apart by version. Upstream: pkg/registry/core/pod/strategy.go.
+//! Each key is resolved to the new pod's value for that label, so the scheduler only reads selectors. For example, a
+//! Deployment lists `pod-template-hash` to distinguish its revisions. Upstream: pkg/registry/core/pod/strategy.go.
 
 use serde_json::{Value, json};
 
+use crate::json;
 use crate::meta;
-use crate::tree;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// Extends the selectors of a pod that is being made.
-pub(super) fn merge(pod: &mut Value) {
+/// Extends the selectors of a new pod.
+pub(super) fn merge_into_selectors(pod: &mut Value) {
     let labels = meta::labels(pod).clone();
-    for kind in ["spec.affinity.podAffinity", "spec.affinity.podAntiAffinity"] {
-        let Some(affinity) = tree::find_mut(pod, kind) else { continue };
-        for term in tree::each_mut(affinity, REQUIRED) {
+    for affinity_path in ["spec.affinity.podAffinity", "spec.affinity.podAntiAffinity"] {
+        let Some(affinity) = json::find_mut(pod, affinity_path) else { continue };
+        for term in json::each_mut(affinity, REQUIRED) {
             merge_term(term, &labels);
         }
-        for preference in tree::each_mut(affinity, PREFERRED) {
-            if let Some(term) = tree::find_mut(preference, "podAffinityTerm") {
+        for preference in json::each_mut(affinity, PREFERRED) {
+            if let Some(term) = json::find_mut(preference, "podAffinityTerm") {
                 merge_term(term, &labels);
             }
         }
     }
-    for constraint in tree::each_mut(pod, "spec.topologySpreadConstraints") {
+    for constraint in json::each_mut(pod, "spec.topologySpreadConstraints") {
         merge_keys(constraint, "matchLabelKeys", "In", &labels);
     }
 }
@@ -35,12 +35,13 @@ fn merge_term(term: &mut Value, labels: &Value) {
     merge_keys(term, "mismatchLabelKeys", "NotIn", labels);
 }
 
-/// Without a selector nothing is selected, and nothing can be taken from that.
-fn merge_keys(term: &mut Value, keys: &str, operator: &str, labels: &Value) {
-    if tree::at(term, "labelSelector").is_null() {
+/// Adds a requirement to the term's selector for each key in `keys_field`. A missing selector matches nothing, so it is
+/// left unchanged.
+fn merge_keys(term: &mut Value, keys_field: &str, operator: &str, labels: &Value) {
+    if json::get(term, "labelSelector").is_null() {
         return;
     }
-    let added: Vec<Value> = tree::list(term, keys)
+    let added: Vec<Value> = json::list(term, keys_field)
         .iter()
         .filter_map(|key| {
             let value = labels.get(key.as_str()?)?;
@@ -48,9 +49,9 @@ fn merge_keys(term: &mut Value, keys: &str, operator: &str, labels: &Value) {
         })
         .collect();
     if !added.is_empty() {
-        let mut all = tree::list(term, "labelSelector.matchExpressions").to_vec();
-        all.extend(added);
-        tree::put(term, "labelSelector.matchExpressions", all);
+        let mut expressions = json::list(term, "labelSelector.matchExpressions").to_vec();
+        expressions.extend(added);
+        json::set(term, "labelSelector.matchExpressions", expressions);
     }
 }
 
@@ -59,18 +60,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_becomes_the_pods_own_value() {
+    fn merges_pod_label_values_into_selectors() {
         let selector = json!({"matchLabels": {"app": "web"}});
         let term = json!({
             "labelSelector": selector, "matchLabelKeys": ["version", "absent"],
             "mismatchLabelKeys": ["tenant"], "topologyKey": "zone",
         });
-        let unselective = json!({"matchLabelKeys": ["version"], "topologyKey": "zone"});
+        let without_selector = json!({"matchLabelKeys": ["version"], "topologyKey": "zone"});
         let mut pod = json!({
             "metadata": {"labels": {"app": "web", "version": "2", "tenant": "a"}},
             "spec": {
                 "affinity": {
-                    "podAntiAffinity": {REQUIRED: [term, unselective]},
+                    "podAntiAffinity": {REQUIRED: [term, without_selector]},
                     "podAffinity": {PREFERRED: [{"weight": 1, "podAffinityTerm": term}]},
                 },
                 "topologySpreadConstraints": [
@@ -78,7 +79,7 @@ mod tests {
                 ],
             },
         });
-        merge(&mut pod);
+        merge_into_selectors(&mut pod);
         let merged = json!([
             {"key": "version", "operator": "In", "values": ["2"]},
             {"key": "tenant", "operator": "NotIn", "values": ["a"]},
@@ -86,10 +87,14 @@ mod tests {
         let affinity = &pod["spec"]["affinity"];
         let required = &affinity["podAntiAffinity"][REQUIRED];
         assert_eq!(required[0]["labelSelector"]["matchExpressions"], merged);
-        assert_eq!(required[1], unselective);
+        assert_eq!(required[1], without_selector);
         let preferred = &affinity["podAffinity"][PREFERRED][0]["podAffinityTerm"];
         assert_eq!(preferred["labelSelector"]["matchExpressions"], merged);
         let spread = &pod["spec"]["topologySpreadConstraints"][0]["labelSelector"];
-        assert_eq!(spread["matchExpressions"], json!([merged[0]]), "spread knows no mismatch");
+        assert_eq!(
+            spread["matchExpressions"],
+            json!([merged[0]]),
+            "spread constraints have no mismatchLabelKeys"
+        );
     }
 }

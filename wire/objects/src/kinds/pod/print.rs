@@ -1,53 +1,70 @@
-//! A pod's table row: the words in STATUS are a summary of phase, conditions and containers, as upstream's printPod.
+//! A pod's table row. The STATUS column summarizes the phase, conditions and container states, like upstream's
+//! printPod.
+
+use std::collections::BTreeSet;
 
 use kactor_protocol::Timestamp;
 use serde_json::{Value, json};
 
-use crate::ages;
+use crate::human_duration;
+use crate::json;
 use crate::meta;
-use crate::table::{self, Column, Printer};
-use crate::tree;
+use crate::printer::{self, Column, Printer};
 
 pub const PRINTER: Printer = Printer {
     columns: &[
         Column::NAME,
-        Column::text("Ready", "Containers that are ready, of all."),
-        Column::text("Status", "What the pod's containers are doing."),
-        Column::text("Restarts", "How often containers were restarted, and when last."),
+        Column::text("Ready", "Ready containers out of the total."),
+        Column::text("Status", "The aggregate status of the containers."),
+        Column::text("Restarts", "Number of container restarts, and the time of the last one."),
         Column::AGE,
-        Column::text("IP", "The pod's address.").wide(),
-        Column::text("Node", "Where it runs.").wide(),
-        Column::text("Nominated Node", "Where room is being made for it.").wide(),
-        Column::text("Readiness Gates", "Extra conditions that hold, of all.").wide(),
+        Column::text("IP", "The pod's IP address.").wide(),
+        Column::text("Node", "The node that the pod runs on.").wide(),
+        Column::text("Nominated Node", "The node on which pods are being preempted for this pod.")
+            .wide(),
+        Column::text("Readiness Gates", "Satisfied readiness gates out of the total.").wide(),
     ],
     cells,
 };
 
+/// The `Completed` row condition of a pod that has finished.
+pub fn row_conditions(pod: &Value) -> Option<Value> {
+    let phase = json::text(pod, "status.phase");
+    let message = match phase {
+        "Succeeded" => "The pod has completed successfully.",
+        "Failed" => "The pod failed.",
+        _ => return None,
+    };
+    Some(json!([{"type": "Completed", "status": "True", "reason": phase, "message": message}]))
+}
+
 fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     let summary = summarize(pod);
-    let ip = match tree::list(pod, "status.podIPs").first() {
-        Some(it) => tree::text(it, "ip"),
-        None => tree::text(pod, "status.podIP"),
+    let ip = match json::list(pod, "status.podIPs").first() {
+        Some(it) => json::text(it, "ip"),
+        None => json::text(pod, "status.podIP"),
     };
     let restarts = match (summary.n_restarts, summary.last_restart) {
         (0, _) | (_, None) => summary.n_restarts.to_string(),
-        (n, Some(at)) => format!("{n} ({} ago)", ages::human(now.since(at))),
+        (count, Some(last_restart)) => {
+            format!("{count} ({} ago)", human_duration::format(now.since(last_restart)))
+        }
     };
     vec![
         json!(meta::name(pod)),
         json!(format!("{}/{}", summary.n_ready, summary.n_containers)),
         json!(summary.reason),
         json!(restarts),
-        table::age(pod, now),
-        table::or_none(ip),
-        table::or_none(tree::text(pod, "spec.nodeName")),
-        table::or_none(tree::text(pod, "status.nominatedNodeName")),
-        readiness_gates(pod),
+        printer::age(pod, now),
+        printer::or_none(ip),
+        printer::or_none(json::text(pod, "spec.nodeName")),
+        printer::or_none(json::text(pod, "status.nominatedNodeName")),
+        readiness_gates_cell(pod),
     ]
 }
 
-/// What READY, STATUS and RESTARTS show.
-struct Summary {
+/// The values of the READY, STATUS and RESTARTS columns.
+struct PodRowSummary {
     n_containers: usize,
     n_ready: usize,
     n_restarts: i64,
@@ -55,43 +72,43 @@ struct Summary {
     reason: String,
 }
 
-impl Summary {
+impl PodRowSummary {
     fn add_restarts(&mut self, status: &Value) {
-        self.n_restarts += tree::integer(status, "restartCount").unwrap_or(0);
-        let ended = meta::time(status, "lastState.terminated.finishedAt");
-        self.last_restart = self.last_restart.max(ended);
+        self.n_restarts += json::integer(status, "restartCount").unwrap_or(0);
+        let finished_at = meta::time(status, "lastState.terminated.finishedAt");
+        self.last_restart = self.last_restart.max(finished_at);
     }
 }
 
-fn summarize(pod: &Value) -> Summary {
-    let sidecars: Vec<&Value> =
-        tree::list(pod, "spec.initContainers").iter().filter(|it| is_sidecar(it)).collect();
-    let reason = match tree::text(pod, "status.reason") {
-        "" => tree::text(pod, "status.phase"),
+fn summarize(pod: &Value) -> PodRowSummary {
+    let sidecars = json::list(pod, "spec.initContainers").iter().filter(|it| is_sidecar(it));
+    let sidecars: BTreeSet<&str> = sidecars.map(|it| json::text(it, "name")).collect();
+    let reason = match json::text(pod, "status.reason") {
+        "" => json::text(pod, "status.phase"),
         reason => reason,
     };
-    let mut summary = Summary {
-        n_containers: tree::list(pod, "spec.containers").len() + sidecars.len(),
+    let mut summary = PodRowSummary {
+        n_containers: json::list(pod, "spec.containers").len() + sidecars.len(),
         n_ready: 0,
         n_restarts: 0,
         last_restart: None,
         reason: reason.to_owned(),
     };
-    if condition(pod, "PodScheduled")
-        .is_some_and(|it| tree::text(it, "reason") == "SchedulingGated")
+    if find_condition(pod, "PodScheduled")
+        .is_some_and(|it| json::text(it, "reason") == "SchedulingGated")
     {
         summary.reason = "SchedulingGated".to_owned();
     }
-    let initializing = add_init_containers(pod, &mut summary);
-    if !initializing || is_true(pod, "Initialized") {
-        // From here on only sidecars' restarts count, besides the containers'.
-        forget_init_restarts(pod, &mut summary);
+    let initializing = add_init_containers(pod, &sidecars, &mut summary);
+    if !initializing || is_condition_true(pod, "Initialized") {
+        // After initialization, only the restarts of containers and sidecars count.
+        keep_only_sidecar_restarts(pod, &sidecars, &mut summary);
         add_containers(pod, &mut summary);
     }
     if meta::is_terminating(pod) {
-        let lost = tree::text(pod, "status.reason") == "NodeLost";
-        let phase = tree::text(pod, "status.phase");
-        if lost {
+        let is_node_lost = json::text(pod, "status.reason") == "NodeLost";
+        let phase = json::text(pod, "status.phase");
+        if is_node_lost {
             summary.reason = "Unknown".to_owned();
         } else if !matches!(phase, "Failed" | "Succeeded") {
             summary.reason = "Terminating".to_owned();
@@ -100,104 +117,115 @@ fn summarize(pod: &Value) -> Summary {
     summary
 }
 
-/// Counts restarts of init containers; true while one of them still holds the pod back.
-fn add_init_containers(pod: &Value, summary: &mut Summary) -> bool {
-    let n_specs = tree::list(pod, "spec.initContainers").len();
-    let statuses = tree::list(pod, "status.initContainerStatuses");
-    for (at, status) in statuses.iter().enumerate() {
+/// Adds the restarts of init containers. Returns true if one of them is still blocking the pod.
+fn add_init_containers(
+    pod: &Value,
+    sidecars: &BTreeSet<&str>,
+    summary: &mut PodRowSummary,
+) -> bool {
+    let n_specs = json::list(pod, "spec.initContainers").len();
+    let statuses = json::list(pod, "status.initContainerStatuses");
+    for (index, status) in statuses.iter().enumerate() {
         summary.add_restarts(status);
-        let state = tree::at(status, "state");
-        let terminated = tree::at(state, "terminated");
-        if !terminated.is_null() && tree::integer(terminated, "exitCode") == Some(0) {
+        let state = json::get(status, "state");
+        let terminated = json::get(state, "terminated");
+        if !terminated.is_null() && json::integer(terminated, "exitCode") == Some(0) {
             continue;
         }
-        if is_status_of_sidecar(pod, status) && tree::is_true(status, "started") {
-            summary.n_ready += usize::from(tree::is_true(status, "ready"));
+        if sidecars.contains(json::text(status, "name")) && json::is_true(status, "started") {
+            summary.n_ready += usize::from(json::is_true(status, "ready"));
             continue;
         }
-        let waiting = tree::text(state, "waiting.reason");
+        let waiting = json::text(state, "waiting.reason");
         summary.reason = if !terminated.is_null() {
-            match tree::text(terminated, "reason") {
-                "" => format!("Init:{}", exit_words(terminated)),
+            match json::text(terminated, "reason") {
+                "" => format!("Init:{}", format_exit(terminated)),
                 reason => format!("Init:{reason}"),
             }
         } else if !waiting.is_empty() && waiting != "PodInitializing" {
             format!("Init:{waiting}")
         } else {
-            format!("Init:{at}/{n_specs}")
+            format!("Init:{index}/{n_specs}")
         };
         return true;
     }
     false
 }
 
-fn forget_init_restarts(pod: &Value, summary: &mut Summary) {
+fn keep_only_sidecar_restarts(pod: &Value, sidecars: &BTreeSet<&str>, summary: &mut PodRowSummary) {
     (summary.n_restarts, summary.last_restart) = (0, None);
-    for status in tree::list(pod, "status.initContainerStatuses") {
-        if is_status_of_sidecar(pod, status) {
+    for status in json::list(pod, "status.initContainerStatuses") {
+        if sidecars.contains(json::text(status, "name")) {
             summary.add_restarts(status);
         }
     }
 }
 
-fn is_status_of_sidecar(pod: &Value, status: &Value) -> bool {
-    let name = tree::text(status, "name");
-    tree::list(pod, "spec.initContainers")
-        .iter()
-        .any(|it| tree::text(it, "name") == name && is_sidecar(it))
-}
-
-fn add_containers(pod: &Value, summary: &mut Summary) {
-    let mut has_running = false;
-    for status in tree::list(pod, "status.containerStatuses").iter().rev() {
+fn add_containers(pod: &Value, summary: &mut PodRowSummary) {
+    let (mut has_running, mut failure) = (false, None);
+    for status in json::list(pod, "status.containerStatuses").iter().rev() {
         summary.add_restarts(status);
-        let state = tree::at(status, "state");
+        let state = json::get(status, "state");
         let (waiting, terminated) =
-            (tree::text(state, "waiting.reason"), tree::at(state, "terminated"));
-        let ended_for = tree::text(terminated, "reason");
+            (json::text(state, "waiting.reason"), json::get(state, "terminated"));
+        let terminated_reason = json::text(terminated, "reason");
         if !waiting.is_empty() {
             summary.reason = waiting.to_owned();
-        } else if !ended_for.is_empty() {
-            summary.reason = ended_for.to_owned();
         } else if !terminated.is_null() {
-            summary.reason = exit_words(terminated);
-        } else if tree::is_true(status, "ready") && !tree::at(state, "running").is_null() {
+            summary.reason = match terminated_reason {
+                "" => format_exit(terminated),
+                reason => reason.to_owned(),
+            };
+            if json::integer(terminated, "exitCode").unwrap_or(0) != 0 {
+                failure = Some(summary.reason.clone());
+            }
+        } else if json::is_true(status, "ready") && !json::get(state, "running").is_null() {
             has_running = true;
             summary.n_ready += 1;
         }
     }
-    if summary.reason == "Completed" && has_running {
-        summary.reason = match is_true(pod, "Ready") {
-            true => "Running".to_owned(),
-            false => "NotReady".to_owned(),
-        };
+    if summary.reason != "Completed" {
+        return;
+    }
+    if has_running && is_condition_true(pod, "Ready") {
+        summary.reason = "Running".to_owned();
+    } else if let Some(failure) = failure {
+        summary.reason = failure;
+    } else if has_running {
+        summary.reason = "NotReady".to_owned();
     }
 }
 
-fn exit_words(terminated: &Value) -> String {
-    match tree::integer(terminated, "signal").unwrap_or(0) {
-        0 => format!("ExitCode:{}", tree::integer(terminated, "exitCode").unwrap_or(0)),
+fn format_exit(terminated: &Value) -> String {
+    match json::integer(terminated, "signal").unwrap_or(0) {
+        0 => format!("ExitCode:{}", json::integer(terminated, "exitCode").unwrap_or(0)),
         signal => format!("Signal:{signal}"),
     }
 }
 
 fn is_sidecar(container: &Value) -> bool {
-    tree::text(container, "restartPolicy") == "Always"
+    json::text(container, "restartPolicy") == "Always"
 }
 
-fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a Value> {
-    tree::list(pod, "status.conditions").iter().find(|it| tree::text(it, "type") == kind)
+fn find_condition<'a>(pod: &'a Value, condition_type: &str) -> Option<&'a Value> {
+    json::list(pod, "status.conditions").iter().find(|it| json::text(it, "type") == condition_type)
 }
 
-fn is_true(pod: &Value, kind: &str) -> bool {
-    condition(pod, kind).is_some_and(|it| tree::text(it, "status") == "True")
+fn is_condition_true(pod: &Value, condition_type: &str) -> bool {
+    find_condition(pod, condition_type).is_some_and(|it| json::text(it, "status") == "True")
 }
 
-fn readiness_gates(pod: &Value) -> Value {
-    let gates = tree::list(pod, "spec.readinessGates");
+fn readiness_gates_cell(pod: &Value) -> Value {
+    let gates = json::list(pod, "spec.readinessGates");
     if gates.is_empty() {
         return json!("<none>");
     }
-    let n_true = gates.iter().filter(|it| is_true(pod, tree::text(it, "conditionType"))).count();
+    let conditions = json::list(pod, "status.conditions").iter();
+    let true_conditions: BTreeSet<&str> = conditions
+        .filter(|it| json::text(it, "status") == "True")
+        .map(|it| json::text(it, "type"))
+        .collect();
+    let n_true =
+        gates.iter().filter(|it| true_conditions.contains(json::text(it, "conditionType"))).count();
     json!(format!("{n_true}/{}", gates.len()))
 }

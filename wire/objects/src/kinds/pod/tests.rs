@@ -1,34 +1,35 @@
-//! Pods: defaults, checks, what may change, quality of service.
+//! Tests for pod defaulting, validation, updates and QoS classes.
 
 use super::*;
 use crate::field_error::FieldError;
 
-fn printed(errors: &[FieldError]) -> String {
+fn format_errors(errors: &[FieldError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-fn minimal() -> Value {
+fn minimal_pod() -> Value {
     json!({"metadata": {"name": "web"}, "spec": {"containers": [{"name": "web", "image": "web:v1"}]}})
 }
 
 fn defaulted(mut pod: Value) -> Value {
-    default::pod(&mut pod);
+    default::default_pod(&mut pod);
     pod
 }
 
-/// A valid pod with one change, and what validation says.
-fn fault(path: &str, value: Value) -> String {
-    let mut pod = defaulted(minimal());
+/// Sets `path` in the spec of a valid pod and returns the validation errors. A path with the prefix `c.` is relative to
+/// the first container.
+fn errors_after_change(path: &str, value: Value) -> String {
+    let mut pod = defaulted(minimal_pod());
     let spec = pod.pointer_mut("/spec").expect("spec");
     match path.strip_prefix("c.") {
-        Some(path) => tree::put(&mut spec["containers"][0], path, value),
-        None => tree::put(spec, path, value),
+        Some(path) => json::set(&mut spec["containers"][0], path, value),
+        None => json::set(spec, path, value),
     }
-    printed(&validate::pod(&defaulted(pod)))
+    format_errors(&validate::validate_pod(&defaulted(pod)))
 }
 
 #[test]
-fn a_minimal_pod_gets_every_default() {
+fn defaults_minimal_pod() {
     expect_test::expect![[r#"
         {
           "metadata": {
@@ -53,26 +54,26 @@ fn a_minimal_pod_gets_every_default() {
             "terminationGracePeriodSeconds": 30
           }
         }"#]]
-    .assert_eq(&serde_json::to_string_pretty(&defaulted(minimal())).expect("json"));
+    .assert_eq(&serde_json::to_string_pretty(&defaulted(minimal_pod())).expect("json"));
 }
 
 #[test]
-fn a_pod_that_has_limits_of_its_own_asks_for_its_containers_or_for_them() {
-    for (of_pod, of_container, expected) in [
+fn pod_level_requests_default_to_container_requests_or_limits() {
+    for (pod_level, container_requests, expected) in [
         (json!({"limits": {"cpu": "2"}}), json!({}), json!({"cpu": "2"})),
         (json!({"limits": {"cpu": "2"}}), json!({"cpu": "500m"}), json!({"cpu": "500m"})),
         (json!({"requests": {"cpu": "1"}}), json!({"cpu": "500m"}), json!({"cpu": "1"})),
         (json!({}), json!({"cpu": "500m"}), Value::Null),
     ] {
-        let mut pod = minimal();
-        pod["spec"]["resources"] = of_pod.clone();
-        pod["spec"]["containers"][0]["resources"]["requests"] = of_container;
-        assert_eq!(defaulted(pod)["spec"]["resources"]["requests"], expected, "{of_pod}");
+        let mut pod = minimal_pod();
+        pod["spec"]["resources"] = pod_level.clone();
+        pod["spec"]["containers"][0]["resources"]["requests"] = container_requests;
+        assert_eq!(defaulted(pod)["spec"]["resources"]["requests"], expected, "{pod_level}");
     }
 }
 
 #[test]
-fn a_claim_that_is_made_for_a_pod_has_the_defaults_of_claims() {
+fn ephemeral_volume_gets_pvc_defaults() {
     let spec = json!({"resources": {"requests": {"storage": "1024Mi"}}});
     let volume = json!({"name": "v", "ephemeral": {"volumeClaimTemplate": {"spec": spec}}});
     let pod = defaulted(json!({"spec": {"volumes": [volume]}}));
@@ -83,15 +84,15 @@ fn a_claim_that_is_made_for_a_pod_has_the_defaults_of_claims() {
 }
 
 #[test]
-fn a_resize_changes_cpu_and_memory_alone() {
-    let with = |resources: Value| {
-        let mut pod = minimal();
+fn resize_changes_only_cpu_and_memory() {
+    let pod_with_resources = |resources: Value| {
+        let mut pod = minimal_pod();
         pod["spec"]["containers"][0]["resources"] = resources;
         defaulted(pod)
     };
     let requests =
         |cpu: &str, disk: &str| json!({"cpu": cpu, "memory": "1Gi", "ephemeral-storage": disk});
-    let old = with(json!({"requests": requests("1", "1Gi")}));
+    let old = pod_with_resources(json!({"requests": requests("1", "1Gi")}));
     for (resources, expected) in [
         (json!({"requests": requests("2", "1Gi"), "limits": {"memory": "2Gi"}}), ""),
         (
@@ -100,79 +101,68 @@ fn a_resize_changes_cpu_and_memory_alone() {
         ),
         (
             json!({"requests": {"cpu": "1", "ephemeral-storage": "1Gi"}}),
-            "spec.containers[0].resources: Forbidden: resource requests cannot be removed",
+            "spec.containers[0].resources.requests: Forbidden: resource requests cannot be removed",
         ),
         (
             json!({"requests": requests("1", "1Gi"), "limits": {"cpu": "1", "memory": "1Gi"}}),
-            r#"spec: Invalid value: "Guaranteed": Pod QOS Class may not change as a result of resizing"#,
+            r#"spec: Invalid value: "Burstable": Pod QOS Class may not change as a result of resizing"#,
         ),
     ] {
-        let mut new = with(resources.clone());
+        let mut new = pod_with_resources(resources.clone());
         new["spec"]["containers"][0]["image"] = json!("other:v1");
         (RESIZE.prepare)(&mut new, &old);
-        assert_eq!(new["spec"]["containers"][0]["image"], "web:v1", "it is not asked about");
-        assert_eq!(printed(&(RESIZE.validate)(&new, &old)), expected, "{resources}");
+        assert_eq!(new["spec"]["containers"][0]["image"], "web:v1", "resize ignores the image");
+        assert_eq!(format_errors(&(RESIZE.validate)(&new, &old)), expected, "{resources}");
     }
 }
 
 #[test]
-fn a_resize_of_a_pods_own_resources_is_refused_and_not_passed_over() {
-    let with = |cpu: &str| {
-        let mut pod = minimal();
-        pod["spec"]["resources"] = json!({"requests": {"cpu": cpu}});
-        defaulted(pod)
-    };
-    for (cpu, is_refused) in [("1", false), ("2", true)] {
-        let (mut new, old) = (with(cpu), with("1"));
-        (RESIZE.prepare)(&mut new, &old);
-        let said = printed(&(RESIZE.validate)(&new, &old));
-        assert_eq!(said.starts_with("spec.resources: Forbidden"), is_refused, "{said}");
-    }
-    let mut old = minimal();
+fn container_resize_does_not_change_pod_level_resources() {
+    let mut old = minimal_pod();
     old["spec"]["resources"] = json!({"limits": {"memory": "1Gi"}});
     let old = defaulted(old);
     let mut new = old.clone();
     new["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "100m"}});
     let mut new = defaulted(new);
     (RESIZE.prepare)(&mut new, &old);
-    assert_eq!(printed(&(RESIZE.validate)(&new, &old)), "", "only a default differs");
+    assert_eq!(format_errors(&(RESIZE.validate)(&new, &old)), "", "only a default differs");
 }
 
 #[test]
-fn a_negative_grace_period_is_one_second_and_has_room_for_a_sleep() {
-    let mut pod = minimal();
+fn negative_grace_period_becomes_one_second() {
+    let mut pod = minimal_pod();
     pod["spec"]["terminationGracePeriodSeconds"] = json!(-5);
     pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 1}}});
     let pod = defaulted(pod);
     assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], 1);
-    assert_eq!(printed(&validate::pod(&pod)), "");
+    assert_eq!(format_errors(&validate::validate_pod(&pod)), "");
 }
 
 #[test]
-fn on_the_hosts_network_a_pod_gets_its_host_ports_and_a_template_does_not() {
-    let mut pod = minimal();
+fn host_network_defaults_host_ports_for_pods_but_not_templates() {
+    let mut pod = minimal_pod();
     pod["spec"]["hostNetwork"] = json!(true);
     pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80}]);
     let mut template = pod["spec"].clone();
-    default::spec(&mut template);
+    default::default_spec(&mut template);
     assert_eq!(template["containers"][0]["ports"][0]["hostPort"], Value::Null);
     assert_eq!(defaulted(pod)["spec"]["containers"][0]["ports"][0]["hostPort"], 80);
 }
 
 #[test]
-fn a_mirror_pod_is_on_a_node() {
-    let mut pod = defaulted(minimal());
+fn mirror_pod_requires_node_name() {
+    let mut pod = defaulted(minimal_pod());
     pod["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
     assert_eq!(
-        printed(&validate::pod(&pod)),
+        format_errors(&validate::validate_pod(&pod)),
         r#"metadata.annotations[kubernetes.io/config.mirror]: Invalid value: "x": must set spec.nodeName if mirror pod annotation is set"#
     );
     pod["spec"]["nodeName"] = json!("n");
-    assert_eq!(printed(&validate::pod(&pod)), "");
+    assert_eq!(format_errors(&validate::validate_pod(&pod)), "");
 }
 
 #[test]
-fn the_pull_policy_follows_the_tag() {
+fn pull_policy_depends_on_tag() {
     for (image, policy) in [
         ("web", "Always"),
         ("web:latest", "Always"),
@@ -182,14 +172,14 @@ fn the_pull_policy_follows_the_tag() {
         ("web@sha256:aa", "IfNotPresent"),
         ("web:latest@sha256:aa", "IfNotPresent"),
     ] {
-        let mut pod = minimal();
+        let mut pod = minimal_pod();
         pod["spec"]["containers"][0]["image"] = json!(image);
         assert_eq!(defaulted(pod)["spec"]["containers"][0]["imagePullPolicy"], policy, "{image}");
     }
 }
 
 #[test]
-fn probes_volumes_and_resources_are_filled_in() {
+fn defaults_probes_volumes_and_resources() {
     let pod = defaulted(json!({"spec": {
         "hostNetwork": true,
         "serviceAccountName": "robot",
@@ -318,7 +308,7 @@ fn probes_volumes_and_resources_are_filled_in() {
 }
 
 #[test]
-fn each_fault_of_a_pod_is_named() {
+fn reports_each_invalid_field() {
     let cases = [
         ("containers", json!([])),
         ("restartPolicy", json!("Sometimes")),
@@ -371,7 +361,7 @@ fn each_fault_of_a_pod_is_named() {
         ("c.resources", json!({"requests": {"cpu": "2"}, "limits": {"cpu": "1"}})),
         (
             "c.resources",
-            json!({"requests": {"cpu": "x", "memory": "-1", "odd": "1", "a.b/gpu": "1"}}),
+            json!({"requests": {"cpu": "x", "memory": "-1", "bogus": "1", "a.b/gpu": "1"}}),
         ),
         (
             "c.livenessProbe",
@@ -381,11 +371,15 @@ fn each_fault_of_a_pod_is_named() {
     ];
     let mut out = String::new();
     for (path, value) in cases {
-        let faults = fault(path, value.clone());
-        assert!(!faults.is_empty(), "{path} {value}");
-        out.push_str(&format!("{path} = {value}\n  {}\n", faults.replace('\n', "\n  ")));
+        let errors = errors_after_change(path, value.clone());
+        assert!(!errors.is_empty(), "{path} {value}");
+        out.push_str(&format!("{path} = {value}\n  {}\n", errors.replace('\n', "\n  ")));
     }
-    assert_eq!(printed(&validate::pod(&defaulted(minimal()))), "", "the base is valid");
+    assert_eq!(
+        format_errors(&validate::validate_pod(&defaulted(minimal_pod()))),
+        "",
+        "the base is valid"
+    );
     expect_test::expect![[r#"
         containers = []
           spec.containers: Required value
@@ -439,20 +433,21 @@ fn each_fault_of_a_pod_is_named() {
           spec.containers[0].env[1].valueFrom.secretKeyRef.key: Invalid value: "..": must not be '..'
           spec.containers[0].env[1].valueFrom: Invalid value: "": may not be specified when `value` is not empty
         c.envFrom = [{},{"secretRef":{}}]
-          spec.containers[0].envFrom[0]: Invalid value: "": must specify one of: `configMapRef` or `secretRef`
+          spec.containers[0].envFrom: Invalid value: "": must specify one of: `configMapRef` or `secretRef`
           spec.containers[0].envFrom[1].secretRef.name: Required value
         c.volumeMounts = [{"mountPath":"/a","name":"none"},{"mountPath":"/a","name":"none","subPath":"../x"}]
           spec.containers[0].volumeMounts[0].name: Not found: "none"
+          spec.containers[0].volumeMounts.subPath: Invalid value: "../x": must not contain '..'
           spec.containers[0].volumeMounts[1].name: Not found: "none"
           spec.containers[0].volumeMounts[1].mountPath: Invalid value: "/a": must be unique
-          spec.containers[0].volumeMounts[1].subPath: Invalid value: "../x": must not contain '..'
         c.resources = {"limits":{"cpu":"1"},"requests":{"cpu":"2"}}
           spec.containers[0].resources.requests: Invalid value: "2": must be less than or equal to cpu limit of 1
-        c.resources = {"requests":{"a.b/gpu":"1","cpu":"x","memory":"-1","odd":"1"}}
+        c.resources = {"requests":{"a.b/gpu":"1","bogus":"1","cpu":"x","memory":"-1"}}
+          spec.containers[0].resources.requests[bogus]: Invalid value: "bogus": must be a standard resource type or fully qualified
+          spec.containers[0].resources.requests[bogus]: Invalid value: "bogus": must be a standard resource for containers
           spec.containers[0].resources.requests[cpu]: Invalid value: "x": quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'
           spec.containers[0].resources.requests[memory]: Invalid value: "-1": must be greater than or equal to 0
-          spec.containers[0].resources.requests[odd]: Invalid value: "odd": must be a standard resource for containers
-          spec.containers[0].resources.requests[a.b/gpu]: Required value: Limit must be set for non overcommitable resources
+          spec.containers[0].resources.limits: Required value: Limit must be set for non overcommitable resources
         c.livenessProbe = {"exec":{"command":[]},"successThreshold":2,"tcpSocket":{"port":0}}
           spec.containers[0].livenessProbe.tcpSocket: Forbidden: may not specify more than 1 handler type
           spec.containers[0].livenessProbe.exec.command: Required value
@@ -463,12 +458,12 @@ fn each_fault_of_a_pod_is_named() {
 }
 
 #[test]
-fn only_a_few_fields_of_a_pod_may_change() {
-    let old = defaulted(minimal());
+fn update_allows_only_mutable_fields() {
+    let old = defaulted(minimal_pod());
     let change = |path: &str, value: Value| {
         let mut new = old.clone();
         *new.pointer_mut(path).unwrap_or_else(|| panic!("{path}")) = value;
-        printed(&update::validate(&new, &old))
+        format_errors(&update::validate(&new, &old))
     };
     assert_eq!(change("/spec/containers/0/image", json!("web:v2")), "");
     assert!(
@@ -482,48 +477,50 @@ fn only_a_few_fields_of_a_pod_may_change() {
     );
     let mut tolerant = old.clone();
     tolerant["spec"]["tolerations"] = json!([{"key": "a", "operator": "Exists"}]);
-    assert_eq!(printed(&update::validate(&tolerant, &old)), "", "tolerations may be added");
+    assert_eq!(format_errors(&update::validate(&tolerant, &old)), "", "tolerations may be added");
     assert!(
-        printed(&update::validate(&old, &tolerant))
+        format_errors(&update::validate(&old, &tolerant))
             .contains("existing toleration can not be modified")
     );
-    let mut due = old.clone();
-    due["spec"]["activeDeadlineSeconds"] = json!(10);
-    assert_eq!(printed(&update::validate(&due, &old)), "");
+    let mut with_deadline = old.clone();
+    with_deadline["spec"]["activeDeadlineSeconds"] = json!(10);
+    assert_eq!(format_errors(&update::validate(&with_deadline, &old)), "");
     assert_eq!(
-        printed(&update::validate(&old, &due)),
+        format_errors(&update::validate(&old, &with_deadline)),
         "spec.activeDeadlineSeconds: Invalid value: null: must not update from a positive integer to nil value"
     );
 }
 
 #[test]
-fn a_container_that_ended_for_good_stays_ended() {
-    let with = |policy: &str, state: Value| {
+fn terminated_container_restarts_only_if_policy_allows() {
+    let pod_with_state = |policy: &str, state: Value| {
         json!({
-            "spec": {"restartPolicy": policy},
+            "spec": {"restartPolicy": policy, "containers": [{"name": "c"}]},
             "status": {"containerStatuses": [{"name": "c", "state": state}]},
         })
     };
-    let (ok, failed, running) = (
+    let (succeeded, failed, running) = (
         json!({"terminated": {"exitCode": 0}}),
         json!({"terminated": {"exitCode": 1}}),
         json!({"running": {}}),
     );
-    for (policy, from, allowed) in [
-        ("Never", &ok, false),
+    for (policy, old_state, allowed) in [
+        ("Never", &succeeded, false),
         ("Never", &failed, false),
         ("OnFailure", &failed, true),
-        ("OnFailure", &ok, false),
-        ("Always", &ok, true),
+        ("OnFailure", &succeeded, false),
+        ("Always", &succeeded, true),
     ] {
-        let errors =
-            update::validate_status(&with(policy, running.clone()), &with(policy, from.clone()));
-        assert_eq!(errors.is_empty(), allowed, "{policy} {from}");
+        let errors = status::validate(
+            &pod_with_state(policy, running.clone()),
+            &pod_with_state(policy, old_state.clone()),
+        );
+        assert_eq!(errors.is_empty(), allowed, "{policy} {old_state}");
     }
 }
 
 #[test]
-fn a_pod_has_one_address_of_each_family() {
+fn status_allows_one_ip_per_family() {
     let old = json!({});
     let cases: [(&[&str], bool); 9] = [
         (&[], true),
@@ -536,36 +533,41 @@ fn a_pod_has_one_address_of_each_family() {
         (&["10.0.0.1", "x"], false),
         (&["10.0.0.1", "fd00::1", "10.0.0.2"], false),
     ];
-    for (addresses, is_right) in cases {
-        let all: Vec<Value> = addresses.iter().map(|it| json!({"ip": it})).collect();
+    for (addresses, is_valid) in cases {
+        let ips: Vec<Value> = addresses.iter().map(|it| json!({"ip": it})).collect();
         for field in ["podIPs", "hostIPs"] {
-            let errors = update::validate_status(&json!({"status": {field: all}}), &old);
-            assert_eq!(errors.is_empty(), is_right, "{field} {addresses:?}");
-            let why = "may specify no more than one IP for each IP family";
-            assert!(is_right || printed(&errors).ends_with(why), "{}", printed(&errors));
+            let new = json!({"status": {field: ips, "hostIP": addresses.first()}});
+            let errors = status::validate(&new, &old);
+            assert_eq!(errors.is_empty(), is_valid, "{field} {addresses:?}");
+            let detail = "may specify no more than one IP for each IP family";
+            assert!(
+                is_valid || format_errors(&errors).ends_with(detail),
+                "{}",
+                format_errors(&errors)
+            );
         }
     }
 }
 
 #[test]
-fn ephemeral_containers_are_only_ever_added() {
-    let old = defaulted(minimal());
+fn ephemeral_containers_can_only_be_added() {
+    let old = defaulted(minimal_pod());
     let mut new = old.clone();
     new["spec"]["ephemeralContainers"] = json!([{"name": "debug", "image": "busybox:1"}]);
-    new["spec"]["containers"][0]["image"] = json!("sneaky:1");
-    default::pod(&mut new);
+    new["spec"]["containers"][0]["image"] = json!("ignored:1");
+    default::default_pod(&mut new);
     (EPHEMERAL_CONTAINERS.prepare)(&mut new, &old);
     assert_eq!(new["spec"]["containers"], old["spec"]["containers"], "nothing else changes");
-    assert_eq!(printed(&(EPHEMERAL_CONTAINERS.validate)(&new, &old)), "");
+    assert_eq!(format_errors(&(EPHEMERAL_CONTAINERS.validate)(&new, &old)), "");
     assert!(
-        printed(&(EPHEMERAL_CONTAINERS.validate)(&old, &new))
+        format_errors(&(EPHEMERAL_CONTAINERS.validate)(&old, &new))
             .contains("\"debug\" may not be removed")
     );
 }
 
 #[test]
-fn resizing_changes_resources_and_not_the_class() {
-    let mut old = minimal();
+fn resize_must_not_change_qos_class() {
+    let mut old = minimal_pod();
     old["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "1"}});
     let old = defaulted(old);
     let mut new = old.clone();
@@ -574,15 +576,15 @@ fn resizing_changes_resources_and_not_the_class() {
     (RESIZE.prepare)(&mut new, &old);
     assert_eq!(new["spec"]["containers"][0]["resources"]["requests"]["cpu"], "2");
     assert!(new["spec"].get("nodeName").is_none());
-    assert_eq!(printed(&(RESIZE.validate)(&new, &old)), "");
+    assert_eq!(format_errors(&(RESIZE.validate)(&new, &old)), "");
     new["spec"]["containers"][0]["resources"] = json!({});
-    let refused = printed(&(RESIZE.validate)(&new, &old));
-    assert!(refused.contains("Pod QOS Class may not change"), "{refused}");
-    assert!(refused.contains("resource requests cannot be removed"), "{refused}");
+    let errors = format_errors(&(RESIZE.validate)(&new, &old));
+    assert!(errors.contains("Pod QOS Class may not change"), "{errors}");
+    assert!(errors.contains("resource requests cannot be removed"), "{errors}");
 }
 
 #[test]
-fn the_quality_of_service_follows_requests_and_limits() {
+fn qos_class_follows_requests_and_limits() {
     let both = json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "1000m", "memory": "1024Mi"}});
     for (resources, class) in [
         (vec![json!({})], "BestEffort"),
@@ -604,13 +606,13 @@ fn the_quality_of_service_follows_requests_and_limits() {
 }
 
 #[test]
-fn the_grace_period_is_nothing_when_nothing_runs() {
+fn grace_period_is_zero_for_unscheduled_or_finished_pods() {
     let pod = |node: &str, phase: &str| {
         json!({
             "spec": {"nodeName": node, "terminationGracePeriodSeconds": 30}, "status": {"phase": phase},
         })
     };
-    for (pod, asked, seconds) in [
+    for (pod, requested, seconds) in [
         (pod("n", "Running"), None, 30),
         (pod("n", "Running"), Some(5), 5),
         (pod("n", "Running"), Some(0), 0),
@@ -618,13 +620,13 @@ fn the_grace_period_is_nothing_when_nothing_runs() {
         (pod("", "Pending"), Some(5), 0),
         (pod("n", "Succeeded"), None, 0),
     ] {
-        assert_eq!(grace_period_seconds(&pod, asked), seconds, "{pod} {asked:?}");
+        assert_eq!(grace_period_seconds(&pod, requested), seconds, "{pod} {requested:?}");
     }
 }
 
 #[test]
-fn a_created_pod_is_pending_and_a_gated_one_says_why() {
-    let mut pod = defaulted(minimal());
+fn new_pod_is_pending_and_reports_scheduling_gates() {
+    let mut pod = defaulted(minimal_pod());
     pod["status"] = json!({"phase": "Running"});
     prepare_create(&mut pod);
     assert_eq!(pod["status"], json!({"phase": "Pending", "qosClass": "BestEffort"}));

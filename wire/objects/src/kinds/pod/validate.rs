@@ -1,136 +1,144 @@
-//! What is wrong with a pod spec, in upstream's words. Its larger parts have files of their own.
+//! Validates a pod spec, with upstream's messages. The larger parts are in submodules.
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::admission::MIRROR_POD;
-use crate::field_error::{FieldError, Path};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::labels;
 use crate::meta;
 use crate::names;
-use crate::tree;
 
 mod affinity;
+pub(crate) mod annotations;
 mod claims;
 pub(super) mod containers;
 mod dns;
 mod ephemeral;
 mod field_refs;
+mod pod_resources;
 pub(super) mod security;
-mod shared_resources;
+mod spec_owner;
 mod volumes;
+mod windows;
 
-pub(crate) use affinity::node_selector;
+pub(crate) use affinity::validate_node_selector;
 pub(crate) use containers::validate_resources;
+pub use spec_owner::SpecOwner;
 
 const RESTART_POLICIES: &[&str] = &["Always", "Never", "OnFailure"];
 const DNS_POLICIES: &[&str] = &["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"];
-const GRACE_SECONDS_MAX: i64 = i32::MAX as i64;
+const DEADLINE_SECONDS_MAX: i64 = i32::MAX as i64;
 
-/// Whose spec it is: a template may leave open what its pods settle.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Of {
-    Pod,
-    Template,
-}
-
-pub(super) fn pod(pod: &Value) -> Vec<FieldError> {
-    let path = Path::new("spec");
-    let mut errors = spec(tree::at(pod, "spec"), Of::Pod, &path);
-    if tree::text(pod, "spec.serviceAccountName").is_empty() {
-        for (at, volume) in tree::list(pod, "spec.volumes").iter().enumerate() {
-            let path = path.child("volumes").index(at).child("projected.sources");
-            for (at, source) in tree::list(volume, "projected.sources").iter().enumerate() {
-                if !tree::at(source, "serviceAccountToken").is_null() {
-                    let why = "must not be specified when serviceAccountName is not set";
-                    let path = path.index(at).child("serviceAccountToken");
-                    errors.push(FieldError::forbidden(path, why));
+pub(super) fn validate_pod(pod: &Value) -> Vec<FieldError> {
+    let path = FieldPath::new("spec");
+    let mut errors =
+        validate_spec(json::get(pod, "spec"), SpecOwner::Pod { name: meta::name(pod) }, &path);
+    if json::text(pod, "spec.serviceAccountName").is_empty() {
+        for (index, volume) in json::list(pod, "spec.volumes").iter().enumerate() {
+            let path = path.child("volumes").index(index).child("projected.sources");
+            for (index, source) in json::list(volume, "projected.sources").iter().enumerate() {
+                if !json::get(source, "serviceAccountToken").is_null() {
+                    let detail = "must not be specified when serviceAccountName is not set";
+                    let path = path.index(index).child("serviceAccountToken");
+                    errors.push(FieldError::forbidden(path, detail));
                 }
             }
         }
     }
-    if let Some(mirrored) = meta::annotation(pod, MIRROR_POD)
-        && tree::text(pod, "spec.nodeName").is_empty()
+    errors.extend(annotations::validate(pod, &FieldPath::new("metadata.annotations")));
+    if meta::annotation(pod, MIRROR_POD).is_some()
+        && !json::list(pod, "spec.resourceClaims").is_empty()
     {
-        let path = Path::new("metadata.annotations").key(MIRROR_POD);
-        let why = "must set spec.nodeName if mirror pod annotation is set";
-        errors.push(FieldError::invalid(path, mirrored, why));
+        errors.push(FieldError::forbidden(
+            FieldPath::unnamed(),
+            "static pods do not support resource claims",
+        ));
     }
     errors
 }
 
-/// What only an update may bring into a pod.
-pub(super) fn new_pod(pod: &Value) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    if !tree::list(pod, "spec.ephemeralContainers").is_empty() {
-        let path = Path::new("spec.ephemeralContainers");
+/// Additional checks on create, including fields that only an update may set.
+pub(super) fn validate_create(pod: &Value) -> Vec<FieldError> {
+    let mut errors = annotations::validate_against_fields(pod, &FieldPath::new("spec"));
+    if !json::list(pod, "spec.ephemeralContainers").is_empty() {
+        let path = FieldPath::new("spec.ephemeralContainers");
         errors.push(FieldError::forbidden(path, "cannot be set on create"));
     }
-    if !tree::list(pod, "spec.schedulingGates").is_empty()
-        && !tree::text(pod, "spec.nodeName").is_empty()
+    if !json::list(pod, "spec.schedulingGates").is_empty()
+        && !json::text(pod, "spec.nodeName").is_empty()
     {
         errors.push(FieldError::forbidden(
-            Path::new("spec.nodeName"),
+            FieldPath::new("spec.nodeName"),
             "cannot be set until all schedulingGates have been cleared",
         ));
     }
     errors
 }
 
-/// Checks a spec, of a pod or inside a template.
-pub fn spec(spec: &Value, of: Of, path: &Path) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    let volumes = tree::list(spec, "volumes");
-    errors.extend(volumes::validate(volumes, &path.child("volumes")));
-    errors.extend(containers::validate_all(spec, of, path));
+/// Validates the spec of a pod or a template.
+pub fn validate_spec(spec: &Value, owner: SpecOwner<'_>, path: &FieldPath) -> Vec<FieldError> {
+    let (volumes, mut errors) =
+        volumes::validate(json::list(spec, "volumes"), owner, &path.child("volumes"));
+    errors.extend(containers::validate_all(spec, volumes, owner, path));
     errors.extend(claims::validate(spec, path));
-    errors.extend(shared_resources::validate(spec, path));
-    errors.extend(host_ports(spec, of, path));
-    errors.extend(choice(spec, path, "restartPolicy", RESTART_POLICIES));
-    errors.extend(choice(spec, path, "dnsPolicy", DNS_POLICIES));
+    errors.extend(pod_resources::validate(spec, path));
+    errors.extend(validate_host_ports(spec, owner, path));
+    errors.extend(validate_enum(spec, path, "restartPolicy", RESTART_POLICIES));
+    errors.extend(validate_enum(spec, path, "dnsPolicy", DNS_POLICIES));
     errors.extend(labels::validate_labels(
-        tree::at(spec, "nodeSelector"),
+        json::get(spec, "nodeSelector"),
         &path.child("nodeSelector"),
     ));
-    errors.extend(security::pod(spec, path));
-    errors.extend(validate_seconds(spec, path));
+    errors.extend(security::validate_pod(spec, path));
+    errors.extend(validate_deadline_and_grace_period(spec, path));
     errors.extend(validate_names(spec, path));
     errors.extend(validate_gates(spec, path));
     errors.extend(validate_tolerations(spec, path));
     errors.extend(affinity::validate(spec, path));
     errors.extend(dns::validate(spec, &path.child("dnsConfig")));
+    errors.extend(windows::validate_host_process(spec, path));
+    if let Some(overhead) = spec.get("overhead") {
+        errors.extend(validate_resources(&json!({"limits": overhead}), &path.child("overhead")));
+    }
     errors
 }
 
-fn choice(spec: &Value, path: &Path, field: &str, known: &[&str]) -> Option<FieldError> {
+fn validate_enum(
+    spec: &Value,
+    path: &FieldPath,
+    field: &str,
+    supported: &[&str],
+) -> Option<FieldError> {
     let path = path.child(field);
-    match tree::text(spec, field) {
+    match json::text(spec, field) {
         "" => Some(FieldError::required(path, "")),
-        it if known.contains(&it) => None,
-        it => Some(FieldError::not_supported(path, it, known)),
+        it if supported.contains(&it) => None,
+        it => Some(FieldError::not_supported(path, it, supported)),
     }
 }
 
-fn validate_seconds(spec: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_deadline_and_grace_period(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if let Some(seconds) = tree::integer(spec, "activeDeadlineSeconds")
-        && !(1..=GRACE_SECONDS_MAX).contains(&seconds)
+    if let Some(seconds) = json::integer(spec, "activeDeadlineSeconds")
+        && !(1..=DEADLINE_SECONDS_MAX).contains(&seconds)
     {
-        let why = names::out_of_range(1, GRACE_SECONDS_MAX);
-        errors.push(FieldError::invalid(path.child("activeDeadlineSeconds"), seconds, why));
+        let detail = names::out_of_range(1, DEADLINE_SECONDS_MAX);
+        errors.push(FieldError::invalid(path.child("activeDeadlineSeconds"), seconds, detail));
     }
-    // A negative grace period is taken, warned of, and treated as one second.
-    if tree::at(spec, "terminationGracePeriodSeconds").is_null() {
+    // A negative grace period is accepted with a warning and treated as one second.
+    if json::get(spec, "terminationGracePeriodSeconds").is_null() {
         errors.push(FieldError::required(path.child("terminationGracePeriodSeconds"), ""));
     }
     errors
 }
 
-fn validate_names(spec: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_names(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    type Rule = fn(&str) -> Vec<String>;
-    let rules: [(&str, Rule); 7] = [
+    type Validator = fn(&str) -> Vec<String>;
+    let rules: [(&str, Validator); 7] = [
         ("serviceAccountName", names::dns1123_subdomain),
         ("nodeName", names::dns1123_subdomain),
         ("hostname", names::dns1123_label),
@@ -139,42 +147,45 @@ fn validate_names(spec: &Value, path: &Path) -> Vec<FieldError> {
         ("runtimeClassName", names::dns1123_subdomain),
         ("hostnameOverride", names::dns1123_subdomain),
     ];
-    for (field, rule) in rules {
-        let value = tree::text(spec, field);
-        for why in rule(value).into_iter().filter(|_| !value.is_empty()) {
-            errors.push(FieldError::invalid(path.child(field), value, why));
+    for (field, validate) in rules {
+        let may_be_empty = !matches!(field, "runtimeClassName" | "hostnameOverride");
+        if !(may_be_empty && json::text(spec, field).is_empty()) {
+            errors.extend(FieldError::check_optional(spec, field, path, validate));
         }
     }
-    errors.extend(hostname_override(spec, &path.child("hostnameOverride")));
-    let policy = tree::text(spec, "preemptionPolicy");
-    if !matches!(policy, "" | "PreemptLowerPriority" | "Never") {
-        let (path, known) = (path.child("preemptionPolicy"), ["Never", "PreemptLowerPriority"]);
-        errors.push(FieldError::not_supported(path, policy, &known));
+    errors.extend(validate_hostname_override(spec, &path.child("hostnameOverride")));
+    if spec.get("preemptionPolicy").is_some() {
+        errors.extend(validate_enum(
+            spec,
+            path,
+            "preemptionPolicy",
+            &["Never", "PreemptLowerPriority"],
+        ));
     }
-    for (at, it) in tree::list(spec, "hostAliases").iter().enumerate() {
-        let path = path.child("hostAliases").index(at);
-        let ip = tree::text(it, "ip");
-        for why in names::ip(ip) {
-            errors.push(FieldError::invalid(path.child("ip"), ip, why));
+    for (index, it) in json::list(spec, "hostAliases").iter().enumerate() {
+        let path = path.child("hostAliases").index(index);
+        let ip = json::text(it, "ip");
+        for detail in names::ip(ip) {
+            errors.push(FieldError::invalid(path.child("ip"), ip, detail));
         }
-        for (at, name) in tree::list(it, "hostnames").iter().enumerate() {
-            let (name, path) = (name.as_str().unwrap_or(""), path.child("hostnames").index(at));
+        for (index, name) in json::list(it, "hostnames").iter().enumerate() {
+            let (name, path) = (name.as_str().unwrap_or(""), path.child("hostnames").index(index));
             errors.extend(FieldError::each_invalid(&path, name, names::dns1123_subdomain(name)));
         }
     }
     errors
 }
 
-/// The longest name that a host can have.
+/// The maximum length of a hostname.
 const HOST_NAME_BYTES_MAX: usize = 64;
 
-fn hostname_override(spec: &Value, path: &Path) -> Vec<FieldError> {
-    let Some(name) = tree::at(spec, "hostnameOverride").as_str() else { return Vec::new() };
+fn validate_hostname_override(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let Some(name) = json::get(spec, "hostnameOverride").as_str() else { return Vec::new() };
     let mut errors = Vec::new();
     for field in ["setHostnameAsFQDN", "hostNetwork"] {
-        if tree::is_true(spec, field) {
-            let why = format!("may not be specified when {field} is true");
-            errors.push(FieldError::forbidden(path.clone(), why));
+        if json::is_true(spec, field) {
+            let detail = format!("may not be specified when {field} is true");
+            errors.push(FieldError::forbidden(path.clone(), detail));
         }
     }
     if name.len() > HOST_NAME_BYTES_MAX {
@@ -183,17 +194,17 @@ fn hostname_override(spec: &Value, path: &Path) -> Vec<FieldError> {
     errors
 }
 
-/// Conditions that others set before the pod counts as ready, and names that hold back its scheduling.
-fn validate_gates(spec: &Value, path: &Path) -> Vec<FieldError> {
+/// Validates the readiness gates and scheduling gates.
+fn validate_gates(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (at, it) in tree::list(spec, "readinessGates").iter().enumerate() {
-        let path = path.child("readinessGates").index(at).child("conditionType");
-        let name = tree::text(it, "conditionType");
+    for (index, it) in json::list(spec, "readinessGates").iter().enumerate() {
+        let path = path.child("readinessGates").index(index).child("conditionType");
+        let name = json::text(it, "conditionType");
         errors.extend(FieldError::each_invalid(&path, name, names::qualified_name(name)));
     }
     let mut seen = BTreeSet::new();
-    for (at, it) in tree::list(spec, "schedulingGates").iter().enumerate() {
-        let (name, path) = (tree::text(it, "name"), path.child("schedulingGates").index(at));
+    for (index, it) in json::list(spec, "schedulingGates").iter().enumerate() {
+        let (name, path) = (json::text(it, "name"), path.child("schedulingGates").index(index));
         errors.extend(FieldError::each_invalid(&path, name, names::qualified_name(name)));
         if seen.contains(&name) {
             errors.push(FieldError::duplicate(path, name));
@@ -203,63 +214,68 @@ fn validate_gates(spec: &Value, path: &Path) -> Vec<FieldError> {
     errors
 }
 
-pub(crate) fn validate_tolerations(spec: &Value, path: &Path) -> Vec<FieldError> {
+pub(crate) fn validate_tolerations(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    validate_toleration_list(json::list(spec, "tolerations"), &path.child("tolerations"))
+}
+
+fn validate_toleration_list(list: &[Value], path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (at, it) in tree::list(spec, "tolerations").iter().enumerate() {
-        let path = path.child("tolerations").index(at);
-        let text = |field| tree::text(it, field);
+    for (index, it) in list.iter().enumerate() {
+        let path = path.index(index);
+        let text = |field| json::text(it, field);
         let (key, operator, value, effect) =
             (text("key"), text("operator"), text("value"), text("effect"));
-        for why in names::qualified_name(key).into_iter().filter(|_| !key.is_empty()) {
-            errors.push(FieldError::invalid(path.child("key"), key, why));
+        for detail in names::qualified_name(key).into_iter().filter(|_| !key.is_empty()) {
+            errors.push(FieldError::invalid(path.child("key"), key, detail));
         }
         if key.is_empty() && operator != "Exists" {
-            let why = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
-            errors.push(FieldError::invalid(path.child("operator"), operator, why));
+            let detail = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
+            errors.push(FieldError::invalid(path.child("operator"), operator, detail));
         }
-        if !tree::at(it, "tolerationSeconds").is_null() && effect != "NoExecute" {
-            let why = "effect must be 'NoExecute' when `tolerationSeconds` is set";
-            errors.push(FieldError::invalid(path.child("effect"), effect, why));
+        if !json::get(it, "tolerationSeconds").is_null() && effect != "NoExecute" {
+            let detail = "effect must be 'NoExecute' when `tolerationSeconds` is set";
+            errors.push(FieldError::invalid(path.child("effect"), effect, detail));
         }
         match operator {
             "" | "Equal" => {
-                for why in names::label_value(value) {
-                    errors.push(FieldError::invalid(path.child("operator"), value, why));
+                for detail in names::label_value(value) {
+                    errors.push(FieldError::invalid(path.child("operator"), value, detail));
                 }
             }
             "Exists" if !value.is_empty() => {
-                let why = "value must be empty when `operator` is 'Exists'";
-                errors.push(FieldError::invalid(path.child("operator"), value, why));
+                let detail = "value must be empty when `operator` is 'Exists'";
+                errors.push(FieldError::invalid(path.child("operator"), value, detail));
             }
             "Exists" => {}
             other => {
-                let known = ["Equal", "Exists"];
-                errors.push(FieldError::not_supported(path.child("operator"), other, &known));
+                let supported = ["Equal", "Exists"];
+                errors.push(FieldError::not_supported(path.child("operator"), other, &supported));
             }
         }
         if !effect.is_empty() && !crate::kinds::node::TAINT_EFFECTS.contains(&effect) {
-            let known = crate::kinds::node::TAINT_EFFECTS;
-            errors.push(FieldError::not_supported(path.child("effect"), effect, known));
+            let supported = crate::kinds::node::TAINT_EFFECTS;
+            errors.push(FieldError::not_supported(path.child("effect"), effect, supported));
         }
     }
     errors
 }
 
-/// On the host's network a container's port is the host's. Templates may leave it out: it is filled in when a pod is made.
-fn host_ports(spec: &Value, of: Of, path: &Path) -> Vec<FieldError> {
+/// With `hostNetwork`, `hostPort` must equal `containerPort`. A template may omit it, because it is defaulted when the
+/// pod is created.
+fn validate_host_ports(spec: &Value, owner: SpecOwner<'_>, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if !tree::is_true(spec, "hostNetwork") {
+    if !json::is_true(spec, "hostNetwork") {
         return errors;
     }
-    for (at, container) in tree::list(spec, "containers").iter().enumerate() {
-        for (port_at, port) in tree::list(container, "ports").iter().enumerate() {
-            let number = |field| tree::integer(port, field).unwrap_or(0);
+    for (index, container) in json::list(spec, "containers").iter().enumerate() {
+        for (port_index, port) in json::list(container, "ports").iter().enumerate() {
+            let number = |field| json::integer(port, field).unwrap_or(0);
             let (host_port, container_port) = (number("hostPort"), number("containerPort"));
-            let is_open = of == Of::Template && host_port == 0;
-            if host_port != container_port && !is_open {
-                let path = path.child("containers").index(at).child("ports").index(port_at);
-                let why = "must match `containerPort` when `hostNetwork` is true";
-                errors.push(FieldError::invalid(path.child("hostPort"), host_port, why));
+            let is_unset = owner == SpecOwner::Template && host_port == 0;
+            if host_port != container_port && !is_unset {
+                let path = path.child("containers").index(index).child("ports").index(port_index);
+                let detail = "must match `containerPort` when `hostNetwork` is true";
+                errors.push(FieldError::invalid(path.child("hostPort"), host_port, detail));
             }
         }
     }

@@ -1,29 +1,33 @@
-//! What a pod or a template is warned of: fields that are taken and do not do what they look like.
+//! Warnings for pods and pod templates: fields that are accepted but deprecated, ignored or misleading.
 //!
-//! Words and rules follow upstream's pkg/api/pod/warnings.go.
+//! Rules and messages follow upstream's pkg/api/pod/warnings.go.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::validate::security::containers;
-use crate::address_forms;
-use crate::field_error::{Path, quote};
+use super::validate::annotations::{
+    APPARMOR_CONTAINER_PREFIX, SECCOMP_CONTAINER_PREFIX, SECCOMP_POD_KEY,
+};
+use super::validate::security::containers_with_paths;
+use crate::field_error::{FieldPath, quote};
+use crate::ip_warnings;
+use crate::json;
 use crate::names;
 use crate::quantity;
-use crate::tree;
 
 pub(crate) mod node_labels;
 mod ports;
 mod volume_paths;
 
-/// How many of one sort are told. An answer has room for fewer, and two thousand equal ports would make two million.
-const TOLD_MAX: usize = 100;
-/// How many ports of a pod, or files of a volume, are compared with each other.
-const COMPARED_MAX: usize = 1000;
+/// Maximum number of warnings of one type. Without a limit, 2,000 identical ports would produce two million warnings,
+/// far more than fit in a response.
+const WARNINGS_MAX: usize = 100;
+/// Maximum number of ports in a pod, or files in a volume, that are compared pairwise.
+const PAIRWISE_CHECK_ITEMS_MAX: usize = 1000;
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
-const ANNOTATIONS: &[(&str, &str)] = &[
+const DEPRECATED_ANNOTATIONS: &[(&str, &str)] = &[
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
         "non-functional in v1.16+; use the \"priorityClassName\" field instead",
@@ -37,11 +41,8 @@ const ANNOTATIONS: &[(&str, &str)] = &[
         "non-functional in v1.11+; use the \"sysctls\" field instead",
     ),
 ];
-const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
-const SECCOMP_OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
-const APPARMOR_OF_CONTAINER: &str = "container.apparmor.security.beta.kubernetes.io/";
-/// Volume plugins that are gone, by field and by the name that upstream's warning gives it.
-pub(crate) const VOLUMES: &[(&str, &str, &str)] = &[
+/// The removed volume plugins: the field, its name in upstream's warning, and the message.
+pub(crate) const REMOVED_VOLUME_PLUGINS: &[(&str, &str, &str)] = &[
     (
         "photonPersistentDisk",
         "photonPersistentDisk",
@@ -57,185 +58,204 @@ pub(crate) const VOLUMES: &[(&str, &str, &str)] = &[
     ("rbd", "rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
-/// Updates of pods are programs' business and get none.
-pub(super) fn of_pod(pod: &Value, old: Option<&Value>) -> Vec<String> {
+/// Returns the warnings for a new pod. Updates get no warnings, because they usually come from controllers.
+pub(super) fn for_pod(pod: &Value, old: Option<&Value>) -> Vec<String> {
     if old.is_some() {
         return Vec::new();
     }
-    let mut warnings: Vec<String> = of_name(pod, "the Pod's hostname").into_iter().collect();
-    warnings.extend(of_template(pod, &Path::ROOT));
+    let mut warnings: Vec<String> = for_name(pod, "the Pod's hostname").into_iter().collect();
+    warnings.extend(for_template(pod, &FieldPath::ROOT));
+    // Admission has already copied an AppArmor annotation to its container's field. `for_template` assumes that the
+    // user set that field and does not warn, so warn here.
+    for (container, _) in containers_with_paths(json::get(pod, "spec"), &FieldPath::ROOT) {
+        let key = format!("{APPARMOR_CONTAINER_PREFIX}{}", json::text(container, "name"));
+        let has_field = !json::get(container, "securityContext.appArmorProfile").is_null();
+        if has_field && crate::meta::annotation(pod, &key).is_some() {
+            let detail = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
+            warnings.push(format!("metadata.annotations[{key}]: {detail}"));
+        }
+    }
     warnings
 }
 
-/// The name of an object that becomes a host's name: hosts' names have no dots.
-pub(crate) fn of_name(object: &Value, used_in: &str) -> Option<String> {
-    let faults = names::dns1123_label(crate::meta::name(object));
-    (!faults.is_empty()).then(|| {
-        let faults = faults.join(" ");
+/// Warns if an object name that becomes a hostname is not a DNS label.
+pub(crate) fn for_name(object: &Value, used_in: &str) -> Option<String> {
+    let messages = names::dns1123_label(crate::meta::name(object));
+    (!messages.is_empty()).then(|| {
+        let messages = messages.join(" ");
         format!(
-            "metadata.name: this is used in {used_in}, which can result in surprising behavior; a DNS label is recommended: [{faults}]"
+            "metadata.name: this is used in {used_in}, which can result in surprising behavior; a DNS label is recommended: [{messages}]"
         )
     })
 }
 
-/// `template` has `metadata` and `spec`, as a pod has; `path` leads to it.
-pub(crate) fn of_template(template: &Value, path: &Path) -> Vec<String> {
-    let (spec, at) = (tree::at(template, "spec"), path.child("spec"));
-    let mut warnings = node_labels::of_spec(spec, &at);
-    warnings.extend(spread_constraints(spec, &at));
-    warnings.extend(annotations(template, path));
-    warnings.extend(volumes(spec, &at));
-    warnings.extend(volume_paths::overlaps(spec));
-    warnings.extend(repeated(spec, &at));
-    warnings.extend(fractions(tree::at(spec, "overhead"), &at.child("overhead")));
-    for (container, path) in containers(spec, &at) {
+/// Returns the warnings for a pod or a pod template located at `path`.
+pub(crate) fn for_template(template: &Value, path: &FieldPath) -> Vec<String> {
+    let (spec, spec_path) = (json::get(template, "spec"), path.child("spec"));
+    let mut warnings = node_labels::for_spec(spec, &spec_path);
+    warnings.extend(spread_constraint_warnings(spec, &spec_path));
+    warnings.extend(annotation_warnings(template, path));
+    warnings.extend(volume_warnings(spec, &spec_path));
+    warnings.extend(volume_paths::for_spec(spec));
+    warnings.extend(duplicate_warnings(spec, &spec_path));
+    warnings.extend(fractional_bytes_warnings(
+        json::get(spec, "overhead"),
+        &spec_path.child("overhead"),
+    ));
+    for (container, path) in containers_with_paths(spec, &spec_path) {
         for list in ["resources.limits", "resources.requests"] {
-            warnings.extend(fractions(tree::at(container, list), &path.child(list)));
+            warnings
+                .extend(fractional_bytes_warnings(json::get(container, list), &path.child(list)));
         }
-        warnings.extend(environment(container, &path));
+        warnings.extend(env_warnings(container, &path));
     }
-    warnings.extend(ports::of_spec(spec, &at));
-    if let Some(..0) = tree::integer(spec, "terminationGracePeriodSeconds") {
-        let path = at.child("terminationGracePeriodSeconds");
-        let why = "must be >= 0; negative values are invalid and will be treated as 1";
-        warnings.push(format!("{path}: {why}"));
+    warnings.extend(ports::for_spec(spec, &spec_path));
+    if let Some(..0) = json::integer(spec, "terminationGracePeriodSeconds") {
+        let path = spec_path.child("terminationGracePeriodSeconds");
+        let detail = "must be >= 0; negative values are invalid and will be treated as 1";
+        warnings.push(format!("{path}: {detail}"));
     }
-    warnings.extend(affinities(spec, &at));
-    warnings.extend(addresses(spec, &at));
+    warnings.extend(affinity_warnings(spec, &spec_path));
+    warnings.extend(ip_address_warnings(spec, &spec_path));
     warnings
 }
 
-fn null_selector(path: &Path) -> String {
+fn null_selector_warning(path: &FieldPath) -> String {
     format!("{path}: a null labelSelector results in matching no pod")
 }
 
-fn spread_constraints(spec: &Value, path: &Path) -> Vec<String> {
+fn spread_constraint_warnings(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (at, it) in tree::list(spec, "topologySpreadConstraints").iter().enumerate() {
-        let path = path.child("topologySpreadConstraints").index(at);
-        let key = tree::text(it, "topologyKey");
-        warnings.extend(node_labels::of_key(key, &path.child("topologyKey")));
-        if tree::at(it, "labelSelector").is_null() {
-            warnings.push(null_selector(&path.child("labelSelector")));
+    for (index, it) in json::list(spec, "topologySpreadConstraints").iter().enumerate() {
+        let path = path.child("topologySpreadConstraints").index(index);
+        let key = json::text(it, "topologyKey");
+        warnings.extend(node_labels::for_key(key, &path.child("topologyKey")));
+        if json::get(it, "labelSelector").is_null() {
+            warnings.push(null_selector_warning(&path.child("labelSelector")));
         }
     }
     warnings
 }
 
-fn affinities(spec: &Value, path: &Path) -> Vec<String> {
+fn affinity_warnings(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
-    for kind in ["podAffinity", "podAntiAffinity"] {
-        let affinity = tree::at(tree::at(spec, "affinity"), kind);
-        let path = path.child("affinity").child(kind);
+    for affinity_type in ["podAffinity", "podAntiAffinity"] {
+        let affinity = json::get(json::get(spec, "affinity"), affinity_type);
+        let path = path.child("affinity").child(affinity_type);
         for (list, selector) in
             [(REQUIRED, "labelSelector"), (PREFERRED, "podAffinityTerm.labelSelector")]
         {
-            let terms = tree::list(affinity, list).iter().enumerate();
-            let empty = terms.filter(|(_, it)| tree::at(it, selector).is_null());
-            warnings.extend(
-                empty.map(|(at, _)| null_selector(&path.child(list).index(at).child(selector))),
-            );
+            let terms = json::list(affinity, list).iter().enumerate();
+            let without_selector = terms.filter(|(_, it)| json::get(it, selector).is_null());
+            warnings.extend(without_selector.map(|(index, _)| {
+                null_selector_warning(&path.child(list).index(index).child(selector))
+            }));
         }
     }
     warnings
 }
 
-/// Annotations that fields have replaced. They count only where the field is not set too.
-fn annotations(template: &Value, path: &Path) -> Vec<String> {
-    let given = tree::at(template, "metadata.annotations");
+/// Warns about annotations that were replaced by fields, unless the field is also set.
+fn annotation_warnings(template: &Value, path: &FieldPath) -> Vec<String> {
+    let annotations = json::get(template, "metadata.annotations");
     let path_of = |key: &str| path.child("metadata.annotations").key(key);
-    let mut warnings: Vec<String> = ANNOTATIONS
+    let mut warnings: Vec<String> = DEPRECATED_ANNOTATIONS
         .iter()
-        .filter(|(key, _)| given.get(key).is_some())
-        .map(|(key, why)| format!("{}: {why}", path_of(key)))
+        .filter(|(key, _)| annotations.get(key).is_some())
+        .map(|(key, detail)| format!("{}: {detail}", path_of(key)))
         .collect();
-    let spec = tree::at(template, "spec");
-    let has = |it: &Value, field: &str| !tree::at(tree::at(it, "securityContext"), field).is_null();
-    let mut replaced = |key: &str, words: &str, field: &str| {
-        if given.get(key).is_some() {
-            warnings.push(format!("{}: {words}; use the \"{field}\" field instead", path_of(key)));
+    let spec = json::get(template, "spec");
+    let has_profile =
+        |it: &Value, field: &str| !json::get(json::get(it, "securityContext"), field).is_null();
+    let mut warn_replaced = |key: &str, deprecation: &str, field: &str| {
+        if annotations.get(key).is_some() {
+            warnings.push(format!(
+                "{}: {deprecation}; use the \"{field}\" field instead",
+                path_of(key)
+            ));
         }
     };
-    if !has(spec, "seccompProfile") {
-        replaced(SECCOMP_OF_POD, "non-functional in v1.27+", "seccompProfile");
+    if !has_profile(spec, "seccompProfile") {
+        warn_replaced(SECCOMP_POD_KEY, "non-functional in v1.27+", "seccompProfile");
     }
-    for (container, _) in containers(spec, path) {
-        let name = tree::text(container, "name");
-        if !has(container, "seccompProfile") {
-            let key = format!("{SECCOMP_OF_CONTAINER}{name}");
-            replaced(&key, "non-functional in v1.27+", "seccompProfile");
+    for (container, _) in containers_with_paths(spec, path) {
+        let name = json::text(container, "name");
+        if !has_profile(container, "seccompProfile") {
+            let key = format!("{SECCOMP_CONTAINER_PREFIX}{name}");
+            warn_replaced(&key, "non-functional in v1.27+", "seccompProfile");
         }
-        if !has(spec, "appArmorProfile") && !has(container, "appArmorProfile") {
-            let key = format!("{APPARMOR_OF_CONTAINER}{name}");
-            replaced(&key, "deprecated since v1.30", "appArmorProfile");
+        if !has_profile(spec, "appArmorProfile") && !has_profile(container, "appArmorProfile") {
+            let key = format!("{APPARMOR_CONTAINER_PREFIX}{name}");
+            warn_replaced(&key, "deprecated since v1.30", "appArmorProfile");
         }
     }
     warnings
 }
 
-fn volumes(spec: &Value, path: &Path) -> Vec<String> {
+fn volume_warnings(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (at, volume) in tree::list(spec, "volumes").iter().enumerate() {
-        let path = path.child("volumes").index(at);
-        for (field, shown, why) in VOLUMES {
-            if !tree::at(volume, field).is_null() {
-                warnings.push(format!("{}: {why}", path.child(shown)));
+    for (index, volume) in json::list(spec, "volumes").iter().enumerate() {
+        let path = path.child("volumes").index(index);
+        for (field, name_in_warning, detail) in REMOVED_VOLUME_PLUGINS {
+            if !json::get(volume, field).is_null() {
+                warnings.push(format!("{}: {detail}", path.child(name_in_warning)));
             }
         }
         let claim = "ephemeral.volumeClaimTemplate.spec.resources.requests";
-        warnings.extend(fractions(tree::at(volume, claim), &path.child(claim)));
+        warnings.extend(fractional_bytes_warnings(json::get(volume, claim), &path.child(claim)));
     }
     warnings
 }
 
-/// Elements of lists that say the same twice, or nothing.
-fn repeated(spec: &Value, path: &Path) -> Vec<String> {
+/// Warns about duplicate or empty list entries.
+fn duplicate_warnings(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     for (list, field) in [("hostAliases", "ip"), ("imagePullSecrets", "name")] {
         let mut seen = BTreeSet::new();
-        for (at, it) in tree::list(spec, list).iter().enumerate() {
-            let value = tree::text(it, field);
+        for (index, it) in json::list(spec, list).iter().enumerate() {
+            let value = json::text(it, field);
             if seen.contains(&value) {
-                let path = path.child(list).index(at).child(field);
+                let path = path.child(list).index(index).child(field);
                 warnings.push(format!("{path}: duplicate {field} {}", quote(value)));
             }
             seen.insert(value);
         }
     }
-    for (at, it) in tree::list(spec, "imagePullSecrets").iter().enumerate() {
-        if tree::text(it, "name").is_empty() {
-            let path = path.child("imagePullSecrets").index(at).child("name");
+    for (index, it) in json::list(spec, "imagePullSecrets").iter().enumerate() {
+        if json::text(it, "name").is_empty() {
+            let path = path.child("imagePullSecrets").index(index).child("name");
             warnings.push(format!("{path}: invalid empty name \"\""));
         }
     }
     warnings
 }
 
-/// Amounts of bytes with a part of a byte, mostly `m` where `M` was meant.
-fn fractions(amounts: &Value, path: &Path) -> Vec<String> {
+/// Warns about fractional byte values, usually `m` written for `M`.
+fn fractional_bytes_warnings(amounts: &Value, path: &FieldPath) -> Vec<String> {
     ["memory", "ephemeral-storage", "storage"]
         .iter()
         .filter_map(|name| {
-            let amount = quantity::of_json(amounts.get(name)?).ok().filter(|it| !it.is_whole())?;
+            let amount =
+                quantity::from_json(amounts.get(name)?).ok().filter(|it| !it.is_integer())?;
             let (path, amount) = (path.key(name), quote(&amount.to_string()));
             Some(format!("{path}: fractional byte value {amount} is invalid, must be an integer"))
         })
         .collect()
 }
 
-fn environment(container: &Value, path: &Path) -> Vec<String> {
+fn env_warnings(container: &Value, path: &FieldPath) -> Vec<String> {
     let (mut warnings, mut seen) = (Vec::new(), BTreeSet::new());
-    for (at, it) in tree::list(container, "env").iter().enumerate() {
-        let (name, value) = (tree::text(it, "name"), tree::text(it, "value"));
+    for (index, it) in json::list(container, "env").iter().enumerate() {
+        let (name, value) = (json::text(it, "name"), json::text(it, "value"));
         if !seen.contains(&name) {
             seen.insert(name);
             continue;
         }
-        // `X=$(X)more` builds upon the first one and is fine.
-        let first = format!("$({name})");
-        let builds_on_it = value.contains(&first) && value != first;
-        if !builds_on_it || !tree::at(it, "valueFrom").is_null() {
-            let (path, name) = (path.child("env").index(at), quote(name));
+        // `X=$(X)more` extends the first definition and is fine.
+        let self_reference = format!("$({name})");
+        let extends_previous = value.contains(&self_reference) && value != self_reference;
+        if !extends_previous || !json::get(it, "valueFrom").is_null() {
+            let (path, name) = (path.child("env").index(index), quote(name));
             warnings.push(format!(
                 "{path}: hides previous definition of {name}, which may be dropped when using apply"
             ));
@@ -244,16 +264,16 @@ fn environment(container: &Value, path: &Path) -> Vec<String> {
     warnings
 }
 
-fn addresses(spec: &Value, path: &Path) -> Vec<String> {
-    let of_servers = path.child("dnsConfig.nameservers");
-    let servers = tree::list(spec, "dnsConfig.nameservers").iter().enumerate();
-    let servers = servers.filter_map(|(at, it)| {
-        address_forms::of_ip(&of_servers.index(at), it.as_str().unwrap_or_default())
+fn ip_address_warnings(spec: &Value, path: &FieldPath) -> Vec<String> {
+    let servers_path = path.child("dnsConfig.nameservers");
+    let servers = json::list(spec, "dnsConfig.nameservers").iter().enumerate();
+    let servers = servers.filter_map(|(index, it)| {
+        ip_warnings::for_ip(&servers_path.index(index), it.as_str().unwrap_or_default())
     });
-    let of_aliases = path.child("hostAliases");
-    let aliases = tree::list(spec, "hostAliases").iter().enumerate();
-    let aliases = aliases.filter_map(|(at, it)| {
-        address_forms::of_ip(&of_aliases.index(at).child("ip"), tree::text(it, "ip"))
+    let aliases_path = path.child("hostAliases");
+    let aliases = json::list(spec, "hostAliases").iter().enumerate();
+    let aliases = aliases.filter_map(|(index, it)| {
+        ip_warnings::for_ip(&aliases_path.index(index).child("ip"), json::text(it, "ip"))
     });
     servers.chain(aliases).collect()
 }

@@ -1,52 +1,64 @@
-//! What a Service is warned of, in the words of upstream's pkg/api/service/warnings.go.
+//! Warnings for Services, with the messages of upstream's pkg/api/service/warnings.go.
 
 use serde_json::Value;
 
-use crate::address_forms;
-use crate::field_error::Path;
+use crate::field_error::FieldPath;
+use crate::ip_warnings;
+use crate::json;
 use crate::meta;
-use crate::tree;
 
-const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
-const MODE: &str = "service.kubernetes.io/topology-mode";
+pub(super) const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+pub(super) const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 
-pub(super) fn of_service(service: &Value, _: Option<&Value>) -> Vec<String> {
-    let (spec, path) = (tree::at(service, "spec"), Path::new("spec"));
+pub(super) fn for_service(service: &Value, _: Option<&Value>) -> Vec<String> {
+    let (spec, path) = (json::get(service, "spec"), FieldPath::new("spec"));
     let mut warnings = Vec::new();
-    if meta::annotation(service, HINTS).is_some() {
-        warnings.push(format!("annotation {HINTS} is deprecated, please use {MODE} instead"));
+    if meta::annotation(service, TOPOLOGY_HINTS).is_some() {
+        warnings.push(format!(
+            "annotation {TOPOLOGY_HINTS} is deprecated, please use {TOPOLOGY_MODE} instead"
+        ));
     }
-    let of_list = |field: &str, form: fn(&Path, &str) -> Option<String>| -> Vec<String> {
-        let texts = tree::list(spec, field).iter().filter_map(Value::as_str).enumerate();
-        texts.filter_map(|(at, it)| form(&path.child(field).index(at), it.trim())).collect()
+    let list_warnings = |field: &str,
+                         check: fn(&FieldPath, &str) -> Option<String>|
+     -> Vec<String> {
+        let values = json::list(spec, field).iter().filter_map(Value::as_str).enumerate();
+        values.filter_map(|(index, it)| check(&path.child(field).index(index), it.trim())).collect()
     };
-    warnings.extend(of_list("clusterIPs", address_forms::of_ip));
-    let is_external_name = tree::text(spec, "type") == "ExternalName";
-    let is_headless = tree::text(spec, "clusterIP") == "None";
-    let has_external_ips = !tree::list(spec, "externalIPs").is_empty();
-    let balancer = tree::text(spec, "loadBalancerIP");
-    let mut say = |when: bool, what: &str| warnings.extend(when.then(|| what.to_owned()));
+    warnings.extend(list_warnings("clusterIPs", ip_warnings::for_ip));
+    let is_external_name = json::text(spec, "type") == "ExternalName";
+    let is_headless = json::text(spec, "clusterIP") == "None";
+    let has_external_ips = !json::list(spec, "externalIPs").is_empty();
+    let load_balancer_ip = json::text(spec, "loadBalancerIP");
+    let mut warn_if =
+        |condition: bool, message: &str| warnings.extend(condition.then(|| message.to_owned()));
     if is_headless {
-        say(!balancer.is_empty(), "spec.loadBalancerIP is ignored for headless services");
-        say(has_external_ips, "spec.externalIPs is ignored for headless services");
-        let sticks = tree::text(spec, "sessionAffinity") != "None";
-        say(sticks, "spec.SessionAffinity is ignored for headless services");
+        warn_if(
+            !load_balancer_ip.is_empty(),
+            "spec.loadBalancerIP is ignored for headless services",
+        );
+        warn_if(has_external_ips, "spec.externalIPs is ignored for headless services");
+        let has_affinity = json::text(spec, "sessionAffinity") != "None";
+        warn_if(has_affinity, "spec.SessionAffinity is ignored for headless services");
     }
-    say(
+    warn_if(
         has_external_ips && !is_headless && !is_external_name,
         "spec.externalIPs is deprecated and may no longer be implemented in some clusters",
     );
-    say(
+    warn_if(
         has_external_ips && is_external_name,
         "spec.externalIPs is ignored when spec.type is \"ExternalName\"",
     );
-    say(
-        !tree::text(spec, "externalName").is_empty() && !is_external_name,
+    warn_if(
+        !json::text(spec, "externalName").is_empty() && !is_external_name,
         "spec.externalName is ignored when spec.type is not \"ExternalName\"",
     );
-    warnings.extend(of_list("externalIPs", address_forms::of_ip));
-    warnings.extend(address_forms::of_ip(&path.child("loadBalancerIP"), balancer));
-    warnings.extend(of_list("loadBalancerSourceRanges", address_forms::of_cidr));
+    warn_if(
+        json::text(spec, "trafficDistribution") == "PreferClose",
+        "spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"",
+    );
+    warnings.extend(list_warnings("externalIPs", ip_warnings::for_ip));
+    warnings.extend(ip_warnings::for_ip(&path.child("loadBalancerIP"), load_balancer_ip));
+    warnings.extend(list_warnings("loadBalancerSourceRanges", ip_warnings::for_cidr));
     warnings
 }
 
@@ -56,7 +68,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_a_type_ignores_is_said() {
+    fn warns_about_fields_ignored_by_type() {
         let mut out = String::new();
         for spec in [
             json!({"type": "ClusterIP", "clusterIP": "10.96.0.1", "sessionAffinity": "ClientIP"}),
@@ -67,7 +79,7 @@ mod tests {
         ] {
             out += &format!("{spec}\n");
             let service = json!({"spec": spec});
-            of_service(&service, None).iter().for_each(|it| out += &format!("  {it}\n"));
+            for_service(&service, None).iter().for_each(|it| out += &format!("  {it}\n"));
         }
         expect_test::expect![[r#"
             {"clusterIP":"10.96.0.1","sessionAffinity":"ClientIP","type":"ClusterIP"}

@@ -1,15 +1,15 @@
-//! Faults of autoscalers, and that their elder words lose nothing.
+//! Tests for HorizontalPodAutoscaler validation and lossless conversion to autoscaling/v1.
 
 use serde_json::{Value, json};
 
-use super::faults;
+use super::create_errors;
 use crate::registry::{Kind, registry};
 
 #[test]
-fn autoscalers() {
-    let cpu = json!({"name": "cpu", "target": {"type": "Odd", "averageUtilization": 0}});
-    let policy = json!({"type": "Odd", "value": 0, "periodSeconds": 2000});
-    let scaler = json!({"spec": {
+fn validates_hpa() {
+    let cpu = json!({"name": "cpu", "target": {"type": "Bogus", "averageUtilization": 0}});
+    let policy = json!({"type": "Bogus", "value": 0, "periodSeconds": 2000});
+    let hpa = json!({"spec": {
         "minReplicas": 0,
         "scaleTargetRef": {"name": "a/b"},
         "metrics": [{"type": "Pods"}, {"type": "Resource", "resource": cpu}],
@@ -22,20 +22,22 @@ fn autoscalers() {
         spec.scaleTargetRef.name: Invalid value: "a/b": may not contain '/'
         spec.scaleTargetRef.apiVersion: Invalid value: "": apiVersion must specify API group
         spec.metrics[0].pods: Required value: must populate information for the given metric source
-        spec.metrics[1].resource.target.type: Invalid value: "Odd": must be either Utilization, Value, or AverageValue
+        spec.metrics[1].resource.target.type: Invalid value: "Bogus": must be either Utilization, Value, or AverageValue
         spec.metrics[1].resource.target.averageUtilization: Invalid value: 0: must be greater than 0
         spec.behavior.scaleDown.stabilizationWindowSeconds: Invalid value: 9999: must be less than or equal to 3600
-        spec.behavior.scaleDown.policies[0].type: Unsupported value: "Odd": supported values: "Percent", "Pods"
+        spec.behavior.scaleDown.policies[0].type: Unsupported value: "Bogus": supported values: "Percent", "Pods"
         spec.behavior.scaleDown.policies[0].value: Invalid value: 0: must be greater than zero
         spec.behavior.scaleDown.policies[0].periodSeconds: Invalid value: 2000: must be less than or equal to 1800
-    "#]].assert_eq(&faults("horizontalpodautoscalers", scaler));
+    "#]].assert_eq(&create_errors("horizontalpodautoscalers", hpa));
 }
 
-fn version_one() -> &'static Kind {
-    registry().by_resource("autoscaling", "v1", "horizontalpodautoscalers").expect("a row")
+fn v1_kind() -> &'static Kind {
+    registry()
+        .by_resource("autoscaling", "v1", "horizontalpodautoscalers")
+        .expect("the kind is registered")
 }
 
-fn stored() -> Value {
+fn stored_hpa() -> Value {
     let hits = json!({"metric": {"name": "hits"}, "target": {"type": "AverageValue", "averageValue": "10"}});
     let cpu = json!({"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}});
     let current =
@@ -43,7 +45,7 @@ fn stored() -> Value {
     let policy = json!({"type": "Pods", "value": 1, "periodSeconds": 60});
     json!({
         "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
-        "metadata": {"name": "a", "annotations": {"own": "x"}},
+        "metadata": {"name": "a", "annotations": {"user-annotation": "x"}},
         "spec": {
             "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}, "minReplicas": 1, "maxReplicas": 3,
             "metrics": [{"type": "Pods", "pods": hits}, {"type": "Resource", "resource": cpu}],
@@ -58,9 +60,9 @@ fn stored() -> Value {
 }
 
 #[test]
-fn what_version_one_has_no_field_for_stands_in_annotations() {
-    let row = version_one().stored().expect("stored");
-    let elder = (row.from_storage)(stored());
+fn v1_stores_missing_fields_in_annotations() {
+    let storage = v1_kind().storage_info().expect("stored");
+    let v1 = (storage.from_storage)(stored_hpa());
     expect_test::expect![[r#"
         {
           "apiVersion": "autoscaling/v1",
@@ -71,7 +73,7 @@ fn what_version_one_has_no_field_for_stands_in_annotations() {
               "autoscaling.alpha.kubernetes.io/conditions": "[{\"status\":\"True\",\"type\":\"AbleToScale\"}]",
               "autoscaling.alpha.kubernetes.io/current-metrics": "[{\"resource\":{\"currentAverageUtilization\":40,\"currentAverageValue\":\"100m\",\"name\":\"cpu\"},\"type\":\"Resource\"}]",
               "autoscaling.alpha.kubernetes.io/metrics": "[{\"pods\":{\"metricName\":\"hits\",\"targetAverageValue\":\"10\"},\"type\":\"Pods\"}]",
-              "own": "x"
+              "user-annotation": "x"
             },
             "name": "a"
           },
@@ -91,20 +93,24 @@ fn what_version_one_has_no_field_for_stands_in_annotations() {
             "desiredReplicas": 2
           }
         }"#]]
-    .assert_eq(&serde_json::to_string_pretty(&elder).expect("json"));
-    assert_eq!((row.to_storage)(elder), stored());
+    .assert_eq(&serde_json::to_string_pretty(&v1).expect("json"));
+    assert_eq!((storage.to_storage)(v1), stored_hpa());
 }
 
 #[test]
-fn an_update_in_version_one_keeps_the_whole_status() {
-    let kind = version_one();
-    let row = kind.stored().expect("stored");
-    let old = (row.from_storage)(stored());
+fn v1_update_preserves_status() {
+    let kind = v1_kind();
+    let storage = kind.storage_info().expect("stored");
+    let old = (storage.from_storage)(stored_hpa());
     let mut new = old.clone();
     new["metadata"]["annotations"] = json!({});
     new["status"] = json!({});
     (kind.strategy.prepare_update)(&mut new, &old);
-    let new = (row.to_storage)(new);
-    assert_eq!(new["status"], stored()["status"]);
-    assert_eq!(new["spec"]["metrics"].as_array().map(Vec::len), Some(1), "others were left out");
+    let new = (storage.to_storage)(new);
+    assert_eq!(new["status"], stored_hpa()["status"]);
+    assert_eq!(
+        new["spec"]["metrics"].as_array().map(Vec::len),
+        Some(1),
+        "the annotated metrics were removed"
+    );
 }

@@ -1,9 +1,9 @@
-//! Faults and changes of Jobs and CronJobs, and what a Job's status may say.
+//! Tests for Job and CronJob validation, updates and status.
 
 use serde_json::{Value, json};
 
-use super::{change, faults, kind, lines};
-use crate::writes::{self, Birth};
+use super::{create_errors, format_errors, kind, update_errors};
+use crate::writes::{self, CreateContext};
 
 /// A Job with these fields in its spec.
 fn job(fields: Value) -> Value {
@@ -15,30 +15,30 @@ fn job(fields: Value) -> Value {
     json!({"metadata": {"name": "a"}, "spec": spec})
 }
 
-fn created(fields: Value) -> Value {
+fn created_job(fields: Value) -> Value {
     let (kind, mut job) = (kind("jobs"), job(fields));
     let now = kactor_protocol::Timestamp::EPOCH;
-    let birth = Birth { namespace: "default", uid: "u".into(), now, suffix: "abcde" };
-    writes::prepare_create(kind, &mut job, &birth).expect("prepared");
-    assert_eq!(lines(&writes::check_create(kind, &job)), "");
+    let context = CreateContext { namespace: "default", uid: "u".into(), now, suffix: "abcde" };
+    writes::prepare_create(kind, &mut job, &context).expect("prepared");
+    assert_eq!(format_errors(&writes::check_create(kind, &job)), "");
     job
 }
 
 #[test]
-fn jobs() {
-    let forever = json!({"spec": {"containers": [{"name": "a", "image": "a:1"}]}});
+fn validates_jobs() {
+    let without_restart_policy = json!({"spec": {"containers": [{"name": "a", "image": "a:1"}]}});
     let codes = json!({"operator": "In", "values": [5, 0, 5], "containerName": "x"});
     let mut out = String::new();
     for fields in [
-        json!({"template": forever}),
+        json!({"template": without_restart_policy}),
         json!({"completionMode": "Indexed", "parallelism": 2}),
         json!({"backoffLimitPerIndex": 1, "managedBy": "x"}),
-        json!({"podFailurePolicy": {"rules": [{"action": "FailIndex", "onExitCodes": codes}, {"action": "Odd"}]}}),
+        json!({"podFailurePolicy": {"rules": [{"action": "FailIndex", "onExitCodes": codes}, {"action": "Bogus"}]}}),
         json!({"completionMode": "Indexed", "completions": 3, "successPolicy": {"rules": [
             {"succeededIndexes": "0-1,1"}, {"succeededCount": 4}, {},
         ]}}),
     ] {
-        out += &faults("jobs", job(fields));
+        out += &create_errors("jobs", job(fields));
     }
     expect_test::expect![[r#"
         spec.template.spec.restartPolicy: Required value: valid values: "OnFailure", "Never"
@@ -50,7 +50,7 @@ fn jobs() {
         spec.podFailurePolicy.rules[0].onExitCodes.values[1]: Invalid value: 0: must not be 0 for the In operator
         spec.podFailurePolicy.rules[0].onExitCodes.values[2]: Duplicate value: 5
         spec.podFailurePolicy.rules[0].onExitCodes.values: Invalid value: [5,0,5]: must be ordered
-        spec.podFailurePolicy.rules[1].action: Unsupported value: "Odd": supported values: "Count", "FailIndex", "FailJob", "Ignore"
+        spec.podFailurePolicy.rules[1].action: Unsupported value: "Bogus": supported values: "Count", "FailIndex", "FailJob", "Ignore"
         spec.podFailurePolicy.rules[1]: Invalid value: specifying one of OnExitCodes and OnPodConditions is required
         spec.successPolicy.rules[0].succeededIndexes: Invalid value: "0-1,1": error parsing succeededIndexes: non-increasing order, previous: 1, current: 1
         spec.successPolicy.rules[1].succeededCount: Invalid value: 4: must be less than or equal to 3 (the number of specified completions)
@@ -59,8 +59,8 @@ fn jobs() {
 }
 
 #[test]
-fn a_job_selects_its_own_pods() {
-    let job = created(json!({}));
+fn generates_job_selector_and_labels() {
+    let job = created_job(json!({}));
     let labels = json!({
         "batch.kubernetes.io/controller-uid": "u", "batch.kubernetes.io/job-name": "a",
         "controller-uid": "u", "job-name": "a",
@@ -72,31 +72,31 @@ fn a_job_selects_its_own_pods() {
 }
 
 #[test]
-fn a_job_changes_little_and_more_while_suspended() {
+fn suspended_job_allows_more_updates() {
     let update = |old: &Value, path: &str, value: Value| {
         let (kind, mut new) = (kind("jobs"), old.clone());
-        crate::tree::put(&mut new, path, value);
+        crate::json::set(&mut new, path, value);
         writes::prepare_update(kind, &mut new, old).expect("prepared");
-        lines(&writes::check_update(kind, &new, old))
+        format_errors(&writes::check_update(kind, &new, old))
     };
-    let (running, suspended) = (created(json!({})), created(json!({"suspend": true})));
+    let (running, suspended) = (created_job(json!({})), created_job(json!({"suspend": true})));
     assert_eq!(update(&running, "spec.parallelism", json!(0)), "");
     assert_eq!(
         update(&running, "spec.completions", json!(2)),
         "spec.completions: Invalid value: 2: field is immutable\n"
     );
-    let unselected = update(&running, "spec.selector", Value::Null);
-    let (required, rest) = unselected.split_once('\n').expect("several faults");
+    let errors_without_selector = update(&running, "spec.selector", Value::Null);
+    let (required, rest) = errors_without_selector.split_once('\n').expect("several errors");
     assert_eq!(required, "spec.selector: Required value");
     assert!(rest.contains("`selector` does not match template `labels`\n"), "{rest}");
     assert!(rest.contains("spec.selector: Invalid value: null: field is immutable\n"), "{rest}");
-    let (place, nodes) = ("spec.template.spec.nodeSelector", json!({"disk": "fast"}));
-    let refused = update(&running, place, nodes.clone());
-    assert!(refused.starts_with("spec.template: Invalid value: {"), "{refused}");
-    assert_eq!(update(&suspended, place, nodes), "");
-    let refused = update(&suspended, "spec.template.spec.hostname", json!("a"));
-    assert!(refused.ends_with("field is immutable\n"), "{refused}");
-    let indexed = created(json!({"completionMode": "Indexed", "completions": 2}));
+    let (path, node_selector) = ("spec.template.spec.nodeSelector", json!({"disk": "fast"}));
+    let errors = update(&running, path, node_selector.clone());
+    assert!(errors.starts_with("spec.template: Invalid value: {"), "{errors}");
+    assert_eq!(update(&suspended, path, node_selector), "");
+    let errors = update(&suspended, "spec.template.spec.hostname", json!("a"));
+    assert!(errors.ends_with("field is immutable\n"), "{errors}");
+    let indexed = created_job(json!({"completionMode": "Indexed", "completions": 2}));
     assert_eq!(
         update(&indexed, "spec.completions", json!(3)),
         "spec.completions: Invalid value: 3: can only be modified in tandem with spec.parallelism\n"
@@ -104,24 +104,24 @@ fn a_job_changes_little_and_more_while_suspended() {
 }
 
 #[test]
-fn the_end_of_a_job_is_decided_before_and_final() {
-    let report = |old: &Value, status: Value| {
+fn terminal_conditions_need_prerequisites_and_are_final() {
+    let set_status = |old: &Value, status: Value| {
         let (kind, mut new) = (kind("jobs"), old.clone());
         new["status"] = status;
         writes::prepare_subresource(kind, "status", &mut new, old).expect("prepared");
-        (lines(&writes::check_subresource(kind, "status", &new, old)), new)
+        (format_errors(&writes::check_subresource(kind, "status", &new, old)), new)
     };
-    let ended = |conditions: &[&str]| {
+    let finished = |conditions: &[&str]| {
         let conditions: Vec<Value> =
             conditions.iter().map(|it| json!({"type": it, "status": "True"})).collect();
         let (start, end) = ("2027-01-15T08:00:00Z", "2027-01-15T08:01:00Z");
         json!({"startTime": start, "completionTime": end, "succeeded": 1, "conditions": conditions})
     };
-    let job = created(json!({}));
-    let mut out = report(&job, ended(&["Complete"])).0;
-    let (faults, complete) = report(&job, ended(&["SuccessCriteriaMet", "Complete"]));
-    assert_eq!(faults, "");
-    out += &report(&complete, json!({})).0;
+    let job = created_job(json!({}));
+    let mut out = set_status(&job, finished(&["Complete"])).0;
+    let (errors, complete) = set_status(&job, finished(&["SuccessCriteriaMet", "Complete"]));
+    assert_eq!(errors, "");
+    out += &set_status(&complete, json!({})).0;
     expect_test::expect![[r#"
         status.conditions: Invalid value: cannot set Complete=True condition without the SuccessCriteriaMet=true condition
         status.conditions: Invalid value: cannot disable the terminal Complete=True condition
@@ -132,20 +132,21 @@ fn the_end_of_a_job_is_decided_before_and_final() {
 }
 
 #[test]
-fn cron_jobs() {
+fn validates_cron_jobs() {
     let cron_job = |name: &str, schedule: &str, job: Value| json!({"metadata": {"name": name}, "spec": {"schedule": schedule, "jobTemplate": job}});
-    assert_eq!(faults("cronjobs", cron_job("a", "@hourly", job(json!({})))), "");
-    let selected = job(json!({"manualSelector": true, "selector": {}}));
-    let mut odd = cron_job("a", "* * *", selected);
-    odd["spec"]["timeZone"] = json!("../etc");
-    odd["spec"]["concurrencyPolicy"] = json!("Odd");
-    let mut out = faults("cronjobs", odd);
-    let zoned = "TZ=UTC 0 * * * *";
-    out += &faults("cronjobs", cron_job(&"a".repeat(53), zoned, job(json!({}))));
+    assert_eq!(create_errors("cronjobs", cron_job("a", "@hourly", job(json!({})))), "");
+    let with_selector = job(json!({"manualSelector": true, "selector": {}}));
+    let mut invalid = cron_job("a", "* * *", with_selector);
+    invalid["spec"]["timeZone"] = json!("../etc");
+    invalid["spec"]["concurrencyPolicy"] = json!("Bogus");
+    let mut out = create_errors("cronjobs", invalid);
+    let schedule_with_zone = "TZ=UTC 0 * * * *";
+    out +=
+        &create_errors("cronjobs", cron_job(&"a".repeat(53), schedule_with_zone, job(json!({}))));
     expect_test::expect![[r#"
         spec.schedule: Invalid value: "* * *": expected exactly 5 fields, found 3: [* * *]
         spec.timeZone: Invalid value: "../etc": unknown time zone ../etc
-        spec.concurrencyPolicy: Unsupported value: "Odd": supported values: "Allow", "Forbid", "Replace"
+        spec.concurrencyPolicy: Unsupported value: "Bogus": supported values: "Allow", "Forbid", "Replace"
         spec.jobTemplate.spec.selector: Invalid value: {}: `selector` will be auto-generated
         spec.jobTemplate.spec.manualSelector: Unsupported value: true: supported values: "false", "nil"
         spec.schedule: Invalid value: "TZ=UTC 0 * * * *": cannot use TZ or CRON_TZ in schedule, use timeZone field instead
@@ -154,13 +155,13 @@ fn cron_jobs() {
 }
 
 #[test]
-fn a_time_zone_that_there_is_not_is_refused_unless_it_was_stored() {
+fn rejects_unknown_time_zone_unless_already_stored() {
     let in_zone = |zone: &str| json!({"spec": {"schedule": "@hourly", "timeZone": zone, "jobTemplate": job(json!({}))}});
     let (known, unknown) = (in_zone("Europe/Berlin"), in_zone("Europe/Berlim"));
-    let refusal =
+    let expected =
         "spec.timeZone: Invalid value: \"Europe/Berlim\": unknown time zone Europe/Berlim\n";
-    assert_eq!(faults("cronjobs", known.clone()), "");
-    assert_eq!(faults("cronjobs", unknown.clone()), refusal);
-    assert_eq!(change("cronjobs", &known, &unknown), refusal);
-    assert_eq!(change("cronjobs", &unknown, &unknown), "");
+    assert_eq!(create_errors("cronjobs", known.clone()), "");
+    assert_eq!(create_errors("cronjobs", unknown.clone()), expected);
+    assert_eq!(update_errors("cronjobs", &known, &unknown), expected);
+    assert_eq!(update_errors("cronjobs", &unknown, &unknown), "");
 }

@@ -1,19 +1,19 @@
-//! Faults of devices: what there is, and who wants which.
+//! Tests for the DRA kinds: DeviceClass, ResourceSlice and ResourceClaim.
 
 use serde_json::json;
 
-use super::{cells, change, faults, kind, report};
+use super::{cells, create_errors, kind, update_errors, write_status};
 
 #[test]
-fn classes_and_slices() {
-    let mut out = faults(
+fn validates_device_classes_and_resource_slices() {
+    let mut out = create_errors(
         "deviceclasses",
         json!({"spec": {
             "selectors": [{}], "extendedResourceName": "gpu",
             "config": [{"opaque": {"driver": "d", "parameters": "x"}}],
         }}),
     );
-    out += &faults(
+    out += &create_errors(
         "resourceslices",
         json!({"spec": {
             "driver": "d", "allNodes": true, "nodeName": "n", "pool": {"name": "p"},
@@ -22,29 +22,29 @@ fn classes_and_slices() {
     );
     expect_test::expect![[r#"
         spec.selectors[0].cel: Required value
-        spec.config[0].opaque.parameters: Invalid value: "x": parameters must be a valid JSON object
+        spec.config[0].opaque.parameters: Invalid value: "<value omitted>": must be a valid JSON object
         spec.extendedResourceName: Invalid value: "gpu": must be a valid extended resource name
         spec.pool.resourceSliceCount: Invalid value: 0: must be greater than zero
         spec: Invalid value: "{`nodeName`, `allNodes`}": exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set
-        spec.devices[1].name: Duplicate value: "a"
         spec.devices[0].attributes[m]: Invalid value: {"bool":true,"int":1}: exactly one value must be specified
+        spec.devices[1]: Duplicate value: "a"
     "#]]
     .assert_eq(&out);
 }
 
 #[test]
-fn taints_of_a_new_slice_are_as_old_as_it() {
+fn new_taints_get_creation_time() {
     let taint = |added: &str| json!({"key": "k", "effect": "NoSchedule", "timeAdded": added});
-    let (born, earlier) = ("2027-01-15T08:00:00Z", "2026-01-15T08:00:00Z");
-    let mut slice = json!({"metadata": {"creationTimestamp": born}, "spec": {"devices": [
+    let (created, earlier) = ("2027-01-15T08:00:00Z", "2026-01-15T08:00:00Z");
+    let mut slice = json!({"metadata": {"creationTimestamp": created}, "spec": {"devices": [
         {"name": "a", "taints": [{"key": "k", "effect": "NoSchedule"}, taint(earlier)]}]}});
     (kind("resourceslices").strategy.prepare_create)(&mut slice);
-    assert_eq!(slice["spec"]["devices"][0]["taints"], json!([taint(born), taint(earlier)]));
+    assert_eq!(slice["spec"]["devices"][0]["taints"], json!([taint(created), taint(earlier)]));
 }
 
 #[test]
-fn claims() {
-    let mut out = faults(
+fn validates_resource_claims() {
+    let mut out = create_errors(
         "resourceclaims",
         json!({"spec": {"devices": {
             "requests": [{"name": "r"}, {"name": "r", "exactly": {"allocationMode": "All", "count": 2}}],
@@ -56,30 +56,33 @@ fn claims() {
         "spec": {"devices": {"requests": [
             {"name": "r", "exactly": {"deviceClassName": "c", "tolerations": [{"key": "k"}]}}]}},
     });
-    (kind("resourceclaims").strategy.default)(&mut claim);
+    (kind("resourceclaims").strategy.apply_defaults)(&mut claim);
     assert_eq!(
         claim["spec"]["devices"]["requests"][0]["exactly"],
         json!({"deviceClassName": "c", "allocationMode": "ExactCount", "count": 1,
             "tolerations": [{"key": "k", "operator": "Equal"}]})
     );
-    let user = |uid: &str| json!({"resource": "pods", "name": "p", "uid": uid});
-    out += &report("resourceclaims", "status", &claim, json!({"reservedFor": [user("1")]})).1;
+    let consumer = |uid: &str| json!({"resource": "pods", "name": "p", "uid": uid});
+    out +=
+        &write_status("resourceclaims", "status", &claim, json!({"reservedFor": [consumer("1")]}))
+            .1;
     let allocation = json!({"devices": {}});
-    let used = json!({"allocation": allocation, "reservedFor": [user("1")]});
-    let (mut used, wrong) = report("resourceclaims", "status", &claim, used);
-    assert_eq!(wrong, "");
+    let reserved = json!({"allocation": allocation, "reservedFor": [consumer("1")]});
+    let (mut reserved, errors) = write_status("resourceclaims", "status", &claim, reserved);
+    assert_eq!(errors, "");
     assert_eq!(cells("resourceclaims", &claim), "a|pending|");
-    assert_eq!(cells("resourceclaims", &used), "a|allocated,reserved|");
-    used["metadata"]["deletionTimestamp"] = json!("2027-01-15T08:00:00Z");
-    let more = json!({"allocation": allocation, "reservedFor": [user("1"), user("2")]});
-    out += &report("resourceclaims", "status", &used, more).1;
+    assert_eq!(cells("resourceclaims", &reserved), "a|allocated,reserved|");
+    reserved["metadata"]["deletionTimestamp"] = json!("2027-01-15T08:00:00Z");
+    let with_second_consumer =
+        json!({"allocation": allocation, "reservedFor": [consumer("1"), consumer("2")]});
+    out += &write_status("resourceclaims", "status", &reserved, with_second_consumer).1;
     expect_test::expect![[r#"
-        spec.devices.requests[1].name: Duplicate value: "r"
         spec.devices.requests[0]: Required value: exactly one of `exactly` or `firstAvailable` is required
         spec.devices.requests[1].exactly.deviceClassName: Required value
         spec.devices.requests[1].exactly.count: Invalid value: 2: must not be specified when allocationMode is 'All'
-        spec.devices.constraints[0].requests[0]: Invalid value: "x": must be the name of a request in the claim
-        spec.devices.constraints[0].matchAttribute: Required value
+        spec.devices.requests[1]: Duplicate value: "r"
+        spec.devices.constraints[0].requests[0]: Invalid value: "x": must be the name of a request in the claim or the name of a request and a subrequest separated by '/'
+        spec.devices.constraints[0]: Required value: exactly one of "matchAttribute" or "distinctAttribute" is required
         status.reservedFor: Forbidden: may not be specified when `allocated` is not set
         status.reservedFor: Forbidden: new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set
     "#]]
@@ -87,13 +90,13 @@ fn claims() {
 }
 
 #[test]
-fn a_selector_is_refused_where_it_is_written_and_holds_up_nothing_once_stored() {
+fn rejects_invalid_selector_unless_already_stored() {
     let selectors = |text: &str| json!([{"cel": {"expression": text}}]);
-    let wish = json!({"name": "w", "deviceClassName": "c", "selectors": selectors("1")});
+    let subrequest = json!({"name": "w", "deviceClassName": "c", "selectors": selectors("1")});
     let claim =
-        json!({"spec": {"devices": {"requests": [{"name": "r", "firstAvailable": [wish]}]}}});
+        json!({"spec": {"devices": {"requests": [{"name": "r", "firstAvailable": [subrequest]}]}}});
     let class = json!({"spec": {"selectors": selectors("1")}});
-    let why = r#"selectors[0].cel.expression: Invalid value: "1": must evaluate to bool or the unknown type, not int"#;
+    let detail = r#"selectors[0].cel.expression: Invalid value: "1": must evaluate to bool or the unknown type, not int"#;
     for (resource, object, path) in [
         ("deviceclasses", &class, "spec"),
         ("resourceclaims", &claim, "spec.devices.requests[0].firstAvailable[0]"),
@@ -103,20 +106,23 @@ fn a_selector_is_refused_where_it_is_written_and_holds_up_nothing_once_stored() 
             "spec.spec.devices.requests[0].firstAvailable[0]",
         ),
     ] {
-        assert_eq!(faults(resource, object.clone()), format!("{path}.{why}\n"));
-        assert!(!change(resource, object, object).contains("selectors"), "{resource}");
+        assert_eq!(create_errors(resource, object.clone()), format!("{path}.{detail}\n"));
+        assert!(!update_errors(resource, object, object).contains("selectors"), "{resource}");
     }
     let other = json!({"spec": {"selectors": selectors("2")}});
-    assert!(change("deviceclasses", &class, &other).contains("must evaluate to bool"));
+    assert!(update_errors("deviceclasses", &class, &other).contains("must evaluate to bool"));
 }
 
 #[test]
-fn a_claim_has_a_hundred_regular_expressions_at_most() {
-    let refused = "spec.devices.requests: Forbidden: selectors search by 104 regular expressions, at most 100 may\n";
-    for (n_each, expected) in [(25, ""), (26, refused)] {
-        let selectors = vec![json!({"cel": {"expression": "device.driver.matches('a')"}}); n_each];
+fn claim_allows_at_most_100_regexes() {
+    let error = "spec.devices.requests: Forbidden: selectors use 104 regular expressions; at most 100 are allowed\n";
+    for (selectors_per_request, expected) in [(25, ""), (26, error)] {
+        let selectors = vec![
+            json!({"cel": {"expression": "device.driver.matches('a')"}});
+            selectors_per_request
+        ];
         let request = |name| json!({"name": name, "exactly": {"deviceClassName": "c", "selectors": selectors}});
         let claim = json!({"spec": {"devices": {"requests": (["a", "b", "c", "d"].map(request))}}});
-        assert_eq!(faults("resourceclaims", claim), expected);
+        assert_eq!(create_errors("resourceclaims", claim), expected);
     }
 }

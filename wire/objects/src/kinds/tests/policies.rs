@@ -1,10 +1,10 @@
-//! Faults of admission policies, of their bindings and of what is reported of them.
+//! Validation tests for admission policies, their bindings and their status.
 
 use serde_json::{Value, json};
 
-use super::{cells, faults, report};
+use super::{cells, create_errors, write_status};
 
-/// A policy that is right but for `spec`.
+/// A valid policy, with the fields of `spec` merged in.
 fn policy(spec: &Value) -> Value {
     let rule = json!({"operations": ["*"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["*"]});
     let mut policy = json!({"spec": {"matchConstraints": {"resourceRules": [rule]}}});
@@ -15,7 +15,7 @@ fn policy(spec: &Value) -> Value {
 }
 
 #[test]
-fn validating_policies() {
+fn validates_validating_policies() {
     let mut out = String::new();
     for spec in [
         json!({"validations": [{"expression": "object.spec.replicas < 5"}]}),
@@ -29,7 +29,7 @@ fn validating_policies() {
                 {"name": "two", "expression": "2"},
             ],
             "validations": [
-                {"expression": "variables.two", "message": "a\nb", "reason": "Odd"},
+                {"expression": "variables.two", "message": "a\nb", "reason": "Bogus"},
                 {"expression": "true", "messageExpression": " "},
                 {"expression": "true", "messageExpression": "variables.two"},
             ],
@@ -41,10 +41,10 @@ fn validating_policies() {
         ]}),
         json!({
             "variables": [{"name": "early", "expression": "variables.late"}, {"name": "late", "expression": "1"}],
-            "validations": [{"expression": "variables.late == 1", "messageExpression": "variables.odd"}],
+            "validations": [{"expression": "variables.late == 1", "messageExpression": "variables.undefined"}],
         }),
     ] {
-        out += &faults("validatingadmissionpolicies", policy(&spec));
+        out += &create_errors("validatingadmissionpolicies", policy(&spec));
     }
     expect_test::expect![[r#"
         spec.matchConstraints: Required value
@@ -59,7 +59,7 @@ fn validating_policies() {
         spec.variables[1].expression: Required value: expression is not specified
         spec.validations[0].expression: Invalid value: "variables.two": must evaluate to bool but got int
         spec.validations[0].message: Invalid value: "a\nb": message must not contain line breaks
-        spec.validations[0].reason: Unsupported value: "Odd": supported values: "Forbidden", "Invalid", "RequestEntityTooLarge"
+        spec.validations[0].reason: Unsupported value: "Bogus": supported values: "Forbidden", "Invalid", "RequestEntityTooLarge"
         spec.validations[1].messageExpression: Invalid value: " ": must be non-empty if specified
         spec.validations[2].messageExpression: Invalid value: "variables.two": must evaluate to string but got int
         spec.auditAnnotations[1].valueExpression: Invalid value: "1": must evaluate to one of [string null_type] but got int
@@ -68,17 +68,17 @@ fn validating_policies() {
         spec.variables[0].expression: Invalid value: "variables.late": compilation failed: ERROR: <input>:1:10: undefined field 'late'
          | variables.late
          | .........^
-        spec.validations[0].messageExpression: Invalid value: "variables.odd": compilation failed: ERROR: <input>:1:10: undefined field 'odd'
-         | variables.odd
+        spec.validations[0].messageExpression: Invalid value: "variables.undefined": compilation failed: ERROR: <input>:1:10: undefined field 'undefined'
+         | variables.undefined
          | .........^
     "#]]
     .assert_eq(&out);
 }
 
 #[test]
-fn mutating_policies() {
+fn validates_mutating_policies() {
     let mut out = String::new();
-    let deletes = json!({"operations": ["DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
+    let delete_rule = json!({"operations": ["DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
     for spec in [
         json!({"reinvocationPolicy": "Never", "mutations": [
             {"patchType": "JSONPatch", "jsonPatch": {
@@ -88,7 +88,7 @@ fn mutating_policies() {
                 "expression": "Object{spec: Object.spec{replicas: object.spec.replicas + 1}}",
             }},
         ]}),
-        json!({"matchConstraints": {"resourceRules": [deletes]}}),
+        json!({"matchConstraints": {"resourceRules": [delete_rule]}}),
         json!({"reinvocationPolicy": "Never", "mutations": [
             {},
             {"patchType": "Merge"},
@@ -97,7 +97,7 @@ fn mutating_policies() {
             {"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "{'a': 1}"}},
         ]}),
     ] {
-        out += &faults("mutatingadmissionpolicies", policy(&spec));
+        out += &create_errors("mutatingadmissionpolicies", policy(&spec));
     }
     expect_test::expect![[r#"
         spec.matchConstraints.resourceRules.operations: Unsupported value: "DELETE": supported values: "*", "CONNECT", "CREATE", "UPDATE"
@@ -114,24 +114,24 @@ fn mutating_policies() {
 }
 
 #[test]
-fn bindings() {
+fn validates_bindings() {
     let mut out = String::new();
     for spec in [
         json!({"policyName": "a", "validationActions": ["Deny", "Audit"], "matchResources": {}}),
-        json!({"validationActions": ["Deny", "Warn", "Deny", "Odd"]}),
-        json!({"policyName": "a", "paramRef": {"name": "n", "selector": {}, "parameterNotFoundAction": "Odd"}}),
+        json!({"validationActions": ["Deny", "Warn", "Deny", "Bogus"]}),
+        json!({"policyName": "a", "paramRef": {"name": "n", "selector": {}, "parameterNotFoundAction": "Bogus"}}),
         json!({"policyName": "a", "validationActions": ["Warn"], "paramRef": {}}),
     ] {
-        out += &faults("validatingadmissionpolicybindings", json!({"spec": spec}));
+        out += &create_errors("validatingadmissionpolicybindings", json!({"spec": spec}));
     }
     expect_test::expect![[r#"
         spec.policyName: Required value
         spec.validationActions[2]: Duplicate value: "Deny"
-        spec.validationActions[3]: Unsupported value: "Odd": supported values: "Audit", "Deny", "Warn"
-        spec.validationActions: Invalid value: ["Deny","Warn","Deny","Odd"]: must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)
+        spec.validationActions[3]: Unsupported value: "Bogus": supported values: "Audit", "Deny", "Warn"
+        spec.validationActions: Invalid value: ["Deny","Warn","Deny","Bogus"]: must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)
         spec.paramRef.name: Forbidden: name and selector are mutually exclusive
         spec.paramRef.selector: Forbidden: name and selector are mutually exclusive
-        spec.paramRef.parameterNotFoundAction: Unsupported value: "Odd": supported values: "Allow", "Deny"
+        spec.paramRef.parameterNotFoundAction: Unsupported value: "Bogus": supported values: "Allow", "Deny"
         spec.validationActions: Required value: at least one validation action is required
         spec.paramRef: Required value: one of name or selector must be specified
         spec.paramRef.parameterNotFoundAction: Required value
@@ -140,24 +140,24 @@ fn bindings() {
 }
 
 #[test]
-fn a_policy_keeps_its_spec_when_its_status_is_written() {
+fn status_update_preserves_spec() {
     let old = json!({"metadata": {"name": "a", "uid": "u"}, "spec": {"validations": [{"expression": "true"}]}});
     let status = json!({
         "observedGeneration": 1,
         "typeChecking": {"expressionWarnings": [{"fieldRef": "spec.validations[0].expression"}]},
         "conditions": [{"type": "Ready", "status": "Maybe", "reason": "R", "lastTransitionTime": "2026-01-01T00:00:00Z"}],
     });
-    let (new, found) = report("validatingadmissionpolicies", "status", &old, status);
+    let (new, errors) = write_status("validatingadmissionpolicies", "status", &old, status);
     assert_eq!(new["spec"]["validations"], old["spec"]["validations"]);
     expect_test::expect![[r#"
         status.typeChecking.expressionWarnings[0].warning: Required value
         status.conditions[0].status: Unsupported value: "Maybe": supported values: "False", "True", "Unknown"
     "#]]
-    .assert_eq(&found);
+    .assert_eq(&errors);
 }
 
 #[test]
-fn tables_say_what_parameters_there_are() {
+fn tables_print_param_kind_and_ref() {
     let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap"});
     let selector = json!({"matchLabels": {"a": "b"}});
     for (resource, spec, expected) in [

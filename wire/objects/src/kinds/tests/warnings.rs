@@ -1,4 +1,4 @@
-//! What is taken with a warning, and what is taken without one.
+//! Tests for the warnings of accepted objects.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use super::kind;
 use crate::writes;
 
 #[test]
-fn new_objects_are_warned_of() {
+fn warns_on_create() {
     let tokens = json!([{"audience": "a"}]);
     let old_label = "beta.kubernetes.io/os";
     let fraction = json!({"spec": {"resources": {"requests": {"storage": "1500m"}}}});
@@ -55,19 +55,20 @@ fn new_objects_are_warned_of() {
 }
 
 #[test]
-fn addresses_in_a_status_are_warned_of() {
+fn warns_about_non_canonical_ips_in_status() {
     let ips = json!([{"ip": "10.0.0.1"}, {"ip": "FD00::1"}]);
-    let why =
+    let detail =
         r#"[1].ip: IPv6 address "FD00::1" should be in RFC 5952 canonical format ("fd00::1")"#;
-    let balanced = json!({"status": {"loadBalancer": {"ingress": ips}}});
+    let with_ingress = json!({"status": {"loadBalancer": {"ingress": ips}}});
     for (resource, object, list) in [
         ("pods", &json!({"status": {"podIPs": ips}}), "podIPs"),
         ("pods", &json!({"status": {"hostIPs": ips}}), "hostIPs"),
-        ("services", &balanced, "loadBalancer.ingress"),
-        ("ingresses", &balanced, "loadBalancer.ingress"),
+        ("services", &with_ingress, "loadBalancer.ingress"),
+        ("ingresses", &with_ingress, "loadBalancer.ingress"),
     ] {
-        let warned = |sub| writes::subresource_warnings(kind(resource), sub, object);
-        assert_eq!(warned("status"), [format!("status.{list}{why}")]);
-        assert!(warned("resize").is_empty());
+        let warnings =
+            |subresource| writes::subresource_warnings(kind(resource), subresource, object);
+        assert_eq!(warnings("status"), [format!("status.{list}{detail}")]);
+        assert!(warnings("resize").is_empty());
     }
 }

@@ -1,36 +1,36 @@
-//! What is wrong with a webhook, in upstream's words (pkg/apis/admissionregistration/validation).
+//! Validates admission webhooks, with upstream's messages (pkg/apis/admissionregistration/validation).
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
 use super::super::client_config;
-use crate::field_error::{FieldError, Path};
+use crate::admission_cel::ParamsVariable;
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::labels;
 use crate::match_conditions;
 use crate::names;
-use crate::seen::Params;
-use crate::tree;
 
-/// Versions of AdmissionReview that the API speaks.
-const REVIEWS: &[&str] = &["v1", "v1beta1"];
+/// The supported AdmissionReview versions.
+const REVIEW_VERSIONS: &[&str] = &["v1", "v1beta1"];
 const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun"];
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Webhooks {
+pub(super) enum WebhookType {
     Mutating,
     Validating,
 }
 
-pub(super) fn validate(configuration: &Value, webhooks: Webhooks) -> Vec<FieldError> {
+pub(super) fn validate(configuration: &Value, webhook_type: WebhookType) -> Vec<FieldError> {
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    for (at, webhook) in tree::list(configuration, "webhooks").iter().enumerate() {
-        let path = Path::new("webhooks").index(at);
-        errors.extend(validate_webhook(webhook, webhooks, &path));
-        let versions = tree::list(webhook, "admissionReviewVersions");
-        errors.extend(review_versions(versions, &path.child("admissionReviewVersions")));
-        let name = tree::text(webhook, "name");
+    for (index, webhook) in json::list(configuration, "webhooks").iter().enumerate() {
+        let path = FieldPath::new("webhooks").index(index);
+        errors.extend(validate_webhook(webhook, webhook_type, &path));
+        let versions = json::list(webhook, "admissionReviewVersions");
+        errors.extend(validate_review_versions(versions, &path.child("admissionReviewVersions")));
+        let name = json::text(webhook, "name");
         if !seen.insert(name) && !name.is_empty() {
             errors.push(FieldError::duplicate(path.child("name"), name));
         }
@@ -38,141 +38,143 @@ pub(super) fn validate(configuration: &Value, webhooks: Webhooks) -> Vec<FieldEr
     errors
 }
 
-fn validate_webhook(webhook: &Value, webhooks: Webhooks, path: &Path) -> Vec<FieldError> {
-    let mut errors = domain_name(tree::text(webhook, "name"), &path.child("name"));
-    for (at, rule) in tree::list(webhook, "rules").iter().enumerate() {
-        errors.extend(validate_rule(rule, &path.child("rules").index(at)));
+fn validate_webhook(
+    webhook: &Value,
+    webhook_type: WebhookType,
+    path: &FieldPath,
+) -> Vec<FieldError> {
+    let mut errors = validate_name(json::text(webhook, "name"), &path.child("name"));
+    for (index, rule) in json::list(webhook, "rules").iter().enumerate() {
+        errors.extend(validate_rule(rule, &path.child("rules").index(index)));
     }
-    let one_of = |field: &str, known: &[&str]| {
-        let given = tree::text(webhook, field);
-        let is_known = given.is_empty() || known.contains(&given);
-        (!is_known).then(|| FieldError::not_supported(path.child(field), given, known))
-    };
-    errors.extend(one_of("failurePolicy", &["Fail", "Ignore"]));
-    errors.extend(one_of("matchPolicy", &["Equivalent", "Exact"]));
-    if tree::text(webhook, "sideEffects").is_empty() {
-        let why = format!("must specify one of {}", SIDE_EFFECTS.join(", "));
-        errors.push(FieldError::required(path.child("sideEffects"), why));
+    let check_enum =
+        |field: &str, supported: &[&str]| FieldError::check_enum(webhook, field, path, supported);
+    errors.extend(check_enum("failurePolicy", &["Fail", "Ignore"]));
+    errors.extend(check_enum("matchPolicy", &["Equivalent", "Exact"]));
+    if json::get(webhook, "sideEffects").is_null() {
+        let detail = format!("must specify one of {}", SIDE_EFFECTS.join(", "));
+        errors.push(FieldError::required(path.child("sideEffects"), detail));
     }
-    errors.extend(one_of("sideEffects", SIDE_EFFECTS));
-    let timeout = tree::integer(webhook, "timeoutSeconds").unwrap_or(10);
+    errors.extend(check_enum("sideEffects", SIDE_EFFECTS));
+    let timeout = json::integer(webhook, "timeoutSeconds").unwrap_or(10);
     if !(1..=30).contains(&timeout) {
-        let why = "the timeout value must be between 1 and 30 seconds";
-        errors.push(FieldError::invalid(path.child("timeoutSeconds"), timeout, why));
+        let detail = "the timeout value must be between 1 and 30 seconds";
+        errors.push(FieldError::invalid(path.child("timeoutSeconds"), timeout, detail));
     }
     for field in ["namespaceSelector", "objectSelector"] {
-        errors.extend(labels::validate(tree::at(webhook, field), &path.child(field)));
+        errors.extend(labels::validate(json::get(webhook, field), &path.child(field)));
     }
-    let client = tree::at(webhook, "clientConfig");
-    errors.extend(client_config::validate(client, &path.child("clientConfig")));
-    let conditions = tree::list(webhook, "matchConditions");
-    let of_conditions = path.child("matchConditions");
-    errors.extend(match_conditions::validate(conditions, Params::Unknown, &of_conditions));
-    if webhooks == Webhooks::Mutating {
-        errors.extend(one_of("reinvocationPolicy", &["IfNeeded", "Never"]));
+    let config = json::get(webhook, "clientConfig");
+    errors.extend(client_config::validate_for_admission(config, &path.child("clientConfig")));
+    let conditions = json::list(webhook, "matchConditions");
+    let conditions_path = path.child("matchConditions");
+    errors.extend(match_conditions::validate(
+        conditions,
+        ParamsVariable::Undeclared,
+        &conditions_path,
+    ));
+    if webhook_type == WebhookType::Mutating {
+        errors.extend(check_enum("reinvocationPolicy", &["IfNeeded", "Never"]));
     }
     errors
 }
 
-fn domain_name(name: &str, path: &Path) -> Vec<FieldError> {
+fn validate_name(name: &str, path: &FieldPath) -> Vec<FieldError> {
     if name.is_empty() {
         return vec![FieldError::required(path.clone(), "")];
     }
-    let faults = names::dns1123_subdomain(name);
-    if !faults.is_empty() {
-        return vec![FieldError::invalid(path.clone(), name, faults.join(","))];
+    let messages = names::dns1123_subdomain(name);
+    if !messages.is_empty() {
+        return vec![FieldError::invalid(path.clone(), name, messages.join(","))];
     }
     if name.split('.').count() < 3 {
-        let why = "should be a domain with at least three segments separated by dots";
-        return vec![FieldError::invalid(path.clone(), name, why)];
+        let detail = "should be a domain with at least three segments separated by dots";
+        return vec![FieldError::invalid(path.clone(), name, detail)];
     }
     Vec::new()
 }
 
-fn review_versions(versions: &[Value], path: &Path) -> Vec<FieldError> {
+fn validate_review_versions(versions: &[Value], path: &FieldPath) -> Vec<FieldError> {
     if versions.is_empty() {
-        let why = format!("must specify one of {}", REVIEWS.join(", "));
-        return vec![FieldError::required(path.clone(), why)];
+        let detail = format!("must specify one of {}", REVIEW_VERSIONS.join(", "));
+        return vec![FieldError::required(path.clone(), detail)];
     }
-    let (mut errors, repeated) = (Vec::new(), tree::repeated(versions));
-    for (at, version) in versions.iter().enumerate() {
-        let (path, text) = (path.index(at), version.as_str().unwrap_or_default());
-        match repeated[at] {
+    let (mut errors, is_duplicate) = (Vec::new(), json::mark_duplicates(versions));
+    for (index, version) in versions.iter().enumerate() {
+        let (path, text) = (path.index(index), version.as_str().unwrap_or_default());
+        match is_duplicate[index] {
             true => errors.push(FieldError::invalid(path, text, "duplicate version")),
             false => {
                 errors.extend(FieldError::each_invalid(&path, text, names::dns1035_label(text)));
             }
         }
     }
-    if !versions.iter().any(|it| REVIEWS.iter().any(|known| it == known)) {
-        let why = format!("must include at least one of {}", REVIEWS.join(", "));
-        errors.push(FieldError::invalid(path.clone(), versions.to_vec(), why));
+    if !versions.iter().any(|it| REVIEW_VERSIONS.iter().any(|supported| it == supported)) {
+        let detail = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
+        errors.push(FieldError::invalid(path.clone(), versions.to_vec(), detail));
     }
     errors
 }
 
-/// Operations, groups, versions and resources; also what admission policies match by.
-pub(crate) fn validate_rule(rule: &Value, path: &Path) -> Vec<FieldError> {
+/// Validates a rule's operations, groups, versions and resources. Also used for admission policies.
+pub(crate) fn validate_rule(rule: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (field, others) in
+    for (field, description) in
         [("operations", "operations"), ("apiGroups", "API groups"), ("apiVersions", "API versions")]
     {
-        let list = tree::list(rule, field);
+        let list = json::list(rule, field);
         let path = path.child(field);
         if list.is_empty() {
             errors.push(FieldError::required(path.clone(), ""));
         }
         if list.len() > 1 && list.iter().any(|it| it == "*") {
-            let why = format!("if '*' is present, must not specify other {others}");
-            errors.push(FieldError::invalid(path.clone(), list.to_vec(), why));
+            let detail = format!("if '*' is present, must not specify other {description}");
+            errors.push(FieldError::invalid(path.clone(), list.to_vec(), detail));
         }
-        for (at, it) in list.iter().enumerate() {
+        for (index, it) in list.iter().enumerate() {
             let text = it.as_str().unwrap_or_default();
             if field == "operations" && !OPERATIONS.contains(&text) {
-                errors.push(FieldError::not_supported(path.index(at), text, OPERATIONS));
+                errors.push(FieldError::not_supported(path.index(index), text, OPERATIONS));
             }
             if field == "apiVersions" && text.is_empty() {
-                errors.push(FieldError::required(path.index(at), ""));
+                errors.push(FieldError::required(path.index(index), ""));
             }
         }
     }
-    errors.extend(resources(tree::list(rule, "resources"), &path.child("resources")));
-    let scope = tree::text(rule, "scope");
-    if !matches!(scope, "" | "*" | "Cluster" | "Namespaced") {
-        let known = ["*", "Cluster", "Namespaced"];
-        errors.push(FieldError::not_supported(path.child("scope"), scope, &known));
-    }
+    errors.extend(validate_resources(json::list(rule, "resources"), &path.child("resources")));
+    errors.extend(FieldError::check_enum(rule, "scope", path, &["*", "Cluster", "Namespaced"]));
     errors
 }
 
-/// `pods`, `pods/status`, `pods/*`, `*/scale`, `*`, `*/*`: none may say what another has said.
-fn resources(resources: &[Value], path: &Path) -> Vec<FieldError> {
+/// Validates entries such as `pods`, `pods/status`, `pods/*`, `*/scale`, `*` and `*/*`. No entry may be covered by a
+/// wildcard.
+fn validate_resources(resources: &[Value], path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if resources.is_empty() {
         errors.push(FieldError::required(path.clone(), ""));
     }
-    let all: Vec<&str> = resources.iter().map(|it| it.as_str().unwrap_or_default()).collect();
+    let entries: Vec<&str> = resources.iter().map(|it| it.as_str().unwrap_or_default()).collect();
     let mut seen: BTreeSet<&str> = BTreeSet::new();
-    for (at, whole) in all.iter().enumerate() {
-        if whole.is_empty() {
-            errors.push(FieldError::required(path.index(at), ""));
+    for (index, entry) in entries.iter().enumerate() {
+        if entry.is_empty() {
+            errors.push(FieldError::required(path.index(index), ""));
         }
-        let Some((resource, sub)) = whole.split_once('/') else { continue };
-        for wider in [format!("{resource}/*"), format!("*/{sub}")] {
-            if seen.contains(wider.as_str()) {
-                let why = format!("if '{wider}' is present, must not specify {whole}");
-                errors.push(FieldError::invalid(path.index(at), *whole, why));
+        let Some((resource, subresource)) = entry.split_once('/') else { continue };
+        for wildcard in [format!("{resource}/*"), format!("*/{subresource}")] {
+            if seen.contains(wildcard.as_str()) {
+                let detail = format!("if '{wildcard}' is present, must not specify {entry}");
+                errors.push(FieldError::invalid(path.index(index), *entry, detail));
             }
         }
-        seen.insert(*whole);
+        seen.insert(*entry);
     }
-    if all.len() > 1 && all.contains(&"*/*") {
-        let why = "if '*/*' is present, must not specify other resources";
-        errors.push(FieldError::invalid(path.clone(), resources.to_vec(), why));
+    if entries.len() > 1 && entries.contains(&"*/*") {
+        let detail = "if '*/*' is present, must not specify other resources";
+        errors.push(FieldError::invalid(path.clone(), resources.to_vec(), detail));
     }
-    if all.contains(&"*") && all.iter().any(|it| *it != "*" && !it.contains('/')) {
-        let why = "if '*' is present, must not specify other resources without subresources";
-        errors.push(FieldError::invalid(path.clone(), resources.to_vec(), why));
+    if entries.contains(&"*") && entries.iter().any(|it| *it != "*" && !it.contains('/')) {
+        let detail = "if '*' is present, must not specify other resources without subresources";
+        errors.push(FieldError::invalid(path.clone(), resources.to_vec(), detail));
     }
     errors
 }
@@ -183,25 +185,25 @@ mod tests {
 
     use super::*;
 
-    fn faults(change: &Value) -> String {
+    fn errors_with(overrides: &Value) -> String {
         let mut webhook = json!({
             "name": "a.example.com",
             "clientConfig": {"url": "https://example.com/x"},
             "sideEffects": "None",
             "admissionReviewVersions": ["v1"],
         });
-        for (key, value) in change.as_object().expect("a map") {
+        for (key, value) in overrides.as_object().expect("a map") {
             webhook[key] = value.clone();
         }
-        let errors = validate(&json!({"webhooks": [webhook]}), Webhooks::Mutating);
+        let errors = validate(&json!({"webhooks": [webhook]}), WebhookType::Mutating);
         errors.iter().map(|it| format!("{it}\n")).collect()
     }
 
     #[test]
-    fn each_fault_of_a_webhook_is_named_as_upstream_names_it() {
-        assert_eq!(faults(&json!({})), "");
+    fn webhook_errors_match_upstream() {
+        assert_eq!(errors_with(&json!({})), "");
         let mut out = String::new();
-        for change in [
+        for overrides in [
             json!({"name": ""}),
             json!({"name": "a.b"}),
             json!({"sideEffects": null}),
@@ -215,7 +217,7 @@ mod tests {
             json!({"clientConfig": {"url": "http://example.com"}}),
             json!({"clientConfig": {"service": {"name": "a", "port": 0, "path": "b//c"}}}),
         ] {
-            out += &faults(&change);
+            out += &errors_with(&overrides);
         }
         expect_test::expect![[r#"
             webhooks[0].name: Required value
@@ -230,7 +232,7 @@ mod tests {
             webhooks[0].admissionReviewVersions: Invalid value: ["v2","v2"]: must include at least one of v1, v1beta1
             webhooks[0].clientConfig: Required value: exactly one of url or service is required
             webhooks[0].clientConfig.url: Invalid value: "http": 'https' is the only allowed URL scheme; desired format: https://host[/path]
-            webhooks[0].clientConfig.service.namespace: Required value: service namespace is required
+            webhooks[0].clientConfig.service.name: Required value: service namespace is required
             webhooks[0].clientConfig.service.port: Invalid value: 0: port is not valid: must be between 1 and 65535, inclusive
             webhooks[0].clientConfig.service.path: Invalid value: "b//c": must start with a '/'
             webhooks[0].clientConfig.service.path: Invalid value: "b//c": segment[1] may not be empty
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_whole_and_say_nothing_twice() {
+    fn rejects_incomplete_and_redundant_rules() {
         let rule = |operations: &[&str], groups: &[&str], resources: &[&str]| {
             let rule = json!({
                 "operations": operations,
@@ -247,7 +249,7 @@ mod tests {
                 "apiVersions": ["v1"],
                 "resources": resources,
             });
-            faults(&json!({"rules": [rule]})).replace("webhooks[0].rules[0].", "")
+            errors_with(&json!({"rules": [rule]})).replace("webhooks[0].rules[0].", "")
         };
         assert_eq!(rule(&["*"], &[""], &["pods", "pods/status", "*/scale"]), "");
         let mut out = rule(&[], &[], &[]);

@@ -1,4 +1,4 @@
-//! What READY, STATUS and RESTARTS say of a pod, case by case.
+//! Tests for a pod's READY, STATUS and RESTARTS columns.
 
 use super::*;
 
@@ -7,8 +7,8 @@ fn pod(name: &str, spec: Value, status: Value) -> Value {
 }
 
 fn containers(n: usize) -> Value {
-    let all: Vec<Value> = (0..n).map(|at| json!({"name": format!("c{at}")})).collect();
-    json!({"containers": all})
+    let list: Vec<Value> = (0..n).map(|index| json!({"name": format!("c{index}")})).collect();
+    json!({"containers": list})
 }
 
 fn running(ready: bool, restarts: u64) -> Value {
@@ -25,7 +25,7 @@ fn deleted(mut pod: Value) -> Value {
 }
 
 #[test]
-fn running_and_restarting_pods() {
+fn prints_running_and_restarting_pods() {
     let mut restarted = running(true, 1);
     restarted["lastState"] = json!({"terminated": {"finishedAt": ago(5)}});
     let crash = json!({"name": "c0", "restartCount": 4, "state": {"waiting": {"reason": "CrashLoopBackOff"}},
@@ -41,7 +41,7 @@ fn running_and_restarting_pods() {
         crashing | 0/1 | CrashLoopBackOff | 4 (70s ago) | 3m10s | <none> | <none> | <none> | <none>
         pull | 0/1 | ImagePullBackOff | 0 | 3m10s | <none> | <none> | <none> | <none>
         preempting | 0/1 | Pending | 0 | 3m10s | <none> | <none> | n2 | <none>
-    "#]].assert_eq(&printed("pods", vec![
+    "#]].assert_eq(&print_table("pods", vec![
         pod("pending", containers(2), json!({"phase": "Pending"})),
         pod("gated", containers(1), json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "reason": "SchedulingGated"}]})),
         pod("creating", containers(1), json!({"phase": "Pending", "containerStatuses": [{"state": {"waiting": {"reason": "ContainerCreating"}}}]})),
@@ -55,8 +55,9 @@ fn running_and_restarting_pods() {
 }
 
 #[test]
-fn pods_that_ended() {
-    let with = |state: Value| json!({"phase": "Failed", "containerStatuses": [{"state": state}]});
+fn prints_terminated_pods() {
+    let failed_status =
+        |state: Value| json!({"phase": "Failed", "containerStatuses": [{"state": state}]});
     expect_test::expect![[r#"
         NAME | READY | STATUS | RESTARTS | AGE | [IP] | [NODE] | [NOMINATED NODE] | [READINESS GATES]
         completed | 0/1 | Completed | 0 | 3m10s | <none> | <none> | <none> | <none>
@@ -65,30 +66,30 @@ fn pods_that_ended() {
         code | 0/1 | ExitCode:3 | 0 | 3m10s | <none> | <none> | <none> | <none>
         signal | 0/1 | Signal:9 | 0 | 3m10s | <none> | <none> | <none> | <none>
         evicted | 0/1 | Evicted | 0 | 3m10s | <none> | <none> | <none> | <none>
-        half | 1/2 | Running | 0 | 3m10s | <none> | <none> | <none> | <none>
-        half-unready | 1/2 | NotReady | 0 | 3m10s | <none> | <none> | <none> | <none>
+        partly-done | 1/2 | Running | 0 | 3m10s | <none> | <none> | <none> | <none>
+        partly-done-unready | 1/2 | NotReady | 0 | 3m10s | <none> | <none> | <none> | <none>
         terminating | 1/1 | Terminating | 0 | 3m10s | <none> | <none> | <none> | <none>
-        ended | 0/1 | Completed | 0 | 3m10s | <none> | <none> | <none> | <none>
-        lost | 0/1 | Unknown | 0 | 3m10s | <none> | <none> | <none> | <none>
-    "#]].assert_eq(&printed("pods", vec![
+        deleted-completed | 0/1 | Completed | 0 | 3m10s | <none> | <none> | <none> | <none>
+        node-lost | 0/1 | Unknown | 0 | 3m10s | <none> | <none> | <none> | <none>
+    "#]].assert_eq(&print_table("pods", vec![
         pod("completed", containers(1), json!({"phase": "Succeeded", "containerStatuses": [{"state": terminated("Completed", 0)}]})),
-        pod("error", containers(1), with(terminated("Error", 1))),
-        pod("oom", containers(1), with(terminated("OOMKilled", 137))),
-        pod("code", containers(1), with(terminated("", 3))),
-        pod("signal", containers(1), with(json!({"terminated": {"signal": 9, "exitCode": 137}}))),
+        pod("error", containers(1), failed_status(terminated("Error", 1))),
+        pod("oom", containers(1), failed_status(terminated("OOMKilled", 137))),
+        pod("code", containers(1), failed_status(terminated("", 3))),
+        pod("signal", containers(1), failed_status(json!({"terminated": {"signal": 9, "exitCode": 137}}))),
         pod("evicted", containers(1), json!({"phase": "Failed", "reason": "Evicted"})),
-        pod("half", containers(2), json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}],
+        pod("partly-done", containers(2), json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}],
             "containerStatuses": [{"state": terminated("Completed", 0)}, running(true, 0)]})),
-        pod("half-unready", containers(2), json!({"phase": "Running",
+        pod("partly-done-unready", containers(2), json!({"phase": "Running",
             "containerStatuses": [{"state": terminated("Completed", 0)}, running(true, 0)]})),
         deleted(pod("terminating", containers(1), json!({"phase": "Running", "containerStatuses": [running(true, 0)]}))),
-        deleted(pod("ended", containers(1), json!({"phase": "Succeeded", "containerStatuses": [{"state": terminated("Completed", 0)}]}))),
-        deleted(pod("lost", containers(1), json!({"phase": "Running", "reason": "NodeLost"}))),
+        deleted(pod("deleted-completed", containers(1), json!({"phase": "Succeeded", "containerStatuses": [{"state": terminated("Completed", 0)}]}))),
+        deleted(pod("node-lost", containers(1), json!({"phase": "Running", "reason": "NodeLost"}))),
     ]));
 }
 
 #[test]
-fn pods_with_init_containers() {
+fn prints_pods_with_init_containers() {
     let spec =
         json!({"containers": [{"name": "c0"}], "initContainers": [{"name": "i0"}, {"name": "i1"}]});
     let init = |statuses: Value| json!({"phase": "Pending", "initContainerStatuses": statuses});
@@ -103,7 +104,7 @@ fn pods_with_init_containers() {
         backoff | 0/1 | Init:CrashLoopBackOff | 3 | 3m10s | <none> | <none> | <none> | <none>
         running | 1/1 | Running | 0 | 3m10s | <none> | <none> | <none> | <none>
         sidecar | 2/2 | Running | 3 (30s ago) | 3m10s | <none> | <none> | <none> | <none>
-    "#]].assert_eq(&printed("pods", vec![
+    "#]].assert_eq(&print_table("pods", vec![
         pod("first", spec.clone(), init(json!([{"name": "i0", "state": {"running": {}}}]))),
         pod("second", spec.clone(), init(json!([done, {"name": "i1", "state": {"waiting": {"reason": "PodInitializing"}}}]))),
         pod("error", spec.clone(), init(json!([{"name": "i0", "state": terminated("Error", 1)}]))),

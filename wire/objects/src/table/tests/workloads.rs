@@ -1,14 +1,14 @@
-//! Tables of workloads and of what bounds and scales them.
+//! Tests for the table output of workloads, quotas and autoscalers.
 
 use super::*;
 
 #[test]
-fn jobs_and_cron_jobs() {
+fn prints_jobs_and_cron_jobs() {
     let job = json!({
         "metadata": {"name": "a"}, "spec": {"completions": 3},
         "status": {"succeeded": 1, "startTime": ago(60)},
     });
-    let ended = json!({
+    let finished = json!({
         "metadata": {"name": "b"}, "spec": {"parallelism": 2},
         "status": {"startTime": ago(60), "completionTime": ago(15), "conditions": [{"type": "Complete", "status": "True"}]},
     });
@@ -16,7 +16,7 @@ fn jobs_and_cron_jobs() {
         "metadata": {"name": "c"}, "spec": {"schedule": "@daily", "suspend": false},
         "status": {"active": [{"name": "c-1"}], "lastScheduleTime": ago(90)},
     });
-    let out = printed("jobs", vec![job, ended]) + &printed("cronjobs", vec![daily]);
+    let out = print_table("jobs", vec![job, finished]) + &print_table("cronjobs", vec![daily]);
     expect_test::expect![[r#"
         NAME | STATUS | COMPLETIONS | DURATION | AGE | [CONTAINERS] | [IMAGES] | [SELECTOR]
         a | Running | 1/3 | 60s | 3m10s |  |  | <none>
@@ -27,7 +27,7 @@ fn jobs_and_cron_jobs() {
 }
 
 #[test]
-fn sets_and_revisions() {
+fn prints_stateful_sets_daemon_sets_and_revisions() {
     let pod =
         json!({"containers": [{"name": "c", "image": "i"}], "nodeSelector": {"disk": "fast"}});
     let set = json!({
@@ -37,9 +37,9 @@ fn sets_and_revisions() {
     let owner =
         json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "a", "controller": true});
     let revision = json!({"metadata": {"name": "a-1", "ownerReferences": [owner]}, "revision": 2});
-    let mut out = printed("statefulsets", vec![set.clone()]);
-    out += &printed("daemonsets", vec![set]);
-    out += &printed("controllerrevisions", vec![revision]);
+    let mut out = print_table("statefulsets", vec![set.clone()]);
+    out += &print_table("daemonsets", vec![set]);
+    out += &print_table("controllerrevisions", vec![revision]);
     expect_test::expect![[r#"
         NAME | READY | AGE | [CONTAINERS] | [IMAGES]
         a | 1/3 | 3m10s | c | i
@@ -51,24 +51,24 @@ fn sets_and_revisions() {
 }
 
 #[test]
-fn quotas_and_autoscalers() {
+fn prints_quotas_and_autoscalers() {
     let quota = json!({
         "metadata": {"name": "a"},
         "status": {"hard": {"cpu": "2", "limits.cpu": "4", "pods": "5"}, "used": {"cpu": "1", "limits.cpu": "1"}},
     });
     let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"averageUtilization": 50}}});
     let hits = json!({"type": "Object", "object": {"target": {"averageValue": "10"}}});
-    let now = json!({"type": "Resource", "resource": {"current": {"averageUtilization": 40}}});
-    let scaler = json!({
+    let current = json!({"type": "Resource", "resource": {"current": {"averageUtilization": 40}}});
+    let hpa = json!({
         "metadata": {"name": "a"},
         "spec": {
             "scaleTargetRef": {"kind": "Deployment", "name": "web"}, "minReplicas": 1, "maxReplicas": 3,
             "metrics": [cpu, hits, cpu],
         },
-        "status": {"currentReplicas": 2, "currentMetrics": [now]},
+        "status": {"currentReplicas": 2, "currentMetrics": [current]},
     });
-    let mut out = printed("resourcequotas", vec![quota]);
-    out += &printed("horizontalpodautoscalers", vec![scaler]);
+    let mut out = print_table("resourcequotas", vec![quota]);
+    out += &print_table("horizontalpodautoscalers", vec![hpa]);
     expect_test::expect![[r#"
         NAME | REQUEST | LIMIT | AGE
         a | cpu: 1/2, pods: 0/5 | limits.cpu: 1/4 | 3m10s

@@ -1,28 +1,29 @@
-//! The order of a merged list: the patch's elements in the patch's order, woven into the server's own.
+//! Orders a merged list: the patch's elements in patch order, interleaved with the elements that only the stored list
+//! has ("server-only", as in apimachinery).
 //!
-//! Where a server-only element and a patched one both stood in the server's list, their order there decides; where
-//! one is new, the patched one goes first (apimachinery's mergeSortedSlice).
+//! If a server-only element and a patched one were both in the stored list, their order there decides. If the patched
+//! one is new, it goes first (apimachinery's mergeSortedSlice).
 
-use super::{PATCH, inapplicable, malformed};
+use super::{PATCH_DIRECTIVE, inapplicable, malformed};
 use crate::patch::PatchError;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-pub(super) type Places = BTreeMap<String, usize>;
+pub(super) type Positions = BTreeMap<String, usize>;
 
-/// How elements of a list are told apart.
+/// How the elements of a list are identified.
 #[derive(Clone, Copy)]
-pub(super) enum Elements<'a> {
+pub(super) enum ElementIdentity<'a> {
     Scalars,
     /// Objects, by this field.
     Keyed(&'a str),
 }
 
-impl Elements<'_> {
+impl ElementIdentity<'_> {
     pub fn identity(self, item: &Value) -> Result<&Value, PatchError> {
         match self {
-            Elements::Scalars => Ok(item),
-            Elements::Keyed(key) => item.get(key).ok_or_else(|| {
+            ElementIdentity::Scalars => Ok(item),
+            ElementIdentity::Keyed(key) => item.get(key).ok_or_else(|| {
                 inapplicable(format!("map: {item} does not contain declared merge key: {key}"))
             }),
         }
@@ -32,7 +33,7 @@ impl Elements<'_> {
         items.iter().try_for_each(|item| self.identity(item).map(|_| ()))
     }
 
-    /// The patch's elements must stand in the order list, in that order.
+    /// Checks that the patch's elements appear in the order list, in the same order.
     pub fn check_order(
         self,
         patch: &[Value],
@@ -40,9 +41,12 @@ impl Elements<'_> {
         directive: &str,
     ) -> Result<(), PatchError> {
         self.check(order)?;
+        if order.is_empty() {
+            return Ok(());
+        }
         let mut rest = order.iter();
-        for item in patch.iter().filter(|item| item.get(PATCH).is_none()) {
-            if !rest.any(|ordered| self.same(ordered, item)) {
+        for item in patch.iter().filter(|item| item.get(PATCH_DIRECTIVE).is_none()) {
+            if !rest.any(|ordered| self.is_same_element(ordered, item)) {
                 return Err(malformed(format!(
                     "The order in the patch's list doesn't match its {directive} list: {item} is missing or out of order"
                 )));
@@ -54,15 +58,18 @@ impl Elements<'_> {
     pub fn arrange(
         self,
         merged: Vec<Value>,
-        patch_order: &[Value],
-        server_order: &[Value],
+        by_patch: &Positions,
+        by_server: &Positions,
     ) -> Vec<Value> {
-        let (by_patch, by_server) = (self.places(patch_order), self.places(server_order));
-        let place = |places: &Places, item: &Value| places.get(&self.name(item)).copied();
-        let (mut patched, mut server_only): (Vec<Value>, Vec<Value>) =
-            merged.into_iter().partition(|item| place(&by_patch, item).is_some());
-        patched.sort_by_cached_key(|item| place(&by_patch, item));
-        server_only.sort_by_cached_key(|item| place(&by_server, item));
+        // Serialize each identity only once, because a key may be megabytes long.
+        let with_positions = merged.into_iter().map(|item| {
+            let name = self.identity_string(&item);
+            (by_patch.get(&name).copied(), by_server.get(&name).copied(), item)
+        });
+        let (mut patched, mut server_only): (Vec<_>, Vec<_>) =
+            with_positions.partition(|(in_patch, _, _)| in_patch.is_some());
+        patched.sort_by_key(|(in_patch, _, _)| *in_patch);
+        server_only.sort_by_key(|(_, in_server, _)| *in_server);
         let mut arranged = Vec::with_capacity(patched.len() + server_only.len());
         let (mut left, mut right) =
             (server_only.into_iter().peekable(), patched.into_iter().peekable());
@@ -70,37 +77,34 @@ impl Elements<'_> {
             let next = match (left.peek(), right.peek()) {
                 (None, None) => return arranged,
                 (Some(_), None) => left.next(),
-                (None, Some(_)) => right.next(),
-                (Some(l), Some(r)) => match (place(&by_server, l), place(&by_server, r)) {
-                    (Some(l), Some(r)) if l < r => left.next(),
-                    _ => right.next(),
-                },
+                (Some((_, Some(l), _)), Some((_, Some(r), _))) if l < r => left.next(),
+                (_, Some(_)) => right.next(),
             };
-            arranged.extend(next);
+            arranged.extend(next.map(|(_, _, item)| item));
         }
     }
 
-    /// The first place of each element; an index, because lists of a 3 MiB object are long.
-    pub fn places(self, items: &[Value]) -> Places {
-        let mut places = Places::new();
-        for (at, item) in items.iter().enumerate() {
-            places.entry(self.name(item)).or_insert(at);
+    /// Returns the first position of each element. An index is needed because lists in a 3 MiB object can be long.
+    pub fn positions(self, items: &[Value]) -> Positions {
+        let mut positions = Positions::new();
+        for (index, item) in items.iter().enumerate() {
+            positions.entry(self.identity_string(item)).or_insert(index);
         }
-        places
+        positions
     }
 
-    /// The identity as text; an element without its key is `null`, which `check` has refused.
-    pub fn name(self, item: &Value) -> String {
+    /// Returns the identity as a string. An element without its key gives `null`, but `check` rejects those.
+    pub fn identity_string(self, item: &Value) -> String {
         match self {
-            Elements::Scalars => item.to_string(),
-            Elements::Keyed(key) => item.get(key).unwrap_or(&Value::Null).to_string(),
+            ElementIdentity::Scalars => item.to_string(),
+            ElementIdentity::Keyed(key) => item.get(key).unwrap_or(&Value::Null).to_string(),
         }
     }
 
-    fn same(self, one: &Value, other: &Value) -> bool {
+    fn is_same_element(self, one: &Value, other: &Value) -> bool {
         match self {
-            Elements::Scalars => one == other,
-            Elements::Keyed(key) => one.get(key).is_some() && one.get(key) == other.get(key),
+            ElementIdentity::Scalars => one == other,
+            ElementIdentity::Keyed(key) => one.get(key).is_some() && one.get(key) == other.get(key),
         }
     }
 }

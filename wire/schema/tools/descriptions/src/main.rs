@@ -1,7 +1,7 @@
-//! Writes ../../data/descriptions.json.deflate: what `kubectl explain` prints, from k8s-openapi's schemas.
+//! Generates ../../data/descriptions.json.deflate, the descriptions for `kubectl explain`, from k8s-openapi's schemas.
 //!
-//! Run by hand, never by the build: k8s-openapi is large, and production must not depend on it.
-//! Output: `{definition: [description, {field: description}]}`, raw deflate.
+//! Run it manually. It is not part of the build, because k8s-openapi is large and production must not depend on it. The
+//! output is `{definition: [description, {field: description}]}`, as raw deflate.
 
 mod each_type;
 
@@ -16,7 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     macro_rules! add {
         ($type:ty) => {
             let schema = <$type>::json_schema(&mut generator);
-            definitions.insert(<$type>::schema_name().into_owned(), described(schema.as_value()));
+            definitions.insert(<$type>::schema_name().into_owned(), extract_descriptions(schema.as_value()));
         };
     }
     each_type::each_type!(add);
@@ -29,8 +29,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-fn described(schema: &Value) -> Value {
-    let text = |of: &Value| of["description"].as_str().unwrap_or_default().to_owned();
+fn extract_descriptions(schema: &Value) -> Value {
+    let text = |node: &Value| node["description"].as_str().unwrap_or_default().to_owned();
     let fields: Map<String, Value> = schema["properties"]
         .as_object()
         .into_iter()

@@ -1,59 +1,61 @@
-//! What belongs to the host: its namespaces, paths, ports, processes, and addresses that probes would ask for a pod.
+//! Checks for host access: namespaces, paths, ports, processes, and probes that target another host.
 
 use std::collections::BTreeSet;
 
-use kactor_objects::tree;
+use kactor_objects::json;
 use serde_json::Value;
 
-use super::{Forbidden, Pod, Setters, containers, plural, quoted};
+use super::{Offenders, PodRef, SecurityViolation, format_containers, plural, quoted};
 
-pub(super) fn namespaces(pod: &Pod<'_>) -> Option<Forbidden> {
+pub(super) fn check_host_namespaces(pod: &PodRef<'_>) -> Option<SecurityViolation> {
     let shared: Vec<String> = ["hostNetwork", "hostPID", "hostIPC"]
         .into_iter()
-        .filter(|it| tree::is_true(pod.spec, it))
+        .filter(|it| json::is_true(pod.spec, it))
         .map(|it| format!("{it}=true"))
         .collect();
-    (!shared.is_empty()).then(|| Forbidden { reason: "host namespaces", detail: shared.join(", ") })
+    (!shared.is_empty())
+        .then(|| SecurityViolation { reason: "host namespaces", detail: shared.join(", ") })
 }
 
-pub(super) fn paths(pod: &Pod<'_>) -> Option<Forbidden> {
-    let found: Vec<&str> = tree::list(pod.spec, "volumes")
+pub(super) fn check_host_path_volumes(pod: &PodRef<'_>) -> Option<SecurityViolation> {
+    let volume_names: Vec<&str> = json::list(pod.spec, "volumes")
         .iter()
-        .filter(|it| !tree::at(it, "hostPath").is_null())
-        .map(|it| tree::text(it, "name"))
+        .filter(|it| !json::get(it, "hostPath").is_null())
+        .map(|it| json::text(it, "name"))
         .collect();
-    let volumes = plural("volume", "volumes", found.len());
-    if found.is_empty() {
+    let volumes = plural("volume", "volumes", volume_names.len());
+    if volume_names.is_empty() {
         return None;
     }
-    let detail = format!("{volumes} {}", quoted(&found));
-    Some(Forbidden { reason: "hostPath volumes", detail })
+    let detail = format!("{volumes} {}", quoted(&volume_names));
+    Some(SecurityViolation { reason: "hostPath volumes", detail })
 }
 
-pub(super) fn ports(pod: &Pod<'_>) -> Option<Forbidden> {
-    let of = |container: &Value| -> Vec<i64> {
-        let ports = tree::list(container, "ports").iter();
-        ports.filter_map(|it| tree::integer(it, "hostPort")).filter(|it| *it != 0).collect()
+pub(super) fn check_host_ports(pod: &PodRef<'_>) -> Option<SecurityViolation> {
+    let host_ports = |container: &Value| -> Vec<i64> {
+        let ports = json::list(container, "ports").iter();
+        ports.filter_map(|it| json::integer(it, "hostPort")).filter(|it| *it != 0).collect()
     };
-    let users = pod.containers_where(|it| !of(it).is_empty());
-    // As texts, because upstream sorts them so.
-    let taken: BTreeSet<String> = pod.containers().flat_map(of).map(|it| it.to_string()).collect();
-    if users.is_empty() {
+    let offenders = pod.containers_where(|it| !host_ports(it).is_empty());
+    // Sorted as strings, like upstream.
+    let used_ports: BTreeSet<String> =
+        pod.containers().flat_map(host_ports).map(|it| it.to_string()).collect();
+    if offenders.is_empty() {
         return None;
     }
     let detail = format!(
         "{} {} {} {}",
-        containers(&users),
-        plural("uses", "use", users.len()),
-        plural("hostPort", "hostPorts", taken.len()),
-        taken.into_iter().collect::<Vec<_>>().join(", "),
+        format_containers(&offenders),
+        plural("uses", "use", offenders.len()),
+        plural("hostPort", "hostPorts", used_ports.len()),
+        used_ports.into_iter().collect::<Vec<_>>().join(", "),
     );
-    Some(Forbidden { reason: "hostPort", detail })
+    Some(SecurityViolation { reason: "hostPort", detail })
 }
 
-/// A probe or hook that names a host makes the kubelet ask that host.
-pub(super) fn probes(pod: &Pod<'_>) -> Option<Forbidden> {
-    const ASKING: [&str; 5] = [
+/// A probe or lifecycle hook with a `host` makes the kubelet connect to that host.
+pub(super) fn check_probe_hosts(pod: &PodRef<'_>) -> Option<SecurityViolation> {
+    const HANDLER_PATHS: [&str; 5] = [
         "livenessProbe",
         "readinessProbe",
         "startupProbe",
@@ -61,30 +63,31 @@ pub(super) fn probes(pod: &Pod<'_>) -> Option<Forbidden> {
         "lifecycle.preStop",
     ];
     fn hosts(container: &Value) -> Vec<&str> {
-        let asking = ASKING.iter().map(|it| tree::at(container, it));
-        let named =
-            asking.flat_map(|it| ["httpGet.host", "tcpSocket.host"].map(|at| tree::text(it, at)));
-        named.filter(|it| !it.is_empty()).collect()
+        let handlers = HANDLER_PATHS.iter().map(|it| json::get(container, it));
+        let hosts = handlers
+            .flat_map(|it| ["httpGet.host", "tcpSocket.host"].map(|path| json::text(it, path)));
+        hosts.filter(|it| !it.is_empty()).collect()
     }
-    let askers: BTreeSet<&str> =
+    let offenders: BTreeSet<&str> =
         pod.containers_where(|it| !hosts(it).is_empty()).into_iter().collect();
-    let asked: BTreeSet<&str> = pod.containers().flat_map(hosts).collect();
-    if askers.is_empty() {
+    let target_hosts: BTreeSet<&str> = pod.containers().flat_map(hosts).collect();
+    if offenders.is_empty() {
         return None;
     }
     let detail = format!(
         "{} {} {} {}",
-        containers(&askers.iter().copied().collect::<Vec<_>>()),
-        plural("uses", "use", askers.len()),
-        plural("probe or lifecycle host", "probe or lifecycle hosts", asked.len()),
-        quoted(&asked),
+        format_containers(&offenders.iter().copied().collect::<Vec<_>>()),
+        plural("uses", "use", offenders.len()),
+        plural("probe or lifecycle host", "probe or lifecycle hosts", target_hosts.len()),
+        quoted(&target_hosts),
     );
-    Some(Forbidden { reason: "probe or lifecycle host", detail })
+    Some(SecurityViolation { reason: "probe or lifecycle host", detail })
 }
 
-/// Of Windows.
-pub(super) fn processes(pod: &Pod<'_>) -> Option<Forbidden> {
-    let is = |it: &Value| tree::is_true(it, "securityContext.windowsOptions.hostProcess");
-    let rest = "must not set securityContext.windowsOptions.hostProcess=true";
-    Setters::of(pod, is).forbidden("hostProcess", rest)
+/// Checks for Windows host processes.
+pub(super) fn check_windows_host_process(pod: &PodRef<'_>) -> Option<SecurityViolation> {
+    let is_host_process =
+        |it: &Value| json::is_true(it, "securityContext.windowsOptions.hostProcess");
+    let requirement = "must not set securityContext.windowsOptions.hostProcess=true";
+    Offenders::find(pod, is_host_process).violation("hostProcess", requirement)
 }

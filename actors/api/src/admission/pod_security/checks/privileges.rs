@@ -1,13 +1,13 @@
-//! What a process may do beyond its user: privileged containers, capabilities, and ways to get more.
+//! Checks for privileged containers, capabilities and privilege escalation.
 
 use std::collections::BTreeSet;
 
-use kactor_objects::tree;
+use kactor_objects::json;
 use serde_json::Value;
 
-use super::{Forbidden, Pod, containers, quoted};
+use super::{PodRef, SecurityViolation, format_containers, quoted};
 
-/// What container runtimes give by themselves.
+/// The capabilities that container runtimes grant by default.
 const DEFAULT_CAPABILITIES: [&str; 13] = [
     "AUDIT_WRITE",
     "CHOWN",
@@ -24,64 +24,72 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-pub(super) fn privileged(pod: &Pod<'_>) -> Option<Forbidden> {
-    let found = pod.containers_where(|it| tree::is_true(it, "securityContext.privileged"));
-    if found.is_empty() {
+pub(super) fn check_privileged(pod: &PodRef<'_>) -> Option<SecurityViolation> {
+    let offenders = pod.containers_where(|it| json::is_true(it, "securityContext.privileged"));
+    if offenders.is_empty() {
         return None;
     }
-    let detail = format!("{} must not set securityContext.privileged=true", containers(&found));
-    Some(Forbidden { reason: "privileged", detail })
+    let detail =
+        format!("{} must not set securityContext.privileged=true", format_containers(&offenders));
+    Some(SecurityViolation { reason: "privileged", detail })
 }
 
-pub(super) fn added_capabilities(pod: &Pod<'_>) -> Option<Forbidden> {
-    let detail = adding_others(pod, &DEFAULT_CAPABILITIES)?;
-    Some(Forbidden { reason: "non-default capabilities", detail })
+pub(super) fn check_added_capabilities(pod: &PodRef<'_>) -> Option<SecurityViolation> {
+    let detail = disallowed_additions(pod, &DEFAULT_CAPABILITIES)?;
+    Some(SecurityViolation { reason: "non-default capabilities", detail })
 }
 
-/// All must be dropped; one may come back.
-pub(super) fn kept_capabilities(pod: &Pod<'_>) -> Option<Forbidden> {
-    let keeping = pod.containers_where(|it| !capabilities(it, "drop").any(|it| it == "ALL"));
-    let keeps = (!keeping.is_empty()).then(|| {
-        format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", containers(&keeping))
+/// Containers must drop `ALL` and may add only `NET_BIND_SERVICE`.
+pub(super) fn check_restricted_capabilities(pod: &PodRef<'_>) -> Option<SecurityViolation> {
+    let not_dropping = pod.containers_where(|it| !capabilities(it, "drop").any(|it| it == "ALL"));
+    let drop_detail = (!not_dropping.is_empty()).then(|| {
+        format!(
+            "{} must set securityContext.capabilities.drop=[\"ALL\"]",
+            format_containers(&not_dropping)
+        )
     });
-    let adds = adding_others(pod, &["NET_BIND_SERVICE"]);
-    let all: Vec<String> = keeps.into_iter().chain(adds).collect();
-    (!all.is_empty())
-        .then(|| Forbidden { reason: "unrestricted capabilities", detail: all.join("; ") })
+    let add_detail = disallowed_additions(pod, &["NET_BIND_SERVICE"]);
+    let details: Vec<String> = drop_detail.into_iter().chain(add_detail).collect();
+    (!details.is_empty()).then(|| SecurityViolation {
+        reason: "unrestricted capabilities",
+        detail: details.join("; "),
+    })
 }
 
-pub(super) fn kept_capabilities_on_linux(pod: &Pod<'_>) -> Option<Forbidden> {
-    if pod.is_windows() { None } else { kept_capabilities(pod) }
+pub(super) fn check_restricted_capabilities_on_linux(
+    pod: &PodRef<'_>,
+) -> Option<SecurityViolation> {
+    if pod.is_windows() { None } else { check_restricted_capabilities(pod) }
 }
 
-pub(super) fn escalation(pod: &Pod<'_>) -> Option<Forbidden> {
+pub(super) fn check_privilege_escalation(pod: &PodRef<'_>) -> Option<SecurityViolation> {
     const FIELD: &str = "securityContext.allowPrivilegeEscalation";
-    let found = pod.containers_where(|it| tree::at(it, FIELD) != &Value::Bool(false));
-    if found.is_empty() {
+    let offenders = pod.containers_where(|it| json::get(it, FIELD) != &Value::Bool(false));
+    if offenders.is_empty() {
         return None;
     }
-    let detail = format!("{} must set {FIELD}=false", containers(&found));
-    Some(Forbidden { reason: "allowPrivilegeEscalation != false", detail })
+    let detail = format!("{} must set {FIELD}=false", format_containers(&offenders));
+    Some(SecurityViolation { reason: "allowPrivilegeEscalation != false", detail })
 }
 
-pub(super) fn escalation_on_linux(pod: &Pod<'_>) -> Option<Forbidden> {
-    if pod.is_windows() { None } else { escalation(pod) }
+pub(super) fn check_privilege_escalation_on_linux(pod: &PodRef<'_>) -> Option<SecurityViolation> {
+    if pod.is_windows() { None } else { check_privilege_escalation(pod) }
 }
 
 fn capabilities<'a>(container: &'a Value, list: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let all = tree::at(container, "securityContext.capabilities");
-    tree::list(all, list).iter().filter_map(Value::as_str)
+    let capabilities = json::get(container, "securityContext.capabilities");
+    json::list(capabilities, list).iter().filter_map(Value::as_str)
 }
 
-fn adding_others(pod: &Pod<'_>, permitted: &[&str]) -> Option<String> {
-    let adds = |it: &Value| capabilities(it, "add").any(|it| !permitted.contains(&it));
-    let found = pod.containers_where(adds);
+fn disallowed_additions(pod: &PodRef<'_>, permitted: &[&str]) -> Option<String> {
+    let adds_disallowed = |it: &Value| capabilities(it, "add").any(|it| !permitted.contains(&it));
+    let offenders = pod.containers_where(adds_disallowed);
     let added = pod.containers().flat_map(|it| capabilities(it, "add"));
     let added: BTreeSet<&str> = added.filter(|it| !permitted.contains(it)).collect();
-    (!found.is_empty()).then(|| {
+    (!offenders.is_empty()).then(|| {
         format!(
             "{} must not include {} in securityContext.capabilities.add",
-            containers(&found),
+            format_containers(&offenders),
             quoted(&added)
         )
     })

@@ -1,36 +1,40 @@
-//! Whom a container runs as: not root, unless root is nobody outside of the pod.
+//! Checks that containers do not run as root, unless the pod has its own user namespace.
 
-use kactor_objects::tree;
+use kactor_objects::json;
 use serde_json::Value;
 
-use super::{Forbidden, Pod, Setters, containers};
+use super::{Offenders, PodRef, SecurityViolation, format_containers};
 
-pub(super) fn non_root(pod: &Pod<'_>) -> Option<Forbidden> {
+pub(super) fn check_run_as_non_root(pod: &PodRef<'_>) -> Option<SecurityViolation> {
     const REASON: &str = "runAsNonRoot != true";
     const FIELD: &str = "securityContext.runAsNonRoot";
-    let set = |it: &Value| tree::at(it, FIELD).as_bool();
-    let explicit = Setters::of(pod, |it| set(it) == Some(false))
-        .forbidden(REASON, &format!("must not set {FIELD}=false"));
-    if explicit.is_some() || set(pod.spec) == Some(true) {
+    let run_as_non_root = |it: &Value| json::get(it, FIELD).as_bool();
+    let explicit = Offenders::find(pod, |it| run_as_non_root(it) == Some(false))
+        .violation(REASON, &format!("must not set {FIELD}=false"));
+    if explicit.is_some() || run_as_non_root(pod.spec) == Some(true) {
         return explicit;
     }
-    let silent = pod.containers_where(|it| set(it).is_none());
-    if silent.is_empty() {
+    let unset = pod.containers_where(|it| run_as_non_root(it).is_none());
+    if unset.is_empty() {
         return None;
     }
-    let detail = format!("pod or {} must set {FIELD}=true", containers(&silent));
-    Some(Forbidden { reason: REASON, detail })
+    let detail = format!("pod or {} must set {FIELD}=true", format_containers(&unset));
+    Some(SecurityViolation { reason: REASON, detail })
 }
 
-pub(super) fn non_root_of_host_users(pod: &Pod<'_>) -> Option<Forbidden> {
-    if pod.has_own_users() { None } else { non_root(pod) }
+pub(super) fn check_run_as_non_root_unless_user_namespace(
+    pod: &PodRef<'_>,
+) -> Option<SecurityViolation> {
+    if pod.has_user_namespace() { None } else { check_run_as_non_root(pod) }
 }
 
-pub(super) fn not_zero(pod: &Pod<'_>) -> Option<Forbidden> {
-    let is_zero = |it: &Value| tree::integer(it, "securityContext.runAsUser") == Some(0);
-    Setters::of(pod, is_zero).forbidden("runAsUser=0", "must not set runAsUser=0")
+pub(super) fn check_run_as_user(pod: &PodRef<'_>) -> Option<SecurityViolation> {
+    let is_zero = |it: &Value| json::integer(it, "securityContext.runAsUser") == Some(0);
+    Offenders::find(pod, is_zero).violation("runAsUser=0", "must not set runAsUser=0")
 }
 
-pub(super) fn not_zero_of_host_users(pod: &Pod<'_>) -> Option<Forbidden> {
-    if pod.has_own_users() { None } else { not_zero(pod) }
+pub(super) fn check_run_as_user_unless_user_namespace(
+    pod: &PodRef<'_>,
+) -> Option<SecurityViolation> {
+    if pod.has_user_namespace() { None } else { check_run_as_user(pod) }
 }

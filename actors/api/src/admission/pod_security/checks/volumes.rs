@@ -1,11 +1,11 @@
-//! Which volumes a restricted pod may have: those that the cluster fills, and claims.
+//! Checks the volume types of a restricted pod: only cluster-provided volumes and PVCs are allowed.
 
 use std::collections::BTreeSet;
 
-use kactor_objects::tree;
+use kactor_objects::json;
 use serde_json::Value;
 
-use super::{Forbidden, Pod, plural, quoted};
+use super::{PodRef, SecurityViolation, plural, quoted};
 
 const PERMITTED: [&str; 9] = [
     "configMap",
@@ -18,7 +18,7 @@ const PERMITTED: [&str; 9] = [
     "projected",
     "secret",
 ];
-const OTHERS: [&str; 21] = [
+const RESTRICTED: [&str; 21] = [
     "hostPath",
     "gcePersistentDisk",
     "awsElasticBlockStore",
@@ -42,15 +42,16 @@ const OTHERS: [&str; 21] = [
     "storageos",
 ];
 
-pub(super) fn restricted(pod: &Pod<'_>) -> Option<Forbidden> {
-    let has = |volume: &Value, source: &str| !tree::at(volume, source).is_null();
-    let found: Vec<&Value> = tree::list(pod.spec, "volumes")
+pub(super) fn check_volume_types(pod: &PodRef<'_>) -> Option<SecurityViolation> {
+    let has_source = |volume: &Value, source: &str| !json::get(volume, source).is_null();
+    let forbidden_volumes: Vec<&Value> = json::list(pod.spec, "volumes")
         .iter()
-        .filter(|volume| !PERMITTED.iter().any(|it| has(volume, it)))
+        .filter(|volume| !PERMITTED.iter().any(|it| has_source(volume, it)))
         .collect();
-    let names: Vec<&str> = found.iter().map(|it| tree::text(it, "name")).collect();
-    let source = |volume: &&Value| OTHERS.into_iter().find(|it| has(volume, it));
-    let sources: BTreeSet<&str> = found.iter().map(|it| source(it).unwrap_or("unknown")).collect();
+    let names: Vec<&str> = forbidden_volumes.iter().map(|it| json::text(it, "name")).collect();
+    let source = |volume: &&Value| RESTRICTED.into_iter().find(|it| has_source(volume, it));
+    let sources: BTreeSet<&str> =
+        forbidden_volumes.iter().map(|it| source(it).unwrap_or("unknown")).collect();
     if names.is_empty() {
         return None;
     }
@@ -62,5 +63,5 @@ pub(super) fn restricted(pod: &Pod<'_>) -> Option<Forbidden> {
         plural("restricted volume type", "restricted volume types", sources.len()),
         quoted(&sources),
     );
-    Some(Forbidden { reason: "restricted volume types", detail })
+    Some(SecurityViolation { reason: "restricted volume types", detail })
 }

@@ -1,4 +1,4 @@
-//! The bytes of a whole table, held still; what the kernel makes of such a one is asked in `tests/kernel/policies.rs`.
+//! Golden test of an encoded policy table. `tests/kernel/policies.rs` tests the behavior in a real kernel.
 
 use std::net::Ipv4Addr;
 
@@ -6,46 +6,49 @@ use expect_test::expect_file;
 
 use super::*;
 
-fn policies() -> Policies {
-    let block = |cidr: &str, except: &[&str]| Peer::Block {
+fn policies() -> PolicyRules {
+    let block = |cidr: &str, except: &[&str]| AllowedPeer::IpBlock {
         cidr: cidr.parse().unwrap(),
         except: except.iter().map(|it| it.parse().unwrap()).collect(),
     };
-    let numbers = |protocol, first, last| Port::Numbers { protocol, first, last };
+    let numbers = |protocol, first, last| AllowedPort::Numbers { protocol, first, last };
     let db = IpAddr::from([10, 244, 0, 2]);
-    let title = || "default/db".to_owned();
-    let way = |openings| Way {
-        pods: [(db, vec![title()])].into(),
-        policies: [(title(), openings)].into(),
+    let policy_name = || "default/db".to_owned();
+    let direction = |allows| DirectionRules {
+        pods: [(db, vec![policy_name()])].into(),
+        policies: [(policy_name(), allows)].into(),
     };
-    let sql = || "own TCP sql".to_owned();
+    let sql_port_group = || "own TCP sql".to_owned();
     let web = [2, 3].map(|it| IpAddr::from([10, 244, 1, it]));
-    Policies {
-        ingress: way(vec![Opening {
+    PolicyRules {
+        ingress: direction(vec![AllowRule {
             peers: Some(vec![
-                Peer::Pods("web".to_owned()),
+                AllowedPeer::Pods("web".to_owned()),
                 block("192.0.2.0/24", &["192.0.2.8/29"]),
             ]),
-            ports: Some(vec![Port::Sockets(sql()), numbers(Protocol::Udp, 5000, 5010)]),
+            ports: Some(vec![
+                AllowedPort::NamedPort(sql_port_group()),
+                numbers(Protocol::Udp, 5000, 5010),
+            ]),
         }]),
-        egress: way(vec![
-            Opening { peers: Some(vec![block("10.0.0.0/8", &[])]), ports: None },
-            Opening { peers: None, ports: Some(vec![numbers(Protocol::Tcp, 0, u16::MAX)]) },
+        egress: direction(vec![
+            AllowRule { peers: Some(vec![block("10.0.0.0/8", &[])]), ports: None },
+            AllowRule { peers: None, ports: Some(vec![numbers(Protocol::Tcp, 0, u16::MAX)]) },
         ]),
         peers: [("web".to_owned(), web.into())].into(),
-        sockets: [(sql(), [(db, Protocol::Tcp, 5432)].into())].into(),
+        named_ports: [(sql_port_group(), [(db, Protocol::Tcp, 5432)].into())].into(),
     }
 }
 
-fn bytes(policies: &Policies) -> Vec<u8> {
-    let mut batch = Batch::begin();
+fn encode(policies: &PolicyRules) -> Vec<u8> {
+    let mut batch = NftBatch::ipv4();
     write("kactor_t.policies", policies, &mut batch);
-    batch.end().bytes
+    batch.finish().bytes
 }
 
 #[test]
-fn the_bytes_that_the_kernel_is_sent_stay_the_same() {
-    let lines: Vec<String> = bytes(&policies())
+fn encoding_matches_golden_bytes() {
+    let lines: Vec<String> = encode(&policies())
         .chunks(32)
         .map(|line| line.iter().map(|it| format!("{it:02x}")).collect::<String>())
         .collect();
@@ -53,13 +56,14 @@ fn the_bytes_that_the_kernel_is_sent_stay_the_same() {
 }
 
 #[test]
-fn no_list_is_too_long_for_a_message() {
-    let mut many = policies();
-    let part = |it: u16| Cidr::new(Ipv4Addr::from(0x0a00_0000 + u32::from(it)), 32).unwrap();
-    let except = (0..3000).map(part).collect();
-    let block = Peer::Block { cidr: "10.0.0.0/8".parse().unwrap(), except };
-    let ports = (0..3000).map(|it| Port::Numbers { protocol: Protocol::Tcp, first: it, last: it });
-    let opening = Opening { peers: Some(vec![block]), ports: Some(ports.collect()) };
-    many.ingress.policies.insert("default/db".to_owned(), vec![opening]);
-    assert!(bytes(&many).len() > 6000 * 100);
+fn long_lists_fit_in_messages() {
+    let mut large = policies();
+    let host_cidr = |it: u16| Cidr::new(Ipv4Addr::from(0x0a00_0000 + u32::from(it)), 32).unwrap();
+    let except = (0..3000).map(host_cidr).collect();
+    let block = AllowedPeer::IpBlock { cidr: "10.0.0.0/8".parse().unwrap(), except };
+    let ports =
+        (0..3000).map(|it| AllowedPort::Numbers { protocol: Protocol::Tcp, first: it, last: it });
+    let allow = AllowRule { peers: Some(vec![block]), ports: Some(ports.collect()) };
+    large.ingress.policies.insert("default/db".to_owned(), vec![allow]);
+    assert!(encode(&large).len() > 6000 * 100);
 }

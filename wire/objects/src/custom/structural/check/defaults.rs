@@ -1,57 +1,75 @@
-//! Defaults are objects that nobody wrote: each must be valid by itself.
+//! Validates the default values in a schema. Each default must be valid on its own.
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
+use crate::field_error::{FieldError, FieldPath};
 
-use super::super::{Node, Place, embedded, is_meta, prune, rules};
+use super::super::budget::WorkBudget;
+use super::super::location::Location;
+use super::super::node::{SchemaNode, is_meta_field};
+use super::super::{embedded, prune, rules};
 
-pub(super) fn check(root: &Node, path: &Path) -> Vec<FieldError> {
+pub(super) fn check(root: &SchemaNode, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    walk(root, Home::Value, path, &mut errors);
+    walk(root, DefaultContext::Value, path, &WorkBudget::default(), &mut errors);
     errors
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Home {
-    /// Inside of `apiVersion`, `kind` or `metadata`, whose unknown fields are not for the schema to tell.
+enum DefaultContext {
+    /// Inside `apiVersion`, `kind` or `metadata`, where the schema does not determine which fields are known.
     Meta,
     Value,
 }
 
-/// Free entries of maps have no defaults that could be missing.
-fn walk(node: &Node, home: Home, path: &Path, errors: &mut Vec<FieldError>) {
+/// Skips `additionalProperties`, because map entries are never missing and so are never defaulted.
+fn walk(
+    node: &SchemaNode,
+    context: DefaultContext,
+    path: &FieldPath,
+    budget: &WorkBudget,
+    errors: &mut Vec<FieldError>,
+) {
+    if budget.is_exhausted() {
+        return; // All defaults share the budget. The default that exhausted it has already reported the error.
+    }
     if let Some(default) = &node.default {
-        errors.extend(check_default(node, home, default, &path.child("default")));
+        errors.extend(check_default(node, context, default, &path.child("default"), budget));
     }
     if let Some(items) = &node.items {
-        walk(items, home, &path.child("items"), errors);
+        walk(items, context, &path.child("items"), budget, errors);
     }
     for (name, property) in &node.properties {
-        let home = match (node.is_resource, is_meta(name)) {
-            (true, true) => Home::Meta,
-            (true, false) => Home::Value,
-            (false, _) => home,
+        let context = match (node.is_resource, is_meta_field(name)) {
+            (true, true) => DefaultContext::Meta,
+            (true, false) => DefaultContext::Value,
+            (false, _) => context,
         };
-        walk(property, home, &path.child("properties").key(name), errors);
+        walk(property, context, &path.child("properties").key(name), budget, errors);
     }
 }
 
-fn check_default(node: &Node, home: Home, default: &Value, path: &Path) -> Vec<FieldError> {
-    let at = Place::Start(path);
+fn check_default(
+    node: &SchemaNode,
+    context: DefaultContext,
+    default: &Value,
+    path: &FieldPath,
+    budget: &WorkBudget,
+) -> Vec<FieldError> {
+    let location = Location::Start(path);
     let mut errors = Vec::new();
-    if home == Home::Value {
+    if context == DefaultContext::Value {
         if !prune::prune(node, false, &mut default.clone()).is_empty() {
-            let why = "must not have unknown fields";
-            errors.push(FieldError::invalid(path.clone(), default.clone(), why));
+            let detail = "must not have unknown fields";
+            errors.push(FieldError::invalid(path.clone(), default.clone(), detail));
         }
-        errors.extend(embedded::validate_part(node, default, &at));
+        errors.extend(embedded::validate_subtree(node, default, &location));
     }
     if errors.is_empty() {
-        errors = node.validate(default, None, &at);
+        errors = node.validate(default, None, &location, budget);
     }
     if errors.is_empty() {
-        errors = rules::validate(node, default, None, &at);
+        errors = rules::validate(node, default, None, &location);
     }
     errors
 }

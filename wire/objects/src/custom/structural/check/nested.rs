@@ -1,9 +1,10 @@
-//! `allOf`, `anyOf`, `oneOf` and `not` only judge values: what is in them describes nothing.
+//! Validates the schemas under `allOf`, `anyOf`, `oneOf` and `not`, which may constrain values but not define
+//! structure.
 
 use serde_json::{Value, json};
 
-use crate::field_error::{FieldError, Path};
-use crate::tree;
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 
 use super::super::pattern;
 use super::is_zero;
@@ -28,102 +29,148 @@ const FORBIDDEN: [(&str, &str); 13] = [
     ("x-kubernetes-validations", EMPTY),
 ];
 
-/// Checks what judges the values of a node that is not nested itself.
-pub(super) fn check(schema: &Value, path: &Path, errors: &mut Vec<FieldError>) {
-    check_values(schema, Home::Spine, path, errors);
+/// Checks the value constraints of a node that is not itself under `allOf`, `anyOf`, `oneOf` or `not`.
+pub(super) fn check(schema: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
+    check_values(schema, NestedPosition::NotNested, path, errors);
 }
 
-/// An int-or-string may spell out its types, which stand nowhere else: in its own `anyOf`, or in that of its first `allOf`.
+/// Where a node is relative to `allOf`, `anyOf`, `oneOf` and `not`. An int-or-string may list its two types in its own
+/// `anyOf` or in that of its first `allOf`; `type` is forbidden in all other nested schemas.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Home {
-    Spine,
-    FirstOfAll,
+enum NestedPosition {
+    NotNested,
+    FirstAllOf,
     Other,
 }
 
-fn check_values(schema: &Value, home: Home, path: &Path, errors: &mut Vec<FieldError>) {
-    let is_int_or_string = home != Home::Other
-        && *tree::at(schema, "anyOf") == json!([{"type": "integer"}, {"type": "string"}]);
+fn check_values(
+    schema: &Value,
+    position: NestedPosition,
+    path: &FieldPath,
+    errors: &mut Vec<FieldError>,
+) {
+    let is_int_or_string = position != NestedPosition::Other
+        && *json::get(schema, "anyOf") == json!([{"type": "integer"}, {"type": "string"}]);
     for key in ["anyOf", "allOf", "oneOf"] {
         if key == "anyOf" && is_int_or_string {
             continue;
         }
-        for (index, part) in tree::list(schema, key).iter().enumerate() {
-            let is_first_of_all = home == Home::Spine && key == "allOf" && index == 0;
-            let home = if is_first_of_all { Home::FirstOfAll } else { Home::Other };
-            check_part(part, home, &path.child(key).index(index), errors);
+        for (index, subschema) in json::list(schema, key).iter().enumerate() {
+            let is_first_all_of =
+                position == NestedPosition::NotNested && key == "allOf" && index == 0;
+            let position =
+                if is_first_all_of { NestedPosition::FirstAllOf } else { NestedPosition::Other };
+            check_subschema(subschema, position, &path.child(key).index(index), errors);
         }
     }
-    let not = tree::at(schema, "not");
+    let not = json::get(schema, "not");
     if not.is_object() {
-        check_part(not, Home::Other, &path.child("not"), errors);
+        check_subschema(not, NestedPosition::Other, &path.child("not"), errors);
     }
-    let pattern = tree::text(schema, "pattern");
+    let pattern = json::text(schema, "pattern");
     if !pattern.is_empty()
-        && let Err(why) = pattern::compile(pattern)
+        && let Err(detail) = pattern::check(pattern)
     {
-        let why = format!("must be a valid regular expression, but isn't: {why}");
-        errors.push(FieldError::invalid(path.child("pattern"), pattern, why));
+        let detail = format!("must be a valid regular expression, but isn't: {detail}");
+        errors.push(FieldError::invalid(path.child("pattern"), pattern, detail));
     }
 }
 
-fn check_part(schema: &Value, home: Home, path: &Path, errors: &mut Vec<FieldError>) {
-    check_values(schema, home, path, errors);
-    let items = tree::at(schema, "items");
+fn check_subschema(
+    schema: &Value,
+    position: NestedPosition,
+    path: &FieldPath,
+    errors: &mut Vec<FieldError>,
+) {
+    check_values(schema, position, path, errors);
+    let items = json::get(schema, "items");
     if items.is_object() {
-        check_part(items, Home::Other, &path.child("items"), errors);
+        check_subschema(items, NestedPosition::Other, &path.child("items"), errors);
     }
-    for (name, property) in tree::entries(schema, "properties") {
+    for (name, property) in json::entries(schema, "properties") {
         let path = path.child("properties").key(name);
-        check_part(property, Home::Other, &path, errors);
+        check_subschema(property, NestedPosition::Other, &path, errors);
         if name == "metadata" {
             errors.push(FieldError::forbidden(path, "must not be specified in a nested context"));
         }
     }
-    for (key, why) in FORBIDDEN {
-        let value = tree::at(schema, key);
-        let is_set = if why == UNDEFINED { !value.is_null() } else { !is_zero(value) };
+    for (key, detail) in FORBIDDEN {
+        let value = json::get(schema, key);
+        let is_set = if detail == UNDEFINED { !value.is_null() } else { !is_zero(value) };
         if is_set {
-            errors.push(FieldError::forbidden(path.child(key), why));
+            errors.push(FieldError::forbidden(path.child(key), detail));
         }
     }
 }
 
-/// What the root's judgements speak of must be described outside of them.
-pub(super) fn check_completeness(schema: &Value, path: &Path, errors: &mut Vec<FieldError>) {
-    complete(schema, schema, path, path, errors);
+/// Every field mentioned under the root's `allOf`, `anyOf`, `oneOf` or `not` must also be defined outside of them.
+pub(super) fn check_completeness(schema: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
+    check_combinators_complete(schema, schema, path, path, errors);
 }
 
-/// `values` stands at `from` and judges what `spine` describes at `path`.
-fn complete(values: &Value, spine: &Value, path: &Path, from: &Path, errors: &mut Vec<FieldError>) {
-    for key in ["allOf", "anyOf", "oneOf"] {
-        for (index, part) in tree::list(values, key).iter().enumerate() {
-            complete_part(part, spine, path, &from.child(key).index(index), errors);
-        }
-    }
-    complete_part(tree::at(values, "not"), spine, path, &from.child("not"), errors);
-}
-
-fn complete_part(
-    part: &Value,
-    spine: &Value,
-    path: &Path,
-    from: &Path,
+/// Checks that `outer_schema`, located at `path`, defines every field that is constrained by the `allOf`, `anyOf`,
+/// `oneOf` or `not` of `values`, located at `nested_path`.
+fn check_combinators_complete(
+    values: &Value,
+    outer_schema: &Value,
+    path: &FieldPath,
+    nested_path: &FieldPath,
     errors: &mut Vec<FieldError>,
 ) {
-    if !part.is_object() {
+    for key in ["allOf", "anyOf", "oneOf"] {
+        for (index, subschema) in json::list(values, key).iter().enumerate() {
+            check_subschema_complete(
+                subschema,
+                outer_schema,
+                path,
+                &nested_path.child(key).index(index),
+                errors,
+            );
+        }
+    }
+    check_subschema_complete(
+        json::get(values, "not"),
+        outer_schema,
+        path,
+        &nested_path.child("not"),
+        errors,
+    );
+}
+
+fn check_subschema_complete(
+    subschema: &Value,
+    outer_schema: &Value,
+    path: &FieldPath,
+    nested_path: &FieldPath,
+    errors: &mut Vec<FieldError>,
+) {
+    if !subschema.is_object() {
         return;
     }
-    if !spine.is_object() {
-        let why = format!("because it is defined in {from}");
-        return errors.push(FieldError::required(path.clone(), why));
+    if !outer_schema.is_object() {
+        let detail = format!("because it is defined in {nested_path}");
+        return errors.push(FieldError::required(path.clone(), detail));
     }
-    complete(part, spine, path, from, errors);
-    let (items, item) = (tree::at(part, "items"), tree::at(spine, "items"));
-    complete_part(items, item, &path.child("items"), &from.child("items"), errors);
-    let described = tree::at(spine, "properties");
-    for (name, property) in tree::entries(part, "properties") {
-        let (path, from) = (path.child("properties").key(name), from.child("properties").key(name));
-        complete_part(property, described.get(name).unwrap_or(&Value::Null), &path, &from, errors);
+    check_combinators_complete(subschema, outer_schema, path, nested_path, errors);
+    let (nested_items, outer_items) =
+        (json::get(subschema, "items"), json::get(outer_schema, "items"));
+    check_subschema_complete(
+        nested_items,
+        outer_items,
+        &path.child("items"),
+        &nested_path.child("items"),
+        errors,
+    );
+    let outer_properties = json::get(outer_schema, "properties");
+    for (name, property) in json::entries(subschema, "properties") {
+        let (path, nested_path) =
+            (path.child("properties").key(name), nested_path.child("properties").key(name));
+        check_subschema_complete(
+            property,
+            outer_properties.get(name).unwrap_or(&Value::Null),
+            &path,
+            &nested_path,
+            errors,
+        );
     }
 }

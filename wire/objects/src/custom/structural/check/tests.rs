@@ -1,23 +1,23 @@
-//! Which schemas are refused, and how.
+//! Tests for CRD schema validation.
 
 use serde_json::json;
 
 use super::*;
 
-fn print(errors: &[FieldError]) -> String {
+fn format_errors(errors: &[FieldError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// What is said of a schema whose field `a` is this.
-fn said(a: Value) -> String {
-    let schema = json!({"type": "object", "properties": {"a": a}});
-    print(&check(&schema, &Path::new("s"))).replace("s.properties[a]", "a")
+/// Returns the errors for a schema whose only property, `a`, has the schema `property_schema`.
+fn errors_for(property_schema: Value) -> String {
+    let schema = json!({"type": "object", "properties": {"a": property_schema}});
+    format_errors(&check(&schema, &FieldPath::new("s"))).replace("s.properties[a]", "a")
 }
 
 #[test]
-fn roots_are_objects_with_kubernetes_own_metadata() {
+fn validates_root_type_and_metadata() {
     let metadata = |it: Value| json!({"type": "object", "properties": {"metadata": it}});
-    for (schema, said) in [
+    for (schema, expected) in [
         (json!({"type": "object"}), ""),
         (json!({}), "s.type: Required value: must not be empty at the root"),
         (
@@ -52,17 +52,17 @@ fn roots_are_objects_with_kubernetes_own_metadata() {
             "s.properties[metadata].properties[name].default: Forbidden: must not be set in top-level metadata",
         ),
     ] {
-        assert_eq!(print(&check(&schema, &Path::new("s"))), said, "{schema}");
+        assert_eq!(format_errors(&check(&schema, &FieldPath::new("s"))), expected, "{schema}");
     }
     let schema = json!({"type": "object", "maxProperties": 3});
-    assert!(check(&schema, &Path::new("s")).is_empty());
-    let errors = print(&check_with_status(&schema, &Path::new("s")));
+    assert!(check(&schema, &FieldPath::new("s")).is_empty());
+    let errors = format_errors(&check_with_status(&schema, &FieldPath::new("s")));
     assert!(errors.contains("XValidations] fields are allowed at the root"), "{errors}");
 }
 
 #[test]
-fn every_value_has_a_type_outside_of_alternatives() {
-    for (a, words) in [
+fn requires_types_outside_of_combinators() {
+    for (property_schema, expected) in [
         (json!({"type": "string"}), ""),
         (json!({"x-kubernetes-preserve-unknown-fields": true}), ""),
         (
@@ -106,13 +106,13 @@ fn every_value_has_a_type_outside_of_alternatives() {
             "a.uniqueItems: Forbidden: uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
         ),
     ] {
-        assert_eq!(said(a.clone()), words, "{a}");
+        assert_eq!(errors_for(property_schema.clone()), expected, "{property_schema}");
     }
 }
 
 #[test]
-fn defaults_are_valid_and_known() {
-    for (a, words) in [
+fn validates_defaults() {
+    for (property_schema, expected) in [
         (json!({"type": "integer", "default": 1}), ""),
         (
             json!({"type": "integer", "default": "b"}),
@@ -123,15 +123,15 @@ fn defaults_are_valid_and_known() {
             "a.default: Invalid value: {\"c\":1}: must not have unknown fields",
         ),
     ] {
-        assert_eq!(said(a.clone()), words, "{a}");
+        assert_eq!(errors_for(property_schema.clone()), expected, "{property_schema}");
     }
 }
 
 #[test]
-fn list_types_ask_for_what_they_compare() {
+fn validates_list_and_map_types() {
     let map = |items: Value| json!({"type": "array", "items": items, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"]});
     let k = json!({"k": {"type": "string"}});
-    for (a, words) in [
+    for (property_schema, expected) in [
         (map(json!({"type": "object", "properties": k, "required": ["k"]})), ""),
         (
             map(json!({"type": "object", "properties": k})),
@@ -158,60 +158,60 @@ fn list_types_ask_for_what_they_compare() {
             "a.x-kubernetes-map-type: Unsupported value: \"set\": supported values: \"atomic\", \"granular\"",
         ),
     ] {
-        assert_eq!(said(a.clone()), words, "{a}");
+        assert_eq!(errors_for(property_schema.clone()), expected, "{property_schema}");
     }
 }
 
 #[test]
-fn rules_are_judged_with_the_schema() {
-    let ruled = |rule: Value| json!({"type": "integer", "x-kubernetes-validations": [rule]});
-    let at = "a.x-kubernetes-validations[0]";
-    for (rule, words) in [
+fn validates_cel_rules() {
+    let with_rule = |rule: Value| json!({"type": "integer", "x-kubernetes-validations": [rule]});
+    let rule_path = "a.x-kubernetes-validations[0]";
+    for (rule, expected) in [
         (json!({"rule": "self > 0"}), String::new()),
-        (json!({}), format!("{at}.rule: Required value: rule is not specified")),
+        (json!({}), format!("{rule_path}.rule: Required value: rule is not specified")),
         (
             json!({"rule": "self >\n0"}),
             format!(
-                "{at}.message: Required value: message must be specified if rule contains line breaks"
+                "{rule_path}.message: Required value: message must be specified if rule contains line breaks"
             ),
         ),
         (
             json!({"rule": "self > 0", "fieldPath": ".b"}),
-            format!("{at}.fieldPath: Invalid value: \".b\": must be a valid path"),
+            format!("{rule_path}.fieldPath: Invalid value: \".b\": must be a valid path"),
         ),
         (
             json!({"rule": "self > 0", "optionalOldSelf": true}),
             format!(
-                "{at}.optionalOldSelf: Invalid value: true: may not be set if oldSelf is not used in rule"
+                "{rule_path}.optionalOldSelf: Invalid value: true: may not be set if oldSelf is not used in rule"
             ),
         ),
         (
             json!({"rule": "self + 1"}),
             format!(
-                "{at}.rule: Invalid value: {{\"rule\":\"self + 1\"}}: cel expression must evaluate to a bool"
+                "{rule_path}.rule: Invalid value: {{\"rule\":\"self + 1\"}}: cel expression must evaluate to a bool"
             ),
         ),
     ] {
-        assert_eq!(said(ruled(rule.clone())), words, "{rule}");
+        assert_eq!(errors_for(with_rule(rule.clone())), expected, "{rule}");
     }
-    let wrong = said(ruled(json!({"rule": "self.b"})));
-    assert!(wrong.contains("compilation failed: ERROR: "), "{wrong}");
-    let old =
-        json!({"type": "array", "maxItems": 3, "items": ruled(json!({"rule": "self == oldSelf"}))});
+    let errors = errors_for(with_rule(json!({"rule": "self.b"})));
+    assert!(errors.contains("compilation failed: ERROR: "), "{errors}");
+    let list_with_transition_rule = json!({"type": "array", "maxItems": 3, "items": with_rule(json!({"rule": "self == oldSelf"}))});
     assert_eq!(
-        said(old),
+        errors_for(list_with_transition_rule),
         "a.items.x-kubernetes-validations[0].rule: Invalid value: \"self == oldSelf\": oldSelf cannot be used on the uncorrelatable portion of the schema within a"
     );
 }
 
 #[test]
-fn an_int_or_string_costs_what_its_text_may() {
+fn int_or_string_cost_depends_on_max_length() {
     let rule = json!({"rule": "self.matches('^[0-9]+%?$')"});
-    let open = json!({"x-kubernetes-int-or-string": true, "x-kubernetes-validations": [rule]});
-    let mut short = open.clone();
-    short["maxLength"] = json!(5);
-    let listed = |items: Value| said(json!({"type": "array", "maxItems": 100, "items": items}));
-    assert_eq!(listed(short), "");
-    let refused = listed(open);
-    assert!(refused.contains("estimated rule cost exceeds budget"), "{refused}");
+    let unbounded = json!({"x-kubernetes-int-or-string": true, "x-kubernetes-validations": [rule]});
+    let mut bounded = unbounded.clone();
+    bounded["maxLength"] = json!(5);
+    let list_errors =
+        |items: Value| errors_for(json!({"type": "array", "maxItems": 100, "items": items}));
+    assert_eq!(list_errors(bounded), "");
+    let errors = list_errors(unbounded);
+    assert!(errors.contains("estimated rule cost exceeds budget"), "{errors}");
 }

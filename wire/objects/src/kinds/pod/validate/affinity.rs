@@ -1,79 +1,79 @@
-//! Node affinity, pod affinity and spread constraints: terms that the scheduler can read.
+//! Validates node affinity, pod affinity and topology spread constraints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::labels;
 use crate::names;
-use crate::tree;
 
 const NODE_OPERATORS: &[&str] = &["DoesNotExist", "Exists", "Gt", "In", "Lt", "NotIn"];
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-pub(super) fn validate(spec: &Value, path: &Path) -> Vec<FieldError> {
+pub(super) fn validate(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let affinity = path.child("affinity");
-    let node = tree::at(spec, "affinity.nodeAffinity");
-    errors.extend(node_affinity(node, &affinity.child("nodeAffinity")));
+    let affinity_path = path.child("affinity");
+    let node_affinity = json::get(spec, "affinity.nodeAffinity");
+    errors.extend(validate_node_affinity(node_affinity, &affinity_path.child("nodeAffinity")));
     for field in ["podAffinity", "podAntiAffinity"] {
-        let value = tree::at(tree::at(spec, "affinity"), field);
-        errors.extend(pod_affinity(value, &affinity.child(field)));
+        let value = json::get(json::get(spec, "affinity"), field);
+        errors.extend(validate_pod_affinity(value, &affinity_path.child(field)));
     }
-    errors.extend(spread(spec, &path.child("topologySpreadConstraints")));
+    errors.extend(validate_spread_constraints(spec, &path.child("topologySpreadConstraints")));
     errors
 }
 
-fn node_affinity(affinity: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_node_affinity(affinity: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let required = tree::at(affinity, REQUIRED);
+    let required = json::get(affinity, REQUIRED);
     if !required.is_null() {
-        errors.extend(node_selector(required, &path.child(REQUIRED)));
+        errors.extend(validate_node_selector(required, &path.child(REQUIRED)));
     }
-    for (at, it) in tree::list(affinity, PREFERRED).iter().enumerate() {
-        let path = path.child(PREFERRED).index(at);
-        errors.extend(weight(it, &path));
-        errors.extend(node_term(tree::at(it, "preference"), &path.child("preference")));
+    for (index, it) in json::list(affinity, PREFERRED).iter().enumerate() {
+        let path = path.child(PREFERRED).index(index);
+        errors.extend(validate_weight(it, &path));
+        errors.extend(validate_node_term(json::get(it, "preference"), &path.child("preference")));
     }
     errors
 }
 
-/// Terms of which a node must match one: also of volumes and devices.
-pub(crate) fn node_selector(selector: &Value, path: &Path) -> Vec<FieldError> {
+/// Validates a `NodeSelector`. Also used for volumes and devices.
+pub(crate) fn validate_node_selector(selector: &Value, path: &FieldPath) -> Vec<FieldError> {
     let (terms, path) =
-        (tree::list(selector, "nodeSelectorTerms"), path.child("nodeSelectorTerms"));
+        (json::list(selector, "nodeSelectorTerms"), path.child("nodeSelectorTerms"));
     let mut errors = Vec::new();
     if terms.is_empty() {
-        let why = "must have at least one node selector term";
-        errors.push(FieldError::required(path.clone(), why));
+        let detail = "must have at least one node selector term";
+        errors.push(FieldError::required(path.clone(), detail));
     }
-    for (at, term) in terms.iter().enumerate() {
-        errors.extend(node_term(term, &path.index(at)));
-        errors.extend(label_values(term, &path.index(at)));
+    for (index, term) in terms.iter().enumerate() {
+        errors.extend(validate_node_term(term, &path.index(index)));
+        errors.extend(validate_label_values(term, &path.index(index)));
     }
     errors
 }
 
-fn node_term(term: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_node_term(term: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (at, it) in tree::list(term, "matchExpressions").iter().enumerate() {
-        let path = path.child("matchExpressions").index(at);
-        let (key, operator) = (tree::text(it, "key"), tree::text(it, "operator"));
-        let n_values = tree::list(it, "values").len();
-        let values = path.child("values");
+    for (index, it) in json::list(term, "matchExpressions").iter().enumerate() {
+        let path = path.child("matchExpressions").index(index);
+        let (key, operator) = (json::text(it, "key"), json::text(it, "operator"));
+        let n_values = json::list(it, "values").len();
+        let values_path = path.child("values");
         match operator {
             "In" | "NotIn" if n_values == 0 => errors.push(FieldError::required(
-                values,
+                values_path,
                 "must be specified when `operator` is 'In' or 'NotIn'",
             )),
             "Exists" | "DoesNotExist" if n_values > 0 => errors.push(FieldError::forbidden(
-                values,
+                values_path,
                 "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
             )),
             "Gt" | "Lt" if n_values != 1 => errors.push(FieldError::required(
-                values,
+                values_path,
                 "must be specified single value when `operator` is 'Lt' or 'Gt'",
             )),
             it if NODE_OPERATORS.contains(&it) => {}
@@ -83,25 +83,25 @@ fn node_term(term: &Value, path: &Path) -> Vec<FieldError> {
                 "not a valid selector operator",
             )),
         }
-        for why in names::qualified_name(key) {
-            errors.push(FieldError::invalid(path.child("key"), key, why));
+        for detail in names::qualified_name(key) {
+            errors.push(FieldError::invalid(path.child("key"), key, detail));
         }
     }
-    for (at, it) in tree::list(term, "matchFields").iter().enumerate() {
-        errors.extend(node_field(it, &path.child("matchFields").index(at)));
+    for (index, it) in json::list(term, "matchFields").iter().enumerate() {
+        errors.extend(validate_node_field(it, &path.child("matchFields").index(index)));
     }
     errors
 }
 
-/// No node has a label with such a value. Preferences may name one, as on Kubernetes.
-fn label_values(term: &Value, path: &Path) -> Vec<FieldError> {
+/// Rejects invalid label values, which no node can have. Preferred terms may contain them, as in Kubernetes.
+fn validate_label_values(term: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (at, it) in tree::list(term, "matchExpressions").iter().enumerate() {
-        let path = path.child("matchExpressions").index(at).child("values");
-        for (at, value) in tree::list(it, "values").iter().enumerate() {
+    for (index, it) in json::list(term, "matchExpressions").iter().enumerate() {
+        let path = path.child("matchExpressions").index(index).child("values");
+        for (index, value) in json::list(it, "values").iter().enumerate() {
             let value = value.as_str().unwrap_or_default();
             errors.extend(FieldError::each_invalid(
-                &path.index(at),
+                &path.index(index),
                 value,
                 names::label_value(value),
             ));
@@ -110,129 +110,128 @@ fn label_values(term: &Value, path: &Path) -> Vec<FieldError> {
     errors
 }
 
-/// The one field that selects nodes is their name.
-fn node_field(requirement: &Value, path: &Path) -> Vec<FieldError> {
+/// The only selectable node field is `metadata.name`.
+fn validate_node_field(requirement: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (key, values) = (tree::text(requirement, "key"), tree::list(requirement, "values"));
-    match tree::text(requirement, "operator") {
+    let (key, values) = (json::text(requirement, "key"), json::list(requirement, "values"));
+    match json::text(requirement, "operator") {
         "In" | "NotIn" if values.len() == 1 => {}
         "In" | "NotIn" => errors.push(FieldError::required(
             path.child("values"),
             "must be only one value when `operator` is 'In' or 'NotIn' for node field selector",
         )),
         other => {
-            let why = "not a valid selector operator";
-            errors.push(FieldError::invalid(path.child("operator"), other, why));
+            let detail = "not a valid selector operator";
+            errors.push(FieldError::invalid(path.child("operator"), other, detail));
         }
     }
     if key != "metadata.name" {
         errors.push(FieldError::invalid(path.child("key"), key, "not a valid field selector key"));
         return errors;
     }
-    for (at, name) in values.iter().enumerate() {
-        let (name, path) = (name.as_str().unwrap_or_default(), path.child("values").index(at));
+    for (index, name) in values.iter().enumerate() {
+        let (name, path) = (name.as_str().unwrap_or_default(), path.child("values").index(index));
         errors.extend(FieldError::each_invalid(&path, name, names::dns1123_subdomain(name)));
     }
     errors
 }
 
-fn pod_affinity(affinity: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_pod_affinity(affinity: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (at, it) in tree::list(affinity, REQUIRED).iter().enumerate() {
-        errors.extend(pod_term(it, &path.child(REQUIRED).index(at)));
+    for (index, it) in json::list(affinity, REQUIRED).iter().enumerate() {
+        errors.extend(validate_pod_term(it, &path.child(REQUIRED).index(index)));
     }
-    for (at, it) in tree::list(affinity, PREFERRED).iter().enumerate() {
-        let path = path.child(PREFERRED).index(at);
-        errors.extend(weight(it, &path));
-        let term = tree::at(it, "podAffinityTerm");
-        errors.extend(pod_term(term, &path.child("podAffinityTerm")));
+    for (index, it) in json::list(affinity, PREFERRED).iter().enumerate() {
+        let path = path.child(PREFERRED).index(index);
+        errors.extend(validate_weight(it, &path));
+        let term = json::get(it, "podAffinityTerm");
+        errors.extend(validate_pod_term(term, &path.child("podAffinityTerm")));
     }
     errors
 }
 
-fn pod_term(term: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_pod_term(term: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["labelSelector", "namespaceSelector"] {
-        errors.extend(labels::validate(tree::at(term, field), &path.child(field)));
+        errors.extend(labels::validate(json::get(term, field), &path.child(field)));
     }
-    for (at, name) in tree::list(term, "namespaces").iter().enumerate() {
-        let (name, path) = (name.as_str().unwrap_or(""), path.child("namespaces").index(at));
-        errors.extend(FieldError::each_invalid(&path, name, names::dns1123_label(name)));
+    for name in json::list(term, "namespaces").iter().filter_map(Value::as_str) {
+        errors.extend(FieldError::check(&path.child("namespace"), name, names::dns1123_label));
     }
-    errors.extend(label_keys(term, path));
-    let key = tree::text(term, "topologyKey");
+    errors.extend(validate_label_keys(term, path));
+    let key = json::text(term, "topologyKey");
     let path = path.child("topologyKey");
     if key.is_empty() {
-        errors.push(FieldError::required(path, "can not be empty"));
-    } else {
-        for why in names::qualified_name(key) {
-            errors.push(FieldError::invalid(path.clone(), key, why));
-        }
+        errors.push(FieldError::required(path.clone(), "can not be empty"));
     }
+    errors.extend(FieldError::check(&path, key, names::qualified_name));
     errors
 }
 
-/// `matchLabelKeys` and `mismatchLabelKeys`. Those of a pod are already in its selector, once: a key that stands there twice
-/// was in the selector before.
-fn label_keys(term: &Value, path: &Path) -> Vec<FieldError> {
+/// Validates `matchLabelKeys` and `mismatchLabelKeys`. When a pod is created, each key is merged into its selector
+/// once. So a key that appears in the selector twice was also in the selector that the client sent.
+fn validate_label_keys(term: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let selector = tree::at(term, "labelSelector");
+    let selector = json::get(term, "labelSelector");
     let list = |field: &str| {
-        let keys = tree::list(term, field).iter().filter_map(Value::as_str);
+        let keys = json::list(term, field).iter().filter_map(Value::as_str);
         keys.collect::<Vec<&str>>()
     };
-    let (matching, other) = (list("matchLabelKeys"), list("mismatchLabelKeys"));
-    for (field, keys) in [("matchLabelKeys", &matching), ("mismatchLabelKeys", &other)] {
+    let (match_keys, mismatch_keys) = (list("matchLabelKeys"), list("mismatchLabelKeys"));
+    for (field, keys) in [("matchLabelKeys", &match_keys), ("mismatchLabelKeys", &mismatch_keys)] {
         let path = path.child(field);
         if selector.is_null() && !keys.is_empty() {
-            let why = "must not be specified when labelSelector is not set";
-            errors.push(FieldError::forbidden(path, why));
+            let detail = "must not be specified when labelSelector is not set";
+            errors.push(FieldError::forbidden(path, detail));
             continue;
         }
-        for (at, key) in keys.iter().enumerate() {
-            let faults = names::qualified_name(key);
-            errors.extend(FieldError::each_invalid(&path.index(at), key, faults));
+        for (index, key) in keys.iter().enumerate() {
+            let messages = names::qualified_name(key);
+            errors.extend(FieldError::each_invalid(&path.index(index), key, messages));
         }
     }
-    // The first place of each.
-    let places: BTreeMap<&str, usize> =
-        matching.iter().enumerate().rev().map(|(at, key)| (*key, at)).collect();
+    // The last index of each key.
+    let indexes: BTreeMap<&str, usize> =
+        match_keys.iter().enumerate().map(|(index, key)| (*key, index)).collect();
     let mut seen: BTreeSet<&str> =
-        tree::entries(selector, "matchLabels").map(|(key, _)| key).collect();
-    for it in tree::list(selector, "matchExpressions") {
-        let key = tree::text(it, "key");
-        if let Some(at) = places.get(key)
+        json::entries(selector, "matchLabels").map(|(key, _)| key).collect();
+    for it in json::list(selector, "matchExpressions") {
+        let key = json::text(it, "key");
+        if let Some(index) = indexes.get(key)
             && seen.contains(key)
         {
-            let why = "exists in both matchLabelKeys and labelSelector";
-            errors.push(FieldError::invalid(path.index(*at), key, why));
+            let detail = "exists in both matchLabelKeys and labelSelector";
+            errors.push(FieldError::invalid(path.index(*index), key, detail));
         }
         seen.insert(key);
     }
-    let other: BTreeSet<&str> = other.into_iter().collect();
-    for (at, key) in matching.iter().enumerate().filter(|(_, key)| other.contains(*key)) {
-        let why = "exists in both matchLabelKeys and mismatchLabelKeys";
-        errors.push(FieldError::invalid(path.child("matchLabelKeys").index(at), *key, why));
+    let mismatch_keys: BTreeSet<&str> = mismatch_keys.into_iter().collect();
+    for (index, key) in
+        match_keys.iter().enumerate().filter(|(_, key)| mismatch_keys.contains(*key))
+    {
+        let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
+        errors.push(FieldError::invalid(path.child("matchLabelKeys").index(index), *key, detail));
     }
     errors
 }
 
-fn weight(preference: &Value, path: &Path) -> Option<FieldError> {
-    let weight = tree::integer(preference, "weight").unwrap_or(0);
+fn validate_weight(preference: &Value, path: &FieldPath) -> Option<FieldError> {
+    let weight = json::integer(preference, "weight").unwrap_or(0);
     (!(1..=100).contains(&weight))
         .then(|| FieldError::invalid(path.child("weight"), weight, "must be in the range 1-100"))
 }
 
-fn spread(spec: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_spread_constraints(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let constraints = tree::list(spec, "topologySpreadConstraints");
-    let mut last: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-    for (at, it) in constraints.iter().enumerate() {
-        last.insert((tree::text(it, "topologyKey"), tree::text(it, "whenUnsatisfiable")), at);
+    let constraints = json::list(spec, "topologySpreadConstraints");
+    let mut last_index: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+    for (index, it) in constraints.iter().enumerate() {
+        last_index
+            .insert((json::text(it, "topologyKey"), json::text(it, "whenUnsatisfiable")), index);
     }
-    for (at, it) in constraints.iter().enumerate() {
-        let path = path.index(at);
-        let skew = tree::integer(it, "maxSkew").unwrap_or(0);
+    for (index, it) in constraints.iter().enumerate() {
+        let path = path.index(index);
+        let skew = json::integer(it, "maxSkew").unwrap_or(0);
         if skew <= 0 {
             errors.push(FieldError::invalid(
                 path.child("maxSkew"),
@@ -240,47 +239,53 @@ fn spread(spec: &Value, path: &Path) -> Vec<FieldError> {
                 "must be greater than zero",
             ));
         }
-        let key = tree::text(it, "topologyKey");
+        let key = json::text(it, "topologyKey");
         if key.is_empty() {
             errors.push(FieldError::required(path.child("topologyKey"), "can not be empty"));
         }
-        let action = tree::text(it, "whenUnsatisfiable");
-        let known = ["DoNotSchedule", "ScheduleAnyway"];
-        if !known.contains(&action) {
+        let when_unsatisfiable = json::text(it, "whenUnsatisfiable");
+        let supported = ["DoNotSchedule", "ScheduleAnyway"];
+        if !supported.contains(&when_unsatisfiable) {
             let path = path.child("whenUnsatisfiable");
-            errors.push(FieldError::not_supported(path, action, &known));
+            errors.push(FieldError::not_supported(path, when_unsatisfiable, &supported));
         }
-        if last.get(&(key, action)).is_some_and(|it| *it > at) {
+        if last_index.get(&(key, when_unsatisfiable)).is_some_and(|it| *it > index) {
             let path = path.child("{topologyKey, whenUnsatisfiable}");
-            errors.push(FieldError::duplicate(path, format!("{{{key}, {action}}}")));
+            errors.push(FieldError::duplicate(path, format!("{{{key}, {when_unsatisfiable}}}")));
         }
-        errors.extend(domains(it, action, &path));
-        errors.extend(label_keys(it, &path));
-        let selector = tree::at(it, "labelSelector");
+        errors.extend(validate_min_domains_and_policies(it, when_unsatisfiable, &path));
+        errors.extend(validate_label_keys(it, &path));
+        let selector = json::get(it, "labelSelector");
         errors.extend(labels::validate(selector, &path.child("labelSelector")));
     }
     errors
 }
 
-/// Which nodes count as a place, and how many places there must be.
-fn domains(constraint: &Value, action: &str, path: &Path) -> Vec<FieldError> {
+/// Validates `minDomains` and the node inclusion policies.
+fn validate_min_domains_and_policies(
+    constraint: &Value,
+    when_unsatisfiable: &str,
+    path: &FieldPath,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if let Some(n_min) = tree::integer(constraint, "minDomains") {
+    if let Some(min_domains) = json::integer(constraint, "minDomains") {
         let path = path.child("minDomains");
-        if n_min <= 0 {
-            errors.push(FieldError::invalid(path.clone(), n_min, "must be greater than zero"));
+        if min_domains <= 0 {
+            errors.push(FieldError::invalid(
+                path.clone(),
+                min_domains,
+                "must be greater than zero",
+            ));
         }
-        if action != "DoNotSchedule" {
-            let why =
-                format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}");
-            errors.push(FieldError::invalid(path, n_min, why));
+        if when_unsatisfiable != "DoNotSchedule" {
+            let detail = format!(
+                "can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {when_unsatisfiable}"
+            );
+            errors.push(FieldError::invalid(path, min_domains, detail));
         }
     }
     for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-        let (policy, known) = (tree::text(constraint, field), ["Honor", "Ignore"]);
-        if !policy.is_empty() && !known.contains(&policy) {
-            errors.push(FieldError::not_supported(path.child(field), policy, &known));
-        }
+        errors.extend(FieldError::check_enum(constraint, field, path, &["Honor", "Ignore"]));
     }
     errors
 }

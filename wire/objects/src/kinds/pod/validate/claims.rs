@@ -1,78 +1,81 @@
-//! A pod's claims of devices, and what its containers take of them.
+//! Validates a pod's `resourceClaims` and its containers' references to them.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::names;
-use crate::tree;
 
-const SOURCES: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
+const SOURCE_FIELDS: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
 
-pub(super) fn validate(spec: &Value, path: &Path) -> Vec<FieldError> {
-    let (mut errors, mut known) = (Vec::new(), BTreeSet::new());
-    for (at, claim) in tree::list(spec, "resourceClaims").iter().enumerate() {
-        let (name, path) = (tree::text(claim, "name"), path.child("resourceClaims").index(at));
-        let of_name = path.child("name");
+pub(super) fn validate(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let (mut errors, mut claim_names) = (Vec::new(), BTreeSet::new());
+    for (index, claim) in json::list(spec, "resourceClaims").iter().enumerate() {
+        let (name, path) = (json::text(claim, "name"), path.child("resourceClaims").index(index));
+        let name_path = path.child("name");
         if name.is_empty() {
-            errors.push(FieldError::required(of_name, ""));
-        } else if !known.insert(name) {
-            errors.push(FieldError::duplicate(of_name, name));
+            errors.push(FieldError::required(name_path, ""));
+        } else if !claim_names.insert(name) {
+            errors.push(FieldError::duplicate(name_path, name));
         } else {
-            errors.extend(FieldError::each_invalid(&of_name, name, names::dns1123_label(name)));
+            errors.extend(FieldError::each_invalid(&name_path, name, names::dns1123_label(name)));
         }
-        errors.extend(source(claim, &path));
+        errors.extend(validate_source(claim, &path));
     }
     for list in ["containers", "initContainers"] {
-        for (at, container) in tree::list(spec, list).iter().enumerate() {
-            let taken = tree::list(container, "resources.claims");
-            if !taken.is_empty() {
-                let path = path.child(list).index(at).child("resources.claims");
-                errors.extend(of_container(taken, &known, &path));
+        for (index, container) in json::list(spec, list).iter().enumerate() {
+            let references = json::list(container, "resources.claims");
+            if !references.is_empty() {
+                let path = path.child(list).index(index).child("resources.claims");
+                errors.extend(validate_container_claims(references, &claim_names, &path));
             }
         }
     }
     errors
 }
 
-fn source(claim: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_source(claim: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let why = match SOURCES.iter().filter(|it| !tree::at(claim, it).is_null()).count() {
+    let detail = match SOURCE_FIELDS.iter().filter(|it| !json::get(claim, it).is_null()).count() {
         0 => Some("must specify one of: `resourceClaimName`, `resourceClaimTemplateName`"),
         1 => None,
         _ => Some(
             "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
         ),
     };
-    errors.extend(why.map(|it| FieldError::invalid(path.clone(), claim.clone(), it)));
-    for field in SOURCES {
-        errors.extend(FieldError::where_given(claim, field, path, names::dns1123_subdomain));
+    errors.extend(detail.map(|it| FieldError::invalid(path.clone(), claim.clone(), it)));
+    for field in SOURCE_FIELDS {
+        errors.extend(FieldError::check_optional(claim, field, path, names::dns1123_subdomain));
     }
     errors
 }
 
-/// A container takes a claim once: whole, or by its requests.
-fn of_container(taken: &[Value], known: &BTreeSet<&str>, path: &Path) -> Vec<FieldError> {
+/// A container may reference a ResourceClaim only once: either entirely, or by individual requests.
+fn validate_container_claims(
+    references: &[Value],
+    claim_names: &BTreeSet<&str>,
+    path: &FieldPath,
+) -> Vec<FieldError> {
     let (mut errors, mut seen, mut claims) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
-    for (at, it) in taken.iter().enumerate() {
-        let (name, request) = (tree::text(it, "name"), tree::text(it, "request"));
-        let path = path.index(at);
+    for (index, it) in references.iter().enumerate() {
+        let (name, request) = (json::text(it, "name"), json::text(it, "request"));
+        let path = path.index(index);
         if name.is_empty() {
             errors.push(FieldError::required(path, ""));
             continue;
         }
-        errors.extend(FieldError::where_given(it, "request", &path, names::dns1123_label));
-        let is_whole_too =
-            seen.contains(&(name, "")) || (request.is_empty() && claims.contains(name));
-        if !seen.insert((name, request)) || is_whole_too {
+        errors.extend(FieldError::check_optional(it, "request", &path, names::dns1123_label));
+        let overlaps = seen.contains(&(name, "")) || (request.is_empty() && claims.contains(name));
+        if !seen.insert((name, request)) || overlaps {
             errors.push(FieldError::duplicate(path.clone(), name));
         }
         claims.insert(name);
-        if !known.contains(name) {
+        if !claim_names.contains(name) {
             let mut error = FieldError::not_found(path, name);
             error.detail = "must be one of the names in pod.spec.resourceClaims".to_owned();
-            if known.is_empty() {
+            if claim_names.is_empty() {
                 error.detail.push_str(" which is empty");
             }
             errors.push(error);

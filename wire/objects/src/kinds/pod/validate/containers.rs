@@ -1,73 +1,99 @@
-//! Containers: names, images, ports, resources. Environment, mounts and probes have files of their own.
+//! Validates container names, images, ports and resources. Environment, mounts and probes are in submodules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{Of, ephemeral, security};
-use crate::field_error::{FieldError, Path};
+use super::spec_owner::SpecOwner;
+use super::{ephemeral, security};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
+use crate::kinds::resource_names::{self, is_integer_resource, may_overcommit};
 use crate::names;
 use crate::quantity::{self, Quantity};
-use crate::tree;
 
 mod environment;
 mod mounts;
 mod probes;
 mod restart_rules;
 
-const PULL_POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
+pub(super) const PULL_POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
 
-/// The spec's volumes by name; of doubles the first.
-type Volumes<'a> = BTreeMap<&'a str, &'a Value>;
+pub(super) type VolumesByName<'a> = BTreeMap<&'a str, &'a Value>;
 
-/// What of a spec each of its containers is checked against.
-struct Around<'a> {
+/// The parts of the pod spec that each container is validated against.
+struct PodSpecContext<'a> {
     spec: &'a Value,
-    volumes: Volumes<'a>,
-    of: Of,
+    /// Only valid volumes can be mounted.
+    valid_volumes: VolumesByName<'a>,
+    volumes: VolumesByName<'a>,
+    owner: SpecOwner<'a>,
 }
 
-/// All three lists of a spec: names are unique across them, mounts name the spec's volumes.
-pub(super) fn validate_all(spec: &Value, of: Of, path: &Path) -> Vec<FieldError> {
+/// Validates all three container lists. Names must be unique across them, and mounts must name volumes of the spec.
+pub(super) fn validate_all<'a>(
+    spec: &'a Value,
+    valid_volumes: VolumesByName<'a>,
+    owner: SpecOwner<'a>,
+    path: &FieldPath,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let mut volumes = Volumes::new();
-    for it in tree::list(spec, "volumes") {
-        volumes.entry(tree::text(it, "name")).or_insert(it);
-    }
-    let around = Around { spec, volumes, of };
-    if tree::list(spec, "containers").is_empty() {
+    let volumes =
+        json::list(spec, "volumes").iter().map(|it| (json::text(it, "name"), it)).collect();
+    let context = PodSpecContext { spec, valid_volumes, volumes, owner };
+    let target_container_names =
+        json::list(spec, "containers").iter().chain(json::list(spec, "initContainers"));
+    let target_container_names: BTreeSet<&str> =
+        target_container_names.map(|it| json::text(it, "name")).collect();
+    if json::list(spec, "containers").is_empty() {
         errors.push(FieldError::required(path.child("containers"), ""));
     }
     let mut seen: BTreeSet<&str> = BTreeSet::new();
     for list in ["containers", "initContainers", "ephemeralContainers"] {
-        for (at, container) in tree::list(spec, list).iter().enumerate() {
-            let path = path.child(list).index(at);
-            let name = tree::text(container, "name");
+        for (index, container) in json::list(spec, list).iter().enumerate() {
+            let path = path.child(list).index(index);
+            let name = json::text(container, "name");
             if seen.contains(&name) {
                 errors.push(FieldError::duplicate(path.child("name"), name));
             }
             seen.insert(name);
-            errors.extend(validate_container(container, &around, &path));
+            errors.extend(validate_container(container, &context, &path));
             if list == "ephemeralContainers" {
-                errors.extend(ephemeral::validate(container, spec, &path));
+                errors.extend(ephemeral::validate(container, &target_container_names, &path));
             } else {
                 let role = match list {
-                    "containers" => probes::Role::Main,
-                    _ => probes::Role::Init,
+                    "containers" => probes::ContainerRole::Main,
+                    _ => probes::ContainerRole::Init,
                 };
                 errors.extend(restart_rules::validate(container, &path));
-                errors.extend(probes::validate(container, role, &path));
-                errors.extend(probes::validate_sleeps(container, spec, &path));
+                errors.extend(probes::validate(container, role, spec, &path));
+                if role == probes::ContainerRole::Init {
+                    errors.extend(validate_init_resize_policy(
+                        container,
+                        &path.child("resizePolicy"),
+                    ));
+                }
             }
         }
     }
-    errors.extend(host_port_conflicts(spec, path));
+    errors.extend(validate_host_port_conflicts(
+        json::list(spec, "containers"),
+        &path.child("containers"),
+    ));
+    // Init containers run one at a time, so a host port can conflict only with another port of the same init container.
+    for container in json::list(spec, "initContainers").chunks(1) {
+        errors.extend(validate_host_port_conflicts(container, &path.child("initContainers")));
+    }
     errors
 }
 
-fn validate_container(container: &Value, around: &Around<'_>, path: &Path) -> Vec<FieldError> {
+fn validate_container(
+    container: &Value,
+    context: &PodSpecContext<'_>,
+    path: &FieldPath,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let name = tree::text(container, "name");
+    let name = json::text(container, "name");
     if name.is_empty() {
         errors.push(FieldError::required(path.child("name"), ""));
     } else {
@@ -77,143 +103,179 @@ fn validate_container(container: &Value, around: &Around<'_>, path: &Path) -> Ve
             names::dns1123_label(name),
         ));
     }
-    let image = tree::text(container, "image");
-    // Templates may hold a placeholder that somebody replaces.
+    let image = json::text(container, "image");
+    // A template may contain a placeholder that is replaced later.
     if image.is_empty() {
         errors.push(FieldError::required(path.child("image"), ""));
-    } else if image.trim() != image && around.of == Of::Pod {
-        let why = "must not have leading or trailing whitespace";
-        errors.push(FieldError::invalid(path.child("image"), image, why));
+    } else if image.trim() != image && context.owner != SpecOwner::Template {
+        let detail = "must not have leading or trailing whitespace";
+        errors.push(FieldError::invalid(path.child("image"), image, detail));
     }
-    for (field, known) in [
+    for (field, supported) in [
         ("imagePullPolicy", PULL_POLICIES),
         ("terminationMessagePolicy", &["FallbackToLogsOnError", "File"]),
     ] {
-        match tree::text(container, field) {
+        match json::text(container, field) {
             "" => errors.push(FieldError::required(path.child(field), "")),
-            it if known.contains(&it) => {}
-            it => errors.push(FieldError::not_supported(path.child(field), it, known)),
+            it if supported.contains(&it) => {}
+            it => errors.push(FieldError::not_supported(path.child(field), it, supported)),
         }
     }
-    errors.extend(ports(container, &path.child("ports")));
-    errors.extend(environment::validate(container, &around.volumes, path));
-    errors.extend(mounts::validate(container, &around.volumes, path));
-    errors.extend(validate_resources(tree::at(container, "resources"), &path.child("resources")));
-    errors.extend(resize_policy(container, around.spec, &path.child("resizePolicy")));
-    errors.extend(security::container(container, around.spec, path));
+    errors.extend(validate_ports(container, &path.child("ports")));
+    errors.extend(environment::validate(container, &context.volumes, path));
+    errors.extend(mounts::validate(container, &context.valid_volumes, path));
+    errors.extend(validate_resources(json::get(container, "resources"), &path.child("resources")));
+    errors.extend(validate_resize_policy(container, context.spec, &path.child("resizePolicy")));
+    errors.extend(security::validate_container(container, context.spec, path));
     errors
 }
 
-/// What happens to a running container whose resources change.
-fn resize_policy(container: &Value, spec: &Value, path: &Path) -> Vec<FieldError> {
+/// Validates `resizePolicy`, which decides whether a resize restarts the container.
+fn validate_resize_policy(container: &Value, spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    for (at, it) in tree::list(container, "resizePolicy").iter().enumerate() {
-        let (resource, policy) = (tree::text(it, "resourceName"), tree::text(it, "restartPolicy"));
+    for (index, it) in json::list(container, "resizePolicy").iter().enumerate() {
+        let (resource, policy) = (json::text(it, "resourceName"), json::text(it, "restartPolicy"));
         if seen.contains(&resource) {
-            errors.push(FieldError::duplicate(path.index(at), resource));
+            errors.push(FieldError::duplicate(path.index(index), resource));
         }
         seen.insert(resource);
-        for (given, known) in
+        for (value, supported) in
             [(resource, ["cpu", "memory"]), (policy, ["NotRequired", "RestartContainer"])]
         {
-            if given.is_empty() {
+            if value.is_empty() {
                 errors.push(FieldError::required(path.clone(), ""));
-            } else if !known.contains(&given) {
-                errors.push(FieldError::not_supported(path.clone(), given, &known));
+            } else if !supported.contains(&value) {
+                errors.push(FieldError::not_supported(path.clone(), value, &supported));
             }
         }
-        if tree::text(spec, "restartPolicy") == "Never" && policy != "NotRequired" {
-            let why = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
-            errors.push(FieldError::invalid(path.clone(), policy, why));
+        if json::text(spec, "restartPolicy") == "Never" && policy != "NotRequired" {
+            let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
+            errors.push(FieldError::invalid(path.clone(), policy, detail));
         }
     }
     errors
 }
 
-fn ports(container: &Value, path: &Path) -> Vec<FieldError> {
+/// An init container that is not a sidecar cannot be restarted for a resize.
+fn validate_init_resize_policy(container: &Value, path: &FieldPath) -> Vec<FieldError> {
+    if json::text(container, "restartPolicy") == "Always" {
+        return Vec::new();
+    }
+    let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+    let policies = json::list(container, "resizePolicy").iter().enumerate();
+    policies
+        .filter(|(_, it)| json::text(it, "restartPolicy") == "RestartContainer")
+        .map(|(index, _)| {
+            FieldError::invalid(
+                path.index(index).child("restartPolicy"),
+                "RestartContainer",
+                detail,
+            )
+        })
+        .collect()
+}
+
+fn validate_ports(container: &Value, path: &FieldPath) -> Vec<FieldError> {
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    for (at, port) in tree::list(container, "ports").iter().enumerate() {
-        let path = path.index(at);
-        let name = tree::text(port, "name");
+    for (index, port) in json::list(container, "ports").iter().enumerate() {
+        let path = path.index(index);
+        let name = json::text(port, "name");
         if !name.is_empty() {
-            let faults = names::port_name(name);
-            if faults.is_empty() && seen.contains(&name) {
+            let messages = names::port_name(name);
+            if messages.is_empty() && seen.contains(&name) {
                 errors.push(FieldError::duplicate(path.child("name"), name));
             }
             seen.insert(name);
-            for why in faults {
-                errors.push(FieldError::invalid(path.child("name"), name, why));
+            for detail in messages {
+                errors.push(FieldError::invalid(path.child("name"), name, detail));
             }
         }
-        let number = tree::integer(port, "containerPort").unwrap_or(0);
+        let number = json::integer(port, "containerPort").unwrap_or(0);
         if number == 0 {
             errors.push(FieldError::required(path.child("containerPort"), ""));
         } else {
-            for why in names::port_number(number) {
-                errors.push(FieldError::invalid(path.child("containerPort"), number, why));
+            for detail in names::port_number(number) {
+                errors.push(FieldError::invalid(path.child("containerPort"), number, detail));
             }
         }
-        let host_port = tree::integer(port, "hostPort").unwrap_or(0);
-        for why in names::port_number(host_port).into_iter().filter(|_| host_port != 0) {
-            errors.push(FieldError::invalid(path.child("hostPort"), host_port, why));
+        let host_port = json::integer(port, "hostPort").unwrap_or(0);
+        for detail in names::port_number(host_port).into_iter().filter(|_| host_port != 0) {
+            errors.push(FieldError::invalid(path.child("hostPort"), host_port, detail));
         }
-        errors.extend(crate::kinds::service::validate_protocol(port, &path));
-        let host_ip = tree::text(port, "hostIP");
-        for why in names::ip(host_ip).into_iter().filter(|_| !host_ip.is_empty()) {
-            errors.push(FieldError::invalid(path.child("hostIP"), host_ip, why));
+        errors.extend(crate::kinds::ports::validate_protocol(port, &path));
+        // Stricter than upstream: with an invalid `hostIP`, the node would publish the port on all its addresses.
+        let host_ip = json::text(port, "hostIP");
+        for detail in names::ip(host_ip).into_iter().filter(|_| !host_ip.is_empty()) {
+            errors.push(FieldError::invalid(path.child("hostIP"), host_ip, detail));
         }
     }
     errors
 }
 
-/// Two containers of one pod cannot take the same port of the host. Init containers run one by one.
-fn host_port_conflicts(spec: &Value, path: &Path) -> Vec<FieldError> {
+/// Two containers of a pod cannot use the same host port.
+fn validate_host_port_conflicts(containers: &[Value], path: &FieldPath) -> Vec<FieldError> {
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    for (at, container) in tree::list(spec, "containers").iter().enumerate() {
-        for (port_at, port) in tree::list(container, "ports").iter().enumerate() {
-            let Some(number @ 1..) = tree::integer(port, "hostPort") else {
+    for (index, container) in containers.iter().enumerate() {
+        for (port_index, port) in json::list(container, "ports").iter().enumerate() {
+            let Some(number @ 1..) = json::integer(port, "hostPort") else {
                 continue;
             };
-            let taken = (number, tree::text(port, "hostIP"), tree::text(port, "protocol"));
-            if seen.contains(&taken) {
-                let path = path.child("containers").index(at).child("ports").index(port_at);
-                let shown = format!("{}/{}/{number}", taken.2, taken.1);
-                errors.push(FieldError::duplicate(path.child("hostPort"), shown));
+            let binding = (number, json::text(port, "hostIP"), json::text(port, "protocol"));
+            if seen.contains(&binding) {
+                let path = path.index(index).child("ports").index(port_index);
+                let printed = format!("{}/{}/{number}", binding.2, binding.1);
+                errors.push(FieldError::duplicate(path.child("hostPort"), printed));
             }
-            seen.insert(taken);
+            seen.insert(binding);
         }
     }
     errors
 }
 
-/// Requests and limits: quantities, not negative, requests within limits.
-pub(crate) fn validate_resources(resources: &Value, path: &Path) -> Vec<FieldError> {
-    let mut errors = Vec::new();
+/// Requests and limits must be non-negative quantities, and requests must not exceed limits.
+pub(crate) fn validate_resources(resources: &Value, path: &FieldPath) -> Vec<FieldError> {
+    validate_requirements(resources, resource_names::validate_for_container, path)
+}
+
+/// Like `validate_resources`, with a custom validator for resource names.
+pub(super) fn validate_requirements(
+    resources: &Value,
+    validate_name: fn(&str, &FieldPath) -> Vec<FieldError>,
+    path: &FieldPath,
+) -> Vec<FieldError> {
+    let (mut errors, mut has_huge_pages, mut has_compute) = (Vec::new(), false, false);
     for list in ["limits", "requests"] {
-        for (name, value) in tree::entries(resources, list) {
+        for (name, value) in json::entries(resources, list) {
             let path = path.child(list).key(name);
-            errors.extend(validate_resource(name, value, &path));
+            errors.extend(validate_name(name, &path));
+            errors.extend(validate_quantity(name, value, &path));
+            has_huge_pages |= name.starts_with("hugepages-");
+            has_compute |= matches!(name, "cpu" | "memory");
         }
     }
-    for (name, request) in tree::entries(resources, "requests") {
-        let limit = tree::at(resources, "limits").get(name);
+    if has_huge_pages && !has_compute {
+        errors.push(FieldError::forbidden(path.clone(), "HugePages require cpu or memory"));
+    }
+    let limits_path = path.child("limits");
+    for (name, request) in json::entries(resources, "requests") {
+        let limit = json::get(resources, "limits").get(name);
         let path = path.child("requests");
-        let (Ok(request), limit) = (quantity::of_json(request), limit.map(quantity::of_json))
+        let (Ok(request), limit) = (quantity::from_json(request), limit.map(quantity::from_json))
         else {
             continue;
         };
         match limit {
             Some(Ok(limit)) if request > limit => {
-                let why = format!("must be less than or equal to {name} limit of {limit}");
-                errors.push(FieldError::invalid(path, request.to_string(), why));
+                let detail = format!("must be less than or equal to {name} limit of {limit}");
+                errors.push(FieldError::invalid(path, request.to_string(), detail));
             }
             Some(Ok(limit)) if !may_overcommit(name) && request != limit => {
-                let why = format!("must be equal to {name} limit of {limit}");
-                errors.push(FieldError::invalid(path, request.to_string(), why));
+                let detail = format!("must be equal to {name} limit of {limit}");
+                errors.push(FieldError::invalid(path, request.to_string(), detail));
             }
             None if !may_overcommit(name) => {
-                let why = "Limit must be set for non overcommitable resources";
-                errors.push(FieldError::required(path.key(name), why));
+                let detail = "Limit must be set for non overcommitable resources";
+                errors.push(FieldError::required(limits_path.clone(), detail));
             }
             _ => {}
         }
@@ -221,47 +283,31 @@ pub(crate) fn validate_resources(resources: &Value, path: &Path) -> Vec<FieldErr
     errors
 }
 
-fn validate_resource(name: &str, value: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_quantity(name: &str, value: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for why in names::qualified_name(name) {
-        errors.push(FieldError::invalid(path.clone(), name, why));
-    }
-    let standard =
-        matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-");
-    if !name.contains('/') && !standard && errors.is_empty() {
-        let why = "must be a standard resource for containers";
-        errors.push(FieldError::invalid(path.clone(), name, why));
-    }
-    match quantity::of_json(value) {
-        Err(why) => errors.push(FieldError::invalid(path.clone(), value.clone(), why.to_string())),
-        Ok(it) if it.is_negative() => {
-            let why = "must be greater than or equal to 0";
-            errors.push(FieldError::invalid(path.clone(), it.to_string(), why));
+    match quantity::from_json(value) {
+        Err(detail) => {
+            errors.push(FieldError::invalid(path.clone(), value.clone(), detail.to_string()))
         }
-        Ok(it) if is_counted(name) && !it.is_whole() => {
+        Ok(it) if it.is_negative() => {
+            let detail = "must be greater than or equal to 0";
+            errors.push(FieldError::invalid(path.clone(), it.to_string(), detail));
+        }
+        Ok(it) if is_integer_resource(name) && !it.is_integer() => {
             errors.push(FieldError::invalid(path.clone(), it.to_string(), "must be an integer"));
         }
-        Ok(it) if !is_whole_pages(name, it) => {
-            let why = format!("{it} is not positive integer multiple of {name}");
-            errors.push(FieldError::invalid(path.clone(), it.to_string(), why));
+        Ok(it) if !is_page_multiple(name, it) => {
+            let detail = format!("{it} is not positive integer multiple of {name}");
+            errors.push(FieldError::invalid(path.clone(), it.to_string(), detail));
         }
         Ok(_) => {}
     }
     errors
 }
 
-/// True of all that are no huge pages.
-fn is_whole_pages(name: &str, amount: Quantity) -> bool {
+/// Whether the amount is a multiple of the page size. Always true for resources other than huge pages.
+fn is_page_multiple(name: &str, amount: Quantity) -> bool {
     let Some(size) = name.strip_prefix("hugepages-") else { return true };
-    let size = quantity::of_json(&Value::from(size)).map_or(0, Quantity::value);
+    let size = quantity::from_json(&Value::from(size)).map_or(0, Quantity::value);
     size > 0 && amount.value() % size == 0
-}
-
-/// Extended resources come in whole pieces.
-fn is_counted(name: &str) -> bool {
-    name.contains('/') && !name.starts_with("kubernetes.io/")
-}
-
-fn may_overcommit(name: &str) -> bool {
-    !is_counted(name) && !name.starts_with("hugepages-")
 }

@@ -1,19 +1,19 @@
-//! `dnsConfig`: what resolvers of common C libraries can read.
+//! Validates `dnsConfig` against the limits of common libc resolvers.
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::names;
-use crate::tree;
 
-const SERVERS_MAX: usize = 3;
-const SEARCHES_MAX: usize = 32;
-const SEARCH_BYTES_MAX: usize = 2048;
+const NAMESERVERS_MAX: usize = 3;
+const SEARCH_PATHS_MAX: usize = 32;
+const SEARCH_LIST_BYTES_MAX: usize = 2048;
 
-pub(super) fn validate(spec: &Value, path: &Path) -> Vec<FieldError> {
-    let config = tree::at(spec, "dnsConfig");
-    let (servers, searches) = (tree::list(config, "nameservers"), tree::list(config, "searches"));
-    if tree::text(spec, "dnsPolicy") == "None" && servers.is_empty() {
+pub(super) fn validate(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let config = json::get(spec, "dnsConfig");
+    let (servers, searches) = (json::list(config, "nameservers"), json::list(config, "searches"));
+    if json::text(spec, "dnsPolicy") == "None" && servers.is_empty() {
         return vec![match config {
             Value::Null => FieldError::required(
                 path.clone(),
@@ -26,36 +26,44 @@ pub(super) fn validate(spec: &Value, path: &Path) -> Vec<FieldError> {
         }];
     }
     let mut errors = Vec::new();
-    let of_servers = path.child("nameservers");
-    if servers.len() > SERVERS_MAX {
-        let why = format!("must not have more than {SERVERS_MAX} nameservers");
-        errors.push(FieldError::invalid(of_servers.clone(), servers.to_vec(), why));
+    let servers_path = path.child("nameservers");
+    if servers.len() > NAMESERVERS_MAX {
+        let detail = format!("must not have more than {NAMESERVERS_MAX} nameservers");
+        errors.push(FieldError::invalid(servers_path.clone(), servers.to_vec(), detail));
     }
-    for (at, it) in servers.iter().enumerate() {
+    for (index, it) in servers.iter().enumerate() {
         let ip = it.as_str().unwrap_or("");
-        errors.extend(FieldError::each_invalid(&of_servers.index(at), ip, names::ip(ip)));
+        errors.extend(FieldError::each_invalid(&servers_path.index(index), ip, names::ip(ip)));
     }
-    let of_searches = path.child("searches");
-    let texts: Vec<&str> = searches.iter().filter_map(Value::as_str).collect();
-    let why = match texts.join(" ").len() {
-        _ if searches.len() > SEARCHES_MAX => {
-            Some(format!("must not have more than {SEARCHES_MAX} search paths"))
+    let searches_path = path.child("searches");
+    let domains: Vec<&str> = searches.iter().filter_map(Value::as_str).collect();
+    let detail = match domains.join(" ").len() {
+        _ if searches.len() > SEARCH_PATHS_MAX => {
+            Some(format!("must not have more than {SEARCH_PATHS_MAX} search paths"))
         }
-        len if len > SEARCH_BYTES_MAX => Some(format!(
-            "must not have more than {SEARCH_BYTES_MAX} characters (including spaces) in the search list"
+        len if len > SEARCH_LIST_BYTES_MAX => Some(format!(
+            "must not have more than {SEARCH_LIST_BYTES_MAX} characters (including spaces) in the search list"
         )),
         _ => None,
     };
-    errors.extend(why.map(|it| FieldError::invalid(of_searches.clone(), searches.to_vec(), it)));
-    for (at, it) in texts.iter().enumerate().filter(|(_, it)| **it != ".") {
-        // Names of services (`_ldap._tcp`) are searched too.
-        let plain = it.strip_suffix('.').unwrap_or(it).replace('_', "a");
-        let faults = names::dns1123_subdomain(&plain);
-        errors.extend(FieldError::each_invalid(&of_searches.index(at), it, faults));
+    errors
+        .extend(detail.map(|it| FieldError::invalid(searches_path.clone(), searches.to_vec(), it)));
+    for (index, it) in domains.iter().enumerate().filter(|(_, it)| **it != ".") {
+        // Search domains may contain SRV-style labels (`_ldap._tcp`).
+        let normalized = it.strip_suffix('.').unwrap_or(it);
+        let normalized = match normalized
+            .split('.')
+            .any(|label| label.ends_with('_') || label.starts_with("__"))
+        {
+            true => normalized.to_owned(),
+            false => normalized.replace('_', "a"),
+        };
+        let messages = names::dns1123_subdomain(&normalized);
+        errors.extend(FieldError::each_invalid(&searches_path.index(index), it, messages));
     }
-    for (at, it) in tree::list(config, "options").iter().enumerate() {
-        if tree::text(it, "name").is_empty() {
-            let path = path.child("options").index(at);
+    for (index, it) in json::list(config, "options").iter().enumerate() {
+        if json::text(it, "name").is_empty() {
+            let path = path.child("options").index(index);
             errors.push(FieldError::required(path, "must not be empty"));
         }
     }

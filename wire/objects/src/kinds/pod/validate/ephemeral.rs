@@ -1,13 +1,15 @@
-//! Ephemeral containers: for a look into a running pod, never part of its work.
+//! Validates ephemeral containers, which are for debugging and are never part of the workload.
+
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
-use crate::tree;
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 
-const NOT_HERE: &str = "cannot be set for an Ephemeral Container";
-/// What makes a container part of the pod's work.
-const OF_WORK: &[&str] = &[
+const FORBIDDEN_MESSAGE: &str = "cannot be set for an Ephemeral Container";
+/// The fields that only regular containers may set.
+const FORBIDDEN_FIELDS: &[&str] = &[
     "lifecycle",
     "livenessProbe",
     "ports",
@@ -19,26 +21,26 @@ const OF_WORK: &[&str] = &[
     "startupProbe",
 ];
 
-/// Checks one beyond what every container is checked for.
-pub(super) fn validate(container: &Value, spec: &Value, path: &Path) -> Vec<FieldError> {
-    let mut errors: Vec<FieldError> = OF_WORK
+/// Runs the checks that apply in addition to those for every container.
+pub(super) fn validate(
+    container: &Value,
+    targets: &BTreeSet<&str>,
+    path: &FieldPath,
+) -> Vec<FieldError> {
+    let mut errors: Vec<FieldError> = FORBIDDEN_FIELDS
         .iter()
-        .filter(|it| !tree::is_empty(tree::at(container, it)))
-        .map(|it| FieldError::forbidden(path.child(it), NOT_HERE))
+        .filter(|it| !json::is_empty(json::get(container, it)))
+        .map(|it| FieldError::forbidden(path.child(it), FORBIDDEN_MESSAGE))
         .collect();
-    let target = tree::text(container, "targetContainerName");
-    let is_there = ["containers", "initContainers"]
-        .into_iter()
-        .flat_map(|list| tree::list(spec, list))
-        .any(|it| tree::text(it, "name") == target);
-    if !target.is_empty() && !is_there {
+    let target = json::text(container, "targetContainerName");
+    if !target.is_empty() && !targets.contains(target) {
         errors.push(FieldError::not_found(path.child("targetContainerName"), target));
     }
-    for (at, mount) in tree::list(container, "volumeMounts").iter().enumerate() {
+    for (index, mount) in json::list(container, "volumeMounts").iter().enumerate() {
         for field in ["subPath", "subPathExpr"] {
-            if !tree::text(mount, field).is_empty() {
-                let path = path.child("volumeMounts").index(at).child(field);
-                errors.push(FieldError::forbidden(path, NOT_HERE));
+            if !json::text(mount, field).is_empty() {
+                let path = path.child("volumeMounts").index(index).child(field);
+                errors.push(FieldError::forbidden(path, FORBIDDEN_MESSAGE));
             }
         }
     }

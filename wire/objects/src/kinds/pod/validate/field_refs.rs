@@ -1,13 +1,13 @@
-//! `fieldRef` and `resourceFieldRef`: what the downward API can say of a pod, in variables and in volumes.
+//! Validates the downward API references `fieldRef` and `resourceFieldRef` in environment variables and volumes.
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::names;
 use crate::quantity;
-use crate::tree;
 
-pub(super) const IN_VARIABLES: &[&str] = &[
+pub(super) const ENV_FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
     "metadata.uid",
@@ -18,15 +18,15 @@ pub(super) const IN_VARIABLES: &[&str] = &[
     "status.podIP",
     "status.podIPs",
 ];
-pub(super) const IN_VOLUMES: &[&str] = &[
+pub(super) const VOLUME_FIELDS: &[&str] = &[
     "metadata.annotations",
     "metadata.labels",
     "metadata.name",
     "metadata.namespace",
     "metadata.uid",
 ];
-/// Fields of a pod that have a name here, though neither place takes them.
-const NAMED_ELSEWHERE: &[&str] = &["spec.restartPolicy", "spec.schedulerName", "status.phase"];
+/// Pod field labels that are recognized, but supported in neither environment variables nor volumes.
+const OTHER_KNOWN_FIELDS: &[&str] = &["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 const RESOURCES: &[&str] = &[
     "limits.cpu",
     "limits.ephemeral-storage",
@@ -35,88 +35,111 @@ const RESOURCES: &[&str] = &[
     "requests.ephemeral-storage",
     "requests.memory",
 ];
-const BYTES: &[&str] =
+const BYTE_DIVISORS: &[&str] =
     &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
-/// Checks a `fieldRef` against the fields that its place takes.
-pub(super) fn field(reference: &Value, known: &[&str], path: &Path) -> Vec<FieldError> {
-    let (version, given) =
-        (tree::text(reference, "apiVersion"), tree::text(reference, "fieldPath"));
-    let of_field = path.child("fieldPath");
+/// Validates a `fieldRef` against the supported fields.
+pub(super) fn validate_field_ref(
+    reference: &Value,
+    supported: &[&str],
+    path: &FieldPath,
+) -> Vec<FieldError> {
+    let (version, value) =
+        (json::text(reference, "apiVersion"), json::text(reference, "fieldPath"));
+    let field_path = path.child("fieldPath");
     if version.is_empty() {
         return vec![FieldError::required(path.child("apiVersion"), "")];
     }
-    if given.is_empty() {
-        return vec![FieldError::required(of_field, "")];
+    if value.is_empty() {
+        return vec![FieldError::required(field_path, "")];
     }
-    let unknown = |why: String| {
-        let why = format!("error converting fieldPath: {why}");
-        vec![FieldError::invalid(of_field.clone(), given, why)]
+    let conversion_error = |detail: String| {
+        let detail = format!("error converting fieldPath: {detail}");
+        vec![FieldError::invalid(field_path.clone(), value, detail)]
     };
     if version != "v1" {
-        return unknown(format!("unsupported pod version: {version}"));
+        return conversion_error(format!("unsupported pod version: {version}"));
     }
-    if let Some((map, key)) = subscript(given) {
-        let faults = match map {
+    if let Some((map, key)) = split_subscript(value) {
+        let messages = match map {
             "metadata.annotations" => names::qualified_name(&key.to_lowercase()),
             "metadata.labels" => names::qualified_name(key),
-            _ => return unknown(format!("field label does not support subscript: {given}")),
+            _ => {
+                return conversion_error(format!(
+                    "field label does not support subscript: {value}"
+                ));
+            }
         };
-        return faults.into_iter().map(|why| FieldError::invalid(path.clone(), key, why)).collect();
+        return messages
+            .into_iter()
+            .map(|detail| FieldError::invalid(path.clone(), key, detail))
+            .collect();
     }
-    // An old name that clients of long ago still send.
-    let name = if given == "spec.host" { "spec.nodeName" } else { given };
-    let has = |list: &[&str]| list.contains(&name);
-    if has(known) {
+    // A legacy alias that very old clients still send.
+    let name = if value == "spec.host" { "spec.nodeName" } else { value };
+    let is_listed_in = |list: &[&str]| list.contains(&name);
+    if is_listed_in(supported) {
         return Vec::new();
     }
-    match has(IN_VARIABLES) || has(IN_VOLUMES) || has(NAMED_ELSEWHERE) {
-        true => vec![FieldError::not_supported(of_field, name, known)],
-        false => unknown(format!("field label not supported: {given}")),
+    match is_listed_in(ENV_FIELDS)
+        || is_listed_in(VOLUME_FIELDS)
+        || is_listed_in(OTHER_KNOWN_FIELDS)
+    {
+        true => vec![FieldError::not_supported(field_path, name, supported)],
+        false => conversion_error(format!("field label not supported: {value}")),
     }
 }
 
-/// `metadata.labels['app']` → (`metadata.labels`, `app`).
-fn subscript(path: &str) -> Option<(&str, &str)> {
+/// Splits `metadata.labels['app']` into `metadata.labels` and `app`.
+fn split_subscript(path: &str) -> Option<(&str, &str)> {
     let (map, key) = path.strip_suffix("']")?.split_once("['")?;
     (!map.is_empty()).then_some((map, key))
 }
 
-/// Where a `resourceFieldRef` stands: in a volume it must say of which container.
+/// Where a `resourceFieldRef` is used. In a volume it must name the container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
-    Variable,
+pub(super) enum FieldRefContext {
+    Env,
     Volume,
 }
 
-pub(super) fn resource(reference: &Value, place: Place, path: &Path) -> Vec<FieldError> {
-    let name = tree::text(reference, "resource");
-    let is_huge = name.starts_with("limits.hugepages-") || name.starts_with("requests.hugepages-");
+pub(super) fn validate_resource_field_ref(
+    reference: &Value,
+    context: FieldRefContext,
+    path: &FieldPath,
+) -> Vec<FieldError> {
+    let name = json::text(reference, "resource");
+    let is_huge_pages =
+        name.starts_with("limits.hugepages-") || name.starts_with("requests.hugepages-");
     let mut errors = Vec::new();
-    if place == Place::Volume && tree::text(reference, "containerName").is_empty() {
+    if context == FieldRefContext::Volume && json::text(reference, "containerName").is_empty() {
         errors.push(FieldError::required(path.child("containerName"), ""));
     } else if name.is_empty() {
         errors.push(FieldError::required(path.child("resource"), ""));
-    } else if !RESOURCES.contains(&name) && !is_huge {
+    } else if !RESOURCES.contains(&name) && !is_huge_pages {
         errors.push(FieldError::not_supported(path.child("resource"), name, RESOURCES));
     }
-    errors.extend(divisor(name, tree::at(reference, "divisor"), path));
+    errors.extend(validate_divisor(name, json::get(reference, "divisor"), path));
     errors
 }
 
-fn divisor(resource: &str, divisor: &Value, path: &Path) -> Option<FieldError> {
-    let given = quantity::of_json(divisor).ok().filter(|it| !it.is_zero())?.to_string();
-    let kind = resource.split_once('.').map_or("", |(_, kind)| kind);
-    let (known, shown, what): (&[&str], _, _) = match kind {
+fn validate_divisor(resource: &str, divisor: &Value, path: &FieldPath) -> Option<FieldError> {
+    let value = quantity::from_json(divisor).ok().filter(|it| !it.is_zero())?.to_string();
+    let resource_name = resource.split_once('.').map_or("", |(_, resource_name)| resource_name);
+    let (supported, supported_text, resource_description): (&[&str], _, _) = match resource_name {
         "cpu" => (&["1m", "1"], "1m and 1".to_owned(), "cpu"),
-        "memory" => (BYTES, BYTES.join(", "), "memory"),
-        "ephemeral-storage" => (BYTES, BYTES.join(", "), "local ephemeral storage"),
-        it if it.starts_with("hugepages-") => (BYTES, BYTES.join(", "), "hugepages"),
+        "memory" => (BYTE_DIVISORS, BYTE_DIVISORS.join(", "), "memory"),
+        "ephemeral-storage" => (BYTE_DIVISORS, BYTE_DIVISORS.join(", "), "local ephemeral storage"),
+        it if it.starts_with("hugepages-") => {
+            (BYTE_DIVISORS, BYTE_DIVISORS.join(", "), "hugepages")
+        }
         _ => return None,
     };
-    let why = format!("only divisor's values {shown} are supported with the {what} resource");
+    let detail = format!(
+        "only divisor's values {supported_text} are supported with the {resource_description} resource"
+    );
     let path = path.child("divisor");
-    (!known.contains(&given.as_str())).then(|| FieldError::invalid(path, resource, why))
+    (!supported.contains(&value.as_str())).then(|| FieldError::invalid(path, resource, detail))
 }
 
 #[cfg(test)]
@@ -124,12 +147,12 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn said(errors: Vec<FieldError>) -> String {
+    fn join_errors(errors: Vec<FieldError>) -> String {
         errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     }
 
     #[test]
-    fn fields_are_those_that_their_place_can_say() {
+    fn supported_fields_depend_on_context() {
         let mut out = String::new();
         for path in [
             "metadata.name",
@@ -145,35 +168,40 @@ mod tests {
             "",
         ] {
             let reference = json!({"apiVersion": "v1", "fieldPath": path});
-            let at = |known| match said(field(&reference, known, &Path::new("r"))) {
-                it if it.is_empty() => "taken".to_owned(),
+            let validate_against = |supported| match join_errors(validate_field_ref(
+                &reference,
+                supported,
+                &FieldPath::new("r"),
+            )) {
+                it if it.is_empty() => "accepted".to_owned(),
                 it => it,
             };
-            let (variable, volume) = (at(IN_VARIABLES), at(IN_VOLUMES));
-            let same = if volume == variable { "(the same)" } else { &volume };
-            out += &format!("{path:?}\n  variable: {variable}\n  volume: {same}\n");
+            let (variable, volume) =
+                (validate_against(ENV_FIELDS), validate_against(VOLUME_FIELDS));
+            let volume_result = if volume == variable { "(the same)" } else { &volume };
+            out += &format!("{path:?}\n  variable: {variable}\n  volume: {volume_result}\n");
         }
         expect_test::expect![[r#"
             "metadata.name"
-              variable: taken
+              variable: accepted
               volume: (the same)
             "spec.host"
-              variable: taken
+              variable: accepted
               volume: r.fieldPath: Unsupported value: "spec.nodeName": supported values: "metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"
             "metadata.labels['app.kubernetes.io/name']"
-              variable: taken
+              variable: accepted
               volume: (the same)
             "metadata.annotations['Team']"
-              variable: taken
+              variable: accepted
               volume: (the same)
             "metadata.labels"
               variable: r.fieldPath: Unsupported value: "metadata.labels": supported values: "metadata.name", "metadata.namespace", "metadata.uid", "spec.nodeName", "spec.serviceAccountName", "status.hostIP", "status.hostIPs", "status.podIP", "status.podIPs"
-              volume: taken
+              volume: accepted
             "status.phase"
               variable: r.fieldPath: Unsupported value: "status.phase": supported values: "metadata.name", "metadata.namespace", "metadata.uid", "spec.nodeName", "spec.serviceAccountName", "status.hostIP", "status.hostIPs", "status.podIP", "status.podIPs"
               volume: r.fieldPath: Unsupported value: "status.phase": supported values: "metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"
             "status.podIPs"
-              variable: taken
+              variable: accepted
               volume: r.fieldPath: Unsupported value: "status.podIPs": supported values: "metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"
             "spec.zone"
               variable: r.fieldPath: Invalid value: "spec.zone": error converting fieldPath: field label not supported: spec.zone
@@ -191,23 +219,35 @@ mod tests {
     }
 
     #[test]
-    fn resources_have_names_and_divisors_of_their_own() {
-        let variable = |it: Value| said(resource(&it, Place::Variable, &Path::new("r")));
+    fn validates_resource_names_and_divisors() {
+        let env_errors = |it: Value| {
+            join_errors(validate_resource_field_ref(
+                &it,
+                FieldRefContext::Env,
+                &FieldPath::new("r"),
+            ))
+        };
         for good in [
             json!({"resource": "limits.cpu"}),
             json!({"resource": "requests.cpu", "divisor": "1m"}),
             json!({"resource": "limits.memory", "divisor": "1Mi"}),
             json!({"resource": "limits.hugepages-2Mi", "divisor": "0"}),
         ] {
-            assert_eq!(variable(good.clone()), "", "{good}");
+            assert_eq!(env_errors(good.clone()), "", "{good}");
         }
-        assert!(variable(json!({"resource": "limits.gpu"})).starts_with("r.resource: Unsupported"));
+        assert!(
+            env_errors(json!({"resource": "limits.gpu"})).starts_with("r.resource: Unsupported")
+        );
         assert_eq!(
-            variable(json!({"resource": "limits.cpu", "divisor": "2"})),
+            env_errors(json!({"resource": "limits.cpu", "divisor": "2"})),
             "r.divisor: Invalid value: \"limits.cpu\": only divisor's values 1m and 1 are supported with the cpu resource"
         );
-        let nameless = json!({"resource": "limits.cpu"});
-        let volume = said(resource(&nameless, Place::Volume, &Path::new("r")));
+        let without_container_name = json!({"resource": "limits.cpu"});
+        let volume = join_errors(validate_resource_field_ref(
+            &without_container_name,
+            FieldRefContext::Volume,
+            &FieldPath::new("r"),
+        ));
         assert_eq!(volume, "r.containerName: Required value");
     }
 }

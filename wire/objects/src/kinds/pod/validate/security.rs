@@ -1,127 +1,138 @@
-//! What a pod may do to its host and as whom it runs: security contexts of the pod and of its containers.
+//! Validates the security contexts of a pod and its containers.
 //!
-//! Whether a cluster wants a pod that may do so is Pod Security's question, not this one's: here is only what no host
-//! could carry out, or what contradicts itself.
+//! This rejects only settings that are invalid or contradictory. Whether a cluster allows a privileged pod is decided
+//! by Pod Security admission.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
+use super::windows;
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
+use crate::kinds::pod::default::CONTAINER_LISTS;
 use crate::names;
-use crate::tree;
 
 const ID_MAX: i64 = i32::MAX as i64;
 const SYSCTL_BYTES_MAX: usize = 253;
 const SYSCTL_FORMAT: &str =
     "^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 const APPARMOR_BYTES_MAX: usize = 4095;
-const PROFILES: &[&str] = &["Localhost", "RuntimeDefault", "Unconfined"];
-const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+pub(super) const PROFILE_TYPES: &[&str] = &["Localhost", "RuntimeDefault", "Unconfined"];
 
-/// The pod's own context, its namespaces and its operating system.
-pub(super) fn pod(spec: &Value, path: &Path) -> Vec<FieldError> {
-    let (context, at) = (tree::at(spec, "securityContext"), path.child("securityContext"));
-    let mut errors = ids(context, &["fsGroup", "runAsUser", "runAsGroup"], &at);
-    for (index, group) in tree::list(context, "supplementalGroups").iter().enumerate() {
-        errors.extend(id(group, at.child("supplementalGroups").index(index)));
+/// Validates the pod's security context, host namespaces and operating system.
+pub(super) fn validate_pod(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let (context, context_path) =
+        (json::get(spec, "securityContext"), path.child("securityContext"));
+    let mut errors = validate_ids(context, &["fsGroup", "runAsUser", "runAsGroup"], &context_path);
+    for (index, group) in json::list(context, "supplementalGroups").iter().enumerate() {
+        errors.extend(validate_id(group, context_path.child("supplementalGroups").index(index)));
     }
-    if tree::is_true(spec, "hostPID") && tree::is_true(spec, "shareProcessNamespace") {
-        let why = "ShareProcessNamespace and HostPID cannot both be enabled";
-        errors.push(FieldError::invalid(at.child("shareProcessNamespace"), true, why));
+    if json::is_true(spec, "hostPID") && json::is_true(spec, "shareProcessNamespace") {
+        let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
+        errors.push(FieldError::invalid(context_path.child("shareProcessNamespace"), true, detail));
     }
-    errors.extend(sysctls(spec, &at.child("sysctls")));
-    for (field, known) in [
-        ("fsGroupChangePolicy", &["Always", "OnRootMismatch"]),
+    errors.extend(validate_sysctls(spec, &context_path.child("sysctls")));
+    for (field, supported) in [
+        ("fsGroupChangePolicy", &["Always", "OnRootMismatch"][..]),
         ("supplementalGroupsPolicy", &["Merge", "Strict"]),
-        ("seLinuxChangePolicy", &["MountOption", "Recursive"]),
+        // `MountOption` requires the SELinuxMount feature gate, which is disabled.
+        ("seLinuxChangePolicy", &["Recursive"]),
     ] {
-        errors.extend(choice(context, field, known, &at));
+        errors.extend(FieldError::check_enum(context, field, &context_path, supported));
     }
-    errors.extend(profiles(context, &at));
-    errors.extend(host_users(spec, path));
-    errors.extend(operating_system(spec, path));
+    errors.extend(validate_profiles(context, &context_path));
+    errors.extend(windows::validate_options(context, &context_path));
+    errors.extend(validate_host_users(spec, path));
+    errors.extend(validate_os(spec, path));
     errors
 }
 
-/// The context of one container; `spec` is its pod's.
-pub(super) fn container(container: &Value, spec: &Value, path: &Path) -> Vec<FieldError> {
-    let (context, at) = (tree::at(container, "securityContext"), path.child("securityContext"));
-    let mut errors = ids(context, &["runAsUser", "runAsGroup"], &at);
-    errors.extend(choice(context, "procMount", &["Default", "Unmasked"], &at));
-    let shares_users = tree::at(spec, "hostUsers").as_bool() != Some(false);
-    if shares_users && tree::text(context, "procMount") == "Unmasked" {
-        let why = "`hostUsers` must be false to use `Unmasked`";
-        errors.push(FieldError::invalid(at.child("procMount"), "Unmasked", why));
+/// Validates the security context of one container. `spec` is the pod's spec.
+pub(super) fn validate_container(
+    container: &Value,
+    spec: &Value,
+    path: &FieldPath,
+) -> Vec<FieldError> {
+    let (context, context_path) =
+        (json::get(container, "securityContext"), path.child("securityContext"));
+    let mut errors = validate_ids(context, &["runAsUser", "runAsGroup"], &context_path);
+    errors.extend(FieldError::check_enum(
+        context,
+        "procMount",
+        &context_path,
+        &["Default", "Unmasked"],
+    ));
+    let uses_host_users = json::get(spec, "hostUsers").as_bool() != Some(false);
+    if uses_host_users && json::text(context, "procMount") == "Unmasked" {
+        let detail = "`hostUsers` must be false to use `Unmasked`";
+        errors.push(FieldError::invalid(context_path.child("procMount"), "Unmasked", detail));
     }
-    if tree::at(context, "allowPrivilegeEscalation").as_bool() == Some(false) {
-        let mut contradiction = |what: &str| {
-            let why = format!("cannot set `allowPrivilegeEscalation` to false and {what}");
-            errors.push(FieldError::invalid(at.clone(), context.clone(), why));
+    if json::get(context, "allowPrivilegeEscalation").as_bool() == Some(false) {
+        let mut report_conflict = |setting: &str| {
+            let detail = format!("cannot set `allowPrivilegeEscalation` to false and {setting}");
+            errors.push(FieldError::invalid(context_path.clone(), context.clone(), detail));
         };
-        if tree::is_true(context, "privileged") {
-            contradiction("`privileged` to true");
+        if json::is_true(context, "privileged") {
+            report_conflict("`privileged` to true");
         }
-        if tree::list(context, "capabilities.add").iter().any(|it| it == "CAP_SYS_ADMIN") {
-            contradiction("`capabilities.Add` CAP_SYS_ADMIN");
+        if json::list(context, "capabilities.add").iter().any(|it| it == "CAP_SYS_ADMIN") {
+            report_conflict("`capabilities.Add` CAP_SYS_ADMIN");
         }
     }
-    errors.extend(profiles(context, &at));
+    errors.extend(validate_profiles(context, &context_path));
+    errors.extend(windows::validate_options(context, &context_path));
     errors
 }
 
-fn ids(context: &Value, fields: &[&str], path: &Path) -> Vec<FieldError> {
-    fields.iter().filter_map(|it| id(tree::at(context, it), path.child(it))).collect()
+fn validate_ids(context: &Value, fields: &[&str], path: &FieldPath) -> Vec<FieldError> {
+    fields.iter().filter_map(|it| validate_id(json::get(context, it), path.child(it))).collect()
 }
 
-fn id(value: &Value, path: Path) -> Option<FieldError> {
+fn validate_id(value: &Value, path: FieldPath) -> Option<FieldError> {
     let id = value.as_i64()?;
-    let why = names::out_of_range(0, ID_MAX);
-    (!(0..=ID_MAX).contains(&id)).then(|| FieldError::invalid(path, id, why))
+    let detail = names::out_of_range(0, ID_MAX);
+    (!(0..=ID_MAX).contains(&id)).then(|| FieldError::invalid(path, id, detail))
 }
 
-fn choice(context: &Value, field: &str, known: &[&str], path: &Path) -> Option<FieldError> {
-    let given = tree::at(context, field).as_str()?;
-    (!known.contains(&given)).then(|| FieldError::not_supported(path.child(field), given, known))
-}
-
-/// Seccomp and AppArmor: a type, and a file of the host's for `Localhost` alone.
-fn profiles(context: &Value, path: &Path) -> Vec<FieldError> {
+/// Validates the seccomp and AppArmor profiles. Each needs a type, and only `Localhost` has a `localhostProfile`.
+pub(super) fn validate_profiles(context: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (field, name) in [("seccompProfile", "seccomp"), ("appArmorProfile", "AppArmor")] {
-        let (profile, path) = (tree::at(context, field), path.child(field));
+        let (profile, path) = (json::get(context, field), path.child(field));
         if profile.is_null() {
             continue;
         }
-        let kind = tree::text(profile, "type");
-        if kind.is_empty() {
-            let why = format!("type is required when {field} is set");
-            errors.push(FieldError::required(path.child("type"), why));
-        } else if !PROFILES.contains(&kind) {
-            errors.push(FieldError::not_supported(path.child("type"), kind, PROFILES));
+        let profile_type = json::text(profile, "type");
+        if profile_type.is_empty() {
+            let detail = format!("type is required when {field} is set");
+            errors.push(FieldError::required(path.child("type"), detail));
+        } else if !PROFILE_TYPES.contains(&profile_type) {
+            errors.push(FieldError::not_supported(path.child("type"), profile_type, PROFILE_TYPES));
         }
-        let file = tree::at(profile, "localhostProfile");
+        let file = json::get(profile, "localhostProfile");
         let path = path.child("localhostProfile");
         match file.as_str() {
-            None if kind == "Localhost" => {
-                let why = format!("must be set when {name} type is Localhost");
-                errors.push(FieldError::required(path, why));
+            _ if name == "AppArmor" && !PROFILE_TYPES.contains(&profile_type) => {}
+            None if profile_type == "Localhost" => {
+                let detail = format!("must be set when {name} type is Localhost");
+                errors.push(FieldError::required(path, detail));
             }
-            Some(_) if kind != "Localhost" => {
-                let why = format!("can only be set when {name} type is Localhost");
-                errors.push(FieldError::invalid(path, file.clone(), why));
+            Some(_) if profile_type != "Localhost" => {
+                let detail = format!("can only be set when {name} type is Localhost");
+                errors.push(FieldError::invalid(path, file.clone(), detail));
             }
             Some(file) if name == "seccomp" => {
                 errors.extend(FieldError::each_invalid(&path, file, names::descending_path(file)));
             }
-            Some(file) => errors.extend(apparmor_profile(file, path)),
+            Some(file) => errors.extend(validate_apparmor_profile(file, path)),
             None => {}
         }
     }
     errors
 }
 
-fn apparmor_profile(name: &str, path: Path) -> Option<FieldError> {
+fn validate_apparmor_profile(name: &str, path: FieldPath) -> Option<FieldError> {
     match name.trim() {
         it if it != name => {
             Some(FieldError::invalid(path, name, "must not be padded with whitespace"))
@@ -132,71 +143,75 @@ fn apparmor_profile(name: &str, path: Path) -> Option<FieldError> {
     }
 }
 
-fn sysctls(spec: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_sysctls(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-    for (at, it) in tree::list(spec, "securityContext.sysctls").iter().enumerate() {
-        let (name, path) = (tree::text(it, "name"), path.index(at).child("name"));
+    for (index, it) in json::list(spec, "securityContext.sysctls").iter().enumerate() {
+        let (name, path) = (json::text(it, "name"), path.index(index).child("name"));
         if name.is_empty() {
             errors.push(FieldError::required(path.clone(), ""));
         } else if !is_sysctl_name(name) {
-            let why = format!(
+            let detail = format!(
                 "must have at most {SYSCTL_BYTES_MAX} characters and match regex {SYSCTL_FORMAT}"
             );
-            errors.push(FieldError::invalid(path.clone(), name, why));
+            errors.push(FieldError::invalid(path.clone(), name, detail));
         } else if seen.contains(&name) {
             errors.push(FieldError::duplicate(path.clone(), name));
         }
         seen.insert(name);
         let dotted = name.replace('/', ".");
-        let is_of = |prefixes: &[&str]| prefixes.iter().any(|it| dotted.starts_with(it));
-        if tree::is_true(spec, "hostNetwork") && is_of(&["net."]) {
-            let why = "may not be specified when 'hostNetwork' is true";
-            errors.push(FieldError::invalid(path, name, why));
-        } else if tree::is_true(spec, "hostIPC")
-            && (dotted == "kernel.sem" || is_of(&["kernel.shm", "kernel.msg", "fs.mqueue."]))
+        let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|it| dotted.starts_with(it));
+        if json::is_true(spec, "hostNetwork") && has_prefix(&["net."]) {
+            let detail = "may not be specified when 'hostNetwork' is true";
+            errors.push(FieldError::invalid(path, name, detail));
+        } else if json::is_true(spec, "hostIPC")
+            && (dotted == "kernel.sem" || has_prefix(&["kernel.shm", "kernel.msg", "fs.mqueue."]))
         {
-            let why = "may not be specified when 'hostIPC' is true";
-            errors.push(FieldError::invalid(path, name, why));
+            let detail = "may not be specified when 'hostIPC' is true";
+            errors.push(FieldError::invalid(path, name, detail));
         }
     }
     errors
 }
 
 fn is_sysctl_name(name: &str) -> bool {
-    let is_end = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
-    let is_inner = |it: char| is_end(it) || it == '-' || it == '_';
-    let is_word =
-        |it: &str| it.starts_with(is_end) && it.ends_with(is_end) && it.chars().all(is_inner);
-    name.len() <= SYSCTL_BYTES_MAX && name.split(['.', '/']).all(is_word)
+    let is_alphanumeric = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
+    let is_valid_char = |it: char| is_alphanumeric(it) || it == '-' || it == '_';
+    let is_segment = |it: &str| {
+        it.starts_with(is_alphanumeric)
+            && it.ends_with(is_alphanumeric)
+            && it.chars().all(is_valid_char)
+    };
+    name.len() <= SYSCTL_BYTES_MAX && name.split(['.', '/']).all(is_segment)
 }
 
-/// A pod with users of its own shares no other namespace with the host.
-fn host_users(spec: &Value, path: &Path) -> Vec<FieldError> {
-    if tree::at(spec, "hostUsers").as_bool() != Some(false) {
+/// A pod in its own user namespace cannot share other namespaces with the host.
+fn validate_host_users(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    if json::get(spec, "hostUsers").as_bool() != Some(false) {
         return Vec::new();
     }
-    let why = "when `hostUsers` is false";
+    let detail = "when `hostUsers` is false";
     let mut errors = Vec::new();
-    // Upstream spells two of the fields as its own types do, and people search for these words.
-    for (field, shown) in
+    // Upstream spells two of the fields with their Go names, and users search for these exact messages.
+    for (field, error_name) in
         [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")]
     {
-        if tree::is_true(spec, field) {
-            errors.push(FieldError::forbidden(path.child(shown), why));
+        if json::is_true(spec, field) {
+            errors.push(FieldError::forbidden(path.child(error_name), detail));
         }
     }
-    for (container, path) in containers(spec, path) {
-        if !tree::list(container, "volumeDevices").is_empty() {
-            errors.push(FieldError::forbidden(path.child("volumeDevices"), why));
+    for (container, path) in containers_with_paths(spec, path) {
+        if !json::list(container, "volumeDevices").is_empty() {
+            errors.push(FieldError::forbidden(path.child("volumeDevices"), detail));
         }
     }
     errors
 }
 
-/// `spec.os` says for which system the contexts are meant; fields of the other one are refused.
-fn operating_system(spec: &Value, path: &Path) -> Vec<FieldError> {
-    let os = tree::at(spec, "os");
-    let (pod_fields, fields, why): (&[&str], &[&str], _) = match tree::text(os, "name") {
+/// Rejects the fields that do not apply to the operating system in `spec.os`.
+fn validate_os(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let os = json::get(spec, "os");
+    let (pod_fields, container_fields, detail): (&[&str], &[&str], _) = match json::text(os, "name")
+    {
         _ if os.is_null() => return Vec::new(),
         "" => return vec![FieldError::required(path.child("os.name"), "")],
         "linux" => (
@@ -204,32 +219,33 @@ fn operating_system(spec: &Value, path: &Path) -> Vec<FieldError> {
             &["windowsOptions"],
             "windows options cannot be set for a linux pod",
         ),
-        "windows" => (POD_OF_LINUX, CONTAINER_OF_LINUX, "cannot be set for a windows pod"),
+        "windows" => (LINUX_POD_FIELDS, LINUX_CONTAINER_FIELDS, "cannot be set for a windows pod"),
         other => {
-            let known = ["linux", "windows"];
-            return vec![FieldError::not_supported(path.child("os"), other, &known)];
+            let supported = ["linux", "windows"];
+            return vec![FieldError::not_supported(path.child("os"), other, &supported)];
         }
     };
-    let is_set = |value: &Value, field: &str| match tree::at(value, field) {
-        Value::Null | Value::Bool(false) => false,
+    let is_set = |value: &Value, field: &str| match json::get(value, field) {
+        Value::Null => false,
+        Value::Bool(false) => !matches!(field, "hostPID" | "hostIPC"),
         Value::Array(it) => !it.is_empty(),
         _ => true,
     };
     let mut errors: Vec<FieldError> = pod_fields
         .iter()
         .filter(|it| is_set(spec, it))
-        .map(|it| FieldError::forbidden(path.child(it), why))
+        .map(|it| FieldError::forbidden(path.child(it), detail))
         .collect();
-    for (container, path) in containers(spec, path) {
+    for (container, path) in containers_with_paths(spec, path) {
         let (context, path) =
-            (tree::at(container, "securityContext"), path.child("securityContext"));
-        let set = fields.iter().filter(|it| !tree::at(context, it).is_null());
-        errors.extend(set.map(|it| FieldError::forbidden(path.child(it), why)));
+            (json::get(container, "securityContext"), path.child("securityContext"));
+        let set_fields = container_fields.iter().filter(|it| !json::get(context, it).is_null());
+        errors.extend(set_fields.map(|it| FieldError::forbidden(path.child(it), detail)));
     }
     errors
 }
 
-const POD_OF_LINUX: &[&str] = &[
+const LINUX_POD_FIELDS: &[&str] = &[
     "securityContext.appArmorProfile",
     "securityContext.seLinuxOptions",
     "hostUsers",
@@ -246,7 +262,7 @@ const POD_OF_LINUX: &[&str] = &[
     "securityContext.supplementalGroupsPolicy",
     "securityContext.seLinuxChangePolicy",
 ];
-const CONTAINER_OF_LINUX: &[&str] = &[
+const LINUX_CONTAINER_FIELDS: &[&str] = &[
     "appArmorProfile",
     "seLinuxOptions",
     "seccompProfile",
@@ -260,13 +276,13 @@ const CONTAINER_OF_LINUX: &[&str] = &[
 ];
 
 /// Every container with its path, in upstream's order.
-pub(in crate::kinds::pod) fn containers<'a>(
+pub(crate) fn containers_with_paths<'a>(
     spec: &'a Value,
-    path: &'a Path,
-) -> impl Iterator<Item = (&'a Value, Path)> {
+    path: &'a FieldPath,
+) -> impl Iterator<Item = (&'a Value, FieldPath)> {
     CONTAINER_LISTS.into_iter().flat_map(move |list| {
-        let all = tree::list(spec, list).iter().enumerate();
-        all.map(move |(at, it)| (it, path.child(list).index(at)))
+        let indexed = json::list(spec, list).iter().enumerate();
+        indexed.map(move |(index, it)| (it, path.child(list).index(index)))
     })
 }
 
@@ -275,12 +291,12 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn said(errors: &[FieldError]) -> String {
+    fn format_errors(errors: &[FieldError]) -> String {
         errors.iter().map(|it| format!("  {it}\n")).collect()
     }
 
     #[test]
-    fn a_pods_context_must_be_possible() {
+    fn validates_pod_security_context() {
         let mut out = String::new();
         for spec in [
             json!({"securityContext": {"runAsUser": 0, "fsGroup": 2147483647, "seLinuxOptions": {"level": "s0"}}}),
@@ -289,14 +305,17 @@ mod tests {
             json!({"securityContext": {"sysctls": [{"name": "net.core/somaxconn"}, {"name": "A"}, {"name": ""}]}, "hostNetwork": true}),
             json!({"securityContext": {"fsGroupChangePolicy": "Never", "supplementalGroupsPolicy": "Strict"}}),
             json!({"securityContext": {"seccompProfile": {"type": "Localhost", "localhostProfile": "../a"}}}),
-            json!({"securityContext": {"seccompProfile": {"type": "Odd"}, "appArmorProfile": {}}}),
+            json!({"securityContext": {"seccompProfile": {"type": "Bogus"}, "appArmorProfile": {}}}),
             json!({"securityContext": {"appArmorProfile": {"type": "Unconfined", "localhostProfile": "a"}}}),
             json!({"hostUsers": false, "hostIPC": true, "hostNetwork": true}),
             json!({"os": {"name": "linux"}, "securityContext": {"windowsOptions": {}}}),
             json!({"os": {"name": "windows"}, "containers": [{"securityContext": {"runAsUser": 1}}]}),
             json!({"os": {"name": "plan9"}}),
         ] {
-            out += &format!("{spec}\n{}", said(&pod(&spec, &Path::new("spec"))));
+            out += &format!(
+                "{spec}\n{}",
+                format_errors(&validate_pod(&spec, &FieldPath::new("spec")))
+            );
         }
         expect_test::expect![[r#"
             {"securityContext":{"fsGroup":2147483647,"runAsUser":0,"seLinuxOptions":{"level":"s0"}}}
@@ -313,8 +332,8 @@ mod tests {
               spec.securityContext.fsGroupChangePolicy: Unsupported value: "Never": supported values: "Always", "OnRootMismatch"
             {"securityContext":{"seccompProfile":{"localhostProfile":"../a","type":"Localhost"}}}
               spec.securityContext.seccompProfile.localhostProfile: Invalid value: "../a": must not contain '..'
-            {"securityContext":{"appArmorProfile":{},"seccompProfile":{"type":"Odd"}}}
-              spec.securityContext.seccompProfile.type: Unsupported value: "Odd": supported values: "Localhost", "RuntimeDefault", "Unconfined"
+            {"securityContext":{"appArmorProfile":{},"seccompProfile":{"type":"Bogus"}}}
+              spec.securityContext.seccompProfile.type: Unsupported value: "Bogus": supported values: "Localhost", "RuntimeDefault", "Unconfined"
               spec.securityContext.appArmorProfile.type: Required value: type is required when appArmorProfile is set
             {"securityContext":{"appArmorProfile":{"localhostProfile":"a","type":"Unconfined"}}}
               spec.securityContext.appArmorProfile.localhostProfile: Invalid value: "a": can only be set when AppArmor type is Localhost
@@ -331,24 +350,27 @@ mod tests {
     }
 
     #[test]
-    fn a_containers_context_must_not_contradict_itself() {
+    fn validates_container_security_context() {
         let mut out = String::new();
         for context in [
             json!({"runAsUser": 0, "privileged": true, "capabilities": {"add": ["SYS_ADMIN"]}}),
-            json!({"runAsGroup": -5, "procMount": "Odd"}),
+            json!({"runAsGroup": -5, "procMount": "Bogus"}),
             json!({"procMount": "Unmasked"}),
             json!({"allowPrivilegeEscalation": false, "privileged": true}),
             json!({"allowPrivilegeEscalation": false, "capabilities": {"add": ["CAP_SYS_ADMIN"]}}),
             json!({"seccompProfile": {"type": "Localhost"}}),
         ] {
             let it = json!({"securityContext": context});
-            out += &format!("{context}\n{}", said(&container(&it, &json!({}), &Path::new("c"))));
+            out += &format!(
+                "{context}\n{}",
+                format_errors(&validate_container(&it, &json!({}), &FieldPath::new("c")))
+            );
         }
         expect_test::expect![[r#"
             {"capabilities":{"add":["SYS_ADMIN"]},"privileged":true,"runAsUser":0}
-            {"procMount":"Odd","runAsGroup":-5}
+            {"procMount":"Bogus","runAsGroup":-5}
               c.securityContext.runAsGroup: Invalid value: -5: must be between 0 and 2147483647, inclusive
-              c.securityContext.procMount: Unsupported value: "Odd": supported values: "Default", "Unmasked"
+              c.securityContext.procMount: Unsupported value: "Bogus": supported values: "Default", "Unmasked"
             {"procMount":"Unmasked"}
               c.securityContext.procMount: Invalid value: "Unmasked": `hostUsers` must be false to use `Unmasked`
             {"allowPrivilegeEscalation":false,"privileged":true}
@@ -359,6 +381,9 @@ mod tests {
               c.securityContext.seccompProfile.localhostProfile: Required value: must be set when seccomp type is Localhost
         "#]].assert_eq(&out);
         let unmasked = json!({"securityContext": {"procMount": "Unmasked"}});
-        assert!(container(&unmasked, &json!({"hostUsers": false}), &Path::new("c")).is_empty());
+        assert!(
+            validate_container(&unmasked, &json!({"hostUsers": false}), &FieldPath::new("c"))
+                .is_empty()
+        );
     }
 }

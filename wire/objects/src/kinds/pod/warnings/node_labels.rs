@@ -1,12 +1,12 @@
-//! Labels of nodes that others have replaced, wherever a pod names one.
+//! Warnings about deprecated node labels, wherever a pod refers to one.
 
 use serde_json::Value;
 
-use crate::field_error::Path;
+use crate::field_error::FieldPath;
+use crate::json;
 use crate::names;
-use crate::tree;
 
-const REPLACED: &[(&str, &str)] = &[
+const DEPRECATED_LABELS: &[(&str, &str)] = &[
     ("app.kubernetes.io/created-by", "deprecated since v1.19"),
     ("beta.kubernetes.io/arch", "deprecated since v1.14; use \"kubernetes.io/arch\" instead"),
     (
@@ -29,66 +29,66 @@ const REPLACED: &[(&str, &str)] = &[
     ),
 ];
 
-fn replaced(key: &str) -> Option<&'static str> {
-    REPLACED.iter().find(|(old, _)| *old == key).map(|(_, why)| *why)
+fn deprecation_message(key: &str) -> Option<&'static str> {
+    DEPRECATED_LABELS.iter().find(|(label, _)| *label == key).map(|(_, detail)| *detail)
 }
 
-pub(crate) fn of_key(key: &str, path: &Path) -> Option<String> {
-    replaced(key).map(|why| format!("{path}: {key} is {why}"))
+pub(crate) fn for_key(key: &str, path: &FieldPath) -> Option<String> {
+    deprecation_message(key).map(|detail| format!("{path}: {key} is {detail}"))
 }
 
-/// A label selector over nodes.
-pub(crate) fn of_selector(selector: &Value, path: &Path) -> Vec<String> {
-    let terms = tree::list(selector, "matchExpressions").iter().enumerate();
-    let of_terms = terms.filter_map(|(at, it)| {
-        of_key(tree::text(it, "key"), &path.child("matchExpressions").index(at).child("key"))
+/// Warnings for a label selector over nodes.
+pub(crate) fn for_selector(selector: &Value, path: &FieldPath) -> Vec<String> {
+    let terms = json::list(selector, "matchExpressions").iter().enumerate();
+    let term_warnings = terms.filter_map(|(index, it)| {
+        for_key(json::text(it, "key"), &path.child("matchExpressions").index(index).child("key"))
     });
-    let of_labels = tree::entries(selector, "matchLabels").filter_map(|(key, _)| {
-        Some(format!("{}: {}", path.child("matchLabels").child(key), replaced(key)?))
+    let label_warnings = json::entries(selector, "matchLabels").filter_map(|(key, _)| {
+        Some(format!("{}: {}", path.child("matchLabels").child(key), deprecation_message(key)?))
     });
-    of_terms.chain(of_labels).collect()
+    term_warnings.chain(label_warnings).collect()
 }
 
-/// The node selector and node affinities of a pod spec.
-pub(crate) fn of_spec(spec: &Value, path: &Path) -> Vec<String> {
-    let selector = tree::entries(spec, "nodeSelector");
+/// Warnings for the node selector and node affinity of a pod spec.
+pub(crate) fn for_spec(spec: &Value, path: &FieldPath) -> Vec<String> {
+    let selector = json::entries(spec, "nodeSelector");
     let mut warnings: Vec<String> = selector
         .filter_map(|(key, _)| {
-            Some(format!("{}: {}", path.child("nodeSelector").key(key), replaced(key)?))
+            Some(format!("{}: {}", path.child("nodeSelector").key(key), deprecation_message(key)?))
         })
         .collect();
-    let affinity = tree::at(spec, "affinity.nodeAffinity");
+    let affinity = json::get(spec, "affinity.nodeAffinity");
     let path = path.child("affinity.nodeAffinity");
     let required = format!("{}.nodeSelectorTerms", super::REQUIRED);
-    for (at, term) in tree::list(affinity, &required).iter().enumerate() {
-        warnings.extend(of_term(term, &path.child(&required).index(at)));
+    for (index, term) in json::list(affinity, &required).iter().enumerate() {
+        warnings.extend(for_term(term, &path.child(&required).index(index)));
     }
-    for (at, it) in tree::list(affinity, super::PREFERRED).iter().enumerate() {
-        let path = path.child(super::PREFERRED).index(at).child("preference");
-        let term = tree::at(it, "preference");
-        warnings.extend(of_term(term, &path));
-        warnings.extend(of_values(term, &path));
+    for (index, it) in json::list(affinity, super::PREFERRED).iter().enumerate() {
+        let path = path.child(super::PREFERRED).index(index).child("preference");
+        let term = json::get(it, "preference");
+        warnings.extend(for_term(term, &path));
+        warnings.extend(label_value_warnings(term, &path));
     }
     warnings
 }
 
-pub(crate) fn of_term(term: &Value, path: &Path) -> Vec<String> {
-    let expressions = tree::list(term, "matchExpressions").iter().enumerate();
+pub(crate) fn for_term(term: &Value, path: &FieldPath) -> Vec<String> {
+    let expressions = json::list(term, "matchExpressions").iter().enumerate();
     let path = path.child("matchExpressions");
     expressions
-        .filter_map(|(at, it)| of_key(tree::text(it, "key"), &path.index(at).child("key")))
+        .filter_map(|(index, it)| for_key(json::text(it, "key"), &path.index(index).child("key")))
         .collect()
 }
 
-/// Preferred terms may name values that no label can have; they prefer nothing then.
-fn of_values(term: &Value, path: &Path) -> Vec<String> {
+/// Preferred terms may contain invalid label values, which then match nothing.
+fn label_value_warnings(term: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (at, it) in tree::list(term, "matchExpressions").iter().enumerate() {
-        let path = path.child("matchExpressions").index(at).child("values");
-        for (at, value) in tree::list(it, "values").iter().enumerate() {
-            let (value, path) = (value.as_str().unwrap_or(""), path.index(at));
-            let faults = names::label_value(value).into_iter();
-            warnings.extend(faults.map(|why| format!("{path}: {value} is invalid, {why}")));
+    for (index, it) in json::list(term, "matchExpressions").iter().enumerate() {
+        let path = path.child("matchExpressions").index(index).child("values");
+        for (index, value) in json::list(it, "values").iter().enumerate() {
+            let (value, path) = (value.as_str().unwrap_or(""), path.index(index));
+            let messages = names::label_value(value).into_iter();
+            warnings.extend(messages.map(|detail| format!("{path}: {value} is invalid, {detail}")));
         }
     }
     warnings

@@ -1,14 +1,14 @@
-//! Each warning by the field that it is about, for pods and for templates.
+//! Tests for pod and template warnings.
 
 use super::*;
 use serde_json::json;
 
-fn said(pod: &Value) -> String {
-    of_template(pod, &Path::ROOT).iter().map(|it| format!("{it}\n")).collect()
+fn warnings_for(pod: &Value) -> String {
+    for_template(pod, &FieldPath::ROOT).iter().map(|it| format!("{it}\n")).collect()
 }
 
 #[test]
-fn an_ordinary_pod_is_warned_of_nothing() {
+fn ordinary_pod_has_no_warnings() {
     let pod = json!({"metadata": {"name": "web"}, "spec": {
         "nodeSelector": {"kubernetes.io/os": "linux"},
         "imagePullSecrets": [{"name": "a"}, {"name": "b"}],
@@ -19,21 +19,21 @@ fn an_ordinary_pod_is_warned_of_nothing() {
         }],
         "volumes": [{"name": "v", "configMap": {"name": "m", "items": [{"path": "a"}, {"path": "ab"}]}}],
     }});
-    assert_eq!(of_pod(&pod, None), Vec::<String>::new());
+    assert_eq!(for_pod(&pod, None), Vec::<String>::new());
 }
 
 #[test]
-fn of_millions_of_clashes_some_are_told() {
+fn number_of_warnings_is_bounded() {
     let ports = vec![json!({"containerPort": 1}); 5000];
     let items = vec![json!({"key": "a", "path": "a"}); 5000];
     let volume = json!({"name": "v", "configMap": {"name": "m", "items": items}});
     let pod = json!({"spec": {"containers": [{"name": "c", "ports": ports}], "volumes": [volume]}});
-    let n_told = of_template(&pod, &Path::ROOT).len();
-    assert!((2 * TOLD_MAX..3 * TOLD_MAX).contains(&n_told), "{n_told}");
+    let n_warnings = for_template(&pod, &FieldPath::ROOT).len();
+    assert!((2 * WARNINGS_MAX..3 * WARNINGS_MAX).contains(&n_warnings), "{n_warnings}");
 }
 
 #[test]
-fn what_does_not_do_what_it_looks_like_is_said() {
+fn warns_about_deprecated_and_misleading_fields() {
     let pod = json!({
         "metadata": {"name": "a.b", "annotations": {
             "scheduler.alpha.kubernetes.io/critical-pod": "",
@@ -98,9 +98,11 @@ fn what_does_not_do_what_it_looks_like_is_said() {
         spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].labelSelector: a null labelSelector results in matching no pod
         spec.hostAliases[0].ip: IPv6 address "FD00::1" should be in RFC 5952 canonical format ("fd00::1")
         spec.hostAliases[1].ip: IPv6 address "FD00::1" should be in RFC 5952 canonical format ("fd00::1")
-    "#]].assert_eq(&said(&pod));
-    assert!(of_pod(&pod, None)[0].starts_with("metadata.name: this is used in the Pod's hostname"));
-    assert_eq!(of_pod(&pod, Some(&pod)), Vec::<String>::new(), "updates are programs' business");
-    let template = of_template(&pod, &Path::new("spec.template"));
+    "#]].assert_eq(&warnings_for(&pod));
+    assert!(
+        for_pod(&pod, None)[0].starts_with("metadata.name: this is used in the Pod's hostname")
+    );
+    assert_eq!(for_pod(&pod, Some(&pod)), Vec::<String>::new(), "updates get no warnings");
+    let template = for_template(&pod, &FieldPath::new("spec.template"));
     assert!(template[0].starts_with("spec.template.spec.nodeSelector[beta.kubernetes.io/os]: "));
 }

@@ -1,104 +1,107 @@
-//! Files of one volume that would lie on or inside each other: which of them is there is nobody's promise.
+//! Warnings about overlapping file paths in one volume, for which the result is undefined.
 
 use serde_json::Value;
 
-use super::{COMPARED_MAX, TOLD_MAX};
+use super::{PAIRWISE_CHECK_ITEMS_MAX, WARNINGS_MAX};
 use crate::field_error::quote;
-use crate::tree;
+use crate::json;
 
-struct File {
+struct VolumeFile {
     path: String,
-    /// Of what in a projected volume; empty elsewhere.
+    /// The source within a projected volume; empty for other volumes.
     source: String,
 }
 
-impl File {
-    fn shown(&self) -> String {
+impl VolumeFile {
+    fn describe(&self) -> String {
         match self.source.as_str() {
             "" => quote(&self.path),
             source => format!("{} ({source})", quote(&self.path)),
         }
     }
 
-    fn is_at_or_around(&self, other: &File) -> bool {
-        let inside = |inner: &str, outer: &str| {
+    fn overlaps(&self, other: &VolumeFile) -> bool {
+        let is_inside = |inner: &str, outer: &str| {
             inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
-        inside(&self.path, &other.path) || inside(&other.path, &self.path)
+        is_inside(&self.path, &other.path) || is_inside(&other.path, &self.path)
     }
 }
 
-pub(super) fn overlaps(spec: &Value) -> Vec<String> {
+pub(super) fn for_spec(spec: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
-    for volume in tree::list(spec, "volumes") {
-        let name = quote(tree::text(volume, "name"));
-        for (kind, of, object) in [
+    for volume in json::list(spec, "volumes") {
+        let name = quote(json::text(volume, "name"));
+        for (source_type, label, name_field) in [
             ("configMap", "ConfigMap", "name"),
             ("secret", "Secret", "secretName"),
             ("downwardAPI", "DownwardAPI", ""),
         ] {
-            let source = tree::at(volume, kind);
-            let shown = described(of, source, object);
-            let files = files(source, "");
-            let found = clashes(&files);
+            let source = json::get(volume, source_type);
+            let description = describe_source(label, source, name_field);
+            let files = list_files(source, "");
+            let overlaps = find_overlaps(&files);
             warnings.extend(
-                found.map(|it| format!("volume {name} ({shown}): overlapping paths: {it}")),
+                overlaps
+                    .map(|it| format!("volume {name} ({description}): overlapping paths: {it}")),
             );
         }
-        let mut all = Vec::new();
-        for source in tree::list(volume, "projected.sources") {
-            if tree::entries(source, "").next().is_none() {
+        let mut projected = Vec::new();
+        for source in json::list(volume, "projected.sources") {
+            if json::entries(source, "").next().is_none() {
                 warnings.push(format!("volume {name} (Projected) has no sources provided"));
             }
-            all.extend(projected(source));
+            projected.extend(projected_files(source));
         }
-        let found = clashes(&all);
-        warnings
-            .extend(found.map(|it| format!("volume {name} (Projected): overlapping paths: {it}")));
+        let overlaps = find_overlaps(&projected);
+        warnings.extend(
+            overlaps.map(|it| format!("volume {name} (Projected): overlapping paths: {it}")),
+        );
     }
     warnings
 }
 
-/// `ConfigMap "settings"`.
-fn described(of: &str, source: &Value, name: &str) -> String {
-    match name {
-        "" => of.to_owned(),
-        name => format!("{of} {}", quote(tree::text(source, name))),
+/// Describes a source, such as `ConfigMap "settings"`.
+fn describe_source(label: &str, source: &Value, name_field: &str) -> String {
+    match name_field {
+        "" => label.to_owned(),
+        name_field => format!("{label} {}", quote(json::text(source, name_field))),
     }
 }
 
-fn files(source: &Value, described: &str) -> Vec<File> {
-    let items = tree::list(source, "items").iter();
-    items.map(|it| file(tree::text(it, "path"), described)).collect()
+fn list_files(source: &Value, description: &str) -> Vec<VolumeFile> {
+    let items = json::list(source, "items").iter();
+    items.map(|it| volume_file(json::text(it, "path"), description)).collect()
 }
 
-fn file(path: &str, source: &str) -> File {
-    File { path: path.trim_end_matches('/').to_owned(), source: source.to_owned() }
+fn volume_file(path: &str, source: &str) -> VolumeFile {
+    VolumeFile { path: path.trim_end_matches('/').to_owned(), source: source.to_owned() }
 }
 
-fn projected(source: &Value) -> Vec<File> {
-    let mut all = Vec::new();
-    for (kind, of, name) in [
+fn projected_files(source: &Value) -> Vec<VolumeFile> {
+    let mut result = Vec::new();
+    for (source_type, label, name_field) in [
         ("configMap", "ConfigMap", "name"),
         ("secret", "Secret", "name"),
         ("downwardAPI", "DownwardAPI", ""),
     ] {
-        let part = tree::at(source, kind);
-        all.extend(files(part, &described(of, part, name)));
+        let projection = json::get(source, source_type);
+        result.extend(list_files(projection, &describe_source(label, projection, name_field)));
     }
-    let token = tree::text(source, "serviceAccountToken.path");
-    all.extend((!token.is_empty()).then(|| file(token, "ServiceAccountToken")));
-    all
+    let token = json::text(source, "serviceAccountToken.path");
+    result.extend((!token.is_empty()).then(|| volume_file(token, "ServiceAccountToken")));
+    result
 }
 
-/// Each file with those before it that it clashes with.
-fn clashes(files: &[File]) -> impl Iterator<Item = String> + use<'_> {
-    let files = &files[..files.len().min(COMPARED_MAX)];
-    let all =
-        files.iter().enumerate().filter(|(_, it)| !it.path.is_empty()).flat_map(move |(at, it)| {
-            let before = files[..at].iter().filter(|other| !other.path.is_empty());
-            let hit = before.filter(move |other| it.is_at_or_around(other));
-            hit.map(move |other| format!("{} with {}", it.shown(), other.shown()))
-        });
-    all.take(TOLD_MAX)
+/// Describes each pair of a file and an earlier file that it overlaps.
+fn find_overlaps(files: &[VolumeFile]) -> impl Iterator<Item = String> + use<'_> {
+    let files = &files[..files.len().min(PAIRWISE_CHECK_ITEMS_MAX)];
+    let overlaps = files.iter().enumerate().filter(|(_, it)| !it.path.is_empty()).flat_map(
+        move |(index, it)| {
+            let earlier = files[..index].iter().filter(|other| !other.path.is_empty());
+            let overlapping = earlier.filter(move |other| it.overlaps(other));
+            overlapping.map(move |other| format!("{} with {}", it.describe(), other.describe()))
+        },
+    );
+    overlaps.take(WARNINGS_MAX)
 }

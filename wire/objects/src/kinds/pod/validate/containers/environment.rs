@@ -1,132 +1,149 @@
-//! A container's environment: names of variables, and one source for each value.
+//! Validates a container's `env` and `envFrom`: variable names, and exactly one source for each value.
 
 use serde_json::Value;
 
-use super::super::field_refs::{self, Place};
-use super::Volumes;
-use crate::field_error::{FieldError, Path};
+use super::super::field_refs::{self, FieldRefContext};
+use super::VolumesByName;
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::names;
-use crate::tree;
 
-pub(super) fn validate(container: &Value, volumes: &Volumes<'_>, path: &Path) -> Vec<FieldError> {
+pub(super) fn validate(
+    container: &Value,
+    volumes: &VolumesByName<'_>,
+    path: &FieldPath,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (at, it) in tree::list(container, "env").iter().enumerate() {
-        let path = path.child("env").index(at);
-        let name = tree::text(it, "name");
+    for (index, it) in json::list(container, "env").iter().enumerate() {
+        let path = path.child("env").index(index);
+        let name = json::text(it, "name");
         if name.is_empty() {
             errors.push(FieldError::required(path.child("name"), ""));
         } else {
-            let faults = names::environment_variable(name);
-            errors.extend(FieldError::each_invalid(&path.child("name"), name, faults));
+            let messages = names::environment_variable(name);
+            errors.extend(FieldError::each_invalid(&path.child("name"), name, messages));
         }
-        errors.extend(value_source(it, volumes, &path.child("valueFrom")));
+        errors.extend(validate_value_from(it, volumes, &path.child("valueFrom")));
     }
-    for (at, it) in tree::list(container, "envFrom").iter().enumerate() {
-        errors.extend(whole_source(it, &path.child("envFrom").index(at)));
+    for (index, it) in json::list(container, "envFrom").iter().enumerate() {
+        errors.extend(validate_env_from(it, &path.child("envFrom"), index));
     }
     errors
 }
 
-/// All keys of a ConfigMap or Secret, with something put in front.
-fn whole_source(source: &Value, path: &Path) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    let prefix = tree::text(source, "prefix");
+/// Validates an `envFrom` entry, which imports all keys of a ConfigMap or Secret with an optional prefix.
+fn validate_env_from(source: &Value, list_path: &FieldPath, index: usize) -> Vec<FieldError> {
+    let (mut errors, path) = (Vec::new(), list_path.index(index));
+    let prefix = json::text(source, "prefix");
     if !prefix.is_empty() {
-        let faults = names::environment_variable(prefix);
-        errors.extend(FieldError::each_invalid(&path.child("prefix"), prefix, faults));
+        let messages = names::environment_variable(prefix);
+        errors.extend(FieldError::each_invalid(&path.child("prefix"), prefix, messages));
     }
-    let given: Vec<&str> = ["configMapRef", "secretRef"]
+    let present: Vec<&str> = ["configMapRef", "secretRef"]
         .into_iter()
-        .filter(|it| !tree::at(source, it).is_null())
+        .filter(|it| !json::get(source, it).is_null())
         .collect();
-    for kind in &given {
-        let (name, path) = (tree::text(tree::at(source, kind), "name"), path.child(kind));
+    for source_field in &present {
+        let (name, path) =
+            (json::text(json::get(source, source_field), "name"), path.child(source_field));
         match name {
             "" => errors.push(FieldError::required(path.child("name"), "")),
             _ => {
-                let faults = names::dns1123_subdomain(name);
-                errors.extend(FieldError::each_invalid(&path.child("name"), name, faults));
+                let messages = names::dns1123_subdomain(name);
+                errors.extend(FieldError::each_invalid(&path.child("name"), name, messages));
             }
         }
     }
-    let why = match given.len() {
+    let detail = match present.len() {
         0 => "must specify one of: `configMapRef` or `secretRef`",
         1 => return errors,
         _ => "may not have more than one field specified at a time",
     };
-    errors.push(FieldError::invalid(path.clone(), "", why));
+    errors.push(FieldError::invalid(list_path.clone(), "", detail));
     errors
 }
 
-fn value_source(variable: &Value, volumes: &Volumes<'_>, path: &Path) -> Vec<FieldError> {
-    let source = tree::at(variable, "valueFrom");
+fn validate_value_from(
+    variable: &Value,
+    volumes: &VolumesByName<'_>,
+    path: &FieldPath,
+) -> Vec<FieldError> {
+    let source = json::get(variable, "valueFrom");
     if source.is_null() {
         return Vec::new();
     }
     let mut errors = Vec::new();
     let mut n_sources = 0;
-    for (kind, reference) in tree::entries(source, "") {
-        let path = path.child(kind);
-        errors.extend(match kind {
-            "fieldRef" => field_refs::field(reference, field_refs::IN_VARIABLES, &path),
-            "resourceFieldRef" => field_refs::resource(reference, Place::Variable, &path),
-            "configMapKeyRef" | "secretKeyRef" => key_of_object(reference, &path),
-            "fileKeyRef" => key_of_file(reference, volumes, &path),
+    for (source_field, reference) in json::entries(source, "") {
+        let path = path.child(source_field);
+        errors.extend(match source_field {
+            "fieldRef" => field_refs::validate_field_ref(reference, field_refs::ENV_FIELDS, &path),
+            "resourceFieldRef" => {
+                field_refs::validate_resource_field_ref(reference, FieldRefContext::Env, &path)
+            }
+            "configMapKeyRef" | "secretKeyRef" => validate_key_ref(reference, &path),
+            "fileKeyRef" => validate_file_key_ref(reference, volumes, &path),
             _ => continue,
         });
         n_sources += 1;
     }
-    let why = match n_sources {
+    let detail = match n_sources {
         0 => {
             "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
         }
-        _ if !tree::text(variable, "value").is_empty() => {
+        _ if !json::text(variable, "value").is_empty() => {
             "may not be specified when `value` is not empty"
         }
         1 => return errors,
         _ => "may not have more than one field specified at a time",
     };
-    errors.push(FieldError::invalid(path.clone(), "", why));
+    errors.push(FieldError::invalid(path.clone(), "", detail));
     errors
 }
 
-fn key_of_object(reference: &Value, path: &Path) -> Vec<FieldError> {
-    let (name, key) = (tree::text(reference, "name"), tree::text(reference, "key"));
+fn validate_key_ref(reference: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let (name, key) = (json::text(reference, "name"), json::text(reference, "key"));
     let mut errors =
         FieldError::each_invalid(&path.child("name"), name, names::dns1123_subdomain(name));
     match key {
         "" => errors.push(FieldError::required(path.child("key"), "")),
         _ => {
-            let faults = names::config_key(key);
-            errors.extend(FieldError::each_invalid(&path.child("key"), key, faults));
+            let messages = names::config_key(key);
+            errors.extend(FieldError::each_invalid(&path.child("key"), key, messages));
         }
     }
     errors
 }
 
-/// A variable out of a file that an init container wrote into an emptyDir.
-fn key_of_file(reference: &Value, volumes: &Volumes<'_>, path: &Path) -> Vec<FieldError> {
+/// Validates a `fileKeyRef`: a variable from a file that an init container wrote to an emptyDir.
+fn validate_file_key_ref(
+    reference: &Value,
+    volumes: &VolumesByName<'_>,
+    path: &FieldPath,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["key", "path", "volumeName"] {
-        if tree::text(reference, field).is_empty() {
+        if json::text(reference, field).is_empty() {
             errors.push(FieldError::required(path.child(field), ""));
         }
     }
-    let (key, file) = (tree::text(reference, "key"), tree::text(reference, "path"));
+    let (key, file) = (json::text(reference, "key"), json::text(reference, "path"));
     if !key.is_empty() {
-        let faults = names::environment_variable(key);
-        errors.extend(FieldError::each_invalid(&path.child("key"), key, faults));
+        let messages = names::environment_variable(key);
+        errors.extend(FieldError::each_invalid(&path.child("key"), key, messages));
     }
     if file.split('/').any(|it| it == "..") {
         errors.push(FieldError::invalid(path.child("path"), file, "must not contain '..'"));
     }
-    let (name, path) = (tree::text(reference, "volumeName"), path.child("volumeName"));
+    let (name, path) = (json::text(reference, "volumeName"), path.child("volumeName"));
+    if !name.is_empty() {
+        errors.extend(FieldError::check(&path, name, names::dns1123_label));
+    }
     match volumes.get(name) {
-        _ if name.is_empty() => {}
         None => errors.push(FieldError::not_found(path, name)),
-        Some(it) if tree::at(it, "emptyDir").is_null() => {
-            let why = "referenced volume must be of type emptyDir";
-            errors.push(FieldError::invalid(path, name, why));
+        Some(it) if json::get(it, "emptyDir").is_null() => {
+            let detail = "referenced volume must be of type emptyDir";
+            errors.push(FieldError::invalid(path, name, detail));
         }
         Some(_) => {}
     }

@@ -1,81 +1,85 @@
-//! Probes and lifecycle hooks: exactly one action each, sensible numbers, where they are allowed.
+//! Validates probes and lifecycle hooks: exactly one handler each, valid numbers, and the containers that may have
+//! them.
 
 use serde_json::Value;
 
-use crate::field_error::{FieldError, Path};
+use crate::field_error::{FieldError, FieldPath};
+use crate::json;
 use crate::names;
-use crate::tree;
 
-const ACTIONS: [&str; 5] = ["exec", "httpGet", "tcpSocket", "grpc", "sleep"];
+const HANDLER_TYPES: [&str; 5] = ["exec", "httpGet", "tcpSocket", "grpc", "sleep"];
 
-/// Init containers have probes and hooks only when they are sidecars.
+/// Init containers may have probes and hooks only if they are sidecars.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum ContainerRole {
     Main,
     Init,
 }
 
-pub(super) fn validate(container: &Value, role: Role, path: &Path) -> Vec<FieldError> {
+pub(super) fn validate(
+    container: &Value,
+    role: ContainerRole,
+    spec: &Value,
+    path: &FieldPath,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let main = role == Role::Main;
-    let sidecar = tree::text(container, "restartPolicy") == "Always";
+    let is_main = role == ContainerRole::Main;
+    let is_sidecar = json::text(container, "restartPolicy") == "Always";
     for field in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        let probe = tree::at(container, field);
+        let probe = json::get(container, field);
         if probe.is_null() {
             continue;
         }
         let path = path.child(field);
-        if !main && !sidecar {
-            let why = "may not be set for init containers without restartPolicy=Always";
-            errors.push(FieldError::forbidden(path, why));
+        if !is_main && !is_sidecar {
+            let detail = "may not be set for init containers without restartPolicy=Always";
+            errors.push(FieldError::forbidden(path, detail));
             continue;
         }
         errors.extend(validate_probe(probe, &path));
-        let own_grace = tree::at(probe, "terminationGracePeriodSeconds");
-        // A readiness probe stops nothing.
-        if field == "readinessProbe" && !own_grace.is_null() {
-            let why = "must not be set for readinessProbes";
+        let probe_grace = json::get(probe, "terminationGracePeriodSeconds");
+        // A failed readiness probe never terminates the container.
+        if field == "readinessProbe" && !probe_grace.is_null() {
+            let detail = "must not be set for readinessProbes";
             let path = path.child("terminationGracePeriodSeconds");
-            errors.push(FieldError::invalid(path, own_grace.clone(), why));
+            errors.push(FieldError::invalid(path, probe_grace.clone(), detail));
         }
-        let successes = tree::integer(probe, "successThreshold").unwrap_or(1);
+        let successes = json::integer(probe, "successThreshold").unwrap_or(1);
         if field != "readinessProbe" && successes != 1 {
-            let why = "must be 1";
-            errors.push(FieldError::invalid(path.child("successThreshold"), successes, why));
+            let detail = "must be 1";
+            errors.push(FieldError::invalid(path.child("successThreshold"), successes, detail));
         }
     }
-    let lifecycle = tree::at(container, "lifecycle");
-    if !lifecycle.is_null() && !main && !sidecar {
-        let why = "may not be set for init containers without restartPolicy=Always";
-        errors.push(FieldError::forbidden(path.child("lifecycle"), why));
+    let lifecycle = json::get(container, "lifecycle");
+    if !lifecycle.is_null() && !is_main && !is_sidecar {
+        let detail = "may not be set for init containers without restartPolicy=Always";
+        errors.push(FieldError::forbidden(path.child("lifecycle"), detail));
+        return errors;
     }
     for hook in ["postStart", "preStop"] {
-        let it = tree::at(lifecycle, hook);
+        let it = json::get(lifecycle, hook);
         if !it.is_null() {
-            errors.extend(validate_action(it, &path.child("lifecycle").child(hook)));
+            let path = path.child("lifecycle").child(hook);
+            errors.extend(validate_handler(it, &path));
+            errors.extend(validate_sleep(it, spec, &path));
         }
     }
     errors
 }
 
-/// A hook sleeps no longer than the pod has to end.
-pub(super) fn validate_sleeps(container: &Value, spec: &Value, path: &Path) -> Vec<FieldError> {
-    let grace = tree::integer(spec, "terminationGracePeriodSeconds").unwrap_or(0);
-    let too_long = |hook: &str| {
-        let seconds = tree::integer(tree::at(container, hook), "seconds")?;
-        let why =
-            format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");
-        (!(0..=grace).contains(&seconds))
-            .then(|| FieldError::invalid(path.child(hook), seconds, why))
-    };
-    ["lifecycle.postStart.sleep", "lifecycle.preStop.sleep"]
-        .into_iter()
-        .filter_map(too_long)
-        .collect()
+/// A sleep hook must not exceed the pod's termination grace period.
+fn validate_sleep(hook: &Value, spec: &Value, path: &FieldPath) -> Option<FieldError> {
+    let grace = json::integer(spec, "terminationGracePeriodSeconds").unwrap_or(0);
+    let is_only_action = json::entries(hook, "").count() == 1;
+    let seconds = json::integer(hook, "sleep.seconds")
+        .filter(|it| is_only_action && !(0..=grace).contains(it))?;
+    let detail =
+        format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");
+    Some(FieldError::invalid(path.child("sleep"), seconds, detail))
 }
 
-fn validate_probe(probe: &Value, path: &Path) -> Vec<FieldError> {
-    let mut errors = validate_action(probe, path);
+fn validate_probe(probe: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let mut errors = validate_handler(probe, path);
     for field in [
         "initialDelaySeconds",
         "timeoutSeconds",
@@ -83,73 +87,84 @@ fn validate_probe(probe: &Value, path: &Path) -> Vec<FieldError> {
         "successThreshold",
         "failureThreshold",
     ] {
-        let value = tree::integer(probe, field).unwrap_or(0);
+        let value = json::integer(probe, field).unwrap_or(0);
         if value < 0 {
-            let why = "must be greater than or equal to 0";
-            errors.push(FieldError::invalid(path.child(field), value, why));
+            let detail = "must be greater than or equal to 0";
+            errors.push(FieldError::invalid(path.child(field), value, detail));
         }
     }
-    if let Some(seconds @ ..=0) = tree::integer(probe, "terminationGracePeriodSeconds") {
+    if let Some(seconds @ ..=0) = json::integer(probe, "terminationGracePeriodSeconds") {
         let path = path.child("terminationGracePeriodSeconds");
         errors.push(FieldError::invalid(path, seconds, "must be greater than 0"));
     }
     errors
 }
 
-fn validate_action(handler: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_handler(handler: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let given: Vec<&str> =
-        ACTIONS.into_iter().filter(|it| !tree::at(handler, it).is_null()).collect();
-    if given.is_empty() {
+    let present: Vec<&str> =
+        HANDLER_TYPES.into_iter().filter(|it| !json::get(handler, it).is_null()).collect();
+    if present.is_empty() {
         errors.push(FieldError::required(path.clone(), "must specify a handler type"));
     }
-    for extra in given.iter().skip(1) {
-        let why = "may not specify more than 1 handler type";
-        errors.push(FieldError::forbidden(path.child(extra), why));
+    for extra in present.iter().skip(1) {
+        let detail = "may not specify more than 1 handler type";
+        errors.push(FieldError::forbidden(path.child(extra), detail));
     }
-    if let Some(kind) = given.first() {
-        errors.extend(validate_target(kind, tree::at(handler, kind), &path.child(kind)));
+    if let Some(handler_type) = present.first() {
+        errors.extend(validate_handler_fields(
+            handler_type,
+            json::get(handler, handler_type),
+            &path.child(handler_type),
+        ));
     }
     errors
 }
 
-fn validate_target(kind: &str, action: &Value, path: &Path) -> Vec<FieldError> {
+fn validate_handler_fields(
+    handler_type: &str,
+    action: &Value,
+    path: &FieldPath,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    match kind {
-        "exec" if tree::list(action, "command").is_empty() => {
+    match handler_type {
+        "exec" if json::list(action, "command").is_empty() => {
             errors.push(FieldError::required(path.child("command"), ""));
         }
         "httpGet" => {
-            if tree::text(action, "path").is_empty() {
+            if json::text(action, "path").is_empty() {
                 errors.push(FieldError::required(path.child("path"), ""));
             }
-            errors.extend(port(action, path));
-            let scheme = tree::text(action, "scheme");
+            errors.extend(validate_port(action, path));
+            let scheme = json::text(action, "scheme");
             if !matches!(scheme, "HTTP" | "HTTPS") {
-                let known = ["HTTP", "HTTPS"];
-                errors.push(FieldError::not_supported(path.child("scheme"), scheme, &known));
+                let supported = ["HTTP", "HTTPS"];
+                errors.push(FieldError::not_supported(path.child("scheme"), scheme, &supported));
             }
-            for (at, header) in tree::list(action, "httpHeaders").iter().enumerate() {
-                let name = tree::text(header, "name");
+            for header in json::list(action, "httpHeaders") {
+                let name = json::text(header, "name");
                 let valid = |it: char| it.is_ascii_alphanumeric() || it == '-';
                 if name.is_empty() || !name.chars().all(valid) {
-                    let why = "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')";
-                    let path = path.child("httpHeaders").index(at);
-                    errors.push(FieldError::invalid(path, name, why));
+                    let detail = "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')";
+                    let path = path.child("httpHeaders");
+                    errors.push(FieldError::invalid(path, name, detail));
                 }
             }
         }
-        "tcpSocket" | "grpc" => errors.extend(port(action, path)),
+        "tcpSocket" | "grpc" => errors.extend(validate_port(action, path)),
         _ => {}
     }
     errors
 }
 
-fn port(action: &Value, path: &Path) -> Vec<FieldError> {
-    let (port, path) = (tree::at(action, "port"), path.child("port"));
-    let faults = match port {
+fn validate_port(action: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let (port, path) = (json::get(action, "port"), path.child("port"));
+    let messages = match port {
         Value::String(name) => names::port_name(name),
         other => names::port_number(other.as_i64().unwrap_or(0)),
     };
-    faults.into_iter().map(|why| FieldError::invalid(path.clone(), port.clone(), why)).collect()
+    messages
+        .into_iter()
+        .map(|detail| FieldError::invalid(path.clone(), port.clone(), detail))
+        .collect()
 }

@@ -1,0 +1,54 @@
+//! The interface of admission plugins, and the attributes of a write that they see.
+
+use std::sync::OnceLock;
+
+use kactor_objects::registry::{Kind, Subresource};
+use kactor_objects::status::Status;
+use serde_json::Value;
+
+use super::deps::AdmissionDeps;
+use crate::admission_output::AdmissionOutput;
+use crate::authorize::permission_checks::PermissionChecks;
+use crate::request::Request;
+
+/// An admission plugin. Most plugins handle one kind and ignore all others.
+pub(crate) trait AdmissionPlugin: Sync {
+    /// Mutates an object before validation.
+    fn mutate(&self, _: &AdmissionContext<'_>, _new: &mut Value) -> Result<(), Status> {
+        Ok(())
+    }
+
+    /// Admits or rejects an object that has passed schema validation. `None` means a deletion.
+    fn validate(
+        &self,
+        _: &AdmissionContext<'_>,
+        _new: Option<&Value>,
+        _: &mut AdmissionOutput,
+    ) -> Result<(), Status> {
+        Ok(())
+    }
+}
+
+/// The attributes of a write that admission plugins see.
+pub(crate) struct AdmissionContext<'a> {
+    pub deps: &'a AdmissionDeps,
+    pub request: &'a Request,
+    pub kind: &'a Kind,
+    pub subresource: Option<&'static Subresource>,
+    /// `None` for a create.
+    pub old: Option<&'a Value>,
+    /// The random suffix for generated names. It stays the same when the write is retried.
+    pub name_suffix: &'a OnceLock<String>,
+    /// Only `validate` may check permissions, because only it runs again after an authorization webhook has responded.
+    pub permissions: &'a PermissionChecks,
+}
+
+impl AdmissionContext<'_> {
+    pub fn is_kind(&self, group: &str, kind: &str) -> bool {
+        self.kind.group == group && self.kind.kind == kind
+    }
+
+    pub fn forbid(&self, name: &str, message: &str) -> Status {
+        Status::forbidden(self.kind, name, message)
+    }
+}

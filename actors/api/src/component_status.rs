@@ -1,0 +1,68 @@
+//! ComponentStatuses: the health of the scheduler, the controllers and the store, checked on each request.
+//!
+//! The store is checked directly. The scheduler and the controllers run only on the leader, so their health comes from
+//! a `ComponentHealth` that can reach it.
+
+use std::time::Duration;
+
+use kactor_objects::registry::Kind;
+use kactor_objects::status::Status;
+use kactor_protocol::time::Deadline;
+use serde_json::{Value, json};
+
+use crate::api::Api;
+use crate::request::{Operation, Request, Response};
+
+pub(crate) mod source;
+
+/// Timeout for the store's health check, a read-index request.
+const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Api {
+    /// Handles a get or list of ComponentStatuses.
+    pub(crate) async fn read_component_statuses(
+        &self,
+        request: &Request,
+        kind: &Kind,
+    ) -> Result<Response, Status> {
+        let check_deadline = Deadline::after(self.env().monotonic(), STORE_CHECK_TIMEOUT);
+        let (scheduler, controllers, store) = futures::join!(
+            self.check_component("scheduler"),
+            self.check_component("controller/"),
+            self.store().read_index(request.deadline.earlier(check_deadline)),
+        );
+        let store = store.map(drop).map_err(|it| it.to_string());
+        let components = [
+            ("scheduler", scheduler),
+            ("controller-manager", controllers),
+            ("etcd-0", Some(store)),
+        ];
+        let requested_name = request.resource.name.as_deref();
+        let components =
+            components.into_iter().filter(|(name, _)| requested_name.is_none_or(|it| it == *name));
+        let statuses = components.map(|(name, health)| {
+            let mut status = json!({"metadata": {"name": name}, "conditions": [condition(health)]});
+            // List items have no `kind` or `apiVersion`.
+            if request.operation == Operation::Get {
+                status["kind"] = json!(kind.kind);
+                status["apiVersion"] = json!(kind.api_version());
+            }
+            status
+        });
+        self.respond_with_objects(request, kind, statuses.collect())
+    }
+
+    /// Returns `None` if no health source is configured.
+    async fn check_component(&self, prefix: &'static str) -> Option<Result<(), String>> {
+        Some(self.component_health()?.check(prefix).await)
+    }
+}
+
+fn condition(health: Option<Result<(), String>>) -> Value {
+    let (status, message) = match health {
+        Some(Ok(())) => ("True", "ok".to_owned()),
+        Some(Err(error)) => ("False", error),
+        None => ("Unknown", String::new()),
+    };
+    json!({"type": "Healthy", "status": status, "message": message})
+}

@@ -1,0 +1,139 @@
+//! Bootstraps the default objects and publishes the API server endpoints.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_api::{Api, Endpoint, Status};
+use kactor_cluster::host::HostRecord;
+use kactor_cluster::records::ClusterRecords;
+use kactor_protocol::store::Key;
+use kactor_protocol::{Deadline, HostId};
+use kactor_runtime::watch;
+use kactor_store::{Store, WriteState};
+
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
+const BOOTSTRAP_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Each attempt writes about 300 objects, so repeated failures (such as on a full disk) back off.
+const BOOTSTRAP_RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the leader checks which control hosts are serving.
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The source of the current API server endpoints.
+#[derive(Clone)]
+pub struct ApiEndpoints {
+    pub records: ClusterRecords,
+    /// The currently connected hosts.
+    pub connected_hosts: watch::Receiver<Arc<BTreeSet<HostId>>>,
+    pub host: HostId,
+    /// This host's endpoint at startup.
+    pub local: Endpoint,
+}
+
+impl ApiEndpoints {
+    /// Returns the endpoints of the reachable control hosts, starting with this one.
+    pub fn endpoints(&self) -> Vec<Endpoint> {
+        let connected = self.connected_hosts.borrow().clone();
+        let hosts = self.records.hosts();
+        let is_serving = |(host, it): &(&HostId, &HostRecord)| {
+            **host != self.host
+                && it.is_control_of(self.records.cluster())
+                && !it.leaving
+                && connected.contains(*host)
+        };
+        let endpoint = |(_, it): (&HostId, &HostRecord)| Endpoint {
+            address: it.address.ip(),
+            port: it.address.port(),
+        };
+        let others = hosts.iter().filter(is_serving).map(endpoint);
+        // The host record tracks address changes. It holds the loopback address while the host has no other.
+        let current =
+            hosts.get(&self.host).map(|it| it.address.ip()).filter(|it| !it.is_loopback());
+        let local = Endpoint { address: current.unwrap_or(self.local.address), ..self.local };
+        std::iter::once(local).chain(others).collect()
+    }
+}
+
+/// Waits, without a timeout, until the default objects exist. The leader writes them.
+pub async fn bootstrap(api: &Api, endpoints: &ApiEndpoints) {
+    let mut leadership = api.store().leadership();
+    let mut delay = BOOTSTRAP_RETRY_DELAY;
+    loop {
+        match try_bootstrap(api, endpoints).await {
+            Ok(true) => return,
+            Ok(false) => delay = BOOTSTRAP_RETRY_DELAY,
+            Err(status) => {
+                delay = (delay * 2).min(BOOTSTRAP_RETRY_DELAY_MAX);
+                tracing::info!(%status, "failed to write the default objects; will retry");
+            }
+        }
+        tokio::select! {
+            biased;
+            _ = leadership.changed() => {}
+            () = api.env().sleep(delay) => {}
+        }
+    }
+}
+
+async fn try_bootstrap(api: &Api, endpoints: &ApiEndpoints) -> Result<bool, Status> {
+    let store = api.store();
+    let deadline_in = |timeout| Deadline::after(api.env().monotonic(), timeout);
+    if store.leadership().current().local_epoch.is_some() {
+        let result = api
+            .bootstrap_with_endpoints(&endpoints.endpoints(), deadline_in(BOOTSTRAP_TIMEOUT))
+            .await;
+        // On a full disk, use the objects from the last start; `publish_endpoints` updates them once there is space.
+        let is_full = matches!(store.status().write_state, WriteState::Full { .. });
+        return if is_full && has_default_objects(store) {
+            Ok(true)
+        } else {
+            result.map(|()| true)
+        };
+    }
+    // This replica may be stale, or empty if the host just joined.
+    let is_current = store.read_index(deadline_in(READ_TIMEOUT)).await.is_ok();
+    Ok(is_current && has_default_objects(store))
+}
+
+fn has_default_objects(store: &Store) -> bool {
+    // The `kubernetes` Service is written last, so if it exists the other objects do too.
+    let service = Key::new("", "services", "default", "kubernetes").ok();
+    service.is_some_and(|it| store.get(&it).is_some())
+}
+
+/// While this host is the leader, keeps the `kubernetes` Service pointing at the serving control hosts. A new leader
+/// also writes the default objects that its version adds.
+pub async fn publish_endpoints(api: Api, endpoints: ApiEndpoints) {
+    let env = api.env().clone();
+    let mut published = None;
+    let mut has_failed = false;
+    loop {
+        env.sleep(PUBLISH_INTERVAL).await;
+        let Some(epoch) = api.store().leadership().current().local_epoch else {
+            published = None;
+            continue;
+        };
+        let desired = (epoch, endpoints.endpoints());
+        if published.as_ref() == Some(&desired) {
+            continue;
+        }
+        let deadline = Deadline::after(env.monotonic(), BOOTSTRAP_TIMEOUT);
+        let result = match published
+            .as_ref()
+            .is_some_and(|(published_epoch, _)| *published_epoch == epoch)
+        {
+            true => api.publish_endpoints(&desired.1, deadline).await,
+            false => api.bootstrap_with_endpoints(&desired.1, deadline).await,
+        };
+        match &result {
+            Ok(()) => published = Some(desired),
+            Err(status) if has_failed => {
+                tracing::warn!(%status, "failed to update the endpoints of the `kubernetes` Service; will retry");
+            }
+            // A single failure is normal during a leader change or a shutdown.
+            Err(status) => tracing::debug!(%status, "failed to publish the API endpoints"),
+        }
+        has_failed = result.is_err();
+    }
+}

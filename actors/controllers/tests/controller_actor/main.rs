@@ -1,0 +1,15 @@
+//! Runs the controllers against the real API and an in-memory store, so every request passes RBAC, validation and the
+//! log.
+//!
+//! Tests poll for the expected state and make no timing assertions. No pods run here; a test that needs a ready pod
+//! sets its status.
+
+#![expect(clippy::unwrap_used, reason = "a test cluster that cannot be built is a failed test")]
+
+mod certificates;
+mod fixture;
+mod lifecycle;
+mod nodes;
+mod quotas;
+mod services;
+mod workloads;

@@ -1,0 +1,71 @@
+//! The interface behind the admin endpoints (`/kactor/v1`): inspection queries, `kactor status`, images and snapshots.
+//!
+//! This crate only authorizes and forwards these requests; `cli/host` implements them on top of the actor runtime.
+
+use bytes::Bytes;
+use futures::Stream;
+use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
+use kactor_streams::BoxFuture;
+use serde_json::Value;
+
+/// A request from `kactor image`.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ImageRequest {
+    /// Imports the images from a tarball on this host, given by its absolute path.
+    Import {
+        path: std::path::PathBuf,
+    },
+    List,
+    Remove {
+        reference: String,
+    },
+}
+
+/// Used in place of a host name to address all hosts.
+pub const ALL_HOSTS: &str = "*";
+
+/// A file that is streamed to the client.
+pub type ByteStream = std::pin::Pin<Box<dyn Stream<Item = Bytes> + Send>>;
+
+/// Serves an administrator's requests about this host.
+pub trait AdminBackend: Send + Sync {
+    fn inspect(&self, query: InspectionQuery) -> BoxFuture<'_, InspectionReply>;
+
+    /// Queries another host, or all of them (`*`), and merges their rows into one reply in which each row names its
+    /// host. The error message is shown to the user.
+    fn inspect_hosts(
+        &self,
+        host: String,
+        query: InspectionQuery,
+    ) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async move {
+            if host != ALL_HOSTS {
+                return Err(format!(
+                    "cannot query {host}: this host has no connections to other hosts"
+                ));
+            }
+            serde_json::to_value(self.inspect(query).await).map_err(|it| it.to_string())
+        })
+    }
+
+    /// Simulates a change on a copy of the cluster. The error message is shown to the user.
+    fn what_if(&self, _: Value) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async { Err("this host has no cache of the cluster's objects".to_owned()) })
+    }
+
+    /// Cluster-level metrics in the Prometheus text format.
+    fn metrics(&self) -> String {
+        String::new()
+    }
+
+    /// The JSON object that `kactor status` prints.
+    fn status(&self) -> BoxFuture<'_, Value>;
+
+    /// The content of `kactor snapshot save`: the state and the cluster's keys. Anyone who obtains it controls the
+    /// cluster.
+    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, String>>;
+
+    /// Executes a `kactor image` request on this host's node. The error message is shown to the user.
+    fn images(&self, request: ImageRequest) -> BoxFuture<'_, Result<Value, String>>;
+}

@@ -1,0 +1,19 @@
+//! Opens TCP connections to servers outside the pod network.
+
+use std::io;
+
+use tokio::net::TcpStream;
+
+/// A failed connection attempt, in the wording of Go's dialer.
+#[derive(Debug, thiserror::Error)]
+#[error("dial tcp {host}:{port}: {source}")]
+pub(crate) struct DialError {
+    host: String,
+    port: u16,
+    source: io::Error,
+}
+
+pub(crate) async fn dial(host: &str, port: u16) -> Result<TcpStream, DialError> {
+    let dialed = TcpStream::connect((host, port)).await;
+    dialed.map_err(|source| DialError { host: host.to_owned(), port, source })
+}

@@ -1,0 +1,411 @@
+//! The request pipeline: authenticates, authorizes, routes, responds and records metrics.
+//!
+//! authn → impersonation → authorization → per-user memory limit → API Priority and Fairness → body and work
+//! (`resources`). Requests without a body to read (`discovery`, `watch`, `upgrade`) are authorized while they hold
+//! their APF seat. Nothing here knows about specific kinds. Every outcome is a [`Reply`] with an audit ID. A panic
+//! while handling a request fails only that request with a 500, never the others on its connection.
+
+use std::future::Future;
+use std::panic::AssertUnwindSafe;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::FutureExt;
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
+use hyper::body::Incoming;
+use kactor_api::request::USER_ANONYMOUS;
+use kactor_api::{
+    Attributes, Caller, FlowClassification, Resource, Status, User, parse_go_duration,
+};
+use kactor_protocol::ids::TraceId;
+use kactor_protocol::time::Deadline;
+
+use crate::api_server::ApiServer;
+use crate::authn;
+use crate::classify::{RequestClass, classify};
+use crate::cluster_handler;
+use crate::fairness::{self, Seat, SeatClaim, WorkEstimator};
+use crate::http_request::HttpRequest;
+use crate::in_flight::RequestKind;
+use crate::listener::{ConnectionInfo, HttpHandler, SendLimit, SendPolicy};
+use crate::metrics::{RequestLabels, RequestMetrics};
+use crate::proxy::aggregated;
+use crate::query::Query;
+use crate::reply::{self, Reply, ReplyBody};
+use crate::request_audit::{self, RequestAudit};
+use crate::request_body::RequestBody;
+use crate::resources;
+use crate::route::{Route, SystemEndpoint, parse_route};
+use crate::user_limiter::{LimitedResource, SMALL_BODY_BYTES, UserReservation};
+
+/// The default and maximum timeout of a request that is not a stream.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Handlers stop at the deadline and produce the best error themselves. After this much longer the request is aborted
+/// regardless.
+const DEADLINE_GRACE: Duration = Duration::from_secs(2);
+
+/// The minimum size that is reserved for a response: its task, headers and buffers.
+const RESPONSE_OVERHEAD_BYTES: usize = 4096;
+
+/// What a request has acquired in the pipeline, and hands over to its response.
+#[derive(Default)]
+struct RequestResources {
+    flow: OnceLock<FlowClassification>,
+    reservation: OnceLock<Arc<UserReservation>>,
+    seat: OnceLock<Seat>,
+    send_limit: OnceLock<SendLimit>,
+}
+
+impl ApiServer {
+    async fn handle_request(
+        self: &Arc<Self>,
+        http: Request<Incoming>,
+        connection: Arc<ConnectionInfo>,
+    ) -> Reply {
+        let started_at = self.env.monotonic();
+        let audit_id = self.audit_id(http.headers());
+        let executor = connection.executor;
+        let route = parse_route(http.uri().path());
+        let query = Query::parse(http.uri().query().unwrap_or_default());
+        let find = |it: &Resource| self.api.local_kind(it).ok();
+        let class = classify(find, http.method(), &route, &query);
+        let request_headers = http.headers().clone();
+        let version = http.version();
+        let (parts, body) = http.into_parts();
+        let (http, request_body) = (Request::from_parts(parts, ()), RequestBody::new(body));
+        if class.kind == RequestKind::LongRunning {
+            self.metrics.stream_started(&class.labels);
+        }
+        let (is_full_list, acquired) =
+            (WorkEstimator::is_full_list(&class, &query), RequestResources::default());
+        let context = (&*audit_id, &class, &acquired);
+        let work = self.authenticate_and_dispatch(
+            (http, request_body.clone()),
+            connection,
+            (route, query),
+            context,
+        );
+        let mut reply = match AssertUnwindSafe(work).catch_unwind().await {
+            Ok(Ok(reply)) => {
+                if is_full_list && reply.status() == StatusCode::OK {
+                    self.work_estimator.record_list_size(&class.labels, reply.body().bytes_len());
+                }
+                reply
+            }
+            Ok(Err(status)) => resources::error_reply(&status, &request_headers),
+            Err(_) => {
+                tracing::error!(%audit_id, "request handler panicked; returning 500");
+                reply::status(&Status::internal(
+                    "the request caused a server panic; search the log for its audit ID",
+                ))
+            }
+        };
+        if let Some(flow) = acquired.flow.get() {
+            fairness::add_flow_headers(flow, reply.headers_mut());
+        }
+        self.record_metrics(&class.labels, class.kind, &mut reply, started_at);
+        // A client that waits for "100 Continue" has sent no body yet, and HTTP/2 resets only the stream, not the
+        // connection.
+        let may_be_sending_body =
+            !request_headers.contains_key(http::header::EXPECT) && version < Version::HTTP_2;
+        if may_be_sending_body && reply.status() != StatusCode::SWITCHING_PROTOCOLS {
+            request_body.discard(&self.env, executor);
+        }
+        let send_policy = self.send_policy(reply.body(), acquired);
+        reply.extensions_mut().insert(send_policy);
+        reply = reply::compress(reply, &request_headers);
+        if let Ok(value) = HeaderValue::from_str(&audit_id) {
+            reply.headers_mut().insert(&reply::AUDIT_ID, value);
+        }
+        reply
+    }
+
+    /// Returns the response's send limit and the resources that it holds: its memory until it is sent and, for a large
+    /// response, also its seats.
+    fn send_policy(&self, body: &ReplyBody, acquired: RequestResources) -> SendPolicy {
+        // Requests that failed to authenticate count as one user.
+        let reservation = acquired
+            .reservation
+            .into_inner()
+            .unwrap_or_else(|| self.user_limiter.new_reservation("").into());
+        reservation.set_bytes(body.bytes_len().max(RESPONSE_OVERHEAD_BYTES));
+        // A response from an aggregated API is a stream with a deadline.
+        let is_proxied =
+            body.is_stream() && matches!(acquired.send_limit.get(), Some(SendLimit::Until(_)));
+        let seat = acquired
+            .seat
+            .into_inner()
+            .filter(|_| is_proxied || body.bytes_len() > SMALL_BODY_BYTES);
+        let now = self.env.monotonic();
+        let limit_after = |at: Duration| SendLimit::Until(Deadline::after(at, DEADLINE_GRACE));
+        let limit = match acquired.send_limit.into_inner() {
+            // Small responses are never rejected, so a user who is over the memory limit gets only a short time to read
+            // them; otherwise they would pile up.
+            _ if !body.is_stream() && reservation.is_exhausted() => limit_after(now),
+            Some(SendLimit::Until(deadline)) => limit_after(deadline.at().max(now)),
+            Some(limit) if body.is_stream() => limit,
+            _ => limit_after(now + REQUEST_TIMEOUT),
+        };
+        SendPolicy { limit, held: Arc::new((reservation, seat)) }
+    }
+
+    /// Records the request's metrics. The end of a stream is recorded when its body is dropped.
+    fn record_metrics(
+        &self,
+        labels: &RequestLabels,
+        kind: RequestKind,
+        reply: &mut Reply,
+        started_at: Duration,
+    ) {
+        let code = reply.status().as_u16();
+        if kind != RequestKind::LongRunning {
+            let elapsed = self.env.monotonic().saturating_sub(started_at);
+            return self.metrics.record_request(labels, code, Some(elapsed));
+        }
+        self.metrics.record_request(labels, code, None);
+        let end_guard =
+            StreamEndGuard { metrics: Arc::clone(&self.metrics), labels: labels.clone() };
+        let body = std::mem::replace(reply.body_mut(), ReplyBody::empty());
+        *reply.body_mut() = body.hold_until_end(end_guard);
+    }
+
+    /// Uses the client's audit ID if it is well-formed, so that its log can be correlated with ours.
+    fn audit_id(&self, headers: &HeaderMap) -> String {
+        let from_client = headers.get(&reply::AUDIT_ID).and_then(|it| it.to_str().ok());
+        let is_well_formed = |it: &&str| {
+            !it.is_empty()
+                && it.len() <= 64
+                && it.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+        };
+        from_client.filter(is_well_formed).map_or_else(|| self.env.random_uuid(), str::to_owned)
+    }
+
+    async fn authenticate_and_dispatch(
+        self: &Arc<Self>,
+        (mut http, body): (Request<()>, RequestBody),
+        connection: Arc<ConnectionInfo>,
+        (route, query): (Route, Query),
+        (audit_id, class, acquired): (&str, &RequestClass, &RequestResources),
+    ) -> Result<Reply, Status> {
+        let kind = class.kind;
+        let origin = request_audit::origin(&self.api, &http, &connection);
+        let credentials = (&connection.peer, http.headers_mut());
+        let deadline = Deadline::after(self.env.monotonic(), REQUEST_TIMEOUT);
+        let authenticated =
+            authn::authenticate(&self.api, &*self.cluster_handler, credentials, deadline).await;
+        // Joining hosts have no credentials yet, and their requests bypass authorization.
+        let allows_anonymous = || route.is_public() || self.api.allows_anonymous(http.uri().path());
+        let (user, auth_error) = match authenticated {
+            Ok(user) if user.name == USER_ANONYMOUS && !allows_anonymous() => {
+                (User::default(), Some(Status::unauthorized()))
+            }
+            Ok(user) => (user, None),
+            Err(status) => (User::default(), Some(status)),
+        };
+        let agent = http.headers().get(http::header::USER_AGENT).and_then(|it| it.to_str().ok());
+        let mut caller = Caller {
+            user,
+            impersonator: None,
+            field_manager: query.get_non_empty("fieldManager"),
+            user_agent: agent.unwrap_or_default().to_owned(),
+            audit_id: audit_id.to_owned(),
+            origin,
+            trace: TraceId(self.env.random_u64()),
+            leader_epoch: None,
+        };
+        let request_line = (http.method(), http.uri().path());
+        let audit_guard = RequestAudit::start(&self.api, &caller, request_line, (&route, &query));
+        let audit = audit_guard.clone();
+        let work = async {
+            if let Some(status) = auth_error {
+                return Err(status);
+            }
+            let impersonated = match authn::impersonated_user(http.headers())? {
+                Some(target_user) => {
+                    let request = authn::attributes(&caller.user, &http, &route, &query);
+                    Some(self.api.impersonate_for(&caller, &request, &target_user, deadline).await?)
+                }
+                None => None,
+            };
+            let _counted = self.in_flight.enter(kind);
+            if let Some(impersonated) = impersonated {
+                audit.iter().for_each(|it| it.set_impersonated(&impersonated));
+                caller.impersonator = Some(std::mem::replace(&mut caller.user, impersonated));
+            }
+            let reservation =
+                Arc::new(self.reserve_for_user(&caller.user, &connection, &route, class)?);
+            let _ = acquired.reservation.set(Arc::clone(&reservation));
+            let request = HttpRequest {
+                method: http.method().clone(),
+                path: http.uri().path().to_owned(),
+                deadline: self.deadline(&query, kind)?,
+                query,
+                headers: http.headers().clone(),
+                caller,
+                connection,
+                body,
+                reservation,
+                audit,
+                http,
+            };
+            // kactor's own endpoints, such as an image import, have no time limit.
+            let is_bounded =
+                kind != RequestKind::LongRunning && !matches!(route, Route::SystemEndpoint(_));
+            let _ = acquired.send_limit.set(match class.labels.verb {
+                "WATCH" => SendLimit::Stall(request.deadline.remaining(self.env.monotonic())),
+                _ if is_bounded => SendLimit::Until(request.deadline),
+                _ => SendLimit::None,
+            });
+            let claim = SeatClaim::new(&self.api, &self.work_estimator, &request, &route, class);
+            if let Some(claim) = &claim {
+                let _ = acquired.flow.set(claim.flow.clone());
+            }
+            let hard_deadline = Deadline::after(request.deadline.at(), DEADLINE_GRACE);
+            let work = pin!(self.dispatch_with_seat(route, request, claim, &acquired.seat));
+            if is_bounded { self.with_deadline(hard_deadline, work).await } else { work.await }
+        };
+        let outcome = work.await;
+        match audit_guard {
+            Some(it) => it.finish(outcome, kind),
+            None => outcome,
+        }
+    }
+
+    /// Creates the request's reservation under the per-user limits. Fails if the user has too many watches or streams
+    /// open.
+    fn reserve_for_user(
+        &self,
+        user: &User,
+        connection: &ConnectionInfo,
+        route: &Route,
+        class: &RequestClass,
+    ) -> Result<UserReservation, Status> {
+        if *route == Route::SystemEndpoint(SystemEndpoint::Join) {
+            let address = cluster_handler::client_key(connection.address.ip());
+            return self
+                .user_limiter
+                .new_reservation(&format!("address {address}"))
+                .counted_as(LimitedResource::Join);
+        }
+        let reservation = self.user_limiter.new_reservation(&user.name);
+        match (class.kind, class.labels.verb) {
+            (RequestKind::LongRunning, "WATCH") => reservation.counted_as(LimitedResource::Watch),
+            (RequestKind::LongRunning, _) => reservation.counted_as(LimitedResource::Stream),
+            _ => Ok(reservation),
+        }
+    }
+
+    /// A request for objects is authorized and reserves its memory before it takes a seat.
+    async fn dispatch_with_seat(
+        self: &Arc<Self>,
+        route: Route,
+        request: HttpRequest,
+        claim: Option<SeatClaim>,
+        seat: &OnceLock<Seat>,
+    ) -> Result<Reply, Status> {
+        let prepared = match resources::object_resource(self, &request, &route) {
+            Some(resource) => Some(resources::prepare(self, &request, resource).await?),
+            None => None,
+        };
+        // Join requests are unauthenticated, and would hold the seat while sending their body.
+        let claim = claim.filter(|_| route != Route::SystemEndpoint(SystemEndpoint::Join));
+        if let Some(acquired_seat) =
+            self.fairness.acquire_seat(claim.as_ref(), request.deadline).await?
+        {
+            let _ = seat.set(acquired_seat);
+        }
+        if let Some(prepared) = prepared {
+            return resources::handle(self, request, prepared).await;
+        }
+        let (reservation, is_read) =
+            (Arc::clone(&request.reservation), request.method == Method::GET);
+        let reply = self.dispatch(route, request).await?;
+        // The size of a discovery or OpenAPI response is not known until it is generated.
+        if is_read && !reply.body().is_stream() {
+            reservation.try_set_bytes(reply.body().bytes_len())?;
+        }
+        Ok(reply)
+    }
+
+    /// `?timeout=10s` can shorten a request's timeout, but never extend it.
+    fn deadline(&self, query: &Query, kind: RequestKind) -> Result<Deadline, Status> {
+        let requested =
+            match query.get("timeout").filter(|it| !it.is_empty()).map(parse_go_duration) {
+                // For a proxied request the parameter may mean anything.
+                Some(None) if kind != RequestKind::LongRunning => {
+                    return Err(Status::bad_request(
+                        "invalid timeout specified in the request URL",
+                    ));
+                }
+                requested => requested.flatten().filter(|it| !it.is_zero()),
+            };
+        let timeout = requested.unwrap_or(REQUEST_TIMEOUT).min(REQUEST_TIMEOUT);
+        Ok(Deadline::after(self.env.monotonic(), timeout))
+    }
+
+    async fn dispatch(
+        self: &Arc<Self>,
+        route: Route,
+        request: HttpRequest,
+    ) -> Result<Reply, Status> {
+        match route {
+            Route::Resource { resource, prefixed_watch, rest } => {
+                if let Some(it) = self.api.aggregated_api(&resource.group, &resource.version) {
+                    return aggregated::serve(self, request, &it, (resource, prefixed_watch)).await;
+                }
+                resources::serve(self, request, resource, prefixed_watch, &rest).await
+            }
+            Route::Discovery(endpoint) => {
+                self.authorize_path(&request).await?;
+                if let Some(it) = self.discovery.aggregated_api_for(&endpoint) {
+                    return aggregated::forward_with_deadline(self, request, &it).await;
+                }
+                self.discovery.serve(&endpoint, &request.headers, &request.query).await
+            }
+            // A joining host has no identity yet. The token is its authorization, and the CA certificate is public.
+            Route::SystemEndpoint(system @ (SystemEndpoint::Ca | SystemEndpoint::Join)) => {
+                self.serve_unauthenticated(system, request).await
+            }
+            Route::SystemEndpoint(system) => {
+                self.authorize_path(&request).await?;
+                self.serve_system(system, request).await
+            }
+            Route::Unknown => {
+                self.authorize_path(&request).await?;
+                Err(Status::path_not_found())
+            }
+        }
+    }
+
+    /// Authorizes the path against RBAC's `nonResourceURLs`.
+    async fn authorize_path(&self, request: &HttpRequest) -> Result<(), Status> {
+        let verb = request.method.as_str().to_ascii_lowercase();
+        let verb = if verb == "head" { "get" } else { &verb };
+        let attributes = Attributes::path(&request.caller.user, verb, &request.path);
+        self.api.check_access(&request.caller, attributes, request.deadline).await
+    }
+}
+
+/// Records the end of a stream when it is dropped with the stream's body.
+struct StreamEndGuard {
+    metrics: Arc<RequestMetrics>,
+    labels: RequestLabels,
+}
+
+impl Drop for StreamEndGuard {
+    fn drop(&mut self) {
+        self.metrics.stream_ended(&self.labels);
+    }
+}
+
+impl HttpHandler for ApiServer {
+    fn handle_http(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        connection: Arc<ConnectionInfo>,
+    ) -> Pin<Box<dyn Future<Output = Reply> + Send>> {
+        Box::pin(async move { self.handle_request(request, connection).await })
+    }
+}

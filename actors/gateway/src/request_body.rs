@@ -1,0 +1,53 @@
+//! Holds a request body until a handler takes it, and discards one that is not needed.
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::select;
+use http_body_util::BodyExt;
+use hyper::body::{Body, Incoming};
+use kactor_runtime::env::{Env, Executor};
+
+/// How much of an unneeded body is discarded before the connection is closed.
+const DISCARDED_BYTES_MAX: usize = 64 << 20;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Holds a request's body until a handler takes it.
+#[derive(Clone, Default)]
+pub(crate) struct RequestBody(Arc<Mutex<Option<Incoming>>>);
+
+impl RequestBody {
+    pub fn new(body: Incoming) -> Self {
+        Self(Arc::new(Mutex::new(Some(body))))
+    }
+
+    pub fn take(&self) -> Option<Incoming> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    pub fn put_back(&self, body: Incoming) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(body);
+    }
+
+    /// Discards the rest in the background, so that a client that is still sending gets the response and not a reset.
+    pub fn discard(&self, env: &Env, executor: Executor) {
+        let Some(mut body) = self.take().filter(|it| !it.is_end_stream()) else {
+            return;
+        };
+        let timeout = env.sleep(DISCARD_TIMEOUT);
+        let discard_rest = async move {
+            let mut n_bytes = 0;
+            while let Some(Ok(frame)) = body.frame().await {
+                n_bytes += frame.data_ref().map_or(0, Bytes::len);
+                if n_bytes > DISCARDED_BYTES_MAX {
+                    return;
+                }
+            }
+        };
+        env.spawn(executor, async move {
+            select(pin!(discard_rest), timeout).await;
+        });
+    }
+}

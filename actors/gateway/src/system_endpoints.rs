@@ -1,0 +1,162 @@
+//! Serves the endpoints that are not API resources: health checks, metrics, and `/kactor/v1`.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use kactor_api::{Resource, Status};
+use kactor_metrics::MetricsPage;
+use kactor_protocol::inspection::{self, InspectionQuery, InspectionReply};
+use kactor_protocol::time::Deadline;
+use serde_json::Value;
+
+use crate::actor_metrics;
+use crate::admin_backend::ImageRequest;
+use crate::api_server::ApiServer;
+use crate::cluster_handler::{self, ClusterRequest};
+use crate::http_request::{HttpRequest, method_not_allowed};
+use crate::reply::{self, Reply, ReplyBody};
+use crate::route::SystemEndpoint;
+
+/// Join requests are unauthenticated, so the body must arrive quickly.
+const JOIN_READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The (group, resource) pairs that a what-if result can reveal.
+const WHAT_IF_RESOURCES: [(&str, &str); 6] = [
+    ("", "nodes"),
+    ("", "pods"),
+    ("apps", "deployments"),
+    ("apps", "replicasets"),
+    ("apps", "statefulsets"),
+    ("policy", "poddisruptionbudgets"),
+];
+
+impl ApiServer {
+    pub(crate) async fn serve_system(
+        &self,
+        endpoint: SystemEndpoint,
+        request: HttpRequest,
+    ) -> Result<Reply, Status> {
+        match (endpoint, request.method.as_str()) {
+            (SystemEndpoint::Health { probe, check }, _) => {
+                Ok(self.health.respond(probe, check.as_deref(), &request.query))
+            }
+            (SystemEndpoint::Metrics, "GET" | "HEAD") => {
+                let connections =
+                    self.listener.get().and_then(Weak::upgrade).map_or(0, |it| it.connections());
+                let mut page = MetricsPage::default();
+                self.metrics.render(self.in_flight.counts(), connections, &mut page);
+                self.fairness.render(&mut page);
+                self.user_limiter.render(&mut page);
+
+                let query =
+                    InspectionQuery::Actors { prefix: String::new(), limit: inspection::ROWS_MAX };
+                if let InspectionReply::Actors { actors } = self.admin_backend.inspect(query).await
+                {
+                    actor_metrics::render(&actors, &mut page);
+                }
+                let text = page.into_text() + &self.admin_backend.metrics();
+                Ok(reply::bytes(200, "text/plain; version=0.0.4; charset=utf-8", text.into_bytes()))
+            }
+            (SystemEndpoint::Status, "GET" | "HEAD") => {
+                Ok(reply::json(200, &self.admin_backend.status().await))
+            }
+            (SystemEndpoint::Images, "POST") => {
+                let body = self.read_body(&request).await?;
+                let image_request: ImageRequest = serde_json::from_slice(&body)
+                    .map_err(|it| Status::bad_request(format!("invalid image request: {it}")))?;
+                let result = self.admin_backend.images(image_request).await;
+                result.map(|it| reply::json(200, &it)).map_err(Status::bad_request)
+            }
+            // POST even though it only reads: a client that may GET all paths, such as a monitor, must not get the
+            // keys.
+            (SystemEndpoint::Snapshot, "POST") => {
+                tracing::warn!(user = %request.caller.user.name, "sending a snapshot that contains the cluster's keys");
+                let stream = self.admin_backend.snapshot().await;
+                let stream = stream.map_err(|it| Status::internal(&it))?;
+                let body = ReplyBody::stream(stream);
+                Ok(reply::with_body(200, "application/octet-stream", body))
+            }
+            (SystemEndpoint::Cluster, "POST") => {
+                let body = self.read_body(&request).await?;
+                let cluster_request: ClusterRequest = serde_json::from_slice(&body)
+                    .map_err(|it| Status::bad_request(format!("invalid cluster request: {it}")))?;
+                tracing::info!(user = %request.caller.user.name, ?cluster_request, "received a cluster request");
+                Ok(reply::json(
+                    200,
+                    &self.cluster_handler.handle_request(cluster_request, request.deadline).await?,
+                ))
+            }
+            (SystemEndpoint::Inspect, "POST") => {
+                let body = self.read_body(&request).await?;
+                let query: InspectionQuery = serde_json::from_slice(&body)
+                    .map_err(|it| Status::bad_request(format!("invalid inspection query: {it}")))?;
+                let reply_body = match request.query.get_non_empty("host") {
+                    Some(host) => {
+                        let merged = self.admin_backend.inspect_hosts(host, query).await;
+                        merged.map_err(Status::bad_request)?
+                    }
+                    None => {
+                        let result = self.admin_backend.inspect(query).await;
+                        serde_json::to_value(result)
+                            .map_err(|it| Status::internal(&it.to_string()))?
+                    }
+                };
+                Ok(reply::json(200, &reply_body))
+            }
+            // POST even though it only reads, because the query may be large.
+            (SystemEndpoint::WhatIf, "POST") => {
+                self.authorize_what_if(&request).await?;
+                let body = self.read_body(&request).await?;
+                let query: Value = serde_json::from_slice(&body).map_err(|it| {
+                    Status::bad_request(format!("the request body is not valid JSON: {it}"))
+                })?;
+                let result = self.admin_backend.what_if(query).await;
+                result.map(|it| reply::json(200, &it)).map_err(Status::bad_request)
+            }
+            _ => Err(method_not_allowed()),
+        }
+    }
+
+    /// A what-if result reveals the same data as listing these resources, so it requires that permission.
+    async fn authorize_what_if(&self, request: &HttpRequest) -> Result<(), Status> {
+        for (group, resource) in WHAT_IF_RESOURCES {
+            self.authorize(request, "list", &Resource::new(group, "v1", resource)).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn serve_unauthenticated(
+        &self,
+        system: SystemEndpoint,
+        request: HttpRequest,
+    ) -> Result<Reply, Status> {
+        match (system, request.method.as_str()) {
+            (SystemEndpoint::Ca, "GET" | "HEAD") => {
+                let pem = match request.query.get_non_empty("of").as_deref() {
+                    None => self.cluster_handler.ca_pem(),
+                    Some("kubelets") => self.cluster_handler.kubelet_ca_pem(),
+                    Some(other) => {
+                        let message = format!(
+                            "unknown CA {other:?}: the only supported value is \"kubelets\""
+                        );
+                        return Err(Status::bad_request(message));
+                    }
+                };
+                Ok(reply::bytes(200, "application/x-pem-file", pem.into_bytes()))
+            }
+            (SystemEndpoint::Join, "POST") => {
+                let read_deadline = Deadline::after(self.env.monotonic(), JOIN_READ_TIMEOUT);
+                let deadline = request.deadline.earlier(read_deadline);
+                let body = self
+                    .read_body_within(&request, cluster_handler::JOIN_BYTES_MAX, deadline)
+                    .await?;
+                if !self.cluster_handler.has_valid_token(&body) {
+                    self.join_limiter
+                        .acquire(request.connection.address.ip(), self.env.monotonic())?;
+                }
+                Ok(reply::json(200, &self.cluster_handler.join(body, request.deadline).await?))
+            }
+            _ => Err(method_not_allowed()),
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Groups placed pods by their fingerprint (a hash of namespace, labels and inter-pod affinity), so that affinity and
+//! spreading check one representative per group.
+//!
+//! Each group counts its pods per topology domain, for the topology keys in use. The cost of an affinity term therefore
+//! grows with the number of pod templates, not with the number of pods or nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kactor_view::Labels;
+use kactor_view::scheduling::{HOSTNAME, ZONE};
+
+use crate::node_cache::{PlacedPod, decrement};
+
+#[allow(deprecated)]
+pub use crate::deprecated::{Herd, Herds, Places};
+
+/// Maximum number of tracked topology keys. Hostname and zone, which default spreading uses, are always tracked. Other
+/// keys beyond the limit are counted on demand.
+const TRACKED_KEYS_MAX: usize = 16;
+
+/// Pod counts per topology domain. Empty domains are omitted.
+pub type DomainCounts = BTreeMap<Box<str>, i64>;
+
+#[derive(Debug)]
+pub struct PodGroup {
+    /// A representative pod of the group.
+    pub one: PlacedPod,
+    nodes: BTreeMap<usize, i64>,
+    domains: BTreeMap<Box<str>, DomainCounts>,
+}
+
+impl PodGroup {
+    /// The group's pod counts per domain, if this topology key is tracked.
+    pub fn domains(&self, topology_key: &str) -> Option<&DomainCounts> {
+        self.domains.get(topology_key)
+    }
+
+    /// The group's pod counts per node.
+    pub fn nodes(&self) -> impl Iterator<Item = (usize, i64)> {
+        self.nodes.iter().map(|(node, n)| (*node, *n))
+    }
+
+    fn count_domains(&mut self, topology_key: &str, labels: &[Labels]) {
+        let mut domains = DomainCounts::new();
+        for (node, n) in &self.nodes {
+            if let Some(domain) = labels[*node].get(topology_key) {
+                *domains.entry(domain.as_str().into()).or_insert(0) += n;
+            }
+        }
+        self.domains.insert(topology_key.into(), domains);
+    }
+}
+
+/// The pods' fingerprint, and whether they are terminating (terminating pods do not count for spreading).
+type GroupKey = (u128, bool);
+
+fn group_key(pod: &PlacedPod) -> GroupKey {
+    (pod.spec.fingerprint, pod.is_terminating)
+}
+
+#[derive(Debug, Default)]
+pub struct PodGroups {
+    by_key: BTreeMap<GroupKey, PodGroup>,
+    /// The groups that have pod affinity or anti-affinity terms.
+    with_affinity_terms: BTreeSet<GroupKey>,
+    tracked_keys: BTreeSet<Box<str>>,
+}
+
+impl PodGroups {
+    pub fn iter(&self) -> impl Iterator<Item = &PodGroup> {
+        self.by_key.values()
+    }
+
+    pub fn with_affinity_terms(&self) -> impl Iterator<Item = &PodGroup> {
+        self.with_affinity_terms.iter().filter_map(|it| self.by_key.get(it))
+    }
+
+    /// The non-terminating groups in the namespace whose labels match.
+    pub fn matching<'a>(
+        &'a self,
+        namespace: &'a str,
+        matches: impl Fn(&Labels) -> bool + 'a,
+    ) -> impl Iterator<Item = &'a PodGroup> {
+        let in_namespace = self
+            .iter()
+            .filter(move |it| it.one.key.namespace() == namespace && !it.one.is_terminating);
+        in_namespace.filter(move |it| matches(&it.one.labels))
+    }
+
+    /// Starts tracking a topology key. `labels` are the labels of all nodes.
+    pub fn track(&mut self, topology_key: &str, labels: &[Labels]) {
+        let is_allowed =
+            self.tracked_keys.len() < TRACKED_KEYS_MAX || [HOSTNAME, ZONE].contains(&topology_key);
+        if is_allowed && !self.tracked_keys.contains(topology_key) {
+            self.tracked_keys.insert(topology_key.into());
+            self.by_key.values_mut().for_each(|it| it.count_domains(topology_key, labels));
+        }
+    }
+
+    pub fn add(&mut self, pod: &PlacedPod, node: usize, labels: &[Labels]) {
+        for term in pod.spec.pod_terms() {
+            self.track(&term.topology_key, labels);
+        }
+        let key = group_key(pod);
+        let tracked_keys = &self.tracked_keys;
+        let group = self.by_key.entry(key).or_insert_with(|| PodGroup {
+            one: pod.clone(),
+            nodes: BTreeMap::new(),
+            domains: tracked_keys.iter().map(|it| (it.clone(), DomainCounts::new())).collect(),
+        });
+        *group.nodes.entry(node).or_insert(0) += 1;
+        for (topology_key, domains) in &mut group.domains {
+            let Some(domain) = labels[node].get(&**topology_key) else { continue };
+            match domains.get_mut(domain.as_str()) {
+                Some(n) => *n += 1,
+                None => {
+                    domains.insert(domain.as_str().into(), 1);
+                }
+            }
+        }
+        if pod.spec.pod_terms().next().is_some() {
+            self.with_affinity_terms.insert(key);
+        }
+    }
+
+    /// `labels` must be the node's labels from when the pod was added.
+    pub fn remove(&mut self, pod: &PlacedPod, node: usize, labels: &Labels) {
+        let key = group_key(pod);
+        let group = self.by_key.get_mut(&key).expect("the pod was counted when it was added");
+        decrement(&mut group.nodes, node);
+        for (topology_key, domains) in &mut group.domains {
+            if let Some(domain) = labels.get(&**topology_key) {
+                decrement(domains, domain.as_str().into());
+            }
+        }
+        if group.nodes.is_empty() {
+            self.by_key.remove(&key);
+            self.with_affinity_terms.remove(&key);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The messages between the scheduler and its request actor: requests to send, and their outcomes.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use kactor_api::{Api, Status};
+use kactor_protocol::store::Key;
+use kactor_protocol::{LeaderEpoch, Revision, Timestamp, TraceId, Uid};
+use kactor_view::events::ObjectEvent;
+use kactor_view::leader::{BatchItem, Request};
+use serde_json::Value;
+
+use crate::api_client::SchedulerClient;
+use crate::dry_run::PreemptionCandidate;
+use crate::extender::ExtenderResult;
+use crate::scheduler::{
+    BindOutcome, BindRequest, ExtenderQuery, PreBindRequest, PreemptRequest, PreemptionQuery,
+};
+
+/// A request that the request actor sends to the API for one pod.
+pub(crate) struct SendRequest {
+    pub request: PodRequest,
+    pub api: Api,
+    pub leader_epoch: Option<LeaderEpoch>,
+    /// How often the scheduler had been reset when it made the request. The outcome is ignored after another reset.
+    pub generation: u64,
+}
+
+pub(crate) enum PodRequest {
+    /// `started_at` is the start of the step that chose the node.
+    Bind {
+        request: BindRequest,
+        started_at: Duration,
+    },
+    PreBind(PreBindRequest),
+    /// Evicts the victims of a preemption.
+    Preempt {
+        request: PreemptRequest,
+        now: Timestamp,
+    },
+    CallExtenders(ExtenderQuery),
+    CallPreemptExtenders(PreemptionQuery),
+    /// Patches the status of the event's pod, unless `status` is `None` because it is up to date.
+    ReportUnschedulable {
+        uid: Uid,
+        status: Option<Value>,
+        event: ObjectEvent,
+    },
+}
+
+/// The outcome of a `SendRequest`.
+pub(crate) struct RequestFinished {
+    pub outcome: PodOutcome,
+    pub generation: u64,
+}
+
+/// Each variant is the outcome of the `PodRequest` of the same name.
+pub(crate) enum PodOutcome {
+    Bind {
+        request: BindRequest,
+        started_at: Duration,
+        outcome: BindOutcome,
+        error: String,
+    },
+    /// After a failure, `request` has only the patches that were not applied.
+    PreBind {
+        request: PreBindRequest,
+        result: Result<Revision, Status>,
+    },
+    Preempt {
+        request: PreemptRequest,
+        evicted: Vec<Key>,
+        failure: Option<Status>,
+    },
+    CallExtenders {
+        query: ExtenderQuery,
+        response: Result<ExtenderResult, String>,
+    },
+    CallPreemptExtenders {
+        query: PreemptionQuery,
+        response: Result<Vec<PreemptionCandidate>, String>,
+    },
+    ReportUnschedulable {
+        event: ObjectEvent,
+        result: Result<(), Status>,
+    },
+}
+
+impl PodRequest {
+    pub(crate) fn pod(&self) -> &Key {
+        match self {
+            Self::Bind { request, .. } => &request.pod,
+            Self::PreBind(request) => &request.pod,
+            Self::Preempt { request, .. } => &request.pod,
+            Self::CallExtenders(query) => &query.pod,
+            Self::CallPreemptExtenders(query) => &query.pod,
+            Self::ReportUnschedulable { event, .. } => &event.object,
+        }
+    }
+
+    async fn send(self, client: SchedulerClient) -> PodOutcome {
+        match self {
+            Self::Bind { request, started_at } => {
+                let (outcome, error) = client.bind(&request).await;
+                PodOutcome::Bind { request, started_at, outcome, error }
+            }
+            Self::PreBind(mut request) => {
+                let result = client.apply_patches(&request).await;
+                let result = result.map_err(|(n_applied, status)| {
+                    request.changes.drain(..n_applied);
+                    status
+                });
+                PodOutcome::PreBind { request, result }
+            }
+            Self::Preempt { request, now } => {
+                let (evicted, failure) = client.preempt(&request, &now.to_string()).await;
+                PodOutcome::Preempt { request, evicted, failure }
+            }
+            Self::CallExtenders(query) => {
+                let response = client.call_extenders(&query).await;
+                PodOutcome::CallExtenders { query, response }
+            }
+            Self::CallPreemptExtenders(query) => {
+                let response = client.call_preempt_extenders(&query).await;
+                PodOutcome::CallPreemptExtenders { query, response }
+            }
+            Self::ReportUnschedulable { uid, status, event } => {
+                let result = match status {
+                    Some(status) => client.patch_status(&event.object, &uid, status).await,
+                    None => Ok(()),
+                };
+                PodOutcome::ReportUnschedulable { event, result }
+            }
+        }
+    }
+}
+
+impl Request for SendRequest {
+    type Outcome = RequestFinished;
+
+    fn send(self, trace: TraceId) -> LocalBoxFuture<'static, RequestFinished> {
+        let Self { request, api, leader_epoch, generation } = self;
+        let client = SchedulerClient { api, leader_epoch, trace };
+        Box::pin(async move { RequestFinished { outcome: request.send(client).await, generation } })
+    }
+}
+
+impl BatchItem for SendRequest {
+    const MESSAGE_NAME: &'static str = "SendRequests";
+
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pod = self.request.pod();
+        match &self.request {
+            PodRequest::Bind { request, .. } => write!(f, "bind {pod} to {}", request.node),
+            PodRequest::PreBind(_) => write!(f, "pre-bind {pod}"),
+            PodRequest::Preempt { request, .. } => {
+                write!(f, "preempt pods on {} for {pod}", request.node)
+            }
+            PodRequest::CallExtenders(_) | PodRequest::CallPreemptExtenders(_) => {
+                write!(f, "call the extenders for {pod}")
+            }
+            PodRequest::ReportUnschedulable { .. } => write!(f, "report {pod} as unschedulable"),
+        }
+    }
+}
+
+impl BatchItem for RequestFinished {
+    const MESSAGE_NAME: &'static str = "RequestsFinished";
+
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (operation, pod, is_ok) = match &self.outcome {
+            PodOutcome::Bind { request, outcome, .. } => {
+                ("binding", &request.pod, *outcome == BindOutcome::Bound)
+            }
+            PodOutcome::PreBind { request, result } => ("pre-bind", &request.pod, result.is_ok()),
+            PodOutcome::Preempt { request, failure, .. } => {
+                ("preemption", &request.pod, failure.is_none())
+            }
+            PodOutcome::CallExtenders { query, response } => {
+                ("extender call", &query.pod, response.is_ok())
+            }
+            PodOutcome::CallPreemptExtenders { query, response } => {
+                ("extender call", &query.pod, response.is_ok())
+            }
+            PodOutcome::ReportUnschedulable { event, result } => {
+                ("status update", &event.object, result.is_ok())
+            }
+        };
+        write!(f, "{operation} {} for {pod}", if is_ok { "succeeded" } else { "failed" })
+    }
+}

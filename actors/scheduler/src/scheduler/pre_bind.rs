@@ -1,0 +1,362 @@
+//! The PreBind phase. A pod stays assumed on its node while its volumes and devices are prepared, and is bound when
+//! they are ready.
+//!
+//! A plugin's patches are sent once. After that, the plugins are polled to see whether other controllers have finished,
+//! or whether a patch was reverted, in which case the pod is scheduled again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_protocol::store::Key;
+use kactor_protocol::{Revision, Uid};
+
+use super::{Scheduler, SchedulerStep};
+use crate::fit_error::FitError;
+use crate::framework::{PendingPod, PreBind, PreBindPatch, PreBindStatus, QueueingHint};
+use crate::plugins::dynamic_resources::deallocate_blocking_claim;
+
+/// The patches to apply before a pod is bound.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PreBindRequest {
+    pub pod: Key,
+    pub uid: Uid,
+    pub node: Arc<str>,
+    /// The patches to send.
+    pub changes: Vec<PreBindPatch>,
+}
+
+/// An assumed pod that waits for PreBind.
+#[derive(Debug)]
+pub(super) struct PreBindEntry {
+    uid: String,
+    node: Arc<str>,
+    deadline: Duration,
+    /// The revision of the last patch; `None` while the request is in flight.
+    applied_at: Option<Revision>,
+}
+
+impl Scheduler {
+    /// Starts PreBind for an assumed pod, and queues its binding once nothing else is needed.
+    pub(super) fn begin_binding(
+        &mut self,
+        pending_pod: &PendingPod,
+        node: &Arc<str>,
+        now: Duration,
+        step: &mut SchedulerStep,
+    ) {
+        let patches = match self.run_pre_bind(pending_pod, node) {
+            PreBindStatus::Ready => return self.enqueue_binding(&pending_pod.key, node, step),
+            PreBindStatus::Never => return self.forget_and_requeue(&pending_pod.key),
+            PreBindStatus::Waits(patches) => patches,
+        };
+        let profile = self.profile_of(&pending_pod.spec.scheduler_name);
+        let timeout = profile.and_then(|it| it.pre_binds().map(PreBind::wait_max).max());
+        let entry = PreBindEntry {
+            uid: pending_pod.uid.clone(),
+            node: node.clone(),
+            deadline: now + timeout.unwrap_or_default(),
+            applied_at: patches.is_empty().then(Revision::default),
+        };
+        self.pre_binding.insert(pending_pod.key.clone(), entry);
+        if patches.is_empty() {
+            return;
+        }
+        for patch in &patches {
+            if let Some(claim) = &patch.promises {
+                self.nodes.storage.assume(patch.key.name(), claim.clone());
+            }
+            if !patch.takes.is_empty() {
+                let devices = &mut self.nodes.storage.devices;
+                devices.assume(patch.key.clone(), patch.takes.clone());
+            }
+        }
+        let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
+        step.changes.push(PreBindRequest { pod, uid, node: node.clone(), changes: patches });
+    }
+
+    fn run_pre_bind(&self, pending_pod: &PendingPod, node: &str) -> PreBindStatus {
+        let profile = self.profile_of(&pending_pod.spec.scheduler_name);
+        let (Some(profile), Some(index)) = (profile, self.nodes.index_of(node)) else {
+            return PreBindStatus::Never;
+        };
+        let mut patches: Option<Vec<PreBindPatch>> = None;
+        for plugin in profile.pre_binds() {
+            match plugin.before(pending_pod, &self.nodes, index) {
+                PreBindStatus::Ready => {}
+                PreBindStatus::Waits(changes) => patches.get_or_insert_default().extend(changes),
+                PreBindStatus::Never => return PreBindStatus::Never,
+            }
+        }
+        patches.map_or(PreBindStatus::Ready, PreBindStatus::Waits)
+    }
+
+    fn enqueue_binding(&mut self, pod: &Key, node: &Arc<str>, step: &mut SchedulerStep) {
+        self.bind_queues.entry(node.clone()).or_default().waiting.push_back(pod.clone());
+        self.start_next_binding(node, step);
+    }
+
+    fn forget_and_requeue(&mut self, pod: &Key) {
+        self.forget_assumed(pod);
+        self.queue.requeue(pod);
+    }
+
+    /// Polls the pods that wait for PreBind.
+    pub(super) fn poll_pre_bind(&mut self, now: Duration, step: &mut SchedulerStep) {
+        let pods: Vec<Key> = self.pre_binding.keys().cloned().collect();
+        for pod in pods {
+            let PreBindEntry { uid, node, deadline, applied_at } = &self.pre_binding[&pod];
+            let (node, applied_at, is_timed_out) = (node.clone(), *applied_at, now >= *deadline);
+            let pending_pod = self.queue.get(&pod).filter(|it| it.uid == *uid).cloned();
+            let Some(pending_pod) = pending_pod else {
+                self.pre_binding.remove(&pod); // The pod was deleted, which already released its resources.
+                continue;
+            };
+            let is_cached = applied_at.is_some_and(|it| it <= self.nodes.storage.revision());
+            if !is_cached && !is_timed_out {
+                continue;
+            }
+            match self.run_pre_bind(&pending_pod, &node) {
+                PreBindStatus::Waits(patches) if patches.is_empty() && !is_timed_out => continue,
+                PreBindStatus::Ready => self.enqueue_binding(&pod, &node, step),
+                PreBindStatus::Waits(_) | PreBindStatus::Never => self.forget_and_requeue(&pod),
+            }
+            self.pre_binding.remove(&pod);
+        }
+    }
+
+    /// Deallocates a claim that ties the pod to a node where it cannot run.
+    pub(super) fn deallocate_claim(
+        &self,
+        pending_pod: &PendingPod,
+        fit_error: &FitError,
+    ) -> Option<PreBindRequest> {
+        let patches = vec![deallocate_blocking_claim(pending_pod, &self.nodes, fit_error)?];
+        let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
+        Some(PreBindRequest { pod, uid, node: Arc::from(""), changes: patches }) // The pod is not assumed on any node.
+    }
+
+    /// The earliest PreBind timeout.
+    pub(super) fn pre_bind_deadline(&self) -> Option<Duration> {
+        self.pre_binding.values().map(|it| it.deadline).min()
+    }
+
+    /// Handles the result of a request: the revision of its last patch, or `None` if it failed. Patches that succeeded
+    /// before the failure have been removed from the request, so they stay assumed until the cache shows them.
+    pub fn finish_pre_bind(&mut self, request: &PreBindRequest, applied_at: Option<Revision>) {
+        if applied_at.is_none() {
+            let assumed = request.changes.iter().filter(|it| it.promises.is_some());
+            assumed.for_each(|it| self.nodes.storage.forget(it.key.name()));
+            let devices = &mut self.nodes.storage.devices;
+            request.changes.iter().for_each(|it| devices.forget(&it.key));
+            let has_assumption = |it: &PreBindPatch| it.promises.is_some() || !it.takes.is_empty();
+            if request.changes.iter().any(has_assumption) {
+                self.requeue_for(QueueingHint::StorageChanged);
+            }
+        }
+        let Some(entry) = self.pre_binding.get_mut(&request.pod) else { return };
+        if entry.uid != request.uid.as_str() || entry.node != request.node {
+            return;
+        }
+        entry.applied_at = applied_at;
+        if applied_at.is_none() {
+            self.pre_binding.remove(&request.pod);
+            self.forget_and_requeue(&request.pod);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_view::ObjectChange;
+    use kactor_view::fixture::{self, ClusterFixture};
+
+    use super::*;
+    use crate::profile::Profile;
+
+    const CLAIM: &str = "pvc/data class=s size=1Gi mode=ReadWriteOnce";
+
+    struct Harness {
+        fixture: ClusterFixture,
+        scheduler: Scheduler,
+        now: Duration,
+    }
+
+    impl Harness {
+        fn new(storage: &str) -> Self {
+            let fixture =
+                fixture::parse(&format!("node/a\nnode/b\n{CLAIM}\n{storage}\npod/p claim=data"));
+            let mut scheduler = Scheduler::new(vec![Profile::default_scheduler()], 1);
+            let changes: Vec<ObjectChange> =
+                fixture.cache().objects().cloned().map(ObjectChange::added).collect();
+            scheduler.apply_changes(&changes, fixture.cache());
+            Self { fixture, scheduler, now: Duration::ZERO }
+        }
+
+        /// Applies a fixture line and returns its revision.
+        fn apply_line(&mut self, line: &str) -> Revision {
+            let change = self.fixture.apply_line(line);
+            let revision = change.revision;
+            self.scheduler.apply_changes(&[change], self.fixture.cache());
+            revision
+        }
+
+        fn step(&mut self) -> SchedulerStep {
+            self.now += Duration::from_secs(20);
+            self.scheduler.step(self.fixture.cache(), self.now)
+        }
+
+        /// Steps, and returns the single PreBind request. The step must not bind.
+        fn next_request(&mut self) -> PreBindRequest {
+            let mut step = self.step();
+            assert!(step.binds.is_empty() && step.changes.len() == 1, "{step:?}");
+            step.changes.remove(0)
+        }
+    }
+
+    #[test]
+    fn binds_pod_after_volume_is_provisioned_on_selected_node() {
+        let mut harness = Harness::new("sc/s provisioner=x/y wait-for-consumer");
+        let request = harness.next_request();
+        let node = request.node.to_string();
+        let annotations = &request.changes[0].patch["metadata"]["annotations"];
+        assert_eq!(annotations["volume.kubernetes.io/selected-node"], node.as_str());
+        let revision = harness.apply_line(&format!("{CLAIM} selected-node={node}"));
+        assert!(harness.step().binds.is_empty(), "the patch is still in flight");
+        harness.scheduler.finish_pre_bind(&request, Some(revision));
+        let step = harness.step();
+        assert!(step.binds.is_empty() && step.changes.is_empty(), "{step:?}");
+        harness.apply_line(&format!("pv/v node={node} claim=default/data@uid-pvc-data"));
+        harness.apply_line(&format!("{CLAIM} selected-node={node} bound=v"));
+        let binds = harness.step().binds;
+        assert_eq!(binds.len(), 1);
+        assert_eq!(&*binds[0].node, node);
+    }
+
+    #[test]
+    fn assumes_available_volume_for_pvc() {
+        let mut harness = Harness::new(
+            "sc/s provisioner=kubernetes.io/no-provisioner wait-for-consumer\npv/v class=s size=1Gi mode=ReadWriteOnce phase=Available node=b",
+        );
+        let request = harness.next_request();
+        assert_eq!((&*request.node, request.changes[0].key.name()), ("b", "v"));
+        assert_eq!(request.changes[0].patch["spec"]["claimRef"]["uid"], "uid-pvc-data");
+        harness.apply_line("pvc/other class=s size=1Gi mode=ReadWriteOnce");
+        harness.apply_line("pod/q claim=other");
+        let outcomes = harness.step().told;
+        assert_eq!(outcomes.len(), 1, "the volume is assumed for the first PVC: {outcomes:?}");
+    }
+
+    #[test]
+    fn local_volume_requires_supporting_node() {
+        let mut harness = Harness::new("sc/s provisioner=kactor.dev/folder wait-for-consumer");
+        let step = harness.step();
+        assert!(step.changes.is_empty() && step.told.len() == 1, "{step:?}");
+        harness.apply_line(r#"node/b .metadata.annotations={"kactor.dev/folders":"/data"}"#);
+        assert_eq!(&*harness.next_request().node, "b");
+    }
+
+    const WITH_CAPACITY_TRACKING: &str =
+        "sc/s provisioner=x.io wait-for-consumer\ncsidriver/x.io storage-capacity";
+
+    #[test]
+    fn retries_pod_when_storage_capacity_grows() {
+        for (change, is_retried, is_placed) in [
+            ("capacity/k class=s node=b size=100Mi", false, false),
+            ("capacity/k class=s node=b size=600Mi", true, false),
+            ("capacity/k class=s node=b size=1Gi", true, true),
+            ("capacity/l class=s node=a size=1Gi", true, true),
+            ("csidriver/y.io storage-capacity", false, false),
+            ("csidriver/x.io", true, true),
+        ] {
+            let mut harness = Harness::new(&format!(
+                "{WITH_CAPACITY_TRACKING}\ncapacity/k class=s node=b size=500Mi"
+            ));
+            assert_eq!(harness.step().told.len(), 1);
+            harness.apply_line(change);
+            let step = harness.step();
+            let actual = (step.told.len() + step.changes.len() == 1, step.changes.len() == 1);
+            assert_eq!(actual, (is_retried, is_placed), "{change}");
+        }
+    }
+
+    #[test]
+    fn keeps_node_when_own_volume_uses_last_capacity() {
+        let mut harness =
+            Harness::new(&format!("{WITH_CAPACITY_TRACKING}\ncapacity/k class=s node=b size=1Gi"));
+        let request = harness.next_request();
+        let revision = harness.apply_line(&format!("{CLAIM} selected-node=b"));
+        harness.scheduler.finish_pre_bind(&request, Some(revision));
+        harness.apply_line("capacity/k class=s node=b size=0");
+        harness.apply_line("pvc/other class=s size=1Gi");
+        harness.apply_line("pod/q claim=other");
+        let step = harness.step();
+        assert!(
+            step.changes.is_empty() && step.told.len() == 1,
+            "only q is unschedulable: {step:?}"
+        );
+        harness.apply_line("pv/v node=b claim=default/data@uid-pvc-data");
+        harness.apply_line(&format!("{CLAIM} selected-node=b bound=v"));
+        assert_eq!(&*harness.step().binds[0].node, "b");
+    }
+
+    #[test]
+    fn retries_after_failed_or_reverted_patch() {
+        let mut harness = Harness::new("sc/s provisioner=x/y wait-for-consumer");
+        let failed = harness.next_request();
+        harness.scheduler.finish_pre_bind(&failed, None);
+        let request = harness.next_request();
+        let revision = harness.apply_line(&format!("{CLAIM} selected-node={}", request.node));
+        harness.scheduler.finish_pre_bind(&request, Some(revision));
+        assert!(harness.step().changes.is_empty());
+        harness.apply_line(CLAIM); // The provisioner removes the selected node.
+        harness.next_request();
+    }
+
+    /// Three devices that are available on all nodes, and pods that claim them.
+    const DEVICES: &str = r#"deviceclass/gpu .spec={}
+devices/d .spec={"driver":"x.y","allNodes":true,"pool":{"name":"n","generation":1,"resourceSliceCount":1},"devices":[{"name":"1"},{"name":"2"},{"name":"3"}]}
+claim/x .spec={"devices":{"requests":[{"name":"g","exactly":{"deviceClassName":"gpu"}}]}}
+claim/y .spec={"devices":{"requests":[{"name":"g","exactly":{"deviceClassName":"gpu"}}]}}
+pod/q .spec.resourceClaims=[{"name":"g","resourceClaimName":"x"}]
+pod/r .spec.resourceClaims=[{"name":"g","resourceClaimName":"x"}]
+pod/s .spec.resourceClaims=[{"name":"g","resourceClaimName":"y"}]"#;
+
+    #[test]
+    fn assumed_devices_are_not_allocated_twice() {
+        let mut harness = Harness::new(DEVICES);
+        let mut step = harness.step();
+        let changes = step.changes.iter().flat_map(|it| &it.changes);
+        let allocated: Vec<&str> =
+            changes.flat_map(|it| &it.takes).map(|it| it.name.as_str()).collect();
+        assert_eq!(allocated, ["1", "2"], "q and r share a claim");
+        let n_allocated = |harness: &Harness| {
+            harness.scheduler.node_cache().storage.devices.allocated_devices().len()
+        };
+        let mut request = step.changes.remove(0);
+        let applied_patches = std::mem::take(&mut request.changes);
+        harness.scheduler.finish_pre_bind(&request, None);
+        assert_eq!(n_allocated(&harness), 2, "patches applied before the failure stay assumed");
+        request.changes = applied_patches;
+        harness.scheduler.finish_pre_bind(&request, None);
+        assert_eq!(n_allocated(&harness), 1);
+    }
+
+    #[test]
+    fn deallocates_unshared_claim_on_infeasible_node() {
+        for (others, expected) in
+            [("", 1), (r#",{"resource":"pods","name":"r","uid":"uid-pod-r"}"#, 0)]
+        {
+            let mut harness = Harness::new(
+                "pod/q .spec.resourceClaims=[{\"name\":\"g\",\"resourceClaimName\":\"x\"}]",
+            );
+            harness.apply_line("node/a .spec.unschedulable=true");
+            let on_a = r#"{"nodeSelectorTerms":[{"matchFields":[{"key":"metadata.name","operator":"In","values":["a"]}]}]}"#;
+            harness.apply_line(&format!(
+                r#"claim/x .status={{"allocation":{{"nodeSelector":{on_a}}},"reservedFor":[{{"resource":"pods","name":"q","uid":"uid-pod-q"}}{others}]}}"#
+            ));
+            let step = harness.step();
+            assert!(step.binds.is_empty());
+            assert_eq!(step.changes.len(), expected, "{step:?}");
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Maintains the node cache with a control host's single watch of all Nodes, shared by its sessions.
+
+use kactor_api::Api;
+use kactor_protocol::node::NodeWatchKind;
+use kactor_runtime::ActorStartError;
+use kactor_runtime::env::Executor;
+use kactor_runtime::prelude::*;
+use serde_json::Value;
+
+use crate::node_cache::NodeCache;
+use crate::node_watch::NodeWatchTask;
+
+/// Starts this host's node cache. Its actor is named `neighbours`, an earlier term for the node cache that is visible
+/// to users and must stay.
+pub fn start(system: &ActorSystem, api: &Api) -> Result<NodeCache, ActorStartError> {
+    let cache = NodeCache::default();
+    let (api, actor_cache) = (api.clone(), cache.clone());
+    let child = ChildSpec::new("neighbours", Executor::Control);
+    system.start(child, move || NodeCacheActor { api: api.clone(), cache: actor_cache.clone() })?;
+    Ok(cache)
+}
+
+struct NodeCacheActor {
+    api: Api,
+    cache: NodeCache,
+}
+
+impl Actor for NodeCacheActor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        let watch = NodeWatchTask {
+            api: self.api.clone(),
+            node: "all sessions".to_owned(),
+            watch_kind: NodeWatchKind::Nodes,
+            position: None,
+            sink: self.cache.clone(),
+        };
+        ctx.spawn(watch.run().into_actor(self));
+    }
+}
+
+impl Inspect for NodeCacheActor {
+    // The kind that `kactor inspect` shows; a node's "neighbours" are the other nodes.
+    const KIND: &'static str = "NodeNeighbours";
+
+    fn state(&self) -> Value {
+        self.cache.inspect_state()
+    }
+}

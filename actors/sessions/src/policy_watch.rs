@@ -1,0 +1,237 @@
+//! The NetworkPolicy watch of each node. One snapshot, shared by all sessions of a control host, tracks pods,
+//! namespaces and policies, and each node receives the difference from what it was last sent.
+//!
+//! A node that moves from another control host gets a full list, and keeps its current rules until that is complete.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kactor_api::Api;
+use kactor_protocol::Revision;
+use kactor_protocol::ids::Uid;
+use kactor_protocol::node::{
+    BatchKind, CHANGES_PER_BATCH_MAX, NodeWatchKind, ObjectChange, ObjectsChanged, WatchPosition,
+};
+use kactor_runtime::RequestSender;
+use kactor_runtime::env::Env;
+use kactor_runtime::watch;
+use kactor_view::reflector::{ChangeBatch, SharedCache};
+
+use crate::node_watch::{deliver, restore_epoch};
+use crate::policies::{EncodedChunks, PolicyResolver, PolicySnapshot, affects_policies};
+
+/// Changes within this window are batched.
+const BATCH_WINDOW: Duration = Duration::from_millis(200);
+/// How often a node is sent its watch position even without changes. A node restarts a watch that is idle for too long.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// A batch is full at this many chunk bytes.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The shared NetworkPolicy snapshot. Clones share the state.
+#[derive(Clone, Default)]
+pub struct PolicyPublisher {
+    cache: SharedCache,
+    /// `None` until the cache has synced.
+    snapshot: watch::Sender<Option<Arc<PolicySnapshot>>>,
+}
+
+impl PolicyPublisher {
+    pub fn new(cache: &SharedCache) -> Self {
+        Self { cache: cache.clone(), ..Self::default() }
+    }
+
+    /// Keeps the snapshot up to date for as long as the host runs.
+    pub async fn run(self, env: Env) {
+        let changes = self.cache.subscribe();
+        let mut resolver = PolicyResolver::default();
+        loop {
+            let batch = changes.next().await;
+            if let ChangeBatch::Changes(changed_objects) = &batch
+                && !changed_objects.iter().any(affects_policies)
+            {
+                continue;
+            }
+            let cache = self.cache.snapshot();
+            if cache.revision() == Revision::ZERO {
+                continue; // The cache has not synced yet and would report no policies.
+            }
+            match batch {
+                ChangeBatch::Resync => resolver = PolicyResolver::from_cache(&cache),
+                ChangeBatch::Changes(changed_objects) => {
+                    resolver.apply_changes(&changed_objects, &cache)
+                }
+            }
+            drop(cache);
+            self.snapshot.send_if_modified(|it| {
+                let has_changed = it.as_deref() != Some(resolver.snapshot());
+                if has_changed {
+                    *it = Some(Arc::new(resolver.snapshot().clone()));
+                }
+                has_changed
+            });
+            env.sleep(BATCH_WINDOW).await;
+        }
+    }
+
+    /// Sends updates to one node until it stops accepting them. `position` is the watch position that the node reached
+    /// with its previous session.
+    pub async fn serve_watch(
+        self,
+        api: Api,
+        node: String,
+        position: Option<WatchPosition>,
+        agent: RequestSender<ObjectsChanged>,
+    ) {
+        let mut current_position = position.unwrap_or_default();
+        if position.is_some() {
+            self.cache.wait_for_revision(current_position.revision).await;
+        }
+        let mut updates = self.snapshot.subscribe();
+        let (mut sent, mut is_bookmark_due) = (None::<EncodedChunks>, false);
+        let mut last_snapshot = None::<Arc<PolicySnapshot>>;
+        loop {
+            let snapshot = updates.borrow_and_update().clone();
+            let is_unchanged = |it: &Arc<PolicySnapshot>| {
+                last_snapshot.as_ref().is_some_and(|previous| previous.is_same_for(it, &node))
+            };
+            if let Some(snapshot) = snapshot.filter(|it| is_bookmark_due || !is_unchanged(it)) {
+                let chunks = snapshot.chunks_for(&node);
+                if is_bookmark_due || sent.as_ref() != Some(&chunks) {
+                    let revision = self.cache.snapshot().revision();
+                    current_position = current_position
+                        .max(WatchPosition { restore_epoch: restore_epoch(&api), revision });
+                    for batch in build_batches(sent.as_ref(), &chunks, current_position) {
+                        if !deliver(api.env(), &node, &agent, batch).await {
+                            return;
+                        }
+                    }
+                    sent = Some(chunks);
+                }
+                last_snapshot = Some(snapshot);
+            }
+            is_bookmark_due = tokio::select! {
+                biased;
+                changed = updates.changed() => match changed {
+                    Ok(()) => false,
+                    Err(_) => return,
+                },
+                () = api.env().sleep(BOOKMARK_INTERVAL) => true,
+            };
+        }
+    }
+}
+
+/// Builds the batches that take a node from `sent` to `current`: upserts first, then deletions.
+fn build_batches(
+    sent: Option<&EncodedChunks>,
+    current: &EncodedChunks,
+    watch_position: WatchPosition,
+) -> Vec<ObjectsChanged> {
+    let change = |name: &String, chunk: Option<&Bytes>| ObjectChange {
+        namespace: String::new(),
+        name: name.clone(),
+        uid: Uid::from(name.as_str()),
+        revision: watch_position.revision,
+        object: chunk.cloned(),
+    };
+    let is_sent = |name: &String, chunk: &Bytes| sent.and_then(|it| it.get(name)) == Some(chunk);
+    let changed = current.iter().filter(|(name, chunk)| !is_sent(name, chunk));
+    let deleted = sent.into_iter().flatten().filter(|(name, _)| !current.contains_key(*name));
+    let changes = changed.map(|(name, chunk)| change(name, Some(chunk)));
+    let mut parts = split_into_batches(changes.chain(deleted.map(|(name, _)| change(name, None))));
+    let batch = |kind, position, changes| ObjectsChanged {
+        watch: NodeWatchKind::Policies,
+        kind,
+        position,
+        changes,
+    };
+    if sent.is_some() {
+        return parts
+            .into_iter()
+            .map(|it| batch(BatchKind::Continue, watch_position, it))
+            .collect();
+    }
+    let start = WatchPosition {
+        restore_epoch: watch_position.restore_epoch,
+        revision: Revision::default(),
+    };
+    let last = parts.pop().unwrap_or_default();
+    // An empty batch makes the node discard any unfinished relist.
+    let mut batches = vec![batch(BatchKind::Relist, start, vec![])];
+    batches.extend(parts.into_iter().map(|it| batch(BatchKind::Relist, start, it)));
+    batches.push(batch(BatchKind::Complete, watch_position, last));
+    batches
+}
+
+/// Splits changes into parts that fit in a frame. Always returns at least one.
+fn split_into_batches(changes: impl Iterator<Item = ObjectChange>) -> Vec<Vec<ObjectChange>> {
+    let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for change in changes {
+        let len = change.object.as_ref().map_or(0, Bytes::len);
+        let is_full = part.len() == CHANGES_PER_BATCH_MAX || bytes + len > BATCH_BYTES_MAX;
+        if is_full && !part.is_empty() {
+            parts.push(std::mem::take(&mut part));
+            bytes = 0;
+        }
+        bytes += len;
+        part.push(change);
+    }
+    parts.push(part);
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chunks(entries: &[(&str, &str)]) -> EncodedChunks {
+        entries
+            .iter()
+            .map(|(name, text)| ((*name).to_owned(), Bytes::from((*text).to_owned())))
+            .collect()
+    }
+
+    /// Formats each batch as its kind, its revision and its names, with deletions in parentheses.
+    fn describe_batches(previous: Option<&EncodedChunks>, current: &EncodedChunks) -> Vec<String> {
+        let position = WatchPosition { restore_epoch: 1, revision: Revision(9) };
+        let label = |it: &ObjectChange| match &it.object {
+            Some(_) => it.name.clone(),
+            None => format!("({})", it.name),
+        };
+        let line = |it: ObjectsChanged| {
+            let names: Vec<String> = it.changes.iter().map(label).collect();
+            format!("{:?} {} {}", it.kind, it.position.revision.0, names.join(" "))
+        };
+        build_batches(previous, current, position).into_iter().map(line).collect()
+    }
+
+    #[test]
+    fn sends_full_list_then_deltas() {
+        let first = chunks(&[("a", "1"), ("b", "1"), ("c", "1")]);
+        let second = chunks(&[("b", "2"), ("c", "1"), ("d", "1")]);
+        assert_eq!(describe_batches(None, &first), ["Relist 0 ", "Complete 9 a b c"]);
+        assert_eq!(describe_batches(Some(&first), &second), ["Continue 9 b d (a)"]);
+        assert_eq!(
+            describe_batches(Some(&second), &second),
+            ["Continue 9 "],
+            "an empty batch serves as a bookmark"
+        );
+        assert_eq!(describe_batches(None, &EncodedChunks::new()), ["Relist 0 ", "Complete 9 "]);
+    }
+
+    #[test]
+    fn splits_large_list_and_completes_with_last_batch() {
+        let large = "x".repeat(BATCH_BYTES_MAX);
+        let current = chunks(&[("a", large.as_str()), ("b", large.as_str()), ("c", "1")]);
+        assert_eq!(
+            describe_batches(None, &current),
+            ["Relist 0 ", "Relist 0 a", "Relist 0 b", "Complete 9 c"]
+        );
+        let names = (0..=CHANGES_PER_BATCH_MAX).map(|it| format!("{it:03}"));
+        let many: EncodedChunks = names.map(|it| (it, Bytes::new())).collect();
+        let parts = build_batches(None, &many, WatchPosition::default());
+        let lens: Vec<usize> = parts.iter().map(|it| it.changes.len()).collect();
+        assert_eq!(lens, [0, CHANGES_PER_BATCH_MAX, 1]);
+    }
+}

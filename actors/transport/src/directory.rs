@@ -1,0 +1,114 @@
+//! The directory of hosts: the only source of roles, addresses and keys for peer connections.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use kactor_protocol::HostId;
+use kactor_protocol::message::{PeerIdentity, PeerRole};
+use kactor_runtime::watch;
+
+/// A host's entry in the directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostEntry {
+    /// The SHA-256 of the host's public key (SubjectPublicKeyInfo). `None` accepts any key that the cluster's CA
+    /// certified for the host's name.
+    pub key_hash: Option<[u8; 32]>,
+    /// The roles that determine which messages the host may send.
+    pub roles: Vec<PeerRole>,
+    /// The address that the host listens on.
+    pub address: Option<SocketAddr>,
+    /// Whether the local host dials this host. A host that is not dialed may still dial the local host.
+    pub dial: bool,
+}
+
+/// The cluster's hosts. Clones share one list, and readers always see a consistent snapshot of it.
+#[derive(Clone)]
+pub struct HostDirectory(watch::Sender<Arc<BTreeMap<HostId, DirectoryHost>>>);
+
+/// An entry with its precomputed `PeerIdentity`, so that one is not built for every frame.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DirectoryHost {
+    pub entry: HostEntry,
+    pub peer: PeerIdentity,
+}
+
+impl Default for HostDirectory {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl HostDirectory {
+    /// Creates an empty directory, which allows no connections.
+    pub fn new() -> Self {
+        Self(watch::channel(Arc::default()).0)
+    }
+
+    /// Replaces the list. Hosts that were removed or whose key changed are disconnected.
+    pub fn set(&self, hosts: BTreeMap<HostId, HostEntry>) {
+        let with_identity = |(host, entry): (HostId, HostEntry)| {
+            let peer = PeerIdentity { host: host.clone(), roles: entry.roles.clone() };
+            (host, DirectoryHost { entry, peer })
+        };
+        let hosts: BTreeMap<_, _> = hosts.into_iter().map(with_identity).collect();
+        self.0.send_if_modified(|it| {
+            let changed = **it != hosts;
+            if changed {
+                *it = Arc::new(hosts);
+            }
+            changed
+        });
+    }
+
+    pub fn get(&self, host: &HostId) -> Option<HostEntry> {
+        self.0.borrow().get(host).map(|it| it.entry.clone())
+    }
+
+    pub fn snapshot(&self) -> BTreeMap<HostId, HostEntry> {
+        self.0.borrow().iter().map(|(host, it)| (host.clone(), it.entry.clone())).collect()
+    }
+
+    /// Subscribes to all later changes.
+    pub fn subscribe(&self) -> DirectoryChanges {
+        DirectoryChanges(self.0.subscribe())
+    }
+
+    pub(crate) fn hosts(&self) -> Arc<BTreeMap<HostId, DirectoryHost>> {
+        self.0.borrow().clone()
+    }
+}
+
+/// A subscription to directory changes.
+pub struct DirectoryChanges(watch::Receiver<Arc<BTreeMap<HostId, DirectoryHost>>>);
+
+impl DirectoryChanges {
+    /// Waits for the next change. Returns `false` once the directory has been dropped.
+    pub async fn next(&mut self) -> bool {
+        self.0.changed().await.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use kactor_protocol::HostId;
+    use kactor_protocol::message::PeerRole;
+
+    use super::{HostDirectory, HostEntry};
+
+    #[test]
+    fn clones_share_list_and_unchanged_list_wakes_no_subscriber() {
+        let (directory, host) = (HostDirectory::new(), HostId::new("n1").unwrap());
+        let entry =
+            HostEntry { key_hash: None, roles: vec![PeerRole::Worker], address: None, dial: false };
+        let mut changes = directory.subscribe();
+        directory.clone().set(BTreeMap::from([(host.clone(), entry.clone())]));
+        assert_eq!(directory.get(&host), Some(entry.clone()));
+        assert!(changes.0.has_changed().unwrap());
+        changes.0.mark_unchanged();
+        directory.set(BTreeMap::from([(host, entry)]));
+        assert!(!changes.0.has_changed().unwrap());
+    }
+}

@@ -1,0 +1,383 @@
+//! One host's transport: the peer connections that carry its actors' outgoing and incoming messages.
+//!
+//! Every incoming frame is checked against the current directory. A host that was removed or bound to another key is
+//! disconnected, and any frames that it sends in the meantime are dropped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kactor_protocol::frame::{Frame, PROTOCOL_VERSION, Rejection};
+use kactor_protocol::message::{MessageDescriptor, PeerIdentity, PeerRole, Priority};
+use kactor_protocol::{HostId, Incarnation, Timestamp};
+use kactor_quic::{
+    ConnectionManager, ConnectionManagerConfig, ConnectionSetupError, Credentials,
+    CredentialsError, HostIdentity, PeerConnectionStatus, PeerHandler, PeerSendError,
+};
+use kactor_runtime::env::{self, BoxFuture, Env, TaskHandle};
+use kactor_runtime::watch;
+use kactor_runtime::{ActorSystem, Transport};
+use tokio::sync::oneshot;
+
+use crate::directory::{DirectoryHost, HostDirectory};
+use crate::peer_discovery::HostAddresses;
+use crate::quic_env::QuicEnv;
+
+/// How long to wait for peers to receive the connection close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A host's TLS credentials, in PEM.
+#[derive(Clone)]
+pub struct PemCredentials {
+    /// The host's certificate (CN `system:node:NAME`, O `system:nodes`), followed by any intermediates.
+    pub cert: String,
+    pub key: String,
+    /// The cluster's CA. During a rotation, both the old and the new one.
+    pub ca: String,
+}
+
+/// Omits all fields, so that the key is never logged.
+impl std::fmt::Debug for PemCredentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PemCredentials").finish_non_exhaustive()
+    }
+}
+
+/// The configuration of a host's transport.
+#[derive(Debug, Clone)]
+pub struct HostTransportConfig {
+    pub host: HostId,
+    /// Identifies this run of the process.
+    pub boot_id: Incarnation,
+    pub pems: PemCredentials,
+    /// The UDP address to listen on, which is the same as the API server's.
+    pub listen: SocketAddr,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum TransportStartError {
+    #[error(
+        "failed to listen on {address}/udp for other hosts; choose another address with --listen IP:PORT"
+    )]
+    Bind {
+        address: SocketAddr,
+        #[source]
+        source: io::Error,
+    },
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    #[error("this host is {host}, but its certificate belongs to {found}")]
+    OtherHost { host: HostId, found: String },
+    #[error(transparent)]
+    Setup(#[from] ConnectionSetupError),
+    #[error("the transport's executor has stopped")]
+    Stopped,
+}
+
+/// This host's peer connections, which implement its actor system's transport.
+pub struct HostTransport {
+    host: HostId,
+    connections: ConnectionManager,
+    dispatcher: Arc<FrameDispatcher>,
+    env: Env,
+    address: SocketAddr,
+    directory_task: TaskHandle,
+    /// The certificate's validity period.
+    validity: Mutex<Validity>,
+}
+
+/// Passes frames and events from the QUIC connections to the actor system.
+struct FrameDispatcher {
+    directory: HostDirectory,
+    /// Addresses to dial instead of those in the directory.
+    address_overrides: watch::Sender<HostAddresses>,
+    /// Set by `attach` and cleared by `close`, which breaks the reference cycle between the transport and the actor
+    /// system.
+    system: Mutex<Option<ActorSystem>>,
+    connected_hosts: watch::Sender<Arc<BTreeSet<HostId>>>,
+}
+
+impl HostTransport {
+    /// Binds the socket and dials the hosts in the directory. Incoming connections are rejected until `attach` is
+    /// called.
+    pub async fn start(
+        env: &Env,
+        host_config: HostTransportConfig,
+        directory: HostDirectory,
+    ) -> Result<Arc<Self>, TransportStartError> {
+        let (credentials, validity) = parse_credentials(&host_config.host, &host_config.pems)?;
+        let socket = UdpSocket::bind(host_config.listen)
+            .map_err(|source| TransportStartError::Bind { address: host_config.listen, source })?;
+        let dispatcher = Arc::new(FrameDispatcher {
+            directory,
+            address_overrides: watch::Sender::default(),
+            system: Mutex::default(),
+            connected_hosts: watch::channel(Arc::default()).0,
+        });
+        let host = host_config.host;
+        let config = ConnectionManagerConfig {
+            host: host.clone(),
+            boot_id: host_config.boot_id.0,
+            credentials,
+            socket,
+            runtime: kactor_quic::quinn_runtime(Arc::new(QuicEnv(env.clone()))),
+        };
+        // The socket must be registered on the transport's executor.
+        let (sender, connections) = oneshot::channel();
+        let handler = dispatcher.clone();
+        env.spawn(env::Executor::Links, async move {
+            let _ = sender.send(ConnectionManager::new(config, handler));
+        });
+        let connections = connections.await.map_err(|_| TransportStartError::Stopped)??;
+        let address = connections
+            .local_addr()
+            .map_err(|it| TransportStartError::Setup(ConnectionSetupError::Socket(it)))?;
+        let directory_task = env.spawn(
+            env::Executor::Links,
+            sync_with_directory(connections.clone(), dispatcher.clone()),
+        );
+        Ok(Arc::new(Self {
+            host,
+            connections,
+            dispatcher,
+            env: env.clone(),
+            address,
+            directory_task,
+            validity: Mutex::new(validity),
+        }))
+    }
+
+    /// Sets the actor system that receives incoming frames.
+    pub fn attach(&self, system: &ActorSystem) {
+        *self.dispatcher.system.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(system.clone());
+    }
+
+    pub fn host(&self) -> &HostId {
+        &self.host
+    }
+
+    /// The bound address, with the actual port if port 0 was requested.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    pub fn directory(&self) -> &HostDirectory {
+        &self.dispatcher.directory
+    }
+
+    /// The hosts that this host dials, with their addresses in the directory.
+    pub(crate) fn dialed_hosts(&self) -> HostAddresses {
+        self.dispatcher.dialed_hosts()
+    }
+
+    /// Overrides the addresses at which hosts are dialed.
+    pub(crate) fn set_address_overrides(&self, address_overrides: HostAddresses) {
+        self.dispatcher.address_overrides.send_if_modified(|it| {
+            let changed = *it != address_overrides;
+            *it = address_overrides;
+            changed
+        });
+    }
+
+    /// Returns the status of both connections to each host in the directory that is dialed or was ever connected.
+    pub fn status(&self) -> Vec<PeerConnectionStatus> {
+        let hosts = self.dispatcher.directory.hosts();
+        self.connections.status().into_iter().filter(|it| hosts.contains_key(&it.host)).collect()
+    }
+
+    /// Subscribes to the set of connected hosts.
+    pub fn connected_hosts(&self) -> watch::Receiver<Arc<BTreeSet<HostId>>> {
+        self.dispatcher.connected_hosts.subscribe()
+    }
+
+    /// Uses these credentials for new handshakes. Existing connections are replaced one at a time, without
+    /// interruption.
+    pub fn set_credentials(&self, pems: &PemCredentials) -> Result<(), TransportStartError> {
+        let (credentials, validity) = parse_credentials(&self.host, pems)?;
+        self.connections.set_credentials(&credentials)?;
+        *self.validity.lock().unwrap_or_else(PoisonError::into_inner) = validity;
+        Ok(())
+    }
+
+    /// The validity period of the certificate used for new handshakes.
+    pub fn certificate_validity(&self) -> (Timestamp, Timestamp) {
+        *self.validity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Closes all connections gracefully. Afterwards nothing is sent or received.
+    pub async fn close(&self) {
+        self.directory_task.abort();
+        let closed = self.connections.close();
+        tokio::select! {
+            biased;
+            () = closed => {}
+            () = self.env.sleep(CLOSE_TIMEOUT) => {}
+        }
+        self.dispatcher.system.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+}
+
+type Validity = (Timestamp, Timestamp);
+
+fn parse_credentials(
+    host: &HostId,
+    pems: &PemCredentials,
+) -> Result<(Credentials, Validity), TransportStartError> {
+    let credentials = Credentials::from_pem(&pems.cert, &pems.key, &pems.ca)?;
+    let other_host_error =
+        |found: String| TransportStartError::OtherHost { host: host.clone(), found };
+    let identity = credentials.identity().map_err(|it| other_host_error(it.to_string()))?;
+    match identity.host == *host {
+        true => Ok((credentials, (identity.not_before, identity.not_after))),
+        false => Err(other_host_error(format!("host {}", identity.host))),
+    }
+}
+
+/// Keeps the connections in sync with the directory: dials its hosts and disconnects removed ones.
+async fn sync_with_directory(connections: ConnectionManager, dispatcher: Arc<FrameDispatcher>) {
+    let (mut changes, mut address_overrides) =
+        (dispatcher.directory.subscribe(), dispatcher.address_overrides.subscribe());
+    loop {
+        let mut dialed = dispatcher.dialed_hosts();
+        for (host, address) in address_overrides.borrow_and_update().iter() {
+            dialed.entry(host.clone()).and_modify(|it| *it = *address);
+        }
+        connections.set_peers(&dialed);
+        connections.recheck_admission();
+        let is_open = tokio::select! {
+            biased;
+            it = changes.next() => it,
+            it = address_overrides.changed() => it.is_ok(),
+        };
+        if !is_open {
+            return;
+        }
+    }
+}
+
+impl FrameDispatcher {
+    fn dialed_hosts(&self) -> HostAddresses {
+        let hosts = self.directory.hosts();
+        let dialed = hosts.iter().filter(|(_, it)| it.entry.dial);
+        dialed.filter_map(|(host, it)| Some((host.clone(), it.entry.address?))).collect()
+    }
+
+    fn system(&self) -> Option<ActorSystem> {
+        self.system.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Looks up the peer in the directory and checks its key.
+    fn authorize<'a>(
+        hosts: &'a BTreeMap<HostId, DirectoryHost>,
+        peer: &HostIdentity,
+    ) -> Result<&'a DirectoryHost, String> {
+        let Some(it) = hosts.get(&peer.host) else {
+            return Err(format!(
+                "host {} is not a member of the cluster: it left, or it joined after the snapshot that \
+                     the cluster was restored from; run `kactor down --purge` on it, then join with a token",
+                peer.host
+            ));
+        };
+        match it.entry.key_hash {
+            Some(bound) if bound != peer.key_hash => {
+                Err(format!("the name {} is bound to another host's key", peer.host))
+            }
+            _ => Ok(it),
+        }
+    }
+}
+
+impl PeerHandler for FrameDispatcher {
+    fn admit(&self, peer: &HostIdentity) -> Result<(), String> {
+        if self.system().is_none() {
+            return Err("this host is starting or stopping".to_owned());
+        }
+        Self::authorize(&self.directory.hosts(), peer).map(drop)
+    }
+
+    fn receive(&self, peer: &HostIdentity, frame: Bytes) -> BoxFuture<Option<Bytes>> {
+        let hosts = self.directory.hosts();
+        match (self.system(), Self::authorize(&hosts, peer)) {
+            (Some(system), Ok(it)) => system.receive(&it.peer, frame),
+            _ => Box::pin(std::future::ready(None)), // The connection is being closed, so the sender gets `Lost`.
+        }
+    }
+
+    fn on_connected(&self, peer: &HostId) {
+        tracing::info!(host = %peer, "connected to host");
+        self.connected_hosts.send_modify(|it| {
+            Arc::make_mut(it).insert(peer.clone());
+        });
+    }
+
+    fn on_disconnected(&self, peer: &HostId, reason: &str) {
+        tracing::info!(host = %peer, reason, "lost connection to host");
+        // Update this before notifying watchers, so that a new watcher sees the host as down.
+        self.connected_hosts.send_modify(|it| {
+            Arc::make_mut(it).remove(peer);
+        });
+        if let Some(system) = self.system() {
+            system.peer_down(peer, reason);
+        }
+    }
+}
+
+/// Returns the frame's priority from the message table.
+fn priority_of(frame: &Bytes) -> Priority {
+    let descriptor = Frame::peek(frame)
+        .and_then(|it| MessageDescriptor::lookup(it.message, PROTOCOL_VERSION).ok());
+    descriptor.map_or(Priority::Latency, |it| it.priority)
+}
+
+fn to_delivery_error(error: PeerSendError) -> Rejection {
+    match error {
+        PeerSendError::Unreachable { host, reason } => {
+            Rejection::Unreachable { host: host.to_string(), reason }
+        }
+        PeerSendError::Lost { host, reason } => Rejection::Lost { host: host.to_string(), reason },
+    }
+}
+
+impl HostTransport {
+    /// Delivers a frame addressed to this host without a connection. The sender has all roles, since it is the same
+    /// process.
+    fn deliver_locally(&self, frame: Bytes) -> Result<BoxFuture<Option<Bytes>>, Rejection> {
+        let system = self.dispatcher.system().ok_or_else(|| Rejection::Unreachable {
+            host: self.host.to_string(),
+            reason: "this host is starting or stopping".to_owned(),
+        })?;
+        let roles = vec![PeerRole::Replica, PeerRole::Control, PeerRole::Worker];
+        Ok(system.receive(&PeerIdentity { host: self.host.clone(), roles }, frame))
+    }
+}
+
+impl Transport for HostTransport {
+    fn tell(&self, to: &HostId, frame: Bytes) -> BoxFuture<Result<(), Rejection>> {
+        if *to == self.host {
+            return Box::pin(std::future::ready(self.deliver_locally(frame).map(drop)));
+        }
+        let (connections, to) = (self.connections.clone(), to.clone());
+        Box::pin(async move {
+            connections.tell(&to, priority_of(&frame), frame).await.map_err(to_delivery_error)
+        })
+    }
+
+    fn ask(&self, to: &HostId, frame: Bytes) -> BoxFuture<Result<Bytes, Rejection>> {
+        if *to == self.host {
+            let reply = self.deliver_locally(frame);
+            return Box::pin(async move { reply?.await.ok_or(Rejection::Ignored) });
+        }
+        let (connections, to) = (self.connections.clone(), to.clone());
+        Box::pin(async move {
+            connections.ask(&to, priority_of(&frame), frame).await.map_err(to_delivery_error)
+        })
+    }
+
+    fn is_connected(&self, host: &HostId) -> bool {
+        *host == self.host || self.dispatcher.connected_hosts.borrow().contains(host)
+    }
+}

@@ -1,0 +1,278 @@
+//! The reflector: keeps a control host's cache up to date from the store's watch, and notifies subscribers of changes.
+//!
+//! Leaders and followers both cache every object; leadership only enables writes. Each subscriber has a bounded buffer
+//! of changes. If it overflows, the subscriber gets a full resync, which is always safe because controllers are
+//! level-triggered.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+
+use kactor_protocol::store::Key;
+use kactor_protocol::{LeaderEpoch, Revision};
+use kactor_runtime::watch;
+use kactor_store::{Store, StoredObject, WatchClosed, WatchItem};
+use serde_json::Value;
+use tokio::sync::Notify;
+
+use crate::cluster_cache::{ClusterCache, CurrentValue, ObjectChange};
+use crate::watches::Watches;
+
+/// Maximum number of changes buffered for one subscriber.
+const BUFFERED_CHANGES_MAX: usize = 8192;
+/// Maximum number of changes applied before yielding to subscribers. Without this limit, a burst would force all of
+/// them to resync.
+const CHANGES_BEFORE_YIELD_MAX: usize = 512;
+/// Page size for a full list of the store.
+const PAGE_LEN: usize = 512;
+
+/// Decodes a stored value to JSON, or returns `None` if it is unreadable. The code that starts the control plane
+/// supplies it, because that code has the encryption keys.
+pub type DecodeFn = Arc<dyn Fn(&StoredObject) -> Option<Value> + Send + Sync>;
+
+/// The changes since a subscriber's last call.
+#[derive(Debug)]
+pub enum ChangeBatch {
+    Changes(Vec<ObjectChange>),
+    /// The buffer overflowed or the cache was rebuilt: the subscriber must process all objects.
+    Resync,
+}
+
+/// A handle to the host's cache. Clones share the cache.
+#[derive(Clone)]
+pub struct SharedCache {
+    shared: Arc<SharedCacheState>,
+}
+
+struct SharedCacheState {
+    cache: Mutex<Arc<ClusterCache>>,
+    revision: watch::Sender<Revision>,
+    subscribers: Mutex<Vec<Arc<SubscriberBuffer>>>,
+}
+
+#[derive(Default)]
+struct SubscriberBuffer {
+    watches: Watches,
+    pending: Mutex<PendingChanges>,
+    ready: Notify,
+}
+
+#[derive(Default)]
+struct PendingChanges {
+    changes: Vec<ObjectChange>,
+    needs_resync: bool,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Default for SharedCache {
+    fn default() -> Self {
+        let shared = SharedCacheState {
+            cache: Mutex::default(),
+            revision: watch::Sender::new(Revision::ZERO),
+            subscribers: Mutex::default(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+}
+
+impl SharedCache {
+    /// Returns the current cache. Do not hold it across an await: the next change would have to copy the tables'
+    /// pointers.
+    pub fn snapshot(&self) -> Arc<ClusterCache> {
+        lock(&self.shared.cache).clone()
+    }
+
+    /// Completes when the cache is at `revision` or later.
+    pub async fn wait_for_revision(&self, revision: Revision) {
+        let mut revisions = self.shared.revision.subscribe();
+        // `self` owns the sender, so the channel cannot be closed.
+        let _ = revisions.wait_for(|it| *it >= revision).await;
+    }
+
+    /// Waits until this host's leader epoch differs from `current`, and returns the new one (`Some(None)` if the host
+    /// is no longer the leader). A new epoch is returned only once the cache includes everything committed before it.
+    /// Returns `None` if the store has stopped.
+    pub(crate) fn next_leader_epoch(
+        &self,
+        store: &Store,
+        current: Option<LeaderEpoch>,
+    ) -> impl Future<Output = Option<Option<LeaderEpoch>>> + use<> {
+        let (store, cache) = (store.clone(), self.clone());
+        let mut leadership = store.leadership();
+        async move {
+            while leadership.current().local_epoch == current {
+                leadership.changed().await?;
+            }
+            let epoch = leadership.current().local_epoch;
+            if epoch.is_some() {
+                cache.wait_for_revision(store.revision()).await;
+            }
+            Some(epoch)
+        }
+    }
+
+    /// Subscribes to the changes of all resources. The first batch is a resync.
+    pub fn subscribe(&self) -> CacheSubscription {
+        self.subscribe_to(Watches::All)
+    }
+
+    /// Like `subscribe`, for some resources only.
+    pub fn subscribe_to(&self, watches: Watches) -> CacheSubscription {
+        let buffer = Arc::new(SubscriberBuffer { watches, ..SubscriberBuffer::default() });
+        lock(&buffer.pending).needs_resync = true;
+        buffer.ready.notify_one();
+        lock(&self.shared.subscribers).push(buffer.clone());
+        CacheSubscription { shared: self.shared.clone(), buffer }
+    }
+
+    /// Watches the store until it stops. This is the only writer of the cache.
+    pub async fn run_reflector(self, store: Store, decode: DecodeFn) {
+        loop {
+            let Some(revision) = self.relist(&store, &decode) else {
+                continue; // the revision was compacted during the list
+            };
+            let Ok(mut watch) = store.watch("/", revision) else { continue };
+            let mut n_applied = 0;
+            let closed = loop {
+                n_applied += 1;
+                if n_applied % CHANGES_BEFORE_YIELD_MAX == 0 {
+                    yield_now().await;
+                }
+                match watch.next().await {
+                    Ok(WatchItem::Change(change)) => {
+                        self.apply(change.revision, &change.key, change.current.as_ref(), &decode);
+                    }
+                    Ok(WatchItem::Progress(revision)) => self.advance(revision),
+                    Err(WatchClosed::Slow) => watch.resume(),
+                    Err(closed) => break closed,
+                }
+            };
+            if closed == WatchClosed::Stopped {
+                return;
+            }
+        }
+    }
+
+    fn relist(&self, store: &Store, decode: &DecodeFn) -> Option<Revision> {
+        let revision = store.revision();
+        let mut cache = ClusterCache::default();
+        let mut last_key: Option<Key> = None;
+        loop {
+            let page = store.range("/", last_key.as_ref(), PAGE_LEN, Some(revision)).ok()?;
+            for stored in &page.items {
+                apply_stored(&mut cache, revision, &stored.key, Some(stored), decode);
+            }
+            match page.items.last() {
+                Some(last) if page.remaining > 0 => last_key = Some(last.key.clone()),
+                _ => break,
+            }
+        }
+        cache.advance(revision);
+        *lock(&self.shared.cache) = Arc::new(cache);
+        for buffer in lock(&self.shared.subscribers).iter() {
+            let mut pending = lock(&buffer.pending);
+            pending.changes.clear();
+            pending.needs_resync = true;
+            buffer.ready.notify_one();
+        }
+        self.shared.revision.send_replace(revision);
+        Some(revision)
+    }
+
+    fn apply(
+        &self,
+        revision: Revision,
+        key: &Key,
+        current: Option<&StoredObject>,
+        decode: &DecodeFn,
+    ) {
+        let change = {
+            let mut cache = lock(&self.shared.cache);
+            apply_stored(Arc::make_mut(&mut cache), revision, key, current, decode)
+        };
+        let (group, resource) = (key.group(), key.resource());
+        for buffer in lock(&self.shared.subscribers).iter() {
+            if !buffer.watches.includes_resource(group, resource) {
+                continue;
+            }
+            let mut pending = lock(&buffer.pending);
+            if pending.changes.len() == BUFFERED_CHANGES_MAX {
+                pending.changes.clear();
+                pending.needs_resync = true;
+            }
+            if !pending.needs_resync {
+                pending.changes.push(change.clone());
+            }
+            buffer.ready.notify_one();
+        }
+        self.shared.revision.send_replace(revision);
+    }
+
+    fn advance(&self, revision: Revision) {
+        Arc::make_mut(&mut lock(&self.shared.cache)).advance(revision);
+        self.shared.revision.send_replace(revision);
+    }
+}
+
+/// Lets the executor's other tasks run.
+async fn yield_now() {
+    let mut has_yielded = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
+fn apply_stored(
+    cache: &mut ClusterCache,
+    revision: Revision,
+    key: &Key,
+    current: Option<&StoredObject>,
+    decode: &DecodeFn,
+) -> ObjectChange {
+    // An unreadable object stays in the cache, with its revision but without any fields.
+    let body = current.map(|it| decode(it).unwrap_or(Value::Null));
+    let current = current.zip(body.as_ref()).map(|(stored, body)| CurrentValue {
+        uid: &stored.value.uid,
+        modified: stored.modified,
+        body,
+    });
+    cache.apply(revision, key, current)
+}
+
+/// A subscription to the cache's changes. Dropping it unsubscribes.
+pub struct CacheSubscription {
+    shared: Arc<SharedCacheState>,
+    buffer: Arc<SubscriberBuffer>,
+}
+
+impl CacheSubscription {
+    /// Waits for changes and returns those since the last call. Cancel-safe.
+    pub async fn next(&self) -> ChangeBatch {
+        loop {
+            {
+                let mut pending = lock(&self.buffer.pending);
+                if std::mem::take(&mut pending.needs_resync) {
+                    pending.changes.clear();
+                    return ChangeBatch::Resync;
+                }
+                if !pending.changes.is_empty() {
+                    return ChangeBatch::Changes(std::mem::take(&mut pending.changes));
+                }
+            }
+            self.buffer.ready.notified().await;
+        }
+    }
+}
+
+impl Drop for CacheSubscription {
+    fn drop(&mut self) {
+        lock(&self.shared.subscribers).retain(|it| !Arc::ptr_eq(it, &self.buffer));
+    }
+}

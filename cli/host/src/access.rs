@@ -1,0 +1,81 @@
+//! API access control and auditing: authentication, authorization, audit and the store size limit.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kactor_api::{ApiOptions, ReviewVersion, TokenWebhook};
+
+pub mod audit_log;
+pub mod authentication;
+pub mod store_limit;
+
+/// The API's access configuration. The files are read when it is validated and again when it is applied.
+#[derive(Debug, Clone)]
+pub struct AccessConfig {
+    /// An AuthenticationConfiguration file.
+    pub authentication_config: Option<PathBuf>,
+    pub token_webhook: Option<TokenWebhookConfig>,
+    /// An AuthorizationConfiguration file.
+    pub authorization_config: Option<PathBuf>,
+    pub audit: Option<audit_log::AuditConfig>,
+    /// In bytes. By default it is derived from this host's memory.
+    pub store_size_limit: Option<u64>,
+}
+
+/// The webhook that authenticates bearer tokens.
+#[derive(Debug, Clone)]
+pub struct TokenWebhookConfig {
+    pub kubeconfig: PathBuf,
+    pub version: ReviewVersion,
+    pub cache_ttl: Duration,
+}
+
+impl AccessConfig {
+    /// Validates all configuration files before anything is created. An error names the flag, the file, the location
+    /// and the cause.
+    pub fn validate(&self) -> anyhow::Result<()> {
+        self.audit.as_ref().map(audit_log::AuditConfig::validate).transpose()?;
+        self.authentication_config
+            .as_deref()
+            .map(authentication::read_authentication_config)
+            .transpose()?;
+        self.token_webhook()?;
+        self.authorization_config
+            .as_deref()
+            .map(authentication::read_authorization_config)
+            .transpose()?;
+        Ok(())
+    }
+
+    /// Returns the API's store size limit, authenticators and authorizers.
+    pub fn api_options(&self) -> anyhow::Result<ApiOptions> {
+        let file = self.authentication_config.as_deref();
+        let authentication = file.map(authentication::read_authentication_config).transpose()?;
+        let token_webhook = self.token_webhook()?;
+        let file = self.authorization_config.as_deref();
+        let authorization = file.map(authentication::read_authorization_config).transpose()?;
+        if authorization.as_ref().is_some_and(|it| !it.has_node() || !it.has_rbac()) {
+            tracing::warn!(
+                "--authorization-config omits Node or RBAC; nodes, controllers and the scheduler can \
+                 do only what a webhook authorizer allows"
+            );
+        }
+        Ok(ApiOptions {
+            store_bytes_max: Some(self.store_size_limit.unwrap_or_else(store_limit::default_limit)),
+            authentication,
+            token_webhook,
+            authorization,
+            ..ApiOptions::default()
+        })
+    }
+
+    fn token_webhook(&self) -> anyhow::Result<Option<TokenWebhook>> {
+        let Some(webhook) = &self.token_webhook else { return Ok(None) };
+        let endpoint = authentication::read_webhook_kubeconfig(&webhook.kubeconfig);
+        let endpoint = endpoint.map_err(|error| {
+            anyhow::anyhow!("--authentication-token-webhook-config-file: {error}")
+        })?;
+
+        Ok(Some(TokenWebhook::new(endpoint, webhook.version, webhook.cache_ttl)))
+    }
+}

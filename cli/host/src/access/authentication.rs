@@ -1,0 +1,36 @@
+//! Reads the authentication and authorization configuration files, and the kubeconfigs of their webhooks.
+
+use std::path::Path;
+
+use anyhow::anyhow;
+use kactor_api::{AuthenticationConfig, AuthorizerChain, WebhookEndpoint};
+use kactor_gateway::EgressClient;
+
+use crate::text_file;
+
+/// The issuer of service account tokens.
+pub const SERVICE_ACCOUNT_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
+
+/// Reads `--authentication-config`. An error names the flag, the file, the location and the cause.
+pub fn read_authentication_config(file: &Path) -> anyhow::Result<AuthenticationConfig> {
+    let text =
+        text_file::read(file).map_err(|error| anyhow!("--authentication-config: {error}"))?;
+    AuthenticationConfig::parse(&text, SERVICE_ACCOUNT_ISSUER)
+        .map_err(|error| anyhow!("--authentication-config: {}: {error}", file.display()))
+}
+
+/// Reads `--authorization-config` and the kubeconfigs that it refers to.
+pub fn read_authorization_config(file: &Path) -> anyhow::Result<AuthorizerChain> {
+    let text = text_file::read(file).map_err(|error| anyhow!("--authorization-config: {error}"))?;
+    AuthorizerChain::parse(&text, &read_webhook_kubeconfig)
+        .map_err(|error| anyhow!("--authorization-config: {}: {error}", file.display()))
+}
+
+/// Reads a webhook's kubeconfig. An error names the file, the location and the cause.
+pub fn read_webhook_kubeconfig(file: &Path) -> Result<WebhookEndpoint, String> {
+    let with_path = |error: String| format!("{}: {error}", file.display());
+    let parsed = WebhookEndpoint::parse(&text_file::read(file)?, file, &text_file::read);
+    let endpoint = parsed.map_err(|error| with_path(error.to_string()))?;
+    EgressClient::validate(&endpoint).map_err(with_path)?;
+    Ok(endpoint)
+}

@@ -1,0 +1,24 @@
+//! The `/kactor/v1` API between a running host and the `kactor` commands.
+//!
+//! Both ends share these types, but they may be different kactor versions. So a JSON field is never renamed or removed,
+//! a new field needs a default, and unknown fields are ignored. `-o json` prints the JSON as it was received, so that
+//! it has the server's fields even if the command does not know them.
+
+use anyhow::Context;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+pub mod checksum;
+pub mod images;
+pub mod problems;
+pub mod status;
+pub mod tokens;
+
+pub const STATUS_PATH: &str = "/kactor/v1/status";
+pub const WHAT_IF_PATH: &str = "/kactor/v1/whatif";
+
+/// Deserializes a response into its Rust type.
+pub fn parse<T: DeserializeOwned>(response: &Value) -> anyhow::Result<T> {
+    T::deserialize(response)
+        .context("failed to parse the response; the server may be a different kactor version")
+}

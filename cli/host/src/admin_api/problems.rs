@@ -1,0 +1,142 @@
+//! The problems that `kactor status` reports.
+//!
+//! To report a new one, add a [`ProblemKind`] and push it in `control/diagnosis.rs` (control hosts) or
+//! `worker/admin.rs` (workers). The overall health status, the JSON fields `problems` (the list) and `wrong` (its
+//! one-line summary), and the exit code of `--strict` are all derived from the list.
+
+use kactor_protocol::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of problems listed per kind; the rest are counted.
+const PROBLEMS_PER_KIND_MAX: usize = 5;
+/// Maximum quoted length of a condition's message, in characters.
+const CONDITION_MESSAGE_CHARS_MAX: usize = 1000;
+/// Node conditions that indicate a problem when they are True. The last two are set by node-problem-detector.
+const PROBLEM_CONDITIONS: [&str; 7] = [
+    "DiskPressure",
+    "MemoryPressure",
+    "PIDPressure",
+    "NetworkUnavailable",
+    "HostNetworkProblem",
+    "KernelDeadlock",
+    "ReadonlyFilesystem",
+];
+
+/// The `kind` field of an entry of `problems`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProblemKind {
+    /// Two Raft clusters run with the same cluster identity (private keys).
+    SplitBrain,
+    NoQuorum,
+    /// A problem with this host's store or disk, or with a replica that the leader knows to be unhealthy.
+    Store,
+    /// A problem with the membership or the certificates of hosts.
+    Hosts,
+    Starting,
+    NodeUnreachable,
+    NodeCondition,
+    /// An object that this host ignores because handling it caused crashes.
+    Quarantined,
+    /// A kind that only a newer kactor knows.
+    #[serde(untagged)]
+    Other(String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    pub kind: ProblemKind,
+    /// What is wrong and, where known, what to do.
+    pub message: String,
+}
+
+/// Problems in order of severity.
+#[derive(Debug, Default)]
+pub struct Problems(Vec<Problem>);
+
+impl Problems {
+    /// Adds the first few messages and counts the rest. An `Option` adds one message or none.
+    pub fn push(&mut self, kind: ProblemKind, messages: impl IntoIterator<Item = String>) {
+        let mut messages = messages.into_iter();
+        let listed = messages.by_ref().take(PROBLEMS_PER_KIND_MAX);
+        self.0.extend(listed.map(|message| Problem { kind: kind.clone(), message }));
+        let n_more = messages.count();
+        if n_more > 0 {
+            self.0.push(Problem { kind, message: format!("{n_more} more of this kind") });
+        }
+    }
+
+    pub fn into_vec(self) -> Vec<Problem> {
+        self.0
+    }
+
+    /// Returns all messages on one line, for the JSON field `wrong`.
+    pub fn summary(&self) -> Option<String> {
+        summarize(self.0.iter().map(|it| it.message.as_str()))
+    }
+}
+
+/// Joins messages into one line; `None` if there are none.
+pub fn summarize<'a>(messages: impl Iterator<Item = &'a str>) -> Option<String> {
+    Some(messages.collect::<Vec<_>>().join(". Also: ")).filter(|it| !it.is_empty())
+}
+
+/// An entry of a Node's `status.conditions`.
+#[derive(Debug, Clone, Copy)]
+pub struct NodeCondition<'a> {
+    pub kind: &'a str,
+    pub status: &'a str,
+    pub message: &'a str,
+    pub since: Option<Timestamp>,
+}
+
+impl NodeCondition<'_> {
+    /// Describes the condition if it indicates a problem.
+    pub fn problem(&self, node: &str) -> Option<String> {
+        let state = match (self.kind, self.status) {
+            ("Ready", "True") => return None,
+            ("Ready", _) => "is NotReady".to_owned(),
+            (kind, "True") if PROBLEM_CONDITIONS.contains(&kind) => format!("has {kind}"),
+            _ => return None,
+        };
+        let since = self.since.map(|it| format!(" since {}", it.rfc3339())).unwrap_or_default();
+        let message: String = self.message.chars().take(CONDITION_MESSAGE_CHARS_MAX).collect();
+        let colon = if message.is_empty() { "" } else { ": " };
+        Some(format!("node {node} {state}{since}{colon}{message}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unhealthy_conditions_are_problems() {
+        for (kind, status, expected) in [
+            ("Ready", "True", None),
+            ("Ready", "False", Some("is NotReady")),
+            ("Ready", "Unknown", Some("is NotReady")),
+            ("DiskPressure", "True", Some("has DiskPressure")),
+            ("DiskPressure", "False", None),
+            ("DiskPressure", "Unknown", None),
+            ("HostNetworkProblem", "True", Some("has HostNetworkProblem")),
+            ("EtcdIsVoter", "True", None),
+        ] {
+            let since = Some(Timestamp(0));
+            let problem = NodeCondition { kind, status, message: "why", since }.problem("n1");
+            let expected =
+                expected.map(|it| format!("node n1 {it} since 1970-01-01T00:00:00Z: why"));
+            assert_eq!(problem, expected, "{kind}={status}");
+        }
+    }
+
+    #[test]
+    fn list_is_bounded_per_kind() {
+        let mut problems = Problems::default();
+        problems.push(ProblemKind::Store, None);
+        assert_eq!(problems.summary(), None);
+        problems.push(ProblemKind::NodeCondition, (0..5000).map(|it| it.to_string()));
+        problems.push(ProblemKind::Hosts, Some("last".to_owned()));
+        let summary = problems.summary().unwrap();
+        assert!(summary.ends_with("4. Also: 4995 more of this kind. Also: last"), "{summary}");
+    }
+}

@@ -1,0 +1,104 @@
+//! The configuration that a host runs with, and the settings that are the same in every cluster.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use kactor_agent::kubelet_config::KubeletConfig;
+use kactor_agent::shutdown::ShutdownPeriods;
+use kactor_runtime::LocalDelivery;
+
+use crate::access::AccessConfig;
+use crate::admin_api::status::HostSummary;
+use crate::data_dir::DataDir;
+use crate::data_dir::host_identity::HostIdentity;
+use crate::network::cidrs;
+use crate::network::pod_encryption::PodEncryption;
+use crate::network::pod_network::PodNetwork;
+use crate::runtime_kind::RuntimeKind;
+
+/// The cluster's DNS domain.
+pub const CLUSTER_DOMAIN: &str = "cluster.local";
+
+/// In debug builds, every message that could cross hosts is round-tripped through the codec.
+pub(crate) const LOCAL_DELIVERY: LocalDelivery =
+    if cfg!(debug_assertions) { LocalDelivery::Serialized } else { LocalDelivery::ByValue };
+
+/// The configuration that this host runs with.
+#[derive(Clone)]
+pub struct HostConfig {
+    pub dir: DataDir,
+    pub listen: SocketAddr,
+    /// The value of `--kubelet-listen`.
+    pub kubelet_listen: Option<SocketAddr>,
+    /// The kubelet root directory, as used by CSI drivers.
+    pub kubelet_dir: PathBuf,
+    pub node_name: String,
+    pub runtime: RuntimeKind,
+    /// The value of `--cri-endpoint`.
+    pub cri_endpoint: Option<String>,
+    /// The value of `--network`.
+    pub network: Option<PodNetwork>,
+    pub pod_encryption: Option<PodEncryption>,
+    /// Number of nodes on this host; more than one only with the hollow runtime.
+    pub n_nodes: u32,
+    /// Each is an IPv4 CIDR, followed by a comma and an IPv6 CIDR in a dual-stack cluster.
+    pub pod_cidr: String,
+    pub service_cidr: String,
+    /// The load balancer address pool to store in the cluster.
+    pub load_balancer_pool: Option<String>,
+    /// Where Ingresses and Gateways are served; `None` leaves them to another controller.
+    pub ingress: Option<kactor_ingress::IngressPorts>,
+    /// Authentication, authorization and audit.
+    pub access: AccessConfig,
+    /// The scheduler configuration file.
+    pub scheduler_config_file: Option<PathBuf>,
+    /// The kubelet settings of this host's nodes.
+    pub kubelet_config: Arc<KubeletConfig>,
+    /// The static pod manifest directory.
+    pub static_pod_dir: Option<PathBuf>,
+    /// What this host saved about its cluster when it last ran or when it joined.
+    pub identity: Option<HostIdentity>,
+}
+
+impl HostConfig {
+    /// The grace periods for pods at a host shutdown; `None` if they are disabled or there is no node.
+    pub fn shutdown_periods(&self) -> Option<ShutdownPeriods> {
+        self.kubelet_config.shutdown.filter(|_| self.runtime != RuntimeKind::None)
+    }
+
+    pub fn is_dual_stack(&self) -> bool {
+        cidrs::split(&self.service_cidr).1.is_some()
+    }
+
+    /// The addresses of other hosts given with `--peer`.
+    pub(crate) fn peers(&self) -> &[SocketAddr] {
+        self.identity.as_ref().map_or(&[], |it| &it.peers)
+    }
+
+    /// Returns the configuration of an additional node on the same host, such as `myhost-2`.
+    pub(crate) fn for_extra_node(&self, index: u32) -> Self {
+        Self { node_name: format!("{}-{index}", self.node_name), ..self.clone() }
+    }
+}
+
+pub(crate) fn config_summary(config: &HostConfig) -> HostSummary {
+    HostSummary {
+        node: config.node_name.clone(),
+        data_dir: config.dir.root().display().to_string(),
+        listen: config.listen.to_string(),
+        runtime: format!("{:?}", config.runtime).to_lowercase(),
+        pod_cidr: config.pod_cidr.clone(),
+        service_cidr: config.service_cidr.clone(),
+        delivery: local_delivery_name(LOCAL_DELIVERY).to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    }
+}
+
+/// The name that `kactor status` reports. It is part of the `-o json` output and must not change.
+fn local_delivery_name(delivery: LocalDelivery) -> &'static str {
+    match delivery {
+        LocalDelivery::ByValue => "moved",
+        LocalDelivery::Serialized => "encoded",
+    }
+}

@@ -1,0 +1,317 @@
+//! Creates, connects and starts everything that runs on a control host.
+//!
+//! The order is store → API → HTTP server; then, once the bootstrap objects are durable, the cache, controllers,
+//! scheduler and node. All dependencies between components are passed here and nowhere else. Startup is fast because no
+//! component waits for anything that it does not need: the HTTP server listens as soon as the API exists, and `/readyz`
+//! returns 200 when the bootstrap objects are durable. Controllers start only after their RBAC roles exist, so that
+//! their requests are not rejected and they need not back off.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::Context;
+use kactor_api::{Api, ApiConfig, ApiOptions, Endpoint, ServiceRange};
+use kactor_cluster::records::ClusterRecords;
+use kactor_control::what_if::ControlPlaneObserver;
+use kactor_control::{ApiEndpoints, bootstrap};
+use kactor_drivers::driver::Driver;
+use kactor_gateway::pki::CERTIFICATE_LIFETIME;
+use kactor_gateway::{ApiServer, ApiServerConfig, ApiServerLimits, EgressClient, Listener, Pki};
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::{ActorSystem, watch};
+use kactor_sessions::streams::SessionStreams;
+use kactor_transport::HostTransport;
+
+use self::admin_backend::ControlAdminBackend;
+use self::join_handler::JoinHandler;
+use self::membership::LocalControlHost;
+use self::post_bootstrap::PostBootstrap;
+use self::quorum::QuorumProbe;
+use self::serving::{listen, load_encryption_key, readiness_checks};
+use crate::access::audit_log::AuditLog;
+use crate::access::authentication::SERVICE_ACCOUNT_ISSUER;
+use crate::config::{HostConfig, config_summary};
+use crate::network::{bind, cidrs, load_balancer_pool};
+use crate::node::create_node_dependencies;
+use crate::node::kubelet::{self, KubeletEndpoint, KubeletServer};
+use crate::rejoin::RejoinSignal;
+use crate::replica::RunningStore;
+use crate::runtime_kind::RuntimeKind;
+use crate::{host_facts, release};
+
+pub use self::serving::AdminKubeconfigIssuer;
+
+mod activity_sink;
+mod admin_backend;
+mod certificates;
+mod component_status;
+mod diagnosis;
+mod hosts_status;
+mod join_handler;
+mod membership;
+mod post_bootstrap;
+mod quorum;
+pub mod scheduler_config;
+mod serving;
+
+/// The running components of a control host.
+pub struct ControlHost {
+    pub system: ActorSystem,
+    pub api_server: Arc<ApiServer>,
+    pub listener: Arc<Listener>,
+    /// The kubelet API server, if this host has a node.
+    pub kubelet: Option<KubeletEndpoint>,
+    pub api: Api,
+    /// Issues the administrator's kubeconfig.
+    pub kubeconfig_issuer: AdminKubeconfigIssuer,
+    /// The container runtime, if this host has a node.
+    pub container_runtime: Option<Arc<dyn Driver>>,
+    /// Fires when this host must restart to rejoin a cluster that has since been restored from a snapshot or recovered.
+    pub rejoin: RejoinSignal,
+    replica: RunningStore,
+    connections: Arc<HostTransport>,
+    /// The ingress controller's listeners.
+    ingress_listeners: kactor_ingress::IngressListeners,
+    audit: Option<Arc<AuditLog>>,
+    /// Set if the components that start after bootstrap failed to start.
+    startup_error: watch::Receiver<Option<String>>,
+}
+
+/// How long shutdown waits for the leadership transfer.
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl ControlHost {
+    /// Starts all components. Futures that sync files are polled here, on the calling thread, before any request is
+    /// served.
+    pub async fn start(env: &Env, config: &HostConfig) -> anyhow::Result<Self> {
+        let service_range: ServiceRange = config
+            .service_cidr
+            .parse()
+            .with_context(|| format!("--service-cidr {}", config.service_cidr))?;
+        let (pod_cidr, pod_cidr6) = cidrs::parse_pod_cidrs(&config.pod_cidr)?;
+        let addresses = host_facts::addresses(config.listen.ip());
+        let kubelet_socket = match config.runtime {
+            RuntimeKind::None => None,
+            _ => Some(kubelet::bind(&config.dir, config.kubelet_listen, config.listen)?),
+        };
+        let socket = bind(config.listen)?;
+        let local_address =
+            socket.local_addr().context("failed to get the API's listen address")?;
+        let pki =
+            Pki::open(env, &config.dir.pki()).await.context("failed to load the cluster's keys")?;
+        let pki = Arc::new(pki.with_lifetime(release::certificate_lifetime()));
+        let encryption_key = load_encryption_key(env, &config.dir.pki()).await?;
+        let local_host = LocalControlHost::open(env, config, &pki, local_address).await?;
+        let system = local_host.system.clone();
+        let joined = config.identity.as_ref().is_some_and(|it| it.joined);
+        let replica = RunningStore::start(&system, &config.dir, joined).await?;
+        let store = replica.store().clone();
+        cidrs::check_stored(&config.service_cidr, &store)?;
+        let records = ClusterRecords::new(store.clone(), replica.cluster().to_owned())
+            .with_write_fence(replica.replica().write_fence());
+        let quorum = QuorumProbe::start(&store, replica.members());
+        let activity_sink = Arc::new(activity_sink::TraceEventSink::new(system.clone()));
+        let audit = config.access.audit.as_ref().map(|it| AuditLog::start(env, it)).transpose()?;
+        let audit = audit.map(Arc::new);
+        let egress = EgressClient::new(env);
+        let health = component_status::LeaderHealthCheck {
+            system: system.clone(),
+            store: store.clone(),
+            members: replica.members(),
+            connections: Arc::downgrade(&local_host.connections),
+        };
+        let options = ApiOptions {
+            client_cas: Some(pki.client_cas()),
+            component_health: Some(Arc::new(health)),
+            ..config.access.api_options()?
+        };
+        let api = Api::with_options(
+            store.clone(),
+            env.clone(),
+            ApiConfig {
+                service_range,
+                node_ports: 30000..=32767,
+                encryption_keys: vec![encryption_key],
+                token_keys: vec![pki.token_key_pkcs8()],
+                issuer: SERVICE_ACCOUNT_ISSUER.to_owned(),
+                audiences: vec![SERVICE_ACCOUNT_ISSUER.to_owned()],
+                endpoint: Endpoint { address: addresses[0], port: config.listen.port() },
+                activity: activity_sink,
+                audit: match &audit {
+                    Some(log) => log.clone(),
+                    None => Arc::new(kactor_api::NullSink),
+                },
+                egress: Arc::new(egress.clone()),
+            },
+            options,
+        )
+        .context("failed to set up the API")?;
+
+        let node_dependencies = create_node_dependencies(env, config).await?;
+        let container_runtime = node_dependencies.as_ref().map(|it| it.driver.clone());
+        let streams = SessionStreams::new(system.clone());
+        let ready = Arc::new(AtomicBool::new(false));
+        let observer = ControlPlaneObserver::default();
+        let api_server = ApiServer::new(ApiServerConfig {
+            api: api.clone(),
+            env: env.clone(),
+            node_streams: Arc::new(streams.clone()),
+            admin_backend: Arc::new(ControlAdminBackend {
+                system: system.clone(),
+                store: store.clone(),
+                dir: config.dir.clone(),
+                config: config_summary(config),
+                ready: ready.clone(),
+                container_runtime: container_runtime.clone(),
+                records: records.clone(),
+                members: replica.members(),
+                replica_id: replica.id(),
+                connections: local_host.connections.clone(),
+                rejoin_failure: local_host.rejoin_failure.clone(),
+                quorum: quorum.clone(),
+                observer: observer.clone(),
+                api: api.clone(),
+            }),
+            cluster_handler: Arc::new(JoinHandler {
+                env: env.clone(),
+                records: records.clone(),
+                members: replica.members(),
+                replica: replica.replica(),
+                pki: pki.clone(),
+                pki_dir: config.dir.pki(),
+                host: system.host().clone(),
+                pod_cidr: config.pod_cidr.clone(),
+                service_cidr: config.service_cidr.clone(),
+            }),
+            health_checks: readiness_checks(&records, &quorum, &ready),
+            limits: ApiServerLimits::default(),
+            advertised_address: SocketAddr::new(addresses[0], config.listen.port()).to_string(),
+        });
+        egress.set_api_server(&api_server);
+        api_server.set_front_proxy_pki(&pki);
+        let (listener, serving_cert) =
+            listen((env, socket), &pki, &addresses, service_range, &api_server)?;
+        api_server.set_listener(&listener);
+        let rejoin = local_host.start_actors(config, &records, &replica, (&pki, serving_cert))?;
+        let kubeconfig_issuer =
+            AdminKubeconfigIssuer::new(env, &pki, listener.address(), CERTIFICATE_LIFETIME);
+
+        let kubelet_server = kubelet_socket
+            .map(|it| {
+                KubeletServer::new(env, &pki, &config.node_name, config.listen.ip(), &addresses, it)
+            })
+            .transpose()?;
+        let kubelet = kubelet_server.as_ref().map(|it| it.endpoint.clone());
+        let endpoints = ApiEndpoints {
+            records: records.clone(),
+            connected_hosts: local_host.connections.connected_hosts(),
+            host: system.host().clone(),
+            local: api.config().endpoint,
+        };
+        let ingress_listeners = kactor_ingress::IngressListeners::default();
+        let startup = PostBootstrap {
+            ingress_listeners: ingress_listeners.clone(),
+            system: system.clone(),
+            api: api.clone(),
+            config: config.clone(),
+            addresses,
+            pod_cidr,
+            pod_cidr6,
+            service_range,
+            root_ca: pki.ca_pem().to_owned(),
+            csr_signer: certificates::csr_signer(env, &pki),
+            streams,
+            endpoints,
+            members: replica.members(),
+            observer,
+            node: node_dependencies.zip(kubelet_server),
+        };
+        let (startup_error_sender, startup_error) = watch::channel(None);
+        env.spawn(Executor::Control, async move {
+            bootstrap(&startup.api, &startup.endpoints).await;
+            ready.store(true, Ordering::Release);
+            if let Some(pool) = startup.config.load_balancer_pool.clone() {
+                let update = load_balancer_pool::store_in_cluster(startup.api.clone(), pool);
+                startup.api.env().spawn(Executor::Control, update);
+            }
+            if let Err(error) = startup.start() {
+                startup_error_sender.send_replace(Some(format!("{error:#}")));
+            }
+            // Keep the channel open, so that `wait_for_failure` keeps waiting.
+            startup_error_sender.closed().await;
+        });
+        let connections = local_host.connections;
+        Ok(Self {
+            system,
+            api_server,
+            listener,
+            kubelet,
+            api,
+            kubeconfig_issuer,
+            container_runtime,
+            rejoin,
+            replica,
+            connections,
+            ingress_listeners,
+            audit,
+            startup_error,
+        })
+    }
+
+    /// Completes when an administrator has rejected the log entry that this store could not apply, so that a restart
+    /// can skip it.
+    pub async fn wait_until_entry_rejected(&self) {
+        self.replica.wait_until_entry_rejected().await;
+    }
+
+    /// Explains why writes and consistent reads are unavailable while no leader is known.
+    pub fn no_leader_reason(&self) -> Option<String> {
+        diagnosis::no_leader_reason(self.api.store(), &self.connections)
+    }
+
+    /// Completes with the reason when this host has a fatal error.
+    pub async fn wait_for_failure(&self) -> String {
+        let mut startup_error = self.startup_error.clone();
+        let startup_error = async move {
+            match startup_error.wait_for(Option::is_some).await {
+                Ok(reason) => reason.clone().unwrap_or_default(),
+                Err(_) => std::future::pending().await, // The executors are shutting down.
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = self.replica.wait_for_failure() => reason,
+            reason = startup_error => reason,
+            reason = self.system.wait_for_failure() => reason.to_string(),
+        }
+    }
+
+    /// Transfers leadership, drains in-flight requests, then stops the actors, the store last. Pods keep running.
+    pub async fn stop(self, grace: Duration) {
+        self.api_server.drain();
+        let env = self.system.env().clone();
+        tokio::select! {
+            biased;
+            result = self.replica.transfer_leadership() => {
+                if let Err(error) = result {
+                    tracing::warn!(error = %ErrorChain(&error), "failed to transfer leadership; the other hosts will elect a leader after this one stops");
+                }
+            }
+            () = env.sleep(LEADER_TRANSFER_TIMEOUT) => {}
+        }
+        let kubelet = async {
+            if let Some(kubelet) = &self.kubelet {
+                kubelet.drain(grace).await;
+            }
+        };
+        futures::join!(self.ingress_listeners.drain(grace), self.listener.drain(grace), kubelet);
+        self.system.stop_all().await;
+        if let Some(log) = &self.audit {
+            log.flush(&env).await;
+        }
+        self.connections.close().await;
+    }
+}

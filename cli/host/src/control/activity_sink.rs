@@ -1,0 +1,56 @@
+//! Forwards the API's activity records to the runtime's trace event log, where `kactor why` reads them.
+
+use kactor_api::{ActivityRecord, ActivitySink, RequestOutcome};
+use kactor_protocol::EnvelopeId;
+use kactor_runtime::ActorSystem;
+
+pub struct TraceEventSink {
+    system: ActorSystem,
+}
+
+impl TraceEventSink {
+    pub fn new(system: ActorSystem) -> Self {
+        Self { system }
+    }
+}
+
+impl ActivitySink for TraceEventSink {
+    fn record(&self, activity: ActivityRecord) {
+        let resource = &activity.resource;
+        let namespace = resource.namespace.as_deref().unwrap_or_default();
+        let name = resource.name.as_deref().unwrap_or_default();
+        let subresource =
+            resource.subresource.as_deref().map(|it| format!("/{it}")).unwrap_or_default();
+        let outcome = match &activity.outcome {
+            RequestOutcome::Written { revision } => format!("stored at revision {revision}"),
+            RequestOutcome::NoWrite => "succeeded".to_owned(),
+            RequestOutcome::Rejected { code, message, .. } => {
+                format!("rejected ({code}): {message}")
+            }
+        };
+        // Omit the field manager if it equals the service account's name, as it usually does.
+        let manager = match activity.user.rsplit(':').next() == Some(&activity.manager) {
+            true => String::new(),
+            false => format!(" ({})", activity.manager),
+        };
+        let text = format!(
+            "{} {}{subresource} by {}{manager}: {outcome}",
+            activity.verb, resource.resource, activity.user
+        );
+        let event = kactor_runtime::TraceEvent {
+            at: activity.timestamp,
+            actor: "api".to_owned(),
+            key: format!("/{}/{}/{namespace}/{name}", resource.group, resource.resource),
+            trace: activity.trace,
+            cause: EnvelopeId::NONE,
+            text,
+        };
+        match activity.outcome {
+            // Any client can trigger these, without permissions or an existing object.
+            RequestOutcome::Rejected { code: 401 | 403..=405, .. } => {
+                self.system.trace_events().write_rejection(&activity.user, event);
+            }
+            _ => self.system.trace_events().write(event),
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Serves the admin endpoints (`/kactor/v1`) on a control host: inspection, status, images and snapshots.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kactor_api::Api;
+use kactor_cluster::records::ClusterRecords;
+use kactor_control::what_if::{ControlPlaneObserver, WhatIfQuery};
+use kactor_drivers::driver::Driver;
+use kactor_gateway::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
+use kactor_protocol::HostId;
+use kactor_protocol::ids::ReplicaId;
+use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
+use kactor_runtime::ActorSystem;
+use kactor_store::{MembershipControl, Store};
+use kactor_streams::BoxFuture;
+use kactor_transport::{HostTransport, InspectTarget};
+use serde_json::{Value, json};
+
+use super::hosts_status::HostsSnapshot;
+use super::quorum::QuorumProbe;
+use super::serving::store_unready_reason;
+use crate::admin_api::images::run_image_command;
+use crate::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
+use crate::data_dir::DataDir;
+use crate::format::error_chain;
+use crate::peers::certificate_expiry;
+use crate::rejoin::RejoinFailure;
+use crate::replica::rebuild::PLACEHOLDER_REPLICA;
+use crate::replica::snapshot::encode_snapshot;
+
+/// How long a snapshot request waits for the leader to confirm that the store is current. The snapshot is sent even
+/// without confirmation.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The data sources behind the admin endpoints.
+pub(super) struct ControlAdminBackend {
+    pub system: ActorSystem,
+    pub store: Store,
+    pub dir: DataDir,
+    pub config: HostSummary,
+    pub ready: Arc<AtomicBool>,
+    /// The container runtime, if this host has a node.
+    pub container_runtime: Option<Arc<dyn Driver>>,
+    pub records: ClusterRecords,
+    pub members: Arc<dyn MembershipControl>,
+    pub replica_id: ReplicaId,
+    pub connections: Arc<HostTransport>,
+    pub rejoin_failure: RejoinFailure,
+    pub quorum: QuorumProbe,
+    pub observer: ControlPlaneObserver,
+    pub api: Api,
+}
+
+impl AdminBackend for ControlAdminBackend {
+    fn images(&self, command: ImageRequest) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async move {
+            let runtime = self
+                .container_runtime
+                .as_ref()
+                .ok_or("this host has no node, so it has no images")?;
+            run_image_command(runtime, command).await
+        })
+    }
+
+    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, String>> {
+        Box::pin(async move {
+            if self.replica_id == PLACEHOLDER_REPLICA {
+                return Err(
+                    "this host's store is being rebuilt; save the snapshot on another control host"
+                        .into(),
+                );
+            }
+            let deadline = self.system.deadline(READ_INDEX_TIMEOUT);
+            let is_current = self.store.read_index(deadline).await.is_ok();
+            let settings = json!(self.config);
+            let settings = settings.as_object().into_iter().flatten();
+            let as_string = |it: &Value| it.as_str().map(str::to_owned);
+            let settings =
+                settings.filter_map(|(name, value)| Some((name.clone(), as_string(value)?)));
+            let chunks = encode_snapshot(&self.store, &self.dir, settings.collect(), is_current);
+            let chunks = chunks.map_err(|it| error_chain(&it))?;
+            Ok(Box::pin(futures::stream::iter(chunks)) as ByteStream)
+        })
+    }
+
+    fn inspect(&self, query: InspectionQuery) -> BoxFuture<'_, InspectionReply> {
+        Box::pin(self.system.query(query))
+    }
+
+    fn inspect_hosts(
+        &self,
+        host: String,
+        query: InspectionQuery,
+    ) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async move {
+            let target = match host.as_str() {
+                ALL_HOSTS => InspectTarget::All,
+                name => {
+                    InspectTarget::One(HostId::new(name).map_err(|it| format!("{name:?}: {it}"))?)
+                }
+            };
+            Ok(self.connections.inspect_hosts(&self.system, target, query).await)
+        })
+    }
+
+    fn what_if(&self, query: Value) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async move {
+            let query: WhatIfQuery = serde_json::from_value(query)
+                .map_err(|it| format!("invalid what-if request: {it}"))?;
+            let result = self.observer.simulate(&self.api, query).await?;
+            serde_json::to_value(result).map_err(|it| it.to_string())
+        })
+    }
+
+    /// Only the leader reports these metrics, because only its controllers are active. Otherwise sums over all hosts
+    /// would count them several times.
+    fn metrics(&self) -> String {
+        let is_leader = self.store.leadership().current().local_epoch.is_some();
+        if is_leader { self.observer.metrics() } else { String::new() }
+    }
+
+    fn status(&self) -> BoxFuture<'_, Value> {
+        Box::pin(async move {
+            let leadership = self.store.leadership().current();
+            let is_bootstrapped = self.ready.load(Ordering::Acquire);
+            let is_serving =
+                is_bootstrapped && store_unready_reason(&self.records, &self.quorum).is_none();
+            let (hosts, members) = (self.records.hosts(), self.members.state());
+            let snapshot = HostsSnapshot {
+                hosts: &hosts,
+                members: &members,
+                leader: leadership.leader,
+                is_leader: leadership.local_epoch.is_some(),
+                own_replica: self.replica_id,
+                cluster: self.records.cluster(),
+                feature_level: self.store.shared_state().read().feature_level(),
+                certificates: certificate_expiry(&self.connections, self.system.env().wall()),
+            };
+            let leader = leadership.leader.and_then(|it| members.hosts.get(&it));
+            let problems = self.problems(&snapshot, is_bootstrapped);
+            let control = ControlStatus {
+                cluster: self.records.cluster().to_owned(),
+                leader: leader.map(ToString::to_string),
+                feature_level: snapshot.feature_level(),
+                hosts: snapshot.member_statuses(),
+                store: kactor_replica::build_report(&self.store),
+            };
+            json!(HostStatus {
+                host: self.config.clone(),
+                is_serving,
+                summary: problems.summary(),
+                problems: Some(problems.into_vec()),
+                links: self.connections.report(),
+                uptime_seconds: self.system.env().monotonic().as_secs(),
+                role: RoleStatus::Control(Box::new(control)),
+            })
+        })
+    }
+}

@@ -1,0 +1,146 @@
+//! Starts the components that need durable bootstrap objects: controllers, scheduler, ingress and the node.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use anyhow::Context;
+use kactor_agent::start::NodeBackends;
+use kactor_api::{Api, ServiceRange};
+use kactor_control::what_if::ControlPlaneObserver;
+use kactor_control::{ApiEndpoints, ControlPlane, ControlPlaneSettings};
+use kactor_controllers::certificate_requests::SignFn;
+use kactor_controllers::cluster_dns::ClusterDnsController;
+use kactor_controllers::node_ipam::CidrRange;
+use kactor_runtime::ActorSystem;
+use kactor_sessions::streams::SessionStreams;
+use kactor_store::MembershipControl;
+
+use super::certificates::host_membership;
+use super::scheduler_config;
+use crate::config::HostConfig;
+use crate::host_facts::advertised_address;
+use crate::node::kubelet::KubeletServer;
+use crate::node::startup::{LocalControlPlane, NodeKind, NodeStartContext, start_local_node};
+
+/// The inputs for the components that start once the bootstrap objects (default namespaces, RBAC roles and so on) are
+/// durable.
+pub(super) struct PostBootstrap {
+    pub system: ActorSystem,
+    pub api: Api,
+    pub config: HostConfig,
+    pub addresses: Vec<IpAddr>,
+    pub pod_cidr: CidrRange,
+    pub pod_cidr6: Option<CidrRange>,
+    pub service_range: ServiceRange,
+    pub root_ca: String,
+    pub csr_signer: SignFn,
+    pub streams: SessionStreams,
+    pub endpoints: ApiEndpoints,
+    pub members: Arc<dyn MembershipControl>,
+    pub observer: ControlPlaneObserver,
+    pub ingress_listeners: kactor_ingress::IngressListeners,
+    /// The node's components and its kubelet API server.
+    pub node: Option<(NodeBackends, KubeletServer)>,
+}
+
+impl PostBootstrap {
+    pub fn start(mut self) -> anyhow::Result<()> {
+        let control_plane = ControlPlane {
+            system: self.system.clone(),
+            api: self.api.clone(),
+            members: self.members.clone(),
+            streams: self.streams.clone(),
+            endpoints: self.endpoints.clone(),
+            settings: self.settings()?,
+            observer: self.observer.clone(),
+        };
+        let sessions = control_plane.start().context("failed to start the controllers")?;
+        self.start_ingress();
+        let Some((node_dependencies, kubelet_server)) = self.node.take() else { return Ok(()) };
+        let node = NodeStartContext {
+            system: &self.system,
+            config: &self.config,
+            addresses: &self.addresses,
+            kubelet: kubelet_server.endpoint.address(),
+            kind: NodeKind::Primary,
+        };
+        let control = LocalControlPlane { sessions: &sessions, streams: &self.streams };
+        let kubelet = start_local_node(&node, &control, node_dependencies)
+            .context("failed to start the node")?;
+        for index in 2..=self.config.n_nodes {
+            let config = self.config.for_extra_node(index);
+            let extra_node = NodeStartContext { config: &config, kind: NodeKind::Extra, ..node };
+            let node_dependencies = NodeBackends::hollow(self.system.env());
+            start_local_node(&extra_node, &control, node_dependencies)
+                .with_context(|| format!("failed to start node {}", config.node_name))?;
+        }
+        let records = self.endpoints.records.clone();
+        let is_host_key = move |name: &str, key_hash: &[u8; 32]| {
+            host_membership((&records.hosts(), &records.unreadable_hosts()), name, key_hash)
+                == kactor_gateway::HostMembership::Member
+        };
+        kubelet_server.serve(self.system.env(), kubelet, Box::new(is_host_key))
+    }
+
+    /// Logs errors instead of returning them: the rest of the host works without the ingress.
+    fn start_ingress(&self) {
+        let Some(cache) = self.observer.cache() else { return };
+        let (listen, endpoints, own_endpoints) =
+            (self.config.listen, self.endpoints.clone(), self.endpoints.clone());
+        // Use the address in the host record, as the leader does; otherwise this host and the leader would overwrite
+        // each other's Ingress status forever.
+        let address = Arc::new(move || {
+            let record = own_endpoints.records.host(&own_endpoints.host);
+            record.map_or_else(|| advertised_address(listen, None), |it| it.address).ip()
+        });
+        let other_addresses = Arc::new(move || -> Vec<IpAddr> {
+            endpoints.endpoints().into_iter().skip(1).map(|it| it.address).collect()
+        });
+        let Some(ports) = self.config.ingress else {
+            return kactor_ingress::withdraw_address(
+                self.api.clone(),
+                cache,
+                address,
+                other_addresses,
+            );
+        };
+        let started = kactor_ingress::start(kactor_ingress::IngressConfig {
+            system: self.system.clone(),
+            api: self.api.clone(),
+            cache,
+            listen: listen.ip(),
+            address,
+            ports,
+            peer_addresses: other_addresses,
+            listeners: self.ingress_listeners.clone(),
+        });
+        if let Err(error) = started {
+            tracing::error!(error = %kactor_protocol::ErrorChain(&error), "failed to start the ingress controller on this host");
+        }
+    }
+
+    fn scheduler_config(&self) -> anyhow::Result<kactor_scheduler::SchedulerConfiguration> {
+        let Some(file) = &self.config.scheduler_config_file else { return Ok(Default::default()) };
+        let configuration = scheduler_config::read(file)?;
+        if !configuration.notes.is_empty() {
+            tracing::warn!("{}: {}", file.display(), configuration.notes.join("; "));
+        }
+        Ok(configuration)
+    }
+
+    /// The cluster settings for the controllers and the scheduler.
+    fn settings(&self) -> anyhow::Result<ControlPlaneSettings> {
+        Ok(ControlPlaneSettings {
+            pod_cidr: self.pod_cidr,
+            pod_cidr6: self.pod_cidr6,
+            root_ca: self.root_ca.clone(),
+            cluster_dns: ClusterDnsController { address: self.service_range.dns() },
+            sign: Some(self.csr_signer.clone()),
+            scheduler: self.scheduler_config()?,
+            #[cfg(debug_assertions)]
+            before_reconcile: crate::test_hooks::panic_hook()?,
+            #[cfg(not(debug_assertions))]
+            before_reconcile: None,
+        })
+    }
+}

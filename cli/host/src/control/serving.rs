@@ -1,0 +1,218 @@
+//! What the API needs in order to serve: its certificate, the encryption key for Secrets, health checks and the admin
+//! kubeconfig.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use anyhow::Context;
+use kactor_api::{EncryptionKey, ServiceRange};
+use kactor_cluster::host::Hosts;
+use kactor_cluster::records::ClusterRecords;
+use kactor_gateway::rotation::{self, IssueServingCertFn, ServingCertError};
+use kactor_gateway::tls::{self, ServingCertificate};
+use kactor_gateway::{
+    ApiServer, CertificateSubject, CheckScope, HealthCheck, Listener, Pki, ServingNames,
+};
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::{Env, OpenMode};
+use serde_json::Value;
+
+use super::quorum::QuorumProbe;
+use crate::config::CLUSTER_DOMAIN;
+use crate::{host_facts, open_files};
+
+/// Loads or creates the key that encrypts Secrets at rest: 32 random bytes, readable only by the owner.
+pub(super) async fn load_encryption_key(env: &Env, dir: &Path) -> anyhow::Result<EncryptionKey> {
+    let path = dir.join("secrets.key");
+    let context =
+        || format!("failed to load or create the Secret encryption key {}", path.display());
+    if env.disk.exists(&path) {
+        let file = env.disk.open(&path, OpenMode::Read).with_context(context)?;
+        let mut secret = [0; 32];
+        let n = file.read_at(0, &mut secret).with_context(context)?;
+        anyhow::ensure!(
+            n == secret.len(),
+            "{} is truncated; restore it from a backup, because Secrets cannot be decrypted without it",
+            path.display()
+        );
+        return Ok(EncryptionKey { id: 1, secret });
+    }
+    let key = EncryptionKey::generate(env, 1);
+    let temp_path = path.with_extension("new");
+    let file = env.disk.open(&temp_path, OpenMode::ReadWriteCreate).with_context(context)?;
+    use std::os::unix::fs::PermissionsExt;
+    std::fs::set_permissions(&temp_path, std::fs::Permissions::from_mode(0o600))
+        .with_context(context)?;
+    file.write_all_at(0, &key.secret).with_context(context)?;
+    file.sync_data().await.with_context(context)?;
+    env.disk.rename(&temp_path, &path).with_context(context)?;
+    env.disk.sync_dir(dir).await.with_context(context)?;
+    Ok(key)
+}
+
+/// Why this host cannot accept writes or serve consistent reads. Anonymous clients may see the text.
+pub(super) fn store_unready_reason(
+    records: &ClusterRecords,
+    quorum: &QuorumProbe,
+) -> Option<&'static str> {
+    if records.split_brain().is_fenced() {
+        return Some("writes are rejected because of a split brain");
+    }
+    if records.store().leadership().current().leader.is_none() {
+        return Some("no leader is known");
+    }
+    quorum.failure().map(|_| "no quorum is available to confirm reads")
+}
+
+pub(super) fn readiness_checks(
+    records: &ClusterRecords,
+    quorum: &QuorumProbe,
+    ready: &Arc<AtomicBool>,
+) -> Vec<HealthCheck> {
+    let (records, quorum, ready) = (records.clone(), quorum.clone(), ready.clone());
+    let store_ready = move || {
+        store_unready_reason(&records, &quorum).map_or(Ok(()), |reason| Err(reason.to_owned()))
+    };
+    let bootstrapped = move || match ready.load(Ordering::Acquire) {
+        true => Ok(()),
+        false => Err("the default objects are still being written".to_owned()),
+    };
+    vec![
+        HealthCheck {
+            name: "store".to_owned(),
+            scope: CheckScope::ReadinessOnly,
+            probe: Arc::new(store_ready),
+        },
+        HealthCheck {
+            name: "bootstrap".to_owned(),
+            scope: CheckScope::ReadinessOnly,
+            probe: Arc::new(bootstrapped),
+        },
+    ]
+}
+
+/// Maximum number of other hosts' addresses in the certificate; each one makes every handshake larger.
+const HOST_SANS_MAX: usize = 256;
+
+/// The API's serving certificate. It includes the other hosts' addresses, because workers proxy their clients'
+/// connections to this host.
+pub(super) struct ApiServingCert {
+    host_addresses: Arc<Mutex<BTreeSet<IpAddr>>>,
+    serving: Arc<ServingCertificate>,
+    issue: IssueServingCertFn,
+    api_server: Weak<ApiServer>,
+}
+
+impl ApiServingCert {
+    fn new(
+        env: &Env,
+        pki: &Arc<Pki>,
+        names: ServingNames,
+        api_server: &Arc<ApiServer>,
+    ) -> Result<Self, ServingCertError> {
+        let host_addresses = Arc::<Mutex<BTreeSet<IpAddr>>>::default();
+        let (issuer_env, issuer, addresses) = (env.clone(), pki.clone(), host_addresses.clone());
+        let issue: IssueServingCertFn = Arc::new(move || {
+            let mut names = names.clone();
+            names.addresses.extend(&*addresses.lock().unwrap_or_else(PoisonError::into_inner));
+            issuer.issue_serving(&issuer_env, &names)
+        });
+        let first = issue()?;
+        let serving = Arc::new(ServingCertificate::new(&first)?);
+        rotation::spawn_renewal(env, serving.clone(), &first, issue.clone());
+        Ok(Self { host_addresses, serving, issue, api_server: Arc::downgrade(api_server) })
+    }
+
+    /// Makes API discovery and OIDC discovery advertise this host's current address.
+    pub fn advertise(&self, address: SocketAddr) {
+        if let Some(api_server) = self.api_server.upgrade().filter(|_| !address.ip().is_loopback())
+        {
+            api_server.advertise(address.to_string());
+        }
+    }
+
+    /// Reissues the certificate if the set of host addresses has changed.
+    pub fn update_hosts(&self, hosts: &Hosts) {
+        let (workers, control): (Vec<_>, Vec<_>) = hosts.values().partition(|it| !it.is_control());
+        let addresses = control.into_iter().chain(workers).map(|it| it.address.ip());
+        let host_addresses: BTreeSet<IpAddr> = addresses.take(HOST_SANS_MAX).collect();
+        {
+            let mut current = self.host_addresses.lock().unwrap_or_else(PoisonError::into_inner);
+            if *current == host_addresses {
+                return;
+            }
+            *current = host_addresses;
+        }
+        let result = (self.issue)().map_err(ServingCertError::from);
+        let result = result.and_then(|it| Ok(self.serving.set(&it)?));
+        if let Err(error) = result {
+            tracing::warn!(error = %ErrorChain(&error), "failed to reissue the API certificate with the addresses of all hosts");
+        }
+    }
+}
+
+pub(super) fn listen(
+    (env, socket): (&Env, TcpListener),
+    pki: &Arc<Pki>,
+    addresses: &[IpAddr],
+    services: ServiceRange,
+    api_server: &Arc<ApiServer>,
+) -> anyhow::Result<(Arc<Listener>, ApiServingCert)> {
+    let mut san_addresses = vec![IpAddr::from(Ipv4Addr::LOCALHOST), services.first().into()];
+    san_addresses.extend(addresses);
+    // Earlier releases advertised this address instead of the default route's, and kubeconfigs may still use it.
+    if socket.local_addr().is_ok_and(|it| it.ip().is_unspecified()) {
+        san_addresses
+            .extend(host_facts::interface_addresses().next().filter(|it| !addresses.contains(it)));
+    }
+    let serving_names = ServingNames {
+        host: host_facts::hostname(),
+        cluster_domain: CLUSTER_DOMAIN.to_owned(),
+        addresses: san_addresses,
+    };
+    let serving_cert = ApiServingCert::new(env, pki, serving_names, api_server)?;
+    let tls = tls::server_with_rotation(&serving_cert.serving, pki.ca_pem())?;
+    let connections_max = open_files::connections_max();
+    let listener = Listener::serve_on(env, socket, tls, api_server.clone(), connections_max);
+    Ok((Arc::new(listener.context("failed to serve the API")?), serving_cert))
+}
+
+/// Issues admin kubeconfigs for this host.
+#[derive(Clone)]
+pub struct AdminKubeconfigIssuer {
+    env: Env,
+    pki: Arc<Pki>,
+    /// The lifetime of each client certificate.
+    lifetime: Duration,
+    listen: SocketAddr,
+}
+
+impl AdminKubeconfigIssuer {
+    pub fn new(env: &Env, pki: &Arc<Pki>, listen: SocketAddr, lifetime: Duration) -> Self {
+        Self { env: env.clone(), pki: pki.clone(), lifetime, listen }
+    }
+
+    /// Returns an admin kubeconfig with a newly issued client certificate.
+    pub fn issue(&self) -> anyhow::Result<Value> {
+        let admin = self.pki.issue_client_with_lifetime(
+            &self.env,
+            &CertificateSubject::admin(),
+            self.lifetime,
+        );
+        let admin = admin.context("failed to issue the admin certificate")?;
+        let mut server = self.listen;
+        if server.ip().is_unspecified() {
+            server.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        let name = match self.listen.port() {
+            6443 => "kactor".to_owned(),
+            port => format!("kactor-{port}"),
+        };
+        let server = format!("https://{server}");
+        Ok(kactor_gateway::kubeconfig::build(&name, &server, self.pki.ca_pem(), &admin))
+    }
+}

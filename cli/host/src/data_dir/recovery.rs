@@ -1,0 +1,51 @@
+//! The plan file of `kactor recover`, which lets an interrupted recovery resume, and the last step of a recovery, which
+//! moves the new store into place.
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+
+use super::DataDir;
+use super::store_swap::{self, sync_dir};
+use super::stored_file::{self, write_private};
+
+/// The content of `recover.new/plan.json`. Its existence means that the new store next to it is complete.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryPlan {
+    pub cluster: String,
+    /// The subdirectory of the data directory that the old store is moved to.
+    #[serde(rename = "aside")]
+    pub backup_dir: String,
+    pub revision: u64,
+    #[serde(rename = "epoch")]
+    pub restore_epoch: u64,
+}
+
+impl RecoveryPlan {
+    pub fn read(dir: &DataDir) -> anyhow::Result<Option<Self>> {
+        let advice = "the interrupted recovery cannot be finished without it";
+        stored_file::read(&dir.recovery_plan(), advice)
+    }
+}
+
+/// Moves the new store into place. Every step is idempotent, because an interrupted run may have done it already.
+pub fn finish(dir: &DataDir, plan: &RecoveryPlan) -> anyhow::Result<()> {
+    let staging_dir = dir.recovery_staging_dir();
+    store_swap::move_store_aside(dir, &dir.root().join(&plan.backup_dir))?;
+    let store = staging_dir.join("store");
+    if store.exists() {
+        store_swap::rename(&store, &dir.store())?;
+        sync_dir(dir.root())?;
+    }
+    write_private(&dir.cluster_name_file(), format!("{}\n", plan.cluster).as_bytes())?;
+    store_swap::reset_to_single_host(dir)?;
+    // Remove the plan first: without it the directory is ignored.
+    let plan = dir.recovery_plan();
+    std::fs::remove_file(&plan).with_context(|| format!("failed to remove {}", plan.display()))?;
+    std::fs::remove_dir_all(&staging_dir)
+        .with_context(|| format!("failed to remove {}", staging_dir.display()))?;
+    sync_dir(dir.root())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,71 @@
+//! A file (`ballast`) that reserves disk space so that kactor can start on a full disk.
+//!
+//! A start writes a few small files: the lock, certificates, kubeconfigs, the boot counter and sled's page table. When
+//! the disk is full, each start shrinks the file by `STEP_BYTES` to make space for them. The file grows back once there
+//! is free space again.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::Env;
+use nix::fcntl::{FallocateFlags, fallocate};
+
+use super::DataDir;
+
+pub const FILE_NAME: &str = "ballast";
+const RESERVED_BYTES: u64 = 16 << 20;
+/// How much one start releases: several times what a start writes. The rest remains reserved for later starts, in case
+/// the disk fills again.
+const STEP_BYTES: u64 = 4 << 20;
+/// The store rejects writes when less than 128 MiB is free. Reserving the space again must not cause that.
+const FREE_BYTES_MIN_TO_RESERVE: u64 = (128 << 20) + 2 * RESERVED_BYTES;
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+fn path(dir: &DataDir) -> PathBuf {
+    dir.root().join(FILE_NAME)
+}
+
+/// Frees space for this start if the disk is full. If that fails, the write that needs the space reports the error.
+pub fn release_if_disk_is_full(env: &Env, dir: &DataDir) {
+    let Ok(free_bytes) = env.disk.free_bytes(dir.root()) else { return };
+    // Compare with half a step, so that a restart directly after a release does not release another step.
+    if free_bytes >= STEP_BYTES / 2 || !dir.is_owned_by_kactor() {
+        return;
+    }
+    let released = File::options().write(true).open(path(dir)).and_then(|file| {
+        file.set_len(file.metadata()?.len().saturating_sub(STEP_BYTES))?;
+        file.sync_all() // ext4 frees the blocks with the next commit.
+    });
+    if released.is_ok() {
+        tracing::warn!(free_bytes, "the disk is full; released reserved space in order to start");
+    }
+}
+
+/// Grows the file to its full size as soon as the disk has enough free space.
+pub async fn reserve_when_possible(env: Env, dir: DataDir) {
+    let is_full_size = || path(&dir).metadata().is_ok_and(|it| it.len() >= RESERVED_BYTES);
+    while !is_full_size() {
+        if env.disk.free_bytes(dir.root()).is_ok_and(|it| it >= FREE_BYTES_MIN_TO_RESERVE) {
+            match allocate(&dir) {
+                Ok(()) => return,
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+                Err(error) => {
+                    tracing::info!(error = %ErrorChain(&error), "failed to reserve space for a start on a full disk");
+                    return;
+                }
+            }
+        }
+        env.sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn allocate(dir: &DataDir) -> io::Result<()> {
+    let file =
+        File::options().write(true).create(true).truncate(false).mode(0o600).open(path(dir))?;
+    let length = libc::off_t::try_from(RESERVED_BYTES).map_err(io::Error::other)?;
+    Ok(fallocate(&file, FallocateFlags::empty(), 0, length)?)
+}

@@ -1,0 +1,278 @@
+//! Joining a cluster: `kactor up --join HOST:PORT --token …` on a host that has no cluster yet.
+//!
+//! First the cluster's CA is fetched over an unverified connection and compared with the hash in the token. Only then
+//! are the token and a CSR sent, over a connection that trusts only this CA. The response is saved before anything
+//! starts. A marker file exists in the meantime: a start that finds it must join again, so a half-written directory
+//! never becomes a separate cluster. For an older control host, the request falls back to a format that it supports.
+
+use std::net::{SocketAddr, ToSocketAddrs};
+
+use anyhow::{Context, bail};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use kactor_cluster::join::{
+    ControlCredentials, FORMAT_MAX, JoinReply, JoinRequest, KubeletCredentials,
+    UNPARSABLE_REQUEST_PREFIX,
+};
+use kactor_cluster::token::Token;
+use kactor_gateway::pki::{self, HostKey, RequestedUsage};
+use kactor_protocol::HostId;
+use kactor_replica::data_dir::{ReplicaIdentity, claim};
+use kactor_runtime::env::Env;
+
+use crate::client::{ApiClient, ApiResponse};
+use crate::data_dir::host_identity::HostIdentity;
+use crate::data_dir::stored_file::write_private;
+use crate::data_dir::{CLUSTER_KEY_FILES, DataDir, HOST_KEY, KUBELET_CERTIFICATE};
+use crate::runtime_kind::RuntimeKind;
+use crate::{host_facts, release};
+
+/// The values of `--join` and `--token`.
+pub struct JoinTarget {
+    pub host: String,
+    pub token: Token,
+}
+
+impl JoinTarget {
+    /// Returns `None` if neither flag was given.
+    pub fn parse(host: Option<&str>, token: Option<&str>) -> anyhow::Result<Option<Self>> {
+        let (host, token) = match (host, token) {
+            (Some(host), Some(token)) => (host.to_owned(), token.parse().context("--token")?),
+            (None, None) => return Ok(None),
+            (Some(_), None) => {
+                bail!(
+                    "--join requires --token; `kactor token create` on a control host prints both"
+                )
+            }
+            (None, Some(_)) => {
+                bail!(
+                    "--token requires --join HOST:PORT; `kactor token create` on a control host prints both"
+                )
+            }
+        };
+        Ok(Some(Self { host, token }))
+    }
+
+    /// Whether this host last joined with this token.
+    pub fn was_used(&self, dir: &DataDir) -> bool {
+        std::fs::read_to_string(dir.host_dir().join(TOKEN_ID_FILE))
+            .is_ok_and(|it| it == self.token.id)
+    }
+}
+
+/// Rejects a start that would create a second cluster or join twice. Changes nothing.
+pub fn check_can_start(
+    dir: &DataDir,
+    host_identity: Option<&HostIdentity>,
+    target: Option<&JoinTarget>,
+) -> anyhow::Result<()> {
+    if dir.left_marker().exists() {
+        bail!(
+            "the host in {} has left its cluster; run `kactor down --purge` to clear the directory before \
+                 joining again",
+            dir.root().display()
+        );
+    }
+    let member = host_identity.filter(|it| it.joined);
+    // The identity file is written last. If it exists, the join completed and only the marker was not removed.
+    let was_interrupted = member.is_none() && dir.joining_marker().exists();
+    match (member, target) {
+        _ if was_interrupted && target.is_none() => bail!(
+            "joining a cluster was interrupted in {}; pass the same --join and --token again, or run \
+                 `kactor down --purge` to start over",
+            dir.root().display()
+        ),
+        (Some(host_identity), Some(target)) => {
+            let own_ca = pki::key_hash(&host_identity.ca);
+            if own_ca == Some(target.token.ca.0) {
+                return Ok(()); // The same cluster that it already joined; nothing to do.
+            }
+            bail!(
+                "{} belongs to a different cluster than the token; use another --data-dir",
+                dir.root().display()
+            )
+        }
+        (None, Some(_)) if !was_interrupted && dir.store().exists() => bail!(
+            "{} already contains another cluster; use another --data-dir to join, or delete that cluster \
+                 with `kactor down --purge`",
+            dir.root().display()
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Joins the cluster and saves what the host needs for later starts. The directory must be locked and checked.
+pub async fn join(
+    env: &Env,
+    dir: &DataDir,
+    target: &JoinTarget,
+    options: &JoinOptions,
+) -> anyhow::Result<HostIdentity> {
+    let address = resolve("--join", &target.host)?;
+    let ca = fetch_ca(address, target).await?;
+    write_private(&dir.joining_marker(), target.host.as_bytes())?;
+    let key = HostKey::open(env, &dir.host_dir(), HOST_KEY)
+        .await
+        .context("failed to load the host key")?;
+    let client = ApiClient::anonymous(address, ca.as_bytes())?;
+    let request = JoinRequest {
+        format: FORMAT_MAX,
+        token: target.token.credential(),
+        node: HostId::new(&options.node)?,
+        csr: key.csr(&options.node, RequestedUsage::Client)?,
+        listen: host_facts::advertised_address(
+            options.listen,
+            host_facts::source_address_for(address),
+        ),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        feature_level: release::feature_level_max(),
+        worker_unsupported_reason: options.worker_unsupported_reason.clone(),
+        kubelet_csr: Some(key.csr(&options.node, RequestedUsage::Kubelet)?),
+    };
+    let send = async |request: JoinRequest| {
+        client.post("/kactor/v1/join", &serde_json::to_value(&request)?).await
+    };
+    let response = send_with_fallback(&request, send).await?;
+    let response =
+        response.json().with_context(|| format!("{address} rejected the join request"))?;
+    let reply: JoinReply = serde_json::from_value(response).context(
+        "failed to parse the join response; the control host may be a different kactor version",
+    )?;
+    let host_identity = HostIdentity {
+        node: options.node.clone(),
+        role: reply.role,
+        joined: true,
+        was_in_multi_host_cluster: false,
+        ca: ca.clone(),
+        listen: options.listen,
+        runtime: options.runtime,
+        kubelet: None,
+        pod_cidr: reply.pod_cidr.clone(),
+        service_cidr: reply.service_cidr.clone(),
+        revision: 0,
+        hosts: reply.hosts.clone(),
+        peers: Vec::new(),
+    };
+    write_private(&dir.host_certificate(), reply.certificate.as_bytes())?;
+    match &reply.kubelet {
+        Some(KubeletCredentials { certificate, ca }) => {
+            save_kubelet_certificate(dir, certificate, ca)?
+        }
+        // A certificate left from an earlier join would be served instead of the host's.
+        None => drop(std::fs::remove_file(dir.host_dir().join(KUBELET_CERTIFICATE))),
+    }
+    if let Some(credentials) = &reply.control {
+        save_control_state(env, dir, &reply.cluster, credentials).await?;
+    }
+    host_identity.write(dir)?;
+    write_private(&dir.host_dir().join(TOKEN_ID_FILE), target.token.id.as_bytes())?;
+    remove_marker(dir)?;
+    Ok(host_identity)
+}
+
+/// Removes the marker after a completed join.
+pub fn remove_marker(dir: &DataDir) -> anyhow::Result<()> {
+    match std::fs::remove_file(dir.joining_marker()) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error)
+            .with_context(|| format!("failed to remove {}", dir.joining_marker().display())),
+        _ => Ok(()),
+    }
+}
+
+/// Sends the request in the newest format that the control host supports. An unsupported format does not consume a use
+/// of the token.
+async fn send_with_fallback(
+    request: &JoinRequest,
+    mut send: impl AsyncFnMut(JoinRequest) -> anyhow::Result<ApiResponse>,
+) -> anyhow::Result<ApiResponse> {
+    for format in (2..=request.format).rev() {
+        let response = send(request.to_format(format)).await?;
+        if response.code != 400 || !response.message().starts_with(UNPARSABLE_REQUEST_PREFIX) {
+            return Ok(response);
+        }
+    }
+    send(request.to_format(1)).await
+}
+
+/// The file that holds the public id of the token that this host joined with.
+const TOKEN_ID_FILE: &str = "token-id";
+
+pub fn save_kubelet_certificate(dir: &DataDir, certificate: &str, ca: &str) -> anyhow::Result<()> {
+    let chain = format!("{}\n{ca}", certificate.trim_end());
+    write_private(&dir.host_dir().join(KUBELET_CERTIFICATE), chain.as_bytes())
+}
+
+/// The settings that this host joins with, from its flags.
+pub struct JoinOptions {
+    pub node: String,
+    pub listen: SocketAddr,
+    pub runtime: RuntimeKind,
+    /// Why this host cannot be a worker, if it cannot.
+    pub worker_unsupported_reason: Option<String>,
+}
+
+/// Resolves the HOST:PORT value of a flag.
+pub fn resolve(flag: &str, host: &str) -> anyhow::Result<SocketAddr> {
+    let context = || {
+        format!(
+            "invalid {flag} {host}: expected HOST:PORT of a control host, such as 192.0.2.1:6443"
+        )
+    };
+    let mut addresses = host.to_socket_addrs().with_context(context)?;
+    addresses.next().with_context(context)
+}
+
+/// Fetches the server's CA and verifies it against the token.
+async fn fetch_ca(address: SocketAddr, target: &JoinTarget) -> anyhow::Result<String> {
+    let response = ApiClient::insecure(address)?.get("/kactor/v1/ca").await?;
+    if response.code != 200 {
+        bail!(
+            "{address} is not a kactor control host: it returned status {} instead of its CA",
+            response.code
+        );
+    }
+    let ca = String::from_utf8(response.body.to_vec()).context("the CA is not valid UTF-8")?;
+    let ca_hash = pki::key_hash(&ca).context("the CA is not a valid certificate")?;
+    if ca_hash != target.token.ca.0 {
+        bail!(
+            "{address} belongs to a different cluster than the token: its CA does not match. The token \
+                 was not sent. Check the address in --join, and which server is listening there"
+        );
+    }
+    Ok(ca)
+}
+
+/// Saves the cluster's keys and this host's replica identity. The identity is written last, because it makes this a
+/// control host's directory.
+async fn save_control_state(
+    env: &Env,
+    dir: &DataDir,
+    cluster: &str,
+    credentials: &ControlCredentials,
+) -> anyhow::Result<()> {
+    use std::os::unix::fs::DirBuilderExt;
+    let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir.pki());
+    created.with_context(|| format!("failed to create {}", dir.pki().display()))?;
+    for name in CLUSTER_KEY_FILES {
+        let key = credentials
+            .keys
+            .get(name)
+            .with_context(|| format!("the join response is missing {name}"))?;
+        let bytes = STANDARD
+            .decode(key)
+            .with_context(|| format!("failed to decode {name} in the join response"))?;
+        write_private(&dir.pki().join(name), &bytes)?;
+    }
+    let identity = ReplicaIdentity { cluster: cluster.to_owned(), replica: credentials.replica.0 };
+    let store = dir.store();
+    if store.exists() {
+        // Left by an interrupted join. Its replica never participated, and its ID is never reused.
+        std::fs::remove_dir_all(&store)
+            .with_context(|| format!("failed to remove {}", store.display()))?;
+    }
+    claim(&env.disk, &store, &identity).await?;
+    write_private(&dir.cluster_name_file(), format!("{cluster}\n").as_bytes())
+}
+
+#[cfg(test)]
+mod tests;

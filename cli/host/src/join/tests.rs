@@ -1,0 +1,109 @@
+//! Tests of the checks before a join, and of the request format fallback.
+
+use kactor_cluster::host::KeyHash;
+
+use super::*;
+
+fn dir() -> (tempfile::TempDir, DataDir) {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = DataDir::find(Some(temp.path())).unwrap();
+    (temp, dir)
+}
+
+fn target(ca: [u8; 32]) -> JoinTarget {
+    let token = Token { id: "00000000".into(), secret: "0".repeat(32), ca: KeyHash(ca) };
+    JoinTarget { host: "192.0.2.1:6443".into(), token }
+}
+
+fn identity(joined: bool) -> HostIdentity {
+    HostIdentity { joined, ca: String::new(), revision: 0, ..HostIdentity::for_member("n2") }
+}
+
+fn start_error(
+    dir: &DataDir,
+    identity: Option<&HostIdentity>,
+    target: Option<&JoinTarget>,
+) -> String {
+    check_can_start(dir, identity, target).err().map(|it| it.to_string()).unwrap_or_default()
+}
+
+#[test]
+fn directory_with_own_cluster_cannot_join() {
+    let (_temp, dir) = dir();
+    assert_eq!(start_error(&dir, None, Some(&target([0; 32]))), "");
+    std::fs::create_dir_all(dir.store()).unwrap();
+    let error = start_error(&dir, Some(&identity(false)), Some(&target([0; 32])));
+    assert!(error.contains("another cluster") && error.contains("--data-dir"), "{error}");
+    assert_eq!(
+        start_error(&dir, Some(&identity(false)), None),
+        "",
+        "it keeps running its own cluster"
+    );
+}
+
+#[test]
+fn joined_host_needs_no_flags_and_rejects_other_cluster() {
+    let (_temp, dir) = dir();
+    std::fs::create_dir_all(dir.store()).unwrap();
+    assert_eq!(start_error(&dir, Some(&identity(true)), None), "");
+    let error = start_error(&dir, Some(&identity(true)), Some(&target([1; 32])));
+    assert!(error.contains("different cluster than the token"), "{error}");
+}
+
+#[test]
+fn interrupted_join_requires_joining_again() {
+    let (_temp, dir) = dir();
+    std::fs::create_dir_all(dir.store()).unwrap();
+    std::fs::write(dir.joining_marker(), "192.0.2.1:6443").unwrap();
+    let error = start_error(&dir, None, None);
+    assert!(error.contains("interrupted") && error.contains("--join"), "{error}");
+    assert_eq!(start_error(&dir, None, Some(&target([0; 32]))), "");
+    assert_eq!(
+        start_error(&dir, Some(&identity(true)), None),
+        "",
+        "the join completed; only the marker was not removed"
+    );
+}
+
+fn request() -> JoinRequest {
+    JoinRequest {
+        format: FORMAT_MAX,
+        token: target([0; 32]).token.credential(),
+        node: HostId::new("n2").unwrap(),
+        csr: "CSR".to_owned(),
+        listen: "127.0.0.1:7443".parse().unwrap(),
+        version: "0.1.0".to_owned(),
+        feature_level: 2,
+        worker_unsupported_reason: Some("it has no node".to_owned()),
+        kubelet_csr: Some("CSR".to_owned()),
+    }
+}
+
+/// Joins a control host that supports formats up to `format_max`. Returns the formats tried and the last status code.
+fn formats_tried(format_max: u32) -> (Vec<u32>, u16) {
+    let mut formats = Vec::new();
+    let response = futures::executor::block_on(send_with_fallback(
+        &request(),
+        async |it: JoinRequest| {
+            formats.push(it.format);
+            let (code, message) = match it.format <= format_max {
+                // The error of kactor 0.1.0.
+                false => (
+                    400,
+                    "the body is no request to join: unknown field `format`, expected one of `token`",
+                ),
+                true => (403, "the token is not known to this cluster"),
+            };
+            let body = serde_json::json!({ "kind": "Status", "message": message }).to_string();
+            Ok(ApiResponse { code, body: body.into() })
+        },
+    ));
+    (formats, response.unwrap().code)
+}
+
+#[test]
+fn falls_back_to_older_formats_once_each() {
+    assert_eq!(formats_tried(2), (vec![2], 403));
+    assert_eq!(formats_tried(1), (vec![2, 1], 403));
+    assert_eq!(formats_tried(0), (vec![2, 1], 400), "no format is supported");
+}

@@ -1,0 +1,27 @@
+//! A kactor host as a library: its data directory, joining a cluster, and starting a control host or a worker.
+//!
+//! `control` and `worker` create and connect all components of a host. README.md shows the layers below them.
+
+pub mod access;
+pub mod admin_api;
+pub mod blocking;
+pub mod client;
+pub mod config;
+pub mod control;
+pub mod data_dir;
+pub mod format;
+pub mod host_facts;
+pub mod join;
+pub mod network;
+pub mod node;
+mod open_files;
+mod peers;
+pub mod rejoin;
+mod release;
+pub mod replica;
+pub mod runtime_kind;
+pub mod terminal;
+#[cfg(debug_assertions)]
+mod test_hooks;
+pub mod text_file;
+pub mod worker;

@@ -1,0 +1,16 @@
+//! The networks of a host: its API socket, the cluster's address ranges, and the pod network.
+
+use std::net::{SocketAddr, TcpListener};
+
+use kactor_gateway::ListenError;
+
+pub mod cidrs;
+pub mod load_balancer_pool;
+pub mod pod_encryption;
+pub mod pod_network;
+
+/// Binds the API's port. Clients wait in the listen backlog until it is served.
+pub(crate) fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
+    let bound = TcpListener::bind(address);
+    Ok(bound.map_err(|source| ListenError::Bind { address, source })?)
+}

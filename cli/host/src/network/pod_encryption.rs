@@ -1,0 +1,88 @@
+//! `up --pod-encryption`: whether this host encrypts pod traffic to other hosts.
+//!
+//! The setting is stored in each host's data directory, so it cannot be turned off through the API.
+
+use anyhow::{Context, ensure};
+use clap::ValueEnum;
+use kactor_network::cidr::Cidr;
+use kactor_network::encryption::{self, PORT};
+use kactor_runtime::env::Env;
+
+use super::cidrs;
+use super::pod_network::{PodNetwork, needs_network, network_dir};
+use crate::data_dir::{DataDir, data_dir_id};
+use crate::runtime_kind::RuntimeKind;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum PodEncryption {
+    On,
+    Off,
+}
+
+/// Returns the requested setting, or else the saved one.
+fn is_on(env: &Env, dir: &DataDir, requested: Option<PodEncryption>) -> bool {
+    requested.map_or_else(
+        || encryption::is_enabled(&*env.disk, &network_dir(dir)),
+        |it| it == PodEncryption::On,
+    )
+}
+
+/// Rejects encryption if CNI plugins provide the pod network.
+pub fn validate(
+    dir: &DataDir,
+    requested: Option<PodEncryption>,
+    network: PodNetwork,
+) -> anyhow::Result<()> {
+    ensure!(
+        network == PodNetwork::BuiltIn || !is_on(&Env::host(), dir, requested),
+        "--pod-encryption is on, but with --network cni the plugins carry pod traffic: use \
+             --pod-encryption off with the plugins' own encryption, or use --network own"
+    );
+    Ok(())
+}
+
+/// Saves the setting where the node's network reads it.
+pub async fn apply(
+    env: &Env,
+    dir: &DataDir,
+    requested: Option<PodEncryption>,
+    pod_cidr: &str,
+    service_cidr: &str,
+) -> anyhow::Result<()> {
+    let parse_cidrs = || pod_cidr.split(',').map(str::parse).collect::<Result<Vec<Cidr>, _>>();
+    let networks = is_on(env, dir, requested).then(parse_cidrs).transpose()?;
+    if networks.is_some() {
+        // A joining host learns the CIDRs only now. If one of its own networks overlapped them, it would drop all
+        // traffic from that network.
+        let host_networks = cidrs::host_networks(&data_dir_id(dir));
+        cidrs::validate(pod_cidr, service_cidr, &host_networks)
+            .context("--pod-encryption on would cut this host off from one of its own networks")?;
+    }
+    let written = encryption::write(&*env.disk, &network_dir(dir), networks.as_deref()).await;
+    written.context("failed to save --pod-encryption")
+}
+
+/// The line that `up` prints if encryption is on.
+pub fn startup_message(env: &Env, dir: &DataDir, runtime: RuntimeKind) -> Option<String> {
+    (needs_network(runtime) && is_on(env, dir, None))
+        .then(|| format!("pod traffic to other hosts is encrypted ({PORT}/udp)"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PodEncryption::{Off, On};
+    use super::*;
+
+    #[test]
+    fn cni_and_encryption_conflict_even_if_saved() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::find(Some(temp.path())).unwrap();
+        let accepted =
+            |network| [None, Some(On), Some(Off)].map(|it| validate(&dir, it, network).is_ok());
+        assert_eq!(accepted(PodNetwork::Cni), [true, false, true]);
+        std::fs::create_dir_all(network_dir(&dir)).unwrap();
+        std::fs::write(network_dir(&dir).join("encryption.json"), "").unwrap();
+        assert_eq!(accepted(PodNetwork::Cni), [false, false, true]);
+        assert_eq!(accepted(PodNetwork::BuiltIn), [true; 3]);
+    }
+}

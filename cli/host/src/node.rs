@@ -1,0 +1,43 @@
+//! The node of a host: its runtime, network and volumes, its agent and its kubelet API.
+
+use kactor_agent::start::NodeBackends;
+use kactor_runtime::env::Env;
+
+use crate::config::{CLUSTER_DOMAIN, HostConfig};
+use crate::network::{pod_encryption, pod_network};
+use crate::runtime_kind::RuntimeKind;
+
+pub mod components;
+mod host_logs;
+pub mod kubelet;
+pub mod manifests;
+pub mod shutdown;
+pub mod startup;
+
+/// Creates the runtime, network and volume components, if this host has a node.
+pub(crate) async fn create_node_dependencies(
+    env: &Env,
+    config: &HostConfig,
+) -> anyhow::Result<Option<NodeBackends>> {
+    if pod_network::needs_network(config.runtime) {
+        let (dir, pods, services) = (&config.dir, &config.pod_cidr, &config.service_cidr);
+        pod_network::apply(env, dir, config.network).await?;
+        pod_encryption::apply(env, dir, config.pod_encryption, pods, services).await?;
+    }
+    let (node, services) = (&config.node_name, &config.service_cidr);
+    let dirs = components::NodeDirs { data: &config.dir, kubelet_root: &config.kubelet_dir };
+    Ok(match config.runtime {
+        RuntimeKind::None => None,
+        RuntimeKind::Hollow => Some(NodeBackends::hollow(env)),
+        RuntimeKind::Embedded => {
+            Some(components::build_embedded(env, dirs, node, services, CLUSTER_DOMAIN)?)
+        }
+        RuntimeKind::Docker => {
+            Some(components::build_docker(env, dirs, node, services, CLUSTER_DOMAIN).await?)
+        }
+        RuntimeKind::Cri => {
+            let socket = components::cri_socket(&config.dir, config.cri_endpoint.as_deref())?;
+            Some(components::build_cri(env, dirs, socket, (node, services, CLUSTER_DOMAIN)).await?)
+        }
+    })
+}

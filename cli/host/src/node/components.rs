@@ -1,0 +1,329 @@
+//! Builds the components of a node for each `--runtime`: container runtime, network, volumes and probes.
+//!
+//! Everything created on the host outside the data directory is labeled with the data directory's ID, a hash of its
+//! path. This lets several kactor processes share a host, and lets `down --purge` find its own resources.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Context;
+use kactor_agent::host_volumes::{
+    HostVolumes, remove_kubelet_bind_mounts, unmount_csi_volumes, unmount_inside,
+};
+use kactor_agent::start::NodeBackends;
+use kactor_cri::{CriConfig, CriDriver};
+use kactor_devices::{NodeDevices, PluginTimeouts};
+use kactor_docker::{DockerConfig, DockerDriver, PauseProgram};
+use kactor_drivers::driver::Driver;
+use kactor_embedded::{EmbeddedConfig, EmbeddedDriver, ShimProgram};
+use kactor_images::PullRecords;
+use kactor_images::store::{ImageStore, ImageStoreLimits};
+use kactor_network::network::{NetworkConfig, NodeNetwork};
+use kactor_network::prober::HostProber;
+use kactor_runtime::env::Env;
+
+use super::host_logs;
+use crate::blocking::block_on;
+use crate::data_dir::{DataDir, data_dir_id, kubelet_dir};
+use crate::host_facts;
+use crate::network::{cidrs, pod_network};
+
+/// The directories that a node uses.
+#[derive(Clone, Copy)]
+pub struct NodeDirs<'a> {
+    pub data: &'a DataDir,
+    /// The kubelet root directory, as used by CSI drivers.
+    pub kubelet_root: &'a Path,
+}
+
+/// Builds a node that runs real containers without a daemon.
+pub fn build_embedded(
+    env: &Env,
+    dirs: NodeDirs<'_>,
+    node_name: &str,
+    service_cidr: &str,
+    domain: &str,
+) -> anyhow::Result<NodeBackends> {
+    let dir = dirs.data;
+    check_runtime_unchanged(dir, "embedded")?;
+    let node_id = data_dir_id(dir);
+    let images = ImageStore::open(&dir.images(), ImageStoreLimits::default())
+        .with_context(|| format!("failed to open the image store in {}", dir.images().display()))?;
+    let config = EmbeddedConfig {
+        node_id: node_id.clone(),
+        state_dir: dir.pods(),
+        run_dir: run_dir(&node_id),
+        images: Arc::new(images),
+        shim: ShimProgram::current_exe(),
+    };
+    let runtime: Arc<dyn Driver> = Arc::new(EmbeddedDriver::start(config, env.clone())?);
+    with_host_services(
+        env,
+        dirs,
+        &dir.images(),
+        runtime,
+        network_config(dir, node_name, service_cidr, domain),
+    )
+}
+
+/// Builds a node that runs containers on this host's Docker Engine, with kactor's pod network.
+pub async fn build_docker(
+    env: &Env,
+    dirs: NodeDirs<'_>,
+    node_name: &str,
+    service_cidr: &str,
+    domain: &str,
+) -> anyhow::Result<NodeBackends> {
+    let dir = dirs.data;
+    check_runtime_unchanged(dir, "docker")?;
+    let config = DockerConfig {
+        node_id: data_dir_id(dir),
+        state_dir: dir.docker(),
+        socket: docker_socket()?,
+        pause: PauseProgram::current_exe(),
+    };
+    let runtime: Arc<dyn Driver> = Arc::new(DockerDriver::start(config, env.clone()).await?);
+    with_host_services(
+        env,
+        dirs,
+        &dir.docker(),
+        runtime,
+        network_config(dir, node_name, service_cidr, domain),
+    )
+}
+
+/// Rejects a change of runtime while the previous one still has pods, which the new one would not find.
+fn check_runtime_unchanged(dir: &DataDir, requested: &str) -> anyhow::Result<()> {
+    let has_embedded_pods =
+        std::fs::read_dir(dir.pods().join("pods")).is_ok_and(|mut it| it.next().is_some());
+    for (has_pods, location, runtime) in [
+        (has_embedded_pods, "on the embedded runtime", "embedded"),
+        (dir.docker().exists(), "on Docker", "docker"),
+        (dir.cri().exists(), "on a CRI runtime", "cri"),
+    ] {
+        anyhow::ensure!(
+            !has_pods || runtime == requested,
+            "the existing pods in {} run {location}: use --runtime {runtime}, or remove them with `kactor \
+                 down --purge --keep-data`",
+            dir.root().display()
+        );
+    }
+    Ok(())
+}
+
+/// Builds a node that runs containers on a CRI runtime, with kactor's pod network. `names` holds the node name, the
+/// Service CIDR and the cluster domain.
+pub async fn build_cri(
+    env: &Env,
+    dirs: NodeDirs<'_>,
+    socket: PathBuf,
+    names: (&str, &str, &str),
+) -> anyhow::Result<NodeBackends> {
+    let dir = dirs.data;
+    check_runtime_unchanged(dir, "cri")?;
+    let config = CriConfig { node_id: data_dir_id(dir), state_dir: dir.cri(), socket };
+    let runtime: Arc<dyn Driver> = Arc::new(CriDriver::start(config, env.clone()).await?);
+    let (node_name, service_cidr, domain) = names;
+    with_host_services(
+        env,
+        dirs,
+        &dir.cri(),
+        runtime,
+        network_config(dir, node_name, service_cidr, domain),
+    )
+}
+
+/// Returns the CRI socket: from `--cri-endpoint`, otherwise the one that was used before, otherwise containerd's
+/// default.
+pub fn cri_socket(dir: &DataDir, endpoint: Option<&str>) -> anyhow::Result<PathBuf> {
+    let requested = endpoint.map(kactor_cri::socket_path).transpose()?;
+    match (kactor_cri::recorded_socket(&dir.cri())?, requested) {
+        (Some(saved), Some(requested)) if saved != requested => anyhow::bail!(
+            "the existing pods in {} run on the runtime at unix://{}: omit --cri-endpoint, or remove them \
+                 with `kactor down --purge --keep-data`",
+            dir.root().display(),
+            saved.display()
+        ),
+        (Some(saved), _) => Ok(saved),
+        (None, Some(requested)) => Ok(requested),
+        (None, None) => Ok(kactor_cri::socket_path(kactor_cri::ENDPOINT)?),
+    }
+}
+
+/// Returns the socket from `DOCKER_HOST`, or Docker's default.
+pub fn docker_socket() -> anyhow::Result<PathBuf> {
+    Ok(kactor_docker::socket_path(std::env::var("DOCKER_HOST").ok().as_deref())?)
+}
+
+fn network_config(dir: &DataDir, node: &str, service_cidr: &str, domain: &str) -> NetworkConfig {
+    let (service_cidr, service_cidr6) = cidrs::split(service_cidr);
+    NetworkConfig {
+        node_id: data_dir_id(dir),
+        node_name: node.to_owned(),
+        service_cidr: service_cidr.to_owned(),
+        service_cidr6: service_cidr6.map(str::to_owned),
+        domain: domain.to_owned(),
+        data_dir: dir.root().join("network"),
+        resolvers: nameservers(),
+        cni: pod_network::cni_settings(dir),
+    }
+}
+
+/// Adds the network, volumes, devices and probes that every real runtime needs. `images_dir` is the directory for the
+/// record of pulled images.
+fn with_host_services(
+    env: &Env,
+    dirs: NodeDirs<'_>,
+    images_dir: &Path,
+    runtime: Arc<dyn Driver>,
+    config: NetworkConfig,
+) -> anyhow::Result<NodeBackends> {
+    restrict_to_owner(dirs.data)?;
+    let path = images_dir.join("pulled.json");
+    let pull_records =
+        PullRecords::open(&path).with_context(|| format!("failed to open {}", path.display()))?;
+    let network = NodeNetwork::new(env.clone(), config)?;
+    network.follow_resolv_conf();
+    let volumes = HostVolumes::new(env.clone(), dirs.data.kubelet());
+    let volumes = volumes.with_log_links(host_logs::links_dir(dirs.data));
+    let volumes = volumes.with_csi(dirs.kubelet_root).context("failed to set up CSI drivers")?;
+    let kubelet_root = std::path::absolute(dirs.kubelet_root)?;
+    let previous = kubelet_dir::load(dirs.data)?;
+    if previous != kubelet_root {
+        // Unmount the old directory now, because nothing would do so later.
+        remove_kubelet_bind_mounts(&dirs.data.kubelet(), &previous)
+            .with_context(|| format!("failed to unmount volumes under {}", previous.display()))?;
+    }
+    kubelet_dir::save(dirs.data, &kubelet_root)?;
+    let devices =
+        NodeDevices::start(env, &kubelet_root, &dirs.data.kubelet(), PluginTimeouts::default());
+    let devices = devices.context("failed to restore device allocations")?;
+    Ok(NodeBackends {
+        prober: Arc::new(HostProber::new(env.clone(), runtime.clone())),
+        driver: runtime,
+        pod_network: network.clone(),
+        volumes: Arc::new(volumes),
+        host_network: Some(network.clone()),
+        services: network.clone(),
+        network: network.clone(),
+        dialer: network,
+        pull_records: Arc::new(pull_records),
+        devices: Some(Arc::new(devices)),
+    })
+}
+
+/// Pods' Secrets, tokens, environment variables, logs and volumes are under the data directory, with the modes that
+/// containers need. Restricting the top directory protects all of them, regardless of the umask and of the version that
+/// wrote them. Containers access their own files through mounts.
+fn restrict_to_owner(dir: &DataDir) -> anyhow::Result<()> {
+    let context =
+        || format!("failed to make {} accessible to its owner only", dir.root().display());
+    let mode = std::fs::metadata(dir.root()).with_context(context)?.permissions().mode();
+    if mode & 0o077 == 0 {
+        return Ok(());
+    }
+    std::fs::set_permissions(dir.root(), std::fs::Permissions::from_mode(mode & 0o7700))
+        .with_context(context)
+}
+
+fn nameservers() -> Vec<std::net::IpAddr> {
+    host_facts::host_resolver().nameservers.iter().filter_map(|it| it.parse().ok()).collect()
+}
+
+/// The directory for sockets and namespaces, which does not survive a reboot.
+fn run_dir(node_id: &str) -> PathBuf {
+    Path::new("/run/kactor").join(node_id)
+}
+
+/// Removes everything that the kactor process of this data directory created on the host.
+pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
+    let node_id = data_dir_id(dir);
+    if nix::unistd::geteuid().is_root() {
+        let run_path = run_dir(&node_id);
+        pod_network::purge(dir)?; // This must run while the pods still have their network namespaces.
+        kactor_embedded::purge_node(&node_id, &dir.pods(), &run_path)
+            .context("failed to remove pods")?;
+        if dir.docker().exists() {
+            purge_docker(dir, &node_id)?;
+        }
+        if dir.cri().exists() {
+            purge_cri(dir, &node_id)?;
+        }
+        kactor_network::network::purge(&node_id).context("failed to remove the pod network")?;
+        pod_network::remove_records(dir)?;
+        if run_path.exists() {
+            kactor_runtime::env::tree::remove(&run_path)
+                .with_context(|| format!("failed to remove {}", run_path.display()))?;
+        }
+        if let Some(parent) = run_path.parent() {
+            let _ = std::fs::remove_dir(parent); // Fails harmlessly while another kactor process has a directory in it.
+        }
+        unmount_csi_volumes(&dir.kubelet()).context("failed to unmount CSI volumes")?;
+        // An unreadable record must not stop the rest of the purge.
+        if let Ok(kubelet_root) = kubelet_dir::load(dir) {
+            remove_kubelet_bind_mounts(&dir.kubelet(), &kubelet_root).with_context(|| {
+                format!("failed to unmount volumes under {}", kubelet_root.display())
+            })?;
+            kubelet_dir::remove_unused(&kubelet_root);
+        }
+        host_logs::unmount_logs(dir)?;
+        // Unmount volumes that outlived their pods, so that their content is not deleted with the data directory.
+        unmount_inside(dir.root()).with_context(|| {
+            format!("failed to unmount file systems under {}", dir.root().display())
+        })?;
+    }
+    Ok(())
+}
+
+/// Fails if dockerd does not respond, because its containers would otherwise remain forever.
+fn purge_docker(dir: &DataDir, node_id: &str) -> anyhow::Result<()> {
+    let (docker, socket, env) = (dir.docker(), docker_socket()?, Env::host());
+    block_on(async {
+        let purged = kactor_docker::purge_node(node_id, &docker, &socket, &env).await;
+        purged.context("failed to remove pods from Docker")
+    })
+}
+
+/// Fails if the CRI runtime does not respond, because its containers would otherwise remain forever.
+fn purge_cri(dir: &DataDir, node_id: &str) -> anyhow::Result<()> {
+    let (path, env) = (dir.cri(), Env::host());
+    block_on(async {
+        let purged = kactor_cri::purge_node(node_id, &path, &env).await;
+        purged.context("failed to remove pods from the CRI runtime")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_dir_id_depends_on_path() {
+        let id_for = |path: &str| data_dir_id(&DataDir::find(Some(Path::new(path))).unwrap());
+        assert_eq!(id_for("/var/lib/kactor"), id_for("/var/lib/kactor"));
+        assert_ne!(id_for("/a"), id_for("/b"));
+        assert_eq!(id_for("/a").len(), 8);
+    }
+
+    #[test]
+    fn runtime_cannot_change_until_pods_are_purged() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::find(Some(temp.path())).unwrap();
+        let socket = |requested: Option<&str>| {
+            cri_socket(&dir, requested)
+                .map(|it| it.display().to_string())
+                .map_err(|it| it.to_string())
+        };
+        assert_eq!(socket(None).unwrap(), "/run/containerd/containerd.sock");
+        assert_eq!(socket(Some("unix:///x.sock")).unwrap(), "/x.sock");
+        check_runtime_unchanged(&dir, "embedded").unwrap();
+        std::fs::create_dir_all(dir.cri()).unwrap();
+        std::fs::write(dir.cri().join("socket"), "/run/custom.sock").unwrap();
+        assert_eq!(socket(None).unwrap(), "/run/custom.sock");
+        assert!(socket(Some("unix:///x.sock")).unwrap_err().contains("unix:///run/custom.sock"));
+        check_runtime_unchanged(&dir, "cri").unwrap();
+        let error = check_runtime_unchanged(&dir, "docker").unwrap_err().to_string();
+        assert!(error.contains("use --runtime cri"), "{error}");
+    }
+}

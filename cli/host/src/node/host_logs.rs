@@ -1,0 +1,117 @@
+//! Exposes container logs where log collectors look for them: `/var/log/pods` and `/var/log/containers`.
+//!
+//! Both are bind mounts of directories in the data directory. As a result, logs count against the disk that eviction
+//! monitors, shims that survive an upgrade keep their paths, and kactor never removes a log that another kubelet wrote.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use kactor_agent::host_volumes::{bind, is_same_dir, unbind};
+use serde::{Deserialize, Serialize};
+
+use crate::data_dir::{DataDir, stored_file};
+
+const DEFAULT_DATA_DIR: &str = "/var/lib/kactor";
+const DEFAULT_LOG_DIR: &str = "/var/log";
+
+/// Records where the logs are mounted, because `down --purge` has no `--host-log-dir` flag.
+#[derive(Debug, Serialize, Deserialize)]
+struct MountRecord {
+    #[serde(rename = "folder")]
+    log_dir: PathBuf,
+}
+
+fn record_path(dir: &DataDir) -> PathBuf {
+    dir.pod_logs().with_file_name("host-log-dir.json")
+}
+
+/// The directory of symlinks to container logs.
+pub fn links_dir(dir: &DataDir) -> PathBuf {
+    dir.pod_logs().with_file_name("containers")
+}
+
+fn sources(dir: &DataDir) -> [(&'static str, PathBuf); 2] {
+    [("pods", dir.pod_logs()), ("containers", links_dir(dir))]
+}
+
+/// `flag` is `--host-log-dir`. Only the default data directory uses `/var/log` by default, because several kactor
+/// processes can share a host.
+fn choose_dir<'a>(dir: &DataDir, flag: Option<&'a Path>) -> Option<&'a Path> {
+    flag.or_else(|| (dir.root() == Path::new(DEFAULT_DATA_DIR)).then(|| Path::new(DEFAULT_LOG_DIR)))
+}
+
+/// Creates the log directories and mounts them. Pods run without this, so the caller only warns about an error.
+pub fn mount_logs(dir: &DataDir, flag: Option<&Path>) -> anyhow::Result<()> {
+    for (_, source) in sources(dir) {
+        // Restrict the mode here, because access through the bind mount bypasses the data directory's mode.
+        let created = fs::create_dir_all(&source)
+            .and_then(|()| fs::set_permissions(&source, Permissions::from_mode(0o750)));
+        created.with_context(|| format!("failed to create {}", source.display()))?;
+    }
+    let chosen = choose_dir(dir, flag);
+    if recorded_dir(dir)?.as_deref() != chosen {
+        unmount_logs(dir)?;
+        if let Some(log_dir) = chosen {
+            stored_file::write(&record_path(dir), &MountRecord { log_dir: log_dir.to_owned() })?;
+        }
+    }
+    let Some(log_dir) = chosen else { return Ok(()) };
+    for (name, source) in sources(dir) {
+        let target = log_dir.join(name);
+        if is_same_dir(&source, &target) {
+            continue;
+        }
+        // A stale mount of a data directory that was deleted without a purge.
+        if fs::metadata(&target).is_ok_and(|it| it.nlink() == 0) {
+            unbind(&target).with_context(|| format!("failed to unmount {}", target.display()))?;
+        }
+        ensure!(
+            !fs::read_dir(&target).is_ok_and(|mut it| it.next().is_some()),
+            "{} contains files of another program; empty it and restart kactor, or choose another \
+                 directory with --host-log-dir",
+            target.display()
+        );
+        bind(&source, &target).with_context(|| format!("failed to mount {}", target.display()))?;
+    }
+    Ok(())
+}
+
+/// Removes this data directory's mounts, and nothing else.
+pub fn unmount_logs(dir: &DataDir) -> anyhow::Result<()> {
+    let Some(log_dir) = recorded_dir(dir)? else { return Ok(()) };
+    for (name, source) in sources(dir) {
+        let target = log_dir.join(name);
+        if is_same_dir(&source, &target) && target != source {
+            unbind(&target).with_context(|| format!("failed to unmount {}", target.display()))?;
+        } else {
+            let _ = fs::remove_dir(&target); // A reboot leaves the empty mount point.
+        }
+    }
+    let record = record_path(dir);
+    fs::remove_file(&record).with_context(|| format!("failed to remove {}", record.display()))
+}
+
+fn recorded_dir(dir: &DataDir) -> anyhow::Result<Option<PathBuf>> {
+    let record: Option<MountRecord> = stored_file::read(&record_path(dir), "remove it")?;
+    Ok(record.map(|it| it.log_dir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_default_data_dir_uses_var_log_by_default() {
+        for (data, flag, expected) in [
+            ("/var/lib/kactor", None, Some("/var/log")),
+            ("/var/lib/kactor/", Some("/logs"), Some("/logs")),
+            ("/srv/kactor", None, None),
+            ("/srv/kactor", Some("/var/log"), Some("/var/log")),
+        ] {
+            let dir = DataDir::find(Some(Path::new(data))).unwrap();
+            assert_eq!(choose_dir(&dir, flag.map(Path::new)), expected.map(Path::new));
+        }
+    }
+}

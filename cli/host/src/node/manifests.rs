@@ -1,0 +1,126 @@
+//! `up --pod-manifest-path`: reads static pod manifests from a directory.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use kactor_agent::ports::{ManifestFiles, StaticPodSource};
+use serde_json::Value;
+
+use crate::text_file;
+
+/// A directory of static pod manifests. The files are reread on every call.
+pub struct ManifestDir(pub PathBuf);
+
+/// Checks that the directory exists and is readable.
+pub fn check(dir: &Path) -> anyhow::Result<()> {
+    let listed = std::fs::read_dir(dir).map(drop);
+    listed.with_context(|| format!("--pod-manifest-path {}", dir.display()))
+}
+
+impl StaticPodSource for ManifestDir {
+    fn read(&self) -> ManifestFiles {
+        let mut out = ManifestFiles::default();
+        let files = match manifest_files(&self.0) {
+            Ok(files) => files,
+            Err(error) => {
+                out.errors.push(format!("{}: {error}", self.0.display()));
+                return out;
+            }
+        };
+        let mut names = BTreeSet::new();
+        for file in files {
+            match read_pods(&file) {
+                Ok(pods) => out.pods.extend(pods),
+                Err(error) => out.errors.push(error),
+            }
+        }
+        for pod in &out.pods {
+            let field = |name: &str| pod["metadata"][name].as_str().unwrap_or("default");
+            let (namespace, name) = (field("namespace"), field("name"));
+            if !names.insert((namespace.to_owned(), name.to_owned())) {
+                let error =
+                    format!("pod {namespace}/{name} is defined twice; using the first definition");
+                out.errors.push(format!("{}: {error}", self.0.display()));
+            }
+        }
+        out
+    }
+}
+
+/// Returns the sorted files, without hidden files and editor backups.
+fn manifest_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let mut out = Vec::new();
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        if !name.starts_with('.') && !name.ends_with('~') && path.is_file() {
+            out.push(path);
+        }
+    }
+    out.sort();
+    Ok(out)
+}
+
+fn read_pods(file: &Path) -> Result<Vec<Value>, String> {
+    let text = text_file::read(file)?;
+    if text_file::is_blank_yaml(&text) {
+        return Ok(Vec::new());
+    }
+    let with_path = |error: String| format!("{}: {error}", file.display());
+    let documents =
+        kactor_api::yaml::parse_documents(&text).map_err(|error| with_path(error.to_string()))?;
+    let documents: Vec<Value> = documents.into_iter().filter(|it| !it.is_null()).collect();
+    for it in &documents {
+        if (it["apiVersion"].as_str(), it["kind"].as_str()) != (Some("v1"), Some("Pod")) {
+            let kind = it["kind"].as_str().unwrap_or("document without a kind");
+            return Err(with_path(format!("expected a v1 Pod, found a {kind}")));
+        }
+        if it["metadata"]["name"].as_str().is_none_or(str::is_empty) {
+            return Err(with_path("metadata.name is required".to_owned()));
+        }
+    }
+    Ok(documents)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(name: &str) -> String {
+        format!("apiVersion: v1\nkind: Pod\nmetadata:\n  name: {name}\nspec: {{}}\n")
+    }
+
+    #[test]
+    fn reads_pods_and_reports_invalid_files() {
+        let temp = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| std::fs::write(temp.path().join(name), text).unwrap();
+        std::fs::create_dir(temp.path().join("subdirectory")).unwrap();
+        write("a.yaml", &format!("\u{feff}# two\n---\n{}---\n{}", pod("one"), pod("two")));
+        write("b.json", r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"three"}}"#);
+        write("c.yaml", "# comment only\n");
+        write(".a.yaml.swp", "\u{0}");
+        write("a.yaml~", &pod("old"));
+        let dir = ManifestDir(temp.path().to_owned());
+        let files = dir.read();
+        let names = files.pods.iter().map(|it| it["metadata"]["name"].as_str().unwrap());
+        assert_eq!(names.collect::<Vec<_>>(), ["one", "two", "three"]);
+        assert!(files.errors.is_empty(), "{:?}", files.errors);
+        for (text, cause) in [
+            ("kind: [", "d.yaml: "),
+            (
+                "apiVersion: apps/v1\nkind: Deployment\n",
+                "d.yaml: expected a v1 Pod, found a Deployment",
+            ),
+            ("apiVersion: v1\nkind: Pod\n", "d.yaml: metadata.name is required"),
+            (&*pod("one"), "pod default/one is defined twice"),
+        ] {
+            write("d.yaml", text);
+            let errors = dir.read().errors;
+            assert!(errors.len() == 1 && errors[0].contains(cause), "{errors:?}");
+        }
+        assert!(check(temp.path()).is_ok());
+        let error = check(&temp.path().join("none")).unwrap_err().to_string();
+        assert!(error.starts_with("--pod-manifest-path"), "{error}");
+    }
+}

@@ -1,0 +1,114 @@
+//! Graceful node shutdown: how kactor distinguishes a host shutdown from a stop of kactor alone.
+//!
+//! The kubelet delays a shutdown with a logind inhibitor lock over D-Bus. kactor needs neither: systemd stops its unit
+//! before the runtimes, network and file systems that it is ordered after, and waits for it. That stop arrives as the
+//! same SIGTERM as an upgrade, so kactor queries systemd's state. Pods are terminated only if that is clearly
+//! "stopping".
+
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+use kactor_agent::shutdown::{ShutdownPeriods, UnfinishedShutdown, terminate_pods};
+use kactor_agent::start::AGENT;
+use kactor_runtime::ActorSystem;
+use kactor_runtime::env::{Command, Env};
+
+/// How long systemd may take to respond.
+const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long kactor itself may take to stop after its pods: the `TimeoutStopSec` of its unit.
+const OWN_STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Called after a stop signal. Terminates the node's pods if the host is shutting down, and returns whether it is.
+pub async fn terminate_pods_on_host_shutdown(
+    system: &ActorSystem,
+    periods: Option<ShutdownPeriods>,
+    print_line: fn(&str),
+) -> bool {
+    let Some(periods) = periods else { return false };
+    match is_host_stopping(system.env()).await {
+        Ok(true) => {}
+        Ok(false) => return false,
+        Err(error) => {
+            eprintln!(
+                "kactor: --shutdown-grace-period: cannot determine whether the host is shutting down, so \
+                     pods keep running: {error}"
+            );
+            return false;
+        }
+    }
+    if let Err(error) = extend_stop_timeout(periods.max_duration() + OWN_STOP_TIMEOUT) {
+        eprintln!(
+            "kactor: failed to extend systemd's stop timeout, so it may kill kactor after TimeoutStopSec: \
+                 {error}"
+        );
+    }
+    print_line(&format!(
+        "the host is shutting down: pods have {} s to terminate, then critical pods have {} s",
+        periods.regular.as_secs(),
+        periods.critical.as_secs()
+    ));
+    let UnfinishedShutdown { pods, has_unreported_status } =
+        terminate_pods(system, AGENT, periods).await;
+    if !pods.is_empty() {
+        eprintln!("kactor: pods still running after their grace period: {}", pods.join(", "));
+    } else if has_unreported_status {
+        eprintln!(
+            "kactor: failed to report all terminated pods to the API; those pods will restart with this node"
+        );
+    }
+    true
+}
+
+async fn is_host_stopping(env: &Env) -> Result<bool, String> {
+    let args = vec!["is-system-running".to_owned()];
+    let command = Command { program: "systemctl".into(), args, env: Vec::new(), dir: None };
+    let output = tokio::select! {
+        biased;
+        output = env.processes.run(&command, Vec::new(), 1024) => output.map_err(|it| it.to_string())?,
+        () = env.sleep(SYSTEMD_TIMEOUT) => return Err("systemctl did not respond".to_owned()),
+    };
+    // Ignore the exit code, which is 0 only for "running".
+    parse_system_state(&String::from_utf8_lossy(&output.stdout))
+}
+
+fn parse_system_state(output: &str) -> Result<bool, String> {
+    match output.trim() {
+        "stopping" => Ok(true),
+        "initializing" | "starting" | "running" | "degraded" | "maintenance" => Ok(false),
+        other => Err(format!("`systemctl is-system-running` returned {other:?}")),
+    }
+}
+
+/// Extends the unit's stop timeout (sd_notify(3)), so that the configured one can stay short for upgrades. Does nothing
+/// outside a systemd unit.
+fn extend_stop_timeout(time: Duration) -> std::io::Result<()> {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match socket.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(&socket)?,
+    };
+    let sender = UnixDatagram::unbound()?;
+    sender.set_write_timeout(Some(SYSTEMD_TIMEOUT))?;
+    let message = format!("EXTEND_TIMEOUT_USEC={}", time.as_micros());
+    sender.send_to_addr(message.as_bytes(), &address).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_stopping_state_terminates_pods() {
+        for (output, expected) in [
+            ("stopping\n", Some(true)),
+            ("running\n", Some(false)),
+            ("degraded\n", Some(false)),
+            ("offline\n", None),
+            ("", None),
+        ] {
+            assert_eq!(parse_system_state(output).ok(), expected, "{output:?}");
+        }
+    }
+}

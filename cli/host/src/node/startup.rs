@@ -1,0 +1,289 @@
+//! Starts a node on this host: its session with the control plane, its agent, and the exec and log streams between
+//! them.
+//!
+//! The session is with this host's own control plane (`start_local_node`), or with any available control host
+//! (`worker.rs`).
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use anyhow::Context;
+use kactor_agent::NodeConfig;
+use kactor_agent::downward::NodeValues;
+use kactor_agent::eviction_resource::EvictionResource;
+use kactor_agent::host_addresses::HostAddresses;
+use kactor_agent::node_object::{self, MachineInfo};
+use kactor_agent::ports::{
+    ControlPlaneClient, HostStatsProvider, NoResponseError, SessionClient, StaticPodSource,
+};
+use kactor_agent::qos_cgroups::QosCgroups;
+use kactor_agent::start::{AGENT, NodeActors, NodeBackends, NodeSetup, actor_name};
+use kactor_agent::streams_actor::{ControlRecipients, StreamRoutes};
+use kactor_agent::thresholds::hard_threshold;
+use kactor_kubelet::Kubelet;
+use kactor_kubelet::host_stats::ProcfsStats;
+use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
+use kactor_protocol::node::{ApiReply, CallApi, Heartbeat, StartNodeWatch, StartNodeWatchReply};
+use kactor_protocol::{ActorName, HostId};
+use kactor_runtime::env::Executor;
+use kactor_runtime::{ActorSystem, ChildSpec, Recipient, RequestSender};
+use kactor_sessions::session_actor::{AgentSlot, SessionActor, SessionContext};
+use kactor_sessions::sessions_actor::SESSION_MAILBOX_CAPACITY;
+use kactor_sessions::streams::{NodeRecipients, SessionStreams};
+use kactor_sessions::streams_actor::{self as session_streams, StreamsActor};
+use serde_json::Value;
+
+use super::manifests::ManifestDir;
+use super::{host_logs, kubelet};
+use crate::config::{CLUSTER_DOMAIN, HostConfig};
+use crate::data_dir::data_dir_id;
+use crate::host_facts;
+
+/// The agent's side of a session with the control plane on the same host.
+struct LocalSession {
+    system: ActorSystem,
+    call_api: RequestSender<CallApi>,
+    start_watch: RequestSender<StartNodeWatch>,
+    heartbeat: Recipient<Heartbeat>,
+}
+
+/// The timeouts for the session's replies.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+const START_WATCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn to_session_error(error: impl ToString) -> NoResponseError {
+    NoResponseError { message: error.to_string() }
+}
+
+#[async_trait::async_trait]
+impl ControlPlaneClient for LocalSession {
+    async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
+        let reply = self.call_api.ask(call, self.system.deadline(CALL_TIMEOUT));
+        reply.await.map_err(to_session_error)?.map_err(|it| to_session_error(it.reason))
+    }
+}
+
+#[async_trait::async_trait]
+impl SessionClient for LocalSession {
+    async fn start_watch(
+        &self,
+        request: StartNodeWatch,
+    ) -> Result<StartNodeWatchReply, NoResponseError> {
+        self.start_watch
+            .ask(request, self.system.deadline(START_WATCH_TIMEOUT))
+            .await
+            .map_err(to_session_error)
+    }
+
+    fn host(&self) -> Option<HostId> {
+        None
+    }
+
+    async fn send_heartbeat(&self, heartbeat: Heartbeat) {
+        let _ = self.heartbeat.tell(heartbeat).await; // A lost heartbeat is superseded by the next one.
+    }
+}
+
+/// Whether a node is the host's primary node or an additional hollow node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum NodeKind {
+    Primary,
+    Extra,
+}
+
+/// What a node needs to know about its host in order to start.
+#[derive(Clone, Copy)]
+pub struct NodeStartContext<'a> {
+    pub system: &'a ActorSystem,
+    pub config: &'a HostConfig,
+    pub addresses: &'a [IpAddr],
+    /// The address of the kubelet API.
+    pub kubelet: SocketAddr,
+    pub kind: NodeKind,
+}
+
+impl NodeStartContext<'_> {
+    /// The suffix for the node's actor names; the primary node has none.
+    fn actor_suffix(&self) -> Option<String> {
+        (self.kind == NodeKind::Extra).then(|| self.config.node_name.clone())
+    }
+}
+
+/// The handles of this host's control plane that a local node connects to.
+#[derive(Clone, Copy)]
+pub struct LocalControlPlane<'a> {
+    pub sessions: &'a SessionContext,
+    pub streams: &'a SessionStreams,
+}
+
+/// Starts a node whose session is with this host.
+pub fn start_local_node(
+    context: &NodeStartContext<'_>,
+    control: &LocalControlPlane<'_>,
+    dependencies: NodeBackends,
+) -> anyhow::Result<Kubelet> {
+    let (system, node) = (context.system, &context.config.node_name);
+    let agent_slot: AgentSlot = Arc::new(OnceLock::new());
+    let session = {
+        let (session_context, node, agent_slot) =
+            (control.sessions.clone(), node.clone(), agent_slot.clone());
+        let spec = ChildSpec::new(format!("session/{node}"), Executor::Control)
+            .with_mailbox_capacity(SESSION_MAILBOX_CAPACITY);
+        system.start(spec, move || {
+            SessionActor::new(session_context.clone(), node.clone(), agent_slot.clone())
+        })?
+    };
+    let session = Arc::new(LocalSession {
+        system: system.clone(),
+        call_api: session.request_sender(),
+        start_watch: session.request_sender(),
+        heartbeat: session.recipient(),
+    });
+    let streams_actor = system
+        .find::<StreamsActor>(session_streams::NAME)
+        .context("the streams actor is not running")?;
+    let local = ControlRecipients {
+        data: streams_actor.recipient(),
+        credit: streams_actor.recipient(),
+        ended: streams_actor.recipient(),
+    };
+    let routes = StreamRoutes { system: system.clone(), local: Some(local) };
+    let started = start_node(context, session, routes, dependencies)?;
+    let node_streams = &started.actors.streams;
+    let node_recipients = NodeRecipients {
+        open: node_streams.request_sender(),
+        data: node_streams.recipient(),
+        credit: node_streams.recipient(),
+        resize: node_streams.recipient(),
+        ended: node_streams.recipient(),
+    };
+    control.streams.register_local_node(node, node_recipients);
+    // Until this is set, the session replies "unavailable" to `StartNodeWatch`, and the agent retries.
+    let _ = agent_slot.set(started.actors.agent.request_sender());
+    Ok(started.kubelet)
+}
+
+/// A node's actors, and its kubelet.
+pub struct StartedNode {
+    pub kubelet: Kubelet,
+    pub actors: NodeActors,
+}
+
+/// Starts a node that uses `session`, which may be local or remote.
+pub fn start_node(
+    context: &NodeStartContext<'_>,
+    session: Arc<dyn SessionClient>,
+    routes: StreamRoutes,
+    dependencies: NodeBackends,
+) -> anyhow::Result<StartedNode> {
+    let NodeStartContext { system, config, addresses, kubelet, .. } = *context;
+    let version = dependencies.driver.version();
+    let (dir, listen) = (config.dir.root(), config.listen.ip());
+    let mut machine_info =
+        host_facts::read_machine_info(&config.node_name, &version, addresses, dir, kubelet);
+    let add_ip_families: fn(Vec<String>) -> Vec<String> =
+        if config.is_dual_stack() { host_facts::with_ipv6 } else { std::convert::identity };
+    machine_info.addresses = add_ip_families(machine_info.addresses);
+    if let Some(network) = &dependencies.host_network {
+        network.set_cluster_cidr(&config.pod_cidr);
+    }
+    let serves_dns = dependencies.pod_network.cluster_dns().is_some();
+    let eviction_memory_bytes = hard_threshold(
+        &config.kubelet_config.thresholds,
+        EvictionResource::Memory,
+        machine_info.memory_bytes,
+    );
+    let cpus = config.kubelet_config.n_cpus().unwrap_or(machine_info.cpus);
+    let machine_info = Arc::new(MachineInfo {
+        cpus,
+        serves_dns,
+        eviction_memory_bytes: Some(eviction_memory_bytes),
+        ..machine_info
+    });
+    let mut agent_host = dependencies.agent_dependencies(
+        system.env(),
+        session.clone(),
+        node_config(context, &machine_info),
+    );
+    agent_host.addresses = HostAddresses::new(machine_info.addresses.clone(), move || {
+        add_ip_families(host_facts::current_addresses(listen))
+    });
+    let stats: Arc<dyn HostStatsProvider> = Arc::new(ProcfsStats::new(dir));
+    agent_host.stats_provider = (!dependencies.driver.is_ephemeral()).then_some(stats); // Simulated pods use no resources.
+    agent_host.kubelet_config = config.kubelet_config.clone();
+    if !dependencies.driver.is_ephemeral() {
+        let node_id = data_dir_id(&config.dir);
+        agent_host.qos_cgroups = QosCgroups::detect(&node_id, &machine_info).map(Arc::new);
+        if let Err(error) =
+            host_logs::mount_logs(&config.dir, config.kubelet_config.host_log_dir.as_deref())
+        {
+            eprintln!("kactor: log collectors will not find container logs: {error:#}");
+        }
+    }
+    let manifest_dir = config.static_pod_dir.clone();
+    agent_host.static_pod_source =
+        manifest_dir.map(|it| -> Arc<dyn StaticPodSource> { Arc::new(ManifestDir(it)) });
+    let name = actor_name(AGENT, context.actor_suffix().as_deref());
+    let kubelet = kubelet::new_kubelet(
+        (system, &name),
+        &config.dir,
+        &agent_host,
+        &dependencies.dialer,
+        kubelet,
+    );
+    let setup = NodeSetup {
+        name_suffix: context.actor_suffix(),
+        deps: agent_host,
+        machine_info,
+        network: dependencies.network,
+        dialer: dependencies.dialer,
+        kubelet: Arc::new(kubelet.clone()),
+        session,
+        routes,
+    };
+    let actors = kactor_agent::start::start_node(system, setup)?;
+    Ok(StartedNode { kubelet, actors })
+}
+
+/// Whether the agent has registered since this start. The Node object alone may be stale from an earlier run.
+pub async fn is_registered(system: &ActorSystem) -> bool {
+    let Ok(actor) = ActorName::new(AGENT) else { return false };
+    let reply = system.query(InspectionQuery::Inspect { actor }).await;
+    let InspectionReply::Inspect { report } = reply else { return false };
+    let state = report.state.and_then(|it| serde_json::from_str::<Value>(&it).ok());
+    state.is_some_and(|it| it["registered"] == true)
+}
+
+/// Whether a serialized Node has the condition Ready=True.
+pub fn is_node_ready(node: &[u8]) -> bool {
+    let node: Value = serde_json::from_slice(node).unwrap_or_default();
+    let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.into_iter().any(|it| it["type"] == "Ready" && it["status"] == "True")
+}
+
+fn node_config(context: &NodeStartContext<'_>, machine_info: &MachineInfo) -> NodeConfig {
+    let config = context.config;
+    let pod_logs = match context.kind {
+        NodeKind::Primary => config.dir.pod_logs(),
+        // A separate directory, because a node removes the logs of pods that it does not know.
+        NodeKind::Extra => config.dir.extra_node_pod_logs(&config.node_name),
+    };
+    let memory = node_object::allocatable_memory_bytes(machine_info);
+    let cpus = machine_info.cpus.saturating_sub(config.kubelet_config.n_reserved_cpus());
+    NodeConfig {
+        node_name: config.node_name.clone(),
+        cluster_domain: CLUSTER_DOMAIN.to_owned(),
+        pod_logs_dir: pod_logs,
+        host_resolver: host_facts::host_resolver(),
+        node_values: NodeValues {
+            node_name: config.node_name.clone(),
+            host_addresses: machine_info.addresses.clone(),
+            pod_addresses: Vec::new(),
+            allocatable_cpu_milli: i64::from(cpus) * 1000,
+            allocatable_memory_bytes: i64::try_from(memory).unwrap_or(i64::MAX),
+            allocatable_storage_bytes: i64::try_from(machine_info.disk_bytes).unwrap_or(i64::MAX),
+        },
+        memory_bytes: machine_info.memory_bytes,
+    }
+}

@@ -1,0 +1,103 @@
+//! The connections to other hosts: which hosts to connect to, which are disconnected, and when their certificates
+//! expire.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kactor_cluster::host::{HostRole, KnownHost};
+use kactor_protocol::message::PeerRole;
+use kactor_protocol::{HostId, Timestamp};
+use kactor_transport::{HostEntry, HostTransport, Priority};
+
+use crate::format::format_duration;
+use crate::release;
+
+/// Maximum number of hosts listed with their connection error.
+const DISCONNECTED_HOSTS_MAX: usize = 8;
+
+/// Builds the entries of the host directory. A host's role determines which messages it may send. Only control hosts
+/// are dialed.
+pub fn directory_entries<'a>(
+    hosts: impl Iterator<Item = &'a KnownHost>,
+    local_host: &HostId,
+) -> BTreeMap<HostId, HostEntry> {
+    let entry = |it: &KnownHost| HostEntry {
+        key_hash: Some(it.key_hash.0),
+        roles: match it.role {
+            HostRole::Control => vec![PeerRole::Replica, PeerRole::Control, PeerRole::Worker],
+            HostRole::Worker => vec![PeerRole::Worker],
+        },
+        address: Some(it.address),
+        dial: it.role == HostRole::Control,
+    };
+    let others = hosts.filter(|it| it.host != *local_host);
+    others.map(|it| (it.host.clone(), entry(it))).collect()
+}
+
+/// Lists the disconnected hosts with their connection errors (for example, that a host no longer recognizes this one).
+/// The result is a suffix for another message, and is empty if all hosts are connected.
+pub fn describe_disconnected(connections: &HostTransport) -> String {
+    let status = connections.status();
+    let disconnected = status.iter().filter(|it| !it.is_live && it.priority == Priority::Latency);
+    let disconnected =
+        disconnected.filter_map(|it| Some(format!("{} ({})", it.host, it.last_error.as_deref()?)));
+    let descriptions: Vec<String> = disconnected.take(DISCONNECTED_HOSTS_MAX).collect();
+    if descriptions.is_empty() {
+        return String::new();
+    }
+    let advice = match status.iter().all(|it| !it.is_live) {
+        true => {
+            "; if all hosts have new addresses, stop kactor on this host and start it with `kactor up \
+                 --peer HOST:PORT`, giving the new address of another host"
+        }
+        false => "",
+    };
+    format!("; not connected to: {}{advice}", descriptions.join(", "))
+}
+
+/// The expiry times of this host's certificate and those of connected hosts.
+#[derive(Clone)]
+pub struct CertificateExpiry {
+    pub now: Timestamp,
+    /// The lifetime of a newly issued certificate.
+    pub lifetime: Duration,
+    pub not_after: BTreeMap<HostId, Timestamp>,
+}
+
+impl CertificateExpiry {
+    pub fn time_left(&self, host: &HostId) -> Option<Duration> {
+        let not_after = self.not_after.get(host)?;
+        Some(Duration::from_millis(not_after.0.saturating_sub(self.now.0)))
+    }
+
+    /// Renewal starts when a third of the lifetime is left, so less than a quarter means that it is failing.
+    pub fn problem(&self) -> Option<String> {
+        let overdue = |host: &HostId| self.time_left(host).filter(|it| *it < self.lifetime / 4);
+        let (host, time_left) = self
+            .not_after
+            .keys()
+            .filter_map(|host| Some((host, overdue(host)?)))
+            .min_by_key(|(_, time_left)| *time_left)?;
+        let when = match time_left.is_zero() {
+            true => "has expired".to_owned(),
+            false => format!("expires in {}", format_duration(time_left.as_secs())),
+        };
+        Some(format!(
+            "the certificate of host {host} {when} and its renewal is overdue; `kactor inspect \
+                 host-certificate --host {host}` shows the last error; if there is none, correct that host's clock"
+        ))
+    }
+}
+
+/// The certificate expiry times of this host and the connected hosts.
+pub fn certificate_expiry(connections: &HostTransport, now: Timestamp) -> CertificateExpiry {
+    let live_connections = connections.status().into_iter().filter(|it| it.is_live);
+    // While a host's connections are switching to a new certificate, use the earlier expiry.
+    let mut not_after: BTreeMap<HostId, Timestamp> = BTreeMap::new();
+    for (host, expiry) in live_connections.filter_map(|it| Some((it.host, it.certificate_expiry?)))
+    {
+        not_after.entry(host).and_modify(|it| *it = expiry.min(*it)).or_insert(expiry);
+    }
+    not_after.insert(connections.host().clone(), connections.certificate_validity().1);
+    CertificateExpiry { now, lifetime: release::certificate_lifetime(), not_after }
+}

@@ -1,0 +1,246 @@
+//! This host's store: one Raft replica in the data directory.
+//!
+//! The directory's identity and format are checked before anything is opened or created, so a rejected directory is
+//! left completely unchanged. The keys in `pki/` also record their cluster, because a store combined with another
+//! cluster's keys could not decrypt its Secrets.
+
+use std::io::Write;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use kactor_cluster::host::FIRST_REPLICA;
+use kactor_protocol::ids::ReplicaId;
+use kactor_replica::data_dir::{DirLock, ReplicaIdentity, read_identity};
+use kactor_replica::state_db::{InMemoryStateDb, SledStateDb, StateDb};
+use kactor_replica::{
+    BootstrapMode, MessageTransport, NoPeers, RaftTransport, Replica, ReplicaConfig, raft_actor,
+    store_actor,
+};
+use kactor_runtime::ActorSystem;
+use kactor_runtime::env::Env;
+use kactor_store::{MembershipControl, MembershipError, Store};
+
+use self::rebuild::PLACEHOLDER_REPLICA;
+use crate::data_dir::DataDir;
+use crate::format::error_chain;
+use crate::release;
+
+pub mod rebuild;
+pub mod snapshot;
+
+pub struct RunningStore {
+    replica: Arc<Replica>,
+    cluster: String,
+    _lock: DirLock,
+}
+
+/// Rejects a directory that this kactor must not start from. Changes nothing.
+pub fn check(env: &Env, dir: &DataDir) -> anyhow::Result<()> {
+    if must_rebuild(env, dir) { Ok(()) } else { identity(env, dir).map(drop) }
+}
+
+/// Whether the store or its identity is gone, and other control hosts can replace it.
+fn must_rebuild(env: &Env, dir: &DataDir) -> bool {
+    let is_missing_or_corrupt = match read_identity(env.disk.as_ref(), &dir.store()) {
+        Ok(identity) => identity.is_none(),
+        Err(error) => error.is_corruption(),
+    };
+    is_missing_or_corrupt && rebuild::is_possible(dir)
+}
+
+/// Returns the store's identity, or `None` in a new directory. Fails if the store and the keys belong to different
+/// clusters.
+pub fn identity(env: &Env, dir: &DataDir) -> anyhow::Result<Option<ReplicaIdentity>> {
+    let identity = read_identity(env.disk.as_ref(), &dir.store());
+    let identity = identity.map_err(|it| rebuild::with_advice(dir, it.into()))?;
+    let path = dir.cluster_name_file();
+    let keys_cluster = match std::fs::read_to_string(&path) {
+        Ok(text) => Some(text.trim().to_owned()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) => {
+            return Err(error).with_context(|| format!("failed to read {}", path.display()));
+        }
+    };
+    let (store, root) = (dir.store(), dir.root());
+    match (&identity, keys_cluster) {
+        (Some(stored), Some(expected)) if stored.cluster != expected => bail!(
+            "the store in {} belongs to cluster {}, but the keys in {} belong to cluster {expected}; \
+                 nothing was changed. Restore the directory that belongs here, or use another --data-dir",
+            store.display(),
+            stored.cluster,
+            dir.pki().display()
+        ),
+        (None, Some(expected)) => bail!(
+            "{} contains the keys of cluster {expected}, but its store is missing from {}; nothing was \
+                 changed. Mount or restore the store directory, or restore a snapshot (`kactor snapshot \
+                 restore FILE --force`); to create a new cluster, clear the directory (`kactor down --purge`)",
+            root.display(),
+            store.display()
+        ),
+        _ => Ok(identity),
+    }
+}
+
+/// The store contains every object, so no other user on this host may read its files.
+fn restrict_to_owner(store_dir: &Path) -> anyhow::Result<()> {
+    use std::os::unix::fs::PermissionsExt;
+    std::fs::create_dir_all(store_dir)
+        .and_then(|()| std::fs::set_permissions(store_dir, std::fs::Permissions::from_mode(0o700)))
+        .with_context(|| {
+            format!("failed to make {} accessible to its owner only", store_dir.display())
+        })
+}
+
+/// Records, once, which cluster the keys belong to. The store's identity is durable by then.
+fn write_cluster_name(path: &Path, cluster: &str) -> anyhow::Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    let temp_path = path.with_extension("new");
+    let written = std::fs::File::create(&temp_path).and_then(|mut file| {
+        writeln!(file, "{cluster}")?;
+        file.sync_all()?;
+        std::fs::rename(&temp_path, path)
+    });
+    written.with_context(|| format!("failed to write {}", path.display()))
+}
+
+impl RunningStore {
+    /// Opens the store of a stopped host without any peers, for commands that read it.
+    pub async fn start_offline(env: &Env, dir: &DataDir) -> anyhow::Result<Self> {
+        let identity = identity(env, dir)?.with_context(|| {
+            format!("{} contains no cluster; use another --data-dir", dir.root().display())
+        })?;
+        let config = ReplicaConfig::new(identity, dir.store());
+        let opened = Self::open(env, dir, config, Arc::new(NoPeers)).await;
+        opened.map_err(|it| rebuild::with_advice(dir, it))
+    }
+
+    /// Opens the store, or creates one in an empty directory, with the peers that `system` can reach. If `joined`, the
+    /// replica does not bootstrap a cluster but waits for the leader to add it.
+    pub async fn start(system: &ActorSystem, dir: &DataDir, joined: bool) -> anyhow::Result<Self> {
+        let env = system.env();
+        let open = |identity: ReplicaIdentity| {
+            let is_joining = joined || identity.replica == PLACEHOLDER_REPLICA.0;
+            let config = ReplicaConfig {
+                host: system.host().to_string(),
+                bootstrap: if is_joining {
+                    BootstrapMode::Joining
+                } else {
+                    BootstrapMode::NewCluster
+                },
+                feature_level_max: release::feature_level_max(),
+                ..ReplicaConfig::new(identity, dir.store())
+            };
+            Self::open(env, dir, config, Arc::new(MessageTransport::new(system.clone())))
+        };
+        let opened = if must_rebuild(env, dir) {
+            Err("its identity file is missing or damaged".to_owned())
+        } else {
+            let new_identity =
+                || ReplicaIdentity { cluster: env.random_uuid(), replica: FIRST_REPLICA.0 };
+            match open(identity(env, dir)?.unwrap_or_else(new_identity)).await {
+                Ok(running) => Ok(running),
+                Err(error) if rebuild::is_corruption(&error) && rebuild::is_possible(dir) => {
+                    Err(error_chain(&error))
+                }
+                Err(error) => return Err(rebuild::with_advice(dir, error)),
+            }
+        };
+        let running = match opened {
+            Ok(running) => running,
+            Err(cause) => {
+                let (placeholder, backup) = rebuild::install_placeholder(env, dir).await?;
+                tracing::error!(
+                    %cause,
+                    moved_to = backup.map(|it| it.display().to_string()),
+                    "the store is damaged; rebuilding it from the other control hosts"
+                );
+                open(placeholder).await?
+            }
+        };
+        running.start_actors(system)?;
+        Ok(running)
+    }
+
+    async fn open(
+        env: &Env,
+        dir: &DataDir,
+        config: ReplicaConfig,
+        transport: Arc<dyn RaftTransport>,
+    ) -> anyhow::Result<Self> {
+        let store_dir = dir.store();
+        restrict_to_owner(&store_dir)?;
+        let lock = DirLock::acquire(&store_dir)?;
+        let cluster = config.identity.cluster.clone();
+        // The placeholder stays empty, and the damaged database's threads may still be writing to its old path.
+        let database: Box<dyn StateDb> = match config.identity.replica == PLACEHOLDER_REPLICA.0 {
+            true => Box::new(InMemoryStateDb::default()),
+            false => Box::new(SledStateDb::open(&store_dir.join("applied"))?),
+        };
+        let replica = Replica::start(env.clone(), config, database, transport).await;
+        let replica = replica.context("failed to start the store")?;
+        write_cluster_name(&dir.cluster_name_file(), &cluster)?;
+        Ok(Self { replica: Arc::new(replica), cluster, _lock: lock })
+    }
+
+    /// The ID of the cluster that this store belongs to.
+    pub fn cluster(&self) -> &str {
+        &self.cluster
+    }
+
+    pub fn id(&self) -> ReplicaId {
+        self.replica.id()
+    }
+
+    pub fn replica(&self) -> Arc<Replica> {
+        self.replica.clone()
+    }
+
+    /// Completes when an administrator has rejected, on another host, the log entry that this store could not apply.
+    pub async fn wait_until_entry_rejected(&self) {
+        self.replica.wait_failed_entry_rejected().await;
+    }
+
+    /// Returns a function that yields this host's replica ID once the replica is retired, because the disk was rolled
+    /// back or damaged.
+    pub fn retired_replica_fn(&self) -> Arc<dyn Fn() -> Option<ReplicaId> + Send + Sync> {
+        let replica = self.replica.clone();
+        Arc::new(move || {
+            Some(replica.id())
+                .filter(|id| *id == PLACEHOLDER_REPLICA || replica.retirement_reason().is_some())
+        })
+    }
+
+    pub fn members(&self) -> Arc<dyn MembershipControl> {
+        self.replica.members()
+    }
+
+    /// Transfers leadership to another voter, if this replica is the leader and there is one.
+    pub async fn transfer_leadership(&self) -> Result<(), MembershipError> {
+        self.replica.step_down().await
+    }
+
+    pub fn store(&self) -> &Store {
+        self.replica.store()
+    }
+
+    /// Completes with the reason when the store has a fatal error. A failed sync is never retried.
+    pub async fn wait_for_failure(&self) -> String {
+        self.replica.failed().await.to_string()
+    }
+
+    /// Stops a store that has no actors, as opened by an offline command.
+    pub async fn stop(self) {
+        self.replica.shutdown().await;
+    }
+
+    /// Starts the store's actors and accepts messages from other hosts. The store then stops with the actor system,
+    /// after all other actors.
+    fn start_actors(&self, system: &ActorSystem) -> anyhow::Result<()> {
+        raft_actor::start(system, &self.replica)?;
+        store_actor::start(system, &self.replica)?;
+        Ok(())
+    }
+}

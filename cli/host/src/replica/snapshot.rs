@@ -1,0 +1,74 @@
+//! Encodes a snapshot file: the state of the store, and the keys that are needed to use it.
+
+use std::path::Path;
+
+use anyhow::{Context, bail};
+use bytes::Bytes;
+use kactor_protocol::ids::Revision;
+use kactor_replica::data_dir::read_identity;
+use kactor_replica::snapshot_file::{self, KeyFile, SnapshotFileHeader};
+use kactor_store::Store;
+
+use crate::data_dir::{DataDir, HOST_KEY};
+
+/// The files in `DATA/pki` that are required to use the state.
+const KEY_FILES: [&str; 4] = ["ca.crt", "ca.key", "sa.key", "secrets.key"];
+
+/// Streams a snapshot of the store's current state. `settings` holds the flags that the host was started with.
+pub fn encode_snapshot(
+    store: &Store,
+    dir: &DataDir,
+    settings: Vec<(String, String)>,
+    is_current: bool,
+) -> anyhow::Result<snapshot_file::SnapshotFileEncoder> {
+    let env = store.env();
+    let identity = read_identity(env.disk.as_ref(), &dir.store())?;
+    let identity =
+        identity.with_context(|| format!("{} contains no cluster", dir.root().display()))?;
+    let header = SnapshotFileHeader {
+        kactor_version: env!("CARGO_PKG_VERSION").to_owned(),
+        cluster: identity.cluster,
+        saved_at: env.wall(),
+        is_current,
+        revision: Revision(0),
+        n_objects: 0,
+        host_flags: settings,
+        keys: read_keys(&dir.pki())?.into_iter().chain(read_host_key(dir)).collect(),
+    };
+    let state = store.shared_state().read();
+    Ok(snapshot_file::encode(header, &state))
+}
+
+fn read_keys(dir: &Path) -> anyhow::Result<Vec<KeyFile>> {
+    let read = |name: &&str| {
+        let path = dir.join(name);
+        let content = std::fs::read(&path).with_context(|| {
+            format!(
+                "cannot save the snapshot: failed to read {}, which a restore needs",
+                path.display()
+            )
+        })?;
+        anyhow::Ok(KeyFile { name: (*name).to_owned(), content: Bytes::from(content) })
+    };
+    KEY_FILES.iter().map(read).collect()
+}
+
+/// The other hosts identify this host by its key, so a replacement host needs that key.
+fn read_host_key(dir: &DataDir) -> Option<KeyFile> {
+    let content = std::fs::read(dir.host_dir().join(HOST_KEY)).ok()?;
+    Some(KeyFile { name: HOST_KEY.to_owned(), content: Bytes::from(content) })
+}
+
+/// Rejects a snapshot that lacks a required key or contains an unknown one.
+pub fn check_keys(keys: &[KeyFile]) -> anyhow::Result<()> {
+    let has = |name: &str| keys.iter().any(|it| it.name == name && !it.content.is_empty());
+    if let Some(missing) = KEY_FILES.into_iter().find(|it| !has(it)) {
+        bail!("the snapshot is missing {missing}; its Secrets and credentials would be unusable");
+    }
+    // The names are used as paths, so accept only known ones.
+    let is_known = |it: &KeyFile| it.name == HOST_KEY || KEY_FILES.contains(&it.name.as_str());
+    if let Some(unknown) = keys.iter().find(|it| !is_known(it)) {
+        bail!("the snapshot contains an unknown key file {:?}", unknown.name);
+    }
+    Ok(())
+}

@@ -1,0 +1,184 @@
+//! `kactor down`: stops the kactor process that uses a data directory and, with `--purge`, removes everything that it
+//! created on the host.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use kactor_host::blocking::block_on;
+use kactor_host::data_dir::quarantine::DIR_NAME;
+use kactor_host::data_dir::reserved_space::FILE_NAME;
+use kactor_host::data_dir::{DataDir, LockHolder, is_backup_dir_name};
+use kactor_host::node::components;
+use kactor_runtime::env::Env;
+
+use crate::flags::DownArgs;
+use crate::kubeconfig_file;
+use crate::progress::Progress;
+
+/// How long `down` waits for the process to exit.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub fn run(args: &DownArgs) -> anyhow::Result<ExitCode> {
+    let dir = DataDir::find(args.data_dir.as_deref())?;
+    match dir.lock_holder()? {
+        Some(holder) => {
+            stop(&dir, &holder)?;
+            let hint = if args.purge {
+                ""
+            } else {
+                "; its pods keep running, and the next `kactor up` adopts them"
+            };
+            println!("stopped kactor with pid {}{hint}", holder.pid);
+        }
+        None if args.purge => {}
+        None => {
+            println!("kactor is not running with the data directory {}", dir.root().display());
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    if args.purge {
+        purge(&dir, args.keep_data)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Sends SIGTERM to the process that holds the directory and waits for it to exit.
+pub fn stop(dir: &DataDir, holder: &LockHolder) -> anyhow::Result<()> {
+    let pid = nix::unistd::Pid::from_raw(
+        i32::try_from(holder.pid).context("invalid PID in the lock file")?,
+    );
+    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM)
+        .with_context(|| format!("failed to send SIGTERM to kactor with pid {pid}"))?;
+    let env = Env::host();
+    let deadline = env.monotonic() + STOP_TIMEOUT;
+    let mut progress = Progress::new(&env);
+    block_on(async {
+        while dir.lock_holder()?.is_some() {
+            if env.monotonic() > deadline {
+                bail!(
+                    "kactor with pid {pid} did not stop within {} s; check its log, or kill it with `kill \
+                         -9 {pid}` (no acknowledged write will be lost)",
+                    STOP_TIMEOUT.as_secs()
+                );
+            }
+            progress.show(&format!("waiting for kactor with pid {pid} to stop"));
+            env.sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
+    })
+}
+
+/// The entries that kactor creates in its data directory. The lock file is removed last: it marks the directory as
+/// kactor's, so an interrupted purge can be repeated.
+const OWNED_FILES: &[&str] = &[
+    "pki",
+    "store",
+    "logs",
+    "images",
+    "pods",
+    "docker",
+    "cri",
+    "kubelet",
+    "network",
+    "scratch",
+    DIR_NAME,
+    "kubeconfigs.json",
+    "admin.kubeconfig",
+    "kubelet.port",
+    "kubelet-dir.json",
+    "kubelet-dir.new",
+    "hosts.json",
+    "hosts.new",
+    "host",
+    "left",
+    "left.new",
+    "joining",
+    "joining.new",
+    "rejoining",
+    "rejoining.new",
+    "restore.new",
+    "recover.new",
+    FILE_NAME,
+    "kactor.lock",
+];
+
+/// Whether this is a temporary file left by a kactor process that was killed before it could rename the file.
+fn is_leftover_temp_file(name: &str) -> bool {
+    let name_and_pid = name.rsplit_once(".kactor-").filter(|(_, pid)| pid.parse::<u32>().is_ok());
+    name_and_pid.is_some_and(|(file, _)| OWNED_FILES.contains(&file))
+}
+
+fn entry_names(dir: &Path) -> anyhow::Result<Vec<String>> {
+    let entries =
+        std::fs::read_dir(dir).with_context(|| format!("failed to list {}", dir.display()))?;
+    Ok(entries.flatten().filter_map(|it| it.file_name().into_string().ok()).collect())
+}
+
+/// Removes pods, networks, firewall rules, mounts, the kubeconfig contexts and kactor's own files. Other files are left
+/// alone.
+fn purge(dir: &DataDir, keep_data: bool) -> anyhow::Result<()> {
+    let root = dir.root();
+    if !root.exists() {
+        println!("nothing to remove: {} does not exist", root.display());
+        return Ok(());
+    }
+    if !dir.is_owned_by_kactor() {
+        bail!(
+            "{} is not a kactor data directory (it has no kactor.lock), so nothing was removed; pass the \
+                 same --data-dir as to `kactor up`",
+            root.display()
+        );
+    }
+    components::purge(dir)?;
+    if nix::unistd::geteuid().is_root() {
+        println!("removed pods, their networks, rules and mounts");
+    }
+    kubeconfig_file::remove_contexts(dir).iter().for_each(|it| println!("{it}"));
+    if keep_data {
+        println!("kept {}; the next `kactor up` recreates its pods", root.display());
+        return Ok(());
+    }
+    let leftovers = entry_names(root)?
+        .into_iter()
+        .filter(|it| is_leftover_temp_file(it) || is_backup_dir_name(it));
+    for name in leftovers.chain(OWNED_FILES.iter().map(|it| (*it).to_owned())) {
+        let path = root.join(name);
+        let removed = if path.is_dir() {
+            kactor_runtime::env::tree::remove(&path)
+        } else {
+            std::fs::remove_file(&path)
+        };
+        match removed {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(error).with_context(|| format!("failed to remove {}", path.display()));
+            }
+            _ => {}
+        }
+    }
+    match std::fs::remove_dir(root) {
+        Ok(()) => println!("removed {}", root.display()),
+        Err(_) => println!(
+            "removed kactor's files; kept {} because it contains other files",
+            root.display()
+        ),
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recognizes_only_own_temp_files() {
+        for name in ["admin.kubeconfig.kactor-12", "kubeconfigs.json.kactor-4194304"] {
+            assert!(is_leftover_temp_file(name), "{name}");
+        }
+        for name in ["notes", "config.kactor-12", "admin.kubeconfig.kactor-old", "admin.kubeconfig"]
+        {
+            assert!(!is_leftover_temp_file(name), "{name}");
+        }
+    }
+}

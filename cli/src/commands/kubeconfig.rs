@@ -1,0 +1,34 @@
+//! `kactor kubeconfig`: prints the admin kubeconfig, or merges it into a file.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, bail};
+use kactor_cluster::host::HostRole;
+use kactor_host::data_dir::DataDir;
+use kactor_host::data_dir::host_identity::HostIdentity;
+
+use crate::flags::KubeconfigArgs;
+use crate::kubeconfig_file::{add_context, parse};
+
+pub fn run(args: &KubeconfigArgs) -> anyhow::Result<ExitCode> {
+    let dir = DataDir::find(args.data_dir.as_deref())?;
+    let path = dir.kubeconfig();
+    if HostIdentity::read(&dir)?.is_some_and(|it| it.role == HostRole::Worker) {
+        bail!(
+            "{} belongs to a worker, which has no admin kubeconfig; run `kactor kubeconfig` on a control \
+                 host (its server address can be any host of the cluster)",
+            dir.root().display()
+        );
+    }
+    let text = std::fs::read_to_string(&path)
+        .with_context(|| format!("failed to read {}; `kactor up` creates it", path.display()))?;
+    match &args.merge {
+        None => print!("{text}"),
+        Some(file) => {
+            let admin_kubeconfig = parse(&path, &text)?;
+            let merged = add_context(&dir, std::slice::from_ref(file), &admin_kubeconfig)?;
+            println!("merged context {} into {}", merged.context, merged.file.display());
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,292 @@
+//! `kactor sim`: runs complete clusters in one thread, on virtual time, with faults chosen by a seed.
+//!
+//! A single run happens in this process. Multiple runs are parallel child processes, so that a failure or panic in one
+//! does not affect the others.
+
+use std::cell::RefCell;
+use std::panic::AssertUnwindSafe;
+use std::path::Path;
+use std::process::ExitCode;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use kactor_host::blocking::block_on;
+use kactor_host::text_file;
+use kactor_runtime::env::Env;
+use kactor_simulations::scenario::{
+    BUILT_IN, RunConfig, Scenario, built_in_names, run_traced, shrink,
+};
+use kactor_simulations::{Consensus, FaultProfile, Trace, parse_duration};
+
+use self::outcome::RunOutcome;
+use self::sweep::{RunSpec, SweepOutcome, job_count, sweep};
+use crate::flags::OutputFormat;
+use crate::flags::sim::{
+    ScenarioArgs, SeedRange, SimCommand, SimRunArgs, SimShrinkArgs, SimSoakArgs,
+};
+use crate::progress::Progress;
+
+mod outcome;
+mod show;
+mod soak;
+mod sweep;
+
+/// Maximum number of runs per command.
+const RUNS_MAX: u64 = 100_000;
+/// The shell convention for the exit code after SIGINT.
+const EXIT_CODE_INTERRUPTED: u8 = 130;
+
+pub fn run(command: &SimCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        SimCommand::Run(args) => run_scenarios(args),
+        SimCommand::Shrink(args) => shrink_scenario(args),
+        SimCommand::Show(args) => show::run(args),
+        SimCommand::Soak(args) => soak(args),
+        SimCommand::List => {
+            for (name, text) in BUILT_IN {
+                let description = text.lines().next().unwrap_or_default().trim_start_matches("# ");
+                println!("{name:<22}{description}");
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+fn soak(args: &SimSoakArgs) -> anyhow::Result<ExitCode> {
+    let mut scenario_options = args.scenario_args.clone();
+    if scenario_options.file.is_none() {
+        scenario_options.scenario.get_or_insert_with(|| "all".to_owned());
+    }
+    let sources = scenario_sources(&scenario_options)?;
+    // Validate all scenarios before running any.
+    sources.iter().try_for_each(|it| load_scenario(it, &scenario_options).map(drop))?;
+    let command_lines: Vec<Vec<String>> =
+        sources.iter().map(|it| scenario_cli_args(it, &scenario_options)).collect();
+    soak::soak(&command_lines, args.from, args.jobs)
+}
+
+fn run_scenarios(args: &SimRunArgs) -> anyhow::Result<ExitCode> {
+    let sources = scenario_sources(&args.scenario_args)?;
+    // Validate all scenarios before running any.
+    let scenarios: Vec<Scenario> = sources
+        .iter()
+        .map(|it| load_scenario(it, &args.scenario_args))
+        .collect::<Result<_, _>>()?;
+    let seeds = args.seeds.unwrap_or(SeedRange { first: args.seed, last: args.seed });
+    let n_runs = count_runs(seeds, sources.len());
+    if n_runs > RUNS_MAX {
+        bail!("{n_runs} runs are too many for one command; the limit is {RUNS_MAX}");
+    }
+    if let ([scenario], 1) = (scenarios.as_slice(), n_runs) {
+        return run_single(scenario, &sources[0], seeds.first, args);
+    }
+    if args.trace.is_some() {
+        bail!("--trace requires a single run: give one scenario and one --seed");
+    }
+    run_in_parallel(&sources, seeds, args)
+}
+
+fn count_runs(seeds: SeedRange, n_scenarios: usize) -> u64 {
+    let n_seeds = (seeds.last - seeds.first).saturating_add(1);
+    n_seeds.saturating_mul(n_scenarios as u64)
+}
+
+/// Where a scenario comes from: a file, or the set that is built into kactor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum ScenarioSource {
+    File(std::path::PathBuf),
+    BuiltIn(String),
+}
+
+impl ScenarioSource {
+    fn arguments(&self) -> Vec<String> {
+        match self {
+            Self::File(path) => vec![path.display().to_string()],
+            Self::BuiltIn(name) => vec!["--scenario".to_owned(), name.clone()],
+        }
+    }
+}
+
+fn scenario_sources(args: &ScenarioArgs) -> anyhow::Result<Vec<ScenarioSource>> {
+    match (&args.file, args.scenario.as_deref()) {
+        (Some(_), Some(_)) => bail!("give either a file or --scenario, not both"),
+        (Some(path), None) => Ok(vec![ScenarioSource::File(path.clone())]),
+        (None, Some("all")) => Ok(BUILT_IN
+            .iter()
+            .map(|(name, _)| ScenarioSource::BuiltIn((*name).to_owned()))
+            .collect()),
+        (None, Some(name)) => Ok(vec![ScenarioSource::BuiltIn(name.to_owned())]),
+        (None, None) => bail!(
+            "nothing to run: give a scenario file, or --scenario with one of: all, {}",
+            built_in_names()
+        ),
+    }
+}
+
+fn load_scenario(source: &ScenarioSource, args: &ScenarioArgs) -> anyhow::Result<Scenario> {
+    let scenario = match source {
+        ScenarioSource::BuiltIn(name) => Scenario::built_in(name)?,
+        ScenarioSource::File(path) => {
+            let text =
+                text_file::read(path).map_err(|it| anyhow!("failed to read the scenario {it}"))?;
+            if text_file::is_blank_yaml(&text) {
+                bail!(
+                    "the scenario {} is empty: it has no hosts, manifests, faults or expectations; \
+                         `kactor sim list` lists the built-in scenarios, and docs/simulations.md has an \
+                         example",
+                    path.display()
+                );
+            }
+            let dir = path.parent().unwrap_or(Path::new("."));
+            let read_relative = |relative_path: &Path| text_file::read(&dir.join(relative_path));
+            Scenario::parse(&path.display().to_string(), &text, &read_relative)?
+        }
+    };
+    let scenario = match &args.hosts {
+        Some(hosts) => scenario.with_hosts(hosts)?,
+        None => scenario,
+    };
+    let chaos = args.chaos.as_deref().map(str::parse::<FaultProfile>).transpose()?;
+    let duration = match &args.lasts {
+        Some(duration) => Some(parse_duration(duration).map_err(|it| anyhow!("--lasts: {it}"))?),
+        None => args.hours.map(|it| Duration::from_secs(3600 * u64::from(it))),
+    };
+    Ok(scenario.with_chaos(chaos, duration)?)
+}
+
+fn run_config(scenario: &Scenario, seed: u64, args: &ScenarioArgs) -> RunConfig {
+    let consensus = if args.model_log { Consensus::Model } else { Consensus::Raft };
+    RunConfig { consensus, ..RunConfig::new(scenario.clone(), seed) }
+}
+
+/// Returns the command-line arguments that select what is simulated.
+fn scenario_cli_args(source: &ScenarioSource, args: &ScenarioArgs) -> Vec<String> {
+    let mut scenario_cli_args = source.arguments();
+    let options = [("--hosts", &args.hosts), ("--chaos", &args.chaos), ("--lasts", &args.lasts)];
+    for (name, value) in options {
+        scenario_cli_args.extend(value.iter().flat_map(|it| [name.to_owned(), it.clone()]));
+    }
+    scenario_cli_args
+        .extend(args.hours.iter().flat_map(|it| ["--hours".to_owned(), it.to_string()]));
+    scenario_cli_args.extend(args.model_log.then(|| "--model-log".to_owned()));
+    scenario_cli_args
+}
+
+fn replay_command_for(source: &ScenarioSource, seed: u64, args: &ScenarioArgs) -> String {
+    RunSpec { args: scenario_cli_args(source, args), seed }.replay_command()
+}
+
+/// Finds the smallest set of faults that still causes the same failure, and writes it to a scenario file.
+fn shrink_scenario(args: &SimShrinkArgs) -> anyhow::Result<ExitCode> {
+    let sources = scenario_sources(&args.scenario_args)?;
+    let [source] = sources.as_slice() else { bail!("give exactly one scenario to shrink") };
+    let scenario = load_scenario(source, &args.scenario_args)?;
+    let mut progress = Progress::new(&Env::host());
+    std::panic::set_hook(Box::new(|_| {})); // A run may fail with a panic; its message is printed below.
+    let shrunk =
+        shrink(&run_config(&scenario, args.seed, &args.scenario_args), |n_runs, n_left| {
+            progress.show(&format!("{n_runs} runs, {n_left} faults and changes left"));
+        });
+    drop((progress, std::panic::take_hook()));
+    let Some(shrunk) = shrunk else {
+        bail!("{} passes with seed {}, so there is nothing to shrink", scenario.name, args.seed);
+    };
+    std::fs::write(&args.out, shrunk.scenario.to_yaml())
+        .with_context(|| format!("failed to write the scenario {}", args.out.display()))?;
+    let (n_before, n_left, n_runs) = (shrunk.n_initial_steps, shrunk.n_steps(), shrunk.n_runs);
+    println!(
+        "{}, seed {}: {n_left} of {n_before} faults and changes are enough ({n_runs} runs)",
+        scenario.name, args.seed
+    );
+    shrunk.scenario.faults.faults.iter().for_each(|it| println!("  {it}"));
+    shrunk.scenario.actions.iter().for_each(|it| println!("  {it}"));
+    shrunk.failure.lines().for_each(|it| println!("  {it}"));
+    let model = if args.scenario_args.model_log { " --model-log" } else { "" };
+    println!("  replay: kactor sim run {}{model} --seed {}", args.out.display(), args.seed);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn run_single(
+    scenario: &Scenario,
+    source: &ScenarioSource,
+    seed: u64,
+    args: &SimRunArgs,
+) -> anyhow::Result<ExitCode> {
+    let progress = RefCell::new(Progress::new(&Env::host()));
+    let on_progress = Rc::new(move |message: &str| progress.borrow_mut().show_throttled(message));
+    let config = RunConfig { on_progress, ..run_config(scenario, seed, &args.scenario_args) };
+    let trace = if args.trace.is_some() { Trace::detailed() } else { Trace::default() };
+    let env = Env::host();
+    let started_at = env.monotonic();
+    let result = std::panic::catch_unwind(AssertUnwindSafe(|| run_traced(&config, &trace)));
+    let elapsed = env.monotonic() - started_at;
+    drop(config); // This also erases the progress line.
+    // Write the trace even after a panic, when it is needed most.
+    if let Some(path) = &args.trace {
+        std::fs::write(path, trace.to_string())
+            .with_context(|| format!("failed to write the trace {}", path.display()))?;
+    }
+    let replay_command = replay_command_for(source, seed, &args.scenario_args);
+    let outcome = match result {
+        Ok(report) => RunOutcome::from_report(&report, elapsed, replay_command),
+        Err(panic) => {
+            let text = panic.downcast_ref::<String>().map_or("panic without a message", |it| it);
+            let (scenario, failures) = (scenario.name.clone(), vec![text.to_owned()]);
+            RunOutcome { scenario, seed, failures, replay_command, metrics: None }
+        }
+    };
+    let passed = outcome.passed();
+    match args.output {
+        OutputFormat::Json => println!("{}", outcome_to_json(&outcome)),
+        OutputFormat::Text => {
+            let (n_passed, n_failed) = (u8::from(passed), u8::from(!passed));
+            println!("{outcome}{n_passed} passed, {n_failed} failed");
+        }
+    }
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn outcome_to_json(outcome: &RunOutcome) -> String {
+    serde_json::to_string(outcome).expect("strings and numbers serialize to JSON")
+}
+
+fn run_in_parallel(
+    sources: &[ScenarioSource],
+    seeds: SeedRange,
+    args: &SimRunArgs,
+) -> anyhow::Result<ExitCode> {
+    let n_runs = count_runs(seeds, sources.len());
+    let runs = (seeds.first..=seeds.last).flat_map(|seed| {
+        sources
+            .iter()
+            .map(move |it| RunSpec { args: scenario_cli_args(it, &args.scenario_args), seed })
+    });
+    let mut progress = Progress::new(&Env::host());
+    let (mut passed, mut failed) = (0_u64, 0_u64);
+    let report = |outcome: RunOutcome| {
+        match outcome.passed() {
+            true => passed += 1,
+            false => failed += 1,
+        }
+        match args.output {
+            OutputFormat::Json => println!("{}", outcome_to_json(&outcome)),
+            OutputFormat::Text if !outcome.passed() => print!("{outcome}"),
+            OutputFormat::Text => {}
+        }
+        progress.show(&format!("{} of {n_runs} runs, {failed} failed", passed + failed));
+    };
+    let sweep_outcome = block_on(sweep(runs, job_count(args.jobs), report))?;
+    drop(progress);
+    if args.output == OutputFormat::Text {
+        println!("{passed} passed, {failed} failed");
+    }
+    Ok(match sweep_outcome {
+        SweepOutcome::Completed if failed == 0 => ExitCode::SUCCESS,
+        SweepOutcome::Completed => ExitCode::FAILURE,
+        SweepOutcome::Interrupted => {
+            eprintln!("interrupted after {} of {n_runs} runs", passed + failed);
+            ExitCode::from(EXIT_CODE_INTERRUPTED)
+        }
+    })
+}

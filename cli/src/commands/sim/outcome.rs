@@ -1,0 +1,97 @@
+//! The outcome of a simulation run, as text for users and as JSON for scripts and for the parent process of a
+//! multi-seed run.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use kactor_simulations::scenario::RunReport;
+use serde::{Deserialize, Serialize};
+
+/// One run, as printed on one line by `-o json`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunOutcome {
+    pub scenario: String,
+    pub seed: u64,
+    /// Empty if the run passed.
+    pub failures: Vec<String>,
+    /// The command that reproduces the run.
+    #[serde(rename = "again")]
+    pub replay_command: String,
+    /// `None` if the run ended with a panic before it could report.
+    #[serde(rename = "figures")]
+    pub metrics: Option<RunMetrics>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunMetrics {
+    pub simulated_seconds: f64,
+    pub wall_seconds: f64,
+    /// Number of messages between hosts.
+    pub messages: u64,
+    pub faults: usize,
+    /// Number of events that the oracles (invariant checkers) checked.
+    pub events: u64,
+    /// For each oracle, whether its invariant held.
+    pub oracles: BTreeMap<String, bool>,
+    /// The hash of the run's trace; the same seed gives the same hash.
+    pub trace_hash: String,
+}
+
+impl RunOutcome {
+    pub fn from_report(report: &RunReport, elapsed: Duration, replay_command: String) -> Self {
+        let oracles = report.oracles.iter().map(|(name, holds)| ((*name).to_owned(), *holds));
+        Self {
+            scenario: report.name.clone(),
+            seed: report.seed,
+            failures: report.failures.iter().map(ToString::to_string).collect(),
+            replay_command,
+            metrics: Some(RunMetrics {
+                simulated_seconds: report.simulated_time.as_secs_f64(),
+                wall_seconds: elapsed.as_secs_f64(),
+                messages: report.n_messages,
+                faults: report.n_faults,
+                events: report.n_events,
+                oracles: oracles.collect(),
+                trace_hash: format!("{:016x}", report.trace.hash()),
+            }),
+        }
+    }
+
+    pub fn passed(&self) -> bool {
+        self.failures.is_empty()
+    }
+}
+
+impl fmt::Display for RunOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let verdict = if self.passed() { "passed" } else { "FAILED" };
+        writeln!(f, "{}, seed {}: {verdict}", self.scenario, self.seed)?;
+        let mut lines = self.failures.iter().flat_map(|it| it.lines());
+        lines.try_for_each(|it| writeln!(f, "  {it}"))?;
+        if let Some(metrics) = &self.metrics {
+            metrics.fmt(f)?;
+        }
+        if self.passed() { Ok(()) } else { writeln!(f, "  replay: {}", self.replay_command) }
+    }
+}
+
+impl fmt::Display for RunMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (simulated, wall) = (self.simulated_seconds, self.wall_seconds);
+        let ratio = simulated / wall.max(0.001);
+        let digits = if ratio < 10.0 { 2 } else { 0 };
+        let n_passed = self.oracles.values().filter(|it| **it).count();
+        writeln!(
+            f,
+            "  time      {simulated:.1} s simulated in {wall:.2} s ({ratio:.digits$} times as fast)"
+        )?;
+        writeln!(f, "  messages  {} between hosts", self.messages)?;
+        writeln!(f, "  faults    {}", self.faults)?;
+        let n_oracles = self.oracles.len();
+        writeln!(f, "  oracles   {n_passed} of {n_oracles} passed, over {} events", self.events)?;
+        writeln!(f, "  trace     {}", self.trace_hash)
+    }
+}

@@ -1,0 +1,91 @@
+//! `kactor snapshot`: saves the complete cluster to one file, and restores it.
+//!
+//! The file includes the keys (the CA, the service account key and the Secret encryption key). Without them, a restored
+//! cluster could not decrypt its Secrets and would reject every existing kubeconfig and token. So anyone who can read
+//! the file controls the cluster. It is written with mode 0600, and every command that handles it prints a warning.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use kactor_host::format::format_bytes;
+use kactor_replica::ResourceReport;
+use kactor_replica::snapshot_file::{self, SnapshotFileInfo};
+use kactor_runtime::env::Env;
+use serde_json::{Value, json};
+
+use crate::flags::{OutputFormat, SnapshotCommand};
+use crate::print::table;
+
+mod restore;
+mod save;
+
+pub fn run(command: &SnapshotCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        SnapshotCommand::Save(args) => save::run(args),
+        SnapshotCommand::Restore(args) => restore::run(args),
+        SnapshotCommand::Inspect { file, output } => inspect(file, *output),
+    }
+}
+
+fn inspect(file: &Path, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let (snapshot, state) = snapshot_file::read(Env::host().disk.as_ref(), file)?;
+    let resources = kactor_replica::resource_stats(&state);
+    match output {
+        OutputFormat::Json => {
+            let mut json_summary = summary(file, &snapshot);
+            json_summary["setup"] =
+                snapshot.header.host_flags.iter().map(|(k, v)| (k.clone(), json!(v))).collect();
+            json_summary["kinds"] = json!(resources);
+            println!("{json_summary:#}");
+        }
+        OutputFormat::Text => {
+            println!("{} is complete and intact", file.display());
+            print!("{}", render(&snapshot));
+            println!(
+                "  written by kactor {} of cluster {}",
+                snapshot.header.kactor_version, snapshot.header.cluster
+            );
+            let row = |it: &ResourceReport| {
+                vec![it.resource.clone(), it.objects.to_string(), format_bytes(it.bytes)]
+            };
+            let rows: Vec<_> = resources.iter().map(row).collect();
+            print!("\n{}", table(&["KIND", "OBJECTS", "SIZE"], &rows));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn summary(file: &Path, snapshot: &SnapshotFileInfo) -> Value {
+    let header = &snapshot.header;
+    json!({
+        "file": file,
+        "kactor": header.kactor_version,
+        "cluster": header.cluster,
+        "saved_at": header.saved_at.to_string(),
+        "current": header.is_current,
+        "revision": header.revision.0,
+        "objects": header.n_objects,
+        "bytes": snapshot.n_bytes,
+        "sha256": snapshot.sha256,
+    })
+}
+
+fn render(snapshot: &SnapshotFileInfo) -> String {
+    let header = &snapshot.header;
+    let staleness = match header.is_current {
+        true => "",
+        false => " (not confirmed by a leader: the latest writes may be missing)",
+    };
+    let rows = [
+        ("saved at", header.saved_at.to_string()),
+        ("revision", format!("{}{staleness}", header.revision.0)),
+        ("objects", header.n_objects.to_string()),
+        ("size", format_bytes(snapshot.n_bytes)),
+        ("sha256", snapshot.sha256.clone()),
+        (
+            "secret",
+            "the file contains the cluster's private keys: anyone who can read it controls the cluster".to_owned(),
+        ),
+    ];
+    rows.iter().map(|(name, value)| format!("  {name:<10} {value}\n")).collect()
+}

@@ -1,0 +1,291 @@
+//! `kactor snapshot restore`: creates a data directory from a snapshot file, as a new restore epoch.
+//!
+//! The file is verified completely before anything is changed. The new store and keys are built in `restore.new` inside
+//! the directory, any existing cluster is moved to `before-restore-TIME`, and then the new one is renamed into place.
+//! An interrupted restore leaves `restore.new` behind, and `kactor up` refuses to start from such a directory.
+
+use std::fs::File;
+use std::io::Write;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, bail};
+use kactor_cluster::host::{HostRecord, HostRole};
+use kactor_cluster::origin::{ClusterOrigin, OriginKind};
+use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_host::data_dir::store_swap::{
+    create_private_dir, ensure_stopped, reset_to_single_host, sync_dir, unused_backup_dir,
+};
+use kactor_host::data_dir::stored_file::write_private;
+use kactor_host::data_dir::{DataDir, HOST_KEY};
+use kactor_host::replica::snapshot::check_keys;
+use kactor_protocol::HostId;
+use kactor_replica::data_dir::ReplicaIdentity;
+use kactor_replica::snapshot_file::{self, KeyFile, SnapshotFileInfo};
+use kactor_replica::state_db::SledStateDb;
+use kactor_runtime::env::{Env, HostRuntime};
+use kactor_state::ClusterState;
+
+use crate::flags::SnapshotRestoreArgs;
+use crate::prompt::confirm;
+
+/// The entries of the data directory that make up a cluster. Everything else in it belongs to the node and is kept.
+const CLUSTER_DIR_ENTRIES: [&str; 3] = ["store", "pki", "admin.kubeconfig"];
+
+pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
+    let dir = DataDir::find(args.data_dir.as_deref())?;
+    ensure_stopped(&dir)?;
+    HostIdentity::read(&dir)?; // Fail on a file from a newer kactor before anything is moved.
+    let (snapshot, state) = snapshot_file::read(Env::host().disk.as_ref(), &args.file)?;
+    check_keys(&snapshot.header.keys)?;
+    let existing = existing_entries(&dir);
+    if !existing.is_empty() && !args.force {
+        bail!(
+            "{} already contains a cluster ({}); use another --data-dir, or move it aside with --force",
+            dir.root().display(),
+            existing.join(", ")
+        );
+    }
+    println!("{} is complete and intact", args.file.display());
+    print!("{}", super::render(&snapshot));
+    println!("it will be restored into {}:", dir.root().display());
+    if !existing.is_empty() {
+        println!("  - the existing {} will be moved aside, not deleted", existing.join(", "));
+    }
+    println!("  - revisions jump ahead, which forces every client to relist");
+    println!("  - writes made after the snapshot was saved are lost");
+    println!(
+        "  - this host becomes the first control host; the other control hosts move their stores aside \
+             and rejoin automatically"
+    );
+    if !args.yes && !confirm("a restore")? {
+        println!("nothing was changed");
+        return Ok(ExitCode::FAILURE);
+    }
+    let runtime = HostRuntime::start();
+    let restored = runtime.block_on(restore(runtime.env(), &dir, &snapshot, state));
+    let restored = restored.context("failed to start the async runtime")?;
+    runtime.stop();
+    let outcome = restored?;
+    println!("restored: revision {}, epoch {}", outcome.revision, outcome.epoch);
+    if let Some(backup) = outcome.backup {
+        println!("the old cluster was moved to {}", backup.display());
+    }
+    println!(
+        "start it with: {}",
+        start_command(&dir, &snapshot, HostIdentity::read(&dir)?.as_ref())
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+fn existing_entries(dir: &DataDir) -> Vec<&'static str> {
+    CLUSTER_DIR_ENTRIES.into_iter().filter(|it| dir.root().join(it).exists()).collect()
+}
+
+struct RestoreOutcome {
+    revision: u64,
+    epoch: u64,
+    backup: Option<PathBuf>,
+}
+
+async fn restore(
+    env: &Env,
+    dir: &DataDir,
+    snapshot: &SnapshotFileInfo,
+    state: ClusterState,
+) -> anyhow::Result<RestoreOutcome> {
+    let _lock = dir.lock_for_command("snapshot restore")?;
+    let staging_dir = dir.restore_staging_dir();
+    if staging_dir.exists() {
+        std::fs::remove_dir_all(&staging_dir).with_context(|| {
+            format!("failed to remove {}, left by an earlier restore", staging_dir.display())
+        })?;
+    }
+    let state = match build_staging_dir(env, &staging_dir, snapshot, state).await {
+        Ok(state) => state,
+        Err(error) => {
+            // Nothing has been moved yet, so remove the staging directory to let `up` start as before. After a power
+            // cut it would remain and block `up`.
+            let _ = std::fs::remove_dir_all(&staging_dir);
+            let context =
+                format!("nothing was restored, and {} is unchanged", dir.root().display());
+            return Err(error.context(context));
+        }
+    };
+    let backup = move_aside(env, dir)?;
+    for name in ["store", "pki"] {
+        let from = staging_dir.join(name);
+        std::fs::rename(&from, dir.root().join(name))
+            .with_context(|| format!("failed to rename {}", from.display()))?;
+    }
+    sync_dir(dir.root())?;
+    reset_to_single_host(dir)?;
+    adopt_cluster(dir, snapshot)?;
+    inherit_host_key(dir, snapshot, &state)?;
+    std::fs::remove_dir(&staging_dir)
+        .with_context(|| format!("failed to remove {}", staging_dir.display()))?;
+    sync_dir(dir.root())?;
+    Ok(RestoreOutcome { revision: state.revision().0, epoch: state.restore_epoch(), backup })
+}
+
+/// Builds the new store and keys in the staging directory.
+async fn build_staging_dir(
+    env: &Env,
+    staging_dir: &Path,
+    snapshot: &SnapshotFileInfo,
+    mut state: ClusterState,
+) -> anyhow::Result<ClusterState> {
+    create_private_dir(staging_dir)?;
+    let store = staging_dir.join("store");
+    let identity = ReplicaIdentity {
+        cluster: env.random_uuid(),
+        replica: kactor_cluster::host::FIRST_REPLICA.0,
+    };
+    let (kind, previous_cluster_id) = (OriginKind::Restored, snapshot.header.cluster.clone());
+    let record_origin =
+        ClusterOrigin { kind, at: env.wall(), previous_cluster: previous_cluster_id }
+            .command(env.random_uuid().into())?;
+    state.apply(state.applied_index() + 1, record_origin);
+    let state = {
+        let mut database = SledStateDb::open(&store.join("applied"))
+            .context("failed to create the state machine database")?;
+        snapshot_file::restore(env, state, &store, &identity, &mut database).await?
+    };
+    write_keys(&staging_dir.join("pki"), &snapshot.header.keys)?;
+    Ok(state)
+}
+
+fn write_keys(dir: &Path, keys: &[KeyFile]) -> anyhow::Result<()> {
+    create_private_dir(dir)?;
+    for key in keys.iter().filter(|it| it.name != HOST_KEY) {
+        let path = dir.join(&key.name);
+        let context = || format!("failed to write {}", path.display());
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+        let mut file = file.with_context(context)?;
+        file.write_all(&key.content).with_context(context)?;
+        file.sync_all().with_context(context)?;
+    }
+    sync_dir(dir)
+}
+
+/// Moves the existing cluster into a backup directory and returns that directory.
+fn move_aside(env: &Env, dir: &DataDir) -> anyhow::Result<Option<PathBuf>> {
+    let existing = existing_entries(dir);
+    if existing.is_empty() {
+        return Ok(None);
+    }
+    let backup = unused_backup_dir(env, dir, "restore");
+    create_private_dir(&backup)?;
+    for name in existing {
+        let from = dir.root().join(name);
+        std::fs::rename(&from, backup.join(name))
+            .with_context(|| format!("failed to move {} aside", from.display()))?;
+    }
+    sync_dir(&backup)?;
+    Ok(Some(backup))
+}
+
+/// Makes this host, whatever its previous role, the first control host of the saved cluster, with that cluster's CA and
+/// CIDRs.
+fn adopt_cluster(dir: &DataDir, snapshot: &SnapshotFileInfo) -> anyhow::Result<()> {
+    let Some(mut identity) = HostIdentity::read(dir)? else { return Ok(()) };
+    let saved = |name: &str| saved_setting(snapshot, name).map(str::to_owned);
+    (identity.role, identity.kubelet) = (HostRole::Control, None);
+    identity.pod_cidr = saved("pod_cidr").unwrap_or(identity.pod_cidr);
+    identity.service_cidr = saved("service_cidr").unwrap_or(identity.service_cidr);
+    if let Some(ca) = snapshot.header.keys.iter().find(|it| it.name == "ca.crt") {
+        identity.ca = String::from_utf8_lossy(&ca.content).into_owned();
+    }
+    identity.write(dir)
+}
+
+/// Gives a host with an empty data directory the key of the host that saved the snapshot, so that the other hosts
+/// accept it.
+///
+/// This happens only if it has the saving host's IP address: a trial restore elsewhere must not be able to take over a
+/// cluster that is still running.
+fn inherit_host_key(
+    dir: &DataDir,
+    snapshot: &SnapshotFileInfo,
+    state: &ClusterState,
+) -> anyhow::Result<()> {
+    let path = dir.host_dir().join(HOST_KEY);
+    let Some(key) = snapshot.header.keys.iter().find(|it| it.name == HOST_KEY) else {
+        return Ok(());
+    };
+    if path.exists() || !saved_address(snapshot, state).is_some_and(is_local) {
+        return Ok(());
+    }
+    if !dir.host_dir().exists() {
+        create_private_dir(&dir.host_dir())?;
+    }
+    write_private(&path, &key.content)
+}
+
+/// The advertised address of the host that saved the snapshot.
+fn saved_address(snapshot: &SnapshotFileInfo, state: &ClusterState) -> Option<SocketAddr> {
+    let key = HostRecord::key(&HostId::new(saved_setting(snapshot, "node")?).ok()?).ok()?;
+    let record: HostRecord = serde_json::from_slice(&state.get(&key)?.value.body).ok()?;
+    Some(record.address)
+}
+
+/// Whether the IP address belongs to this host. Binds port 0, because it does not matter whether the port is free.
+fn is_local(address: SocketAddr) -> bool {
+    TcpListener::bind((address.ip(), 0)).is_ok()
+}
+
+/// Returns one setting that the saving host was started with.
+fn saved_setting<'a>(snapshot: &'a SnapshotFileInfo, name: &str) -> Option<&'a str> {
+    snapshot.header.host_flags.iter().find(|(it, _)| it == name).map(|(_, value)| value.as_str())
+}
+
+/// Returns the command that starts the restored cluster on this host. An existing host keeps its name, address and
+/// runtime. A host with an empty data directory takes the name and runtime of the host that saved the snapshot, and its
+/// IP address too if that address is local. The CIDRs come from the snapshot.
+fn start_command(
+    dir: &DataDir,
+    snapshot: &SnapshotFileInfo,
+    identity: Option<&HostIdentity>,
+) -> String {
+    let saved = |name: &str| saved_setting(snapshot, name).map(str::to_owned);
+    let listen = |it: String| {
+        let address: SocketAddr = it.parse().ok()?;
+        let ip = if is_local(address) { address.ip() } else { Ipv4Addr::UNSPECIFIED.into() };
+        Some(SocketAddr::new(ip, address.port()).to_string())
+    };
+    let values = match identity {
+        Some(it) => [
+            Some(it.node.clone()),
+            Some(it.listen.to_string()),
+            Some(format!("{:?}", it.runtime).to_lowercase()),
+            Some(it.pod_cidr.clone()),
+            Some(it.service_cidr.clone()),
+        ],
+        None => [
+            saved("node"),
+            saved("listen").and_then(listen),
+            saved("runtime"),
+            saved("pod_cidr"),
+            saved("service_cidr"),
+        ],
+    };
+    let flags = ["--node-name", "--listen", "--runtime", "--pod-cidr", "--service-cidr"];
+    let arguments = flags.iter().zip(values).filter_map(|(flag, it)| Some((flag, it?)));
+    let arguments: String =
+        arguments.map(|(flag, it)| format!(" {flag} {}", shell_quote(&it))).collect();
+    format!("kactor up --data-dir {}{arguments}", shell_quote(&dir.root().display().to_string()))
+}
+
+/// Quotes an argument for the shell.
+fn shell_quote(arg: &str) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-:,@%+=".contains(it);
+    match !arg.is_empty() && arg.chars().all(is_plain) {
+        true => arg.to_owned(),
+        false => format!("'{}'", arg.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

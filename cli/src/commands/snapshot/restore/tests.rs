@@ -1,0 +1,89 @@
+//! Tests of the command printed for starting a restored host.
+
+use bytes::Bytes;
+use kactor_cluster::host::KnownHost;
+use kactor_protocol::Timestamp;
+use kactor_protocol::ids::Revision;
+use kactor_replica::snapshot_file::SnapshotFileHeader;
+
+use super::*;
+
+/// A snapshot saved by host c1.
+fn snapshot(listen: &str) -> SnapshotFileInfo {
+    let host_flags = [
+        ("node", "c1"),
+        ("listen", listen),
+        ("runtime", "hollow"),
+        ("pod_cidr", "10.61.0.0/16"),
+        ("service_cidr", "10.62.0.0/16"),
+        ("version", "0.1.0"),
+    ];
+    let ca = KeyFile { name: "ca.crt".to_owned(), content: Bytes::from_static(b"SAVED CA") };
+    let header = SnapshotFileHeader {
+        kactor_version: "0.1.0".to_owned(),
+        cluster: "saved".to_owned(),
+        saved_at: Timestamp(1),
+        is_current: true,
+        revision: Revision(7),
+        n_objects: 0,
+        host_flags: host_flags.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
+        keys: vec![ca],
+    };
+    SnapshotFileInfo { header, n_bytes: 0, sha256: String::new() }
+}
+
+fn host_identity(name: &str, role: HostRole) -> HostIdentity {
+    let key_hash = kactor_cluster::host::KeyHash([7; 32]);
+    let listen = "127.0.0.1:9243".parse().unwrap();
+    let host_id = kactor_protocol::HostId::new(name).unwrap();
+    HostIdentity {
+        role,
+        ca: "FORMER CA".to_owned(),
+        listen,
+        kubelet: Some("127.0.0.1:10250".parse().unwrap()),
+        pod_cidr: "10.1.0.0/16".to_owned(),
+        service_cidr: "10.2.0.0/16".to_owned(),
+        hosts: vec![KnownHost { host: host_id, address: listen, key_hash, role }],
+        ..crate::fixtures::member_identity(name)
+    }
+}
+
+#[test]
+fn existing_host_keeps_its_identity_and_takes_saved_cidrs() {
+    for role in [HostRole::Control, HostRole::Worker] {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::find(Some(temp.path())).unwrap();
+        host_identity("c2", role).write(&dir).unwrap();
+        let snapshot = snapshot("127.0.0.1:9143");
+        reset_to_single_host(&dir).unwrap();
+        adopt_cluster(&dir, &snapshot).unwrap();
+        let identity = HostIdentity::read(&dir).unwrap().unwrap();
+        assert_eq!(
+            (identity.role, identity.joined, &*identity.ca),
+            (HostRole::Control, false, "SAVED CA")
+        );
+        assert!(identity.reuses_saved_flags(), "it needs no flags at all");
+        let line = start_command(&dir, &snapshot, Some(&identity));
+        let flags = "--node-name c2 --listen 127.0.0.1:9243 --runtime none --pod-cidr 10.61.0.0/16 --service-cidr 10.62.0.0/16";
+        assert_eq!(line, format!("kactor up --data-dir {} {flags}", temp.path().display()));
+    }
+}
+
+#[test]
+fn empty_data_dir_takes_saved_identity_with_local_address() {
+    let dir = DataDir::find(Some(Path::new("/srv/it's mine"))).unwrap();
+    let line = |listen: &str| start_command(&dir, &snapshot(listen), None);
+    let with_local_address = line("127.0.0.1:9143");
+    assert!(
+        with_local_address.starts_with(
+            r"kactor up --data-dir '/srv/it'\''s mine' --node-name c1 --listen 127.0.0.1:9143 "
+        ),
+        "{with_local_address}"
+    );
+    // No host has an address from the documentation range.
+    let with_foreign_address = line("192.0.2.1:6443");
+    assert!(
+        with_foreign_address.contains(" --listen 0.0.0.0:6443 --runtime hollow "),
+        "{with_foreign_address}"
+    );
+}

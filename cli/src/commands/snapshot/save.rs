@@ -1,0 +1,187 @@
+//! `kactor snapshot save`: writes a snapshot file, from the running kactor process or from the data directory of a
+//! stopped one.
+//!
+//! The data is written to `FILE.tmp`, verified as it arrives, synced and renamed, so an existing FILE is always
+//! complete. Only one chunk is in memory at a time.
+
+use std::fs::{File, OpenOptions};
+use std::io::Write;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use kactor_host::blocking::block_on;
+use kactor_host::client::ApiClient;
+use kactor_host::data_dir::DataDir;
+use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_host::replica::RunningStore;
+use kactor_host::replica::snapshot::encode_snapshot;
+use kactor_replica::snapshot_file::{SnapshotFileInfo, SnapshotFileParser};
+use kactor_runtime::env::HostRuntime;
+
+use crate::flags::{OutputFormat, SnapshotSaveArgs};
+
+/// How long the store of a stopped kactor may take to recover.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often to check whether that recovery has failed.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub fn run(args: &SnapshotSaveArgs) -> anyhow::Result<ExitCode> {
+    let dir = DataDir::find(args.data_dir.as_deref())?;
+    let file = &args.file;
+    if !args.force && file.exists() {
+        bail!(
+            "{} already exists; choose another file, or overwrite it with --force",
+            file.display()
+        );
+    }
+    ensure!(!file.is_dir(), "{} is a directory; give a file name", file.display());
+    let (snapshot, process_state) = if dir.lock_holder()?.is_some() {
+        (save_running(&dir, file)?, "running")
+    } else {
+        (save_stopped(&dir, file)?, "stopped")
+    };
+    match args.output {
+        OutputFormat::Json => println!("{:#}", super::summary(file, &snapshot)),
+        OutputFormat::Text => {
+            println!(
+                "saved {} from the {process_state} kactor of {}",
+                file.display(),
+                dir.root().display()
+            );
+            print!("{}", super::render(&snapshot));
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn save_running(dir: &DataDir, file: &Path) -> anyhow::Result<SnapshotFileInfo> {
+    let mut writer = SnapshotWriter::create(file)?;
+    block_on(async {
+        let client = ApiClient::for_data_dir(dir)?;
+        client.download("/kactor/v1/snapshot", |chunk| writer.write(chunk)).await
+    })?;
+    writer.finish()
+}
+
+/// Starts the store on its own. It recovers as usual, so the snapshot includes the tail of its journal.
+fn save_stopped(dir: &DataDir, file: &Path) -> anyhow::Result<SnapshotFileInfo> {
+    ensure!(
+        dir.store().exists(),
+        "{} contains no cluster and no kactor is running with it; use another --data-dir",
+        dir.root().display()
+    );
+    // Only the other hosts can confirm the journal entries after the last checkpoint, and a snapshot without them would
+    // be stale.
+    if let Some(identity) = HostIdentity::read(dir)?.filter(|it| it.joined || it.hosts.len() > 1) {
+        bail!(
+            "{} is one of several control hosts and is stopped, so its data may be stale; start it with \
+                 `kactor up` first, or save on another host",
+            identity.node
+        );
+    }
+    let _lock = dir.lock_for_command("snapshot save")?;
+    let runtime = HostRuntime::start();
+    let env = runtime.env().clone();
+    let saved = runtime.block_on(async {
+        let running = RunningStore::start_offline(&env, dir).await?;
+        let store = running.store().clone();
+        let mut leadership = store.leadership();
+        let deadline = env.monotonic() + RECOVERY_TIMEOUT;
+        while leadership.current().local_epoch.is_none()
+            && store.status().apply_failure.is_none()
+            && env.monotonic() < deadline
+        {
+            tokio::select! {
+                biased;
+                _ = leadership.changed() => {}
+                () = env.sleep(POLL_INTERVAL) => {}
+            }
+        }
+        let is_current = store.leadership().current().local_epoch.is_some();
+        if let Some(problem) = store.status().problem {
+            eprintln!("kactor: {problem}");
+        }
+        let mut writer = SnapshotWriter::create(file)?;
+        for chunk in encode_snapshot(&store, dir, Vec::new(), is_current)? {
+            writer.write(&chunk)?;
+        }
+        let snapshot = writer.finish();
+        running.stop().await;
+        snapshot
+    });
+    let saved = saved.context("failed to start the async runtime")?;
+    runtime.stop();
+    saved
+}
+
+/// Writes to `FILE.tmp` and renames it once it is complete.
+struct SnapshotWriter {
+    file: PathBuf,
+    tmp: PathBuf,
+    out: File,
+    verifier: SnapshotFileParser,
+    is_done: bool,
+}
+
+impl SnapshotWriter {
+    fn create(file: &Path) -> anyhow::Result<Self> {
+        let mut tmp = file.as_os_str().to_owned();
+        tmp.push(".tmp");
+        let tmp = PathBuf::from(tmp);
+        let context = || format!("failed to create {}", tmp.display());
+        let out = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(&tmp)
+            .with_context(context)?;
+        // A file left by an earlier save can be reused; one that is being written is locked.
+        if out.try_lock().is_err() {
+            bail!("another save is writing {}; wait for it, or choose another file", tmp.display());
+        }
+        out.set_permissions(std::fs::Permissions::from_mode(0o600)).with_context(context)?;
+        out.set_len(0).with_context(context)?;
+        Ok(Self {
+            file: file.to_owned(),
+            tmp,
+            out,
+            verifier: SnapshotFileParser::default(),
+            is_done: false,
+        })
+    }
+
+    fn write(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
+        self.verifier.push(chunk).context("kactor sent an invalid snapshot")?;
+        self.out.write_all(chunk).with_context(|| format!("failed to write {}", self.tmp.display()))
+    }
+
+    fn finish(mut self) -> anyhow::Result<SnapshotFileInfo> {
+        let snapshot = std::mem::take(&mut self.verifier).finish();
+        let snapshot = snapshot.context("the snapshot is incomplete; nothing was saved")?;
+        self.out.sync_all().with_context(|| format!("failed to sync {}", self.tmp.display()))?;
+        std::fs::rename(&self.tmp, &self.file)
+            .with_context(|| format!("failed to rename {}", self.tmp.display()))?;
+        self.is_done = true;
+        let parent = match self.file.parent() {
+            Some(parent) if !parent.as_os_str().is_empty() => parent,
+            _ => Path::new("."),
+        };
+        File::open(parent)
+            .and_then(|it| it.sync_all())
+            .with_context(|| format!("failed to sync {}", parent.display()))?;
+        Ok(snapshot)
+    }
+}
+
+impl Drop for SnapshotWriter {
+    fn drop(&mut self) {
+        if !self.is_done {
+            let _ = std::fs::remove_file(&self.tmp);
+        }
+    }
+}

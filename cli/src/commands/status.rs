@@ -1,0 +1,384 @@
+//! `kactor status`: shows what is running and summarizes any problems.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::bail;
+use kactor_host::admin_api::problems::{Problem, summarize};
+use kactor_host::admin_api::status::{FeatureLevel, HostStatus, MemberStatus, RoleStatus};
+use kactor_host::admin_api::{STATUS_PATH, parse};
+use kactor_host::blocking::block_on;
+use kactor_host::client::ApiClient;
+use kactor_host::data_dir::DataDir;
+use kactor_host::format::{error_chain, format_bytes, format_duration, format_micros};
+use kactor_host::terminal::escape;
+use kactor_replica::{SyncReport, TransferReport};
+use kactor_runtime::env::Env;
+use serde_json::{Value, json};
+
+use super::{peer_connections, raft};
+use crate::flags::{OutputFormat, StatusArgs};
+use crate::print;
+use crate::progress::Progress;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long to wait for the leader's status. Without it, only this host's own status is shown.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
+    let dir = DataDir::find(args.connect.data_dir.as_deref())?;
+    let report = block_on(async {
+        if args.wait {
+            wait_until_ready(&dir, args.timeout).await?;
+        }
+        let client = ApiClient::for_data_dir(&dir)?;
+        let mut report = StatusReport::new(client.get(STATUS_PATH).await?.json()?, client.pid)?;
+        if let Some((leader, address)) = remote_leader(&report.status) {
+            let client = client.with_address(address).with_timeout(LEADER_TIMEOUT);
+            // If the leader is unreachable, show only this host's own status.
+            if let Ok(leader_status) = client.status().await {
+                report.merge_leader_status(&leader, &leader_status);
+            }
+        }
+        Ok(report)
+    })?;
+    match args.connect.output {
+        OutputFormat::Json => print::json(&report.to_json()),
+        OutputFormat::Text => print!("{}", render(&report)),
+    }
+    let is_healthy = report.status.is_serving && (!args.strict || report.status.summary.is_none());
+    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// This host's status, with the values that the command adds to it.
+struct StatusReport {
+    /// The response as it was received.
+    response: Value,
+    status: HostStatus,
+    pid: Option<u32>,
+    /// The snapshots that are being sent, by receiving host.
+    transfers: BTreeMap<String, TransferReport>,
+}
+
+impl StatusReport {
+    fn new(response: Value, pid: Option<u32>) -> anyhow::Result<Self> {
+        let status: HostStatus = parse(&response)?;
+        Ok(Self { transfers: outgoing_transfers(&status), response, status, pid })
+    }
+
+    /// Merges in what only the leader knows: the other hosts' lag, and which of them are not responding.
+    fn merge_leader_status(&mut self, leader: &str, leader_status: &HostStatus) {
+        self.transfers = outgoing_transfers(leader_status);
+        if let RoleStatus::Control(control) = &mut self.status.role {
+            for host in &mut control.hosts {
+                if let Some(on_leader) =
+                    leader_status.hosts().iter().find(|it| it.name == host.name)
+                {
+                    (host.lag, host.last_response_age_ms) =
+                        (on_leader.lag, on_leader.last_response_age_ms);
+                }
+            }
+        }
+        let mut problems = self.status.listed_problems();
+        let mut leader_problems = leader_status.listed_problems();
+        leader_problems.retain(|it| problems.iter().all(|local| local.kind != it.kind));
+        for Problem { kind, message } in leader_problems {
+            problems.push(Problem { kind, message: format!("leader {leader} reports: {message}") });
+        }
+        self.status.summary = summarize(problems.iter().map(|it| it.message.as_str()));
+        self.status.problems = Some(problems);
+    }
+
+    /// The response with the added and merged values. Fields that this version does not know are preserved. The JSON
+    /// field `wrong` is the one-line summary of all problems.
+    fn to_json(&self) -> Value {
+        let mut merged = self.response.clone();
+        merged["pid"] = json!(self.pid);
+        merged["wrong"] = json!(self.status.summary);
+        if let Some(problems) = &self.status.problems {
+            merged["problems"] = json!(problems);
+        }
+        for (index, host) in self.status.hosts().iter().enumerate() {
+            let row = &mut merged["hosts"][index];
+            row["lag"] = json!(host.lag);
+            row["answeredAgoMs"] = json!(host.last_response_age_ms);
+            row["transfer"] = self.transfers.get(&host.name).map_or(
+                Value::Null,
+                |it| json!({ "bytes": it.bytes, "bytesTotal": it.bytes_total, "ageMs": it.age_ms }),
+            );
+        }
+        merged
+    }
+}
+
+fn outgoing_transfers(status: &HostStatus) -> BTreeMap<String, TransferReport> {
+    let transfers = status.control().into_iter().flat_map(|it| &it.store.transfers);
+    transfers.filter(|it| it.is_outgoing()).map(|it| (it.host.clone(), it.clone())).collect()
+}
+
+/// Returns the leader's name and address, if the leader is another host.
+fn remote_leader(status: &HostStatus) -> Option<(String, SocketAddr)> {
+    let leader = status.hosts().iter().find(|it| it.is_leader && it.name != status.host.node)?;
+    Some((leader.name.clone(), leader.address.parse().ok()?))
+}
+
+/// Waits until `/readyz` returns 200.
+async fn wait_until_ready(dir: &DataDir, seconds: u64) -> anyhow::Result<()> {
+    let env = Env::host();
+    let deadline = env.monotonic() + Duration::from_secs(seconds);
+    let mut progress = Progress::new(&env);
+    loop {
+        let last_error = match is_ready(dir).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => "it is not ready yet".to_owned(),
+            Err(error) => error_chain(&error),
+        };
+        if env.monotonic() >= deadline {
+            bail!(
+                "kactor in {} is not ready after {seconds} s: {last_error}",
+                dir.root().display()
+            );
+        }
+        progress.show(&format!("waiting: {last_error}"));
+        env.sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn is_ready(dir: &DataDir) -> anyhow::Result<bool> {
+    Ok(ApiClient::for_data_dir(dir)?.get("/readyz").await?.code == 200)
+}
+
+fn render(report: &StatusReport) -> String {
+    let (status, host, control) = (&report.status, &report.status.host, report.status.control());
+    let verdict = match (status.is_serving, status.summary.as_deref()) {
+        (true, None) => "serving; no problems found".to_owned(),
+        (true, Some(problem)) => format!("serving, but {problem}"),
+        (false, problem) => format!("not serving: {}", problem.unwrap_or("the reason is unknown")),
+    };
+    let role = match &status.role {
+        RoleStatus::Worker(worker) => match &worker.session {
+            Some(it) => ("session", format!("with {it}")),
+            None => ("session", "none: not connected to a control host".to_owned()),
+        },
+        RoleStatus::Control(control) => {
+            let store = &control.store;
+            let role = if store.is_leader { "leader" } else { "follower" };
+            (
+                "store",
+                format!("revision {}, leader epoch {}, {role}", store.revision, store.leader_epoch),
+            )
+        }
+    };
+    let relayed = if control.is_none() { ", relayed to control hosts" } else { "" };
+    let pid = report.pid.map(|it| format!(" (pid {it})")).unwrap_or_default();
+    let mut rows = vec![
+        ("kactor", format!("{}{pid}", host.version)),
+        ("node", format!("{} ({})", host.node, host.runtime)),
+        ("API", format!("https://{}{relayed}", host.listen)),
+        ("data", host.data_dir.clone()),
+        role,
+    ];
+    rows.extend(
+        control.and_then(|it| disk_summary(&it.store.journal.sync_us)).map(|it| ("disk", it)),
+    );
+    rows.push(("up for", format_duration(status.uptime_seconds)));
+    if let Some(control) = control {
+        rows.extend(feature_level_summary(&control.feature_level).map(|it| ("level", it)));
+        rows.extend(raft::transfer_rows(&control.store));
+    }
+    rows.extend(peer_connections::summary(&status.links).map(|it| ("links", it)));
+    rows.push(("verdict", verdict));
+    let line = |(name, value): &(&str, String)| format!("{name:<8} {}\n", escape(value));
+    let mut out: String = rows.iter().map(line).collect();
+    if status.hosts().len() > 1 {
+        out.push('\n');
+        out.push_str(&hosts_table(status.hosts(), &report.transfers));
+    }
+    out
+}
+
+/// Summarizes the latency of recent syncs; every write waits for one.
+fn disk_summary(sync: &SyncReport) -> Option<String> {
+    let (p50, p99) = (format_micros(sync.p50), format_micros(sync.p99));
+    (sync.n_recent > 0).then(|| format!("sync latency p50 {p50}, p99 {p99}"))
+}
+
+/// Describes the cluster's feature level while a higher one is pending.
+fn feature_level_summary(level: &FeatureLevel) -> Option<String> {
+    Some(format!("{}; {}", level.cluster, level.blocked_by.as_ref()?))
+}
+
+fn hosts_table(hosts: &[MemberStatus], transfers: &BTreeMap<String, TransferReport>) -> String {
+    // The lag and the last response are unknown for the leader itself, and for all hosts while there is no leader.
+    let or_dash = |it: Option<String>| it.unwrap_or_else(|| "-".to_owned());
+    let row = |it: &MemberStatus| {
+        let role = match (it.is_leader, it.leaving) {
+            (_, true) => format!("{}, leaving", it.role),
+            (true, _) => format!("{}, leader", it.role),
+            _ => it.role.to_string(),
+        };
+        let progress = transfers.get(&it.name).map(snapshot_progress);
+        vec![
+            it.name.clone(),
+            role,
+            it.address.clone(),
+            or_dash(progress.or_else(|| it.lag.map(|it| it.to_string()))),
+            or_dash(it.last_response_age_ms.map(|it| format!("{it} ms ago"))),
+            it.version.clone(),
+            or_dash(it.feature_level_max.map(|it| it.to_string())),
+            or_dash(it.certificate_seconds_left.map(format_duration)),
+        ]
+    };
+    let header =
+        ["HOST", "ROLE", "ADDRESS", "LAG", "ANSWERED", "VERSION", "LEVEL", "CERTIFICATE-LEFT"];
+    print::table(&header, &hosts.iter().map(row).collect::<Vec<_>>())
+}
+
+/// The progress of a host that is receiving a snapshot, for which a lag in entries is meaningless.
+fn snapshot_progress(transfer: &TransferReport) -> String {
+    match transfer.bytes_total.filter(|it| *it > 0) {
+        Some(total) => {
+            format!("receiving snapshot: {} %", transfer.bytes.saturating_mul(100) / total)
+        }
+        None => format!("receiving snapshot: {}", format_bytes(transfer.bytes)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status_report(response: Value) -> StatusReport {
+        StatusReport::new(response, Some(7)).unwrap()
+    }
+
+    fn render(response: &Value) -> String {
+        super::render(&status_report(response.clone()))
+    }
+
+    #[test]
+    fn json_preserves_unknown_fields_and_adds_only_pid() {
+        let response = json!({ "serves": true, "wrong": null, "new": 1 });
+        let expected = json!({ "serves": true, "wrong": null, "new": 1, "pid": 7 });
+        assert_eq!(status_report(response).to_json(), expected);
+    }
+
+    #[test]
+    fn renders_overall_health() {
+        let status =
+            json!({ "serves": false, "wrong": "the disk is full", "host": {}, "store": {} });
+        assert!(render(&status).ends_with("verdict  not serving: the disk is full\n"));
+        assert!(render(&json!({ "serves": true })).contains("serving; no problems found"));
+    }
+
+    #[test]
+    fn shows_disk_only_after_syncs_were_measured() {
+        let sync = |n: u64| json!({ "of_last": n, "p50": 400, "p99": 12_340 });
+        let status =
+            |n: u64| json!({ "serves": true, "store": { "journal": { "sync_us": sync(n) } } });
+        let output = render(&status(64));
+        assert!(output.contains("disk     sync latency p50 0.4 ms, p99 12.3 ms\n"), "{output}");
+        assert!(!render(&status(0)).contains("disk"));
+    }
+
+    #[test]
+    fn follower_merges_leader_status() {
+        let row = |name: &str, is_leader: bool, lag: Value| {
+            let address = "192.0.2.1:6443";
+            json!({ "name": name, "leads": is_leader, "address": address, "lag": lag, "answeredAgoMs": lag })
+        };
+        let status_of = |node: &str, lag: Value, problem: Value| {
+            let hosts = [row("a", true, Value::Null), row("b", false, lag)];
+            status_report(json!({ "host": { "node": node }, "wrong": problem, "hosts": hosts }))
+        };
+        let mut status = status_of("b", Value::Null, Value::Null);
+        let leader = ("a".to_owned(), "192.0.2.1:6443".parse().unwrap());
+        assert_eq!(remote_leader(&status.status), Some(leader));
+        assert_eq!(
+            remote_leader(&status_of("a", Value::Null, Value::Null).status),
+            None,
+            "the leader needs no second request"
+        );
+        status.merge_leader_status(
+            "a",
+            &status_of("a", json!(7), json!("c is not responding")).status,
+        );
+        assert_eq!(status.to_json()["hosts"][1]["lag"], 7);
+        assert_eq!(status.to_json()["wrong"], "leader a reports: c is not responding");
+        status.merge_leader_status("a", &status_of("a", json!(0), json!("another problem")).status);
+        assert_eq!(
+            status.to_json()["wrong"],
+            "leader a reports: c is not responding",
+            "an existing problem of the same kind takes precedence"
+        );
+        let problems = json!([{ "kind": "Store", "message": "c is behind" }]);
+        status.merge_leader_status("a", &status_report(json!({ "problems": problems })).status);
+        assert_eq!(status.to_json()["problems"][1]["message"], "leader a reports: c is behind");
+    }
+
+    #[test]
+    fn shows_snapshot_transfer_progress_on_every_host() {
+        let sent =
+            json!({ "direction": "to", "host": "b", "bytes": 30, "bytes_total": 120, "age_ms": 7 });
+        let leader = json!({ "store": { "transfers": [sent] } });
+        let hosts = json!([{ "name": "a", "lag": null }, { "name": "b", "lag": 9000 }]);
+        let mut status = status_report(json!({ "serves": true, "hosts": hosts, "store": {} }));
+        assert_eq!(status.to_json()["hosts"][1]["transfer"], Value::Null);
+        status.merge_leader_status("a", &status_report(leader).status);
+        let transfer = json!({ "bytes": 30, "bytesTotal": 120, "ageMs": 7 });
+        assert_eq!(status.to_json()["hosts"][1]["transfer"], transfer);
+        assert_eq!(status.to_json()["hosts"][0]["transfer"], Value::Null);
+        let output = super::render(&status);
+        assert!(output.contains("receiving snapshot: 25 %"), "{output}");
+    }
+
+    #[test]
+    fn shows_feature_level_only_while_pending() {
+        let blocked_by = "feature level 2 is blocked by b, which supports only 1";
+        let status = |blocked_by: Value| json!({ "serves": true, "featureLevel": { "cluster": 1, "waits": blocked_by } });
+        let output = render(&status(json!(blocked_by)));
+        assert!(output.contains(&format!("level    1; {blocked_by}\n")), "{output}");
+        assert!(!render(&status(Value::Null)).contains("level"));
+    }
+
+    #[test]
+    fn worker_shows_session_instead_of_store() {
+        let host = json!({ "node": "w", "listen": "192.0.2.7:6443" });
+        let output =
+            render(&json!({ "role": "worker", "session": "a", "host": host, "serves": true }));
+        assert!(
+            output.contains("API      https://192.0.2.7:6443, relayed to control hosts\n"),
+            "{output}"
+        );
+        assert!(output.contains("session  with a\n") && !output.contains("store"), "{output}");
+    }
+
+    #[test]
+    fn shows_host_table_only_for_multiple_hosts() {
+        let host = |name: &str, is_leader: bool| {
+            json!({
+                "name": name, "role": "voter", "leads": is_leader, "address": "192.0.2.1:6443", "version": "0.1.0",
+                "featureLevelMax": 2, "certificateSecondsLeft": 90, "lag": if is_leader { Value::Null } else { json!(7) }, "answeredAgoMs": 40,
+            })
+        };
+        let one_host = render(&json!({ "serves": true, "hosts": [host("a", true)] }));
+        assert!(!one_host.contains("HOST"), "{one_host}");
+        let two_hosts =
+            render(&json!({ "serves": true, "hosts": [host("a", true), host("b", false)] }));
+        assert!(
+            two_hosts.contains(
+                "a     voter, leader  192.0.2.1:6443  -    40 ms ago  0.1.0    2      1m30s\n"
+            ),
+            "{two_hosts}"
+        );
+        let connection = json!({ "host": "b", "live": true, "round_trip_us": 300 });
+        let connected = render(&json!({ "serves": true, "links": { "links": [connection] } }));
+        assert!(
+            connected.contains("links    1 of 1 other hosts connected, slowest 0.3 ms\n"),
+            "{connected}"
+        );
+        assert!(two_hosts.contains("b     voter          192.0.2.1:6443  7 "), "{two_hosts}");
+    }
+}

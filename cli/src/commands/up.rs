@@ -1,0 +1,119 @@
+//! `kactor up`: runs this host in the foreground and reports its startup progress.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use kactor_cluster::host::HostRole;
+use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_host::data_dir::{DataDir, LockHolder, quarantine, reserved_space};
+use kactor_host::join::{self, JoinOptions, JoinTarget};
+use kactor_host::network::load_balancer_pool;
+use kactor_host::{rejoin, replica};
+use kactor_runtime::env::{Env, Executor, HostRuntime};
+
+use self::checks::{check_ip_families, check_networks, check_port, preflight};
+use self::report::print_line;
+use self::settings::{cluster_cidrs, host_config, join_options, with_peers};
+use crate::flags::UpArgs;
+use crate::heap;
+
+mod admin_renewal;
+mod checks;
+mod control;
+mod report;
+mod settings;
+mod worker;
+
+/// How long in-flight requests may take to finish at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
+    let dir = DataDir::find(args.data_dir.as_deref())?;
+    dir.check_not_interrupted()?;
+    rejoin::complete_pending(&dir)?;
+    let identity = with_peers(HostIdentity::read(&dir)?, args)?;
+    let join_target = JoinTarget::parse(args.join.as_deref(), args.token.as_deref())?;
+    join::check_can_start(&dir, identity.as_ref(), join_target.as_ref())?;
+    let options = join_options(args, identity.as_ref())?;
+    check_ip_families(args, identity.as_ref())?;
+    preflight(args, &dir, &options, identity.as_ref())?;
+    if let Some(pool) = &args.load_balancer_pool {
+        let (pods, services) = cluster_cidrs(args, identity.as_ref());
+        load_balancer_pool::validate(pool, &pods, &services)?;
+    }
+    // Check before taking the lock, so that a rejected directory is left unchanged.
+    replica::check(&Env::host(), &dir)?;
+    let (pid, listen) = (std::process::id(), options.listen);
+    let holder = LockHolder { pid, listen, node: options.node.clone() };
+    if dir.lock_holder()?.is_none() {
+        check_port(listen)?; // If the kactor process of this directory holds the port, taking the lock reports that instead.
+    }
+    reserved_space::release_if_disk_is_full(&Env::host(), &dir);
+    let lock = dir.lock(&holder)?;
+    dir.check_not_interrupted()?;
+    if identity.as_ref().is_some_and(|it| it.joined) {
+        join::remove_marker(&dir)?;
+    }
+    if let Some(identity) = identity.as_ref().filter(|_| !args.peer.is_empty()) {
+        identity.write(&dir)?; // Save the peers, so that later starts do not need --peer again.
+    }
+    let runtime = HostRuntime::start();
+    let env = runtime.env().clone();
+    env.spawn(Executor::Blocking, heap::trim_periodically(env.clone()));
+    env.spawn(Executor::Blocking, reserved_space::reserve_when_possible(env.clone(), dir.clone()));
+    let run_host = async {
+        let identity = match join_target {
+            Some(join_target) if worker::must_join(&dir, identity.as_ref(), env.wall()) => {
+                let identity = join_cluster(&env, &dir, &join_target, &options).await?;
+                check_networks(args, &dir, options.runtime, Some(&identity)).context(
+                    "this host joined, but the cluster's CIDRs, which cannot be changed, conflict with \
+                         this host's setup",
+                )?;
+                Some(identity)
+            }
+            Some(join_target) => {
+                worker::rejoin_with_new_token(&env, &dir, &join_target, &options, identity).await?
+            }
+            None => identity,
+        };
+        let is_worker = identity.as_ref().is_some_and(|it| it.role == HostRole::Worker);
+        let env = Env { quarantine: quarantine::open(&env, &dir), ..env.clone() };
+        let config = host_config(dir, args, options, identity);
+        let action = if is_worker {
+            ExitAction::Exit(worker::serve(&env, &config, args).await?)
+        } else {
+            control::serve(&env, &config, args).await?
+        };
+        if !matches!(action, ExitAction::Exit(code) if code != ExitCode::SUCCESS) {
+            env.quarantine.close();
+        }
+        anyhow::Ok(action)
+    };
+    let action = runtime.block_on(run_host).context("failed to start the async runtime")??;
+    runtime.stop();
+    drop(lock);
+    match action {
+        ExitAction::Exit(code) => Ok(code),
+        ExitAction::Restart => rejoin::restart_process(),
+    }
+}
+
+/// What the process does after the host has stopped.
+enum ExitAction {
+    Exit(ExitCode),
+    /// Restart, either to rejoin the cluster or to skip a rejected log entry.
+    Restart,
+}
+
+/// Joins the cluster and prints the result.
+async fn join_cluster(
+    env: &Env,
+    dir: &DataDir,
+    join_target: &JoinTarget,
+    options: &JoinOptions,
+) -> anyhow::Result<HostIdentity> {
+    let identity = join::join(env, dir, join_target, options).await?;
+    print_line(&format!("joined the cluster of {} as a {} host", join_target.host, identity.role));
+    Ok(identity)
+}

@@ -1,0 +1,156 @@
+//! Keeps the admin kubeconfigs valid for as long as kactor runs.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use kactor_gateway::rotation::RenewalSchedule;
+use kactor_host::control::AdminKubeconfigIssuer;
+use kactor_host::data_dir::DataDir;
+use kactor_protocol::ErrorChain;
+
+use kactor_runtime::env::Env;
+use serde_json::Value;
+
+use crate::kubeconfig_file;
+
+/// How often the wall clock is checked, because it may jump.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long to wait after a file could not be updated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Writes a new certificate to the data directory and the user's kubeconfigs before the one in `initial_kubeconfig`
+/// expires, or if the clock was set back to before it became valid.
+pub(super) async fn keep_renewed(
+    env: &Env,
+    dir: &DataDir,
+    issuer: &AdminKubeconfigIssuer,
+    initial_kubeconfig: &Value,
+) -> Infallible {
+    let mut schedule = certificate_validity(initial_kubeconfig);
+    loop {
+        env.sleep(CHECK_INTERVAL).await;
+        if !schedule.is_due(env.wall()) {
+            continue;
+        }
+        let renewed = issuer.issue().and_then(|admin_kubeconfig| {
+            kubeconfig_file::write(&dir.kubeconfig(), &admin_kubeconfig)?;
+            Ok(admin_kubeconfig)
+        });
+        match renewed {
+            Ok(admin_kubeconfig) => {
+                tracing::info!("renewed the admin certificate");
+                schedule = certificate_validity(&admin_kubeconfig);
+                update_kubeconfigs(env, dir, &admin_kubeconfig).await;
+            }
+            Err(error) => {
+                tracing::warn!(error = %ErrorChain(&*error), "failed to renew the admin certificate; will retry");
+                env.sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Retries until every kubeconfig has this certificate or a later one.
+async fn update_kubeconfigs(env: &Env, dir: &DataDir, admin_kubeconfig: &Value) {
+    let schedule = certificate_validity(admin_kubeconfig);
+    loop {
+        let errors = kubeconfig_file::renew(dir, admin_kubeconfig, env.wall());
+        if errors.is_empty() || schedule.is_due(env.wall()) {
+            return;
+        }
+        for error in errors {
+            tracing::warn!(
+                error,
+                "failed to update a kubeconfig with the renewed admin certificate; will retry"
+            );
+        }
+        env.sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn certificate_validity(kubeconfig: &Value) -> RenewalSchedule {
+    let certificate = kubeconfig["users"][0]["user"]["client-certificate-data"].as_str();
+    let pem = certificate.and_then(|it| String::from_utf8(STANDARD.decode(it).ok()?).ok());
+    RenewalSchedule::from_pem(&pem.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use kactor_gateway::Pki;
+    use kactor_gateway::pki::CERTIFICATE_LIFETIME;
+    use kactor_protocol::Timestamp;
+    use kactor_runtime::env::{BoxFuture, Clock, HostRuntime};
+
+    use super::*;
+
+    const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+    /// The host's clock shifted by a number of days, with sleeps that end almost immediately.
+    struct ShiftedClock {
+        clock: Arc<dyn Clock>,
+        days: AtomicU64,
+    }
+
+    impl Clock for ShiftedClock {
+        fn wall(&self) -> Timestamp {
+            Timestamp(self.clock.wall().0 + self.days.load(Ordering::SeqCst) * DAY_MS)
+        }
+
+        fn monotonic(&self) -> Duration {
+            self.clock.monotonic()
+        }
+
+        fn sleep_until(&self, _: Duration) -> BoxFuture<()> {
+            self.clock.sleep_until(self.clock.monotonic() + Duration::from_millis(1))
+        }
+    }
+
+    #[test]
+    fn renews_before_expiry_and_after_clock_is_set_back() {
+        let (temp, runtime) = (tempfile::tempdir().unwrap(), HostRuntime::start());
+        let clock = runtime.env().clock.clone();
+        let shifted = Arc::new(ShiftedClock { clock, days: AtomicU64::new(200) });
+        let env = Env { clock: shifted.clone(), ..runtime.env().clone() };
+        let dir = DataDir::find(Some(&temp.path().join("data"))).unwrap();
+        std::fs::create_dir(dir.root()).unwrap();
+        let pki = runtime.block_on(Pki::open(&env, &dir.pki())).unwrap().unwrap();
+        let listen = ([127, 0, 0, 1], 6443).into();
+        let issuer = AdminKubeconfigIssuer::new(&env, &Arc::new(pki), listen, CERTIFICATE_LIFETIME);
+        let first = issuer.issue().unwrap();
+        let file = temp.path().join("config");
+        kubeconfig_file::write(&dir.kubeconfig(), &first).unwrap();
+        kubeconfig_file::add_context(&dir, std::slice::from_ref(&file), &first).unwrap();
+        let validity_in = |file: &std::path::Path| {
+            certificate_validity(
+                &serde_saphyr::from_str(&std::fs::read_to_string(file).unwrap()).unwrap(),
+            )
+        };
+        // Not due after half a year; due after two thirds of the year; due again when the clock is set back.
+        let check_renewals = async {
+            for (days, is_due) in [(380, false), (450, true), (0, true)] {
+                shifted.days.store(days, Ordering::SeqCst);
+                let before = validity_in(&file);
+                assert_eq!(before.is_due(env.wall()), is_due, "{days}");
+                while validity_in(&file).is_due(env.wall())
+                    || validity_in(&dir.kubeconfig()).is_due(env.wall())
+                {
+                    env.sleep(CHECK_INTERVAL).await;
+                }
+                assert_eq!(validity_in(&file) != before, is_due, "{days}");
+            }
+        };
+        let result = runtime.block_on(async {
+            tokio::select! {
+                never = keep_renewed(&env, &dir, &issuer, &first) => match never {},
+                () = check_renewals => {}
+            }
+        });
+        result.unwrap();
+        runtime.stop();
+    }
+}

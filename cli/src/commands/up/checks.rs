@@ -1,0 +1,212 @@
+//! Checks the flags of `kactor up` and the host before anything is created.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context, bail};
+use kactor_host::blocking::block_on;
+use kactor_host::control::scheduler_config;
+use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_host::data_dir::{DataDir, data_dir_id};
+use kactor_host::join::JoinOptions;
+use kactor_host::network::pod_network::{self, PodNetwork};
+use kactor_host::network::{cidrs, pod_encryption};
+use kactor_host::node::{components, manifests};
+use kactor_host::runtime_kind::RuntimeKind;
+use kactor_runtime::env::Env;
+
+use crate::commands::doctor;
+use crate::flags::{UpArgs, kubelet};
+use crate::kubeconfig_file;
+
+/// A cluster keeps the IP families that it was created with, because the ranges assigned to nodes cannot change.
+pub(super) fn check_ip_families(
+    args: &UpArgs,
+    identity: Option<&HostIdentity>,
+) -> anyhow::Result<()> {
+    let Some(identity) = identity else { return Ok(()) };
+    for (flag, requested, default_value, existing) in [
+        ("--pod-cidr", &args.pod_cidr, UpArgs::DEFAULT_POD_CIDR, &identity.pod_cidr),
+        (
+            "--service-cidr",
+            &args.service_cidr,
+            UpArgs::DEFAULT_SERVICE_CIDR,
+            &identity.service_cidr,
+        ),
+    ] {
+        if identity.is_dual_stack() && requested != default_value && requested != existing {
+            bail!(
+                "{flag} {requested}: this dual-stack cluster was created with {existing}, and its nodes \
+                     and Services have addresses from that range; omit the flag, or create a new cluster (use \
+                     another --data-dir, or `kactor down --purge`, which deletes this one)"
+            );
+        }
+        if !identity.is_dual_stack() && requested.contains(':') {
+            bail!(
+                "{flag} {requested}: this cluster was created as IPv4-only, and its nodes cannot get a \
+                     second range; omit the IPv6 range, or create a new cluster (use another --data-dir, or \
+                     `kactor down --purge`, which deletes this one)"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Validates the flags and the host before anything is created. Each error states the problem, its cause and the fix.
+pub(super) fn preflight(
+    args: &UpArgs,
+    dir: &DataDir,
+    options: &JoinOptions,
+    identity: Option<&HostIdentity>,
+) -> anyhow::Result<()> {
+    check_node_name(&options.node)?;
+    // Skip this check for an existing host: it cannot change its name, its control plane must still start, and its log
+    // shows why the node does not register.
+    if options.runtime != RuntimeKind::None && !dir.cluster_name_file().exists() {
+        check_node_label(&options.node)?;
+    }
+    let container_runtime = match options.runtime {
+        RuntimeKind::Embedded => Some("embedded"),
+        RuntimeKind::Docker => Some("docker"),
+        RuntimeKind::Cri => Some("cri"),
+        RuntimeKind::Hollow | RuntimeKind::None => None,
+    };
+    if let Some(runtime) = container_runtime.filter(|_| !nix::unistd::geteuid().is_root()) {
+        bail!(
+            "--runtime {runtime} runs containers and requires root; run as root, or use --runtime hollow \
+                 or none"
+        );
+    }
+    if container_runtime.is_some()
+        && let Some(reason) = doctor::containers_unsupported_reason()
+    {
+        bail!("{reason}");
+    }
+    if args.demo && options.runtime == RuntimeKind::None {
+        bail!(
+            "--demo runs pods, but --runtime none has no node; use --runtime embedded (requires root) or hollow"
+        );
+    }
+    if args.hollow_nodes > 1 && options.runtime != RuntimeKind::Hollow {
+        bail!(
+            "--hollow-nodes {} requires --runtime hollow: a host has only one node that runs real containers",
+            args.hollow_nodes
+        );
+    }
+    if let Some(endpoint) =
+        args.cri_endpoint.as_ref().filter(|_| options.runtime != RuntimeKind::Cri)
+    {
+        bail!("--cri-endpoint {endpoint} requires --runtime cri");
+    }
+    if let Some(file) = &args.kubeconfig {
+        kubeconfig_file::check(file)?;
+    }
+    args.access.to_config().validate()?;
+    if let Some(file) = &args.scheduler_config {
+        scheduler_config::read(file)?;
+    }
+    kubelet::validate(&args.kubelet, options.runtime)?;
+    if let Some(manifest_dir) = &args.pod_manifest_path {
+        manifests::check(manifest_dir)?;
+    }
+    check_networks(args, dir, options.runtime, identity)?;
+    if options.runtime == RuntimeKind::Docker {
+        block_on(async {
+            Ok(kactor_docker::DockerEngine::connect(&components::docker_socket()?).await?)
+        })
+        .context("--runtime docker")?;
+    }
+    if options.runtime == RuntimeKind::Cri {
+        let socket = components::cri_socket(dir, args.cri_endpoint.as_deref())?;
+        block_on(async { Ok(kactor_cri::CriRuntime::connect(&socket, &Env::host()).await?) })
+            .context("--runtime cri")?;
+    }
+    Ok(())
+}
+
+pub(super) fn check_networks(
+    args: &UpArgs,
+    dir: &DataDir,
+    runtime: RuntimeKind,
+    identity: Option<&HostIdentity>,
+) -> anyhow::Result<()> {
+    let (pods, services) = match identity.filter(|it| it.is_dual_stack()) {
+        Some(identity) => (&identity.pod_cidr, &identity.service_cidr),
+        None => (&args.pod_cidr, &args.service_cidr),
+    };
+    let host_networks = match runtime {
+        RuntimeKind::Hollow | RuntimeKind::None => Vec::new(), // These runtimes set up no pod network.
+        _ => cidrs::host_networks(&data_dir_id(dir)),
+    };
+    let network = pod_network::validate(dir, args.network, runtime)?;
+    pod_encryption::validate(dir, args.pod_encryption, network)?;
+    let host_networks = match network {
+        PodNetwork::BuiltIn => host_networks,
+        // CNI plugins create their own interfaces in the pod CIDR.
+        PodNetwork::Cni => cidrs::excluding_pod_cidrs(pods, host_networks),
+    };
+    cidrs::validate(pods, services, &host_networks)
+}
+
+/// An early check, before anything is created. If another process takes the port afterwards, the API server fails to
+/// bind and reports that.
+pub(super) fn check_port(listen: SocketAddr) -> anyhow::Result<()> {
+    use std::io::ErrorKind;
+    let cause = match std::net::TcpListener::bind(listen) {
+        Ok(_) => return Ok(()),
+        Err(error) => error,
+    };
+    let port = listen.port();
+    match cause.kind() {
+        ErrorKind::AddrInUse => bail!(
+            "{listen} is in use by another program (`ss -ltnp sport = :{port}` shows which); stop that \
+                 program, or choose another address with --listen IP:PORT"
+        ),
+        ErrorKind::AddrNotAvailable => bail!(
+            "{} is not an address of this host (`ip address` lists them); choose another with --listen IP:PORT",
+            listen.ip()
+        ),
+        ErrorKind::PermissionDenied => bail!(
+            "listening on {listen} requires root because the port is below 1024; choose another with \
+                 --listen IP:PORT"
+        ),
+        _ => bail!("cannot listen on {listen}: {cause}; choose another with --listen IP:PORT"),
+    }
+}
+
+fn check_node_name(name: &str) -> anyhow::Result<()> {
+    let problems = kactor_objects::names::dns1123_subdomain(name);
+    match problems.first() {
+        Some(problem) => bail!("--node-name {name:?}: {problem}"),
+        None => Ok(()),
+    }
+}
+
+/// A node's name is also used as a label value, which has a shorter length limit than a name.
+fn check_node_label(name: &str) -> anyhow::Result<()> {
+    let problems = kactor_objects::names::label_value(name);
+    match problems.first() {
+        Some(problem) => bail!(
+            "invalid node name {name:?} ({} characters): its label kubernetes.io/hostname {problem}; \
+                 choose a shorter name with --node-name",
+            name.len()
+        ),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_host_name_too_long_for_node_label() {
+        let name = "h".repeat(64);
+        assert!(
+            check_node_name(&name).is_ok(),
+            "the name is valid for a control host without a node"
+        );
+        let message = check_node_label(&name).unwrap_err().to_string();
+        assert!(message.contains("64 characters") && message.contains("--node-name"), "{message}");
+        assert!(check_node_label(&name[1..]).is_ok());
+    }
+}

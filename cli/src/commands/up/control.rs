@@ -1,0 +1,125 @@
+//! `kactor up` on a control host: starts the host, installs the admin kubeconfig, and waits for a reason to stop.
+
+use std::process::ExitCode;
+
+use kactor_host::config::HostConfig;
+use kactor_host::control::ControlHost;
+use kactor_host::data_dir::DataDir;
+use kactor_host::format::error_chain;
+use kactor_host::network::{pod_encryption, pod_network};
+use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;
+use kactor_host::runtime_kind::RuntimeKind;
+use kactor_host::terminal::escape;
+use kactor_runtime::env::Env;
+use kactor_store::Store;
+use serde_json::Value;
+
+use super::report::{StartupReporter, print_line, print_stopping};
+use super::{DRAIN_TIMEOUT, ExitAction, admin_renewal};
+use crate::flags::UpArgs;
+use crate::kubeconfig_file::{self, MergeOutcome};
+use crate::signals::StopSignals;
+
+pub(super) async fn serve(
+    env: &Env,
+    config: &HostConfig,
+    args: &UpArgs,
+) -> anyhow::Result<ExitAction> {
+    // Install the handlers first, so that a signal during startup also stops the host cleanly.
+    let mut signals = StopSignals::install()?;
+    let reporter = StartupReporter { env, started_at: env.monotonic() };
+    print_line(&format!(
+        "kactor {}: node {} on {}",
+        env!("CARGO_PKG_VERSION"),
+        config.node_name,
+        config.listen
+    ));
+    reporter.line("data", &config.dir.root().display().to_string());
+    let host = ControlHost::start(env, config).await?;
+    let address = host.listener.address();
+    reporter.line("API", &format!("https://{address} ({})", reporter.elapsed()));
+    let runs_containers = !matches!(config.runtime, RuntimeKind::Hollow | RuntimeKind::None);
+    if address.ip().is_loopback() && runs_containers {
+        reporter.line(
+            "note",
+            &format!(
+                "pods cannot reach the API, which listens only on {}; omit --listen, or set it to a \
+                     non-loopback address of this host",
+                address.ip()
+            ),
+        );
+    }
+    if let Some(kubelet) = &host.kubelet {
+        reporter.line("kubelet", &format!("https://{}", kubelet.address()));
+    }
+    let admin_kubeconfig = host.kubeconfig_issuer.issue()?;
+    let merged = install_kubeconfig(&config.dir, args, &admin_kubeconfig)?;
+    reporter.line("kubeconfig", &describe_merge(&merged));
+    if let Some(text) = pod_encryption::startup_message(env, &config.dir, config.runtime) {
+        reporter.line("network", &text);
+    }
+    if let Some(text) = pod_network::missing_config_hint(env, &config.dir, config.runtime) {
+        reporter.line("network", text);
+    }
+    match count_existing_pods(host.api.store()) {
+        0 => {}
+        1 => reporter.line("found", "1 existing pod"),
+        n => reporter.line("found", &format!("{n} existing pods")),
+    }
+    let mut terminated_pods = false;
+    let action = tokio::select! {
+        biased;
+        () = signals.recv() => {
+            terminated_pods = terminate_pods_on_host_shutdown(&host.system, config.shutdown_periods(), print_line).await;
+            ExitAction::Exit(ExitCode::SUCCESS)
+        }
+        reason = host.rejoin.wait() => {
+            eprintln!("kactor: {reason}");
+            ExitAction::Restart
+        }
+        () = host.wait_until_entry_rejected() => {
+            eprintln!("kactor: the log entry that blocked the store was rejected; restarting to skip it");
+            ExitAction::Restart
+        }
+        reason = host.wait_for_failure() => {
+            eprintln!("kactor: fatal error: {}", escape(&reason));
+            ExitAction::Exit(ExitCode::FAILURE)
+        }
+        never = admin_renewal::keep_renewed(env, &config.dir, &host.kubeconfig_issuer, &admin_kubeconfig) => match never {},
+        never = reporter.run(&host, config, args, &merged) => match never {},
+    };
+    print_stopping(terminated_pods);
+    host.stop(DRAIN_TIMEOUT).await;
+    Ok(action)
+}
+
+/// Returns the number of pods in the store. The node checks their actual state later.
+fn count_existing_pods(store: &Store) -> u64 {
+    let page = store.range("//pods/", None, 1, None);
+    page.map_or(0, |it| it.items.len() as u64 + it.remaining)
+}
+
+/// Writes the admin kubeconfig to the data directory and merges it into the user's kubeconfig.
+fn install_kubeconfig(
+    dir: &DataDir,
+    args: &UpArgs,
+    admin_kubeconfig: &Value,
+) -> anyhow::Result<MergeOutcome> {
+    kubeconfig_file::write(&dir.kubeconfig(), admin_kubeconfig)?;
+    if let Some(file) = &args.kubeconfig {
+        return kubeconfig_file::add_context(dir, std::slice::from_ref(file), admin_kubeconfig);
+    }
+    let merged = kubeconfig_file::default_files()
+        .and_then(|files| kubeconfig_file::add_context(dir, &files, admin_kubeconfig));
+    merged.or_else(|error| {
+        // Not fatal: the cluster works without it, and only the user can fix their file.
+        eprintln!("kactor: failed to merge the kubeconfig: {}", error_chain(&error));
+        let context = admin_kubeconfig["current-context"].as_str().unwrap_or_default().to_owned();
+        Ok(MergeOutcome { file: dir.kubeconfig(), context, is_current: true })
+    })
+}
+
+fn describe_merge(merged: &MergeOutcome) -> String {
+    let current = if merged.is_current { ", current" } else { ", not current" };
+    format!("{} (context {}{current})", merged.file.display(), merged.context)
+}

@@ -1,0 +1,156 @@
+//! Combines the flags of `kactor up` with the settings saved in the data directory.
+
+use std::sync::Arc;
+
+use anyhow::bail;
+use kactor_host::config::HostConfig;
+use kactor_host::data_dir::DataDir;
+use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_host::host_facts;
+use kactor_host::join::{self, JoinOptions};
+use kactor_host::runtime_kind::RuntimeKind;
+use kactor_ingress::IngressPorts;
+
+use crate::flags::{OptionalComponent, UpArgs};
+
+/// Adds the addresses from `--peer` to the saved identity.
+pub(super) fn with_peers(
+    identity: Option<HostIdentity>,
+    args: &UpArgs,
+) -> anyhow::Result<Option<HostIdentity>> {
+    if args.peer.is_empty() {
+        return Ok(identity);
+    }
+    let Some(identity) = identity.filter(HostIdentity::has_other_hosts) else {
+        bail!(
+            "--peer gives the new address of another host in this cluster, but this data directory knows \
+                 no other hosts; to join a cluster, use --join and --token (`kactor token create` on a control \
+                 host prints both)"
+        );
+    };
+    let peers = args.peer.iter().map(|it| join::resolve("--peer", it));
+    Ok(Some(HostIdentity { peers: peers.collect::<anyhow::Result<_>>()?, ..identity }))
+}
+
+/// Determines this host's name, address and runtime from the flags and the saved identity.
+pub(super) fn join_options(
+    args: &UpArgs,
+    identity: Option<&HostIdentity>,
+) -> anyhow::Result<JoinOptions> {
+    let node = match (&args.node_name, identity) {
+        (Some(requested), Some(identity)) if *requested != identity.node => bail!(
+            "this data directory belongs to host {}, and a host cannot be renamed because its name is \
+                 bound to its key; omit --node-name, or use another --data-dir",
+            identity.node
+        ),
+        (_, Some(identity)) => identity.node.clone(),
+        (Some(requested), None) => requested.clone(),
+        (None, None) => host_facts::hostname(),
+    };
+    // A host in a multi-host cluster reuses its saved flags, because the other hosts depend on them.
+    let saved = identity.filter(|it| it.reuses_saved_flags());
+    let listen = args.listen.or(saved.map(|it| it.listen));
+    let runtime = args.runtime.or(saved.map(|it| it.runtime));
+    let runtime = runtime.unwrap_or(RuntimeKind::Embedded);
+    let worker_unsupported_reason =
+        kactor_host::worker::unsupported_options(runtime, args.hollow_nodes).map(str::to_owned);
+    Ok(JoinOptions {
+        node,
+        listen: listen.unwrap_or(UpArgs::DEFAULT_LISTEN),
+        runtime,
+        worker_unsupported_reason,
+    })
+}
+
+/// Returns the pod and Service CIDRs, which must be the same on all hosts of a cluster.
+pub(super) fn cluster_cidrs(args: &UpArgs, identity: Option<&HostIdentity>) -> (String, String) {
+    let saved =
+        identity.filter(|it| it.joined || it.was_in_multi_host_cluster || it.is_dual_stack());
+    let pods = saved.map_or(&args.pod_cidr, |it| &it.pod_cidr);
+    let services = saved.map_or(&args.service_cidr, |it| &it.service_cidr);
+    (pods.clone(), services.clone())
+}
+
+pub(super) fn host_config(
+    dir: DataDir,
+    args: &UpArgs,
+    options: JoinOptions,
+    identity: Option<HostIdentity>,
+) -> HostConfig {
+    let (pod_cidr, service_cidr) = cluster_cidrs(args, identity.as_ref());
+    HostConfig {
+        dir,
+        listen: options.listen,
+        kubelet_listen: args.kubelet_listen,
+        kubelet_dir: args.kubelet_dir.clone(),
+        node_name: options.node,
+        runtime: options.runtime,
+        cri_endpoint: args.cri_endpoint.clone(),
+        network: args.network,
+        pod_encryption: args.pod_encryption,
+        n_nodes: args.hollow_nodes,
+        pod_cidr,
+        service_cidr,
+        load_balancer_pool: args.load_balancer_pool.clone(),
+        ingress: (!args.disable.contains(&OptionalComponent::Ingress)).then_some(IngressPorts {
+            http: args.ingress_http_port,
+            https: args.ingress_https_port,
+        }),
+        access: args.access.to_config(),
+        scheduler_config_file: args.scheduler_config.clone(),
+        kubelet_config: Arc::new(
+            args.kubelet.to_config().expect("the flags were validated earlier"),
+        ),
+        static_pod_dir: args.pod_manifest_path.clone(),
+        identity,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::flags::{Cli, Command};
+    use kactor_host::data_dir::store_swap::reset_to_single_host;
+
+    fn up_args(flags: &[&str]) -> UpArgs {
+        let flags = ["kactor", "up"].iter().chain(flags);
+        match Cli::parse_from(flags).command {
+            Command::Up(args) => args,
+            _ => unreachable!("the command is `up`"),
+        }
+    }
+
+    #[test]
+    fn recovered_host_keeps_saved_flags_and_accepts_overrides() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::find(Some(temp.path())).unwrap();
+        let identity = HostIdentity {
+            pod_cidr: "10.42.0.0/16".to_owned(),
+            service_cidr: "10.43.0.0/16".to_owned(),
+            ..crate::fixtures::member_identity("c")
+        };
+        identity.write(&dir).unwrap();
+        reset_to_single_host(&dir).unwrap();
+        reset_to_single_host(&dir).unwrap(); // A second recovery must not lose the flags either.
+        let identity = HostIdentity::read(&dir).unwrap();
+        assert!(
+            identity.as_ref().is_some_and(|it| !it.joined),
+            "it is now the first host of the cluster"
+        );
+        let config_with = |flags: &[&str]| {
+            let args = up_args(flags);
+            let options = join_options(&args, identity.as_ref()).unwrap();
+            host_config(dir.clone(), &args, options, identity.clone())
+        };
+        let config = config_with(&[]);
+        assert_eq!(
+            (config.listen, config.runtime),
+            ("127.0.0.1:7443".parse().unwrap(), RuntimeKind::None)
+        );
+        assert_eq!((&*config.pod_cidr, &*config.service_cidr), ("10.42.0.0/16", "10.43.0.0/16"));
+        let config = config_with(&["--runtime", "hollow"]);
+        assert_eq!((config.listen.port(), config.runtime), (7443, RuntimeKind::Hollow));
+    }
+}

@@ -1,0 +1,138 @@
+//! `kactor up` on a worker: flag checks, rejoining with a new token, and startup output.
+
+use std::convert::Infallible;
+use std::process::ExitCode;
+
+use anyhow::bail;
+use kactor_cluster::host::HostRole;
+use kactor_gateway::pki;
+use kactor_host::config::HostConfig;
+use kactor_host::data_dir::DataDir;
+use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_protocol::ErrorChain;
+
+use kactor_host::join::{self, JoinOptions, JoinTarget};
+use kactor_host::network::pod_encryption;
+use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;
+use kactor_host::terminal::escape;
+use kactor_host::worker::WorkerHost;
+use kactor_protocol::Timestamp;
+use kactor_runtime::env::Env;
+
+use super::report::{POLL_INTERVAL, StartupReporter, print_line, print_stopping};
+use super::{DRAIN_TIMEOUT, join_cluster};
+use crate::flags::UpArgs;
+use crate::signals::StopSignals;
+
+/// Whether the host must join: it is not in a cluster yet, or its certificate expired while it was offline.
+pub(super) fn must_join(dir: &DataDir, identity: Option<&HostIdentity>, now: Timestamp) -> bool {
+    let Some(identity) = identity.filter(|it| it.joined) else { return true };
+    let certificate = std::fs::read_to_string(dir.host_certificate()).unwrap_or_default();
+    let is_expired = pki::validity(&certificate).is_none_or(|(_, not_after)| not_after <= now);
+    // A control host issues its own certificate at every start.
+    identity.role == HostRole::Worker && is_expired
+}
+
+/// Lets a worker use a new token to discover the control hosts, for example after a restore on another host.
+///
+/// The token that it originally joined with often remains in its service configuration and is ignored. A failure does
+/// not stop the worker.
+pub(super) async fn rejoin_with_new_token(
+    env: &Env,
+    dir: &DataDir,
+    join_target: &JoinTarget,
+    options: &JoinOptions,
+    identity: Option<HostIdentity>,
+) -> anyhow::Result<Option<HostIdentity>> {
+    let is_worker = identity.as_ref().is_some_and(|it| it.role == HostRole::Worker);
+    if !is_worker || join_target.was_used(dir) {
+        return Ok(identity);
+    }
+    match join_cluster(env, dir, join_target, options).await {
+        Ok(joined) => Ok(Some(joined)),
+        Err(error) => {
+            tracing::warn!(error = %ErrorChain(&*error),
+                "failed to join with --token; using the previously known control hosts"
+            );
+            join::remove_marker(dir)?;
+            Ok(identity)
+        }
+    }
+}
+
+pub(super) async fn serve(
+    env: &Env,
+    config: &HostConfig,
+    args: &UpArgs,
+) -> anyhow::Result<ExitCode> {
+    if args.load_balancer_pool.is_some() {
+        bail!("--load-balancer-pool is a cluster-wide setting; pass it to a control host");
+    }
+    if !args.disable.is_empty() {
+        bail!("--disable applies to control hosts; pass it to each of them");
+    }
+    if let Some(flag) = args.access.first_given_flag() {
+        bail!(
+            "{flag} configures the API, which a worker does not run; pass it to each control host"
+        );
+    }
+    if args.scheduler_config.is_some() {
+        bail!("--scheduler-config configures the control plane; pass it to each control host");
+    }
+    if args.demo {
+        bail!(
+            "--demo needs the API, which a worker does not run; start the demo on a control host"
+        );
+    }
+    let mut signals = StopSignals::install()?;
+    let reporter = StartupReporter { env, started_at: env.monotonic() };
+    print_line(&format!(
+        "kactor {}: worker {} on {}",
+        env!("CARGO_PKG_VERSION"),
+        config.node_name,
+        config.listen
+    ));
+    reporter.line("data", &config.dir.root().display().to_string());
+    let worker = WorkerHost::start(env, config).await?;
+    let relayed = format!("https://{}, relayed to control hosts", worker.api_proxy.address());
+    reporter.line("API", &format!("{relayed} ({})", reporter.elapsed()));
+    reporter.line("kubelet", &format!("https://{}", worker.kubelet.address()));
+    if let Some(text) = pod_encryption::startup_message(env, &config.dir, config.runtime) {
+        reporter.line("network", &text);
+    }
+    if args.kubeconfig.is_some() {
+        reporter.line("kubeconfig", "not written: `kactor kubeconfig` on a control host prints it");
+    }
+    let mut terminated_pods = false;
+    let code = tokio::select! {
+        biased;
+        () = signals.recv() => {
+            terminated_pods = terminate_pods_on_host_shutdown(&worker.system, config.shutdown_periods(), print_line).await;
+            ExitCode::SUCCESS
+        }
+        reason = worker.wait_for_failure() => {
+            eprintln!("kactor: fatal error: {}", escape(&reason));
+            ExitCode::FAILURE
+        }
+        never = report_ready(&reporter, &worker, config) => match never {},
+    };
+    print_stopping(terminated_pods);
+    worker.stop(DRAIN_TIMEOUT).await;
+    Ok(code)
+}
+
+async fn report_ready(
+    reporter: &StartupReporter<'_>,
+    worker: &WorkerHost,
+    config: &HostConfig,
+) -> Infallible {
+    while !worker.is_ready().await {
+        reporter.env.sleep(POLL_INTERVAL).await;
+    }
+    let connected_to =
+        worker.session_host().map_or(String::new(), |it| format!(", connected to {it}"));
+    let ready =
+        format!("node {} is Ready{connected_to} ({})", config.node_name, reporter.elapsed());
+    reporter.line("ready", &ready);
+    std::future::pending().await
+}

@@ -1,0 +1,642 @@
+//! Command-line definitions: every command, flag and example.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::{Args, Parser, Subcommand, ValueEnum};
+
+use self::sim::SimCommand;
+
+mod access;
+mod cpu;
+pub mod kubelet;
+#[cfg(test)]
+mod reference;
+mod shutdown;
+pub mod sim;
+mod up;
+
+pub use up::{OptionalComponent, UpArgs};
+
+/// Kubernetes as an actor system: one binary and one command give you a cluster that works with kubectl.
+#[derive(Debug, Parser)]
+#[command(
+    name = "kactor",
+    version,
+    after_help = "Examples:\n  kactor up                      run a single-host cluster in the foreground; Ctrl-C stops it\n  kactor up --demo               also start three sample pods and a Service\n  kactor up --runtime hollow     simulate pods: needs no root and no containers\n  kactor status --wait           wait until the cluster is ready\n  kactor why pod/default/web-0   explain an object's current state"
+)]
+pub struct Cli {
+    /// Log informational messages to stderr, not only warnings. For finer control, set e.g.
+    /// KACTOR_LOG=kactor_agent=debug.
+    #[arg(short, long, global = true)]
+    pub verbose: bool,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "there is only one value per process")]
+pub enum Command {
+    /// Run the control plane and node on this host, in the foreground.
+    #[command(
+        after_help = "Examples:\n  kactor up --demo\n  kactor up --runtime hollow --listen 127.0.0.1:7443 --data-dir /tmp/k --kubeconfig /tmp/k.yaml\n  kactor up --pod-cidr 10.42.0.0/16 --service-cidr 10.43.0.0/16\n  kactor up --join 192.0.2.1:6443 --token …    add this host to an existing cluster\n  kactor up --peer 192.0.2.9:6443              reconnect after the addresses of all hosts changed"
+    )]
+    Up(UpArgs),
+    /// Manage join tokens, which let more hosts join the cluster.
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Permanently remove a host from the cluster: drain its pods and remove its Raft membership.
+    #[command(
+        after_help = "Examples:\n  kactor leave                        remove this host\n  kactor leave --host n3 --yes        remove a dead host; run this on another control host"
+    )]
+    Leave(LeaveArgs),
+    /// Stop the kactor process of a data directory. Its pods keep running.
+    #[command(
+        after_help = "Examples:\n  kactor down                         pods keep running; the next `kactor up` adopts them\n  kactor down --purge                 also remove pods, networks, firewall rules, mounts, data and kubeconfig entries\n  kactor down --purge --keep-data     remove all of that except the data"
+    )]
+    Down(DownArgs),
+    /// Show the health of this host and the cluster, and list any problems.
+    #[command(
+        after_help = "Examples:\n  kactor status\n  kactor status --wait --timeout 60 && kubectl get nodes\n  kactor status -o json"
+    )]
+    Status(StatusArgs),
+    /// Print the admin kubeconfig, or merge it into a file.
+    #[command(
+        after_help = "Examples:\n  kactor kubeconfig > admin.yaml\n  kactor kubeconfig --merge ~/.kube/config"
+    )]
+    Kubeconfig(KubeconfigArgs),
+    /// Check that this host can run kactor: kernel, cgroups, disk, ports, networks and clock. Exits with 1 if a check
+    /// fails.
+    #[command(
+        after_help = "Examples:\n  kactor doctor\n  kactor doctor --data-dir /mnt/fast/kactor -o json"
+    )]
+    Doctor(DoctorArgs),
+    /// Inspect the running kactor interactively.
+    #[command(after_help = "Examples:\n  kactor repl\n  echo top | kactor repl")]
+    Repl(ConnectArgs),
+    #[command(flatten)]
+    Inspection(InspectCommand),
+    /// Preview a change: run the real scheduler and controllers on a copy of the cluster. Changes nothing.
+    #[command(
+        name = "whatif",
+        after_help = "Examples:\n  kactor whatif -f pods.yaml\n  kactor whatif drain n2\n  kactor whatif rollout deployment/web --image web:2"
+    )]
+    WhatIf(WhatIfArgs),
+    /// Manage this node's container images: import a tarball, list, remove.
+    #[command(subcommand)]
+    Image(ImageCommand),
+    /// Back up the cluster to a file, or restore it on an empty host.
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
+    /// Run deterministic cluster simulations with virtual time and seeded faults. Needs no root, network or containers.
+    #[command(subcommand)]
+    Sim(SimCommand),
+    /// Repair a stopped control host after quorum loss, a split brain, a corrupt store, or a log entry that cannot be
+    /// applied.
+    #[command(
+        after_help = "Prints what it will do and what may be lost, then asks for confirmation. Old data is moved aside, not deleted.\n\nExamples:\n  kactor recover --force-new-cluster\n  kactor recover --keep-this-cluster\n  kactor recover --rebuild-store\n  kactor recover --reject-entry 70412     `kactor status` shows the entry's index"
+    )]
+    Recover(RecoverArgs),
+    /// Print version information.
+    #[command(after_help = "Example: kactor version -o json")]
+    Version(OutputArgs),
+    /// Print a shell completion script.
+    #[command(
+        after_help = "Examples:\n  kactor completion bash > /etc/bash_completion.d/kactor\n  kactor completion zsh  > \"${fpath[1]}/_kactor\"\n  kactor completion fish > ~/.config/fish/completions/kactor.fish"
+    )]
+    Completion { shell: clap_complete::Shell },
+    /// Used in the demo pods: an HTTP server that responds with the pod's name.
+    #[command(hide = true)]
+    DemoServer(DemoServerArgs),
+    /// Used in the demo pods: a minimal HTTP client, like curl.
+    #[command(hide = true)]
+    DemoClient(DemoClientArgs),
+}
+
+/// Inspection commands. Each is also available in the REPL.
+#[derive(Debug, Clone, Subcommand)]
+pub enum InspectCommand {
+    /// List actors.
+    #[command(after_help = "Example: kactor actors pod/ -o json")]
+    Actors {
+        /// List only actors whose names start with this prefix.
+        #[arg(default_value = "")]
+        prefix: String,
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+    /// Show an actor's statistics and state.
+    #[command(after_help = "Example: kactor inspect controller/replicaset")]
+    Inspect {
+        actor: String,
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+    /// List the messages queued in an actor's mailbox.
+    #[command(after_help = "Example: kactor mailbox scheduler")]
+    Mailbox {
+        actor: String,
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+    /// Follow the messages that an actor receives, up to a limit.
+    #[command(after_help = "Example: kactor tap scheduler --max 20")]
+    Tap {
+        actor: String,
+        /// Exit after this many messages.
+        #[arg(long)]
+        max: u32,
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+    /// Show the messages and trace events of a trace, or of all traces that touched an object.
+    #[command(
+        after_help = "Examples:\n  kactor trace pod/default/web-0\n  kactor trace 00c0ffee00c0ffee"
+    )]
+    Trace {
+        target: String,
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+    /// Explain an object's current state from the decisions, waits and rejections that actors recorded.
+    #[command(
+        after_help = "Examples:\n  kactor why pod/default/web-0\n  kactor why deployment/web   (namespace default)"
+    )]
+    Why {
+        object: String,
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+    /// List dead letters: messages that could not be delivered.
+    #[command(after_help = "Example: kactor dead -o json")]
+    Dead {
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+    /// Show this host's Raft replica: leader, log, journal, checkpoint and sizes.
+    #[command(after_help = "Example: kactor raft -o json")]
+    Raft {
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+    /// Check that all control hosts hold the same state: compare checksums per resource and show any object that
+    /// differs.
+    #[command(after_help = "Examples:\n  kactor checksum\n  kactor checksum -o json")]
+    Checksum {
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// Show the connections to other hosts: round-trip times, traffic and the last error.
+    #[command(after_help = "Examples:\n  kactor links\n  kactor links --host n2 -o json")]
+    Links {
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+    /// Show when the certificates of this host and its peers expire.
+    #[command(after_help = "Example: kactor certs")]
+    Certs {
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+    /// List the busiest actors.
+    #[command(after_help = "Example: kactor top --by wait")]
+    Top {
+        #[arg(long, value_enum, default_value = "busy")]
+        by: TopOrder,
+        #[command(flatten)]
+        connect: InspectArgs,
+    },
+}
+
+#[derive(Debug, Clone, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct WhatIfArgs {
+    /// Preview creating the objects in this file (`-` for stdin).
+    #[arg(short, long, value_name = "FILE")]
+    pub filename: Option<PathBuf>,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+    #[command(subcommand)]
+    pub change: Option<WhatIfChange>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum WhatIfChange {
+    /// Preview cordoning a node and evicting its pods.
+    #[command(after_help = "Example: kactor whatif drain n2")]
+    Drain {
+        node: String,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// Preview changing a Deployment's image.
+    #[command(after_help = "Example: kactor whatif rollout deployment/web --image web:2")]
+    Rollout {
+        deployment: String,
+        /// The new image. If the pod has several containers, use CONTAINER=IMAGE.
+        #[arg(long)]
+        image: String,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+}
+
+/// Selects the host to inspect.
+#[derive(Debug, Clone, Args)]
+pub struct InspectArgs {
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+    /// The host to inspect, or `*` for all hosts. An actor can also be given as ACTOR@HOST
+    #[arg(long, value_name = "NAME")]
+    pub host: Option<String>,
+}
+
+impl InspectCommand {
+    pub fn connect(&self) -> &ConnectArgs {
+        match self {
+            InspectCommand::Checksum { connect } => connect,
+            _ => &self.args().expect("every other command has InspectArgs").connect,
+        }
+    }
+
+    /// The value of `--host`, if given.
+    pub fn host(&self) -> Option<&str> {
+        self.args()?.host.as_deref()
+    }
+
+    /// Returns `None` for commands that apply to the whole cluster.
+    fn args(&self) -> Option<&InspectArgs> {
+        Some(match self {
+            InspectCommand::Checksum { .. } => return None,
+            InspectCommand::Actors { connect, .. }
+            | InspectCommand::Inspect { connect, .. }
+            | InspectCommand::Mailbox { connect, .. }
+            | InspectCommand::Tap { connect, .. }
+            | InspectCommand::Trace { connect, .. }
+            | InspectCommand::Why { connect, .. }
+            | InspectCommand::Dead { connect }
+            | InspectCommand::Raft { connect }
+            | InspectCommand::Links { connect }
+            | InspectCommand::Certs { connect }
+            | InspectCommand::Top { connect, .. } => connect,
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum TopOrder {
+    Busy,
+    Handled,
+    Mailbox,
+    Wait,
+    Restarts,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OutputFormat {
+    Text,
+    Json,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct DemoServerArgs {
+    #[arg(long, default_value = "8080")]
+    pub port: u16,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct DemoClientArgs {
+    /// http://host[:port][/path]
+    pub url: String,
+    /// Number of requests to send, each on a new connection.
+    #[arg(long, value_name = "N", default_value = "1")]
+    pub times: u32,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct DownArgs {
+    /// Data directory of the kactor process to stop.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Also remove all pods, networks, firewall rules, mounts and data.
+    #[arg(long)]
+    pub purge: bool,
+    /// With --purge: keep the cluster state and keys; the next `kactor up` recreates the pods.
+    #[arg(long, requires = "purge")]
+    pub keep_data: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct LeaveArgs {
+    /// The host to remove. Default: this host.
+    #[arg(long, value_name = "NAME")]
+    pub host: Option<String>,
+    /// Data directory of the kactor process to send the request to.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// How long to wait for pods to terminate and for the other hosts to complete the removal.
+    #[arg(long, value_name = "SECONDS", default_value = "300")]
+    pub timeout: u64,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+/// Selects the running kactor process to connect to.
+#[derive(Debug, Clone, Args)]
+pub struct ConnectArgs {
+    /// Data directory of the kactor process to connect to.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    #[arg(short, long, value_enum, default_value = "text")]
+    pub output: OutputFormat,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct StatusArgs {
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+    /// Wait until the cluster is ready.
+    #[arg(long)]
+    pub wait: bool,
+    /// Exit with code 1 if there is any problem, not only if this host is not ready.
+    #[arg(long)]
+    pub strict: bool,
+    /// With --wait: give up after this many seconds, with exit code 1.
+    #[arg(long, value_name = "SECONDS", default_value = "120")]
+    pub timeout: u64,
+}
+
+/// Which host roles may join with a token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum TokenRole {
+    /// Join as a control host until there are three, then as a worker.
+    Any,
+    /// Join as a control host, which holds all of the cluster's secrets.
+    Control,
+    /// Join as a worker, which holds only what its pods need.
+    Worker,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum TokenCommand {
+    /// Create a join token and print the command to run on the new host.
+    #[command(
+        after_help = "Examples:\n  kactor token create                            valid for one hour\n  kactor token create --role worker --ttl 7d\n  kactor token create --uses 1 -o json"
+    )]
+    Create {
+        #[arg(long, value_enum, default_value = "any")]
+        role: TokenRole,
+        /// How long the token is valid, such as 90s, 30m or 12h; at most 7d.
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_ttl)]
+        ttl: Duration,
+        /// How many hosts can join with the token.
+        #[arg(long, value_name = "N", default_value = "100")]
+        uses: u32,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// List join tokens and the hosts that joined with them. Token secrets are not stored, so they are not shown.
+    #[command(alias = "ls", after_help = "Example: kactor token list -o json")]
+    List {
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+    /// Revoke a join token.
+    #[command(after_help = "Example: kactor token revoke 0a1b2c3d")]
+    Revoke {
+        /// The token ID (its first part), as shown by `kactor token list`.
+        id: String,
+        #[command(flatten)]
+        connect: ConnectArgs,
+    },
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum ImageCommand {
+    /// Import the images in a `docker save` or OCI layout tarball.
+    #[command(
+        after_help = "Example: docker save busybox -o busybox.tar && kactor image import busybox.tar"
+    )]
+    Import {
+        #[arg(value_name = "TARBALL")]
+        file: PathBuf,
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
+        #[arg(short, long, value_enum, default_value = "text")]
+        output: OutputFormat,
+    },
+    /// List the images on this node.
+    #[command(alias = "ls", after_help = "Example: kactor image list -o json")]
+    List {
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
+        #[arg(short, long, value_enum, default_value = "text")]
+        output: OutputFormat,
+    },
+    /// Remove an image reference. The image's content is removed with its last reference.
+    #[command(after_help = "Example: kactor image rm busybox:latest")]
+    Rm {
+        reference: String,
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
+    },
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum SnapshotCommand {
+    /// Write all objects and the cluster's keys to a file. Works whether kactor is running or stopped.
+    #[command(
+        after_help = "The file contains the cluster's private keys: anyone who can read it has full control of the cluster.\nIt is written with mode 0600; encrypt it before it leaves the host (age, gpg).\n\nExample: kactor snapshot save /backup/kactor-$(date +%F).snapshot"
+    )]
+    Save(SnapshotSaveArgs),
+    /// Restore a snapshot into an empty data directory, as a new restore epoch. kactor must be stopped.
+    #[command(
+        after_help = "Revisions jump ahead, which forces every client to relist. Existing kubeconfigs and tokens remain valid.\n\nExample: kactor snapshot restore /backup/kactor.snapshot --data-dir /var/lib/kactor"
+    )]
+    Restore(SnapshotRestoreArgs),
+    /// Verify a snapshot file completely and summarize its contents.
+    #[command(after_help = "Example: kactor snapshot inspect /backup/kactor.snapshot")]
+    Inspect {
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        #[arg(short, long, value_enum, default_value = "text")]
+        output: OutputFormat,
+    },
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct SnapshotSaveArgs {
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Data directory of the cluster to save.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Replace FILE if it exists.
+    #[arg(long)]
+    pub force: bool,
+    #[arg(short, long, value_enum, default_value = "text")]
+    pub output: OutputFormat,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct SnapshotRestoreArgs {
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Data directory to restore into.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// If the directory already holds a cluster, move it aside within the directory. Nothing is deleted.
+    #[arg(long)]
+    pub force: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct RecoverArgs {
+    /// Remove the other control hosts from the membership and start a new single-member cluster from this host's data.
+    #[arg(long, required_unless_present_any = ["reject_entry", "rebuild_store", "keep_this_cluster"])]
+    pub force_new_cluster: bool,
+    /// Resolve a split brain: keep this host's data and make the control hosts of both sides rejoin it.
+    #[arg(long, conflicts_with_all = ["force_new_cluster", "reject_entry", "rebuild_store"])]
+    pub keep_this_cluster: bool,
+    /// Move this host's store aside and copy it again from the other control hosts.
+    #[arg(long, conflicts_with_all = ["force_new_cluster", "reject_entry"])]
+    pub rebuild_store: bool,
+    /// Skip this Raft log entry on all control hosts. Use it when none of them can apply the entry.
+    #[arg(long, value_name = "INDEX", conflicts_with = "force_new_cluster")]
+    pub reject_entry: Option<u64>,
+    /// Data directory to recover.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct KubeconfigArgs {
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Merge into this file instead of printing.
+    #[arg(long, value_name = "FILE")]
+    pub merge: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct DoctorArgs {
+    /// Data directory whose disk is checked.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    #[arg(short, long, value_enum, default_value = "text")]
+    pub output: OutputFormat,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct OutputArgs {
+    #[arg(short, long, value_enum, default_value = "text")]
+    pub output: OutputFormat,
+}
+
+/// Parses a duration such as `90s`, `30m`, `12h` or `7d`.
+fn parse_ttl(text: &str) -> anyhow::Result<Duration> {
+    let digits = text.trim_end_matches(|it: char| it.is_ascii_alphabetic());
+    let number: u64 = digits
+        .parse()
+        .with_context(|| format!("invalid duration {text:?}: expected a value such as 1h"))?;
+    let unit_seconds = match &text[digits.len()..] {
+        "s" => 1,
+        "m" => 60,
+        "h" => 3600,
+        "d" => 86_400,
+        _ => bail!("invalid duration {text:?}: expected a value such as 90s, 30m, 12h or 7d"),
+    };
+    let total_seconds =
+        number.checked_mul(unit_seconds).with_context(|| format!("{text:?} is too long"))?;
+    Ok(Duration::from_secs(total_seconds))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn cli_definition_is_valid() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_has_description_and_example() {
+        fn check_subcommands(command: &clap::Command) {
+            for it in command.get_subcommands().filter(|it| !it.is_hide_set()) {
+                let name = it.get_name();
+                assert!(it.get_about().is_some(), "{name} has no description");
+                match it.has_subcommands() {
+                    true => check_subcommands(it),
+                    false => {
+                        let after_help = it.get_after_help().map(ToString::to_string);
+                        let expected = format!("kactor {}", name);
+                        let after_help = after_help.unwrap_or_default();
+                        let after_help =
+                            after_help.replace(" image ", " ").replace(" snapshot ", " ");
+                        let after_help = after_help.replace(" token ", " ").replace(" sim ", " ");
+                        let after_help = after_help.replace(" whatif ", " ");
+                        assert!(
+                            after_help.contains(&expected),
+                            "{name} has no example: {after_help:?}"
+                        );
+                    }
+                }
+            }
+        }
+        check_subcommands(&Cli::command());
+    }
+
+    #[test]
+    fn up_help_lists_common_flags_first() {
+        let command = Cli::command();
+        let up = command.find_subcommand("up").unwrap();
+        let first = up.get_arguments().filter(|it| it.get_help_heading().is_none());
+        let first: Vec<&str> = first.map(|it| it.get_id().as_str()).collect();
+        let common = "demo join token runtime data_dir listen kubeconfig node_name";
+        assert_eq!(first.join(" "), common, "all other flags need a `help_heading`");
+    }
+
+    /// Command lines that worked with a released version must still parse.
+    #[test]
+    fn released_command_lines_still_parse() {
+        let lines = include_str!("../../tests/data/released/1328346/command-lines.txt");
+        for line in lines.lines().skip(1) {
+            let parsed = Cli::try_parse_from(["kactor"].into_iter().chain(line.split(' ')));
+            // clap reports --help and --version as errors, but they count as success here.
+            let error = parsed.err().filter(clap::Error::use_stderr);
+            assert!(error.is_none(), "{line}: {error:?}");
+        }
+    }
+
+    #[test]
+    fn repl_commands_are_also_subcommands() {
+        let cli = Cli::try_parse_from(["kactor", "why", "pod/web", "-o", "json"]).unwrap();
+        let Command::Inspection(command @ InspectCommand::Why { .. }) = cli.command else {
+            panic!("expected the why command")
+        };
+        assert_eq!(command.connect().output, OutputFormat::Json);
+        assert!(Cli::try_parse_from(["kactor", "tap", "store"]).is_err(), "tap requires --max");
+    }
+
+    #[test]
+    fn ttl_requires_number_and_unit() {
+        for (text, seconds) in [("90s", 90), ("30m", 1800), ("12h", 43_200), ("7d", 604_800)] {
+            assert_eq!(parse_ttl(text).unwrap(), Duration::from_secs(seconds), "{text}");
+        }
+        for invalid in
+            ["", "1", "h", "1w", "-1h", "1h30m", "99999999999999999999d", "9999999999999999d"]
+        {
+            assert!(parse_ttl(invalid).is_err(), "{invalid}");
+        }
+    }
+}

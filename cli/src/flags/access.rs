@@ -1,0 +1,163 @@
+//! The authentication, authorization and audit flags of `kactor up`. They are named as in kube-apiserver.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use kactor_api::audit::AuditBatchConfig;
+use kactor_api::{ReviewVersion, parse_go_duration};
+use kactor_host::access::{AccessConfig, TokenWebhookConfig, audit_log, store_limit};
+
+const TOKEN_WEBHOOK_FLAG: &str = "--authentication-token-webhook-config-file";
+
+#[derive(Debug, Clone, Args)]
+#[command(group(ArgGroup::new("audit_to").multiple(true)))]
+pub struct AccessFlags {
+    /// OIDC/JWT issuers and claim mappings: an AuthenticationConfiguration (apiserver.config.k8s.io/v1).
+    #[arg(long, value_name = "FILE")]
+    authentication_config: Option<PathBuf>,
+    /// Kubeconfig of a webhook that authenticates bearer tokens that no other authenticator recognizes.
+    #[arg(long, value_name = "FILE")]
+    authentication_token_webhook_config_file: Option<PathBuf>,
+    /// How long responses from the token webhook are cached.
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_duration)]
+    authentication_token_webhook_cache_ttl: Duration,
+    /// API version of the TokenReview sent to the token webhook.
+    #[arg(long, value_name = "v1|v1beta1", default_value = "v1beta1", value_parser = parse_review_version)]
+    authentication_token_webhook_version: ReviewVersion,
+    /// Ordered list of authorizers: an AuthorizationConfiguration (apiserver.config.k8s.io/v1). Default: Node, RBAC.
+    #[arg(long, value_name = "FILE")]
+    authorization_config: Option<PathBuf>,
+    /// Which requests are audited, and at which level: a Policy (audit.k8s.io/v1).
+    #[arg(long, alias = "audit-policy-file", value_name = "FILE", requires = "audit_to")]
+    audit_policy: Option<PathBuf>,
+    /// File for audit events, one JSON object per line; `-` is standard output.
+    #[arg(long, alias = "audit-log-path", value_name = "FILE|-")]
+    #[arg(group = "audit_to", requires = "audit_policy")]
+    audit_log: Option<PathBuf>,
+    /// Kubeconfig of a webhook that receives audit events in batches.
+    #[arg(long, value_name = "FILE", group = "audit_to", requires = "audit_policy")]
+    audit_webhook_config_file: Option<PathBuf>,
+    /// Number of events buffered for the audit webhook; further events are dropped.
+    #[arg(long, value_name = "N", default_value = "10000")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    audit_webhook_batch_buffer_size: u32,
+    /// Maximum number of events in a batch.
+    #[arg(long, value_name = "N", default_value = "400")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    audit_webhook_batch_max_size: u32,
+    /// How long to wait before sending a batch that is not full.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    audit_webhook_batch_max_wait: Duration,
+    /// Initial backoff before a failed batch is retried.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    audit_webhook_initial_backoff: Duration,
+    /// Maximum total size of stored objects, such as 2Gi. Above it, only deletions and writes that keep the cluster
+    /// running are accepted. Default: a quarter of this host's memory (or of kactor's cgroup limit), at most 4Gi.
+    #[arg(long, alias = "quota-backend-bytes", value_name = "SIZE", value_parser = store_limit::parse)]
+    #[arg(help_heading = "Control plane (the same on each control host)")]
+    store_size_limit: Option<u64>,
+}
+
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    parse_go_duration(text).ok_or_else(|| "expected a duration such as 500ms, 30s or 2m".to_owned())
+}
+
+fn parse_review_version(text: &str) -> Result<ReviewVersion, String> {
+    ReviewVersion::parse(text).ok_or_else(|| "expected v1 or v1beta1".to_owned())
+}
+
+impl AccessFlags {
+    pub fn to_config(&self) -> AccessConfig {
+        let token_webhook = |kubeconfig| TokenWebhookConfig {
+            kubeconfig,
+            version: self.authentication_token_webhook_version,
+            cache_ttl: self.authentication_token_webhook_cache_ttl,
+        };
+        AccessConfig {
+            authentication_config: self.authentication_config.clone(),
+            token_webhook: self.authentication_token_webhook_config_file.clone().map(token_webhook),
+            authorization_config: self.authorization_config.clone(),
+            audit: self.audit(),
+            store_size_limit: self.store_size_limit,
+        }
+    }
+
+    fn audit(&self) -> Option<audit_log::AuditConfig> {
+        let batching = AuditBatchConfig {
+            buffer_events_max: self.audit_webhook_batch_buffer_size,
+            batch_events_max: self.audit_webhook_batch_max_size,
+            wait_max: self.audit_webhook_batch_max_wait,
+            initial_backoff: self.audit_webhook_initial_backoff,
+        };
+        Some(audit_log::AuditConfig {
+            policy: self.audit_policy.clone()?,
+            log: self.audit_log.clone(),
+            webhook: self.audit_webhook_config_file.clone().map(|it| (it, batching)),
+        })
+    }
+
+    /// Returns one of these flags that was given, so that it can be reported on a host that serves no API.
+    pub fn first_given_flag(&self) -> Option<&'static str> {
+        let files = [
+            ("--audit-policy", &self.audit_policy),
+            ("--authentication-config", &self.authentication_config),
+            (TOKEN_WEBHOOK_FLAG, &self.authentication_token_webhook_config_file),
+            ("--authorization-config", &self.authorization_config),
+        ];
+        let file = files.into_iter().find(|it| it.1.is_some()).map(|it| it.0);
+        file.or(self.store_size_limit.map(|_| "--store-size-limit"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct TestCli {
+        #[command(flatten)]
+        flags: AccessFlags,
+    }
+
+    fn parse(line: &str) -> Result<AccessFlags, clap::Error> {
+        TestCli::try_parse_from(["up"].into_iter().chain(line.split_whitespace()))
+            .map(|it| it.flags)
+    }
+
+    #[test]
+    fn audit_policy_and_backend_require_each_other() {
+        for (line, is_accepted) in [
+            ("", true),
+            ("--audit-policy p", false),
+            ("--audit-log l", false),
+            ("--audit-webhook-config-file w", false),
+            ("--audit-policy p --audit-log l", true),
+            ("--audit-policy p --audit-webhook-config-file w", true),
+            ("--audit-policy-file p --audit-log-path l --audit-webhook-config-file w", true),
+            ("--audit-webhook-batch-max-size 0", false),
+            ("--audit-webhook-batch-max-wait soon", false),
+            ("--authentication-token-webhook-version v2", false),
+        ] {
+            assert_eq!(parse(line).is_ok(), is_accepted, "{line}");
+        }
+    }
+
+    #[test]
+    fn reads_utf16_kubeconfig_and_reports_flag_file_and_field_on_error() {
+        let temp = tempfile::tempdir().unwrap();
+        let file = temp.path().join("hook");
+        let flags = parse(&format!("{TOKEN_WEBHOOK_FLAG} {}", file.display())).unwrap();
+        let text =
+            "\u{feff}clusters:\r\n- name: c\r\n  cluster: {server: 'http://127.0.0.1:1'}\r\n";
+        let saved: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(&file, saved).unwrap();
+        flags.to_config().validate().unwrap();
+        std::fs::write(&file, text.replace("server", "sever")).unwrap();
+        let error = flags.to_config().validate().unwrap_err().to_string();
+        let prefix = format!("{TOKEN_WEBHOOK_FLAG}: {}: clusters[0].cluster.sever", file.display());
+        assert!(error.starts_with(&prefix), "{error}");
+    }
+}

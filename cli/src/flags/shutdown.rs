@@ -1,0 +1,27 @@
+//! The graceful node shutdown flags of `kactor up`, with the kubelet's names and syntax.
+
+use clap::Args;
+use kactor_agent::shutdown::ShutdownPeriods;
+
+#[derive(Debug, Clone, Args)]
+pub struct ShutdownArgs {
+    /// How long a host shutdown waits for pods to terminate, such as 30s or 2m. 0s disables graceful shutdown. Requires
+    /// systemd.
+    #[arg(long, value_name = "TIME", default_value = "0s")]
+    pub shutdown_grace_period: String,
+    /// The final part of that period, reserved for pods of the priority classes system-cluster-critical and
+    /// system-node-critical.
+    #[arg(long, value_name = "TIME", default_value = "0s")]
+    pub shutdown_grace_period_critical_pods: String,
+}
+
+impl ShutdownArgs {
+    /// Parses the flags. An error names the flag and the cause.
+    pub fn to_periods(&self) -> anyhow::Result<Option<ShutdownPeriods>> {
+        ShutdownPeriods::parse(
+            &self.shutdown_grace_period,
+            &self.shutdown_grace_period_critical_pods,
+        )
+        .map_err(anyhow::Error::msg)
+    }
+}

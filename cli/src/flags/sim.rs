@@ -1,0 +1,153 @@
+//! The command line of `kactor sim`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use kactor_simulations::parse_duration;
+use kactor_simulations::timeline::EventKind;
+
+use super::OutputFormat;
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum SimCommand {
+    /// Run a scenario, from a file or built in. Exits with 1 if an invariant is violated.
+    #[command(
+        after_help = "Examples:\n  kactor sim run scenario.yaml\n  kactor sim run --scenario leader-lost --seed 7 --trace trace.txt\n  kactor sim run --scenario all --seeds 1..100\n  kactor sim run --scenario rolling-update --hosts 3+10"
+    )]
+    Run(SimRunArgs),
+    /// Show a run's trace as a timeline of hosts, leaders, faults, messages and violated invariants.
+    #[command(
+        after_help = "Examples:\n  kactor sim run --scenario leader-lost --seed 7 --trace trace.txt\n  kactor sim show trace.txt\n  kactor sim show trace.txt --from 40s --until 41s --host c2 --only messages\n  kactor sim show trace.txt --html trace.html"
+    )]
+    Show(SimShowArgs),
+    /// Run one seed after another until interrupted, and report the failures. Exits with 1 if any run failed.
+    #[command(
+        after_help = "Examples:\n  kactor sim soak                                      all scenarios, on all cores; Ctrl-C stops it\n  kactor sim soak --scenario partition --from 1000 --jobs 2"
+    )]
+    Soak(SimSoakArgs),
+    /// Shrink a failure: find the fewest faults and changes that still violate the same invariant, and write them as a
+    /// new scenario.
+    #[command(
+        after_help = "Example: kactor sim shrink --scenario leader-lost --chaos all --seed 7 --out small.yaml"
+    )]
+    Shrink(SimShrinkArgs),
+    /// List the built-in scenarios.
+    #[command(after_help = "Example: kactor sim list")]
+    List,
+}
+
+/// Selects and configures the scenario to simulate.
+#[derive(Debug, Clone, Args)]
+pub struct ScenarioArgs {
+    /// A scenario file with manifests, faults and expectations.
+    pub file: Option<PathBuf>,
+    /// The name of a built-in scenario, or `all`.
+    #[arg(long, value_name = "NAME|all")]
+    pub scenario: Option<String>,
+    /// Override the scenario's number of control hosts and workers.
+    #[arg(long, value_name = "3+10")]
+    pub hosts: Option<String>,
+    /// Inject random faults: all, lossy, crashes, disks, clocks or containers.
+    #[arg(long, value_name = "KIND")]
+    pub chaos: Option<String>,
+    /// Minimum simulated duration.
+    #[arg(long, value_name = "TIME")]
+    pub lasts: Option<String>,
+    /// Minimum simulated duration, in hours.
+    #[arg(long, value_name = "N", conflicts_with = "lasts")]
+    pub hours: Option<u32>,
+    /// Replace Raft with a simplified in-memory log that only orders writes; about four times as fast.
+    #[arg(long)]
+    pub model_log: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct SimRunArgs {
+    #[command(flatten)]
+    pub scenario_args: ScenarioArgs,
+    /// The seed for every random choice in the run.
+    #[arg(long, default_value = "1")]
+    pub seed: u64,
+    /// Run a range of seeds in parallel processes.
+    #[arg(long, value_name = "A..B", conflicts_with = "seed")]
+    pub seeds: Option<SeedRange>,
+    /// Write every event to a file.
+    #[arg(long, value_name = "FILE")]
+    pub trace: Option<PathBuf>,
+    /// Number of parallel runs. Default: the number of cores.
+    #[arg(long, value_name = "N")]
+    pub jobs: Option<usize>,
+    /// With json, prints one line per run.
+    #[arg(short, long, value_enum, default_value = "text")]
+    pub output: OutputFormat,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct SimSoakArgs {
+    #[command(flatten)]
+    pub scenario_args: ScenarioArgs,
+    /// The first seed.
+    #[arg(long, value_name = "SEED", default_value = "1")]
+    pub from: u64,
+    /// Number of parallel runs. Default: the number of cores.
+    #[arg(long, value_name = "N")]
+    pub jobs: Option<usize>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct SimShowArgs {
+    /// A trace written by `kactor sim run --trace`.
+    pub file: PathBuf,
+    /// Start at this simulated time, such as 90s, 1m or 41.25s.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub from: Option<std::time::Duration>,
+    /// Stop at this simulated time.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub until: Option<std::time::Duration>,
+    /// Show only events on this host, including the messages it sent and received.
+    #[arg(long, value_name = "NAME")]
+    pub host: Option<String>,
+    /// Show only messages of actors whose names contain this text.
+    #[arg(long, value_name = "NAME")]
+    pub actor: Option<String>,
+    /// Show only events of these kinds: violations, faults, changes, hosts, leaders, connections, messages, store,
+    /// pods, other, disks, tasks.
+    #[arg(long, value_name = "KIND,…", value_delimiter = ',')]
+    pub only: Vec<EventKind>,
+    /// Write an HTML page instead, with an arrow for each message.
+    #[arg(long, value_name = "OUT.html")]
+    pub html: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct SimShrinkArgs {
+    #[command(flatten)]
+    pub scenario_args: ScenarioArgs,
+    /// The seed that fails.
+    #[arg(long)]
+    pub seed: u64,
+    /// The file to write the shrunk scenario to.
+    #[arg(long, value_name = "FILE", default_value = "small.yaml")]
+    pub out: PathBuf,
+}
+
+/// An inclusive range of seeds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SeedRange {
+    pub first: u64,
+    pub last: u64,
+}
+
+impl std::str::FromStr for SeedRange {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let bounds = text.split_once("..").and_then(|(first, last)| {
+            Some((first.parse().ok()?, last.trim_start_matches('=').parse().ok()?))
+        });
+        match bounds {
+            Some((first, last)) if first <= last => Ok(Self { first, last }),
+            _ => Err(format!("invalid seed range {text:?}: expected a range such as 1..100")),
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The flags of `kactor up`.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use kactor_host::data_dir::kubelet_dir::DEFAULT_DIR;
+use kactor_host::network::pod_encryption::PodEncryption;
+use kactor_host::network::pod_network::PodNetwork;
+use kactor_host::runtime_kind::RuntimeKind;
+
+use super::access::AccessFlags;
+use super::kubelet::KubeletArgs;
+
+/// Optional components that `up` starts unless they are disabled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OptionalComponent {
+    /// The Ingress and Gateway API controller.
+    Ingress,
+}
+
+/// Headings in `up --help`. The most common flags have no heading and come first.
+const NODE_HEADING: &str = "This node";
+const NETWORK_HEADING: &str = "Network";
+const CONTROL_PLANE_HEADING: &str = "Control plane (the same on each control host)";
+
+#[derive(Debug, Clone, Args)]
+pub struct UpArgs {
+    /// Also run three sample pods and a Service (cli/examples/hello.yaml), using an image built from the kactor binary.
+    #[arg(long)]
+    pub demo: bool,
+    /// Join the cluster of this control host instead of creating a new one. `kactor token create` prints the full
+    /// command.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub join: Option<String>,
+    /// With --join: the join token.
+    #[arg(long, value_name = "TOKEN")]
+    pub token: Option<String>,
+    /// The container runtime. Default: embedded.
+    #[arg(long, value_enum)]
+    pub runtime: Option<RuntimeKind>,
+    /// Directory for state, keys and pods. Default: /var/lib/kactor as root, otherwise ~/.local/share/kactor.
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Address for the Kubernetes API (TCP) and for connections from other hosts (UDP). Default: 0.0.0.0:6443.
+    #[arg(long, value_name = "IP:PORT")]
+    pub listen: Option<SocketAddr>,
+    /// Write the kubeconfig to this file instead of merging it into $KUBECONFIG or ~/.kube/config.
+    #[arg(long, value_name = "FILE")]
+    pub kubeconfig: Option<PathBuf>,
+    /// Name of the Node. Default: the hostname.
+    #[arg(long, value_name = "NAME")]
+    pub node_name: Option<String>,
+
+    /// With --runtime cri: the runtime's socket. Saved for later starts. Default:
+    /// unix:///run/containerd/containerd.sock.
+    #[arg(long, value_name = "unix://PATH", help_heading = NODE_HEADING)]
+    pub cri_endpoint: Option<String>,
+    /// With --runtime hollow: the number of nodes to simulate, named NAME, NAME-2 and so on. For scale tests and demos.
+    #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..=250), help_heading = NODE_HEADING)]
+    pub hollow_nodes: u32,
+    /// Directory of static pod manifests. Each pod runs on this node for as long as its file exists.
+    #[arg(long, value_name = "DIR", help_heading = NODE_HEADING)]
+    pub pod_manifest_path: Option<PathBuf>,
+    /// Address for the kubelet API (metrics, stats, logs). Default: the --listen address with port 10250 or, if that is
+    /// in use, a free port that is saved for the next start.
+    #[arg(long, value_name = "IP:PORT", help_heading = NODE_HEADING)]
+    pub kubelet_listen: Option<SocketAddr>,
+    /// The kubelet root directory, where CSI drivers and device plugins put their sockets and this node's volumes are
+    /// mounted.
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_DIR, help_heading = NODE_HEADING)]
+    pub kubelet_dir: PathBuf,
+
+    /// Pod address range.
+    ///
+    /// To create a dual-stack cluster, add an IPv6 range after the IPv4 one, here and in --service-cidr:
+    /// 10.244.0.0/16,fd00:10:244::/56. Later starts need neither flag.
+    #[arg(long, value_name = "CIDR[,CIDR]", default_value = Self::DEFAULT_POD_CIDR, help_heading = NETWORK_HEADING)]
+    pub pod_cidr: String,
+    /// Service address range.
+    ///
+    /// For a dual-stack cluster: 10.96.0.0/16,fd00:10:96::/112.
+    #[arg(long, value_name = "CIDR[,CIDR]", default_value = Self::DEFAULT_SERVICE_CIDR, help_heading = NETWORK_HEADING)]
+    pub service_cidr: String,
+    /// Addresses for Services of type LoadBalancer: unused addresses in the nodes' network.
+    ///
+    /// A comma-separated list of IPv4 or IPv6 CIDRs or ranges. The pool is stored in the cluster; `none` removes it.
+    /// Without a pool, these Services use the nodes' addresses. `elsewhere` leaves them to another controller, such as
+    /// MetalLB.
+    #[arg(long, value_name = "CIDR|RANGE,...", help_heading = NETWORK_HEADING)]
+    pub load_balancer_pool: Option<String>,
+    /// The pod network implementation: kactor's built-in one (`own`) or CNI plugins. Must be the same on all hosts.
+    /// Saved for later starts. Default: own.
+    #[arg(long, value_enum, help_heading = NETWORK_HEADING)]
+    pub network: Option<PodNetwork>,
+    /// Encrypt pod traffic between hosts (8473/udp). Must be the same on all hosts. Saved for later starts. Default:
+    /// off.
+    #[arg(long, value_enum, value_name = "on|off", help_heading = NETWORK_HEADING)]
+    pub pod_encryption: Option<PodEncryption>,
+    /// HTTP port for Ingresses and Gateways, on the --listen address. Opened when the first one is created.
+    #[arg(long, value_name = "PORT", default_value = "80", help_heading = NETWORK_HEADING)]
+    pub ingress_http_port: u16,
+    /// HTTPS port for Ingresses and Gateways.
+    #[arg(long, value_name = "PORT", default_value = "443", help_heading = NETWORK_HEADING)]
+    pub ingress_https_port: u16,
+    /// Current address of another host in this cluster. Use it after the addresses of all hosts have changed.
+    ///
+    /// Needs no token and is saved for later starts. Can be repeated.
+    #[arg(long, value_name = "HOST:PORT", help_heading = NETWORK_HEADING)]
+    pub peer: Vec<String>,
+
+    /// Disable a built-in component so that you can run your own: `ingress` is the Ingress and Gateway API controller.
+    #[arg(long, value_enum, value_name = "COMPONENT,...", value_delimiter = ',', help_heading = CONTROL_PLANE_HEADING)]
+    pub disable: Vec<OptionalComponent>,
+    /// Scheduler configuration: a KubeSchedulerConfiguration (kubescheduler.config.k8s.io/v1).
+    #[arg(long, value_name = "FILE", help_heading = CONTROL_PLANE_HEADING)]
+    pub scheduler_config: Option<PathBuf>,
+
+    #[command(
+        flatten,
+        next_help_heading = "Authentication, authorization and audit (the same on each control host)"
+    )]
+    pub access: AccessFlags,
+
+    // Must be last: a flattened group's heading also applies to the arguments after it.
+    #[command(
+        flatten,
+        next_help_heading = "Eviction, image GC and container logs (same flags as the kubelet)"
+    )]
+    pub kubelet: KubeletArgs,
+}
+
+impl UpArgs {
+    pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 6443);
+    pub const DEFAULT_POD_CIDR: &str = "10.244.0.0/16";
+    pub const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
+}

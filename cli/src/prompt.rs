@@ -1,0 +1,17 @@
+//! Asks the user to confirm an operation that cannot be undone.
+
+use std::io::{BufRead, IsTerminal, Write};
+
+use anyhow::bail;
+
+/// Asks for confirmation on the terminal. `operation` is named in the error if there is no terminal.
+pub fn confirm(operation: &str) -> anyhow::Result<bool> {
+    if !std::io::stdin().is_terminal() {
+        bail!("{operation} needs confirmation, but stdin is not a terminal; pass --yes");
+    }
+    print!("continue? [y/N] ");
+    std::io::stdout().flush()?;
+    let mut answer = String::new();
+    std::io::stdin().lock().read_line(&mut answer)?;
+    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+}

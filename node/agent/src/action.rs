@@ -1,0 +1,23 @@
+//! A running pod action: its inputs, its Events and its kill deadline.
+
+use std::sync::Arc;
+
+use kactor_pod::spec::Pod;
+use kactor_pod::state_machine::{ObservedPod, PodSyncAction};
+
+mod deadline;
+mod events;
+
+pub(crate) use self::deadline::KILL_IMMEDIATELY;
+pub use self::deadline::KillDeadline;
+pub use self::events::ActionEventSender;
+
+/// An action together with the pod state that it was decided on.
+#[derive(Clone)]
+pub struct ActionTask {
+    pub pod: Arc<Pod>,
+    pub observed: ObservedPod,
+    pub action: PodSyncAction,
+    /// For a stop, the kill deadline.
+    pub kill_at: Option<KillDeadline>,
+}

@@ -1,0 +1,16 @@
+//! The agent's state between its periodic checks.
+
+use crate::eviction::pressure::PressureTracker;
+use crate::images::image_gc::ImageRecords;
+use crate::node::static_pods::StaticPods;
+
+#[derive(Debug, Default)]
+pub struct Housekeeping {
+    pub pressure: PressureTracker,
+    pub images: ImageRecords,
+    pub static_pods: StaticPods,
+    /// The result of configuring the pod network with the node's pod CIDR.
+    pub network_setup: Option<Result<(), String>>,
+    /// Whether the host is shutting down. Never reset, because this process exits when the host shuts down.
+    pub is_shutting_down: bool,
+}

@@ -1,0 +1,59 @@
+//! Tracks the readiness of the pod network and releases leaked pod networks.
+
+use std::collections::BTreeSet;
+
+use kactor_protocol::ErrorChain;
+use kactor_runtime::prelude::*;
+
+use super::AgentActor;
+use crate::dependencies::AgentDependencies;
+
+impl AgentActor {
+    pub(super) fn set_up_network(&mut self, pod_cidr: &str) {
+        self.housekeeping.network_setup = Some(self.network.configure(pod_cidr));
+        self.node_state.not_ready_reason = self.not_ready_reason();
+        self.node_state.network_problem =
+            self.deps.host_network.as_ref().and_then(|it| it.problem());
+    }
+
+    /// Rechecks readiness, because CNI plugins and their configuration can appear or disappear at any time.
+    pub(super) fn check_network(&mut self, ctx: &mut Context<Self>) {
+        let reason = self.not_ready_reason();
+        let problem = self.deps.host_network.as_ref().and_then(|it| it.problem());
+        if reason != self.node_state.not_ready_reason || problem != self.node_state.network_problem
+        {
+            self.node_state.not_ready_reason = reason;
+            self.node_state.network_problem = problem;
+            self.report_node_status(ctx);
+        }
+    }
+
+    fn not_ready_reason(&self) -> Option<String> {
+        match &self.housekeeping.network_setup {
+            _ if self.housekeeping.is_shutting_down => {
+                Some(crate::shutdown::periods::SHUTDOWN_NOT_READY_MESSAGE.to_owned())
+            }
+            None => self.node_state.not_ready_reason.clone(),
+            Some(Err(reason)) => Some(reason.clone()),
+            Some(Ok(())) => self.deps.pod_network.not_ready_reason(),
+        }
+    }
+}
+
+/// Returns pods that are still attached to the network but no longer on this node. Their sandboxes may be gone, so
+/// nothing else would find them.
+pub(super) fn leaked_attachments(deps: &AgentDependencies, live: &BTreeSet<String>) -> Vec<String> {
+    deps.pod_network.attached_pods().into_iter().filter(|it| !live.contains(it)).collect()
+}
+
+pub(super) async fn detach_leaked(deps: &AgentDependencies, leaked: Vec<String>) {
+    for uid in leaked {
+        if let Err(error) = deps.pod_network.detach(&uid).await {
+            tracing::warn!(
+                uid,
+                error = %ErrorChain(&error),
+                "failed to tear down the network of a deleted pod; will retry on the next start"
+            );
+        }
+    }
+}

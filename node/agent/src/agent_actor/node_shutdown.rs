@@ -1,0 +1,67 @@
+//! The agent's part of graceful node shutdown: it marks the node NotReady, stops admitting pods, and lists the existing
+//! ones.
+
+use kactor_protocol::node::NodeWatchKind;
+use kactor_runtime::prelude::*;
+
+use super::AgentActor;
+use crate::dependencies::AgentDependencies;
+use crate::eviction::pressure::is_critical;
+use crate::pod_actor::PodActor;
+use crate::shutdown::periods::SHUTDOWN_NOT_READY_MESSAGE;
+
+/// Signals that the host is shutting down. Idempotent.
+#[derive(Debug, Clone, Copy)]
+pub struct BeginShutdown;
+
+impl ActorMessage for BeginShutdown {
+    type Reply = ShutdownProgress;
+    const NAME: &'static str = "BeginShutdown";
+}
+
+pub struct ShutdownProgress {
+    /// Whether the API server has accepted the NotReady status.
+    pub is_reported: bool,
+    pub pods: Vec<ShutdownPod>,
+    /// Set until the pod watch has synced. `pods` may then be incomplete, and the caller uses these dependencies to
+    /// find other running pods through the container runtime.
+    pub deps_if_unsynced: Option<AgentDependencies>,
+}
+
+pub struct ShutdownPod {
+    pub uid: String,
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    pub is_critical: bool,
+    pub actor: ActorRef<PodActor>,
+}
+
+impl Handler<Ask<BeginShutdown>> for AgentActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<BeginShutdown>, ctx: &mut Context<Self>) {
+        if !std::mem::replace(&mut self.housekeeping.is_shutting_down, true) {
+            self.system.record_trace_event(
+                format!("//nodes//{}", self.deps.config.node_name),
+                SHUTDOWN_NOT_READY_MESSAGE,
+            );
+            self.record_node_event(
+                ("Normal", "NodeShutdown"),
+                "Shutdown manager detected shutdown event",
+                ctx,
+            );
+            self.check_network(ctx); // This also updates the Ready condition.
+        }
+        let mut conditions = self.reported_status["conditions"].as_array().into_iter().flatten();
+        let is_reported = conditions.any(|it| it["message"] == SHUTDOWN_NOT_READY_MESSAGE);
+        let pods_synced = self.watches.get(&NodeWatchKind::Pods).is_some_and(|it| it.is_complete());
+        let deps_if_unsynced = (!pods_synced).then(|| self.deps.clone());
+        let pods = self.pods.iter().map(|(uid, it)| ShutdownPod {
+            uid: uid.clone(),
+            name: format!("{}/{}", it.key.0, it.key.1),
+            is_critical: is_critical(&it.pod),
+            actor: it.actor.clone(),
+        });
+        ask.reply.reply(ShutdownProgress { is_reported, pods: pods.collect(), deps_if_unsynced });
+    }
+}

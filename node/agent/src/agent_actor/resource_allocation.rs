@@ -1,0 +1,108 @@
+//! Allocates the node's CPU and memory to pods.
+
+use std::sync::Arc;
+
+use kactor_pod::admission::{PODS_MAX, is_terminal};
+use kactor_pod::allocation::{allocate, apply_unless_pending, restore_allocation};
+use kactor_pod::requests::ResourceAmounts;
+use kactor_pod::spec::Pod;
+use kactor_protocol::ErrorChain;
+use kactor_protocol::node::NodeWatchKind;
+use kactor_runtime::prelude::*;
+use serde_json::Value;
+
+use super::AgentActor;
+use crate::pod_actor::UpdatePod;
+use crate::resources::cpu_manager;
+use crate::resources::cpu_policy::check_cpu_resize;
+use crate::resources::qos_cgroups::CpuRequests;
+
+impl AgentActor {
+    pub(super) fn allocatable(&self) -> ResourceAmounts {
+        let values = &self.deps.config.node_values;
+        ResourceAmounts {
+            cpu_milli: values.allocatable_cpu_milli,
+            memory_bytes: values.allocatable_memory_bytes,
+            pods: PODS_MAX,
+        }
+    }
+
+    /// Returns the active pods other than `uid`.
+    pub(super) fn other_active_pods(&self, uid: &str) -> Vec<&Pod> {
+        let others =
+            self.pods.iter().filter(|(it, _)| *it != uid && self.pod_objects.contains_key(*it));
+        others.filter(|(_, it)| !is_terminal(&it.status)).map(|(_, it)| &*it.pod).collect()
+    }
+
+    /// Returns an admitted pod with the resources that are allocated to it, which may be less than it currently
+    /// requests.
+    pub(super) fn with_allocated_resources(&self, pod: Arc<Pod>, status: &Value) -> Arc<Pod> {
+        let uid = &pod.metadata.uid;
+        let current = match self.pods.get(uid) {
+            Some(it) => it.pod.clone(),
+            None => Arc::new(restore_allocation(&pod, status)),
+        };
+        let allocated_pod = match self
+            .deps
+            .kubelet_config
+            .static_cpu_policy()
+            .and_then(|_| check_cpu_resize(&pod, &current))
+        {
+            None => allocate(&pod, &current, &self.other_active_pods(uid), self.allocatable()),
+            pending => apply_unless_pending(pending, &pod, &current),
+        };
+        if allocated_pod == *pod { pod } else { Arc::new(allocated_pod) }
+    }
+
+    /// With the static CPU policy, returns the CPUs of terminated pods to the shared pool and updates the containers'
+    /// cpusets.
+    pub(super) fn reconcile_cpusets(&mut self, ctx: &mut Context<Self>) {
+        let pods_synced = self.watches.get(&NodeWatchKind::Pods).is_some_and(|it| it.is_complete());
+        if self.deps.kubelet_config.static_cpu_policy().is_none() || !pods_synced {
+            return;
+        }
+        let live = self.other_active_pods("").into_iter().map(|it| it.metadata.uid.clone());
+        self.deps.cpu_manager.set_active_pods(live.collect());
+        if self.deps.cpu_manager.needs_reconcile() {
+            let cpus = self.deps.cpu_context();
+            ctx.spawn(async move { cpu_manager::reconcile(&cpus).await }.into_actor(self));
+        }
+    }
+
+    /// Updates the CPU weights of the QoS cgroups from the pods' requests. Runs on every heartbeat, which also retries
+    /// failures.
+    pub(super) fn update_qos_cgroups(&mut self, ctx: &mut Context<Self>) {
+        let pods_synced = self.watches.get(&NodeWatchKind::Pods).is_some_and(|it| it.is_complete());
+        let Some(cgroups) = self.deps.qos_cgroups.clone().filter(|_| pods_synced) else { return };
+        let cpu = CpuRequests::from_pods(&self.other_active_pods(""), self.allocatable().cpu_milli);
+        let env = self.deps.env.clone();
+        let update = async move {
+            if let Some(Err(error)) = env.blocking(async move { cgroups.apply(cpu) }).await {
+                tracing::warn!(
+                    error = %ErrorChain(&error),
+                    "failed to update the cgroups of the QoS classes; will retry"
+                );
+            }
+        };
+        ctx.spawn(update.into_actor(self));
+    }
+
+    /// Retries pending resizes after another pod shrank or terminated.
+    pub(super) fn retry_pending_resizes(&mut self, ctx: &mut Context<Self>) {
+        let pending = self.pods.iter().filter(|(_, it)| it.pod.pending_resize.is_some());
+        let pending: Vec<String> = pending.map(|(uid, _)| uid.clone()).collect();
+        for uid in pending {
+            let Some(desired) = self.pod_objects.get(&uid) else { continue };
+            let Ok(desired) = kactor_pod::spec::parse(desired) else { continue };
+            let Some(entry) = self.pods.get(&uid) else { continue };
+            let (status, actor) = (entry.status.clone(), entry.actor.clone());
+            let pod = self.with_allocated_resources(Arc::new(desired), &status);
+            if let Some(entry) = self.pods.get_mut(&uid)
+                && entry.pod != pod
+            {
+                entry.pod = pod.clone();
+                actor.tell_from(self, ctx, UpdatePod { pod, status });
+            }
+        }
+    }
+}

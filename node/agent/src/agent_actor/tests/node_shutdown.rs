@@ -1,0 +1,133 @@
+//! Tests of graceful node shutdown.
+
+use futures::FutureExt as _;
+use kactor_drivers::event::DriverEvent;
+
+use super::*;
+use crate::shutdown::periods::ShutdownPeriods;
+use crate::shutdown::{UnfinishedShutdown, terminate_pods};
+
+const CRITICAL_PRIORITY: i64 = 2_000_001_000;
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// A pod with a grace period of one day whose preStop hook takes `seconds`.
+fn slow_stopping_pod(name: &str, seconds: u64, priority: i64) -> Value {
+    let hook = json!({ "lifecycle": { "preStop": { "sleep": { "seconds": seconds } } } });
+    pod(name, hook, json!({ "priority": priority, "terminationGracePeriodSeconds": 86_400 }))
+}
+
+fn is_disrupted(status: &Value) -> bool {
+    condition(status, "DisruptionTarget")["reason"] == "TerminationByKubelet"
+}
+
+#[test]
+fn terminates_regular_pods_before_critical_and_rejects_new_pods() {
+    with_hollow_runtime(async |env, runtime| {
+        let mut completed = pod("completed", json!({}), json!({ "restartPolicy": "Never" }));
+        completed["metadata"]["annotations"] =
+            json!({ kactor_drivers::hollow::COMPLETES_ANNOTATION: "true" });
+        let pods = [
+            slow_stopping_pod("web", 1, 0),
+            slow_stopping_pod("dns", 0, CRITICAL_PRIORITY),
+            completed,
+        ];
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        for (pod, phase) in [("web", "Running"), ("dns", "Running"), ("completed", "Succeeded")] {
+            node.wait_for_phase(pod, phase).await;
+        }
+        // The shutdown finishes without waiting for the full periods.
+        let remainder =
+            terminate_pods(&node.system, AGENT, ShutdownPeriods { regular: HOUR, critical: HOUR })
+                .await;
+        assert_eq!(remainder.pods, [""; 0]);
+        let web = node.wait_for_phase("web", "Failed").await;
+        assert_eq!(web["reason"], "Terminated");
+        assert_eq!(web["message"], "Pod was terminated in response to imminent node shutdown.");
+        assert_eq!(node.wait_for_phase("dns", "Failed").await["reason"], "Terminated");
+        let first_write_index = |pod: &str, predicate: fn(&Value) -> bool| {
+            node.find_status(pod, predicate).map(|it| it.0)
+        };
+        assert!(
+            first_write_index("web", is_disrupted).is_some()
+                && first_write_index("completed", is_disrupted).is_none()
+        );
+        assert!(
+            first_write_index("web", |it| it["phase"] == "Failed")
+                < first_write_index("dns", is_disrupted)
+        );
+        assert_eq!(first_write_index("completed", |it| it["phase"] == "Failed"), None);
+        let is_shutting_down =
+            |it: &Value| condition(it, "Ready")["message"] == "node is shutting down";
+        let (_, status) = node
+            .wait_until("a NotReady node", async || node.find_status("n", is_shutting_down))
+            .await;
+        assert_eq!(condition(&status, "Ready")["status"], "False");
+        assert!(runtime.list().await.unwrap().is_empty());
+
+        node.send_pod(&slow_stopping_pod("late", 0, CRITICAL_PRIORITY)).await;
+        assert_eq!(node.wait_for_phase("late", "Failed").await["reason"], "NodeShutdown");
+        assert!(node.running_container("late").await.is_none());
+    });
+}
+
+#[test]
+fn shutdown_period_caps_deletion_grace_period() {
+    with_hollow_runtime(async |env, runtime| {
+        let mut deleted = slow_stopping_pod("deleted", 80_000, 0);
+        let pods = [slow_stopping_pod("slow-hook", 80_000, 0), deleted.clone()];
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        node.wait_for_phase("slow-hook", "Running").await;
+        deleted["status"] = node.wait_for_phase("deleted", "Running").await;
+        deleted["metadata"]["deletionTimestamp"] = json!(env.wall().plus(HOUR).to_string());
+        deleted["metadata"]["deletionGracePeriodSeconds"] = json!(3600);
+        node.send_pod(&deleted).await;
+        let is_killing = |it: &(String, Value)| it.1["reason"] == "Killing";
+        let has_started =
+            async || node.api.writes.lock().unwrap().iter().any(is_killing).then_some(());
+        node.wait_until("the preStop hook", has_started).await;
+        let periods = ShutdownPeriods { regular: Duration::from_secs(1), critical: Duration::ZERO };
+        terminate_pods(&node.system, AGENT, periods).await;
+        assert_eq!(node.wait_for_phase("slow-hook", "Failed").await["reason"], "Terminated");
+        assert_eq!(node.wait_for_phase("deleted", "Failed").await["reason"], Value::Null);
+    });
+}
+
+#[test]
+fn terminates_unsynced_pods_in_order_within_period() {
+    with_hollow_runtime(async |env, runtime| {
+        let mut web = slow_stopping_pod("web", 1, 0);
+        web["spec"]["initContainers"] =
+            json!([{ "name": "sidecar", "image": "i", "restartPolicy": "Always" }]);
+        let mut short_grace = slow_stopping_pod("short-grace", 80_000, 0);
+        short_grace["spec"]["terminationGracePeriodSeconds"] = json!(1);
+        let pods = [
+            web,
+            short_grace,
+            slow_stopping_pod("dns", 0, CRITICAL_PRIORITY),
+            slow_stopping_pod("slow-hook", 80_000, CRITICAL_PRIORITY),
+        ];
+        let previous_node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        for pod in ["web", "short-grace", "dns", "slow-hook"] {
+            previous_node.wait_for_phase(pod, "Running").await;
+        }
+        previous_node.system.stop_all().await;
+
+        let node = TestNode::start_unsynced(&env, &runtime, KubeletConfig::default());
+        let mut events = runtime.events();
+        // The shutdown waits neither for the full period nor for the long hooks.
+        let periods = ShutdownPeriods { regular: HOUR, critical: Duration::from_secs(1) };
+        let remainder = terminate_pods(&node.system, AGENT, periods).await;
+        assert_eq!(remainder, UnfinishedShutdown { pods: vec![], has_unreported_status: true });
+        let mut exits = Vec::new();
+        while let Some(Some(DriverEvent::ContainerExited(id))) = events.next().now_or_never() {
+            exits.push(format!("{}/{}", id.sandbox, id.name));
+        }
+        let exit_index = |name: &str| exits.iter().position(|it| it == name).expect(name);
+        assert!(exit_index("web/main") < exit_index("web/sidecar"), "{exits:?}");
+        assert!(
+            exit_index("web/sidecar").max(exit_index("short-grace/main")) < exit_index("dns/main"),
+            "{exits:?}"
+        );
+        assert!(exit_index("dns/main") < exit_index("slow-hook/main"), "{exits:?}");
+    });
+}

@@ -1,0 +1,33 @@
+//! Tests that the last status that the API server receives is the node's current one.
+
+use super::*;
+
+#[test]
+fn slow_status_write_does_not_overwrite_newer_status() {
+    with_hollow_runtime(async |env, runtime| {
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
+        let api = node.api.clone();
+        let reported = || -> Vec<Value> {
+            let writes = api.writes.lock().unwrap();
+            let ready =
+                writes.iter().map(|it| condition(&it.1["status"], "Ready")["status"].clone());
+            ready.filter(Value::is_string).collect()
+        };
+        let (unready, ready) = (json!("False"), json!("True"));
+        node.wait_until("a ready node", async || (reported().last() == Some(&ready)).then_some(()))
+            .await;
+        let block_requests = api.request_gate.write().await;
+        for cidr in ["invalid", "10.9.8.0/24"] {
+            let node_object =
+                json!({ "metadata": { "name": "n", "uid": "n" }, "spec": { "podCIDR": cidr } });
+            node.send_watch_batch(NodeWatchKind::Nodes, BatchKind::Continue, &[node_object]).await;
+        }
+        let n_before = reported().len();
+        drop(block_requests);
+        node.wait_until("two more status reports", async || {
+            (reported().len() >= n_before + 2).then_some(())
+        })
+        .await;
+        assert_eq!(reported()[n_before..n_before + 2], [unready, ready]);
+    });
+}

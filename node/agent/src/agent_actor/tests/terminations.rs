@@ -1,0 +1,57 @@
+//! Tests that container exits are reported in the pod's status and in `kubelet_terminated_containers_total`.
+
+use kactor_drivers::ExitReason;
+use kactor_drivers::hollow::HollowExit;
+use kactor_ports::TerminationLabels;
+
+use super::*;
+
+#[test]
+fn counts_an_exit_once() {
+    with_hollow_runtime(async |env, runtime| {
+        let job = pod("job", json!({}), json!({ "restartPolicy": "Never" }));
+        let node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[job]).await;
+        node.wait_for_phase("job", "Running").await;
+        assert!(node.terminations.snapshot().is_empty());
+        let id = node.running_container("job").await.unwrap().id;
+        let exit = HollowExit { code: 3, signal: None, reason: ExitReason::Error };
+        assert!(runtime.simulate_exit(&id, exit));
+        // The pod syncs several more times while it is torn down.
+        let is_torn_down = |it: &Value| {
+            it["phase"] == "Failed"
+                && condition(it, "PodReadyToStartContainers")["status"] == "False"
+        };
+        node.wait_until("the teardown", async || node.find_status("job", is_torn_down)).await;
+        let labels = TerminationLabels {
+            container_type: "container",
+            exit_code: 3,
+            reason: "Error".to_owned(),
+        };
+        assert_eq!(Vec::from_iter(node.terminations.snapshot()), [(labels, 1)]);
+    });
+}
+
+#[test]
+fn keeps_sandbox_until_the_exit_code_is_stored() {
+    with_hollow_runtime(async |env, runtime| {
+        let job = pod("job", json!({}), json!({ "restartPolicy": "Never" }));
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[job]).await;
+        node.wait_for_phase("job", "Running").await;
+        let id = node.running_container("job").await.unwrap().id;
+        let api = node.api.clone();
+        let outage = api.request_gate.write().await;
+        let exit = HollowExit { code: 0, signal: None, reason: ExitReason::Completed };
+        assert!(runtime.simulate_exit(&id, exit));
+        let has_seen_exit = async || (!node.terminations.snapshot().is_empty()).then_some(());
+        node.wait_until("the agent to see the exit", has_seen_exit).await;
+        // Starting another pod takes more steps than removing a sandbox, so a premature removal would have happened by
+        // then.
+        node.send_pod(&pod("other", json!({}), json!({}))).await;
+        node.wait_until("the other pod", async || node.running_container("other").await).await;
+        assert!(runtime.sandbox(&id.sandbox).await.is_ok());
+
+        drop(outage);
+        node.wait_for_phase("job", "Succeeded").await;
+        node.wait_until("the removal", async || runtime.sandbox(&id.sandbox).await.err()).await;
+    });
+}

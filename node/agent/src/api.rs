@@ -1,0 +1,64 @@
+//! Requests to the API server as this node.
+
+use kactor_pod::spec::Pod;
+use kactor_ports::{ControlPlaneClient, NoResponseError};
+use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
+use serde_json::Value;
+
+/// Why a request to the API server failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ApiCallError {
+    #[error(transparent)]
+    NoResponse(#[from] NoResponseError),
+    /// The message of the API server's `Status`.
+    #[error("{0}")]
+    Rejected(String),
+    #[error("the node is not registered")]
+    NodeNotRegistered,
+}
+
+impl ApiCallError {
+    pub fn rejected(code: u16, body: &[u8]) -> Self {
+        let status: Value = serde_json::from_slice(body).unwrap_or_default();
+        Self::Rejected(match status["message"].as_str() {
+            Some(message) => message.to_owned(),
+            None => format!("the API server returned HTTP {code}"),
+        })
+    }
+}
+
+pub(crate) fn core_target(resource: &str, namespace: &str, name: &str) -> ApiTarget {
+    ApiTarget {
+        group: String::new(),
+        version: "v1".to_owned(),
+        resource: resource.to_owned(),
+        subresource: None,
+        namespace: Some(namespace.to_owned()),
+        name: Some(name.to_owned()),
+    }
+}
+
+/// Gets a core object in the pod's namespace. Returns `None` if it does not exist; errors carry the API server's
+/// message.
+pub(crate) async fn get_namespaced(
+    api: &dyn ControlPlaneClient,
+    pod: &Pod,
+    resource: &str,
+    name: &str,
+) -> Result<Option<Value>, ApiCallError> {
+    get_object(api, core_target(resource, &pod.metadata.namespace, name)).await
+}
+
+/// Like `get_namespaced`, for any object.
+pub(crate) async fn get_object(
+    api: &dyn ControlPlaneClient,
+    target: ApiTarget,
+) -> Result<Option<Value>, ApiCallError> {
+    let call = CallApi { verb: ApiVerb::Get, target, options: vec![], body: bytes::Bytes::new() };
+    let reply = api.call(call).await?;
+    match reply.code {
+        200 => Ok(serde_json::from_slice(&reply.body).ok()),
+        404 => Ok(None),
+        code => Err(ApiCallError::rejected(code, &reply.body)),
+    }
+}

@@ -1,0 +1,193 @@
+//! The dependencies of a node's actors.
+//!
+//! Only the actors and the `pod_actions` module see all of them. Every other part of the agent defines a context struct
+//! with the subset that it needs, and that struct is built here.
+
+use std::sync::Arc;
+
+use kactor_devices::NodeDevices;
+use kactor_drivers::driver::Driver;
+use kactor_images::PullRecords;
+use kactor_pod::admission::PODS_MAX;
+use kactor_ports::{
+    ControlPlaneClient, HostNetwork, HostStatsProvider, KubeletBackends, KubeletSettings,
+    PodDialer, PodNetworkBackend, PodStreams, ProbeCounts, Prober, ServiceLinkProvider,
+    StaticPodSource, TerminationCounts,
+};
+use kactor_runtime::ActorSystem;
+use kactor_runtime::env::Env;
+
+use crate::eviction::EvictionContext;
+use crate::images::ImageContext;
+use crate::kubelet_config::KubeletConfig;
+use crate::lifecycle::LifecycleContext;
+use crate::logs::pod_logs::PodLogs;
+use crate::node::host_addresses::HostAddresses;
+use crate::node::node_config::NodeConfig;
+use crate::reference_fetcher::ReferenceFetcher;
+use crate::resources::cpu_manager::{CpuContext, CpuManager};
+use crate::resources::cpu_policy::CpuTopologyPolicy;
+use crate::resources::devices::{DeviceCleanup, DeviceContext};
+use crate::streams::open::StreamOpener;
+use crate::token_cache::TokenCache;
+use crate::volumes::VolumeContext;
+use crate::volumes::backend::VolumeBackend;
+use crate::volumes::local_volume_quota::QuotaTracker;
+use crate::volumes::local_volumes::ActiveReclaims;
+
+/// The dependencies that all pod actors of a node share.
+#[derive(Clone)]
+pub struct AgentDependencies {
+    pub env: Env,
+    pub driver: Arc<dyn Driver>,
+    pub control_plane: Arc<dyn ControlPlaneClient>,
+    pub pod_network: Arc<dyn PodNetworkBackend>,
+    pub volumes: Arc<dyn VolumeBackend>,
+    /// `None` with simulated pods.
+    pub devices: Option<Arc<NodeDevices>>,
+    pub device_cleanup: Arc<DeviceCleanup>,
+    pub cpu_manager: Arc<CpuManager>,
+    pub config: Arc<NodeConfig>,
+    pub addresses: HostAddresses,
+    pub host_network: Option<Arc<dyn HostNetwork>>,
+    pub services: Arc<dyn ServiceLinkProvider>,
+    pub prober: Arc<dyn Prober>,
+    pub tokens: Arc<TokenCache>,
+    pub probe_counts: Arc<ProbeCounts>,
+    pub termination_counts: Arc<TerminationCounts>,
+    pub reclaims: Arc<ActiveReclaims>,
+    pub quotas: Arc<QuotaTracker>,
+    /// Used to record trace events for `kactor why`. Set once the node has started.
+    pub system: Option<ActorSystem>,
+    pub pull_records: Arc<PullRecords>,
+    /// `None` with simulated pods.
+    pub stats_provider: Option<Arc<dyn HostStatsProvider>>,
+    pub kubelet_config: Arc<KubeletConfig>,
+    /// `None` with simulated pods.
+    pub qos_cgroups: Option<Arc<crate::resources::qos_cgroups::QosCgroups>>,
+    /// The source of static pods, if a manifest directory is configured.
+    pub static_pod_source: Option<Arc<dyn StaticPodSource>>,
+}
+
+impl AgentDependencies {
+    pub(crate) fn volume_context(&self) -> VolumeContext {
+        VolumeContext {
+            env: self.env.clone(),
+            control_plane: self.control_plane.clone(),
+            volumes: self.volumes.clone(),
+            references: self.reference_fetcher(),
+            config: self.config.clone(),
+            addresses: self.addresses.clone(),
+            quotas: self.quotas.clone(),
+            reclaims: self.reclaims.clone(),
+            system: self.system.clone(),
+        }
+    }
+
+    pub(crate) fn image_context(&self) -> ImageContext {
+        ImageContext {
+            env: self.env.clone(),
+            driver: self.driver.clone(),
+            control_plane: self.control_plane.clone(),
+            pull_records: self.pull_records.clone(),
+        }
+    }
+
+    pub(crate) fn cpu_context(&self) -> CpuContext {
+        CpuContext {
+            driver: self.driver.clone(),
+            cpu_manager: self.cpu_manager.clone(),
+            kubelet_config: self.kubelet_config.clone(),
+        }
+    }
+
+    pub(crate) fn device_context(&self) -> DeviceContext {
+        DeviceContext {
+            env: self.env.clone(),
+            control_plane: self.control_plane.clone(),
+            devices: self.devices.clone(),
+            device_cleanup: self.device_cleanup.clone(),
+        }
+    }
+
+    pub(crate) fn eviction_context(&self) -> EvictionContext {
+        EvictionContext {
+            env: self.env.clone(),
+            driver: self.driver.clone(),
+            volumes: self.volumes.clone(),
+            logs: self.logs(),
+        }
+    }
+
+    pub fn lifecycle_context(&self) -> LifecycleContext {
+        LifecycleContext {
+            env: self.env.clone(),
+            driver: self.driver.clone(),
+            prober: self.prober.clone(),
+            addresses: self.addresses.clone(),
+        }
+    }
+
+    pub(crate) fn reference_fetcher(&self) -> ReferenceFetcher {
+        ReferenceFetcher {
+            env: self.env.clone(),
+            control_plane: self.control_plane.clone(),
+            tokens: self.tokens.clone(),
+        }
+    }
+
+    pub(crate) fn logs(&self) -> PodLogs {
+        PodLogs::new(self.env.clone(), self.config.pod_logs_dir.clone(), self.volumes.clone())
+    }
+
+    pub(crate) fn pod_streams(&self, dialer: Arc<dyn PodDialer>) -> Arc<dyn PodStreams> {
+        Arc::new(StreamOpener {
+            env: self.env.clone(),
+            driver: self.driver.clone(),
+            logs: self.logs(),
+            dialer,
+        })
+    }
+
+    /// Returns this node's dependencies for the kubelet API.
+    pub fn kubelet_backends(&self, dialer: Arc<dyn PodDialer>) -> KubeletBackends {
+        KubeletBackends {
+            env: self.env.clone(),
+            node_name: self.config.node_name.clone(),
+            settings: self.kubelet_settings(),
+            host_log_dir: self.kubelet_config.host_log_dir.clone(),
+            driver: self.driver.clone(),
+            control_plane: self.control_plane.clone(),
+            pod_network: self.pod_network.clone(),
+            streams: self.pod_streams(dialer),
+            volume_stats: Arc::new(self.volume_context()),
+            probe_counts: self.probe_counts.clone(),
+            termination_counts: self.termination_counts.clone(),
+        }
+    }
+
+    fn kubelet_settings(&self) -> KubeletSettings {
+        let config = &self.kubelet_config;
+        let static_policy = config.static_cpu_policy();
+        let (regular, critical) =
+            config.shutdown.map(|it| (it.regular, it.critical)).unwrap_or_default();
+        KubeletSettings {
+            cluster_domain: self.config.cluster_domain.clone(),
+            max_pods: PODS_MAX,
+            cpu_manager_policy: if static_policy.is_some() { "static" } else { "none" },
+            reserved_system_cpus: config
+                .cpus
+                .as_ref()
+                .map(|it| it.reserved.to_string())
+                .unwrap_or_default(),
+            topology_manager_policy: match static_policy.map(|it| it.topology_policy) {
+                None => "none",
+                Some(CpuTopologyPolicy::BestEffort) => "best-effort",
+                Some(CpuTopologyPolicy::Restricted) => "restricted",
+                Some(CpuTopologyPolicy::SingleNumaNode) => "single-numa-node",
+            },
+            shutdown_grace_period: regular + critical,
+            shutdown_grace_period_critical_pods: critical,
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Evicts pods that exceed their local storage limits: `emptyDir.sizeLimit` and `limits.ephemeral-storage`.
+//!
+//! The decision is pure; `check` measures the usage for it. Upstream: the kubelet eviction manager's
+//! `localStorageEviction`, with the same order and messages.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kactor_drivers::spec::SandboxId;
+use kactor_model::quantity;
+use kactor_pod::event::PodEvent;
+use kactor_pod::spec::Pod;
+use kactor_pod::termination::TerminationReason;
+use kactor_pod::{limits, observe};
+use kactor_runtime::env::OpenMode;
+use kactor_volumes::volume_spec::{self, Volume, VolumeSource};
+
+use crate::eviction::EvictionContext;
+
+/// The `status.reason` and Event reason of an evicted pod.
+pub const EVICTED: &str = "Evicted";
+/// Grace period for an evicted pod's containers (kubelet immediateEvictionGracePeriodSeconds).
+pub const GRACE_SECONDS: u64 = 1;
+/// Interval between eviction checks (kubelet evictionMonitoringPeriod).
+pub const MONITORING_PERIOD: Duration = Duration::from_secs(10);
+/// After a slow check, the next one waits this many times its duration, so that measuring large volumes does not keep
+/// the disk busy.
+const CHECK_DELAY_FACTOR: u32 = 20;
+const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
+
+/// A pod's disk usage in bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StorageUsage {
+    /// By volume, excluding memory-backed and hostPath volumes.
+    pub volumes: BTreeMap<String, u64>,
+    /// By container: its logs plus its writable layer.
+    pub containers: BTreeMap<String, u64>,
+}
+
+impl StorageUsage {
+    pub fn total(&self) -> u64 {
+        let sizes = self.volumes.values().chain(self.containers.values());
+        sizes.fold(0, |sum, it| sum.saturating_add(*it))
+    }
+}
+
+/// Whether the pod has a storage limit to enforce.
+pub fn has_storage_limit(pod: &Pod) -> bool {
+    let has_size = |it: &serde_json::Value| !it["emptyDir"]["sizeLimit"].is_null();
+    pod.spec.volumes.iter().any(has_size) || limits::pod_limit(pod, EPHEMERAL_STORAGE).is_some()
+}
+
+/// Returns the eviction reason if the pod exceeds a limit.
+pub fn eviction_reason(
+    pod: &Pod,
+    volumes: &[Volume],
+    used: &StorageUsage,
+) -> Option<TerminationReason> {
+    let exceeds = |used: u64, limit: i64| limit > 0 && i128::from(used) > i128::from(limit);
+    let evicted = |message: String| Some(TerminationReason { reason: EVICTED.to_owned(), message });
+    for volume in volumes {
+        let VolumeSource::EmptyDir { size_limit: Some(size), .. } = &volume.source else {
+            continue;
+        };
+        let (Ok(size), Some(used)) = (quantity::from_json(size), used.volumes.get(&volume.name))
+        else {
+            continue;
+        };
+        if exceeds(*used, size.value()) {
+            let name = &volume.name;
+            return evicted(format!(
+                "Usage of EmptyDir volume \"{name}\" exceeds the limit \"{size}\"."
+            ));
+        }
+    }
+    if let Some(limit) = limits::pod_limit(pod, EPHEMERAL_STORAGE)
+        && exceeds(used.total(), limit.value())
+    {
+        return evicted(format!(
+            "Pod ephemeral local storage usage exceeds the total limit of containers {limit}."
+        ));
+    }
+    for container in &pod.spec.containers {
+        let limit = container.resources.limits.get(EPHEMERAL_STORAGE);
+        let Some(limit) = limit.and_then(|it| quantity::from_json(it).ok()) else { continue };
+        if exceeds(used.containers.get(&container.name).copied().unwrap_or(0), limit.value()) {
+            let name = &container.name;
+            return evicted(format!(
+                "Container {name} exceeded its local ephemeral storage limit \"{limit}\"."
+            ));
+        }
+    }
+    None
+}
+
+/// Measures the usage and returns the eviction reason, if any, and the delay until the next check.
+pub(crate) async fn check(
+    ctx: &EvictionContext,
+    pod: &Pod,
+) -> (Option<TerminationReason>, Duration) {
+    let started = ctx.env.monotonic();
+    let reason = match volume_spec::parse(&pod.spec.volumes) {
+        Ok(volumes) => eviction_reason(pod, &volumes, &measure(ctx, pod, &volumes).await),
+        Err(_) => None, // Invalid volumes are reported when they are mounted.
+    };
+    let elapsed = ctx.env.monotonic().saturating_sub(started);
+    (reason, MONITORING_PERIOD.max(elapsed.saturating_mul(CHECK_DELAY_FACTOR)))
+}
+
+/// Measures a pod's storage usage, whether or not it has limits.
+pub(crate) async fn storage_usage(ctx: &EvictionContext, pod: &Pod) -> StorageUsage {
+    // Volumes that fail to parse were never created.
+    let volumes = volume_spec::parse(&pod.spec.volumes).unwrap_or_default();
+    measure(ctx, pod, &volumes).await
+}
+
+async fn measure(ctx: &EvictionContext, pod: &Pod, volumes: &[Volume]) -> StorageUsage {
+    let uid = &pod.metadata.uid;
+    let mut used = StorageUsage {
+        volumes: ctx.volumes.disk_usage(uid, volumes).await,
+        ..StorageUsage::default()
+    };
+    let Ok(sandbox) = ctx.driver.sandbox(&SandboxId(uid.clone())).await else { return used };
+    for container in pod.spec.init_containers.iter().chain(&pod.spec.containers) {
+        let Some(id) = observe::latest_attempt(&sandbox, &container.name) else { continue };
+        // A failed measurement is retried at the next check.
+        let writable_layer = ctx.driver.writable_layer_bytes(&id).await.unwrap_or(0);
+        let log = log_bytes(ctx, pod, &container.name);
+        used.containers.insert(container.name.clone(), writable_layer.saturating_add(log));
+    }
+    used
+}
+
+/// Returns the size of the logs of all of a container's attempts.
+fn log_bytes(ctx: &EvictionContext, pod: &Pod, container: &str) -> u64 {
+    let dir = ctx.logs.pod_dir(&pod.metadata).join(container);
+    let disk = &ctx.env.disk;
+    let names = disk.list(&dir).unwrap_or_default(); // The directory does not exist before the first start.
+    let length = |it: &String| disk.open(&dir.join(it), OpenMode::Read)?.len();
+    names.iter().filter_map(|it| length(it).ok()).fold(0, u64::saturating_add)
+}
+
+/// Builds the pod's eviction Event.
+pub fn eviction_event(reason: &TerminationReason) -> PodEvent {
+    let message = reason.message.clone();
+    PodEvent { is_normal: false, reason: EVICTED, message, container: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(limits: [&str; 2], volume: &str) -> Pod {
+        let container = |name: &str, limit: &str| {
+            let limits = match limit {
+                "" => String::new(),
+                limit => format!(r#""ephemeral-storage":"{limit}""#),
+            };
+            format!(r#"{{"name":"{name}","resources":{{"limits":{{{limits}}}}}}}"#)
+        };
+        let json = format!(
+            r#"{{"metadata":{{"uid":"u"}},"spec":{{"containers":[{},{}],"volumes":[{{"name":"v","emptyDir":{{{volume}}}}}]}}}}"#,
+            container("a", limits[0]),
+            container("b", limits[1]),
+        );
+        kactor_pod::spec::parse(json.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn evicts_pod_over_limit_with_upstream_message() {
+        const MIB: u64 = 1 << 20;
+        let size = r#""sizeLimit":"5Mi""#;
+        for (limits, volume, used, expected) in [
+            (["", ""], "", [99, 99, 99], None),
+            (["", ""], size, [5, 99, 99], None),
+            (
+                ["", ""],
+                size,
+                [6, 0, 0],
+                Some(r#"Usage of EmptyDir volume "v" exceeds the limit "5Mi"."#),
+            ),
+            (["5Mi", "9Mi"], "", [1, 5, 8], None),
+            (
+                ["5Mi", "9Mi"],
+                "",
+                [1, 6, 2],
+                Some(r#"Container a exceeded its local ephemeral storage limit "5Mi"."#),
+            ),
+            (
+                ["5Mi", "9Mi"],
+                "",
+                [9, 1, 5],
+                Some(
+                    "Pod ephemeral local storage usage exceeds the total limit of containers 14Mi.",
+                ),
+            ),
+            (["0", ""], r#""sizeLimit":"0""#, [9, 9, 9], None),
+        ] {
+            let it = pod(limits, volume);
+            let volumes = volume_spec::parse(&it.spec.volumes).unwrap();
+            let [v, a, b] = used.map(|it: u64| it * MIB);
+            let used = StorageUsage {
+                volumes: BTreeMap::from([("v".to_owned(), v)]),
+                containers: BTreeMap::from([("a".to_owned(), a), ("b".to_owned(), b)]),
+            };
+            let reason = eviction_reason(&it, &volumes, &used);
+            assert!(reason.iter().all(|it| it.reason == "Evicted"));
+            assert_eq!(reason.map(|it| it.message).as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn measures_only_pods_with_a_limit() {
+        assert!(!has_storage_limit(&pod(["", ""], "")));
+        assert!(has_storage_limit(&pod(["", "1Mi"], "")));
+        assert!(has_storage_limit(&pod(["", ""], r#""sizeLimit":"1Mi""#)));
+    }
+}

@@ -1,0 +1,259 @@
+//! Eviction thresholds in the kubelet's syntax: `memory.available<100Mi,nodefs.available<10%`.
+//!
+//! Upstream: kubelet `ParseThresholdConfig`, with the same signals except those for file systems that kactor nodes do
+//! not have. Images share the pods' file system, so `imagefs` is measured as `nodefs`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kactor_model::quantity::Quantity;
+
+use crate::eviction::eviction_resource::EvictionResource;
+
+/// The flag value that disables eviction.
+pub const NONE: &str = "none";
+
+/// The default hard thresholds. The kubelet's percentages (`nodefs.available<10%,imagefs.available<15%`) suit disks
+/// dedicated to pods. A kactor host often shares a large disk with other data, and would evict with gigabytes to spare.
+pub const EVICTION_HARD: &str =
+    "memory.available<100Mi,nodefs.available<200Mi,nodefs.inodesFree<2%,pid.available<5%";
+
+/// The eviction signals and the resource that each one measures.
+const SIGNALS: [(&str, EvictionResource); 6] = [
+    ("memory.available", EvictionResource::Memory),
+    ("nodefs.available", EvictionResource::Storage),
+    ("nodefs.inodesFree", EvictionResource::Inodes),
+    ("imagefs.available", EvictionResource::Storage),
+    ("imagefs.inodesFree", EvictionResource::Inodes),
+    ("pid.available", EvictionResource::Pids),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum ThresholdValue {
+    Units(u64),
+    /// A percentage of the capacity.
+    Percent(f64),
+}
+
+impl ThresholdValue {
+    pub fn resolve(self, capacity: u64) -> u64 {
+        match self {
+            Self::Units(units) => units,
+            Self::Percent(percent) => (capacity as f64 * percent / 100.0) as u64,
+        }
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        if let Some(percent) = text.strip_suffix('%') {
+            let percent = percent.parse::<f64>().ok().filter(|it| (0.0..=100.0).contains(it));
+            return percent
+                .map(Self::Percent)
+                .ok_or_else(|| format!("invalid percentage {text}: expected 0% to 100%"));
+        }
+        let quantity = text.parse::<Quantity>().map_err(|reason| format!("{text:?}: {reason}"))?;
+        u64::try_from(quantity.value())
+            .map(Self::Units)
+            .map_err(|_| format!("{text} must be positive"))
+    }
+
+    /// The kubelet treats a threshold of 0% or 100% as disabled.
+    fn is_disabled(self) -> bool {
+        matches!(self, Self::Percent(it) if it == 0.0 || it == 100.0)
+    }
+}
+
+/// Pods are evicted when less than this is available.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct EvictionThreshold {
+    pub signal: &'static str,
+    pub resource: EvictionResource,
+    pub amount: ThresholdValue,
+    /// How long a soft threshold must stay crossed before eviction; `None` for a hard one.
+    pub grace_period: Option<Duration>,
+    /// The minimum reclaim: how much more must be available before the threshold counts as resolved.
+    pub min_reclaim: Option<ThresholdValue>,
+}
+
+/// Parses `--eviction-hard`.
+pub fn parse_hard(text: &str) -> Result<Vec<EvictionThreshold>, String> {
+    let mut thresholds = Vec::new();
+    for (signal, resource, amount) in parse_entries(text, '<')? {
+        let amount = parse_positive_value(signal, amount)?;
+        if !amount.is_disabled() {
+            thresholds.push(EvictionThreshold {
+                signal,
+                resource,
+                amount,
+                grace_period: None,
+                min_reclaim: None,
+            });
+        }
+    }
+    Ok(thresholds)
+}
+
+/// Parses `--eviction-soft` together with `--eviction-soft-grace-period`.
+pub fn parse_soft(text: &str, grace_periods: &str) -> Result<Vec<EvictionThreshold>, String> {
+    let mut periods = BTreeMap::new();
+    for (signal, _, duration) in parse_entries(grace_periods, '=')? {
+        let period = kactor_model::quantity::duration::parse(duration).ok_or_else(|| {
+            format!("invalid duration {duration:?}: expected a value such as 90s or 1m30s")
+        })?;
+        periods.insert(signal, period);
+    }
+    let mut thresholds = parse_hard(text)?;
+    for it in &mut thresholds {
+        let Some(grace) = periods.get(it.signal) else {
+            let signal = it.signal;
+            return Err(format!(
+                "grace period must be specified for the soft eviction threshold {signal}"
+            ));
+        };
+        it.grace_period = Some(*grace);
+    }
+    Ok(thresholds)
+}
+
+/// Parses `--eviction-minimum-reclaim` into `thresholds`.
+pub fn apply_minimum_reclaim(
+    thresholds: &mut [EvictionThreshold],
+    text: &str,
+) -> Result<(), String> {
+    for (signal, _, amount) in parse_entries(text, '=')? {
+        let amount =
+            ThresholdValue::parse(amount).map_err(|reason| format!("{signal}: {reason}"))?;
+        for it in thresholds.iter_mut().filter(|it| it.signal == signal) {
+            it.min_reclaim = Some(amount);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the largest hard threshold of a resource with this capacity.
+pub fn hard_threshold(
+    thresholds: &[EvictionThreshold],
+    resource: EvictionResource,
+    capacity: u64,
+) -> u64 {
+    let matching =
+        thresholds.iter().filter(|it| it.resource == resource && it.grace_period.is_none());
+    matching.map(|it| it.amount.resolve(capacity)).max().unwrap_or(0)
+}
+
+fn parse_positive_value(signal: &str, text: &str) -> Result<ThresholdValue, String> {
+    match ThresholdValue::parse(text) {
+        Ok(ThresholdValue::Units(0)) => {
+            Err(format!("eviction threshold {signal} must be positive: {text}"))
+        }
+        other => other.map_err(|reason| format!("{signal}: {reason}")),
+    }
+}
+
+type SignalEntry<'a> = (&'static str, EvictionResource, &'a str);
+
+fn parse_entries(text: &str, separator: char) -> Result<Vec<SignalEntry<'_>>, String> {
+    let mut entries: Vec<SignalEntry<'_>> = Vec::new();
+    if text.trim() == NONE {
+        return Ok(entries);
+    }
+    for entry in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        let (name, value) = entry
+            .split_once(separator)
+            .ok_or_else(|| format!("invalid entry {entry:?}: expected SIGNAL{separator}VALUE"))?;
+        let (name, value) = (name.trim(), value.trim());
+        let Some((signal, resource)) = SIGNALS.into_iter().find(|it| it.0 == name) else {
+            let valid_signals = SIGNALS.map(|it| it.0).join(", ");
+            return Err(format!(
+                "unknown eviction signal {name:?}; valid signals are {valid_signals}"
+            ));
+        };
+        if entries.iter().any(|it| it.0 == signal) {
+            return Err(format!("{signal} is specified twice"));
+        }
+        entries.push((signal, resource, value));
+    }
+    Ok(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_hard_thresholds_like_kubelet() {
+        let parse_signals = |text: &str| {
+            let thresholds = parse_hard(text)?;
+            Ok::<_, String>(thresholds.iter().map(|it| (it.signal, it.amount)).collect::<Vec<_>>())
+        };
+        let default = parse_signals(EVICTION_HARD).unwrap();
+        assert_eq!(default.len(), 4);
+        assert_eq!(default[1], ("nodefs.available", ThresholdValue::Units(200 << 20)));
+        for (text, expected) in [
+            ("", vec![]),
+            ("none", vec![]),
+            ("nodefs.available<0%,pid.available<100%", vec![]),
+            ("memory.available<1Gi", vec![("memory.available", ThresholdValue::Units(1 << 30))]),
+            (
+                " imagefs.available<12.5% , pid.available<1k,",
+                vec![
+                    ("imagefs.available", ThresholdValue::Percent(12.5)),
+                    ("pid.available", ThresholdValue::Units(1000)),
+                ],
+            ),
+        ] {
+            assert_eq!(parse_signals(text), Ok(expected), "{text}");
+        }
+        for (text, cause) in [
+            ("memory.available", "expected SIGNAL<VALUE"),
+            ("memory.available=1Gi", "expected SIGNAL<VALUE"),
+            ("memory<1Gi", "unknown eviction signal \"memory\""),
+            ("memory.available<-1Gi", "must be positive"),
+            ("memory.available<0", "must be positive"),
+            ("memory.available<101%", "0% to 100%"),
+            ("memory.available<much", "\"much\": "),
+            ("pid.available<1%,pid.available<2%", "pid.available is specified twice"),
+        ] {
+            let error = parse_signals(text).unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn soft_threshold_requires_grace_period() {
+        let text = "memory.available<1Gi";
+        for (grace_periods, expected) in [
+            ("memory.available=90s", Ok(90)),
+            ("memory.available=1h1m30s,pid.available=5s", Ok(3690)),
+            ("", Err("grace period must be specified")),
+            ("pid.available=5s", Err("grace period must be specified")),
+            ("memory.available=90", Err("invalid duration \"90\"")),
+            ("memory.available=", Err("invalid duration \"\"")),
+            ("memory.available=1d", Err("invalid duration \"1d\"")),
+        ] {
+            match (parse_soft(text, grace_periods), expected) {
+                (Ok(thresholds), Ok(seconds)) => {
+                    assert_eq!(thresholds[0].grace_period, Some(Duration::from_secs(seconds)))
+                }
+                (Err(reason), Err(cause)) => {
+                    assert!(reason.contains(cause), "{grace_periods}: {reason}")
+                }
+                (other, _) => panic!("{grace_periods}: {other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn largest_hard_threshold_applies() {
+        let mut thresholds = parse_hard("nodefs.available<10%,imagefs.available<150").unwrap();
+        thresholds.extend(parse_soft("nodefs.available<900", "nodefs.available=1m").unwrap());
+        for (capacity, expected) in [(1000, 150), (2000, 200)] {
+            assert_eq!(hard_threshold(&thresholds, EvictionResource::Storage, capacity), expected);
+        }
+        assert_eq!(hard_threshold(&thresholds, EvictionResource::Memory, 1000), 0);
+        apply_minimum_reclaim(&mut thresholds, "nodefs.available=5%").unwrap();
+        let min_reclaims: Vec<Option<ThresholdValue>> =
+            thresholds.iter().map(|it| it.min_reclaim).collect();
+        let five_percent = Some(ThresholdValue::Percent(5.0));
+        assert_eq!(min_reclaims, [five_percent, None, five_percent]);
+    }
+}

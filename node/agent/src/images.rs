@@ -1,0 +1,21 @@
+//! Images: pulling them with a pod's credentials, image volumes, and garbage collection.
+
+use std::sync::Arc;
+
+use kactor_drivers::driver::Driver;
+use kactor_images::PullRecords;
+use kactor_ports::ControlPlaneClient;
+use kactor_runtime::env::Env;
+
+pub(crate) mod access;
+pub(crate) mod ensure;
+pub mod image_gc;
+pub(crate) mod image_volumes;
+
+/// The dependencies for pulling and mounting images.
+pub(crate) struct ImageContext {
+    pub env: Env,
+    pub driver: Arc<dyn Driver>,
+    pub control_plane: Arc<dyn ControlPlaneClient>,
+    pub pull_records: Arc<PullRecords>,
+}

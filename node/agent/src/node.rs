@@ -1,0 +1,8 @@
+//! The node itself: its Node object, settings, addresses and static pods.
+
+pub mod host_addresses;
+pub(crate) mod node_config;
+pub mod node_object;
+pub(crate) mod object_event;
+pub(crate) mod static_pods;
+pub(crate) mod unenforced_policies;

@@ -1,0 +1,111 @@
+//! Reports the NetworkPolicies that this host does not enforce because its kernel rejects their rules, with an Event on
+//! each policy and a trace event for `kactor why`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kactor_ports::{ControlPlaneClient, PolicyName, UnenforcedPolicies};
+use kactor_protocol::ErrorChain;
+use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
+use kactor_runtime::{ActorSystem, watch};
+use serde_json::json;
+
+use crate::node::object_event::build_event;
+
+/// Reports each policy once per reason, for as long as the node's network runs.
+pub async fn run_reporter(
+    node: String,
+    control_plane: Arc<dyn ControlPlaneClient>,
+    system: ActorSystem,
+    mut updates: watch::Receiver<Option<UnenforcedPolicies>>,
+) {
+    let mut reported = None;
+    loop {
+        let current = updates.borrow_and_update().clone();
+        for (policy, reason) in unreported(reported.as_ref(), current.as_ref()) {
+            let message = format!("node {node} does not enforce this policy: {reason}");
+            let key =
+                format!("/networking.k8s.io/networkpolicies/{}/{}", policy.namespace, policy.name);
+            system.record_trace_event(key, message.clone());
+            let involved_object = json!({
+                "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+                "namespace": policy.namespace, "name": policy.name, "uid": policy.uid,
+            });
+            let event = build_event(
+                system.env(),
+                &node,
+                involved_object,
+                ("Warning", "NotEnforced"),
+                &message,
+            );
+            let target = ApiTarget {
+                group: String::new(),
+                version: "v1".to_owned(),
+                resource: "events".to_owned(),
+                subresource: None,
+                namespace: Some(policy.namespace.clone()),
+                name: None,
+            };
+            let body = event.to_string().into();
+            let call = CallApi { verb: ApiVerb::Create, target, options: vec![], body };
+            if let Err(error) = control_plane.call(call).await {
+                tracing::debug!(
+                    error = %ErrorChain(&error),
+                    "failed to record the event for an unenforced NetworkPolicy"
+                );
+            }
+        }
+        reported = current;
+        if updates.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns the policies that have not been reported yet, with the reason.
+fn unreported<'a>(
+    reported: Option<&UnenforcedPolicies>,
+    current: Option<&'a UnenforcedPolicies>,
+) -> Vec<(&'a PolicyName, &'a str)> {
+    let Some(current) = current else { return Vec::new() };
+    let empty = BTreeSet::new();
+    let reported =
+        reported.filter(|it| it.message == current.message).map_or(&empty, |it| &it.policies);
+    current
+        .policies
+        .iter()
+        .filter(|it| !reported.contains(*it))
+        .map(|it| (it, current.message.as_str()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unenforced(reason: &str, names: &[&str]) -> UnenforcedPolicies {
+        let name = |it: &&str| PolicyName {
+            namespace: "default".to_owned(),
+            name: (*it).to_owned(),
+            uid: format!("uid-{it}"),
+        };
+        UnenforcedPolicies {
+            message: reason.to_owned(),
+            policies: names.iter().map(name).collect(),
+        }
+    }
+
+    #[test]
+    fn reports_each_policy_once_per_reason() {
+        let first = unenforced("no table", &["a"]);
+        for (reported, current, expected) in [
+            (None, Some(unenforced("no table", &["a", "b"])), vec!["a", "b"]),
+            (Some(&first), Some(unenforced("no table", &["a", "b"])), vec!["b"]),
+            (Some(&first), Some(unenforced("no memory", &["a"])), vec!["a"]),
+            (Some(&first), None, vec![]),
+        ] {
+            let pending = unreported(reported, current.as_ref());
+            assert_eq!(pending.iter().map(|it| it.0.name.as_str()).collect::<Vec<_>>(), expected);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Resolves a pod's RuntimeClass handler and checks that this node supports it.
+//!
+//! Upstream: kubelet pkg/kubelet/runtimeclass and containerd's `getSandboxRuntime`. A CRI runtime receives the handler
+//! name and validates it itself. The other runtimes have a single handler, `runc`, the conventional name of the default
+//! runtime.
+
+use kactor_drivers::driver::Driver;
+use kactor_pod::spec::Pod;
+use kactor_ports::ControlPlaneClient;
+use kactor_protocol::node::ApiTarget;
+
+use crate::api::{ApiCallError, get_object};
+
+/// The hollow driver simulates pods of any RuntimeClass.
+const HOLLOW_DRIVER_NAME: &str = "hollow";
+
+/// Why a pod's RuntimeClass cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RuntimeClassError {
+    #[error(transparent)]
+    Api(#[from] ApiCallError),
+    #[error("runtimeclasses.node.k8s.io \"{0}\" not found")]
+    NotFound(String),
+    #[error("{0}")]
+    Unsupported(String),
+}
+
+/// The handler to pass to the driver, if any.
+pub(crate) async fn resolve_handler(
+    driver: &dyn Driver,
+    api: &dyn ControlPlaneClient,
+    pod: &Pod,
+) -> Result<Option<String>, RuntimeClassError> {
+    let name = pod.spec.runtime_class_name.as_ref().filter(|it| !it.is_empty());
+    let Some(name) = name.filter(|_| driver.name() != HOLLOW_DRIVER_NAME) else { return Ok(None) };
+    let target = ApiTarget {
+        group: "node.k8s.io".to_owned(),
+        version: "v1".to_owned(),
+        resource: "runtimeclasses".to_owned(),
+        subresource: None,
+        namespace: None,
+        name: Some(name.clone()),
+    };
+    let class = get_object(api, target).await?;
+    let class = class.ok_or_else(|| RuntimeClassError::NotFound(name.clone()))?;
+    let handler = class["handler"].as_str().unwrap_or_default();
+    match driver.has_runtime_handlers() {
+        true => Ok(Some(handler.to_owned())),
+        false => {
+            check_builtin_handler(handler).map(|()| None).map_err(RuntimeClassError::Unsupported)
+        }
+    }
+}
+
+fn check_builtin_handler(handler: &str) -> Result<(), String> {
+    match handler {
+        "" | "runc" => Ok(()),
+        other => {
+            Err(format!("failed to get sandbox runtime: no runtime for \"{other}\" is configured"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn supports_only_default_handler() {
+        assert_eq!((check_builtin_handler(""), check_builtin_handler("runc")), (Ok(()), Ok(())));
+        assert!(
+            check_builtin_handler("kata")
+                .unwrap_err()
+                .ends_with("no runtime for \"kata\" is configured")
+        );
+    }
+}

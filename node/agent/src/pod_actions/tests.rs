@@ -1,0 +1,344 @@
+//! Tests of pod actions against a hollow node.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use futures::StreamExt;
+use futures::future::{Either, select};
+use kactor_devices::{NodeDevices, PluginTimeouts};
+use kactor_drivers::hollow::HollowDriver;
+use kactor_drivers::{Image, ImageConfig};
+use kactor_images::Keyring;
+use kactor_pod::event::PodEvent;
+use kactor_pod::references::FetchedObjects;
+use kactor_pod::state_machine::{ActionTarget, ObservedPod};
+use kactor_ports::{ControlPlaneClient, NoResponseError};
+use kactor_protocol::node::ApiReply;
+use kactor_runtime::env::HostRuntime;
+use kactor_volumes::volume_spec::VolumeSource;
+use serde_json::Value;
+
+use super::*;
+use crate::images::access::may_use_image;
+use crate::node::host_addresses::HostAddresses;
+use crate::node::node_config::NodeConfig;
+use crate::resources::devices::release_orphaned_devices;
+use crate::start::NodeBackends;
+use crate::volumes::host_volumes::HostVolumes;
+use crate::volumes::setup::refresh_volumes;
+
+/// Returns 404 for every object and records the requested names.
+#[derive(Default)]
+struct EmptyApi(Mutex<Vec<Option<String>>>);
+
+#[async_trait]
+impl ControlPlaneClient for EmptyApi {
+    async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
+        self.0.lock().unwrap().push(call.target.name);
+        Ok(ApiReply { code: 404, body: bytes::Bytes::new() })
+    }
+}
+
+/// An unreachable control plane.
+struct UnreachableApi;
+
+#[async_trait]
+impl ControlPlaneClient for UnreachableApi {
+    async fn call(&self, _: CallApi) -> Result<ApiReply, NoResponseError> {
+        Err(NoResponseError { message: "connection refused".to_owned() })
+    }
+}
+
+/// Returns a pull secret for any name, each with a different password.
+struct PullSecretApi;
+
+fn pull_secret(name: &str) -> Value {
+    let config = json!({"auths": {"r.io": {"username": "u", "password": name}}}).to_string();
+    json!({
+        "metadata": {"namespace": "d", "name": name, "uid": name},
+        "type": "kubernetes.io/dockerconfigjson",
+        "data": {".dockerconfigjson": BASE64.encode(config)},
+    })
+}
+
+#[async_trait]
+impl ControlPlaneClient for PullSecretApi {
+    async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
+        let secret = pull_secret(&call.target.name.unwrap_or_default());
+        Ok(ApiReply { code: 200, body: secret.to_string().into() })
+    }
+}
+
+pub(crate) fn test_dependencies(
+    runtime: &HostRuntime,
+    api: Arc<dyn ControlPlaneClient>,
+) -> AgentDependencies {
+    let config = NodeConfig {
+        node_name: "n".to_owned(),
+        cluster_domain: "cluster.local".to_owned(),
+        pod_logs_dir: PathBuf::new(),
+        host_resolver: ResolvConf::default(),
+        node_values: NodeValues::default(),
+        memory_bytes: 0,
+    };
+    let driver = Arc::new(HollowDriver::new(runtime.env().clone()));
+    NodeBackends::with_hollow_driver(driver).agent_dependencies(runtime.env(), api, config)
+}
+
+#[test]
+fn downward_api_reports_pod_and_host_addresses() {
+    let runtime = HostRuntime::start();
+    let mut deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
+    deps.addresses = HostAddresses::fixed(vec!["192.0.2.1".to_owned()]);
+    let sandbox =
+        ObservedSandbox::Ready { id: "s".to_owned(), addresses: vec!["10.0.0.9".to_owned()] };
+    let observed = ObservedPod { sandbox, ..ObservedPod::default() };
+    for (spec, expected) in [("", "10.0.0.9"), (r#","hostNetwork":true"#, "192.0.2.1")] {
+        let text = format!(r#"{{"metadata":{{"uid":"u"}},"spec":{{"containers":[]{spec}}}}}"#);
+        let pod = kactor_pod::spec::parse(text.as_bytes()).unwrap();
+        let values = node_values(&deps.config, &deps.addresses, &pod, &observed);
+        assert_eq!(
+            (values.pod_addresses, values.host_addresses),
+            (vec![expected.to_owned()], vec!["192.0.2.1".to_owned()])
+        );
+    }
+}
+
+#[test]
+fn missing_config_map_does_not_block_other_volumes() {
+    let runtime = HostRuntime::start();
+    let deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
+    let pod = kactor_pod::spec::parse(
+        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[],
+        "volumes":[{"name":"a","configMap":{"name":"missing"}},{"name":"b","emptyDir":{}}]}}"#,
+    )
+    .unwrap();
+    let work = async move {
+        let observed = ObservedPod::default();
+        let resync = sync_volumes(&deps.volume_context(), &pod, &observed).await;
+        (resync, mount_all(&deps.volume_context(), &pod, &observed).await)
+    };
+    let (resync, first_mount) = runtime.block_on(work).unwrap();
+    let reason = "MountVolume.SetUp failed for volume \"a\" : configmap \"missing\" not found";
+    let (paths, first_error) = resync.unwrap();
+    assert_eq!(paths.into_keys().collect::<Vec<_>>(), ["a", "b"]);
+    assert_eq!(first_error.unwrap().to_string(), reason);
+    assert_eq!(first_mount.unwrap_err().to_string(), reason);
+}
+
+/// Volume `a` is a PVC, and `b` is an optional Secret.
+fn pod_with_pvc() -> Pod {
+    kactor_pod::spec::parse(
+        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[],
+        "volumes":[{"name":"a","persistentVolumeClaim":{"claimName":"claim"}},
+        {"name":"b","secret":{"secretName":"optional-secret","optional":true}}]}}"#,
+    )
+    .unwrap()
+}
+
+#[test]
+fn refresh_does_not_read_pvc() {
+    let runtime = HostRuntime::start();
+    let api = Arc::new(EmptyApi::default());
+    let deps = test_dependencies(&runtime, api.clone());
+    let work = async move {
+        refresh_volumes(&deps.volume_context(), &pod_with_pvc(), &ObservedPod::default()).await
+    };
+    runtime.block_on(work).unwrap().unwrap();
+    assert_eq!(*api.0.lock().unwrap(), [Some("optional-secret".to_owned())]);
+}
+
+#[test]
+fn restart_reuses_volumes_while_api_is_unreachable() {
+    let runtime = HostRuntime::start();
+    let deps = test_dependencies(&runtime, Arc::new(UnreachableApi));
+    let local_dir = VolumeSource::LocalDir { volume: "pvc-1".to_owned() };
+    let claims = [("a".to_owned(), local_dir)].into();
+    let observed = ObservedPod { pvc_sources: claims, ..ObservedPod::default() };
+    let work =
+        async move { sync_volumes(&deps.volume_context(), &pod_with_pvc(), &observed).await };
+    let (paths, first_error) = runtime.block_on(work).unwrap().unwrap();
+    assert_eq!(paths.into_keys().collect::<Vec<_>>(), ["a", "b"]);
+    assert!(first_error.is_some());
+}
+
+#[test]
+fn pulls_image_volume_with_container_image() {
+    let runtime = HostRuntime::start();
+    let api = Arc::new(EmptyApi::default());
+    let deps = test_dependencies(&runtime, api.clone());
+    let pod = kactor_pod::spec::parse(
+        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{
+        "imagePullSecrets":[{"name":"pull-secret"}],
+        "volumes":[{"name":"v","image":{"reference":"r.io/data:1","pullPolicy":"Always"}},
+        {"name":"unused","image":{"reference":"r.io/other:1","pullPolicy":"Always"}}],
+        "containers":[{"name":"a","image":"r.io/app:1","imagePullPolicy":"Always",
+        "volumeMounts":[{"name":"v","mountPath":"/v"}]}]}}"#,
+    );
+    let task = ActionTask {
+        pod: Arc::new(pod.unwrap()),
+        observed: ObservedPod::default(),
+        action: PodSyncAction::EnsureImage { container: "a".to_owned() },
+        kill_at: None,
+    };
+    let (events, _receiver) = ActionEventSender::channel(&ActionTarget::Container("a".to_owned()));
+    let outcome = runtime.block_on(async move { perform_action(&deps, &task, events).await });
+    assert_eq!(outcome.unwrap(), ActionOutcome::ImageReady { container: "a".to_owned() });
+    // Each pull fetches the secret: one for the container, one for its image volume.
+    assert_eq!(*api.0.lock().unwrap(), vec![Some("pull-secret".to_owned()); 2]);
+}
+
+#[test]
+fn warns_about_missing_pull_secret_and_skips_unnamed_ones() {
+    let runtime = HostRuntime::start();
+    let api = Arc::new(EmptyApi::default());
+    let deps = test_dependencies(&runtime, api.clone());
+    let pod = kactor_pod::spec::parse(
+        br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{
+        "imagePullSecrets":[{"name":""},{},{"name":"missing"}],
+        "containers":[{"name":"a","image":"r.io/app:1","imagePullPolicy":"Always"}]}}"#,
+    );
+    let task = ActionTask {
+        pod: Arc::new(pod.unwrap()),
+        observed: ObservedPod::default(),
+        action: PodSyncAction::EnsureImage { container: "a".to_owned() },
+        kill_at: None,
+    };
+    let (events, receiver) = ActionEventSender::channel(&ActionTarget::Container("a".to_owned()));
+    let outcome = runtime.block_on(async move { perform_action(&deps, &task, events).await });
+    let events: Vec<PodEvent> = futures::executor::block_on(receiver.collect());
+    assert_eq!(outcome.unwrap(), ActionOutcome::ImageReady { container: "a".to_owned() });
+    assert_eq!(*api.0.lock().unwrap(), [Some("missing".to_owned())]);
+    let warning_event = events.iter().find(|it| !it.is_normal).unwrap();
+    assert_eq!(warning_event.reason, "FailedToRetrieveImagePullSecret");
+    assert!(warning_event.message.contains("(missing)"), "{}", warning_event.message);
+}
+
+#[test]
+fn delete_pod_removes_volumes_left_from_before_restart() {
+    let runtime = HostRuntime::start();
+    let mut deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
+    let root = tempfile::tempdir().unwrap();
+    deps.volumes = Arc::new(HostVolumes::new(runtime.env().clone(), root.path().to_owned()));
+    let leftover = root.path().join("pods/u/volumes/kubernetes.io~empty-dir/b");
+    std::fs::create_dir_all(&leftover).unwrap();
+    let task = ActionTask {
+        pod: Arc::new(pod_with_pvc()),
+        observed: ObservedPod::default(),
+        action: PodSyncAction::DeletePod,
+        kill_at: None,
+    };
+    let (events, _receiver) = ActionEventSender::channel(&ActionTarget::Object);
+    let outcome = runtime.block_on(async move { perform_action(&deps, &task, events).await });
+    assert_eq!(outcome.unwrap(), ActionOutcome::PodDeleted);
+    assert!(!root.path().join("pods/u").exists());
+}
+
+#[test]
+fn image_pulled_with_secret_requires_that_secret() {
+    const IMAGE: &str = "r.io/app:1";
+    let runtime = HostRuntime::start();
+    let deps = test_dependencies(&runtime, Arc::new(PullSecretApi));
+    let image = Image {
+        id: "sha256:1".to_owned(),
+        tags: vec![IMAGE.to_owned()],
+        digests: vec!["r.io/app@sha256:2".to_owned()],
+        size_bytes: 1,
+        config: ImageConfig::default(),
+    };
+    let credentials = Keyring::new(&[pull_secret("key")]).find(IMAGE).remove(0).credentials;
+    deps.pull_records
+        .begin_pull(IMAGE)
+        .unwrap()
+        .record_success(&image, credentials.as_ref())
+        .unwrap();
+    for (secrets, expected) in [
+        ("", false),
+        (r#"{"name":"key"}"#, true),
+        (r#"{"name":"other"}"#, false),
+        (r#"{"name":"other"},{"name":"key"}"#, true),
+    ] {
+        let text = format!(
+            r#"{{"metadata":{{"name":"web","namespace":"d","uid":"u"}},
+            "spec":{{"containers":[],"imagePullSecrets":[{secrets}]}}}}"#
+        );
+        let pod = kactor_pod::spec::parse(text.as_bytes()).unwrap();
+        let (deps, image) = (deps.clone(), image.clone());
+        let work = async move { may_use_image(&deps.image_context(), &pod, IMAGE, &image).await };
+        assert_eq!(runtime.block_on(work).unwrap(), expected, "{secrets}");
+    }
+}
+
+#[test]
+fn new_device_cleanup_aborts_previous_one() {
+    let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
+    let checkpoint = r#"{"cu":{"namespace":"d","name":"c","drivers":["unavailable.io"],"pods":{"deleted":["g"]}}}"#;
+    std::fs::write(dir.path().join("claims.json"), checkpoint).unwrap();
+    let timeouts = PluginTimeouts::default();
+    let devices = NodeDevices::start(runtime.env(), dir.path(), dir.path(), timeouts).unwrap();
+    let mut deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
+    deps.devices = Some(Arc::new(devices));
+    let is_aborted = runtime.block_on(async move {
+        let first = Box::pin(release_orphaned_devices(&deps.device_context(), &BTreeSet::new()));
+        let timeout = |seconds| Box::pin(deps.env.sleep(Duration::from_secs(seconds)));
+        let Either::Right((_, first)) = select(first, timeout(2)).await else {
+            panic!("the cleanup must wait for the unavailable driver")
+        };
+        let _second = release_orphaned_devices(&deps.device_context(), &BTreeSet::new());
+        matches!(select(first, timeout(60)).await, Either::Left(_))
+    });
+    assert!(is_aborted.unwrap());
+}
+
+#[test]
+fn file_key_ref_reads_only_inside_volume() {
+    let (runtime, root) = (HostRuntime::start(), tempfile::tempdir().unwrap());
+    let volume = root.path().join("volume");
+    std::fs::create_dir(&volume).unwrap();
+    std::fs::write(volume.join("env"), "K='inside'").unwrap();
+    std::fs::write(volume.join("long"), vec![b'\n'; 2 << 20]).unwrap();
+    std::fs::write(root.path().join("env"), "K='outside'").unwrap();
+    std::os::unix::fs::symlink("../env", volume.join("link")).unwrap();
+    let volumes = Arc::new(HostVolumes::new(runtime.env().clone(), root.path().to_owned()));
+    let deps =
+        AgentDependencies { volumes, ..test_dependencies(&runtime, Arc::new(UnreachableApi)) };
+    let volume_dirs = [("v".to_owned(), volume)].into();
+    for (path, key, optional, expected) in [
+        ("env", "K", false, Ok("A=inside B=inside!")),
+        ("/env", "K", false, Ok("A=inside B=inside!")),
+        ("env", "L", true, Ok("B=$(A)!")),
+        ("none", "K", true, Ok("B=$(A)!")),
+        ("env", "L", false, Err("env A: file \"env\" of volume \"v\": no value for key \"L\"")),
+        ("none", "K", false, Err("the file does not exist")),
+        ("link", "K", true, Err("the path escapes the volume")),
+        (".", "K", true, Err("not a regular file")),
+        ("long", "K", true, Err("the file is larger than 1048576 bytes")),
+    ] {
+        let file_key_ref =
+            json!({ "volumeName": "v", "path": path, "key": key, "optional": optional });
+        let env = json!([{ "name": "A", "valueFrom": { "fileKeyRef": file_key_ref } }, { "name": "B", "value": "$(A)!" }]);
+        let pod =
+            json!({ "metadata": {}, "spec": { "containers": [{ "name": "a", "env": env }] } });
+        let pod = kactor_pod::spec::parse(pod.to_string().as_bytes()).unwrap();
+        let container = &pod.spec.containers[0];
+        let read_result = runtime
+            .block_on(env_files::read(deps.volumes.as_ref(), &pod, container, &volume_dirs))
+            .unwrap();
+        let actual = read_result.map(|file_keys| {
+            let fetched = FetchedObjects { file_keys, ..FetchedObjects::default() };
+            let resolver =
+                PodReferences { pod: &pod, node: &deps.config.node_values, fetched: &fetched };
+            let variables = environment(&pod, container, &[], &resolver).unwrap();
+            variables.iter().map(|(name, it)| format!("{name}={it}")).collect::<Vec<_>>().join(" ")
+        });
+        match (actual, expected) {
+            (Ok(actual), Ok(expected)) => assert_eq!(actual, expected, "{path}"),
+            (Err(reason), Err(cause)) => assert!(reason.ends_with(cause), "{reason}"),
+            (other, _) => panic!("{path}: {other:?}"),
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Reports a pod's status and Events to the API server.
+
+use std::time::Duration;
+
+use kactor_pod::admission::is_terminal;
+use kactor_pod::event::{EventRequest, PodEvent};
+use kactor_pod::spec::Pod;
+use kactor_pod::state_machine::{LifecycleStage, lifecycle_stage};
+use kactor_pod::status::conditions::overwritten_conditions;
+use kactor_pod::status::patch::status_patch;
+use kactor_pod::status::recovery::reports_all_final_exits;
+use kactor_pod::status::{StatusHostInfo, generate_pod_status, is_for_generation};
+use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
+use kactor_runtime::prelude::*;
+use serde_json::{Value, json};
+
+use super::{PodActor, SyncState};
+
+/// Delay before a failed status update is retried.
+const STATUS_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Delay before restoring a kubelet-owned condition that another client overwrote (the kubelet's status manager checks
+/// every 10 s).
+const RECONCILE_AFTER: Duration = Duration::from_secs(2);
+
+/// Progress of writing the terminal status before the Pod is deleted. Controllers that hold a finalizer wait for that
+/// status (kubelet `canBeDeleted`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FinalStatus {
+    NotSent,
+    InFlight,
+    Sent,
+}
+
+impl PodActor {
+    /// Whether the pod has finished and the API server does not have its exit codes yet. The sandbox must be kept until
+    /// they are stored: if the agent crashed first, a container that is gone from the runtime would be reported as
+    /// killed.
+    pub(super) fn has_unreported_exits(&self, pod: &Pod) -> bool {
+        matches!(lifecycle_stage(pod, &self.observed), LifecycleStage::Finished { .. })
+            && !reports_all_final_exits(pod, &self.observed, &self.published_status)
+    }
+
+    /// Creates or updates an Event about the pod, unless the correlator suppresses it.
+    pub(super) fn record_event(&mut self, pod: &Pod, event: PodEvent, ctx: &mut Context<Self>) {
+        let env = &self.deps.env;
+        let request = self.events.record(
+            pod,
+            &self.deps.config.node_name,
+            &event,
+            env.wall(),
+            env.random_u64(),
+        );
+        let target = |name: Option<String>| ApiTarget {
+            group: String::new(),
+            version: "v1".to_owned(),
+            resource: "events".to_owned(),
+            subresource: None,
+            namespace: Some(pod.metadata.namespace.clone()),
+            name,
+        };
+        let (verb, target, body) = match request {
+            EventRequest::Create(body) => (ApiVerb::Create, target(None), body),
+            EventRequest::Patch(name, body) => (ApiVerb::MergePatch, target(Some(name)), body),
+            EventRequest::Suppressed => return,
+        };
+        let call = CallApi { verb, target, options: vec![], body: body.to_string().into() };
+        let control_plane = self.deps.control_plane.clone();
+        // Events are best effort, so a failed request is not retried.
+        let sent = async move { control_plane.call(call).await };
+        ctx.spawn(sent.into_actor(self).map(|_, _, _| ()));
+    }
+
+    /// Whether the spec is newer than the observed state. The sync in flight runs the state machine when it finishes.
+    pub(super) fn is_syncing_new_spec(&self, pod: &Pod) -> bool {
+        self.sync_state != SyncState::Idle && !is_for_generation(&self.published_status, pod)
+    }
+
+    /// Patches the pod's status if it has changed, with one request in flight at a time.
+    pub(super) fn report_status(&mut self, ctx: &mut Context<Self>) {
+        let Some(pod) = self.pod().filter(|_| !self.is_status_write_in_flight) else { return };
+        if self.is_syncing_new_spec(&pod) {
+            return;
+        }
+        let host_info = StatusHostInfo {
+            addresses: self.deps.addresses.get(),
+            runtime_name: self.deps.driver.name().to_owned(),
+        };
+        let status = generate_pod_status(
+            &pod,
+            &self.observed,
+            &self.published_status,
+            &host_info,
+            self.deps.env.wall(),
+        );
+        if status == self.published_status {
+            return;
+        }
+        if let (true, Some(devices)) = (is_terminal(&status), &self.deps.devices) {
+            // Once the terminal status is visible, the scheduler may immediately send another pod for these devices.
+            devices.device_plugins.mark_terminated(&pod.metadata.uid);
+        }
+        self.is_status_write_in_flight = true;
+        let mut patch = status_patch(&self.published_status, &status);
+        if let Some(fields) = patch.as_object_mut() {
+            fields.remove("resourceClaimStatuses"); // The control plane owns this field and may have a newer value.
+        }
+        let body = json!({ "metadata": { "uid": pod.metadata.uid }, "status": patch });
+        let target = ApiTarget {
+            group: String::new(),
+            version: "v1".to_owned(),
+            resource: "pods".to_owned(),
+            subresource: Some("status".to_owned()),
+            namespace: Some(pod.metadata.namespace.clone()),
+            name: Some(pod.metadata.name.clone()),
+        };
+        let verb = ApiVerb::StrategicPatch;
+        let call = CallApi { verb, target, options: vec![], body: body.to_string().into() };
+        let control_plane = self.deps.control_plane.clone();
+        let request = async move { control_plane.call(call).await };
+        ctx.spawn(request.into_actor(self).map(move |reply, actor, ctx| {
+            actor.is_status_write_in_flight = false;
+            match reply {
+                Ok(reply) if reply.code < 300 => {
+                    let was_holding_sandbox = actor.has_unreported_exits(&pod);
+                    actor.published_status = status;
+                    actor.report_status(ctx);
+                    if was_holding_sandbox {
+                        actor.sync(ctx);
+                    }
+                }
+                // The Pod was deleted or replaced, which the pod watch will also report.
+                Ok(reply) if reply.code == 404 || reply.code == 409 => {}
+                _ => drop(ctx.run_later(STATUS_RETRY_DELAY, |actor, ctx| actor.report_status(ctx))),
+            }
+            if actor.final_status == FinalStatus::InFlight && !actor.is_status_write_in_flight {
+                actor.final_status = FinalStatus::Sent;
+                actor.sync(ctx);
+            }
+        }));
+    }
+
+    /// Sends the terminal status once and returns whether that has finished. A failed update does not block the
+    /// deletion.
+    pub(super) fn flush_final_status(&mut self, ctx: &mut Context<Self>) -> bool {
+        if self.final_status == FinalStatus::NotSent {
+            self.report_status(ctx);
+            self.final_status = if self.is_status_write_in_flight {
+                FinalStatus::InFlight
+            } else {
+                FinalStatus::Sent
+            };
+        }
+        self.final_status == FinalStatus::Sent
+    }
+
+    /// Restores kubelet-owned conditions that another client overwrote. The node lifecycle controller marks the pods of
+    /// an unreachable node NotReady and leaves it to the node to revert that (the kubelet status manager's
+    /// `needsReconcile`). The delay prevents a write loop between two clients that disagree, and lets a merely stale
+    /// update be superseded.
+    pub(super) fn reconcile_conditions(&mut self, from_api: &Value, ctx: &mut Context<Self>) {
+        self.overwritten_conditions =
+            overwritten_conditions(&self.published_status["conditions"], from_api);
+        if self.overwritten_conditions.is_empty() || self.is_condition_reconcile_scheduled {
+            return;
+        }
+        self.is_condition_reconcile_scheduled = true;
+        ctx.run_later(RECONCILE_AFTER, |actor, ctx| {
+            actor.is_condition_reconcile_scheduled = false;
+            let from_api = std::mem::take(&mut actor.overwritten_conditions);
+            if let Some(conditions) = actor.published_status["conditions"].as_array_mut() {
+                for it in from_api {
+                    conditions.retain(|existing| existing["type"] != it["type"]);
+                    conditions.push(it);
+                }
+            }
+            actor.report_status(ctx);
+        });
+    }
+}

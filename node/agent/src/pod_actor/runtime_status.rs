@@ -1,0 +1,112 @@
+//! Reads a pod's current state from the container runtime: its sandbox, its IP addresses, and the termination messages
+//! of exited containers.
+
+use kactor_drivers::error::DriverError;
+use kactor_drivers::spec::SandboxId;
+use kactor_drivers::status::{ContainerState, ContainerStatus, SandboxState, SandboxStatus};
+use kactor_pod::observe::{self, TERMINATION_MESSAGE_BYTES_MAX};
+use kactor_pod::spec::{Container, Pod};
+use kactor_pod::state_machine::{ActionTarget, AttemptState, ObservedPod, ObservedSandbox};
+
+use crate::dependencies::AgentDependencies;
+use crate::logs::pod_logs::link_name;
+use crate::pod_actions::{attach_network, termination_log_path};
+
+/// A pod's state as read from the container runtime.
+pub struct RuntimeStatus {
+    pub sandbox: Option<SandboxStatus>,
+    /// The addresses of a recovered sandbox whose addresses were not known yet.
+    pub addresses: Option<Vec<String>>,
+    /// Termination messages of the containers that exited since the previous read.
+    pub termination_messages: Vec<(String, String)>,
+}
+
+/// Reads the pod's state. `observed` is the result of earlier reads.
+pub async fn read_runtime_status(
+    deps: &AgentDependencies,
+    pod: &Pod,
+    observed: &ObservedPod,
+) -> Result<RuntimeStatus, DriverError> {
+    let sandbox = match deps.driver.sandbox(&SandboxId(pod.metadata.uid.clone())).await {
+        Ok(it) => Some(it),
+        Err(DriverError::SandboxNotFound(_)) => None,
+        Err(error) => return Err(error),
+    };
+    let addresses = match &sandbox {
+        Some(it) if needs_network_attach(pod, observed, it) => {
+            attach_network(deps, pod, it).await.ok()
+        }
+        _ => None,
+    };
+    let mut termination_messages = Vec::new();
+    for container in pod.spec.all_containers() {
+        let current = sandbox.as_ref().and_then(|it| observe::latest_attempt(it, &container.name));
+        let containers = sandbox.iter().flat_map(|it| &it.containers);
+        let status = containers.into_iter().find(|it| Some(it.id()) == current.as_ref());
+        let previous_attempt = observed.containers.get(&container.name).map(|it| &it.attempt);
+        let known_exit_id = match previous_attempt {
+            Some(AttemptState::Terminated(terminated)) => Some(terminated.id.as_str()),
+            _ => None,
+        };
+        if let Some(status) = status {
+            link_new_log(deps, pod, status, previous_attempt).await;
+        }
+        if let Some(status) =
+            status.filter(|it| Some(observe::short_id(it).as_str()) != known_exit_id)
+        {
+            let message = read_termination_message(deps, pod, container, status).await;
+            termination_messages.extend(message.map(|it| (container.name.clone(), it)));
+        }
+    }
+    Ok(RuntimeStatus { sandbox, addresses, termination_messages })
+}
+
+/// Creates the log symlink when an attempt is first observed rather than when it starts, so that containers started
+/// before a kactor restart get one too.
+async fn link_new_log(
+    deps: &AgentDependencies,
+    pod: &Pod,
+    status: &ContainerStatus,
+    previous_attempt: Option<&AttemptState>,
+) {
+    let id = observe::short_id(status);
+    let is_known = match previous_attempt {
+        Some(AttemptState::Running { id: known_id, .. }) => *known_id == id,
+        Some(AttemptState::Terminated(terminated)) => terminated.id == id,
+        Some(AttemptState::NotStarted) | None => false,
+    };
+    if !is_known && status.state != ContainerState::Created {
+        let name = link_name(&pod.metadata, &status.id().name, &id);
+        deps.volumes.link_log(status.spec.log_path.clone(), name).await;
+    }
+}
+
+/// Whether this is a sandbox from before an agent restart whose addresses are unknown. A new sandbox is attached by the
+/// action that creates it.
+fn needs_network_attach(pod: &Pod, observed: &ObservedPod, sandbox: &SandboxStatus) -> bool {
+    let is_unknown = match &observed.sandbox {
+        ObservedSandbox::Ready { addresses, .. } => addresses.is_empty(),
+        ObservedSandbox::Absent => !observed.actions_in_flight.contains(&ActionTarget::Sandbox),
+        ObservedSandbox::Dead { .. } | ObservedSandbox::Failed { .. } => false,
+    };
+    is_unknown && !pod.spec.host_network && sandbox.state == SandboxState::Ready
+}
+
+async fn read_termination_message(
+    deps: &AgentDependencies,
+    pod: &Pod,
+    container: &Container,
+    status: &ContainerStatus,
+) -> Option<String> {
+    let ContainerState::Exited { exit_code, .. } = &status.state else { return None };
+    let name = termination_log_path(&container.name);
+    let file =
+        deps.volumes.read_file(&pod.metadata.uid, &name, TERMINATION_MESSAGE_BYTES_MAX).await;
+    let policy = container.termination_message_policy;
+    let tail = match observe::falls_back_to_log(policy, *exit_code, &file) {
+        true => deps.logs().termination_tail(&status.spec.log_path).await,
+        false => Vec::new(),
+    };
+    let message = observe::termination_message(&file, &tail);
+    (!message.is_empty()).then_some(message)
+}

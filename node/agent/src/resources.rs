@@ -1,0 +1,7 @@
+//! The node's CPUs, devices and cgroups, and in-place resizes.
+
+pub(crate) mod cpu_manager;
+pub mod cpu_policy;
+pub(crate) mod devices;
+pub mod qos_cgroups;
+pub(crate) mod resize;

@@ -1,0 +1,357 @@
+//! A pod's devices: allocated before the pod starts, and released after it has terminated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::future::{AbortHandle, abortable};
+use kactor_devices::{
+    ContainerDeviceRequest, ContainerRunOptions, DevicePluginError, DraError, NodeDevices, PodClaim,
+};
+use kactor_drivers::spec::ContainerSpec;
+use kactor_model::quantity;
+use kactor_pod::spec::{Container, Pod, PodResourceClaim};
+use kactor_pod::termination::TerminationReason;
+use kactor_ports::ControlPlaneClient;
+use kactor_protocol::ErrorChain;
+use kactor_protocol::node::ApiTarget;
+use kactor_runtime::env::Env;
+use serde_json::Value;
+
+use crate::api::{ApiCallError, get_namespaced, get_object};
+
+/// Delay before retrying to release the devices of deleted pods.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// Why a pod's devices could not be prepared or released.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PodDeviceError {
+    #[error(transparent)]
+    Api(#[from] ApiCallError),
+    #[error(transparent)]
+    Plugin(#[from] DevicePluginError),
+    #[error(transparent)]
+    Dra(#[from] DraError),
+    /// The ResourceClaim does not exist yet, or is not for this pod.
+    #[error("{0}")]
+    ClaimUnusable(String),
+    #[error("fetch ResourceClaim {name}: {source}")]
+    FetchClaim { name: String, source: ApiCallError },
+    #[error("prepare dynamic resources: {0}")]
+    Prepare(#[source] Box<PodDeviceError>),
+    #[error("unprepare dynamic resources: {0}")]
+    Unprepare(#[source] DraError),
+    #[error("failed to release devices: {0}")]
+    Release(#[source] std::io::Error),
+}
+
+/// The dependencies for allocating and releasing devices.
+#[derive(Clone)]
+pub(crate) struct DeviceContext {
+    pub env: Env,
+    pub control_plane: Arc<dyn ControlPlaneClient>,
+    /// `None` with simulated pods.
+    pub devices: Option<Arc<NodeDevices>>,
+    pub device_cleanup: Arc<DeviceCleanup>,
+}
+
+/// The current task that releases the devices of deleted pods. A new task covers the work of earlier ones and aborts
+/// them.
+#[derive(Debug, Default)]
+pub struct DeviceCleanup(Mutex<Option<AbortHandle>>);
+
+impl DeviceCleanup {
+    fn replace(&self, latest: AbortHandle) {
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(previous) = current.replace(latest) {
+            previous.abort();
+        }
+    }
+}
+
+/// Allocates the pod's device plugin resources, or returns why the pod is rejected.
+pub(crate) async fn allocate(ctx: &DeviceContext, pod: &Pod) -> Result<(), TerminationReason> {
+    let Some(devices) = &ctx.devices else { return Ok(()) };
+    let allocated = devices.device_plugins.allocate(&pod.metadata.uid, &device_requests(pod)).await;
+    allocated.map_err(|error| TerminationReason {
+        reason: "UnexpectedAdmissionError".to_owned(),
+        message: format!("Pod was rejected: Allocate failed due to {error}, which is unexpected"),
+    })
+}
+
+fn device_requests(pod: &Pod) -> Vec<ContainerDeviceRequest> {
+    let device_request = |container: &Container, is_reusable: bool| {
+        let limits = container.resources.limits.iter().filter(|it| it.0.contains('/'));
+        let device_counts = limits.filter_map(|(name, amount)| {
+            let amount = quantity::from_json(amount).ok()?.value();
+            Some((name.clone(), usize::try_from(amount).ok()?))
+        });
+        ContainerDeviceRequest {
+            container: container.name.clone(),
+            is_reusable,
+            resources: device_counts.collect(),
+        }
+    };
+    let init_requests =
+        pod.spec.init_containers.iter().map(|it| device_request(it, !it.is_sidecar()));
+    init_requests.chain(pod.spec.containers.iter().map(|it| device_request(it, false))).collect()
+}
+
+/// Prepares the pod's ResourceClaims, which must be allocated and reserved for it.
+pub(crate) async fn prepare(ctx: &DeviceContext, pod: &Pod) -> Result<(), PodDeviceError> {
+    let Some(devices) = &ctx.devices else { return Ok(()) };
+    if pod.spec.resource_claims.is_empty() {
+        return Ok(());
+    }
+    let prepared = match resource_claims(ctx, pod).await {
+        Ok(claims) => {
+            devices.claims.prepare(&pod.metadata.uid, &claims).await.map_err(PodDeviceError::Dra)
+        }
+        Err(error) => Err(error),
+    };
+    prepared.map_err(|error| PodDeviceError::Prepare(Box::new(error)))
+}
+
+async fn resource_claims(ctx: &DeviceContext, pod: &Pod) -> Result<Vec<PodClaim>, PodDeviceError> {
+    let resource_claims = &pod.spec.resource_claims;
+    // The pod's status has the names of the claims generated from templates.
+    let pod_object = match resource_claims.iter().any(|it| it.resource_claim_name.is_none()) {
+        true => get_namespaced(ctx.control_plane.as_ref(), pod, "pods", &pod.metadata.name)
+            .await?
+            .unwrap_or_default(),
+        false => Value::Null,
+    };
+    let mut claims = Vec::new();
+    for it in resource_claims {
+        let name = claim_name(it, &pod_object).ok_or_else(|| {
+            PodDeviceError::ClaimUnusable(format!(
+                "pod claim {:?}: ResourceClaim not created yet",
+                it.name
+            ))
+        })?;
+        let target = ApiTarget {
+            group: "resource.k8s.io".to_owned(),
+            version: "v1".to_owned(),
+            resource: "resourceclaims".to_owned(),
+            subresource: None,
+            namespace: Some(pod.metadata.namespace.clone()),
+            name: Some(name.clone()),
+        };
+        let claim = get_object(ctx.control_plane.as_ref(), target).await;
+        let claim =
+            claim.map_err(|source| PodDeviceError::FetchClaim { name: name.clone(), source })?;
+        let claim = claim.ok_or_else(|| {
+            PodDeviceError::ClaimUnusable(format!("fetch ResourceClaim {name}: not found"))
+        })?;
+        claims.push(check_claim(pod, it, &claim).map_err(PodDeviceError::ClaimUnusable)?);
+    }
+    Ok(claims)
+}
+
+fn claim_name(claim: &PodResourceClaim, pod: &Value) -> Option<String> {
+    if claim.resource_claim_name.is_some() {
+        return claim.resource_claim_name.clone();
+    }
+    let mut statuses = pod["status"]["resourceClaimStatuses"].as_array().into_iter().flatten();
+    let status = statuses.find(|it| it["name"] == claim.name.as_str())?;
+    status["resourceClaimName"].as_str().map(str::to_owned)
+}
+
+/// Checks that the pod may use the claim, and converts it.
+fn check_claim(pod: &Pod, pod_claim: &PodResourceClaim, claim: &Value) -> Result<PodClaim, String> {
+    let to_string = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let (meta, status) = (&claim["metadata"], &claim["status"]);
+    let (name, uid, pod_meta) = (to_string(&meta["name"]), to_string(&meta["uid"]), &pod.metadata);
+    let contains_pod = |list: &Value| {
+        let mut list = list.as_array().into_iter().flatten();
+        list.any(|it| it["uid"] == pod_meta.uid.as_str())
+    };
+    if pod_claim.resource_claim_name.is_none() && !contains_pod(&meta["ownerReferences"]) {
+        return Err(format!(
+            "ResourceClaim {name} was not created for Pod {} (Pod is not owner)",
+            pod_meta.name
+        ));
+    }
+    if !contains_pod(&status["reservedFor"]) {
+        return Err(format!(
+            "pod {} ({}) is not allowed to use ResourceClaim {name} ({uid})",
+            pod_meta.name, pod_meta.uid
+        ));
+    }
+    let results = &status["allocation"]["devices"]["results"];
+    let drivers: BTreeSet<String> =
+        results.as_array().into_iter().flatten().map(|it| to_string(&it["driver"])).collect();
+    let (pod_claim_name, namespace) = (pod_claim.name.clone(), pod_meta.namespace.clone());
+    Ok(PodClaim { pod_claim_name, namespace, name, uid, drivers })
+}
+
+/// Adds the container's devices to its spec.
+pub(crate) async fn add_container_devices(
+    ctx: &DeviceContext,
+    pod: &Pod,
+    container: &Container,
+    spec: &mut ContainerSpec,
+) -> Result<(), PodDeviceError> {
+    let Some(devices) = &ctx.devices else { return Ok(()) };
+    let uid = &pod.metadata.uid;
+    let mut options = devices.device_plugins.run_options(uid, &container.name).await?;
+    for it in &container.resources.claims {
+        let cdi_devices = devices.claims.cdi_devices(uid, &it.name, &it.request)?;
+        options.merge(ContainerRunOptions { cdi_devices, ..ContainerRunOptions::default() });
+    }
+    merge_run_options(spec, options);
+    Ok(())
+}
+
+/// The pod's own settings take precedence over those of plugins.
+fn merge_run_options(spec: &mut ContainerSpec, options: ContainerRunOptions) {
+    let env = options.env.into_iter().chain(std::mem::take(&mut spec.env));
+    spec.env = env.collect();
+    for mount in options.mounts {
+        if !spec.mounts.iter().any(|existing| existing.target == mount.target) {
+            spec.mounts.push(mount);
+        }
+    }
+    // Parents before children.
+    spec.mounts.sort_by(|a, b| a.target.cmp(&b.target));
+    // The spec may already have devices for raw block volumes.
+    spec.devices.extend(options.devices);
+    spec.cdi_devices = options.cdi_devices;
+    for (name, value) in options.annotations {
+        spec.annotations.entry(name).or_insert(value);
+    }
+}
+
+/// Releases all of the pod's devices. Idempotent.
+pub(crate) async fn release(ctx: &DeviceContext, uid: &str) -> Result<(), PodDeviceError> {
+    let Some(devices) = &ctx.devices else { return Ok(()) };
+    devices.device_plugins.release(uid).await.map_err(PodDeviceError::Release)?;
+    let claims = devices.claims.release(uid).await;
+    claims.map_err(PodDeviceError::Unprepare)
+}
+
+/// Releases the devices of pods that are not in `live`, retrying for as long as their drivers are unavailable. Pods
+/// that start later are not affected.
+pub(crate) fn release_orphaned_devices(
+    ctx: &DeviceContext,
+    live: &BTreeSet<String>,
+) -> impl Future<Output = ()> + use<> {
+    let ctx = ctx.clone();
+    let mut pods = BTreeSet::new();
+    if let Some(devices) = &ctx.devices {
+        pods.extend(devices.device_plugins.pods());
+        pods.extend(devices.claims.pods());
+    }
+    pods.retain(|it| !live.contains(it));
+    let cleanup = ctx.device_cleanup.clone();
+    let (work, handle) = abortable(async move {
+        let mut logged = BTreeMap::new();
+        while !pods.is_empty() {
+            for uid in std::mem::take(&mut pods) {
+                let Err(error) = release(&ctx, &uid).await else { continue };
+                let error = ErrorChain(&error).to_string();
+                if logged.insert(uid.clone(), error.clone()).as_ref() != Some(&error) {
+                    tracing::warn!(
+                        uid,
+                        error,
+                        "failed to release the devices of a deleted pod; will retry"
+                    );
+                }
+                pods.insert(uid);
+            }
+            if !pods.is_empty() {
+                ctx.env.sleep(RETRY_DELAY).await;
+            }
+        }
+    });
+    cleanup.replace(handle);
+    async move {
+        let _ = work.await; // If it was aborted, a later task continues the work.
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_drivers::spec::{ContainerId, SandboxId};
+    use serde_json::json;
+
+    use super::*;
+
+    fn pod(spec: &str) -> Pod {
+        let meta = r#"{"name":"p","namespace":"d","uid":"u"}"#;
+        kactor_pod::spec::parse(format!(r#"{{"metadata":{meta},"spec":{{{spec}}}}}"#).as_bytes())
+            .unwrap()
+    }
+
+    #[test]
+    fn requests_devices_in_container_start_order() {
+        let container = |name: &str, extra_fields: &str| {
+            format!(
+                r#"{{"name":"{name}","resources":{{"limits":{{"cpu":"1","x.y/gpu":"2"}}}}{extra_fields}}}"#
+            )
+        };
+        let sidecar = container("s", r#","restartPolicy":"Always""#);
+        let spec = format!(
+            r#""initContainers":[{},{sidecar}],"containers":[{}]"#,
+            container("i", ""),
+            container("a", "")
+        );
+        let requests = device_requests(&pod(&spec));
+        let order: Vec<(&str, bool)> =
+            requests.iter().map(|it| (it.container.as_str(), it.is_reusable)).collect();
+        assert_eq!(order, [("i", true), ("s", false), ("a", false)]);
+        assert_eq!(requests[0].resources, [("x.y/gpu".to_owned(), 2)].into());
+    }
+
+    #[test]
+    fn uses_claim_only_if_reserved_and_owned() {
+        let pod = pod(r#""containers":[],"resourceClaims":[{"name":"g","resourceClaimName":"c"},
+            {"name":"t","resourceClaimTemplateName":"t"}]"#);
+        let [named, generated] = &pod.spec.resource_claims[..] else { panic!("two claims") };
+        let status = json!({"status": {"resourceClaimStatuses": [{"name": "t", "resourceClaimName": "p-t"}]}});
+        assert_eq!(claim_name(named, &Value::Null).as_deref(), Some("c"));
+        assert_eq!(claim_name(generated, &status).as_deref(), Some("p-t"));
+        assert_eq!(claim_name(generated, &Value::Null), None);
+        let claim = |owner: &str, user: &str| {
+            json!({"metadata": {"name": "c", "uid": "cu", "ownerReferences": [{"uid": owner}]},
+                "status": {"reservedFor": [{"uid": user}],
+                    "allocation": {"devices": {"results": [{"driver": "x.y"}, {"driver": "x.y"}]}}}})
+        };
+        let expected = PodClaim {
+            pod_claim_name: "g".to_owned(),
+            namespace: "d".to_owned(),
+            name: "c".to_owned(),
+            uid: "cu".to_owned(),
+            drivers: ["x.y".to_owned()].into(),
+        };
+        assert_eq!(check_claim(&pod, named, &claim("other", "u")), Ok(expected));
+        for (pod_claim, claim, error) in [
+            (named, claim("u", "other"), "pod p (u) is not allowed to use ResourceClaim c (cu)"),
+            (generated, claim("other", "u"), "Pod is not owner"),
+        ] {
+            let message = check_claim(&pod, pod_claim, &claim).unwrap_err();
+            assert!(message.contains(error), "{message}");
+        }
+    }
+
+    #[test]
+    fn pod_settings_override_plugin_settings() {
+        let id =
+            ContainerId { sandbox: SandboxId("u".to_owned()), name: "a".to_owned(), attempt: 0 };
+        let mut spec = ContainerSpec::new(id, "i", "/log");
+        spec.env = vec![("GPU".to_owned(), "from-pod".to_owned())];
+        let options = ContainerRunOptions {
+            env: [("GPU".to_owned(), "0".to_owned())].into(),
+            cdi_devices: vec!["x.y/gpu=0".to_owned()],
+            ..ContainerRunOptions::default()
+        };
+        merge_run_options(&mut spec, options);
+        let values: Vec<&str> = spec.env.iter().map(|it| it.1.as_str()).collect();
+        assert_eq!(
+            values,
+            ["0", "from-pod"],
+            "the pod's variable must come last so that it takes precedence"
+        );
+        assert_eq!(spec.cdi_devices, ["x.y/gpu=0"]);
+    }
+}

@@ -1,0 +1,143 @@
+//! The CPU weights of the QoS class cgroups, and the limits of `kubepods` above them.
+//!
+//! A pod's weight only counts against its siblings, so each class's weight must equal the requests of its pods. The
+//! drivers create and remove these cgroups; this module only adjusts existing ones. Upstream: the kubelet's QoS and
+//! node container managers.
+
+use std::{fs, io};
+
+use kactor_drivers::cgroups::{Hierarchy, instance_path};
+use kactor_drivers::spec::Resources;
+use kactor_model::QosClass;
+use kactor_pod::requests::{pod_requests, qos_class};
+use kactor_pod::spec::Pod;
+
+use crate::node::node_object::{
+    DEFAULT_EVICTION_MEMORY_BYTES, MachineInfo, allocatable_memory_bytes,
+};
+
+/// The kernel rounds a memory limit down to whole pages, which have at most this size.
+const PAGE_BYTES_MAX: u64 = 64 << 10;
+
+/// The node's allocatable CPU and the CPU requests of each QoS class, in millicores.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CpuRequests {
+    allocatable: i64,
+    guaranteed: i64,
+    burstable: i64,
+}
+
+impl CpuRequests {
+    pub fn from_pods(pods: &[&Pod], allocatable: i64) -> Self {
+        let sum = |class: QosClass| {
+            let members = pods.iter().filter(|it| qos_class(it) == class);
+            members.map(|it| pod_requests(it).cpu_milli).fold(0, i64::saturating_add)
+        };
+        Self {
+            allocatable,
+            guaranteed: sum(QosClass::Guaranteed),
+            burstable: sum(QosClass::Burstable),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct QosCgroups {
+    hierarchy: Hierarchy,
+    /// The root of this node's cgroup tree.
+    root: String,
+    memory_limit_bytes: u64,
+}
+
+impl QosCgroups {
+    /// `None` if no cgroups are mounted.
+    pub fn detect(instance: &str, machine_info: &MachineInfo) -> Option<Self> {
+        let hierarchy = Hierarchy::detect().ok()??;
+        // Subtract at most the default eviction threshold from the limit, as the kubelet does, so that memory above a
+        // higher threshold stays usable. Otherwise the kernel would kill a container before the node could evict a pod.
+        let eviction_memory_bytes =
+            machine_info.eviction_memory_bytes.map(|it| it.min(DEFAULT_EVICTION_MEMORY_BYTES));
+        let memory_limit_bytes = allocatable_memory_bytes(&MachineInfo {
+            eviction_memory_bytes,
+            ..machine_info.clone()
+        });
+        Some(Self { hierarchy, root: instance_path(instance), memory_limit_bytes })
+    }
+
+    /// Writes the values that differ. Blocking. A failed write does not prevent the others.
+    pub fn apply(&self, cpu: CpuRequests) -> io::Result<()> {
+        let memory = i64::try_from(self.memory_limit_bytes).ok();
+        let mut result = Ok(());
+        for (path, millicores, memory_limit_bytes) in [
+            // The node's root cgroup competes with the host's services, as `kubepods` does under a kubelet.
+            ("", cpu.allocatable, None),
+            ("/kubepods", cpu.allocatable, memory),
+            ("/kubepods/guaranteed", cpu.guaranteed, None),
+            ("/kubepods/burstable", cpu.burstable, None),
+            ("/kubepods/besteffort", 0, None),
+        ] {
+            // `limit_files` raises the shares to the kernel's minimum of 2.
+            let shares = u64::try_from(millicores).unwrap_or(0).saturating_mul(1024) / 1000;
+            let limits =
+                Resources { cpu_shares: Some(shares), memory_limit_bytes, ..Resources::default() };
+            for (file, desired) in
+                self.hierarchy.limit_files(&format!("{}{path}", self.root), &limits)
+            {
+                if fs::read_to_string(&file).is_ok_and(|it| !self.is_set(it.trim(), &desired)) {
+                    result = result.and(fs::write(&file, desired));
+                }
+            }
+        }
+        result
+    }
+
+    fn is_set(&self, actual: &str, desired: &str) -> bool {
+        let limit = self.memory_limit_bytes;
+        let is_rounded = |it: u64| it <= limit && limit - it < PAGE_BYTES_MAX;
+        actual == desired || (desired.parse() == Ok(limit) && actual.parse().is_ok_and(is_rounded))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(resources: Value) -> Pod {
+        let containers = [json!({"name": "a", "resources": resources})];
+        let pod = json!({"metadata": {"uid": "u"}, "spec": {"containers": containers}});
+        kactor_pod::spec::parse(pod.to_string().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn class_weights_follow_pod_requests_on_v1_and_v2() {
+        let amounts = json!({"cpu": "2", "memory": "1Gi"});
+        let guaranteed = pod(json!({"requests": amounts, "limits": amounts}));
+        let burstable = pod(json!({"requests": {"cpu": "250m"}}));
+        let cpu =
+            CpuRequests::from_pods(&[&guaranteed, &burstable, &burstable, &pod(json!({}))], 4000);
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path().to_owned();
+        let v1 = Hierarchy::V1(vec![(vec!["cpu".to_owned(), "memory".to_owned()], root.clone())]);
+        for (hierarchy, cpu_file, memory_file, expected) in [
+            (v1, "cpu.shares", "memory.limit_in_bytes", ["4096", "2048", "512", "2"]),
+            (Hierarchy::V2(root.clone()), "cpu.weight", "memory.max", ["157", "79", "20", "1"]),
+        ] {
+            let cgroups =
+                QosCgroups { hierarchy, root: format!("/{cpu_file}"), memory_limit_bytes: 1 << 30 };
+            let kubepods = root.join(cpu_file).join("kubepods");
+            cgroups.apply(cpu).unwrap();
+            assert!(!kubepods.exists(), "`apply` must not create cgroups");
+            let files = ["", "guaranteed", "burstable", "besteffort"]
+                .map(|it| kubepods.join(it).join(cpu_file));
+            for file in files.iter().chain([&kubepods.join(memory_file)]) {
+                fs::create_dir_all(file.parent().unwrap()).unwrap();
+                fs::write(file, "100\n").unwrap();
+            }
+            cgroups.apply(cpu).unwrap();
+            assert_eq!(files.map(|it| fs::read_to_string(it).unwrap()), expected);
+            assert_eq!(fs::read_to_string(kubepods.join(memory_file)).unwrap(), "1073741824");
+        }
+    }
+}

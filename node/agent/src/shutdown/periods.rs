@@ -1,0 +1,53 @@
+//! How long graceful node shutdown may take.
+
+use std::time::Duration;
+
+/// The message of the node's `Ready` condition.
+pub const SHUTDOWN_NOT_READY_MESSAGE: &str = "node is shutting down";
+
+/// Extra time after the pods' periods, to kill the remaining containers and report the final statuses.
+pub(super) const FINALIZE_PERIOD: Duration = Duration::from_secs(5);
+
+/// How long to wait for an actor's reply. An actor that takes longer is asked again at the next poll.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The maximum shutdown period. It is longer than any host waits, and keeps sums of durations from overflowing.
+const PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The shutdown grace periods of regular and critical pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShutdownPeriods {
+    pub regular: Duration,
+    pub critical: Duration,
+}
+
+impl ShutdownPeriods {
+    /// Parses the two flags. Returns `None` if graceful shutdown is disabled. Errors name the flag.
+    pub fn parse(total_text: &str, critical: &str) -> Result<Option<Self>, String> {
+        let parse_period =
+            |flag: &str, text: &str| match kactor_model::quantity::duration::parse(text) {
+                Some(it) if it.is_zero() || (Duration::from_secs(1)..=PERIOD_MAX).contains(&it) => {
+                    Ok(it)
+                }
+                Some(_) => Err(format!("--{flag} {text} must be 0, or from 1s to 24h")),
+                None => Err(format!(
+                    "--{flag}: invalid duration {text:?}; expected a value such as 90s or 1m30s"
+                )),
+            };
+        let total = parse_period("shutdown-grace-period", total_text)?;
+        let critical_period = parse_period("shutdown-grace-period-critical-pods", critical)?;
+        let regular = total.checked_sub(critical_period).ok_or_else(|| {
+            format!(
+                "--shutdown-grace-period-critical-pods {critical} must not be greater than \
+                     --shutdown-grace-period, which is {total_text}: the critical period is the last part of the \
+                     total"
+            )
+        })?;
+        Ok((!total.is_zero()).then_some(Self { regular, critical: critical_period }))
+    }
+
+    /// The maximum time that `terminate_pods` takes.
+    pub fn max_duration(self) -> Duration {
+        self.regular + self.critical + FINALIZE_PERIOD + REPLY_TIMEOUT * 2 * 3
+    }
+}

@@ -1,0 +1,152 @@
+//! Sets up a pod's volumes and refreshes them from their API objects.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use kactor_pod::references::{self, PodReferences};
+use kactor_pod::spec::Pod;
+use kactor_pod::state_machine::ObservedPod;
+use kactor_pod::{huge_pages, limits};
+use kactor_volumes::content::{Payload, PodSizeLimiter};
+use kactor_volumes::volume_spec;
+
+use crate::node::node_config::node_values;
+use crate::volumes::error::PodVolumeError;
+use crate::volumes::{VolumeContext, csi, local_volume_quota, pvc};
+
+/// Sets up all volumes and returns the resolved PVC sources.
+pub(crate) async fn mount_all(
+    ctx: &VolumeContext,
+    pod: &Pod,
+    observed: &ObservedPod,
+) -> Result<BTreeMap<String, volume_spec::VolumeSource>, PodVolumeError> {
+    let mut volumes = desired_volumes(ctx, pod)?;
+    let (mut pvc_sources, local_volumes) = pvc::resolve_all(ctx, pod, &mut volumes).await?;
+    pvc_sources.extend(csi::mount(ctx, pod, &mut volumes).await?);
+    pvc_sources.extend(mount_file_systems(ctx, pod, &mut volumes).await?);
+    let first_error = set_up_volumes(ctx, pod, observed, &volumes).await?.1;
+    for it in &local_volumes {
+        let result = local_volume_quota::set_up(ctx, &pod.metadata.uid, it).await;
+        result.map_err(|error| PodVolumeError::set_up(&it.volume_name, error))?;
+    }
+    first_error.map_or(Ok(pvc_sources), Err)
+}
+
+/// Mounts the volumes that need the host's `mount` command, and returns those whose source was replaced.
+async fn mount_file_systems(
+    ctx: &VolumeContext,
+    pod: &Pod,
+    volumes: &mut [volume_spec::Volume],
+) -> Result<BTreeMap<String, volume_spec::VolumeSource>, PodVolumeError> {
+    let mut replaced = BTreeMap::new();
+    for volume in volumes {
+        let name = volume.name.clone();
+        let failed = |error: PodVolumeError| PodVolumeError::set_up(&name, error);
+        if let volume_spec::VolumeSource::Iscsi(lun) = &volume.source {
+            volume.source = csi::iscsi_login(ctx, pod, lun).await.map_err(failed)?;
+            replaced.insert(volume.name.clone(), volume.source.clone());
+        }
+        let mounted = ctx.volumes.mount_file_system(&pod.metadata.uid, volume).await;
+        let source = mounted.map_err(|it| failed(it.into()))?;
+        if let Some(source) = source {
+            volume.source = source.clone();
+            replaced.insert(volume.name.clone(), source);
+        }
+    }
+    Ok(replaced)
+}
+
+fn desired_volumes(
+    ctx: &VolumeContext,
+    pod: &Pod,
+) -> Result<Vec<volume_spec::Volume>, PodVolumeError> {
+    let mut volumes = volume_spec::parse(&pod.spec.volumes)?;
+    let allocatable = ctx.config.node_values.allocatable_memory_bytes;
+    limits::limit_memory_volumes(pod, allocatable, &mut volumes);
+    huge_pages::set_default_page_size(pod, &mut volumes);
+    Ok(volumes)
+}
+
+/// Refreshes a running pod's projected volumes, then its CSI volumes. Other volumes are not looked up, so that an error
+/// such as a deleted PVC cannot block the refresh and let a service account token expire.
+pub(crate) async fn refresh_volumes(
+    ctx: &VolumeContext,
+    pod: &Pod,
+    observed: &ObservedPod,
+) -> Result<(), PodVolumeError> {
+    let volumes = volume_spec::parse(&pod.spec.volumes)?;
+    let (projected, mut csi_volumes): (Vec<_>, Vec<_>) = volumes
+        .into_iter()
+        .partition(|it| matches!(it.source, volume_spec::VolumeSource::Projected { .. }));
+    csi_volumes.retain(|it| {
+        matches!(
+            observed.pvc_sources.get(&it.name),
+            Some(volume_spec::VolumeSource::CsiMounted { .. })
+        )
+    });
+    local_volume_quota::measure(ctx, &pod.metadata.uid).await;
+    let first_error = set_up_volumes(ctx, pod, observed, &projected).await?.1;
+    pvc::resolve(ctx, pod, &mut csi_volumes).await?;
+    csi::remount(ctx, pod, &mut csi_volumes).await?;
+    first_error.map_or(Ok(()), Err)
+}
+
+/// Refreshes the volumes of a pod that has mounted them before. A volume whose files cannot be built keeps its old ones
+/// and does not block the others, so that a deleted ConfigMap cannot prevent a service account token from being
+/// renewed. Returns the volume paths and the first error.
+pub(crate) async fn sync_volumes(
+    ctx: &VolumeContext,
+    pod: &Pod,
+    observed: &ObservedPod,
+) -> Result<(BTreeMap<String, PathBuf>, Option<PodVolumeError>), PodVolumeError> {
+    let mut volumes = desired_volumes(ctx, pod)?;
+    pvc::apply_resolved(&observed.pvc_sources, &mut volumes);
+    set_up_volumes(ctx, pod, observed, &volumes).await
+}
+
+async fn set_up_volumes(
+    ctx: &VolumeContext,
+    pod: &Pod,
+    observed: &ObservedPod,
+    volumes: &[volume_spec::Volume],
+) -> Result<(BTreeMap<String, PathBuf>, Option<PodVolumeError>), PodVolumeError> {
+    let (contents, first_error) =
+        match ctx.references.fetch(pod, &references::required_by_volumes(volumes)).await {
+            Ok(fetched) => {
+                let values = node_values(&ctx.config, &ctx.addresses, pod, observed);
+                build_contents(&PodReferences { pod, node: &values, fetched: &fetched }, volumes)
+            }
+            // A pod that already has its files can run without the control plane.
+            Err(error) => (BTreeMap::new(), Some(error.into())),
+        };
+    let version = ctx.env.wall().0.to_string();
+    let mounted = ctx.volumes.mount(pod, volumes, contents, &version).await;
+    Ok((mounted?, first_error))
+}
+
+/// Builds the files of each projected volume, and returns them with the first error.
+fn build_contents(
+    resolver: &PodReferences<'_>,
+    volumes: &[volume_spec::Volume],
+) -> (BTreeMap<String, Payload>, Option<PodVolumeError>) {
+    let (mut contents, mut first_error) = (BTreeMap::new(), None);
+    let mut size_limiter = PodSizeLimiter::default();
+    for volume in volumes {
+        let volume_spec::VolumeSource::Projected { sources, default_mode } = &volume.source else {
+            continue;
+        };
+        match kactor_volumes::content::build_payload(
+            sources,
+            *default_mode,
+            resolver,
+            &mut size_limiter,
+        ) {
+            Ok(files) => drop(contents.insert(volume.name.clone(), files)),
+            Err(error) => {
+                let error = PodVolumeError::set_up(&volume.name, error);
+                first_error = first_error.or(Some(error));
+            }
+        }
+    }
+    (contents, first_error)
+}

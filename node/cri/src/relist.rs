@@ -1,0 +1,119 @@
+//! Polls the runtime once a second, like the kubelet's PLEG: publishes events for exited containers and lost sandboxes,
+//! and rotates logs, which runtimes do not do.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_drivers::{DriverError, DriverEvent};
+use kactor_protocol::ErrorChain;
+
+use crate::api::container;
+use crate::driver::CriDriverInner;
+use crate::labels;
+use crate::status::{CriContainer, CriSandbox};
+
+const RELIST_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether each sandbox or container has terminated, by CRI ID.
+type TerminatedById = BTreeMap<String, bool>;
+
+pub async fn run(inner: Arc<CriDriverInner>) {
+    let mut previous: Option<TerminatedById> = None;
+    loop {
+        match relist(&inner).await {
+            Ok((pods, containers)) => {
+                let (events, current) = diff_events(previous.as_ref(), &pods, &containers);
+                events.into_iter().for_each(|it| inner.events.publish(it));
+                previous = Some(current);
+                rotate_full_logs(&inner, &containers).await;
+            }
+            Err(error) if previous.is_some() => {
+                tracing::warn!(error = %ErrorChain(&error), "CRI runtime is not responding");
+                previous = None;
+            }
+            Err(_) => {}
+        }
+        inner.env.sleep(RELIST_INTERVAL).await;
+    }
+}
+
+async fn relist(
+    inner: &CriDriverInner,
+) -> Result<(Vec<CriSandbox>, Vec<CriContainer>), DriverError> {
+    let pods = inner.list_pods(None).await?;
+    Ok((pods, inner.list_containers(labels::selector(&inner.node_id, None)).await?))
+}
+
+/// Events for everything that terminated since the previous relist, including containers that started and exited in
+/// between. Without a previous relist, the only event is `Resync`.
+fn diff_events(
+    previous: Option<&TerminatedById>,
+    pods: &[CriSandbox],
+    containers: &[CriContainer],
+) -> (Vec<DriverEvent>, TerminatedById) {
+    let lost = pods.iter().map(|it| {
+        let event = DriverEvent::SandboxLost(it.spec.id.clone());
+        (&it.cri_id, !it.is_ready, event)
+    });
+    let exited = containers.iter().map(|it| {
+        let has_terminated = !matches!(it.state, container::CREATED | container::RUNNING);
+        (&it.cri_id, has_terminated, DriverEvent::ContainerExited(it.id.clone()))
+    });
+    let (mut events, mut current) = (Vec::new(), TerminatedById::new());
+    for (id, has_terminated, event) in lost.chain(exited) {
+        current.insert(id.clone(), has_terminated);
+        if has_terminated && previous.is_some_and(|it| it.get(id) != Some(&true)) {
+            events.push(event);
+        }
+    }
+    if previous.is_none() {
+        events.push(DriverEvent::Resync);
+    }
+    (events, current)
+}
+
+async fn rotate_full_logs(inner: &CriDriverInner, containers: &[CriContainer]) {
+    for it in containers.iter().filter(|it| it.is_running()) {
+        let len = std::fs::metadata(&it.spec.log_path).map_or(0, |it| it.len());
+        if len > it.spec.log_bytes_max
+            && let Err(error) = inner.rotate_log(it).await
+        {
+            tracing::warn!(error = %ErrorChain(&error), "failed to rotate container log");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_drivers::{ContainerId, ContainerSpec, SandboxId};
+
+    use super::*;
+
+    fn cri_container(name: &str, state: i32) -> CriContainer {
+        let sandbox = SandboxId("u".to_owned());
+        let id = ContainerId { sandbox, name: name.to_owned(), attempt: 0 };
+        CriContainer::new(name, ContainerSpec::new(id, "app", "/log"), state)
+    }
+
+    #[test]
+    fn reports_each_exit_once_even_if_never_seen_running() {
+        let listed =
+            [cri_container("old", container::EXITED), cri_container("long", container::RUNNING)];
+        let (events, before) = diff_events(None, &[], &listed);
+        assert_eq!(events, [DriverEvent::Resync]);
+        let listed = [
+            cri_container("old", container::EXITED),
+            cri_container("long", container::EXITED),
+            cri_container("quick", container::EXITED),
+            cri_container("fresh", container::CREATED),
+        ];
+        let (events, before) = diff_events(Some(&before), &[], &listed);
+        let expected: Vec<_> = [&listed[1], &listed[2]]
+            .into_iter()
+            .map(|it| DriverEvent::ContainerExited(it.id.clone()))
+            .collect();
+        assert_eq!(events, expected);
+        assert_eq!(diff_events(Some(&before), &[], &listed).0, []);
+    }
+}

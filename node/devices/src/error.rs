@@ -1,0 +1,34 @@
+//! The errors of device plugins and DRA drivers. Their messages appear in Events, and follow the kubelet's.
+
+use std::io;
+
+use kactor_plugins::GrpcCallError;
+
+/// Why a device plugin's devices could not be allocated or prepared.
+#[derive(Debug, thiserror::Error)]
+pub enum DevicePluginError {
+    #[error(transparent)]
+    Call(#[from] GrpcCallError),
+    #[error(transparent)]
+    Checkpoint(#[from] io::Error),
+    /// The plugin is not registered, or has too few healthy devices.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// Why a ResourceClaim could not be prepared or unprepared.
+#[derive(Debug, thiserror::Error)]
+pub enum DraError {
+    #[error("DRA driver {0} is not registered")]
+    NotRegistered(String),
+    #[error("{method}: {source}")]
+    Call { method: &'static str, source: GrpcCallError },
+    #[error("{method} skipped 1 ResourceClaims")]
+    Skipped { method: &'static str },
+    #[error("{method} failed for ResourceClaim {claim}: {message}")]
+    Failed { method: &'static str, claim: String, message: String },
+    #[error("unable to get information for ResourceClaim {0}")]
+    NotPrepared(String),
+    #[error("failed to write the ResourceClaim checkpoint: {0}")]
+    Checkpoint(#[source] io::Error),
+}

@@ -1,0 +1,78 @@
+//! Sets `memory.oom.group` in a container's cgroup (v2 only), for which Docker's API has no field.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use kactor_drivers::SandboxId;
+use kactor_drivers::cgroups::{Hierarchy, parse_keyed_value};
+use kactor_drivers::spec::OOM_GROUP_FILE;
+
+use crate::config::pod_cgroup;
+use crate::driver::{DockerDriverInner, QOS_CLASSES};
+use crate::engine::CgroupDriver;
+
+impl DockerDriverInner {
+    /// Creates the container's cgroup and sets `memory.oom.group`. Call this before the container starts. runc accepts
+    /// an existing empty cgroup, but a systemd scope cannot be created in advance.
+    pub fn prepare_oom_group(&self, pod: &SandboxId, docker_id: &str) {
+        if self.engine.cgroup_driver == CgroupDriver::Cgroupfs
+            && let Some(cgroup) = self.container_cgroup(pod, docker_id)
+            && fs::create_dir(&cgroup).is_ok()
+        {
+            self.set_oom_group(pod, docker_id);
+        }
+    }
+
+    /// Sets `memory.oom.group`. Call this after the container starts and after each update, since systemd then restores
+    /// its own value.
+    pub fn set_oom_group(&self, pod: &SandboxId, docker_id: &str) {
+        let Some(cgroup) = self.container_cgroup(pod, docker_id) else { return };
+        match enable_oom_group(&cgroup) {
+            // A container that has exited has no cgroup.
+            Err(error) if cgroup.exists() => {
+                tracing::warn!(%error, cgroup = %cgroup.display(), "failed to set memory.oom.group");
+            }
+            _ => {}
+        }
+    }
+
+    fn container_cgroup(&self, pod: &SandboxId, docker_id: &str) -> Option<PathBuf> {
+        let Hierarchy::V2(_) = self.hierarchy else { return None };
+        let cgroup_driver = self.engine.cgroup_driver;
+        let paths =
+            QOS_CLASSES.iter().map(|qos| pod_cgroup(cgroup_driver, &self.node_id, *qos, pod).path);
+        let mut parents = paths.filter_map(|it| self.hierarchy.dir("memory", &it));
+        Some(parents.find(|it| it.exists())?.join(match cgroup_driver {
+            CgroupDriver::Cgroupfs => docker_id.to_owned(),
+            CgroupDriver::Systemd => format!("docker-{docker_id}.scope"),
+        }))
+    }
+}
+
+/// Writes the flag. If the kernel OOM-killed a single process before the flag was set, this kills the remaining
+/// processes.
+fn enable_oom_group(cgroup: &Path) -> io::Result<()> {
+    fs::write(cgroup.join(OOM_GROUP_FILE), "1")?;
+    let events = fs::read_to_string(cgroup.join("memory.events"))?;
+    match parse_keyed_value(&events, "oom_kill") {
+        Some(1..) => fs::write(cgroup.join("cgroup.kill"), "1"),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kills_container_that_already_had_an_oom_kill() {
+        for (events, is_killed) in [("oom 0\noom_kill 0\n", false), ("oom 1\noom_kill 1\n", true)] {
+            let cgroup = tempfile::tempdir().unwrap();
+            fs::write(cgroup.path().join("memory.events"), events).unwrap();
+            enable_oom_group(cgroup.path()).unwrap();
+            assert_eq!(fs::read_to_string(cgroup.path().join(OOM_GROUP_FILE)).unwrap(), "1");
+            assert_eq!(cgroup.path().join("cgroup.kill").exists(), is_killed);
+        }
+    }
+}

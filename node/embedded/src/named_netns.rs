@@ -1,0 +1,68 @@
+//! Exposes a pod's network namespace in `/run/netns`, where `ip netns` and CNI plugins that run in pods expect it.
+//!
+//! The entry is a second mount of the namespace that the shim has pinned (bind-mounted) in the pod's run directory.
+//! Pods created by earlier releases have no such entry.
+
+use std::ffi::CString;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::ptr::null;
+
+use crate::layout::PodLayout;
+
+const NETNS_DIR: &str = "/run/netns";
+
+/// Returns the entry's path. It is derived from the pod's run directory, because several kactor nodes on a host share
+/// `/run/netns` and their static pods may have the same UID.
+pub fn path(pod: &PodLayout) -> PathBuf {
+    // FNV-1a, which unlike the standard library's hasher is the same in every release.
+    let bytes = pod.run_dir.components().flat_map(|it| it.as_os_str().as_bytes());
+    let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    Path::new(NETNS_DIR).join(format!("kactor-{hash:016x}"))
+}
+
+/// Returns the pod's `/run/netns` entry if it has one, or else the pinned namespace.
+pub fn locate(pod: &PodLayout) -> PathBuf {
+    let (entry, pinned) = (path(pod), pod.namespace("net"));
+    let inode = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+    if inode(&entry).is_some_and(|it| Some(it) == inode(&pinned)) { entry } else { pinned }
+}
+
+pub fn create(pod: &PodLayout) -> io::Result<()> {
+    make_dir_shared()?;
+    let entry = path(pod);
+    File::create(&entry)?;
+    mount(&pod.namespace("net"), &entry, libc::MS_BIND)
+}
+
+/// Makes the directory a shared mount, as `ip netns` and containerd do. If one of them did it later, it would hide
+/// kactor's entries under copies, and the originals could no longer be removed.
+fn make_dir_shared() -> io::Result<()> {
+    let dir = Path::new(NETNS_DIR);
+    fs::create_dir_all(dir)?;
+    let lock = File::open(dir)?;
+    lock.lock()?;
+    let share = || mount(dir, dir, libc::MS_SHARED | libc::MS_REC);
+    match share() {
+        // The directory is not a mount point yet.
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
+            mount(dir, dir, libc::MS_BIND | libc::MS_REC).and_then(|()| share())
+        }
+        other => other,
+    }
+}
+
+fn mount(source: &Path, target: &Path, flags: libc::c_ulong) -> io::Result<()> {
+    let source = CString::new(source.as_os_str().as_bytes())?;
+    let target = CString::new(target.as_os_str().as_bytes())?;
+    // SAFETY: both paths are NUL-terminated and outlive the call; these flags need no type and no options.
+    match unsafe { libc::mount(source.as_ptr(), target.as_ptr(), null(), flags, null()) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}

@@ -1,0 +1,368 @@
+//! The OCI prestart hook that mounts a container's volumes (see `mount_plan` for the reasons).
+//!
+//! It is a short-lived child of the shim. It joins the container's mount namespace after libcontainer has populated
+//! /dev and before pivot_root. Volumes may be shared with running containers, so mount points are opened beneath the
+//! container's root and then used only by descriptor.
+
+use std::ffi::CString;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use kactor_images::rooted_dir::RootedDir;
+use libcontainer::oci_spec::runtime::{LinuxDevice, LinuxDeviceType, Mount};
+use libcontainer::rootfs::utils::{is_bind, parse_mount};
+use libcontainer::syscall::linux::MountAttr;
+use serde_json::Value;
+
+use super::mount_plan::{is_hook_device, is_hook_mount};
+use super::namespaces::{join_user_namespace, mount};
+use super::with_context;
+use crate::layout::{ContainerLayout, read_json};
+
+// linux/mount.h
+const OPEN_TREE_CLONE: libc::c_int = 1;
+const MOVE_MOUNT_BY_DESCRIPTORS: libc::c_int = 0x04 | 0x40;
+const AT_RECURSIVE: libc::c_int = 0x8000;
+/// For these flags, `MS_*` and `MOUNT_ATTR_*` have the same values.
+const ATTRIBUTES: u64 = libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
+
+/// The files in /proc that a volume may replace, as lxcfs does. A mount anywhere else in /proc could make the runtime
+/// write its security settings to an ordinary file.
+const REPLACEABLE_IN_PROC: [&str; 11] = [
+    "cpuinfo",
+    "diskstats",
+    "loadavg",
+    "meminfo",
+    "net/dev",
+    "slabinfo",
+    "stat",
+    "swaps",
+    "sys/crypto/fips_enabled",
+    "sys/kernel/ns_last_pid",
+    "uptime",
+];
+
+pub fn main(layout: &ContainerLayout) -> ExitCode {
+    // Open this first: the users of a pod's user namespace cannot access the directory.
+    let error_file = File::create(layout.mount_error());
+    match run(layout) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // Without the file, the shim reports the hook's exit code.
+            let _ = error_file.and_then(|mut it| write!(it, "{error}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(layout: &ContainerLayout) -> io::Result<()> {
+    let state: Value = serde_json::from_reader(io::stdin().lock())?;
+    let pid = state["pid"].as_u64().ok_or_else(|| io::Error::other("the OCI state has no pid"))?;
+    let spec: Value = read_json(&layout.config_json())
+        .ok_or_else(|| io::Error::other("config.json is missing or malformed"))?;
+    join_namespaces(pid).map_err(with_context("failed to join the container's namespaces"))?;
+    let rootfs = fs::canonicalize(spec["root"]["path"].as_str().unwrap_or_default())?;
+    let root = ContainerRoot { files: RootedDir::open(&rootfs)?, path: rootfs };
+
+    let list = |it: &Value| it.as_array().cloned().unwrap_or_default();
+    let mounts = list(&spec["mounts"]).into_iter().filter(is_hook_mount);
+    let mounts: Vec<Mount> = mounts.map(serde_json::from_value).collect::<Result<_, _>>()?;
+    let (hook_devices, libcontainer_devices): (Vec<Value>, Vec<Value>) =
+        list(&spec["linux"]["devices"]).into_iter().partition(is_hook_device);
+    root.protect_device_dirs(&libcontainer_devices)
+        .map_err(with_context("failed to prepare /dev"))?;
+    root.prepare_dev(&mounts).map_err(with_context("failed to prepare /dev"))?;
+    let mut dev = None;
+    for it in &mounts {
+        let add_context =
+            with_context(format!("failed to mount a volume at {:?}", it.destination()));
+        let Some(mount_fd) = root.mount(it).map_err(add_context)? else { continue };
+        match it.destination() == Path::new("/dev") {
+            true => dev = Some((mount_fd, it)),
+            false => apply_mount_options(&mount_fd, it)?,
+        }
+    }
+    // As in runc, /dev stays writable until the mount points in it exist. Every container has /dev/termination-log.
+    if let Some((mount_fd, it)) = dev {
+        root.ensure_dev_null().map_err(with_context("failed to create /dev/null"))?;
+        apply_mount_options(&mount_fd, it)?;
+    }
+    for device in hook_devices {
+        let device: LinuxDevice = serde_json::from_value(device)?;
+        let add_context = with_context(format!("failed to create the device {:?}", device.path()));
+        root.create_device(&device).map_err(add_context)?;
+    }
+    // The working directory may be in a volume.
+    let cwd = Path::new(spec["process"]["cwd"].as_str().unwrap_or("/"));
+    let created = root.files.resolve(cwd).and_then(|it| root.files.create_dir_all(&it));
+    created
+        .map(drop)
+        .map_err(with_context(format_args!("failed to create the working directory {cwd:?}")))
+}
+
+/// Joins the container's mount namespace, and its user namespace if it has one. The process stays in the host's PID
+/// namespace, where no container can see it.
+fn join_namespaces(pid: u64) -> io::Result<()> {
+    let mount_namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
+    let user_namespace = PathBuf::from(format!("/proc/{pid}/ns/user"));
+    let has_user_namespace =
+        fs::metadata(&user_namespace)?.ino() != fs::metadata("/proc/self/ns/user")?.ino();
+    // SAFETY: the descriptor is open, and this process has one thread.
+    check_syscall(unsafe { libc::setns(mount_namespace.as_raw_fd(), libc::CLONE_NEWNS) }.into())?;
+    if has_user_namespace { join_user_namespace(&user_namespace) } else { Ok(()) }
+}
+
+/// The container's root file system.
+struct ContainerRoot {
+    files: RootedDir,
+    path: PathBuf,
+}
+
+impl ContainerRoot {
+    /// Removes libcontainer's entries that conflict with volumes at or directly in /dev.
+    fn prepare_dev(&self, mounts: &[Mount]) -> io::Result<()> {
+        let dev = self.files.open_at(Path::new("dev"), libc::O_PATH | libc::O_DIRECTORY)?;
+        let dev = path_of(&dev).canonicalize()?;
+        if mounts.iter().any(|it| it.destination() == Path::new("/dev")) {
+            let path = c_path(&dev)?;
+            // SAFETY: the path is NUL-terminated and outlives the call.
+            return check_syscall(unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH) }.into())
+                .map(drop);
+        }
+        // libcontainer names this link `kcore` instead of `core`.
+        if dev.join("kcore").is_symlink() {
+            fs::rename(dev.join("kcore"), dev.join("core"))?;
+        }
+        for name in ["core", "fd", "ptmx", "stderr", "stdin", "stdout"] {
+            let is_replaced =
+                mounts.iter().any(|it| *it.destination() == Path::new("/dev").join(name));
+            if is_replaced && dev.join(name).is_symlink() {
+                fs::remove_file(dev.join(name))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Restricts the mode of the directories that libcontainer creates for devices, such as /dev/net, which it makes
+    /// world-writable.
+    fn protect_device_dirs(&self, devices: &[Value]) -> io::Result<()> {
+        let paths = devices.iter().filter_map(|it| it["path"].as_str()).map(Path::new);
+        let dirs = paths.flat_map(|it| it.ancestors().skip(1));
+        // /dev/shm is not mounted yet; /dev/pts and /dev/mqueue hold no devices of the spec.
+        for dir in dirs.filter(|it| it.components().count() > 2) {
+            let dir = self.files.open_at(dir, libc::O_PATH | libc::O_DIRECTORY)?;
+            fs::set_permissions(path_of(&dir), fs::Permissions::from_mode(0o755))?;
+        }
+        Ok(())
+    }
+
+    /// Ensures that /dev/null exists. libcontainer requires it, and a volume at /dev may lack it.
+    fn ensure_dev_null(&self) -> io::Result<()> {
+        let null = Path::new("/dev/null");
+        match self.files.open_at(null, libc::O_PATH) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                attach_mount(&clone_tree(null, false)?, &self.mount_point(null, false)?)
+            }
+            other => other.map(drop),
+        }
+    }
+
+    /// Mounts one volume. Returns the new mount if it is a bind mount, whose options must still be applied.
+    fn mount(&self, spec_mount: &Mount) -> io::Result<Option<OwnedFd>> {
+        let source = spec_mount.source().as_deref().unwrap_or(Path::new(""));
+        let options = parse_mount(spec_mount).map_err(io::Error::other)?;
+        if !is_bind(spec_mount) {
+            let target = self.mount_point(spec_mount.destination(), true)?;
+            let kind = CString::new(spec_mount.typ().clone().unwrap_or_default())?;
+            let data = CString::new(options.data.join(","))?;
+            return mount(
+                source,
+                &path_of(&target),
+                Some(&kind),
+                options.flags.bits(),
+                Some(&data),
+            )
+            .map(|()| None);
+        }
+        let is_recursive = spec_mount.options().iter().flatten().any(|it| it == "rbind");
+        let mount_fd = clone_tree(source, is_recursive).map_err(with_context(source.display()))?;
+        let is_dir = fs::metadata(path_of(&mount_fd))?.is_dir();
+        attach_mount(&mount_fd, &self.mount_point(spec_mount.destination(), is_dir)?)?;
+        // Set propagation after attaching, which makes a mount shared if its parent is.
+        for (propagation, flags) in
+            spec_mount.options().iter().flatten().filter_map(|it| propagation(it))
+        {
+            let attributes = MountAttr { attr_set: 0, attr_clr: 0, propagation, userns_fd: 0 };
+            set_attributes(&mount_fd, &attributes, flags)?;
+        }
+        Ok(Some(mount_fd))
+    }
+
+    /// Opens a mount point, following symlinks within the root and creating it if it is missing.
+    fn mount_point(&self, destination: &Path, is_dir: bool) -> io::Result<OwnedFd> {
+        let path = self.files.resolve(destination)?;
+        if self.files.open_at(&path, libc::O_PATH).is_err() {
+            match is_dir {
+                true => drop(self.files.create_dir_all(&path)?),
+                false => self.files.create_node(&path, libc::S_IFREG | 0o644, 0)?,
+            }
+        }
+        let target = self.files.open_at(&path, libc::O_PATH)?;
+        let actual = fs::read_link(path_of(&target))?;
+        check_location(destination, actual.strip_prefix(&self.path).map_err(io::Error::other)?)?;
+        match (is_dir, fs::metadata(path_of(&target))?.is_dir()) {
+            (true, false) => {
+                Err(io::Error::other("not a directory: cannot mount a directory on a file"))
+            }
+            (false, true) => {
+                Err(io::Error::other("not a directory: cannot mount a file on a directory"))
+            }
+            _ => Ok(target),
+        }
+    }
+
+    fn create_device(&self, device: &LinuxDevice) -> io::Result<()> {
+        let kind = match device.typ() {
+            LinuxDeviceType::B => libc::S_IFBLK,
+            LinuxDeviceType::P => libc::S_IFIFO,
+            _ => libc::S_IFCHR,
+        };
+        let number = |it: i64| u32::try_from(it).map_err(io::Error::other);
+        let id = libc::makedev(number(device.major())?, number(device.minor())?);
+        let path = self.files.resolve(device.path())?;
+        self.files.create_node(&path, kind, id)?;
+        let node = self.files.open_at(&path, libc::O_PATH)?;
+        if fs::metadata(path_of(&node))?.rdev() != id {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        std::os::unix::fs::chown(path_of(&node), device.uid(), device.gid())?;
+        let mode = device.file_mode().unwrap_or(0o666);
+        fs::set_permissions(path_of(&node), fs::Permissions::from_mode(mode))
+    }
+}
+
+/// Returns the propagation type that a mount option sets, and the flags for setting it.
+fn propagation(option: &str) -> Option<(u64, libc::c_int)> {
+    let (name, flags) = option.strip_prefix('r').map_or((option, 0), |it| (it, AT_RECURSIVE));
+    match name {
+        "private" => Some((libc::MS_PRIVATE, flags)),
+        "slave" => Some((libc::MS_SLAVE, flags)),
+        "shared" => Some((libc::MS_SHARED, flags)),
+        "unbindable" => Some((libc::MS_UNBINDABLE, flags)),
+        _ => None,
+    }
+}
+
+/// Rejects mounts on the root and in /proc. `actual` is the resolved `destination`, relative to the container's root.
+fn check_location(destination: &Path, actual: &Path) -> io::Result<()> {
+    let is_allowed = match actual.strip_prefix("proc") {
+        Ok(rest) if rest.as_os_str().is_empty() => destination == Path::new("/proc"),
+        Ok(rest) => REPLACEABLE_IN_PROC.iter().any(|it| rest == Path::new(it)),
+        Err(_) => !actual.as_os_str().is_empty(),
+    };
+    match is_allowed {
+        true => Ok(()),
+        false => Err(io::Error::other("a volume cannot be mounted on / or inside /proc")),
+    }
+}
+
+/// Applies options such as `ro`, `noexec` and `rro` to a bind mount.
+fn apply_mount_options(mount_fd: &OwnedFd, spec_mount: &Mount) -> io::Result<()> {
+    let options = parse_mount(spec_mount).map_err(io::Error::other)?;
+    let attr_set = options.flags.bits() & ATTRIBUTES;
+    let attributes = MountAttr { attr_set, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    let result = set_attributes(mount_fd, &attributes, 0).and_then(|()| {
+        options.rec_attr.map_or(Ok(()), |it| set_attributes(mount_fd, &it, AT_RECURSIVE))
+    });
+    result.map_err(with_context(format_args!(
+        "failed to set the options of {:?}",
+        spec_mount.destination()
+    )))
+}
+
+fn clone_tree(source: &Path, is_recursive: bool) -> io::Result<OwnedFd> {
+    let path = c_path(source)?;
+    let flags = OPEN_TREE_CLONE | libc::O_CLOEXEC | if is_recursive { AT_RECURSIVE } else { 0 };
+    // SAFETY: the path is NUL-terminated and outlives the call.
+    let fd = check_syscall(unsafe {
+        libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags)
+    })?;
+    let fd = i32::try_from(fd).map_err(io::Error::other)?;
+    // SAFETY: the kernel has just returned this descriptor, so nothing else owns it.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+fn attach_mount(mount_fd: &OwnedFd, target: &OwnedFd) -> io::Result<()> {
+    let (tree_fd, target_fd, empty) = (mount_fd.as_raw_fd(), target.as_raw_fd(), c"".as_ptr());
+    // SAFETY: both descriptors are open and the path is NUL-terminated.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_move_mount,
+            tree_fd,
+            empty,
+            target_fd,
+            empty,
+            MOVE_MOUNT_BY_DESCRIPTORS,
+        )
+    };
+    check_syscall(result).map(drop)
+}
+
+fn set_attributes(
+    mount_fd: &OwnedFd,
+    attributes: &MountAttr,
+    flags: libc::c_int,
+) -> io::Result<()> {
+    // SAFETY: the descriptor is open, the path is NUL-terminated, and `attributes` is a `struct mount_attr` of the
+    // given size.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            mount_fd.as_raw_fd(),
+            c"".as_ptr(),
+            libc::AT_EMPTY_PATH | flags,
+            std::ptr::from_ref(attributes),
+            size_of::<MountAttr>(),
+        )
+    };
+    check_syscall(result).map(drop)
+}
+
+fn path_of(file: &OwnedFd) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+fn c_path(path: &Path) -> io::Result<CString> {
+    Ok(CString::new(path.as_os_str().as_bytes())?)
+}
+
+fn check_syscall(result: libc::c_long) -> io::Result<libc::c_long> {
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_volumes_on_root_and_in_proc() {
+        for (destination, actual, is_allowed) in [
+            ("/data", "data", true),
+            ("/processes", "processes", true),
+            ("/proc", "proc", true),
+            ("/proc/meminfo", "proc/meminfo", true),
+            ("/proc/sys", "proc/sys", false),
+            ("/link", "proc", false),
+            ("/link", "proc/1/attr", false),
+            ("/link", "", false),
+        ] {
+            let checked = check_location(Path::new(destination), Path::new(actual));
+            assert_eq!(checked.is_ok(), is_allowed, "{destination} -> {actual}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Looks up a path in the unpacked lower layers, merging them as overlayfs does.
+//!
+//! The lower layers are immutable. Symlinks in the path are not followed, because overlayfs merges directories by name.
+
+use std::ffi::{CStr, CString};
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use super::extract::EntryMetadata;
+
+pub(super) struct LowerEntry {
+    pub path: PathBuf,
+    pub metadata: Metadata,
+}
+
+impl LowerEntry {
+    pub fn entry_metadata(&self) -> EntryMetadata {
+        let it = &self.metadata;
+        EntryMetadata {
+            uid: it.uid(),
+            gid: it.gid(),
+            mode: it.mode() & 0o7777,
+            mtime: u64::try_from(it.mtime()).unwrap_or(0),
+        }
+    }
+}
+
+/// Returns `None` if no layer has the path, or if a whiteout or opaque directory hides it.
+pub(super) fn find(layers: &[PathBuf], path: &Path) -> io::Result<Option<LowerEntry>> {
+    for layer in layers.iter().rev() {
+        let mut current = layer.clone();
+        let mut is_opaque = false;
+        let mut components = path.iter().peekable();
+        while let Some(component) = components.next() {
+            is_opaque |=
+                get_xattr(&current, c"trusted.overlay.opaque")?.is_some_and(|it| it == b"y");
+            current.push(component);
+            let metadata = match fs::symlink_metadata(&current) {
+                Ok(it) => it,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
+                Err(error) => return Err(error),
+            };
+            let is_whiteout = metadata.file_type().is_char_device() && metadata.rdev() == 0;
+            match components.peek() {
+                _ if is_whiteout => return Ok(None),
+                None => return Ok(Some(LowerEntry { path: current, metadata })),
+                Some(_) if !metadata.is_dir() => return Ok(None),
+                Some(_) => {}
+            }
+        }
+        if is_opaque {
+            return Ok(None);
+        }
+    }
+    Ok(None)
+}
+
+/// Reads an xattr without following symlinks. Returns `None` if it is missing or xattrs are unsupported.
+pub(super) fn get_xattr(path: &Path, name: &CStr) -> io::Result<Option<Vec<u8>>> {
+    let path =
+        CString::new(path.as_os_str().as_bytes()).map_err(|_| io::ErrorKind::InvalidInput)?;
+    let mut value = vec![0_u8; 256]; // Both xattrs that are read here are short.
+    // SAFETY: `path` and `name` are NUL-terminated, and `value` is writable for the given length.
+    let len = unsafe {
+        libc::lgetxattr(path.as_ptr(), name.as_ptr(), value.as_mut_ptr().cast(), value.len())
+    };
+    match usize::try_from(len) {
+        Ok(len) => {
+            value.truncate(len);
+            Ok(Some(value))
+        }
+        Err(_) => match io::Error::last_os_error() {
+            it if matches!(
+                it.raw_os_error(),
+                Some(libc::ENODATA | libc::EOPNOTSUPP | libc::EPERM)
+            ) =>
+            {
+                Ok(None)
+            }
+            error => Err(error),
+        },
+    }
+}

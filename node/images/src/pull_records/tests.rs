@@ -1,0 +1,142 @@
+//! Tests of image access based on pull records.
+
+use super::*;
+
+fn image(id: &str) -> Image {
+    Image {
+        id: id.to_owned(),
+        tags: Vec::new(),
+        digests: vec![format!("r.io/app@{id}")],
+        size_bytes: 1,
+        config: kactor_drivers::ImageConfig::default(),
+    }
+}
+
+fn secret_credentials(secret: &str, password: &str) -> PullCredentials {
+    let (namespace, name) = secret.split_once('/').unwrap();
+    let (username, password) = ("u".to_owned(), password.to_owned());
+    PullCredentials {
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        uid: format!("uid of {name}"),
+        hash: PullCredentials::hash(&RegistryAuth::Basic { username, password }),
+    }
+}
+
+#[test]
+fn image_is_usable_only_with_matching_credentials() {
+    let records = Arc::new(PullRecords::default());
+    let pull = |id: &str, reference: &str, credentials: Option<&PullCredentials>| {
+        records.begin_pull(reference).unwrap().record_success(&image(id), credentials).unwrap();
+    };
+    let owner = secret_credentials("a/key", "p");
+    pull("sha256:1", "r.io/app:1", Some(&owner));
+    pull("sha256:2", "r.io/public:1", None);
+    // An image that was once pulled anonymously stays public.
+    pull("sha256:2", "r.io/public:1", Some(&owner));
+    let cases = [
+        ("sha256:1", "r.io/app:1", secret_credentials("a/key", "p"), true),
+        ("sha256:1", "r.io/app:2", secret_credentials("a/key", "p"), true), // Credentials apply to the whole repository.
+        ("sha256:1", "r.io/app:1", secret_credentials("b/copy", "p"), true),
+        ("sha256:1", "r.io/app:1", secret_credentials("a/key", "changed"), true),
+        ("sha256:1", "r.io/app:1", secret_credentials("b/other", "q"), false),
+        ("sha256:1", "r.io/mirror:1", secret_credentials("a/key", "p"), false),
+        ("sha256:1", "sha256:1", secret_credentials("a/key", "p"), false),
+    ];
+    for (id, reference, credentials, is_granted) in cases {
+        let access = records.access(&image(id), reference);
+        assert!(!access.is_public, "{reference}");
+        let granted = access.granted_by(std::slice::from_ref(&credentials));
+        assert_eq!(
+            granted,
+            is_granted.then_some(&credentials),
+            "{reference} for {}",
+            credentials.name
+        );
+    }
+    assert_eq!(records.access(&image("sha256:1"), "r.io/app:1").granted_by(&[]), None);
+    assert!(records.access(&image("sha256:2"), "r.io/public:1").is_public);
+    assert!(records.access(&image("sha256:3"), "r.io/app:1").is_public, "a preloaded image");
+    let imported = Image { digests: Vec::new(), ..image("sha256:1") };
+    assert!(records.access(&imported, "r.io/app:1").is_public);
+}
+
+#[test]
+fn image_is_unusable_while_pull_is_in_progress() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pulled.json");
+    let open = || Arc::new(PullRecords::open(&path).unwrap());
+    let is_public = |it: &PullRecords| it.access(&image("sha256:1"), "r.io/app:1").is_public;
+    let records = open();
+    let (first, second) = (records.begin_pull("r.io/app:1"), records.begin_pull("r.io/app:1"));
+    assert!(!is_public(&records));
+    first.unwrap().record_failure().unwrap();
+    assert!(!is_public(&records), "the other pull may still store it");
+    second.unwrap().record_failure().unwrap();
+    assert!(is_public(&records), "both pulls failed");
+    drop(records.begin_pull("r.io/app:1").unwrap());
+    // After an interruption or a crash, the outcome is unknown until a pull succeeds.
+    for records in [records, open()] {
+        assert!(!is_public(&records));
+        records.begin_pull("r.io/app:1").unwrap().record_failure().unwrap();
+        assert!(!is_public(&records));
+    }
+    let records = open();
+    records.begin_pull("r.io/app:1").unwrap().record_success(&image("sha256:1"), None).unwrap();
+    assert!(is_public(&open()));
+    records.remove_records(&["sha256:1".to_owned()].into()).unwrap();
+    assert!(open().lock().saved.images.is_empty());
+}
+
+#[test]
+fn pruning_keeps_concurrently_pulled_image() {
+    let records = Arc::new(PullRecords::default());
+    let owner = secret_credentials("a/key", "p");
+    let pull = |id: &str| records.allow(id, "r.io/app:1", Some(&owner)).unwrap();
+    (1..PRUNE_THRESHOLD).for_each(|it| pull(&it.to_string()));
+    assert!(records.prune_candidates().is_empty());
+    pull("last");
+    let candidates = records.prune_candidates();
+    assert_eq!(candidates.len(), PRUNE_THRESHOLD);
+    pull("concurrent");
+    records.remove_records(&candidates).unwrap();
+    assert!(!records.access(&image("concurrent"), "r.io/app:1").is_public);
+}
+
+#[test]
+fn file_format_is_stable_and_newer_version_is_rejected() {
+    const GOLDEN: &str = concat!(
+        r#"{"version":1,"under_way":["r.io/next:1"],"images":{"sha256:1":{"r.io/app":{"everybody":false,"#,
+        r#""credentials":[{"namespace":"a","name":"key","uid":"uid of key","#,
+        r#""hash":"sha256:0000000000000000000000000000000000000000000000000000000000000000"}]}}}}"#
+    );
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pulled.json");
+    let hash = format!("sha256:{}", "0".repeat(64)).parse().unwrap();
+    let owner = PullCredentials { hash, ..secret_credentials("a/key", "p") };
+    let records = Arc::new(PullRecords::open(&path).unwrap());
+    records.allow("sha256:1", "r.io/app:1", Some(&owner)).unwrap();
+    drop(records.begin_pull("r.io/next:1").unwrap());
+    assert_eq!(fs::read_to_string(&path).unwrap(), GOLDEN);
+    let reopened = PullRecords::open(&path).unwrap();
+    assert_eq!(reopened.access(&image("sha256:1"), "r.io/app:1").credentials, [owner]);
+    fs::write(&path, GOLDEN.replace("\"version\":1", "\"version\":2")).unwrap();
+    let error = PullRecords::open(&path).unwrap_err().to_string();
+    assert!(error.contains("version 2 is newer"), "{error}");
+}
+
+#[test]
+fn corrupt_file_is_moved_aside() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pulled.json");
+    fs::write(&path, r#"{"version":1,"under_w"#).unwrap();
+    let records = PullRecords::open(&path).unwrap();
+    assert!(records.access(&image("sha256:1"), "r.io/app:1").is_public);
+    let moved = fs::read_to_string(dir.path().join("pulled.json.damaged")).unwrap();
+    assert_eq!(moved, r#"{"version":1,"under_w"#);
+    records.allow("sha256:1", "r.io/app:1", Some(&secret_credentials("a/key", "p"))).unwrap();
+    assert!(!PullRecords::open(&path).unwrap().access(&image("sha256:1"), "r.io/app:1").is_public);
+    // A file from a newer version is never treated as corrupt.
+    fs::write(&path, r#"{"version":2}"#).unwrap();
+    assert!(PullRecords::open(&path).is_err() && path.exists());
+}

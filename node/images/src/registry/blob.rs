@@ -1,0 +1,137 @@
+//! Downloads one blob, resuming with a range request if the connection breaks.
+
+use futures::StreamExt;
+use kactor_protocol::ErrorChain;
+use oci_client::client::BlobResponse;
+use oci_client::errors::OciDistributionError;
+use oci_client::manifest::OciDescriptor;
+
+use super::ImagePuller;
+use crate::error::ImageError;
+use crate::manifest::Descriptor;
+use crate::pull_failure::PullFailure;
+use crate::store::Download;
+
+/// Maximum number of times that one pull resumes a blob. The pod's next pull attempt continues from the same offset.
+const RESUMES_MAX: u32 = 10;
+const RANGE_NOT_SATISFIABLE: u16 = 416;
+
+/// How one response ended.
+enum TransferOutcome {
+    Complete,
+    Interrupted(ImageError),
+}
+
+impl ImagePuller<'_> {
+    /// Downloads a blob unless it is in the store. The size in the manifest is enforced as a limit.
+    pub(super) async fn fetch_blob(&mut self, descriptor: &Descriptor) -> Result<(), ImageError> {
+        let store = self.store;
+        self.needed_digests.insert(descriptor.digest.clone());
+        let _guard = store.lock_download(&descriptor.digest).await;
+        if store.has_blob(&descriptor.digest) {
+            return Ok(());
+        }
+        let name = format!("{} of {}", descriptor.digest, self.display_name);
+        let bytes_max = store.limits().blob_bytes_max;
+        if descriptor.size > bytes_max {
+            return Err(ImageError::TooLarge { name, bytes_max });
+        }
+        loop {
+            let mut download = store.open_download(&descriptor.digest).await?;
+            let is_resumed = download.n_bytes() > 0;
+            self.download_remainder(&mut download, descriptor, &name).await?;
+            match download.finish(&name) {
+                // The partial file may have been corrupt, for example after a power loss. `finish` deleted it, so this
+                // retries only once.
+                Err(ImageError::DigestMismatch { .. }) if is_resumed => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Downloads the rest of the blob. Resumes after an interruption, as long as each request makes progress.
+    async fn download_remainder(
+        &mut self,
+        download: &mut Download<'_>,
+        descriptor: &Descriptor,
+        name: &str,
+    ) -> Result<(), ImageError> {
+        let mut n_resumes = 0;
+        while download.n_bytes() < descriptor.size {
+            let n_before = download.n_bytes();
+            let TransferOutcome::Interrupted(error) =
+                self.transfer(download, descriptor, name).await?
+            else {
+                break;
+            };
+            let is_timeout = matches!(error, ImageError::Pull { cause: PullFailure::Timeout, .. });
+            if is_timeout || download.n_bytes() <= n_before || n_resumes == RESUMES_MAX {
+                return Err(error);
+            }
+            n_resumes += 1;
+        }
+        Ok(())
+    }
+
+    async fn transfer(
+        &mut self,
+        download: &mut Download<'_>,
+        descriptor: &Descriptor,
+        name: &str,
+    ) -> Result<TransferOutcome, ImageError> {
+        let mut response = self.request(descriptor, download.n_bytes()).await;
+        if let Err(error) = response {
+            match error {
+                OciDistributionError::ServerError { code: RANGE_NOT_SATISFIABLE, .. } => {
+                    download.restart()?;
+                }
+                error => self.reauthenticate(error).await?,
+            }
+            response = self.request(descriptor, download.n_bytes()).await;
+        }
+        let mut stream = match response {
+            Ok(BlobResponse::Partial(it)) => it.stream,
+            // A registry may ignore the range.
+            Ok(BlobResponse::Full(it)) => download.restart().map(|()| it.stream)?,
+            Err(error) => return Err(self.convert_error(&error).await),
+        };
+        while let Some(chunk) = stream.next().await {
+            let chunk = match chunk {
+                Ok(chunk) => chunk,
+                Err(error) => {
+                    return Ok(TransferOutcome::Interrupted(
+                        self.pull_error(None, &ErrorChain(&error).to_string()),
+                    ));
+                }
+            };
+            if download.n_bytes() + chunk.len() as u64 > descriptor.size {
+                download.restart()?;
+                return Err(ImageError::TooLarge {
+                    name: name.to_owned(),
+                    bytes_max: descriptor.size,
+                });
+            }
+            download.write(&chunk)?;
+        }
+        Ok(TransferOutcome::Complete)
+    }
+
+    async fn request(
+        &self,
+        descriptor: &Descriptor,
+        offset: u64,
+    ) -> Result<BlobResponse, OciDistributionError> {
+        let layer = OciDescriptor {
+            media_type: descriptor.media_type.clone(),
+            digest: descriptor.digest.to_string(),
+            size: i64::try_from(descriptor.size).unwrap_or(i64::MAX),
+            ..OciDescriptor::default()
+        };
+        match offset {
+            0 => {
+                self.client.pull_blob_stream(&self.reference, &layer).await.map(BlobResponse::Full)
+            }
+            _ => self.client.pull_blob_stream_partial(&self.reference, &layer, offset, None).await,
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! File access confined to a directory, regardless of the symlinks in it.
+//!
+//! Layers and root file systems are untrusted: `etc -> /` followed by `etc/passwd` must not reach the host. The kernel
+//! resolves each path with `openat2(RESOLVE_IN_ROOT)`, which keeps symlinks and `..` inside. The last component is
+//! accessed through the parent's descriptor without following it.
+
+use std::ffi::{CString, OsStr, OsString};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+
+/// A directory that all paths are resolved within, like a chroot.
+pub struct RootedDir {
+    dir: OwnedFd,
+}
+
+/// Why a path is not a valid entry name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InvalidPath {
+    ParentDir,
+    TooLong,
+    Nul,
+}
+
+impl InvalidPath {
+    pub fn reason(self) -> &'static str {
+        match self {
+            InvalidPath::ParentDir => "the path contains ..",
+            InvalidPath::TooLong => "the path is longer than 4096 bytes",
+            InvalidPath::Nul => "the path contains a NUL byte",
+        }
+    }
+}
+
+const PATH_BYTES_MAX: usize = 4096;
+
+/// Normalizes a path to a relative one: `./a//b/` and `/a/b` both become `a/b`. An empty result is the root itself.
+pub fn normalize_path(path: &[u8]) -> Result<PathBuf, InvalidPath> {
+    if path.len() > PATH_BYTES_MAX {
+        return Err(InvalidPath::TooLong);
+    }
+    if path.contains(&0) {
+        return Err(InvalidPath::Nul);
+    }
+    let mut out = PathBuf::new();
+    for component in Path::new(OsStr::from_bytes(path)).components() {
+        match component {
+            Component::Normal(name) => out.push(name),
+            Component::ParentDir => return Err(InvalidPath::ParentDir),
+            Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
+        }
+    }
+    Ok(out)
+}
+
+impl From<OwnedFd> for RootedDir {
+    fn from(dir: OwnedFd) -> Self {
+        Self { dir }
+    }
+}
+
+impl RootedDir {
+    pub fn open(dir: &Path) -> io::Result<Self> {
+        let file = File::open(dir)?;
+        if !file.metadata()?.is_dir() {
+            return Err(io::Error::from(io::ErrorKind::NotADirectory));
+        }
+        Ok(Self { dir: file.into() })
+    }
+
+    /// Opens `path`, resolving symlinks within the root.
+    pub fn open_at(&self, path: &Path, flags: i32) -> io::Result<OwnedFd> {
+        let path = match path.as_os_str().is_empty() {
+            true => Path::new("."),
+            false => path,
+        };
+        let path = c_string(path.as_os_str())?;
+        // SAFETY: `open_how` is plain data, and all zeros is its documented default.
+        let mut how: libc::open_how = unsafe { std::mem::zeroed() };
+        how.flags = (flags | libc::O_CLOEXEC) as u64;
+        how.resolve = libc::RESOLVE_IN_ROOT | libc::RESOLVE_NO_MAGICLINKS;
+        loop {
+            // SAFETY: `path` is NUL-terminated and `how` is a valid `open_how` of the given size. Both outlive the
+            // call.
+            let fd = unsafe {
+                libc::syscall(
+                    libc::SYS_openat2,
+                    self.dir.as_raw_fd(),
+                    path.as_ptr(),
+                    std::ptr::from_ref(&how),
+                    size_of::<libc::open_how>(),
+                )
+            };
+            if fd >= 0 {
+                // SAFETY: the descriptor was just opened and has no other owner.
+                return Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) });
+            }
+            let error = io::Error::last_os_error();
+            // EAGAIN means that a rename raced with the lookup.
+            if !matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN)) {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Opens the parent directory of `path`, creating it if needed, and returns it with the last component.
+    pub fn open_parent(&self, path: &Path) -> io::Result<(OwnedFd, CString)> {
+        let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
+        let open_parent = path.parent().unwrap_or(Path::new(""));
+        Ok((self.create_dir_all(open_parent)?, c_string(name)?))
+    }
+
+    /// Creates missing directories. Existing ones, including symlinks to directories, are kept.
+    pub fn create_dir_all(&self, path: &Path) -> io::Result<OwnedFd> {
+        const DIR: i32 = libc::O_PATH | libc::O_DIRECTORY;
+        match self.open_at(path, DIR) {
+            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
+            other => return other,
+        }
+        let mut current_path = PathBuf::new();
+        let mut dir = self.open_at(&current_path, DIR)?;
+        for component in path.iter() {
+            current_path.push(component);
+            dir = match self.open_at(&current_path, DIR) {
+                Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {
+                    create_dir(&dir, &c_string(component)?, 0o755)?;
+                    self.open_at(&current_path, DIR)?
+                }
+                other => other?,
+            };
+        }
+        Ok(dir)
+    }
+
+    /// Returns the relative path of `path` with all symlinks resolved within the root. Unlike the kernel, this
+    /// continues past a missing target, so that the caller can create it.
+    pub fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+        const LINKS_MAX: u32 = 40;
+        let reversed =
+            |path: &Path| -> Vec<OsString> { path.iter().rev().map(Into::into).collect() };
+        let (mut pending, mut resolved, mut n_links) = (reversed(path), PathBuf::new(), 0);
+        while let Some(name) = pending.pop() {
+            match name.as_bytes() {
+                b"/" => resolved.clear(),
+                b"." => {}
+                b".." => drop(resolved.pop()),
+                _ => {
+                    resolved.push(name);
+                    let Some(target) = self.link_target(&resolved)? else { continue };
+                    n_links += 1;
+                    if n_links > LINKS_MAX {
+                        return Err(io::Error::from_raw_os_error(libc::ELOOP));
+                    }
+                    resolved.pop();
+                    pending.extend(reversed(&target));
+                }
+            }
+        }
+        Ok(resolved)
+    }
+
+    /// Returns `None` if `path` is missing or is not a symlink.
+    fn link_target(&self, path: &Path) -> io::Result<Option<PathBuf>> {
+        let file = match self.open_at(path, libc::O_PATH | libc::O_NOFOLLOW) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            other => File::from(other?),
+        };
+        if !file.metadata()?.is_symlink() {
+            return Ok(None);
+        }
+        let mut target = vec![0_u8; PATH_BYTES_MAX];
+        // SAFETY: the descriptor is open, the path is NUL-terminated, and the buffer is writable for the given length.
+        let length = unsafe {
+            libc::readlinkat(
+                file.as_raw_fd(),
+                c"".as_ptr(),
+                target.as_mut_ptr().cast(),
+                target.len(),
+            )
+        };
+        let length = usize::try_from(length).map_err(|_| io::Error::last_os_error())?;
+        Ok(Some(PathBuf::from(OsStr::from_bytes(&target[..length]))))
+    }
+
+    /// Creates a file or device node and its parent directories, unless the path already exists.
+    pub fn create_node(
+        &self,
+        path: &Path,
+        mode: libc::mode_t,
+        device: libc::dev_t,
+    ) -> io::Result<()> {
+        let (parent, name) = self.open_parent(path)?;
+        // SAFETY: the descriptor is open; the name is NUL-terminated and outlives the call.
+        match unsafe { libc::mknodat(parent.as_raw_fd(), name.as_ptr(), mode, device) } {
+            0 => Ok(()),
+            _ => match io::Error::last_os_error() {
+                error if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+                error => Err(error),
+            },
+        }
+    }
+
+    /// Reads a small regular file. Returns `None` if it is missing or is not a regular file.
+    pub fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+        let file = match self.open_at(path, libc::O_RDONLY | libc::O_NONBLOCK) {
+            Ok(fd) => File::from(fd),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        if !file.metadata()?.is_file() {
+            return Ok(None);
+        }
+        let mut bytes = Vec::new();
+        file.take(bytes_max + 1).read_to_end(&mut bytes)?;
+        match bytes.len() as u64 > bytes_max {
+            true => Err(io::Error::from(io::ErrorKind::FileTooLarge)),
+            false => Ok(Some(bytes)),
+        }
+    }
+}
+
+pub(crate) fn c_string(name: &OsStr) -> io::Result<CString> {
+    CString::new(name.as_bytes()).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))
+}
+
+/// `mkdirat` that succeeds if the name already exists.
+pub(crate) fn create_dir(parent: &OwnedFd, name: &CString, mode: u32) -> io::Result<()> {
+    // SAFETY: the name is NUL-terminated and outlives the call.
+    let result = unsafe { libc::mkdirat(parent.as_raw_fd(), name.as_ptr(), mode) };
+    match result {
+        0 => Ok(()),
+        _ => match io::Error::last_os_error() {
+            error if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            error => Err(error),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn symlinks_and_dot_dot_stay_inside_root() {
+        let host = tempfile::tempdir().unwrap();
+        let root = host.path().join("root");
+        std::fs::create_dir_all(root.join("etc")).unwrap();
+        std::fs::write(host.path().join("secret"), "host").unwrap();
+        std::fs::write(root.join("etc/passwd"), "inside").unwrap();
+        symlink("/etc", root.join("absolute")).unwrap();
+        symlink("../../../../../../etc", root.join("relative")).unwrap();
+        symlink(host.path().join("secret"), root.join("leak")).unwrap();
+        let rooted = RootedDir::open(&root).unwrap();
+        for path in ["absolute/passwd", "relative/passwd", "etc/passwd"] {
+            let contents = rooted.read(Path::new(path), 100).unwrap();
+            assert_eq!(contents.as_deref(), Some(&b"inside"[..]), "{path}");
+        }
+        assert_eq!(rooted.read(Path::new("leak"), 100).unwrap(), None);
+        assert_eq!(rooted.read(Path::new("../secret"), 100).unwrap(), None);
+        rooted.create_dir_all(Path::new("absolute/a/b")).unwrap();
+        assert!(root.join("etc/a/b").is_dir());
+        assert!(
+            rooted.read(Path::new("etc/passwd"), 3).is_err(),
+            "the file exceeds the size limit"
+        );
+    }
+
+    #[test]
+    fn dangling_symlinks_resolve_inside_root() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("var")).unwrap();
+        for (link, target) in [
+            ("var/run", "../run"),
+            ("absolute", "/not/there"),
+            ("relative", "../../../etc/./x"),
+            ("chain", "var/run/../absolute"),
+            ("loop", "loop"),
+        ] {
+            symlink(target, root.path().join(link)).unwrap();
+        }
+        let rooted = RootedDir::open(root.path()).unwrap();
+        for (path, expected) in [
+            ("/var/run/secrets", "run/secrets"),
+            ("/absolute/x", "not/there/x"),
+            ("relative", "etc/x"),
+            ("/chain", "not/there"),
+            ("/var/..", ""),
+        ] {
+            assert_eq!(rooted.resolve(Path::new(path)).unwrap(), Path::new(expected), "{path}");
+        }
+        let error = rooted.resolve(Path::new("/loop/x")).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::ELOOP));
+    }
+
+    #[test]
+    fn normalizes_or_rejects_paths() {
+        assert_eq!(normalize_path(b"./a//b/").unwrap(), Path::new("a/b"));
+        assert_eq!(normalize_path(b"/etc/passwd").unwrap(), Path::new("etc/passwd"));
+        assert_eq!(normalize_path(b"./").unwrap(), Path::new(""));
+        assert_eq!(normalize_path(b"a/../b"), Err(InvalidPath::ParentDir));
+        assert_eq!(normalize_path(&[b'a'; 5000]), Err(InvalidPath::TooLong));
+        assert_eq!(normalize_path(b"a\0b"), Err(InvalidPath::Nul));
+    }
+}

@@ -1,0 +1,309 @@
+//! Parses the network configuration in `/etc/cni/net.d` and builds each plugin's input.
+//!
+//! No IO. As in containerd, the first file in lexical order is used. An invalid file is an error and is not skipped.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+/// Supported CNI specification versions, oldest first.
+const VERSIONS: [&str; 7] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
+/// Version assumed for a file without `cniVersion`.
+const DEFAULT_VERSION: &str = "0.1.0";
+const EXTENSIONS: [&str; 3] = [".conf", ".conflist", ".json"];
+/// Plugins known not to enforce NetworkPolicies: the reference plugins and Flannel.
+const PLUGINS_WITHOUT_POLICIES: [&str; 18] = [
+    "bandwidth",
+    "bridge",
+    "dhcp",
+    "dummy",
+    "firewall",
+    "flannel",
+    "host-device",
+    "host-local",
+    "ipvlan",
+    "loopback",
+    "macvlan",
+    "portmap",
+    "ptp",
+    "sbr",
+    "static",
+    "tuning",
+    "vlan",
+    "vrf",
+];
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CniConfigError {
+    #[error("failed to load the configuration: {reason}")]
+    Unreadable { reason: String },
+    #[error("missing field {field}")]
+    Missing { field: &'static str },
+    #[error("cniVersion {version} is not supported; use one from {} to {}", VERSIONS[0], VERSIONS[6])]
+    UnsupportedVersion { version: String },
+    #[error("invalid plugin type {kind:?}")]
+    InvalidType { kind: String },
+}
+
+/// A CNI network configuration.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct CniConfig {
+    pub name: String,
+    pub version: String,
+    #[serde(default)]
+    pub disable_check: bool,
+    /// Plugin configurations as written in the file. Each has a `type`.
+    pub plugins: Vec<Map<String, Value>>,
+}
+
+/// Selects the configuration file to use: the first in lexical order with a known extension.
+pub fn select_file(names: &[String]) -> Option<&String> {
+    names.iter().filter(|name| EXTENSIONS.iter().any(|it| name.ends_with(*it))).min()
+}
+
+impl CniConfig {
+    /// Parses a plugin list or a single-plugin configuration.
+    pub fn parse(text: &[u8]) -> Result<Self, CniConfigError> {
+        Self::parse_with(text, |_| Ok(Vec::new()))
+    }
+
+    /// Like `parse`, but also appends the plugins configured in separate files. `read_dir` returns those files for a
+    /// network name.
+    pub fn parse_with(
+        text: &[u8],
+        read_dir: impl FnOnce(&str) -> Result<Vec<Vec<u8>>, String>,
+    ) -> Result<Self, CniConfigError> {
+        let unreadable = |reason: String| CniConfigError::Unreadable { reason };
+        let fields: Map<String, Value> =
+            serde_json::from_slice(text).map_err(|it| unreadable(it.to_string()))?;
+        let name = fields.get("name").and_then(Value::as_str).filter(|it| !it.is_empty());
+        let name = name.ok_or(CniConfigError::Missing { field: "name" })?;
+        let is_single = fields.contains_key("type") && !fields.contains_key("plugins");
+        let mut plugins = match fields.get("plugins") {
+            None if is_single => vec![fields.clone()],
+            None => Vec::new(),
+            Some(list) => serde_json::from_value::<Vec<Map<String, Value>>>(list.clone())
+                .map_err(|it| unreadable(format!("plugins: {it}")))?,
+        };
+        if !is_single && !is_true(&fields, "loadOnlyInlinedPlugins") {
+            for text in read_dir(name).map_err(unreadable)? {
+                let plugin = serde_json::from_slice(&text);
+                plugins.push(plugin.map_err(|it| unreadable(format!("a file in {name}/: {it}")))?);
+            }
+        }
+        if plugins.is_empty() {
+            let field = if fields.contains_key("plugins") { "plugins" } else { "type" };
+            return Err(CniConfigError::Missing { field });
+        }
+        for plugin in &plugins {
+            let type_name = plugin_type(plugin);
+            if type_name.is_empty() {
+                return Err(CniConfigError::Missing { field: "type" });
+            }
+            if type_name.contains('/') || type_name.starts_with('.') {
+                return Err(CniConfigError::InvalidType { kind: type_name.to_owned() });
+            }
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            version: select_version(&fields)?,
+            disable_check: is_true(&fields, "disableCheck"),
+            plugins,
+        })
+    }
+
+    /// Returns whether the configuration's CNI version is `version` or later.
+    pub fn is_at_least(&self, version: &str) -> bool {
+        version_index(&self.version) >= version_index(version)
+    }
+
+    /// Returns whether any plugin declares `capability`.
+    pub fn has_capability(&self, capability: &str) -> bool {
+        self.plugins.iter().any(|it| declares_capability(it, capability))
+    }
+
+    /// Returns whether the network enforces NetworkPolicies itself. Unknown plugins are assumed to do so.
+    pub fn enforces_policies(&self) -> bool {
+        self.plugins.iter().any(|it| !PLUGINS_WITHOUT_POLICIES.contains(&plugin_type(it)))
+    }
+
+    /// Builds a plugin's stdin: its configuration, the network name and version, `runtimeConfig` for its capabilities,
+    /// and `prevResult`.
+    pub fn plugin_input(
+        &self,
+        plugin: &Map<String, Value>,
+        capability_args: &Map<String, Value>,
+        prev_result: Option<&Value>,
+    ) -> Value {
+        let mut out = plugin.clone();
+        out.insert("name".to_owned(), Value::from(self.name.as_str()));
+        out.insert("cniVersion".to_owned(), Value::from(self.version.as_str()));
+        let runtime_config =
+            capability_args.iter().filter(|(name, _)| declares_capability(plugin, name));
+        let runtime_config: Map<String, Value> =
+            runtime_config.map(|(name, value)| (name.clone(), value.clone())).collect();
+        if !runtime_config.is_empty() {
+            out.insert("runtimeConfig".to_owned(), Value::Object(runtime_config));
+        }
+        if let Some(prev_result) = prev_result {
+            out.insert("prevResult".to_owned(), prev_result.clone());
+        }
+        Value::Object(out)
+    }
+}
+
+/// Returns the plugin's `type`, which is the name of its binary.
+pub fn plugin_type(plugin: &Map<String, Value>) -> &str {
+    plugin.get("type").and_then(Value::as_str).unwrap_or_default()
+}
+
+fn declares_capability(plugin: &Map<String, Value>, capability: &str) -> bool {
+    plugin.get("capabilities").and_then(|it| it.get(capability)) == Some(&Value::Bool(true))
+}
+
+/// libcni also accepts booleans written as strings.
+fn is_true(fields: &Map<String, Value>, field: &str) -> bool {
+    match fields.get(field) {
+        Some(Value::String(text)) => text.eq_ignore_ascii_case("true"),
+        other => other == Some(&Value::Bool(true)),
+    }
+}
+
+fn version_index(version: &str) -> Option<usize> {
+    VERSIONS.iter().position(|it| *it == version)
+}
+
+/// Selects the newest version that both kactor and the configuration support. Since CNI 1.1.0, a configuration may list
+/// several versions.
+fn select_version(fields: &Map<String, Value>) -> Result<String, CniConfigError> {
+    let declared = fields.get("cniVersion").and_then(Value::as_str).filter(|it| !it.is_empty());
+    let declared = declared.unwrap_or(DEFAULT_VERSION);
+    let listed = fields.get("cniVersions").and_then(Value::as_array).into_iter().flatten();
+    let supported =
+        listed.filter_map(Value::as_str).chain([declared]).filter(|it| version_index(it).is_some());
+    match supported.max_by_key(|it| version_index(it)) {
+        Some(version) => Ok(version.to_owned()),
+        None => Err(CniConfigError::UnsupportedVersion { version: declared.to_owned() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn selects_first_config_file_by_name() {
+        for (names, expected) in [
+            (vec!["20-b.conflist", "10-a.json", "05-x.txt"], Some("10-a.json")),
+            (vec!["calico-kubeconfig", "10-calico.conflist"], Some("10-calico.conflist")),
+            (vec!["87-podman-bridge.conflist.bak", "lock"], None),
+        ] {
+            let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
+            assert_eq!(select_file(&names).map(String::as_str), expected, "{names:?}");
+        }
+    }
+
+    #[test]
+    fn parses_valid_configs_and_rejects_invalid_ones() {
+        for (text, expected) in [
+            (r#"{"cniVersion":"0.3.1","name":"n","type":"bridge"}"#, "n 0.3.1 bridge"),
+            (
+                r#"{"cniVersion":"1.0.0","name":"n","plugins":[{"type":"flannel"},{"type":"portmap"}]}"#,
+                "n 1.0.0 flannel portmap",
+            ),
+            (
+                r#"{"cniVersion":"0.4.0","cniVersions":["1.1.0","7.0.0","1.0.0"],"name":"n","type":"ptp"}"#,
+                "n 1.1.0 ptp",
+            ),
+            (r#"{"cniVersion":"0.3.1","type":"bridge"}"#, "missing field name"),
+            (r#"{"cniVersion":"0.3.1","name":"n"}"#, "missing field type"),
+            (r#"{"cniVersion":"0.3.1","name":"n","plugins":[]}"#, "missing field plugins"),
+            (r#"{"cniVersion":"0.3.0","name":"n","type":"bridge"}"#, "n 0.3.0 bridge"),
+            (r#"{"name":"n","type":"bridge"}"#, "n 0.1.0 bridge"),
+            (r#"{"cniVersion":"","name":"n","type":"bridge"}"#, "n 0.1.0 bridge"),
+            (
+                r#"{"cniVersion":"7.0.0","name":"n","type":"bridge"}"#,
+                "cniVersion 7.0.0 is not supported; use one from 0.1.0 to 1.1.0",
+            ),
+            (
+                r#"{"cniVersion":"1.0.0","name":"n","type":"../sh"}"#,
+                r#"invalid plugin type "../sh""#,
+            ),
+        ] {
+            let actual = match CniConfig::parse(text.as_bytes()) {
+                Ok(it) => {
+                    let plugin_types: Vec<&str> = it.plugins.iter().map(plugin_type).collect();
+                    format!("{} {} {}", it.name, it.version, plugin_types.join(" "))
+                }
+                Err(error) => error.to_string(),
+            };
+            assert_eq!(actual, expected, "{text}");
+        }
+        let truncated = CniConfig::parse(br#"{"cniVersion":"#).unwrap_err().to_string();
+        assert!(truncated.starts_with("failed to load the configuration: EOF"), "{truncated}");
+    }
+
+    #[test]
+    fn loads_plugin_dir_unless_inlined_only() {
+        for (fields, expected) in [
+            (r#""cniVersion":"1.1.0""#, "portmap"),
+            (r#""plugins":[{"type":"ptp"}]"#, "ptp portmap"),
+            (r#""plugins":[{"type":"ptp"}],"loadOnlyInlinedPlugins":true"#, "ptp"),
+            (r#""type":"ptp""#, "ptp"),
+        ] {
+            let text = format!(r#"{{"name":"n","disableCheck":"True",{fields}}}"#);
+            let read_dir = |_: &str| Ok(vec![br#"{"type":"portmap"}"#.to_vec()]);
+            let network = CniConfig::parse_with(text.as_bytes(), read_dir).unwrap();
+            assert_eq!(
+                network.plugins.iter().map(plugin_type).collect::<Vec<_>>().join(" "),
+                expected
+            );
+            assert!(network.disable_check);
+        }
+    }
+
+    #[test]
+    fn plugin_input_has_only_declared_capabilities() {
+        let list = json!({ "cniVersion": "1.0.0", "name": "n", "plugins": [
+            { "type": "bridge", "mtu": 1400 },
+            { "type": "portmap", "capabilities": { "portMappings": true, "dns": false } },
+        ] });
+        let network = CniConfig::parse(list.to_string().as_bytes()).unwrap();
+        assert!(network.has_capability("portMappings") && !network.has_capability("dns"));
+        assert!(network.is_at_least("0.4.0") && !network.is_at_least("1.1.0"));
+        let capability_args =
+            json!({ "portMappings": [1], "dns": {} }).as_object().unwrap().clone();
+        assert_eq!(
+            network.plugin_input(&network.plugins[0], &capability_args, None),
+            json!({ "type": "bridge", "mtu": 1400, "name": "n", "cniVersion": "1.0.0" })
+        );
+        assert_eq!(
+            network.plugin_input(
+                &network.plugins[1],
+                &capability_args,
+                Some(&json!({ "ips": [] }))
+            ),
+            json!({
+                "type": "portmap", "name": "n", "cniVersion": "1.0.0",
+                "capabilities": { "portMappings": true, "dns": false },
+                "runtimeConfig": { "portMappings": [1] }, "prevResult": { "ips": [] },
+            })
+        );
+    }
+
+    #[test]
+    fn unknown_plugins_are_assumed_to_enforce_policies() {
+        for (plugin_types, expected) in [
+            (vec!["flannel", "portmap"], false),
+            (vec!["bridge", "portmap", "firewall"], false),
+            (vec!["calico", "portmap"], true),
+            (vec!["cilium-cni"], true),
+        ] {
+            let plugins: Vec<Value> = plugin_types.iter().map(|it| json!({ "type": it })).collect();
+            let list = json!({ "cniVersion": "1.0.0", "name": "n", "plugins": plugins });
+            let network = CniConfig::parse(list.to_string().as_bytes()).unwrap();
+            assert_eq!(network.enforces_policies(), expected, "{plugin_types:?}");
+        }
+    }
+}

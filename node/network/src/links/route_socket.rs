@@ -1,0 +1,374 @@
+//! Reads and changes the links, addresses and routes of one network namespace, through the `rtnetlink` crate.
+
+use std::io;
+use std::net::IpAddr;
+
+use futures::Stream;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
+use rtnetlink::packet_route::route::{
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
+};
+use rtnetlink::{Handle, LinkBridgePort, LinkUnspec, RouteMessageBuilder};
+
+use super::LinkError;
+use super::netlink::NetlinkConnection;
+use crate::cidr::{Cidr, IpFamily};
+use crate::names::NetworkNames;
+
+/// Converts to the netlink address family.
+pub(super) fn address_family(family: IpFamily) -> AddressFamily {
+    match family {
+        IpFamily::V4 => AddressFamily::Inet,
+        IpFamily::V6 => AddressFamily::Inet6,
+    }
+}
+
+/// A kernel route. All its addresses belong to one family.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct KernelRoute {
+    pub destination: Cidr,
+    pub via: Option<IpAddr>,
+    pub source: Option<IpAddr>,
+    /// The next hop does not have to be in one of the link's networks.
+    pub on_link: bool,
+    /// Identifies the route later. Routes that are removed with their link need no mark.
+    pub mark: Option<RouteMark>,
+}
+
+impl KernelRoute {
+    pub(super) fn new(destination: Cidr, via: Option<IpAddr>, source: Option<IpAddr>) -> Self {
+        Self { destination, via, source, on_link: false, mark: None }
+    }
+}
+
+/// Marks a route as added by this node: kactor's protocol number and the node's metric.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct RouteMark {
+    pub protocol: u8,
+    pub metric: u32,
+}
+
+/// The properties of a network interface that this crate uses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct NetworkInterface {
+    pub index: u32,
+    pub name: String,
+    pub mac: Vec<u8>,
+    pub mtu: u32,
+    pub is_up: bool,
+}
+
+/// An rtnetlink socket, bound to the network namespace in which it was opened.
+pub(super) struct RouteSocket {
+    connection: NetlinkConnection,
+    /// Builds requests, which `execute` and `dump` then send.
+    pub handle: Handle,
+}
+
+impl RouteSocket {
+    pub(super) fn open() -> Result<Self, LinkError> {
+        let (connection, handle) = NetlinkConnection::open().map_err(LinkError::Socket)?;
+        Ok(Self { connection, handle })
+    }
+
+    /// Sends a request and returns the kernel's response. `action` completes the error message "failed to ...".
+    pub(super) fn execute(
+        &mut self,
+        request: impl Future<Output = Result<(), rtnetlink::Error>>,
+        action: String,
+    ) -> Result<(), LinkError> {
+        self.connection.execute(request).map_err(|source| LinkError::Failed { action, source })
+    }
+
+    /// Like `execute`, for a request that lists objects.
+    pub(super) fn dump<T>(
+        &mut self,
+        entries: impl Stream<Item = Result<T, rtnetlink::Error>>,
+        action: &str,
+    ) -> Result<Vec<T>, LinkError> {
+        let entries = self.connection.dump(entries);
+        entries.map_err(|source| LinkError::Failed { action: action.to_owned(), source })
+    }
+
+    pub(super) fn links(&mut self) -> Result<Vec<NetworkInterface>, LinkError> {
+        let request = self.handle.link().get();
+        Ok(self.dump(request.execute(), "list links")?.into_iter().map(read_link).collect())
+    }
+
+    /// Returns all addresses of `family`, each with its interface index and prefix length. Empty if the kernel lacks
+    /// the family.
+    pub(super) fn addresses_of(
+        &mut self,
+        family: IpFamily,
+    ) -> Result<Vec<(u32, IpAddr, u8)>, LinkError> {
+        let mut request = self.handle.address().get();
+        request.message_mut().header.family = address_family(family);
+        let replies = self.dump(request.execute(), "list addresses")?;
+        let addresses = replies.into_iter().filter_map(|reply| {
+            // On a point-to-point link, `Address` is the peer's address. IPv6 sends `Local` only in that case.
+            let (mut local, mut address) = (None, None);
+            for attribute in &reply.attributes {
+                match attribute {
+                    AddressAttribute::Local(it) => local = Some(*it),
+                    AddressAttribute::Address(it) => address = Some(*it),
+                    _ => {}
+                }
+            }
+            // A kernel without this family returns the addresses of all families.
+            let address = local.or(address).filter(|it| family.contains(*it))?;
+            Some((reply.header.index, address, reply.header.prefix_len))
+        });
+        Ok(addresses.collect())
+    }
+
+    /// Fails if a host network overlaps the pod or Service networks, since the host network would become unreachable.
+    /// This also catches the DNS address of another kactor node on this host: two nodes with the same Service CIDR
+    /// would serve each other's clients.
+    pub(super) fn check_overlaps(
+        &mut self,
+        names: &NetworkNames,
+        networks: &[Cidr],
+    ) -> Result<(), LinkError> {
+        let links = self.links()?;
+        let name_of = |index: u32| {
+            let interface = links.iter().find(|it| it.index == index);
+            interface.map(|it| it.name.clone()).unwrap_or_default()
+        };
+        let families = IpFamily::BOTH.into_iter();
+        let families = families.filter(|it| networks.iter().any(|network| network.family() == *it));
+        let addresses: Result<Vec<_>, _> = families.map(|it| self.addresses_of(it)).collect();
+        for (index, address, prefix_len) in addresses?.concat() {
+            let link = name_of(index);
+            if names.owns_link(&link) || link == "lo" {
+                continue;
+            }
+            let host_network = Cidr::new(address, prefix_len);
+            let host_network = host_network.expect("the kernel reports valid prefix lengths");
+            for &network in networks {
+                if network.overlaps(host_network) && host_network.prefix_len() > 0 {
+                    return Err(LinkError::Overlap { network, address, prefix_len, link });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn link_index(&mut self, name: &str) -> Result<Option<u32>, LinkError> {
+        Ok(self.link(name)?.map(|it| it.index))
+    }
+
+    pub(super) fn link(&mut self, name: &str) -> Result<Option<NetworkInterface>, LinkError> {
+        Ok(self.links()?.into_iter().find(|it| it.name == name))
+    }
+
+    pub(super) fn require_index(&mut self, name: &str) -> Result<u32, LinkError> {
+        self.link_index(name)?.ok_or_else(|| LinkError::LinkNotFound { name: name.to_owned() })
+    }
+
+    pub(super) fn has_address(
+        &mut self,
+        name: &str,
+        address: impl Into<IpAddr>,
+    ) -> Result<bool, LinkError> {
+        let address = address.into();
+        let Some(index) = self.link_index(name)? else { return Ok(false) };
+        Ok(self
+            .addresses_of(IpFamily::of(address))?
+            .iter()
+            .any(|it| it.0 == index && it.1 == address))
+    }
+
+    pub(super) fn create_link(
+        &mut self,
+        link: LinkMessage,
+        action: String,
+    ) -> Result<(), LinkError> {
+        let request = self.handle.link().add(link);
+        self.execute(request.execute(), action)
+    }
+
+    /// Changes an existing link.
+    pub(super) fn change_link(
+        &mut self,
+        change: LinkMessage,
+        action: String,
+    ) -> Result<(), LinkError> {
+        let request = self.handle.link().change(change);
+        self.execute(request.execute(), action)
+    }
+
+    pub(super) fn set_link_up(&mut self, index: u32, name: &str) -> Result<(), LinkError> {
+        self.change_link(LinkUnspec::new_with_index(index).up().build(), format!("bring up {name}"))
+    }
+
+    pub(super) fn attach_to_bridge(
+        &mut self,
+        index: u32,
+        bridge: u32,
+        name: &str,
+    ) -> Result<(), LinkError> {
+        let attach = LinkUnspec::new_with_index(index).controller(bridge).build();
+        self.change_link(attach, format!("attach {name} to the bridge"))?;
+        let hairpin = LinkBridgePort::new(index).hairpin(true).build();
+        self.change_link(hairpin, format!("enable hairpin mode on {name}"))?;
+        self.set_link_up(index, name)
+    }
+
+    pub(super) fn remove_link(&mut self, name: &str) -> Result<(), LinkError> {
+        let Some(index) = self.link_index(name)? else { return Ok(()) };
+        let request = self.handle.link().del(index);
+        let removed = self.execute(request.execute(), format!("remove link {name}"));
+        // The peer's namespace may have been deleted in the meantime, and the link with it.
+        ignore_errno(removed, &[libc::ENODEV])
+    }
+
+    /// Adds an address. An IPv6 address skips duplicate address detection, since no other host can have it, and is
+    /// usable immediately.
+    pub(super) fn add_address(
+        &mut self,
+        index: u32,
+        address: impl Into<IpAddr>,
+        len: u8,
+    ) -> Result<(), LinkError> {
+        let address = address.into();
+        let mut request = self.handle.address().add(index, address, len).replace();
+        let message = request.message_mut();
+        // The `rtnetlink` crate adds a broadcast address. That affects only the bridge's address, and pods never
+        // broadcast, so remove it.
+        message.attributes.retain(|it| !matches!(it, AddressAttribute::Broadcast(_)));
+        if address.is_ipv6() {
+            message.header.flags = AddressHeaderFlags::Nodad;
+        }
+        self.execute(request.execute(), format!("add address {address}/{len}"))
+    }
+
+    pub(super) fn add_route(&mut self, index: u32, route: &KernelRoute) -> Result<(), LinkError> {
+        let action = format!("add the route to {}", route.destination);
+        let message = route_message(index, route)
+            .map_err(|source| LinkError::Failed { action: action.clone(), source })?;
+        let request = self.handle.route().add(message).replace();
+        self.execute(request.execute(), action)
+    }
+
+    pub(super) fn set_mtu(&mut self, index: u32, mtu: u32, name: &str) -> Result<(), LinkError> {
+        let change = LinkUnspec::new_with_index(index).mtu(mtu).build();
+        self.change_link(change, format!("set the MTU of {name} to {mtu}"))
+    }
+
+    /// Returns the marked routes in the main table, for both families, each with its interface index.
+    pub(super) fn routes(&mut self, mark: RouteMark) -> Result<Vec<(u32, KernelRoute)>, LinkError> {
+        let mut out = Vec::new();
+        for family in IpFamily::BOTH {
+            let mut filter = RouteMessage::default();
+            filter.header.address_family = address_family(family);
+            let request = self.handle.route().get(filter);
+            let replies = self.dump(request.execute(), "list routes")?;
+            let marked = replies.iter().filter_map(|it| read_route(it, mark));
+            // A kernel without this family returns the routes of all families.
+            out.extend(marked.filter(|it| it.1.destination.family() == family));
+        }
+        Ok(out)
+    }
+
+    pub(super) fn remove_route(
+        &mut self,
+        index: u32,
+        route: &KernelRoute,
+    ) -> Result<(), LinkError> {
+        let action = format!("remove the route to {}", route.destination);
+        let message = route_message(index, route)
+            .map_err(|source| LinkError::Failed { action: action.clone(), source })?;
+        let request = self.handle.route().del(message);
+        // The route's link may have gone down in the meantime.
+        ignore_errno(self.execute(request.execute(), action), &[libc::ESRCH])
+    }
+}
+
+/// Treats a rejection with one of the `expected` errno values as success.
+pub(super) fn ignore_errno(
+    result: Result<(), LinkError>,
+    expected: &[i32],
+) -> Result<(), LinkError> {
+    match result {
+        Err(LinkError::Failed { source, .. })
+            if source.raw_os_error().is_some_and(|it| expected.contains(&it)) =>
+        {
+            Ok(())
+        }
+        other => other,
+    }
+}
+
+fn read_link(message: LinkMessage) -> NetworkInterface {
+    let mut interface = NetworkInterface {
+        index: message.header.index,
+        is_up: message.header.flags.contains(LinkFlags::Up),
+        ..NetworkInterface::default()
+    };
+    for attribute in message.attributes {
+        match attribute {
+            LinkAttribute::IfName(name) => interface.name = name,
+            LinkAttribute::Address(mac) => interface.mac = mac,
+            LinkAttribute::Mtu(mtu) => interface.mtu = mtu,
+            _ => {}
+        }
+    }
+    interface
+}
+
+/// Builds a unicast route in the main table. Without a mark, its protocol is `static`.
+fn route_message(index: u32, route: &KernelRoute) -> io::Result<RouteMessage> {
+    let mut builder = RouteMessageBuilder::<IpAddr>::new()
+        .destination_prefix(route.destination.first_address(), route.destination.prefix_len())
+        .map_err(io::Error::other)?
+        .output_interface(index);
+    builder = match route.via {
+        Some(via) => builder.gateway(via).map_err(io::Error::other)?,
+        None => builder.scope(RouteScope::Link),
+    };
+    if let Some(source) = route.source {
+        builder = builder.pref_source(source).map_err(io::Error::other)?;
+    }
+    if let Some(mark) = route.mark {
+        builder = builder.protocol(RouteProtocol::Other(mark.protocol)).priority(mark.metric);
+    }
+    if route.on_link {
+        builder = builder.onlink();
+    }
+    Ok(builder.build())
+}
+
+/// Decodes the route if it carries `mark`.
+fn read_route(message: &RouteMessage, mark: RouteMark) -> Option<(u32, KernelRoute)> {
+    let header = &message.header;
+    if header.table != RouteHeader::RT_TABLE_MAIN || u8::from(header.protocol) != mark.protocol {
+        return None;
+    }
+    let family =
+        IpFamily::BOTH.into_iter().find(|it| address_family(*it) == header.address_family)?;
+    let ip = |it: &RouteAddress| match it {
+        RouteAddress::Inet(it) => Some(IpAddr::V4(*it)),
+        RouteAddress::Inet6(it) => Some(IpAddr::V6(*it)),
+        _ => None,
+    };
+    let mut route = KernelRoute::new(family.all_addresses(), None, None);
+    route.on_link = header.flags.contains(RouteFlags::Onlink);
+    let mut index = None;
+    let mut metric = 0;
+    for attribute in &message.attributes {
+        match attribute {
+            RouteAttribute::Destination(it) => {
+                route.destination = Cidr::new(ip(it)?, header.destination_prefix_length)?;
+            }
+            RouteAttribute::Gateway(it) => route.via = ip(it),
+            RouteAttribute::PrefSource(it) => route.source = ip(it),
+            RouteAttribute::Oif(it) => index = Some(*it),
+            RouteAttribute::Priority(it) => metric = *it,
+            _ => {}
+        }
+    }
+    route.mark = Some(mark);
+    (metric == mark.metric).then_some((index?, route))
+}

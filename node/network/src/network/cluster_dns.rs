@@ -1,0 +1,89 @@
+//! Runs the node's cluster DNS server, and keeps its upstream servers in sync with the host's `resolv.conf`.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use kactor_pod::pod_files::ResolvConf;
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::Executor;
+
+use super::problems::NetworkComponent;
+use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
+use crate::cidr::IpFamily;
+use crate::conntrack::kernel;
+use crate::dns::DNS_PORT;
+use crate::host_resolver::{self, HOST_FILE, UPSTREAM_FILE};
+use crate::{atomic_file, dns};
+
+const RESOLV_CONF_INTERVAL: Duration = Duration::from_secs(3);
+const RESOLV_CONF_BYTES_MAX: u64 = 1 << 20;
+
+impl NodeNetwork {
+    pub(super) async fn run_dns_server(self: Arc<Self>) {
+        let mut retry_delay = RETRY_DELAY_MIN;
+        loop {
+            match dns::listen(self.dns_address, dns::LISTEN_PORT).await {
+                Ok(sockets) => {
+                    self.problems.set(NetworkComponent::Dns, None);
+                    return self.dns_server.serve(&sockets).await;
+                }
+                Err(error) => {
+                    let message = ErrorChain(&error).to_string();
+                    tracing::error!(error = %message, "failed to start cluster DNS; will retry");
+                    self.problems.set(NetworkComponent::Dns, Some(message));
+                }
+            }
+            self.env.sleep(retry_delay).await;
+            retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+        }
+    }
+
+    /// Uses the host's `resolv.conf` instead of `NetworkConfig::resolvers` from now on, and polls it, since DHCP and
+    /// VPN clients rewrite it.
+    pub fn follow_resolv_conf(self: &Arc<Self>) {
+        self.follows_resolv_conf.store(true, Ordering::SeqCst);
+        let network = self.clone();
+        self.env.spawn(Executor::Blocking, async move {
+            loop {
+                network.update_upstream_servers();
+                network.env.sleep(RESOLV_CONF_INTERVAL).await;
+            }
+        });
+    }
+
+    fn update_upstream_servers(&self) {
+        let nameservers = self.read_resolv_conf().map(|it| it.nameservers).unwrap_or_default();
+        let addresses = nameservers.iter().filter_map(|it| it.parse().ok());
+        let servers: Vec<SocketAddr> = addresses.map(|it| SocketAddr::new(it, DNS_PORT)).collect();
+        let mut current = self.dns_server.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
+        // The file is empty for a moment while a program rewrites it in place.
+        if !servers.is_empty() && *current != servers {
+            tracing::info!(?servers, "the host's DNS servers changed");
+            *current = servers;
+        }
+    }
+
+    pub(super) fn read_resolv_conf(&self) -> Option<ResolvConf> {
+        let read = |path: &str| {
+            let bytes = atomic_file::read(&*self.env.disk, path.as_ref(), RESOLV_CONF_BYTES_MAX);
+            String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+        };
+        let is_enabled = self.follows_resolv_conf.load(Ordering::SeqCst);
+        is_enabled.then(|| host_resolver::select(&read(HOST_FILE), &read(UPSTREAM_FILE)))
+    }
+
+    /// Deletes conntrack entries of DNS flows that were not translated. Otherwise, a client that keeps its UDP socket
+    /// would never get the DNAT from port 53 to the server's real port.
+    pub(super) fn clear_untranslated_dns_flows(&self) {
+        let service = SocketAddr::from((self.dns_address, DNS_PORT));
+        if let Err(error) = kernel::delete_matching(IpFamily::V4, &|it| it.reply_source == service)
+        {
+            tracing::warn!(
+                error = %ErrorChain(&error),
+                "failed to clear stale DNS conntrack entries"
+            );
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Deletes the UDP conntrack entries of removed endpoints after each rule change, and retries later on failure.
+
+use std::net::Ipv4Addr;
+
+use kactor_protocol::ErrorChain;
+
+use crate::cidr::IpFamily;
+use crate::conntrack::{UdpFrontends, kernel};
+use crate::links;
+use crate::ruleset::planner::RulesetChange;
+
+/// The frontends that may have stale conntrack entries.
+#[derive(Default)]
+pub(super) struct ConntrackCleanup {
+    pending: UdpFrontends,
+    /// The last logged error, so that it is logged only once.
+    last_error: Option<String>,
+}
+
+impl ConntrackCleanup {
+    pub(super) fn record_change(&mut self, change: &RulesetChange) {
+        self.pending.record_change(&change.before.udp_frontends, &change.after.udp_frontends);
+    }
+
+    /// Deletes the entries that point to endpoints that are no longer serving. `dns_address` is excluded from the
+    /// host's addresses, because node ports and host ports do not apply to it.
+    pub(super) fn clear(&mut self, family: IpFamily, dns_address: Ipv4Addr) {
+        if self.pending.is_empty() {
+            return;
+        }
+        match delete_stale_entries(family, &self.pending, dns_address) {
+            Ok(n_deleted) => {
+                tracing::debug!(n_deleted, "deleted stale UDP conntrack entries");
+                *self = Self::default();
+            }
+            Err(message) if self.last_error.as_ref() != Some(&message) => {
+                tracing::warn!(
+                    error = %message,
+                    "failed to delete stale UDP conntrack entries; clients of removed endpoints may hang"
+                );
+                self.last_error = Some(message);
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+fn delete_stale_entries(
+    family: IpFamily,
+    frontends: &UdpFrontends,
+    dns_address: Ipv4Addr,
+) -> Result<usize, String> {
+    let mut host_addresses =
+        links::local_addresses(family).map_err(|it| ErrorChain(&it).to_string())?;
+    host_addresses.remove(&dns_address.into());
+    kernel::delete_stale(family, frontends, &host_addresses)
+        .map_err(|it| ErrorChain(&it).to_string())
+}

@@ -1,0 +1,373 @@
+//! Forwards pod packets between the TUN device and the encrypted QUIC connections to other hosts.
+//!
+//! Each pair of hosts shares one connection, which the host with the lower public key dials and maintains. Packets for
+//! a host without a connection are dropped. Everything runs on the node executor: on the executor for control plane
+//! connections, a busy pod would delay Raft.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::fd::AsRawFd;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use kactor_protocol::ErrorChain;
+use kactor_quic::TransportRuntime;
+use kactor_quic::packet_tunnel::{
+    IncomingPacketTunnel, MTU_MAX, PacketTunnel, PacketTunnelEndpoint, PacketTunnelError,
+    PublicKey, SecretKey,
+};
+use kactor_runtime::env::{Env, Executor, TaskHandle};
+use kactor_runtime::watch;
+use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::Notify;
+
+use super::encryption_status::{EncryptionReporter, ProblemSource};
+use super::{RETRY_DELAY_MAX, RETRY_DELAY_MIN};
+use crate::cidr::Cidr;
+use crate::encryption::PORT;
+use crate::links::tun;
+use crate::routes::encrypted::{EncryptedPeer, EncryptedRoutes, packet_addresses};
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDSHAKES_MAX: usize = 64;
+/// The first delay is short, because the peer may learn this host's key slightly later than this host learns the peer's
+/// key.
+const REDIAL_DELAY_MIN: Duration = Duration::from_millis(50);
+const REDIAL_DELAY_MAX: Duration = Duration::from_secs(2);
+/// The dialer's handshake completes before the peer has verified the dialer's key. A connection that is still open
+/// after this time was accepted.
+const ACCEPTED_AFTER: Duration = Duration::from_secs(1);
+/// Packets to read before yielding to other tasks, including those that transmit them.
+const PACKETS_PER_YIELD: usize = 64;
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
+
+/// Inputs of the tunnel task.
+pub(super) struct EncryptedTunnelConfig {
+    pub(super) env: Env,
+    pub(super) device: String,
+    pub(super) key: SecretKey,
+    pub(super) routes: watch::Receiver<EncryptedRoutes>,
+    pub(super) reporter: Arc<EncryptionReporter>,
+}
+
+/// Runs the tunnel forever, restarting it after failures.
+pub(super) async fn run(config: EncryptedTunnelConfig) {
+    let mut retry_delay = RETRY_DELAY_MIN;
+    loop {
+        let Err(reason) = run_once(&config).await;
+        let message = format!("pods on other nodes are unreachable: {reason}");
+        tracing::error!(error = %message, "encrypted pod tunnel failed; will retry");
+        config.reporter.set_problem(ProblemSource::Tunnel, Some(message));
+        config.env.sleep(retry_delay).await;
+        retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+    }
+}
+
+async fn run_once(config: &EncryptedTunnelConfig) -> Result<Infallible, String> {
+    let device = tun::open(&config.device).map_err(|it| ErrorChain(&it).to_string())?;
+    let device_error = |it: io::Error| format!("TUN device {}: {it}", config.device);
+    // SAFETY: a `File` owns its descriptor, and nothing here replaces it.
+    let device = unsafe { AsyncFd::register_with_interest(device, Interest::READABLE) };
+    let device = device.map_err(|it| device_error(it.into()))?;
+    let endpoint = listen(config).map_err(|it| format!("port {PORT}/udp: {}", ErrorChain(&it)))?;
+    config.reporter.set_problem(ProblemSource::Tunnel, None);
+    let context = Arc::new(TunnelContext {
+        env: config.env.clone(),
+        local_key: config.key.public(),
+        reporter: config.reporter.clone(),
+        device,
+        endpoint,
+    });
+    let tunnel = EncryptedTunnel { context, peers: Mutex::default() };
+    tokio::select! { biased;
+        () = tunnel.watch_routes(config.routes.clone()) => Err("kactor is stopping".to_owned()),
+        () = tunnel.accept_loop() => Err(format!("the socket on port {PORT}/udp failed")),
+        Err(error) = tunnel.forward_outgoing() => Err(device_error(error)),
+    }
+}
+
+fn listen(config: &EncryptedTunnelConfig) -> Result<PacketTunnelEndpoint, PacketTunnelError> {
+    let socket =
+        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT)).map_err(PacketTunnelError::Socket)?;
+    // Best effort: a smaller buffer only drops more packets in bursts.
+    let _ = setsockopt(&socket, RcvBufForce, &RECEIVE_BUFFER_BYTES);
+    let quic_socket = socket.try_clone().map_err(PacketTunnelError::Socket)?;
+    let endpoint = PacketTunnelEndpoint::new(
+        Arc::new(NodeExecutorRuntime(config.env.clone())),
+        quic_socket,
+        config.key.clone(),
+    )?;
+    // QUIC has just disabled fragmentation. Allow it again, as for VXLAN, so that a path with a small MTU is slow
+    // instead of broken.
+    let omit = libc::IP_PMTUDISC_OMIT;
+    let (value, len) = ((&raw const omit).cast(), size_of_val(&omit) as libc::socklen_t);
+    // SAFETY: the socket is open, and the pointer and length refer to `omit`.
+    let result = unsafe {
+        libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, value, len)
+    };
+    if result == 0 {
+        Ok(endpoint)
+    } else {
+        Err(PacketTunnelError::Socket(io::Error::last_os_error()))
+    }
+}
+
+struct NodeExecutorRuntime(Env);
+
+impl TransportRuntime for NodeExecutorRuntime {
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.0.spawn(Executor::Node, task);
+    }
+
+    fn now(&self) -> Duration {
+        self.0.monotonic()
+    }
+
+    fn sleep_until(&self, deadline: Duration) -> BoxFuture<'static, ()> {
+        self.0.clock.sleep_until(deadline)
+    }
+}
+
+/// State shared by all peer connections.
+struct TunnelContext {
+    env: Env,
+    local_key: PublicKey,
+    reporter: Arc<EncryptionReporter>,
+    device: AsyncFd<File>,
+    endpoint: PacketTunnelEndpoint,
+}
+
+struct EncryptedTunnel {
+    context: Arc<TunnelContext>,
+    peers: Mutex<TunnelPeers>,
+}
+
+#[derive(Default)]
+struct TunnelPeers {
+    by_key: BTreeMap<PublicKey, TunnelPeerTask>,
+    by_network: BTreeMap<Cidr, Arc<TunnelPeer>>,
+    mtu: u16,
+}
+
+impl EncryptedTunnel {
+    fn peers(&self) -> MutexGuard<'_, TunnelPeers> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn watch_routes(&self, mut routes: watch::Receiver<EncryptedRoutes>) {
+        loop {
+            self.update_peers(&routes.borrow_and_update());
+            if routes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Applies `routes` to the set of peers. Any change to a peer closes its connection.
+    fn update_peers(&self, routes: &EncryptedRoutes) {
+        let mut peers = self.peers();
+        let is_same_mtu = std::mem::replace(&mut peers.mtu, routes.mtu) == routes.mtu;
+        peers
+            .by_key
+            .retain(|key, it| is_same_mtu && routes.peers.get(key) == Some(&it.peer.config));
+        peers.by_network.clear();
+        for (key, peer) in routes.peers.iter().filter(|it| *it.0 != self.context.local_key) {
+            let task = peers.by_key.entry(*key).or_insert_with(|| {
+                let tunnel_peer = Arc::new(TunnelPeer {
+                    context: self.context.clone(),
+                    key: *key,
+                    config: peer.clone(),
+                    local_cidrs: routes.local_cidrs.clone(),
+                    connection: Mutex::default(),
+                    accepted: Notify::new(),
+                });
+                TunnelPeerTask {
+                    task: self
+                        .context
+                        .env
+                        .spawn(Executor::Node, tunnel_peer.clone().run(routes.mtu)),
+                    peer: tunnel_peer,
+                }
+            });
+            let tunnel_peer = task.peer.clone();
+            peers.by_network.extend(peer.networks.iter().map(|it| (*it, tunnel_peer.clone())));
+        }
+    }
+
+    async fn accept_loop(&self) {
+        let mut handshakes = FuturesUnordered::new();
+        loop {
+            tokio::select! { biased;
+                Some(()) = handshakes.next() => {}
+                incoming = self.context.endpoint.accept(), if handshakes.len() < HANDSHAKES_MAX => match incoming {
+                    Some(incoming) => handshakes.push(self.accept(incoming)),
+                    None => return,
+                },
+            }
+        }
+    }
+
+    /// Completes an incoming handshake. Failures are not reported here, since anyone can connect; the dialing host
+    /// reports them.
+    async fn accept(&self, incoming: IncomingPacketTunnel) {
+        let mtu = self.peers().mtu;
+        let Ok(connection) = self.context.with_timeout(incoming.accept(mtu)).await else { return };
+        let peers = self.peers();
+        match peers.by_key.get(&connection.key()).filter(|it| !it.peer.should_dial()) {
+            Some(TunnelPeerTask { peer, .. }) => {
+                peer.set_connection(Some(connection));
+                peer.accepted.notify_one();
+            }
+            None => connection.close("the peer does not know a node with this host's key"),
+        }
+    }
+
+    async fn forward_outgoing(&self) -> io::Result<Infallible> {
+        let mut buffer = [0; MTU_MAX as usize];
+        loop {
+            for _ in 0..PACKETS_PER_YIELD {
+                // A removed device signals an error, not readability.
+                let interest = Interest::READABLE | Interest::ERROR;
+                let len =
+                    self.context.device.async_io(interest, |mut it| it.read(&mut buffer)).await?;
+                self.send(&buffer[..len]);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn send(&self, packet: &[u8]) -> Option<()> {
+        let (_, destination) = packet_addresses(packet)?;
+        let peers = self.peers();
+        let candidate = peers.by_network.range(..=Cidr::single(destination)).next_back();
+        let (_, peer) = candidate.filter(|it| it.0.contains(destination))?;
+        peer.connection()?.send(Bytes::copy_from_slice(packet));
+        Some(())
+    }
+}
+
+impl TunnelContext {
+    async fn with_timeout(
+        &self,
+        handshake: impl Future<Output = Result<PacketTunnel, PacketTunnelError>>,
+    ) -> Result<PacketTunnel, String> {
+        tokio::select! { biased;
+            result = handshake => result.map_err(|it| ErrorChain(&it).to_string()),
+            () = self.env.sleep(HANDSHAKE_TIMEOUT) => {
+                Err("handshake timed out; check that kactor is running on that node and that firewalls allow \
+                     this port".to_owned())
+            }
+        }
+    }
+}
+
+/// One peer and the connection to it.
+struct TunnelPeer {
+    context: Arc<TunnelContext>,
+    key: PublicKey,
+    config: EncryptedPeer,
+    local_cidrs: Vec<Cidr>,
+    connection: Mutex<Option<PacketTunnel>>,
+    /// Notified when a connection dialed by the peer is accepted.
+    accepted: Notify,
+}
+
+/// A peer and the task that serves it. Dropping this closes the connection and stops the task.
+struct TunnelPeerTask {
+    peer: Arc<TunnelPeer>,
+    task: TaskHandle,
+}
+
+impl Drop for TunnelPeerTask {
+    fn drop(&mut self) {
+        self.task.abort();
+        self.peer.set_connection(None);
+        self.peer.report_problem(None);
+    }
+}
+
+impl TunnelPeer {
+    fn should_dial(&self) -> bool {
+        self.context.local_key < self.key
+    }
+
+    fn connection(&self) -> Option<PacketTunnel> {
+        self.connection.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_connection(&self, connection: Option<PacketTunnel>) {
+        let mut current = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(old) = std::mem::replace(&mut *current, connection) {
+            old.close("the peer closed this connection");
+        }
+    }
+
+    fn report_problem(&self, problem: Option<String>) {
+        self.context.reporter.set_problem(ProblemSource::Peer(self.key), problem);
+    }
+
+    async fn run(self: Arc<Self>, mtu: u16) {
+        if self.should_dial() {
+            return self.dial_loop(mtu).await;
+        }
+        loop {
+            self.accepted.notified().await;
+            if let Some(connection) = self.connection() {
+                let _ = self.forward_incoming(&connection).await; // The peer will redial.
+            }
+        }
+    }
+
+    async fn dial_loop(&self, mtu: u16) {
+        let (context, mut delay) = (&*self.context, REDIAL_DELAY_MIN);
+        for (node, host) in self.config.nodes.iter().cycle() {
+            let address = SocketAddr::from((*host, PORT));
+            let reason = match context
+                .with_timeout(context.endpoint.dial(address, self.key, mtu))
+                .await
+            {
+                Err(reason) => reason,
+                Ok(connection) => {
+                    self.set_connection(Some(connection.clone()));
+                    let accepted = async {
+                        context.env.sleep(ACCEPTED_AFTER).await;
+                        delay = REDIAL_DELAY_MIN;
+                        self.report_problem(None);
+                        std::future::pending().await
+                    };
+                    tokio::select! { biased;
+                        Err(error) = self.forward_incoming(&connection) => ErrorChain(&error).to_string(),
+                        reason = accepted => reason,
+                    }
+                }
+            };
+            self.report_problem(Some(format!(
+                "pods on node {node} are unreachable via {address}/udp: {reason}"
+            )));
+            context.env.sleep(delay).await;
+            delay = (delay * 2).min(REDIAL_DELAY_MAX);
+        }
+    }
+
+    async fn forward_incoming(
+        &self,
+        connection: &PacketTunnel,
+    ) -> Result<Infallible, PacketTunnelError> {
+        loop {
+            let packet = connection.receive().await?;
+            if self.config.may_send(&packet, &self.local_cidrs) {
+                // A packet that the kernel rejects is dropped, as on any network.
+                let _ = self.context.device.get_ref().write(&packet);
+            }
+        }
+    }
+}

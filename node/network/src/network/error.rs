@@ -1,0 +1,54 @@
+//! The error of `NodeNetwork`'s operations. It is converted to a string only when it is returned to the node agent.
+
+use std::io;
+use std::path::PathBuf;
+
+use kactor_protocol::ErrorChain;
+
+use crate::cidr::{Cidr, CidrError};
+use crate::cni::CniError;
+use crate::ipam::IpamError;
+use crate::links::LinkError;
+use crate::nft::NftError;
+
+/// Failure to configure the node's network, to sync its routes, or to attach or detach a pod.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NodeNetworkError {
+    #[error("kactor is stopping")]
+    Stopping,
+    #[error("the node has no pod CIDR yet")]
+    NoPodCidr,
+    #[error("invalid pod CIDR")]
+    InvalidPodCidr(#[source] CidrError),
+    #[error("the pod CIDR {pod_cidr} overlaps the Service CIDR {service_cidr}")]
+    PodCidrOverlap { pod_cidr: Cidr, service_cidr: Cidr },
+    #[error(
+        "the node's pod CIDR changed from {old_cidr} to {new_cidr}; delete its pods and restart the node"
+    )]
+    PodCidrChanged { old_cidr: String, new_cidr: String },
+    #[error("the cluster is dual-stack, but this kernel's nftables does not support IPv6")]
+    Ipv6Unsupported(#[source] NftError),
+    #[error("{reason}")]
+    InvalidHostPort { reason: String },
+    #[error("{}", path.display())]
+    IpamFileAccess { path: PathBuf, source: io::Error },
+    #[error("{}", path.display())]
+    IpamFileContents { path: PathBuf, source: IpamError },
+    #[error(transparent)]
+    IpamFileVersion(io::Error),
+    #[error(transparent)]
+    Ipam(#[from] IpamError),
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error(transparent)]
+    Nft(#[from] NftError),
+    #[error(transparent)]
+    Cni(#[from] CniError),
+}
+
+impl NodeNetworkError {
+    /// Returns the error with all its causes, for an Event or a Node condition.
+    pub(super) fn message(&self) -> String {
+        ErrorChain(self).to_string()
+    }
+}

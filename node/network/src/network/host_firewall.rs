@@ -1,0 +1,90 @@
+//! Keeps kactor's accept rules for pod traffic in the host's firewall, which may start, reload or change its policy at
+//! any time.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use kactor_protocol::ErrorChain;
+
+use super::NodeNetwork;
+use super::problems::NetworkComponent;
+use crate::firewall::{self, PodTraffic};
+use crate::nft::forwarding::FirewallRuleWriter;
+use crate::nft::{self, NftError, foreign};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// Longer than `CHECK_INTERVAL`, because iptables-legacy has no generation counter, and reading its rules requires
+/// running a process.
+const LEGACY_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+impl NodeNetwork {
+    pub(super) async fn maintain_firewall(self: Arc<Self>, mut writer: FirewallRuleWriter) {
+        let mut seen_generation = None;
+        let mut legacy_due = Duration::ZERO;
+        loop {
+            let generation = nft::generation().ok();
+            if generation.is_none() || generation != seen_generation {
+                seen_generation = generation.filter(|_| self.add_firewall_rules(&mut writer));
+            }
+            if self.env.monotonic() >= legacy_due {
+                let problems = firewall::legacy_problems(&self.env, &self.pod_traffic()).await;
+                if problems.is_empty() {
+                    legacy_due = self.env.monotonic() + LEGACY_CHECK_INTERVAL;
+                }
+                self.report_firewall(NetworkComponent::LegacyFirewall, &problems);
+            }
+            self.env.sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Adds kactor's accept rules to the host's firewalls. Returns false if the call must be retried.
+    pub(super) fn add_firewall_rules(&self, writer: &mut FirewallRuleWriter) -> bool {
+        let tables = match foreign::read_tables() {
+            Ok(tables) => tables,
+            Err(error) => {
+                tracing::warn!(
+                    error = %ErrorChain(&error),
+                    "failed to read the host's firewall"
+                );
+                return false;
+            }
+        };
+        let mut problems = firewall::nftables_problems(&tables, &self.pod_traffic());
+        let mut succeeded = true;
+        for table in tables.iter().filter(|it| !it.is_owned) {
+            let Err(error) = writer.update(&self.names, self.families(), table) else { continue };
+            succeeded = false;
+            // A chain or rule is gone if the firewall reloaded after it was read.
+            let is_gone = matches!(&error, NftError::Rejected { source, .. }
+                if source.raw_os_error() == Some(libc::ENOENT));
+            if !is_gone {
+                problems.push(format!(
+                    "failed to add rules for pods to the nftables table `{}`: {}",
+                    table.qualified_name(),
+                    ErrorChain(&error)
+                ));
+            }
+        }
+        self.report_firewall(NetworkComponent::Firewall, &problems);
+        succeeded
+    }
+
+    fn report_firewall(&self, component: NetworkComponent, problems: &[String]) {
+        let problem = (!problems.is_empty()).then(|| problems.join("; "));
+        if self.problems.set(component, problem.clone())
+            && let Some(problem) = problem
+        {
+            tracing::warn!(problem, "the host's firewall blocks pods");
+        }
+    }
+
+    fn pod_traffic(&self) -> PodTraffic {
+        let mut cidrs = self.cluster_cidrs.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if cidrs.is_empty()
+            && let Some(ipam) = self.ipam().as_ref()
+        {
+            cidrs.extend([ipam.cidr()].into_iter().chain(ipam.cidr6()));
+        }
+        PodTraffic { cidrs, uses_cni_plugins: self.cni.is_some() }
+    }
+}

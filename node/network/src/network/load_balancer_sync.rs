@@ -1,0 +1,207 @@
+//! Background tasks for LoadBalancer Services: announcing their addresses and serving their health check node ports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::{Executor, TaskHandle};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::Notify;
+
+use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
+use crate::cidr::IpFamily;
+use crate::links::announced::{self, AssignedAddress};
+use crate::load_balancers;
+
+/// How often addresses are resynced. Each resync renews the addresses and restores any that were lost when a link went
+/// down.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// Delay before an address is announced a second time. The first announcement may be lost, or arrive before the
+/// previous node has released the address.
+const REANNOUNCE_DELAY: Duration = Duration::from_secs(1);
+const CONNECTIONS_MAX: usize = 16;
+const BACKLOG: u32 = 128;
+const REQUEST_BYTES_MAX: usize = 8192;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Wakes the announcement and health check tasks.
+#[derive(Default)]
+pub(super) struct LoadBalancerSync {
+    announce: Notify,
+    health: Notify,
+}
+
+impl LoadBalancerSync {
+    pub(super) fn wake(&self) {
+        self.announce.notify_one();
+        self.health.notify_one();
+    }
+}
+
+impl NodeNetwork {
+    pub(super) async fn run_announcer(self: Arc<Self>) {
+        let mut assigned: Option<BTreeSet<IpAddr>> = None;
+        let mut newly_added: Vec<AssignedAddress> = Vec::new();
+        let mut retry_delay = RETRY_DELAY_MIN;
+        let mut last_resync = self.env.monotonic();
+        self.renew_announced();
+        loop {
+            let is_idle = assigned.as_ref().is_some_and(BTreeSet::is_empty);
+            let delay = if newly_added.is_empty() { RESYNC_INTERVAL } else { REANNOUNCE_DELAY };
+            tokio::select! { biased;
+                () = self.load_balancer_sync.announce.notified() => {}
+                () = self.env.sleep(delay), if !is_idle => {}
+            }
+            // Check the elapsed time instead of the timer: in a large cluster, constant notifications would otherwise
+            // postpone the resync forever.
+            let is_due = !is_idle && self.env.monotonic().saturating_sub(last_resync) >= delay;
+            let desired = {
+                let cache = self.cache();
+                let is_synced = cache.is_synced() && cache.are_nodes_synced();
+                is_synced
+                    .then(|| load_balancers::announced_addresses(&cache, &self.config.node_name))
+            };
+            let Some(desired) = desired else {
+                // Keep the addresses of an earlier run, which may still be needed.
+                if is_due {
+                    last_resync = self.env.monotonic();
+                    self.renew_announced();
+                }
+                continue;
+            };
+            if !is_due && assigned.as_ref() == Some(&desired) {
+                continue;
+            }
+            last_resync = self.env.monotonic();
+            match announced::sync_addresses(&self.names, &desired) {
+                Ok(added) => {
+                    newly_added.retain(|it| desired.contains(&it.1));
+                    for it in newly_added.iter().chain(&added) {
+                        if let Err(error) = announced::announce(*it) {
+                            tracing::warn!(
+                                error = %ErrorChain(&error),
+                                "failed to announce a load balancer address; neighbors may learn of it late"
+                            );
+                        }
+                    }
+                    (assigned, newly_added, retry_delay) = (Some(desired), added, RETRY_DELAY_MIN);
+                }
+                Err(error) => {
+                    tracing::warn!(error = %ErrorChain(&error), "failed to assign load balancer addresses; will retry");
+                    assigned = None;
+                    self.env.sleep(retry_delay).await;
+                    retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+                    self.load_balancer_sync.announce.notify_one();
+                }
+            }
+        }
+    }
+
+    fn renew_announced(&self) {
+        if let Err(error) = announced::renew(&self.names) {
+            tracing::warn!(
+                error = %ErrorChain(&error),
+                "failed to renew load balancer addresses"
+            );
+        }
+    }
+
+    pub(super) async fn run_health_check_servers(self: Arc<Self>) {
+        let mut servers: BTreeMap<(IpFamily, u16), TaskHandle> = BTreeMap::new();
+        loop {
+            self.load_balancer_sync.health.notified().await;
+            let ports: Vec<u16> = load_balancers::health_ports(&self.cache()).into_keys().collect();
+            let ports_of_family =
+                |family: &IpFamily| ports.iter().map(|it| (*family, *it)).collect::<Vec<_>>();
+            let desired: BTreeSet<(IpFamily, u16)> =
+                self.families().iter().flat_map(ports_of_family).collect();
+            servers.retain(|port, task| {
+                let is_desired = desired.contains(port);
+                if !is_desired {
+                    task.abort();
+                }
+                is_desired
+            });
+            for port in desired {
+                servers.entry(port).or_insert_with(|| {
+                    self.env.spawn(Executor::Node, self.clone().serve_health(port))
+                });
+            }
+        }
+    }
+
+    async fn serve_health(self: Arc<Self>, port: (IpFamily, u16)) {
+        let mut retry_delay = RETRY_DELAY_MIN;
+        let listener = loop {
+            match listen(port) {
+                Ok(it) => break it,
+                Err(error) => {
+                    tracing::warn!(port = port.1, family = %port.0, %error, "failed to listen on a health check node port; will retry");
+                }
+            }
+            self.env.sleep(retry_delay).await;
+            retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+        };
+        let mut connections = FuturesUnordered::new();
+        loop {
+            tokio::select! { biased;
+                Some(()) = connections.next() => {}
+                accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                    Ok((stream, _)) => connections.push(self.respond_with_timeout(stream, port)),
+                    // Most likely out of file descriptors. Wait for other connections to close.
+                    Err(_) => self.env.sleep(Duration::from_millis(100)).await,
+                },
+            }
+        }
+    }
+
+    async fn respond_with_timeout(&self, stream: TcpStream, port: (IpFamily, u16)) {
+        tokio::select! { biased;
+            // Errors only mean that the client is gone.
+            _ = self.respond_to_health_check(stream, port) => {}
+            () = self.env.sleep(REQUEST_TIMEOUT) => {}
+        }
+    }
+
+    /// Sends the same response regardless of the request's method and path.
+    async fn respond_to_health_check(
+        &self,
+        mut stream: TcpStream,
+        port: (IpFamily, u16),
+    ) -> std::io::Result<()> {
+        let mut request = Vec::new();
+        let mut buffer = [0; 1024];
+        while !request.windows(4).any(|it| it == b"\r\n\r\n") {
+            let len = stream.read(&mut buffer).await?;
+            if len == 0 || request.len() + len > REQUEST_BYTES_MAX {
+                return Ok(());
+            }
+            request.extend_from_slice(&buffer[..len]);
+        }
+        let response =
+            load_balancers::health_check_response(&self.cache(), &self.config.node_name, port);
+        stream.write_all(response.as_bytes()).await?;
+        stream.shutdown().await
+    }
+}
+
+/// Listens on all addresses of one family only. The other family has its own listener.
+fn listen((family, port): (IpFamily, u16)) -> std::io::Result<TcpListener> {
+    use nix::sys::socket::{setsockopt, sockopt::Ipv6V6Only};
+    let socket = match family {
+        IpFamily::V4 => TcpSocket::new_v4()?,
+        IpFamily::V6 => {
+            let socket = TcpSocket::new_v6()?;
+            setsockopt(&socket, Ipv6V6Only, &true)?;
+            socket
+        }
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind((family.all_addresses().first_address(), port).into())?;
+    socket.listen(BACKLOG)
+}

@@ -1,0 +1,273 @@
+//! Syncs NetworkPolicy rules to the kernel, and delays a pod's containers until its rules are in place, so that the pod
+//! is isolated from its first packet.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use kactor_ports::{PolicyName, UnenforcedPolicies};
+use kactor_protocol::ErrorChain;
+use kactor_protocol::policies as wire;
+use kactor_runtime::watch;
+use serde_json::Value;
+use tokio::sync::Notify;
+
+use super::table_monitor::TableMonitor;
+use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
+use crate::cidr::IpFamily;
+use crate::ipam::IpLease;
+use crate::nft::message::NftFamily;
+use crate::nft::table::source_filter::AllowedSources;
+use crate::nft::table::tunnel::VxlanPortFilter;
+use crate::nft::{self, TableId};
+use crate::policies::dns::{DnsAddresses, DnsFilter};
+use crate::policies::{self, PolicyCache, PolicyRules};
+
+/// How long a pod waits for its policies before it starts without them. A timeout means either that the host cannot
+/// enforce them, which is reported, or that the control plane is busy.
+const POLICY_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state of NetworkPolicy syncing.
+#[derive(Default)]
+pub(super) struct PolicySync {
+    cache: Mutex<PolicyCache>,
+    /// Notified when `cache` changes.
+    cache_changed: watch::Sender<()>,
+    pub(super) wake: Notify,
+    /// The generation that the kernel's policy rules reflect, like `NodeNetwork::rules_applied`.
+    pub(super) applied: watch::Sender<u64>,
+    unenforced: watch::Sender<Option<UnenforcedPolicies>>,
+}
+
+/// The contents of one family's table.
+#[derive(PartialEq)]
+struct PolicyTable {
+    policies: PolicyRules,
+    tunnel_filter: Option<VxlanPortFilter>,
+    dns_filter: Option<DnsFilter>,
+}
+
+/// The source address filter that was last sent to the kernel.
+#[derive(Default)]
+struct SourceFilterState {
+    sources: Option<AllowedSources>,
+    /// Whether the kernel rejected it, so that the warning is logged only once.
+    is_rejected: bool,
+}
+
+impl PolicySync {
+    fn cache(&self) -> MutexGuard<'_, PolicyCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn begin_relist(&self) {
+        self.cache().begin_relist();
+    }
+
+    pub(super) fn apply_change(&self, name: &str, chunk: Option<&Value>) -> Result<(), String> {
+        let result = self.cache().apply_change(name, chunk);
+        self.cache_changed.send_replace(());
+        result
+    }
+
+    pub(super) fn finish_relist(&self) {
+        self.cache().finish_relist();
+        self.cache_changed.send_replace(());
+    }
+
+    pub(super) fn unenforced(&self) -> watch::Receiver<Option<UnenforcedPolicies>> {
+        self.unenforced.subscribe()
+    }
+
+    /// Publishes why policies are not enforced. Subscribers are notified only if the reason or the set of policies
+    /// changes.
+    fn report_unenforced(&self, reason: Option<String>) {
+        let name = |it: &wire::ResolvedPolicy| PolicyName {
+            namespace: it.namespace.clone(),
+            name: it.name.clone(),
+            uid: it.uid.clone(),
+        };
+        let current = reason.map(|reason| {
+            let cache = self.cache();
+            UnenforcedPolicies { message: reason, policies: cache.policies().map(name).collect() }
+        });
+        self.unenforced.send_if_modified(|it| {
+            let has_changed = *it != current;
+            *it = current;
+            has_changed
+        });
+    }
+}
+
+impl NodeNetwork {
+    pub(super) async fn run_policy_sync(self: Arc<Self>) {
+        let mut applied_tables: BTreeMap<IpFamily, PolicyTable> = BTreeMap::new();
+        let mut state = SourceFilterState::default();
+        let mut retry_delay = RETRY_DELAY_MIN;
+        let mut monitor = TableMonitor::new(&self.names.policy_table, "ingress");
+        loop {
+            if monitor.wait_for_change(&self.env, &self.policy_sync.wake).await {
+                applied_tables.clear();
+                state.sources = None;
+            }
+            let generation = self.routes_and_policies_generation.load(Ordering::SeqCst);
+            self.sync_source_filter(&mut state, &mut monitor);
+            let mut first_error = None;
+            for &family in self.families() {
+                let rules = self.plan_policies(family);
+                let Some(rules) = rules.filter(|it| applied_tables.get(&family) != Some(it)) else {
+                    continue;
+                };
+                let table = TableId { family, name: &self.names.policy_table };
+                let (tunnel_filter, dns_filter) =
+                    (rules.tunnel_filter.as_ref(), rules.dns_filter.as_ref());
+                match nft::replace_policies_with(table, &rules.policies, tunnel_filter, dns_filter)
+                {
+                    Ok(()) => {
+                        monitor.record_write(&self.env, family);
+                        applied_tables.insert(family, rules);
+                    }
+                    Err(error) => {
+                        first_error = first_error.or(Some(ErrorChain(&error).to_string()))
+                    }
+                }
+            }
+            self.policy_sync.report_unenforced(first_error.clone());
+            if let Some(message) = first_error {
+                tracing::error!(error = %message, "failed to apply NetworkPolicy rules, so they are not enforced on this host; will retry");
+                self.env.sleep(retry_delay).await;
+                retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+                self.policy_sync.wake.notify_one();
+                continue;
+            }
+            retry_delay = RETRY_DELAY_MIN;
+            self.policy_sync.applied.send_replace(generation);
+        }
+    }
+
+    /// Updates the anti-spoofing rules. A failure blocks nothing else, since many kernels lack nftables bridge support.
+    /// The next pod change retries.
+    fn sync_source_filter(&self, state: &mut SourceFilterState, monitor: &mut TableMonitor) {
+        let sources = self.plan_source_filter();
+        let Some(sources) = sources.filter(|it| state.sources.as_ref() != Some(it)) else {
+            return;
+        };
+        let written = nft::replace_source_filter(&self.names.policy_table, &sources);
+        if let (Err(error), false) = (&written, state.is_rejected) {
+            tracing::warn!(
+                error = %ErrorChain(error),
+                "failed to install anti-spoofing rules, so pods with NET_RAW can bypass NetworkPolicies; \
+                     check that the kernel supports nf_tables for bridges"
+            );
+        }
+        monitor.record_write(&self.env, NftFamily::BRIDGE);
+        *state = SourceFilterState { sources: Some(sources), is_rejected: written.is_err() };
+    }
+
+    /// Returns `None` until policies are synced, like `plan_policies`.
+    fn plan_source_filter(&self) -> Option<AllowedSources> {
+        if !self.policy_sync.cache().is_complete() {
+            return None;
+        }
+        let is_enabled = self.is_anti_spoofing_enabled();
+        let ipam = self.ipam();
+        let leases = ipam.as_ref()?.leases().filter(|_| is_enabled);
+        let addresses = |it: &IpLease| {
+            IpFamily::BOTH.into_iter().filter_map(|family| it.address_of(family)).collect()
+        };
+        Some(leases.map(|(uid, it)| (self.names.pod_link(uid), addresses(it))).collect())
+    }
+
+    /// Builds the filter that blocks pods from the VXLAN port, through which they could spoof any source address.
+    fn plan_tunnel_filter(&self, family: IpFamily) -> Option<VxlanPortFilter> {
+        if family != IpFamily::V4 || !self.is_anti_spoofing_enabled() {
+            return None;
+        }
+        let pod_cidr = self.ipam().as_ref()?.cidr();
+        let networks = self.cache().pod_cidrs_in(family);
+        Some(VxlanPortFilter {
+            bridge: self.names.bridge.clone(),
+            pod_cidr,
+            all_pod_cidrs: networks,
+        })
+    }
+
+    /// Anti-spoofing is enabled only if NetworkPolicies exist, so that pods can otherwise act as routers. It never
+    /// applies to links created by CNI plugins.
+    fn is_anti_spoofing_enabled(&self) -> bool {
+        self.cni.is_none() && self.policy_sync.cache().has_policies()
+    }
+
+    /// Returns `None` until policies are fully synced, which keeps the rules of an earlier run in place.
+    fn plan_policies(&self, family: IpFamily) -> Option<PolicyTable> {
+        let addresses: BTreeMap<String, IpAddr> = {
+            let ipam = self.ipam();
+            let leases = ipam.as_ref()?.leases();
+            leases.filter_map(|(uid, it)| Some((uid.to_owned(), it.address_of(family)?))).collect()
+        };
+        let gateway = self.ipam().as_ref()?.gateway();
+        let server = DnsAddresses { service: self.dns_address, gateway };
+        let (cni_enforces, tunnel_filter) =
+            (self.cni_enforces_policies(), self.plan_tunnel_filter(family));
+        let cache = self.policy_sync.cache();
+        let plan = || {
+            if cni_enforces {
+                return PolicyTable {
+                    policies: PolicyRules::default(),
+                    tunnel_filter,
+                    dns_filter: None,
+                };
+            }
+            let policies = policies::plan_for_family(family, &cache, &addresses);
+            let dns_filter = match family {
+                IpFamily::V4 => policies::dns::plan(&cache, &policies, &addresses, server),
+                IpFamily::V6 => None,
+            };
+            PolicyTable { policies, tunnel_filter, dns_filter }
+        };
+        cache.is_complete().then(plan)
+    }
+
+    /// Waits until the policies that select the pod are known.
+    pub(super) async fn wait_for_policy_data(&self, pod_uid: &str) {
+        let mut changed = self.policy_sync.cache_changed.subscribe();
+        let policies_known = async {
+            // The sender is part of `self`, so it cannot have been dropped.
+            let _ = changed.wait_for(|_| self.policy_sync.cache().knows_pod(pod_uid)).await;
+        };
+        if !self.completes_in_time(policies_known).await {
+            tracing::warn!(
+                pod_uid,
+                "timed out waiting for the pod's NetworkPolicies; starting it anyway"
+            );
+        }
+    }
+
+    /// Waits until the kernel enforces the policies of a pod that already has its address.
+    pub(super) async fn wait_for_policy_rules(&self, pod_uid: &str) {
+        if !self.is_anti_spoofing_enabled() && !self.policy_sync.cache().isolates(pod_uid) {
+            return;
+        }
+        let generation = self.routes_and_policies_generation.load(Ordering::SeqCst);
+        let mut applied = self.policy_sync.applied.subscribe();
+        let enforced = async {
+            let _ = applied.wait_for(|it| *it >= generation).await;
+        };
+        if !self.completes_in_time(enforced).await {
+            tracing::warn!(
+                pod_uid,
+                "timed out waiting for the pod's NetworkPolicy rules; starting it anyway"
+            );
+        }
+    }
+
+    async fn completes_in_time(&self, work: impl Future<Output = ()> + Send) -> bool {
+        let work = std::pin::pin!(work);
+        let timeout = std::pin::pin!(self.env.sleep(POLICY_WAIT_TIMEOUT));
+        let is_done = matches!(select(work, timeout).await, Either::Left(_));
+        is_done
+    }
+}

@@ -1,0 +1,292 @@
+//! Syncs the routes to other nodes' pods after every change, and periodically, because a link that goes down silently
+//! loses its routes.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::select;
+use kactor_protocol::ErrorChain;
+use kactor_quic::packet_tunnel::SecretKey;
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::watch;
+use sha2::{Digest, Sha256};
+
+use super::encryption_status::ProblemSource;
+use super::error::NodeNetworkError;
+use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN, encrypted_tunnel};
+use crate::cidr::{Cidr, IpFamily};
+use crate::conntrack::{self, kernel};
+use crate::links::remote::{self, TunnelEndpoint};
+use crate::nft::TableId;
+use crate::routes::{self, LocalNetworks, PodRoutes, encrypted};
+use crate::{encryption, nft};
+
+const RESYNC_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The state of a host that encrypts pod traffic.
+pub(super) struct PodEncryption {
+    /// Generated at each start and kept only in memory.
+    pub(super) key: SecretKey,
+    cluster_cidrs: Vec<Cidr>,
+    /// Publishes the routes to the tunnel task.
+    routes: watch::Sender<encrypted::EncryptedRoutes>,
+}
+
+impl PodEncryption {
+    /// Returns `None` if encryption is not enabled in `dir`.
+    pub(super) fn load(env: &Env, dir: &Path) -> io::Result<Option<Self>> {
+        Ok(encryption::read(&*env.disk, dir)?.map(|cluster_cidrs| {
+            let mut seed = [0; 32];
+            env.entropy.fill(&mut seed);
+            Self { key: SecretKey::new(seed), cluster_cidrs, routes: watch::Sender::default() }
+        }))
+    }
+}
+
+/// The routes that were last written to the kernel.
+#[derive(PartialEq, Eq)]
+struct AppliedRoutes {
+    routes: RoutePlan,
+    are_nodes_synced: bool,
+}
+
+#[derive(PartialEq, Eq)]
+enum RoutePlan {
+    Unencrypted(PodRoutes),
+    Encrypted(encrypted::EncryptedRoutes),
+}
+
+impl NodeNetwork {
+    /// If encryption is off, removes the device and rules left by an earlier run that had it on.
+    pub(super) fn remove_stale_encryption(&self) -> Result<(), NodeNetworkError> {
+        if self.encryption.is_none() && !self.started.load(Ordering::SeqCst) {
+            nft::remove(&self.names.encrypted_table)?;
+            remote::remove_encrypted(&self.names)?;
+        }
+        Ok(())
+    }
+
+    /// Blocks unencrypted pod traffic immediately at startup, since the API may be unavailable for a long time and the
+    /// routes of an earlier unencrypted run still work. If no such run has left rules on the host, nothing is changed,
+    /// because the pod CIDRs have not yet been checked for overlaps with the host's networks.
+    pub(super) fn block_stale_unencrypted_routes(&self) {
+        let Some(encryption) = self.encryption.as_ref().filter(|_| self.cni.is_none()) else {
+            return;
+        };
+        let block_family = |family| {
+            let has_table = |name: &str| nft::exists(TableId { family, name });
+            if has_table(&self.names.table)? && !has_table(&self.names.encrypted_table)? {
+                return nft::table::encrypted::block_unencrypted(
+                    &self.names,
+                    family,
+                    &encryption.cluster_cidrs,
+                );
+            }
+            Ok(())
+        };
+        // `enforce_encryption` retries, and keeps the node from becoming ready if it fails.
+        for error in IpFamily::BOTH.into_iter().filter_map(|it| block_family(it).err()) {
+            tracing::error!(
+                error = %ErrorChain(&error),
+                "failed to block unencrypted pod traffic; packets may still leave unencrypted"
+            );
+        }
+    }
+
+    /// Sets up encryption before the node accepts pods, so that no pod packet leaves unencrypted. If this fails, the
+    /// node is not ready.
+    pub(super) fn enforce_encryption(&self) -> Result<(), NodeNetworkError> {
+        if self.encryption.is_some() && !self.started.load(Ordering::SeqCst) {
+            // On failure, clear the IPAM state, so that no pod can be attached.
+            self.sync_routes(None).inspect_err(|_| *self.ipam() = None)?;
+            self.clear_unencrypted_flows();
+        }
+        Ok(())
+    }
+
+    /// Deletes the conntrack entries of UDP flows that started before encryption was enabled. Call it after the rules
+    /// are written, so that the next packet gets a source address that the peer accepts.
+    fn clear_unencrypted_flows(&self) {
+        let Some(encryption) = &self.encryption else { return };
+        for pod_cidr in
+            self.families().iter().filter_map(|it| Some(self.rule_context(*it)?.pod_cidr))
+        {
+            let cleared = kernel::delete_matching(pod_cidr.family(), &|it| {
+                conntrack::needs_unencrypted_route(it, pod_cidr, &encryption.cluster_cidrs)
+            });
+            if let Err(error) = cleared {
+                tracing::warn!(
+                    error = %ErrorChain(&error),
+                    "failed to delete conntrack entries from before encryption; those UDP flows may get no replies"
+                );
+            }
+        }
+    }
+
+    pub(super) async fn run_route_sync(self: Arc<Self>) {
+        if let Some(encryption) = &self.encryption {
+            let config = encrypted_tunnel::EncryptedTunnelConfig {
+                env: self.env.clone(),
+                device: self.names.encrypted_tunnel.clone(),
+                key: encryption.key.clone(),
+                routes: encryption.routes.subscribe(),
+                reporter: self.encryption_reporter.clone(),
+            };
+            self.env.spawn(Executor::Node, encrypted_tunnel::run(config));
+        }
+        let mut applied: Option<AppliedRoutes> = None;
+        let mut retry_delay = RETRY_DELAY_MIN;
+        let mut last_resync = self.env.monotonic();
+        loop {
+            let has_no_routes = applied
+                .as_ref()
+                .is_none_or(|it| matches!(&it.routes, RoutePlan::Unencrypted(it) if it.is_empty()));
+            if has_no_routes {
+                self.wake_routes.notified().await;
+            } else {
+                let notified = std::pin::pin!(self.wake_routes.notified());
+                let timer = std::pin::pin!(self.env.sleep(RESYNC_INTERVAL));
+                select(notified, timer).await;
+            }
+            // Check the elapsed time instead of the timer: in a large cluster, constant notifications would otherwise
+            // postpone the resync forever.
+            let now = self.env.monotonic();
+            let is_due = !has_no_routes && now.saturating_sub(last_resync) >= RESYNC_INTERVAL;
+            if is_due {
+                last_resync = now;
+            }
+            let generation = self.routes_and_policies_generation.load(Ordering::SeqCst);
+            match self.sync_routes(applied.as_ref().filter(|_| !is_due)) {
+                Ok(synced) => {
+                    let (RoutePlan::Unencrypted(PodRoutes { problems: route_problems, .. })
+                    | RoutePlan::Encrypted(encrypted::EncryptedRoutes {
+                        problems: route_problems,
+                        ..
+                    })) = &synced.routes;
+                    self.report_route_problem(
+                        (!route_problems.is_empty()).then(|| route_problems.join("; ")),
+                    );
+                    applied = Some(synced);
+                    retry_delay = RETRY_DELAY_MIN;
+                    self.routes_applied.send_replace(generation);
+                }
+                Err(error) => {
+                    self.report_route_problem(Some(error.message()));
+                    applied = None;
+                    self.env.sleep(retry_delay).await;
+                    retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+                    self.wake_routes.notify_one();
+                }
+            }
+        }
+    }
+
+    /// Updates the kernel, unless the desired routes equal `applied`.
+    fn sync_routes(
+        &self,
+        applied: Option<&AppliedRoutes>,
+    ) -> Result<AppliedRoutes, NodeNetworkError> {
+        let (endpoint, pod_cidr6) = {
+            let ipam = self.ipam();
+            let ipam = ipam.as_ref().ok_or(NodeNetworkError::NoPodCidr)?;
+            let endpoint = TunnelEndpoint {
+                pod_cidr: ipam.cidr(),
+                gateway: ipam.gateway(),
+                gateway6: ipam.gateway6(),
+                vni: self.vni(),
+            };
+            (endpoint, ipam.cidr6())
+        };
+        let host_addresses = remote::host_addresses(&self.names)?;
+        let local = LocalNetworks {
+            node_name: &self.config.node_name,
+            pod_cidr: endpoint.pod_cidr,
+            service_cidr: self.service_cidr,
+            ipv6: pod_cidr6.zip(self.service_cidr6).map(<[_; 2]>::from),
+            host_addresses: &host_addresses,
+        };
+        let desired = {
+            let cache = self.cache();
+            let routes = match &self.encryption {
+                None => RoutePlan::Unencrypted(routes::plan(&local, &cache)),
+                Some(it) => {
+                    RoutePlan::Encrypted(encrypted::plan(&local, &cache, &it.cluster_cidrs))
+                }
+            };
+            AppliedRoutes { routes, are_nodes_synced: cache.are_nodes_synced() }
+        };
+        match &desired.routes {
+            _ if applied == Some(&desired) => return Ok(desired),
+            RoutePlan::Unencrypted(routes) => {
+                remote::sync(&self.names, &endpoint, routes, desired.are_nodes_synced)?;
+            }
+            RoutePlan::Encrypted(routes) => {
+                self.sync_encrypted_routes(&endpoint, routes, desired.are_nodes_synced)?
+            }
+        }
+        // Keep the peers of an earlier run until all nodes are known.
+        if desired.are_nodes_synced {
+            self.allow_peer_traffic(&desired.routes)?;
+        }
+        Ok(desired)
+    }
+
+    fn allow_peer_traffic(&self, routes: &RoutePlan) -> Result<(), nft::NftError> {
+        let (port, peers) = match routes {
+            RoutePlan::Unencrypted(routes) => {
+                (remote::TUNNEL_PORT, routes.tunneled.values().map(|it| it.host).collect())
+            }
+            RoutePlan::Encrypted(routes) => {
+                let nodes = routes.peers.values().flat_map(|it| &it.nodes);
+                (encryption::PORT, nodes.map(|it| it.1).collect())
+            }
+        };
+        nft::table::peers::replace(&self.names.peers_table(), port, &peers)
+    }
+
+    /// Updates the tunnel task first, so that the connection to a removed node is closed even if the kernel calls fail.
+    /// Routes and rules each prevent leaks independently, so both are attempted even if one fails.
+    fn sync_encrypted_routes(
+        &self,
+        endpoint: &TunnelEndpoint,
+        routes: &encrypted::EncryptedRoutes,
+        are_nodes_synced: bool,
+    ) -> Result<(), NodeNetworkError> {
+        if let Some(encryption) = &self.encryption {
+            encryption.routes.send_replace(routes.clone());
+        }
+        let routed = remote::sync_encrypted(&self.names, endpoint, routes, are_nodes_synced);
+        let networks =
+            routed.as_ref().map_or_else(|_| routes.networks.iter().copied().collect(), Vec::clone);
+        for pod_cidr in &routes.local_cidrs {
+            nft::table::encrypted::replace(&self.names, *pod_cidr, &networks)?;
+        }
+        routed?;
+        Ok(())
+    }
+
+    /// Derives the VNI from the Service CIDR, which is the same on all hosts of a cluster and must differ between two
+    /// clusters on one host.
+    fn vni(&self) -> u32 {
+        let digest = Sha256::digest(self.service_cidr.to_string().as_bytes());
+        u32::from_be_bytes([0, digest[0], digest[1], digest[2]]).max(1)
+    }
+
+    fn report_route_problem(&self, problem: Option<String>) {
+        self.encryption_reporter.set_problem(
+            ProblemSource::Routes,
+            problem.clone().filter(|_| self.encryption.is_some()),
+        );
+        self.encryption_reporter.wake.notify_one(); // Node keys may have changed.
+        let mut current =
+            self.routes_problem.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        if problem.is_some() && *current != problem {
+            let text = problem.as_deref().unwrap_or_default();
+            tracing::warn!(error = %text, "some pods on other nodes are unreachable from this host");
+        }
+        *current = problem;
+    }
+}

@@ -1,0 +1,147 @@
+//! Syncs the Service rules to the kernel: a full write at first, then incremental updates, and a full write again if
+//! the kernel's table is not as expected. Each IP family has its own table, and a failure in one does not affect the
+//! other.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use kactor_protocol::ErrorChain;
+
+use super::conntrack_cleanup::ConntrackCleanup;
+use super::problems::NetworkComponent;
+use super::table_monitor::TableMonitor;
+use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
+use crate::cidr::IpFamily;
+use crate::ruleset::planner::{RulePlanner, RulesetChange};
+use crate::ruleset::{CHAINS_MAX, Ruleset};
+use crate::{links, nft};
+
+/// The sync state of one IP family's rules.
+#[derive(Default)]
+struct ServiceSyncState {
+    planner: RulePlanner,
+    /// The `after` side of the last change that this process wrote. It covers only the Services that changed.
+    last_written: Option<Ruleset>,
+    /// Whether the kernel accepted all earlier changes.
+    is_in_sync: bool,
+    conntrack: ConntrackCleanup,
+}
+
+impl NodeNetwork {
+    pub(super) async fn run_service_sync(self: Arc<Self>) {
+        let mut states: Vec<ServiceSyncState> =
+            self.families().iter().map(|_| ServiceSyncState::default()).collect();
+        let mut retry_delay = RETRY_DELAY_MIN;
+        let mut monitor = TableMonitor::new(&self.names.table, "prerouting");
+        loop {
+            if monitor.wait_for_change(&self.env, &self.wake_rules).await {
+                states.iter_mut().for_each(|it| it.is_in_sync = false);
+            }
+            let generation = self.rules_generation.load(Ordering::SeqCst);
+            let Some((changes, is_complete)) = self.plan_service_rules(&mut states) else {
+                continue;
+            };
+            let mut first_error = None;
+            for (state, change) in states.iter_mut().zip(changes) {
+                let family = change.after.family();
+                match self.apply_rules(state, change, &mut monitor) {
+                    // Clean up conntrack after writing the rules, or the stale entries would be recreated. Also wait
+                    // until all Services are synced, or the entries of endpoints that are not yet known would be
+                    // deleted.
+                    Ok(()) if is_complete => state.conntrack.clear(family, self.dns_address),
+                    Ok(()) => {}
+                    Err(error) => {
+                        first_error = first_error.or(Some(ErrorChain(&error).to_string()))
+                    }
+                }
+            }
+            if let Some(cause) = first_error {
+                tracing::error!(error = %cause, "failed to sync Service rules; will retry");
+                let message = format!("failed to write the rules for Services: {cause}");
+                self.problems.set(NetworkComponent::ServiceRules, Some(message));
+                self.env.sleep(retry_delay).await;
+                retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
+                self.wake_rules.notify_one();
+                continue;
+            }
+            retry_delay = RETRY_DELAY_MIN;
+            self.problems.set(NetworkComponent::ServiceRules, None);
+            self.rules_applied.send_replace(generation);
+        }
+    }
+
+    fn apply_rules(
+        &self,
+        state: &mut ServiceSyncState,
+        change: RulesetChange,
+        monitor: &mut TableMonitor,
+    ) -> Result<(), nft::NftError> {
+        let family = change.after.family();
+        state.conntrack.record_change(&change);
+        let is_incremental = state.is_in_sync && try_update(&change);
+        if !is_incremental {
+            state.is_in_sync = false;
+            nft::replace(&self.adapt_to_cni(state.planner.full_ruleset()))?;
+            state.is_in_sync = true;
+            if family == IpFamily::V4 {
+                self.clear_untranslated_dns_flows();
+            }
+            monitor.record_write(&self.env, family);
+        }
+        let rules = change.after;
+        if family == IpFamily::V4
+            && (!is_incremental || rules != change.before)
+            && let Err(error) = links::set_route_localnet(&self.names, rules.serves_loopback())
+        {
+            tracing::warn!(
+                error = %ErrorChain(&error),
+                "failed to set route_localnet; host ports may not work on 127.0.0.1"
+            );
+        }
+        if rules.n_skipped > state.last_written.as_ref().map_or(0, |it| it.n_skipped) {
+            let n_skipped = rules.n_skipped;
+            tracing::warn!(n_skipped, CHAINS_MAX, %family, "too many Service ports; some are not proxied");
+        }
+        state.last_written = Some(rules);
+        Ok(())
+    }
+
+    /// Returns one change per family, and whether all Services are synced. Returns `None` while Services are not synced
+    /// and the kernel still has the rules of an earlier run, which must stay. Rules written by this process can be
+    /// replaced at any time.
+    fn plan_service_rules(
+        &self,
+        states: &mut [ServiceSyncState],
+    ) -> Option<(Vec<RulesetChange>, bool)> {
+        let contexts: Vec<_> =
+            self.families().iter().map(|it| self.rule_context(*it)).collect::<Option<_>>()?;
+        let mut cache = self.cache();
+        let is_first_write = states.iter().all(|it| it.last_written.is_none());
+        if !cache.is_synced() && is_first_write && nft::exists(&self.names.table).unwrap_or(false) {
+            return None;
+        }
+        let dirty = cache.take_dirty();
+        let changes = states.iter_mut().zip(&contexts).map(|(state, context)| {
+            let RulesetChange { before, after } =
+                state.planner.update(context, &cache, dirty.clone());
+            RulesetChange { before: self.adapt_to_cni(before), after: self.adapt_to_cni(after) }
+        });
+        Some((changes.collect(), cache.is_synced()))
+    }
+
+    fn adapt_to_cni(&self, rules: Ruleset) -> Ruleset {
+        if self.cni.is_some() { rules.for_cni() } else { rules }
+    }
+}
+
+/// Applies the change incrementally. Returns false if the kernel rejects it.
+fn try_update(change: &RulesetChange) -> bool {
+    let result = nft::update(change);
+    if let Err(error) = &result {
+        tracing::warn!(
+            error = %ErrorChain(error),
+            "incremental nftables update failed; rewriting the table"
+        );
+    }
+    result.is_ok()
+}

@@ -1,0 +1,194 @@
+//! Determines which local pods NetworkPolicies block from cluster DNS.
+//!
+//! No IO. Cluster DNS is treated as a pod in `kube-system`. A pod always queries the server on its own node, so the
+//! node evaluates both the pod's egress policies and the ingress policies of cluster DNS.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use kactor_protocol::policies::{
+    CLUSTER_DNS_ADDRESS, CLUSTER_DNS_UID, PolicySubject, ResolvedPeer, ResolvedPolicy,
+    ResolvedPort, ResolvedRule,
+};
+
+use super::{PolicyCache, PolicyRules};
+use crate::cidr::{Cidr, IpFamily};
+use crate::dns::DNS_PORT;
+use crate::ipam::Protocol;
+
+/// The queries that the kernel must drop.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DnsFilter {
+    pub server: Ipv4Addr,
+    pub denied: BTreeSet<(IpAddr, Protocol)>,
+}
+
+/// The DNS server's addresses for matching an `ipBlock`. Policies may name either its Service address or the pod CIDR.
+#[derive(Debug, Clone, Copy)]
+pub struct DnsAddresses {
+    pub service: Ipv4Addr,
+    pub gateway: Ipv4Addr,
+}
+
+/// Returns `None` if every pod may query. `resolved` is the IPv4 plan for the same `cache` and `pods`.
+pub fn plan(
+    cache: &PolicyCache,
+    resolved: &PolicyRules,
+    pods: &BTreeMap<String, IpAddr>,
+    server: DnsAddresses,
+) -> Option<DnsFilter> {
+    let subjects = cache.policies_by_pod()?;
+    // An older control plane does not report which selectors match cluster DNS, so no rule could allow it.
+    let dns_pod = subjects.get(CLUSTER_DNS_UID)?;
+    let by_name: BTreeMap<String, &ResolvedPolicy> =
+        cache.policies().map(|it| (it.qualified_name(), it)).collect();
+    let rules_of = |subject: &PolicySubject, is_ingress: bool| -> Option<Vec<&ResolvedRule>> {
+        let policies = subject.policies.iter().filter_map(|it| by_name.get(it).copied());
+        let lists = policies.filter_map(|it| match is_ingress {
+            true => it.ingress.as_ref(),
+            false => it.egress.as_ref(),
+        });
+        let lists: Vec<&Vec<ResolvedRule>> = lists.collect();
+        (!lists.is_empty()).then(|| lists.into_iter().flatten().collect())
+    };
+    let ingress = rules_of(dns_pod, true);
+    let mut denied = BTreeSet::new();
+    for (uid, &address) in pods {
+        let egress = subjects.get(uid).and_then(|it| rules_of(it, false));
+        for protocol in [Protocol::Udp, Protocol::Tcp] {
+            let query = DnsPolicyQuery { resolved, dns_pod, protocol };
+            let server_addresses = [server.service.into(), server.gateway.into()];
+            if !query.is_allowed(egress.as_deref(), CLUSTER_DNS_ADDRESS, &server_addresses)
+                || !query.is_allowed(ingress.as_deref(), address, &[address])
+            {
+                denied.insert((address, protocol));
+            }
+        }
+    }
+    (!denied.is_empty()).then_some(DnsFilter { server: server.service, denied })
+}
+
+struct DnsPolicyQuery<'a> {
+    resolved: &'a PolicyRules,
+    dns_pod: &'a PolicySubject,
+    protocol: Protocol,
+}
+
+impl DnsPolicyQuery<'_> {
+    /// Returns whether the rules allow the query. `rules` is `None` if the pod is not isolated. A pod selector matches
+    /// if its group contains `member`, and an `ipBlock` matches if it contains any of `addresses`.
+    fn is_allowed(
+        &self,
+        rules: Option<&[&ResolvedRule]>,
+        member: IpAddr,
+        addresses: &[IpAddr],
+    ) -> bool {
+        let contains = |cidr: &String| {
+            let cidr = Cidr::parse_with_family(IpFamily::V4, cidr);
+            cidr.is_ok_and(|cidr| addresses.iter().any(|it| cidr.contains(*it)))
+        };
+        let matches_peer = |peer: &ResolvedPeer| match peer {
+            ResolvedPeer::Pods(group) => {
+                self.resolved.peers.get(group).is_some_and(|it| it.contains(&member))
+            }
+            ResolvedPeer::Block { cidr, except } => contains(cidr) && !except.iter().any(contains),
+        };
+        let matches_rule = |rule: &&ResolvedRule| {
+            rule.peers.as_ref().is_none_or(|items| items.iter().any(matches_peer))
+                && rule
+                    .ports
+                    .as_ref()
+                    .is_none_or(|items| items.iter().any(|it| self.matches_port(it)))
+        };
+        rules.is_none_or(|items| items.iter().any(matches_rule))
+    }
+
+    fn matches_port(&self, port: &ResolvedPort) -> bool {
+        let matches_protocol = |protocol: &str| Protocol::parse(protocol) == Some(self.protocol);
+        match port {
+            ResolvedPort::Numbers { protocol, first, last } => {
+                matches_protocol(protocol) && (*first..=*last).contains(&DNS_PORT)
+            }
+            ResolvedPort::Named { protocol, name } => {
+                let mut dns_ports = self.dns_pod.ports.iter();
+                matches_protocol(protocol)
+                    && dns_ports.any(|it| it.name == *name && it.protocol == *protocol)
+            }
+            ResolvedPort::Sockets(group) => {
+                let socket = (CLUSTER_DNS_ADDRESS, self.protocol, DNS_PORT);
+                self.resolved.named_ports.get(group).is_some_and(|it| it.contains(&socket))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::policies::plan_for_family;
+
+    /// Returns the protocols that a pod is denied under one policy, which selects the pod (`egress`) or cluster DNS
+    /// (`ingress`).
+    fn denied(direction: &str, rules: &Value, dns_uid: &str) -> String {
+        let mut policy = json!({"namespace": "n", "name": "p", "uid": "u"});
+        policy[direction] = rules.clone();
+        let policy_names = |policy_direction: &str| {
+            if policy_direction == direction { json!(["n/p"]) } else { json!([]) }
+        };
+        let ports = json!([{"name": "dns", "protocol": "UDP", "port": 53}]);
+        let subjects = json!({
+            "pod": {"policies": policy_names("egress"), "ports": []},
+            dns_uid: {"policies": policy_names("ingress"), "ports": ports},
+        });
+        let socket = SocketAddr::new(CLUSTER_DNS_ADDRESS, DNS_PORT);
+        let chunks = [
+            json!({"Policy": policy}),
+            json!({"Subjects": subjects}),
+            json!({"Peers": {"group": "dns", "addresses": [CLUSTER_DNS_ADDRESS]}}),
+            json!({"Peers": {"group": "web", "addresses": ["10.244.0.2"]}}),
+            json!({"Sockets": {"group": "UDP dns", "protocol": "UDP", "sockets": [socket]}}),
+        ];
+        let mut cache = PolicyCache::default();
+        for (index, chunk) in chunks.iter().enumerate() {
+            cache.apply_change(&index.to_string(), Some(chunk)).unwrap();
+        }
+        let pods = BTreeMap::from([("pod".to_owned(), IpAddr::from([10, 244, 0, 2]))]);
+        let server =
+            DnsAddresses { service: [10, 96, 0, 10].into(), gateway: [10, 244, 0, 1].into() };
+        let filter = plan(&cache, &plan_for_family(IpFamily::V4, &cache, &pods), &pods, server);
+        let denied = filter.into_iter().flat_map(|it| it.denied);
+        denied.map(|it| it.1.name()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    #[test]
+    fn query_needs_pod_egress_and_dns_ingress_rules() {
+        let group = |name: &str| json!([{"peers": [{"Pods": name}]}]);
+        let port = |port: Value| json!([{"ports": [port]}]);
+        let number = |it: u16| json!({"Numbers": {"protocol": "UDP", "first": it, "last": it}});
+        let block = |cidr: &str, except: &[&str]| json!([{"peers": [{"Block": {"cidr": cidr, "except": except}}]}]);
+        for (direction, rules, expected) in [
+            ("egress", json!([]), "tcpudp"),
+            ("egress", json!([{}]), ""),
+            ("egress", group("dns"), ""),
+            ("egress", group("web"), "tcpudp"),
+            ("egress", port(number(53)), "tcp"),
+            ("egress", port(number(54)), "tcpudp"),
+            ("egress", port(json!({"Sockets": "UDP dns"})), "tcp"),
+            ("egress", block("10.96.0.10/32", &[]), ""),
+            ("egress", block("10.244.0.0/16", &[]), ""),
+            ("egress", block("0.0.0.0/0", &["10.244.0.0/16"]), "tcpudp"),
+            ("egress", block("192.0.2.0/24", &[]), "tcpudp"),
+            ("ingress", json!([]), "tcpudp"),
+            ("ingress", group("web"), ""),
+            ("ingress", group("dns"), "tcpudp"),
+            ("ingress", port(json!({"Named": {"protocol": "UDP", "name": "dns"}})), "tcp"),
+        ] {
+            assert_eq!(denied(direction, &rules, CLUSTER_DNS_UID), expected, "{direction} {rules}");
+        }
+        assert_eq!(denied("egress", &json!([]), "another pod"), "", "an older control plane");
+    }
+}

@@ -1,0 +1,234 @@
+//! Plans the routes to other nodes' pods: a direct route if both hosts share a link, otherwise VXLAN. IPv6 always uses
+//! the tunnel, which runs over IPv4, so hosts need no IPv6 address. See `encrypted` for hosts that encrypt.
+//!
+//! No IO: `links::remote` applies the plan. A peer's tunnel addresses are derived from its pod CIDR
+//! (`VxlanPeer::next_hop_v4`, `VxlanPeer::mac`), so hosts agree on them without coordination. A node without usable
+//! addresses is skipped. The design follows flannel's host-gw and vxlan backends, chosen per peer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use crate::cache::NetworkCache;
+use crate::cidr::{Cidr, IpFamily, ipv4};
+
+pub mod encrypted;
+
+/// Size of the outer headers: Ethernet, IPv4, UDP and VXLAN.
+const TUNNEL_OVERHEAD_BYTES: u32 = 50;
+const MTU_DEFAULT: u32 = 1500;
+/// The minimum that every IPv4 host must accept.
+const MTU_MIN: u32 = 576;
+/// The minimum MTU for IPv6. The kernel disables IPv6 on a device with a lower MTU, so the tunnel keeps this MTU and
+/// the outer packets are fragmented instead.
+const MTU_IPV6_MIN: u16 = 1280;
+/// Maximum number of problems to report.
+const PROBLEMS_MAX: usize = 8;
+
+/// An address of this host on an interface that this node did not create.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostAddress {
+    pub link: u32,
+    pub address: Ipv4Addr,
+    pub prefix_len: u8,
+    pub mtu: u32,
+}
+
+/// This node's name and networks, and the host's addresses.
+#[derive(Debug, Clone)]
+pub struct LocalNetworks<'a> {
+    pub node_name: &'a str,
+    pub pod_cidr: Cidr,
+    pub service_cidr: Cidr,
+    /// The IPv6 pod and Service CIDRs, if pods have IPv6.
+    pub ipv6: Option<[Cidr; 2]>,
+    pub host_addresses: &'a [HostAddress],
+}
+
+/// The routes to all pods on other nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PodRoutes {
+    pub direct: BTreeMap<Cidr, DirectRoute>,
+    pub tunneled: BTreeMap<Cidr, VxlanPeer>,
+    pub tunnel_mtu: u32,
+    /// Why some nodes' pods are unreachable, limited to `PROBLEMS_MAX` entries.
+    pub problems: Vec<String>,
+}
+
+/// A route through a neighbor on one of this host's links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DirectRoute {
+    pub via: Ipv4Addr,
+    pub link: u32,
+}
+
+/// The remote end of the VXLAN tunnel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct VxlanPeer {
+    /// The host's address, which is the destination of the outer packets.
+    pub host: Ipv4Addr,
+    /// The network address of the node's primary pod CIDR. It only identifies the peer as a next hop and is not
+    /// assigned to any interface.
+    pub next_hop_v4: Ipv4Addr,
+}
+
+impl VxlanPeer {
+    pub fn mac(&self) -> [u8; 6] {
+        vxlan_mac(self.next_hop_v4)
+    }
+
+    /// Returns the peer's next-hop address for `family`. The IPv6 address is link-local, which is a valid next hop on
+    /// any link.
+    pub fn next_hop(&self, family: IpFamily) -> IpAddr {
+        match family {
+            IpFamily::V4 => self.next_hop_v4.into(),
+            IpFamily::V6 => {
+                Ipv6Addr::from(0xfe80 << 112 | u128::from(self.next_hop_v4.to_bits())).into()
+            }
+        }
+    }
+}
+
+/// Returns the MAC address of the VXLAN device on the host whose pod CIDR starts at `next_hop_v4`.
+pub fn vxlan_mac(next_hop_v4: Ipv4Addr) -> [u8; 6] {
+    let [a, b, c, d] = next_hop_v4.octets();
+    [0x0e, 0x58, a, b, c, d]
+}
+
+/// Computes the routes from the current cache.
+pub fn plan(local: &LocalNetworks<'_>, cache: &NetworkCache) -> PodRoutes {
+    let min_mtu = if local.ipv6.is_some() { MTU_IPV6_MIN.into() } else { MTU_MIN };
+    let tunnel_mtu = link_mtu(local, cache).saturating_sub(TUNNEL_OVERHEAD_BYTES).max(min_mtu);
+    let (nodes, problems) = remote_nodes(local, cache);
+    let mut out = PodRoutes { tunnel_mtu, problems, ..PodRoutes::default() };
+    for RemoteNode { host, link, next_hop_v4, networks, .. } in nodes {
+        for cidr in networks {
+            match link.filter(|_| cidr.family() == IpFamily::V4) {
+                Some(link) => drop(out.direct.insert(cidr, DirectRoute { via: host, link })),
+                None => drop(out.tunneled.insert(cidr, VxlanPeer { host, next_hop_v4 })),
+            }
+        }
+    }
+    out
+}
+
+impl PodRoutes {
+    pub fn is_empty(&self) -> bool {
+        self.direct.is_empty() && self.tunneled.is_empty()
+    }
+
+    /// Returns the distinct VXLAN peers.
+    pub fn peers(&self) -> BTreeSet<VxlanPeer> {
+        self.tunneled.values().copied().collect()
+    }
+}
+
+/// A node on another host.
+struct RemoteNode<'a> {
+    name: &'a str,
+    public_key: Option<&'a str>,
+    host: Ipv4Addr,
+    /// The local link that `host` is directly reachable on.
+    link: Option<u32>,
+    next_hop_v4: Ipv4Addr,
+    /// The node's pod CIDRs that overlap no other network.
+    networks: Vec<Cidr>,
+}
+
+/// Returns the nodes that need routes, and the reasons why some were skipped.
+fn remote_nodes<'a>(
+    local: &LocalNetworks<'_>,
+    cache: &'a NetworkCache,
+) -> (Vec<RemoteNode<'a>>, Vec<String>) {
+    let (mut out, mut problems) = (Vec::new(), Vec::new());
+    let local_cidrs = [local.pod_cidr, local.service_cidr].into_iter();
+    let mut used_cidrs: BTreeSet<Cidr> =
+        local_cidrs.chain(local.ipv6.into_iter().flatten()).collect();
+    for (name, node) in cache.node_networks() {
+        let network_address = node.pod_cidrs.first().and_then(|it| ipv4(it.first_address()));
+        let Some(next_hop_v4) = network_address.filter(|_| name != local.node_name) else {
+            continue;
+        };
+        let usable =
+            node.addresses.iter().copied().filter_map(ipv4).filter(|it| is_usable(*it, local));
+        let usable: Vec<Ipv4Addr> = usable.collect();
+        // Another node on this host has its bridge here, so the kernel already has a route.
+        if usable
+            .iter()
+            .any(|it| local.host_addresses.iter().any(|host_address| host_address.address == *it))
+        {
+            continue;
+        }
+        let Some((host, link)) = pick_address(local, &usable) else {
+            problems.push(format!("node {name} has no usable address"));
+            continue;
+        };
+        let mut networks = Vec::new();
+        let is_enabled_family = |it: &&Cidr| it.family() == IpFamily::V4 || local.ipv6.is_some();
+        for cidr in node.pod_cidrs.iter().filter(is_enabled_family) {
+            if let Some(other) = used_cidrs.iter().find(|it| it.overlaps(*cidr)) {
+                problems.push(format!("pod CIDR {cidr} of node {name} overlaps {other}"));
+            } else if usable.iter().any(|it| cidr.contains(*it)) {
+                problems.push(format!("node {name} has an address inside its own pod CIDR {cidr}"));
+            } else {
+                used_cidrs.insert(*cidr);
+                networks.push(*cidr);
+            }
+        }
+        out.push(RemoteNode {
+            name,
+            public_key: node.public_key.as_deref(),
+            host,
+            link,
+            next_hop_v4,
+            networks,
+        });
+    }
+    problems.truncate(PROBLEMS_MAX);
+    (out, problems)
+}
+
+/// Picks a peer address on a shared link and returns it with that link, or else the peer's first address.
+fn pick_address(local: &LocalNetworks<'_>, usable: &[Ipv4Addr]) -> Option<(Ipv4Addr, Option<u32>)> {
+    let shared = usable.iter().find_map(|via| {
+        let local_address = local
+            .host_addresses
+            .iter()
+            .find(|it| link_network(it).is_some_and(|it| it.contains(*via)))?;
+        Some((*via, Some(local_address.link)))
+    });
+    shared.or_else(|| usable.first().map(|host| (*host, None)))
+}
+
+/// Returns the network of a host address, unless its prefix is /0 or /32.
+fn link_network(address: &HostAddress) -> Option<Cidr> {
+    Cidr::new(address.address, address.prefix_len).filter(|it| (1..32).contains(&it.prefix_len()))
+}
+
+/// Returns whether the address can be a tunnel endpoint. An address inside the pod or Service CIDR would route the
+/// tunnel into itself.
+fn is_usable(address: Ipv4Addr, local: &LocalNetworks<'_>) -> bool {
+    !(address.is_loopback()
+        || address.is_unspecified()
+        || address.is_multicast()
+        || address.is_broadcast()
+        || local.pod_cidr.contains(address)
+        || local.service_cidr.contains(address))
+}
+
+/// Returns the MTU of the link with this node's address, or else the host's smallest MTU.
+fn link_mtu(local: &LocalNetworks<'_>, cache: &NetworkCache) -> u32 {
+    let node_addresses = cache.node_networks().find(|it| it.0 == local.node_name);
+    let node_addresses = node_addresses.map(|it| it.1.addresses.as_slice()).unwrap_or_default();
+    let node_link_mtu = local
+        .host_addresses
+        .iter()
+        .filter(|it| node_addresses.contains(&it.address.into()))
+        .map(|it| it.mtu)
+        .min();
+    node_link_mtu
+        .or_else(|| local.host_addresses.iter().map(|it| it.mtu).min())
+        .unwrap_or(MTU_DEFAULT)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,262 @@
+//! Builds core/v1 Events for pods.
+//!
+//! Identical events for a pod are deduplicated into one Event with a growing count. Both the number of remembered
+//! events and the send rate are limited (upstream: client-go's record.EventCorrelator).
+
+use std::collections::BTreeMap;
+
+use kactor_protocol::time::Timestamp;
+use serde_json::{Value, json};
+
+use self::resizes::ResizeTracker;
+use crate::spec::{Container, Pod};
+use crate::state_machine::{
+    AttemptState, LifecycleStage, ObservedPod, SetupState, lifecycle_stage, should_restart,
+};
+
+mod resizes;
+
+/// Maximum number of distinct events remembered per pod for deduplication.
+const RECORDED_EVENTS_MAX: usize = 32;
+/// An event that repeats within this time is counted but not sent.
+const RESEND_INTERVAL_MS: u64 = 10_000;
+
+/// Deduplicates and rate-limits one pod's events.
+#[derive(Debug, Default)]
+pub struct EventCorrelator {
+    recorded: BTreeMap<(&'static str, String), RecordedEvent>,
+    n_created: u64,
+    /// The last backoff that was reported, by container.
+    last_back_offs: BTreeMap<String, String>,
+    resizes: ResizeTracker,
+}
+
+#[derive(Debug, Clone)]
+struct RecordedEvent {
+    name: String,
+    count: u64,
+    first_seen: Timestamp,
+    last_sent: Timestamp,
+}
+
+/// The API request to send for an event.
+#[derive(Debug, Clone, PartialEq)]
+pub enum EventRequest {
+    Create(Value),
+    /// A merge patch for the named Event.
+    Patch(String, Value),
+    /// The event was sent recently and is only counted.
+    Suppressed,
+}
+
+impl EventCorrelator {
+    /// Records an event. `name_suffix` makes a new Event's name unique. Names sort in creation order, which clients
+    /// rely on because timestamps have only second resolution.
+    pub fn record(
+        &mut self,
+        pod: &Pod,
+        node: &str,
+        event: &PodEvent,
+        now: Timestamp,
+        name_suffix: u64,
+    ) -> EventRequest {
+        let key = (event.reason, event.message.clone());
+        if let Some(recorded) = self.recorded.get_mut(&key) {
+            recorded.count += 1;
+            if now.0.saturating_sub(recorded.last_sent.0) < RESEND_INTERVAL_MS {
+                return EventRequest::Suppressed;
+            }
+            recorded.last_sent = now;
+            let patch = json!({ "count": recorded.count, "lastTimestamp": now.to_string() });
+            return EventRequest::Patch(recorded.name.clone(), patch);
+        }
+        if self.recorded.len() >= RECORDED_EVENTS_MAX {
+            let oldest = self
+                .recorded
+                .iter()
+                .min_by_key(|(_, event)| event.first_seen)
+                .map(|(key, _)| key.clone());
+            oldest.and_then(|key| self.recorded.remove(&key));
+        }
+        let suffix = (self.n_created & 0xff) << 8 | (name_suffix & 0xff);
+        self.n_created += 1;
+        let name = format!("{}.{:x}{suffix:04x}", pod.metadata.name, now.0);
+        let recorded =
+            RecordedEvent { name: name.clone(), count: 1, first_seen: now, last_sent: now };
+        self.recorded.insert(key, recorded);
+        EventRequest::Create(build_event(pod, node, event, now, &name))
+    }
+}
+
+impl EventCorrelator {
+    /// Returns the events implied by the pod's observed state, as opposed to those caused by actions.
+    pub fn state_events(&mut self, pod: &Pod, observed: &ObservedPod) -> Vec<PodEvent> {
+        let mut events = self.back_off_events(pod, observed);
+        events.extend(self.resizes.new_events(pod, observed));
+        events
+    }
+
+    /// Returns an event for each container that has entered restart or image pull backoff since the last call.
+    fn back_off_events(&mut self, pod: &Pod, observed: &ObservedPod) -> Vec<PodEvent> {
+        let mut events = Vec::new();
+        for container in pod.spec.all_containers() {
+            let Some(it) = observed.containers.get(&container.name) else { continue };
+            let meta = &pod.metadata;
+            let (back_off_key, is_normal, message) = match (&it.attempt, &it.image) {
+                _ if lifecycle_stage(pod, observed) != LifecycleStage::Active => continue,
+                (_, SetupState::Failed { attempts, .. }) if it.image_failure_reason.is_none() => {
+                    let message = format!("Back-off pulling image \"{}\"", container.image);
+                    (format!("pull {attempts}"), true, message)
+                }
+                (AttemptState::Terminated(terminated), _)
+                    if it.consecutive_exits >= 2 && should_restart(pod, container, terminated) =>
+                {
+                    let message = format!(
+                        "Back-off restarting failed container {} in pod {}_{}({})",
+                        container.name, meta.name, meta.namespace, meta.uid
+                    );
+                    (format!("run {}", terminated.id), false, message)
+                }
+                _ => continue,
+            };
+            if self.last_back_offs.insert(container.name.clone(), back_off_key.clone()).as_ref()
+                != Some(&back_off_key)
+            {
+                let container = Some(container.name.clone());
+                events.push(PodEvent { is_normal, reason: "BackOff", message, container });
+            }
+        }
+        events
+    }
+}
+
+fn build_event(pod: &Pod, node: &str, event: &PodEvent, now: Timestamp, name: &str) -> Value {
+    let meta = &pod.metadata;
+    let mut involved_object = json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "namespace": meta.namespace, "name": meta.name, "uid": meta.uid,
+    });
+    if let Some(container) = &event.container {
+        let is_in = |list: &[Container]| list.iter().any(|it| it.name == *container);
+        let list = match &pod.spec {
+            spec if is_in(&spec.init_containers) => "initContainers",
+            spec if is_in(&spec.ephemeral_containers) => "ephemeralContainers",
+            _ => "containers",
+        };
+        involved_object["fieldPath"] = json!(format!("spec.{list}{{{container}}}"));
+    }
+    json!({
+        "apiVersion": "v1",
+        "kind": "Event",
+        "metadata": { "namespace": meta.namespace, "name": name },
+        "involvedObject": involved_object,
+        "reason": event.reason,
+        "message": event.message,
+        "type": if event.is_normal { "Normal" } else { "Warning" },
+        "source": { "component": "kubelet", "host": node },
+        "reportingComponent": "kubelet",
+        "reportingInstance": node,
+        "firstTimestamp": now.to_string(),
+        "lastTimestamp": now.to_string(),
+        "count": 1,
+    })
+}
+
+/// The content of a pod Event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PodEvent {
+    pub is_normal: bool,
+    pub reason: &'static str,
+    pub message: String,
+    /// The container that it concerns, if any.
+    pub container: Option<String>,
+}
+
+pub fn normal(reason: &'static str, message: String) -> PodEvent {
+    PodEvent { is_normal: true, reason, message, container: None }
+}
+
+pub fn warning(reason: &'static str, message: String) -> PodEvent {
+    PodEvent { is_normal: false, reason, message, container: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod() -> Pod {
+        crate::spec::parse(
+            br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[]}}"#,
+        )
+        .unwrap()
+    }
+
+    fn warning(message: &str) -> PodEvent {
+        PodEvent {
+            is_normal: false,
+            reason: "BackOff",
+            message: message.to_owned(),
+            container: Some("a".to_owned()),
+        }
+    }
+
+    #[test]
+    fn deduplicates_and_rate_limits_repeated_event() {
+        let mut correlator = EventCorrelator::default();
+        let mut record =
+            |now_ms: u64| correlator.record(&pod(), "n", &warning("x"), Timestamp(now_ms), 7);
+        let EventRequest::Create(event) = record(0) else { panic!("not created") };
+        assert_eq!(event["involvedObject"]["fieldPath"], "spec.containers{a}");
+        assert_eq!(event["type"], "Warning");
+        assert_eq!(record(5_000), EventRequest::Suppressed);
+        let EventRequest::Patch(name, patch) = record(10_000) else { panic!("not patched") };
+        assert_eq!((name.as_str(), &patch["count"]), ("web.00007", &json!(3)));
+    }
+
+    #[test]
+    fn event_names_sort_in_creation_order() {
+        let mut correlator = EventCorrelator::default();
+        let mut name = |message: &str, now_ms: u64, random: u64| {
+            let EventRequest::Create(event) =
+                correlator.record(&pod(), "n", &warning(message), Timestamp(now_ms), random)
+            else {
+                panic!("not created")
+            };
+            event["metadata"]["name"].as_str().unwrap().to_owned()
+        };
+        let now_ms = 1_795_276_325_000;
+        let names = [
+            name("pulled", now_ms, 900),
+            name("created", now_ms, 5),
+            name("started", now_ms + 1, 0),
+        ];
+        assert!(names.is_sorted(), "{names:?}");
+    }
+
+    #[test]
+    fn reports_each_back_off_once() {
+        let pod = crate::spec::parse(
+            br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[{"name":"a","image":"i:1"}]}}"#,
+        )
+        .unwrap();
+        let (mut correlator, mut observed) = (EventCorrelator::default(), ObservedPod::default());
+        let it = observed.containers.entry("a".to_owned()).or_default();
+        let retry_at = Timestamp(9);
+        it.image = SetupState::Failed { message: String::new(), retry_at, attempts: 1 };
+        let events = correlator.back_off_events(&pod, &observed);
+        assert_eq!(events[0].message, "Back-off pulling image \"i:1\"");
+        assert!(correlator.back_off_events(&pod, &observed).is_empty());
+        let it = observed.containers.get_mut("a").unwrap();
+        it.image = SetupState::Failed { message: String::new(), retry_at, attempts: 2 };
+        assert_eq!(correlator.back_off_events(&pod, &observed).len(), 1);
+    }
+
+    #[test]
+    fn limits_recorded_events() {
+        let mut correlator = EventCorrelator::default();
+        for n in 0..100 {
+            correlator.record(&pod(), "n", &warning(&n.to_string()), Timestamp(n), n);
+        }
+        assert_eq!(correlator.recorded.len(), RECORDED_EVENTS_MAX);
+    }
+}

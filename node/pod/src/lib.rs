@@ -1,0 +1,23 @@
+//! The node's model of a pod: its spec, its state machine and its status. Nothing here performs I/O or reads a clock.
+
+pub mod action_outcome;
+pub mod admission;
+pub mod allocation;
+pub mod apparmor;
+pub mod container_spec;
+pub mod downward;
+pub mod environment;
+pub mod event;
+pub mod huge_pages;
+pub mod image_update;
+pub mod limits;
+pub mod observe;
+pub mod pod_files;
+pub mod probes;
+pub mod recursive_read_only;
+pub mod references;
+pub mod requests;
+pub mod spec;
+pub mod state_machine;
+pub mod status;
+pub mod termination;

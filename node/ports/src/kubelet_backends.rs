@@ -1,0 +1,51 @@
+//! What the kubelet API reads from its node.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_csi::PodVolumeStats;
+use kactor_drivers::driver::Driver;
+use kactor_runtime::env::Env;
+
+use crate::control_plane::ControlPlaneClient;
+use crate::network::PodNetworkBackend;
+use crate::probe_counts::ProbeCounts;
+use crate::streams::PodStreams;
+use crate::termination_counts::TerminationCounts;
+
+/// The parts of a node that the kubelet API serves. Cheap to clone.
+#[derive(Clone)]
+pub struct KubeletBackends {
+    pub env: Env,
+    pub node_name: String,
+    pub settings: KubeletSettings,
+    /// The value of `--host-log-dir`.
+    pub host_log_dir: Option<PathBuf>,
+    pub driver: Arc<dyn Driver>,
+    pub control_plane: Arc<dyn ControlPlaneClient>,
+    pub pod_network: Arc<dyn PodNetworkBackend>,
+    pub streams: Arc<dyn PodStreams>,
+    pub volume_stats: Arc<dyn VolumeStatsProvider>,
+    pub probe_counts: Arc<ProbeCounts>,
+    pub termination_counts: Arc<TerminationCounts>,
+}
+
+/// The node's settings, with the names and values that a `KubeletConfiguration` has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KubeletSettings {
+    pub cluster_domain: String,
+    pub max_pods: u32,
+    pub cpu_manager_policy: &'static str,
+    pub reserved_system_cpus: String,
+    pub topology_manager_policy: &'static str,
+    /// Includes the period of critical pods.
+    pub shutdown_grace_period: Duration,
+    pub shutdown_grace_period_critical_pods: Duration,
+}
+
+/// Provides the usage of a pod's volumes.
+pub trait VolumeStatsProvider: Send + Sync {
+    /// Returns the last usage reported by CSI drivers and quotas, without querying them.
+    fn usage_of(&self, pod_uid: &str) -> Vec<PodVolumeStats>;
+}

@@ -1,0 +1,17 @@
+//! The source of static pods.
+
+use serde_json::Value;
+
+/// The static pod manifests of a node.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ManifestFiles {
+    /// The pods as written in their files.
+    pub pods: Vec<Value>,
+    /// One message for each file that could not be read.
+    pub errors: Vec<String>,
+}
+
+/// Reads a node's static pod manifests.
+pub trait StaticPodSource: Send + Sync {
+    fn read(&self) -> ManifestFiles;
+}

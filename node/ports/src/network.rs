@@ -1,0 +1,110 @@
+//! The pod network, and the objects from which it is programmed.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use kactor_pod::environment::LinkedService;
+use kactor_protocol::node::NodeWatchKind;
+use kactor_runtime::watch;
+use serde_json::Value;
+
+use crate::control_plane::ControlPlaneClient;
+use crate::network_request::{PodNetworkRequest, PortMapping};
+
+/// A failure to attach a sandbox to the pod network or to detach it.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to set up the pod network: {message}")]
+pub struct PodNetworkError {
+    pub message: String,
+}
+
+/// The pod network of this host.
+#[async_trait]
+pub trait PodNetworkBackend: Send + Sync {
+    /// Attaches a network namespace and returns its addresses. Idempotent.
+    async fn attach(
+        &self,
+        pod_uid: &str,
+        netns: &Path,
+        ports: &[PortMapping],
+    ) -> Result<Vec<IpAddr>, PodNetworkError>;
+    /// Like `attach`, for networks that need more information about the pod than its port mappings.
+    async fn attach_with(
+        &self,
+        pod_uid: &str,
+        netns: &Path,
+        request: &PodNetworkRequest,
+    ) -> Result<Vec<IpAddr>, PodNetworkError> {
+        self.attach(pod_uid, netns, &request.ports).await
+    }
+    /// Undoes everything that `attach` did. Idempotent.
+    async fn detach(&self, pod_uid: &str) -> Result<(), PodNetworkError>;
+    /// Why pods cannot be attached right now, in the kubelet's wording. May be called often.
+    fn not_ready_reason(&self) -> Option<String> {
+        None
+    }
+    /// The UIDs of pods that still need to be detached, even if their sandboxes are gone.
+    fn attached_pods(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// The nameserver for `ClusterFirst` pods, if this host has one.
+    fn cluster_dns(&self) -> Option<IpAddr>;
+}
+
+/// Identifies a NetworkPolicy.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PolicyName {
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+}
+
+/// NetworkPolicies whose rules the host's kernel rejects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnenforcedPolicies {
+    pub message: String,
+    pub policies: BTreeSet<PolicyName>,
+}
+
+/// Receives the Services, EndpointSlices, Nodes and NetworkPolicies from which the host's Service proxy, DNS, routes
+/// and firewall rules are built.
+pub trait NetworkWatchSink: Send + Sync {
+    /// Configures the node's pod CIDR, `V4` or `V4,V6`. Fails if the pod network cannot be set up.
+    fn configure(&self, pod_cidr: &str) -> Result<(), String>;
+    /// Starts a relist: objects that are not listed before `complete_relist` no longer exist.
+    fn begin_relist(&self, _watch_kind: NodeWatchKind) {}
+    /// Updates a watched object; `None` means that it was deleted.
+    fn object_changed(
+        &self,
+        watch_kind: NodeWatchKind,
+        namespace: &str,
+        name: &str,
+        object: Option<&Value>,
+    );
+    /// Ends a relist, deleting the objects that were not listed.
+    fn complete_relist(&self, watch_kind: NodeWatchKind);
+    /// Watches which NetworkPolicies are not enforced. `None` if the network does not program a kernel.
+    fn unenforced(&self) -> Option<watch::Receiver<Option<UnenforcedPolicies>>> {
+        None
+    }
+    /// Called once when the node starts.
+    fn set_node_client(&self, _client: NetworkNodeClient) {}
+}
+
+/// Lets the network call the API and record Events as its node.
+pub struct NetworkNodeClient {
+    pub control_plane: Arc<dyn ControlPlaneClient>,
+    pub warn: Box<WarnFn>,
+}
+
+/// Records a node warning Event and a trace event for `kactor why`, given a reason and a message.
+pub type WarnFn = dyn Fn(&str, &str) + Send + Sync;
+
+/// Provides the Services for a new container's service link variables.
+pub trait ServiceLinkProvider: Send + Sync {
+    /// Returns the Services of a namespace plus `default/kubernetes`, sorted by name.
+    fn for_namespace(&self, namespace: &str) -> Vec<LinkedService>;
+}

@@ -1,0 +1,55 @@
+//! Streams into pods (exec, attach, logs, port-forward) and into the kubelet API.
+
+use std::io;
+use std::path::Path;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use kactor_drivers::session::ExecSession;
+use kactor_protocol::node::{OpenStream, OpenStreamError};
+
+/// A connection into a pod.
+pub trait Duplex: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
+
+impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Duplex for T {}
+
+/// Connects to ports inside a pod's network namespace.
+#[async_trait]
+pub trait PodDialer: Send + Sync {
+    /// `netns` is `None` for host-network pods. The error message is shown to the client.
+    async fn connect(&self, netns: Option<&Path>, port: u16) -> Result<Box<dyn Duplex>, String>;
+
+    /// Connects to a pod's IP address from the host's network namespace.
+    async fn dial(&self, address: std::net::SocketAddr) -> Result<Box<dyn Duplex>, String> {
+        Err(format!(
+            "dial tcp {address}: the pods of this node are simulated and do not listen on any port"
+        ))
+    }
+}
+
+/// Connects the control plane to this node's kubelet API through the session instead of the network.
+pub trait KubeletConnector: Send + Sync {
+    /// Opens one HTTP/1.1 connection, which is authenticated as the control plane.
+    fn connect(&self) -> Box<dyn Duplex>;
+}
+
+/// The node-side end of an open stream.
+pub enum StreamSource {
+    Session(ExecSession),
+    Connection(Box<dyn Duplex>),
+    Log(Box<dyn LogStream>),
+}
+
+/// An open container log.
+#[async_trait]
+pub trait LogStream: Send {
+    /// Returns the next chunk, or `None` at the end. A followed log ends when its container exits.
+    async fn next(&mut self) -> io::Result<Option<Bytes>>;
+}
+
+/// Opens streams into the pods of this node.
+#[async_trait]
+pub trait PodStreams: Send + Sync {
+    /// Opens the stream that `request` describes. `Kubelet` is not a pod stream and is rejected.
+    async fn open(&self, request: &OpenStream) -> Result<StreamSource, OpenStreamError>;
+}

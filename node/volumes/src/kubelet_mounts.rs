@@ -1,0 +1,99 @@
+//! Exposes a pod's volumes at the kubelet's paths: `KUBELET_DIR/pods/UID/volumes/kubernetes.io~KIND/NAME`.
+//!
+//! The data is in kactor's data directory, but CSI drivers and backup agents mount `/var/lib/kubelet/pods` and look for
+//! it there, so each volume is also bind-mounted at that path. CSI volumes are published there directly.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+use crate::volume_spec::{Projection, Volume, VolumeSource};
+
+const EMPTY_DIR: &str = "kubernetes.io~empty-dir";
+const LOCAL: &str = "kubernetes.io~local-volume";
+const CONFIG_MAP: &str = "kubernetes.io~configmap";
+const SECRET: &str = "kubernetes.io~secret";
+const DOWNWARD_API: &str = "kubernetes.io~downward-api";
+const PROJECTED: &str = "kubernetes.io~projected";
+const PLUGIN_DIRS: [&str; 6] = [EMPTY_DIR, LOCAL, CONFIG_MAP, SECRET, DOWNWARD_API, PROJECTED];
+
+/// Serializes mounting, because the containers of a pod prepare their volumes concurrently and the mounts would
+/// otherwise stack.
+static MOUNT_LOCK: Mutex<()> = Mutex::new(());
+
+/// One pod's directory under the kubelet directory.
+#[derive(Debug, Clone)]
+pub struct KubeletBindMounts {
+    dir: PathBuf,
+}
+
+impl KubeletBindMounts {
+    pub fn new(kubelet_dir: &Path, pod_uid: &str) -> Self {
+        Self { dir: kubelet_dir.join("pods").join(pod_uid) }
+    }
+
+    /// Bind-mounts the volume whose data is at `source`, if it is of a type that the node stores itself. Idempotent.
+    pub fn expose(&self, volume: &Volume, source: &Path) -> io::Result<()> {
+        let (kind, name) = match &volume.source {
+            VolumeSource::EmptyDir { .. } => (EMPTY_DIR, &volume.name),
+            VolumeSource::LocalDir { volume: persistent_volume } => (LOCAL, persistent_volume),
+            VolumeSource::Projected { sources, .. } => match sources.as_slice() {
+                [Projection::ConfigMap { .. }] => (CONFIG_MAP, &volume.name),
+                [Projection::Secret { .. }] => (SECRET, &volume.name),
+                [Projection::DownwardApi { .. }] => (DOWNWARD_API, &volume.name),
+                _ => (PROJECTED, &volume.name),
+            },
+            _ => return Ok(()),
+        };
+        let target = self.dir.join("volumes").join(kind).join(name);
+        let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        if !source.exists() || is_same_dir(source, &target) {
+            return Ok(());
+        }
+        bind(source, &target)
+    }
+
+    /// Unmounts what `expose` mounted. It removes only empty directories, so it can never delete a volume's data.
+    pub fn remove(&self) -> io::Result<()> {
+        let volumes = self.dir.join("volumes");
+        let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        for plugin_dir in PLUGIN_DIRS.map(|it| volumes.join(it)) {
+            for entry in fs::read_dir(&plugin_dir).into_iter().flatten() {
+                unbind(&entry?.path())?;
+            }
+            let _ = fs::remove_dir(plugin_dir);
+        }
+        // These directories cannot be removed while a CSI volume is published under them.
+        let _ = fs::remove_dir(volumes).and_then(|()| fs::remove_dir(&self.dir));
+        Ok(())
+    }
+}
+
+/// Whether both paths refer to the same directory, as they do after `bind`.
+pub fn is_same_dir(a: &Path, b: &Path) -> bool {
+    let id = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+    id(a).is_some_and(|it| Some(it) == id(b))
+}
+
+/// Creates `target` and bind-mounts `source` on it. Mounts and unmounts under `target` do not propagate back.
+pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
+    fs::create_dir_all(target)?;
+    mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+    Ok(mount(None::<&str>, target, None::<&str>, MsFlags::MS_SLAVE, None::<&str>)?)
+}
+
+/// Undoes `bind`. The directory stays if it is not empty.
+pub fn unbind(target: &Path) -> io::Result<()> {
+    match umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+        // Not mounted: the host was rebooted, or `bind` failed.
+        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let _ = fs::remove_dir(target);
+    Ok(())
+}

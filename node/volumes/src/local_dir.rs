@@ -1,0 +1,101 @@
+//! Local PVs that are directories. They outlive pods and are removed with their PersistentVolume.
+//!
+//! They live in `ROOT/volumes/NAME`, next to the pod directories. Mounting or removing a pod's volumes never touches
+//! their contents.
+
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use kactor_runtime::env::tree;
+
+use crate::host::unmount_below;
+
+/// Returns the parent directory of all local volumes; `root` is the kubelet directory.
+pub fn volumes_dir(root: &Path) -> PathBuf {
+    root.join("volumes")
+}
+
+/// Returns the directory of one volume, which need not exist yet.
+pub fn volume_dir(root: &Path, volume: &str) -> io::Result<PathBuf> {
+    let mut components = Path::new(volume).components();
+    let is_name =
+        matches!((components.next(), components.next()), (Some(Component::Normal(_)), None));
+    if !is_name {
+        return Err(io::Error::other(format!("invalid volume name {volume:?}")));
+    }
+    Ok(volumes_dir(root).join(volume))
+}
+
+/// Removes a volume and its contents without following symlinks. Succeeds if it does not exist.
+pub fn remove(root: &Path, volume: &str) -> io::Result<()> {
+    let dir = volume_dir(root, volume)?;
+    unmount_below(&dir)?;
+    crate::quota::release(&dir)?;
+    match tree::remove(&dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::host::PodVolumes;
+    use crate::volume_spec::{Volume, VolumeSource};
+
+    #[test]
+    fn outlives_pods_and_removal_spares_other_volumes() {
+        let root = tempfile::tempdir().unwrap();
+        let set_up_volume = |pod: &str, volume: &str| {
+            let pod = PodVolumes::new(root.path(), pod, None);
+            let source = VolumeSource::LocalDir { volume: volume.to_owned() };
+            let volume = Volume { name: "data".to_owned(), source };
+            pod.set_up(&volume, None).unwrap();
+            (pod.path(&volume), pod)
+        };
+        let (path, first) = set_up_volume("first", "pvc-1");
+        fs::write(path.join("file"), "1").unwrap();
+        std::os::unix::fs::symlink(set_up_volume("first", "pvc-2").0, path.join("link")).unwrap();
+        first.remove().unwrap();
+        let (second_path, _) = set_up_volume("second", "pvc-1");
+        assert_eq!(
+            (fs::read_to_string(second_path.join("file")).unwrap(), &second_path),
+            ("1".into(), &path)
+        );
+
+        let other = volumes_dir(root.path()).join("pvc-2");
+        fs::write(other.join("file"), "2").unwrap();
+        for name in ["", ".", "..", "pvc-1/..", "/", "a/b"] {
+            assert!(remove(root.path(), name).is_err(), "{name:?}");
+        }
+        remove(root.path(), "pvc-1").unwrap();
+        remove(root.path(), "pvc-1").unwrap();
+        assert!(!path.exists() && other.join("file").exists());
+    }
+
+    #[test]
+    fn concurrent_pods_share_one_directory() {
+        const PODS: usize = 8;
+        let root = tempfile::tempdir().unwrap();
+        for round in 0..50 {
+            let source = VolumeSource::LocalDir { volume: format!("pvc-{round}") };
+            let volume = Volume { name: "data".to_owned(), source };
+            let barrier = std::sync::Barrier::new(PODS);
+            std::thread::scope(|threads| {
+                for pod in 0..PODS {
+                    let (volume, barrier, root) = (&volume, &barrier, root.path());
+                    threads.spawn(move || {
+                        let pod = PodVolumes::new(root, &format!("pod-{pod}"), None);
+                        barrier.wait();
+                        pod.set_up(volume, None).unwrap();
+                        fs::write(pod.path(volume).join(pod.dir.file_name().unwrap()), "").unwrap();
+                    });
+                }
+            });
+            let dir = volumes_dir(root.path()).join(format!("pvc-{round}"));
+            assert_eq!(fs::read_dir(dir).unwrap().count(), PODS);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Opens a replica's on-disk data: the state machine database, and the journal (WAL) that continues from it.
+//!
+//! There must be no gap between the two. Everything purged from the journal is in the database, and the journal reaches
+//! the last applied entry unless the database holds an installed snapshot (`installed_snapshot.rs`), in which case the
+//! missing purge record is written here. Any other journal that ends before the last applied entry has lost data,
+//! possibly including votes. A sole replica then fails to start. A replica with peers is replaced
+//! (`rollback_detector.rs`), because the peers still have the data.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use kactor_runtime::env::Disk;
+
+use crate::data_dir::{DataDirError, read_identity};
+use crate::installed_snapshot;
+use crate::journal::{Journal, JournalError, RecoveredLog};
+use crate::record::LogIdRecord;
+use crate::state_db::{CheckpointMeta, LoadedCheckpoint, StateDb, StateDbError};
+
+pub(crate) struct OpenedStorage {
+    pub checkpoint: Option<LoadedCheckpoint>,
+    pub journal: Journal,
+    pub recovered: RecoveredLog,
+    /// Set if this replica lost data that other replicas still have. It must not participate in Raft.
+    pub data_loss: Option<JournalError>,
+}
+
+/// Must be polled on an executor that may block.
+pub(crate) async fn open<E>(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    segment_bytes: u64,
+    state_db: &mut dyn StateDb,
+) -> Result<OpenedStorage, E>
+where
+    E: From<DataDirError> + From<StateDbError> + From<JournalError>,
+{
+    let checkpoint = state_db.load()?;
+    let meta = checkpoint.as_ref().map(|it| &it.meta);
+    let last_applied = meta.and_then(|it| it.last_applied);
+    let journal_dir = dir.join("journal");
+    let open =
+        |applied_index| Journal::open(disk.clone(), &journal_dir, segment_bytes, applied_index);
+    let (journal, recovered, data_loss) =
+        match (open(last_applied.map(|it| it.index)).await, last_applied) {
+            (Err(error @ JournalError::BehindStateMachine { .. }), Some(last_applied_id)) => {
+                let is_snapshot =
+                    installed_snapshot::read(disk.as_ref(), dir)? == Some(last_applied_id);
+                let can_be_replaced =
+                    meta.is_some_and(|it| has_other_voters(disk.as_ref(), dir, it));
+                if !is_snapshot && !can_be_replaced {
+                    return Err(error.into());
+                }
+                let (mut journal, mut recovered) = open(None).await?;
+                // A follower persists its leader's vote before installing a snapshot. If that vote is missing, more
+                // than the purge record was lost.
+                let is_intact =
+                    is_snapshot && recovered.vote.is_some_and(|it| it.term >= last_applied_id.term);
+                if !is_intact && !can_be_replaced {
+                    return Err(error.into());
+                }
+                if is_intact {
+                    tracing::info!(
+                        last_applied_id = last_applied_id.index,
+                        "advancing the journal past an installed snapshot"
+                    );
+                    journal.purge(last_applied_id).await?;
+                }
+                recovered.purge(last_applied_id);
+                (journal, recovered, (!is_intact).then_some(error))
+            }
+            (opened, _) => {
+                let (journal, recovered) = opened?;
+                (journal, recovered, None)
+            }
+        };
+    check_contiguous(last_applied, &recovered)?;
+    Ok(OpenedStorage { checkpoint, journal, recovered, data_loss })
+}
+
+/// Returns whether any other replica is a voter.
+fn has_other_voters(disk: &dyn Disk, dir: &Path, meta: &CheckpointMeta) -> bool {
+    let local_id = read_identity(disk, dir).ok().flatten().map(|it| it.replica);
+    meta.membership.voters.iter().flatten().any(|id| Some(*id) != local_id)
+}
+
+/// Checks that everything purged from the journal is in the state machine database.
+fn check_contiguous(
+    applied: Option<LogIdRecord>,
+    recovered: &RecoveredLog,
+) -> Result<(), StateDbError> {
+    let applied = applied.map(|it| it.index);
+    match recovered.purged.map(|it| it.index) {
+        Some(purged) if applied.is_none_or(|it| it < purged) => {
+            Err(StateDbError::BehindJournal { applied: applied.unwrap_or(0), purged })
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

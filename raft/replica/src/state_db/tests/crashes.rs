@@ -1,0 +1,171 @@
+//! Simulates power loss at every step of a checkpoint, with sled's buffered writes either lost or flushed.
+//!
+//! Each case asserts that the loaded state is exactly the previous or the new checkpoint, that replaying the log's tail
+//! reaches the current state, and that a checkpoint taken during that replay is exact too.
+
+use std::fs;
+use std::path::Path;
+
+use super::workload::Workload;
+use crate::state_db::{CheckpointMeta, LoadedCheckpoint, SledStateDb, StateDb, StateDbError};
+
+/// What happens to sled's buffered writes on power loss.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum BufferedWrites {
+    Lost,
+    Flushed,
+}
+
+pub(super) fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let to = to.join(entry.file_name());
+        match entry.file_type().unwrap().is_dir() {
+            true => copy_dir(&entry.path(), &to),
+            // sled's background threads may delete an obsolete file after it was listed.
+            false => {
+                if let Err(error) = fs::copy(entry.path(), to) {
+                    assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{error}");
+                }
+            }
+        }
+    }
+}
+
+/// Opens a copy of the current files, as the next process would find them.
+pub(super) fn open_crash_copy(dir: &Path, to: &Path) -> (SledStateDb, Option<LoadedCheckpoint>) {
+    copy_dir(dir, to);
+    let mut store = SledStateDb::open(to).unwrap();
+    let loaded = store.load().unwrap();
+    (store, loaded)
+}
+
+fn applied_index(meta: &CheckpointMeta) -> usize {
+    usize::try_from(meta.last_applied.unwrap().index).unwrap()
+}
+
+/// Crashes a store at step `n_steps` of its last checkpoint. Returns whether the checkpoint reached that step.
+fn crash_at_step(seed: u64, n_steps: u32, buffered: BufferedWrites) -> bool {
+    let context = format!("seed {seed}, step {n_steps}, {buffered:?}");
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, copy) = (temp.path().join("a"), temp.path().join("b"));
+    let mut workload = Workload::new(seed);
+    let mut store = SledStateDb::open(&dir).unwrap();
+    let has_checkpoint = seed != 0;
+    if has_checkpoint {
+        workload.run(60);
+        let (rows, meta) = workload.take_checkpoint();
+        store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
+    }
+    let checkpointed_index = workload.log().len() * usize::from(has_checkpoint);
+    workload.run(25);
+    let (rows, meta) = workload.take_checkpoint();
+    store.fail_at(n_steps);
+    let result = store.checkpoint(&rows, &meta, workload.state().checksum());
+    assert!(matches!(result, Ok(()) | Err(StateDbError::ShuttingDown)), "{context}: {result:?}");
+    if buffered == BufferedWrites::Flushed {
+        store.flush();
+    }
+    let (mut reopened, loaded) = open_crash_copy(&dir, &copy);
+    let loaded_index = loaded.as_ref().map_or(0, |it| applied_index(&it.meta));
+    let expected = [checkpointed_index, workload.log().len()];
+    assert!(
+        expected.contains(&loaded_index),
+        "{context}: loaded the state at index {loaded_index}, expected one of {expected:?}"
+    );
+    assert!(
+        loaded_index == expected[1] || result.is_err(),
+        "{context}: a completed checkpoint was lost"
+    );
+    let mut resumed = workload.resumed_at(loaded_index);
+    if let Some(loaded) = loaded {
+        assert!(
+            loaded.state == *resumed.state(),
+            "{context}: the loaded state differs from the state at that index"
+        );
+    }
+    // Replay half of the remaining log, then the rest.
+    for target_index in
+        [loaded_index + (workload.log().len() - loaded_index) / 2, workload.log().len()]
+    {
+        resumed.catch_up(&workload, target_index);
+        let (rows, meta) = resumed.take_checkpoint();
+        reopened.checkpoint(&rows, &meta, resumed.state().checksum()).unwrap();
+        let (_, loaded) =
+            open_crash_copy(&copy, &temp.path().join(format!("c{target_index}-{loaded_index}")));
+        assert!(
+            loaded.unwrap().state == *resumed.state(),
+            "{context}: the next checkpoint differs"
+        );
+        if target_index == workload.log().len() {
+            break; // Avoid reusing the same directory when there was nothing to replay.
+        }
+    }
+    assert!(
+        resumed.state() == workload.state(),
+        "{context}: replaying the log produced a different state"
+    );
+    assert_eq!(resumed.state().checksums(), workload.state().checksums(), "{context}");
+    result.is_err()
+}
+
+#[test]
+fn checkpoint_is_atomic_at_every_crash_point() {
+    for seed in 0..2 {
+        for buffered in [BufferedWrites::Lost, BufferedWrites::Flushed] {
+            let mut n_steps = 0;
+            while crash_at_step(seed, n_steps, buffered) {
+                n_steps += 1;
+            }
+            assert!(n_steps > 20, "only {n_steps} crash points were tested");
+        }
+    }
+}
+
+#[test]
+fn interrupted_rewrite_keeps_previous_generation() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().join("a");
+    let mut workload = Workload::new(9);
+    let mut store = SledStateDb::open(&dir).unwrap();
+    workload.run(80);
+    let (rows, meta) = workload.take_checkpoint();
+    store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
+    let before = workload.state().clone();
+    workload.run(80);
+    let mut n_steps = 0;
+    loop {
+        store.fail_next_generation_at(n_steps);
+        let result = store.replace(workload.state(), &workload.meta());
+        let (_, loaded) = open_crash_copy(&dir, &temp.path().join(format!("b{n_steps}")));
+        let state = loaded.unwrap().state;
+        if result.is_ok() {
+            assert!(state == *workload.state());
+            break;
+        }
+        assert!(state == before, "step {n_steps}");
+        n_steps += 1;
+    }
+    assert!(n_steps > 20, "only {n_steps} crash points were tested");
+    // The store still works after all these failures.
+    store.fail_at(u32::MAX);
+    workload.run(40);
+    let (rows, meta) = workload.take_checkpoint();
+    store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
+    let (_, loaded) = open_crash_copy(&dir, &temp.path().join("last"));
+    assert!(loaded.unwrap().state == *workload.state());
+}
+
+#[test]
+fn detects_lost_row() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut workload = Workload::new(3);
+    let mut store = SledStateDb::open(temp.path()).unwrap();
+    workload.run(100);
+    let (rows, meta) = workload.take_checkpoint();
+    store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
+    let live = workload.state().range("/", None, 1, None).unwrap().items.remove(0);
+    store.delete_row(&live.key, live.modified);
+    let error = store.load().unwrap_err();
+    assert!(matches!(error, StateDbError::ChecksumMismatch { .. }), "{error}");
+}

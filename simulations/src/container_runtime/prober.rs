@@ -1,0 +1,55 @@
+//! Probes of simulated containers. Results follow the container's health schedule.
+
+use async_trait::async_trait;
+use kactor_agent::ports::Prober;
+use kactor_drivers::spec::ContainerId;
+use kactor_pod::probes::{ProbeKind, ProbeOutcome};
+use kactor_pod::spec::{Container, HttpGetAction, Probe};
+
+use super::RuntimeInner;
+
+pub(super) struct SimProber {
+    pub inner: RuntimeInner,
+}
+
+#[async_trait]
+impl Prober for SimProber {
+    /// A probe spec used for several probe kinds succeeds only if all of them would, since the container cannot tell
+    /// them apart.
+    async fn probe(
+        &self,
+        id: &ContainerId,
+        container: &Container,
+        probe: &Probe,
+        _: Option<&str>,
+    ) -> ProbeOutcome {
+        let now = self.inner.env.monotonic();
+        let Some(health) = self.inner.lock().running.get(id).map(|it| it.health) else {
+            return ProbeOutcome::Failure("the container is not running".to_owned());
+        };
+        if health.unhealthy.is_some_and(|(from, until)| (from..until).contains(&now)) {
+            return ProbeOutcome::Failure("the container is unhealthy".to_owned());
+        }
+        let is_for = |kind: &ProbeKind| kind.probe_spec(container) == Some(probe);
+        let failing = ProbeKind::ALL.into_iter().filter(is_for).find(|kind| match kind {
+            ProbeKind::Startup => now < health.started_up_at,
+            ProbeKind::Readiness => now < health.ready_at,
+            ProbeKind::Liveness => false,
+        });
+        match failing {
+            Some(kind) => {
+                ProbeOutcome::Failure(format!("{} probe is not passing yet", kind.display_name()))
+            }
+            None => ProbeOutcome::Success,
+        }
+    }
+
+    async fn run_http_hook(
+        &self,
+        _: &Container,
+        _: &HttpGetAction,
+        _: Option<&str>,
+    ) -> Result<(), String> {
+        Ok(())
+    }
+}

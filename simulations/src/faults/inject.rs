@@ -1,0 +1,367 @@
+//! Injects a fault plan into a simulation, starting and ending each fault on schedule.
+//!
+//! Faults overlap, so the effective state is recomputed from all active ones. Ending a fault undoes only its own
+//! effect, and a host held down by two faults restarts when the second one ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use kactor_protocol::HostId;
+
+use super::{Fault, FaultPlan, HostFault, HostSelector};
+use crate::container_runtime::SimContainerRuntime;
+use crate::disk::CrashKind;
+use crate::duration_range::DurationRange;
+use crate::events::SimEvent;
+use crate::network::{NetworkConditions, SimNetwork};
+use crate::world::{SimHost, SimWorld};
+
+/// Longer than any fault, so that failing probes last until the fault ends.
+const PROBE_FAILURE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// A simulated cluster that faults can be injected into.
+#[async_trait(?Send)]
+pub trait FaultInjectable {
+    fn net(&self) -> &SimNetwork;
+    /// The network conditions when no fault is active.
+    fn baseline_network_conditions(&self) -> NetworkConditions;
+    /// The names of all hosts, in order.
+    fn host_names(&self) -> Vec<String>;
+    /// The current or most recent leader.
+    fn leader(&self) -> Option<String>;
+    fn host(&self, name: &str) -> Option<Rc<SimHost>>;
+    /// A worker's container runtime.
+    fn runtime(&self, name: &str) -> Option<SimContainerRuntime>;
+    /// Kills the kactor process.
+    async fn kill_process(&self, host: &str);
+    /// Cuts the host's power, which also stops its containers.
+    async fn lose_power(&self, host: &str);
+    /// Cuts the power and resets a control host's disk to its state when it joined.
+    async fn roll_back(&self, host: &str);
+    /// Saves the cluster's state, replacing any earlier save.
+    fn save_snapshot(&self);
+    /// Stops kactor on this control host and restores the saved state there as a new cluster.
+    async fn restore_snapshot(&self, host: &str);
+    /// Restarts kactor.
+    async fn restart(&self, host: &str);
+    fn record_event(&self, event: SimEvent);
+}
+
+/// Injects a plan that starts now, in simulated time. Returns when the last fault has ended or, if it is permanent,
+/// started.
+pub async fn inject_faults(plan: &FaultPlan, world: &SimWorld, target: &dyn FaultInjectable) {
+    let start = world.now();
+    let starts = plan.faults.iter().enumerate().map(|(nth, it)| (it.at, false, nth));
+    let finite = plan.faults.iter().enumerate().filter(|(_, it)| it.duration.is_some());
+    let ends = finite.map(|(nth, it)| (it.ends_at(), true, nth));
+    let mut steps: Vec<(Duration, bool, usize)> = starts.chain(ends).collect();
+    steps.sort_unstable();
+    let mut injector =
+        FaultInjector { target, active_faults: BTreeMap::new(), blocked_paths: BTreeSet::new() };
+    for (at, is_end, nth) in steps {
+        world.sleep((start + at).saturating_sub(world.now())).await;
+        if is_end {
+            injector.end_fault(nth).await;
+        } else {
+            injector.start_fault(nth, &plan.faults[nth].fault).await;
+        }
+    }
+}
+
+/// A fault with `leader` resolved to a host name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum ResolvedFault {
+    OnHost(String, HostFault),
+    Partition(Vec<Vec<String>>),
+    PartitionOneWay(String, String),
+    ResetConnection(String, String),
+    SlowNetwork(Duration),
+    LossyNetwork,
+    FailPulls(u32),
+    SaveSnapshot,
+}
+
+struct FaultInjector<'a> {
+    target: &'a dyn FaultInjectable,
+    /// The active faults by index in the plan, with their descriptions.
+    active_faults: BTreeMap<usize, (ResolvedFault, String)>,
+    blocked_paths: BTreeSet<(HostId, HostId)>,
+}
+
+fn host_id(name: &str) -> Option<HostId> {
+    HostId::new(name).ok()
+}
+
+fn stops_host(fault: &HostFault) -> bool {
+    matches!(fault, HostFault::Kill | HostFault::Crash)
+}
+
+fn fills_disk(fault: &HostFault) -> bool {
+    matches!(fault, HostFault::FullDisk(_))
+}
+
+fn fails_probes(fault: &HostFault) -> bool {
+    *fault == HostFault::FailProbes
+}
+
+impl FaultInjector<'_> {
+    fn resolve_host(&self, selector: &HostSelector) -> Option<String> {
+        match selector {
+            HostSelector::Host(name) => Some(name.clone()),
+            HostSelector::Leader => self.target.leader(),
+        }
+    }
+
+    /// Returns `None` if the fault targets the leader and there is none.
+    fn resolve(&self, fault: &Fault) -> Option<ResolvedFault> {
+        Some(match fault {
+            Fault::OnHost(selector, fault) => {
+                ResolvedFault::OnHost(self.resolve_host(selector)?, fault.clone())
+            }
+            Fault::Partition(groups) => ResolvedFault::Partition(groups.clone()),
+            Fault::PartitionOneWay(from, to) => {
+                ResolvedFault::PartitionOneWay(self.resolve_host(from)?, self.resolve_host(to)?)
+            }
+            Fault::ResetConnection(one, other) => {
+                ResolvedFault::ResetConnection(self.resolve_host(one)?, self.resolve_host(other)?)
+            }
+            Fault::SlowNetwork(delay) => ResolvedFault::SlowNetwork(*delay),
+            Fault::LossyNetwork => ResolvedFault::LossyNetwork,
+            Fault::FailPulls(n) => ResolvedFault::FailPulls(*n),
+            Fault::SaveSnapshot => ResolvedFault::SaveSnapshot,
+        })
+    }
+
+    async fn start_fault(&mut self, nth: usize, fault: &Fault) {
+        let Some(resolved) = self.resolve(fault) else { return };
+        let mut description = fault.to_string();
+        if let ResolvedFault::OnHost(host, _) = &resolved
+            && !description.contains(host.as_str())
+        {
+            description.push_str(&format!(" ({host})"));
+        }
+        self.target.record_event(SimEvent::FaultStarted(description.as_str().into()));
+        let was_down = matches!(&resolved, ResolvedFault::OnHost(host, _) if self.has_active(host, stops_host));
+        self.active_faults.insert(nth, (resolved.clone(), description));
+        match &resolved {
+            ResolvedFault::OnHost(host, fault) => {
+                self.start_host_fault(host, fault, was_down).await
+            }
+            ResolvedFault::ResetConnection(one, other) => {
+                if let Some((one, other)) = host_id(one).zip(host_id(other)) {
+                    self.target.net().reset_connection(&one, &other, "the connection was reset");
+                }
+            }
+            ResolvedFault::FailPulls(n) => self.fail_pulls(*n),
+            ResolvedFault::SaveSnapshot => self.target.save_snapshot(),
+            ResolvedFault::Partition(_)
+            | ResolvedFault::PartitionOneWay(..)
+            | ResolvedFault::SlowNetwork(_)
+            | ResolvedFault::LossyNetwork => {}
+        }
+        self.recompute(&resolved);
+    }
+
+    async fn start_host_fault(&self, name: &str, fault: &HostFault, was_down: bool) {
+        if let Some(host) = self.target.host(name) {
+            match fault {
+                HostFault::FailSyncs(n) => host.disk().fail_syncs(*n),
+                HostFault::FullDisk(n_bytes) => host.disk().set_free_bytes(Some(*n_bytes)),
+                HostFault::CorruptWrites(n) => host.disk().corrupt_next_writes(*n),
+                HostFault::JumpClock(ms) => host.jump_wall(*ms),
+                HostFault::KillAtWrite(nth) => {
+                    host.disk().crash_at_write(nth.unwrap_or(1), CrashKind::Kill);
+                }
+                HostFault::CrashAtWrite(nth) => {
+                    host.disk().crash_at_write(nth.unwrap_or(1), CrashKind::PowerLoss);
+                }
+                _ => {}
+            }
+        }
+        if let Some(runtime) = self.target.runtime(name) {
+            match fault {
+                HostFault::KillContainer { nth, out_of_memory } => {
+                    drop(runtime.kill_one(*nth, *out_of_memory));
+                }
+                HostFault::FailPulls(n) => runtime.fail_pulls(*n),
+                HostFault::FailProbes => runtime.fail_probes(PROBE_FAILURE_MAX),
+                _ => {}
+            }
+        }
+        match fault {
+            HostFault::Kill if !was_down => self.target.kill_process(name).await,
+            // Applies even if the process is already dead, since the page cache and containers still exist.
+            HostFault::Crash => self.target.lose_power(name).await,
+            HostFault::RollBackDisk => {
+                self.target.roll_back(name).await;
+                if !was_down {
+                    self.target.restart(name).await;
+                }
+            }
+            HostFault::RestoreSnapshot => {
+                self.target.restore_snapshot(name).await;
+                if !was_down {
+                    self.target.restart(name).await;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    async fn end_fault(&mut self, nth: usize) {
+        let Some((resolved, description)) = self.active_faults.remove(&nth) else { return };
+        match &resolved {
+            ResolvedFault::OnHost(host, fault) => self.end_host_fault(host, fault).await,
+            ResolvedFault::FailPulls(_) => self.fail_pulls(0),
+            _ => {}
+        }
+        self.recompute(&resolved);
+        self.target.record_event(SimEvent::FaultEnded(description.into()));
+    }
+
+    async fn end_host_fault(&self, name: &str, fault: &HostFault) {
+        if let Some(host) = self.target.host(name) {
+            match fault {
+                HostFault::FailSyncs(_) => host.disk().fail_syncs(0),
+                HostFault::FullDisk(_) if !self.has_active(name, fills_disk) => {
+                    host.disk().set_free_bytes(None)
+                }
+                HostFault::CorruptWrites(_) => host.disk().corrupt_next_writes(0),
+                HostFault::KillAtWrite(_) | HostFault::CrashAtWrite(_) => {
+                    host.disk().cancel_crash_point()
+                }
+                // The clock is corrected.
+                HostFault::JumpClock(ms) => host.jump_wall(-ms),
+                _ => {}
+            }
+        }
+        if let Some(runtime) = self.target.runtime(name) {
+            match fault {
+                HostFault::FailPulls(_) => runtime.fail_pulls(0),
+                HostFault::FailProbes if !self.has_active(name, fails_probes) => {
+                    runtime.fail_probes(Duration::ZERO)
+                }
+                _ => {}
+            }
+        }
+        match fault {
+            HostFault::Kill | HostFault::Crash if !self.has_active(name, stops_host) => {
+                self.target.restart(name).await;
+            }
+            _ => {}
+        }
+    }
+
+    fn fail_pulls(&self, n: u32) {
+        let names = self.target.host_names();
+        names.iter().filter_map(|it| self.target.runtime(it)).for_each(|it| it.fail_pulls(n));
+    }
+
+    fn active(&self) -> impl DoubleEndedIterator<Item = &ResolvedFault> {
+        self.active_faults.values().map(|(resolved, _)| resolved)
+    }
+
+    /// Returns the result of `extract` for the host's most recently started fault that it matches.
+    fn latest<T>(&self, name: &str, extract: impl Fn(&HostFault) -> Option<T>) -> Option<T> {
+        self.active().rev().find_map(|it| match it {
+            ResolvedFault::OnHost(host, fault) if host == name => extract(fault),
+            _ => None,
+        })
+    }
+
+    /// Returns whether the host has an active fault that matches `predicate`.
+    fn has_active(&self, name: &str, predicate: fn(&HostFault) -> bool) -> bool {
+        self.latest(name, |it| predicate(it).then_some(())).is_some()
+    }
+
+    /// Recomputes the state that a fault of this kind affects.
+    fn recompute(&mut self, changed: &ResolvedFault) {
+        match changed {
+            ResolvedFault::Partition(_)
+            | ResolvedFault::PartitionOneWay(..)
+            | ResolvedFault::OnHost(_, HostFault::Isolate) => {
+                self.recompute_partitions();
+            }
+            ResolvedFault::LossyNetwork | ResolvedFault::SlowNetwork(_) => {
+                self.recompute_network_conditions()
+            }
+            ResolvedFault::OnHost(name, HostFault::AddLatency(_)) => {
+                let delay = self.latest(name, |it| match it {
+                    HostFault::AddLatency(delay) => Some(*delay),
+                    _ => None,
+                });
+                if let Some(host) = host_id(name) {
+                    self.target.net().add_host_latency(&host, delay.unwrap_or_default());
+                }
+            }
+            ResolvedFault::OnHost(name, HostFault::SlowDisk(_)) => {
+                let sync_time = self.latest(name, |it| match it {
+                    HostFault::SlowDisk(sync_time) => Some(*sync_time),
+                    _ => None,
+                });
+                let sync_time = sync_time.unwrap_or(DurationRange::ZERO);
+                self.target.host(name).inspect(|it| it.disk().set_sync_time_range(sync_time));
+            }
+            ResolvedFault::OnHost(name, HostFault::DriftClock(_)) => {
+                let ppm = self.latest(name, |it| match it {
+                    HostFault::DriftClock(ppm) => Some(*ppm),
+                    _ => None,
+                });
+                self.target.host(name).inspect(|it| it.set_drift(ppm.unwrap_or(0)));
+            }
+            _ => {}
+        }
+    }
+
+    fn recompute_network_conditions(&self) {
+        let is_lossy = self.active().any(|it| *it == ResolvedFault::LossyNetwork);
+        let delay = self.active().rev().find_map(|it| match it {
+            ResolvedFault::SlowNetwork(delay) => Some(*delay),
+            _ => None,
+        });
+        let conditions = if is_lossy {
+            NetworkConditions::LOSSY
+        } else {
+            self.target.baseline_network_conditions()
+        };
+        let latency = conditions.latency + delay.unwrap_or_default();
+        self.target.net().set_conditions(NetworkConditions { latency, ..conditions });
+    }
+
+    fn recompute_partitions(&mut self) {
+        let names = self.target.host_names();
+        let mut blocked = BTreeSet::new();
+        let mut partition = |one: &str, other: &str| {
+            for (from, to) in [(one, other), (other, one)] {
+                blocked.extend(host_id(from).zip(host_id(to)));
+            }
+        };
+        for resolved in self.active_faults.values().map(|(resolved, _)| resolved) {
+            match resolved {
+                ResolvedFault::OnHost(host, HostFault::Isolate) => {
+                    names.iter().filter(|it| *it != host).for_each(|it| partition(host, it));
+                }
+                ResolvedFault::Partition(groups) => {
+                    for (nth, group) in groups.iter().enumerate() {
+                        let others = groups[nth + 1..].iter().flatten();
+                        others.for_each(|other| group.iter().for_each(|it| partition(it, other)));
+                    }
+                }
+                _ => {}
+            }
+        }
+        for resolved in self.active_faults.values().map(|(resolved, _)| resolved) {
+            if let ResolvedFault::PartitionOneWay(from, to) = resolved {
+                blocked.extend(host_id(from).zip(host_id(to)));
+            }
+        }
+        let net = self.target.net();
+        self.blocked_paths.difference(&blocked).for_each(|(from, to)| net.heal_one_way(from, to));
+        blocked
+            .difference(&self.blocked_paths)
+            .for_each(|(from, to)| net.partition_one_way(from, to));
+        self.blocked_paths = blocked;
+    }
+}

@@ -1,0 +1,12 @@
+//! Pod readiness as the oracles define it, independently of the controllers that they check.
+
+use kactor_objects::json;
+use serde_json::Value;
+
+/// Returns whether the pod is Ready and not terminating.
+pub(super) fn is_ready(pod: &Value) -> bool {
+    let mut conditions = json::list(pod, "status.conditions").iter();
+    let ready = conditions
+        .any(|it| json::text(it, "type") == "Ready" && json::text(it, "status") == "True");
+    ready && json::get(pod, "metadata.deletionTimestamp").is_null()
+}

@@ -1,0 +1,129 @@
+//! The oracle for the expectation "never fewer than N ready". It is checked on every applied change rather than by
+//! polling.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kactor_objects::labels::Selector;
+use kactor_objects::meta;
+use kactor_protocol::ids::Revision;
+use kactor_protocol::store::Key;
+use serde_json::Value;
+
+use super::manifests::kind_of;
+use super::syntax::ObjectTarget;
+use crate::events::{ObservedEvent, SimEvent};
+use crate::oracle::{EventRef, Oracle, Violation};
+
+/// Tracks the ready pods that one object's selector matches. The check starts once there are `min_ready` of them.
+pub(super) struct MinReadyOracle {
+    min_ready: u64,
+    target: ObjectTarget,
+    target_key: Option<Key>,
+    selector: Option<Selector>,
+    pods: BTreeMap<Key, Value>,
+    ready: BTreeSet<Key>,
+    last_revision: Revision,
+    /// When the count first reached `min_ready`.
+    reached_at: Option<EventRef>,
+}
+
+impl MinReadyOracle {
+    pub fn new(min_ready: u64, target: &ObjectTarget) -> Self {
+        let stored = kind_of(&target.kind).ok().and_then(|it| it.storage_info());
+        let owner = stored
+            .and_then(|it| Key::new(it.group, it.resource, &target.namespace, &target.name).ok());
+        Self {
+            min_ready,
+            target: target.clone(),
+            target_key: owner,
+            selector: None,
+            pods: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            last_revision: Revision::default(),
+            reached_at: None,
+        }
+    }
+
+    fn is_ready(&self, pod: &Value) -> bool {
+        let selected = self.selector.as_ref().is_some_and(|it| it.matches(meta::labels(pod)));
+        let conditions = pod["status"]["conditions"].as_array();
+        let ready = |it: &Value| it["type"] == "Ready" && it["status"] == "True";
+        selected && !meta::is_terminating(pod) && conditions.is_some_and(|it| it.iter().any(ready))
+    }
+
+    fn apply_change(&mut self, key: &Key, after: &Value) {
+        if self.target_key.as_ref() == Some(key) {
+            self.selector = Selector::from_object(&after["spec"]["selector"]).ok();
+            let pods = std::mem::take(&mut self.pods);
+            self.ready =
+                pods.iter().filter(|it| self.is_ready(it.1)).map(|it| it.0.clone()).collect();
+            self.pods = pods;
+            return;
+        }
+        if key.resource() != "pods" || key.namespace() != self.target.namespace {
+            return;
+        }
+        if after.is_null() {
+            self.pods.remove(key);
+            self.ready.remove(key);
+            return;
+        }
+        if self.is_ready(after) {
+            self.ready.insert(key.clone());
+        } else {
+            self.ready.remove(key);
+        }
+        self.pods.insert(key.clone(), after.clone());
+    }
+}
+
+impl Oracle for MinReadyOracle {
+    fn name(&self) -> &'static str {
+        "never-fewer"
+    }
+
+    fn invariant(&self) -> &'static str {
+        "Once the scenario's number of ready pods is reached, the count never drops below it."
+    }
+
+    fn survives_restore(&self) -> bool {
+        false
+    }
+
+    fn on_event(&mut self, observed: &ObservedEvent) -> Result<(), Violation> {
+        let SimEvent::EntryApplied(entry) = &observed.event else { return Ok(()) };
+        for change in &entry.changes {
+            if change.revision() <= self.last_revision {
+                continue; // Another host already applied this change.
+            }
+            self.last_revision = change.revision();
+            self.apply_change(change.key(), change.after());
+            let n_ready = self.ready.len() as u64;
+            match &self.reached_at {
+                None if n_ready >= self.min_ready => self.reached_at = Some(EventRef::of(observed)),
+                Some(reached) if n_ready < self.min_ready => {
+                    let message = format!(
+                        "{} had {n_ready} ready pods, fewer than {}",
+                        self.target, self.min_ready
+                    );
+                    let violation = Violation::new(self, message);
+                    return Err(violation
+                        .with_earlier(reached, "the count was reached")
+                        .with_event(observed));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn check_final(&mut self, _: &crate::events::FinalState) -> Result<(), Violation> {
+        match self.reached_at {
+            Some(_) => Ok(()),
+            None => {
+                let message = format!("{} never had {} ready pods", self.target, self.min_ready);
+                Err(Violation::new(self, message))
+            }
+        }
+    }
+}

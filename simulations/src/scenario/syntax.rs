@@ -1,0 +1,246 @@
+//! The syntax of a scenario's user actions ("changes" in the manual) and expectations. Faults are in
+//! `faults/syntax.rs`.
+//!
+//! User actions: `at 2m scale deployment/web to 5`, `restart daemonset/log`, `delete pod/a`, `drain w1`, `write 2500
+//! objects of 8kB`. Expectations: `deployment/web is Available within 5m`, `never fewer than 2 ready of
+//! deployment/web`.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{ReadFile, manifests};
+use crate::duration_range::{DisplayDuration, parse_duration};
+use crate::faults::{Fault, TimedFault, TimedWords};
+
+/// A user action on the cluster's objects.
+#[derive(Debug, Clone, PartialEq)]
+pub enum UserAction {
+    /// `apply FILE`, with the file's objects.
+    Apply(PathBuf, Vec<Value>),
+    Delete(ObjectTarget),
+    Scale(ObjectTarget, u32),
+    /// Replaces every pod according to the update strategy.
+    Restart(ObjectTarget),
+    /// Like `kubectl drain`: cordons the worker and evicts its pods.
+    Drain(String),
+    /// Creates `n_objects` ConfigMaps of `n_bytes` each, in sequence, to grow the store's log.
+    Write {
+        n_objects: u32,
+        n_bytes: u32,
+    },
+}
+
+/// A user action and its time, relative to when the manifests were applied.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TimedAction {
+    pub at: Duration,
+    pub action: UserAction,
+}
+
+/// One line of a scenario's `faults` list.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum ScenarioStep {
+    Fault(TimedFault),
+    Action(TimedAction),
+}
+
+/// An object reference: `deployment/web` or `deployment/NAMESPACE/web`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObjectTarget {
+    /// A singular, plural or short name, as in kubectl.
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Expectation {
+    /// The condition is True for the current generation, within the time limit and at the end.
+    Condition { target: ObjectTarget, condition: String, within: Duration },
+    /// The object is deleted within the time limit.
+    Deleted { target: ObjectTarget, within: Duration },
+    /// Once the object has `n` ready pods, it never has fewer.
+    MinReady { n: u64, target: ObjectTarget },
+}
+
+const ACTION_USAGE: &str = "a change is one of: apply FILE | delete KIND/NAME | scale KIND/NAME to N | restart KIND/NAME | drain WORKER | write N objects of SIZE, with `at TIME` before it";
+const EXPECTATION_USAGE: &str = "an expectation is one of: KIND/NAME is CONDITION within TIME | KIND/NAME is gone within TIME | never fewer than N ready of KIND/NAME";
+
+impl ScenarioStep {
+    /// Parses a step and reads the files that it names.
+    ///
+    /// # Errors
+    /// Names the invalid word, or lists the valid forms.
+    pub fn parse(text: &str, read: ReadFile<'_>) -> Result<Self, String> {
+        let TimedWords { at, duration, words } = TimedWords::parse(text)?;
+        let action_verbs = ["apply", "delete", "scale", "restart", "drain", "write"];
+        if words.first().is_none_or(|it| !action_verbs.contains(it)) {
+            let fault = Fault::parse(&words).map_err(|it| format!("{it}; {ACTION_USAGE}"))?;
+            return Ok(Self::Fault(TimedFault { at, duration, fault }));
+        }
+        if duration.is_some() {
+            return Err(
+                "a change to the cluster's objects has no duration; remove `for`".to_owned()
+            );
+        }
+        Ok(Self::Action(TimedAction { at, action: UserAction::parse(&words, read)? }))
+    }
+}
+
+/// Maximum payload size, leaving space for the rest of the object.
+const SIZE_MAX: u32 = 1_000_000;
+/// Size units from largest to smallest. A size is printed in the first one that divides it.
+const SIZE_UNITS: [(&str, u32); 3] = [("MB", 1_000_000), ("kB", 1_000), ("B", 1)];
+
+/// Parses a size such as `8kB`.
+fn parse_size(text: &str) -> Result<u32, String> {
+    let digits_end = text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len());
+    let (number, unit) = text.split_at(digits_end);
+    let unit = SIZE_UNITS.iter().find(|it| it.0 == unit);
+    let size = unit.zip(number.parse::<u32>().ok());
+    let size = size
+        .ok_or_else(|| format!("invalid size {text:?}; expected a value like 800B, 8kB or 1MB"))?;
+    let (unit, number) = (size.0.1, size.1);
+    number
+        .checked_mul(unit)
+        .filter(|it| *it <= SIZE_MAX)
+        .ok_or_else(|| format!("{text} is too large; an object in a scenario has at most 1MB"))
+}
+
+impl UserAction {
+    fn parse(words: &[&str], read: ReadFile<'_>) -> Result<Self, String> {
+        Ok(match *words {
+            ["apply", file] => {
+                let path = Path::new(file);
+                let objects = manifests::parse_documents(&read(path)?)?;
+                objects.iter().try_for_each(manifests::validate)?;
+                Self::Apply(path.to_owned(), objects)
+            }
+            ["delete", target] => Self::Delete(ObjectTarget::parse(target)?),
+            ["scale", target, "to", n] => {
+                let n = n.parse().map_err(|_| format!("invalid number of replicas {n:?}"))?;
+                Self::Scale(ObjectTarget::parse(target)?, n)
+            }
+            ["restart", target] => Self::Restart(ObjectTarget::parse_restartable(target)?),
+            ["drain", worker] => Self::Drain(worker.to_owned()),
+            ["write", n, "objects", "of", size] => {
+                let n_objects =
+                    n.parse().map_err(|_| format!("invalid number of objects {n:?}"))?;
+                Self::Write { n_objects, n_bytes: parse_size(size)? }
+            }
+            _ => return Err(ACTION_USAGE.to_owned()),
+        })
+    }
+}
+
+impl ObjectTarget {
+    fn parse(text: &str) -> Result<Self, String> {
+        let words: Vec<&str> = text.split('/').collect();
+        let (kind, namespace, name) = match *words {
+            [kind, name] => (kind, "default", name),
+            [kind, namespace, name] => (kind, namespace, name),
+            _ => {
+                return Err(format!(
+                    "invalid object {text:?}; expected KIND/NAME or KIND/NAMESPACE/NAME"
+                ));
+            }
+        };
+        let target =
+            Self { kind: kind.to_owned(), namespace: namespace.to_owned(), name: name.to_owned() };
+        manifests::kind_of(&target.kind)?;
+        Ok(target)
+    }
+
+    fn parse_restartable(text: &str) -> Result<Self, String> {
+        let target = Self::parse(text)?;
+        match manifests::kind_of(&target.kind)?.resource {
+            "deployments" | "statefulsets" | "daemonsets" => Ok(target),
+            other => Err(format!(
+                "{other} cannot be restarted; only Deployments, StatefulSets and DaemonSets can"
+            )),
+        }
+    }
+}
+
+impl Expectation {
+    /// Parses an expectation.
+    ///
+    /// # Errors
+    /// Names the invalid word, or lists the valid forms.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        Ok(match *words {
+            [target, "is", "gone", "within", within] => Self::Deleted {
+                target: ObjectTarget::parse(target)?,
+                within: parse_duration(within)?,
+            },
+            [target, "is", condition, "within", within] => Self::Condition {
+                target: ObjectTarget::parse(target)?,
+                condition: condition.to_owned(),
+                within: parse_duration(within)?,
+            },
+            ["never", "fewer", "than", n, "ready", "of", target] => {
+                let n = n.parse().map_err(|_| format!("invalid number {n:?}"))?;
+                Self::MinReady { n, target: ObjectTarget::parse(target)? }
+            }
+            _ => return Err(EXPECTATION_USAGE.to_owned()),
+        })
+    }
+
+    pub(super) fn within(&self) -> Duration {
+        match self {
+            Self::Condition { within, .. } | Self::Deleted { within, .. } => *within,
+            Self::MinReady { .. } => Duration::ZERO,
+        }
+    }
+}
+
+impl fmt::Display for ObjectTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.namespace.as_str() {
+            "default" => write!(f, "{}/{}", self.kind, self.name),
+            namespace => write!(f, "{}/{namespace}/{}", self.kind, self.name),
+        }
+    }
+}
+
+impl fmt::Display for UserAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Apply(path, _) => write!(f, "apply {}", path.display()),
+            Self::Delete(target) => write!(f, "delete {target}"),
+            Self::Scale(target, n) => write!(f, "scale {target} to {n}"),
+            Self::Restart(target) => write!(f, "restart {target}"),
+            Self::Drain(worker) => write!(f, "drain {worker}"),
+            Self::Write { n_objects, n_bytes } => {
+                let fits = |it: &&(&str, u32)| n_bytes.is_multiple_of(it.1);
+                let (unit, size) =
+                    SIZE_UNITS.iter().find(fits).expect("every size is a multiple of one byte");
+                write!(f, "write {n_objects} objects of {}{unit}", n_bytes / size)
+            }
+        }
+    }
+}
+
+impl fmt::Display for TimedAction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at {} {}", DisplayDuration(self.at), self.action)
+    }
+}
+
+impl fmt::Display for Expectation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Condition { target, condition, within } => {
+                write!(f, "{target} is {condition} within {}", DisplayDuration(*within))
+            }
+            Self::Deleted { target, within } => {
+                write!(f, "{target} is gone within {}", DisplayDuration(*within))
+            }
+            Self::MinReady { n, target } => write!(f, "never fewer than {n} ready of {target}"),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Polls a condition with a timeout, and panics with the last observed state.
+//!
+//! The timeout is generous: it prevents hangs and is not a performance assertion.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// The timeout of every wait.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The poll interval grows with the time already waited. A poll often runs kubectl, which uses as much CPU time as the
+/// shortest interval, so a few waiting tests would otherwise starve the others.
+const POLL_MIN: Duration = Duration::from_millis(50);
+const POLL_MAX: Duration = Duration::from_millis(600);
+
+/// A timeout for a polling loop.
+#[derive(Clone, Copy)]
+pub struct PollTimeout {
+    length: Duration,
+    until: Instant,
+}
+
+impl PollTimeout {
+    pub fn new(length: Duration) -> Self {
+        #[expect(clippy::disallowed_methods, reason = "the harness runs outside the cluster")]
+        let now = Instant::now();
+        Self { length, until: now + length }
+    }
+
+    pub fn remaining(&self) -> Duration {
+        #[expect(clippy::disallowed_methods, reason = "the harness runs outside the cluster")]
+        let now = Instant::now();
+        self.until.saturating_duration_since(now)
+    }
+
+    pub fn is_expired(&self) -> bool {
+        self.remaining().is_zero()
+    }
+
+    /// Sleeps between two polls.
+    pub fn pause(&self) {
+        let remaining = self.remaining();
+        let waited = self.length.saturating_sub(remaining);
+        sleep((waited / 3).clamp(POLL_MIN, POLL_MAX).min(remaining));
+    }
+}
+
+/// Polls until `check` returns `Ok`. An `Err` describes the current state.
+///
+/// # Panics
+/// On timeout, with the last `Err`.
+#[track_caller]
+pub fn wait_until<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
+    let timeout = PollTimeout::new(WAIT_TIMEOUT);
+    loop {
+        match check() {
+            Ok(value) => return value,
+            Err(last_state) if timeout.is_expired() => {
+                panic!(
+                    "timed out after {} s waiting until {what}; last state:\n{last_state}",
+                    WAIT_TIMEOUT.as_secs()
+                )
+            }
+            Err(_) => timeout.pause(),
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Regression tests: inputs that kactor once handled differently from Kubernetes.
+
+mod affinity_namespace_selector;
+mod aggregated_roles;
+mod api_volumes_read_only;
+mod cgroup_read_only;
+mod endpoints_mirrored;
+mod ephemeral_container;
+mod etc_hostname;
+mod exec_probe_timeout;
+mod exec_term;
+mod external_name;
+mod field_ref;
+mod generation;
+mod image_id_digest;
+mod imported_latest;
+mod match_label_keys;
+mod memory_volume_size;
+mod missing_mount_source;
+mod nonroot_port_80;
+mod pdb_status;
+mod phase_regression;
+mod probe_grace;
+mod probe_redirect;
+mod rolebinding_subject;
+mod secret_null;
+mod storage_limits;
+mod subpath_escape;
+mod termination_message;
+mod token_secret;
+mod url_name_mismatch;
+mod volume_modes;
+mod warnings;
+mod yaml_octal;
+mod zero_values;

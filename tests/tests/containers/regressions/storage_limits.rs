@@ -1,0 +1,46 @@
+//! Ephemeral storage limits are enforced.
+
+use kactor_tests::harness::kubectl::newest_kubectl;
+
+use super::super::{container_cluster, pod_manifest, wait_pod_field, wait_pod_ready};
+
+#[test]
+fn pod_exceeding_storage_limit_is_evicted_but_not_deleted() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let write = |path: &str| format!("dd if=/dev/zero of={path} bs=1M count=20; exec sleep 1d");
+    let mount = "volumeMounts: [{name: scratch, mountPath: /scratch}]";
+    let volume =
+        |size: &str| format!("volumes: [{{name: scratch, emptyDir: {{sizeLimit: {size}}}}}]");
+    let limit = |size: &str| format!("resources: {{limits: {{ephemeral-storage: {size}}}}}");
+    let ignore_term = format!("trap '' TERM; {}", write("/scratch/big"));
+    // The eviction must not wait for the pod's one-hour grace period.
+    let long_grace = pod_manifest("volume", &ignore_term, mount, &volume("5Mi"))
+        .replace("terminationGracePeriodSeconds: 1,", "terminationGracePeriodSeconds: 3600,");
+    kubectl.apply(&long_grace);
+    kubectl.apply(&pod_manifest("root", &write("/big"), &limit("5Mi"), ""));
+    kubectl.apply(&pod_manifest(
+        "within-limit",
+        &write("/scratch/big"),
+        &format!("{mount}, {}", limit("60Mi")),
+        &volume("30Mi"),
+    ));
+    for (name, message) in [
+        ("volume", r#"Usage of EmptyDir volume "scratch" exceeds the limit "5Mi"."#),
+        ("root", "Pod ephemeral local storage usage exceeds the total limit of containers 5Mi."),
+    ] {
+        wait_pod_field(&kubectl, name, ".status.phase", |it| it == "Failed");
+        let status = kubectl.json(&["get", "pod", name])["status"].clone();
+        assert_eq!((&status["reason"], &status["message"]), (&"Evicted".into(), &message.into()));
+        wait_pod_field(
+            &kubectl,
+            name,
+            ".status.containerStatuses[0].state.terminated.exitCode",
+            |it| !it.is_empty(),
+        );
+        let field = format!("involvedObject.name={name}");
+        let events = ["get", "events", "--field-selector", &field];
+        kubectl.wait_for(&events, |it| it.contains("Evicted") && it.contains(message));
+    }
+    wait_pod_ready(&kubectl, "within-limit");
+}

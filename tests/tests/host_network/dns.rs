@@ -1,0 +1,55 @@
+//! Cluster DNS next to the host's own DNS servers, and under NetworkPolicies.
+
+use std::net::{TcpListener, UdpSocket};
+
+use super::*;
+
+fn policy(namespace: &str, spec: &str) -> String {
+    format!(
+        "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {{name: dns, namespace: {namespace}}}\n\
+         spec: {{podSelector: {{}}, {spec}}}\n"
+    )
+}
+
+#[test]
+fn cluster_dns_leaves_port_53_free_follows_resolv_conf_and_obeys_policies() {
+    let Some(mut hosts) = single_host(&[]) else { return };
+    shell(
+        &hosts,
+        "echo nameserver 10.203.0.200 >resolv.conf; mount --bind resolv.conf /etc/resolv.conf",
+    );
+    let kubectl = start(&mut hosts);
+    wait_for_success(&kubectl, "cluster DNS responds", RESOLVE_API);
+    let _host_server = hosts.all()[0].in_netns(|| {
+        (UdpSocket::bind("0.0.0.0:53").unwrap(), TcpListener::bind("0.0.0.0:53").unwrap())
+    });
+    wait_for_success(&kubectl, "cluster DNS responds next to another server", RESOLVE_API);
+
+    let upstream = UdpSocket::bind("10.203.0.254:53").unwrap();
+    upstream.set_nonblocking(true).unwrap();
+    shell(&hosts, "printf 'nameserver 10.203.0.254\\nsearch moved.test\\n' >resolv.conf");
+    wait_until("the host's new DNS server gets queries", || {
+        in_client(&kubectl, "nslookup -type=a -timeout=1 -retry=1 outside.test.");
+        upstream.recv(&mut [0; 512]).map_err(|it| it.to_string())
+    });
+    kubectl.apply(&pod_manifest("later", "exec sleep 100000", "", "dnsPolicy: Default"));
+    wait_pod_ready(&kubectl, "later");
+    let file = kubectl.ok(&["exec", "later", "--", "cat", "/etc/resolv.conf"]);
+    assert_eq!(file, "search moved.test\nnameserver 10.203.0.254\n");
+
+    let to_dns = "to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}, \
+                  podSelector: {matchLabels: {k8s-app: kube-dns}}}], ports: [{port: 53, protocol: UDP}]";
+    kubectl.apply(&policy("default", "policyTypes: [Egress]"));
+    wait_for_failure(&kubectl, "an isolated pod gets no DNS response", RESOLVE_API);
+    kubectl.apply(&policy("default", &format!("policyTypes: [Egress], egress: [{{{to_dns}}}]")));
+    wait_for_success(&kubectl, "an egress rule to kube-dns allows DNS", RESOLVE_API);
+    assert!(!in_client(&kubectl, "nc -w 1 10.96.0.10 53 -e true").is_ok(), "TCP is not allowed");
+    let system = kubectl.with_namespace("kube-system");
+    system.apply(&policy("kube-system", "policyTypes: [Ingress]"));
+    wait_for_failure(&kubectl, "isolated cluster DNS does not respond", RESOLVE_API);
+    system.apply(&policy(
+        "kube-system",
+        "ingress: [{from: [{namespaceSelector: {}}], ports: [{port: dns, protocol: UDP}]}]",
+    ));
+    wait_for_success(&kubectl, "an ingress rule allows DNS", RESOLVE_API);
+}

@@ -1,0 +1,99 @@
+//! Checks the Markdown files: links, anchors, line length and the README's table of pages.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use kactor_tests::tidy;
+
+const COLUMNS_MAX: usize = 120;
+
+/// The lines outside fenced code blocks, numbered from 1.
+fn prose_lines(text: &str) -> Vec<(usize, &str)> {
+    let mut in_code = false;
+    let mut lines = Vec::new();
+    for (index, line) in text.lines().enumerate() {
+        if line.trim_start().starts_with("```") {
+            in_code = !in_code;
+        } else if !in_code {
+            lines.push((index + 1, line));
+        }
+    }
+    lines
+}
+
+/// The anchors that GitHub generates from the headings. A repeated heading gets a numeric suffix.
+fn anchors(text: &str) -> BTreeSet<String> {
+    let mut anchors = BTreeSet::new();
+    for (_, line) in prose_lines(text).into_iter().filter(|(_, it)| it.starts_with('#')) {
+        let mut slug = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        slug.retain(|it| it.is_alphanumeric() || it == '-' || it == '_');
+        let (mut anchor, mut n_repeats) = (slug.clone(), 0);
+        while !anchors.insert(anchor) {
+            n_repeats += 1;
+            anchor = format!("{slug}-{n_repeats}");
+        }
+    }
+    anchors
+}
+
+fn relative_links(line: &str) -> Vec<&str> {
+    let targets = line.split("](").skip(1).filter_map(|it| it.split_once(')'));
+    targets.map(|(target, _)| target).filter(|it| !it.contains("://")).collect()
+}
+
+fn link_resolves(page: &Path, link: &str) -> bool {
+    let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = if path.is_empty() { page.to_owned() } else { page.with_file_name(path) };
+    if anchor.is_empty() {
+        return target.exists();
+    }
+    std::fs::read_to_string(target).is_ok_and(|it| anchors(&it).contains(anchor))
+}
+
+#[test]
+fn relative_links_and_anchors_resolve() {
+    let mut broken = Vec::new();
+    for file in tidy::files(&["*.md"]) {
+        let page = tidy::root().join(&file.path);
+        for (number, line) in prose_lines(&file.text) {
+            for link in relative_links(line).into_iter().filter(|it| !link_resolves(&page, it)) {
+                broken.push(format!("{}:{number}: {link}", file.path));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn broken_links_are_detected() {
+    let text = "# Drivers (CSI)\n```sh\n# a comment\n```\n## `up`\n## Up\n";
+    assert_eq!(Vec::from_iter(anchors(text)), ["drivers-csi", "up", "up-1"]);
+    assert_eq!(relative_links("[a](a.md#b), [c](https://example.com), [d](#e)"), ["a.md#b", "#e"]);
+    let readme = tidy::root().join("README.md");
+    assert!(link_resolves(&readme, "#kactor") && link_resolves(&readme, "docs/install.md#install"));
+    for link in ["#missing", "docs/missing.md", "docs/install.md#missing"] {
+        assert!(!link_resolves(&readme, link), "{link}");
+    }
+}
+
+#[test]
+fn lines_outside_tables_and_code_blocks_are_not_too_long() {
+    let mut long = Vec::new();
+    for file in tidy::files(&["*.md"]) {
+        for (number, line) in prose_lines(&file.text) {
+            if line.chars().count() > COLUMNS_MAX && !line.trim_start().starts_with('|') {
+                long.push(format!("{}:{number}", file.path));
+            }
+        }
+    }
+    assert!(long.is_empty(), "longer than {COLUMNS_MAX} columns:\n{}", long.join("\n"));
+}
+
+#[test]
+fn readme_links_to_every_page() {
+    let readme = std::fs::read_to_string(tidy::root().join("README.md")).unwrap();
+    let links: Vec<&str> = readme.lines().flat_map(relative_links).collect();
+    for page in tidy::files(&["docs/*.md"]) {
+        assert!(links.contains(&page.path.as_str()), "README.md does not link to {}", page.path);
+    }
+}

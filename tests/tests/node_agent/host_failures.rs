@@ -1,0 +1,149 @@
+//! Pods on a host whose disk fills up, whose clock jumps, or that shuts down.
+
+use std::fs;
+
+use kactor_tests::harness::TestCluster;
+use kactor_tests::harness::hosts::FakeClock;
+use kactor_tests::harness::kubectl::newest_kubectl;
+use kactor_tests::harness::wait::wait_until;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::{SLEEP, host_resources, uid};
+use crate::containers::{
+    container_cluster, container_cluster_with, pod_manifest, wait_pod_field, wait_pod_ready,
+};
+
+const EXIT_CODE: &str = ".status.containerStatuses[0].state.terminated.exitCode";
+
+/// Returns the cluster's processes whose command line contains `pattern`.
+fn processes(cluster: &TestCluster, pattern: &str) -> Vec<Pid> {
+    let matching = host_resources(cluster, "process").into_iter().filter(|it| it.contains(pattern));
+    matching.map(|it| Pid::from_raw(it.split(':').next().unwrap().parse().unwrap())).collect()
+}
+
+#[track_caller]
+fn wait_for_exit(cluster: &TestCluster, pattern: &str) {
+    wait_until(&format!("the processes that match {pattern:?} have exited"), || {
+        match processes(cluster, pattern).as_slice() {
+            [] => Ok(()),
+            remaining => Err(format!("{remaining:?}")),
+        }
+    });
+}
+
+#[test]
+fn exit_on_full_disk_is_not_lost() {
+    let Some(mut cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let pods = [("watched", "sleep 100001"), ("unwatched", "sleep 100002")];
+    for (name, command) in pods {
+        kubectl.apply(&pod_manifest(name, &format!("exec {command}"), "", "restartPolicy: Never"));
+    }
+    // Each container's directory gets its own full disk, so that the API keeps working and shows what the node reports.
+    let dirs = pods.map(|(name, _)| {
+        wait_pod_ready(&kubectl, name);
+        let dir = cluster
+            .data_dir()
+            .join("pods/pods")
+            .join(uid(&kubectl, name))
+            .join("containers/main.0");
+        let records =
+            ["container.json", "state.json"].map(|it| (it, fs::read(dir.join(it)).unwrap()));
+        let staging = cluster.data_dir().join("pods").join(name);
+        fs::create_dir(&staging).unwrap();
+        mount(Some("tmpfs"), &staging, Some("tmpfs"), MsFlags::empty(), Some("size=256k")).unwrap();
+        records.iter().for_each(|(file, bytes)| fs::write(staging.join(file), bytes).unwrap());
+        fs::write(staging.join("filler"), vec![0; 1 << 20]).unwrap_err();
+        // Unmount the rootfs, which the new mount would hide. The container keeps its own mount of it.
+        let _ = umount2(&dir.join("rootfs"), MntFlags::MNT_DETACH);
+        mount(Some(&staging), &dir, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+        umount2(&staging, MntFlags::empty()).unwrap();
+        dir
+    });
+    let kill_container = |cluster: &TestCluster, command: &str| {
+        kill(processes(cluster, command)[0], Signal::SIGKILL).unwrap();
+        wait_for_exit(cluster, command);
+    };
+    cluster.stop_with(Signal::SIGTERM);
+    kill_container(&cluster, pods[1].1);
+    cluster.restart();
+    wait_pod_field(&kubectl, "unwatched", EXIT_CODE, |it| it == "137");
+    kill_container(&cluster, pods[0].1);
+    wait_pod_field(&kubectl, "watched", EXIT_CODE, |it| it == "137");
+    kubectl.ok(&["delete", "pod", "watched", "unwatched"]);
+    wait_until("the pods' directories are removed", || match dirs.iter().find(|it| it.exists()) {
+        Some(dir) => Err(format!("{} exists", dir.display())),
+        None => Ok(()),
+    });
+}
+
+#[test]
+fn imported_image_survives_disk_pressure() {
+    let Some(mut cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    cluster.stop_with(Signal::SIGTERM);
+    // The eviction check that detects the disk pressure also removes unused images.
+    cluster.spawn_with(&["--eviction-hard", "nodefs.available<1Ei"]);
+    kubectl.wait_for(&["get", "nodes", "-o", "yaml"], |it| {
+        it.contains("node.kubernetes.io/disk-pressure")
+    });
+    cluster.stop_with(Signal::SIGTERM);
+    cluster.restart();
+    let images = cluster.kactor(&["image", "list"]);
+    assert!(images.stdout.contains("busybox"), "{}", images.combined());
+}
+
+#[test]
+fn token_is_renewed_after_clock_jump() {
+    let mut clock = None;
+    let use_fake_clock = |cluster: &mut TestCluster| {
+        let it = clock.insert(FakeClock::new(cluster.dir().join("clock")));
+        it.set_offset(-3 * 86_400);
+        it.env_vars().iter().for_each(|(name, value)| cluster.set_env(name, value));
+    };
+    let Some(cluster) = container_cluster_with(&[], use_fake_clock) else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let spec = "volumes: [{name: v, projected: {sources: [{serviceAccountToken: {path: token}}, \
+                {downwardAPI: {items: [{path: labels, fieldRef: {fieldPath: metadata.labels}}]}}]}}]";
+    kubectl.apply(&pod_manifest("app", SLEEP, "volumeMounts: [{name: v, mountPath: /v}]", spec));
+    wait_pod_ready(&kubectl, "app");
+    let file = cluster
+        .data_dir()
+        .join("kubelet/pods")
+        .join(uid(&kubectl, "app"))
+        .join("volumes/kubernetes.io~projected/v/token");
+    let is_accepted =
+        |token: &str| kubectl.with_token("app", token).run(&["get", "--raw", "/api"]).is_ok();
+    let old = fs::read_to_string(&file).unwrap();
+    assert!(is_accepted(&old));
+
+    clock.unwrap().set_offset(0);
+    wait_until("the old token expires", || {
+        if is_accepted(&old) { Err("accepted".to_owned()) } else { Ok(()) }
+    });
+    // A label change triggers the volume refresh that otherwise runs once a minute.
+    kubectl.ok(&["label", "pod", "app", "changed=yes"]);
+    wait_until("the pod has a valid token", || {
+        match is_accepted(&fs::read_to_string(&file).unwrap()) {
+            true => Ok(()),
+            false => Err("the token is rejected".to_owned()),
+        }
+    });
+}
+
+#[test]
+fn shutdown_does_not_wait_for_container_that_ignores_its_stop_signal() {
+    let Some(mut cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    // As PID 1 of its namespace, `sleep` ignores SIGTERM.
+    kubectl.apply(&pod_manifest("ignores-sigterm", SLEEP, "", "restartPolicy: Never"));
+    wait_pod_ready(&kubectl, "ignores-sigterm");
+    cluster.stop_with(Signal::SIGTERM);
+    // Send SIGTERM to the shim, as systemd does after it has stopped all units.
+    kill(processes(&cluster, "--pod ")[0], Signal::SIGTERM).unwrap();
+    wait_for_exit(&cluster, "");
+    cluster.restart();
+    wait_pod_field(&kubectl, "ignores-sigterm", EXIT_CODE, |it| it == "137");
+}

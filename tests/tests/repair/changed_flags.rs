@@ -1,0 +1,43 @@
+//! A host with pods rejects another runtime or pod network, and its advice keeps the cluster's data.
+
+use kactor_tests::harness::busybox;
+
+use super::*;
+use crate::cri::containerd::Containerd;
+
+#[test]
+fn host_with_changed_runtime_or_network_starts_by_following_the_advice() {
+    let Some(containerd) = Containerd::start_or_skip() else { return };
+    let mut host = TestCluster::new_stopped(NodeRuntime::Cri);
+    host.spawn_with(&["--cri-endpoint", &format!("unix://{}", containerd.socket().display())]);
+    host.wait_ready();
+    write(&host, "marker");
+    follow_advice(&mut host, "kactor down");
+
+    let other_endpoint = format!("unix://{}", host.dir().join("other.sock").display());
+    let endpoint_error = failed_up(&host, &["--cri-endpoint", &other_endpoint]);
+    host.set_runtime(NodeRuntime::Embedded);
+    let error = failed_up(&host, &[]);
+    assert!(error.contains("use --runtime cri"), "{error}");
+    let purge = suggested_command(&error, "kactor down");
+    assert_eq!(suggested_command(&endpoint_error, "kactor down"), purge);
+    follow_advice(&mut host, purge);
+    host.restart();
+    assert!(is_stored(&host, "marker"));
+
+    let image = busybox::tarball(host.dir());
+    follow_advice(&mut host, &format!("kactor image import {}", image.display()));
+    let mut pod = pod_on(host.node(), "web");
+    pod["spec"]["containers"] = json!([{
+        "name": "main", "image": busybox::IMAGE, "imagePullPolicy": "Never", "command": ["sleep", "100000"],
+    }]);
+    create(&host, PODS, &pod);
+    wait_running(&host, "web");
+    follow_advice(&mut host, "kactor down");
+    let error = failed_up(&host, &["--network", "cni"]);
+    assert!(error.contains("use --network own"), "{error}");
+    assert_eq!(suggested_command(&error, "kactor down"), purge);
+    host.spawn_with(&["--network", "own"]);
+    host.wait_ready();
+    wait_running(&host, "web");
+}

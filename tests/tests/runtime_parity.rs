@@ -1,0 +1,13 @@
+//! Containers behave the same under the embedded runtime as under containerd.
+//!
+//! Needs root and the Debian packages busybox-static, containerd, docker-registry and those listed in `servers`.
+
+#![expect(clippy::unwrap_used, reason = "these are tests")]
+
+mod corpus;
+mod images;
+mod kernel;
+mod node;
+mod pulls;
+mod servers;
+mod starts;

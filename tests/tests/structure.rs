@@ -1,0 +1,59 @@
+//! Keeps the dependency graph simple: no large import cycles within a crate, and no unused dependencies.
+
+use std::collections::BTreeSet;
+
+use kactor_tests::tidy;
+use kactor_tests::tidy::imports::import_cycles;
+
+/// A reader has to understand all files of a cycle at once.
+const CYCLE_FILES_MAX: usize = 10;
+
+#[test]
+fn import_cycles_are_small_and_within_one_directory() {
+    let mut cycles = import_cycles(&tidy::sources());
+    cycles.retain(|it| it.files.len() > CYCLE_FILES_MAX || !it.is_in_one_directory());
+    assert!(cycles.is_empty(), "move what these files share into a lower module: {cycles:#?}");
+}
+
+/// Dependencies that no source file in the crate's directory names.
+const INDIRECTLY_USED: &[(&str, &[&str])] = &[
+    // Declared only for their features; see cli/Cargo.toml.
+    ("cli", &["either", "hyper-rustls", "jiff", "libc", "memchr", "tokio-util", "tower"]),
+    // Used by files of other crates that the tests include with `#[path]`.
+    ("tests", &["kactor-devices", "kactor-plugins"]),
+];
+
+#[test]
+fn every_declared_dependency_is_used() {
+    let (metadata, sources) = (tidy::metadata(), tidy::sources());
+    let mut unused = Vec::new();
+    let mut declared = BTreeSet::new();
+    for member in tidy::members(&metadata) {
+        let dir = format!("{}/", member.dir);
+        let crate_sources: Vec<_> = sources.iter().filter(|it| it.path.starts_with(&dir)).collect();
+        for name in member.all_dependencies {
+            let path = name.replace('-', "_");
+            let patterns = [format!("{path}::"), format!("use {path}")];
+            let is_used =
+                crate_sources.iter().any(|file| patterns.iter().any(|it| file.text.contains(it)));
+            let is_exempt = INDIRECTLY_USED
+                .iter()
+                .any(|(dir, names)| *dir == member.dir && names.contains(&name.as_str()));
+            if !is_used && !is_exempt {
+                unused.push(format!("{dir}Cargo.toml: {name}"));
+            }
+            declared.insert(name);
+        }
+    }
+    let manifest = std::fs::read_to_string(tidy::root().join("Cargo.toml")).unwrap();
+    let shared = manifest
+        .lines()
+        .skip_while(|it| *it != "[workspace.dependencies]")
+        .skip(1)
+        .take_while(|it| !it.starts_with('['))
+        .filter(|it| !it.starts_with('#'))
+        .filter_map(|it| Some(it.split_once(" = ")?.0));
+    unused
+        .extend(shared.filter(|it| !declared.contains(*it)).map(|it| format!("Cargo.toml: {it}")));
+    assert!(unused.is_empty(), "remove these unused dependencies: {unused:#?}");
+}

@@ -1,0 +1,103 @@
+#!/usr/bin/env bash
+# Runs in the VM at each of its two boots. The first installs the package and leaves pods running for the shutdown;
+# the second checks that they come back, removes the package, and runs the tests that need this kernel.
+set -u
+export HOME=/root
+cd /opt/test || exit
+
+# check DESCRIPTION COMMAND...
+check() {
+  local description=$1
+  shift
+  if "$@" >output 2>&1; then
+    echo "PASS $description"
+  else
+    echo "FAIL $description"
+    tail -n 100 output
+    journalctl --no-pager --lines 20 --unit kactor
+  fi
+}
+
+# Retries a command for at most five minutes.
+eventually() {
+  local deadline=$((SECONDS + 300))
+  until "$@"; do
+    [ "$SECONDS" -lt "$deadline" ] || return
+    sleep 1
+  done
+}
+
+pod_field() { kubectl get pod "$1" -o "jsonpath={$2}"; }
+pod_field_is() { [ "$(pod_field "$1" "$2")" = "$3" ]; }
+web_responds() { [ "$(curl -sS --max-time 5 "http://$(kubectl get service web -o 'jsonpath={.spec.clusterIP}')")" = hello ]; }
+
+install_package() { dpkg -i kactor.deb && eventually kactor status --wait; }
+
+import_busybox() {
+  mkdir -p image/layer/bin
+  cp /usr/bin/busybox image/layer/bin/
+  busybox --list | grep -vx busybox | while read -r name; do ln -s busybox "image/layer/bin/$name"; done
+  tar -C image/layer -cf image/layer.tar .
+  printf '{"architecture":"amd64","os":"linux","config":{"Env":["PATH=/bin"]},"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
+    "$(sha256sum <image/layer.tar | cut -d ' ' -f 1)" >image/config.json
+  echo '[{"Config":"config.json","RepoTags":["busybox:1"],"Layers":["layer.tar"]}]' >image/manifest.json
+  tar -C image -cf busybox.tar config.json manifest.json layer.tar
+  kactor image import busybox.tar
+}
+
+# As PID 1 without a handler, the server ignores SIGTERM, like many programs in containers.
+start_web() {
+  eventually kubectl run web --image=busybox:1 --port=80 -- sh -c 'echo hello >/index.html; exec httpd -f -h /' &&
+    kubectl expose pod web && eventually web_responds
+}
+
+resolve_and_fetch() { kubectl exec web -- wget -qO- http://web.default.svc.cluster.local | grep -x hello; }
+is_confined() { kubectl exec web -- cat /proc/1/attr/current | grep '(enforce)'; }
+
+restart_keeps_pods() {
+  local before
+  before=$(pod_field web '.status.containerStatuses[0].containerID')
+  systemctl restart kactor && eventually kactor status --wait && eventually resolve_and_fetch &&
+    pod_field_is web '.status.containerStatuses[0].containerID' "$before"
+}
+
+purge_leaves_nothing() {
+  dpkg --purge kactor && [ ! -e /var/lib/kactor ] && ! pgrep -a 'kactor|httpd' && ! grep kactor /proc/self/mountinfo &&
+    ! ip -oneline link | grep -vE ': (lo|dummy0):'
+}
+
+# run_test DIRECTORY PROGRAM TEST
+run_test() {
+  (cd "$1" && KACTOR_E2E=1 KACTOR_VM=1 "$2" --exact "$3") | tee test-output && grep -q 'ok. 1 passed' test-output
+}
+
+# The VM has no network interface, and a node needs an address and a default route.
+ip link add dummy0 type dummy 2>/dev/null
+ip address add 192.0.2.10/24 dev dummy0
+ip link set dummy0 up
+ip route add default via 192.0.2.1
+
+if [ ! -e installed ]; then
+  touch installed
+  check "the kernel has cgroup v2" test -e /sys/fs/cgroup/cgroup.controllers
+  check "the kernel has AppArmor" grep -x Y /sys/module/apparmor/parameters/enabled
+  check "the package installs and the node becomes ready" install_package
+  check "kactor doctor passes" kactor doctor
+  check "an image is imported" import_busybox
+  check "a pod responds through its Service" start_web
+  check "a pod resolves a Service's name" eventually resolve_and_fetch
+  check "a container has an AppArmor profile" is_confined
+  check "container logs are in /var/log/containers" sh -c 'cat /var/log/containers/web_default_web-*.log'
+  check "a restart of kactor keeps the container" restart_keeps_pods
+  # So that the shutdown's messages reach the serial log.
+  systemctl log-target kmsg
+  dmesg --console-level debug
+else
+  check "the pod responds again after a reboot" eventually web_responds
+  check "purging the package leaves nothing behind" purge_leaves_nothing
+  check "Docker starts" systemctl start docker
+  while IFS=$'\t' read -r directory program test; do
+    check "$test" run_test "$directory" "$program" "$test" </dev/null
+  done <tests
+fi
+echo FINISHED

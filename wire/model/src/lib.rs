@@ -1,0 +1,32 @@
+//! The Kubernetes rules that the API server, the controllers, the scheduler and the node must agree on.
+//!
+//! Each rule exists once, as a pure function. The crate contains neither the registry of kinds nor their validation
+//! strategies, so the node can use it without depending on `kactor-objects`. Behavior and messages follow Kubernetes
+//! 1.36.
+
+pub mod csi_names;
+pub mod field_error;
+pub mod fuzz;
+pub mod ip_warnings;
+pub mod json;
+pub mod labels;
+pub mod meta;
+pub mod names;
+pub mod node_affinity;
+pub mod pod_resources;
+pub mod qos;
+pub mod resource_list;
+pub mod resource_names;
+pub mod resources;
+pub mod taints;
+pub mod well_known;
+
+pub use kactor_quantity::{self as quantity, Quantity};
+pub use labels::Labels;
+pub use qos::QosClass;
+pub use resource_list::ResourceList;
+pub use resources::Resources;
+pub use taints::{Taint, TaintEffect, Toleration};
+
+#[cfg(test)]
+mod schema_tests;

@@ -1,0 +1,174 @@
+//! Interns the names of custom resources for the life of the process, because registry entries hold them as `&'static`
+//! while CRDs come and go.
+//!
+//! Each distinct string or list is stored once, so updating or recreating a CRD costs no extra memory. The total size
+//! is limited; at the limit, new names are rejected and existing ones remain.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
+
+use crate::descriptor::{SelectableField, Subresource, SubresourceStrategy};
+
+/// A cluster with a thousand CRDs needs about 1 MiB.
+const INTERNED_BYTES_MAX: usize = 16 << 20;
+
+static INTERNER: Mutex<Interner> = Mutex::new(Interner::new(INTERNED_BYTES_MAX));
+
+/// Interns a string.
+pub(super) fn string(string: &str) -> Result<&'static str, String> {
+    with_interner(|interner| interner.string(string))
+}
+
+/// Interns a list of strings, preserving their order.
+pub(super) fn list(strings: &[&str]) -> Result<&'static [&'static str], String> {
+    with_interner(|interner| interner.list(strings))
+}
+
+/// Interns selectable fields. Each field's label is also its path.
+pub(super) fn fields(paths: &[&str]) -> Result<&'static [SelectableField], String> {
+    with_interner(|interner| interner.fields(paths))
+}
+
+/// Identifies the subresources of a custom resource version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SubresourceKey {
+    pub group: &'static str,
+    pub version: &'static str,
+    pub kind: &'static str,
+    pub has_scale: bool,
+    pub has_status: bool,
+}
+
+pub(super) fn subresources(
+    key: SubresourceKey,
+    status: SubresourceStrategy,
+) -> Result<&'static [Subresource], String> {
+    with_interner(|interner| interner.subresources(key, status))
+}
+
+fn with_interner<T>(f: impl FnOnce(&mut Interner) -> Result<T, String>) -> Result<T, String> {
+    f(&mut INTERNER.lock().unwrap_or_else(PoisonError::into_inner))
+}
+
+struct Interner {
+    bytes_left: usize,
+    strings: BTreeSet<&'static str>,
+    lists: BTreeSet<&'static [&'static str]>,
+    fields: BTreeMap<&'static [&'static str], &'static [SelectableField]>,
+    subresources: BTreeMap<SubresourceKey, &'static [Subresource]>,
+}
+
+impl Interner {
+    const fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_left: bytes_max,
+            strings: BTreeSet::new(),
+            lists: BTreeSet::new(),
+            fields: BTreeMap::new(),
+            subresources: BTreeMap::new(),
+        }
+    }
+
+    fn string(&mut self, string: &str) -> Result<&'static str, String> {
+        if let Some(interned) = self.strings.get(string) {
+            return Ok(*interned);
+        }
+        self.reserve(string.len() + size_of::<&str>())?;
+        let interned: &'static str = Box::leak(Box::<str>::from(string));
+        self.strings.insert(interned);
+        Ok(interned)
+    }
+
+    fn list(&mut self, strings: &[&str]) -> Result<&'static [&'static str], String> {
+        let mut list: Vec<&'static str> = Vec::with_capacity(strings.len());
+        for it in strings {
+            list.push(self.string(it)?);
+        }
+        if let Some(interned) = self.lists.get(list.as_slice()) {
+            return Ok(*interned);
+        }
+        self.reserve(size_of_val(list.as_slice()))?;
+        let interned: &'static [&'static str] = Box::leak(list.into_boxed_slice());
+        self.lists.insert(interned);
+        Ok(interned)
+    }
+
+    fn fields(&mut self, paths: &[&str]) -> Result<&'static [SelectableField], String> {
+        let labels = self.list(paths)?;
+        if let Some(interned) = self.fields.get(labels) {
+            return Ok(*interned);
+        }
+        let field = |index: usize| SelectableField {
+            label: labels[index],
+            paths: &labels[index..=index],
+            default: "",
+        };
+        let fields: Vec<SelectableField> = (0..labels.len()).map(field).collect();
+        self.reserve(size_of_val(fields.as_slice()))?;
+        let interned: &'static [SelectableField] = Box::leak(fields.into_boxed_slice());
+        self.fields.insert(labels, interned);
+        Ok(interned)
+    }
+
+    fn subresources(
+        &mut self,
+        key: SubresourceKey,
+        status: SubresourceStrategy,
+    ) -> Result<&'static [Subresource], String> {
+        if let Some(interned) = self.subresources.get(&key) {
+            return Ok(*interned);
+        }
+        let SubresourceKey { group, version, kind, has_scale, has_status } = key;
+        let mut subresources = Vec::new();
+        if has_scale {
+            subresources.push(Subresource::SCALE);
+        }
+        if has_status {
+            subresources.push(Subresource::status(group, version, kind, status));
+        }
+        self.reserve(size_of_val(subresources.as_slice()) + size_of::<SubresourceKey>())?;
+        let interned: &'static [Subresource] = Box::leak(subresources.into_boxed_slice());
+        self.subresources.insert(key, interned);
+        Ok(interned)
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), String> {
+        match self.bytes_left.checked_sub(bytes) {
+            Some(left) => {
+                self.bytes_left = left;
+                Ok(())
+            }
+            None => Err(format!(
+                "too many distinct custom resource names since this host started: they exceed the limit \
+                     of {} MiB",
+                INTERNED_BYTES_MAX >> 20
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deduplicates_names_and_enforces_limit() {
+        let mut interner = Interner::new(256);
+        let first = interner.list(&["widgets", "wd"]).expect("below the limit");
+        let left = interner.bytes_left;
+        let again = interner.list(&["widgets", "wd"]).expect("already interned");
+        assert!(std::ptr::eq(first, again));
+        assert_eq!(interner.bytes_left, left);
+        let error = interner.string(&"x".repeat(256)).expect_err("over the limit");
+        assert!(error.contains("limit of 16 MiB"), "{error}");
+        assert_eq!(interner.string("widgets"), Ok("widgets"), "interned names remain");
+    }
+
+    #[test]
+    fn field_path_equals_label() {
+        let fields =
+            Interner::new(4096).fields(&["spec.color", "spec.size"]).expect("below the limit");
+        let paths: Vec<_> = fields.iter().map(|it| (it.label, it.paths)).collect();
+        assert_eq!(paths, [("spec.color", &["spec.color"][..]), ("spec.size", &["spec.size"][..])]);
+    }
+}

@@ -1,0 +1,127 @@
+//! Decides which process owns a host name: the first one, for as long as it responds.
+//!
+//! A process is identified by its boot ID. One that runs on a copy of a host's data directory has the same name and
+//! key. Treating it as a restart of the host would disconnect the healthy original. So a new boot ID is only admitted
+//! once the current process stops responding on its existing connections. Rejected boot IDs are remembered; otherwise a
+//! duplicate could keep retrying until the original is slow once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kactor_protocol::HostId;
+use quinn::{Connection, Runtime};
+
+use crate::connection::CLOSE_SUPERSEDED;
+use crate::dial;
+
+const SUPERSEDED_REASON: &[u8] = b"superseded by a new incarnation of the host";
+/// How long a process may take to acknowledge a probe, in addition to a few round trips.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const ROUND_TRIPS: u32 = 4;
+/// Maximum number of connections tracked per process: one per priority, plus their replacements.
+const CONNECTIONS_MAX: usize = 4;
+/// Maximum number of rejected boot IDs remembered per host.
+const DUPLICATES_MAX: usize = 64;
+
+struct HostProcess {
+    boot_id: u64,
+    /// The process's connections, newest last.
+    connections: VecDeque<Connection>,
+    duplicates: VecDeque<u64>,
+}
+
+#[derive(Default)]
+pub(crate) struct HostProcesses(Mutex<BTreeMap<HostId, HostProcess>>);
+
+impl HostProcesses {
+    fn locked(&self) -> MutexGuard<'_, BTreeMap<HostId, HostProcess>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the host has ever been admitted.
+    pub fn contains(&self, host: &HostId) -> bool {
+        self.locked().contains_key(host)
+    }
+
+    /// Completes when the process with this boot ID may use the connection. The error is a message for the peer.
+    pub async fn admit(
+        &self,
+        host: &HostId,
+        boot_id: u64,
+        connection: &Connection,
+        runtime: &Arc<dyn Runtime>,
+    ) -> Result<(), String> {
+        let existing = match self.locked().get_mut(host) {
+            None => VecDeque::new(),
+            Some(current) if current.boot_id == boot_id => {
+                current.track(connection);
+                return Ok(());
+            }
+            Some(current) if current.duplicates.contains(&boot_id) => {
+                return Err(duplicate_message(host));
+            }
+            Some(current) => current.connections.clone(),
+        };
+        let responsive = existing.iter().map(|it| Box::pin(probe(it, runtime)));
+        let responsive = futures::future::join_all(responsive).await.contains(&true);
+        let mut processes = self.locked();
+        let current = processes.entry(host.clone()).or_insert_with(|| HostProcess {
+            boot_id,
+            connections: VecDeque::new(),
+            duplicates: VecDeque::new(),
+        });
+        if responsive && current.boot_id != boot_id {
+            if current.duplicates.len() == DUPLICATES_MAX {
+                current.duplicates.pop_front();
+            }
+            current.duplicates.push_back(boot_id);
+            return Err(duplicate_message(host));
+        }
+        if current.boot_id != boot_id {
+            current.boot_id = boot_id;
+            // Fail the asks that still wait on the old connections.
+            current
+                .connections
+                .drain(..)
+                .for_each(|it| it.close(CLOSE_SUPERSEDED, SUPERSEDED_REASON));
+        }
+        current.track(connection);
+        Ok(())
+    }
+}
+
+impl HostProcess {
+    fn track(&mut self, connection: &Connection) {
+        self.connections
+            .retain(|it| it.close_reason().is_none() && it.stable_id() != connection.stable_id());
+        if self.connections.len() == CONNECTIONS_MAX {
+            self.connections.pop_front();
+        }
+        self.connections.push_back(connection.clone());
+    }
+}
+
+fn duplicate_message(host: &HostId) -> String {
+    format!(
+        "another kactor process is running as host {host}, so this one was started on a copy of its data \
+             directory: stop it. To add a host, start kactor with an empty data directory and a join token; to \
+             move a host, stop it before copying its directory"
+    )
+}
+
+/// Probes whether the peer still holds the connection, by waiting for it to acknowledge an empty stream.
+async fn probe(connection: &Connection, runtime: &Arc<dyn Runtime>) -> bool {
+    if connection.close_reason().is_some() {
+        return false;
+    }
+    let acknowledged = async {
+        let Ok(mut stream) = connection.open_uni().await else { return false };
+        stream.finish().is_ok() && matches!(stream.stopped().await, Ok(None))
+    };
+    tokio::select! {
+        biased;
+        is_acknowledged = acknowledged => is_acknowledged,
+        () = dial::sleep(runtime, PROBE_TIMEOUT + connection.rtt() * ROUND_TRIPS) => false,
+    }
+}

@@ -1,0 +1,149 @@
+//! Accepts incoming connections: limits concurrent handshakes, then authenticates and admits the peer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_protocol::message::Priority;
+use quinn::Connection;
+use quinn::crypto::rustls::HandshakeData;
+use tokio::sync::Semaphore;
+
+use super::{ConnectionManager, FirstStream, Inner, SUPERSEDED, peer_identity};
+use crate::connection::{CLOSE_REJECTED, CLOSE_SUPERSEDED, read_hello};
+use crate::dial;
+use crate::hello::Hello;
+use crate::identity::HostIdentity;
+use crate::priority::from_alpn_protocol;
+
+/// Limits on concurrent handshakes. Above the first, a client must validate its address (QUIC Retry); above the second,
+/// it is ignored.
+const HANDSHAKES_RETRY_THRESHOLD: usize = 32;
+const HANDSHAKES_MAX: usize = 256;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl ConnectionManager {
+    pub(super) async fn accept(self) {
+        let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+        while let Some(incoming) = self.0.endpoint.accept().await {
+            let Ok(permit) = handshakes.clone().try_acquire_owned() else {
+                incoming.ignore();
+                continue;
+            };
+            let in_progress = HANDSHAKES_MAX - handshakes.available_permits();
+            if in_progress > HANDSHAKES_RETRY_THRESHOLD && !incoming.remote_address_validated() {
+                let _ = incoming.retry(); // Only fails if the address is already validated.
+                continue;
+            }
+            let manager = self.clone();
+            self.spawn(async move {
+                let _permit = permit;
+                let Ok(connecting) = incoming.accept() else { return };
+                tokio::select! {
+                    biased;
+                    connected = connecting => match connected {
+                        Ok(connection) => manager.admit_incoming(&connection),
+                        Err(error) => tracing::debug!(%error, "QUIC handshake failed"),
+                    },
+                    () = dial::sleep(&manager.0.runtime, HANDSHAKE_TIMEOUT) => {}
+                }
+            });
+        }
+    }
+
+    /// Authenticates and admits an incoming connection.
+    fn admit_incoming(&self, connection: &Connection) {
+        let reject = |reason: &str| {
+            tracing::warn!(address = %connection.remote_address(), reason, "rejected incoming peer connection");
+            connection.close(CLOSE_REJECTED, reason.as_bytes());
+        };
+        let identity = match peer_identity(connection) {
+            Ok(identity) if identity.host == self.0.local_host => {
+                return reject("the peer has the same name as this host");
+            }
+            Ok(identity) => identity,
+            Err(error) => return reject(&error.to_string()),
+        };
+        let Some(priority) = negotiated_priority(connection) else {
+            return reject("no ALPN protocol was negotiated");
+        };
+        match self.0.handler.admit(&identity) {
+            Ok(()) => {
+                self.0.rejections.remove(&identity.host);
+                let (manager, connection) = (self.clone(), connection.clone());
+                self.spawn(
+                    async move { manager.adopt_incoming(connection, identity, priority).await },
+                );
+            }
+            Err(reason) if self.0.rejections.record(&identity.host, self.0.runtime.now()) => {
+                reject(&reason);
+            }
+            Err(reason) => {
+                tracing::debug!(host = %identity.host, reason, "rejected incoming peer connection; the peer's host record may not have arrived yet");
+                connection.close(CLOSE_REJECTED, reason.as_bytes());
+            }
+        }
+    }
+
+    /// Adopts an incoming connection. If the host was connected before, nothing is sent until its hello shows which
+    /// process (boot ID) has dialed.
+    async fn adopt_incoming(
+        self,
+        connection: Connection,
+        identity: HostIdentity,
+        priority: Priority,
+    ) {
+        let dialer = identity.host.clone();
+        let mut first = None;
+        if self.0.host_processes.contains(&dialer) {
+            first = tokio::select! {
+                biased;
+                first = first_stream(&connection) => first,
+                () = dial::sleep(&self.0.runtime, dial::UNUSED_TIMEOUT) => None,
+            };
+            let is_used = match &first {
+                Some((_, hello)) => self.admit_process(&connection, &identity, hello).await,
+                None => {
+                    // The dialer has a preferred connection and is about to close this one, so anything sent on it
+                    // would be lost.
+                    connection.close(CLOSE_SUPERSEDED, SUPERSEDED);
+                    false
+                }
+            };
+            if !is_used {
+                return;
+            }
+        }
+        if connection.close_reason().is_none() {
+            self.adopt(&connection, identity, priority, (dialer, first));
+        }
+    }
+
+    /// Rejects a second process with the same host name while the first one still responds.
+    pub(super) async fn admit_process(
+        &self,
+        connection: &Connection,
+        identity: &HostIdentity,
+        hello: &Hello,
+    ) -> bool {
+        let Inner { host_processes, runtime, .. } = &*self.0;
+        let admitted =
+            host_processes.admit(&identity.host, hello.boot_id, connection, runtime).await;
+        if let Err(reason) = &admitted {
+            let address = connection.remote_address();
+            tracing::warn!(host = %identity.host, %address, "rejected a second process with the same host name");
+            connection.close(CLOSE_REJECTED, reason.as_bytes());
+        }
+        admitted.is_ok()
+    }
+}
+
+async fn first_stream(connection: &Connection) -> Option<FirstStream> {
+    let mut stream = connection.accept_uni().await.ok()?;
+    let hello = read_hello(&mut stream).await?;
+    Some((stream, hello))
+}
+
+fn negotiated_priority(connection: &Connection) -> Option<Priority> {
+    let data = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
+    from_alpn_protocol(data.protocol.as_ref()?)
+}

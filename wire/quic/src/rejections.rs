@@ -1,0 +1,69 @@
+//! Tracks hosts whose connections were rejected. Early rejections are expected: a joining host dials immediately, and
+//! the other hosts learn about it from the Raft log a moment later. Only persistent rejections are logged as warnings.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use kactor_protocol::HostId;
+
+/// Rejections that last this long are no longer explained by joining.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// A host's entry expires after this long without a rejection.
+const ENTRY_TTL: Duration = Duration::from_secs(60);
+/// Maximum number of tracked hosts.
+const HOSTS_MAX: usize = 256;
+
+#[derive(Debug, Clone, Copy)]
+struct RejectionTimes {
+    first: Instant,
+    last: Instant,
+}
+
+#[derive(Default)]
+pub(crate) struct RejectionTracker(Mutex<BTreeMap<HostId, RejectionTimes>>);
+
+impl RejectionTracker {
+    /// Records a rejection and returns whether this host has been rejected for longer than the grace period.
+    pub fn record(&self, host: &HostId, now: Instant) -> bool {
+        let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        hosts.retain(|_, it| now.saturating_duration_since(it.last) < ENTRY_TTL);
+        if hosts.len() >= HOSTS_MAX && !hosts.contains_key(host) {
+            return true; // This many at once cannot all be joining hosts.
+        }
+        let times = hosts.entry(host.clone()).or_insert(RejectionTimes { first: now, last: now });
+        times.last = now;
+        now.saturating_duration_since(times.first) >= GRACE_PERIOD
+    }
+
+    /// Removes a host that was admitted.
+    pub fn remove(&self, host: &HostId) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(host);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test needs a base instant")]
+    fn reports_persistent_rejections_and_resets_on_admission() {
+        let (tracker, start) = (RejectionTracker::default(), Instant::now());
+        let host = HostId::new("a").unwrap();
+        let reject_at = |seconds: u64| tracker.record(&host, start + Duration::from_secs(seconds));
+        assert_eq!(
+            [reject_at(0), reject_at(9), reject_at(10), reject_at(40)],
+            [false, false, true, true]
+        );
+        tracker.remove(&host);
+        assert_eq!([reject_at(41), reject_at(50), reject_at(51)], [false, false, true]);
+        assert!(!reject_at(120), "old rejections expire");
+        for nth in 0..HOSTS_MAX {
+            let host = HostId::new(format!("h{nth}")).unwrap();
+            tracker.record(&host, start + Duration::from_secs(121));
+        }
+        let one_more = HostId::new("b").unwrap();
+        assert!(tracker.record(&one_more, start + Duration::from_secs(121)));
+    }
+}

@@ -1,0 +1,264 @@
+//! Test hosts in one process, on loopback, with certificates from a test CA.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use kactor_protocol::HostId;
+use kactor_protocol::frame::{Frame, FrameHeader, FrameKind};
+use kactor_protocol::ids::{EnvelopeId, MessageTypeId, TraceId};
+use kactor_quic::{
+    ConnectionManager, ConnectionManagerConfig, Credentials, HostIdentity, PeerHandler, Priority,
+};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+};
+use rustls::RootCertStore;
+use rustls::pki_types::PrivateKeyDer;
+use tokio::sync::watch;
+
+/// Longer than any test needs; reaching it means failure.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub fn host(name: &str) -> HostId {
+    HostId::new(name).unwrap()
+}
+
+/// A cluster's certificate authority.
+pub struct Ca {
+    issuer: Issuer<'static, KeyPair>,
+    roots: Arc<RootCertStore>,
+}
+
+impl Ca {
+    pub fn new() -> Self {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let certificate = params.self_signed(&key).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate.der().clone()).unwrap();
+        Self { issuer: Issuer::new(params, key), roots: Arc::new(roots) }
+    }
+
+    pub fn credentials(&self, host: &str) -> Credentials {
+        self.credentials_of(&format!("system:node:{host}"), "system:nodes")
+    }
+
+    /// Returns credentials that are only valid between these years.
+    pub fn credentials_between(&self, host: &str, (from, until): (i32, i32)) -> Credentials {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, format!("system:node:{host}"));
+        params.not_before = rcgen::date_time_ymd(from, 1, 1);
+        params.not_after = rcgen::date_time_ymd(until, 1, 1);
+        self.issue(params, "system:nodes")
+    }
+
+    pub fn credentials_of(&self, name: &str, group: &str) -> Credentials {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        self.issue(params, group)
+    }
+
+    fn issue(&self, mut params: CertificateParams, group: &str) -> Credentials {
+        let key = KeyPair::generate().unwrap();
+        params.distinguished_name.push(DnType::OrganizationName, group);
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let certificate = params.signed_by(&key, &self.issuer).unwrap();
+        Credentials {
+            chain: vec![certificate.der().clone()],
+            key: PrivateKeyDer::try_from(key.serialize_der()).unwrap(),
+            roots: self.roots.clone(),
+        }
+    }
+}
+
+/// The events that one host observed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PeerEvents {
+    pub connected: Vec<HostId>,
+    pub disconnected: Vec<HostId>,
+    /// Bodies of tells, in order, as numbers.
+    pub tells: Vec<u64>,
+    pub keys: Vec<[u8; 32]>,
+}
+
+/// Records events and echoes each ask's body. An ask with the body `never` gets no reply.
+pub struct RecordingHandler {
+    events: watch::Sender<PeerEvents>,
+    rejection: Mutex<Option<String>>,
+}
+
+impl RecordingHandler {
+    pub fn new() -> Arc<Self> {
+        Arc::new(Self {
+            events: watch::channel(PeerEvents::default()).0,
+            rejection: Mutex::default(),
+        })
+    }
+
+    pub fn reject_all(&self, reason: &str) {
+        *self.rejection.lock().unwrap() = Some(reason.to_owned());
+    }
+
+    pub fn events(&self) -> PeerEvents {
+        self.events.borrow().clone()
+    }
+
+    /// Waits until the recorded events satisfy `condition`.
+    pub async fn wait_until(
+        &self,
+        what: &str,
+        condition: impl FnMut(&PeerEvents) -> bool,
+    ) -> PeerEvents {
+        let mut events = self.events.subscribe();
+        let waited = tokio::time::timeout(TIMEOUT, events.wait_for(condition)).await;
+        match waited {
+            Ok(events) => events.unwrap().clone(),
+            Err(_) => panic!("timed out waiting until {what}"),
+        }
+    }
+}
+
+impl PeerHandler for RecordingHandler {
+    fn admit(&self, _: &HostIdentity) -> Result<(), String> {
+        match &*self.rejection.lock().unwrap() {
+            Some(reason) => Err(reason.clone()),
+            None => Ok(()),
+        }
+    }
+
+    fn receive(&self, peer: &HostIdentity, frame: Bytes) -> BoxFuture<'static, Option<Bytes>> {
+        let frame = Frame::decode(frame).unwrap();
+        if frame.header.kind == FrameKind::Tell {
+            let number = u64::from_le_bytes(frame.body[..8].try_into().unwrap());
+            self.events.send_modify(|it| {
+                it.tells.push(number);
+                if it.keys.last() != Some(&peer.key_hash) {
+                    it.keys.push(peer.key_hash);
+                }
+            });
+            return Box::pin(std::future::ready(None));
+        }
+        if frame.body == "never" {
+            return Box::pin(std::future::pending());
+        }
+        let reply = Frame::reply_to(&frame.header, FrameKind::Reply, frame.body);
+        Box::pin(std::future::ready(Some(reply)))
+    }
+
+    fn on_connected(&self, peer: &HostId) {
+        self.events.send_modify(|it| it.connected.push(peer.clone()));
+    }
+
+    fn on_disconnected(&self, peer: &HostId, _: &str) {
+        self.events.send_modify(|it| it.disconnected.push(peer.clone()));
+    }
+}
+
+pub struct TestHost {
+    pub manager: ConnectionManager,
+    pub handler: Arc<RecordingHandler>,
+    pub address: SocketAddr,
+}
+
+pub fn start_host(
+    name: &str,
+    boot_id: u64,
+    credentials: Credentials,
+    bind_address: &str,
+) -> TestHost {
+    let handler = RecordingHandler::new();
+    let socket = UdpSocket::bind(bind_address).unwrap();
+    let address = socket.local_addr().unwrap();
+    let config = ConnectionManagerConfig {
+        host: host(name),
+        boot_id,
+        credentials,
+        socket,
+        runtime: Arc::new(quinn::TokioRuntime),
+    };
+    TestHost { manager: ConnectionManager::new(config, handler.clone()).unwrap(), handler, address }
+}
+
+pub fn new_host(name: &str, ca: &Ca) -> TestHost {
+    start_host(name, 1, ca.credentials(name), "127.0.0.1:0")
+}
+
+impl TestHost {
+    pub fn dial(&self, name: &str, address: SocketAddr) {
+        self.manager.set_peers(&BTreeMap::from([(host(name), address)]));
+    }
+
+    pub async fn tell(&self, to: &str, priority: Priority, number: u64) {
+        let frame = frame(FrameKind::Tell, number, &number.to_le_bytes());
+        self.manager.tell(&host(to), priority, frame).await.unwrap();
+    }
+
+    /// Returns the reply's kind and body.
+    pub async fn ask(
+        &self,
+        to: &str,
+        priority: Priority,
+        id: u64,
+        body: &[u8],
+    ) -> (FrameKind, Bytes) {
+        let to = host(to);
+        let pending = self.manager.ask(&to, priority, frame(FrameKind::Ask, id, body));
+        let reply = tokio::time::timeout(TIMEOUT, pending).await.expect("the ask gets a reply");
+        let reply = Frame::decode(reply.unwrap()).unwrap();
+        assert_eq!(reply.header.cause, EnvelopeId(id));
+        (reply.header.kind, reply.body)
+    }
+
+    /// Waits until both connections to the host are live, or both are down.
+    pub async fn wait_for_live(&self, peer: &str, live: bool) {
+        let all_match = || {
+            self.manager
+                .status()
+                .iter()
+                .filter(|it| it.host == host(peer))
+                .all(|it| it.is_live == live)
+        };
+        let is_known = || self.manager.status().iter().any(|it| it.host == host(peer));
+        let waited = tokio::time::timeout(TIMEOUT, async {
+            while !(is_known() && all_match()) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        });
+        waited.await.unwrap_or_else(|_| panic!("{:#?}", self.manager.status()));
+    }
+
+    pub async fn wait_for_error(&self, substring: &str) {
+        let has_error = || {
+            let status = self.manager.status();
+            status
+                .iter()
+                .any(|it| it.last_error.as_deref().is_some_and(|it| it.contains(substring)))
+        };
+        let waited = tokio::time::timeout(TIMEOUT, async {
+            while !has_error() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        });
+        waited.await.unwrap_or_else(|_| panic!("no {substring:?} in {:#?}", self.manager.status()));
+    }
+}
+
+pub fn frame(kind: FrameKind, id: u64, body: &[u8]) -> Bytes {
+    let header = FrameHeader {
+        message: MessageTypeId(999),
+        kind,
+        id: EnvelopeId(id),
+        trace: TraceId(1),
+        cause: EnvelopeId::NONE,
+        timeout_ms: 1000,
+        to: None,
+        from: None,
+    };
+    Frame { header, body: Bytes::copy_from_slice(body) }.encode().unwrap()
+}
